@@ -99,7 +99,8 @@ func Parse(message protoreflect.MessageDescriptor, v *rkcyv1.Visibility) (*Rule,
 		p.errorf("visibility shows no instance to any end user; set public, owner, tenant or custom, or remove the option")
 	}
 	if r.Anonymous && (!r.Public || r.Tenant != nil) {
-		p.errorf("visibility.anonymous shows nothing, because an anonymous user owns no instance and has no tenant; set public without tenant")
+		p.errorf("visibility.anonymous shows nothing, because an anonymous user owns no instance and has no tenant; " +
+			"set public without tenant")
 	}
 	if slices.Contains(r.Owner, r.Tenant) {
 		p.errorf("visibility names %q as both owner and tenant; use separate fields", r.Tenant.Name())

@@ -24,6 +24,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/backup"
 	"github.com/rocketcycle/rocketcycle/internal/storage/erasure"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -274,7 +275,7 @@ Privileges are not restored; if you use several roles, run "db grants --apply" a
 				}
 				return printBackup(cmd.OutOrStdout(), asJSON, result,
 					fmt.Sprintf("done: storage target %s at %s is restored to %s; a storage worker applies the later changes",
-						t.GetName(), pg.Redact(t.GetDsn()), writer.Moment(b.Position())))
+						t.GetName(), pgclient.Redact(t.GetDsn()), writer.Moment(b.Position())))
 			})
 		},
 	}

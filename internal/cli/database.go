@@ -15,6 +15,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -50,14 +52,14 @@ func newMigrate(app node.Application) *cobra.Command {
 // migrate applies the pending migrations, checks the resulting schema and installs the write guards.
 func (t targetSession) migrate(ctx context.Context, app node.Application) error {
 	before, _ := t.Position(ctx) // a new database has none
-	applied, err := pg.Migrate(ctx, t.dsn, app.Migrations, t.logger)
+	applied, err := pgmigrate.Up(ctx, t.dsn, app.Migrations, t.logger)
 	if err != nil {
 		return err
 	}
 	for _, name := range applied {
 		t.printf("applied %s", name)
 	}
-	if err := t.CheckSchema(ctx); errors.Is(err, pg.ErrUnsafeSchema) || pg.IsUnavailable(err) {
+	if err := t.CheckSchema(ctx); errors.Is(err, pg.ErrUnsafeSchema) || pgclient.IsUnavailable(err) {
 		return err
 	} else if err != nil {
 		return txn.Errorf(errcode.FailedPrecondition, "all migrations are applied, but the schema is incomplete; "+
@@ -100,7 +102,7 @@ func newDatabaseResume(app node.Application) *cobra.Command {
 				return err
 			}
 			for _, p := range left {
-				t.printf("still rejected: %s", oneLine(pg.Redact(p.String())))
+				t.printf("still rejected: %s", oneLine(pgclient.Redact(p.String())))
 			}
 			t.printf("%s written", plural(max(0, len(before)-len(left)), "instance"))
 			if len(left) > 0 {
@@ -141,10 +143,10 @@ func newDatabaseStatus(app node.Application) *cobra.Command {
 	cmd := targetCommand(app, "status", "Check the schema of every storage target", true, func(ctx context.Context, t targetSession) error {
 		s, err := tablesStatus{Target: t.name, State: tablesOK}, t.CheckSchema(ctx)
 		if err != nil {
-			s.State, s.Error = tablesUnavailable, pg.Redact(err.Error())
+			s.State, s.Error = tablesUnavailable, pgclient.Redact(err.Error())
 			if errors.Is(err, pg.ErrUnsafeSchema) {
 				s.State = tablesDifferent
-			} else if !pg.IsUnavailable(err) {
+			} else if !pgclient.IsUnavailable(err) {
 				s.State = tablesDifferent
 				err = txn.Errorf(errcode.FailedPrecondition, "%w; run \"db migrate\", or \"db draft\" to generate a missing migration", err)
 			}
@@ -303,7 +305,7 @@ func newGrants(app node.Application) *cobra.Command {
 			}
 			grants := pg.Grants(app.Mappings(), r)
 			if apply {
-				if err := pg.Grant(ctx, t.dsn, grants); err != nil && !pg.IsUnavailable(err) {
+				if err := pg.Grant(ctx, t.dsn, grants); err != nil && !pgclient.IsUnavailable(err) {
 					return fmt.Errorf("%w; run \"db migrate\" first, and connect as the role that owns the tables", err)
 				} else if err != nil {
 					return err

@@ -13,7 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -53,10 +53,10 @@ func joinEmbedded(dir string) (*embedded, error) {
 
 // draftMissing applies the migrations in dir, which must be those of app, and adds drafts for what is still missing.
 func (t targetSession) draftMissing(ctx context.Context, app node.Application, dir string) error {
-	if _, err := pg.Migrate(ctx, t.dsn, app.Migrations, t.logger); err != nil {
+	if _, err := pgmigrate.Up(ctx, t.dsn, app.Migrations, t.logger); err != nil {
 		return err
 	}
-	if err := pg.CheckDraftable(ctx, t.dsn, app.Migrations); err != nil {
+	if err := pgmigrate.CheckDraftable(ctx, t.dsn, app.Migrations); err != nil {
 		return err
 	}
 	drafts, err := draftMigrations(ctx, t.Target, devDraft)

@@ -19,6 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
@@ -74,7 +75,7 @@ func writeDraft(ctx context.Context, cmd *cobra.Command, app node.Application, p
 	}
 	defer target.Close()
 	var drafts []draft
-	if err = pg.CheckDraftable(ctx, primary.GetDsn(), app.Migrations); err == nil {
+	if err = pgmigrate.CheckDraftable(ctx, primary.GetDsn(), app.Migrations); err == nil {
 		drafts, err = draftMigrations(ctx, target, name)
 	}
 	if err != nil {

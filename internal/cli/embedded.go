@@ -15,7 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -80,7 +80,7 @@ func (e *embedded) startDatabase(ctx context.Context, dir string, logger *slog.L
 		return errors.Join(err, e.stop())
 	case dsn != "":
 		e.dsn = dsn
-		_, _ = terminal.Fprintf(progress, "using the database %s, as recorded in %s\n", pg.Redact(dsn), filepath.Join(dir, dsnFile))
+		_, _ = terminal.Fprintf(progress, "using the database %s, as recorded in %s\n", pgclient.Redact(dsn), filepath.Join(dir, dsnFile))
 		return nil
 	}
 	dsn, stop, err := e.servers.StartDatabase(ctx, filepath.Join(dir, databaseDir), logger, func(text string) {
@@ -107,7 +107,7 @@ func RecordDatabase(dir, dsn string) error {
 	if ownsDatabase(dir) {
 		return usagef("the log in %s belongs to an embedded database, so it cannot be used with %s; "+
 			"remove the override, such as %s, or choose another --data-dir",
-			dir, pg.Redact(dsn), platformfile.EnvPostgresDSN)
+			dir, pgclient.Redact(dsn), platformfile.EnvPostgresDSN)
 	}
 	if recorded, _ := recordedDatabase(dir); recorded == dsn {
 		return nil

@@ -19,7 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -167,7 +167,7 @@ func ExitCode(err error) int {
 	if _, ok := errors.AsType[protofile.Faults](err); ok {
 		return edgecmd.ExitUsage
 	}
-	switch pg.CodeOf(err) {
+	switch pgclient.CodeOf(err) {
 	case errcode.InvalidArgument:
 		return edgecmd.ExitUsage
 	case errcode.Unavailable, errcode.DeadlineExceeded, errcode.ResourceExhausted:

@@ -20,6 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -232,7 +233,7 @@ func dropIndexTables(ctx context.Context, app node.Application, cfg platformfile
 		had, err := target.DropIndex(ctx, index, dryRun)
 		target.Close()
 		if err != nil {
-			return false, fmt.Errorf("drop the table of %s in storage target %s: %w", index, t.GetName(), pg.Describe(err))
+			return false, fmt.Errorf("drop the table of %s in storage target %s: %w", index, t.GetName(), pgclient.Describe(err))
 		}
 		found = found || had
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/backup"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/recovery"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -157,7 +158,7 @@ func (f *recoverFlags) perform(cmd *cobra.Command, app node.Application, c recov
 	if f.asJSON {
 		out = io.Discard
 	}
-	if err := printRecovery(out, plan, pg.Redact(cfg.Primary().GetDsn())); err != nil {
+	if err := printRecovery(out, plan, pgclient.Redact(cfg.Primary().GetDsn())); err != nil {
 		return err
 	}
 	last := "dry run: nothing was changed"

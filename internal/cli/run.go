@@ -23,7 +23,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
@@ -271,7 +272,7 @@ func run(ctx context.Context, app node.Application, f runFlags, roles node.Roles
 	}
 	if f.embedded || f.update {
 		if err := prepare(ctx, app, cfg, logger, f.dev.migrations, out); err != nil {
-			if errors.Is(err, pg.ErrDiverged) && f.embedded && ownsDatabase(f.dataDir) {
+			if errors.Is(err, pgmigrate.ErrDiverged) && f.embedded && ownsDatabase(f.dataDir) {
 				err = fmt.Errorf("%w\nTo reset the development data instead, stop this command and delete %s", err, f.dataDir)
 			}
 			return interrupted(ctx, err)
@@ -449,7 +450,7 @@ func (s *serveConfig) announce(at Addresses) error {
 func readyLine(role string, at Addresses) string {
 	line := "ready"
 	for _, part := range [][2]string{
-		{"role", role}, {"http", at.HTTP}, {"grpc", at.GRPC}, {"kafka", at.Kafka}, {"postgres", pg.Redact(at.Postgres)},
+		{"role", role}, {"http", at.HTTP}, {"grpc", at.GRPC}, {"kafka", at.Kafka}, {"postgres", pgclient.Redact(at.Postgres)},
 		{"metrics", at.Metrics}, {"portal", at.portalURL()},
 	} {
 		if part[1] != "" {

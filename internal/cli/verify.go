@@ -23,6 +23,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/verify"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -248,7 +249,7 @@ func describeDifference(types admin.Types, d verify.Difference) difference {
 	case verify.KindInserted:
 		text = fmt.Sprintf("%s has a row, but according to the log the instance does not exist", d.Target)
 	case verify.KindUnreadable:
-		text = fmt.Sprintf("in %s, %s", d.Target, pg.Redact(txn.AsError(d.Err).Message))
+		text = fmt.Sprintf("in %s, %s", d.Target, pgclient.Redact(txn.AsError(d.Err).Message))
 	case verify.KindCached:
 		text = "the cache differs from the log: " + changes()
 	case verify.KindUncertain:

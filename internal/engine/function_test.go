@@ -659,7 +659,8 @@ func TestPrecautionsAfterCrashesEnd(t *testing.T) {
 			x.advance(time.Second)
 		}
 		if c := x.engines["alpha"].engine.crashes; c.recording != recording || c.inCrashLoop != inCrashLoop {
-			t.Errorf("after %d ms more: recording=%v inCrashLoop=%v, want %v and %v", ms, c.recording, c.inCrashLoop, recording, inCrashLoop)
+			t.Errorf("after %d ms more: recording=%v inCrashLoop=%v, want %v and %v",
+				ms, c.recording, c.inCrashLoop, recording, inCrashLoop)
 		}
 	}
 	x.takeOver("alpha")

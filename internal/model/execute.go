@@ -167,7 +167,9 @@ func (s *Concern) store(call *modelapi.Call, instance proto.Message) (value []by
 
 // write sets out.Change to the change that stores value, or deletes the instance if that is nil. repair is the payload
 // of the call if that is a repair, and otherwise nil.
-func (s *Concern) write(call *modelapi.Call, value []byte, events []*rkcyv1.Event, repair *rkcyv1.RepairPayload, out *modelapi.Effect) error {
+func (s *Concern) write(
+	call *modelapi.Call, value []byte, events []*rkcyv1.Event, repair *rkcyv1.RepairPayload, out *modelapi.Effect,
+) error {
 	w, change := call.Instance, call.Arena.Change()
 	after := change.GetAfter()
 	last := max(w.Committed.GetVersion(), w.Committed.GetDeletedVersion(), repair.GetAfter().GetVersion())

@@ -82,7 +82,9 @@ func (s *Concern) positions(to []position, instance proto.Message) []position {
 
 // updateIndexes returns the steps that update the secondary indexes of a changed instance, given its earlier positions.
 // A nil message means that the instance does not exist.
-func (s *Concern) updateIndexes(phases *modelapi.Indexes, key string, before []position, after proto.Message) (out []*rkcyv1.Step, _ error) {
+func (s *Concern) updateIndexes(
+	phases *modelapi.Indexes, key string, before []position, after proto.Message,
+) (out []*rkcyv1.Step, _ error) {
 	for i := range s.Definition.Indexes {
 		x := &s.Definition.Indexes[i]
 		was, oldOrder := before[i].value, before[i].order

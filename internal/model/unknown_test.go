@@ -131,7 +131,8 @@ func TestReplacementKeepsUnknownFields(t *testing.T) {
 			var out modelapi.Effect
 			if abort := s.byName[name].Execute(&modelapi.Call{
 				Visit: &rkcyv1.Visit{Txn: origin}, Step: &rkcyv1.Step{Key: "h", Command: name, Payload: encode(in)},
-				Instance: &modelapi.Copy{Committed: stored, Current: stored}, Limits: modelapi.Limits{Instance: 1000}, Arena: &protocol.Arena{},
+				Instance: &modelapi.Copy{Committed: stored, Current: stored}, Limits: modelapi.Limits{Instance: 1000},
+				Arena: &protocol.Arena{},
 			}, &out); abort != nil {
 				t.Fatal(abort)
 			}
@@ -173,7 +174,8 @@ func TestEndUserCannotKeepASpentField(t *testing.T) {
 		var out modelapi.Effect
 		if abort := s.byName[txn.CommandUpdate].Execute(&modelapi.Call{
 			Visit: &rkcyv1.Visit{Txn: origin}, Step: origin.GetCall(), Instance: &modelapi.Copy{Committed: stored, Current: stored},
-			Limits: modelapi.Limits{Instance: 1000}, Arena: &protocol.Arena{},
+			Limits: modelapi.Limits{Instance: 1000},
+			Arena:  &protocol.Arena{},
 		}, &out); abort != nil {
 			t.Fatal(abort)
 		}

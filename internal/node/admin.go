@@ -20,6 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/preflight"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/verify"
@@ -45,7 +46,7 @@ func (a Application) Admin(
 	for _, t := range platform.GetStorage().GetTargets() {
 		db := targets[t.GetName()]
 		d := admin.Database{
-			Database: checker.Database{Target: t.GetName(), Address: pg.Redact(t.GetDsn())},
+			Database: checker.Database{Target: t.GetName(), Address: pgclient.Redact(t.GetDsn())},
 			Primary:  t == primary,
 			Load: func(ctx context.Context, concern, key string) (*rkcyv1.Instance, error) {
 				if db == nil {
@@ -53,7 +54,7 @@ func (a Application) Admin(
 				}
 				found, err := db.Load(ctx, concern, []string{key})
 				if err != nil {
-					return nil, errors.New(pg.Redact(err.Error()))
+					return nil, errors.New(pgclient.Redact(err.Error()))
 				}
 				return found[key], nil
 			},

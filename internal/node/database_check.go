@@ -11,6 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -33,7 +34,7 @@ func RejectedRowsText(target string, rows []sink.RejectedRow) string {
 	}
 	var names []string
 	for _, p := range rows[:min(maxRejectedShown, len(rows))] {
-		names = append(names, pg.Redact(p.String()))
+		names = append(names, pgclient.Redact(p.String()))
 	}
 	if more := len(rows) - len(names); more > 0 {
 		names = append(names, fmt.Sprintf("and %d more", more))
@@ -53,7 +54,7 @@ type databaseCheck struct {
 }
 
 func (c *databaseCheck) report(kind health.Kind, cause, remedy string) {
-	c.problems = append(c.problems, kind.New("storage target "+c.name+": "+pg.Redact(cause), remedy))
+	c.problems = append(c.problems, kind.New("storage target "+c.name+": "+pgclient.Redact(cause), remedy))
 }
 
 // run returns the position of the database. If it fails although the database is running, the problems say why.
@@ -75,7 +76,7 @@ func (c *databaseCheck) run(ctx context.Context, log kafka.Config, published *rk
 		c.report(health.DatabaseUnavailable, cause, remedy)
 	}
 	if err != nil {
-		return at, errors.New(pg.Redact(err.Error()))
+		return at, errors.New(pgclient.Redact(err.Error()))
 	}
 	if len(rows) > 0 {
 		c.problems = append(c.problems, health.RowsRejected.New(RejectedRowsText(c.name, rows),

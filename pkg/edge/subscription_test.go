@@ -334,7 +334,8 @@ func TestSubscriptionLimits(t *testing.T) {
 		if _, err := w.next(); err != nil {
 			t.Errorf("%s: another connection: %v", name, err)
 		}
-		if _, err := s.watchHTTP("1 on").next(); status.Code(err) != codes.ResourceExhausted || reasonIn(err) != errreason.TooManySubscriptions {
+		if _, err := s.watchHTTP("1 on").next(); status.Code(err) != codes.ResourceExhausted ||
+			reasonIn(err) != errreason.TooManySubscriptions {
 			t.Errorf("%s: one too many at the edge: %v", name, err)
 		}
 		if a := s.do(http.MethodGet, "/v1/players/p", ""); a.Code != http.StatusOK {

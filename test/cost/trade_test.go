@@ -31,7 +31,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
@@ -174,7 +174,7 @@ func TestStreamedTradeStaysWithinLimits(t *testing.T) {
 	defer cancel()
 	cluster, dsn := kafkatest.Cluster(t, kfake.NumBrokers(1)), devpostgres.Test(t).NewDatabase(t)
 	produced, bootstrap := countProduced(cluster), cluster.ListenAddrs()[0]
-	_, err := pg.Migrate(ctx, dsn, db.Migrations(), nil)
+	_, err := pgmigrate.Up(ctx, dsn, db.Migrations(), nil)
 	must(t, err)
 	update, err := rollout.PrepareUpdate(ctx, kafka.Config{Bootstrap: bootstrap}, platform(bootstrap, dsn))
 	must(t, err)

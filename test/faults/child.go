@@ -24,7 +24,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
 	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry/provider"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/childproc"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -127,7 +127,7 @@ func (s site) prepare(ctx context.Context) error {
 	if _, err := update.Apply(ctx, "chaos"); err != nil {
 		return err
 	}
-	_, err = pg.Migrate(ctx, s.DSN, application(s.Release).Migrations, logger)
+	_, err = pgmigrate.Up(ctx, s.DSN, application(s.Release).Migrations, logger)
 	return err
 }
 

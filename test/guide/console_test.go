@@ -19,7 +19,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/rocketcycle/rocketcycle/examples/shop/partner"
-	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/childproc"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
 )
@@ -130,7 +130,7 @@ func shopDatabase(t *testing.T) (dsn string) {
 	if err := db.Close(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := pg.Migrate(t.Context(), dsn, nil, nil); err != nil { // as "db migrate"
+	if _, err := pgmigrate.Up(t.Context(), dsn, nil, nil); err != nil { // as "db migrate"
 		t.Fatal(err)
 	}
 	return dsn

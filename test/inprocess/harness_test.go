@@ -18,7 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -30,7 +30,7 @@ func TestMain(m *testing.M) { os.Exit(devpostgres.Main(m)) }
 func newFile(t testing.TB, log kafka.Config, migrations fs.FS, concerns ...*platformv1.Concern) platformfile.Config {
 	t.Helper()
 	dsn := devpostgres.Test(t).NewDatabase(t)
-	if _, err := pg.Migrate(t.Context(), dsn, migrations, nil); err != nil {
+	if _, err := pgmigrate.Up(t.Context(), dsn, migrations, nil); err != nil {
 		t.Fatal(err)
 	}
 	// One Concern is cold after each restart, so that the tests cover loads as well as preloading.

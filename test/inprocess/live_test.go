@@ -238,7 +238,8 @@ func wantLiveListOverHTTP(t *testing.T, n *node.Node) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	query := url.Values{"filter": {"player_id = nobody"}, "order_by": {"currency.gold desc"}, "limit": {"3"}, "after[gone]": {"x"}}
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+n.HTTPAddr()+"/v1/instances/character:subscribe?"+query.Encode(), nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet,
+		"http://"+n.HTTPAddr()+"/v1/instances/character:subscribe?"+query.Encode(), nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -32,7 +32,7 @@ func TestLoadsFailUntilNewPrimaryHasRetiredGeneration(t *testing.T) {
 		Name: new("copy"), Type: new("postgres"), Role: new("secondary"), Dsn: new(devpostgres.Test(t).NewDatabase(t)),
 	})
 	dsn := w.cfg.GetStorage().GetTargets()[1].GetDsn()
-	if _, err := pg.Migrate(t.Context(), dsn, db.Migrations(), nil); err != nil {
+	if _, err := pgmigrate.Up(t.Context(), dsn, db.Migrations(), nil); err != nil {
 		t.Fatal(err)
 	}
 	_, stop := startNode(t, node.Config{

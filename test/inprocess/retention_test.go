@@ -27,6 +27,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/apachekafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
@@ -105,7 +106,7 @@ func TestRetentionKeepsOnlyNeededRecords(t *testing.T) {
 		Name: new("copy"), Type: new("postgres"), Role: new("secondary"), Dsn: new(devpostgres.Test(t).NewDatabase(t)),
 	})
 	for i, target := range w.cfg.GetStorage().GetTargets() {
-		if _, err := pg.Migrate(t.Context(), target.GetDsn(), db.Migrations(), nil); err != nil && i > 0 {
+		if _, err := pgmigrate.Up(t.Context(), target.GetDsn(), db.Migrations(), nil); err != nil && i > 0 {
 			t.Fatal(err)
 		}
 	}

@@ -13,7 +13,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
@@ -58,7 +58,7 @@ func TestTargetOutageDoesNotBlockOtherTarget(t *testing.T) {
 	// List the secondary first, to check that the order in the platform file does not matter.
 	for _, name := range []string{"copy", "main"} {
 		dsn[name] = servers[name].NewDatabase(t)
-		if _, err := pg.Migrate(t.Context(), dsn[name], db.Migrations(), nil); err != nil {
+		if _, err := pgmigrate.Up(t.Context(), dsn[name], db.Migrations(), nil); err != nil {
 			t.Fatal(err)
 		}
 		role := "secondary"

@@ -10,6 +10,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
 )
 
@@ -18,7 +19,7 @@ func TestMain(m *testing.M) { os.Exit(devpostgres.Main(m)) }
 // The migrations create the tables that the mappings need.
 func TestMigrationsFitMappings(t *testing.T) {
 	dsn := devpostgres.Test(t).NewDatabase(t)
-	if _, err := pg.Migrate(t.Context(), dsn, db.Migrations(), nil); err != nil {
+	if _, err := pgmigrate.Up(t.Context(), dsn, db.Migrations(), nil); err != nil {
 		t.Fatal(err)
 	}
 	app := platform.Application{Name: "rpg", Concerns: []platform.Concern{

@@ -14,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -77,7 +78,7 @@ func rows(t *testing.T, dsn string) (out []string) {
 // A character's items are stored in character_item and loaded in the same order.
 func TestItems(t *testing.T) {
 	dsn := devpostgres.Test(t).NewDatabase(t)
-	if _, err := pg.Migrate(t.Context(), dsn, db.Migrations(), nil); err != nil {
+	if _, err := pgmigrate.Up(t.Context(), dsn, db.Migrations(), nil); err != nil {
 		t.Fatal(err)
 	}
 	target := target(t, dsn)

@@ -189,7 +189,8 @@ func (s *socket) takeSubscription(call *mux.Call) bool {
 func (s *socket) subscriptionMetadata(call *mux.Call) (metadata.MD, *status.Status) {
 	r := &RequestCtx{conn: s.conn, Key: call.Key, Header: call.Header}
 	if _, n := r.credential(); n > 0 {
-		return nil, newStatus(codes.InvalidArgument, "", nil, "a subscription has the credentials of its WebSocket; remove them from its headers")
+		return nil, newStatus(codes.InvalidArgument, "", nil,
+			"a subscription has the credentials of its WebSocket; remove them from its headers")
 	}
 	if call.Timeout > maxTimeout {
 		return nil, newStatus(codes.InvalidArgument, "", nil, "timeout %v is longer than the maximum of %v", call.Timeout, maxTimeout)

@@ -39,8 +39,11 @@ func newSubscriptions(cfg Config, c *callers, running *limiter, f errorMapper) *
 	w := &subscriptions{
 		callers: c, maxPerConn: cfg.MaxSubscriptionsPerConnection, slowReader: cfg.SlowReader,
 		running: running, errorMapper: f, byConn: map[string]int{},
-		pool: &pool{what: "subscriptions", max: cfg.MaxSubscriptions, full: retriable(newStatus(codes.ResourceExhausted, errreason.TooManySubscriptions, nil,
-			"%d subscriptions are open at this edge, its limit; try again later, or another edge", cfg.MaxSubscriptions))},
+		pool: &pool{
+			what: "subscriptions", max: cfg.MaxSubscriptions,
+			full: retriable(newStatus(codes.ResourceExhausted, errreason.TooManySubscriptions, nil,
+				"%d subscriptions are open at this edge, its limit; try again later, or another edge", cfg.MaxSubscriptions)),
+		},
 	}
 	w.drain, w.end = context.WithCancel(context.Background())
 	return w

@@ -39,7 +39,8 @@ func (c *Conn) respond(id string, r *frame.Response) {
 		return
 	}
 	o := &c.outbox
-	if n := len(o.frames); n == 0 || c.cfg.Codec != frame.Proto || o.frames[n-1].subscription != nil || len(o.frames[n-1].data) >= frameBytes {
+	n := len(o.frames)
+	if n == 0 || c.cfg.Codec != frame.Proto || o.frames[n-1].subscription != nil || len(o.frames[n-1].data) >= frameBytes {
 		var f outgoing
 		if last := len(o.spare) - 1; last >= 0 {
 			f.data = o.spare[last]

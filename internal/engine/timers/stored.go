@@ -51,7 +51,9 @@ func (c callChange) size() int64 { return int64(128 + len(c.key) + len(c.name)) 
 const maxFilterKeys = 2_000_000
 
 func newStored() stored {
-	return stored{cursor: protocol.LastCallOrder(), unflushed: map[callName]uint64{}, filter: &sketch.BloomSet{}, blocked: map[*Timer]struct{}{}}
+	return stored{
+		cursor: protocol.LastCallOrder(), unflushed: map[callName]uint64{}, filter: &sketch.BloomSet{}, blocked: map[*Timer]struct{}{},
+	}
 }
 
 // pin keeps a holder from being evicted.

@@ -130,7 +130,8 @@ func (col *collector) readPositions(ctx context.Context, group string, tps []rec
 	if err != nil {
 		return err
 	}
-	col.positions.committed[group], col.positions.appliedSequence[group] = map[record.TopicPartition]int64{}, map[record.TopicPartition]uint64{}
+	col.positions.committed[group] = map[record.TopicPartition]int64{}
+	col.positions.appliedSequence[group] = map[record.TopicPartition]uint64{}
 	for _, tp := range tps {
 		metadata := changehandler.Metadata{Sequence: at[tp].AppliedOffset().Number}
 		if isHandler {

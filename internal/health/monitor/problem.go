@@ -13,7 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
-	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -85,7 +85,7 @@ func (m *Monitor) collect(now time.Time) (out []*rkcyv1.Problem) {
 		latest(&m.failingRequests), m.rejectionStalls(now), processorStalls(&status), m.cfg.EdgeProblems(), s.found, latest(&m.unmoved),
 	) {
 		p = proto.CloneOf(p) // other goroutines read the previous result
-		p.Cause = pg.Redact(p.GetCause())
+		p.Cause = pgclient.Redact(p.GetCause())
 		out = append(out, p)
 	}
 	health.Sort(out) // a member record holds only the first ones

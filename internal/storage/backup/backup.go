@@ -184,14 +184,14 @@ func (b *Backup) Dump() pg.DumpFile {
 }
 
 // CheckRestore returns an error if Restore would reject the target. If the reason is that the database
-// has tables, the error wraps pg.ErrNotEmpty.
+// has tables, the error wraps pgdump.ErrNotEmpty.
 func (b *Backup) CheckRestore(ctx context.Context, target *pg.Target) error {
-	return pg.CheckRestore(ctx, target, b.manifest.DumpVersion)
+	return target.Dumps().CheckRestore(ctx, b.manifest.DumpVersion)
 }
 
 // Restore loads the backup into an empty database, in one transaction.
 func (b *Backup) Restore(ctx context.Context, target *pg.Target) error {
-	return pg.Restore(ctx, target, b.path(dumpFile), b.manifest.DumpVersion)
+	return target.Dumps().Restore(ctx, b.path(dumpFile), b.manifest.DumpVersion)
 }
 
 // MigrationWarning is shown to the operator when a restored database lacks some schema migrations, and the changes

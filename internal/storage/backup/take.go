@@ -128,7 +128,7 @@ func (b *Backup) fill(ctx context.Context, cfg Config) error {
 		return txn.Errorf(errcode.Aborted,
 			"the database was restored, recovered or marked as diverged during the backup; check \"status\", and try again")
 	}
-	if err := pg.CheckClientVersion(ctx, cfg.Target, version); txn.CodeOf(err) == errcode.FailedPrecondition {
+	if err := cfg.Target.Dumps().CheckClientVersion(ctx, version); txn.CodeOf(err) == errcode.FailedPrecondition {
 		b.manifest.Warnings = append(b.manifest.Warnings, "pg_dump is too new for this server: "+err.Error())
 	} else if err != nil {
 		return err

@@ -22,6 +22,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -251,7 +252,7 @@ func (d *driver) retry(ctx context.Context, a action, x *rkcyv1.IndexState) {
 		if err == nil || ctx.Err() != nil {
 			return
 		}
-		switch failure := pg.Redact(txn.AsError(err).Message); {
+		switch failure := pgclient.Redact(txn.AsError(err).Message); {
 		case errors.Is(err, errRepeat):
 			pause = time.Second
 		case a != begin && a != build: // writes may be waiting

@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/devtls"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -49,7 +50,7 @@ func TestTLSAlertBeforeFirstMessageIsReported(t *testing.T) {
 	address := url.URL{Scheme: "postgres", User: url.User("store"), Host: l.Addr().String(), Path: "/x", RawQuery: url.Values{
 		"sslmode": {"verify-ca"}, "sslrootcert": {ours.CertFile}, "sslcert": {client.Cert}, "sslkey": {client.Key},
 	}.Encode()}
-	cfg, err := ParseDSN(address.String())
+	cfg, err := pgclient.ParseDSN(address.String())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -59,8 +60,8 @@ func TestTLSAlertBeforeFirstMessageIsReported(t *testing.T) {
 		return conn, err
 	}
 	_, err = pgx.ConnectConfig(t.Context(), cfg.ConnConfig)
-	tells(t, Describe(err), "rejected the client certificate")
-	if err := unavailable(err); txn.CodeOf(err) != errcode.Unauthenticated {
+	tells(t, pgclient.Describe(err), "rejected the client certificate")
+	if err := pgclient.Unavailable(err); txn.CodeOf(err) != errcode.Unauthenticated {
 		t.Errorf("%v", err)
 	}
 }

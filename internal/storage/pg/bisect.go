@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 )
 
@@ -61,7 +62,7 @@ func (s *bisector) bisect(ctx context.Context, groups ...[]batchChange) ([]rejec
 	if err != nil {
 		return nil, err
 	}
-	if _, err = s.db.Exec(ctx, checkConstraints); err == nil || classify(err) != classRow {
+	if _, err = s.db.Exec(ctx, checkConstraints); err == nil || pgclient.Classify(err) != pgclient.ClassRow {
 		return rejected, err
 	}
 	if _, err := s.db.Exec(ctx, "ROLLBACK TO bisect"); err != nil { // this also defers the constraints again

@@ -4,13 +4,18 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"slices"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // The tables that the platform's migrations create.
@@ -53,12 +58,12 @@ WHERE i.indisunique AND i.indisvalid AND i.indimmediate AND i.indpred IS NULL AN
 GROUP BY t.name, i.indexrelid`
 
 // CheckSchema checks that the database has the tables that the mappings need. The error lists every
-// difference, unless the database could not be queried (see IsUnavailable). If there is none, it checks
+// difference, unless the database could not be queried (see pgclient.IsUnavailable). If there is none, it checks
 // that the tables have no features that the Concerns do not allow for (see ErrUnsafeSchema).
 func (t *Target) CheckSchema(ctx context.Context) error {
 	have, unique, err := t.inspect(ctx)
 	if err != nil {
-		return schemaError(err)
+		return pgclient.SchemaError(err)
 	}
 	var errs []error
 	for _, table := range platformTables {
@@ -76,7 +81,7 @@ func (t *Target) CheckSchema(ctx context.Context) error {
 		}
 	}
 	if len(errs) > 0 {
-		return fmt.Errorf("postgres: the database schema does not match the mappings; %s\n%w", migrateHint, errors.Join(errs...))
+		return fmt.Errorf("postgres: the database schema does not match the mappings; %s\n%w", pgclient.MigrateHint, errors.Join(errs...))
 	}
 	if err := t.releases.check(ctx); err != nil {
 		return err
@@ -219,4 +224,20 @@ func fits(want, have string) bool {
 		return strings.HasPrefix(have, "character varying") && !strings.Contains(have, "(")
 	}
 	return false
+}
+
+// ErrNotMigrated is wrapped by the error for a database that has pending migrations.
+var ErrNotMigrated = errors.New("the database lacks migrations")
+
+// CheckMigrated is like Target.CheckSchema, but first requires that no migration is pending. The
+// schema does not reveal a migration that only updates rows or adds a constraint.
+func CheckMigrated(ctx context.Context, t *Target, migrations fs.FS) error {
+	pending, err := pgmigrate.Pending(ctx, t.cfg.DSN, migrations)
+	if err != nil {
+		return err
+	}
+	if len(pending) > 0 {
+		return txn.Errorf(errcode.FailedPrecondition, "%w: %s", ErrNotMigrated, strings.Join(pending, ", "))
+	}
+	return t.CheckSchema(ctx)
 }

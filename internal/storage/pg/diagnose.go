@@ -10,53 +10,13 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 // LockRemedy is the remedy for a result of Target.LockedTables.
 const LockRemedy = "wait for that transaction, or end it with pg_terminate_backend"
-
-// describeSession is the SQL expression that describes the row b of pg_stat_activity. It omits the statement, which may
-// contain row values. Without pg_read_all_stats, the transactions of other users have no start time.
-const describeSession = `format('session %s (%s)', b.pid, concat_ws(', ', 'user ' || b.usename,
-    'application ' || nullif(b.application_name, ''), nullif(b.backend_type, 'client backend'),
-    'in a transaction since ' || date_trunc('second', b.xact_start)))`
-
-// readTableLocks describes the locks, held or requested, that keep other sessions from writing to the given tables.
-const readTableLocks = `SELECT DISTINCT l.virtualtransaction, format('table %s is locked by %s', t.name, ` + describeSession + `) ||
-    coalesce((SELECT ', which waits for ' || string_agg(` + describeSession + `, ' and ' ORDER BY b.pid)
-        FROM pg_stat_activity b WHERE b.pid = ANY(pg_blocking_pids(l.pid))), '')
-FROM unnest($1::text[]) AS t(name) JOIN pg_locks l ON l.relation = to_regclass(t.name) JOIN pg_stat_activity b USING (pid)
-WHERE b.datname = current_database() AND l.mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')
-ORDER BY 2`
-
-// LockedTables describes each table that another session keeps from being written. If there is a lock, it looks again
-// after a pause, so that it does not report a short one, such as an attempt of Migrate.
-func (t *Target) LockedTables(ctx context.Context) (locked []string, err error) {
-	type lock struct{ Transaction, Text string }
-	read := func() ([]lock, error) {
-		rows, err := t.pool.Query(ctx, readTableLocks, tableNames(t.cfg.Mappings))
-		if err != nil {
-			return nil, err
-		}
-		return pgx.CollectRows(rows, pgx.RowToStructByPos[lock])
-	}
-	var after []lock
-	before, err := read()
-	if len(before) > 0 {
-		_ = supervise.Sleep(ctx, longLockTimeout+lockTimeout)
-		after, err = read()
-	}
-	if err != nil {
-		return nil, fmt.Errorf("postgres: read the locks: %w", Describe(err))
-	}
-	for _, l := range after {
-		if slices.ContainsFunc(before, func(b lock) bool { return b.Transaction == l.Transaction }) {
-			locked = append(locked, l.Text)
-		}
-	}
-	return locked, nil
-}
 
 // CheckReads runs the queries of Load on every table, for no keys, and returns the first error. It ignores an index
 // that is being built and a table that this role may not read, because other processes do not depend on either.
@@ -69,7 +29,7 @@ func CheckReads(ctx context.Context, t *Target) error {
 		if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == "42501" { // insufficient_privilege
 			continue
 		}
-		if err != nil && !NeedsIndex(err) {
+		if err != nil && txn.AsError(err).Details[errdetail.Backfill] == "" {
 			return err
 		}
 	}
@@ -84,11 +44,24 @@ func Diagnose(err error) (cause, remedy string) {
 	case errors.Is(err, errAbandoned):
 		return errAbandoned.Error(), "stop that server, and make the address lead to the current primary; see the runbook storage-lag"
 	case !ok:
-	case classify(err) == classSchema:
+	case pgclient.Classify(err) == classSchema:
 		return e.Message, `the tables do not match the program: run "db migrate", or replace the processes with the ` +
 			`release that the tables were migrated for`
 	case e.Code == "53100":
 		return "its disk is full", "free or add disk space on the database server"
 	}
 	return "", ""
+}
+
+// CheckPooler reports whether the target's address leads to a connection pooler. It returns an error
+// if that pooler cannot run two transactions at once, which migrations require.
+func CheckPooler(ctx context.Context, t *Target) (pooled bool, err error) {
+	err = pgx.BeginFunc(ctx, t.pool, func(tx pgx.Tx) error {
+		pooled = pgclient.IsPooled(tx.Conn())
+		return pgclient.CheckSpare(ctx, t.pool, tx)
+	})
+	if err != nil {
+		return pooled, fmt.Errorf("postgres: %w", pgclient.Describe(err))
+	}
+	return pooled, nil
 }

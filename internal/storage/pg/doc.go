@@ -7,9 +7,9 @@
 //	w, err := writer.New(writer.Config{Target: target, …})
 //
 // Each Concern has a table with the columns of its mapping and two more: the instance's version and
-// the time of its last change. Migrate creates the platform's tables and runs the application's
-// migrations. Schema returns the statements that create a mapping's tables, as a starting point for
-// a migration. InstallGuards then protects them against writes by other programs.
+// the time of its last change. Schema returns the statements that create a mapping's tables, as a starting
+// point for a migration, which package pgmigrate runs. InstallGuards then protects them against writes
+// by other programs. Package pgclient makes the connections, and package pgdump the dumps.
 //
 // A small update takes two round trips. The first is a pipeline that begins the transaction, advances
 // the position by compare-and-set, and upserts and deletes each table's rows, in the order of the

@@ -13,29 +13,27 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-// byHand prefixes each line of a draft that needs manual attention. Migrate rejects a migration
-// that contains such a line.
-const byHand = "-- To be done by hand: "
-
 // Draft returns a migration that adds the tables and columns that the mappings need and the database
 // lacks, or "" if none is missing. DraftIndexes adds indexes to existing tables. New columns default to the stored form of an
 // unset field, both for existing rows and for rows that an older program continues to write.
 //
-// Ambiguous changes are left to the user, as marked lines that Migrate rejects: possible renames,
+// Ambiguous changes are left to the user, as marked lines that pgmigrate.Up rejects: possible renames,
 // changed column types, and the value of a new child table column in existing rows.
 func (t *Target) Draft(ctx context.Context) (string, error) {
 	have, unique, err := t.inspect(ctx)
 	if err != nil {
-		return "", schemaError(err)
+		return "", pgclient.SchemaError(err)
 	}
 	orphanTables, err := findOrphanTables(ctx, t.pool, t.cfg.Mappings)
 	if err != nil {
-		return "", schemaError(err)
+		return "", pgclient.SchemaError(err)
 	}
 	var up, down strings.Builder
 	for _, m := range t.cfg.Mappings {
@@ -53,7 +51,7 @@ func (t *Target) Draft(ctx context.Context) (string, error) {
 					fmt.Fprintf(&up,
 						"%stable %s is new, or was renamed from %s, which no Concern uses now. If it is new, delete this line; "+
 							"if not, delete this migration, and keep the table with the option (rkcy.v1.concern).table\n",
-						byHand, w.table, strings.Join(orphanTables, " or "))
+						pgmigrate.ByHand, w.table, strings.Join(orphanTables, " or "))
 				}
 				if i == 0 {
 					pgtype.CreateTable(&up, w.table, w.spelled(), "")
@@ -89,11 +87,11 @@ const readPartitioned = `SELECT t.name FROM unnest($1::text[]) AS t(name) JOIN p
 func (t *Target) DraftIndexes(ctx context.Context) (string, error) {
 	have, _, err := t.inspect(ctx)
 	if err != nil {
-		return "", schemaError(err)
+		return "", pgclient.SchemaError(err)
 	}
 	partitioned, err := queryNames(ctx, t.pool, readPartitioned, slices.Collect(maps.Keys(have)))
 	if err != nil {
-		return "", schemaError(err)
+		return "", pgclient.SchemaError(err)
 	}
 	var up, down strings.Builder
 	add := func(m storage.Mapping, table, definition string) {
@@ -123,7 +121,7 @@ func (t *Target) DraftIndexes(ctx context.Context) (string, error) {
 		}
 		indexes, err := missingIndexes(ctx, t.pool, m)
 		if err != nil {
-			return "", schemaError(err)
+			return "", pgclient.SchemaError(err)
 		}
 		for _, columns := range indexes {
 			add(m, nameOf(m), "("+columns+")")
@@ -227,10 +225,10 @@ func (w wantedTable) draft(up, down *strings.Builder, concern string, have []fou
 			// Renaming the column would stop the running program.
 			fmt.Fprintf(up, "%scolumn %s of table %s is new, or its field was renamed. "+
 				"A renamed field keeps its column: delete this migration, and give the field the option\n%s"+
-				"-- If the field is new, replace these lines with\n--   %s", byHand, c.Name, w.table, renamed.String(), add)
+				"-- If the field is new, replace these lines with\n--   %s", pgmigrate.ByHand, c.Name, w.table, renamed.String(), add)
 			down.WriteString(drop)
 		case !known:
-			fmt.Fprintf(up, "%schoose a value for existing rows in column %s of table %s\n--   %s", byHand, c.Name, w.table, add)
+			fmt.Fprintf(up, "%schoose a value for existing rows in column %s of table %s\n--   %s", pgmigrate.ByHand, c.Name, w.table, add)
 			down.WriteString(drop)
 		default:
 			up.WriteString(add)
@@ -248,7 +246,7 @@ func (w wantedTable) draft(up, down *strings.Builder, concern string, have []fou
 			`%[1]sconverting column %[3]s locks and rewrites table %[2]s, and programs that expect jsonb can no `+
 				`longer use it. Stop them, drop any index on the column, and delete this line
 ALTER TABLE %[2]s ALTER COLUMN %[3]s TYPE timestamptz USING (left(rtrim(%[3]s #>> '{}', 'Z'), 26) || 'Z')::timestamptz;
-`, byHand, table, pgtype.Quote(c.Name))
+`, pgmigrate.ByHand, table, pgtype.Quote(c.Name))
 		fmt.Fprintf(down,
 			`ALTER TABLE %[1]s ALTER COLUMN %[2]s TYPE jsonb USING to_jsonb((to_json(%[2]s AT TIME ZONE 'UTC') #>> '{}') || 'Z');
 `, table, pgtype.Quote(c.Name))
@@ -258,7 +256,7 @@ ALTER TABLE %[2]s ALTER COLUMN %[3]s TYPE timestamptz USING (left(rtrim(%[3]s #>
 		fmt.Fprintf(down, "ALTER TABLE %s ALTER COLUMN %s DROP DEFAULT;\n", table, pgtype.Quote(name))
 	}
 	for _, rest := range w.differences(concern, have, unique) {
-		fmt.Fprintf(up, "%s%s\n", byHand, rest)
+		fmt.Fprintf(up, "%s%s\n", pgmigrate.ByHand, rest)
 	}
 }
 

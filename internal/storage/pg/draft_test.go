@@ -18,6 +18,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
@@ -57,13 +58,13 @@ func TestDraft(t *testing.T) {
 	use := func(file, text string) {
 		t.Helper()
 		migrations[file] = &fstest.MapFile{Data: []byte(text)}
-		if _, err := pg.Migrate(t.Context(), dsn, migrations, nil); err != nil {
+		if _, err := pgmigrate.Up(t.Context(), dsn, migrations, nil); err != nil {
 			t.Fatalf("%v\n%s", err, text)
 		}
 	}
 	kind := storagetest.NewKind()
 	own := kind.ChildMapping(storagetest.WithChildren, "own")
-	if _, err := pg.Migrate(t.Context(), dsn, nil, nil); err != nil {
+	if _, err := pgmigrate.Up(t.Context(), dsn, nil, nil); err != nil {
 		t.Fatal(err)
 	}
 	old := open(before, own)
@@ -139,7 +140,7 @@ func TestDraftFlagsPossibleRenames(t *testing.T) {
 	open := func(m storage.Mapping) *pg.Target { return openOne(t, dsn, m) }
 	migrations := fstest.MapFS{"00001_first.sql": {Data: []byte("-- +goose Up\n" + pg.Schema(before))}}
 	migrate := func() error {
-		_, err := pg.Migrate(t.Context(), dsn, migrations, nil)
+		_, err := pgmigrate.Up(t.Context(), dsn, migrations, nil)
 		return err
 	}
 	if err := migrate(); err != nil {
@@ -213,7 +214,7 @@ func TestDraftSuspectsNoRenameOfPlatformTables(t *testing.T) {
 		for _, m := range unused {
 			schema += pg.Schema(m)
 		}
-		if _, err := pg.Migrate(t.Context(), dsn, fstest.MapFS{"00001_unused.sql": {Data: []byte(schema)}}, nil); err != nil {
+		if _, err := pgmigrate.Up(t.Context(), dsn, fstest.MapFS{"00001_unused.sql": {Data: []byte(schema)}}, nil); err != nil {
 			t.Fatal(err)
 		}
 		target, err := pg.Open(pg.Config{DSN: dsn, Mappings: []storage.Mapping{table(added)}})
@@ -238,7 +239,7 @@ func TestDraftAddsPlatformColumnsToExistingTable(t *testing.T) {
 				"INSERT INTO hero VALUES ('h1', 'Anna');\n"),
 		},
 	}
-	if _, err := pg.Migrate(t.Context(), dsn, migrations, nil); err != nil {
+	if _, err := pgmigrate.Up(t.Context(), dsn, migrations, nil); err != nil {
 		t.Fatal(err)
 	}
 	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: []storage.Mapping{m}})
@@ -251,7 +252,7 @@ func TestDraftAddsPlatformColumnsToExistingTable(t *testing.T) {
 		t.Fatal(err)
 	}
 	migrations["00002_draft.sql"] = &fstest.MapFile{Data: []byte(text)}
-	if _, err := pg.Migrate(t.Context(), dsn, migrations, nil); err != nil {
+	if _, err := pgmigrate.Up(t.Context(), dsn, migrations, nil); err != nil {
 		t.Fatalf("%v\n%s", err, text)
 	}
 	found, err := target.Load(t.Context(), "hero", []string{"h1"})
@@ -268,7 +269,7 @@ func TestDraftKeepsColumnOfRemovedField(t *testing.T) {
 	after, parse := hero(t, "string id = 1; reserved 2; string name = 3;")
 	dsn := devpostgres.Test(t).NewDatabase(t)
 	migrations := fstest.MapFS{"00001_first.sql": {Data: []byte("-- +goose Up\n" + pg.Schema(before))}}
-	if _, err := pg.Migrate(t.Context(), dsn, migrations, nil); err != nil {
+	if _, err := pgmigrate.Up(t.Context(), dsn, migrations, nil); err != nil {
 		t.Fatal(err)
 	}
 	open := func(m storage.Mapping) *pg.Target { return openOne(t, dsn, m) }
@@ -278,7 +279,7 @@ func TestDraftKeepsColumnOfRemovedField(t *testing.T) {
 		t.Fatal(err)
 	}
 	migrations["00002_gone.sql"] = &fstest.MapFile{Data: []byte(text)}
-	if _, err := pg.Migrate(t.Context(), dsn, migrations, nil); err != nil {
+	if _, err := pgmigrate.Up(t.Context(), dsn, migrations, nil); err != nil {
 		t.Fatalf("%v\n%s", err, text)
 	}
 	if err := target.CheckSchema(t.Context()); err != nil {
@@ -311,7 +312,7 @@ func TestDraftConvertsTimestampFromJSON(t *testing.T) {
 	}
 	dsn := devpostgres.Test(t).NewDatabase(t)
 	migrations := fstest.MapFS{"00001_first.sql": {Data: []byte(first)}}
-	if _, err := pg.Migrate(t.Context(), dsn, migrations, nil); err != nil {
+	if _, err := pgmigrate.Up(t.Context(), dsn, migrations, nil); err != nil {
 		t.Fatal(err)
 	}
 	target := openOne(t, dsn, m)
@@ -324,7 +325,7 @@ func TestDraftConvertsTimestampFromJSON(t *testing.T) {
 	migrations["00002_born.sql"] = &fstest.MapFile{Data: []byte(up)}
 	migrations["00003_back.sql"] = &fstest.MapFile{Data: []byte("-- +goose Up" + down)}
 	migrations["00004_again.sql"] = &fstest.MapFile{Data: []byte(up)}
-	if _, err := pg.Migrate(t.Context(), dsn, migrations, nil); err != nil {
+	if _, err := pgmigrate.Up(t.Context(), dsn, migrations, nil); err != nil {
 		t.Fatalf("%v\n%s", err, text)
 	}
 	if err := target.CheckSchema(t.Context()); err != nil {
@@ -347,7 +348,7 @@ func TestDraftIndexesPartitionedTable(t *testing.T) {
 	dsn := devpostgres.Test(t).NewDatabase(t)
 	first := "-- +goose Up\n" + strings.Replace(pg.Schema(m), ");", ") PARTITION BY HASH (id);", 1)
 	migrations := fstest.MapFS{"00001_first.sql": {Data: []byte(first)}}
-	if _, err := pg.Migrate(t.Context(), dsn, migrations, nil); err != nil {
+	if _, err := pgmigrate.Up(t.Context(), dsn, migrations, nil); err != nil {
 		t.Fatal(err)
 	}
 	m.Indexes = []string{"level, id"}
@@ -356,7 +357,7 @@ func TestDraftIndexesPartitionedTable(t *testing.T) {
 		t.Fatalf("the draft is %q, %v", text, err)
 	}
 	migrations["00002_indexes.sql"] = &fstest.MapFile{Data: []byte(text)}
-	if _, err := pg.Migrate(t.Context(), dsn, migrations, nil); err != nil {
+	if _, err := pgmigrate.Up(t.Context(), dsn, migrations, nil); err != nil {
 		t.Fatalf("%v\n%s", err, text)
 	}
 }

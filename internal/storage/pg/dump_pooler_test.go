@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/pgbouncer"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -13,7 +14,7 @@ import (
 
 func TestDumpRefusesPoolerInTransactionMode(t *testing.T) {
 	dsn := devpostgres.Test(t).NewDatabase(t)
-	must[[]string](t)(Migrate(t.Context(), dsn, nil, nil))
+	must[[]string](t)(pgmigrate.Up(t.Context(), dsn, nil, nil))
 	file := filepath.Join(t.TempDir(), "dump")
 	for _, setting := range []string{"server_round_robin = 0", "server_round_robin = 1"} {
 		_, _, err := Dump(t.Context(), openBare(t, pgbouncer.Start(t, dsn, 4, setting).DSN()), file)

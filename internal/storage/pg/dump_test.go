@@ -5,12 +5,14 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/pgbin"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgdump"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -23,38 +25,11 @@ func openBare(t *testing.T, dsn string) *Target {
 	return target
 }
 
-func TestLibpqConnectionHasNoSecretsOrDriverParameters(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "password")
-	if err := os.WriteFile(file, []byte(secret+" it's\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	const want = `connect_timeout='30' dbname='it\'s' host='one,two' options='-c work_mem=8MB -c role=owner' ` +
-		`port='1,2' sslmode='prefer' target_session_attrs='primary' user='me' `
-	for _, dsn := range []string{
-		"postgres://me:" + secret + "?@one:1,two:2/it's?sslmode=prefer&pool_max_conns=3&default_query_exec_mode=exec&" +
-			"role=owner&options=-c%20work_mem%3D8MB&sslpassword=" + secret + "&password_file=" + file,
-		`host=one,two port=1,2 user=me password='` + secret + ` sslmode=disable' dbname=it\'s sslmode = prefer ` +
-			`statement_cache_capacity=0 role=owner options='-c work_mem=8MB' sslpassword=` + secret + " password_file=" + file,
-	} {
-		got, err := libpqConnectionOf(dsn)
-		if err != nil || got.conninfo != want || got.sslPassword != secret || !slices.Contains(got.env, "PGPASSWORD="+secret+" it's") {
-			t.Errorf("%s:\ngot  %+v (%v)\nwant %s", dsn, got, err, want)
-		}
-	}
-}
-
-func TestLibpqConnectionTrustsSystemAuthorities(t *testing.T) {
-	if got, err := libpqConnectionOf("postgres://me@db/name?sslmode=verify-full"); err != nil ||
-		!strings.Contains(got.conninfo, "sslrootcert=") {
-		t.Errorf("the connection is %q, want one with sslrootcert (%v)", got.conninfo, err)
-	}
-}
-
 // The programs connect with TLS and a password file, as a role that is not a superuser.
 func TestDumpAndRestoreAsOwner(t *testing.T) {
 	g := newGuarded(t)
-	dsn := g.at(url.User("owner"), passwordFile, g.file, "pool_max_conns", "3", "sslpassword", "unused")
-	must[[]string](t)(Migrate(t.Context(), dsn, nil, nil))
+	dsn := g.at(url.User("owner"), pgclient.PasswordFile, g.file, "pool_max_conns", "3", "sslpassword", "unused")
+	must[[]string](t)(pgmigrate.Up(t.Context(), dsn, nil, nil))
 	target := openBare(t, dsn)
 	want := sink.Position{Log: sink.Log{Platform: "game", Environment: "test", ID: "own"}, CutNumber: 7}
 	if err := target.Apply(t.Context(), sink.Update{To: want}); err != nil {
@@ -65,18 +40,18 @@ func TestDumpAndRestoreAsOwner(t *testing.T) {
 	if err != nil || at.Log != want.Log || at.CutNumber != want.CutNumber {
 		t.Fatalf("the dump is at %+v, want %+v (%v)", at, want, err)
 	}
-	if err := Restore(t.Context(), target, file, version); !errors.Is(err, ErrNotEmpty) {
-		t.Fatalf("restore to the same database: error %v, want %v", err, ErrNotEmpty)
+	if err := target.Dumps().Restore(t.Context(), file, version); !errors.Is(err, pgdump.ErrNotEmpty) {
+		t.Fatalf("restore to the same database: error %v, want %v", err, pgdump.ErrNotEmpty)
 	}
 
 	// A dump that breaks off leaves the database empty. The other server has no role "owner".
 	other := openBare(t, devpostgres.Test(t).NewDatabase(t))
 	content := must[[]byte](t)(os.ReadFile(file))
 	g.put(file+".short", string(content[:len(content)-20]))
-	if err := Restore(t.Context(), other, file+".short", version); err == nil || !strings.Contains(err.Error(), "pg_restore") {
+	if err := other.Dumps().Restore(t.Context(), file+".short", version); err == nil || !strings.Contains(err.Error(), "pg_restore") {
 		t.Fatalf("restore of a truncated dump: error %v, want one from pg_restore", err)
 	}
-	if err := Restore(t.Context(), other, file, version); err != nil {
+	if err := other.Dumps().Restore(t.Context(), file, version); err != nil {
 		t.Fatal(err)
 	}
 	if at, err := other.Position(t.Context()); err != nil || at.Log != want.Log || at.CutNumber != want.CutNumber {
@@ -95,7 +70,7 @@ func TestCheckRestoreRejectsClientThatIsTooNew(t *testing.T) {
 	target := openBare(t, devpostgres.Test(t).NewDatabase(t))
 	t.Setenv(pgbin.Env, dir) // after the server has started, because it would look for its binaries there
 	_, rejected := target.pool.Exec(t.Context(), "SET transaction_timeout = 0")
-	switch err := CheckRestore(t.Context(), target, 15); {
+	switch err := target.Dumps().CheckRestore(t.Context(), 15); {
 	case rejected == nil && err != nil:
 		t.Errorf("the server accepts the statement, but the restore is rejected: %v", err)
 	case rejected != nil &&

@@ -8,6 +8,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -92,7 +94,7 @@ func Eject(ctx context.Context, t *Target, beforeCommit func() error) (dropped [
 		if err != nil {
 			return err
 		}
-		if dropped, err = queryNames(ctx, tx, readOwnTables, append([]string{platformVersions, applicationVersions},
+		if dropped, err = queryNames(ctx, tx, readOwnTables, append([]string{pgmigrate.PlatformVersions, pgmigrate.ApplicationVersions},
 			platformTables...)); err != nil {
 			return err
 		}
@@ -111,10 +113,10 @@ func Eject(ctx context.Context, t *Target, beforeCommit func() error) (dropped [
 		return dropped, nil
 	case txn.CodeOf(err) == errcode.FailedPrecondition:
 		return nil, err
-	case classify(err) == classUnavailable, classify(err) == classRetry:
-		return nil, unavailable(fmt.Errorf("postgres: eject: %w", Describe(err)))
+	case pgclient.Classify(err) == pgclient.ClassUnavailable, pgclient.Classify(err) == classRetry:
+		return nil, pgclient.Unavailable(fmt.Errorf("postgres: eject: %w", pgclient.Describe(err)))
 	}
-	return nil, txn.Errorf(errcode.FailedPrecondition, "postgres: eject: %w", Describe(err))
+	return nil, txn.Errorf(errcode.FailedPrecondition, "postgres: eject: %w", pgclient.Describe(err))
 }
 
 // Empty deletes all rows from the mapped tables and the platform's state tables, in one
@@ -147,7 +149,7 @@ func (t *Target) empty(ctx context.Context, transact func(context.Context, func(
 		return err
 	})
 	if err != nil {
-		return fmt.Errorf("postgres: empty %s: %w", strings.Join(names, ", "), Describe(err))
+		return fmt.Errorf("postgres: empty %s: %w", strings.Join(names, ", "), pgclient.Describe(err))
 	}
 	return nil
 }

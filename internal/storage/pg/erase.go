@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 )
 
 const (
@@ -29,7 +30,7 @@ func (e Eraser) DeleteExpired(ctx context.Context, window time.Duration, since t
 	for deleted := int64(eraseBatch); deleted == eraseBatch; {
 		tag, err := e.Target.pool.Exec(ctx, deleteOutcomes, window+idempotency.ExpiryMargin, since, eraseBatch)
 		if err != nil {
-			return fmt.Errorf("postgres: delete expired rows of %s: %w", outcomeTable, Describe(err))
+			return fmt.Errorf("postgres: delete expired rows of %s: %w", outcomeTable, pgclient.Describe(err))
 		}
 		deleted = tag.RowsAffected()
 	}
@@ -40,7 +41,7 @@ func (e Eraser) DeleteExpired(ctx context.Context, window time.Duration, since t
 // off, so that an erasure cannot find them.
 func (e Eraser) Before(ctx context.Context, at time.Time) (records bool, err error) {
 	if err := e.Target.pool.QueryRow(ctx, selectBefore, at).Scan(&records); err != nil {
-		return false, fmt.Errorf("postgres: %w", Describe(err))
+		return false, fmt.Errorf("postgres: %w", pgclient.Describe(err))
 	}
 	return records, nil
 }
@@ -48,7 +49,7 @@ func (e Eraser) Before(ctx context.Context, at time.Time) (records bool, err err
 // Record notes that the database has been through the erasures with the given IDs.
 func (e Eraser) Record(ctx context.Context, ids ...string) error {
 	if _, err := e.Target.pool.Exec(ctx, insertErasures, ids); err != nil {
-		return fmt.Errorf("postgres: write %s: %w", erasureTable, Describe(err))
+		return fmt.Errorf("postgres: write %s: %w", erasureTable, pgclient.Describe(err))
 	}
 	return nil
 }
@@ -56,7 +57,7 @@ func (e Eraser) Record(ctx context.Context, ids ...string) error {
 // MissingErasures returns those of the IDs that have not been passed to Record.
 func (e Eraser) MissingErasures(ctx context.Context, ids []string) (missing []string, err error) {
 	if err := e.Target.pool.QueryRow(ctx, selectMissing, ids).Scan(&missing); err != nil {
-		return nil, fmt.Errorf("postgres: read %s: %w", erasureTable, Describe(err))
+		return nil, fmt.Errorf("postgres: read %s: %w", erasureTable, pgclient.Describe(err))
 	}
 	return missing, nil
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
@@ -75,7 +76,7 @@ func TestSchemaEvolution(t *testing.T) {
 	after, parseAfter := hero(t, "string id = 1; string name = 2; int64 level = 3; optional string title = 4; "+
 		"repeated string skills = 5; Place home = 6;")
 	dsn := devpostgres.Test(t).NewDatabase(t)
-	if _, err := pg.Migrate(t.Context(), dsn, nil, nil); err != nil {
+	if _, err := pgmigrate.Up(t.Context(), dsn, nil, nil); err != nil {
 		t.Fatal(err)
 	}
 	conn, err := pgx.Connect(t.Context(), dsn)
@@ -151,7 +152,7 @@ func TestFieldsOfNewerPrograms(t *testing.T) {
 	before, _ := heroAt(t, fields+"reserved 9;", "string city = 1;")
 	_, parse := heroAt(t, fields+"string gone = 9; int64 level = 10;", "string city = 1; string zip = 2;")
 	dsn := devpostgres.Test(t).NewDatabase(t)
-	if _, err := pg.Migrate(t.Context(), dsn, nil, nil); err != nil {
+	if _, err := pgmigrate.Up(t.Context(), dsn, nil, nil); err != nil {
 		t.Fatal(err)
 	}
 	conn, err := pgx.Connect(t.Context(), dsn)

@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
 )
 
@@ -21,7 +22,7 @@ func ExampleSchema() {
 
 // This example hides the password in a DSN for logging.
 func ExampleRedact() {
-	fmt.Println(pg.Redact("postgres://bank:secret@127.0.0.1:5432/bank"))
+	fmt.Println(pgclient.Redact("postgres://bank:secret@127.0.0.1:5432/bank"))
 	// Output:
 	// postgres://bank:***@127.0.0.1:5432/bank
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
 
@@ -106,7 +107,7 @@ func (t *table) queueUnreferenced(work *pgx.Batch, k foreignKey, condition strin
 			return rows.Err()
 		}
 		return &pgconn.PgError{
-			Severity: "ERROR", Code: foreignKeyViolation, Message: problem, Detail: string(rows.RawValues()[0]),
+			Severity: "ERROR", Code: pgclient.ForeignKeyViolation, Message: problem, Detail: string(rows.RawValues()[0]),
 			TableName: k.table, ConstraintName: k.name,
 		}
 	})

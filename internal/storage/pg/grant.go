@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -57,7 +58,7 @@ const notGranted = "01007"
 
 // Grant runs statements in one transaction. It fails if any GRANT has no effect.
 func Grant(ctx context.Context, dsn string, statements []string) error {
-	pool, err := ParseDSN(dsn)
+	pool, err := pgclient.ParseDSN(dsn)
 	if err != nil {
 		return txn.Errorf(errcode.InvalidArgument, "postgres: grant: %w", err)
 	}
@@ -97,9 +98,9 @@ func grantError(err error) error {
 	if txn.CodeOf(err) == errcode.FailedPrecondition {
 		return err // created by Grant, not by the database
 	}
-	err = fmt.Errorf("postgres: grant: %w", Describe(err))
-	if c := classify(err); c == classUnavailable || c == classRetry {
-		return unavailable(err)
+	err = fmt.Errorf("postgres: grant: %w", pgclient.Describe(err))
+	if c := pgclient.Classify(err); c == pgclient.ClassUnavailable || c == pgclient.ClassRetry {
+		return pgclient.Unavailable(err)
 	}
 	return txn.Errorf(errcode.FailedPrecondition, "%w", err)
 }

@@ -6,6 +6,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
 
@@ -14,11 +16,6 @@ const (
 	// tables that were created for the platform. Imported tables, which predate the platform, use guardFunction
 	// instead.
 	ownGuard = "rkcy_write_guard"
-	// migrationClient is the application_name of migration sessions, whose inserts ownGuard allows.
-	// Migrations do not use guardSetting, because a connection pooler does not preserve it across
-	// transactions. A pooler can leak the name to clients that set none, so ownGuard honors it only while migrationLock
-	// is held.
-	migrationClient = "rkcy migrate"
 	// passGuard lets the rest of a transaction write to guarded tables.
 	passGuard = "SELECT set_config('" + guardSetting + "', 'on', true)"
 	// guardLock is the advisory lock that serializes the installation of guards.
@@ -30,8 +27,8 @@ const (
 BEGIN
     ` + recordInsert + `
     IF current_setting('` + guardSetting + `', true) IS DISTINCT FROM 'on' THEN
-        IF current_setting('application_name') = '` + migrationClient + `' THEN
-            IF NOT pg_try_advisory_xact_lock_shared(` + migrationLock + `) THEN
+        IF current_setting('application_name') = '` + pgmigrate.Client + `' THEN
+            IF NOT pg_try_advisory_xact_lock_shared(` + pgmigrate.Lock + `) THEN
                 IF TG_OP = 'INSERT' THEN
                     RETURN NULL;
                 END IF;
@@ -114,7 +111,7 @@ func Unguarded(ctx context.Context, t *Target) ([]string, error) {
 	tables, _ := ownGuards(t.cfg.Mappings)
 	selected, err := queryNames(ctx, t.pool, readUnguarded, tables)
 	if err != nil {
-		return nil, fmt.Errorf("postgres: inspect the write guards: %w", Describe(err))
+		return nil, fmt.Errorf("postgres: inspect the write guards: %w", pgclient.Describe(err))
 	}
 	return selected, nil
 }
@@ -139,14 +136,15 @@ func InstallGuards(ctx context.Context, t *Target) error {
 	// Use a transaction per table, because locking several could deadlock with a storage worker.
 	for _, table := range missing {
 		install := fmt.Sprintf("SELECT pg_advisory_xact_lock(%d); %s; %s", int64(guardLock), createOwnGuard, create[table])
-		err := reportBlockers(ctx, t.pool, t.cfg.Logger, func() error {
-			return retryLocks(ctx, func(limit string) error {
+		err := pgmigrate.ReportBlockers(ctx, t.pool, t.cfg.Logger, func() error {
+			return pgmigrate.RetryLocks(ctx, func(limit string) error {
 				_, err := t.pool.Exec(ctx, limit+install)
 				return err
 			})
 		})
 		if err != nil {
-			return fmt.Errorf("postgres: install the write guard of table %s, which only its owner may do: %w", table, Describe(err))
+			return fmt.Errorf("postgres: install the write guard of table %s, which only its owner may do: %w",
+				table, pgclient.Describe(err))
 		}
 	}
 	return nil

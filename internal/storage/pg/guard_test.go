@@ -5,6 +5,7 @@ import (
 	"testing"
 	"testing/fstest"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
@@ -54,7 +55,7 @@ func TestGuardRejectsOtherPrograms(t *testing.T) {
 		}
 	}
 	wantGuarded(t, target, "UPDATE first SET rkcy_version = 1", true)
-	wantGuarded(t, target, "SET LOCAL application_name = '"+migrationClient+"'; DELETE FROM first", true) // no migration is running
+	wantGuarded(t, target, "SET LOCAL application_name = '"+pgmigrate.Client+"'; DELETE FROM first", true) // no migration is running
 	if err := target.Empty(t.Context()); err != nil {
 		t.Error(err)
 	}
@@ -68,7 +69,7 @@ func TestGuardRejectsOtherPrograms(t *testing.T) {
 	// Processors and standbys hold the rows in memory, so a migration must not change them by accident.
 	for _, sql := range []string{"UPDATE first SET flag = true;", "DELETE FROM own_word;", "TRUNCATE first;"} {
 		files["00002_data.sql"] = &fstest.MapFile{Data: []byte("-- +goose Up\n" + sql)}
-		if _, err := Migrate(t.Context(), target.cfg.DSN, files, nil); err == nil || !strings.Contains(err.Error(), "use a job") {
+		if _, err := pgmigrate.Up(t.Context(), target.cfg.DSN, files, nil); err == nil || !strings.Contains(err.Error(), "use a job") {
 			t.Errorf("a migration with %q: %v, want a refusal that names the remedy", sql, err)
 		}
 	}
@@ -79,7 +80,7 @@ ALTER TABLE first ALTER "order" TYPE bigint, DROP big;`)}
 	files["00003_more.sql"] = &fstest.MapFile{
 		Data: []byte("-- +goose NO TRANSACTION\n-- +goose Up\nINSERT INTO own_word SELECT * FROM own_word;\n"),
 	}
-	if applied, err := Migrate(t.Context(), target.cfg.DSN, files, nil); err != nil || len(applied) != 2 {
+	if applied, err := pgmigrate.Up(t.Context(), target.cfg.DSN, files, nil); err != nil || len(applied) != 2 {
 		t.Errorf("applied %v, want both migrations (%v)", applied, err)
 	}
 }

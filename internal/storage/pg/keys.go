@@ -6,6 +6,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -70,7 +71,7 @@ func (t *Target) TableVersions(ctx context.Context) (map[string]string, error) {
 		})
 	}
 	if err != nil {
-		return nil, fmt.Errorf("postgres: inspect the write guards: %w", Describe(err))
+		return nil, fmt.Errorf("postgres: inspect the write guards: %w", pgclient.Describe(err))
 	}
 	return tableVersions, nil
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
@@ -21,7 +22,7 @@ func TestTableVersionChangesWheneverOtherProgramsMayHaveInserted(t *testing.T) {
 		t.Helper()
 		tableVersions, err := target.TableVersions(t.Context())
 		if got := tableVersions["thing"]; err != nil || (got != "") != present || (got != last) != changed {
-			t.Errorf("after %s: table version %q, previously %q (%v); want present: %v, changed: %v", after, got, last, err, present, changed)
+			t.Errorf("after %s: version %q, previously %q (%v); want present: %v, changed: %v", after, got, last, err, present, changed)
 		}
 		last = tableVersions["thing"]
 	}
@@ -54,7 +55,7 @@ func TestTableVersionChangesWheneverOtherProgramsMayHaveInserted(t *testing.T) {
 	want("a rewrite of the keys", true, true)
 	files := migrations(mappings)
 	files["00002_data.sql"] = &fstest.MapFile{Data: []byte("-- +goose Up\n" + insert + ";\n")}
-	if _, err := Migrate(t.Context(), target.cfg.DSN, files, nil); err != nil {
+	if _, err := pgmigrate.Up(t.Context(), target.cfg.DSN, files, nil); err != nil {
 		t.Fatal(err)
 	}
 	want("an insert by a migration", true, true)

@@ -16,6 +16,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -112,7 +113,7 @@ func (l *lister) withTimeout(ctx context.Context, fn func(context.Context, *pgxp
 		defer cancel()
 		err := fn(limited, conn)
 		expired := err != nil && limited.Err() != nil && ctx.Err() == nil
-		if e, ok := errors.AsType[*pgconn.PgError](err); expired || (ok && e.Code == queryCanceled) {
+		if e, ok := errors.AsType[*pgconn.PgError](err); expired || (ok && e.Code == pgclient.QueryCanceled) {
 			return txn.Errorf(errcode.DeadlineExceeded,
 				"the list was canceled, because it may take at most %v; use a simpler filter or one that has an index, "+
 					"or try again when the database is less busy", l.timeout).With(errdetail.Field, "filter")

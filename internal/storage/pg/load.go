@@ -15,6 +15,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -109,7 +110,7 @@ func (l *loader) guarded(ctx context.Context, name string, read func(context.Con
 	switch {
 	case errors.Is(caller.Err(), context.Canceled), hurried && caller.Err() != nil:
 		l.breaker.leave(unknown)
-	case classify(err) == classUnavailable || errors.Is(ctx.Err(), context.DeadlineExceeded):
+	case pgclient.Classify(err) == pgclient.ClassUnavailable || errors.Is(ctx.Err(), context.DeadlineExceeded):
 		// The pool's other connections may be dead too, so close them. After a failover, new
 		// connections can reach the new primary. A reset also discards connections that are being opened,
 		// so skip it if the read seems to have waited for one. Otherwise, no slow connection would survive.
@@ -127,8 +128,8 @@ func again(err error) bool {
 	if _, ok := errors.AsType[*txn.Error](err); ok {
 		return false
 	}
-	c := classify(err)
-	return c == classUnavailable || c == classRetry
+	c := pgclient.Classify(err)
+	return c == pgclient.ClassUnavailable || c == pgclient.ClassRetry
 }
 
 // storable reports whether a text column can hold s. If not, no row contains s, and querying for it

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 )
 
@@ -59,7 +60,7 @@ func TestMigrationYieldsToOtherSessions(t *testing.T) {
 			log, done := make(logLines, 10), make(chan error, 1)
 			go func() {
 				app := fstest.MapFS{"00001_a.sql": file(c.migration)}
-				_, err := Migrate(t.Context(), dsn, app, slog.New(slog.NewTextHandler(log, nil)))
+				_, err := pgmigrate.Up(t.Context(), dsn, app, slog.New(slog.NewTextHandler(log, nil)))
 				done <- err
 			}()
 			for line := ""; !strings.Contains(line, session) || !strings.Contains(line, "application report"); {
@@ -97,7 +98,7 @@ func TestMigrationRebuildsInvalidIndex(t *testing.T) {
 			}
 		}
 	}()
-	_, err := Migrate(ctx, dsn, app, slog.New(slog.NewTextHandler(log, nil)))
+	_, err := pgmigrate.Up(ctx, dsn, app, slog.New(slog.NewTextHandler(log, nil)))
 	close(log)
 	if err == nil || !strings.Contains(err.Error(), "00001_a.sql") || !strings.Contains(err.Error(), session) {
 		t.Fatalf("the error does not name the migration and %q: %v", session, err)
@@ -107,7 +108,7 @@ func TestMigrationRebuildsInvalidIndex(t *testing.T) {
 	end()
 	const valid = "DO $$ BEGIN ASSERT (SELECT indisvalid FROM pg_index WHERE indexrelid = 's.by_n'::regclass) = %t; END $$"
 	execute(t, dsn, fmt.Sprintf(valid, false))
-	if _, err := Migrate(t.Context(), dsn, app, nil); err != nil {
+	if _, err := pgmigrate.Up(t.Context(), dsn, app, nil); err != nil {
 		t.Fatal(err)
 	}
 	execute(t, dsn, fmt.Sprintf(valid, true))
@@ -115,7 +116,7 @@ func TestMigrationRebuildsInvalidIndex(t *testing.T) {
 
 func TestInstallGuardsYieldsToOtherSessions(t *testing.T) {
 	dsn, mappings := devpostgres.Test(t).NewDatabase(t), storagetest.Mappings(storagetest.NewKind())
-	if _, err := Migrate(t.Context(), dsn, migrations(mappings), nil); err != nil {
+	if _, err := pgmigrate.Up(t.Context(), dsn, migrations(mappings), nil); err != nil {
 		t.Fatal(err)
 	}
 	session, end := startReport(t, dsn, "DELETE FROM first")

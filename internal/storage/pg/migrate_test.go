@@ -13,6 +13,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 )
@@ -37,8 +39,8 @@ func TestMigrate(t *testing.T) {
 			t.Errorf("%s: got %q, %v; want %q", what, got, err, want)
 		}
 	}
-	pending := func() ([]string, error) { return Pending(t.Context(), dsn, app) }
-	migrate := func() ([]string, error) { return Migrate(t.Context(), dsn, app, nil) }
+	pending := func() ([]string, error) { return pgmigrate.Pending(t.Context(), dsn, app) }
+	migrate := func() ([]string, error) { return pgmigrate.Up(t.Context(), dsn, app, nil) }
 	check("pending", all, pending)
 	check("pending again: looking changes nothing", all, pending)
 	check("migrate", all, migrate)
@@ -59,8 +61,8 @@ func TestMigrate(t *testing.T) {
 	check("repaired", []string{"00005_f.sql"}, migrate)
 	// The application has no migrations.
 	for _, none := range []fs.FS{nil, fstest.MapFS{}} {
-		check("none", nil, func() ([]string, error) { return Migrate(t.Context(), dsn, none, nil) })
-		check("none", nil, func() ([]string, error) { return Pending(t.Context(), dsn, none) })
+		check("none", nil, func() ([]string, error) { return pgmigrate.Up(t.Context(), dsn, none, nil) })
+		check("none", nil, func() ([]string, error) { return pgmigrate.Pending(t.Context(), dsn, none) })
 	}
 }
 
@@ -70,7 +72,7 @@ func TestMigrationIsIdentifiedByItsStatements(t *testing.T) {
 	branch := func(name, sql string) fstest.MapFS {
 		return fstest.MapFS{"00001_a.sql": first, name: file("-- +goose Up\n" + sql)}
 	}
-	if _, err := Migrate(ctx, dsn, branch("00002_dev.sql", "ALTER TABLE a ADD s text DEFAULT 'x y';"), nil); err != nil {
+	if _, err := pgmigrate.Up(ctx, dsn, branch("00002_dev.sql", "ALTER TABLE a ADD s text DEFAULT 'x y';"), nil); err != nil {
 		t.Fatal(err)
 	}
 	other := branch("00002_dev.sql", "ALTER TABLE a ADD t text;")
@@ -81,38 +83,40 @@ func TestMigrationIsIdentifiedByItsStatements(t *testing.T) {
 	}{
 		"renamed and reformatted": {files: branch("00002_s.sql",
 			"-- Why.\r\nALTER TABLE a\r\n  ADD s text DEFAULT 'x y';\n-- +goose Down\nALTER TABLE a DROP s;")},
-		"another branch":  {other, ErrDiverged, ErrDiverged},
-		"another literal": {branch("00002_dev.sql", "ALTER TABLE a ADD s text DEFAULT 'x  y';"), ErrDiverged, ErrDiverged},
-		"rolled back":     {fstest.MapFS{"00001_a.sql": first}, nil, ErrDiverged},
-		"no files":        {fstest.MapFS{}, nil, ErrDiverged},
+		"another branch": {other, pgmigrate.ErrDiverged, pgmigrate.ErrDiverged},
+		"another literal": {
+			branch("00002_dev.sql", "ALTER TABLE a ADD s text DEFAULT 'x  y';"), pgmigrate.ErrDiverged, pgmigrate.ErrDiverged,
+		},
+		"rolled back": {fstest.MapFS{"00001_a.sql": first}, nil, pgmigrate.ErrDiverged},
+		"no files":    {fstest.MapFS{}, nil, pgmigrate.ErrDiverged},
 	} {
-		if applied, err := Migrate(ctx, dsn, c.files, nil); !errors.Is(err, c.migrate) || len(applied) > 0 {
+		if applied, err := pgmigrate.Up(ctx, dsn, c.files, nil); !errors.Is(err, c.migrate) || len(applied) > 0 {
 			t.Errorf("%s: Migrate returned %q, %v; want %v", name, applied, err, c.migrate)
 		}
-		if _, err := Pending(ctx, dsn, c.files); !errors.Is(err, c.migrate) {
+		if _, err := pgmigrate.Pending(ctx, dsn, c.files); !errors.Is(err, c.migrate) {
 			t.Errorf("%s: Pending returned %v, want %v", name, err, c.migrate)
 		}
-		if err := CheckDraftable(ctx, dsn, c.files); !errors.Is(err, c.draft) {
+		if err := pgmigrate.CheckDraftable(ctx, dsn, c.files); !errors.Is(err, c.draft) {
 			t.Errorf("%s: CheckDraftable returned %v, want %v", name, err, c.draft)
 		}
 	}
 	// The statement in the error makes the database accept the file.
-	_, err := Migrate(ctx, dsn, other, nil)
+	_, err := pgmigrate.Up(ctx, dsn, other, nil)
 	if err == nil {
 		t.Fatal("the other branch was accepted")
 	}
 	_, remedy, _ := strings.Cut(err.Error(), "run: ")
 	execute(t, dsn, remedy)
-	if applied, err := Migrate(ctx, dsn, other, nil); err != nil || !slices.Equal(applied, []string{"00003_b.sql"}) {
+	if applied, err := pgmigrate.Up(ctx, dsn, other, nil); err != nil || !slices.Equal(applied, []string{"00003_b.sql"}) {
 		t.Errorf("after %q: %q, %v", remedy, applied, err)
 	}
 }
 
 // Databases store the checksums. If a change of the tokenizer altered them, every applied migration would be refused.
 func TestMigrationChecksumNeverChanges(t *testing.T) {
-	f := migrationFile{text: `ALTER TABLE "a b" ADD s text DEFAULT 'x -- y''s'; /* a /* b */ */ DO $f$ BEGIN END $f$;
-UPDATE a SET n_1 = -12.5e3::int, s = E'\'é' || s WHERE a.n_1 >= 10; -- why`}
-	if got, want := f.checksum(), "745bc46d19e141d15c47cab78c1664b3db7babcdfd53447cd3a1574a83adc529"; got != want {
+	const text = `ALTER TABLE "a b" ADD s text DEFAULT 'x -- y''s'; /* a /* b */ */ DO $f$ BEGIN END $f$;
+UPDATE a SET n_1 = -12.5e3::int, s = E'\'é' || s WHERE a.n_1 >= 10; -- why`
+	if got, want := pgmigrate.Checksum(text), "745bc46d19e141d15c47cab78c1664b3db7babcdfd53447cd3a1574a83adc529"; got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
 }
@@ -130,7 +134,7 @@ func TestConcurrentMigrate(t *testing.T) {
 	var g errgroup.Group
 	for i := range ran {
 		g.Go(func() (err error) {
-			ran[i], err = Migrate(ctx, dsn, app, nil)
+			ran[i], err = pgmigrate.Up(ctx, dsn, app, nil)
 			return err
 		})
 	}
@@ -150,12 +154,12 @@ func TestMigrateLockWaitHonorsDeadline(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Release()
-	if _, err := conn.Exec(t.Context(), "SELECT pg_advisory_lock("+migrationLock+")"); err != nil {
+	if _, err := conn.Exec(t.Context(), "SELECT pg_advisory_lock("+pgmigrate.Lock+")"); err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
-	if _, err := Migrate(ctx, dsn, nil, nil); err == nil {
+	if _, err := pgmigrate.Up(ctx, dsn, nil, nil); err == nil {
 		t.Error("migrations ran beside others")
 	}
 }
@@ -205,13 +209,13 @@ func TestCheckSchema(t *testing.T) {
 	target := open(t, Config{DSN: dsn, Mappings: mappings})
 	err := target.CheckSchema(t.Context())
 	for _, want := range []string{
-		"rkcy_applied_offset is missing", "table first of first is missing", `table "user" of second is missing`, migrateHint,
+		"rkcy_applied_offset is missing", "table first of first is missing", `table "user" of second is missing`, pgclient.MigrateHint,
 	} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q is not in: %v", want, err)
 		}
 	}
-	if _, err := Migrate(t.Context(), dsn, migrations(mappings), nil); err != nil {
+	if _, err := pgmigrate.Up(t.Context(), dsn, migrations(mappings), nil); err != nil {
 		t.Fatal(err)
 	}
 	if err := target.CheckSchema(t.Context()); err != nil {

@@ -16,6 +16,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -27,17 +29,17 @@ func TestCodeOfRecognizesOutages(t *testing.T) {
 		want errcode.Code
 	}{
 		"no error":              {nil, 0},
-		"server shutdown":       {pg.Describe(&pgconn.PgError{Code: "57P01"}), errcode.Unavailable},
-		"connection reset":      {pg.Describe(&net.OpError{Op: "read", Err: syscall.ECONNRESET}), errcode.Unavailable},
-		"connection closed":     {pg.Describe(io.ErrUnexpectedEOF), errcode.Unavailable},
-		"timeout":               {fmt.Errorf("query: %w", pg.Describe(context.DeadlineExceeded)), errcode.Unavailable},
-		"wrong password":        {pg.Describe(&pgconn.PgError{Code: "28P01"}), errcode.Unauthenticated},
-		"syntax error":          {pg.Describe(&pgconn.PgError{Code: "42601"}), errcode.Internal},
-		"undecodable row":       {pg.Describe(errors.New("cannot scan NULL")), errcode.Internal},
+		"server shutdown":       {pgclient.Describe(&pgconn.PgError{Code: "57P01"}), errcode.Unavailable},
+		"connection reset":      {pgclient.Describe(&net.OpError{Op: "read", Err: syscall.ECONNRESET}), errcode.Unavailable},
+		"connection closed":     {pgclient.Describe(io.ErrUnexpectedEOF), errcode.Unavailable},
+		"timeout":               {fmt.Errorf("query: %w", pgclient.Describe(context.DeadlineExceeded)), errcode.Unavailable},
+		"wrong password":        {pgclient.Describe(&pgconn.PgError{Code: "28P01"}), errcode.Unauthenticated},
+		"syntax error":          {pgclient.Describe(&pgconn.PgError{Code: "42601"}), errcode.Internal},
+		"undecodable row":       {pgclient.Describe(errors.New("cannot scan NULL")), errcode.Internal},
 		"truncated file":        {&fs.PathError{Op: "read", Err: io.ErrUnexpectedEOF}, errcode.Internal},
-		"error that has a code": {txn.Errorf(errcode.Internal, "%w", pg.Describe(io.ErrUnexpectedEOF)), errcode.Internal},
+		"error that has a code": {txn.Errorf(errcode.Internal, "%w", pgclient.Describe(io.ErrUnexpectedEOF)), errcode.Internal},
 	} {
-		if got := pg.CodeOf(c.err); got != c.want {
+		if got := pgclient.CodeOf(c.err); got != c.want {
 			t.Errorf("%s: CodeOf(%v) = %v, want %v", name, c.err, got, c.want)
 		}
 	}
@@ -58,15 +60,16 @@ func TestSessionDistinguishesDisconnectFromRejection(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer s.Close(t.Context())
-		if _, err := s.Exec(t.Context(), missingFile, 1); pg.CodeOf(err) != errcode.FailedPrecondition {
-			t.Errorf("write=%t: missing file: got %v (%v), want FailedPrecondition", write, err, pg.CodeOf(err))
+		if _, err := s.Exec(t.Context(), missingFile, 1); pgclient.CodeOf(err) != errcode.FailedPrecondition {
+			t.Errorf("write=%t: missing file: got %v (%v), want FailedPrecondition", write, err, pgclient.CodeOf(err))
 		}
 		_, err = s.Exec(t.Context(), disconnect, 1)
-		if pg.CodeOf(err) != errcode.Unavailable || strings.Contains(err.Error(), "may have been committed") != write {
-			t.Errorf("write=%t: disconnect: got %v (%v), want Unavailable, with a warning only for writes", write, err, pg.CodeOf(err))
+		if pgclient.CodeOf(err) != errcode.Unavailable || strings.Contains(err.Error(), "may have been committed") != write {
+			t.Errorf("write=%t: disconnect: got %v (%v), want Unavailable, with a warning only for writes",
+				write, err, pgclient.CodeOf(err))
 		}
-		if _, err := s.Tables(t.Context(), "any"); pg.CodeOf(err) != errcode.Unavailable {
-			t.Errorf("write=%t: Tables after the disconnect: got %v (%v), want Unavailable", write, err, pg.CodeOf(err))
+		if _, err := s.Tables(t.Context(), "any"); pgclient.CodeOf(err) != errcode.Unavailable {
+			t.Errorf("write=%t: Tables after the disconnect: got %v (%v), want Unavailable", write, err, pgclient.CodeOf(err))
 		}
 	}
 }
@@ -79,9 +82,9 @@ func TestMigrateDistinguishesDisconnectFromFailure(t *testing.T) {
 		"-- +goose Up\n" + disconnect:                           errcode.Unavailable,
 		"-- +goose NO TRANSACTION\n-- +goose Up\n" + disconnect: errcode.Unavailable,
 	} {
-		_, err := pg.Migrate(t.Context(), dsn, fstest.MapFS{"00001_a.sql": {Data: []byte(text)}}, nil)
-		if pg.CodeOf(err) != want || !strings.Contains(err.Error(), "00001_a.sql") {
-			t.Errorf("%q: got %v (%v), want %v and the name of the migration", text, err, pg.CodeOf(err), want)
+		_, err := pgmigrate.Up(t.Context(), dsn, fstest.MapFS{"00001_a.sql": {Data: []byte(text)}}, nil)
+		if pgclient.CodeOf(err) != want || !strings.Contains(err.Error(), "00001_a.sql") {
+			t.Errorf("%q: got %v (%v), want %v and the name of the migration", text, err, pgclient.CodeOf(err), want)
 		}
 	}
 }

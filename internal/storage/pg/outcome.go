@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -141,7 +142,7 @@ func (t *Target) ScanKeys(
 	})
 	err := t.pool.SendBatch(ctx, work).Close()
 	if err != nil && !errors.Is(err, context.Canceled) {
-		return fmt.Errorf("postgres: scan %s: %w", outcomeTable, Describe(err))
+		return fmt.Errorf("postgres: scan %s: %w", outcomeTable, pgclient.Describe(err))
 	}
 	return err
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -74,7 +75,7 @@ func ReadPending(ctx context.Context, t *Target) (pending []*rkcyv1.SuspendedVis
 		})
 	}
 	if err != nil {
-		return nil, fmt.Errorf("postgres: read %s: %w", pendingTable, Describe(err))
+		return nil, fmt.Errorf("postgres: read %s: %w", pendingTable, pgclient.Describe(err))
 	}
 	return pending, nil
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -31,7 +32,7 @@ type PlatformCopy struct{ Target *Target }
 // Outdated reports whether Update would write a state with the given offset.
 func (c PlatformCopy) Outdated(ctx context.Context, logID string, offset int64) (outdated bool, err error) {
 	if err := c.Target.pool.QueryRow(ctx, "SELECT "+platformOutdated, logID, offset).Scan(&outdated); err != nil {
-		return false, fmt.Errorf("postgres: read %s: %w", platformTable, Describe(err))
+		return false, fmt.Errorf("postgres: read %s: %w", platformTable, pgclient.Describe(err))
 	}
 	return outdated, nil
 }
@@ -52,7 +53,7 @@ func (c PlatformCopy) write(ctx context.Context, sql, logID string, state *rkcyv
 		_, err = c.Target.pool.Exec(ctx, sql, logID, state.GetOffset(), raw)
 	}
 	if err != nil {
-		return fmt.Errorf("postgres: write %s: %w", platformTable, Describe(err))
+		return fmt.Errorf("postgres: write %s: %w", platformTable, pgclient.Describe(err))
 	}
 	return nil
 }
@@ -66,7 +67,7 @@ func (c PlatformCopy) Read(ctx context.Context) (*rkcyv1.PlatformSnapshot, error
 		return nil, nil //nolint:nilnil // nil means that no state is stored
 	}
 	if err := errors.Join(err, proto.Unmarshal(raw, state)); err != nil {
-		return nil, fmt.Errorf("postgres: read %s: %w", platformTable, Describe(err))
+		return nil, fmt.Errorf("postgres: read %s: %w", platformTable, pgclient.Describe(err))
 	}
 	return state, nil
 }

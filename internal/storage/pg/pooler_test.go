@@ -12,6 +12,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/pgbouncer"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -103,16 +105,16 @@ func TestOnlyDirectConnectionsPrepareStatements(t *testing.T) {
 				var prepares bool
 				err := target.pool.QueryRow(t.Context(), "SELECT count(*) > $1 FROM pg_prepared_statements", 0).Scan(&prepares)
 				if err == nil && prepares != c.prepares {
-					t.Errorf("%s prepares statements: %v", Redact(c.dsn), prepares)
+					t.Errorf("%s prepares statements: %v", pgclient.Redact(c.dsn), prepares)
 				}
 				return err
 			})
 		}
 		if err := g.Wait(); err != nil {
-			t.Errorf("%s: %v", Redact(c.dsn), err)
+			t.Errorf("%s: %v", pgclient.Redact(c.dsn), err)
 		}
 		if got, err := CheckPooler(t.Context(), target); err != nil || got != c.pooled {
-			t.Errorf("%s leads to a pooler: %v, %v", Redact(c.dsn), got, err)
+			t.Errorf("%s leads to a pooler: %v, %v", pgclient.Redact(c.dsn), got, err)
 		}
 	}
 }
@@ -149,7 +151,7 @@ func TestPoolerErrorsNameTheRemedy(t *testing.T) {
 		{through(1, "query_wait_timeout = 1"), errcode.Unavailable, "default_pool_size"},
 		{through(1), errcode.FailedPrecondition, "at least 2"},
 	} {
-		applied, err := Migrate(t.Context(), c.dsn, nil, nil)
+		applied, err := pgmigrate.Up(t.Context(), c.dsn, nil, nil)
 		wantError(t, err, c.code, c.remedy)
 		if len(applied) > 0 {
 			t.Fatalf("%q were applied", applied)
@@ -177,7 +179,7 @@ func TestConcurrentMigrateThroughPooler(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	want, err := Pending(ctx, dsn, app)
+	want, err := pgmigrate.Pending(ctx, dsn, app)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -185,7 +187,7 @@ func TestConcurrentMigrateThroughPooler(t *testing.T) {
 	var g errgroup.Group
 	for i := range ran {
 		g.Go(func() (err error) {
-			ran[i], err = Migrate(ctx, dsn, app, nil)
+			ran[i], err = pgmigrate.Up(ctx, dsn, app, nil)
 			return err
 		})
 	}
@@ -198,10 +200,10 @@ func TestConcurrentMigrateThroughPooler(t *testing.T) {
 
 	app["00003_c.sql"] = file("-- +goose Up\nCREATE TABLE c (n int);\n")
 	app["00004_d.sql"] = file("-- +goose Up\nSET lock_timeout = '1min';\nCREATE TABLE d (n int);\n")
-	_, err = Migrate(ctx, dsn, app, nil)
+	_, err = pgmigrate.Up(ctx, dsn, app, nil)
 	wantError(t, err, errcode.FailedPrecondition, "00004_d.sql")
 	wantCleanSessions(t, dsn, 2)
-	if applied, err := Migrate(ctx, direct, app, nil); err != nil || len(applied) != 2 {
+	if applied, err := pgmigrate.Up(ctx, direct, app, nil); err != nil || len(applied) != 2 {
 		t.Errorf("a direct connection applied %q, %v; want both migrations", applied, err)
 	}
 }
@@ -214,7 +216,7 @@ SELECT pg_terminate_backend(pid) FROM pg_locks JOIN pg_database d ON d.oid = dat
 SELECT pg_sleep(60);
 `)}
 	onBothRoutes(t, func(t *testing.T, dsn string) {
-		_, err := Migrate(t.Context(), dsn, app, nil)
+		_, err := pgmigrate.Up(t.Context(), dsn, app, nil)
 		wantError(t, err, errcode.Unavailable, "run the migrations again")
 	})
 }

@@ -7,6 +7,8 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 )
 
 const (
@@ -33,7 +35,7 @@ type pools struct {
 
 // openPools returns the pools without connecting.
 func openPools(cfg Config) (p pools, err error) {
-	base, err := ParseDSN(cfg.DSN)
+	base, err := pgclient.ParseDSN(cfg.DSN)
 	if err != nil {
 		return p, err
 	}
@@ -56,7 +58,7 @@ func openPools(cfg Config) (p pools, err error) {
 		c.ConnConfig.DescriptionCacheCapacity = statements
 		return pgxpool.NewWithConfig(context.Background(), c) // fails only for an invalid size
 	}
-	p.pool, err = open(cfg.MaxConns, statementCacheSize)
+	p.pool, err = open(cfg.MaxConns, pgclient.StatementCacheSize)
 	if err != nil {
 		return p, err
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -78,7 +79,7 @@ func TestServerCancelsSlowList(t *testing.T) {
 		live bool
 		code errcode.Code
 		text string
-	}{{false, errcode.DeadlineExceeded, "50ms"}, {true, errcode.Unavailable, queryCanceled}} { // a live list must resume
+	}{{false, errcode.DeadlineExceeded, "50ms"}, {true, errcode.Unavailable, pgclient.QueryCanceled}} { // a live list must resume
 		// This list prepares the statements. Otherwise that would wait for the lock, before the timeout is set.
 		target.lister.timeout = time.Minute
 		if err := runList(ctx, target, c.live, time.Minute); err != nil {

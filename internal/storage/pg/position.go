@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 )
 
@@ -52,7 +53,7 @@ func (t *Target) Position(ctx context.Context) (sink.Position, error) {
 	work.Queue("COMMIT")
 	// The pool closes the connection if it is released with an open transaction.
 	err := t.pool.AcquireFunc(ctx, func(conn *pgxpool.Conn) error {
-		if isPooled(conn.Conn()) { // a pooler can switch servers without closing the connection
+		if pgclient.IsPooled(conn.Conn()) { // a pooler can switch servers without closing the connection
 			if err := t.checkTimeline(ctx, conn.Conn().PgConn()); err != nil {
 				return err
 			}
@@ -60,7 +61,7 @@ func (t *Target) Position(ctx context.Context) (sink.Position, error) {
 		return conn.SendBatch(ctx, work).Close()
 	})
 	if err != nil {
-		return sink.Position{}, fmt.Errorf("postgres: read the position: %w", Describe(err))
+		return sink.Position{}, fmt.Errorf("postgres: read the position: %w", pgclient.Describe(err))
 	}
 	return p, nil
 }

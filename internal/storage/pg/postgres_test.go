@@ -15,6 +15,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -54,7 +56,7 @@ func ready(t *testing.T, mappings []storage.Mapping) *Target {
 
 func readyAt(t *testing.T, cfg Config) *Target {
 	t.Helper()
-	if _, err := Migrate(t.Context(), cfg.DSN, migrations(cfg.Mappings), nil); err != nil {
+	if _, err := pgmigrate.Up(t.Context(), cfg.DSN, migrations(cfg.Mappings), nil); err != nil {
 		t.Fatal(err)
 	}
 	return open(t, cfg)
@@ -157,7 +159,7 @@ func TestLoad(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := target.Load(t.Context(), storagetest.First, []string{"a"}); txn.CodeOf(err) != errcode.Internal ||
-		!strings.Contains(err.Error(), migrateHint) {
+		!strings.Contains(err.Error(), pgclient.MigrateHint) {
 		t.Errorf("got %v", err)
 	}
 }
@@ -356,7 +358,7 @@ func TestOpenWhileDatabaseUnavailable(t *testing.T) {
 	server := devpostgres.Own(t)
 	k := storagetest.NewKind()
 	dsn := server.NewDatabase(t)
-	if _, err := Migrate(t.Context(), dsn, migrations(storagetest.Mappings(k)), nil); err != nil {
+	if _, err := pgmigrate.Up(t.Context(), dsn, migrations(storagetest.Mappings(k)), nil); err != nil {
 		t.Fatal(err)
 	}
 	if err := server.Shutdown(); err != nil {
@@ -366,7 +368,7 @@ func TestOpenWhileDatabaseUnavailable(t *testing.T) {
 	if err := target.CheckSchema(t.Context()); err == nil {
 		t.Error("the schema was checked without a database")
 	}
-	if _, err := Migrate(t.Context(), dsn, nil, nil); err == nil {
+	if _, err := pgmigrate.Up(t.Context(), dsn, nil, nil); err == nil {
 		t.Error("migrations ran without a database")
 	}
 	if err := server.Restart(t.Context()); err != nil {
@@ -430,7 +432,7 @@ func TestRedact(t *testing.T) {
 		"host=h password=p dbname=d":           "host=h password=*** dbname=d",
 		"host=h password = 'p q' dbname=d":     "host=h password = *** dbname=d",
 	} {
-		if got := Redact(dsn); got != want {
+		if got := pgclient.Redact(dsn); got != want {
 			t.Errorf("%s became %s, want %s", dsn, got, want)
 		}
 	}
@@ -457,7 +459,7 @@ func BenchmarkApply(b *testing.B) {
 			k := storagetest.NewKind()
 			mappings := storagetest.Mappings(k)
 			dsn := devpostgres.Test(b).NewDatabase(b)
-			if _, err := Migrate(b.Context(), dsn, migrations(mappings), nil); err != nil {
+			if _, err := pgmigrate.Up(b.Context(), dsn, migrations(mappings), nil); err != nil {
 				b.Fatal(err)
 			}
 			target, err := Open(Config{DSN: dsn, Mappings: mappings})

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -53,16 +54,16 @@ func (t *Target) OtherClients(ctx context.Context) (n int, err error) {
 	t.reconnect()
 	// The transaction holds its session, so a pooler has to serve other clients in other sessions.
 	err = t.transact(ctx, func(tx pgx.Tx) (err error) {
-		if !isPooled(tx.Conn()) {
+		if !pgclient.IsPooled(tx.Conn()) {
 			return tx.QueryRow(ctx, countClients).Scan(&n)
 		}
-		if err = checkSpare(ctx, t.pool, tx); err == nil {
+		if err = pgclient.CheckSpare(ctx, t.pool, tx); err == nil {
 			n, err = watchClients(ctx, tx)
 		}
 		return err
 	})
 	if err != nil {
-		return 0, fmt.Errorf("postgres: count the clients: %w", Describe(err))
+		return 0, fmt.Errorf("postgres: count the clients: %w", pgclient.Describe(err))
 	}
 	return n, nil
 }
@@ -103,7 +104,7 @@ func (t *Target) KeyBounds(ctx context.Context, now time.Time) (*rkcyv1.Idempote
 		})
 	}
 	if err != nil {
-		return nil, fmt.Errorf("postgres: scan %s: %w", outcomeTable, Describe(err))
+		return nil, fmt.Errorf("postgres: scan %s: %w", outcomeTable, pgclient.Describe(err))
 	}
 	return bounds, nil
 }
@@ -114,7 +115,7 @@ func (t *Target) KeyBounds(ctx context.Context, now time.Time) (*rkcyv1.Idempote
 func (t *Target) Detach(ctx context.Context, from, to sink.Position) error {
 	err := t.transact(ctx, func(tx pgx.Tx) error { return setPosition(ctx, tx, from, to) })
 	if err != nil {
-		return fmt.Errorf("postgres: detach the database from its log: %w", Describe(err))
+		return fmt.Errorf("postgres: detach the database from its log: %w", pgclient.Describe(err))
 	}
 	return nil
 }
@@ -129,7 +130,7 @@ func (t *Target) Rebind(ctx context.Context, from sink.Position, log sink.Log, d
 		return t.forgetLog(ctx, tx, discardPending)
 	})
 	if err != nil {
-		return fmt.Errorf("postgres: bind the database to %v: %w", log, Describe(err))
+		return fmt.Errorf("postgres: bind the database to %v: %w", log, pgclient.Describe(err))
 	}
 	return nil
 }
@@ -138,7 +139,7 @@ func (t *Target) Rebind(ctx context.Context, from sink.Position, log sink.Log, d
 func (t *Target) CanRebind(ctx context.Context, discardPending bool) error {
 	err := t.dryRun(ctx, func(tx pgx.Tx) error { return t.forgetLog(ctx, tx, discardPending) })
 	if err != nil {
-		return fmt.Errorf("postgres: the database cannot be bound to a new log: %w", Describe(err))
+		return fmt.Errorf("postgres: the database cannot be bound to a new log: %w", pgclient.Describe(err))
 	}
 	return nil
 }

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -57,7 +58,7 @@ type rejection struct {
 // storableReason returns the reason in a form that a text column can hold.
 func (r rejection) storableReason() string {
 	reason := r.reason.Error()
-	if e, ok := errors.AsType[*pgconn.PgError](r.reason); ok && e.Code == uniqueViolation && r.op == opInsert {
+	if e, ok := errors.AsType[*pgconn.PgError](r.reason); ok && e.Code == pgclient.UniqueViolation && r.op == opInsert {
 		reason += "; the instance is new, and does not overwrite a row that has an equal key or unique value: " +
 			"delete either that row or the instance"
 	}
@@ -188,7 +189,7 @@ func collectRejected(rows pgx.Rows) (map[string]*rkcyv1.Instance, error) {
 func (t *Target) RejectedRows(ctx context.Context) ([]sink.RejectedRow, error) {
 	rows, err := t.pool.Query(ctx, listRejected)
 	if err != nil {
-		return nil, fmt.Errorf("postgres: list rejected rows: %w", Describe(err))
+		return nil, fmt.Errorf("postgres: list rejected rows: %w", pgclient.Describe(err))
 	}
 	var out []sink.RejectedRow
 	var p sink.RejectedRow
@@ -196,7 +197,7 @@ func (t *Target) RejectedRows(ctx context.Context) ([]sink.RejectedRow, error) {
 		out = append(out, p)
 		return nil
 	}); err != nil {
-		return nil, fmt.Errorf("postgres: list rejected rows: %w", Describe(err))
+		return nil, fmt.Errorf("postgres: list rejected rows: %w", pgclient.Describe(err))
 	}
 	return out, nil
 }

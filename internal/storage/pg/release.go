@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -194,7 +195,7 @@ func (r *releases) with(ctx context.Context, fn func(*tableSet) error) error {
 		}
 		blamesModels := errors.Is(err, errModels)
 		// A migration can drop another release's column without recording a model. Only the failing statement shows that.
-		blamesSchema := classify(err) == classSchema
+		blamesSchema := pgclient.Classify(err) == pgclient.ClassSchema
 		if !blamesModels && !blamesSchema {
 			return err
 		}
@@ -226,7 +227,7 @@ func (r *releases) write(ctx context.Context, fn func(*tableSet) error) error {
 	})
 	// The program may have started before its migration. Other programs have then ignored its fields, for lack of their
 	// columns, and will look again only if the models are recorded again.
-	if classify(err) == classSchema {
+	if pgclient.Classify(err) == pgclient.ClassSchema {
 		r.recorded.Store(false)
 	}
 	return err
@@ -236,7 +237,7 @@ func (r *releases) write(ctx context.Context, fn func(*tableSet) error) error {
 func (r *releases) check(ctx context.Context) error {
 	set, err := r.refresh(ctx)
 	if err != nil {
-		return schemaError(err)
+		return pgclient.SchemaError(err)
 	}
 	var errs []error
 	for _, m := range r.own.mappings { // another release's Concern matters only once the log has a change of it

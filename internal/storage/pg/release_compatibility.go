@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
 
@@ -28,7 +29,7 @@ func RecordModels(ctx context.Context, t *Target) ([]string, error) {
 		err = t.releases.record(ctx, reasons)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("postgres: write %s: %w", modelTable, Describe(err))
+		return nil, fmt.Errorf("postgres: write %s: %w", modelTable, pgclient.Describe(err))
 	}
 	return reasons.sorted(), nil
 }
@@ -38,7 +39,7 @@ func RecordModels(ctx context.Context, t *Target) ([]string, error) {
 func Incompatibilities(ctx context.Context, t *Target) ([]string, error) {
 	reasons, err := t.releases.compare(ctx)
 	if err != nil {
-		return nil, schemaError(err)
+		return nil, pgclient.SchemaError(err)
 	}
 	return reasons.sorted(), nil
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
@@ -30,7 +31,7 @@ type sharedDatabase struct {
 func newSharedDatabase(t *testing.T, first storage.Mapping) *sharedDatabase {
 	t.Helper()
 	d := &sharedDatabase{t: t, dsn: devpostgres.Test(t).NewDatabase(t)}
-	_, err := pg.Migrate(t.Context(), d.dsn, nil, nil)
+	_, err := pgmigrate.Up(t.Context(), d.dsn, nil, nil)
 	d.must(err)
 	d.first = openOne(t, d.dsn, first)
 	d.exec(pg.Schema(first))

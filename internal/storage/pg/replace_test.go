@@ -15,6 +15,8 @@ import (
 	"google.golang.org/protobuf/types/dynamicpb"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
@@ -91,7 +93,7 @@ func existing(t *testing.T, table string, columns ...string) storage.Mapping {
 // withTables returns a target for the tables that a script creates.
 func withTables(t *testing.T, dsn, script string, mappings ...storage.Mapping) *Target {
 	t.Helper()
-	if _, err := Migrate(t.Context(), dsn, nil, nil); err != nil {
+	if _, err := pgmigrate.Up(t.Context(), dsn, nil, nil); err != nil {
 		t.Fatal(err)
 	}
 	execute(t, dsn, script)
@@ -379,7 +381,7 @@ CREATE TABLE %[1]spet (id int PRIMARY KEY, place int NOT NULL UNIQUE, parent int
 						put(t, m, updated, id, place, parent)
 				}
 				tag, err := target.pool.Exec(t.Context(), fmt.Sprintf(sql, m.Table), args...)
-				if err != nil && classify(err) != classRow {
+				if err != nil && pgclient.Classify(err) != pgclient.ClassRow {
 					t.Fatal(err)
 				}
 				if tag.RowsAffected() > 0 {

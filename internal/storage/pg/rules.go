@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/catalog"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -25,7 +26,7 @@ var ErrUnsafeSchema = errors.New("the tables have features that the application 
 func (s *Session) Tables(ctx context.Context, names ...string) ([]*catalog.Table, error) {
 	tables, err := catalog.Read(ctx, s.conn, names...)
 	if err != nil {
-		return nil, statementError(Describe(err))
+		return nil, pgclient.StatementError(pgclient.Describe(err))
 	}
 	return tables, nil
 }
@@ -96,7 +97,7 @@ func checkSelectedRules(ctx context.Context, t *Target, selected func(storage.Ma
 	}
 	tables, err := catalog.Read(ctx, t.pool, names...)
 	if err != nil {
-		return schemaError(err)
+		return pgclient.SchemaError(err)
 	}
 	for i, table := range tables {
 		uses[i].Table = table

@@ -8,6 +8,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -154,7 +155,7 @@ func (t *Target) EachCall(ctx context.Context, fn func(*rkcyv1.Transaction) erro
 		})
 	}
 	if err != nil && stopped == nil {
-		return fmt.Errorf("postgres: read %s: %w", scheduledTable, Describe(err))
+		return fmt.Errorf("postgres: read %s: %w", scheduledTable, pgclient.Describe(err))
 	}
 	return stopped
 }
@@ -184,7 +185,7 @@ func (t *Target) CallTotals(ctx context.Context) (map[string]protocol.CallTotals
 		return err
 	})
 	if err := t.pool.SendBatch(ctx, work).Close(); err != nil {
-		return nil, fmt.Errorf("postgres: read %s: %w", scheduledTotalTable, Describe(err))
+		return nil, fmt.Errorf("postgres: read %s: %w", scheduledTotalTable, pgclient.Describe(err))
 	}
 	return all, nil
 }
@@ -203,7 +204,7 @@ func (t *Target) CallCursors(ctx context.Context) (map[string]*rkcyv1.CallCursor
 		})
 	}
 	if err != nil {
-		return nil, fmt.Errorf("postgres: read %s: %w", scheduledTable, Describe(err))
+		return nil, fmt.Errorf("postgres: read %s: %w", scheduledTable, pgclient.Describe(err))
 	}
 	return cursors, nil
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -29,13 +30,13 @@ type Result struct {
 
 // OpenSession connects to the database. Transactions default to read-only unless write is true.
 func OpenSession(ctx context.Context, dsn string, write bool) (*Session, error) {
-	cfg, err := ParseDSN(dsn)
+	cfg, err := pgclient.ParseDSN(dsn)
 	if err != nil {
 		return nil, txn.Errorf(errcode.InvalidArgument, "postgres: %w", err)
 	}
 	conn, err := pgx.ConnectConfig(ctx, cfg.ConnConfig)
 	if err != nil {
-		return nil, unavailable(fmt.Errorf("postgres: %w", Describe(err)))
+		return nil, pgclient.Unavailable(fmt.Errorf("postgres: %w", pgclient.Describe(err)))
 	}
 	return &Session{conn, write}, nil
 }
@@ -48,8 +49,8 @@ func (s *Session) Close(ctx context.Context) error { return s.conn.Close(ctx) }
 // statements that change the session. If the connection is lost, the error has the code Unavailable
 // and the outcome of a write is unknown.
 func (s *Session) Exec(ctx context.Context, sql string, most int) (answers []Result, err error) {
-	if isPooled(s.conn) {
-		if err := rejectSessionState(sql); err != nil {
+	if pgclient.IsPooled(s.conn) {
+		if err := pgclient.RejectSessionState(sql); err != nil {
 			return nil, err
 		}
 	}
@@ -61,11 +62,11 @@ func (s *Session) Exec(ctx context.Context, sql string, most int) (answers []Res
 	if err == nil {
 		return answers, nil
 	}
-	err = Describe(err)
-	if s.write && isDisconnect(err) {
+	err = pgclient.Describe(err)
+	if s.write && pgclient.IsDisconnect(err) {
 		err = fmt.Errorf("%w; the statements may have been committed, so check the data before you repeat them", err)
 	}
-	return answers, statementError(err)
+	return answers, pgclient.StatementError(err)
 }
 
 // execReadOnly runs statements in a read-only transaction, and begins another one whenever a
@@ -77,7 +78,7 @@ func (s *Session) execReadOnly(ctx context.Context, sql string, most int) (answe
 			_, _ = s.conn.Exec(ctx, "ROLLBACK") // fails only if the connection is unusable
 		}
 	}()
-	for _, statement := range splitStatements(sql) {
+	for _, statement := range pgclient.SplitStatements(sql) {
 		if conn.TxStatus() == 'I' {
 			if _, err := s.conn.Exec(ctx, "BEGIN READ ONLY"); err != nil {
 				return answers, err
@@ -85,7 +86,7 @@ func (s *Session) execReadOnly(ctx context.Context, sql string, most int) (answe
 		}
 		// The extended protocol accepts only one statement, so none can hide after a COMMIT.
 		work := &pgconn.Batch{}
-		work.ExecParams(statement.text, nil, nil, nil, nil)
+		work.ExecParams(statement.Text, nil, nil, nil, nil)
 		more, err := collectResults(conn.ExecBatch(ctx, work), most)
 		if answers = append(answers, more...); err != nil {
 			return answers, err

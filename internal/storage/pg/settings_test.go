@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgdump"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/pgbouncer"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -26,7 +27,7 @@ func hostileDatabase(t *testing.T) string {
 		script += fmt.Sprintf("EXECUTE format('ALTER DATABASE %%I SET %s', current_database()); ", strings.ReplaceAll(setting, "'", "''"))
 	}
 	// PostgreSQL 19 no longer allows this setting.
-	script += "IF " + majorVersion +
+	script += "IF " + pgdump.MajorVersion +
 		" < 19 THEN EXECUTE format('ALTER DATABASE %I SET standard_conforming_strings = off', current_database()); END IF; "
 	execute(t, dsn, script+"END $$")
 	return dsn

@@ -13,6 +13,8 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -76,7 +78,7 @@ func (t *Target) transact(ctx context.Context, fn func(pgx.Tx) error) error {
 // Ping checks that the database responds.
 func (t *Target) Ping(ctx context.Context) error {
 	if err := t.pool.Ping(ctx); err != nil {
-		return fmt.Errorf("postgres: %w", Describe(err))
+		return fmt.Errorf("postgres: %w", pgclient.Describe(err))
 	}
 	return nil
 }
@@ -125,7 +127,7 @@ func (c Config) WithDefaults() Config {
 // Validate reports all errors in the configuration. The error text contains no passwords.
 func (c Config) Validate() error {
 	var errs []error
-	if _, err := ParseDSN(c.DSN); err != nil {
+	if _, err := pgclient.ParseDSN(c.DSN); err != nil {
 		errs = append(errs, err)
 	}
 	if c.MaxConns < 0 || c.LoadTimeout < 0 || c.ListTimeout < 0 || c.BreakerPause < 0 {
@@ -146,7 +148,7 @@ func (c Config) Validate() error {
 				errs = append(errs, fmt.Errorf("mappings of %s and %s share the table %s", other, m.Concern, table))
 			}
 			tables[table] = m.Concern
-			if slices.Contains(platformTables, table) || table == platformVersions || table == applicationVersions {
+			if slices.Contains(platformTables, table) || table == pgmigrate.PlatformVersions || table == pgmigrate.ApplicationVersions {
 				errs = append(errs, fmt.Errorf("mapping of %s: the table %s is reserved for the platform", m.Concern, table))
 			}
 			for _, col := range columns {

@@ -7,6 +7,8 @@ import (
 	"sync"
 
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 )
 
 // selectTimeline returns "CLUSTER/TIMELINE". A primary and its standbys have the same cluster, and each promotion
@@ -52,7 +54,7 @@ func (t *timelines) RequireTimeline(timeline string) {
 
 // checkTimeline returns errAbandoned if conn leads to a former primary.
 func (t *timelines) checkTimeline(ctx context.Context, conn *pgconn.PgConn) error {
-	timeline, err := queryText(ctx, conn, selectTimeline)
+	timeline, err := pgclient.QueryText(ctx, conn, selectTimeline)
 	if _, refused := errors.AsType[*pgconn.PgError](err); refused && !conn.IsClosed() { // a hosted service may withhold the functions
 		return nil
 	}

@@ -18,6 +18,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/devtls"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
@@ -94,7 +96,7 @@ func (g *guarded) at(user *url.Userinfo, parameters ...string) string {
 	return u.String()
 }
 
-func (g *guarded) owner() string { return g.at(url.User("owner"), passwordFile, g.file) }
+func (g *guarded) owner() string { return g.at(url.User("owner"), pgclient.PasswordFile, g.file) }
 func (g *guarded) store() string {
 	return g.at(url.User("store"), "sslcert", g.cert.Cert, "sslkey", g.cert.Key)
 }
@@ -105,7 +107,7 @@ func TestRolesOverTLS(t *testing.T) {
 	g := newGuarded(t)
 	k := storagetest.NewKind()
 	mappings := storagetest.Mappings(k)
-	if _, err := Migrate(t.Context(), g.owner(), migrations(mappings), nil); err != nil {
+	if _, err := pgmigrate.Up(t.Context(), g.owner(), migrations(mappings), nil); err != nil {
 		t.Fatal(err)
 	}
 	if err := Grant(t.Context(), g.owner(), Grants(mappings, theRoles)); err != nil {
@@ -194,17 +196,17 @@ func TestTLSErrorsIncludeRemedy(t *testing.T) {
 			[]string{"common name", "sslcert"}},
 		"certificate of an outsider": {g.at(url.User("store"), "sslcert", foreign.Cert, "sslkey", foreign.Key),
 			[]string{"rejected the client certificate", "ssl_ca_file"}},
-		"wrong password": {g.at(url.UserPassword("reader", secret+"-wrong")), []string{"right password", passwordFile}},
-		"no password":    {g.at(url.User("reader")), []string{"right password", passwordFile}},
+		"wrong password": {g.at(url.UserPassword("reader", secret+"-wrong")), []string{"right password", pgclient.PasswordFile}},
+		"no password":    {g.at(url.User("reader")), []string{"right password", pgclient.PasswordFile}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			log := &bytes.Buffer{}
 			target := open(t, Config{DSN: c.dsn, Logger: slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelDebug}))})
-			_, migrating := Migrate(t.Context(), c.dsn, nil, nil)
+			_, migrating := pgmigrate.Up(t.Context(), c.dsn, nil, nil)
 			for what, err := range map[string]error{
 				"schema": target.CheckSchema(t.Context()), "migrate": migrating, "grant": Grant(t.Context(), c.dsn, []string{"SELECT 1"}),
 			} {
-				if txn.CodeOf(err) != errcode.Unauthenticated || !IsUnavailable(err) {
+				if txn.CodeOf(err) != errcode.Unauthenticated || !pgclient.IsUnavailable(err) {
 					t.Errorf("%s: %v", what, err)
 				}
 				tells(t, err, c.want...)
@@ -219,15 +221,15 @@ func TestTLSErrorsIncludeRemedy(t *testing.T) {
 	empty := filepath.Join(t.TempDir(), "empty")
 	g.put(empty, "\n")
 	for want, dsn := range map[string]string{
-		"no such file":    g.at(url.User("owner"), passwordFile, empty+"-not"),
-		"is empty":        g.at(url.User("owner"), passwordFile, empty),
+		"no such file":    g.at(url.User("owner"), pgclient.PasswordFile, empty+"-not"),
+		"is empty":        g.at(url.User("owner"), pgclient.PasswordFile, empty),
 		"CA":              g.at(reader, "sslrootcert", empty),
 		"sslkey":          g.at(url.User("store"), "sslcert", g.cert.Cert),
 		"sslmode is inva": g.at(reader, "sslmode", "full"),
 	} {
 		_, err := Open(Config{DSN: dsn})
 		tells(t, err, want)
-		_, err = Migrate(t.Context(), dsn, nil, nil)
+		_, err = pgmigrate.Up(t.Context(), dsn, nil, nil)
 		tells(t, err, want)
 		if txn.CodeOf(err) != errcode.InvalidArgument {
 			t.Errorf("migrate: %v", err)
@@ -238,8 +240,8 @@ func TestTLSErrorsIncludeRemedy(t *testing.T) {
 			t.Errorf("grant: %v", err)
 		}
 	}
-	tells(t, Describe(fmt.Errorf("tls: %w", x509.HostnameError{Certificate: &x509.Certificate{}, Host: "db"})), "another name")
-	tells(t, Describe(fmt.Errorf("tls: %w", x509.CertificateInvalidError{Cert: &x509.Certificate{}, Reason: x509.Expired})),
+	tells(t, pgclient.Describe(fmt.Errorf("tls: %w", x509.HostnameError{Certificate: &x509.Certificate{}, Host: "db"})), "another name")
+	tells(t, pgclient.Describe(fmt.Errorf("tls: %w", x509.CertificateInvalidError{Cert: &x509.Certificate{}, Reason: x509.Expired})),
 		"another certificate")
 }
 
@@ -298,7 +300,7 @@ func TestFilesAreReadAgain(t *testing.T) {
 	trusted := filepath.Join(g.ca.Dir, "trusted.crt")
 	good := string(must[[]byte](t)(os.ReadFile(g.ca.CertFile)))
 	g.put(trusted, good)
-	target := open(t, Config{DSN: g.at(url.User("owner"), passwordFile, g.file, "sslrootcert", trusted)})
+	target := open(t, Config{DSN: g.at(url.User("owner"), pgclient.PasswordFile, g.file, "sslrootcert", trusted)})
 	ping := func() error {
 		target.pool.Reset()
 		return target.Ping(t.Context())

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
@@ -53,7 +54,7 @@ type conflict struct {
 // conflictOf returns the conflict that an error reports, or nil if it reports none in a Concern's table.
 func (s *tableSet) conflictOf(ctx context.Context, db querier, cause error) (*conflict, error) {
 	e, ok := errors.AsType[*pgconn.PgError](cause)
-	if !ok || e.Code != uniqueViolation && e.Code != exclusionViolation {
+	if !ok || e.Code != pgclient.UniqueViolation && e.Code != pgclient.ExclusionViolation {
 		return nil, nil //nolint:nilnil // nil means another kind of error
 	}
 	var names, used, equal []string
@@ -199,7 +200,7 @@ type spare struct {
 func (s spare) queue(work *pgx.Batch) {
 	work.Queue(s.sql, s.args...).Fn = func(results pgx.BatchResults) error {
 		_, err := results.Exec()
-		if err != nil && classify(err) == classRow {
+		if err != nil && pgclient.Classify(err) == pgclient.ClassRow {
 			return errNoSpare
 		}
 		return err

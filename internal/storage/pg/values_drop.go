@@ -6,6 +6,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
@@ -34,7 +35,7 @@ func (t *Target) DropIndex(ctx context.Context, index string, dryRun bool) (foun
 	if err != nil || len(tables) == 0 {
 		return false, err
 	}
-	return true, retryLocks(ctx, func(limit string) error {
+	return true, pgmigrate.RetryLocks(ctx, func(limit string) error {
 		tx, err := t.pool.Begin(ctx)
 		if err != nil {
 			return err

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -72,7 +73,7 @@ func (t *Target) CompleteValues(ctx context.Context, at sink.Position, onlySmall
 			return err
 		}
 		if err != nil {
-			return schemaError(err)
+			return pgclient.SchemaError(err)
 		}
 	}
 	return nil

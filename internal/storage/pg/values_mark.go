@@ -9,6 +9,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 	"github.com/jackc/pgx/v5"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -95,7 +96,7 @@ stale = stale OR state <> 'complete' OR name <> ALL ($1::text[])`, names)
 // MarkStale records that an index may differ from the rows, which makes the platform rebuild it.
 func MarkStale(ctx context.Context, t *Target, index string) error {
 	if _, err := t.pool.Exec(ctx, `UPDATE `+indexTable+` SET stale = true WHERE name = $1`, index); err != nil {
-		return statementError(fmt.Errorf("postgres: mark the index %s: %w", index, Describe(err)))
+		return pgclient.StatementError(fmt.Errorf("postgres: mark the index %s: %w", index, pgclient.Describe(err)))
 	}
 	return nil
 }

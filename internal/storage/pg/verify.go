@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -48,16 +49,16 @@ func (t *Target) Verify(ctx context.Context, concern string, fit func(time.Time,
 	m := t.releases.own.tables[concern].mapping
 	tx, err := t.pool.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.RepeatableRead})
 	if err != nil {
-		return out, unavailable(fmt.Errorf("postgres: verify: %w", Describe(err)))
+		return out, pgclient.Unavailable(fmt.Errorf("postgres: verify: %w", pgclient.Describe(err)))
 	}
 	defer func() { _ = tx.Rollback(context.WithoutCancel(ctx)) }()
 	work := &pgx.Batch{}
 	t.releases.own.tables[concern].queueVisible(work)
 	if err := tx.SendBatch(ctx, work).Close(); err != nil {
-		return out, statementError(fmt.Errorf("postgres: verify: %w", Describe(err)))
+		return out, pgclient.StatementError(fmt.Errorf("postgres: verify: %w", pgclient.Describe(err)))
 	}
 	if err := verify(ctx, tx, m, fit, &out); err != nil {
-		return out, statementError(fmt.Errorf("postgres: verify table %s: %w", nameOf(m), Describe(err)))
+		return out, pgclient.StatementError(fmt.Errorf("postgres: verify table %s: %w", nameOf(m), pgclient.Describe(err)))
 	}
 	return out, nil
 }

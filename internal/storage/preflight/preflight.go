@@ -13,6 +13,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -59,7 +60,7 @@ func Check(ctx context.Context, concerns []concern.Definition, s *registry.State
 	var err error
 	out.Conflicts, err = pg.Incompatibilities(ctx, db)
 	if err != nil {
-		out.Unchecked = append(out.Unchecked, "the fields and the rows: "+pg.Redact(txn.AsError(err).Message))
+		out.Unchecked = append(out.Unchecked, "the fields and the rows: "+pgclient.Redact(txn.AsError(err).Message))
 		return out
 	}
 	if deadline, ok := ctx.Deadline(); ok { // leave time to return the findings so far
@@ -77,7 +78,7 @@ func Check(ctx context.Context, concerns []concern.Definition, s *registry.State
 		err := pg.ScanRows(ctx, db, c.Name, func(keys []string, instances []proto.Message) error { return t.check(ctx, keys, instances) })
 		if err != nil {
 			out.Unchecked = append(out.Unchecked, fmt.Sprintf("the rows of %s after the first %d: %s",
-				c.Name, t.rows, pg.Redact(txn.AsError(err).Message)))
+				c.Name, t.rows, pgclient.Redact(txn.AsError(err).Message)))
 		}
 		for _, v := range t.violations {
 			if v.rows > 1 {

@@ -13,6 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/storage/backup"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgdump"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -29,14 +30,14 @@ const progressInterval = 5 * time.Second
 func (p *Plan) readPrimary(ctx context.Context) (err error) {
 	target, b := p.cfg.Targets[p.primary()], p.cfg.Backup
 	if b == nil {
-		if pg.CheckEmpty(ctx, target) == nil {
+		if target.Dumps().CheckEmpty(ctx) == nil {
 			return errUnused
 		}
 		p.Start, err = p.primaryPosition(ctx)
 		return err
 	}
 	refusal := b.CheckRestore(ctx, target)
-	if !errors.Is(refusal, pg.ErrNotEmpty) {
+	if !errors.Is(refusal, pgdump.ErrNotEmpty) {
 		p.Start, p.Restores = b.Position(), true
 		return refusal
 	}

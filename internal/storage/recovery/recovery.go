@@ -217,7 +217,7 @@ func (p *Plan) chooseTargets(ctx context.Context) (err error) {
 	primary := p.primary()
 	p.positions[primary] = p.From
 	for name, target := range p.cfg.Targets {
-		if name == primary || pg.CheckEmpty(ctx, target) == nil {
+		if name == primary || target.Dumps().CheckEmpty(ctx) == nil {
 			continue
 		}
 		if err = target.CheckSchema(ctx); err == nil {

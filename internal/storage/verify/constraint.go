@@ -11,6 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -44,7 +45,7 @@ func (v *Verifier) verifyConstraints(ctx context.Context, r Request, target stri
 		switch {
 		case err == nil:
 		case pg.IsIncomparable(err):
-			c.Skipped = pg.Redact(txn.AsError(err).Message)
+			c.Skipped = pgclient.Redact(txn.AsError(err).Message)
 		default:
 			return record, fmt.Errorf("the indexes and references of %s in storage target %s: %w", c.Concern, target, err)
 		}

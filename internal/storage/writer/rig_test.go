@@ -22,6 +22,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/memstore"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
@@ -413,7 +414,7 @@ func database(r *rig, dsn string) *pg.Target {
 	r.Helper()
 	mappings := storagetest.Mappings(r.kind)
 	app := fstest.MapFS{"00001_tables.sql": {Data: []byte("-- +goose Up\n" + pg.Schema(mappings[0]) + pg.Schema(mappings[1]))}}
-	if _, err := pg.Migrate(r.Context(), dsn, app, nil); err != nil {
+	if _, err := pgmigrate.Up(r.Context(), dsn, app, nil); err != nil {
 		r.Fatal(err)
 	}
 	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: mappings, LoadTimeout: time.Minute})

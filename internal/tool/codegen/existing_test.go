@@ -15,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/existing"
@@ -67,7 +68,7 @@ func TestExistingTables(t *testing.T) {
 	if _, err := conn.Exec(t.Context(), before); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := pg.Migrate(t.Context(), dsn, nil, nil); err != nil {
+	if _, err := pgmigrate.Up(t.Context(), dsn, nil, nil); err != nil {
 		t.Fatal(err)
 	}
 	mappings := []storage.Mapping{existing.OrderMapping(), existing.SeatMapping(), existing.PriceMapping()}

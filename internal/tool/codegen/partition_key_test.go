@@ -13,6 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/realm"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
@@ -87,7 +88,7 @@ func TestSchemaWithCompositeKey(t *testing.T) {
 		t.Errorf("the generated schema is\n%s\nthat of the mapping\n%s", generated, want)
 	}
 	dsn := devpostgres.Test(t).NewDatabase(t)
-	if _, err := pg.Migrate(t.Context(), dsn, nil, nil); err != nil {
+	if _, err := pgmigrate.Up(t.Context(), dsn, nil, nil); err != nil {
 		t.Fatal(err)
 	}
 	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: []storage.Mapping{realm.GuildMapping()}})

@@ -16,6 +16,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -44,7 +45,7 @@ func TestInsertOnlyTable(t *testing.T) {
 	concerns, err := Load(ctx, dir, filepath.Join(dir, cfg.Out))
 	must(err)
 	history := concerns[0].Mapping
-	_, err = pg.Migrate(ctx, dsn, nil, nil)
+	_, err = pgmigrate.Up(ctx, dsn, nil, nil)
 	must(err)
 	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: []storage.Mapping{history}, LoadTimeout: time.Minute})
 	must(err)

@@ -19,6 +19,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
@@ -35,7 +36,7 @@ type database struct {
 func newDatabase(t *testing.T) database {
 	t.Helper()
 	d := database{dsn: devpostgres.Test(t).NewDatabase(t)}
-	if _, err := pg.Migrate(t.Context(), d.dsn, nil, nil); err != nil {
+	if _, err := pgmigrate.Up(t.Context(), d.dsn, nil, nil); err != nil {
 		t.Fatal(err)
 	}
 	var err error

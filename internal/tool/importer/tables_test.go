@@ -19,6 +19,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
@@ -268,7 +269,7 @@ func TestRealTables(t *testing.T) {
 	if _, err := conn.Exec(t.Context(), "SET timezone TO 'UTC';\n"+ddl.String()); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := pg.Migrate(t.Context(), dsn, nil, nil); err != nil {
+	if _, err := pgmigrate.Up(t.Context(), dsn, nil, nil); err != nil {
 		t.Fatal(err)
 	}
 	r := rand.New(rand.NewPCG(7, 7))

@@ -9,7 +9,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
 	"github.com/rocketcycle/rocketcycle/internal/tool/importer"
@@ -45,7 +45,7 @@ func projectName(args []string, source importer.Config) (string, error) {
 		}
 		return args[0], nil
 	}
-	cfg, err := pg.ParseDSN(source.DSN)
+	cfg, err := pgclient.ParseDSN(source.DSN)
 	switch {
 	case err != nil:
 		return "", err

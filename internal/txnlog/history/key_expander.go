@@ -66,7 +66,9 @@ func (x KeyExpander) Expand(ctx context.Context, only, key string) (out []Instan
 const maxChildren = 500
 
 // addChildren calls add with the instances that refer to a parent.
-func (x KeyExpander) addChildren(ctx context.Context, parent concern.Definition, key string, add func(concern string, keys ...string)) error {
+func (x KeyExpander) addChildren(
+	ctx context.Context, parent concern.Definition, key string, add func(concern string, keys ...string),
+) error {
 	for _, index := range x.Concerns {
 		if !slices.Contains(parent.ReferencedBy, index.Name) {
 			continue

@@ -17,7 +17,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -34,7 +34,7 @@ var ended = flag.Int("history.ended", 100_000, "how many transactions have ended
 func open(t testing.TB) (*history.Table, *pgxpool.Pool) {
 	t.Helper()
 	dsn := devpostgres.Test(t).NewDatabase(t)
-	if _, err := pg.Migrate(t.Context(), dsn, nil, nil); err != nil {
+	if _, err := pgmigrate.Up(t.Context(), dsn, nil, nil); err != nil {
 		t.Fatal(err)
 	}
 	pool, err := pgxpool.New(t.Context(), dsn)

@@ -27,6 +27,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/memstore"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/edgetest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -153,7 +154,7 @@ func (p *Platform) publish(ctx context.Context, bootstrap string) error {
 	}
 	p.platform = p.application.Complete(cfg)
 	if p.cfg.DSN != "" {
-		if _, err := pg.Migrate(ctx, p.cfg.DSN, p.cfg.Application.Migrations, nil); err != nil {
+		if _, err := pgmigrate.Up(ctx, p.cfg.DSN, p.cfg.Application.Migrations, nil); err != nil {
 			return fmt.Errorf("tables: %w", err)
 		}
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 
-	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -38,7 +38,7 @@ type Sequence struct {
 // OpenSequence returns a Sequence for the named database sequence. name uses SQL syntax. The first
 // values are reserved in the background.
 func OpenSequence(dsn, name string) (*Sequence, error) {
-	cfg, err := pg.ParseDSN(dsn)
+	cfg, err := pgclient.ParseDSN(dsn)
 	if err != nil {
 		return nil, txn.Errorf(errcode.InvalidArgument, "postgres: sequence %s: %w", name, err)
 	}
@@ -101,7 +101,7 @@ func (s *Sequence) fill() {
 		defer s.mu.Unlock()
 		s.filling, s.failure = nil, nil
 		if err != nil {
-			s.failure = fmt.Errorf("postgres: sequence %s: %w", s.name, pg.Describe(err))
+			s.failure = fmt.Errorf("postgres: sequence %s: %w", s.name, pgclient.Describe(err))
 		}
 		s.free = append(s.free, more...)
 		close(filling)

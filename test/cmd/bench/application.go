@@ -19,7 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry/provider"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -177,7 +177,7 @@ func (c nodeConfig) prepare(ctx context.Context, logger *slog.Logger) error {
 	if _, err := update.Apply(ctx, "bench"); err != nil {
 		return err
 	}
-	if _, err := pg.Migrate(ctx, c.DSN, c.application().Migrations, logger); err != nil {
+	if _, err := pgmigrate.Up(ctx, c.DSN, c.application().Migrations, logger); err != nil {
 		return fmt.Errorf("tables: %w", err)
 	}
 	return nil

@@ -11,6 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/rpg/db"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
@@ -22,7 +23,7 @@ import (
 // handwritten SQL query.
 func BenchmarkList(b *testing.B) {
 	dsn := platformtest.Database(b)
-	if _, err := pg.Migrate(b.Context(), dsn, db.Migrations(), nil); err != nil {
+	if _, err := pgmigrate.Up(b.Context(), dsn, db.Migrations(), nil); err != nil {
 		b.Fatal(err)
 	}
 	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: []storage.Mapping{rpgv1.PlayerMapping()}})

@@ -1,4 +1,8 @@
-package pg
+// Package pgmigrate runs the migrations of the platform's tables, which it embeds, and those of an application. A
+// migration yields to other sessions instead of blocking them, and works through a connection pooler.
+//
+// The package must not depend on the mappings of Concerns.
+package pgmigrate
 
 import (
 	"cmp"
@@ -20,6 +24,7 @@ import (
 	"github.com/pressly/goose/v3"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -27,31 +32,39 @@ import (
 //go:embed migrations/*.sql
 var platformMigrations embed.FS
 
+// The tables that record the applied migrations.
 const (
-	platformVersions    = "rkcy_migrations"
-	applicationVersions = "rkcy_application_migrations" // not schema_migrations, which other frameworks use
-	// migrationLock is the advisory lock held while migrations run. The value is arbitrary, but
+	PlatformVersions    = "rkcy_migrations"
+	ApplicationVersions = "rkcy_application_migrations" // not schema_migrations, which other frameworks use
+)
+
+const (
+	// Client is the application_name of migration sessions, whose inserts the write guard allows. Migrations do not
+	// use the guard's setting, because a connection pooler does not preserve it across transactions. A pooler can leak the
+	// name to clients that set none, so the guard honors it only while Lock is held.
+	Client = "rkcy migrate"
+	// Lock is the advisory lock held while migrations run. The value is arbitrary, but
 	// unlikely to be used by other programs.
-	migrationLock = "8244792916009641842"
-	// tryMigrationLock tries to acquire migrationLock for the current transaction, and disables the
+	Lock = "8244792916009641842"
+	// tryMigrationLock tries to acquire Lock for the current transaction, and disables the
 	// server's idle and transaction timeouts for that transaction.
-	tryMigrationLock = `SELECT pg_try_advisory_xact_lock(` + migrationLock +
+	tryMigrationLock = `SELECT pg_try_advisory_xact_lock(` + Lock +
 		`), set_config('idle_in_transaction_session_timeout', '0', true),
 CASE WHEN current_setting('transaction_timeout', true) IS NOT NULL THEN set_config('transaction_timeout', '0', true) END`
 )
 
-// downSection matches the "+goose Down" annotation. Migrate runs only the statements before it.
+// downSection matches the "+goose Down" annotation. Up runs only the statements before it.
 var downSection = regexp.MustCompile(`(?im)^--\s*\+goose\s+down\b`)
 
-// Migrate runs the platform's pending migrations and then the application's. migrations contains
-// goose files named NNNNN_name.sql, and may be nil. Migrate returns the migrations that it applied,
+// Up runs the platform's pending migrations and then the application's. migrations contains
+// goose files named NNNNN_name.sql, and may be nil. Up returns the migrations that it applied,
 // even on error. It is idempotent and safe to run from several processes at once. If a pending
-// migration is an unfinished draft, or changes a session that a connection pooler shares, Migrate
+// migration is an unfinished draft, or changes a session that a connection pooler shares, Up
 // fails without running any. So it does, with ErrDiverged, if a file differs from the migration that
 // was applied under its number.
 //
 // A migration that cannot get a lock is retried until ctx is done, and logs the sessions that block it.
-func Migrate(ctx context.Context, dsn string, migrations fs.FS, logger *slog.Logger) (applied []string, err error) {
+func Up(ctx context.Context, dsn string, migrations fs.FS, logger *slog.Logger) (applied []string, err error) {
 	logger = cmp.Or(logger, slog.New(slog.DiscardHandler))
 	err = withHistories(ctx, dsn, migrations, func(pool *pgxpool.Pool, m *migrator, own, app *migrationHistory) error {
 		return withMigrationLock(ctx, pool, func(ctx context.Context, pooled bool) error {
@@ -62,7 +75,7 @@ func Migrate(ctx context.Context, dsn string, migrations fs.FS, logger *slog.Log
 			if err := checkPending(pending, pooled); err != nil {
 				return err
 			}
-			return reportBlockers(ctx, pool, logger, func() (err error) {
+			return ReportBlockers(ctx, pool, logger, func() (err error) {
 				applied, err = runPending(ctx, m, own.provider, app.provider)
 				return err
 			})
@@ -77,7 +90,7 @@ func runPending(ctx context.Context, m *migrator, providers ...*goose.Provider) 
 		if p == nil { // the application has no migrations
 			continue
 		}
-		err := retryLocks(ctx, func(limit string) error {
+		err := RetryLocks(ctx, func(limit string) error {
 			m.limit = limit
 			results, err := p.Up(ctx)
 			if partial, ok := errors.AsType[*goose.PartialError](err); ok {
@@ -103,14 +116,14 @@ func runPending(ctx context.Context, m *migrator, providers ...*goose.Provider) 
 func checkPending(pending []migrationFile, pooled bool) error {
 	for _, file := range pending {
 		for i, line := range strings.Split(file.text, "\n") {
-			if left, ok := strings.CutPrefix(strings.TrimSpace(line), strings.TrimSpace(byHand)); ok {
+			if left, ok := strings.CutPrefix(strings.TrimSpace(line), strings.TrimSpace(ByHand)); ok {
 				return txn.Errorf(errcode.FailedPrecondition,
 					"%s is an unfinished draft, so no migration was run. Resolve line %d by hand, then delete that line:%s",
 					file.name, i+1, left)
 			}
 		}
 		if pooled {
-			if err := rejectSessionState(file.up()); err != nil {
+			if err := pgclient.RejectSessionState(upSection(file.text)); err != nil {
 				return fmt.Errorf("no migration was run, because of %s: %w", file.name, err)
 			}
 		}
@@ -136,7 +149,7 @@ func migrationNames(files []migrationFile) (names []string) {
 	return names
 }
 
-// Pending returns the migrations that Migrate would run.
+// Pending returns the migrations that Up would run.
 func Pending(ctx context.Context, dsn string, migrations fs.FS) (names []string, err error) {
 	err = withHistories(ctx, dsn, migrations, func(pool *pgxpool.Pool, _ *migrator, own, app *migrationHistory) error {
 		pending, err := pendingFiles(ctx, pool, own, app)
@@ -165,31 +178,15 @@ func CheckDraftable(ctx context.Context, dsn string, migrations fs.FS) error {
 	})
 }
 
-// ErrNotMigrated is wrapped by the error for a database that has pending migrations.
-var ErrNotMigrated = errors.New("the database lacks migrations")
-
-// CheckMigrated is like Target.CheckSchema, but first requires that no migration is pending. The
-// schema does not reveal a migration that only updates rows or adds a constraint.
-func CheckMigrated(ctx context.Context, t *Target, migrations fs.FS) error {
-	pending, err := Pending(ctx, t.cfg.DSN, migrations)
-	if err != nil {
-		return err
-	}
-	if len(pending) > 0 {
-		return txn.Errorf(errcode.FailedPrecondition, "%w: %s", ErrNotMigrated, strings.Join(pending, ", "))
-	}
-	return t.CheckSchema(ctx)
-}
-
 // withHistories connects to a database, and calls do with the platform's own migrations and the application's.
 func withHistories(
 	ctx context.Context, dsn string, migrations fs.FS, do func(pool *pgxpool.Pool, m *migrator, own, app *migrationHistory) error,
 ) error {
-	cfg, err := ParseDSN(dsn)
+	cfg, err := pgclient.ParseDSN(dsn)
 	if err != nil {
 		return txn.Errorf(errcode.InvalidArgument, "postgres: migrations: %w", err)
 	}
-	cfg.ConnConfig.RuntimeParams["application_name"] = migrationClient
+	cfg.ConnConfig.RuntimeParams["application_name"] = Client
 	pool, err := pgxpool.NewWithConfig(ctx, cfg)
 	if err != nil {
 		return fmt.Errorf("postgres: migrations: %w", err)
@@ -200,27 +197,27 @@ func withHistories(
 	db.SetMaxIdleConns(0) // idle connections belong in the pool
 	defer func() { _ = db.Close() }()
 	if err := db.PingContext(ctx); err != nil {
-		return unavailable(fmt.Errorf("postgres: migrations: the database cannot be reached: %w", Describe(err)))
+		return pgclient.Unavailable(fmt.Errorf("postgres: migrations: the database cannot be reached: %w", pgclient.Describe(err)))
 	}
 	ownFiles, err := fs.Sub(platformMigrations, "migrations")
 	if err != nil {
 		return fmt.Errorf("postgres: migrations: %w", err)
 	}
-	own, ownErr := newMigrationHistory(db, platformVersions, ownFiles)
-	app, appErr := newMigrationHistory(db, applicationVersions, migrations)
+	own, ownErr := newMigrationHistory(db, PlatformVersions, ownFiles)
+	app, appErr := newMigrationHistory(db, ApplicationVersions, migrations)
 	if err := errors.Join(ownErr, appErr); err != nil {
 		return fmt.Errorf("postgres: migrations: %w", err)
 	}
 	if err := do(pool, m, own, app); err != nil {
-		if isDisconnect(err) {
-			err = unavailable(err)
+		if pgclient.IsDisconnect(err) {
+			err = pgclient.Unavailable(err)
 		}
 		return fmt.Errorf("postgres: migrations: %w", err)
 	}
 	return nil
 }
 
-// withMigrationLock calls fn while a transaction on another connection holds migrationLock. It cancels
+// withMigrationLock calls fn while a transaction on another connection holds Lock. It cancels
 // the context of fn if that connection fails. The pooled argument of fn is true if the connection goes
 // through a pooler.
 //
@@ -236,10 +233,10 @@ func withMigrationLock(ctx context.Context, pool *pgxpool.Pool, fn func(ctx cont
 		defer cancel()
 		_ = tx.Rollback(ctx) // if this fails, the connection is closed
 	}()
-	if err := checkSpare(ctx, pool, tx); err != nil {
-		return Describe(err)
+	if err := pgclient.CheckSpare(ctx, pool, tx); err != nil {
+		return pgclient.Describe(err)
 	}
-	pooled := isPooled(tx.Conn())
+	pooled := pgclient.IsPooled(tx.Conn())
 	held, cancel := context.WithCancel(ctx)
 	var lost error
 	var wg sync.WaitGroup
@@ -263,25 +260,29 @@ func withMigrationLock(ctx context.Context, pool *pgxpool.Pool, fn func(ctx cont
 	return err
 }
 
-// lockMigrations returns a transaction that holds migrationLock. It polls instead of blocking, because
+// lockMigrations returns a transaction that holds Lock. It polls instead of blocking, because
 // a CREATE INDEX CONCURRENTLY in the lock holder's migration would wait for the blocked statement.
 func lockMigrations(ctx context.Context, pool *pgxpool.Pool) (pgx.Tx, error) {
 	for {
 		tx, err := pool.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.ReadCommitted})
 		if err != nil {
-			return nil, unavailable(fmt.Errorf("lock: %w", Describe(err)))
+			return nil, pgclient.Unavailable(fmt.Errorf("lock: %w", pgclient.Describe(err)))
 		}
 		// Use the simple protocol. With the extended protocol, the statement's portal would keep its
 		// snapshot.
-		locked, err := queryText(ctx, tx.Conn().PgConn(), tryMigrationLock)
+		locked, err := pgclient.QueryText(ctx, tx.Conn().PgConn(), tryMigrationLock)
 		if locked == "t" {
 			return tx, nil
 		}
 		if err := errors.Join(err, tx.Rollback(ctx)); err != nil {
-			return nil, unavailable(fmt.Errorf("lock: %w", Describe(err)))
+			return nil, pgclient.Unavailable(fmt.Errorf("lock: %w", pgclient.Describe(err)))
 		}
 		if supervise.Sleep(ctx, 50*time.Millisecond) != nil {
 			return nil, fmt.Errorf("another process is running migrations: %w", ctx.Err())
 		}
 	}
 }
+
+// ByHand prefixes each line of a draft that needs manual attention. Up rejects a migration
+// that contains such a line.
+const ByHand = "-- To be done by hand: "

@@ -1,4 +1,4 @@
-package pg
+package pgmigrate
 
 import (
 	"context"
@@ -12,47 +12,43 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/jackc/pgx/v5/stdlib"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 )
 
 // While a schema change waits for a table lock, every later query of that table waits behind it. The change therefore
 // gives up after a short time, lets the others run, and tries again.
 const (
-	lockTimeout = 250 * time.Millisecond
-	// Every fifth attempt waits for longLockTimeout, because autovacuum yields only to a session that has waited for
+	LockTimeout = 250 * time.Millisecond
+	// Every fifth attempt waits for LongLockTimeout, because autovacuum yields only to a session that has waited for
 	// deadlock_timeout, which is 1s by default.
-	longLockTimeout = 1500 * time.Millisecond
+	LongLockTimeout = 1500 * time.Millisecond
 	// lockPause is the pause after an attempt, as a multiple of its timeout.
 	lockPause = 3
 
 	// readBlockers describes the sessions for which a schema change waits.
-	readBlockers = `SELECT DISTINCT ` + describeSession + `
+	readBlockers = `SELECT DISTINCT ` + DescribeSession + `
 FROM pg_stat_activity w, unnest(pg_blocking_pids(w.pid)) AS blocker, pg_stat_activity b
 WHERE w.datname = current_database() AND w.application_name = $1 AND w.wait_event_type = 'Lock' AND b.pid = blocker
 ORDER BY 1`
 )
 
-// hasCode reports whether err is an error of the server with one of the given SQLSTATEs.
-func hasCode(err error, codes ...string) bool {
-	e, ok := errors.AsType[*pgconn.PgError](err)
-	return ok && slices.Contains(codes, e.Code)
-}
-
 // isLockFailure reports whether a statement has failed with a lock timeout or a deadlock.
-func isLockFailure(err error) bool { return hasCode(err, "55P03", "40P01") }
+func isLockFailure(err error) bool { return pgclient.HasCode(err, "55P03", "40P01") }
 
-// retryLocks calls attempt until it no longer fails for want of a lock, or ctx is done. An attempt must be one
+// RetryLocks calls attempt until it no longer fails for want of a lock, or ctx is done. An attempt must be one
 // transaction that begins with the statement limit. The settings are local, so they also work behind a pooler.
-func retryLocks(ctx context.Context, attempt func(limit string) error) error {
+func RetryLocks(ctx context.Context, attempt func(limit string) error) error {
 	for n := 1; ; n++ {
-		timeout := lockTimeout
+		timeout := LockTimeout
 		if n%5 == 0 {
-			timeout = longLockTimeout
+			timeout = LongLockTimeout
 		}
 		err := attempt(fmt.Sprintf("SET LOCAL lock_timeout = %d; SET LOCAL application_name = '%s'; ",
-			timeout.Milliseconds(), migrationClient))
+			timeout.Milliseconds(), Client))
 		if !isLockFailure(err) {
 			return err
 		}
@@ -64,9 +60,9 @@ func retryLocks(ctx context.Context, attempt func(limit string) error) error {
 	}
 }
 
-// reportBlockers calls change, and meanwhile logs the sessions for which it waits. If ctx ends during such a wait, the
+// ReportBlockers calls change, and meanwhile logs the sessions for which it waits. If ctx ends during such a wait, the
 // error names them too.
-func reportBlockers(ctx context.Context, pool *pgxpool.Pool, logger *slog.Logger, change func() error) error {
+func ReportBlockers(ctx context.Context, pool *pgxpool.Pool, logger *slog.Logger, change func() error) error {
 	watching, stop := context.WithCancel(ctx)
 	var blockers string
 	var seen time.Time
@@ -76,10 +72,10 @@ func reportBlockers(ctx context.Context, pool *pgxpool.Pool, logger *slog.Logger
 			select {
 			case <-watching.Done():
 				return
-			case <-time.After(lockTimeout / 3):
+			case <-time.After(LockTimeout / 3):
 			}
 			var now *string
-			err := pool.QueryRow(watching, "SELECT string_agg(s, ' and ') FROM ("+readBlockers+") AS b(s)", migrationClient).Scan(&now)
+			err := pool.QueryRow(watching, "SELECT string_agg(s, ' and ') FROM ("+readBlockers+") AS b(s)", Client).Scan(&now)
 			if err != nil || now == nil { // a failure only makes the report less helpful
 				continue
 			}
@@ -92,7 +88,7 @@ func reportBlockers(ctx context.Context, pool *pgxpool.Pool, logger *slog.Logger
 	err := change()
 	stop()
 	wg.Wait()
-	if err != nil && ctx.Err() != nil && time.Since(seen) < (lockPause+1)*longLockTimeout {
+	if err != nil && ctx.Err() != nil && time.Since(seen) < (lockPause+1)*LongLockTimeout {
 		return fmt.Errorf("%w; it was blocked by %s; try again when that transaction has ended, or end it with "+
 			"pg_terminate_backend", err, blockers)
 	}
@@ -103,7 +99,7 @@ func reportBlockers(ctx context.Context, pool *pgxpool.Pool, logger *slog.Logger
 // may use it.
 type migrator struct {
 	driver.Connector
-	// limit is the first statement of each transaction; see retryLocks.
+	// limit is the first statement of each transaction; see RetryLocks.
 	limit string
 }
 
@@ -135,14 +131,14 @@ func (c *migratorConn) BeginTx(ctx context.Context, options driver.TxOptions) (d
 }
 
 // ExecContext runs a statement. A migration without a transaction cannot be repeated as a whole, so each of its
-// statements is retried here, and a lock failure is never passed on to the caller's retryLocks.
+// statements is retried here, and a lock failure is never passed on to the caller's RetryLocks.
 func (c *migratorConn) ExecContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Result, error) {
 	idle := c.Conn.Conn().PgConn().TxStatus() == 'I'
 	c.atomic = c.atomic && !idle
 	var result driver.Result
 	var err error
-	if statements := splitStatements(query); idle && len(args) == 0 && len(statements) == 1 {
-		result, err = c.execAlone(ctx, statements[0].text)
+	if statements := pgclient.SplitStatements(query); idle && len(args) == 0 && len(statements) == 1 {
+		result, err = c.execAlone(ctx, statements[0].Text)
 	} else {
 		result, err = c.Conn.ExecContext(ctx, query, args)
 	}
@@ -165,11 +161,11 @@ func (c *migratorConn) execAlone(ctx context.Context, statement string) (result 
 		}
 		return c.Conn.ExecContext(ctx, statement, nil)
 	}
-	err = retryLocks(ctx, func(limit string) (err error) {
+	err = RetryLocks(ctx, func(limit string) (err error) {
 		result, err = c.Conn.ExecContext(ctx, limit+statement, nil) // one implicit transaction
 		return err
 	})
-	if hasCode(err, "25001", "2D000") { // it cannot run in a transaction, like VACUUM or a procedure that commits
+	if pgclient.HasCode(err, "25001", "2D000") { // it cannot run in a transaction, like VACUUM or a procedure that commits
 		return c.Conn.ExecContext(ctx, statement, nil)
 	}
 	return result, err
@@ -188,4 +184,46 @@ WHERE indrelid = to_regclass($2) AND NOT indisvalid AND c.relname = (parse_ident
 		_, err = conn.Exec(ctx, "DROP INDEX CONCURRENTLY "+name)
 	}
 	return err
+}
+
+// DescribeSession is the SQL expression that describes the row b of pg_stat_activity. It omits the statement, which may
+// contain row values. Without pg_read_all_stats, the transactions of other users have no start time.
+const DescribeSession = `format('session %s (%s)', b.pid, concat_ws(', ', 'user ' || b.usename,
+    'application ' || nullif(b.application_name, ''), nullif(b.backend_type, 'client backend'),
+    'in a transaction since ' || date_trunc('second', b.xact_start)))`
+
+// readTableLocks describes the locks, held or requested, that keep other sessions from writing to the given tables.
+const readTableLocks = `SELECT DISTINCT l.virtualtransaction, format('table %s is locked by %s', t.name, ` + DescribeSession + `) ||
+    coalesce((SELECT ', which waits for ' || string_agg(` + DescribeSession + `, ' and ' ORDER BY b.pid)
+        FROM pg_stat_activity b WHERE b.pid = ANY(pg_blocking_pids(l.pid))), '')
+FROM unnest($1::text[]) AS t(name) JOIN pg_locks l ON l.relation = to_regclass(t.name) JOIN pg_stat_activity b USING (pid)
+WHERE b.datname = current_database() AND l.mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')
+ORDER BY 2`
+
+// LockedTables describes each table that another session keeps from being written. If there is a lock, it looks again
+// after a pause, so that it does not report a short one, such as an attempt of Up.
+func (t *Target) LockedTables(ctx context.Context) (locked []string, err error) {
+	type lock struct{ Transaction, Text string }
+	read := func() ([]lock, error) {
+		rows, err := t.pool.Query(ctx, readTableLocks, tableNames(t.cfg.Mappings))
+		if err != nil {
+			return nil, err
+		}
+		return pgx.CollectRows(rows, pgx.RowToStructByPos[lock])
+	}
+	var after []lock
+	before, err := read()
+	if len(before) > 0 {
+		_ = supervise.Sleep(ctx, LongLockTimeout+LockTimeout)
+		after, err = read()
+	}
+	if err != nil {
+		return nil, fmt.Errorf("postgres: read the locks: %w", pgclient.Describe(err))
+	}
+	for _, l := range after {
+		if slices.ContainsFunc(before, func(b lock) bool { return b.Transaction == l.Transaction }) {
+			locked = append(locked, l.Text)
+		}
+	}
+	return locked, nil
 }

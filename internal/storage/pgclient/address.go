@@ -1,4 +1,4 @@
-package pg
+package pgclient
 
 import (
 	"context"
@@ -13,9 +13,9 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// passwordFile is a DSN parameter, in addition to libpq's, that names a file containing only the
+// PasswordFile is a DSN parameter, in addition to libpq's, that names a file containing only the
 // password.
-const passwordFile = "password_file"
+const PasswordFile = "password_file"
 
 // ParseDSN parses a DSN. The files that it names are reread for each new connection, so passwords,
 // certificates and CAs can be rotated without a restart. The connections also work through a pooler
@@ -57,18 +57,18 @@ func ParseDSN(dsn string) (*pgxpool.Config, error) {
 // readPassword reads the password from the DSN's password_file, if there is one. It takes
 // precedence over any other password.
 func readPassword(c *pgx.ConnConfig) error {
-	path, named := c.RuntimeParams[passwordFile]
+	path, named := c.RuntimeParams[PasswordFile]
 	if !named {
 		return nil
 	}
-	delete(c.RuntimeParams, passwordFile) // not a server parameter
+	delete(c.RuntimeParams, PasswordFile) // not a server parameter
 	raw, err := os.ReadFile(path)
 	if err != nil {
-		return fmt.Errorf("%s: %w", passwordFile, err)
+		return fmt.Errorf("%s: %w", PasswordFile, err)
 	}
 	c.Password = strings.TrimRight(string(raw), "\r\n")
 	if c.Password == "" {
-		return fmt.Errorf("%s: %s is empty; it must contain the password", passwordFile, path)
+		return fmt.Errorf("%s: %s is empty; it must contain the password", PasswordFile, path)
 	}
 	return nil
 }

@@ -1,4 +1,4 @@
-package pg
+package pgclient
 
 import (
 	"bytes"
@@ -113,9 +113,9 @@ func systemRoots() string {
 	return "system"
 }
 
-// runClient runs one of PostgreSQL's client programs on a database. It keeps secrets out of the
+// RunProgram runs one of PostgreSQL's client programs on a database. It keeps secrets out of the
 // arguments, which other users can read.
-func runClient(ctx context.Context, dsn, path string, args ...string) error {
+func RunProgram(ctx context.Context, dsn, path string, args ...string) error {
 	c, err := libpqConnectionOf(dsn)
 	if err != nil {
 		return err

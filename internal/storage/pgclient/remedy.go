@@ -1,4 +1,4 @@
-package pg
+package pgclient
 
 import (
 	"cmp"
@@ -80,23 +80,23 @@ type outageError struct{ error }
 func (e outageError) Unwrap() error { return e.error }
 
 // isOutage reports whether a driver error means that the connection could not be established, was
-// lost or timed out. Unlike classify, it does not treat unrecognized errors as outages.
+// lost or timed out. Unlike Classify, it does not treat unrecognized errors as outages.
 func isOutage(err error) bool {
 	if _, ok := errors.AsType[*pgconn.ConnectError](err); ok {
 		return true
 	}
 	if _, ok := errors.AsType[*pgconn.PgError](err); ok {
-		return classify(err) == classUnavailable
+		return Classify(err) == ClassUnavailable
 	}
 	_, network := errors.AsType[*net.OpError](err)
 	return network || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, io.ErrUnexpectedEOF) ||
 		errors.Is(err, pgconn.ErrConnClosed)
 }
 
-// isDisconnect reports whether a statement failed because its connection was lost. It excludes
+// IsDisconnect reports whether a statement failed because its connection was lost. It excludes
 // errors that leave the session open, such as a missing file, which isOutage cannot distinguish
 // from a failing server.
-func isDisconnect(err error) bool {
+func IsDisconnect(err error) bool {
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
 		severity := cmp.Or(e.SeverityUnlocalized, e.Severity)
 		return severity == "FATAL" || severity == "PANIC"
@@ -104,11 +104,11 @@ func isDisconnect(err error) bool {
 	return isOutage(err) || errors.Is(err, driver.ErrBadConn)
 }
 
-// statementError assigns a code to the error of a statement: errcode.Unavailable if the connection
+// StatementError assigns a code to the error of a statement: errcode.Unavailable if the connection
 // was lost, and errcode.FailedPrecondition otherwise.
-func statementError(err error) error {
-	if isDisconnect(err) {
-		return unavailable(err)
+func StatementError(err error) error {
+	if IsDisconnect(err) {
+		return Unavailable(err)
 	}
 	return txn.Errorf(errcode.FailedPrecondition, "%w", err)
 }
@@ -118,7 +118,7 @@ func statementError(err error) error {
 func CodeOf(err error) errcode.Code {
 	_, coded := errors.AsType[*txn.Error](err)
 	if _, outage := errors.AsType[outageError](err); outage && !coded {
-		err = unavailable(err)
+		err = Unavailable(err)
 	}
 	return txn.CodeOf(err)
 }
@@ -130,8 +130,8 @@ func IsUnavailable(err error) bool {
 	return code == errcode.Unavailable || code == errcode.Unauthenticated
 }
 
-// unavailable wraps err so that IsUnavailable reports true for it.
-func unavailable(err error) error {
+// Unavailable wraps err so that IsUnavailable reports true for it.
+func Unavailable(err error) error {
 	code := errcode.Unavailable
 	if connectRemedy(err) != "" {
 		code = errcode.Unauthenticated

@@ -1,4 +1,4 @@
-package pg
+package pgmigrate
 
 import (
 	"context"
@@ -16,6 +16,7 @@ import (
 	"github.com/pressly/goose/v3"
 	"github.com/pressly/goose/v3/database"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -35,15 +36,15 @@ type migrationHistory struct {
 
 type migrationFile struct{ name, text string }
 
-// up returns the part of the file that Migrate runs.
-func (f migrationFile) up() string { return downSection.Split(f.text, 2)[0] }
+// upSection returns the part of the file that Up runs.
+func upSection(text string) string { return downSection.Split(text, 2)[0] }
 
-// checksum identifies the statements that Migrate runs. It ignores comments, spacing and line endings.
-func (f migrationFile) checksum() string {
+// Checksum identifies the statements that Up runs. It ignores comments, spacing and line endings.
+func Checksum(text string) string {
 	sum := sha256.New()
-	for rest := strings.ReplaceAll(f.up(), "\r\n", "\n"); rest != ""; {
-		token := nextToken(rest)
-		if !isBlank(token) {
+	for rest := strings.ReplaceAll(upSection(text), "\r\n", "\n"); rest != ""; {
+		token := pgclient.NextToken(rest)
+		if !pgclient.IsBlank(token) {
 			sum.Write([]byte(token + "\x00"))
 		}
 		rest = rest[len(token):]
@@ -89,7 +90,7 @@ func (h *migrationHistory) CreateVersionTable(ctx context.Context, db database.D
 func (h *migrationHistory) Insert(ctx context.Context, db database.DBTxConn, request database.InsertRequest) error {
 	file := h.files[request.Version]
 	_, err := db.ExecContext(ctx, "INSERT INTO "+h.Tablename()+" (version_id, is_applied, name, checksum) VALUES ($1, true, $2, $3)",
-		request.Version, file.name, file.checksum())
+		request.Version, file.name, Checksum(file.text))
 	return err
 }
 
@@ -106,11 +107,11 @@ func (h *migrationHistory) compare(ctx context.Context, pool *pgxpool.Pool) (pen
 		file, known := h.files[a.Number]
 		if !known {
 			unknown = append(unknown, a.Name)
-		} else if file.checksum() != a.Checksum {
+		} else if Checksum(file.text) != a.Checksum {
 			return nil, nil, txn.Errorf(errcode.FailedPrecondition,
 				"%w: the statements in %s are not those that were applied as %s. Restore that file, and make the change in a new "+
 					"migration. If both have the same effect, run: UPDATE %s SET checksum = '%s' WHERE version_id = %d",
-				ErrDiverged, file.name, a.Name, h.Tablename(), file.checksum(), a.Number)
+				ErrDiverged, file.name, a.Name, h.Tablename(), Checksum(file.text), a.Number)
 		}
 		delete(left, a.Number)
 	}

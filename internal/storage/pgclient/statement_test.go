@@ -1,4 +1,4 @@
-package pg
+package pgclient
 
 import (
 	"slices"
@@ -18,8 +18,8 @@ func TestSplitStatements(t *testing.T) {
 		"a; $x$ é\xff":                      {"a", "$x$ é\xff"},
 	} {
 		var got []string
-		for _, s := range splitStatements(script) {
-			got = append(got, s.text)
+		for _, s := range SplitStatements(script) {
+			got = append(got, s.Text)
 		}
 		if !slices.Equal(got, want) {
 			t.Errorf("%q: got %q, want %q", script, got, want)
@@ -53,7 +53,7 @@ func TestRejectSessionState(t *testing.T) {
 		"SELECT set_config('jit', 'false', true), '; SET a = 1'":  false,
 		"SELECT pg_advisory_xact_lock(1)":                         false,
 	} {
-		if err := rejectSessionState(script); (err != nil) != want {
+		if err := RejectSessionState(script); (err != nil) != want {
 			t.Errorf("%q: error %v, want one: %v", script, err, want)
 		}
 	}

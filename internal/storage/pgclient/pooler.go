@@ -1,4 +1,4 @@
-package pg
+package pgclient
 
 import (
 	"cmp"
@@ -24,8 +24,8 @@ import (
 const (
 	// pooledKey marks a connection to a pooler in pgconn.PgConn.CustomData.
 	pooledKey = "rkcy.pooled"
-	// statementCacheSize is the number of statements whose descriptions each connection caches.
-	statementCacheSize = 512
+	// StatementCacheSize is the number of statements whose descriptions each connection caches.
+	StatementCacheSize = 512
 	// spareTimeout limits the wait for a second server connection of a pooler.
 	spareTimeout = 5 * time.Second
 )
@@ -48,7 +48,7 @@ func adaptToPooler(cfg *pgxpool.Config) {
 	// describe_exec is unsafe behind a pooler, and the other modes do not know the types of the
 	// parameters.
 	unnamed.Store(c.DefaultQueryExecMode != pgx.QueryExecModeCacheStatement || c.StatementCacheCapacity <= 0)
-	c.DefaultQueryExecMode, c.DescriptionCacheCapacity = pgx.QueryExecModeCacheDescribe, statementCacheSize
+	c.DefaultQueryExecMode, c.DescriptionCacheCapacity = pgx.QueryExecModeCacheDescribe, StatementCacheSize
 	// PgBouncer lets a client without an application_name inherit that of the session's previous
 	// client.
 	c.RuntimeParams["application_name"] = cmp.Or(c.RuntimeParams["application_name"], "rocketcycle")
@@ -67,7 +67,7 @@ func adaptToPooler(cfg *pgxpool.Config) {
 		return before(ctx, c)
 	}
 	cfg.PrepareConn = func(_ context.Context, conn *pgx.Conn) (usable bool, _ error) {
-		if !isPooled(conn) {
+		if !IsPooled(conn) {
 			return true, nil
 		}
 		unnamed.Store(true)
@@ -79,7 +79,7 @@ func adaptToPooler(cfg *pgxpool.Config) {
 // parameters have taken effect. A pooler routes cancel requests itself, so the process ID that it
 // announces is not that of a server process.
 func detectPooler(ctx context.Context, conn *pgconn.PgConn, parameters map[string]string) error {
-	pid, err := queryText(ctx, conn, "SELECT pg_backend_pid()")
+	pid, err := QueryText(ctx, conn, "SELECT pg_backend_pid()")
 	if err != nil || pid == strconv.FormatUint(uint64(conn.PID()), 10) {
 		return err
 	}
@@ -98,11 +98,11 @@ func detectPooler(ctx context.Context, conn *pgconn.PgConn, parameters map[strin
 	return nil
 }
 
-// isPooled reports whether conn, which must be configured by ParseDSN, leads to a pooler.
-func isPooled(conn *pgx.Conn) bool { return conn.PgConn().CustomData()[pooledKey] != nil }
+// IsPooled reports whether conn, which must be configured by ParseDSN, leads to a pooler.
+func IsPooled(conn *pgx.Conn) bool { return conn.PgConn().CustomData()[pooledKey] != nil }
 
-// queryText runs a query with the simple protocol, and returns the first column of its only row.
-func queryText(ctx context.Context, conn *pgconn.PgConn, sql string) (string, error) {
+// QueryText runs a query with the simple protocol, and returns the first column of its only row.
+func QueryText(ctx context.Context, conn *pgconn.PgConn, sql string) (string, error) {
 	results, err := conn.Exec(ctx, sql).ReadAll()
 	if err != nil {
 		return "", err
@@ -129,22 +129,9 @@ func startupParameters(runtime map[string]string) map[string]string {
 	return out
 }
 
-// CheckPooler reports whether the target's address leads to a connection pooler. It returns an error
-// if that pooler cannot run two transactions at once, which migrations require.
-func CheckPooler(ctx context.Context, t *Target) (pooled bool, err error) {
-	err = pgx.BeginFunc(ctx, t.pool, func(tx pgx.Tx) error {
-		pooled = isPooled(tx.Conn())
-		return checkSpare(ctx, t.pool, tx)
-	})
-	if err != nil {
-		return pooled, fmt.Errorf("postgres: %w", Describe(err))
-	}
-	return pooled, nil
-}
-
-// checkSpare returns an error if a pooler has no server connection besides the one that tx holds.
-func checkSpare(ctx context.Context, pool *pgxpool.Pool, tx pgx.Tx) error {
-	if !isPooled(tx.Conn()) {
+// CheckSpare returns an error if a pooler has no server connection besides the one that tx holds.
+func CheckSpare(ctx context.Context, pool *pgxpool.Pool, tx pgx.Tx) error {
+	if !IsPooled(tx.Conn()) {
 		return nil
 	}
 	limited, cancel := context.WithTimeout(ctx, spareTimeout)
@@ -156,7 +143,7 @@ func checkSpare(ctx context.Context, pool *pgxpool.Pool, tx pgx.Tx) error {
 		return txn.Errorf(errcode.FailedPrecondition, "the connection pooler provided no second server connection in time; "+
 			"its pool must have room for at least 2, so raise its size (default_pool_size in PgBouncer)")
 	default:
-		return unavailable(err)
+		return Unavailable(err)
 	}
 }
 

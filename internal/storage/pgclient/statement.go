@@ -1,4 +1,4 @@
-package pg
+package pgclient
 
 import (
 	"regexp"
@@ -8,10 +8,10 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// statement is one statement of a script that a user wrote.
-type statement struct {
-	// text is the statement without leading comments and without its semicolon.
-	text string
+// Statement is one statement of a script that a user wrote.
+type Statement struct {
+	// Text is the statement without leading comments and without its semicolon.
+	Text string
 	// outline is the normalized text for pattern matching: the tokens in upper case, each followed by a
 	// space. Comments are omitted, and each string or quoted identifier is replaced by "?".
 	outline string
@@ -34,13 +34,13 @@ var (
 	innerParentheses = regexp.MustCompile(`\([^()]*\)`)
 )
 
-// splitStatements returns the nonempty statements of a script. It does not validate them.
-func splitStatements(script string) (all []statement) {
+// SplitStatements returns the nonempty statements of a script. It does not validate them.
+func SplitStatements(script string) (all []Statement) {
 	var outline strings.Builder
 	start := 0
 	finish := func(end int) {
 		if outline.Len() > 0 {
-			all = append(all, statement{strings.TrimSpace(script[start:end]), outline.String()})
+			all = append(all, Statement{strings.TrimSpace(script[start:end]), outline.String()})
 		}
 		outline.Reset()
 	}
@@ -48,11 +48,11 @@ func splitStatements(script string) (all []statement) {
 		if outline.Len() == 0 {
 			start = at
 		}
-		token := nextToken(script[at:])
+		token := NextToken(script[at:])
 		switch {
 		case token == ";":
 			finish(at)
-		case isBlank(token):
+		case IsBlank(token):
 		case token[0] == '$', strings.ContainsAny(token, `'"`):
 			outline.WriteString("? ")
 		default:
@@ -64,13 +64,13 @@ func splitStatements(script string) (all []statement) {
 	return all
 }
 
-// isBlank reports whether a token is white space or a comment.
-func isBlank(token string) bool {
+// IsBlank reports whether a token is white space or a comment.
+func IsBlank(token string) bool {
 	return strings.TrimSpace(token) == "" || strings.HasPrefix(token, "--") || strings.HasPrefix(token, "/*")
 }
 
-// nextToken returns the token at the start of s, which must not be empty.
-func nextToken(s string) string {
+// NextToken returns the token at the start of s, which must not be empty.
+func NextToken(s string) string {
 	token := sqlToken.FindString(s)
 	switch {
 	case token == "/*": // block comments nest
@@ -95,7 +95,7 @@ func nextToken(s string) string {
 }
 
 // changesSession reports whether the effect of s outlasts its transaction.
-func (s statement) changesSession() bool {
+func (s Statement) changesSession() bool {
 	for outline := s.outline; !sessionCall.MatchString(outline); outline = innerParentheses.ReplaceAllString(outline, "?") {
 		if !innerParentheses.MatchString(outline) {
 			return sessionCommand.MatchString(s.outline) && !transactionCommand.MatchString(s.outline)
@@ -104,16 +104,16 @@ func (s statement) changesSession() bool {
 	return true
 }
 
-// rejectSessionState returns an error if a script changes the state of its session. Behind a pooler,
+// RejectSessionState returns an error if a script changes the state of its session. Behind a pooler,
 // that state would apply to other clients, and not to the script's later transactions. The bodies of
 // functions and DO blocks are not examined.
-func rejectSessionState(script string) error {
-	for _, s := range splitStatements(script) {
+func RejectSessionState(script string) error {
+	for _, s := range SplitStatements(script) {
 		if s.changesSession() {
 			return txn.Errorf(errcode.FailedPrecondition,
 				"the statement %.80q changes the session, which a connection pooler shares with other clients; "+
 					"use SET LOCAL, set_config(…, true), pg_advisory_xact_lock or ON COMMIT DROP, or connect to PostgreSQL directly",
-				s.text)
+				s.Text)
 		}
 	}
 	return nil
