@@ -187,7 +187,7 @@ func (r *Rule) Level(c txn.Caller, instance proto.Message) Level {
 
 // SeesList reports whether an end user sees every instance that a list of an index can have, and the inputs of the index
 // in each of them.
-func (r *Rule) SeesList(c txn.Caller, inputs []concern.IndexInput) bool {
+func (r *Rule) SeesList(c txn.Caller, inputs []struct{ Field, Value string }) bool {
 	if r.Custom || !r.Declared() {
 		return false
 	}

@@ -26,29 +26,31 @@ func WithReferrers(d concern.Definition, all []concern.Definition) concern.Defin
 
 // UniqueConcern returns the index Concern of a unique field. Only the platform runs commands on it.
 func UniqueConcern(u concern.Unique) concern.Definition {
-	return concern.Definition{
+	d := concern.Definition{
 		Name:         u.Index,
 		PartitionKey: u.PartitionKey,
 		New:          func() proto.Message { return &rkcyv1.UniqueEntry{} },
 		//nolint:forcetypeassert // New returns this type
 		KeyOf: func(m proto.Message) string { return m.(*rkcyv1.UniqueEntry).GetValue() },
-		Taken: func(ctx concern.Context) error {
-			return txn.Errorf(errcode.AlreadyExists, "%s %q is taken", u.Field, ctx.Key()).
-				With(errdetail.Constraint, u.Index).With(errdetail.Field, u.Field)
-		},
 	}
+	d.Taken = func(ctx concern.Context) error {
+		return txn.Errorf(errcode.AlreadyExists, "%s %q is taken", u.Field, ctx.Key()).
+			With(errdetail.Constraint, u.Index).With(errdetail.Field, u.Field)
+	}
+	return d
 }
 
 // IndexConcern returns the index Concern of a secondary index, given the indexed Concern.
 func IndexConcern(x concern.Index, indexed concern.Definition) concern.Definition {
-	return concern.Definition{
+	d := concern.Definition{
 		Name:         x.Name,
-		IndexOf:      &indexed,
 		PartitionKey: x.PartitionKey,
 		New:          func() proto.Message { return &rkcyv1.IndexPage{} },
 		//nolint:forcetypeassert // New returns this type
 		KeyOf: func(m proto.Message) string { return m.(*rkcyv1.IndexPage).GetValue() },
 	}
+	d.IndexOf = &indexed
+	return d
 }
 
 // IndexPosition returns the value and the sort key under which an index lists an instance. The value is empty if the

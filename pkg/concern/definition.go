@@ -47,12 +47,8 @@ type Definition struct {
 	Unique []Unique
 	// Indexes lists the secondary indexes, which functions can read.
 	Indexes []Index
-	// IndexOf is set only in the definition of a secondary index. It is the indexed Concern.
-	IndexOf *Definition
 	// References lists the other instances that must exist when an instance refers to them.
 	References []Reference
-	// ReferencedBy names the indexes that list the children of an instance. The platform sets it.
-	ReferencedBy []string
 	// Fit, if set, is called for each instance that a command is about to store. It normalizes m in
 	// place to the value that would be read back from the table, and fails if the table cannot
 	// store it.
@@ -63,8 +59,17 @@ type Definition struct {
 	// Topics lists the topics to which commands may publish events. If nil, any topic is allowed.
 	Topics []string
 
-	// Taken, if set, returns the error with which a create command fails if the instance already
-	// exists.
+	derived
+}
+
+// derived holds the fields of a Definition that only the platform sets. It is embedded, so that they stay out of the
+// documentation.
+type derived struct {
+	// IndexOf is set only in the definition of a secondary index. It is the indexed Concern.
+	IndexOf *Definition
+	// ReferencedBy names the indexes that list the children of an instance.
+	ReferencedBy []string
+	// Taken is set only in the definition of a unique field's index. It returns the error for a value that is in use.
 	Taken func(ctx Context) error
 }
 

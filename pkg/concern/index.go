@@ -68,14 +68,8 @@ type Index struct {
 	// Layout describes Value and Order, and must change whenever their results do. The platform refuses to use lists
 	// that were built with another layout.
 	Layout string
-	// Inputs returns the fields on which Value and Order depend, given a result of Value. If it is nil, the index cannot
-	// be read with the rights of an end user.
-	Inputs func(value string) []IndexInput
-}
-
-// IndexInput is a field on which an index depends.
-type IndexInput = struct {
-	// Field is the name of a top-level field. Value is empty, unless that is a string field that has this value in all
-	// instances of a list.
-	Field, Value string
+	// Inputs returns the top-level fields on which Value and Order depend, given a result of Value. A field's Value is empty,
+	// unless it is a string that all instances of that list share. If Inputs is nil, the index cannot be read with the rights
+	// of an end user.
+	Inputs func(value string) []struct{ Field, Value string }
 }

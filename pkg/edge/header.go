@@ -1,44 +1,42 @@
 package edge
 
-import "github.com/rocketcycle/rocketcycle/internal/edge/gateway"
-
 // These names are used as gRPC metadata keys, envelope headers and HTTP headers.
 const (
 	// IdempotencyKey is a request header. A request that is retried with the same key takes effect
 	// once and returns the same result.
-	IdempotencyKey = gateway.IdempotencyKey // "idempotency-key"
+	IdempotencyKey = "idempotency-key"
 	// TxnIDKey is a response header with the IDs of the transactions that the request ran, in
 	// order.
-	TxnIDKey = gateway.TxnIDKey // "rkcy-txn-id"
+	TxnIDKey = "rkcy-txn-id"
 	// ReplayedKey is a response header that is "true" if the result comes from an earlier request
 	// with the same idempotency key.
-	ReplayedKey = gateway.ReplayedKey // "idempotent-replayed"
+	ReplayedKey = "idempotent-replayed"
 	// ExplainKey is a request header. If it is "true", the transaction runs and is rolled back. Its calls
 	// and their results are returned as the message of an ABORTED status with the reason errreason.Explained.
 	// If the edge authenticates callers, the header requires the operator role.
-	ExplainKey = gateway.ExplainKey // "rkcy-explain"
+	ExplainKey = "rkcy-explain"
 	// ETagKey is a response header with the version of the instance that the request addressed.
-	ETagKey = gateway.ETagKey // "etag"
+	ETagKey = "etag"
 	// IfMatchKey is a request header. The request fails unless the instance's version matches one
 	// of the tags or, for "*", the instance exists.
-	IfMatchKey = gateway.IfMatchKey // "if-match"
+	IfMatchKey = "if-match"
 	// IfNoneMatchKey is a request header. A write fails if the instance's version matches one of
 	// the tags or, for "*", the instance exists. A read returns "not modified" if the tag of its
 	// response matches.
-	IfNoneMatchKey = gateway.IfNoneMatchKey // "if-none-match"
+	IfNoneMatchKey = "if-none-match"
 	// PreferKey is a request header. With "respond-async", the server responds as soon as the
 	// transaction is in the log, with its ID instead of its result (202 over HTTP). With "wait=N",
 	// the server waits at most N seconds. With both, it returns the result if one is available
 	// within N seconds, and the ID otherwise. A hand-written method ignores "respond-async" unless it
 	// opts in with txn.TypedStep.Final.
-	PreferKey = gateway.PreferKey // "prefer"
+	PreferKey = "prefer"
 	// LocationKey is a response header with the path at which to fetch the result of an
 	// asynchronous transaction.
-	LocationKey = gateway.LocationKey // "location"
+	LocationKey = "location"
 )
 
 // Paths that every server serves on its HTTP address.
 const (
 	// SocketPath accepts WebSocket connections.
-	SocketPath = gateway.SocketPath // "/v1/ws"
+	SocketPath = "/v1/ws"
 )

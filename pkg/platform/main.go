@@ -5,9 +5,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/cli"
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
-	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
 // Main runs the program's command line and returns the exit code: 0 for success, 2 for a usage
@@ -55,9 +53,9 @@ func LocalRun(app string) (at Addresses, ok bool) {
 
 const (
 	// DefaultGRPCAddr is the edge's gRPC address if the platform file does not set one.
-	DefaultGRPCAddr = platformv1.Default_Edge_Grpc
+	DefaultGRPCAddr = "127.0.0.1:11371"
 	// EnvPostgresDSN is the environment variable that holds the DSN of the primary database.
-	EnvPostgresDSN = platformfile.EnvPostgresDSN
+	EnvPostgresDSN = "RKCY_POSTGRES_DSN"
 )
 
 // ExitError is an error with an exit code, for use in the application's own commands.
@@ -85,8 +83,8 @@ func (e *ExitError) As(target any) bool {
 
 // Exit codes for ExitError.
 const (
-	ExitOther       = edgecmd.ExitOther
-	ExitUsage       = edgecmd.ExitUsage
-	ExitRejected    = edgecmd.ExitRefused
-	ExitUnavailable = edgecmd.ExitUnavailable
+	ExitOther       = 1
+	ExitUsage       = 2
+	ExitRejected    = 3
+	ExitUnavailable = 4
 )

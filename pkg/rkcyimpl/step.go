@@ -92,3 +92,10 @@ func (unserializable) ProtoReflect() protoreflect.Message {
 
 // PayloadError returns the reason why the payload is invalid.
 func (u unserializable) PayloadError() error { return u.err }
+
+// ReferenceInputs returns concern.Index.Inputs for the index of a field that refers to a parent.
+func ReferenceInputs(field string) func(parent string) []struct{ Field, Value string } {
+	return func(parent string) []struct{ Field, Value string } {
+		return []struct{ Field, Value string }{{field, parent}}
+	}
+}

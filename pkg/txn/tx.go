@@ -43,8 +43,14 @@ type Tx interface {
 	About(concern, key string)
 	// Call calls a step. Use the generated methods or the generic [Call] instead.
 	Call(Step) RawFuture
+	writeTracker
+}
+
+// writeTracker is the part of a Tx that only the platform uses, for jobs and the iterators of indexes. It is embedded, so
+// that it stays out of the documentation, but is still promoted by a type that wraps a Tx.
+type writeTracker interface {
 	// Writes returns the number of calls so far, and the keys of the instances of a Concern that they may have changed,
-	// not counting the given number of first calls. The iterators of indexes use it. It fails a saga.
+	// not counting the given number of first calls. It fails a saga.
 	Writes(concern string, skip int) (keys []string, calls int)
 }
 

@@ -110,9 +110,7 @@ func (p *goPrinter) indexDefinitions() {
 		if x.parent != nil {
 			layout := strconv.Quote("refers_to " + strconv.Itoa(int(x.field.Desc.Number())))
 			p.P("{Name: ", strconv.Quote(x.name), ", Value: ", p.parentKey(x), ", Layout: ", layout, partitionKey, ",")
-			input := p.QualifiedGoIdent(concernPackage.Ident("IndexInput"))
-			p.P("Inputs: func(v string) []", input, " { return []", input, "{{Field: ",
-				strconv.Quote(string(x.field.Desc.Name())), ", Value: v}} }},")
+			p.P("Inputs: ", implPackage.Ident("ReferenceInputs"), "(", strconv.Quote(string(x.field.Desc.Name())), ")},")
 			continue
 		}
 		p.P("{Name: ", strconv.Quote(x.name), ", Value: ", v, ".Value, Order: ", v, ".Order, Layout: ", v,

@@ -22,7 +22,7 @@ const (
 	KindSource   = "source"
 	// KindAnonymous is an end user without credentials or a name, who can only read the Concerns that have the option
 	// visibility.anonymous.
-	KindAnonymous = txnctx.AnonymousID
+	KindAnonymous = "anonymous"
 )
 
 // Principal is an authenticated caller.

@@ -11,17 +11,17 @@ import (
 
 // PostgreSQL column types, for storage.Column.Type.
 const (
-	Text        = pgtype.Text        // "text"
-	Boolean     = pgtype.Boolean     // "boolean"
-	Smallint    = pgtype.Smallint    // "smallint"
-	Integer     = pgtype.Integer     // "integer"
-	Bigint      = pgtype.Bigint      // "bigint"
-	Real        = pgtype.Real        // "real"
-	Double      = pgtype.Double      // "double precision"
-	Bytea       = pgtype.Bytea       // "bytea"
-	JSONB       = pgtype.JSONB       // "jsonb"
-	Timestamp   = pgtype.Timestamp   // "timestamp without time zone"
-	TimestampTZ = pgtype.TimestampTZ // "timestamp with time zone"
+	Text        = "text"
+	Boolean     = "boolean"
+	Smallint    = "smallint"
+	Integer     = "integer"
+	Bigint      = "bigint"
+	Real        = "real"
+	Double      = "double precision"
+	Bytea       = "bytea"
+	JSONB       = "jsonb"
+	Timestamp   = "timestamp without time zone"
+	TimestampTZ = "timestamp with time zone"
 )
 
 // Codec converts between messages of one type and rows that hold selected fields. It is safe for
