@@ -13,6 +13,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/pgstandby"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
@@ -163,11 +164,10 @@ func formerPrimaryReturns(t *testing.T) {
 	old, err := devpostgres.Start(t.Context(), devpostgres.Config{})
 	must(err)
 	t.Cleanup(func() { _ = old.Stop() })
-	current, err := old.Standby(t.Context())
+	current, err := pgstandby.Start(t.Context(), old)
 	must(err)
 	t.Cleanup(func() { _ = current.Stop() })
-	either, err := devpostgres.DSNOfEither(old, current)
-	must(err)
+	either := pgstandby.DSNOfEither(old, current)
 	only := func(db *devpostgres.Server) func(*site) { return func(s *site) { s.DSN = db.DSN() } }
 	w := ward{arena: newArena(t, broker(t), either)}
 	w.between("ALTER SYSTEM RESET synchronous_standby_names", "SELECT pg_reload_conf()")() // so that it can commit alone
@@ -176,7 +176,7 @@ func formerPrimaryReturns(t *testing.T) {
 	// The worker has missed the failover, so only the comparison with the current primary can reveal it.
 	w.launch("processor", processor).await()
 	worker := w.launch("unaware", storer).await()
-	only(current)(&w.site)
+	only(current.Server)(&w.site)
 	w.edge = w.launch("edge", edger).await()
 	defer w.write()()
 	w.awaitPage("database_not_advancing")

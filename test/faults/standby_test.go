@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/pgstandby"
 )
 
 // failOver is the scenario that kills the primary database server during writes and promotes its
@@ -16,15 +17,12 @@ func failOver(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = primary.Stop() })
-	standby, err := primary.Standby(t.Context())
+	standby, err := pgstandby.Start(t.Context(), primary)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = standby.Stop() })
-	dsn, err := devpostgres.DSNOfEither(primary, standby)
-	if err != nil {
-		t.Fatal(err)
-	}
+	dsn := pgstandby.DSNOfEither(primary, standby)
 	a := newArena(t, broker(t), dsn, allActive)
 	edge := a.launch("edge", edger)
 	a.launch("processor", processor).await()

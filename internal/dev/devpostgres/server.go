@@ -277,6 +277,13 @@ func (s *Server) sameVersion() error {
 	return nil
 }
 
+// Config returns the configuration of s, with the directory that it uses as DataDir.
+func (s *Server) Config() Config {
+	cfg := s.cfg
+	cfg.DataDir = s.dir
+	return cfg
+}
+
 // Addr returns the address as host:port.
 func (s *Server) Addr() string {
 	s.mu.Lock()

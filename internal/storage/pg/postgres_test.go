@@ -18,6 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/pgstandby"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -330,7 +331,7 @@ func TestShortDeadlineDoesNotOpenBreaker(t *testing.T) {
 // A standby may lag, so it is never read, regardless of its position in the DSN.
 func TestStandbyIsSkipped(t *testing.T) {
 	primary := devpostgres.Own(t)
-	standby, err := primary.Standby(t.Context())
+	standby, err := pgstandby.Start(t.Context(), primary)
 	if err != nil {
 		t.Fatal(err)
 	}

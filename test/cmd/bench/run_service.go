@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/pgstandby"
 )
 
 // publishedAccounts is the number of accounts in SpacetimeDB's transfer benchmark.
@@ -151,7 +152,7 @@ func (r deployer) replicated(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, own.pg.Stop()) }()
-	standby, err := own.pg.Standby(ctx)
+	standby, err := pgstandby.Start(ctx, own.pg)
 	if err != nil {
 		return err
 	}
