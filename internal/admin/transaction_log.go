@@ -90,7 +90,8 @@ func awaitEnd(ctx, wait context.Context, lookup *txnlog.Lookup) (*txnlog.Transac
 			return nil, err
 		}
 	}
-	for pause := pollInterval; ; pause = min(2*pause, time.Second) {
+	backoff := supervise.Backoff{Min: pollInterval, Max: time.Second}
+	for {
 		last := wait.Err() != nil
 		t, err := lookup.Transaction(ctx)
 		if err != nil || last || t.Ended() || t.State() == txnlog.StateStuck {
@@ -98,7 +99,7 @@ func awaitEnd(ctx, wait context.Context, lookup *txnlog.Lookup) (*txnlog.Transac
 		}
 		// The response says that the saga is stuck, but the state topic does not. Either the saga
 		// is being retried or its state record has not been written yet, so check again shortly.
-		_ = supervise.Sleep(wait, pause)
+		_ = backoff.Wait(wait)
 	}
 }
 

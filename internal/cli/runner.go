@@ -163,7 +163,7 @@ func childEnv(s serveConfig) []string {
 // supervise runs the child's process and restarts it whenever it exits, until ctx is done. It gives
 // up if the process exits by itself before it has ever been ready.
 func (c *child) supervise(ctx context.Context, program string) {
-	pause := minRestartDelay
+	backoff := supervise.Backoff{Min: minRestartDelay, Max: maxRestartDelay}
 	for {
 		began := time.Now()
 		err := c.run(ctx, program)
@@ -195,13 +195,13 @@ func (c *child) supervise(ctx context.Context, program string) {
 			return
 		}
 		if time.Since(began) > stableRunTime {
-			pause = minRestartDelay
+			backoff.Reset()
 		}
+		pause := backoff.Next()
 		c.logger.Error("child exited; restarting it", "error", err, "pause", pause)
 		if supervise.Sleep(ctx, pause) != nil {
 			return
 		}
-		pause = min(2*pause, maxRestartDelay)
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -60,7 +61,8 @@ var (
 // It works in rounds, in each of which a Concern may load four times as much as in the one before. Small tables, which
 // tend to be the hot ones, are thus complete first, and a large one cannot take the whole cache.
 func (pl *preloader) run(ctx context.Context) {
-	share, pause := int64(firstPreloadShare), minPreloadPause
+	share := int64(firstPreloadShare)
+	backoff := supervise.Backoff{Min: minPreloadPause, Max: maxPreloadPause}
 	refilling := false // whether the round follows one that has left nothing to do
 	for ctx.Err() == nil {
 		began := time.Now()
@@ -71,14 +73,14 @@ func (pl *preloader) run(ctx context.Context) {
 			share = min(4*share, max(pl.p.cfg.CacheBytes, share))
 			next = time.After(0)
 		case failure != nil:
+			pause := backoff.Next()
 			// A short failure is normal while an index is backfilled, and a long one is logged only once.
 			if pause == maxPreloadPause/2 {
 				pl.p.cfg.Logger.Warn("cannot preload instances, so they are loaded on demand; retrying", "error", failure)
 			}
 			next = time.After(pause)
-			pause = min(2*pause, maxPreloadPause)
 		default:
-			pause = minPreloadPause
+			backoff.Reset()
 			rest := refillInterval
 			if refilling {
 				rest += refillRest * time.Since(began)

@@ -1,4 +1,4 @@
-// Package supervise restarts a component of a process when it fails.
+// Package supervise restarts a component of a process when it fails, and paces the retries of other operations.
 package supervise
 
 import (
@@ -11,8 +11,7 @@ import (
 // Run calls run repeatedly until ctx is done. Between calls it backs off exponentially from 100 ms
 // to 5 s. The backoff resets after a call that lasts more than a minute.
 func Run(ctx context.Context, logger *slog.Logger, name string, run func(context.Context) error) {
-	const shortest, longest = 100 * time.Millisecond, 5 * time.Second
-	pause := shortest
+	backoff := Backoff{Min: 100 * time.Millisecond, Max: 5 * time.Second}
 	for {
 		began := time.Now()
 		err := run(ctx)
@@ -23,13 +22,13 @@ func Run(ctx context.Context, logger *slog.Logger, name string, run func(context
 			return
 		}
 		if time.Since(began) > time.Minute {
-			pause = shortest
+			backoff.Reset()
 		}
+		pause := backoff.Next()
 		logger.Error("a part failed; restarting it", "part", name, "error", err, "pause", pause)
 		if Sleep(ctx, pause) != nil {
 			return
 		}
-		pause = min(2*pause, longest)
 	}
 }
 

@@ -137,7 +137,8 @@ func (p *partition) work(c *change) {
 // handle calls the handler until it succeeds or an operator skips the change. It returns false if
 // the partition stops first.
 func (p *partition) handle(c *change) bool {
-	for pause := minBackoff; ; pause = min(2*pause, maxBackoff) {
+	backoff := supervise.Backoff{Min: minBackoff, Max: maxBackoff}
+	for {
 		select {
 		case p.w.calls <- struct{}{}:
 		case <-p.loopCtx.Done():
@@ -167,6 +168,7 @@ func (p *partition) handle(c *change) bool {
 			p.w.cfg.Logger.Warn("a change handler failed; retrying", "group", p.w.cfg.Group, "key", c.GetKey(),
 				"partition", p.tp.Partition, "offset", c.offset, "error", err)
 		}
+		pause := backoff.Next()
 		if supervise.Sleep(p.loopCtx, pause/2+rand.N(pause)) != nil { //nolint:gosec // jitter needs no secure randomness
 			return false
 		}

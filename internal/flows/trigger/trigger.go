@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
@@ -33,7 +34,8 @@ func (r *Runner) callOnce(
 	ctx context.Context, caller auth.Principal, asJSON bool, firstAttempt time.Time, e *edgev1.Envelope,
 ) (txnIDs string, err error) {
 	inDoubt := false // an earlier attempt may have taken effect
-	for pause := time.Second; ; pause = min(2*pause, time.Minute) {
+	backoff := supervise.Backoff{Min: time.Second, Max: time.Minute}
+	for {
 		// The last attempt must end before the idempotency key expires. With the default window of
 		// 24 h, each attempt may take up to 1 h, and no attempt starts after 22 h.
 		window := topology.IdempotencyWindow(r.State().Current.GetConfig())
@@ -60,11 +62,10 @@ func (r *Runner) callOnce(
 			return txnIDs, err
 		}
 		r.retries.Add(1)
+		pause := backoff.Next()
 		r.Logger.Warn("retrying a request", "caller", caller.ID(), "method", e.GetMethod(), "pause", pause, "error", err)
-		select {
-		case <-ctx.Done():
+		if supervise.Sleep(ctx, pause) != nil {
 			return txnIDs, err
-		case <-time.After(pause):
 		}
 	}
 }

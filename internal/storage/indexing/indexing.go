@@ -247,18 +247,20 @@ func (d *driver) next(s *registry.State, x *rkcyv1.IndexState) action {
 
 // retry repeats an action until it succeeds or ctx ends. It publishes the failures that need an operator.
 func (d *driver) retry(ctx context.Context, a action, x *rkcyv1.IndexState) {
-	for pause := minPause; ; pause = min(2*pause, maxPause) {
+	backoff := supervise.Backoff{Min: minPause, Max: maxPause}
+	for {
 		err := d.do(ctx, a, x)
 		if err == nil || ctx.Err() != nil {
 			return
 		}
+		backoff.Next()
 		switch failure := pgclient.Redact(txn.AsError(err).Message); {
 		case errors.Is(err, errRepeat):
-			pause = time.Second
+			backoff.Last = time.Second
 		case a != begin && a != build: // writes may be waiting
 			d.Logger.Warn("cannot change the phase of an index; retrying", "index", x.GetName(), "error", err)
-			pause = min(pause, time.Second)
-		case isTransient(err) && pause < lastingPause, failure == x.GetFailure():
+			backoff.Last = min(backoff.Last, time.Second)
+		case isTransient(err) && backoff.Last < lastingPause, failure == x.GetFailure():
 			d.Logger.Debug("cannot build an index; retrying", "index", x.GetName(), "error", err)
 		default:
 			d.Logger.Error("cannot build an index; retrying", "index", x.GetName(), "error", err)
@@ -272,7 +274,7 @@ func (d *driver) retry(ctx context.Context, a action, x *rkcyv1.IndexState) {
 				x.Failure = "" // publish it after the next attempt
 			}
 		}
-		if supervise.Sleep(ctx, pause) != nil {
+		if supervise.Sleep(ctx, backoff.Last) != nil {
 			return
 		}
 	}

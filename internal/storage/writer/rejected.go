@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 )
 
@@ -19,7 +20,7 @@ const (
 func (w *Writer) watchRejected(ctx context.Context) {
 	var known []sink.RejectedRow
 	var retry time.Time
-	pause := rejectedInterval
+	pauses := supervise.Backoff{Min: rejectedInterval, Max: maxRetryInterval}
 	tick := time.NewTicker(rejectedInterval)
 	defer tick.Stop()
 	for {
@@ -30,7 +31,8 @@ func (w *Writer) watchRejected(ctx context.Context) {
 		}
 		read := w.cfg.Target.RejectedRows
 		if len(known) > 0 && time.Now().After(retry) {
-			read, retry, pause = w.cfg.Target.RetryRejected, time.Now().Add(pause), min(2*pause, maxRetryInterval)
+			read = w.cfg.Target.RetryRejected
+			retry = time.Now().Add(pauses.Next())
 		}
 		var rows []sink.RejectedRow
 		if w.active.Load() {
@@ -47,7 +49,8 @@ func (w *Writer) watchRejected(ctx context.Context) {
 			}
 		}
 		if len(rows) > len(known) {
-			retry, pause = time.Time{}, rejectedInterval
+			retry = time.Time{}
+			pauses.Reset()
 		}
 		known = rows
 		w.status.mu.Lock()

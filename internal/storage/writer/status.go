@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 )
 
@@ -103,7 +104,7 @@ func (w *Writer) publish() {
 type backoff struct {
 	err    error
 	reason string
-	pause  time.Duration
+	pauses supervise.Backoff
 	until  time.Time
 	logged string
 }
@@ -118,8 +119,9 @@ func (s *backoff) due() bool { return s.reason == "" || !time.Now().Before(s.unt
 // be logged.
 func (s *backoff) fail(longest time.Duration, err error) (changed bool) {
 	s.err, s.reason = err, err.Error()
-	s.pause = min(max(2*s.pause, 50*time.Millisecond), longest)
-	s.until = time.Now().Add(s.pause/2 + rand.N(s.pause/2+1)) //nolint:gosec // jitter needs no secure randomness
+	s.pauses.Min, s.pauses.Max = 50*time.Millisecond, longest
+	pause := s.pauses.Next()
+	s.until = time.Now().Add(pause/2 + rand.N(pause/2+1)) //nolint:gosec // jitter needs no secure randomness
 	same := digits.ReplaceAllString(s.reason, "#")
 	changed = same != s.logged
 	s.logged = same

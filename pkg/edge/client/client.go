@@ -203,7 +203,7 @@ func (c *Client) withRetries(ctx context.Context, deadline time.Time, repeatable
 // pause waits before the next attempt. It returns false if ctx ends or the client is closed during the wait, or if the
 // deadline is too close. deadline is the zero time if there is none.
 func (c *Client) pause(ctx context.Context, deadline time.Time, attempt int, least time.Duration) bool {
-	d := min(c.cfg.Backoff<<min(attempt-1, 16), c.cfg.MaxBackoff)
+	d := c.cfg.pauseAfter(attempt)
 	d = max(d/2+rand.N(d/2+1), least) //nolint:gosec // jitter needs no secure randomness
 	if !deadline.IsZero() && time.Until(deadline) < d {
 		return false

@@ -92,3 +92,8 @@ func (c Config) Validate() error {
 	}
 	return errors.Join(errs...)
 }
+
+// pauseAfter returns the backoff, without jitter, after the given number of attempts.
+func (c Config) pauseAfter(attempts int) time.Duration {
+	return min(c.Backoff<<min(attempts-1, 16), c.MaxBackoff)
+}

@@ -41,7 +41,7 @@ func (c *Client) Outcome(ctx context.Context, txnID string) (*adminv1.Transactio
 		select {
 		case <-ctx.Done():
 			return nil, status.FromContextError(ctx.Err()).Err()
-		case <-time.After(min(c.cfg.Backoff<<min(round-1, 16), c.cfg.MaxBackoff)):
+		case <-time.After(c.cfg.pauseAfter(round)):
 		}
 	}
 }
