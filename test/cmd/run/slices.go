@@ -62,10 +62,10 @@ var push = slice{"push", "the quick tests", once(
 	short("examples/shop/...", "examples/exchange/..."),
 	short("test/guide").skip(consoleTests),
 	short("internal/tool/scaffold").skip(projectTests),
-	short("internal/tool/...", "internal/dev/...", "internal/testkit/..."),
+	short("internal/tool/...", "internal/dev/...").without(testTools...),
 	short("internal/edge/...", "internal/flows/...", "internal/txnlog/..."),
-	short("test/...").without(checkedSuites...),
-	short("internal/..."),
+	short("test/...").without(checkedSuites...).without(testTools...),
+	short("internal/...").without(testTools...),
 	short("..."),
 )}
 
@@ -82,6 +82,8 @@ var check = slice{"check", "programs, browsers, long procedures, random workload
 	short("test/inprocess").only(browserTests),
 	short("test/guide").only(consoleTests),
 	short("internal/tool/scaffold").only(projectTests),
+	short("test/cmd/...", "test/internal/..."),
+	short("internal/testkit/...", "internal/tool/protogen"),
 	short("internal/kafka").onKafka(),
 	short("test/e2e").only("^TestServersCommandLine$").onKafka(),
 	// These packages have goroutines, and their tests need no servers, so they are fast even with the race detector.
@@ -92,8 +94,12 @@ var check = slice{"check", "programs, browsers, long procedures, random workload
 // checkedSuites lists the packages that push leaves to check. They run other programs, or random
 // workloads on live platforms.
 var checkedSuites = []string{
-	"test/e2e", "test/isolation", "test/differential", "test/faults", "test/access", "test/internal/browser", "test/openapiclient",
+	"test/e2e", "test/isolation", "test/differential", "test/faults", "test/access", "test/openapiclient",
 }
+
+// testTools lists the packages that only support tests and builds. Push leaves them to check too, because a change to
+// the product seldom breaks them, and most of them take longer to link than to test.
+var testTools = []string{"test/cmd/...", "test/internal/...", "internal/testkit/...", "internal/tool/protogen"}
 
 // The tests of other packages that push leaves to check.
 const (
@@ -327,7 +333,7 @@ func (s slice) routine() bool { return s.name == push.name || s.name == check.na
 // width returns how many calls run concurrently, and how many packages each call tests
 // concurrently. Tests spend most of their time waiting, so the product of the two may exceed the
 // number of cores. It is still limited, because even an idle platform uses 5 to 10% of a core: the
-// more platforms wait for their turn, the more CPU time the same tests take.
+// more platforms wait for a core, the more CPU time the same tests take.
 func (s slice) width() (calls, packages int) {
 	if s.name == push.name { // its tests start no other programs, and three calls leave the cores idle a third of the time
 		return 6, max(runtime.GOMAXPROCS(0)/2, 1)
