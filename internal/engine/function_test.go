@@ -688,7 +688,7 @@ func TestSlowLoadKeepsCrashCount(t *testing.T) {
 			for range ms / 1000 {
 				x.advance(time.Second)
 			}
-			return x.part("alpha").candidates
+			return x.part("alpha").crashHistory
 		}
 		if l := after(3 * stableAfterMs); l.crashes != 1 || l.stable {
 			t.Errorf("delayed=%v: %+v during the load, want 1 crash and no stability", delayed, l)

@@ -113,7 +113,7 @@ func Eject(ctx context.Context, t *Target, beforeCommit func() error) (dropped [
 		return dropped, nil
 	case txn.CodeOf(err) == errcode.FailedPrecondition:
 		return nil, err
-	case pgclient.Classify(err) == pgclient.ClassUnavailable, pgclient.Classify(err) == classRetry:
+	case pgclient.Classify(err) == pgclient.ClassUnavailable, pgclient.Classify(err) == pgclient.ClassRetry:
 		return nil, pgclient.Unavailable(fmt.Errorf("postgres: eject: %w", pgclient.Describe(err)))
 	}
 	return nil, txn.Errorf(errcode.FailedPrecondition, "postgres: eject: %w", pgclient.Describe(err))

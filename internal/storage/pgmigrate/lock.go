@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"log/slog"
 	"regexp"
-	"slices"
 	"sync"
 	"time"
 
@@ -15,7 +14,6 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/jackc/pgx/v5/stdlib"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 )
 
@@ -191,39 +189,3 @@ WHERE indrelid = to_regclass($2) AND NOT indisvalid AND c.relname = (parse_ident
 const DescribeSession = `format('session %s (%s)', b.pid, concat_ws(', ', 'user ' || b.usename,
     'application ' || nullif(b.application_name, ''), nullif(b.backend_type, 'client backend'),
     'in a transaction since ' || date_trunc('second', b.xact_start)))`
-
-// readTableLocks describes the locks, held or requested, that keep other sessions from writing to the given tables.
-const readTableLocks = `SELECT DISTINCT l.virtualtransaction, format('table %s is locked by %s', t.name, ` + DescribeSession + `) ||
-    coalesce((SELECT ', which waits for ' || string_agg(` + DescribeSession + `, ' and ' ORDER BY b.pid)
-        FROM pg_stat_activity b WHERE b.pid = ANY(pg_blocking_pids(l.pid))), '')
-FROM unnest($1::text[]) AS t(name) JOIN pg_locks l ON l.relation = to_regclass(t.name) JOIN pg_stat_activity b USING (pid)
-WHERE b.datname = current_database() AND l.mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')
-ORDER BY 2`
-
-// LockedTables describes each table that another session keeps from being written. If there is a lock, it looks again
-// after a pause, so that it does not report a short one, such as an attempt of Up.
-func (t *Target) LockedTables(ctx context.Context) (locked []string, err error) {
-	type lock struct{ Transaction, Text string }
-	read := func() ([]lock, error) {
-		rows, err := t.pool.Query(ctx, readTableLocks, tableNames(t.cfg.Mappings))
-		if err != nil {
-			return nil, err
-		}
-		return pgx.CollectRows(rows, pgx.RowToStructByPos[lock])
-	}
-	var after []lock
-	before, err := read()
-	if len(before) > 0 {
-		_ = supervise.Sleep(ctx, LongLockTimeout+LockTimeout)
-		after, err = read()
-	}
-	if err != nil {
-		return nil, fmt.Errorf("postgres: read the locks: %w", pgclient.Describe(err))
-	}
-	for _, l := range after {
-		if slices.ContainsFunc(before, func(b lock) bool { return b.Transaction == l.Transaction }) {
-			locked = append(locked, l.Text)
-		}
-	}
-	return locked, nil
-}

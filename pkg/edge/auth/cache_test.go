@@ -15,7 +15,7 @@ func TestFullCacheEvictsTokensThatExpireSoon(t *testing.T) {
 	}
 	const kept = 100
 	for i := range uint32(kept) {
-		c.put(key(i), subscription)
+		c.put(key(i), lasting)
 	}
 	for i := range uint32(maxCachedTokens + 20_000) {
 		c.put(key(kept+i), brief)

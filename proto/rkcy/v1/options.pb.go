@@ -304,9 +304,9 @@ type Visibility struct {
 	// The fields that an end user may set with the built-in create and update commands, or "*" for all fields. It is
 	// required if a CREATE or UPDATE method is open to end users. If it is empty, no field is restricted.
 	Writable []string `protobuf:"bytes,6,rep,name=writable,proto3" json:"writable,omitempty"`
-	// Visitors, who have not signed in, may read, list and subscribe to what is public. It requires public, and
+	// Anonymous users, who have not signed in, may read, list and subscribe to what is public. It requires public, and
 	// excludes tenant.
-	Visitors      bool `protobuf:"varint,7,opt,name=visitors,proto3" json:"visitors,omitempty"`
+	Anonymous     bool `protobuf:"varint,7,opt,name=anonymous,proto3" json:"anonymous,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -383,9 +383,9 @@ func (x *Visibility) GetWritable() []string {
 	return nil
 }
 
-func (x *Visibility) GetVisitors() bool {
+func (x *Visibility) GetAnonymous() bool {
 	if x != nil {
-		return x.Visitors
+		return x.Anonymous
 	}
 	return false
 }
@@ -1406,7 +1406,7 @@ const file_rkcy_v1_options_proto_rawDesc = "" +
 	"visibility\x18\x10 \x01(\v2\x13.rkcy.v1.VisibilityR\n" +
 	"visibility\x121\n" +
 	"\n" +
-	"size_limit\x18\x11 \x03(\v2\x12.rkcy.v1.SizeLimitR\tsizeLimit\"\xbc\x01\n" +
+	"size_limit\x18\x11 \x03(\v2\x12.rkcy.v1.SizeLimitR\tsizeLimit\"\xbe\x01\n" +
 	"\n" +
 	"Visibility\x12\x16\n" +
 	"\x06public\x18\x01 \x01(\bR\x06public\x12\x14\n" +
@@ -1414,8 +1414,8 @@ const file_rkcy_v1_options_proto_rawDesc = "" +
 	"\x06tenant\x18\x03 \x01(\tR\x06tenant\x12\x18\n" +
 	"\aprivate\x18\x04 \x03(\tR\aprivate\x12\x16\n" +
 	"\x06custom\x18\x05 \x01(\bR\x06custom\x12\x1a\n" +
-	"\bwritable\x18\x06 \x03(\tR\bwritable\x12\x1a\n" +
-	"\bvisitors\x18\a \x01(\bR\bvisitors\"x\n" +
+	"\bwritable\x18\x06 \x03(\tR\bwritable\x12\x1c\n" +
+	"\tanonymous\x18\a \x01(\bR\tanonymous\"x\n" +
 	"\x05Index\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02by\x18\x02 \x03(\tR\x02by\x12\x14\n" +

@@ -3065,8 +3065,8 @@ type CommittedRecord struct {
 	Value     []byte                 `protobuf:"bytes,4,opt,name=value,proto3" json:"value,omitempty"`
 	Headers   []*RecordHeader        `protobuf:"bytes,5,rep,name=headers,proto3" json:"headers,omitempty"`
 	// For a change, its sequence number within the partition. For a message, its sequence number per
-	// writer and partition. For a state record, the stamp of its batch: a version that orders batches
-	// across owners. Of the state records with the same key, the one with the highest stamp is
+	// writer and partition. For a state record, the version of its batch, which orders batches
+	// across owners. Of the state records with the same key, the one with the highest version is
 	// current.
 	Sequence uint64 `protobuf:"varint,6,opt,name=sequence,proto3" json:"sequence,omitempty"`
 	// ID of the writer, for messages.
@@ -3155,8 +3155,8 @@ func (x *CommittedRecord) GetWriter() uint64 {
 }
 
 // Snapshot marks the start of a full copy of the live records of a state partition. The copied
-// records have the same stamp (see CommittedRecord.sequence) as the Snapshot. Once all of them are
-// in the log, records with an earlier stamp are obsolete.
+// records have the same version (see CommittedRecord.sequence) as the Snapshot. Once all of them are
+// in the log, records with an earlier version are obsolete.
 type Snapshot struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Number of records in the copy.
@@ -4501,7 +4501,7 @@ func (x *CallCursor) GetBase() uint64 {
 
 // Checkpoint is the position from which a new owner resumes a process partition. The checkpoint
 // with the highest (epoch, sequence) is current; on a tie, the first in the log wins. Unlike other
-// state records, a checkpoint carries no stamp (see CommittedRecord.sequence).
+// state records, a checkpoint carries no version (see CommittedRecord.sequence).
 type Checkpoint struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Increases with every takeover and every change of journal. The first is 1.
@@ -4527,10 +4527,10 @@ type Checkpoint struct {
 	JournalOffset    int64  `protobuf:"varint,10,opt,name=journal_offset,json=journalOffset,proto3" json:"journal_offset,omitempty"`
 	// Number of consecutive owners of the partition that crashed. It is reset once an owner has
 	// caught up and then survived for 90 seconds.
-	Crashes       uint32     `protobuf:"varint,11,opt,name=crashes,proto3" json:"crashes,omitempty"`
-	Suspects      []*Suspect `protobuf:"bytes,12,rep,name=suspects,proto3" json:"suspects,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Crashes          uint32             `protobuf:"varint,11,opt,name=crashes,proto3" json:"crashes,omitempty"`
+	PoisonCandidates []*PoisonCandidate `protobuf:"bytes,12,rep,name=poison_candidates,json=poisonCandidates,proto3" json:"poison_candidates,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Checkpoint) Reset() {
@@ -4640,16 +4640,16 @@ func (x *Checkpoint) GetCrashes() uint32 {
 	return 0
 }
 
-func (x *Checkpoint) GetSuspects() []*Suspect {
+func (x *Checkpoint) GetPoisonCandidates() []*PoisonCandidate {
 	if x != nil {
-		return x.Suspects
+		return x.PoisonCandidates
 	}
 	return nil
 }
 
-// Suspect identifies a visit that may have crashed an owner of the partition: its handler was
+// PoisonCandidate identifies a visit that may have crashed an owner of the partition: its handler was
 // started, but is not known to have returned.
-type Suspect struct {
+type PoisonCandidate struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	TxnId []byte                 `protobuf:"bytes,1,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
 	// Visit.visit of the visit.
@@ -4661,20 +4661,20 @@ type Suspect struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Suspect) Reset() {
-	*x = Suspect{}
+func (x *PoisonCandidate) Reset() {
+	*x = PoisonCandidate{}
 	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Suspect) String() string {
+func (x *PoisonCandidate) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Suspect) ProtoMessage() {}
+func (*PoisonCandidate) ProtoMessage() {}
 
-func (x *Suspect) ProtoReflect() protoreflect.Message {
+func (x *PoisonCandidate) ProtoReflect() protoreflect.Message {
 	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -4686,33 +4686,33 @@ func (x *Suspect) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Suspect.ProtoReflect.Descriptor instead.
-func (*Suspect) Descriptor() ([]byte, []int) {
+// Deprecated: Use PoisonCandidate.ProtoReflect.Descriptor instead.
+func (*PoisonCandidate) Descriptor() ([]byte, []int) {
 	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{49}
 }
 
-func (x *Suspect) GetTxnId() []byte {
+func (x *PoisonCandidate) GetTxnId() []byte {
 	if x != nil {
 		return x.TxnId
 	}
 	return nil
 }
 
-func (x *Suspect) GetVisit() uint32 {
+func (x *PoisonCandidate) GetVisit() uint32 {
 	if x != nil {
 		return x.Visit
 	}
 	return 0
 }
 
-func (x *Suspect) GetAttempts() uint32 {
+func (x *PoisonCandidate) GetAttempts() uint32 {
 	if x != nil {
 		return x.Attempts
 	}
 	return 0
 }
 
-func (x *Suspect) GetLastMs() int64 {
+func (x *PoisonCandidate) GetLastMs() int64 {
 	if x != nil {
 		return x.LastMs
 	}
@@ -4852,7 +4852,7 @@ type Response struct {
 	// "calls" lacks the payloads and the values of the results.
 	Outline bool `protobuf:"varint,24,opt,name=outline,proto3" json:"outline,omitempty"`
 	// If set, the reply belongs to no transaction, and txn_id is all zeros.
-	Debt *Debt `protobuf:"bytes,25,opt,name=debt,proto3" json:"debt,omitempty"`
+	Throttle *Throttle `protobuf:"bytes,25,opt,name=throttle,proto3" json:"throttle,omitempty"`
 	// The message of "error" as staff see it, if parts of it are concealed from the end user who submitted the transaction.
 	StaffMessage  string `protobuf:"bytes,26,opt,name=staff_message,json=staffMessage,proto3" json:"staff_message,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -5057,9 +5057,9 @@ func (x *Response) GetOutline() bool {
 	return false
 }
 
-func (x *Response) GetDebt() *Debt {
+func (x *Response) GetThrottle() *Throttle {
 	if x != nil {
-		return x.Debt
+		return x.Throttle
 	}
 	return nil
 }
@@ -5071,8 +5071,8 @@ func (x *Response) GetStaffMessage() string {
 	return ""
 }
 
-// Debt tells an edge that an end user has overdrawn its budget at a processor.
-type Debt struct {
+// Throttle tells an edge that an end user has overdrawn its budget at a processor.
+type Throttle struct {
 	state        protoimpl.MessageState `protogen:"open.v1"`
 	CallerName   string                 `protobuf:"bytes,1,opt,name=caller_name,json=callerName,proto3" json:"caller_name,omitempty"`
 	CallerTenant string                 `protobuf:"bytes,2,opt,name=caller_tenant,json=callerTenant,proto3" json:"caller_tenant,omitempty"`
@@ -5082,20 +5082,20 @@ type Debt struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Debt) Reset() {
-	*x = Debt{}
+func (x *Throttle) Reset() {
+	*x = Throttle{}
 	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Debt) String() string {
+func (x *Throttle) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Debt) ProtoMessage() {}
+func (*Throttle) ProtoMessage() {}
 
-func (x *Debt) ProtoReflect() protoreflect.Message {
+func (x *Throttle) ProtoReflect() protoreflect.Message {
 	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -5107,26 +5107,26 @@ func (x *Debt) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Debt.ProtoReflect.Descriptor instead.
-func (*Debt) Descriptor() ([]byte, []int) {
+// Deprecated: Use Throttle.ProtoReflect.Descriptor instead.
+func (*Throttle) Descriptor() ([]byte, []int) {
 	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{52}
 }
 
-func (x *Debt) GetCallerName() string {
+func (x *Throttle) GetCallerName() string {
 	if x != nil {
 		return x.CallerName
 	}
 	return ""
 }
 
-func (x *Debt) GetCallerTenant() string {
+func (x *Throttle) GetCallerTenant() string {
 	if x != nil {
 		return x.CallerTenant
 	}
 	return ""
 }
 
-func (x *Debt) GetUntilMs() int64 {
+func (x *Throttle) GetUntilMs() int64 {
 	if x != nil {
 		return x.UntilMs
 	}
@@ -5946,7 +5946,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"CallCursor\x12\x15\n" +
 	"\x06due_ms\x18\x01 \x01(\x03R\x05dueMs\x12\x1a\n" +
 	"\bposition\x18\x02 \x01(\x04R\bposition\x12\x12\n" +
-	"\x04base\x18\x03 \x01(\x04R\x04base\"\x8a\x03\n" +
+	"\x04base\x18\x03 \x01(\x04R\x04base\"\xa3\x03\n" +
 	"\n" +
 	"Checkpoint\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x1a\n" +
@@ -5961,9 +5961,9 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x11journal_partition\x18\t \x01(\x05R\x10journalPartition\x12%\n" +
 	"\x0ejournal_offset\x18\n" +
 	" \x01(\x03R\rjournalOffset\x12\x18\n" +
-	"\acrashes\x18\v \x01(\rR\acrashes\x12,\n" +
-	"\bsuspects\x18\f \x03(\v2\x10.rkcy.v1.SuspectR\bsuspects\"k\n" +
-	"\aSuspect\x12\x15\n" +
+	"\acrashes\x18\v \x01(\rR\acrashes\x12E\n" +
+	"\x11poison_candidates\x18\f \x03(\v2\x18.rkcy.v1.PoisonCandidateR\x10poisonCandidates\"s\n" +
+	"\x0fPoisonCandidate\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12\x14\n" +
 	"\x05visit\x18\x02 \x01(\rR\x05visit\x12\x1a\n" +
 	"\battempts\x18\x04 \x01(\rR\battempts\x12\x17\n" +
@@ -5972,7 +5972,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x03R\x06offset\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12\x14\n" +
-	"\x05value\x18\x04 \x01(\fR\x05value\"\xae\x06\n" +
+	"\x05value\x18\x04 \x01(\fR\x05value\"\xba\x06\n" +
 	"\bResponse\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12\x12\n" +
 	"\x04edge\x18\x02 \x01(\x06R\x04edge\x12$\n" +
@@ -5999,10 +5999,10 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\acommand\x18\x15 \x01(\tR\acommand\x12\x1c\n" +
 	"\tsubmitter\x18\x16 \x01(\fR\tsubmitter\x12\x1b\n" +
 	"\tas_caller\x18\x17 \x01(\bR\basCaller\x12\x18\n" +
-	"\aoutline\x18\x18 \x01(\bR\aoutline\x12!\n" +
-	"\x04debt\x18\x19 \x01(\v2\r.rkcy.v1.DebtR\x04debt\x12#\n" +
-	"\rstaff_message\x18\x1a \x01(\tR\fstaffMessage\"g\n" +
-	"\x04Debt\x12\x1f\n" +
+	"\aoutline\x18\x18 \x01(\bR\aoutline\x12-\n" +
+	"\bthrottle\x18\x19 \x01(\v2\x11.rkcy.v1.ThrottleR\bthrottle\x12#\n" +
+	"\rstaff_message\x18\x1a \x01(\tR\fstaffMessage\"k\n" +
+	"\bThrottle\x12\x1f\n" +
 	"\vcaller_name\x18\x01 \x01(\tR\n" +
 	"callerName\x12#\n" +
 	"\rcaller_tenant\x18\x02 \x01(\tR\fcallerTenant\x12\x19\n" +
@@ -6151,10 +6151,10 @@ var file_rkcy_v1_txn_proto_goTypes = []any{
 	(*StateRecord)(nil),        // 51: rkcy.v1.StateRecord
 	(*CallCursor)(nil),         // 52: rkcy.v1.CallCursor
 	(*Checkpoint)(nil),         // 53: rkcy.v1.Checkpoint
-	(*Suspect)(nil),            // 54: rkcy.v1.Suspect
+	(*PoisonCandidate)(nil),    // 54: rkcy.v1.PoisonCandidate
 	(*Deferred)(nil),           // 55: rkcy.v1.Deferred
 	(*Response)(nil),           // 56: rkcy.v1.Response
-	(*Debt)(nil),               // 57: rkcy.v1.Debt
+	(*Throttle)(nil),           // 57: rkcy.v1.Throttle
 	(*CachedInstance)(nil),     // 58: rkcy.v1.CachedInstance
 	(*DeadLetter)(nil),         // 59: rkcy.v1.DeadLetter
 	(*Redrive)(nil),            // 60: rkcy.v1.Redrive
@@ -6245,12 +6245,12 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	53, // 77: rkcy.v1.StateRecord.checkpoint:type_name -> rkcy.v1.Checkpoint
 	49, // 78: rkcy.v1.StateRecord.idempotency_bounds:type_name -> rkcy.v1.IdempotencyBounds
 	52, // 79: rkcy.v1.StateRecord.call_cursor:type_name -> rkcy.v1.CallCursor
-	54, // 80: rkcy.v1.Checkpoint.suspects:type_name -> rkcy.v1.Suspect
+	54, // 80: rkcy.v1.Checkpoint.poison_candidates:type_name -> rkcy.v1.PoisonCandidate
 	5,  // 81: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
 	19, // 82: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
 	58, // 83: rkcy.v1.Response.cached:type_name -> rkcy.v1.CachedInstance
 	26, // 84: rkcy.v1.Response.commits:type_name -> rkcy.v1.Marker
-	57, // 85: rkcy.v1.Response.debt:type_name -> rkcy.v1.Debt
+	57, // 85: rkcy.v1.Response.throttle:type_name -> rkcy.v1.Throttle
 	4,  // 86: rkcy.v1.DeadLetter.disposition:type_name -> rkcy.v1.Disposition
 	12, // 87: rkcy.v1.DeadLetter.txn:type_name -> rkcy.v1.Transaction
 	60, // 88: rkcy.v1.DeadLetter.redrive:type_name -> rkcy.v1.Redrive

@@ -1515,12 +1515,12 @@ func (m *Checkpoint) CloneVT() *Checkpoint {
 	r.JournalPartition = m.JournalPartition
 	r.JournalOffset = m.JournalOffset
 	r.Crashes = m.Crashes
-	if rhs := m.Suspects; rhs != nil {
-		tmpContainer := make([]*Suspect, len(rhs))
+	if rhs := m.PoisonCandidates; rhs != nil {
+		tmpContainer := make([]*PoisonCandidate, len(rhs))
 		for k, v := range rhs {
 			tmpContainer[k] = v.CloneVT()
 		}
-		r.Suspects = tmpContainer
+		r.PoisonCandidates = tmpContainer
 	}
 	if len(m.unknownFields) > 0 {
 		r.unknownFields = make([]byte, len(m.unknownFields))
@@ -1533,11 +1533,11 @@ func (m *Checkpoint) CloneMessageVT() proto.Message {
 	return m.CloneVT()
 }
 
-func (m *Suspect) CloneVT() *Suspect {
+func (m *PoisonCandidate) CloneVT() *PoisonCandidate {
 	if m == nil {
-		return (*Suspect)(nil)
+		return (*PoisonCandidate)(nil)
 	}
-	r := new(Suspect)
+	r := new(PoisonCandidate)
 	r.Visit = m.Visit
 	r.Attempts = m.Attempts
 	r.LastMs = m.LastMs
@@ -1553,7 +1553,7 @@ func (m *Suspect) CloneVT() *Suspect {
 	return r
 }
 
-func (m *Suspect) CloneMessageVT() proto.Message {
+func (m *PoisonCandidate) CloneMessageVT() proto.Message {
 	return m.CloneVT()
 }
 
@@ -1605,7 +1605,7 @@ func (m *Response) CloneVT() *Response {
 	r.Command = m.Command
 	r.AsCaller = m.AsCaller
 	r.Outline = m.Outline
-	r.Debt = m.Debt.CloneVT()
+	r.Throttle = m.Throttle.CloneVT()
 	r.StaffMessage = m.StaffMessage
 	if rhs := m.TxnId; rhs != nil {
 		tmpBytes := make([]byte, len(rhs))
@@ -1667,11 +1667,11 @@ func (m *Response) CloneMessageVT() proto.Message {
 	return m.CloneVT()
 }
 
-func (m *Debt) CloneVT() *Debt {
+func (m *Throttle) CloneVT() *Throttle {
 	if m == nil {
-		return (*Debt)(nil)
+		return (*Throttle)(nil)
 	}
-	r := new(Debt)
+	r := new(Throttle)
 	r.CallerName = m.CallerName
 	r.CallerTenant = m.CallerTenant
 	r.UntilMs = m.UntilMs
@@ -1682,7 +1682,7 @@ func (m *Debt) CloneVT() *Debt {
 	return r
 }
 
-func (m *Debt) CloneMessageVT() proto.Message {
+func (m *Throttle) CloneMessageVT() proto.Message {
 	return m.CloneVT()
 }
 
@@ -4259,17 +4259,17 @@ func (this *Checkpoint) EqualVT(that *Checkpoint) bool {
 	if this.Crashes != that.Crashes {
 		return false
 	}
-	if len(this.Suspects) != len(that.Suspects) {
+	if len(this.PoisonCandidates) != len(that.PoisonCandidates) {
 		return false
 	}
-	for i, vx := range this.Suspects {
-		vy := that.Suspects[i]
+	for i, vx := range this.PoisonCandidates {
+		vy := that.PoisonCandidates[i]
 		if p, q := vx, vy; p != q {
 			if p == nil {
-				p = &Suspect{}
+				p = &PoisonCandidate{}
 			}
 			if q == nil {
-				q = &Suspect{}
+				q = &PoisonCandidate{}
 			}
 			if !p.EqualVT(q) {
 				return false
@@ -4286,7 +4286,7 @@ func (this *Checkpoint) EqualMessageVT(thatMsg proto.Message) bool {
 	}
 	return this.EqualVT(that)
 }
-func (this *Suspect) EqualVT(that *Suspect) bool {
+func (this *PoisonCandidate) EqualVT(that *PoisonCandidate) bool {
 	if this == that {
 		return true
 	} else if this == nil || that == nil {
@@ -4307,8 +4307,8 @@ func (this *Suspect) EqualVT(that *Suspect) bool {
 	return string(this.unknownFields) == string(that.unknownFields)
 }
 
-func (this *Suspect) EqualMessageVT(thatMsg proto.Message) bool {
-	that, ok := thatMsg.(*Suspect)
+func (this *PoisonCandidate) EqualMessageVT(thatMsg proto.Message) bool {
+	that, ok := thatMsg.(*PoisonCandidate)
 	if !ok {
 		return false
 	}
@@ -4448,7 +4448,7 @@ func (this *Response) EqualVT(that *Response) bool {
 	if this.Outline != that.Outline {
 		return false
 	}
-	if !this.Debt.EqualVT(that.Debt) {
+	if !this.Throttle.EqualVT(that.Throttle) {
 		return false
 	}
 	if this.StaffMessage != that.StaffMessage {
@@ -4464,7 +4464,7 @@ func (this *Response) EqualMessageVT(thatMsg proto.Message) bool {
 	}
 	return this.EqualVT(that)
 }
-func (this *Debt) EqualVT(that *Debt) bool {
+func (this *Throttle) EqualVT(that *Throttle) bool {
 	if this == that {
 		return true
 	} else if this == nil || that == nil {
@@ -4482,8 +4482,8 @@ func (this *Debt) EqualVT(that *Debt) bool {
 	return string(this.unknownFields) == string(that.unknownFields)
 }
 
-func (this *Debt) EqualMessageVT(thatMsg proto.Message) bool {
-	that, ok := thatMsg.(*Debt)
+func (this *Throttle) EqualMessageVT(thatMsg proto.Message) bool {
+	that, ok := thatMsg.(*Throttle)
 	if !ok {
 		return false
 	}
@@ -8600,9 +8600,9 @@ func (m *Checkpoint) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
-	if len(m.Suspects) > 0 {
-		for iNdEx := len(m.Suspects) - 1; iNdEx >= 0; iNdEx-- {
-			size, err := m.Suspects[iNdEx].MarshalToSizedBufferVT(dAtA[:i])
+	if len(m.PoisonCandidates) > 0 {
+		for iNdEx := len(m.PoisonCandidates) - 1; iNdEx >= 0; iNdEx-- {
+			size, err := m.PoisonCandidates[iNdEx].MarshalToSizedBufferVT(dAtA[:i])
 			if err != nil {
 				return 0, err
 			}
@@ -8673,7 +8673,7 @@ func (m *Checkpoint) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	return len(dAtA) - i, nil
 }
 
-func (m *Suspect) MarshalVT() (dAtA []byte, err error) {
+func (m *PoisonCandidate) MarshalVT() (dAtA []byte, err error) {
 	if m == nil {
 		return nil, nil
 	}
@@ -8686,12 +8686,12 @@ func (m *Suspect) MarshalVT() (dAtA []byte, err error) {
 	return dAtA[:n], nil
 }
 
-func (m *Suspect) MarshalToVT(dAtA []byte) (int, error) {
+func (m *PoisonCandidate) MarshalToVT(dAtA []byte) (int, error) {
 	size := m.SizeVT()
 	return m.MarshalToSizedBufferVT(dAtA[:size])
 }
 
-func (m *Suspect) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
+func (m *PoisonCandidate) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	if m == nil {
 		return 0, nil
 	}
@@ -8824,8 +8824,8 @@ func (m *Response) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i--
 		dAtA[i] = 0xd2
 	}
-	if m.Debt != nil {
-		size, err := m.Debt.MarshalToSizedBufferVT(dAtA[:i])
+	if m.Throttle != nil {
+		size, err := m.Throttle.MarshalToSizedBufferVT(dAtA[:i])
 		if err != nil {
 			return 0, err
 		}
@@ -9037,7 +9037,7 @@ func (m *Response) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	return len(dAtA) - i, nil
 }
 
-func (m *Debt) MarshalVT() (dAtA []byte, err error) {
+func (m *Throttle) MarshalVT() (dAtA []byte, err error) {
 	if m == nil {
 		return nil, nil
 	}
@@ -9050,12 +9050,12 @@ func (m *Debt) MarshalVT() (dAtA []byte, err error) {
 	return dAtA[:n], nil
 }
 
-func (m *Debt) MarshalToVT(dAtA []byte) (int, error) {
+func (m *Throttle) MarshalToVT(dAtA []byte) (int, error) {
 	size := m.SizeVT()
 	return m.MarshalToSizedBufferVT(dAtA[:size])
 }
 
-func (m *Debt) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
+func (m *Throttle) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	if m == nil {
 		return 0, nil
 	}
@@ -11178,8 +11178,8 @@ func (m *Checkpoint) SizeVT() (n int) {
 	if m.Crashes != 0 {
 		n += 1 + protohelpers.SizeOfVarint(uint64(m.Crashes))
 	}
-	if len(m.Suspects) > 0 {
-		for _, e := range m.Suspects {
+	if len(m.PoisonCandidates) > 0 {
+		for _, e := range m.PoisonCandidates {
 			l = e.SizeVT()
 			n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
 		}
@@ -11188,7 +11188,7 @@ func (m *Checkpoint) SizeVT() (n int) {
 	return n
 }
 
-func (m *Suspect) SizeVT() (n int) {
+func (m *PoisonCandidate) SizeVT() (n int) {
 	if m == nil {
 		return 0
 	}
@@ -11331,8 +11331,8 @@ func (m *Response) SizeVT() (n int) {
 	if m.Outline {
 		n += 3
 	}
-	if m.Debt != nil {
-		l = m.Debt.SizeVT()
+	if m.Throttle != nil {
+		l = m.Throttle.SizeVT()
 		n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
 	}
 	l = len(m.StaffMessage)
@@ -11343,7 +11343,7 @@ func (m *Response) SizeVT() (n int) {
 	return n
 }
 
-func (m *Debt) SizeVT() (n int) {
+func (m *Throttle) SizeVT() (n int) {
 	if m == nil {
 		return 0
 	}
@@ -21304,7 +21304,7 @@ func (m *Checkpoint) UnmarshalVT(dAtA []byte) error {
 			}
 		case 12:
 			if wireType != 2 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Suspects", wireType)
+				return fmt.Errorf("proto: wrong wireType = %d for field PoisonCandidates", wireType)
 			}
 			var msglen int
 			for shift := uint(0); ; shift += 7 {
@@ -21331,8 +21331,8 @@ func (m *Checkpoint) UnmarshalVT(dAtA []byte) error {
 			if postIndex > l {
 				return io.ErrUnexpectedEOF
 			}
-			m.Suspects = append(m.Suspects, &Suspect{})
-			if err := m.Suspects[len(m.Suspects)-1].UnmarshalVT(dAtA[iNdEx:postIndex]); err != nil {
+			m.PoisonCandidates = append(m.PoisonCandidates, &PoisonCandidate{})
+			if err := m.PoisonCandidates[len(m.PoisonCandidates)-1].UnmarshalVT(dAtA[iNdEx:postIndex]); err != nil {
 				return err
 			}
 			iNdEx = postIndex
@@ -21358,7 +21358,7 @@ func (m *Checkpoint) UnmarshalVT(dAtA []byte) error {
 	}
 	return nil
 }
-func (m *Suspect) UnmarshalVT(dAtA []byte) error {
+func (m *PoisonCandidate) UnmarshalVT(dAtA []byte) error {
 	l := len(dAtA)
 	iNdEx := 0
 	for iNdEx < l {
@@ -21381,10 +21381,10 @@ func (m *Suspect) UnmarshalVT(dAtA []byte) error {
 		fieldNum := int32(wire >> 3)
 		wireType := int(wire & 0x7)
 		if wireType == 4 {
-			return fmt.Errorf("proto: Suspect: wiretype end group for non-group")
+			return fmt.Errorf("proto: PoisonCandidate: wiretype end group for non-group")
 		}
 		if fieldNum <= 0 {
-			return fmt.Errorf("proto: Suspect: illegal tag %d (wire type %d)", fieldNum, wire)
+			return fmt.Errorf("proto: PoisonCandidate: illegal tag %d (wire type %d)", fieldNum, wire)
 		}
 		switch fieldNum {
 		case 1:
@@ -22346,7 +22346,7 @@ func (m *Response) UnmarshalVT(dAtA []byte) error {
 			m.Outline = bool(v != 0)
 		case 25:
 			if wireType != 2 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Debt", wireType)
+				return fmt.Errorf("proto: wrong wireType = %d for field Throttle", wireType)
 			}
 			var msglen int
 			for shift := uint(0); ; shift += 7 {
@@ -22373,10 +22373,10 @@ func (m *Response) UnmarshalVT(dAtA []byte) error {
 			if postIndex > l {
 				return io.ErrUnexpectedEOF
 			}
-			if m.Debt == nil {
-				m.Debt = &Debt{}
+			if m.Throttle == nil {
+				m.Throttle = &Throttle{}
 			}
-			if err := m.Debt.UnmarshalVT(dAtA[iNdEx:postIndex]); err != nil {
+			if err := m.Throttle.UnmarshalVT(dAtA[iNdEx:postIndex]); err != nil {
 				return err
 			}
 			iNdEx = postIndex
@@ -22434,7 +22434,7 @@ func (m *Response) UnmarshalVT(dAtA []byte) error {
 	}
 	return nil
 }
-func (m *Debt) UnmarshalVT(dAtA []byte) error {
+func (m *Throttle) UnmarshalVT(dAtA []byte) error {
 	l := len(dAtA)
 	iNdEx := 0
 	for iNdEx < l {
@@ -22457,10 +22457,10 @@ func (m *Debt) UnmarshalVT(dAtA []byte) error {
 		fieldNum := int32(wire >> 3)
 		wireType := int(wire & 0x7)
 		if wireType == 4 {
-			return fmt.Errorf("proto: Debt: wiretype end group for non-group")
+			return fmt.Errorf("proto: Throttle: wiretype end group for non-group")
 		}
 		if fieldNum <= 0 {
-			return fmt.Errorf("proto: Debt: illegal tag %d (wire type %d)", fieldNum, wire)
+			return fmt.Errorf("proto: Throttle: illegal tag %d (wire type %d)", fieldNum, wire)
 		}
 		switch fieldNum {
 		case 1:

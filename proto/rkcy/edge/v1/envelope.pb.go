@@ -35,7 +35,7 @@ type Envelope struct {
 	IdempotencyKey string `protobuf:"bytes,3,opt,name=idempotency_key,json=idempotencyKey,proto3" json:"idempotency_key,omitempty"`
 	// Allowed names: traceparent, tracestate, x-request-id, if-match, if-none-match and prefer, and the
 	// credentials authorization and x-api-key. On a WebSocket, the default credentials are those of the
-	// connection, and a watch cannot have others.
+	// connection, and a subscription cannot have others.
 	Headers map[string]string `protobuf:"bytes,4,rep,name=headers,proto3" json:"headers,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Maximum time to wait for the response. Default: the edge's default timeout.
 	Timeout *durationpb.Duration `protobuf:"bytes,5,opt,name=timeout,proto3" json:"timeout,omitempty"`
@@ -366,7 +366,7 @@ type ServerFrame struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// For the requests that have set Envelope.accepted.
 	Accepted []*Accepted `protobuf:"bytes,1,rep,name=accepted,proto3" json:"accepted,omitempty"`
-	// Messages of watches (see MethodOptions.lasting), which only a WebSocket carries. A watch ends
+	// Messages of subscriptions (see MethodOptions.subscription), which only a WebSocket carries. A subscription ends
 	// with a Response that has no body.
 	Parts []*Part `protobuf:"bytes,2,rep,name=parts,proto3" json:"parts,omitempty"`
 	// Responses, in any order. The rejection of a malformed frame has no request_id.

@@ -90,10 +90,10 @@ type MethodOptions struct {
 	// Clients cannot call the method: every public protocol rejects it. Use it for a function that only
 	// sagas call, such as a compensation, or for a hand-written method that other edges call.
 	Internal bool `protobuf:"varint,1,opt,name=internal,proto3" json:"internal,omitempty"`
-	// The method is a watch: a server stream that stays open indefinitely. It counts against the
-	// limit on watches instead of the limit on requests, and has no deadline unless the client sets
+	// The method is a subscription: a server stream that stays open indefinitely. It counts against the
+	// limit on subscriptions instead of the limit on requests, and has no deadline unless the client sets
 	// one. When the edge stops, the stream ends with the reason RECONNECT.
-	Lasting bool `protobuf:"varint,2,opt,name=lasting,proto3" json:"lasting,omitempty"`
+	Subscription bool `protobuf:"varint,2,opt,name=subscription,proto3" json:"subscription,omitempty"`
 	// Minimum role of the caller, if the edge authenticates callers. Default: VIEWER if the method is
 	// marked idempotency_level = NO_SIDE_EFFECTS or has only GET bindings, and SUBMITTER otherwise.
 	Role Role `protobuf:"varint,3,opt,name=role,proto3,enum=rkcy.edge.v1.Role" json:"role,omitempty"`
@@ -145,9 +145,9 @@ func (x *MethodOptions) GetInternal() bool {
 	return false
 }
 
-func (x *MethodOptions) GetLasting() bool {
+func (x *MethodOptions) GetSubscription() bool {
 	if x != nil {
-		return x.Lasting
+		return x.Subscription
 	}
 	return false
 }
@@ -201,10 +201,10 @@ var File_rkcy_edge_v1_options_proto protoreflect.FileDescriptor
 
 const file_rkcy_edge_v1_options_proto_rawDesc = "" +
 	"\n" +
-	"\x1arkcy/edge/v1/options.proto\x12\frkcy.edge.v1\x1a google/protobuf/descriptor.proto\"\xde\x01\n" +
+	"\x1arkcy/edge/v1/options.proto\x12\frkcy.edge.v1\x1a google/protobuf/descriptor.proto\"\xe8\x01\n" +
 	"\rMethodOptions\x12\x1a\n" +
-	"\binternal\x18\x01 \x01(\bR\binternal\x12\x18\n" +
-	"\alasting\x18\x02 \x01(\bR\alasting\x12&\n" +
+	"\binternal\x18\x01 \x01(\bR\binternal\x12\"\n" +
+	"\fsubscription\x18\x02 \x01(\bR\fsubscription\x12&\n" +
 	"\x04role\x18\x03 \x01(\x0e2\x12.rkcy.edge.v1.RoleR\x04role\x12'\n" +
 	"\x0frequest_example\x18\x04 \x01(\tR\x0erequestExample\x12)\n" +
 	"\x10response_example\x18\x05 \x01(\tR\x0fresponseExample\x12\x1b\n" +

@@ -616,10 +616,10 @@ const file_rkcy_edge_v1_push_proto_rawDesc = "" +
 	"\x05index\x18\x02 \x01(\rR\x05index\x12\x1a\n" +
 	"\bposition\x18\x03 \x01(\tR\bposition\x12\x18\n" +
 	"\aversion\x18\x04 \x01(\x04R\aversion\x120\n" +
-	"\binstance\x18\x05 \x01(\v2\x14.google.protobuf.AnyR\binstance2\x8d\x02\n" +
-	"\vPushService\x12\x7f\n" +
-	"\tSubscribe\x12\x1e.rkcy.edge.v1.SubscribeRequest\x1a\x1b.rkcy.edge.v1.InstanceEvent\"3\xf2\x86\x19\x04\x10\x010\x01\x82\xd3\xe4\x93\x02%\x12#/v1/instances/{concern}/{key}:watch0\x01\x12}\n" +
-	"\rSubscribeList\x12\".rkcy.edge.v1.SubscribeListRequest\x1a\x17.rkcy.edge.v1.ListEvent\"-\xf2\x86\x19\x04\x10\x010\x01\x82\xd3\xe4\x93\x02\x1f\x12\x1d/v1/instances/{concern}:watch0\x01B>Z<github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1;edgev1b\x06proto3"
+	"\binstance\x18\x05 \x01(\v2\x14.google.protobuf.AnyR\binstance2\x97\x02\n" +
+	"\vPushService\x12\x83\x01\n" +
+	"\tSubscribe\x12\x1e.rkcy.edge.v1.SubscribeRequest\x1a\x1b.rkcy.edge.v1.InstanceEvent\"7\xf2\x86\x19\x04\x10\x010\x01\x82\xd3\xe4\x93\x02)\x12'/v1/instances/{concern}/{key}:subscribe0\x01\x12\x81\x01\n" +
+	"\rSubscribeList\x12\".rkcy.edge.v1.SubscribeListRequest\x1a\x17.rkcy.edge.v1.ListEvent\"1\xf2\x86\x19\x04\x10\x010\x01\x82\xd3\xe4\x93\x02#\x12!/v1/instances/{concern}:subscribe0\x01B>Z<github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1;edgev1b\x06proto3"
 
 var (
 	file_rkcy_edge_v1_push_proto_rawDescOnce sync.Once

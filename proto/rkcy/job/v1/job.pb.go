@@ -154,7 +154,7 @@ type Job struct {
 	// The most instances per second, and per transaction.
 	Rate  uint32 `protobuf:"varint,6,opt,name=rate,proto3" json:"rate,omitempty"`
 	Batch uint32 `protobuf:"varint,7,opt,name=batch,proto3" json:"batch,omitempty"`
-	// The key of the last instance that has had its turn, and the highest key at the start of the run.
+	// The key of the last instance that has been processed, and the highest key at the start of the run.
 	Cursor string `protobuf:"bytes,8,opt,name=cursor,proto3" json:"cursor,omitempty"`
 	Last   string `protobuf:"bytes,9,opt,name=last,proto3" json:"last,omitempty"`
 	// True if the job goes through its failures instead of its Concern. total and scanned then count failures.
@@ -162,7 +162,7 @@ type Job struct {
 	// The number of instances at the start of the run, or scanned if that is more. If indexed is true, total and scanned
 	// count only those that match the filter.
 	Total uint64 `protobuf:"varint,11,opt,name=total,proto3" json:"total,omitempty"`
-	// The number of instances that have had their turn, including the skipped ones.
+	// The number of instances that have been processed, including the skipped ones.
 	Scanned uint64 `protobuf:"varint,12,opt,name=scanned,proto3" json:"scanned,omitempty"`
 	// The numbers of instances for which the function has succeeded and failed.
 	Applied uint64 `protobuf:"varint,13,opt,name=applied,proto3" json:"applied,omitempty"`

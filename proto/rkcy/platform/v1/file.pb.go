@@ -1220,22 +1220,22 @@ func (x *Edge) GetAdminApi() bool {
 // CallerLimit limits a caller's use of each edge.
 type CallerLimit struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The caller, as KIND:NAME, where KIND is user (an end user), visitor, tenant, jwt, key, certificate,
+	// The caller, as KIND:NAME, where KIND is user (an end user), anonymous, tenant, jwt, key, certificate,
 	// address, schedule or source. "key:*" applies to each caller of that kind, and "*" to each client
-	// other than an end user or a visitor. Only the most specific matching entry applies. An end user without an
+	// other than an end user or an anonymous user. Only the most specific matching entry applies. An end user without an
 	// entry has rate 100, burst 500, share 1 and concurrent 200.
 	Caller *string `protobuf:"bytes,1,opt,name=caller" json:"caller,omitempty"`
 	// Maximum requests per second. Default: unlimited.
 	Rate *int32 `protobuf:"varint,2,opt,name=rate" json:"rate,omitempty"`
 	// Maximum number of requests in a burst. Default: the value of `rate`.
 	Burst *int32 `protobuf:"varint,3,opt,name=burst" json:"burst,omitempty"`
-	// Percentage of an edge's concurrent requests, WebSockets and watches that the caller may use
+	// Percentage of an edge's concurrent requests, WebSockets and subscriptions that the caller may use
 	// while the edge is more than 75% full.
 	Share *int32 `protobuf:"varint,4,opt,name=share,def=100" json:"share,omitempty"`
 	// Maximum number of the caller's requests in progress. The same maximum applies separately to its
-	// WebSockets and to its watches. Default: unlimited.
+	// WebSockets and to its subscriptions. Default: unlimited.
 	Concurrent *int32 `protobuf:"varint,5,opt,name=concurrent" json:"concurrent,omitempty"`
-	// For end users and visitors: the milliseconds of work that the caller may cause per second, at each
+	// For end users and anonymous users: the milliseconds of work that the caller may cause per second, at each
 	// edge and at each processor. It can save up for 20 seconds. 0 means no limit.
 	BudgetMs      *int32 `protobuf:"varint,6,opt,name=budget_ms,json=budgetMs,def=100" json:"budget_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2204,9 +2204,9 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\n" +
 	"slow_lists\x18\r \x01(\t:\x06rejectB\x14\xf2\x86\x19\x10*\x06reject*\x06reportR\tslowLists\x127\n" +
 	"\acallers\x18\x0e \x03(\v2\x1d.rkcy.platform.v1.CallerLimitR\acallers\x12\x1b\n" +
-	"\tadmin_api\x18\x0f \x01(\bR\badminApi\"\xdc\x03\n" +
-	"\vCallerLimit\x12\xe5\x01\n" +
-	"\x06caller\x18\x01 \x01(\tB\xcc\x01\xf2\x86\x19\xc7\x01\b\x012N\\*|(user|visitor|tenant|jwt|key|certificate|address|schedule|source):\\S(.*\\S)?:s\"*\", or a user, visitor, tenant, jwt, key, certificate, address, schedule or source, as in \"tenant:acme\" or \"key:*\"R\x06caller\x12&\n" +
+	"\tadmin_api\x18\x0f \x01(\bR\badminApi\"\xe0\x03\n" +
+	"\vCallerLimit\x12\xe9\x01\n" +
+	"\x06caller\x18\x01 \x01(\tB\xd0\x01\xf2\x86\x19\xcb\x01\b\x012P\\*|(user|anonymous|tenant|jwt|key|certificate|address|schedule|source):\\S(.*\\S)?:u\"*\", or a user, anonymous, tenant, jwt, key, certificate, address, schedule or source, as in \"tenant:acme\" or \"key:*\"R\x06caller\x12&\n" +
 	"\x04rate\x18\x02 \x01(\x05B\x12\xf2\x86\x19\x0e\x12\f1 to 1000000R\x04rate\x12(\n" +
 	"\x05burst\x18\x03 \x01(\x05B\x12\xf2\x86\x19\x0e\x12\f1 to 1000000R\x05burst\x12)\n" +
 	"\x05share\x18\x04 \x01(\x05:\x03100B\x0e\xf2\x86\x19\n" +

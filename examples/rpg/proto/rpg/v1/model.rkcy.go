@@ -454,7 +454,7 @@ func NewCharacter(h CharacterHandler) concern.Definition {
 		},
 		Indexes: []concern.Index{
 			{Name: "character_by_player_id", Value: func(m proto.Message) string { return m.(*Character).GetPlayerId() }, Layout: "refers_to 2",
-				Inputs: func(v string) []concern.IndexInput { return []concern.IndexInput{{Field: "player_id", Value: v}} }},
+				Inputs: rkcyimpl.ReferenceInputs("player_id")},
 		},
 		Fit: column.Fit(new(Character)),
 	}

@@ -136,7 +136,7 @@ func NewViolin(h ViolinHandler) concern.Definition {
 		},
 		Indexes: []concern.Index{
 			{Name: "violin_by_descriptor", Value: func(m proto.Message) string { return m.(*Violin).GetDescriptor() }, Layout: "refers_to 3",
-				Inputs: func(v string) []concern.IndexInput { return []concern.IndexInput{{Field: "descriptor", Value: v}} }},
+				Inputs: rkcyimpl.ReferenceInputs("descriptor")},
 		},
 	}
 	if v, ok := rkcyimpl.Optional[interface {

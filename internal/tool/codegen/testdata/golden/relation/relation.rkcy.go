@@ -302,9 +302,9 @@ func NewEmployee(h EmployeeHandler) concern.Definition {
 		},
 		Indexes: []concern.Index{
 			{Name: "employee_by_company_id", Value: func(m proto.Message) string { return m.(*Employee).GetCompanyId() }, Layout: "refers_to 2",
-				Inputs: func(v string) []concern.IndexInput { return []concern.IndexInput{{Field: "company_id", Value: v}} }},
+				Inputs: rkcyimpl.ReferenceInputs("company_id")},
 			{Name: "employee_by_boss", Value: func(m proto.Message) string { return m.(*Employee).GetBoss() }, Layout: "refers_to 3",
-				Inputs: func(v string) []concern.IndexInput { return []concern.IndexInput{{Field: "boss", Value: v}} }},
+				Inputs: rkcyimpl.ReferenceInputs("boss")},
 		},
 	}
 	if v, ok := rkcyimpl.Optional[interface {
@@ -469,7 +469,7 @@ func NewSubsidiary(h SubsidiaryHandler) concern.Definition {
 		},
 		Indexes: []concern.Index{
 			{Name: "subsidiary_by_id", Value: func(m proto.Message) string { return m.(*Subsidiary).GetId() }, Layout: "refers_to 1",
-				Inputs: func(v string) []concern.IndexInput { return []concern.IndexInput{{Field: "id", Value: v}} }},
+				Inputs: rkcyimpl.ReferenceInputs("id")},
 		},
 	}
 	if v, ok := rkcyimpl.Optional[interface {

@@ -375,7 +375,7 @@ const file_bank_v1_bank_proto_rawDesc = "" +
 	"\x06Wallet2~\n" +
 	"\x04Bank\x12<\n" +
 	"\bTransfer\x12\x18.bank.v1.TransferRequest\x1a\x10.bank.v1.Account\"\x04ʆ\x19\x00\x128\n" +
-	"\x03Pay\x12\x13.bank.v1.PayRequest\x1a\x0f.bank.v1.Wallet\"\vʆ\x19\a2\x05realmBDZBgithub.com/rocketcycle/rocketcycle/test/bench/proto/bank/v1;bankv1b\x06proto3"
+	"\x03Pay\x12\x13.bank.v1.PayRequest\x1a\x0f.bank.v1.Wallet\"\vʆ\x19\a2\x05realmBHZFgithub.com/rocketcycle/rocketcycle/test/cmd/bench/proto/bank/v1;bankv1b\x06proto3"
 
 var (
 	file_bank_v1_bank_proto_rawDescOnce sync.Once

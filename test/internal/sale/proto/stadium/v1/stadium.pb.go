@@ -1307,7 +1307,7 @@ const file_stadium_v1_stadium_proto_rawDesc = "" +
 	"\bCheckout\x12\x1b.stadium.v1.CheckoutRequest\x1a\x11.stadium.v1.Order\"\fʆ\x19\x02\b\x01\xf2\x86\x19\x020\x01\x12?\n" +
 	"\aConfirm\x12\x13.stadium.v1.Payment\x1a\x11.stadium.v1.Order\"\fʆ\x19\x02 \x01\xf2\x86\x19\x02\b\x01\x12A\n" +
 	"\x06Expire\x12\x18.stadium.v1.OrderRequest\x1a\x11.stadium.v1.Order\"\n" +
-	"ʆ\x19\x00\xf2\x86\x19\x02\b\x01BIZGgithub.com/rocketcycle/rocketcycle/test/sale/proto/stadium/v1;stadiumv1b\x06proto3"
+	"ʆ\x19\x00\xf2\x86\x19\x02\b\x01BRZPgithub.com/rocketcycle/rocketcycle/test/internal/sale/proto/stadium/v1;stadiumv1b\x06proto3"
 
 var (
 	file_stadium_v1_stadium_proto_rawDescOnce sync.Once

@@ -302,7 +302,7 @@ func NewSection(h SectionHandler) concern.Definition {
 		},
 		Indexes: []concern.Index{
 			{Name: "section_by_event_id", Value: func(m proto.Message) string { return m.(*Section).GetEventId() }, Layout: "refers_to 2",
-				Inputs: func(v string) []concern.IndexInput { return []concern.IndexInput{{Field: "event_id", Value: v}} }},
+				Inputs: rkcyimpl.ReferenceInputs("event_id")},
 		},
 		Fit: column.Fit(new(Section)),
 	}
