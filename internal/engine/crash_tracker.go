@@ -123,6 +123,8 @@ type crashTracker struct {
 	// If inCrashLoop is true, requests go through the log before they run. It is set along with recording, but lasts until
 	// the crash counts are reset.
 	inCrashLoop bool
+	// cleared is set if a candidate has been cleared since the engine was last resumed.
+	cleared bool
 	// attempt is the most recently started attempt.
 	attempt attempt
 	// pauseCallsMs is the time, in Unix ms, until which new external calls are postponed so that a
@@ -166,7 +168,7 @@ func (c *crashTracker) save(p *partition) { p.crashHistory.unsaved, c.env.halted
 //
 // To attribute a crash to a single visit, only one engine of a process may do that at a time, until it is no
 // longer halted.
-func (e *Engine) Halted() bool { return e.env.halted && e.violation == nil }
+func (e *Engine) Halted() bool { return (e.env.halted || e.crashes.cleared) && e.violation == nil }
 
 // PoisonCandidates yields the process partitions whose candidates have changed, each with a copy of its last checkpoint that
 // lists them. The caller writes each checkpoint, waits for it, and reports it to CheckpointWritten. If a write fails,
@@ -200,12 +202,15 @@ func (c *crashTracker) addAttempt(p *partition, v *rkcyv1.Visit, calling bool) {
 	c.save(p)
 }
 
-// clear durably records that the handler of a visit has returned.
+// clear records that the handler of a visit has returned. That must be durable before another handler runs, or the visit
+// would be blamed for that one's crash. The engine halts only then, or at the end of its work, so that one checkpoint
+// can both clear a visit and name the next.
 func (c *crashTracker) clear(p *partition, v *rkcyv1.Visit) {
 	if s := p.crashHistory.find(v); s != nil && s.deadBefore == 0 {
 		id := s.candidateID
 		p.crashHistory.list = slices.DeleteFunc(p.crashHistory.list, func(s poisonCandidate) bool { return s.candidateID == id })
-		c.save(p)
+		p.crashHistory.unsaved = true
+		c.cleared = true
 	}
 }
 
@@ -239,6 +244,9 @@ func (c *crashTracker) beginAttempt(p *partition, v *rkcyv1.Visit) (exhausted *p
 	if (s != nil || c.recording) && !isPlainRead(protocol.Unit(v)) {
 		a.recorded = true
 		c.addAttempt(p, v, false)
+	}
+	if c.cleared {
+		c.env.halted = true
 	}
 	if c.env.halted {
 		a.parked, a.origin = true, c.out.origin

@@ -30,8 +30,8 @@ func TestEngineHaltsAroundEachRecordedAttempt(t *testing.T) {
 			got = append(got, halt{len(c.candidates), len(s.out.effects.Replies)})
 		}
 	}
-	// Each visit is named before it runs, and cleared before the next one runs.
-	if want := []halt{{1, 0}, {0, 1}, {1, 1}, {0, 2}}; !slices.Equal(got, want) {
+	// Each visit is named before it runs, and cleared by the checkpoint that names the next one.
+	if want := []halt{{1, 0}, {1, 1}, {0, 2}}; !slices.Equal(got, want) {
 		t.Errorf("the candidates and replies at each halt are %v, want %v", got, want)
 	}
 	if b := s.commit(); b.Inputs != 2 {

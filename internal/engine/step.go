@@ -163,6 +163,7 @@ func (e *Engine) Resume() (declined []*Submission) {
 
 func (e *Engine) resume() {
 	e.env.halted = false
+	e.crashes.cleared = false
 	if a := e.crashes.attempt; a.parked {
 		e.out.origin = a.origin
 		e.executor.visit(a.part, a.visit)
