@@ -3,6 +3,7 @@ package processor
 import (
 	"context"
 	"maps"
+	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -44,9 +45,9 @@ type TableScanner interface {
 	TableVersions(ctx context.Context) (map[string]string, error)
 	// ScanInstanceKeys calls add with the keys of all instances of a Concern, in batches, and stops if add fails. It
 	// fails under the same conditions as Loader.LoadWithDeleted, and while the table still belongs to another program.
-	// It may repeat keys, and include deleted ones. recentFirst asks for the recently written rows first, as far as the
-	// database can tell. That may cost more if the scan reads all keys.
-	ScanInstanceKeys(ctx context.Context, concern string, recentFirst bool, add func(keys []string) error) error
+	// It may repeat keys, and include deleted ones. If the table occupies more than largeBytes, the recently written
+	// rows come first, as far as the database can tell. That may cost more if the scan reads all keys.
+	ScanInstanceKeys(ctx context.Context, concern string, largeBytes int64, add func(keys []string) error) error
 }
 
 const (
@@ -164,7 +165,7 @@ func (d *database) startScans(e *engine.Engine) {
 func (d *database) scan(ctx context.Context, scan *engine.KeyScan) bool {
 	cfg := &d.member.cfg
 	if scan.Concern != "" {
-		err := cfg.Tables.ScanInstanceKeys(ctx, scan.Concern, false, scan.AddKeys)
+		err := cfg.Tables.ScanInstanceKeys(ctx, scan.Concern, math.MaxInt64, scan.AddKeys)
 		if err == nil {
 			scan.Deleted, err = cfg.Loader.LoadDeleted(ctx, scan.Concern)
 		}

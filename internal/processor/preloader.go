@@ -20,6 +20,9 @@ const (
 	minPreloadPause, maxPreloadPause = time.Second, 16 * time.Second
 	// preloadBytes is the size of the rows that one query should return, and maxPreloadRows their maximum number.
 	preloadBytes, maxPreloadRows = 1 << 20, 1000
+	// A table that occupies more than 1/largeTableDivisor of the cache's size on disk may not fit, so its recent rows are
+	// loaded first. A row is several times as large in memory, and shares the cache with other tables.
+	largeTableDivisor = 16
 	// preloadAttempts is the number of times that a row is read if its cache rejects it as possibly stale.
 	preloadAttempts = 5
 	// refillInterval is the time between checks for caches that ask to be preloaded again.
@@ -152,7 +155,7 @@ func (pl *preloader) preload(ctx context.Context, c Served, share int64) error {
 	ctx, cancel := context.WithTimeout(ctx, keyScanTimeout) // a dead connection must not keep other scans waiting forever
 	defer cancel()
 	name := c.Definition.Name
-	err := pl.p.cfg.Tables.ScanInstanceKeys(ctx, name, true, func(keys []string) error {
+	err := pl.p.cfg.Tables.ScanInstanceKeys(ctx, name, pl.p.cfg.CacheBytes/largeTableDivisor, func(keys []string) error {
 		for len(keys) > 0 {
 			if pl.share < 0 {
 				return errShareUsed

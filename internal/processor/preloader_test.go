@@ -24,7 +24,7 @@ type sizedTables struct {
 	keys map[string][]string
 }
 
-func (d sizedTables) ScanInstanceKeys(_ context.Context, concern string, _ bool, fn func([]string) error) error {
+func (d sizedTables) ScanInstanceKeys(_ context.Context, concern string, _ int64, fn func([]string) error) error {
 	return fn(d.keys[concern])
 }
 

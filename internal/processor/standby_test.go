@@ -59,7 +59,7 @@ func (*memoryDatabase) TableVersions(context.Context) (map[string]string, error)
 	return map[string]string{}, nil
 }
 
-func (db *memoryDatabase) ScanInstanceKeys(_ context.Context, _ string, _ bool, fn func([]string) error) error {
+func (db *memoryDatabase) ScanInstanceKeys(_ context.Context, _ string, _ int64, fn func([]string) error) error {
 	if db.down.Load() {
 		return txn.Errorf(errcode.Unavailable, "the database is down")
 	}

@@ -341,7 +341,7 @@ func (m *Memory) TableVersions(context.Context) (map[string]string, error) {
 }
 
 // ScanInstanceKeys passes to the add function the keys of a Concern's rows and rejected changes.
-func (m *Memory) ScanInstanceKeys(_ context.Context, concern string, _ bool, add func(keys []string) error) error {
+func (m *Memory) ScanInstanceKeys(_ context.Context, concern string, _ int64, add func(keys []string) error) error {
 	m.mu.Lock()
 	err, keys := m.check(), slices.Collect(maps.Keys(m.rows[concern]))
 	for _, p := range m.rejected {

@@ -42,8 +42,8 @@ JOIN pg_trigger g ON g.tgrelid = r.oid AND g.tgname IN ('` + ownGuard + `', '` +
 JOIN pg_proc f ON f.oid = g.tgfoid AND strpos(f.prosrc, '` + insertedFunction + `') > 0
 LEFT JOIN ` + insertionTable + ` c ON c.concern = t.concern ORDER BY g.oid`
 
-	// selectPages returns 0 for a partitioned table, which is then scanned in its own order.
-	selectPages = `SELECT pg_relation_size($1::text::regclass) / current_setting('block_size')::bigint`
+	// selectSize returns a size of 0 for a partitioned table, which is then scanned in its own order.
+	selectSize = `SELECT pg_relation_size($1::text::regclass), current_setting('block_size')::bigint`
 	// firstRangePages is the length of the first range of lastPagesFirst.
 	firstRangePages = 16
 
@@ -78,7 +78,7 @@ func (t *Target) TableVersions(ctx context.Context) (map[string]string, error) {
 
 // ScanInstanceKeys implements processor.TableScanner. It reads one snapshot, and fails if the Concern is an index that has
 // not been backfilled, or an imported table that has no write guard yet.
-func (t *Target) ScanInstanceKeys(ctx context.Context, concern string, recentFirst bool, add func(keys []string) error) error {
+func (t *Target) ScanInstanceKeys(ctx context.Context, concern string, largeBytes int64, add func(keys []string) error) error {
 	if err := t.keyScans.Acquire(ctx, 1); err != nil {
 		return readError(err)
 	}
@@ -92,14 +92,14 @@ func (t *Target) ScanInstanceKeys(ctx context.Context, concern string, recentFir
 				return readError(err)
 			}
 		}
-		if !recentFirst {
-			return s.Keys(ctx, add)
-		}
-		var pages int64
-		if err := s.tx.QueryRow(ctx, selectPages, nameOf(s.table.mapping)).Scan(&pages); err != nil {
+		var size, pageBytes int64
+		if err := s.tx.QueryRow(ctx, selectSize, nameOf(s.table.mapping)).Scan(&size, &pageBytes); err != nil {
 			return loadError(concern, err)
 		}
-		return s.keysWhere(ctx, lastPagesFirst(pages), add)
+		if size <= largeBytes {
+			return s.Keys(ctx, add)
+		}
+		return s.keysWhere(ctx, lastPagesFirst(size/pageBytes), add)
 	})
 }
 

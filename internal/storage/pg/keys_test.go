@@ -77,7 +77,7 @@ func TestInsertOnlyTableNeedsNoGuardForItsFilter(t *testing.T) {
 	if tableVersions, err := target.TableVersions(t.Context()); err != nil || tableVersions["thing"] == "" {
 		t.Errorf("table versions %v (%v), want one for the table", tableVersions, err)
 	}
-	if err := target.ScanInstanceKeys(t.Context(), "thing", false, func([]string) error { return nil }); err != nil {
+	if err := target.ScanInstanceKeys(t.Context(), "thing", 0, func([]string) error { return nil }); err != nil {
 		t.Error(err)
 	}
 }
@@ -90,7 +90,7 @@ func TestImportedTableIsScannedOnlyWithItsGuard(t *testing.T) {
 CREATE TABLE stock_0 PARTITION OF stock FOR VALUES WITH (MODULUS 1, REMAINDER 0); INSERT INTO stock VALUES (1, 5);`, m)
 	found := 0
 	scan := func() error {
-		return target.ScanInstanceKeys(t.Context(), m.Concern, true, func(keys []string) error {
+		return target.ScanInstanceKeys(t.Context(), m.Concern, 0, func(keys []string) error {
 			found += len(keys)
 			return nil
 		})
@@ -115,7 +115,7 @@ INSERT INTO stock SELECT n, 0 FROM generate_series(1, `+strconv.Itoa(rows)+`) n;
 		t.Fatal(err)
 	}
 	var keys []string
-	err := target.ScanInstanceKeys(t.Context(), m.Concern, true, func(more []string) error {
+	err := target.ScanInstanceKeys(t.Context(), m.Concern, 0, func(more []string) error {
 		keys = append(keys, more...)
 		return nil
 	})
@@ -124,6 +124,14 @@ INSERT INTO stock SELECT n, 0 FROM generate_series(1, `+strconv.Itoa(rows)+`) n;
 	}
 	if newest, oldest := slices.Index(keys, strconv.Itoa(rows)), slices.Index(keys, "1"); newest > rows/4 || oldest < rows/2 {
 		t.Errorf("the newest row is at position %d, and the oldest at %d", newest, oldest)
+	}
+	keys = nil
+	err = target.ScanInstanceKeys(t.Context(), m.Concern, 16<<20, func(more []string) error {
+		keys = append(keys, more...)
+		return nil
+	})
+	if err != nil || keys[0] != "1" {
+		t.Errorf("the scan of a small table starts at row %s (%v), want 1", keys[0], err)
 	}
 }
 
@@ -137,10 +145,10 @@ func TestKeyScansLeaveConnectionsForLoads(t *testing.T) {
 		t.Fatal(err)
 	}
 	loaded := 0
-	err := target.ScanInstanceKeys(t.Context(), "thing", false, func([]string) error {
+	err := target.ScanInstanceKeys(t.Context(), "thing", 0, func([]string) error {
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		defer cancel()
-		if target.ScanInstanceKeys(ctx, "thing", false, func([]string) error { return nil }) == nil ||
+		if target.ScanInstanceKeys(ctx, "thing", 0, func([]string) error { return nil }) == nil ||
 			target.ScanKeys(ctx, 1, 0, time.Hour, func([]int64) {}) == nil {
 			t.Error("a second scan has taken the last connection")
 		}

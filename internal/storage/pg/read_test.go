@@ -69,7 +69,7 @@ func TestEveryReadChecksThePosition(t *testing.T) {
 		"Load with children": func() error { _, err := target.Load(ctx, storagetest.WithChildren, []string{"a"}); return err },
 		"LoadKeys":           func() error { _, _, err := target.LoadKeys(ctx, []string{"a"}, time.Hour); return err },
 		"ScanInstanceKeys": func() error {
-			return target.ScanInstanceKeys(ctx, storagetest.First, false, func([]string) error { return nil })
+			return target.ScanInstanceKeys(ctx, storagetest.First, 0, func([]string) error { return nil })
 		},
 		"ScanKeys":           func() error { return target.ScanKeys(ctx, 1, 0, time.Hour, func([]int64) {}) },
 		"List":               func() error { _, err := target.List(ctx, ListRequest{Concern: storagetest.First}); return err },

@@ -172,11 +172,11 @@ func (o outage) ScanKeys(ctx context.Context, generation uint32, partition int32
 }
 
 // ScanInstanceKeys implements processor.TableScanner.
-func (o outage) ScanInstanceKeys(ctx context.Context, concern string, recentFirst bool, add func([]string) error) error {
+func (o outage) ScanInstanceKeys(ctx context.Context, concern string, largeBytes int64, add func([]string) error) error {
 	if err := o.check(); err != nil {
 		return err
 	}
-	return o.Target.ScanInstanceKeys(ctx, concern, recentFirst, add)
+	return o.Target.ScanInstanceKeys(ctx, concern, largeBytes, add)
 }
 
 // CheckSchema implements node.Target.
