@@ -1,34 +1,30 @@
 package heap
 
 import (
-	"fmt"
 	"math"
 	"os"
 	"runtime/debug"
 	"runtime/metrics"
 	"sync/atomic"
 	"time"
+
+	"github.com/KimMachineGun/automemlimit/memlimit"
 )
 
 // Capacity returns the bytes that the process can use: GOMEMLIMIT if that is set, and otherwise three quarters of the
-// memory of its container or machine. It is practically infinite if neither is known, as on systems other than Linux.
+// memory of its machine or its control group, such as a container or a systemd unit. It is practically infinite if
+// neither is known.
 func Capacity() uint64 {
 	if limit := debug.SetMemoryLimit(-1); os.Getenv("GOMEMLIMIT") != "" && limit != math.MaxInt64 {
 		return uint64(limit) //nolint:gosec // never negative
 	}
-	container := readSize("/sys/fs/cgroup/memory.max", "%d", 1)
-	machine := readSize("/proc/meminfo", "MemTotal: %d", 1024)
-	return min(container, machine) / 4 * 3
-}
-
-// readSize returns the size in bytes with which a file starts, or the largest size if there is none.
-func readSize(path, format string, unit uint64) uint64 {
-	text, _ := os.ReadFile(path) //nolint:gosec // the paths are constants. A missing file has no size
-	var n uint64
-	if _, err := fmt.Sscanf(string(text), format, &n); err != nil {
-		return math.MaxUint64
+	available := uint64(math.MaxUint64)
+	for _, provider := range []memlimit.Provider{memlimit.FromCgroup, memlimit.FromSystem} {
+		if limit, err := provider(); err == nil { // an error means that there is no limit, or that it cannot be read
+			available = min(available, limit)
+		}
 	}
-	return n * unit
+	return available / 4 * 3
 }
 
 // gaugeInterval is the time for which a Gauge reuses a measurement.
