@@ -70,7 +70,8 @@ func (rs *restorer) start(tp record.TopicPartition) {
 		defer rs.stalls.clear(tp, health.RestoreFailing, health.DataLoss)
 		began := time.Now()
 		warm := rs.member.p.standby.take(tp)
-		for attempt := 0; ; attempt++ {
+		backoff := supervise.Backoff{Min: 100 * time.Millisecond, Max: 5 * time.Second}
+		for {
 			r, c, err := rs.takeOver(ctx, tp, warm)
 			switch {
 			case err == nil:
@@ -95,7 +96,7 @@ func (rs *restorer) start(tp record.TopicPartition) {
 			}
 			rs.stalls.set(restoreCondition(tp, err), time.Now())
 			rs.member.cfg.Logger.Warn("restore failed; retrying", "topic", tp.Topic, "partition", tp.Partition, "error", err)
-			if supervise.Sleep(ctx, min(time.Duration(100<<min(attempt, 6))*time.Millisecond, 5*time.Second)) != nil {
+			if backoff.Wait(ctx) != nil {
 				return
 			}
 		}

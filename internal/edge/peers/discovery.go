@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/edge/cluster"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -35,8 +36,8 @@ type discovery struct {
 }
 
 type backoff struct {
-	next  time.Time
-	delay time.Duration
+	until time.Time
+	supervise.Backoff
 }
 
 func newDiscovery(c *cluster.Cluster, seeds []string, logger *slog.Logger) *discovery {
@@ -51,21 +52,21 @@ func (d *discovery) joinMissing(ctx context.Context, members []*rkcyv1.Member) {
 	for _, addr := range missing {
 		b := d.backoffs[addr]
 		if b == nil {
-			b = &backoff{delay: minJoinBackoff}
+			b = &backoff{Backoff: supervise.Backoff{Min: minJoinBackoff, Max: maxJoinBackoff}}
 			d.backoffs[addr] = b
 		}
-		if time.Now().Before(b.next) {
+		if time.Now().Before(b.until) {
 			continue
 		}
 		if ctx.Err() != nil {
 			return
 		}
+		pause := b.Next()
 		if err := d.cluster.Join([]string{addr}); err != nil {
-			d.logger.Debug("cannot join a node; retrying", "addr", addr, "pause", b.delay, "error", err)
+			d.logger.Debug("cannot join a node; retrying", "addr", addr, "pause", pause, "error", err)
 		}
 		// Back off after a success too: the node may take a moment to appear in the cluster.
-		b.next = time.Now().Add(b.delay + rand.N(b.delay)) //nolint:gosec // jitter needs no secure randomness
-		b.delay = min(2*b.delay, maxJoinBackoff)
+		b.until = time.Now().Add(pause + rand.N(pause)) //nolint:gosec // jitter needs no secure randomness
 	}
 }
 

@@ -19,6 +19,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/base/codec/grpccodec"
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -44,8 +45,8 @@ type peer struct {
 	conn *grpc.ClientConn
 	// until is the end of the backoff after a timeout. Calls fail immediately before then.
 	until time.Time
-	// pause is the current backoff. It doubles with each consecutive timeout.
-	pause time.Duration
+	// backoff grows with each consecutive timeout.
+	backoff supervise.Backoff
 	// calls counts the running calls of the application.
 	calls int
 }
@@ -137,7 +138,7 @@ func (c *Client) connect(id string) (*peer, error) {
 	if err != nil {
 		return nil, err
 	}
-	c.peers[id] = &peer{conn: conn}
+	c.peers[id] = &peer{conn: conn, backoff: supervise.Backoff{Min: minBackoff, Max: maxBackoff}}
 	return c.peers[id], nil
 }
 
@@ -172,10 +173,10 @@ func (c *Client) outcome(id string, err error) error {
 	timedOut := code == codes.DeadlineExceeded
 	c.mu.Lock()
 	if p := c.peers[id]; p != nil && timedOut {
-		p.pause = min(max(2*p.pause, minBackoff), maxBackoff)
-		p.until = time.Now().Add(p.pause/2 + rand.N(p.pause)) //nolint:gosec // jitter needs no secure randomness
+		pause := p.backoff.Next()
+		p.until = time.Now().Add(pause/2 + rand.N(pause)) //nolint:gosec // jitter needs no secure randomness
 	} else if p != nil && err == nil {
-		p.pause = 0
+		p.backoff.Reset()
 	}
 	c.mu.Unlock()
 	switch {
