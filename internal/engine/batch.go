@@ -75,7 +75,9 @@ const (
 // Release returns the memory of Changes, including their keys and values, and of the lists Responses and Replies, for
 // Engine.Reuse. Nothing may read those afterwards. The result is nil if the memory is not worth keeping.
 func (e *Effects) Release() (memory *Effects) {
-	if n := cap(e.Changes) + cap(e.Responses); n > 0 && n <= maxReusedRecords && cap(e.values) <= maxReusedBytes && e.uses < maxUses {
+	records := cap(e.Changes) + cap(e.Responses)
+	oversized := records > maxReusedRecords || cap(e.values) > maxReusedBytes // one large batch must not pin its memory
+	if records > 0 && !oversized && e.uses < maxUses {
 		memory = &Effects{
 			Changes: emptied(e.Changes), Responses: emptied(e.Responses), Replies: emptied(e.Replies),
 			values: e.values[:0], uses: e.uses + 1,

@@ -32,7 +32,7 @@ type charge struct {
 
 func (x *executor) beginCharge(v *rkcyv1.Visit) charge {
 	budgets, t := x.env.cfg.Budgets, v.GetTxn()
-	if budgets == nil || !t.GetEndUser() {
+	if budgets == nil || !t.GetEndUser() { // staff and services have no budget
 		return charge{}
 	}
 	began, wait := budgets.BeginRun(t)

@@ -35,7 +35,7 @@ func (s *cancelSet) add(c *rkcyv1.Cancel) {
 // restore adds a cancel that is already in the state log.
 func (s *cancelSet) restore(c *rkcyv1.Cancel) {
 	id := txn.ID(c.GetTxnId())
-	if _, known := s.expiresMs[id]; !known {
+	if _, known := s.expiresMs[id]; !known { // an operator may repeat a request, which then only extends it
 		s.order = append(s.order, id)
 	}
 	s.expiresMs[id] = max(s.expiresMs[id], c.GetExpiresMs())
@@ -44,7 +44,11 @@ func (s *cancelSet) restore(c *rkcyv1.Cancel) {
 // dropOldest drops the oldest cancel request if it expired before beforeMs or the set exceeds
 // maxCancels. It reports whether it dropped one.
 func (s *cancelSet) dropOldest(beforeMs int64) bool {
-	if len(s.order) == 0 || s.expiresMs[s.order[0]] >= beforeMs && len(s.order) <= maxCancels {
+	if len(s.order) == 0 {
+		return false
+	}
+	expired := s.expiresMs[s.order[0]] < beforeMs
+	if !expired && len(s.order) <= maxCancels {
 		return false
 	}
 	id := shift(&s.order)
@@ -70,10 +74,11 @@ func (x *executor) cancel(p *partition, c *rkcyv1.Cancel) {
 	}
 	p.locks.Cancel(matches, func(w *locktable.Waiter, s *locktable.Entry) {
 		x.reject(p, w.Visit, protocol.ErrCancelled(w.Visit))
-		x.scheduleWake(p, s)
+		x.scheduleWake(p, s) // the waiter may have held up others behind it
 	})
 	x.loads.cancel(p, id, func(v *rkcyv1.Visit) { x.reject(p, v, protocol.ErrCancelled(v)) })
-	if found := x.cancelTimers(p, id); !found {
+	found := x.cancelTimers(p, id)
+	if !found { // it may be a scheduled call that is only in the database
 		p.cancelStored(id)
 	}
 	if m := x.env.current; m != nil && !m.record.Time.IsZero() {
@@ -82,6 +87,8 @@ func (x *executor) cancel(p *partition, c *rkcyv1.Cancel) {
 		// outage.
 		c = &rkcyv1.Cancel{TxnId: c.GetTxnId(), ExpiresMs: c.GetExpiresMs() + max(nowMs-m.record.Time.UnixMilli(), 0)}
 	}
+	// The request is kept even if it has found something here. The transaction may not have been cancellable yet, or
+	// may come back.
 	if c.GetExpiresMs() >= nowMs {
 		p.cancels.add(c)
 		x.out.expireCancels(p)

@@ -65,7 +65,7 @@ func (c *Checkpoint) Read(r record.Record) error {
 	rec := &rkcyv1.StateRecord{}
 	err := proto.Unmarshal(r.Value, rec)
 	m := rec.GetCheckpoint()
-	if err != nil || m == nil {
+	if err != nil || m == nil { // skipping it could hide the current checkpoint, and so make records run twice
 		return txn.Errorf(errcode.DataLoss, "%s[%d]@%d is not a valid checkpoint; only processors may write to a state topic",
 			r.Topic, r.Partition, r.Offset)
 	}
@@ -92,7 +92,7 @@ func (c Checkpoint) TailStart() JournalPosition { return JournalPosition{c.Write
 // The caller must have resent the effects of t. The map gives the offset of the last resent record
 // in each partition.
 func (c Checkpoint) Follow(tp, storage record.TopicPartition, t *Tail, last map[record.TopicPartition]int64) Checkpoint {
-	if p, touched := t.parts[tp]; touched {
+	if p, touched := t.parts[tp]; touched { // otherwise no commit since the checkpoint has changed this partition
 		c.Next, c.Changes = max(c.Next, p.next), max(c.Changes, p.changes)
 	}
 	if at, ok := last[storage]; ok {
@@ -135,12 +135,14 @@ type EpochClaim struct {
 // the state partition; it is called only if other records precede the claim.
 func (claim *EpochClaim) Decide(scan func(from, end int64, fn func(record.Record) error) error) error {
 	next := claim.ReadOffset
+	// If nothing lies between the records that were read and our own checkpoint, nobody can have been earlier.
 	if next < claim.Offset {
 		var rival Checkpoint
 		err := scan(next, claim.Offset, func(r record.Record) error {
-			if r.Offset == next {
+			if r.Offset == next { // next stops at the first deleted record, which the check below reports
 				next++
 			}
+			// A former owner's state records may have arrived late. The partition needs them if it starts.
 			if claim.restorer != nil {
 				if err := claim.restorer.AddState(r); err != nil {
 					return err
@@ -156,6 +158,7 @@ func (claim *EpochClaim) Decide(scan func(from, end int64, fn func(record.Record
 				claim.State.Topic, claim.State.Partition, claim.First.Epoch)
 		}
 	}
+	// A record that we cannot read any more may have been a rival's checkpoint.
 	if next != claim.Offset {
 		return fmt.Errorf("%s[%d] no longer has offset %d, where another worker may have begun epoch %d, "+
 			"so this worker cannot confirm that it owns the partition", claim.State.Topic, claim.State.Partition, next, claim.First.Epoch)
@@ -193,7 +196,7 @@ func (p *partition) beginEpoch(claim *EpochClaim) {
 	p.epoch, p.checkpoints.storageEnd = claim.First.Epoch, claim.First.StorageEnd
 	p.checkpoints.last, p.checkpoints.offset, p.checkpoints.candidatesSequence = claim.First, claim.Offset, 0
 	p.crashHistory.crashes, p.crashHistory.list = claim.First.Crashes, slices.Clone(claim.First.candidates)
-	p.reports.first, p.reports.last = claim.First, nil
+	p.reports.first, p.reports.last = claim.First, nil // the first report of an epoch is always due
 	p.state.CountCheckpoint()
 }
 
@@ -244,7 +247,9 @@ func (e *Engine) CheckpointDue() bool {
 // only one partition, so that the cost of the snapshots is spread over several checkpoints.
 func (env *environment) overdueSnapshot() *partition {
 	for _, p := range env.sorted {
-		if last := p.checkpoints.snapshotMs; last != 0 && env.nowMs-last >= SnapshotInterval.Milliseconds() && p.concern.Retired == nil {
+		last := p.checkpoints.snapshotMs // 0 until the first Tick
+		overdue := last != 0 && env.nowMs-last >= SnapshotInterval.Milliseconds()
+		if overdue && p.concern.Retired == nil { // a retired partition has not restored its state, and its topic will be deleted
 			return p
 		}
 	}
@@ -257,19 +262,26 @@ func (e *Engine) checkpoints(b *Batch, j JournalPosition) map[record.TopicPartit
 	out := map[record.TopicPartition]Checkpoint{}
 	for _, at := range b.positions {
 		p := e.env.partitions[at.tp]
+		// The partition was given up or has begun another epoch while the batch was in flight. Its old position must
+		// not be written under the new epoch.
 		if p == nil || p.epoch != at.epoch {
 			continue
 		}
 		last := p.checkpoints.last
-		if at.next < last.Next || at.changes < last.Changes && p.concern.Retired == nil {
+		// A retired partition does not read its storage topic, so its count of changes starts at 0.
+		losesChanges := at.changes < last.Changes && p.concern.Retired == nil
+		if at.next < last.Next || losesChanges {
 			invariant.Fail(p.tp, "the checkpoint would move back from offset %d and change %d to offset %d and change %d",
 				last.Next, last.Changes, at.next, at.changes)
 		}
-		idle := last.Next == at.next && last.Changes == at.changes && !p.checkpoints.failed &&
-			last.Crashes == p.crashHistory.crashes && slices.Equal(last.candidates, p.crashHistory.list)
+		samePosition := last.Next == at.next && last.Changes == at.changes
+		sameCrashes := last.Crashes == p.crashHistory.crashes && slices.Equal(last.candidates, p.crashHistory.list)
+		idle := samePosition && sameCrashes && !p.checkpoints.failed
+		// An idle partition needs a checkpoint only to let go of old journal records, which is not urgent.
+		journalGrew := last.TailStart() != j
 		recent := e.env.nowMs-p.checkpoints.timeMs < idleCheckpointMs && j.From-last.From < idleCheckpointCommits
-		if idle && (last.TailStart() == j || recent) {
-			p.checkpoints.postponed = last.TailStart() != j
+		if idle && (!journalGrew || recent) {
+			p.checkpoints.postponed = journalGrew // CheckpointDue then asks for another batch, even without input
 			continue
 		}
 		p.checkpoints.timeMs, p.checkpoints.failed, p.checkpoints.postponed = e.env.nowMs, false, false
@@ -284,6 +296,7 @@ func (e *Engine) checkpoints(b *Batch, j JournalPosition) map[record.TopicPartit
 func (e *Engine) FinalCheckpoints(tps []record.TopicPartition) map[record.TopicPartition]Checkpoint {
 	out := map[record.TopicPartition]Checkpoint{}
 	for _, tp := range tps {
+		// After a violation the state may be wrong, so the next owner must recover it from the journal.
 		if p := e.env.partitions[tp]; p != nil && e.violation == nil {
 			p.crashHistory.dropCalls()
 			out[tp] = p.nextCheckpoint(p.position(), JournalPosition{})
@@ -311,7 +324,13 @@ func (e *Engine) JournalClaims(j JournalPosition) []*EpochClaim {
 
 // CheckpointWritten records the offset at which a checkpoint of a process partition was acknowledged.
 func (e *Engine) CheckpointWritten(tp record.TopicPartition, c Checkpoint, offset int64) {
-	if p := e.env.partitions[tp]; p != nil && p.epoch == c.Epoch && c.Sequence >= p.checkpoints.candidatesSequence {
+	p := e.env.partitions[tp]
+	if p == nil || p.epoch != c.Epoch { // the write has outlasted its epoch
+		return
+	}
+	// A checkpoint that the crash tracker has overtaken follows the current one in the log. Truncating the state
+	// partition up to its offset would delete the current one.
+	if c.Sequence >= p.checkpoints.candidatesSequence {
 		p.checkpoints.offset = max(p.checkpoints.offset, offset)
 	}
 }
@@ -321,11 +340,11 @@ func (e *Engine) CheckpointWritten(tp record.TopicPartition, c Checkpoint, offse
 // storage partition has ever contained a record.
 func (c Checkpoint) CheckRetained(tp record.TopicPartition, low, end int64, used bool) error {
 	switch {
-	case c.Epoch == 0 && used:
+	case c.Epoch == 0 && used: // every owner writes a checkpoint before anything else
 		return txn.Errorf(errcode.DataLoss,
 			"%s[%d] has been processed before, but its state partition has no checkpoint, so records would run twice; %s",
 			tp.Topic, tp.Partition, dataLossRemedy)
-	case c.Next < low || c.Next > end:
+	case c.Next < low || c.Next > end: // unread input was deleted, or the topic has lost input that was processed
 		return txn.Errorf(errcode.DataLoss, "%s[%d] must resume at offset %d, but the log has only offsets %d to %d; %s",
 			tp.Topic, tp.Partition, c.Next, low, end, dataLossRemedy)
 	}

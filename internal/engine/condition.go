@@ -33,7 +33,8 @@ func (e *Engine) Conditions() (out []Condition) {
 		if c := p.locks.Contended(e.env.nowMs, contendedAfter); c.Overdue >= contendedWaiters {
 			condition := e.env.contention(p, c, &earlier)
 			out = append(out, condition)
-			if c.ExpiredMs > 0 && e.env.nowMs-c.ExpiredMs < timeoutsLife.Milliseconds() {
+			timesOut := c.ExpiredMs > 0 && e.env.nowMs-c.ExpiredMs < timeoutsLife.Milliseconds()
+			if timesOut { // a separate reason, because callers now see errors and not just delays
 				condition.Kind = health.ContentionTimeouts
 				condition.Cause = fmt.Sprintf("requests time out in the queue for %s %q", p.concern.Name(), c.Key)
 				out = append(out, condition)
@@ -72,7 +73,9 @@ func (e *Engine) Conditions() (out []Condition) {
 				Remedy: "\"txn list\" shows them; replace long waits with scheduled calls, which wait in the database",
 			})
 		}
-		if e.env.hasTooManyChanges() && (p.instances.Unflushed() > 0 || p.timers.UnflushedBytes() > 0) {
+		// The limit on changes is shared by the whole engine, so only the partitions that contribute to it are reported.
+		hasUnflushed := p.instances.Unflushed() > 0 || p.timers.UnflushedBytes() > 0
+		if e.env.hasTooManyChanges() && hasUnflushed {
 			out = append(out, Condition{
 				Partition: p.tp, Kind: health.DatabaseBehind, Grace: databaseGrace,
 				Cause: fmt.Sprintf("writes are rejected because more than %d MiB of changes have not reached the primary database",
@@ -113,6 +116,7 @@ func (env *environment) contention(p *partition, c locktable.Contention, earlier
 		remedies = append(remedies,
 			"check the database's latency, leave preloading on, and raise processor.cache_bytes until the data fits")
 	}
+	// The last two cases are guesses, for when the statistics point to no cause.
 	switch {
 	case isCause(env.stats.Hops - earlier.Hops): // even with log routing, a waiter makes no hop within its worker
 		causes = append(causes, "hops between workers")
@@ -122,7 +126,7 @@ func (env *environment) contention(p *partition, c locktable.Contention, earlier
 		// A slow queue need not move between two calls.
 		causes = append(causes, "the slow transactions before it")
 		remedies = append(remedies, "check the latency of the database and the brokers, and shorten the transactions that use the instance")
-	case len(causes) == 0:
+	case len(causes) == 0: // the queue has not moved for a while
 		causes = append(causes, "a transaction that is held up")
 		remedies = append(remedies, "check the database, fix any other problem and resume paused partitions; "+
 			"\"instance locks\" shows the holder")

@@ -157,7 +157,7 @@ func (c Config) withDefaults() Config {
 
 // driverOf returns the driver of a visit's transaction.
 func (c *Config) driverOf(v *rkcyv1.Visit) driver.Driver {
-	if v.GetTxn().GetScheduled() != nil {
+	if v.GetTxn().GetScheduled() != nil { // a scheduled call is isolated too, but has to claim its name
 		return driver.Scheduled{}
 	}
 	if protocol.IsIsolated(v.GetTxn()) {

@@ -194,10 +194,12 @@ func (c *crashTracker) addAttempt(p *partition, v *rkcyv1.Visit, calling bool) {
 	l := &p.crashHistory
 	s := l.find(v)
 	if s == nil {
+		// At the limit, the oldest entry gives way.
 		l.list = append(l.list[max(len(l.list)-maxCandidates+1, 0):], poisonCandidate{candidateID: candidateOf(v)})
 		s = &l.list[len(l.list)-1]
 	}
 	s.attempts, s.lastMs, s.calling = s.attempts+1, c.env.nowMs, calling
+	// The attempt adds nothing to the batch but time. Counting it as bytes ends the batch after attemptsPerBatch.
 	c.out.bytes += c.env.cfg.limits.full() / attemptsPerBatch
 	c.save(p)
 }
@@ -206,6 +208,7 @@ func (c *crashTracker) addAttempt(p *partition, v *rkcyv1.Visit, calling bool) {
 // would be blamed for that one's crash. The engine halts only then, or at the end of its work, so that one checkpoint
 // can both clear a visit and name the next.
 func (c *crashTracker) clear(p *partition, v *rkcyv1.Visit) {
+	// A dead-lettered visit must stay listed until its dead letter is committed, or a crash would let it run again.
 	if s := p.crashHistory.find(v); s != nil && s.deadBefore == 0 {
 		id := s.candidateID
 		p.crashHistory.list = slices.DeleteFunc(p.crashHistory.list, func(s poisonCandidate) bool { return s.candidateID == id })
@@ -226,7 +229,8 @@ func (c *crashTracker) quarantine(s *poisonCandidate) *poisonCandidate {
 // Engine.Resume visits it again. Otherwise endAttempt must follow.
 func (c *crashTracker) beginAttempt(p *partition, v *rkcyv1.Visit) (exhausted *poisonCandidate, parked bool) {
 	a := &c.attempt
-	if a.parked {
+	if a.parked { // Engine.Resume has come back with the visit, whose attempt is now on record
+		// Nothing may run between parking and resuming, or a crash would be blamed on the wrong visit.
 		if a.visit != v || c.env.halted {
 			invariant.Fail(p.tp, "transaction %s runs while the engine is halted", txn.ID(v.GetTxn().GetId()))
 		}
@@ -235,20 +239,21 @@ func (c *crashTracker) beginAttempt(p *partition, v *rkcyv1.Visit) (exhausted *p
 	}
 	*a = attempt{part: p, visit: v}
 	s := p.crashHistory.find(v)
-	if s != nil {
+	if s != nil { // an earlier attempt of this visit has not returned
 		c.excuseCalls()
 		if s.attempts >= maxVisitAttempts {
 			return c.quarantine(s), false
 		}
 	}
+	// A listed visit is recorded even if the others are not. That is how the attempts of a handler that hangs add up.
 	if (s != nil || c.recording) && !isPlainRead(protocol.Unit(v)) {
 		a.recorded = true
 		c.addAttempt(p, v, false)
 	}
-	if c.cleared {
+	if c.cleared { // the previous visit is still on record, and would be blamed if this handler crashed
 		c.env.halted = true
 	}
-	if c.env.halted {
+	if c.env.halted { // the handler must not run until the checkpoint is written, or a crash would leave no trace
 		a.parked, a.origin = true, c.out.origin
 	}
 	return nil, a.parked
@@ -268,7 +273,7 @@ func (c *crashTracker) endAttempt(finished bool) {
 		return
 	}
 	if s := a.part.crashHistory.find(a.visit); !finished && s != nil && s.attempts > 1 {
-		s.attempts--
+		s.attempts-- // take back only this attempt
 		c.save(a.part)
 	} else {
 		c.clear(a.part, a.visit)
@@ -318,15 +323,18 @@ func (c *crashTracker) discard() {
 // visit. If wait is true, the call must not start yet; call beginCall again after
 // candidateCallPauseMs.
 func (c *crashTracker) beginCall(p *partition, v *rkcyv1.Visit) (exhausted *poisonCandidate, wait bool) {
-	if !c.recording {
+	if !c.recording { // without a series of crashes, calls are neither recorded nor limited
 		return nil, false
 	}
 	s := p.crashHistory.find(v)
 	calls, repeating := c.recordedCalls()
 	switch {
-	case s != nil && s.attempts >= maxCallAttempts:
+	case s != nil && s.attempts >= maxCallAttempts: // even running alone, it has not returned
 		return c.quarantine(s), false
-	case s != nil && calls > 0, repeating, calls >= maxCandidates/2, s == nil && c.env.nowMs < c.pauseCallsMs:
+	case s != nil && calls > 0, // it is a poison candidate, so it must run alone for a crash to prove anything
+		repeating,                                // such a call is running alone
+		calls >= maxCandidates/2,                 // more would push entries out of the list
+		s == nil && c.env.nowMs < c.pauseCallsMs: // such a call is waiting to run alone
 		if s != nil { // a call that may cause crashes must run alone, so pause new calls to keep them from starving it
 			c.pauseCallsMs = c.env.nowMs + 2*candidateCallPauseMs
 		}
@@ -352,17 +360,20 @@ func (c *crashTracker) recordedCalls() (n int, repeating bool) {
 // review drops old candidates, decides whether the owner is stable, and resets the crash count some time after that.
 func (c *crashTracker) review(p *partition) {
 	l, nowMs := &p.crashHistory, c.env.nowMs
+	// A visit that has not run again for so long has ended in another way, for example at its deadline.
 	l.list = slices.DeleteFunc(l.list, func(s poisonCandidate) bool { return !s.calling && nowMs-s.lastMs > candidateLifeMs })
 	switch {
-	case l.crashes == 0:
+	case l.crashes == 0: // there is nothing to forget
 	case l.stable:
 		if nowMs >= l.stableMs+forgetAfterMs {
-			l.crashes, p.touched = 0, true
+			l.crashes, p.touched = 0, true // touched, so that a checkpoint stores the reset even in an idle partition
 		}
 	case p.hasBacklog() || l.stableMs == 0:
+		// The fatal input may still be ahead, so the time that the owner must survive starts only after the backlog.
 		l.caughtUpMs, l.stableMs = nowMs, nowMs+stableAfterMs
-	case nowMs < l.stableMs:
+	case nowMs < l.stableMs: // it has yet to survive for that time
 	case hasInheritedCalls(p), nowMs < l.caughtUpMs+inheritedLoadsMs && hasInheritedLoads(p):
+		// Work that may have killed the last owner has not reached its code yet, so surviving until now proves nothing.
 		l.stableMs = nowMs + stableAfterMs
 	default:
 		l.stable = true
@@ -372,16 +383,18 @@ func (c *crashTracker) review(p *partition) {
 // hasInheritedLoads reports whether a visit that may have killed the previous owner is waiting for the database.
 func hasInheritedLoads(p *partition) bool {
 	for w := range p.loads.waiters {
+		// A later transaction cannot have reached the previous owner.
 		if w.visit.GetTxn().GetSubmitTimeMs() <= p.crashHistory.caughtUpMs {
 			return true
 		}
 	}
-	return p.loads.timers > 0
+	return p.loads.timers > 0 // a due timer may be of any age
 }
 
 // hasInheritedCalls reports whether an external call that may have killed the previous owner has yet to return.
 func hasInheritedCalls(p *partition) bool {
 	for t := range p.timers.All() {
+		// A call that is neither running nor listed waits for a retry, which can be far off, and has not crashed anything.
 		if t.Inherited && !t.Returned && (t.Calling || p.crashHistory.find(t.Visit) != nil) {
 			return true
 		}

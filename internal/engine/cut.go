@@ -106,10 +106,12 @@ func (o *output) report() *rkcyv1.CutReport {
 	s := &o.reports
 	log := s.log
 	s.log = nil
-	if log == nil {
+	if log == nil { // the worker limits the rate of reports
 		return nil
 	}
 	wanted := max(s.wanted, log.Wanted)
+	// Some worker has changes that no database can apply until this engine has left their cut number. It moves as far
+	// as it may, to the end of the cut topic.
 	if wanted > o.cutNumber {
 		o.observeCutNumber(uint64(log.Next)) //nolint:gosec // an offset is not negative
 	}
@@ -119,13 +121,13 @@ func (o *output) report() *rkcyv1.CutReport {
 	due := wanted > s.last.GetCutNumber()
 	var reported []*partition
 	for _, p := range o.env.sorted {
-		if p.concern.Retired == nil {
+		if p.concern.Retired == nil { // the repartitioning has written the last report of a retired one
 			o.sendBarrier(p, log.Closed)
 			p.settleRevision()
 			reported, due = append(reported, p), due || p.needsReport()
 		}
 	}
-	if !due || len(reported) == 0 {
+	if !due || len(reported) == 0 { // an idle platform writes no reports
 		return nil
 	}
 	r := &rkcyv1.CutReport{CutNumber: o.cutNumber, Wanted: s.wanted, Closes: o.cutNumber > s.last.GetCutNumber(), TimeMs: o.env.nowMs}
@@ -141,11 +143,13 @@ func (o *output) report() *rkcyv1.CutReport {
 // barrier carries offset, a position in the cut topic. Workers write a report only after their markers are
 // in the log or applied, so when the barrier arrives, p has received every marker that the reports before offset cover.
 func (o *output) sendBarrier(p *partition, offset int64) {
+	// Without locks, no marker can add a change to a closed cut number. And a second barrier with the same offset would
+	// prove nothing new.
 	if !p.isLocked() || offset <= p.reports.sentBarrier {
 		return
 	}
 	p.reports.sentBarrier, p.touched = offset, true
-	since := map[awaitedAttempt]int64{}
+	since := map[awaitedAttempt]int64{} // a new map, so that the attempts that have ended are forgotten
 	for a := range p.awaited() {
 		if first, ok := p.awaitedSince(a); ok {
 			since[a] = first
@@ -166,12 +170,18 @@ func (p *partition) isLocked() bool { return p.locks.Holders() > 0 || p.keys.run
 // needsReport reports whether the partition has made progress that its last report does not show.
 func (p *partition) needsReport() bool {
 	last := p.reports.last
-	if last == nil || p.changes > last.GetChanges() || last.GetLocked() && (!p.isLocked() || p.reports.barrier > last.GetBarrier()) {
+	if last == nil || p.changes > last.GetChanges() { // databases apply only the changes that a report has counted
 		return true
 	}
-	if last.GetIndexRevision() < p.reports.settled {
+	// A partition that was reported as locked holds the databases back until it reports a barrier, or that it has no locks.
+	resolvedFurther := last.GetLocked() && (!p.isLocked() || p.reports.barrier > last.GetBarrier())
+	if resolvedFurther {
 		return true
 	}
+	if last.GetIndexRevision() < p.reports.settled { // an index waits for this before it enters its next phase
+		return true
+	}
+	// A storage worker may be holding back a torn cut until one of the listed attempts has ended.
 	listed := len(last.GetUnresolved().GetAttempts())
 	return listed > 0 && len(p.unresolved()) < listed
 }
@@ -182,7 +192,7 @@ func (p *partition) report(limit int) *rkcyv1.PartitionReport {
 	r := partitionReport(p.concern, p.tp.Partition, p.reports.first)
 	r.IndexRevision = p.reports.settled
 	r.Changes, r.Locked = p.changes, p.isLocked()
-	if !r.GetLocked() {
+	if !r.GetLocked() { // it awaits nothing, so there is nothing to list
 		r.Barrier = p.reports.barrier
 		return r
 	}
@@ -193,6 +203,7 @@ func (p *partition) report(limit int) *rkcyv1.PartitionReport {
 			p.reports.awaitedSince[a] = 0
 		}
 	}
+	// A barrier with an incomplete list could let a database apply a torn cut.
 	if len(attempts) <= limit {
 		r.Barrier, r.Unresolved = p.reports.barrier, &rkcyv1.Unresolved{}
 		for _, a := range attempts {
@@ -207,7 +218,7 @@ func (p *partition) report(limit int) *rkcyv1.PartitionReport {
 func (p *partition) awaited() iter.Seq[awaitedAttempt] {
 	return func(yield func(awaitedAttempt) bool) {
 		for l := range p.locks.Locks() {
-			if l.Change != nil && !yield(awaitedAttempt{l.Age.ID, l.Age.Attempt}) {
+			if l.Change != nil && !yield(awaitedAttempt{l.Age.ID, l.Age.Attempt}) { // a lock without a change cannot tear a cut
 				return
 			}
 		}
@@ -260,6 +271,7 @@ func (p *partition) settleRevision() {
 // storage workers; see frontier.Collector.Tear.
 func (p *partition) unresolved() (attempts []awaitedAttempt) {
 	for a := range p.awaited() {
+		// A barrier that was sent before the wait began, or has yet to arrive, says nothing about this marker.
 		if since, ok := p.awaitedSince(a); ok && since <= p.reports.barrier {
 			attempts = append(attempts, a)
 		}
@@ -285,7 +297,7 @@ func partitionReport(c *Concern, partition int32, first Checkpoint) *rkcyv1.Part
 func TakeoverReport(claims []*EpochClaim) *rkcyv1.CutReport {
 	r := &rkcyv1.CutReport{Closes: true}
 	for _, claim := range claims {
-		if p := claim.restorer.p; p.concern.Retired == nil {
+		if p := claim.restorer.p; p.concern.Retired == nil { // a retired partition has no changes, so no database waits for it
 			own := partitionReport(p.concern, p.tp.Partition, claim.First)
 			own.Locked, own.Released = p.hasSavedLocks(), claim.First.Writer == 0
 			r.Partitions = append(r.Partitions, own)
@@ -314,6 +326,7 @@ func (p *partition) hasSavedLocks() bool {
 func (e *Engine) ReleaseReport(tps []record.TopicPartition) *rkcyv1.CutReport {
 	r := &rkcyv1.CutReport{CutNumber: e.out.cutNumber, Wanted: e.out.reports.wanted, Closes: true, TimeMs: e.env.nowMs}
 	for _, tp := range tps {
+		// After a violation the state may be wrong. The databases then wait for the next owner's report.
 		if p := e.env.partitions[tp]; p != nil && p.concern.Retired == nil && e.violation == nil {
 			own := p.report(maxUnresolved / len(tps))
 			own.Released = true
@@ -338,6 +351,7 @@ func (o *output) replyPosition(p *partition, r *rkcyv1.PositionRequest) {
 			cached = nil
 		}
 		size += len(cached.GetValue()) + 2*fieldOverhead
+		// The response must fit in a record. It covers at least one key, so that the caller makes progress.
 		if size > o.env.cfg.limits.instance() && len(response.Cached) > 0 {
 			break
 		}

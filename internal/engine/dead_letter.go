@@ -19,11 +19,11 @@ import (
 // operators what happened to the transaction.
 func dispositionOf(m *message) rkcyv1.Disposition {
 	switch v := m.visit; {
-	case v == nil:
+	case v == nil: // the record is not a visit, or not one that this program may interpret
 		return rkcyv1.Disposition_DISPOSITION_UNREADABLE
-	case protocol.HasEffects(v) && protocol.CheckVisit(v) != nil:
+	case protocol.HasEffects(v) && protocol.CheckVisit(v) != nil: // it is too damaged to run its compensations
 		return rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE
-	case protocol.HasEffects(v):
+	case protocol.HasEffects(v): // it is intact, and only in the wrong partition; see rejectInvalid
 		return rkcyv1.Disposition_DISPOSITION_UNFINISHED
 	default:
 		return rkcyv1.Disposition_DISPOSITION_ABORTED
@@ -48,7 +48,7 @@ func (o *output) deadLetterStep(p *partition, v *rkcyv1.Visit, s *rkcyv1.Step, r
 		return
 	}
 	_, key := protocol.Instance(v)
-	key = cmp.Or(s.GetKey(), key)
+	key = cmp.Or(s.GetKey(), key) // a function has no key of its own
 	letter := &rkcyv1.DeadLetter{
 		Topic: p.tp.Topic, Partition: p.tp.Partition, Offset: p.offset, Reason: reason, TxnId: v.GetTxn().GetId(),
 		Key: []byte(key), TimeMs: o.env.nowMs, Calls: protocol.Outline(v.GetSteps()),
@@ -59,7 +59,7 @@ func (o *output) deadLetterStep(p *partition, v *rkcyv1.Visit, s *rkcyv1.Step, r
 		}
 	}
 	letter.Disposition = o.env.cfg.driverOf(v).Disposition(v)
-	if letter.GetDisposition() == rkcyv1.Disposition_DISPOSITION_ABORTED {
+	if letter.GetDisposition() == rkcyv1.Disposition_DISPOSITION_ABORTED { // a redrive would repeat the effects of any other
 		letter.Txn = v.GetTxn()
 	}
 	if proto.Size(letter.GetTxn())+proto.Size(s) > o.env.cfg.limits.record { // drop the step's payload; the transaction determines it
@@ -75,6 +75,7 @@ func (o *output) deadLetterStep(p *partition, v *rkcyv1.Visit, s *rkcyv1.Step, r
 // addDeadLetter emits a dead letter. It truncates or omits the parts that would make the record too large.
 func (o *output) addDeadLetter(p *partition, letter *rkcyv1.DeadLetter) {
 	letter.Key = letter.GetKey()[:min(len(letter.GetKey()), maxReasonBytes)]
+	// The cut may have split a character, and a string that is not UTF-8 could not be serialized.
 	letter.Reason = strings.ToValidUTF8(letter.GetReason()[:min(len(letter.GetReason()), maxReasonBytes)], "\uFFFD")
 	if n := len(letter.GetValue()); n > o.env.cfg.limits.message() {
 		letter.Value = nil
@@ -95,7 +96,7 @@ func (x *executor) beginAttempt(p *partition, v *rkcyv1.Visit) bool {
 // deadLetterPoison dead-letters and rejects a visit that has repeatedly crashed its process, as if
 // its unit had panicked.
 func (x *executor) deadLetterPoison(p *partition, s *poisonCandidate, v *rkcyv1.Visit) {
-	step := cmp.Or(protocol.Unit(v), v.GetTxn().GetCall())
+	step := cmp.Or(protocol.Unit(v), v.GetTxn().GetCall()) // a saga between its steps has no unit, and runs its own function
 	code := "handler"
 	if step.GetFunction() != "" {
 		code = "function " + step.GetFunction() + ", or a handler that it calls,"

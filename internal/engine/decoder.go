@@ -96,6 +96,7 @@ func (d *decoder) checkSize(n int) error {
 // recycle adds a message that is no longer referenced to the free list.
 func (d *decoder) recycle(m *message) {
 	var memory *visitMemory
+	// The visit of a transaction that continues is still in use, in a queue or a timer, so it keeps its memory.
 	if m.ended && m.memory != nil {
 		memory = m.memory
 		*memory = visitMemory{} // at once, so that tests notice a visit that was wrongly kept
@@ -121,6 +122,8 @@ func (d *decoder) decodeValue(m *message) error {
 	case *rkcyv1.ProcessRecord_Outcome:
 		id := k.Outcome.GetResponse().GetTxnId()
 		for _, c := range k.Outcome.GetMarkers() {
+			// The engine sends these markers again. A foreign one would end the locks of another transaction, and one
+			// that cannot be delivered would stop the worker.
 			if !bytes.Equal(c.GetMarker().GetTxnId(), id) || c.GetTo().GetPartition() < 0 {
 				return errors.New("the outcome has a marker of another transaction, or for a negative partition")
 			}
@@ -146,7 +149,7 @@ func (d *decoder) decodeValue(m *message) error {
 func (m *message) decodeProcessRecord() (*rkcyv1.ProcessRecord, error) {
 	const visitTag = 1<<3 | 2
 	value := m.record.Value
-	if len(value) == 0 || value[0] != visitTag {
+	if len(value) == 0 || value[0] != visitTag { // only visits are frequent enough to deserve reused memory
 		r := &rkcyv1.ProcessRecord{}
 		return r, codec.MergeUntrusted(value, r)
 	}
@@ -155,11 +158,13 @@ func (m *message) decodeProcessRecord() (*rkcyv1.ProcessRecord, error) {
 	}
 	all := m.memory
 	ids := new([3][16]byte) // separate, because locks and idempotency records outlive the visit
+	// The decoder merges into the parts that exist, so linking them in advance saves their allocations.
 	v, t, key := &all.visit, &all.txn, &all.key
 	all.record.Kind, all.kind.Visit, v.Txn = &all.kind, v, t
 	t.Id, t.Call, t.Idempotency = ids[0][:0], &all.call, key
 	key.Fingerprint, key.Signature, key.Coordinator = ids[1][:0], ids[2][:0], &all.coordinator
 	err := codec.MergeUntrusted(value, &all.record)
+	// Unlink the parts that the record did not have, innermost first. The first test of each is a shortcut for the second.
 	if all.coordinator.Topic == "" && all.coordinator.SizeVT() == 0 {
 		key.Coordinator = nil
 	}
@@ -186,7 +191,7 @@ func (d *decoder) checkVisit(m *message) error {
 	if err := protocol.CheckVisit(v); err != nil {
 		return err
 	}
-	d.env.remapParticipants(v)
+	d.env.remapParticipants(v) // the sender may have taken its locks before a repartitioning
 	return d.checkPartition(m.part, v)
 }
 
@@ -198,6 +203,8 @@ func (d *decoder) checkPartition(p *partition, v *rkcyv1.Visit) error {
 		return fmt.Errorf("a visit to %s %q arrived on a topic of %s", concern, key, p.concern.Name())
 	}
 	topic, partition, err := router.Route(concern, key)
+	// Running it here would give its instance two owners. A retired topic is exempt: it has another partition count,
+	// and only forwards the visit.
 	if err == nil && topic == p.tp.Topic && partition != p.tp.Partition {
 		return fmt.Errorf("a visit to %s %q belongs in partition %d, but arrived in partition %d", concern, key, partition, p.tp.Partition)
 	}

@@ -26,13 +26,13 @@ func (m *deferredMessage) stateKey() string {
 // deferMessage puts an accepted message aside until the next batch.
 func (d *dispatcher) deferMessage(m *message) {
 	p := m.part
-	if m.visit != nil {
+	if m.visit != nil { // a visit has no order to keep, and needs no state record if it is sent again
 		d.out.sendVisit(p.tp.Topic, p.tp.Partition, string(m.record.Key), m.visit)
 		return
 	}
 	d.env.stats.Deferred++
 	deferred := &deferredMessage{p.nextSequence(), *m}
-	deferred.message.submission = nil
+	deferred.message.submission = nil // this batch confirms the submission, because the state record makes the message durable
 	p.deferred = append(p.deferred, deferred)
 	p.saveDeferred(&rkcyv1.Deferred{Sequence: deferred.sequence, Offset: m.record.Offset, Key: m.record.Key, Value: m.record.Value})
 }
@@ -57,7 +57,8 @@ func (d *dispatcher) resumeDeferred() {
 		for len(p.deferred) > 0 && d.out.canStart() {
 			first := p.deferred[0]
 			d.enter(&first.message)
-			if d.apply(&first.message) {
+			done := d.apply(&first.message)
+			if done { // otherwise the batch is full, and the next one applies the rest of it
 				shift(&p.deferred)
 				p.state.Set(first.stateKey(), nil)
 			}

@@ -110,6 +110,7 @@ func New(cfg Config) *Engine {
 		partitions: map[record.TopicPartition]*partition{}, cache: cache.New(cfg.CacheBytes),
 	}
 	for topic, c := range cfg.Concerns {
+		// An engine may serve only an index or only its source, so it learns the link from both sides.
 		for _, derived := range c.Model.Traits().Derived {
 			env.indexed[derived] = c.Name()
 		}
@@ -159,7 +160,7 @@ func (e *Engine) Adopt(claim *EpochClaim) {
 	p.beginEpoch(claim)
 	e.out.beginAfter(claim.ReportOffset)
 	e.guard(func() { claim.restorer.finish(e, claim.First.Next) })
-	p.beginRevision(e.env.indexes)
+	p.beginRevision(e.env.indexes) // only now, because it lists the restored locks
 	if p.crashHistory.crashes >= recordAfterCrashes {
 		e.env.cfg.Logger.Warn("several owners of the partition have died in a row; it records each attempt of a handler until it is stable",
 			"topic", p.tp.Topic, "partition", p.tp.Partition, "crashes", p.crashHistory.crashes)
@@ -169,7 +170,7 @@ func (e *Engine) Adopt(claim *EpochClaim) {
 // SetIndexes sets the phases of the indexes for all later calls. A partition reports their revision once the
 // transactions that have used earlier ones have released their locks.
 func (e *Engine) SetIndexes(x *modelapi.Indexes) {
-	if x == e.env.indexes {
+	if x == e.env.indexes { // the usual case: the worker calls it before every Step
 		return
 	}
 	e.env.indexes = x
@@ -222,6 +223,7 @@ func (e *Engine) Discard() (declined []*Submission) {
 	e.crashes.discard()
 	e.env.closeViews()
 	e.dispatcher.decline(nil)
+	// The accepted ones are in the batch being built, which will never be committed.
 	return append(e.dispatcher.takeDeclined(), e.dispatcher.accepted...)
 }
 

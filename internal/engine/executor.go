@@ -70,6 +70,7 @@ func (x *executor) forward(p *partition, v *rkcyv1.Visit) {
 	to := x.env.partition(topic, partition)
 	paused := x.env.cfg.Paused
 	mayYield := to == nil && paused != nil && yieldsToPause(v)
+	// The partition can stay paused for any time. Transactions that waited for it would fill their edge.
 	if mayYield && paused(concern, partition) {
 		x.env.stats.Shed++
 		x.reject(p, v, txn.Errorf(errcode.Unavailable,

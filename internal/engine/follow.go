@@ -46,10 +46,11 @@ func (x *executor) follow(p *partition, next driver.Next) {
 
 // replay runs the function that chooses the next units of a transaction.
 func (x *executor) replay(p *partition, v *rkcyv1.Visit) {
-	if !x.beginAttempt(p, v) {
+	mayRun := x.beginAttempt(p, v)
+	if !mayRun { // it is parked until its attempt is on record, or was dead-lettered
 		return
 	}
-	if protocol.HasEffects(v) {
+	if protocol.HasEffects(v) { // until then, the function has no results to replay
 		x.env.stats.Replays++
 	}
 	d, call := x.env.cfg.Sequencer, v.GetTxn().GetCall()
@@ -65,7 +66,7 @@ func (x *executor) replay(p *partition, v *rkcyv1.Visit) {
 		x.fail(p, v, driver.Diverged, out.Err)
 	case function.Panicked:
 		x.rejectPanicked(p, v, call, out)
-	case function.Invalid:
+	case function.Invalid: // for example, this program lacks the function
 		x.rejectUnlessOutdated(p, v, out.Err)
 	default:
 		x.follow(p, d.Replayed(p.site, v, out))
@@ -74,6 +75,7 @@ func (x *executor) replay(p *partition, v *rkcyv1.Visit) {
 
 // partitionOf returns the partition in which a visit waits for the call c, or nil if none does any more.
 func (env *environment) partitionOf(c *driver.Call) *partition {
+	// During the call, the partition may have been given up, or taken over again with new timers.
 	if p := env.partitions[c.Partition]; p != nil && c.Timer.Calling && p.timers.Contains(c.Timer) {
 		return p
 	}
@@ -83,15 +85,16 @@ func (env *environment) partitionOf(c *driver.Call) *partition {
 // finishCall handles the result of a call. It ignores the result if the visit is no longer waiting.
 func (x *executor) finishCall(r *driver.CallResult) {
 	p, t := x.env.partitionOf(r.Call), r.Call.Timer
-	if p == nil {
+	if p == nil { // the partition's next owner makes the call again
 		return
 	}
+	// The result cannot be asked for again, so it waits in memory. If a crash loses it, the next owner repeats the call.
 	if x.out.mustPause() || x.env.halted {
 		x.results = append(x.results, r)
 		return
 	}
 	t.Calling, t.Returned = false, true
-	x.crashes.clear(p, t.Visit)
+	x.crashes.clear(p, t.Visit) // the call has returned, so it has not crashed the process
 	if r.Stack != "" {
 		x.env.stats.Panics++
 	} else if r.Err == nil {

@@ -51,7 +51,7 @@ func (d *dispatcher) enqueueRequests(s *Submission) {
 // readRequest is the counterpart of decoder.decodeValue for a message that was handed over.
 func (d *dispatcher) readRequest(m *message) error {
 	original := m.request.Visit
-	if original == nil {
+	if original == nil { // only a first visit is handed over as a value; anything else is decoded as if it came from the log
 		m.encoded()
 		return d.decoder.decodeValue(m)
 	}
@@ -114,7 +114,7 @@ func (m *message) encoded() *record.Record {
 // hasSuccessor reports whether another message of the same record or submission follows m.
 func (m *message) hasSuccessor() bool {
 	if m.request != nil {
-		return m.submission == nil
+		return m.submission == nil // only the last message refers to the submission
 	}
 	return m.record.Next() == m.record.Offset
 }

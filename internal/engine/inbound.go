@@ -79,6 +79,7 @@ type gap struct {
 
 func (g *gap) String() string {
 	epoch, to := record.SplitSequenceNumber(g.highest)
+	// If no message of this epoch was accepted, the gap starts at its first.
 	_, from := record.SplitSequenceNumber(max(g.last, record.SequenceNumber(epoch, 0)))
 	return fmt.Sprintf("messages %d to %d of epoch %d", from+1, to, epoch)
 }
@@ -108,7 +109,7 @@ func (in *inbound) isDuplicate(r *record.Record) bool {
 // gap, the missing messages will never arrive, and receive also returns that gap.
 func (in *inbound) receive(r *record.Record, edgeLimit, rangeLimit int) (v verdict, lost *gap) {
 	switch {
-	case !isNumbered(r):
+	case !isNumbered(r): // such a record cannot be deduplicated, so its sender must tolerate repeats
 		return accepted, nil
 	case writerid.SendsRequests(r.Writer):
 		return in.receiveRequest(r, edgeLimit, rangeLimit), nil
@@ -117,14 +118,18 @@ func (in *inbound) receive(r *record.Record, edgeLimit, rangeLimit int) (v verdi
 	if s.sequence.IsDuplicate(r) {
 		return duplicate, nil
 	}
-	in.markDirty(r.Writer)
+	in.markDirty(r.Writer) // even an early message changes highest, which the next owner needs in order to know of the gap
 	epoch, _ := record.SplitSequenceNumber(r.Sequence)
-	if previous, _ := record.SplitSequenceNumber(s.highest); epoch > previous && s.hasGap() {
+	previous, _ := record.SplitSequenceNumber(s.highest)
+	// A new owner sends its predecessor's messages again before its own. A gap that is still open is therefore final,
+	// and the stream would wait for it forever.
+	if epoch > previous && s.hasGap() {
 		lost = &gap{r.Writer, s.sequence.Last(), s.highest}
 		s.sequence.Begin(record.SequenceNumber(epoch, 0))
 	}
 	s.highest = max(s.highest, r.Sequence)
-	if !s.sequence.Take(r) {
+	isNext := s.sequence.Take(r)
+	if !isNext {
 		return early, lost
 	}
 	return accepted, lost
@@ -155,7 +160,7 @@ func (in *inbound) gaps() (gaps []*gap) {
 func (in *inbound) receiveRequest(r *record.Record, edgeLimit, rangeLimit int) verdict {
 	set := in.requests[r.Writer]
 	if set == nil {
-		if in.mayHaveEvicted(r.Writer) {
+		if in.mayHaveEvicted(r.Writer) { // its set may have had this number
 			return uncertain
 		}
 		in.evictEdges(edgeLimit - 1)
@@ -164,10 +169,11 @@ func (in *inbound) receiveRequest(r *record.Record, edgeLimit, rangeLimit int) v
 	switch {
 	case set.numbers.Has(r.Sequence):
 		return duplicate
-	case r.Sequence <= set.floor:
+	case r.Sequence <= set.floor: // the number may have been in a range that was trimmed
 		return uncertain
 	}
 	set.numbers.Add(r.Sequence)
+	// Only edges are trimmed. A redrive must be recognized however late it is repeated.
 	if writerid.IsEdge(r.Writer) {
 		set.floor = max(set.floor, set.numbers.Trim(rangeLimit))
 	}
@@ -176,6 +182,7 @@ func (in *inbound) receiveRequest(r *record.Record, edgeLimit, rangeLimit int) v
 }
 
 func (in *inbound) mayHaveEvicted(writer uint64) bool {
+	// Edge ids begin with a timestamp, and the lowest are evicted first. A higher one without a set is therefore new.
 	return writerid.IsEdge(writer) && writer <= in.evicted && in.requests[writer] == nil
 }
 
@@ -216,6 +223,7 @@ func (in *inbound) inheritRequests(from *inbound) {
 }
 
 func (in *inbound) markDirty(writer uint64) {
+	// This is only a shortcut for the usual run of one writer. flush removes the other repeats.
 	if n := len(in.dirty); n == 0 || in.dirty[n-1] != writer {
 		in.dirty = append(in.dirty, writer)
 	}
@@ -249,7 +257,7 @@ func (in *inbound) record(writer uint64) *rkcyv1.Received {
 			Kind:   &rkcyv1.Received_Requests{Requests: &rkcyv1.RequestSet{Ranges: set.numbers.Encode(), Floor: set.floor}},
 		}
 	}
-	if writer == 0 && in.evicted != 0 {
+	if writer == 0 && in.evicted != 0 { // see dirty
 		return &rkcyv1.Received{Writer: in.evicted, Kind: &rkcyv1.Received_Evicted{Evicted: true}}
 	}
 	return nil

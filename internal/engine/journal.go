@@ -98,7 +98,7 @@ func (t *Tail) Add(value []byte) error {
 		return nil
 	}
 	topic := func(i uint32) string {
-		if int(i) >= len(c.GetTopics()) {
+		if int(i) >= len(c.GetTopics()) { // a corrupt record must not cause a panic
 			return ""
 		}
 		return c.GetTopics()[i]
@@ -129,13 +129,14 @@ func (t *Tail) Add(value []byte) error {
 			i = len(t.State)
 			t.at[at], t.State = i, append(t.State, record.Record{})
 		}
-		if r.Sequence >= t.State[i].Sequence {
+		if r.Sequence >= t.State[i].Sequence { // a commit that was appended twice must not replace a later one
 			t.State[i] = r
 		}
 	}
 	t.Changes = list(t.Changes, c.GetChanges())
 	t.Messages = list(t.Messages, c.GetMessages())
 	responses := list(nil, c.GetResponses())
+	// The journal does not store this flag, and the worker aggregates responses only when it sends them.
 	for i := range responses {
 		responses[i].Aggregatable = true
 	}

@@ -64,7 +64,7 @@ func (k *keyCoordinator) evict() {
 	cfg := &k.env.cfg
 	for _, p := range k.env.sorted {
 		applied := p.instances.Applied()
-		if cfg.evictUnflushedKeys {
+		if cfg.evictUnflushedKeys { // a negative control of the simulation
 			applied = p.changes
 		}
 		p.keys.completed.Evict(applied, k.env.nowMs-recentTime.Milliseconds(), k.env.outcomeLimit(p)/recentShare)
@@ -81,6 +81,7 @@ func (k *keyCoordinator) find(p *partition, want *rkcyv1.Idempotency, digest ide
 	if err != nil {
 		return nil, txn.Errorf(errcode.DataLoss, "idempotency key %q: %w", key, err)
 	}
+	// A key that is not in memory is new if the horizon or the filter proves that the database lacks it too.
 	if rec != nil || !p.keys.completed.NeedsLookup(key) || k.env.cfg.keyLookupsOff {
 		return rec, nil
 	}
@@ -94,7 +95,10 @@ func (k *keyCoordinator) find(p *partition, want *rkcyv1.Idempotency, digest ide
 	case lookup.Found[key] != nil:
 		return lookup.Found[key], nil
 	}
-	if ms, ok := idempotency.Timestamp(key); ok && ms < lookup.Since.UnixMilli() && want.GetRedrive() == nil {
+	// The database has no record, but may have had one. Treating the key as new could run the request twice. A redrive
+	// is checked by mayHaveExpired instead.
+	ms, dated := idempotency.Timestamp(key)
+	if dated && ms < lookup.Since.UnixMilli() && want.GetRedrive() == nil {
 		return nil, txn.Errorf(errcode.FailedPrecondition,
 			"idempotency key %q is a UUIDv7 from %s, and records from before %s have expired; "+
 				"check whether the request took effect, then use a new key",
@@ -114,6 +118,7 @@ func (k *keyCoordinator) check(p *partition, v *rkcyv1.Visit) (first *rkcyv1.Vis
 	known := bytes.Equal(rec.GetTxnId(), t.GetId()) || slices.ContainsFunc(rec.GetWaiters(), func(w *rkcyv1.WaitingRetry) bool {
 		return bytes.Equal(w.GetTxnId(), t.GetId())
 	})
+	// A second copy of the same transaction is not a retry. The first copy gets the response, and would otherwise get two.
 	if known {
 		k.env.stats.Duplicates++
 		return nil
@@ -144,6 +149,7 @@ func (k *keyCoordinator) begin(p *partition, v *rkcyv1.Visit, digest idempotency
 	want := t.GetIdempotency()
 	switch limit := k.env.outcomeLimit(p); {
 	case accepted && k.mayHaveExpired(t):
+		// Only accepted work can arrive this late. Any other request has missed its deadline by then.
 		k.reject(p, v, txn.Errorf(errcode.FailedPrecondition,
 			"the request was submitted at %s, so the record of an earlier one with idempotency key %q may have expired; "+
 				"check whether that took effect, then redrive or discard the dead letter",
@@ -151,6 +157,7 @@ func (k *keyCoordinator) begin(p *partition, v *rkcyv1.Visit, digest idempotency
 			errdetail.OutcomeUnknown))
 		return nil
 	case !accepted && t.GetDeadlineMs() < k.env.nowMs:
+		// The key gets no record, so a retry can still use it.
 		k.respondError(p, v, protocol.ErrDeadline(v))
 		return nil
 	case p.keys.bytes() > limit:
@@ -164,8 +171,9 @@ func (k *keyCoordinator) begin(p *partition, v *rkcyv1.Visit, digest idempotency
 	// Reserve room for the state record, which flush writes even if the batch is full.
 	k.out.bytes += 2*len(want.GetKey()) + len(want.GetFingerprint()) + len(want.GetSignature()) + len(t.GetId()) +
 		fieldOverhead + statelog.RecordOverhead
+	// From here on it is an ordinary first visit, so it must not check the key again.
 	*v = rkcyv1.Visit{Txn: t, Attempt: v.GetAttempt(), Target: v.GetTarget()}
-	if protocol.Target(v) == nil {
+	if protocol.Target(v) == nil { // a function without a target starts here, which saves a hop
 		v.Target = protocol.Place(k.env.cfg.Router.IdempotencyCoordinator(), protocol.CoordinatorKey(want.GetKey()))
 	}
 	return v
@@ -192,10 +200,11 @@ func (k *keyCoordinator) repeat(p *partition, v *rkcyv1.Visit, rec *rkcyv1.Idemp
 	t := v.GetTxn()
 	switch want := t.GetIdempotency(); {
 	case !bytes.Equal(rec.GetFingerprint(), want.GetFingerprint()):
+		// The stored response would answer a question that this caller has not asked.
 		k.respondError(p, v, txn.Errorf(errcode.InvalidArgument,
 			"idempotency key %q was used with another request or by another caller; use a new key for a new request",
 			want.GetKey()).With(errdetail.Field, "idempotency_key"))
-	case rec.GetOutcome() != nil:
+	case rec.GetOutcome() != nil: // the transaction has ended, or its saga is stuck
 		k.env.stats.Repeats++
 		k.out.respond(p, v, retryResponse(rec, rec.GetOutcome(), t.GetId()))
 	case protocol.IsAccepted(v) && !rec.GetAccepted():
@@ -203,13 +212,13 @@ func (k *keyCoordinator) repeat(p *partition, v *rkcyv1.Visit, rec *rkcyv1.Idemp
 		// of sharing the original's outcome: an outage could fail the original, and accepted work
 		// must not fail for that reason.
 		k.checkLater(p, v)
-	case len(rec.GetWaiters()) >= maxWaitingRetries:
+	case len(rec.GetWaiters()) >= maxWaitingRetries: // each one enlarges the record, which is written again in full
 		k.env.stats.Shed++
 		k.respondError(p, v, txn.Errorf(errcode.ResourceExhausted,
 			"%d retries of the request are already waiting for its outcome; try again later", maxWaitingRetries))
 	default:
 		k.env.stats.Repeats++
-		rec = codec.Clone(rec)
+		rec = codec.Clone(rec) // the state log may still refer to the old one
 		rec.Waiters = append(rec.Waiters, &rkcyv1.WaitingRetry{TxnId: t.GetId(), ReplyTo: t.GetReplyTo()})
 		p.keys.running.Replace(rec)
 	}
@@ -223,10 +232,11 @@ func (k *keyCoordinator) respondError(p *partition, v *rkcyv1.Visit, err *txn.Er
 // (accepted work), it schedules a retry instead, or writes a dead letter if the error is permanent.
 func (k *keyCoordinator) reject(p *partition, v *rkcyv1.Visit, err *txn.Error) {
 	if protocol.IsAccepted(v) {
-		if protocol.MayRunAgain(protocol.ErrorToProto(err)) {
+		if protocol.MayRunAgain(protocol.ErrorToProto(err)) { // the cause is transient, such as a database that is down
 			k.checkLater(p, v)
 			return
 		}
+		// Nobody may be waiting for the response, so the work would otherwise vanish unnoticed.
 		k.out.deadLetterRecord(p, k.recordOf(p, v), rkcyv1.Disposition_DISPOSITION_ABORTED, err.Message)
 	}
 	k.respondError(p, v, err)
@@ -247,7 +257,7 @@ func (k *keyCoordinator) recordOf(p *partition, v *rkcyv1.Visit) *record.Record 
 
 // checkLater makes accepted work check its key again after a pause.
 func (k *keyCoordinator) checkLater(p *partition, v *rkcyv1.Visit) {
-	if p.site.Cancelled(v) {
+	if p.site.Cancelled(v) { // a cancellation that arrived before this timer would not find it
 		k.respondError(p, v, protocol.ErrCancelled(v))
 		return
 	}
@@ -280,13 +290,16 @@ func retryResponse(rec *rkcyv1.IdempotencyRecord, outcome *rkcyv1.Response, retr
 func (k *keyCoordinator) end(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response, released []driver.SentMarker) (sent bool) {
 	key, coordinator := v.GetTxn().GetIdempotency().GetKey(), v.GetTxn().GetIdempotency().GetCoordinator()
 	done, recorded := coordinator == nil, false
+	// If this engine coordinates the key, the record completes in the same commit, without a message.
 	if own := k.env.partitions[tpOf(coordinator)]; own != nil && !k.env.travels(v) {
 		done, recorded = k.complete(own, key, r, v)
 	}
+	// The outcome record is the proof by which lost markers are resolved, so it must not depend on a message that could
+	// be lost with them.
 	if !recorded {
 		k.out.record(p, v, r)
 	}
-	if !done {
+	if !done { // the coordinator is elsewhere, or the batch had no room to respond to all retries
 		k.out.send(coordinator.GetTopic(), coordinator.GetPartition(), r.GetTxnId(), outcomeRecord(key, r, commitMarkers(v, r, released)))
 	}
 	return !done
@@ -294,6 +307,7 @@ func (k *keyCoordinator) end(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response, 
 
 // commitMarkers returns all commit markers that the transaction of v, which ends with r, has sent as messages.
 func commitMarkers(v *rkcyv1.Visit, r *rkcyv1.Response, released []driver.SentMarker) []*rkcyv1.SentMarker {
+	// A saga has noted its markers as its steps committed. After a failure, released holds only abort markers.
 	if !protocol.IsIsolated(v.GetTxn()) || r.GetError() != nil {
 		return protocol.EarlierMarkers(v)
 	}
@@ -312,9 +326,10 @@ func outcomeRecord(key string, r *rkcyv1.Response, markers []*rkcyv1.SentMarker)
 // has held the outcome meanwhile.
 func (k *keyCoordinator) receive(p *partition, o *rkcyv1.Outcome) bool {
 	r := o.GetResponse()
+	// This has to be asked before complete removes the running record.
 	pending := isPendingOutcome(idempotency.IsAwaited(p.keys.running.Of(o.GetKey(), r.GetTxnId())), r)
 	done, _ := k.complete(p, o.GetKey(), r, nil)
-	if done && pending {
+	if done && pending { // if the batch is full, the outcome is applied again in the next one
 		k.out.endPending(p, r.GetTxnId())
 	}
 	return done
@@ -331,7 +346,7 @@ func (k *keyCoordinator) complete(p *partition, key string, response *rkcyv1.Res
 	}
 	p.touched = true
 	for i, w := range rec.GetWaiters() {
-		if k.out.mustSplit() {
+		if k.out.mustSplit() { // the responses can be large; the outcome is applied again for the remaining retries
 			rest := codec.Clone(rec)
 			rest.Waiters = rest.GetWaiters()[i:]
 			running.Replace(rest)
@@ -342,6 +357,7 @@ func (k *keyCoordinator) complete(p *partition, key string, response *rkcyv1.Res
 		k.out.record(p, nil, r)
 	}
 	if protocol.MayRunAgain(response.GetError()) {
+		// Nothing took effect and the cause may pass, so the key becomes free for a retry.
 		running.End(key)
 		return true, false
 	}
@@ -360,6 +376,7 @@ func (k *keyCoordinator) complete(p *partition, key string, response *rkcyv1.Res
 	if idempotency.IsAwaited(rec) && !k.env.cfg.outcomesOff {
 		cutNumber = response.GetCutNumber()
 	}
+	// If the whole response can be kept, one entry serves both the retries and the history.
 	if v != nil && stored == response {
 		k.out.store(p, cutNumber, running.End(key), rec, k.out.outcome(v, response))
 		return true, true

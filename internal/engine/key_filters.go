@@ -54,7 +54,7 @@ func (k *keyFilters) update(tableVersions map[string]string) {
 			continue
 		}
 		k.discard(name)
-		delete(k.dueMs, name)
+		delete(k.dueMs, name) // the pause after a failed or oversized scan no longer applies to the changed table
 	}
 	k.tableVersions = tableVersions
 }
@@ -95,10 +95,13 @@ func (k *keyFilters) nextScan() *KeyScan {
 	var next *Concern
 	for _, p := range k.env.sorted {
 		c := p.concern
+		// Without a table version, another program could insert a row unnoticed, and the filter would hide it.
 		if !p.instances.NeedsScan() || c.Retired != nil || k.tableVersions[c.Name()] == "" {
 			continue
 		}
-		if due := k.dueMs[c.Name()]; due <= k.env.nowMs && (next == nil || due < k.dueMs[next.Name()]) {
+		due := k.dueMs[c.Name()]
+		longestWait := next == nil || due < k.dueMs[next.Name()]
+		if due <= k.env.nowMs && longestWait {
 			next = c
 		}
 	}
@@ -110,10 +113,11 @@ func (k *keyFilters) nextScan() *KeyScan {
 		room: max(k.env.cfg.CacheBytes/filterShare, minFilterBytes),
 	}
 	for _, p := range k.env.sorted {
-		if p.concern != next {
+		if p.concern != next { // all filters share one limit
 			s.room -= p.instances.FilterBytes()
 			continue
 		}
+		// One pass over the table serves all its partitions, so even those that have a filter get a new one.
 		p.instances.BeginScan()
 		s.parts, s.keys[p.tp.Partition] = append(s.parts, p), &sketch.BloomSet{}
 	}
@@ -124,14 +128,14 @@ func (k *keyFilters) nextScan() *KeyScan {
 // endScan installs the filters that a scan of a Concern has built.
 func (k *keyFilters) endScan(s *KeyScan) {
 	k.scanningTable, k.dueMs[s.Concern] = false, k.env.nowMs+scanRetryMs
-	if s.room < 0 {
+	if s.room < 0 { // another scan would fail in the same way, after reading as much
 		k.env.cfg.Logger.Warn("a table has too many keys for the cache, so each new key needs the database; "+
 			"raise processor.cache_bytes to avoid that", "concern", s.Concern)
 		k.discard(s.Concern)
 		k.dueMs[s.Concern] = k.env.nowMs + largeScanRetryMs
 	}
 	for _, p := range s.parts {
-		if s.Failed {
+		if s.Failed { // the partition keeps its old filter, if it has one
 			p.instances.EndScan(nil)
 		} else {
 			p.instances.EndScan(s.keys[p.tp.Partition])

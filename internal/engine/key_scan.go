@@ -88,11 +88,12 @@ func (e *Engine) NextKeyScan() *KeyScan {
 func (e *Engine) nextRecordScan() (next *partition) {
 	for _, p := range e.env.sorted {
 		switch c := &p.keys; {
-		case !c.completed.HasFilter():
+		case !c.completed.HasFilter(): // until it has one, each key without a timestamp needs a lookup
 			return p
-		case !c.completed.Filtered():
+		case !c.completed.Filtered(): // no evicted key is in the filter, so it has nothing to forget
 			c.scanMs = e.env.nowMs
 		case e.env.nowMs-c.scanMs > e.env.cfg.IdempotencyWindow().Milliseconds()/2:
+			// Less urgent, so keep looking for a partition without a filter.
 			next = p
 		}
 	}
@@ -103,7 +104,7 @@ func (e *Engine) nextRecordScan() (next *partition) {
 func (e *Engine) endKeyScan(s *KeyScan) {
 	k := e.loader.filters
 	switch c := &s.parts[0].keys; {
-	case s.owner != k:
+	case s.owner != k: // the worker has replaced its engine during the scan
 	case s.Concern != "":
 		k.endScan(s)
 	case s.Failed:

@@ -86,6 +86,7 @@ func (qs *loadQueues) next() *loadQueue {
 		return nil
 	}
 	q := qs.all[i]
+	// The queue goes to the back, so that a busy table cannot starve the others.
 	qs.all = append(slices.Delete(qs.all, i, i+1), q)
 	return q
 }
@@ -112,7 +113,7 @@ func (l *loader) start(q *loadQueue) *Load {
 	for len(q.fetches) > 0 && len(load.keys) < maxLoadKeys {
 		l.queues.size--
 		switch f := shift(&q.fetches); {
-		case f.part.loads.dropped:
+		case f.part.loads.dropped: // its partition has been given up
 		case f.forVisit && !f.isAwaited(): // its visits have expired or were shed, so a slow database is spared the work
 			l.end(f)
 		default:
@@ -135,7 +136,7 @@ func (l *loader) start(q *loadQueue) *Load {
 // another engine.
 func (e *Engine) endLoad(load *Load) {
 	l := e.loader
-	if load.loader != l {
+	if load.loader != l { // the worker has replaced its engine during the query
 		return
 	}
 	if load.calls != nil {
@@ -145,9 +146,9 @@ func (e *Engine) endLoad(load *Load) {
 	load.queue.running--
 	l.queues.running--
 	for _, f := range load.fetches {
-		if !f.part.loads.dropped {
+		if !f.part.loads.dropped { // otherwise the row may be out of date by the time that the partition is owned again
 			l.apply(f, load)
-			if f.entry != nil {
+			if f.entry != nil { // a lock queue waits in place for this instance; see executor.wake
 				e.executor.scheduleWake(f.part, f.entry)
 			}
 			e.executor.loads.afterFetch(f, load)

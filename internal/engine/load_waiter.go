@@ -44,6 +44,7 @@ type loadWaiter struct {
 
 // deadlineMs returns the time after which the visit is rejected, in Unix ms.
 func (w *loadWaiter) deadlineMs() int64 {
+	// An invalid visit is rejected as soon as it resumes. Accepted work gets its timeout only after the check of its key.
 	if w.err != nil || (w.visit.GetCheckIdempotency() && protocol.IsAccepted(w.visit)) {
 		return never
 	}
@@ -137,6 +138,7 @@ func (lw *loadWaiters) request(p *partition, v *rkcyv1.Visit, kind protocol.Kind
 		if l.needsLoad(p, v, target) {
 			fetches = append(fetches, l.request(p, target.GetKey()))
 		} else if f := p.loads.awaitedFetch(target.GetKey()); f != nil {
+			// The instance is in memory, but earlier visits still wait for it.
 			fetches = append(fetches, f)
 		}
 	}
@@ -152,18 +154,21 @@ func (lw *loadWaiters) request(p *partition, v *rkcyv1.Visit, kind protocol.Kind
 				if at == nil {
 					continue
 				}
+				// It is retained even if it is cached, or the loads of the others could displace it.
 				needed = append(needed, instanceRef{at, s.GetKey()})
 				// A hint may be wrong, so it starts a load only if the visit has to wait anyway.
-				if l.needsLoad(at, v, s) && (begun || own > 0 || at.loads.instances[s.GetKey()] != nil) {
+				beingLoaded := at.loads.instances[s.GetKey()] != nil
+				if l.needsLoad(at, v, s) && (begun || own > 0 || beingLoaded) {
 					fetches = append(fetches, l.request(at, s.GetKey()))
 				}
 			}
 		}
+		// The wait counts as a reload, so that hints that keep being evicted cannot hold the visit up forever.
 		if hinted && len(fetches) > own {
 			v.Reloads++
 		}
 	}
-	if len(fetches) > 0 && target != nil {
+	if len(fetches) > 0 && target != nil { // or the loads of the others could displace the target
 		needed = append(needed, instanceRef{p, target.GetKey()})
 	}
 	return fetches, needed
@@ -173,6 +178,8 @@ func (lw *loadWaiters) request(p *partition, v *rkcyv1.Visit, kind protocol.Kind
 // meanwhile.
 func (lw *loadWaiters) add(p *partition, v *rkcyv1.Visit, fetches []*fetch, needed []instanceRef) {
 	_, key := protocol.Destination(v, lw.env.cfg.Router)
+	// A saga's finished steps must not reach a database without a record from which a recovery could continue. A
+	// request that still checks its key may be a duplicate, and must get no such record.
 	if !v.GetCheckIdempotency() && v != lw.received {
 		lw.out.saveProgress(p, v)
 	}
@@ -211,13 +218,16 @@ func (lw *loadWaiters) afterFetch(f *fetch, load *Load) {
 	p := f.part
 	p.loads.timers -= len(f.timers)
 	for _, t := range f.timers {
+		// During the load, the timer may have been removed, or have begun to wait for a call or an operator.
 		if p.timers.Contains(t) && !t.Calling && !t.Stuck {
 			p.timers.Schedule(t, t.DueMs)
 		}
 	}
+	// A failed lookup needs no shortcut, because it is the only fetch of its waiters.
 	failed := !f.lookup && lw.loader.errOf(p, f.key) != nil
 	for _, w := range f.waiters {
 		w.pending--
+		// After one failure the visit resumes at once, because the error is known only until the end of the batch.
 		if w.pending == 0 || (w.pending > 0 && failed) { // a negative count means that it has been scheduled
 			lw.scheduleResume(w)
 			if w.loaded != nil { // also if the visit has expired, or the slowest loads would go unmeasured
@@ -238,6 +248,7 @@ func (lw *loadWaiters) drop(p *partition) {
 	for w := range p.loads.waiters {
 		w.release()
 	}
+	// The fetches of p will never end, so a visit that waited for one would wait until its deadline.
 	for _, other := range lw.env.sorted {
 		for _, w := range other.loads.matching(func(w *loadWaiter) bool {
 			return w.pending > 0 && slices.ContainsFunc(w.retained, func(ref instanceRef) bool { return ref.part == p })
@@ -266,14 +277,15 @@ func (lw *loadWaiters) expire(p *partition, end func(*partition, *rkcyv1.Visit))
 		return
 	}
 	l.expiryMs = never
-	for _, w := range l.matching(func(w *loadWaiter) bool {
+	overdue := l.matching(func(w *loadWaiter) bool { return w.deadlineMs() < nowMs })
+	for w := range l.waiters {
 		if w.deadlineMs() >= nowMs {
 			l.expiryMs = min(l.expiryMs, w.deadlineMs())
 		}
-		return w.deadlineMs() < nowMs
-	}) {
+	}
+	for _, w := range overdue {
 		if lw.out.mustPause() {
-			l.expiryMs = nowMs - 1
+			l.expiryMs = nowMs - 1 // so that the next Tick continues with the rest
 			return
 		}
 		w.remove()

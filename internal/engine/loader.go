@@ -106,7 +106,7 @@ func (l *loader) end(f *fetch) {
 		return
 	}
 	delete(f.part.loads.instances, f.key)
-	l.ended = append(l.ended, f.instanceRef)
+	l.ended = append(l.ended, f.instanceRef) // it stays retained, or it could be evicted before its waiters have run
 }
 
 // drop forgets the fetches of a partition. Those in a queue or in a running Load are skipped when they would start.
@@ -132,8 +132,12 @@ func (l *loader) needsLoad(p *partition, v *rkcyv1.Visit, s *rkcyv1.Step) bool {
 // needsLookup reports whether the check of an idempotency key has to wait for the database. While a key is being looked
 // up, all its checks wait. No record of the key can thus be added, which would make the result out of date.
 func (l *loader) needsLookup(p *partition, key string) bool {
-	return (p.loads.lookups[key] != nil || p.keys.completed.NeedsLookup(key)) && !l.env.cfg.keyLookupsOff &&
-		p.keys.running.Find(key) == nil && l.lookups[instanceRef{p, key}] == nil
+	mayBeStored := p.loads.lookups[key] != nil || p.keys.completed.NeedsLookup(key)
+	if !mayBeStored || l.env.cfg.keyLookupsOff {
+		return false
+	}
+	// A running record is newer than any in the database, and a lookup that has just ended has the answer.
+	return p.keys.running.Find(key) == nil && l.lookups[instanceRef{p, key}] == nil
 }
 
 // endBatch forgets failed loads and missing rows, so that the next batch queries the database again.
@@ -149,14 +153,15 @@ func (l *loader) endBatch() {
 // prefetch requests the rows that a message is expected to need, so that they are read concurrently.
 func (l *loader) prefetch(m *message) {
 	v := m.visit
-	if v == nil || m.err != nil || m.duplicate || m.part.concern.Retired != nil || l.queues.size >= maxPrefetches {
+	runsHere := v != nil && m.err == nil && !m.duplicate && m.part.concern.Retired == nil
+	if !runsHere || l.queues.size >= maxPrefetches {
 		return
 	}
 	var target *rkcyv1.Step
 	switch key := v.GetTxn().GetIdempotency().GetKey(); {
 	case v.GetCheckIdempotency() && l.needsLookup(m.part, key):
 		l.requestLookup(m.part, key)
-	case !v.GetCheckIdempotency():
+	case !v.GetCheckIdempotency(): // a visit that checks a key is at the key's partition, which need not be that of its target
 		target = protocol.KindOf(v).Needed
 	}
 	// The rows of a delayed transaction may be evicted before it starts.
@@ -180,9 +185,10 @@ func (l *loader) prefetch(m *message) {
 func (l *loader) Prefetch(concern, key string) bool {
 	p := l.env.ownerOf(concern, key)
 	if p == nil || !l.isUntried(p, key) || p.instances.IsAbsent(key) {
+		// The instance is another worker's, or a load would tell nothing new.
 		return false
 	}
-	if p.loads.instances[key] != nil || l.queues.size >= maxPrefetches {
+	if p.loads.instances[key] != nil || l.queues.size >= maxPrefetches { // guesses must not delay the loads of visits
 		return false
 	}
 	l.request(p, key)
@@ -200,7 +206,9 @@ func (l *loader) Peek(concern, key string) *rkcyv1.Instance {
 // ownerOfCall returns the partition of a call that has yet to run and needs its instance. It returns nil for any other
 // step, for a call on the instance of except, and if the engine does not own the instance.
 func (env *environment) ownerOfCall(v *rkcyv1.Visit, s, except *rkcyv1.Step) *partition {
-	if s.GetResult() != nil || protocol.IsUnusedKey(v, s) || s.GetCommand() == "" || protocol.SameInstance(s, except) {
+	// A step without a command, such as a saga's function, calls no instance, and a generated key has no row.
+	needsInstance := s.GetResult() == nil && s.GetCommand() != "" && !protocol.IsUnusedKey(v, s)
+	if !needsInstance || protocol.SameInstance(s, except) {
 		return nil
 	}
 	return env.ownerOf(s.GetConcern(), s.GetKey())
@@ -231,6 +239,7 @@ func (l *loader) apply(f *fetch, load *Load) {
 		return
 	}
 	if err := load.rows.ErrOf(f.key); err != nil {
+		// The error is remembered for this batch, so that the waiters fail instead of asking again at once.
 		l.failed[f.instanceRef] = err
 		return
 	}
@@ -240,11 +249,14 @@ func (l *loader) apply(f *fetch, load *Load) {
 	}
 	row := load.rows.Instances[f.key]
 	if row == nil {
-		row = load.rows.Deleted.Absent(f.key)
+		row = load.rows.Deleted.Absent(f.key) // with the last deleted version, above which a new instance must start
 	}
 	l.checkFilter(p, f.key, row)
 	p.instances.Load(f.key, row)
-	if row.GetVersion() == 0 && f.filtered && !p.instances.IsAbsent(f.key) {
+	// The filter still has this key, so every batch would load it again. Keeping the absence is safe only if the filter
+	// has existed since the request, because its discarding is what reveals a row that another program inserts.
+	missing := row.GetVersion() == 0
+	if missing && f.filtered && !p.instances.IsAbsent(f.key) {
 		p.instances.KeepAbsent(f.key)
 	}
 }
@@ -259,6 +271,7 @@ func (l *loader) checkFilter(p *partition, key string, row *rkcyv1.Instance) {
 // offer caches a row that was read without a fetch, unless it may be out of date. p is the result of partitionWith,
 // and install is cache.Table.Load or cache.Table.Preload.
 func (l *loader) offer(p *partition, o Offer, install func(*cache.Table, string, *rkcyv1.Instance)) {
+	// If any instance has left the cache since the read began, it may be this one, with a later change than the row's.
 	if p != nil && !p.instances.Has(o.Key) && o.View.StillMissing(o.Key, o.Version) {
 		l.checkFilter(p, o.Key, o.Instance)
 		install(p.instances, o.Key, o.Instance)
@@ -279,12 +292,12 @@ func (env *environment) partitionWith(view *cache.View) *partition {
 // which operators find in the log by the error id.
 func errNotLoaded(v *rkcyv1.Visit, err error) *txn.Error {
 	cause := txn.AsError(err)
-	if cause.Code != errcode.Unavailable {
+	if cause.Code != errcode.Unavailable { // such as an unreadable row, for which "try again later" would be the wrong advice
 		return cause
 	}
 	s := protocol.Target(v)
 	message := "%s %q is not in memory, and the database is unavailable; try again later"
-	if s.GetCommand() == txn.CommandCreate {
+	if s.GetCommand() == txn.CommandCreate { // a caller would not expect a new instance to need the database
 		message = "cannot check whether %s %q already exists, because the database is unavailable; try again later"
 	}
 	out := txn.Errorf(errcode.Unavailable, message, s.GetConcern(), s.GetKey())

@@ -9,9 +9,9 @@ import (
 func (c *Concern) writes(v *rkcyv1.Visit, kind protocol.Kind) (write bool, err error) {
 	target, steps := kind.Needed, v.GetSteps()
 	switch {
-	case target == nil:
+	case target == nil: // the visit uses no instance
 		return false, nil
-	case kind.Command:
+	case kind.Command: // its only call has yet to become a step
 		steps = []*rkcyv1.Step{target}
 	default:
 		// A page has no command to ask, so its target carries the lock mode of the call that opens it.
@@ -20,6 +20,7 @@ func (c *Concern) writes(v *rkcyv1.Visit, kind protocol.Kind) (write bool, err e
 	}
 	for _, step := range steps {
 		outstandingHere := step.GetResult() == nil && protocol.SameInstance(step, target)
+		// The visit runs all outstanding calls on its instance, so one write among them needs the exclusive lock.
 		if step != target && !outstandingHere {
 			continue
 		}

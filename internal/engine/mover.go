@@ -100,7 +100,8 @@ func (m *Mover) State(r record.Record) error {
 // Change adds the next storage record of an old partition, starting at the applied offset.
 func (m *Mover) Change(r record.Record) error {
 	p := &m.parts[r.Partition]
-	if !p.changes.Take(&r) {
+	isNext := p.changes.Take(&r)
+	if !isNext { // a duplicate, or ahead of a change that is sent again
 		return nil
 	}
 	p.end, p.number = r.Offset+1, r.Sequence
@@ -121,6 +122,7 @@ func (m *Mover) Change(r record.Record) error {
 	if pending := c.GetPending(); pending != nil {
 		key, recordKey = pending.GetKey(), internalKey()
 	}
+	// Only the last change of each instance or call is needed, because the copies only fill the new owner's memory.
 	old, known := m.changes[subject]
 	if !known {
 		m.order = append(m.order, subject)
@@ -128,6 +130,7 @@ func (m *Mover) Change(r record.Record) error {
 	m.changes[subject] = record.Record{
 		// Do not retain the whole aggregated record.
 		Topic: m.move.To.Storage, Partition: m.partition(key), Key: recordKey, Value: bytes.Clone(r.Value),
+		// Storage workers and change handlers apply only the original.
 		Headers: append(r.Headers, record.Header{Key: record.Again}),
 	}
 	return m.grow(int64(len(r.Value) - len(old.Value)))
@@ -168,6 +171,7 @@ func (m *Mover) Check(partition int32, s Settled) error {
 	if err := p.state.checkComplete(record.TopicPartition{Topic: m.move.From.State, Partition: partition}, s.StateEnd); err != nil {
 		return err
 	}
+	// The missing change is in neither the log nor, as far as we know, the database. The new owner would load a stale row.
 	if p.number < s.Changes {
 		return txn.Errorf(errcode.FailedPrecondition, "%s[%d] no longer has change %d, and the storage group does not show it as applied; "+
 			"start the storage worker of the primary target, which repairs the group's offsets, and try again",
@@ -255,14 +259,15 @@ func (m *Mover) Records() ([]record.Record, Moved, error) {
 			switch k := rec.GetKind().(type) {
 			case *rkcyv1.StateRecord_Lock:
 				err = put(m.partition(k.Lock.GetKey()), key, rec)
-			case *rkcyv1.StateRecord_SuspendedVisit:
+			case *rkcyv1.StateRecord_SuspendedVisit: // they are renumbered below
 				waiting = append(waiting, k.SuspendedVisit)
 				stateKeys[k.SuspendedVisit] = key
 			case *rkcyv1.StateRecord_IdempotencyRecord:
 				err = put(m.partition(protocol.CoordinatorKey(k.IdempotencyRecord.GetKey())), key, rec)
 			case *rkcyv1.StateRecord_IdempotencyBounds:
+				// The keys of an old partition can go to any new one, so all get the union.
 				idempotency.Extend(bounds, k.IdempotencyBounds)
-			case *rkcyv1.StateRecord_Received:
+			case *rkcyv1.StateRecord_Received: // it decides below which of the unread records are duplicates
 				p.state.p.inbound.restore(k.Received)
 			case *rkcyv1.StateRecord_Deferred: // the state keys are sorted, so the deferred messages keep their order
 				deferred = append(deferred, record.Record{Key: k.Deferred.GetKey(), Value: k.Deferred.GetValue()})
@@ -311,6 +316,7 @@ func (m *Mover) Records() ([]record.Record, Moved, error) {
 	// Every new partition inherits the request numbers of all old ones, because a late request to
 	// an old topic can be forwarded to any new partition.
 	requests, counts := newInbound(), make([]uint64, m.move.Partitions)
+	// No real partition has this writer id, so its numbers collide with no others.
 	self := writerid.Partition(m.move.To.Process, -1)
 	for _, r := range deferred { // deferred messages must precede the unread records
 		for _, moved := range rerouted(r, m.move.Concern, m.move.To.Process, m.move.Partitioner, m.move.Partitions) {
@@ -323,11 +329,12 @@ func (m *Mover) Records() ([]record.Record, Moved, error) {
 	for i := range m.parts {
 		in := m.parts[i].state.p.inbound
 		for _, r := range m.parts[i].process {
+			// No limits apply, because an eviction would make later records uncertain.
 			v, lost := in.receive(&r, math.MaxInt, math.MaxInt)
 			if lost != nil {
 				return nil, n, m.errGap(i, lost)
 			}
-			if v != accepted && v != uncertain {
+			if v != accepted && v != uncertain { // a duplicate, or early and sent again later; a gap that stays open fails below
 				continue
 			}
 			for _, moved := range rerouted(r, m.move.Concern, m.move.To.Process, m.move.Partitioner, m.move.Partitions) {
@@ -368,9 +375,11 @@ func (m *Mover) callCursor(waiting []*rkcyv1.SuspendedVisit) *rkcyv1.StateRecord
 		if cursor := timers.CursorOf(c); cursor.Before(first) {
 			first = cursor
 		}
+		// The new partitions count their changes from 0, and their calls must still follow the old ones.
 		base = max(base, callPosition(c.GetBase(), p.number, 0, m.move.FromPartitions))
 	}
 	hasHolders := slices.ContainsFunc(waiting, func(w *rkcyv1.SuspendedVisit) bool { return protocol.IsHolder(w.GetVisit()) })
+	// Calls in memory need the record too, for its base.
 	if first == protocol.LastCallOrder() && !hasHolders {
 		return nil
 	}

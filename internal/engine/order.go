@@ -29,14 +29,15 @@ func hintsOf(v *rkcyv1.Visit) (hints []*rkcyv1.Step, hot int) {
 // the run should be discarded, so that the attempt can start at a better instance. The run holds no locks yet.
 func (r *run) learn(out function.Outcome) (discard bool) {
 	v, heat := r.v, &r.x.env.heat
+	// Hints are learned once, and travel with the transaction. A saga's steps cannot be reordered.
 	if r.resumed || len(v.GetHints()) > 0 || !r.isolated {
 		return false
 	}
 	heat.matters = heat.matters || out.State == function.Suspended
-	if !heat.matters {
+	if !heat.matters { // while every transaction ends in its first run, counting would only cost time
 		return false
 	}
-	if r.unit.GetFunction() == "" {
+	if r.unit.GetFunction() == "" { // a single command has no order to choose, but shows which instances are hot
 		heat.count(r.unit)
 		return false
 	}
@@ -44,6 +45,7 @@ func (r *run) learn(out function.Outcome) (discard bool) {
 	var room [8]*rkcyv1.Step
 	calls := room[:0]
 	for _, s := range v.GetSteps() {
+		// An added step follows from a call, so a transaction cannot start with it.
 		if s.GetOwner() == "" && len(calls) < out.Independent {
 			calls = append(calls, s)
 		}
@@ -56,7 +58,7 @@ func (r *run) learn(out function.Outcome) (discard bool) {
 	for _, s := range calls {
 		heat.count(s)
 	}
-	if out.State != function.Suspended || len(calls) == 0 {
+	if out.State != function.Suspended || len(calls) == 0 { // a transaction that has ended has only added to the counts
 		return false
 	}
 	v.Hints = make([]*rkcyv1.Step, len(calls))
@@ -76,8 +78,9 @@ func (r *run) isBadStart() bool {
 		switch e := r.find(h); {
 		case e == nil: // Config.StrictReplay has deferred the call
 		case e.blocked && e.part != nil && e.part.isBusy(r.v, h):
+			// It would wait for this one while it holds the locks of the others.
 			return true
-		case e.Committed != nil && i >= hot && outstanding:
+		case e.Committed != nil && i >= hot && outstanding: // it would lock a hot instance, and then travel to a colder one
 			return true
 		case e.blocked:
 			outstanding = true
@@ -105,9 +108,8 @@ func (p *partition) isBusy(v *rkcyv1.Visit, hint *rkcyv1.Step) bool {
 // that is not hot, the attempt starts there, which saves a hop.
 func (x *executor) start(p *partition, v *rkcyv1.Visit) {
 	if hints, hot := hintsOf(v); hot > 1 {
-		if i := slices.IndexFunc(hints[:hot], func(h *rkcyv1.Step) bool {
-			return x.env.ownerOf(h.GetConcern(), h.GetKey()) != nil
-		}); i > 0 {
+		isLocal := func(h *rkcyv1.Step) bool { return x.env.ownerOf(h.GetConcern(), h.GetKey()) != nil }
+		if i := slices.IndexFunc(hints[:hot], isLocal); i > 0 { // the first hint is the default anyway
 			v.Target = hints[i]
 		}
 	}
@@ -121,10 +123,10 @@ func (x *executor) start(p *partition, v *rkcyv1.Visit) {
 // An attempt that has already chosen a target moves only to an earlier hint, so it cannot move forever.
 func (env *environment) betterStart(from *partition, v *rkcyv1.Visit) *rkcyv1.Step {
 	hints, hot := hintsOf(v)
-	if len(hints) < 2 || len(v.GetSteps()) > 0 {
+	if len(hints) < 2 || len(v.GetSteps()) > 0 { // there is no choice, or the attempt has run and may hold locks
 		return nil
 	}
-	others, fromHot := hints[1:], false
+	others, fromHot := hints[1:], false // without a target, the attempt is at its first hint
 	if v.GetTarget() != nil {
 		at := max(indexOfInstance(hints, v.GetTarget()), 0)
 		others, fromHot = hints[:at], at >= hot
@@ -150,12 +152,14 @@ func (r *run) postpones(s *rkcyv1.Step) bool {
 	}
 	hints, hot := hintsOf(r.v)
 	return slices.ContainsFunc(hints[:hot+heat-1], func(h *rkcyv1.Step) bool {
-		if protocol.SameInstance(h, r.target) {
+		if protocol.SameInstance(h, r.target) { // the visit has been granted that one
 			return false
 		}
 		if p := r.x.env.reach(r.v, r.p, r.x.env.ownerOf(h.GetConcern(), h.GetKey())); p != nil && !p.isBusy(r.v, h) {
+			// It can run in this same visit.
 			return false
 		}
+		// It is remote or locked, so the run will be suspended for it, unless an earlier visit has made that call.
 		i := indexOfInstance(r.v.GetSteps(), h)
 		return i < 0 || r.v.GetSteps()[i].GetResult() == nil
 	})
@@ -169,10 +173,12 @@ func (r *run) nextCall() (next *rkcyv1.Step) {
 		if s.GetResult() != nil {
 			continue
 		}
+		// Heat decides first. Among equals, an instance of another engine ranks after a local one.
 		rank := 2 * heatOf(r.v, s)
 		if e := r.find(s); e == nil || e.part == nil {
 			rank++
 		}
+		// Ties go by the instance, so that transactions tend to lock in the same order, and rarely restart.
 		if next == nil || cmp.Or(cmp.Compare(rank, best), protocol.CompareInstances(s, next)) < 0 {
 			next, best = s, rank
 		}

@@ -33,6 +33,7 @@ func (o *output) replyTo(v *rkcyv1.Visit, r *rkcyv1.Response) {
 
 // listedCalls returns the value of Response.calls for the transaction of v.
 func listedCalls(v *rkcyv1.Visit) []*rkcyv1.Step {
+	// The only call of a single command would just repeat the request.
 	if calls := protocol.Calls(v); len(calls) > 1 || v.GetTxn().GetCall().GetFunction() != "" {
 		return calls
 	}
@@ -47,8 +48,9 @@ func listedCalls(v *rkcyv1.Visit) []*rkcyv1.Step {
 // leaves a lock behind, an operator can abort it without proof.
 func (o *output) record(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response) {
 	noEffect := r.GetError() != nil || len(r.GetOriginalTxnId()) > 0 || v.GetTxn().GetCall().GetAccess() == rkcyv1.Access_ACCESS_READ
-	if p.keys.completed.Bytes() > o.env.outcomeLimit(p)/2 && v != nil && noEffect && !protocol.HasEffects(v) &&
-		!protocol.IsAccepted(v) {
+	farBehind := p.keys.completed.Bytes() > o.env.outcomeLimit(p)/2
+	// A saga that has failed may have had effects all the same, and accepted work has nobody else to tell.
+	if farBehind && v != nil && noEffect && !protocol.HasEffects(v) && !protocol.IsAccepted(v) {
 		return
 	}
 	o.store(p, o.cutNumber, idempotency.Digest{}, nil, o.outcome(v, r))
@@ -59,14 +61,14 @@ func (o *output) record(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response) {
 func (o *output) outcome(v *rkcyv1.Visit, r *rkcyv1.Response) []byte {
 	cfg := &o.env.cfg
 	var w codec.Writer
-	if r == o.replied.response {
+	if r == o.replied.response { // the usual case: the reply has just been encoded, and starts with the same bytes
 		w.Bytes = append(o.spare(), o.replied.raw...)
 	} else {
 		w.Bytes = appendResponse(o.spare(), r)
 	}
 	w.Number(responseEnded, uint64(cmp.Or(o.env.nowMs, 1))) //nolint:gosec // as in protobuf; 0 would mark a copy
 	raw := w.Bytes
-	if !cfg.History || v.GetTxn().GetCall() == nil {
+	if !cfg.History || v.GetTxn().GetCall() == nil { // v is nil for a retry that has waited
 		return raw
 	}
 	// A request that ends at its key, such as a retry, has made no calls through which an erasure could find its payload.
@@ -78,6 +80,7 @@ func (o *output) outcome(v *rkcyv1.Visit, r *rkcyv1.Response) []byte {
 
 // store adds an entry to the open block of p; see idempotency.Builder.Add.
 func (o *output) store(p *partition, cutNumber uint64, d idempotency.Digest, rec *rkcyv1.IdempotencyRecord, outcome []byte) {
+	// A block is one storage record, so all its entries must belong to the same cut number.
 	if cutNumber != p.keys.cutNumber || len(outcome) > maxOutcomeBytes { // a large record gets its own block, which bounds the block's size
 		o.finishBlock(p)
 		p.keys.cutNumber = cutNumber
@@ -97,14 +100,15 @@ func (o *output) finishBlock(p *partition) {
 		return
 	}
 	block.History = o.env.cfg.History
-	if idempotency.Count(block) == 0 {
+	if idempotency.Count(block) == 0 { // no list or retry depends on this block; see awaitedChanges
 		p.keys.awaited, p.keys.lastKeyless = p.awaitedChanges(), p.changes+1
 	}
 	p.changes++
 	r := blockRecord(o.effects.spare(), p.concern.Topics.Storage, p.tp.Partition, p.changes, p.keys.cutNumber, block)
 	r.Value = o.effects.keep(r.Value)
 	o.effects.Changes = append(o.effects.Changes, r)
-	o.reports.wanted = o.cutNumber + 1
+	o.reports.wanted = o.cutNumber + 1 // as for any change, no database can apply it until this cut number is closed
+	// The bounds are committed with the block. A next owner that lacked them would take these keys for new ones.
 	if idempotency.Count(block) > 0 && !o.env.cfg.keyBoundsOff {
 		p.state.Set(statelog.KeyIdempotencyBounds, boundsRecord(p.keys.completed.Bounds()))
 	}

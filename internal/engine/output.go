@@ -80,6 +80,7 @@ func (o *output) finish() Effects {
 	} else {
 		o.effects = o.successor(&done)
 	}
+	// Aggregation comes first, because the messages that share a record also share its sequence number.
 	done.Messages = record.Aggregate(done.Messages)
 	o.outbound.assign(o.env, done.Messages)
 	o.number, o.bytes = o.number+1, 0
@@ -105,7 +106,7 @@ func (o *output) count(r *record.Record) {
 
 // send emits a message for a process partition.
 func (o *output) send(topic string, partition int32, key []byte, r *rkcyv1.ProcessRecord) {
-	if failpoint.Dropped(topic, r) {
+	if failpoint.Dropped(topic, r) { // a fault test simulates brokers that lose the message
 		return
 	}
 	m := o.newRecord(topic, partition, key, o.use(codec.Append(o.spare(), r)))
@@ -117,7 +118,7 @@ func (o *output) send(topic string, partition int32, key []byte, r *rkcyv1.Proce
 func (o *output) sendVisit(topic string, partition int32, key string, v *rkcyv1.Visit) {
 	o.env.stats.Hops++
 	o.origin.Follow(v)
-	v.CutNumber = o.cutNumber
+	v.CutNumber = o.cutNumber // the receiver must not decide the transaction in a lower one
 	o.send(topic, partition, []byte(key), &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})
 }
 
@@ -135,7 +136,7 @@ func (o *output) sendRecord(r record.Record) {
 // must not modify r before it has written the outcome record.
 func (o *output) reply(to *rkcyv1.ReplyTo, r *rkcyv1.Response, calls []*rkcyv1.Step) {
 	r.CutNumber, r.Edge, o.replied.response = o.cutNumber, 0, nil
-	if to == nil {
+	if to == nil { // a scheduled call, for example, has no submitter
 		return
 	}
 	w := codec.Writer{Bytes: appendResponse(o.spare(), r)}
@@ -159,7 +160,7 @@ func (o *output) appendCalls(response []byte, calls []*rkcyv1.Step, values bool)
 	switch {
 	case len(all) <= o.env.cfg.limits.message():
 		return all
-	case values:
+	case values: // an outline of the calls may still fit
 		return o.appendCalls(response, calls, false)
 	}
 	return response
@@ -173,17 +174,19 @@ func (o *output) write(p *partition, change *rkcyv1.Change, cutNumber uint64) {
 	}
 	if len(change.GetCalls()) > 0 {
 		o.writeCalls(p, change, cutNumber)
-		change.Calls = nil
+		change.Calls = nil // they have their own records now
 	}
-	if change.GetAfter() == nil {
+	if change.GetAfter() == nil { // the transaction has changed only the scheduled calls
 		return
 	}
+	// The change may belong to an earlier cut number, but closing the current one covers that too.
 	change.CutNumber, o.reports.wanted = cutNumber, o.cutNumber+1
 	p.changes++
 	p.instances.Write(change.GetKey(), cache.InstanceOf(change.GetAfter()), p.changes, o.number)
-	p.timers.Wake(change.GetKey())
+	p.timers.Wake(change.GetKey()) // a saga may be waiting for this instance to change
 	p.touched = true
 	o.env.stats.Changes++
+	// The record's key and value share one piece of the batch's memory, so a change allocates nothing.
 	n := len(change.GetKey())
 	both := o.effects.keep(codec.AppendTrusted(append(o.effects.spare(), change.GetKey()...), change))
 	r := o.newRecord(p.concern.Topics.Storage, p.tp.Partition, both[:n:n], both[n:])
@@ -204,7 +207,7 @@ const bufferBytes = 16 << 10
 
 // spare returns an empty buffer to append to. The caller must pass the filled buffer to o.use.
 func (o *output) spare() []byte {
-	if cap(o.buffer) < bufferBytes/16 {
+	if cap(o.buffer) < bufferBytes/16 { // the rest is too small to be likely to hold a record
 		o.buffer = make([]byte, 0, bufferBytes)
 	}
 	return o.buffer
@@ -213,7 +216,7 @@ func (o *output) spare() []byte {
 // use takes the result of marshaling into the buffer from o.spare(). It advances o.buffer past raw, so that
 // later records do not overwrite those bytes, and returns raw. It panics if err is not nil.
 func (o *output) use(raw []byte, err error) []byte {
-	if len(raw) <= cap(o.buffer) {
+	if len(raw) <= cap(o.buffer) { // otherwise raw has outgrown the buffer, and has its own memory
 		o.buffer = o.buffer[len(raw):len(raw)]
 	}
 	return slices.Clip(serialized(raw, err))

@@ -34,18 +34,18 @@ func (p *pager) Open(key string) *modelapi.Copy {
 		s.Access = rkcyv1.Access_ACCESS_WRITE
 	}
 	e, err := r.entryOf(s)
-	if err != nil || e.part != of.part {
+	if err != nil || e.part != of.part { // a call cannot span partitions
 		panic(fmt.Sprintf("page %q is not in the partition of instance %q", key, of.key)) // fails the call, as a bug in the model does
 	}
 	if e.blocked || !r.isAvailable(e, s, of.write) {
-		if of.awaited == nil {
+		if of.awaited == nil { // the transaction visits the first page that it lacks
 			of.awaited = s
 		} else if r.misses(e) { // load it together with the awaited page
 			r.x.loader.request(e.part, key)
 		}
 		return nil
 	}
-	e.write = e.write || of.write
+	e.write = e.write || of.write // a page is locked like the instance of its call
 	if e.Committed == nil {
 		r.open(e)
 	}

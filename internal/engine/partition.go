@@ -94,6 +94,7 @@ func (p *partition) position() position { return position{p.tp, p.next, p.epoch,
 // flush adds the partition's position and changed state records to a batch.
 func (p *partition) flush(b *Batch, number uint64) {
 	p.touched = false
+	// Locks and sequence numbers become state records only now, so that each is written at most once per batch.
 	p.locks.SaveFresh()
 	p.inbound.flush(p.state.Set)
 	p.state.Flush(p.stateEmitter(&b.state, number))
@@ -106,10 +107,12 @@ func (p *partition) flush(b *Batch, number uint64) {
 // instead.
 func (p *partition) saveState(b *Batch, number uint64, limit int, nowMs int64) {
 	b.positions = append(b.positions, p.position())
-	if p.state.Save(limit, p.stateEmitter(&b.StateRecords, number)) {
+	snapshot := p.state.Save(limit, p.stateEmitter(&b.StateRecords, number))
+	if snapshot {
 		if b.Obsolete == nil {
 			b.Obsolete = map[record.TopicPartition]int64{}
 		}
+		// The last acknowledged checkpoint must stay. It is the current one until the next is written, which can fail.
 		b.Obsolete[p.stateTP()], p.checkpoints.snapshotMs = p.checkpoints.offset, nowMs
 	}
 }
@@ -123,7 +126,7 @@ func (p *partition) stateEmitter(to *[]record.Record, batch uint64) statelog.Emi
 			Topic: p.concern.Topics.State, Partition: p.tp.Partition, Key: []byte(key),
 			Sequence: record.SequenceNumber(p.epoch, batch),
 		}
-		if state != nil {
+		if state != nil { // otherwise the empty value is a tombstone
 			r.Value = marshal(state)
 		}
 		*to = append(*to, r)

@@ -41,7 +41,7 @@ func (o *output) saveProgress(p *partition, v *rkcyv1.Visit) {
 
 func (o *output) savePending(p *partition, next *rkcyv1.SuspendedVisit) {
 	t := next.GetVisit().GetTxn()
-	t.Pending = true
+	t.Pending = true // so that the end of the transaction writes a tombstone
 	o.emitPending(p, &rkcyv1.Pending{TxnId: t.GetId(), Next: next})
 }
 
@@ -56,6 +56,7 @@ func isPendingOutcome(awaited bool, r *rkcyv1.Response) bool {
 // key writes the tombstone, together with the completed idempotency record.
 func (o *output) saveOutcome(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response) {
 	t := &rkcyv1.Transaction{Id: v.GetTxn().GetId(), Idempotency: v.GetTxn().GetIdempotency(), Accepted: true}
+	// A database keeps the most advanced record of a transaction, so this one needs a later attempt than all others.
 	o.savePending(p, &rkcyv1.SuspendedVisit{Visit: &rkcyv1.Visit{Txn: t, Attempt: v.GetAttempt() + 1}, Outcome: storedOutcome(r)})
 }
 
@@ -67,7 +68,7 @@ func (o *output) endPending(p *partition, id []byte) { o.emitPending(p, &rkcyv1.
 func (o *output) writeCalls(p *partition, change *rkcyv1.Change, cutNumber uint64) {
 	for _, c := range change.GetCalls() {
 		var call *rkcyv1.Transaction
-		if len(c.GetTxn()) > 0 {
+		if len(c.GetTxn()) > 0 { // otherwise the change cancels the call with that name
 			call = &rkcyv1.Transaction{}
 			if err := codec.Unmarshal(c.GetTxn(), call); err != nil {
 				invariant.Fail(p.tp, "the scheduled call %q of instance %q cannot be decoded: %v", c.GetName(), change.GetKey(), err)
@@ -95,10 +96,12 @@ func (o *output) replaceCall(p *partition, call *rkcyv1.Transaction, change *rkc
 		pending.TxnId = call.GetId()
 		pending.Next = &rkcyv1.SuspendedVisit{Visit: holder.Visit, DueMs: holder.DueMs}
 	} else if old := p.timers.Holder(pending.GetKey(), pending.GetName()); old != nil {
+		// The name alone selects the row to delete, so a call that is only in the database needs no load to learn its id.
 		id := old.ID()
 		pending.TxnId = id[:]
 	}
 	o.emitInternal(p, change)
+	// This follows the record, so that p.changes is its sequence number.
 	p.timers.Replace(pending.GetKey(), pending.GetName(), holder, p.changes)
 }
 
@@ -114,6 +117,7 @@ func (o *output) emitPending(p *partition, pending *rkcyv1.Pending) {
 
 func (o *output) emitInternal(p *partition, change *rkcyv1.Change) {
 	p.changes++
+	// No database can apply the record until all workers have closed its cut number, so the next report asks for that.
 	p.touched, o.reports.wanted = true, o.cutNumber+1
 	value := serialized(codec.Append(nil, change))
 	r := o.newRecord(p.concern.Topics.Storage, p.tp.Partition, internalKey(), value)

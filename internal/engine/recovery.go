@@ -56,19 +56,21 @@ func (r Recovery) Records() (records []record.Record, err error) {
 		if c == nil {
 			return nil, fmt.Errorf("the database has scheduled calls of %s, but the platform has no such Concern", name)
 		}
-		for i := range c.Partitions {
+		for i := range c.Partitions { // rows do not name a partition, so each one has to look
 			get(c, i).state.Set(statelog.KeyCallCursor, timers.CursorRecord(timers.CursorOf(r.Calls[name]), r.Calls[name].GetBase()))
 		}
 	}
 	// begin restores the running idempotency record of a transaction, and returns its coordinator partition.
 	begin := func(rec *rkcyv1.IdempotencyRecord) *partition {
 		p := get(coordinator, coordinator.Partitioner.Partition(protocol.CoordinatorKey(rec.GetKey()), coordinator.Partitions))
-		if p.keys.running.Find(rec.GetKey()) == nil {
+		if p.keys.running.Find(rec.GetKey()) == nil { // a second record under one key would violate an invariant
 			p.keys.running.Begin(rec, idempotency.DigestOf(rec.GetKey()))
 		}
 		return p
 	}
 	for _, s := range r.Pending {
+		// The transaction has ended, but its outcome had not reached the key's coordinator. It is delivered as a
+		// deferred message, which the first owner applies before any input.
 		if outcome := proto.CloneOf(s.GetOutcome()); outcome != nil {
 			outcome.CutNumber, outcome.Commits = 0, nil // they belong to the old log
 			rec := runningRecord(&rkcyv1.IdempotencyRecord{}, s.GetVisit())
@@ -82,7 +84,7 @@ func (r Recovery) Records() (records []record.Record, err error) {
 		}
 		if key := v.GetTxn().GetIdempotency(); key != nil {
 			rec := runningRecord(&rkcyv1.IdempotencyRecord{}, v)
-			if s.GetStuck() {
+			if s.GetStuck() { // a retry must get a response, instead of waiting for an operator
 				rec.Outcome = protocol.Stuck(v, txn.Errorf(errcode.Unavailable, "the cause was lost in a recovery"))
 			}
 			key.Coordinator = begin(rec).self
@@ -92,6 +94,7 @@ func (r Recovery) Records() (records []record.Record, err error) {
 		p := get(c, c.Partitioner.Partition(key, c.Partitions))
 		t := &timers.Timer{Sequence: p.nextSequence(), Visit: v, Key: key, Stuck: s.GetStuck(), Call: s.GetCall()}
 		if !t.Stuck {
+			// The due time must not be 0, or the timer would be restored as a lock waiter.
 			t.DueMs = max(s.GetDueMs(), v.GetTxn().GetSubmitTimeMs(), 1)
 		}
 		p.timers.Add(t)
@@ -103,6 +106,7 @@ func (r Recovery) Records() (records []record.Record, err error) {
 				Topic: p.concern.Topics.State, Partition: p.tp.Partition, Key: []byte(key), Value: marshal(p.state.Get(key)),
 			})
 		}
+		// A state partition that has records but no checkpoint counts as data loss.
 		records = append(records, Checkpoint{Epoch: 1}.Record(p.stateTP()))
 	}
 	return records, nil
@@ -124,7 +128,7 @@ func (r Recovery) resumed(v *rkcyv1.Visit) (*rkcyv1.Visit, error) {
 	v.CutNumber, v.Txn.Accepted = 0, true
 	protocol.ForgetMarkers(v) // the locks and cut numbers of the old log do not exist in the new one
 	if to := v.GetTxn().GetReplyTo(); to != nil {
-		to.Partition %= r.ResponsePartitions
+		to.Partition %= r.ResponsePartitions // the new response topic may have fewer partitions
 	}
 	return v, nil
 }

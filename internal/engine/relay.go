@@ -44,6 +44,7 @@ func (in *inbound) lastQueued(writer uint64) uint64 {
 func (d *dispatcher) isAhead(s *Submission) bool {
 	r := &s.Record
 	_, n := record.SplitSequenceNumber(r.Sequence)
+	// The first record of an epoch has no predecessor to wait for.
 	return n > 1 && r.Sequence > d.env.partition(r.Topic, r.Partition).inbound.lastQueued(r.Writer)+1
 }
 
@@ -54,13 +55,20 @@ func (d *dispatcher) canAdmitRelayed() bool {
 
 // admitRelayed queues or declines the held records whose predecessors have arrived.
 func (d *dispatcher) admitRelayed() {
+	// In this order, one pass suffices: each record that is queued lets the next of its stream follow.
 	slices.SortStableFunc(d.held, func(a, b *Submission) int { return cmp.Compare(a.Record.Sequence, b.Record.Sequence) })
 	ahead := d.held[:0]
 	for _, s := range d.held {
-		switch early := d.isAhead(s); {
-		case early && len(ahead) < maxHeld:
+		early := d.isAhead(s)
+		if early && len(ahead) < maxHeld {
 			ahead = append(ahead, s)
-		case early, !d.enqueueRelayed(s):
+			continue
+		}
+		queued := false
+		if !early {
+			queued = d.enqueueRelayed(s)
+		}
+		if !queued { // its sender appends it to the log
 			d.declined = append(d.declined, s)
 		}
 	}
@@ -75,8 +83,12 @@ func (d *dispatcher) enqueueRelayed(s *Submission) bool {
 	p := d.env.partition(r.Topic, r.Partition)
 	switch last := p.inbound.lastQueued(r.Writer); {
 	case !isNumbered(r) || p.concern.Retired != nil:
+		// Without a number, its copy in the log could not be recognized. A retired partition would confirm it, and then
+		// drop it.
 		return false
 	case r.Sequence <= last:
+		// It is queued all the same, so that it is confirmed only with this batch. The first copy may be in that batch
+		// too, and not yet committed.
 		d.queue = append(d.queue, &message{part: p, record: *r, duplicate: true, submission: s})
 		return true
 	case r.Sequence != last+1 && !d.env.cfg.relayEpochsOff:
@@ -86,7 +98,7 @@ func (d *dispatcher) enqueueRelayed(s *Submission) bool {
 	}
 	from := len(d.queue)
 	d.enqueueInner(s)
-	if slices.ContainsFunc(d.queue[from:], needsLog) {
+	if slices.ContainsFunc(d.queue[from:], needsLog) { // a record has one number, so all its messages must take the same route
 		d.queue = slices.Delete(d.queue, from, len(d.queue))
 		return false
 	}

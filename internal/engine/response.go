@@ -22,6 +22,7 @@ const listSteps = 1
 // appendResponse appends the encoding of r. Like the other encoders of this file, it skips the checks of package codec
 // if a message has no error and no headers: all its other strings come from a decoded visit or a validated step.
 func appendResponse(b []byte, r *rkcyv1.Response) []byte {
+	// An error may have any text from the application, so its UTF-8 has to be checked.
 	if r.GetError() != nil {
 		return serialized(codec.Append(b, r))
 	}
@@ -53,7 +54,7 @@ func (d *details) appendTxn(response []byte, t *rkcyv1.Transaction, payload bool
 		d.txn.Idempotency = &d.key
 	}
 	w := codec.Writer{Bytes: response}
-	if len(d.txn.Headers) > 0 {
+	if len(d.txn.Headers) > 0 { // see appendResponse
 		w.Message(responseTxn, &d.txn)
 	} else {
 		w.Trusted(responseTxn, &d.txn)
@@ -70,14 +71,14 @@ func (d *details) appendCalls(response []byte, calls []*rkcyv1.Step, values bool
 		if !values {
 			s = d.withoutValues(s)
 		}
-		if s.GetResult().GetError() != nil || len(s.GetCalls()) > 0 {
+		if s.GetResult().GetError() != nil || len(s.GetCalls()) > 0 { // see appendResponse
 			w.Message(listSteps, s)
 		} else {
 			w.Trusted(listSteps, s)
 		}
 	}
 	w.End(list)
-	if !values {
+	if !values { // so that readers can tell omitted values from empty ones
 		w.Number(responseOutline, 1)
 	}
 	return serialized(w.Bytes, w.Err)

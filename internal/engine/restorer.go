@@ -129,12 +129,12 @@ func (r *Restorer) AddState(rec record.Record) error {
 		return nil // the state has moved to the next generation
 	}
 	record := &rkcyv1.StateRecord{}
-	if len(rec.Value) > 0 {
+	if len(rec.Value) > 0 { // otherwise it is a tombstone
 		err := codec.UnmarshalUntrusted(rec.Value, record)
 		if err == nil {
 			err = checkState(record)
 		}
-		if err != nil {
+		if err != nil { // skipping it could drop a lock or a waiting transaction
 			return fmt.Errorf("state record at %s[%d]@%d: %w", rec.Topic, rec.Partition, rec.Offset, err)
 		}
 	}
@@ -168,7 +168,8 @@ func checkState(record *rkcyv1.StateRecord) (err error) {
 
 // AddChange applies the next record of the storage partition.
 func (r *Restorer) AddChange(rec record.Record) error {
-	if !r.changes.Take(&rec) {
+	isNext := r.changes.Take(&rec)
+	if !isNext { // a duplicate, or ahead of a change that is sent again; CheckChanges finds a gap that stays
 		return nil
 	}
 	c := &r.change
@@ -176,7 +177,7 @@ func (r *Restorer) AddChange(rec record.Record) error {
 		return fmt.Errorf("storage record at %s[%d]@%d: not a change record: %w", rec.Topic, rec.Partition, rec.Offset, err)
 	}
 	r.p.changes = rec.Sequence
-	if block := c.GetOutcomes(); block != nil {
+	if block := c.GetOutcomes(); block != nil { // the database lacks these records, so a retry can find them only in memory
 		r.p.keys.completed.Restore(rec.Sequence, block)
 		return nil
 	}
@@ -196,7 +197,7 @@ func (r *Restorer) AddChange(rec record.Record) error {
 func (r *Restorer) finish(e *Engine, next int64) {
 	p := r.p
 	p.next, p.offset = next, next-1
-	p.calls.barrier, p.calls.nextBarrier = p.changes, p.changes
+	p.calls.barrier, p.calls.nextBarrier = p.changes, p.changes // see storedCalls.barrier
 	r.state.Finish()
 	e.add(p)
 	var visits []*rkcyv1.SuspendedVisit
@@ -211,6 +212,7 @@ func (r *Restorer) finish(e *Engine, next int64) {
 				e.executor.restoreVisit(p, key, k.SuspendedVisit)
 				continue
 			}
+			// The others are restored below, because a queue needs its locks first, and its waiters in order.
 			visits, stateKeys[k.SuspendedVisit] = append(visits, k.SuspendedVisit), key
 		case *rkcyv1.StateRecord_CallCursor:
 			p.timers.RestoreCursor(k.CallCursor)
@@ -230,6 +232,7 @@ func (r *Restorer) finish(e *Engine, next int64) {
 	for _, s := range visits {
 		e.executor.restoreVisit(p, stateKeys[s], s)
 	}
+	// Their order of arrival is not stored. The set drops its first entry first, so that should be the first to expire.
 	slices.SortFunc(cancels, func(a, b *rkcyv1.Cancel) int { return cmp.Compare(a.GetExpiresMs(), b.GetExpiresMs()) })
 	for _, c := range cancels {
 		p.cancels.restore(c)
@@ -238,16 +241,17 @@ func (r *Restorer) finish(e *Engine, next int64) {
 
 // restoreVisit restores a timer or a waiter.
 func (x *executor) restoreVisit(p *partition, stateKey string, s *rkcyv1.SuspendedVisit) {
+	// An invalid visit is restored all the same, with its error. It is rejected when it resumes, which releases its locks.
 	err := protocol.CheckVisit(s.GetVisit())
 	if err == nil {
 		x.env.remapParticipants(s.GetVisit())
 	}
-	p.sequence = max(p.sequence, s.GetSequence())
+	p.sequence = max(p.sequence, s.GetSequence()) // new waiters must queue behind the restored ones
 	if strings.HasPrefix(stateKey, string(rune(statelog.KindLoadWaiter))) {
 		x.loads.restore(p, stateKey, s, err)
 		return
 	}
-	if s.GetDueMs() > 0 || s.GetStuck() {
+	if s.GetDueMs() > 0 || s.GetStuck() { // a timer; a lock waiter has no due time
 		t := &timers.Timer{
 			Sequence: s.GetSequence(), Visit: s.GetVisit(), Key: s.GetKey(), DueMs: s.GetDueMs(), Stuck: s.GetStuck(),
 			Call: s.GetCall(), Inherited: s.GetCall() != nil, Err: err,

@@ -40,11 +40,11 @@ func rerouted(r record.Record, concern, topic string, by record.Partitioner, par
 		switch {
 		case k.Visit.GetCheckIdempotency():
 			return one(protocol.CoordinatorKey(k.Visit.GetTxn().GetIdempotency().GetKey()))
-		case protocol.CheckVisit(k.Visit) != nil:
+		case protocol.CheckVisit(k.Visit) != nil: // its target cannot be trusted
 			return one(string(r.Key))
 		}
 		of, key := protocol.Instance(k.Visit)
-		if of != concern {
+		if of != concern { // it was misrouted, and its key means nothing here
 			return one(string(r.Key))
 		}
 		return one(key)
@@ -91,6 +91,7 @@ func (env *environment) remapParticipants(v *rkcyv1.Visit) {
 		return
 	}
 	if key := v.GetTxn().GetIdempotency(); key.GetCoordinator() != nil {
+		// The running record has moved with its key. An outcome that was sent to the old partition would be dropped.
 		if concern, old := env.retired[key.GetCoordinator().GetTopic()]; old {
 			if topic, partition, err := env.cfg.Router.Route(concern, protocol.CoordinatorKey(key.GetKey())); err == nil {
 				key.Coordinator = &rkcyv1.Participant{Topic: topic, Partition: partition}

@@ -42,7 +42,7 @@ func (r *runner) run(in *run, e *entry, c modelapi.Command, s *rkcyv1.Step) (add
 	out := &r.effect
 	r.started(v)
 	abort = r.execute(e.part, c)
-	if e.awaited != nil {
+	if e.awaited != nil { // the call lacks a page, so whatever it has returned is void, and it runs again later
 		r.finished(e.part, c, v, s, nil)
 		return nil, nil
 	}
@@ -55,11 +55,12 @@ func (r *runner) run(in *run, e *entry, c modelapi.Command, s *rkcyv1.Step) (add
 	}
 	r.finished(e.part, c, v, s, out.Err)
 	s.Result = r.arena.Result(out.Result, out.Version)
+	// The command's own error is a result, which the function may handle and a replay must see again.
 	if out.Err != nil {
 		s.Result.Error = protocol.ErrorToProto(protocol.StepError(out.Err, s))
 	}
 	in.writePages(s, out.Pages)
-	if out.Change == nil && out.Calls == nil {
+	if out.Change == nil && out.Calls == nil { // it has only read, or has failed
 		return out.Steps, nil
 	}
 	return out.Steps, e.apply(v, out, r.call.Limits.Extras)
@@ -67,12 +68,13 @@ func (r *runner) run(in *run, e *entry, c modelapi.Command, s *rkcyv1.Step) (add
 
 // apply makes the change in an effect part of the working copy. limit is modelapi.Limits.Extras.
 func (e *entry) apply(v *rkcyv1.Visit, out *modelapi.Effect, limit int) *txn.Error {
+	// A call may change only the instance's scheduled calls. They still need a change to travel in.
 	switch change := out.Change; {
 	case change != nil:
 		e.change, e.Change, e.Current = change, change, change.GetAfter()
 		e.deferred, e.stale = out.Deferred, out.Defers
-	case e.change != nil:
-	case e.Change != nil: // it belongs to the lock
+	case e.change != nil: // an earlier call of this run has made one
+	case e.Change != nil: // it belongs to the lock, and a run may change only its own copies
 		e.change = codec.Clone(e.Change)
 	default:
 		e.change = &rkcyv1.Change{}
@@ -83,6 +85,7 @@ func (e *entry) apply(v *rkcyv1.Visit, out *modelapi.Effect, limit int) *txn.Err
 	c := e.change
 	c.Key, c.TxnId, c.Attempt, c.Visit = e.key, v.GetTxn().GetId(), v.GetAttempt(), e.visit
 	c.EffectiveTimeMs, c.Calls = protocol.EffectiveTimeMs(v), e.Calls
+	// The calls become part of a lock's state record, and the size of a batch depends on a bound for that.
 	if len(e.Calls) > 0 && protocol.ExtrasSize(c) > limit {
 		return protocol.ErrTooLarge("list of changes to the instance's scheduled calls", protocol.ExtrasSize(c), limit)
 	}
@@ -128,7 +131,7 @@ func (r *runner) execute(p *partition, c modelapi.Command) (abort *txn.Error) {
 // endFunction.
 func (r *runner) beginFunction(v *rkcyv1.Visit, call *rkcyv1.Step) uint64 {
 	if d := r.env.cfg.Watchdog; d != nil {
-		return d.Begin(txn.ID(v.GetTxn().GetId()), call) + 1
+		return d.Begin(txn.ID(v.GetTxn().GetId()), call) + 1 // 0 means that the function is not running; see run.watch
 	}
 	return 1
 }
@@ -150,7 +153,7 @@ func (r *runner) finished(p *partition, c modelapi.Command, v *rkcyv1.Visit, s *
 		return
 	}
 	e := Execution{Partition: p.tp, Command: c, Visit: v, Step: s}
-	if err != nil {
+	if err != nil { // a nil *txn.Error would become an error that is not nil
 		e.Err = err
 	}
 	r.report(e)

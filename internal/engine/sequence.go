@@ -31,6 +31,7 @@ func (o *outbound) assign(env *environment, messages []record.Record) {
 	if len(messages) == 0 {
 		return
 	}
+	// Any current partition can be the sender. It stays the same while possible, because order holds only within one stream.
 	if o.source == nil || env.partitions[o.source.tp] != o.source {
 		i := slices.IndexFunc(env.sorted, func(p *partition) bool { return p.concern.Retired == nil })
 		if i < 0 {
@@ -39,11 +40,12 @@ func (o *outbound) assign(env *environment, messages []record.Record) {
 		p := env.sorted[i]
 		*o = outbound{source: p, writer: writerid.Partition(p.tp.Topic, p.tp.Partition)}
 	}
+	// The counts are not persisted. Each epoch starts at 1, which receivers accept after any earlier epoch.
 	if o.counts == nil || o.epoch != o.source.epoch {
 		o.epoch, o.counts = o.source.epoch, map[record.TopicPartition]uint64{}
 	}
 	for i := range messages {
-		if m := &messages[i]; m.Writer == 0 {
+		if m := &messages[i]; m.Writer == 0 { // a forwarded request keeps the number that its edge gave it
 			to := record.TopicPartition{Topic: m.Topic, Partition: m.Partition}
 			o.counts[to]++
 			m.Writer, m.Sequence = o.writer, record.SequenceNumber(o.epoch, o.counts[to])

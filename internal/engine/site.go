@@ -34,6 +34,7 @@ func (s *site) Model() modelapi.Model { return s.p.concern.Model }
 func (s *site) Peek(key string) *rkcyv1.Instance { return s.p.instances.Peek(key) }
 
 func (s *site) LoadFailed(key string) bool {
+	// The failure does not matter if the instance has reached memory in another way.
 	return s.loader.errOf(s.p, key) != nil && !s.p.instances.Has(key)
 }
 
@@ -42,6 +43,7 @@ func (s *site) Missing(v *rkcyv1.Visit) *txn.Error {
 	if err := s.loader.errOf(s.p, key); err != nil {
 		return errNotLoaded(v, err)
 	}
+	// Admission makes a visit wait until its instance is loaded or the load has failed, so no other case should exist.
 	return txn.Errorf(errcode.Internal,
 		"%s %q was not loaded from the database before its step ran; this is a bug, please report it", s.p.concern.Name(), key)
 }
@@ -71,7 +73,7 @@ func (s *site) Suspend(t *timers.Timer) { s.out.suspend(s.p, t) }
 
 func (s *site) MaxTimerBytes() (most int64) {
 	for _, p := range s.env.sorted {
-		most = max(most, p.timers.Bytes()*s.env.shares(s.p)/s.env.shares(p))
+		most = max(most, p.timers.Bytes()*s.env.shares(s.p)/s.env.shares(p)) // each relative to its own limit
 	}
 	return most
 }
@@ -79,12 +81,12 @@ func (s *site) MaxTimerBytes() (most int64) {
 func (s *site) StartCall(c *driver.Call) bool {
 	p, t := s.p, c.Timer
 	switch exhausted, wait := s.crashes.beginCall(p, t.Visit); {
-	case exhausted != nil:
+	case exhausted != nil: // the driver has it dead-lettered
 		return false
-	case wait:
+	case wait: // a call that may have caused the crashes has to run alone
 		p.timers.Schedule(t, s.env.nowMs+candidateCallPauseMs)
 	default:
-		p.timers.Unschedule(t)
+		p.timers.Unschedule(t) // otherwise the timer would fire again during the call
 		c.Partition, t.Calling = p.tp, true
 		p.touched = true // force a commit, which confirms ownership before the call starts
 		s.out.effects.calls = append(s.out.effects.calls, c)

@@ -99,11 +99,11 @@ func (cfg *Config) effectLimits() modelapi.Limits {
 // checkLocks returns an error if locking e would make a transaction's locks
 // in one partition exceed their size limit. heldBytes is their current size.
 func (cfg *Config) checkLocks(heldBytes int, e *entry) *txn.Error {
-	if e.change == nil && e.lock != nil {
+	if e.change == nil && e.lock != nil { // the lock exists, and does not grow
 		return nil
 	}
 	n, limit := heldBytes+cfg.sizeOfLock(e.key, e.change), cfg.limits.locks()
-	if e.lock != nil {
+	if e.lock != nil { // the new size replaces the old one
 		n -= e.lock.Bytes()
 	}
 	if n <= limit {

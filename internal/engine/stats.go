@@ -9,7 +9,7 @@ import (
 func (s *Stats) countEnd(r *rkcyv1.Response) {
 	if r.GetError() == nil {
 		s.Committed++
-	} else if protocol.IsAborted(r) {
+	} else if protocol.IsAborted(r) { // sagas that were undone or are stuck have their own counters
 		s.Aborted++
 	}
 	if code := int(r.GetError().GetCode()); code >= 0 && code < len(s.Ended) {

@@ -122,10 +122,10 @@ func (e *Engine) Status() Status {
 	for _, p := range e.env.sorted {
 		s.Instances += p.instances.Len()
 		own := TimerStatus{Calls: p.timers.Calls(), CallBytes: p.timers.CallBytes(), Bytes: p.timers.Bytes()}
-		if p.hasStoredCalls() {
+		if p.hasStoredCalls() { // the cursor is a lower bound for the calls that are only in the database
 			own.NextCallMs = p.timers.Cursor().DueMs
 		}
-		if t := p.timers.Next(); t != nil && t.IsHolder() && !t.Started() {
+		if t := p.timers.Next(); t != nil && t.IsHolder() && !t.Started() { // a holder that has started is never due again
 			own.NextCallMs = earlier(own.NextCallMs, t.DueMs)
 		}
 		s.Timers = s.Timers.Add(own)

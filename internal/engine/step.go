@@ -86,10 +86,12 @@ func (e *Engine) Step(in Input) (declined []*Submission) {
 	}
 	d := e.dispatcher
 	e.guard(func() {
-		d.fenced, e.out.reports.log = in.Fenced, cmp.Or(in.CutLog, e.out.reports.log)
+		d.fenced = in.Fenced
+		e.out.reports.log = cmp.Or(in.CutLog, e.out.reports.log) // the permission to report lasts until the batch ends
 		queued := len(d.queue)
 		d.enqueue(in.Records, in.Submissions)
 		e.prefetch(d.queue[queued:])
+		// Work that is left from earlier batches goes first, or the new input would overtake it.
 		e.begin(now, in.Config)
 		for _, r := range in.CallResults {
 			e.executor.finishCall(r)
@@ -104,7 +106,7 @@ func (e *Engine) syncDatabase(in *Input) {
 	for tp, applied := range in.Applied {
 		e.advance(tp, applied)
 	}
-	e.keys.evict()
+	e.keys.evict() // before the loads below, because it discards the results of lookups
 	if in.TableVersions != nil {
 		e.loader.filters.update(in.TableVersions)
 	}
@@ -140,7 +142,7 @@ func (e *Engine) prefetch(messages []*message) {
 func (e *Engine) begin(now time.Time, config any) {
 	e.env.nowMs, e.env.configSet, e.out.origin = now.UnixMilli(), config, origin.Origin{}
 	e.catchUp()
-	if e.tickOwed && e.out.canStart() {
+	if e.tickOwed && e.out.canStart() { // the last batch was too full for its timers; see tick
 		e.tickOwed = false
 		e.tick()
 	}
@@ -164,6 +166,7 @@ func (e *Engine) Resume() (declined []*Submission) {
 func (e *Engine) resume() {
 	e.env.halted = false
 	e.crashes.cleared = false
+	// No visit is parked if the engine has halted only to record that a handler has returned.
 	if a := e.crashes.attempt; a.parked {
 		e.out.origin = a.origin
 		e.executor.visit(a.part, a.visit)
@@ -172,7 +175,7 @@ func (e *Engine) resume() {
 	if e.dispatcher.interrupted {
 		e.dispatcher.processQueue()
 	}
-	if e.ticking && !e.env.halted {
+	if e.ticking && !e.env.halted { // if it has halted again, the next Resume finishes the Tick
 		e.tick()
 	}
 }
@@ -201,7 +204,7 @@ func (e *Engine) tick() {
 	x.syncCalls()
 	x.fireTimers(e.env.sorted...)
 	e.ticking = e.env.halted
-	if e.ticking {
+	if e.ticking { // a timer's visit has halted the engine, so Resume repeats the Tick
 		return
 	}
 	for _, p := range e.env.sorted {
@@ -210,6 +213,8 @@ func (e *Engine) tick() {
 		x.expireWaiters(p)
 		p.locks.ExpireTurns(e.env.nowMs, func(s *locktable.Entry) { x.scheduleWake(p, s) })
 		x.loads.expire(p, x.rejectOverdue)
+		// Without a starting point, or with one in the future after the clock was set back, the next snapshot would
+		// come late or never.
 		if last := &p.checkpoints.snapshotMs; *last == 0 || *last > e.env.nowMs {
 			*last = e.env.nowMs
 		}
@@ -247,12 +252,13 @@ func (e *Engine) finish(checkpoint bool) *Batch {
 	if local := e.executor.local; len(local) > 0 { // a local visit is in no record, so a crash would lose it
 		invariant.Fail(local[0].part.tp, "the batch ends before a visit of transaction %s has run", txn.ID(local[0].visit.GetTxn().GetId()))
 	}
+	// This emits the open blocks of outcome records, so it precedes the report, which must count them.
 	for _, p := range env.sorted {
 		e.keys.flush(p)
 	}
 	b := &Batch{Checkpoint: checkpoint && len(env.sorted) > 0, Report: e.out.report()}
 	f := flight{number: e.out.number, calls: e.out.effects.calls}
-	if checkpoint {
+	if checkpoint { // a snapshot can be written only with a checkpoint
 		if p := e.env.overdueSnapshot(); p != nil {
 			p.state.RequestSnapshot()
 		}

@@ -97,6 +97,8 @@ func (x *executor) syncCalls() {
 		if p.calls.page != nil {
 			x.loadPage(p)
 		}
+		// An eviction during a query could move the cursor back behind the rows that are being read, and the page would
+		// then move it past that call.
 		if !p.calls.querying {
 			x.evictCalls(p)
 		}
@@ -112,7 +114,7 @@ func (x *executor) syncCalls() {
 			continue
 		}
 		p.calls.querying = true
-		if last != nil && last.serves(q) {
+		if last != nil && last.serves(q) { // one query then serves both partitions
 			last.join(p, q)
 			continue
 		}
@@ -129,7 +131,7 @@ func (l *callLoad) serves(q protocol.CallQuery) bool {
 
 func (l *callLoad) join(p *partition, q protocol.CallQuery) {
 	l.parts = append(l.parts, p)
-	if q.From.Before(l.query.From) {
+	if q.From.Before(l.query.From) { // the other partitions ignore the rows that they have already
 		l.query.From = q.From
 	}
 }
@@ -147,12 +149,13 @@ func (x *executor) evictCalls(p *partition) {
 // nextCallQuery returns the query that p needs most.
 func (env *environment) nextCallQuery(p *partition) (q protocol.CallQuery, needed bool) {
 	c, nowMs := &p.calls, env.nowMs
+	// The rows may include calls that have ended, and the partition could not tell; see storedCalls.barrier.
 	behind := p.instances.Applied() < c.barrier && !env.cfg.callBarrierOff
 	if !p.hasStoredCalls() || c.querying || behind || nowMs < c.queryMs {
 		return q, false
 	}
 	q = protocol.CallQuery{Concern: p.concern.Name(), From: p.timers.Cursor(), Limit: pageCalls, MaxBytes: pageBytes}
-	if len(c.cancelled) > 0 {
+	if len(c.cancelled) > 0 { // an operator is waiting, and a flood of pages must not keep that query from starting
 		q.ID = c.cancelled[0]
 		return q, true
 	}
@@ -164,19 +167,21 @@ func (env *environment) nextCallQuery(p *partition) (q protocol.CallQuery, neede
 		}
 		c.pageMs = nowMs + roomRetryMs
 	}
+	// With no page to load, extend the filter, which lets calls in memory run while the database is down.
 	q = protocol.CallQuery{Concern: q.Concern, From: p.timers.FilterEnd(), Limit: filterKeys, KeysOnly: true}
-	return q, q.From.DueMs <= nowMs+filterAheadMs && nowMs >= c.filterMs && !p.timers.FilterIsFull()
+	filterTooShort := q.From.DueMs <= nowMs+filterAheadMs
+	return q, filterTooShort && nowMs >= c.filterMs && !p.timers.FilterIsFull()
 }
 
 // endCallLoad divides the rows of a query among its partitions. Their next tick uses them.
 func (env *environment) endCallLoad(l *callLoad) {
 	end := protocol.LastCallOrder()
-	if n := len(l.calls); n > 0 {
+	if n := len(l.calls); n > 0 { // a page may be short, so only an empty one proves that no call is left
 		end = l.calls[n-1].Order.Next()
 	}
 	calls := map[*partition][]protocol.StoredCall{}
 	for _, call := range l.calls {
-		p := env.ownerOf(l.query.Concern, call.Key)
+		p := env.ownerOf(l.query.Concern, call.Key) // nil for the rows of other workers, which nobody uses
 		calls[p] = append(calls[p], call)
 	}
 	for _, p := range l.parts {
@@ -200,7 +205,9 @@ func (x *executor) loadPage(p *partition) {
 	env, c, page := x.env, &p.calls, p.calls.page
 	byID := page.query.ID != txn.ID{}
 	for !page.query.KeysOnly && len(page.calls) > 0 && x.out.canStart() {
-		if first := page.calls[0].Order; first.DueMs > env.nowMs+env.cfg.callWindowMs && !byID {
+		first := page.calls[0].Order
+		beyondWindow := first.DueMs > env.nowMs+env.cfg.callWindowMs
+		if beyondWindow && !byID { // a call that is to be cancelled is loaded whenever it is due
 			page.calls, page.end = nil, first // the next page is not needed until that call approaches
 			break
 		}
@@ -214,7 +221,7 @@ func (x *executor) loadPage(p *partition) {
 			return
 		}
 	}
-	if !x.out.canStart() {
+	if !x.out.canStart() { // rows may be left, and what follows writes to the batch too; the page stays for the next Tick
 		return
 	}
 	c.querying, c.page, c.err = false, nil, nil
@@ -222,7 +229,7 @@ func (x *executor) loadPage(p *partition) {
 	case page.query.KeysOnly:
 		p.timers.ExtendFilter(page.calls, page.end)
 		c.filterMs = env.nowMs + filterPauseMs
-	case byID:
+	case byID: // the call is in memory now, if it exists
 		x.cancelTimers(p, shift(&c.cancelled))
 	default:
 		p.timers.AdvanceCursor(page.end)
@@ -231,6 +238,7 @@ func (x *executor) loadPage(p *partition) {
 			c.resetMs = env.nowMs + filterLifeMs
 		}
 	}
+	// The barrier stays one interval behind, so that a database that keeps up never pauses the loading.
 	if c.loaded >= barrierCalls {
 		c.barrier, c.nextBarrier = c.nextBarrier, p.changes
 		c.loaded = 0
@@ -240,7 +248,7 @@ func (x *executor) loadPage(p *partition) {
 // loadCall adds the holder of a row, unless that is out of date. It returns an error if this processor cannot hold the call.
 func (env *environment) loadCall(p *partition, row protocol.StoredCall) error {
 	superseded := p.timers.Supersedes(row)
-	if env.cfg.callChangesOff {
+	if env.cfg.callChangesOff { // a negative control of the simulation
 		superseded = p.timers.Holder(row.Key, row.Name) != nil
 	}
 	if superseded {
@@ -265,6 +273,7 @@ func (cfg *Config) checkStored(row protocol.StoredCall, call *rkcyv1.Transaction
 		return err
 	}
 	if s := call.GetScheduled(); s.GetKey() != row.Key || s.GetName() != row.Name || protocol.OrderOf(call) != row.Order {
+		// The columns decide when a row is loaded, so they must agree with its contents.
 		return fmt.Errorf("its row describes another call, %q of instance %q", s.GetName(), s.GetKey())
 	}
 	if len(row.Txn) > cfg.limits.record { // the limit has been lowered since, so the brokers could refuse its state record
@@ -278,6 +287,7 @@ func (cfg *Config) checkStored(row protocol.StoredCall, call *rkcyv1.Transaction
 func (p *partition) cancelStored(id txn.ID) {
 	c := &p.calls
 	mayBeStored := protocol.WasScheduled(id) && p.hasStoredCalls()
+	// The limit bounds the memory, and the queries, that cancel requests can cause.
 	if mayBeStored && len(c.cancelled) < pageCalls && !slices.Contains(c.cancelled, id) {
 		c.cancelled = append(c.cancelled, id)
 	}
@@ -291,7 +301,7 @@ func (env *environment) lateCalls(p *partition) (Condition, bool) {
 	c, cursor := &p.calls, p.timers.Cursor()
 	moving := cursor != c.observed
 	c.observed = cursor
-	if moving || cursor.DueMs > env.nowMs {
+	if moving || cursor.DueMs > env.nowMs { // a flood of due calls is late too, but needs no operator while it moves
 		return Condition{}, false
 	}
 	var cause, remedy string

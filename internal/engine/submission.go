@@ -28,9 +28,9 @@ func isDirect(r *record.Record) bool { return r.Offset == directOffset }
 func (d *dispatcher) enqueueSubmission(s *Submission) {
 	s.Record.Offset = directOffset
 	switch {
-	case d.env.logRouting, d.env.partition(s.Record.Topic, s.Record.Partition) == nil:
+	case d.env.logRouting, d.env.partition(s.Record.Topic, s.Record.Partition) == nil: // the log reaches the owner in any case
 		d.declined = append(d.declined, s)
-	case isRelayed(&s.Record):
+	case isRelayed(&s.Record): // admitRelayed queues it once its predecessors have arrived
 		d.held = append(d.held, s)
 	case s.requests != nil:
 		d.enqueueRequests(s)
@@ -46,7 +46,7 @@ func (d *dispatcher) enqueueInner(s *Submission) {
 	for _, r := range d.inner {
 		d.queue = append(d.queue, d.decoder.decode(r))
 	}
-	d.queue[len(d.queue)-1].submission = s
+	d.queue[len(d.queue)-1].submission = s // the submission is finished with its last message
 }
 
 // decline drops the queued messages of a partition, or all of them if p is nil, and declines their submissions.
@@ -83,9 +83,11 @@ func (d *dispatcher) wouldOvertake(m *message) bool {
 	switch {
 	case m.err == nil && m.other.GetPositionRequest() != nil:
 		return p.locks.Holders() > 0 // a marker in the log matters only if the partition has locks
-	case m.err != nil || m.visit == nil:
+	case m.err != nil || m.visit == nil: // the order of any other kind of record may matter
 		return true
 	case m.visit.GetCheckIdempotency():
+		// The original's outcome may be in the log, and its client may have seen the response. The retry must not
+		// overtake it.
 		return p.keys.running.Find(m.visit.GetTxn().GetIdempotency().GetKey()) != nil
 	}
 	return false
@@ -95,6 +97,8 @@ func (d *dispatcher) wouldOvertake(m *message) bool {
 func (d *dispatcher) divertToLog(m *message) {
 	d.env.stats.Hops++
 	r := m.encoded()
+	// The copy has no writer, so it gets this worker's next sequence number. The edge's number has just been used up,
+	// and would make it a duplicate.
 	d.out.sendRecord(record.Record{
 		Topic: r.Topic, Partition: r.Partition, Key: r.Key, Value: r.Value, Headers: r.Headers, Aggregatable: true,
 	})

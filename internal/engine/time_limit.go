@@ -40,6 +40,7 @@ func (r *run) runWatched() function.Outcome {
 func (r *run) checkTime(s *rkcyv1.Step) *txn.Error {
 	env := r.x.env
 	d := env.cfg.Watchdog
+	// A single command has no second call before which it could be stopped. The watchdog abandons it if it hangs.
 	if d == nil || r.unit.GetFunction() == "" || len(r.entries) == 0 || s.GetOwner() != "" {
 		return nil
 	}
@@ -58,6 +59,7 @@ func (r *run) checkTime(s *rkcyv1.Step) *txn.Error {
 // rejectInterrupted ends a run that checkTime has stopped.
 func (x *executor) rejectInterrupted(r *run) {
 	p, v := r.p, r.v
+	// A retry may meet a later deadline, whereas a function that exceeds the limit would block the worker again.
 	if r.interrupted == missedDeadline {
 		x.fail(p, v, driver.Transient, protocol.ErrDeadline(v))
 		return

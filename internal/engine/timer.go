@@ -29,6 +29,7 @@ func (x *executor) delay(p *partition, v *rkcyv1.Visit) {
 	case p.site.Cancelled(v): // check now, because the cancel request may expire before the start time
 		x.reject(p, v, protocol.ErrCancelled(v))
 	case p.timers.Bytes() > env.timerLimit(p) && v.GetAttempt() == 1 && v.GetTxn().GetScheduled() == nil:
+		// Only new transactions are refused. A retry or a scheduled call has been promised to run.
 		env.stats.Shed++
 		err := txn.Errorf(errcode.ResourceExhausted,
 			"more than %d MiB of transactions are waiting for their start time, which is the limit of a partition; try again later",
@@ -39,6 +40,7 @@ func (x *executor) delay(p *partition, v *rkcyv1.Visit) {
 			x.fail(p, v, driver.Transient, err)
 		}
 	default:
+		// The due time must not be 0, or the timer would be restored as a lock waiter.
 		x.out.suspend(p, &timers.Timer{Visit: v, DueMs: max(startMs, v.GetTxn().GetSubmitTimeMs())})
 	}
 }
@@ -46,6 +48,7 @@ func (x *executor) delay(p *partition, v *rkcyv1.Visit) {
 // exceedsTimerShare reports whether the saga of v is new, and its end user already has too many timers in this engine.
 // A saga can wait for days, so a budget that refills does not keep one user from filling the timers.
 func (env *environment) exceedsTimerShare(v *rkcyv1.Visit) bool {
+	// Only a saga that has not begun is refused. One that has would have to be undone.
 	if !v.GetTxn().GetEndUser() || protocol.Unit(v) != nil || isOwed(v) {
 		return false
 	}
@@ -78,7 +81,7 @@ func (x *executor) fireTimers(parts ...*partition) {
 			if t == nil {
 				continue
 			}
-			if clock != nil && until.IsZero() {
+			if clock != nil && until.IsZero() { // the clock is read only once a timer is due, because most ticks have none
 				until = clock.Now().Add(timerSlice)
 			}
 			x.fire(p, t)
@@ -106,11 +109,14 @@ func (x *executor) dueTimer(p *partition) *timers.Timer {
 
 // fire resumes a timer that is due, or makes it wait for the database.
 func (x *executor) fire(p *partition, t *timers.Timer) {
+	// An earlier call of its instance may be only in the database. The holder waits until a page or the filter rules
+	// that out.
 	if p.timers.MayOvertake(t) && !x.env.cfg.callOrderOff {
 		p.timers.Block(t)
 		return
 	}
 	p.timers.Unpack(t)
+	// The timer waits in place. As a load waiter, it could be shed, and later timers could overtake it.
 	if x.loader.timerNeedsLoad(p, t) {
 		f := x.loader.request(p, t.Key)
 		p.timers.Unschedule(t) // until the fetch ends
@@ -125,13 +131,18 @@ func (x *executor) fire(p *partition, t *timers.Timer) {
 }
 
 func (l *loader) timerNeedsLoad(p *partition, t *timers.Timer) bool {
-	switch {
-	case t.Visit.GetCheckIdempotency(), t.Err == nil && (!protocol.UsesInstance(t.Visit) || !l.env.isAt(p, t.Visit)):
+	if t.Visit.GetCheckIdempotency() { // its key names no instance
 		return false
-	case p.loads.awaitedFetch(t.Key) != nil:
+	}
+	valid := t.Err == nil
+	if valid && (!protocol.UsesInstance(t.Visit) || !l.env.isAt(p, t.Visit)) { // it runs no command in this partition
+		return false
+	}
+	if p.loads.awaitedFetch(t.Key) != nil { // even if the instance is in memory, the timer must not overtake those who wait
 		return true
 	}
-	return (t.Err != nil || !p.hasTarget(t.Visit, protocol.KindOf(t.Visit))) && l.isUntried(p, t.Key)
+	// The target of an invalid visit cannot be trusted, so only the timer's key is used.
+	return (!valid || !p.hasTarget(t.Visit, protocol.KindOf(t.Visit))) && l.isUntried(p, t.Key)
 }
 
 // resume continues the visit of a timer that is due.
@@ -139,7 +150,7 @@ func (x *executor) resume(p *partition, t *timers.Timer) {
 	x.out.origin = t.Origin
 	x.out.origin.Follow(t.Visit)
 	switch {
-	case t.Err != nil && t.IsHolder():
+	case t.Err != nil && t.IsHolder(): // the call can never claim its name, and would block the later calls of its instance
 		x.out.dropCall(p, t)
 		x.rejectInvalid(p, t.Visit, t.Err)
 	case t.Err != nil:
@@ -156,11 +167,11 @@ func (x *executor) resume(p *partition, t *timers.Timer) {
 // retryStuck handles an operator's request to resume or abandon a transaction that is stuck.
 func (x *executor) retryStuck(p *partition, r *rkcyv1.Retry) {
 	for _, t := range p.timers.Of(txn.ID(r.GetTxnId())) {
-		if !t.Stuck {
+		if !t.Stuck { // the request goes to every partition, and may be repeated
 			continue
 		}
 		x.follow(p, x.env.cfg.Sequencer.Retry(p.site, t, r))
-		if !t.Stuck {
+		if !t.Stuck { // it is due now, and need not wait for the next Tick
 			x.fireTimers(p)
 		}
 	}

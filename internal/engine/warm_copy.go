@@ -43,7 +43,7 @@ func (c *logCursor) advance(rec *record.Record) error {
 		return fmt.Errorf("%s[%d] has gone back from offset %d to %d", rec.Topic, rec.Partition, c.next, rec.Offset)
 	}
 	c.next = rec.Next()
-	if c.next > rec.Offset {
+	if c.next > rec.Offset { // the last message of an aggregated record, which is the one that catchUp compares
 		c.started, c.checksum = true, checksumOf(rec)
 	}
 	return nil
@@ -80,20 +80,22 @@ func (w *WarmCopy) Lag() uint64 {
 // AddState applies the next record of the state partition. Records may be missing if a later snapshot replaces
 // them; see Restorer.CheckState.
 func (w *WarmCopy) AddState(rec record.Record) error {
-	if w.check(w.state.advance(&rec)) != nil {
-		return w.err
+	if err := w.check(w.state.advance(&rec)); err != nil {
+		return err
 	}
 	return w.check(w.r.AddState(rec))
 }
 
 // AddChange applies the next record of the storage partition.
 func (w *WarmCopy) AddChange(rec record.Record) error {
+	// Unlike state records, changes are not replaced by a snapshot. The copy could keep an instance that one of them
+	// has changed.
 	if rec.Offset > w.storage.next {
 		return w.check(fmt.Errorf("%s[%d]: offsets %d to %d were deleted before they were read",
 			rec.Topic, rec.Partition, w.storage.next, rec.Offset-1))
 	}
-	if w.check(w.storage.advance(&rec)) != nil {
-		return w.err
+	if err := w.check(w.storage.advance(&rec)); err != nil {
+		return err
 	}
 	return w.check(w.r.AddChange(rec))
 }
@@ -101,13 +103,14 @@ func (w *WarmCopy) AddChange(rec record.Record) error {
 // Advance records the primary target's applied offset. The instances that the database has can then be evicted.
 func (w *WarmCopy) Advance(applied record.AppliedOffset) error {
 	p := w.r.p
+	// The copy has read past that offset without finding the change, so it has read another log than the database has.
 	if applied.Next < w.storage.next && applied.Number > p.changes {
 		return w.check(fmt.Errorf("the database has change %d before offset %d, but the copy has only change %d before offset %d",
 			applied.Number, applied.Next, p.changes, w.storage.next))
 	}
 	p.instances.Advance(applied.Number)
 	p.timers.Flushed(applied.Number)
-	p.keys.completed.Evict(applied.Number, never, 0)
+	p.keys.completed.Evict(applied.Number, never, 0) // a standby serves no retries, so it keeps only what the database lacks
 	return w.err
 }
 
@@ -140,6 +143,7 @@ func (w *WarmCopy) Preload(offers []Offer, room int64) (full bool) {
 		if room < 0 {
 			return true
 		}
+		// The row may be for an earlier copy, or older than a change that was evicted during the read.
 		if o.View == w.View() && o.View.StillMissing(o.Key, o.Version) {
 			w.r.p.instances.Preload(o.Key, o.Instance)
 		}
@@ -169,7 +173,7 @@ func (w *WarmCopy) catchUp(c logCursor, topic string, end int64, read ReadRange,
 		return w.err
 	case end < c.next:
 		return w.check(fmt.Errorf("%s[%d] ends at offset %d, but had reached %d", topic, partition, end, c.next))
-	case !c.started:
+	case !c.started: // there is no earlier record to compare
 		return read(c.next, end, add)
 	}
 	last := c.next - 1
@@ -178,6 +182,7 @@ func (w *WarmCopy) catchUp(c logCursor, topic string, end int64, read ReadRange,
 		case rec.Offset != last:
 			return add(rec)
 		case rec.Next() > last && checksumOf(&rec) != c.checksum:
+			// Of an aggregated record, only the last message has the checksum.
 			return w.check(fmt.Errorf("%s[%d] has another record at offset %d than before", topic, partition, last))
 		}
 		return nil

@@ -88,6 +88,7 @@ func (a *assigner) subscription() []string {
 	if topic := a.p.cfg.SlotTopic(); topic != "" {
 		return []string{topic}
 	}
+	// Without a slot topic, each process partition is a slot, and the group assigns a topic only to its subscribers.
 	topics := slices.Sorted(maps.Keys(a.p.served))
 	for _, s := range a.p.cfg.Concerns {
 		if s.Placeholder != nil && a.p.cfg.Defined(s.Definition.Name) { // leave it to that processor
@@ -123,8 +124,12 @@ func (a *assigner) run(ctx context.Context) error {
 		if _, err := a.group.Poll(ctx, 1, a.pollWait()); err != nil {
 			return err
 		}
-		a.complete = a.complete || a.joined && a.allOwned(ctx)
-		if a.joined && (!a.settled.Load() || a.listed != a.existing.Load()) {
+		if a.joined && !a.complete {
+			a.complete = a.allOwned(ctx)
+		}
+		// No rebalance announces that a conflict has ended, or that a retired topic was deleted, so the loop has to look.
+		topicsChanged := a.listed != a.existing.Load()
+		if a.joined && (!a.settled.Load() || topicsChanged) {
 			a.settle()
 		}
 	}
@@ -133,7 +138,8 @@ func (a *assigner) run(ctx context.Context) error {
 
 // pollWait returns the timeout for a poll of the group.
 func (a *assigner) pollWait() time.Duration {
-	if a.settled.Load() && a.p.cfg.SlotTopic() != "" && a.covers(slices.Collect(maps.Keys(a.slots))) {
+	ownsAll := a.settled.Load() && a.p.cfg.SlotTopic() != "" && a.covers(slices.Collect(maps.Keys(a.slots)))
+	if ownsAll { // a short session still needs several heartbeats
 		return min(soleOwnerWait, max(a.p.cfg.SessionTimeout/12, heartbeatInterval/2))
 	}
 	return heartbeatInterval / 2
@@ -166,6 +172,7 @@ func (a *assigner) allOwned(ctx context.Context) bool {
 // close leaves the group. It first waits until the workers, which must be stopping, have released
 // their partitions.
 func (a *assigner) close() error {
+	// Leaving earlier would let a standby take over while the workers still commit, and fence them.
 	for _, w := range a.workers {
 		<-w.released
 	}
@@ -176,9 +183,9 @@ func (a *assigner) close() error {
 // Assigned implements kafka.Listener. It is called after every rebalance, even without new slots.
 func (a *assigner) Assigned(slots []record.TopicPartition) {
 	for _, slot := range slots {
-		a.slots[slot] = false
+		a.slots[slot] = false // not usable until verify has ruled out an overlap
 	}
-	if len(slots) > 0 {
+	if len(slots) > 0 { // a rebalance that brings nothing new must not make the processor unready
 		a.settled.Store(false)
 	}
 	a.joined = true
@@ -196,6 +203,8 @@ func (a *assigner) Revoked(slots []record.TopicPartition, lost bool) {
 // settle verifies any new slots, and distributes the partitions of all usable slots.
 func (a *assigner) settle() {
 	a.listed = a.existing.Load()
+	// Until the brokers have listed their topics, a worker could be given a retired one that was deleted, and its
+	// restore would fail.
 	if a.listed == nil && a.hasRetired() {
 		return
 	}
@@ -203,10 +212,11 @@ func (a *assigner) settle() {
 	tps := a.partitions()
 	a.placement = place(a.placement, tps, len(a.workers))
 	shares := a.shares(tps)
+	// A partition that moves between two workers must be released by one before the other takes it over.
 	a.revoke(shares, false)
 	a.onWorkers(func(i int, w *worker) func() {
 		added := without(shares[i], w.member.ownedPartitions())
-		if len(added) == 0 && w.status.joined.Load() {
+		if len(added) == 0 && w.status.joined.Load() { // the first assignment is passed on even if it is empty
 			return nil
 		}
 		return func() { w.onAssigned(added) }
@@ -248,7 +258,7 @@ func (a *assigner) conflictStall(err error) *Stall {
 		Cause:  "the processor cannot take over its partitions: " + err.Error(),
 		Remedy: "restart any processor that has not applied the published version; if the group keeps rebalancing, check the brokers",
 	}
-	if earlier := a.conflict.Load(); earlier != nil {
+	if earlier := a.conflict.Load(); earlier != nil { // the grace period counts from the first failure
 		s.Since = earlier.Since
 	}
 	return s
@@ -261,7 +271,7 @@ func CheckExclusive(ctx context.Context, admin *kafka.Admin, group, topic string
 	if err != nil {
 		return err
 	}
-	if !groups[group].Stable() {
+	if !groups[group].Stable() { // during a rebalance, the description may omit slots that members still hold
 		return errors.New("the group is rebalancing")
 	}
 	for _, m := range groups[group].Members {
@@ -284,7 +294,7 @@ func (a *assigner) partitions() (tps []record.TopicPartition) {
 	}
 	for topic, n := range a.p.partitionCounts() {
 		if a.p.served[topic].Retired != nil && a.listed != nil {
-			if _, exists := (*a.listed)[topic]; !exists {
+			if _, exists := (*a.listed)[topic]; !exists { // maintenance has deleted it
 				continue
 			}
 		}
@@ -339,7 +349,7 @@ func (a *assigner) listTopics(ctx context.Context) {
 		if topics, err := a.admin.Topics(ctx); err == nil {
 			a.existing.Store(&topics)
 		} else {
-			wait = heartbeatInterval
+			wait = heartbeatInterval // the first assignment waits for this list; see settle
 		}
 		if supervise.Sleep(ctx, wait) != nil {
 			return
@@ -353,7 +363,7 @@ func place(previous map[int32]int, tps []record.TopicPartition, workers int) map
 	numbers, next := make([][]int32, workers), map[int32]int{}
 	var added []int32
 	for _, tp := range tps {
-		if _, seen := next[tp.Partition]; seen {
+		if _, seen := next[tp.Partition]; seen { // the same number in another Concern, which goes to the same worker
 			continue
 		}
 		i, kept := previous[tp.Partition]
@@ -364,6 +374,7 @@ func place(previous map[int32]int, tps []record.TopicPartition, workers int) map
 			added = append(added, tp.Partition)
 		}
 	}
+	// Give the worker with the fewest numbers a new one, or else one from the worker with the most, until they are even.
 	for {
 		fewest, most := 0, 0
 		for i := range numbers {
@@ -376,9 +387,10 @@ func place(previous map[int32]int, tps []record.TopicPartition, workers int) map
 		}
 		from := &added
 		if len(added) == 0 {
-			if from = &numbers[most]; len(numbers[most])-len(numbers[fewest]) <= 1 {
+			if len(numbers[most])-len(numbers[fewest]) <= 1 {
 				return next
 			}
+			from = &numbers[most]
 		}
 		n := (*from)[0]
 		*from, numbers[fewest], next[n] = (*from)[1:], append(numbers[fewest], n), fewest

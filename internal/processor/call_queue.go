@@ -38,7 +38,7 @@ type queuedCall struct {
 func (q *callQueue) do(run func(waited bool)) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.running >= q.limit {
+	if q.running >= q.limit { // the goroutine of a running call takes it over; see next
 		now := time.Now()
 		if len(q.waiting) == 0 {
 			q.fullSince = now
@@ -65,7 +65,7 @@ func (q *callQueue) next() func(bool) {
 		return nil
 	}
 	run := q.waiting[0].run
-	q.waiting[0] = queuedCall{}
+	q.waiting[0] = queuedCall{} // or the slice would keep the call in memory
 	q.waiting = q.waiting[1:]
 	return run
 }

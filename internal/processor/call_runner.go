@@ -48,8 +48,8 @@ func (cr *callRunner) start(calls []*driver.Call) {
 		queue.do(func(waited bool) {
 			defer cr.wg.Done()
 			switch {
-			case ctx.Err() != nil:
-			case waited && cr.timeLeft(c) <= needed:
+			case ctx.Err() != nil: // the partition was given up while the call was queued; its next owner makes it
+			case waited && cr.timeLeft(c) <= needed: // a call that was never made needs no compensation
 				cr.report(ctx, &driver.CallResult{Call: c.Call, Err: queue.reject(), Unsent: true})
 			default:
 				cr.run(ctx, c)
@@ -95,7 +95,7 @@ func (cr *callRunner) scopeOf(tp record.TopicPartition) callScope {
 
 // timeLeft returns the time until a call must have ended.
 func (cr *callRunner) timeLeft(c *saga.Call) time.Duration {
-	if c.DeadlineMs == math.MaxInt64 {
+	if c.DeadlineMs == math.MaxInt64 { // a call without a deadline, such as a compensation; the subtraction would overflow
 		return math.MaxInt64
 	}
 	return time.UnixMilli(c.DeadlineMs).Sub(cr.member.cfg.Now())
@@ -115,6 +115,7 @@ const callGracePeriod = time.Second
 
 // run makes one call and sends at most one result to the worker.
 func (cr *callRunner) run(ctx context.Context, c *saga.Call) {
+	// The timer below and the handler can both have a result. A second one could be taken for that of the next try.
 	var once sync.Once
 	report := func(r *driver.CallResult) { once.Do(func() { cr.report(ctx, r) }) }
 	timeout := min(c.Command.External.Timeout, cr.timeLeft(c))
@@ -123,8 +124,9 @@ func (cr *callRunner) run(ctx context.Context, c *saga.Call) {
 		return
 	}
 	attrs := []any{"txn_id", c.Context.TxnID().String(), "concern", c.Context.Concern(), "key", c.Context.Key(), "command", c.Command.Name}
+	// A handler that ignores its context cannot be stopped, but its saga must not wait for it forever.
 	defer time.AfterFunc(timeout+callGracePeriod, func() {
-		if ctx.Err() == nil {
+		if ctx.Err() == nil { // otherwise the partition is gone, and nothing here will retry the call
 			cr.member.cfg.Logger.Error("an external call ignores the cancellation of its context; "+
 				"it may be retried while it is still running", attrs...)
 		}

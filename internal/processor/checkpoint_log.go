@@ -26,10 +26,12 @@ func placeClaims(ctx context.Context, stream kafka.Config, p *kafka.Producer, cl
 	}
 	offsets, sendErr := p.Deliver(ctx, records).Wait(ctx)
 	var g errgroup.Group
-	g.SetLimit(8)
+	g.SetLimit(8) // each epoch claim that has to read opens a Kafka client
 	for _, claim := range claims {
 		var acknowledged bool
 		claim.Offset, acknowledged = offsets[claim.State]
+		// The others may still have been acknowledged, so each is judged by its own offset. This one cannot be,
+		// although it may be in the log.
 		if !acknowledged {
 			claim.Err = fmt.Errorf("write checkpoint: %w", sendErr)
 			continue
@@ -70,7 +72,7 @@ func (c *Checkpoints) Update(ctx context.Context, stream kafka.Config, admin *ka
 	for _, tp := range states {
 		current[tp], read[tp] = c.current[tp], c.read[tp]
 		if ends[tp] < read[tp] { // the topic was recreated, or a former leader returned a stale offset
-			c.current, c.read = nil, nil
+			c.current, c.read = nil, nil // the next call reads everything again
 			return fmt.Errorf(
 				"%s[%d] ends at offset %d, but had reached %d earlier; the topic was recreated, or a broker returned a stale offset",
 				tp.Topic, tp.Partition, ends[tp], read[tp])
@@ -104,7 +106,10 @@ func (c *Checkpoints) Update(ctx context.Context, stream kafka.Config, admin *ka
 func (c *Checkpoints) JournalStarts() map[record.TopicPartition]int64 {
 	starts := map[record.TopicPartition]int64{}
 	for _, at := range c.current {
-		if from, known := starts[at.Journal]; at.Writer != 0 && (!known || at.From < from) {
+		if at.Writer == 0 { // the partition was released in order, and needs no journal
+			continue
+		}
+		if from, known := starts[at.Journal]; !known || at.From < from {
 			starts[at.Journal] = at.From
 		}
 	}

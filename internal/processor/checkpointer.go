@@ -72,7 +72,7 @@ func (p *Processor) stateOf(tp record.TopicPartition) record.TopicPartition {
 // renewOffsets makes the worker commit the group offsets of all its partitions, once per offsetRenewal.
 func (w *worker) renewOffsets() {
 	cp := w.checkpointer
-	if cp.lastRenewal.IsZero() {
+	if cp.lastRenewal.IsZero() { // the takeovers have just committed them
 		cp.lastRenewal = w.cfg.Now()
 	}
 	if w.cfg.Now().Sub(cp.lastRenewal) < offsetRenewal {
@@ -81,9 +81,10 @@ func (w *worker) renewOffsets() {
 	cp.lastRenewal = w.cfg.Now()
 	for _, tp := range w.member.ownedPartitions() {
 		if w.mayStart(tp) {
-			w.engine.CheckpointFailed(tp)
+			w.engine.CheckpointFailed(tp) // nothing has failed, but this is what forces a checkpoint of an idle partition
 			cp.dirty = true
 		} else {
+			// A paused or stopped partition is not in the engine, and gets no checkpoints.
 			w.restore(tp) // a takeover commits the offset
 		}
 	}
@@ -112,7 +113,7 @@ func (cp *checkpointer) begin(wanted, changed bool) bool {
 
 // started records that a batch has entered the commit pipeline.
 func (cp *checkpointer) started(checkpoint bool) {
-	cp.dirty = !checkpoint
+	cp.dirty = !checkpoint // an ordinary batch leaves progress that no checkpoint covers yet
 	if checkpoint {
 		cp.lastBatch = time.Now()
 	}
@@ -120,6 +121,8 @@ func (cp *checkpointer) started(checkpoint bool) {
 
 // startWrite starts to write the pending checkpoints, unless a write is in progress.
 func (cp *checkpointer) startWrite(e *engine.Engine) {
+	// One write at a time, so that an older group offset cannot overwrite a newer one. Meanwhile newer checkpoints
+	// replace the pending ones.
 	if last := cp.running; last != nil {
 		select {
 		case <-last.done:
@@ -153,12 +156,14 @@ func (cp *checkpointer) write(
 	ctx, cancel := context.WithTimeout(cp.member.base, checkpointTimeout)
 	defer cancel()
 	offsets, err := cp.member.bulk.Deliver(ctx, records).Wait(ctx)
-	if err != nil && cp.member.base.Err() == nil {
+	if err != nil && cp.member.base.Err() == nil { // a worker that is stopping has cancelled the write itself
 		cp.member.cfg.Logger.Warn("cannot write checkpoints; retrying. "+
 			"No commit is lost, but a takeover would replay more of the journal", "error", err)
 	}
 	positions := map[record.TopicPartition]kafka.Position{}
 	for tp, c := range checkpoints {
+		// Retention follows the group offset. If it were ahead of the checkpoint, input could be deleted that the next
+		// owner needs.
 		if _, ok := offsets[cp.member.p.stateOf(tp)]; ok {
 			positions[tp] = groupPosition(c)
 		}
@@ -203,6 +208,7 @@ func (cp *checkpointer) save(tp record.TopicPartition, c engine.Checkpoint) (off
 	ctx, cancel := context.WithTimeout(cp.member.base, checkpointTimeout)
 	defer cancel()
 	state := cp.member.p.stateOf(tp)
+	// The engine is halted meanwhile, so the record must not queue behind a flush.
 	offsets, err := cp.member.fast.Deliver(ctx, []record.Record{c.Record(state)}).Wait(ctx)
 	if err != nil {
 		cp.lastSaveFailure = time.Now()
@@ -225,8 +231,8 @@ func (cp *checkpointer) truncate(before map[record.TopicPartition]int64) {
 		defer cancel()
 		// After an error, the next snapshot tries again with a later offset. ErrDeleteDenied is not logged here,
 		// because the platform's maintenance task reports it.
-		if err := cp.member.admin.DeleteRecordsBefore(ctx, before); err != nil &&
-			!errors.Is(err, kafka.ErrDeleteDenied) && cp.member.base.Err() == nil {
+		err := cp.member.admin.DeleteRecordsBefore(ctx, before)
+		if err != nil && !errors.Is(err, kafka.ErrDeleteDenied) && cp.member.base.Err() == nil {
 			cp.member.cfg.Logger.Warn("cannot delete obsolete state records", "error", err)
 		}
 	})

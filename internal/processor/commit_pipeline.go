@@ -91,11 +91,11 @@ func (pl *commitPipeline) start(c *committer, b *engine.Batch) {
 	pl.commits.run(pl.member.base, func() {
 		defer pl.member.wg.Done()
 		r.err = c.commit(b)
-		if r.err != nil {
+		if r.err != nil { // their senders fall back to the log, where sequence numbers prevent a second run
 			failSubmissions(b, r.err)
 		}
 		ended := time.Now()
-		done <- r
+		done <- r // before the telemetry, which the next commit need not wait for
 		pl.recorder.finish(steps, began, ended, r.err)
 	})
 }
@@ -106,7 +106,7 @@ func (pl *commitPipeline) start(c *committer, b *engine.Batch) {
 func (pl *commitPipeline) acquire(ctx context.Context) error {
 	pl.mu.Lock()
 	defer pl.mu.Unlock()
-	if pl.committer.Load() != nil {
+	if pl.committer.Load() != nil { // the restore of another partition was first
 		return nil
 	}
 	owned := pl.member.ownedPartitions()
@@ -114,9 +114,12 @@ func (pl *commitPipeline) acquire(ctx context.Context) error {
 		return errors.New("cannot acquire a journal: the worker owns no partitions")
 	}
 	first := owned[0]
-	if i := slices.IndexFunc(owned, func(tp record.TopicPartition) bool { return pl.member.p.served[tp.Topic].Retired == nil }); i >= 0 {
+	// Retired partitions go away with their topics, and the worker's journal should not depend on one of them.
+	isCurrent := func(tp record.TopicPartition) bool { return pl.member.p.served[tp.Topic].Retired == nil }
+	if i := slices.IndexFunc(owned, isCurrent); i >= 0 {
 		first = owned[i]
 	}
+	// A worker that was frozen would append to the partition that its successor uses, and make it read a gap.
 	if err := pl.member.confirmMembership(); err != nil {
 		return err
 	}

@@ -161,6 +161,8 @@ func newCommitter(
 func (c *committer) close() {
 	c.stop(nil)
 	c.wg.Wait()
+	// The submissions of these batches are still open, and their senders would wait until they time out. Those in
+	// flushQueue have their responses.
 	for _, queue := range []chan *committedBatch{c.sendQueue, c.respondQueue} {
 		for len(queue) > 0 {
 			failSubmissions((<-queue).batch, c.failure())
@@ -172,11 +174,12 @@ func (c *committer) close() {
 // committed; after an error the outcome is unknown. Calls must not overlap.
 func (c *committer) commit(b *engine.Batch) error {
 	s := &committedBatch{batch: b}
-	if !b.IsEmpty() {
-		b.Offset = c.journal.Next()
+	if !b.IsEmpty() { // an empty batch still passes through the stages, for its report or its checkpoint
+		b.Offset = c.journal.Next() // lets a takeover recognize an old commit that the Kafka client has appended again
 		value := b.Marshal(c.buffer[:0])
-		s.bytes = min(int64(len(value)), maxUndeliveredBytes)
-		if c.capacity.Acquire(c.ctx, s.bytes) != nil {
+		s.bytes = min(int64(len(value)), maxUndeliveredBytes) // a share above the semaphore's size could never be acquired
+		// While the brokers take effects more slowly than commits, this blocks, and so bounds the memory.
+		if err := c.capacity.Acquire(c.ctx, s.bytes); err != nil {
 			return c.failure()
 		}
 		failpoint.Hit(failpoint.CommitBefore)
@@ -184,11 +187,12 @@ func (c *committer) commit(b *engine.Batch) error {
 			return cmp.Or(c.failure(), err) // a failed send cancels the append, and is the error to report
 		}
 		failpoint.Hit(failpoint.CommitAfter)
-		if cap(value) <= txnlimit.MaxRecordBytes {
+		if cap(value) <= txnlimit.MaxRecordBytes { // one huge batch must not pin its memory
 			c.buffer = value
 		}
 	}
 	s.from = c.journal.Next()
+	// Other workers get their confirmation at once. If it waited for our own messages, two workers could wait for each other.
 	for _, relayed := range b.TakeRelayed() {
 		submissionOf(relayed).finish(nil, nil)
 	}
@@ -200,6 +204,8 @@ func (c *committer) commit(b *engine.Batch) error {
 		c.checkpointBatches.Add(1)
 	}
 	s.relayed = c.relay.start(c.ctx, b.Messages)
+	// With no message outstanding, here or in an earlier batch, the responses have nothing to wait for. This saves two
+	// goroutine switches.
 	if len(b.Messages) == 0 && c.unacknowledged.Load() == 0 {
 		return c.respond(s)
 	}
@@ -221,7 +227,7 @@ func (c *committer) sendLoop() {
 			s.messages = c.fast.Deliver(c.ctx, c.relay.wait(s.relayed, s.batch.Messages))
 			select {
 			case c.respondQueue <- s:
-			case <-c.ctx.Done():
+			case <-c.ctx.Done(): // the batch is in neither queue, so close would miss it
 				failSubmissions(s.batch, c.failure())
 				return
 			}
@@ -237,15 +243,16 @@ func (c *committer) respondLoop() {
 	for {
 		select {
 		case s := <-c.respondQueue:
+			// A message may be missing, so no response may follow it. The takeover sends both again from the journal.
 			if _, err := s.messages.Wait(c.ctx); err != nil {
 				failSubmissions(s.batch, err)
 				c.fail(err)
 				return
 			}
-			if c.respond(s) != nil {
+			if err := c.respond(s); err != nil { // the committer has stopped
 				return
 			}
-			c.unacknowledged.Add(-1)
+			c.unacknowledged.Add(-1) // only now, or commit could release a later batch ahead of this one
 		case <-c.ctx.Done():
 			return
 		}
@@ -257,17 +264,18 @@ func (c *committer) respondLoop() {
 // are written with the flush. Later responses can overtake them, which is harmless: an edge matches them by id.
 func (c *committer) respond(s *committedBatch) error {
 	b := s.batch
-	if b.Report != nil {
+	if b.Report != nil { // like a response, it states that the markers so far are delivered
 		c.report(b.Report)
 	}
 	switch complete, certain := completeSubmissions(b); {
-	case !complete:
+	case !complete: // some edge has no call waiting here, and reads the response topic
 		setTimestamps(b.Responses)
 		s.responses = c.fast.Deliver(c.ctx, record.Aggregate(b.Responses))
-	case !certain:
+	case !certain: // they have probably arrived, so their copies need not hurry
 		setTimestamps(b.Responses)
 		s.copyResponses = true
 	}
+	// Waking flushLoop costs a goroutine switch, which is wasted on a batch that cannot end its pause.
 	quiet := !b.Checkpoint && b.Report == nil && s.bytes < quietBatchBytes
 	select {
 	case c.flushQueue <- s:
@@ -309,7 +317,10 @@ func (c *committer) gather(until time.Time, limit int64) (batches []*committedBa
 				if s.batch.Checkpoint || bytes >= limit {
 					return batches
 				}
-				expired = expired || s.batch.Report != nil && time.Until(until) < flushInterval
+				// The databases can use the changes once they have the report, so it ends the pause, unless that was
+				// extended.
+				reported := s.batch.Report != nil && time.Until(until) < flushInterval
+				expired = expired || reported
 			case <-c.ctx.Done():
 				return nil
 			}
@@ -329,7 +340,7 @@ func (c *committer) gather(until time.Time, limit int64) (batches []*committedBa
 
 // flushPause returns the pause after a flush that wrote batches to the given number of partitions.
 func flushPause(batches []*committedBatch, partitions int) time.Duration {
-	if partitions == 0 {
+	if partitions == 0 { // a flush without requests has cost nothing
 		return 0
 	}
 	responses := 0
@@ -369,14 +380,14 @@ func (c *committer) flushLoop() {
 			c.fail(err)
 			return
 		}
-		batches[len(batches)-1].last = last
+		batches[len(batches)-1].last = last // a checkpoint batch is always the last of its flush
 		pause := flushPause(batches, len(last))
 		var bytes int64
 		for _, s := range batches {
 			bytes += s.bytes
 			select {
 			case c.released <- s.batch.Release(): // the brokers have acknowledged its records, and its submissions are finished
-			default:
+			default: // the worker has enough spare memory
 			}
 		}
 		c.capacity.Release(bytes)
@@ -392,6 +403,7 @@ func (c *committer) flushLoop() {
 		c.mu.Unlock()
 		signal(c.wake)
 
+		// A flush that began late had nothing to send in the meantime. That time shortens the next pause.
 		credit := min(max(began.Sub(next), 0), maxFlushCredit)
 		next = began.Add(pause - credit)
 	}
@@ -409,7 +421,8 @@ func (c *committer) flush(batches []*committedBatch) (map[record.TopicPartition]
 			copies = append(copies, record.Aggregate(s.batch.Responses)...)
 		}
 	}
-	if cap(c.flushBuffer) < size || cap(c.flushBuffer) > max(16*size, minFlushBytes) {
+	tooLarge := cap(c.flushBuffer) > max(16*size, minFlushBytes) // a burst must not pin its memory
+	if cap(c.flushBuffer) < size || tooLarge {
 		c.flushBuffer = make([]byte, 0, size+size/2)
 	}
 	// Send the records grouped by partition, so that each gets one burst. A consumer refetches
@@ -428,6 +441,7 @@ func (c *committer) flush(batches []*committedBatch) (map[record.TopicPartition]
 		maps.Copy(more, last)
 		last = more
 	}
+	// After the next checkpoint nobody would send these responses again, so the batch is not delivered without them.
 	for _, s := range batches {
 		if s.responses == nil {
 			continue
@@ -450,7 +464,7 @@ func (c *committer) catchUpLoop() {
 		case <-c.ctx.Done():
 			return
 		}
-		if c.journal.Next() != last {
+		if c.journal.Next() != last { // a journal that commits moves past other writers' records by itself
 			continue
 		}
 		// An error needs no action. If the writer has been sealed, its next append fails.

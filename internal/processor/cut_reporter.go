@@ -63,6 +63,8 @@ func merged(older, newer *rkcyv1.CutReport) *rkcyv1.CutReport {
 	case newer == nil:
 		return older
 	case older.GetCloses() && !newer.GetCloses():
+		// Other workers answer this flag with barriers. If it were lost, their locked partitions would hold the
+		// databases back.
 		newer = proto.CloneOf(newer)
 		newer.Closes = true
 	}
@@ -80,11 +82,13 @@ func (r *cutReporter) run(ctx context.Context) {
 		case <-r.wake:
 		case <-retry:
 		}
+		// A report that has failed is never written after a newer one, but replaced by it.
 		r.mu.Lock()
 		report := merged(failed, r.queued)
 		r.queued = nil
 		r.mu.Unlock()
-		if failed, retry = nil, nil; report == nil {
+		failed, retry = nil, nil
+		if report == nil { // an earlier round has taken the report that caused this signal
 			continue
 		}
 		if _, err := r.write(ctx, report); err != nil && ctx.Err() == nil {
@@ -100,7 +104,8 @@ func (r *cutReporter) write(ctx context.Context, report *rkcyv1.CutReport) (int6
 	if err != nil {
 		return 0, err
 	}
-	r.observe(offset, report)
+	r.observe(offset, report) // without waiting to read it back
+	// The first report is that of a takeover. It puts the engine beyond all earlier reports, so those need not be read.
 	r.following.Do(func() { r.member.wg.Go(func() { r.follow(r.member.base, offset+1) }) })
 	return offset, nil
 }
@@ -128,7 +133,8 @@ func (r *cutReporter) follow(ctx context.Context, from int64) {
 		if err == nil {
 			err = reader.Follow(ctx, record.TopicPartition{Topic: r.member.cfg.CutTopic}, from, nil, func(rec record.Record) {
 				report := &rkcyv1.CutReport{}
-				if from = rec.Offset + 1; proto.Unmarshal(rec.Value, report) == nil {
+				from = rec.Offset + 1                          // where a retry resumes
+				if proto.Unmarshal(rec.Value, report) == nil { // any other record only takes up its offset
 					r.observe(rec.Offset, report)
 					signal(r.member.wake) // it may ask this worker to close a cut number
 				}

@@ -93,7 +93,7 @@ func (d *database) fill(in *engine.Input) {
 	for _, scan := range in.KeyScans {
 		delete(d.scans, scan)
 	}
-	for range len(d.offers) {
+	for range len(d.offers) { // only those that are queued now, so that a stream of reads cannot keep the worker here
 		in.Offers = append(in.Offers, <-d.offers)
 	}
 }
@@ -143,7 +143,7 @@ func (d *database) startLoads(e *engine.Engine) {
 // startScans starts the scans that an engine needs, and cancels those whose partitions are gone.
 func (d *database) startScans(e *engine.Engine) {
 	for scan, cancel := range d.scans {
-		if scan.Obsolete() {
+		if scan.Obsolete() { // the engine runs one scan of each kind, so a useless one would delay the next
 			cancel()
 		}
 	}
@@ -166,6 +166,8 @@ func (d *database) scan(ctx context.Context, scan *engine.KeyScan) bool {
 	cfg := &d.member.cfg
 	if scan.Concern != "" {
 		err := cfg.Tables.ScanInstanceKeys(ctx, scan.Concern, math.MaxInt64, scan.AddKeys)
+		// The deleted versions are read after the keys. An instance that is deleted in between is then in both, rather
+		// than in neither.
 		if err == nil {
 			scan.Deleted, err = cfg.Loader.LoadDeleted(ctx, scan.Concern)
 		}
@@ -178,7 +180,7 @@ func (d *database) scan(ctx context.Context, scan *engine.KeyScan) bool {
 	if err != nil {
 		cfg.Logger.Debug("cannot scan idempotency keys; retrying", "topic", scan.Partition.Topic,
 			"partition", scan.Partition.Partition, "error", err)
-		_ = supervise.Sleep(ctx, keyScanPause)
+		_ = supervise.Sleep(ctx, keyScanPause) // the engine paces the scans of tables, but would repeat this one at once
 	}
 	return err == nil
 }
@@ -245,12 +247,12 @@ func (d *database) pollAppliedOffsets(ctx context.Context) {
 		}
 		processOf := map[record.TopicPartition]record.TopicPartition{}
 		for _, tp := range d.member.ownedPartitions() {
-			if c := d.member.p.served[tp.Topic]; c.Retired == nil {
+			if c := d.member.p.served[tp.Topic]; c.Retired == nil { // a retired partition has no changes to evict
 				processOf[record.TopicPartition{Topic: c.Topics.Storage, Partition: tp.Partition}] = tp
 			}
 		}
 		positions, err := d.member.admin.GroupPositions(ctx, d.member.cfg.TargetGroup, slices.Collect(maps.Keys(processOf)))
-		if err != nil {
+		if err != nil { // the engine keeps its changes in memory for longer, which is safe
 			if ctx.Err() == nil {
 				d.member.cfg.Logger.Debug("cannot read applied offsets", "group", d.member.cfg.TargetGroup, "error", err)
 			}

@@ -108,7 +108,7 @@ func (p *Processor) Read(ctx context.Context, r Read) ([]Found, error) {
 	var misses []miss
 	counted, deadline := false, time.Now().Add(leaseWait)
 	for i, key := range r.Keys {
-		if err := txnlimit.CheckKey(key); err != nil {
+		if err := txnlimit.CheckKey(key); err != nil { // a bad key fails alone, so that the others are still read
 			found[i].Err = txn.Errorf(errcode.InvalidArgument, "%w", err)
 			continue
 		}
@@ -117,7 +117,7 @@ func (p *Processor) Read(ctx context.Context, r Read) ([]Found, error) {
 			return nil, err
 		}
 		at := p.views.get(record.TopicPartition{Topic: topic, Partition: partition})
-		if at == nil {
+		if at == nil { // another processor has it, or it is still being restored
 			found[i].Err = errNotOwner(r.Concern, key)
 			continue
 		}
@@ -130,9 +130,10 @@ func (p *Processor) Read(ctx context.Context, r Read) ([]Found, error) {
 		case err != nil:
 			found[i].Err = err
 		case lookup.Value != nil:
+			// Each result is checked against the lease only now, after its value has been read.
 			p.readHits.Add(1)
 			found[i] = at.result(ctx, deadline, r.Concern, key, lookup.Value)
-		case lookup.Absent:
+		case lookup.Absent: // the filter proves it, which saves the query
 			p.readHits.Add(1)
 			found[i] = at.result(ctx, deadline, r.Concern, key, &rkcyv1.Instance{})
 		default:
@@ -156,6 +157,7 @@ func (p *Processor) ReadsDirectly() []record.TopicPartition {
 // Serves reports whether the processor is configured for a Concern, whether or not it owns any of
 // its partitions.
 func (p *Processor) Serves(concern string) bool {
+	// A placeholder lacks the Concern's definition, and is not served.
 	return slices.ContainsFunc(p.cfg.Concerns, func(s Served) bool { return s.Definition.Name == concern && s.Placeholder == nil })
 }
 
@@ -167,6 +169,7 @@ func (s *servedView) await(ctx context.Context, key string, r Read) (cache.Resul
 			return lookup, errNotOwner(r.Concern, key)
 		}
 		if lookup.Uncertain {
+			// The edge handles NotOwner by reading through the log, which is ordered after any marker.
 			return lookup, txn.Errorf(errcode.Unavailable,
 				"%s %q is locked by a transaction that may belong to this session, so its cached value may be stale; "+
 					"read it through the log",
@@ -177,7 +180,7 @@ func (s *servedView) await(ctx context.Context, key string, r Read) (cache.Resul
 			return lookup, nil
 		}
 		select {
-		case <-lookup.Wait:
+		case <-lookup.Wait: // something has been committed, though not necessarily what we wait for
 		case <-ctx.Done():
 			code := errcode.DeadlineExceeded
 			if errors.Is(ctx.Err(), context.Canceled) {
@@ -196,7 +199,7 @@ func (s *servedView) await(ctx context.Context, key string, r Read) (cache.Resul
 func (s *servedView) result(ctx context.Context, deadline time.Time, concern, key string, value *rkcyv1.Instance) Found {
 	for read := time.Now(); ; {
 		covered, attempted := s.worker.member.lease.covers(read)
-		if s.view.Closed() {
+		if s.view.Closed() { // must be checked after the lease
 			return Found{Err: errNotOwner(concern, key)}
 		}
 		if covered {
@@ -215,7 +218,7 @@ func (s *servedView) result(ctx context.Context, deadline time.Time, concern, ke
 // loadError logs a failed database read under an error ID, and returns a redacted error with that
 // ID for clients.
 func loadError(logger *slog.Logger, concern string, instances int, err error) error {
-	if _, ok := errors.AsType[*txn.Error](err); !ok {
+	if _, ok := errors.AsType[*txn.Error](err); !ok { // an error without a code comes from the driver or the network
 		err = txn.Errorf(errcode.Unavailable, "the database is unavailable: %w", err)
 	}
 	redacted, id := protocol.Redact(err)
@@ -234,8 +237,10 @@ func (p *Processor) load(ctx context.Context, concern string, keys []string, del
 	if err == nil {
 		return engine.Rows{Instances: found, Deleted: deleted}
 	}
+	// One unreadable row must not fail the other instances of its load. That is possible only if every error names its row.
 	joined, ok := err.(interface{ Unwrap() []error }) //nolint:errorlint // only a top-level errors.Join has per-row errors
-	if !ok || found == nil || slices.ContainsFunc(joined.Unwrap(), func(err error) bool { return keyOf(err) == "" }) {
+	hasNoKey := func(err error) bool { return keyOf(err) == "" }
+	if !ok || found == nil || slices.ContainsFunc(joined.Unwrap(), hasNoKey) {
 		return engine.Rows{Err: loadError(p.cfg.Logger, concern, len(keys), err)}
 	}
 	rows := engine.Rows{Instances: found, Deleted: deleted, KeyErrs: map[string]error{}}
@@ -285,7 +290,9 @@ func (p *Processor) loadMisses(ctx context.Context, concern string, misses []mis
 		if value == nil {
 			value = &rkcyv1.Instance{}
 		}
+		// The worker may have lost the partition during the query, and its successor may have changes that the database lacks.
 		found[m.index] = m.source.result(ctx, deadline, concern, m.key, value)
+		// An absence is not cached, because another program may insert the row.
 		if found[m.index].Err == nil && value.GetVersion() > 0 {
 			m.source.worker.database.offer(engine.Offer{View: m.source.view, Key: m.key, Instance: value, Version: m.version})
 		}
@@ -301,6 +308,6 @@ func errNotOwner(concern, key string) *txn.Error {
 func (w *worker) serveDirect(tp record.TopicPartition) {
 	if view := w.engine.View(tp); view != nil {
 		w.p.views.open(tp, &servedView{view: view, worker: w})
-		signal(w.p.preloader.wake)
+		signal(w.p.preloader.wake) // the partition may have a new cache to fill
 	}
 }

@@ -19,7 +19,7 @@ func (g *goroutines) run(ctx context.Context, f func()) {
 	g.once.Do(func() { g.idle = make(chan func()) })
 	select {
 	case g.idle <- f:
-	default:
+	default: // no goroutine is idle
 		go g.serve(ctx, f)
 	}
 }

@@ -53,6 +53,7 @@ func (l *lease) currentAssignment() uint64 {
 func (l *lease) renew(assignment uint64, until time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	// A renewal that was in flight during a revocation must not revive the lease that the revocation has ended.
 	if l.assignment == assignment && until.After(l.until) {
 		l.until = until
 	}
@@ -105,6 +106,7 @@ func (p *Processor) leasePartition(owned []record.TopicPartition) (record.TopicP
 // because hosted brokers charge for requests.
 func (m *member) keepLease(ctx context.Context) {
 	for ctx.Err() == nil {
+		// Both are read before the request. A successor's wait cannot start earlier, and a revocation meanwhile voids the result.
 		assignment, sent := m.lease.currentAssignment(), time.Now()
 		var until time.Time
 		if _, owned := m.p.leasePartition(m.ownedPartitions()); owned {
@@ -114,9 +116,9 @@ func (m *member) keepLease(ctx context.Context) {
 				m.cfg.Logger.Debug("cannot renew the lease for direct reads", "error", err)
 			}
 		}
-		m.lease.renew(assignment, until)
+		m.lease.renew(assignment, until) // even after a failure, which wakes the reads that wait
 		interval := loadReportInterval
-		if m.lease.inUse() {
+		if m.lease.inUse() { // renew before the expiry, so that reads need not wait
 			interval = min(interval, m.cfg.Lease/2)
 		}
 		select {

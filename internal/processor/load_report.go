@@ -43,13 +43,14 @@ type loadMeter struct {
 
 // measure adds a sample, and returns the load since the oldest one. It returns nil for the first sample.
 func (m *loadMeter) measure(now loadSample, visited *sketch.HotKeys) *adminv1.WorkerLoad {
+	// Keep one sample that is at least loadWindow old, so that the report spans the whole window.
 	for len(m.samples) > 1 && now.at.Sub(m.samples[1].at) >= loadWindow {
 		m.samples = m.samples[1:]
 	}
 	m.samples = append(m.samples, now)
 	first := m.samples[0]
 	seconds := now.at.Sub(first.at).Seconds()
-	if now.at.Sub(m.decayed) >= loadWindow/2 {
+	if now.at.Sub(m.decayed) >= loadWindow/2 { // so that an instance that has cooled down stops being reported
 		visited.Decay()
 		m.decayed = now.at
 	}
@@ -66,7 +67,9 @@ func (m *loadMeter) measure(now loadSample, visited *sketch.HotKeys) *adminv1.Wo
 	}
 	visits := float64(to.Visits - from.Visits)
 	for _, e := range visited.Top(maxHotInstances) {
-		if share := float64(e.Count) / float64(visited.Total()); share >= minHotShare && e.Count >= minHotVisits && visits > 0 {
+		share := float64(e.Count) / float64(visited.Total())
+		isHot := share >= minHotShare && e.Count >= minHotVisits
+		if isHot && visits > 0 { // the sketch remembers for longer than the window
 			load.Hottest = append(load.Hottest, &adminv1.HotInstance{
 				Concern: e.Key.Space, Key: clipKey(e.Key.Name), VisitsPerSecond: share * visits / seconds,
 			})

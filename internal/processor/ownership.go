@@ -50,14 +50,15 @@ func (w *worker) restart() {
 		<-w.pipeline.inFlight // discard the result; the restore learns it from the journal
 		w.pipeline.inFlight = nil
 	}
-	decline(w.engine.Discard())
+	decline(w.engine.Discard()) // their senders fall back to the log
+	// External calls that were running have not crashed this process, and the next owner must not think so.
 	w.savePoisonCandidates()
 	w.releaseJournal()
 	tps := w.member.ownedPartitions()
 	w.stopFetching(tps...)
-	w.status.pastStats = w.status.pastStats.Add(w.engine.Status().Stats)
+	w.status.pastStats = w.status.pastStats.Add(w.engine.Status().Stats) // the counters of a process must not go back
 	w.recorder.drop()
-	w.poller.stale = true
+	w.poller.stale = true // the new engine resumes at the checkpoint, so the records of a poll in progress would skip input
 	w.engine = w.newEngine()
 	for _, tp := range tps {
 		w.restore(tp)
@@ -76,6 +77,7 @@ func (w *worker) stopFetching(tps ...record.TopicPartition) {
 // closes the committer.
 func (w *worker) releaseJournal() {
 	w.checkpointer.wait(w.engine)
+	// The pending checkpoints name the journal that is being given up.
 	clear(w.checkpointer.pending)
 	w.pipeline.release()
 }
@@ -96,6 +98,7 @@ func (w *worker) onAssigned(tps []record.TopicPartition) {
 // already processed. lost is set if the group may already have reassigned the partitions.
 func (w *worker) onRevoked(tps []record.TopicPartition, lost bool) {
 	w.cfg.Logger.Info("partitions revoked", "partitions", len(tps), "lost", lost)
+	// Direct reads stop first. Once this function returns, another processor can own the partitions and change them.
 	w.member.lease.end()
 	w.p.views.close(tps...)
 	for _, tp := range tps {
@@ -105,12 +108,13 @@ func (w *worker) onRevoked(tps []record.TopicPartition, lost bool) {
 	w.stopFetching(tps...)
 	w.release(tps)
 	for _, tp := range tps {
-		delete(w.stopped, tp)
+		delete(w.stopped, tp) // the next owner starts from the log, which the violation has not reached
 		w.stalls.clear(tp, health.InvariantViolated)
 	}
 	switch c := w.pipeline.committer.Load(); {
-	case c == nil:
+	case c == nil: // the worker has no journal yet, or has lost it during the release
 	case remaining == 0:
+		// No checkpoint refers to the journal any more, so maintenance may trim it.
 		w.releaseJournal()
 	case slices.ContainsFunc(tps, func(tp record.TopicPartition) bool { return w.p.journalOf(tp) == c.journal.Partition() }):
 		w.changeJournal() // the next owner may choose the same partition of the journal topic
@@ -120,7 +124,9 @@ func (w *worker) onRevoked(tps []record.TopicPartition, lost bool) {
 // changeJournal moves the worker to the journal of a partition that it still owns. Each of its
 // partitions begins a new epoch.
 func (w *worker) changeJournal() {
-	if !w.drain() {
+	// The new epochs will not refer to the old journal, so all its effects must have been delivered.
+	drained := w.drain()
+	if !drained { // the worker has restarted, and acquires another journal anyway, or is stopping
 		return
 	}
 	w.releaseJournal()
@@ -131,6 +137,7 @@ func (w *worker) changeJournal() {
 	claims := w.engine.JournalClaims(w.pipeline.committer.Load().position())
 	placeClaims(w.member.base, w.cfg.Stream, w.member.fast, claims)
 	for _, claim := range claims {
+		// The failed epoch claim may be in the log all the same, so we cannot tell which journal the next owner would seal.
 		if claim.Err != nil {
 			w.restartAfterFailure(claim.Err)
 			return
@@ -147,10 +154,12 @@ func (w *worker) release(tps []record.TopicPartition) (reported bool) {
 	for _, tp := range tps {
 		w.calls.stop(tp)
 	}
-	if w.drain() {
+	// A final checkpoint says that the journal is not needed. If effects were still undelivered, that would lose them.
+	drained := w.drain()
+	if drained {
 		w.checkpointer.write(w.engine.FinalCheckpoints(tps))
 		if report := w.engine.ReleaseReport(tps); report != nil {
-			ctx, cancel := context.WithTimeout(w.member.base, checkpointTimeout)
+			ctx, cancel := context.WithTimeout(w.member.base, checkpointTimeout) // a rebalance waits for this
 			_, err := w.reporter.write(ctx, report)
 			cancel()
 			reported = err == nil
@@ -158,7 +167,7 @@ func (w *worker) release(tps []record.TopicPartition) (reported bool) {
 	}
 	decline(w.engine.Drop(tps...))
 	for _, tp := range tps {
-		delete(w.checkpointer.pending, tp)
+		delete(w.checkpointer.pending, tp) // a late write would overwrite the next owner's group offset
 	}
 	return reported
 }
@@ -183,6 +192,7 @@ func (w *worker) mayStart(tp record.TopicPartition) bool { return !w.isPaused(tp
 // starts the partitions whose claim wins. No commit may be in flight.
 func (w *worker) adopt() {
 	var ready []restoredPartition
+	// An epoch claim names the worker's journal. Without one, the results wait until a restore has acquired it.
 	for w.pipeline.committer.Load() != nil && len(w.restorer.results) > 0 {
 		if r := <-w.restorer.results; r.ctx.Err() == nil { // skip the result if the partition was revoked or its restore was restarted
 			ready = append(ready, r)
@@ -204,6 +214,8 @@ func (w *worker) adopt() {
 		w.restorer.cancel(tp)
 		err := claim.Err
 		if err == nil && !w.mayStart(tp) {
+			// Its epoch claim names no journal, and was reported as a release. That is all that a paused or stopped
+			// partition needs.
 			continue
 		}
 		if err == nil {
@@ -211,6 +223,7 @@ func (w *worker) adopt() {
 			w.fetched[tp] = claim.First.Next
 			err = w.member.input.Start(tp, claim.First.Next)
 		}
+		// An epoch claim whose outcome is unknown may have begun an epoch, so the restore has to read the checkpoint again.
 		if err != nil {
 			w.cfg.Logger.Warn("cannot start partition; restoring it again", "topic", tp.Topic, "partition", tp.Partition, "error", err)
 			decline(w.engine.Drop(tp))
@@ -219,6 +232,7 @@ func (w *worker) adopt() {
 		}
 		w.serveDirect(tp)
 	}
+	// With no restore left, nothing will ask for these again, and they would only grow.
 	if len(w.restorer.running) == 0 {
 		w.restorer.tails.forget()
 		clear(w.pipeline.ownWriters)
@@ -232,11 +246,14 @@ func (w *worker) claimEpochs(ready []restoredPartition, position engine.JournalP
 	claims := make([]*engine.EpochClaim, len(ready))
 	offsets := map[record.TopicPartition]kafka.Position{}
 	for i, r := range ready {
-		if last := r.checkpoint.Writer; last != 0 && last != position.Writer && !w.pipeline.ownWriters[last] {
+		// A checkpoint that names a journal was not final. Unless that journal is our own, its writer has died.
+		last := r.checkpoint.Writer
+		own := last == position.Writer || w.pipeline.ownWriters[last]
+		if last != 0 && !own {
 			r.checkpoint.Crashes++
 		}
 		journal := position
-		if !w.mayStart(r.partition) {
+		if !w.mayStart(r.partition) { // it will commit nothing, so its checkpoint must not keep the journal from being trimmed
 			journal = engine.JournalPosition{}
 		}
 		claims[i] = r.restorer.EpochClaim(r.checkpoint.Successor(journal))
@@ -254,6 +271,8 @@ func (w *worker) claimEpochs(ready []restoredPartition, position engine.JournalP
 	}
 	placeClaims(w.member.base, w.cfg.Stream, w.member.fast, claims)
 	won := slices.DeleteFunc(slices.Clone(claims), func(claim *engine.EpochClaim) bool { return claim.Err != nil })
+	// The report's offset becomes the first cut number. A partition that started without it could add changes to a cut
+	// that databases have applied.
 	if report := engine.TakeoverReport(won); report != nil {
 		report.TimeMs = w.cfg.Now().UnixMilli()
 		offset, err := w.reporter.write(w.member.base, report)
@@ -306,9 +325,13 @@ func (w *worker) retainedPosition() (engine.JournalPosition, error) {
 // loss.
 func (w *worker) checkFetched(records []record.Record) error {
 	for len(records) > 0 {
+		// Find the first run of records of one partition without a gap. Those of an aggregated record share an offset.
 		first, n := &records[0], 1
-		for n < len(records) && records[n].Partition == first.Partition && records[n].Topic == first.Topic &&
-			records[n].Offset <= records[n-1].Offset+1 {
+		continues := func(i int) bool {
+			samePartition := records[i].Partition == first.Partition && records[i].Topic == first.Topic
+			return samePartition && records[i].Offset <= records[i-1].Offset+1
+		}
+		for n < len(records) && continues(n) {
 			n++
 		}
 		tp := record.TopicPartition{Topic: first.Topic, Partition: first.Partition}

@@ -71,7 +71,7 @@ func (w *worker) isPaused(tp record.TopicPartition) bool {
 // process topic, and its locks and timers remain in the log.
 func (w *worker) applyPauses() {
 	next := w.cfg.Pauses()
-	if next == w.paused {
+	if next == w.paused { // a set is immutable, so any change makes a new one
 		return
 	}
 	before := w.paused
@@ -82,7 +82,8 @@ func (w *worker) applyPauses() {
 		case is && !was:
 			w.stopFetching(tp)
 			w.restorer.cancel(tp)
-			if !w.release([]record.TopicPartition{tp}) {
+			reported := w.release([]record.TopicPartition{tp})
+			if !reported { // the databases wait for some report on the partition, and a takeover writes one
 				w.restore(tp)
 			}
 			w.cfg.Logger.Info("partition paused", "topic", tp.Topic, "partition", tp.Partition)

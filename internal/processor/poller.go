@@ -91,9 +91,9 @@ func (p *poller) interrupt() {
 
 // take completes a request and returns its records, or none if they are stale.
 func (p *poller) take(got pollResult) ([]record.Record, error) {
-	p.interrupt()
+	p.interrupt() // releases the context of a long poll
 	p.busy, p.lagging = false, got.more
-	if p.stale {
+	if p.stale { // they were fetched for the previous engine; its successor fetches them again from its checkpoint
 		return nil, got.err
 	}
 	return got.records, got.err

@@ -73,6 +73,7 @@ func (pl *preloader) run(ctx context.Context) {
 		var next <-chan time.Time
 		switch {
 		case unfinished:
+			// The share stops growing at the size of the cache, which also keeps it from overflowing.
 			share = min(4*share, max(pl.p.cfg.CacheBytes, share))
 			next = time.After(0)
 		case failure != nil:
@@ -83,6 +84,7 @@ func (pl *preloader) run(ctx context.Context) {
 			}
 			next = time.After(pause)
 		default:
+			// Every cache is complete or full. Look again later, because a cache can ask for more.
 			backoff.Reset()
 			rest := refillInterval
 			if refilling {
@@ -105,6 +107,7 @@ func (pl *preloader) run(ctx context.Context) {
 func (pl *preloader) round(ctx context.Context, share int64) (unfinished bool, failure error) {
 	for _, c := range pl.p.cfg.Concerns {
 		err := pl.preload(ctx, c, share)
+		// A Concern that fails does not keep the others from being preloaded.
 		if errors.Is(err, errShareUsed) {
 			unfinished = true
 		} else if err != nil {
@@ -131,7 +134,7 @@ func (pl *preloader) needed(c Served) map[record.TopicPartition]*cache.View {
 	for i := range c.Partitions {
 		tp := record.TopicPartition{Topic: c.Topics.Process, Partition: i}
 		var view *cache.View
-		if at := pl.p.views.get(tp); at != nil {
+		if at := pl.p.views.get(tp); at != nil { // the processor owns it; otherwise it may have a standby's copy
 			view = at.view
 		} else {
 			view = pl.p.standby.view(tp)
@@ -146,6 +149,7 @@ func (pl *preloader) needed(c Served) map[record.TopicPartition]*cache.View {
 // preload scans the keys of a Concern, and loads the missing instances of the partitions that need it. It returns
 // errShareUsed after about share bytes. The next scan starts over, and passes the cached instances without a load.
 func (pl *preloader) preload(ctx context.Context, c Served, share int64) error {
+	// The first query is small, because nothing is known yet about the size of the rows.
 	pl.open, pl.rows, pl.share = pl.needed(c), 8, share
 	pl.wasted = 0
 	if len(pl.open) == 0 {
@@ -162,6 +166,7 @@ func (pl *preloader) preload(ctx context.Context, c Served, share int64) error {
 			}
 			batch := keys[:min(pl.rows, len(keys))]
 			keys = keys[len(batch):]
+			// Each pass reads again only the rows that the last one has had rejected.
 			for range preloadAttempts {
 				var err error
 				if batch, err = pl.load(ctx, name, batch); err != nil {
@@ -180,6 +185,7 @@ func (pl *preloader) preload(ctx context.Context, c Served, share int64) error {
 	if err != nil && !errors.Is(err, errNothingOpen) {
 		return err
 	}
+	// The scan has ended, or was given up as hopeless. Either way, repeating it at once would not help.
 	for _, view := range pl.open {
 		view.SetPreloaded(true)
 	}
@@ -195,10 +201,14 @@ func (pl *preloader) load(ctx context.Context, concern string, keys []string) (r
 	for _, key := range keys {
 		topic, partition, err := pl.p.cfg.Router.Route(concern, key)
 		tp := record.TopicPartition{Topic: topic, Partition: partition}
-		if view := pl.open[tp]; err == nil && view != nil {
-			if found := view.Lookup(key, false, nil); found.Value == nil {
-				offers[tp], missing = append(offers[tp], engine.Offer{View: view, Key: key, Version: found.Version}), append(missing, key)
-			}
+		view := pl.open[tp]
+		if err != nil || view == nil { // another processor's key, or one of a cache that is full
+			continue
+		}
+		// The view's version is taken before the read, so that the cache can tell whether the row may be stale.
+		if found := view.Lookup(key, false, nil); found.Value == nil {
+			offers[tp] = append(offers[tp], engine.Offer{View: view, Key: key, Version: found.Version})
+			missing = append(missing, key)
 		}
 	}
 	if len(missing) == 0 {
@@ -214,7 +224,7 @@ func (pl *preloader) load(ctx context.Context, concern string, keys []string) (r
 	if err != nil && rows == nil { // unreadable rows are reported when a transaction needs them
 		return nil, err
 	}
-	size := 1
+	size := 1 // not 0, because it is a divisor below
 	for key, row := range rows {
 		size += int(cache.SizeOf(key, row))
 	}
@@ -222,13 +232,16 @@ func (pl *preloader) load(ctx context.Context, concern string, keys []string) (r
 	if time.Since(began) < timeout/3 {
 		pl.rows *= 2
 	}
+	// At the size of these rows, the next query should return about preloadBytes.
 	pl.rows = max(min(len(missing)*preloadBytes/size, pl.rows, maxPreloadRows), 1)
 	for tp, some := range offers {
 		for i := range some {
 			some[i].Instance = rows[some[i].Key]
 		}
+		// A key has no row if it was deleted since the scan, or if its row is unreadable.
 		some = slices.DeleteFunc(some, func(o engine.Offer) bool { return o.Instance == nil })
-		if !pl.offer(tp, some) {
+		wantsMore := pl.offer(tp, some)
+		if !wantsMore {
 			delete(pl.open, tp)
 			continue
 		}
@@ -250,10 +263,11 @@ func (pl *preloader) load(ctx context.Context, concern string, keys []string) (r
 func (pl *preloader) offer(tp record.TopicPartition, offers []engine.Offer) bool {
 	view := pl.open[tp]
 	found, full := pl.p.standby.preload(tp, view, offers)
+	// The standby's copy keeps its view when it is taken over, so the rows are still valid for the worker that has it now.
 	if at := pl.p.views.get(tp); !found && at != nil && at.view == view {
 		at.worker.call(func() { found, full = !view.Closed(), at.worker.engine.Preload(view, offers) })
 	}
-	if found && full {
+	if found && full { // scanning again would find no more room
 		view.SetPreloaded(true)
 	}
 	return found && !full

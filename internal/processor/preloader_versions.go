@@ -2,7 +2,6 @@ package processor
 
 import (
 	"context"
-	"maps"
 	"slices"
 	"sync"
 
@@ -39,7 +38,12 @@ func (pl *preloader) supervise(ctx context.Context) {
 			}
 		}
 		last = tableVersions
-		maps.DeleteFunc(outdated, func(tp record.TopicPartition, _ bool) bool { return pl.drop(tp) })
+		for tp := range outdated {
+			found := pl.drop(tp)
+			if found {
+				delete(outdated, tp)
+			}
+		}
 	}
 }
 

@@ -380,6 +380,7 @@ func (p *Processor) Run(ctx context.Context) error {
 		defer close(polled)
 		return a.run(ctx)
 	})
+	// The group must not be closed while it is being polled.
 	<-polled
 	return errors.Join(a.close(), g.Wait())
 }
@@ -392,7 +393,7 @@ func (p *Processor) Ready() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, w := range p.workers {
-		if s := w.status.snapshot.Load(); s == nil || s.Restoring > 0 {
+		if s := w.status.snapshot.Load(); s == nil || s.Restoring > 0 { // a worker has no snapshot until it has run once
 			return false
 		}
 	}

@@ -54,8 +54,16 @@ func (r *relay) start(ctx context.Context, messages []record.Record) *relayCall 
 	var local, remote destination
 	for i, m := range messages {
 		to := &local
-		switch at := p.views.get(record.TopicPartition{Topic: m.Topic, Partition: m.Partition}); {
-		case p.served[m.Topic] == nil, !isMessage(&m), at == nil && p.cfg.Relay == nil, at != nil && at.worker == r.from:
+		at := p.views.get(record.TopicPartition{Topic: m.Topic, Partition: m.Partition})
+		switch {
+		case p.served[m.Topic] == nil, !isMessage(&m):
+			// A dead letter, a forwarded request, or a message for a Concern that this processor does not serve.
+			continue
+		case at != nil && at.worker == r.from:
+			// The engine has chosen the log for its own partition, for example for a barrier or because its batch
+			// was full.
+			continue
+		case at == nil && p.cfg.Relay == nil:
 			continue
 		case at == nil:
 			to = &remote
@@ -70,6 +78,7 @@ func (r *relay) start(ctx context.Context, messages []record.Record) *relayCall 
 	r.calls.run(ctx, func() {
 		defer r.from.member.wg.Done()
 		defer close(call.done)
+		// The call may outlast the wait for it. A late result is ignored, and the receiver drops the copy from the log.
 		ctx, cancel := context.WithTimeout(ctx, relayTimeout)
 		defer cancel()
 		var wg sync.WaitGroup
@@ -94,7 +103,11 @@ func (r *relay) start(ctx context.Context, messages []record.Record) *relayCall 
 // wait returns the messages that their receivers have not committed, in their original order. call is the result of
 // start for those messages.
 func (r *relay) wait(call *relayCall, messages []record.Record) (rest []record.Record) {
-	if call == nil || !r.await(call) {
+	if call == nil {
+		return messages
+	}
+	ended := r.await(call)
+	if !ended { // call.committed is still being written, so all messages count as unconfirmed
 		return messages
 	}
 	for i, m := range messages {
@@ -107,6 +120,7 @@ func (r *relay) wait(call *relayCall, messages []record.Record) (rest []record.R
 
 // await reports whether call ends before its deadline, and before a pause.
 func (r *relay) await(call *relayCall) bool {
+	// A call that has ended counts, even if its deadline has passed since or a pause has begun.
 	select {
 	case <-call.done:
 		return true
@@ -119,8 +133,8 @@ func (r *relay) await(call *relayCall) bool {
 		case <-call.done:
 			return true
 		case <-timer.C:
-			r.pause()
-		case <-r.paused:
+			r.pause() // which also ends this loop
+		case <-r.paused: // the signal may be left over from an earlier pause, so the loop checks again
 		}
 	}
 	return false

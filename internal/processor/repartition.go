@@ -47,9 +47,9 @@ func Recover(
 		map[record.TopicPartition]kafka.Position{}
 	for i, tp := range partitions {
 		c, read := checkpoints.current[states[i]], checkpoints.read[states[i]]
-		if c.Writer != 0 {
+		if c.Writer != 0 { // its owner has not released it in order, so its journal may have later commits
 			recovered := tails[c.TailStart()]
-			if recovered == nil {
+			if recovered == nil { // partitions of one worker usually share their tail, which is then sent only once
 				recovered = &recoveredTail{tail: engine.NewTail(c.From)}
 				recovered.last, err = replayJournal(ctx, recovered.tail, stream, producer, c)
 				if err != nil {
@@ -64,6 +64,7 @@ func Recover(
 		if err := c.CheckRetained(tp, lows[tp], max(ends[tp], c.Next), read+ends[storages[i]] > 0); err != nil {
 			return nil, err
 		}
+		// The epoch claim names no journal, because nothing will be committed in its epoch. It only fences the former owner.
 		claims[i], offsets[tp] = &engine.EpochClaim{
 			Partition: tp, State: states[i], First: c.Successor(engine.JournalPosition{}), ReadOffset: read,
 		}, groupPosition(c)

@@ -86,14 +86,15 @@ func (rs *restorer) start(tp record.TopicPartition) {
 				case <-ctx.Done():
 				}
 				return
-			case ctx.Err() != nil:
+			case ctx.Err() != nil: // the partition was revoked, or another restore has replaced this one
 				return
-			case warm != nil && (warm.Err() != nil || errors.Is(err, errFarBehind) || txn.CodeOf(err) == errcode.DataLoss):
+			case warm != nil && mayBlameCopy(warm, err):
 				// Only a takeover without the copy can tell whether the copy or the log is at fault.
 				rs.member.p.standby.discard(tp, err)
 				warm = nil
 				continue
 			}
+			// Even data loss is retried, because the brokers that have the records may come back.
 			rs.stalls.set(restoreCondition(tp, err), time.Now())
 			rs.member.cfg.Logger.Warn("restore failed; retrying", "topic", tp.Topic, "partition", tp.Partition, "error", err)
 			if backoff.Wait(ctx) != nil {
@@ -101,6 +102,11 @@ func (rs *restorer) start(tp record.TopicPartition) {
 			}
 		}
 	}()
+}
+
+// mayBlameCopy reports whether a takeover that has failed with err could succeed without the standby's copy.
+func mayBlameCopy(warm *engine.WarmCopy, err error) bool {
+	return warm.Err() != nil || errors.Is(err, errFarBehind) || txn.CodeOf(err) == errcode.DataLoss
 }
 
 // indexCloseWait limits the time for which a takeover waits until the indexes that the program lacks are closed.
@@ -144,7 +150,7 @@ func (rs *restorer) takeOver(
 	}
 	defer rs.member.wg.Go(reader.Close) // closing a client can take 100 ms
 	logs := []record.TopicPartition{tp, state}
-	if served.Retired == nil {
+	if served.Retired == nil { // a retired partition only forwards its input, so it needs neither its changes nor its state
 		logs = append(logs, changes)
 	}
 	var ends map[record.TopicPartition]int64
@@ -162,22 +168,27 @@ func (rs *restorer) takeOver(
 		return nil, engine.Checkpoint{}, fmt.Errorf("read the state partition: %w", err)
 	}
 	c := r.Checkpoint()
+	// This precedes the seal, so that a processor with old topics disturbs nothing.
 	if err := rs.checkGenerations(ctx, c); err != nil {
 		return nil, c, err
 	}
+	// The repartitioning has copied the records before that offset. They must not be forwarded as well.
 	if old := served.Retired; old != nil && int(tp.Partition) < len(old.Ends) {
 		c.Next = max(c.Next, old.Ends[tp.Partition])
 	}
-	if c.Writer != 0 {
+	if c.Writer != 0 { // the previous owner has not released it in order, so its journal may have later commits
 		recovered, err := rs.tails.read(ctx, rs, c)
 		if err != nil {
 			return nil, c, fmt.Errorf("replay the journal of the previous owner: %w", err)
 		}
 		c = c.Follow(tp, changes, recovered.tail, recovered.last)
+		// The replay has just written the journal's state records, which the first read could not have.
 		if err := readState(); err != nil {
 			return nil, c, fmt.Errorf("read the state partition: %w", err)
 		}
 	}
+	// Our position is in the journal of an owner that has been replaced meanwhile. The next attempt starts from the new
+	// checkpoint.
 	if r.Checkpoint().Epoch != c.Epoch {
 		return nil, c, fmt.Errorf("another worker has taken over the partition and begun epoch %d", r.Checkpoint().Epoch)
 	}
@@ -186,6 +197,7 @@ func (rs *restorer) takeOver(
 		err = c.CheckRetained(tp, lows[tp], ends[tp], ends[state]+ends[changes] > 0)
 	}
 	if err == nil && served.Retired == nil {
+		// A missing state record could be a lock, whose committed write would then be lost.
 		err = r.CheckState(ends[state])
 	}
 	if err == nil {
@@ -231,7 +243,7 @@ func (m *member) appliedOffsets(ctx context.Context, tps []record.TopicPartition
 	var unknown []record.TopicPartition
 	for i, tp := range tps {
 		switch at := positions[logs[i]]; {
-		case at.IsGenuine():
+		case at.IsGenuine(): // not set by a tool, which could have moved it past changes that the database lacks
 			m.cfg.Loader.Require(at.CutNumber())
 			applied[tp] = at.AppliedOffset()
 		case position != nil:
@@ -301,7 +313,7 @@ func (rs *restorer) readChanges(
 	tp, feed record.TopicPartition, end int64,
 ) (err error) {
 	var applied record.AppliedOffset
-	if end > 0 {
+	if end > 0 { // an empty partition has no applied offset to wait for
 		if applied, err = rs.appliedOffset(ctx, tp, feed); err != nil {
 			return fmt.Errorf("read the applied offset: %w", err)
 		}
@@ -347,6 +359,7 @@ func (rs *restorer) catchUp(
 	ctx context.Context, reader *kafka.Reader, warm *engine.WarmCopy, c engine.Checkpoint, tp record.TopicPartition, end int64,
 ) error {
 	changes := rs.member.p.storageOf(tp)
+	// A copy that is far behind the log is still the best start, unless the database is far ahead of it too.
 	if _, next := warm.Offsets(); end-next > maxWarmLag {
 		if applied, err := rs.appliedOffset(ctx, tp, changes); err == nil && applied.Next-next > maxWarmLag {
 			return errFarBehind

@@ -143,6 +143,7 @@ func (f *commitFailures) add(err error, now time.Time) {
 
 // conditions returns a condition for each owned partition while commits keep failing.
 func (f *commitFailures) conditions(owned []record.TopicPartition, restoring bool, now time.Time) (out []engine.Condition) {
+	// Each failure is followed by a restore, so only the time after the restores shows that commits work again.
 	if restoring {
 		f.restoring = now
 	} else if now.Sub(f.restoring) >= failedCommitsReset {
@@ -171,6 +172,7 @@ func (w *worker) observeConditions(now time.Time) {
 // any goroutine.
 func (w *worker) currentStalls(now time.Time) (out []Stall) {
 	owned, conditions := w.member.ownedPartitions(), w.stalls.lasting(now)
+	// A blocked worker cannot record a condition itself, so the watchdog is asked here.
 	if h, since, ok := w.watchdog.blockedHandler(); ok {
 		for _, tp := range owned {
 			conditions = append(conditions, observedCondition{since: since, Condition: engine.Condition{
@@ -182,7 +184,7 @@ func (w *worker) currentStalls(now time.Time) (out []Stall) {
 		}
 	}
 	for _, c := range conditions {
-		if slices.Contains(owned, c.Partition) {
+		if slices.Contains(owned, c.Partition) { // the conditions of a revoked partition may not have been cleared yet
 			out = append(out, Stall{
 				Concern: w.p.served[c.Partition.Topic].Name(), Topic: c.Partition.Topic, Partition: c.Partition.Partition,
 				Kind: c.Kind, Cause: c.Cause, Remedy: c.Remedy, Since: c.since,

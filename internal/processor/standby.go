@@ -103,7 +103,7 @@ func (s *standby) preload(tp record.TopicPartition, view *cache.View, offers []e
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	c := s.copies[tp]
-	if c == nil || c.View() != view {
+	if c == nil || c.View() != view { // the copy was taken over, or replaced by a new one, during the read
 		return false, false
 	}
 	defer s.trim()
@@ -136,6 +136,7 @@ func (s *standby) run(ctx context.Context, m *member) {
 		if err == nil {
 			err = s.read(ctx, until)
 		}
+		// After a failure of the client, its positions may not match the copies any more, so all of them start again.
 		if err != nil && ctx.Err() == nil {
 			s.p.cfg.Logger.Warn("cannot follow the partitions as a standby; retrying", "error", err)
 			s.dropAll()
@@ -151,21 +152,26 @@ func (s *standby) review(ctx context.Context, m *member) error {
 	if isStandby {
 		s.lastStandby = time.Now()
 	} else if s.follower == nil || time.Since(s.lastStandby) > standbyGrace {
+		// A processor that has become active keeps its remaining copies for a while; see standbyGrace.
 		s.dropAll()
 		return nil
 	}
 	applied := s.appliedOffsets(ctx, m)
 	s.mu.Lock()
 	for tp, c := range s.copies {
-		if at, ok := applied[tp]; ok && c.Advance(at) != nil {
+		at, known := applied[tp]
+		if !known {
+			continue
+		}
+		if err := c.Advance(at); err != nil {
 			delete(s.copies, tp)
-			s.discard(tp, c.Err())
+			s.discard(tp, err)
 		}
 	}
 	s.trim()
 	var obsolete []record.TopicPartition
 	for tp, l := range s.logs {
-		if s.copies[l.process] != l.copy {
+		if s.copies[l.process] != l.copy { // its copy was taken over or discarded
 			obsolete = append(obsolete, tp)
 		}
 	}
@@ -176,7 +182,7 @@ func (s *standby) review(ctx context.Context, m *member) error {
 			return err
 		}
 	}
-	if !isStandby {
+	if !isStandby { // during the grace period, a copy that was taken over must not be started again
 		return nil
 	}
 	return s.start(applied)
@@ -212,6 +218,8 @@ func (s *standby) start(applied map[record.TopicPartition]record.AppliedOffset) 
 	s.mu.Lock()
 	for tp, at := range applied {
 		state, changes := s.p.stateOf(tp), s.p.storageOf(tp)
+		// A partition whose old copy is still followed waits for the next review, which stops that first. Otherwise
+		// records that were fetched for the old copy would reach the new one.
 		if _, followed := s.logs[state]; !followed && s.copies[tp] == nil {
 			c := engine.NewWarmCopy(tp, s.p.served[tp.Topic], at)
 			s.copies[tp], s.logs[state], s.logs[changes] = c, followedLog{tp, c, c.AddState}, followedLog{tp, c, c.AddChange}
@@ -236,6 +244,8 @@ func (s *standby) read(ctx context.Context, until time.Time) (err error) {
 		clear(records)
 		records = records[:0]
 		size := 0
+		// Only the first poll waits. The others collect what has arrived, so that the lock and the trimming are paid
+		// once per batch.
 		for wait := min(time.Until(until)+time.Millisecond, standbyFetchWait); size < standbyBatchBytes; wait = 0 {
 			n := len(records)
 			if records, err = s.follower.Poll(records, max(wait, 0)); err != nil {
@@ -264,7 +274,8 @@ func (s *standby) apply(records []record.Record) {
 		for n < len(records) && records[n].Partition == first.Partition && records[n].Topic == first.Topic {
 			n++
 		}
-		if l, ok := s.logs[record.TopicPartition{Topic: first.Topic, Partition: first.Partition}]; ok && s.copies[l.process] == l.copy {
+		l, followed := s.logs[record.TopicPartition{Topic: first.Topic, Partition: first.Partition}]
+		if followed && s.copies[l.process] == l.copy {
 			for _, rec := range records[:n] {
 				if err := l.add(rec); err != nil {
 					delete(s.copies, l.process)
@@ -302,6 +313,7 @@ func (s *standby) trim() {
 			excess -= c.DropUnused(excess)
 		}
 	}
+	// Their sizes have changed; the smallest go first, so that what they leave is divided among the rest.
 	slices.SortFunc(copies, bySize)
 	w := Warmth{Partitions: len(copies)}
 	for i, c := range copies {

@@ -55,6 +55,7 @@ func (p *Processor) Status() Status {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	sum := Status{Standby: p.standby.status(), Preloading: p.preloader.pending()}
+	// Verification also fails briefly during a normal rebalance.
 	if s := p.assigner.conflict.Load(); s != nil && time.Since(s.Since) >= stallGrace {
 		sum.Stalls = append(sum.Stalls, *s)
 	}
@@ -86,7 +87,7 @@ func (p *Processor) Status() Status {
 		sum.Lost += s.Lost
 		sum.Waiting = sum.Waiting.Add(s.Waiting)
 		sum.Timers = sum.Timers.Add(s.Timers)
-		sum.ScheduledCalls = max(sum.ScheduledCalls, s.ScheduledCalls)
+		sum.ScheduledCalls = max(sum.ScheduledCalls, s.ScheduledCalls) // each worker reads the same total from the database
 		if c := w.pipeline.committer.Load(); c != nil {
 			sum.Sending += c.backlog()
 		}
@@ -128,6 +129,7 @@ func (w *worker) publish() {
 	s.Partitions, s.Restoring = len(w.member.ownedPartitions()), len(w.restorer.running)
 	s.CacheBytes, s.PinnedBytes, s.Instances = current.CacheBytes, current.PinnedBytes, current.Instances
 	s.Timers, s.ScheduledCalls = current.Timers, w.p.scheduledCalls()
+	// This takes time in proportion to the unfinished transactions, so it must not follow every commit.
 	if now := time.Now(); now.Sub(w.status.waitingTime) >= waitingInterval {
 		w.status.waiting, w.status.waitingTime = w.engine.Waiting(), now
 		w.observeConditions(now)

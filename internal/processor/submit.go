@@ -50,6 +50,7 @@ type submissionResult struct {
 // finish passes the result to the sender, and reports whether the sender's edge is certain to receive it. A result that
 // crosses the network can be lost without the worker knowing.
 func (s *submission) finish(replies []protocol.Reply, err error) (certain bool) {
+	// The result is sent first, so a sender that loses the race for settled always finds it; see wait.
 	s.done <- submissionResult{replies, err}
 	return s.settled.CompareAndSwap(false, true) && s.local
 }
@@ -74,7 +75,8 @@ func (p *Processor) Submit(ctx context.Context, edge uint64, records ...record.R
 	}
 	byQueue := p.route(edge, all)
 	for queue, list := range byQueue {
-		if !enqueue(ctx, queue, list) {
+		queued := enqueue(ctx, queue, list)
+		if !queued { // the loop below then declines its records
 			delete(byQueue, queue)
 		}
 	}
@@ -85,7 +87,7 @@ func (p *Processor) Submit(ctx context.Context, edge uint64, records ...record.R
 			out = all[i].wait(ctx)
 		}
 		declined[i] = errors.Is(out.err, protocol.ErrNotTaken)
-		if out.err != nil && !declined[i] {
+		if out.err != nil && !declined[i] { // the record may have been committed, which declined cannot express
 			return nil, nil, out.err
 		}
 		for _, reply := range out.replies {
@@ -116,6 +118,8 @@ func (p *Processor) SubmitLocal(
 		}
 	}
 	for queue, list := range byQueue {
+		// Queuing here keeps the order of the edge's calls, and saves a goroutine switch. Only a full queue is left to
+		// the waiter.
 		queued := false
 		select {
 		case queue <- list:
@@ -126,7 +130,10 @@ func (p *Processor) SubmitLocal(
 		w.waiters.run(w.member.base, func() {
 			ctx, cancel := w.whileServing(timeout)
 			defer cancel()
-			taken := queued || enqueue(ctx, queue, list)
+			taken := queued
+			if !taken {
+				taken = enqueue(ctx, queue, list)
+			}
 			for i := range all {
 				if all[i].queue != queue {
 					continue
@@ -152,7 +159,7 @@ func (w *worker) whileServing(period time.Duration) (context.Context, context.Ca
 	check = time.AfterFunc(math.MaxInt64, func() {
 		before := served
 		served = w.served.Load()
-		if served == before || ctx.Err() != nil {
+		if served == before || ctx.Err() != nil { // the worker is stuck, or the wait is over
 			cancel()
 		} else {
 			check.Reset(period)
@@ -181,13 +188,15 @@ func (p *Processor) route(edge uint64, all []submission) map[chan []*engine.Subm
 	for i := range all {
 		s, r := &all[i], &all[i].Record
 		at := p.views.get(record.TopicPartition{Topic: r.Topic, Partition: r.Partition})
+		// Without a number, the copy that the sender may append to the log would run again. A retired partition only
+		// forwards.
 		if at == nil || r.Sequence == 0 || p.served[r.Topic].Retired != nil {
 			continue
 		}
 		queue := at.worker.submissions
-		if isMessage(r) {
+		if isMessage(r) { // a queue of their own, so that new requests cannot delay transactions that hold locks
 			queue = at.worker.relayed
-		} else if !writerid.IsEdge(r.Writer) {
+		} else if !writerid.IsEdge(r.Writer) { // a redrive, for example, always takes the log
 			continue
 		}
 		r.Time = p.cfg.Now()
@@ -196,7 +205,7 @@ func (p *Processor) route(edge uint64, all []submission) map[chan []*engine.Subm
 		s.edge = edge
 		s.worker = at.worker
 		s.queue = queue
-		s.done = make(chan submissionResult, 1)
+		s.done = make(chan submissionResult, 1) // buffered, so that the worker never waits for a sender that has left
 		byQueue[queue] = append(byQueue[queue], &s.Submission)
 	}
 	return byQueue
@@ -212,7 +221,10 @@ func (s *submission) wait(ctx context.Context) submissionResult {
 	case <-s.worker.member.base.Done():
 		reason = "is shutting down"
 	}
-	if !s.settled.CompareAndSwap(false, true) {
+	// If the worker has been first, it counts the responses as delivered and does not write them to the log. Giving up
+	// now would lose them.
+	gaveUp := s.settled.CompareAndSwap(false, true)
+	if !gaveUp {
 		return <-s.done
 	}
 	return submissionResult{err: txn.Errorf(errcode.Unavailable,
@@ -228,7 +240,8 @@ const maxSubmissionBytes = 128 << 10
 func gatherSubmissions(all []*engine.Submission, queue chan []*engine.Submission) []*engine.Submission {
 	for i, size := 0, 0; i < len(all); i++ {
 		size += all[i].Size()
-		if i == len(all)-1 && size < maxSubmissionBytes && len(queue) > 0 {
+		isLast := i == len(all)-1 // only then is size the total
+		if isLast && size < maxSubmissionBytes && len(queue) > 0 {
 			all = append(all, <-queue...)
 		}
 	}
@@ -241,7 +254,7 @@ func failSubmissions(b *engine.Batch, err error) {
 	for _, s := range b.Submissions {
 		submissionOf(s).finish(nil, err)
 	}
-	b.Submissions = nil
+	b.Submissions = nil // a submission must be finished only once
 }
 
 // completeSubmissions finishes the submissions of a committed batch whose messages are
@@ -261,7 +274,8 @@ func completeSubmissions(b *engine.Batch) (all, certain bool) {
 	for _, one := range b.Submissions {
 		s := submissionOf(one)
 		own := responses[s.edge]
-		if !s.finish(own, nil) && len(own) > 0 {
+		arrives := s.finish(own, nil)
+		if !arrives && len(own) > 0 { // the flush then writes the responses to the log too
 			certain = false
 		}
 		delete(responses, s.edge)

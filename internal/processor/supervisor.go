@@ -21,6 +21,7 @@ var (
 // out, its goroutine is abandoned together with the engine, and a new goroutine continues the loop. The same happens
 // when a handler ends the goroutine.
 func (w *worker) supervise(ctx context.Context) error {
+	// The watchdog outlasts ctx. A handler that hangs would otherwise keep the worker from stopping.
 	watching, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
 	timedOut := make(chan runningHandler, 1)
@@ -30,7 +31,7 @@ func (w *worker) supervise(ctx context.Context) error {
 	for {
 		done := make(chan error, 1)
 		go func() {
-			err := errGoexit
+			err := errGoexit // stays unless loop returns, because Goexit runs only the deferred calls
 			defer func() { done <- err }()
 			err = w.loop(ctx)
 		}()
@@ -58,6 +59,7 @@ func (w *worker) supervise(ctx context.Context) error {
 func (w *worker) loop(ctx context.Context) error {
 	tick, interval := time.NewTicker(tickInterval), tickInterval
 	defer tick.Stop()
+	// Without this signal, the loop would notice the end only at its next tick.
 	defer context.AfterFunc(ctx, func() { signal(w.member.wake) })()
 	for ctx.Err() == nil {
 		if err := w.iterate(tick.C); err != nil {
@@ -79,6 +81,8 @@ func (w *worker) loop(ctx context.Context) error {
 // restarts the worker, which restores its partitions from the log.
 func (w *worker) abandon(h runningHandler, reason error) {
 	w.cfg.Logger.Error("abandoning a handler or function; restoring the worker's partitions", append(h.describe(), "reason", reason)...)
+	// The attempt goes on record before the restart. Otherwise the restored partition would run the same handler again,
+	// and never count it.
 	w.engine.AbandonAttempt()
 	w.savePoisonCandidates()
 	w.endRecording()

@@ -47,6 +47,7 @@ func (t *tailCache) read(ctx context.Context, rs *restorer, c engine.Checkpoint)
 		if t.byStart == nil {
 			t.byStart = map[engine.JournalPosition]*recoveredTail{}
 		}
+		// The recovery runs apart from this restore and its context, because other partitions may wait for it too.
 		l = &recoveredTail{tail: engine.NewTail(c.From), done: make(chan struct{})}
 		t.byStart[at] = l
 		rs.member.wg.Go(func() {

@@ -156,7 +156,13 @@ func (r *stepRecorder) isTraced(v *rkcyv1.Visit) bool {
 
 // Started implements engine.Observer.
 func (r *stepRecorder) Started(v *rkcyv1.Visit) {
-	if len(r.running) == 0 && (r.skipped > 0 || !r.measures(v)) {
+	// The outermost execution decides for those within it, so that a function is measured with all its commands or not
+	// at all.
+	skip := r.skipped > 0
+	if !skip && len(r.running) == 0 {
+		skip = !r.measures(v)
+	}
+	if skip {
 		r.skipped++
 		return
 	}
@@ -181,10 +187,11 @@ func (r *stepRecorder) Finished(s engine.Execution) {
 	if r.isTraced(s.Visit) {
 		times.traced = traceStep(s)
 		r.building.traced++
-		for _, call := range r.building.steps[start.index:] {
+		for _, call := range r.building.steps[start.index:] { // the commands that have run within this function
 			call.traced.run = times.traced
 		}
 	}
+	// A function ends after its commands, but its span must exist before theirs.
 	r.building.steps = slices.Insert(r.building.steps, start.index, times)
 }
 
@@ -195,7 +202,7 @@ func (r *stepRecorder) take() *stepBatch {
 		return nil
 	}
 	b := r.building
-	r.runs, r.stride = 0, r.runs/measuredPerBatch
+	r.runs, r.stride = 0, r.runs/measuredPerBatch // the next batch is probably as large as this one
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if n := len(r.free); n > 0 {
@@ -234,7 +241,7 @@ func (r *stepRecorder) finish(b *stepBatch, began, ended time.Time, err error) {
 	if b.traced > 0 {
 		t.trace(b, began, ended, err)
 	}
-	if err == nil {
+	if err == nil { // after a failed commit the steps may run again, and would count twice
 		for i := range b.steps {
 			t.measure(&b.steps[i], ended)
 		}
@@ -255,7 +262,7 @@ func (t *processorTelemetry) measure(s *stepTimes, committed time.Time) {
 		return
 	}
 	start := s.began
-	if !s.queued.IsZero() {
+	if !s.queued.IsZero() { // otherwise it has not waited in the log
 		// s.queued may have been set on another machine, whose clock can be ahead of ours.
 		if s.queued.Before(start) {
 			start = s.queued

@@ -91,7 +91,7 @@ func (t *processorTelemetry) traceStep(
 	parent context.Context, s *stepTimes, commit trace.SpanContext, ended time.Time, failure error,
 ) trace.SpanContext {
 	start, of := s.began, s.traced
-	if !s.queued.IsZero() && s.queued.Before(start) {
+	if !s.queued.IsZero() && s.queued.Before(start) { // the record's timestamp may come from a clock that is ahead of ours
 		start = s.queued
 	}
 	attributes := []attribute.KeyValue{
@@ -134,6 +134,7 @@ func (t *processorTelemetry) traceStep(
 	case failure != nil:
 		span.SetStatus(codes.Error, "the outcome of the commit is unknown; the step runs again unless it was committed: "+failure.Error())
 	case of.err != nil && isPlatformError(of.err.Code) && of.err.Details[errdetail.NoRetry] == "":
+		// The application can use those codes too. Its errors have the detail NoRetry, and are regular outcomes.
 		span.SetStatus(codes.Error, of.err.Message)
 	}
 	span.End(trace.WithTimestamp(ended))

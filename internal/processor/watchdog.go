@@ -56,6 +56,7 @@ func (d *watchdog) blockedHandler() (h runningHandler, since time.Time, ok bool)
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	n := d.late.sequence
+	// The slow code counts only while it is still running.
 	return d.late, d.lateSince, n != 0 && (n == d.running.sequence || n == d.run.sequence)
 }
 
@@ -73,7 +74,7 @@ func (d *watchdog) BeginRun(id txn.ID, function string) uint64 {
 func (d *watchdog) EndRun(sequence uint64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.run.sequence == sequence {
+	if d.run.sequence == sequence { // an abandoned run that ends late must not end its successor's
 		d.run.sequence = 0
 	}
 }
@@ -107,6 +108,7 @@ func (d *watchdog) End(sequence uint64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.running.sequence != sequence {
+		// The watchdog has abandoned this call, and the engine to which it would return has been discarded.
 		d.abandoned.Add(-1)
 		runtime.Goexit()
 	}
@@ -122,7 +124,7 @@ type stopwatch struct {
 }
 
 func (s *stopwatch) tick(at runningHandler, now time.Time, interval time.Duration) {
-	if at.sequence == 0 || at.sequence != s.seen.sequence {
+	if at.sequence == 0 || at.sequence != s.seen.sequence { // nothing runs, or something else than at the last tick
 		*s = stopwatch{seen: at, since: now}
 		return
 	}
@@ -154,22 +156,20 @@ func (d *watchdog) watch(ctx context.Context, logger *slog.Logger, slowAfter, ti
 		if slow.ran >= slowAfter {
 			d.late, d.lateSince = slow.seen, slow.since
 		}
-		d.runTimedOut.Store(run.ran >= timeout)
+		d.runTimedOut.Store(run.ran >= timeout) // the engine stops such a function at its next call, which needs no restart
 		if code.ran >= timeout {
-			d.running.sequence, d.run.sequence = 0, 0
+			d.running.sequence, d.run.sequence = 0, 0 // so that End notices, should the handler ever return
 			d.abandoned.Add(1)
 			timedOut <- code.seen // send under the lock, so that it is queued before the handler's goroutine exits
 		}
 		d.mu.Unlock()
+		wasBlocked := d.blocked.Swap(slow.ran >= slowAfter && code.ran < timeout)
 		switch {
-		case code.ran >= timeout:
-			d.blocked.Store(false)
-		case slow.ran < slowAfter:
-			if d.blocked.Swap(false) {
-				logger.Warn("a slow handler or function has returned",
-					append(reported.seen.describe(), "took_at_least", now.Sub(reported.since).Round(time.Millisecond))...)
-			}
-		case !d.blocked.Swap(true):
+		case code.ran >= timeout: // the worker logs it, and it now counts as abandoned
+		case slow.ran < slowAfter && wasBlocked:
+			logger.Warn("a slow handler or function has returned",
+				append(reported.seen.describe(), "took_at_least", now.Sub(reported.since).Round(time.Millisecond))...)
+		case slow.ran >= slowAfter && !wasBlocked: // once, not at every tick
 			reported = slow
 			logger.Error("a handler or function is blocked; its worker's partitions are stalled until it returns or times out",
 				append(slow.seen.describe(), "for", now.Sub(slow.since).Round(time.Millisecond))...)

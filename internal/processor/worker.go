@@ -137,7 +137,7 @@ func (w *worker) newEngine() *engine.Engine {
 		Paused:   func(concern string, partition int32) bool { return w.paused.Has(concern, partition) },
 		Concerns: w.p.served, ResponseTopic: w.cfg.ResponseTopic, History: w.cfg.History, TraceCalls: w.cfg.TraceCalls,
 		Router: w.cfg.Router, BatchRecords: w.cfg.BatchMax, CacheBytes: w.cfg.CacheBytes / n,
-		UnflushedBytes:   max(w.cfg.UnflushedBytes/n, 1),
+		UnflushedBytes:   max(w.cfg.UnflushedBytes/n, 1), // 0 would select the default
 		StateRecords:     w.cfg.StateRecords,
 		RecordBytes:      txnlimit.RecordBytes(w.cfg.Stream.MaxMessageBytes),
 		IdempotencyBytes: w.cfg.IdempotencyBytes, IdempotencyWindow: w.cfg.IdempotencyWindow, MinShares: minShares,
@@ -176,6 +176,7 @@ func (w *worker) run(ctx context.Context) (err error) {
 	w.cfg.Stream.Shared, w.member.cfg.Stream.Shared = reader, reader
 	stream := w.cfg.Stream
 	stream = stream.WithDefaults()
+	// A worker that cannot reach the brokers must find that out soon, and restore its partitions.
 	stream.SendTimeout = min(stream.SendTimeout, sendTimeout)
 	w.member.fast, err = kafka.NewProducer(stream)
 	if err != nil {
@@ -197,13 +198,14 @@ func (w *worker) run(ctx context.Context) (err error) {
 	defer func() {
 		w.poller.close()
 		if owned := w.member.ownedPartitions(); len(owned) > 0 {
+			// An orderly release saves the next owner the replay of the journal.
 			w.onRevoked(owned, false)
 		}
-		released()
+		released() // the processor may leave the group now; the rest only frees resources
 		w.calls.close()
 		stop()
 		w.member.wg.Wait()
-		if c := w.pipeline.committer.Load(); c != nil {
+		if c := w.pipeline.committer.Load(); c != nil { // a restore may have acquired a journal after the release
 			c.close()
 		}
 	}()
@@ -245,17 +247,20 @@ func (w *worker) iterate(tick <-chan time.Time) error {
 	w.applyPauses()
 	w.renewOffsets()
 	w.takeDelivered()
-	if len(w.restorer.running)+len(w.restorer.results) > 0 {
+	if len(w.restorer.running)+len(w.restorer.results) > 0 { // adoption waits for the poll, so it must not be a long one
 		w.poller.interrupt()
 	}
+	// A poll in progress may still return records from before a partition was restored, and a failing commit would
+	// replace the engine.
 	if w.pipeline.inFlight == nil && !w.poller.busy {
 		w.adopt()
 	}
 	// Partitions can be adopted only while no poll or commit is in flight. A busy worker never
 	// reaches that state by itself, so it stops taking input while a restored partition waits.
 	room, pending := w.engine.Room(), w.engine.Pending()
-	full := room == 0 || len(w.restorer.results) > 0 && w.pipeline.committer.Load() != nil
-	if !full && !w.poller.busy && !w.engine.Backlogged() {
+	awaitsAdoption := len(w.restorer.results) > 0 && w.pipeline.committer.Load() != nil
+	full := room == 0 || awaitsAdoption
+	if !full && !w.poller.busy && !w.engine.Backlogged() { // records that the engine cannot take yet would only pile up in memory
 		w.poller.request(room, len(w.restorer.running) > 0)
 	}
 	if !full && pending { // resume work that did not fit in the last batch
@@ -263,10 +268,11 @@ func (w *worker) iterate(tick <-chan time.Time) error {
 	} else if err := w.await(tick, full); err != nil {
 		return err
 	}
+	// Under load, the select in await may keep choosing input. The next commit must not wait for that.
 	if len(w.pipeline.inFlight) > 0 {
 		w.finishCommit(<-w.pipeline.inFlight)
 	}
-	if w.pipeline.inFlight == nil {
+	if w.pipeline.inFlight == nil { // otherwise the open batch keeps growing
 		// Engine.Tick can run command handlers, so it is called here but not in worker.drain. That method runs
 		// during a rebalance, when the worker could not abandon a handler that hangs.
 		began := time.Now()
@@ -287,12 +293,14 @@ func (w *worker) iterate(tick <-chan time.Time) error {
 // calls or loads.
 func (w *worker) await(tick <-chan time.Time, full bool) error {
 	submissions, relayed, callResults, wake := w.submissions, w.relayed, w.calls.results, w.member.wake
-	if full {
+	if full { // a nil channel is never ready
 		submissions, relayed, callResults, wake = nil, nil, nil, nil
 	}
 	if w.poller.lagging { // transactions in progress take priority over new ones
 		submissions = nil
 	}
+	// Requests are left over from the last time slice. They compete in the select like new ones, so that other events
+	// get their share.
 	if submissions != nil && len(w.requests) > 0 {
 		submissions = make(chan []*engine.Submission)
 		close(submissions) // always ready, and adds nothing
@@ -313,10 +321,10 @@ func (w *worker) await(tick <-chan time.Time, full bool) error {
 		if err != nil {
 			return err
 		}
-		if len(records) == 0 {
+		if len(records) == 0 { // a poll that has timed out is no event, or the worker would never count as idle
 			return nil
 		}
-		if err := w.checkFetched(records); err != nil {
+		if err := w.checkFetched(records); err != nil { // input has been lost, and running what follows would hide that
 			w.restartAfterFailure(err)
 		} else {
 			w.process(records, nil)
@@ -336,16 +344,18 @@ func (w *worker) await(tick <-chan time.Time, full bool) error {
 // runRequests runs the waiting messages of other workers, and then requests for about maxIteration. The first step has one
 // submission, and each further one has as many as should fit in the remaining time.
 func (w *worker) runRequests() {
+	// Relayed messages go first. Their transactions hold locks, and their senders' responses wait for them.
 	if len(w.relayed) > 0 {
 		w.step(nil, gatherSubmissions(<-w.relayed, w.relayed))
 	}
-	w.served.Store(w.status.counts.Commits)
+	w.served.Store(w.status.counts.Commits) // tells the waiting edges that the queue moves; see whileServing
 	began := time.Now()
 	for n, done := 1, 0; n > 0 && w.engine.Room() > 0; {
 		next := w.requests[:n:n]
 		w.requests, done = w.requests[n:], done+n // before the step, which may be abandoned
 		w.step(nil, next)
 		took := max(time.Since(began), 1)
+		// At the pace so far, this many fit in the rest of the time. The loop ends when none does.
 		n = min(int(time.Duration(done)*(maxIteration-took)/took), len(w.requests))
 	}
 	w.startReads()
@@ -353,6 +363,7 @@ func (w *worker) runRequests() {
 
 // isIdle reports whether the worker has had no event for idleAfter, and has no work that depends on ticks.
 func (w *worker) isIdle() bool {
+	// Waiters have deadlines, and locks can become overdue, which only ticks notice.
 	if time.Since(w.lastEvent) < idleAfter || w.status.waiting != (engine.Waiting{}) {
 		return false
 	}
@@ -380,7 +391,7 @@ func (w *worker) step(records []record.Record, direct []*engine.Submission) {
 	}
 	w.database.fill(&in)
 	w.engine.SetIndexes(w.cfg.Indexes())
-	if len(in.Offers) > 0 {
+	if len(in.Offers) > 0 { // direct reads wake nobody, so only frequent ticks take their rows in time
 		w.lastEvent = began
 	}
 	decline(w.engine.Step(in))
@@ -393,8 +404,12 @@ func (w *worker) step(records []record.Record, direct []*engine.Submission) {
 // flight.
 func (w *worker) startCommit(checkpoint bool) {
 	c := w.pipeline.committer.Load() // nil until a partition is taken over
-	caughtUp := c != nil && c.caughtUp.Swap(false)
-	checkpoint = w.checkpointer.begin(checkpoint, caughtUp || w.engine.Dirty() || checkpoint && w.engine.CheckpointDue())
+	caughtUp := false                // whether the checkpoints can move past other writers' records
+	if c != nil {
+		caughtUp = c.caughtUp.Swap(false)
+	}
+	changed := caughtUp || w.engine.Dirty() || checkpoint && w.engine.CheckpointDue()
+	checkpoint = w.checkpointer.begin(checkpoint, changed)
 	for c != nil && len(c.released) > 0 {
 		w.engine.Reuse(<-c.released)
 	}
@@ -403,12 +418,13 @@ func (w *worker) startCommit(checkpoint bool) {
 		w.stopPartition(err)
 		return
 	}
-	if c == nil {
+	if c == nil { // without a journal the engine has no partitions, so the batch has no effects
 		decline(b.Submissions)
 		w.engine.Committed()
 		return
 	}
 	if b.Report != nil {
+		// Even an empty batch then goes through the pipeline, because its report must follow the earlier messages.
 		w.reporter.lastReport = time.Now()
 	} else if b.IsEmpty() && !checkpoint {
 		completeSubmissions(b) // any submissions in an empty batch are duplicates of committed ones
@@ -422,12 +438,13 @@ func (w *worker) startCommit(checkpoint bool) {
 // finishCommit handles the result of the commit in flight.
 func (w *worker) finishCommit(r commitResult) {
 	w.pipeline.inFlight = nil
-	if r.err != nil {
+	if r.err != nil { // the batch may be in the journal or not, and only a takeover can tell
 		w.restartAfterFailure(r.err)
 		return
 	}
 	w.status.counts.Commits++
 	w.status.counts.Records += uint64(r.records) //nolint:gosec // the value is never negative
+	// External calls start only now. Otherwise a customer could be charged for a step that was never committed.
 	w.calls.start(w.engine.Committed())
 }
 
@@ -446,13 +463,14 @@ func (w *worker) drain() bool {
 	if w.pipeline.inFlight != nil {
 		w.finishCommit(<-w.pipeline.inFlight)
 	}
+	// Each failure restarts the worker, which gives up this committer.
 	for w.pipeline.committer.Load() == c {
 		undelivered := w.takeDelivered()
 		if w.pipeline.committer.Load() != c {
 			return false // the committer has failed and will not signal again
 		}
 		if undelivered == 0 {
-			w.checkpointer.wait(w.engine)
+			w.checkpointer.wait(w.engine) // so that no older checkpoint or group offset follows the final one
 			return true
 		}
 		select {
@@ -477,7 +495,7 @@ func (w *worker) takeDelivered() (undelivered int) {
 	}
 	delivered, undelivered := c.take()
 	for _, s := range delivered {
-		w.checkpointer.truncate(s.batch.Obsolete)
+		w.checkpointer.truncate(s.batch.Obsolete) // only now is the snapshot known to be in the state topic
 		maps.Copy(w.checkpointer.pending, w.engine.Delivered(s.batch, s.last,
 			engine.JournalPosition{Writer: c.journal.Writer(), Journal: c.journal.Partition(), From: s.from}))
 	}

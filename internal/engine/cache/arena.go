@@ -71,7 +71,7 @@ func (a *arena) free(at location) {
 	b := &a.blocks[at.block]
 	b.live -= int(at.size)
 	a.live -= int(at.size)
-	if b.live == 0 && !a.isOpen(at.block) {
+	if b.live == 0 && !a.isOpen(at.block) { // the open block still receives items, even if it is empty
 		a.drop(at.block)
 	}
 }

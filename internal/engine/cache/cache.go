@@ -81,12 +81,13 @@ func (c *Cache) Detach(tables ...*Table) {
 func (c *Cache) Evict() {
 	c.decayUses()
 	c.requestRefills()
-	if c.bytes > c.limit {
+	if c.bytes > c.limit { // they are the cheapest to lose, and may free enough
 		c.DropAbsent()
 	}
 	if c.bytes <= c.limit {
 		return
 	}
+	// Each table offers its least recently used entry. The costliest offer is evicted, and replaced by that table's next.
 	next := c.candidates[:0]
 	for _, t := range c.tables {
 		next = t.appendCandidate(next, lruList)
@@ -100,12 +101,13 @@ func (c *Cache) Evict() {
 		}
 		t, id := next[first].table, next[first].id
 		next[first] = next[len(next)-1]
-		next = t.appendCandidate(next[:len(next)-1], id)
-		if t.evict(id) {
+		next = t.appendCandidate(next[:len(next)-1], id) // before evict, which unlinks id
+		evicted := t.evict(id)
+		if evicted { // otherwise it is retained or has an uncommitted change, and is passed over
 			c.evictions++
 		}
 	}
-	clear(next[:cap(next)])
+	clear(next[:cap(next)]) // the buffer must not keep a detached table in memory
 	c.candidates = next
 	for _, t := range c.tables {
 		t.compact()
@@ -132,7 +134,7 @@ func (c *Cache) DropAbsent() {
 	for _, t := range c.tables {
 		for id := t.entries.oldest(absentList); id != absentList; {
 			next := t.entries.at(id).newer
-			t.evict(id)
+			t.evict(id) // a retained one stays
 			id = next
 		}
 		t.compact()

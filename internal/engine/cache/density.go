@@ -47,7 +47,9 @@ func (c *Cache) decayUses() {
 func (t *Table) donor(factor float64) (donor *Table) {
 	least := t.density() / factor
 	for _, other := range t.cache.tables {
-		if density := other.density(); density < least && other.hasUnused() && other.partition.Topic != t.partition.Topic {
+		density := other.density()
+		otherConcern := other.partition.Topic != t.partition.Topic
+		if density < least && otherConcern && other.hasUnused() {
 			donor, least = other, density
 		}
 	}
@@ -56,7 +58,7 @@ func (t *Table) donor(factor float64) (donor *Table) {
 
 // hasUnused reports whether the table has a preloaded instance that nothing has used.
 func (t *Table) hasUnused() bool {
-	id := t.entries.oldest(lruList)
+	id := t.entries.oldest(lruList) // unused instances are the oldest of the list
 	return id != lruList && t.entries.at(id).used == 0
 }
 
@@ -65,7 +67,11 @@ func (t *Table) hasUnused() bool {
 func (t *Table) MakeRoom(bytes int64) bool {
 	for c := t.cache; c.bytes+bytes > c.limit; {
 		donor := t.donor(1)
-		if donor == nil || donor.DropUnused(c.bytes+bytes-c.limit) == 0 { // its unused instances may all be retained
+		if donor == nil {
+			return false
+		}
+		freed := donor.DropUnused(c.bytes + bytes - c.limit)
+		if freed == 0 { // its unused instances may all be retained
 			return false
 		}
 	}

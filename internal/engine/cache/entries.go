@@ -98,7 +98,7 @@ func (s *entries) move(id, list entryID) { s.link(id, list, list) }
 
 // link moves an entry to a list, just before newer, which is an entry of that list or its head.
 func (s *entries) link(id, list, newer entryID) {
-	if id == newer {
+	if id == newer { // it is in that place already, and linking it to itself would break the list
 		return
 	}
 	e, next := s.at(id), s.at(newer)
@@ -109,13 +109,13 @@ func (s *entries) link(id, list, newer entryID) {
 
 // add returns a new entry in absentList.
 func (s *entries) add(hash uint32) entryID {
-	if s.used == len(s.buckets) {
+	if s.used == len(s.buckets) { // at most one entry per bucket on average, so that chains stay short
 		s.rehash(2 * s.used)
 	}
 	id := s.oldest(freeList)
 	if id == freeList {
 		id = s.end()
-		if id%chunkEntries == 0 {
+		if id%chunkEntries == 0 { // a new chunk, so that growing never copies all entries
 			s.chunks = append(s.chunks, make([]entry, 0, chunkEntries))
 		}
 		last := &s.chunks[id/chunkEntries]
@@ -167,7 +167,7 @@ func (s *entries) shrink(moved func(from, to entryID)) {
 		if e.in(freeList) {
 			continue
 		}
-		for hole >= end {
+		for hole >= end { // a hole beyond the new end is released itself
 			hole = s.at(hole).newer
 		}
 		to := hole
@@ -176,9 +176,9 @@ func (s *entries) shrink(moved func(from, to entryID)) {
 		s.at(e.older).newer, s.at(e.newer).older = to, to
 		moved(id, to)
 	}
-	s.at(freeList).older, s.at(freeList).newer, s.free = freeList, freeList, 0
+	s.at(freeList).older, s.at(freeList).newer, s.free = freeList, freeList, 0 // every hole is now filled or cut off
 	last := int((end - 1) / chunkEntries)
 	s.chunks = slices.Delete(s.chunks, last+1, len(s.chunks))
 	s.chunks[last] = s.chunks[last][:int(end)-last*chunkEntries]
-	s.rehash(s.used)
+	s.rehash(s.used) // the chains still have the old ids
 }

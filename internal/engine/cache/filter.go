@@ -42,13 +42,13 @@ func (t *Table) KeepAbsent(key string) {
 	id := t.find(key)
 	e := t.entries.at(id)
 	t.keep(e)
-	if !e.pinned() {
+	if !e.pinned() { // a pinned entry moves to its list when it is unpinned
 		t.place(id)
 	}
 }
 
 func (t *Table) keep(e *entry) {
-	if t.HasFilter() {
+	if t.HasFilter() { // without a filter, nothing would reveal that another program has inserted the row
 		e.kept, t.keepsAbsent = true, true
 	}
 }
@@ -76,8 +76,9 @@ func (t *Table) EndScan(keys *sketch.BloomSet) {
 	t.view.mu.Lock()
 	defer t.view.mu.Unlock()
 	f := &t.filter
+	// If the filter was discarded during the scan, the scan may have missed the row that caused that.
 	if keys != nil && f.evicted != nil {
-		keys.Merge(f.evicted)
+		keys.Merge(f.evicted) // their rows may be newer than the scan's snapshot
 		f.keys, f.scanned = keys, keys.Len()
 	}
 	f.evicted = nil
@@ -89,13 +90,13 @@ func (t *Table) DiscardFilter() {
 	t.view.mu.Lock()
 	t.filter = keyFilter{}
 	t.view.mu.Unlock()
-	if !t.keepsAbsent {
+	if !t.keepsAbsent { // saves a pass over all entries
 		return
 	}
 	t.keepsAbsent = false
 	for id := lists; id < t.entries.end(); id++ {
 		e := t.entries.at(id)
-		if e.kept && e.in(lruList) {
+		if e.kept && e.in(lruList) { // a pinned one gets there when it is unpinned
 			t.move(id, absentList)
 		}
 		e.kept = false

@@ -60,8 +60,8 @@ func (it item) decode() (in Instance, size int) {
 	_, size = protowire.ConsumeBytes(it)
 	value, n := protowire.ConsumeBytes(it[size:])
 	size += n
-	if len(value) > 0 {
-		in.Value = value[:len(value):len(value)]
+	if len(value) > 0 { // an empty value stays nil, as after decoding
+		in.Value = value[:len(value):len(value)] // clipped, so that an append cannot overwrite the next item
 	}
 	in.Version, n = protowire.ConsumeVarint(it[size:])
 	size += n

@@ -106,7 +106,7 @@ func (t *Table) Get(key string) (Instance, bool) {
 	} else if e.change != 0 { // deleted and still in demand, like the root of a list that has become empty
 		t.keep(e)
 	}
-	if !e.pinned() {
+	if !e.pinned() { // a pinned entry is not in the order of eviction, and unflushedList must stay in the order of its changes
 		t.place(id)
 	}
 	in, _ := t.arena.item(e.at).decode()
@@ -123,7 +123,7 @@ func (t *Table) Peek(key string) *rkcyv1.Instance {
 
 // Load adds a copy of an instance that was read from the database. If it exists, direct reads see it at once.
 func (t *Table) Load(key string, instance *rkcyv1.Instance) {
-	t.missed = t.missed || instance.GetVersion() > 0
+	t.missed = t.missed || instance.GetVersion() > 0 // a larger cache would not have saved the load of a row that does not exist
 	t.load(key, instance)
 }
 
@@ -132,12 +132,13 @@ func (t *Table) load(key string, instance *rkcyv1.Instance) {
 	id := t.findOrAdd(key)
 	t.store(id, key, InstanceOf(instance))
 	e := t.entries.at(id)
-	if e.visible && !e.exists {
+	if e.visible && !e.exists { // the instance leaves the view, so a row that is being read may be out of date
 		t.view.version++
 	}
+	// Direct reads do not trust a loaded absence, because another program may insert the row at any time.
 	e.visible = e.exists
 	t.view.mu.Unlock()
-	if !e.in(unflushedList) {
+	if !e.in(unflushedList) { // an unflushed one must keep its place until the database has its change
 		t.place(id)
 	}
 	t.compact()
@@ -148,7 +149,7 @@ func (t *Table) load(key string, instance *rkcyv1.Instance) {
 func (t *Table) Preload(key string, instance *rkcyv1.Instance) {
 	t.load(key, instance)
 	id := t.find(key)
-	if e := t.entries.at(id); e.in(lruList) {
+	if e := t.entries.at(id); e.in(lruList) { // a locked one is in demand already
 		e.used = 0
 		t.entries.link(id, lruList, t.entries.oldest(lruList))
 	}
@@ -158,6 +159,7 @@ func (t *Table) Preload(key string, instance *rkcyv1.Instance) {
 // returns the number that it has freed.
 func (t *Table) DropUnused(bytes int64) (freed int64) {
 	before := t.bytes
+	// Unused instances are the oldest of the list, so the first used one ends the search.
 	for id := t.entries.oldest(lruList); id != lruList && t.entries.at(id).used == 0 && before-t.bytes < bytes; {
 		next := t.entries.at(id).newer
 		t.evict(id)
@@ -182,7 +184,7 @@ func (t *Table) Restore(key string, instance *rkcyv1.Instance, number uint64) {
 	t.view.mu.Lock()
 	id := t.findOrAdd(key)
 	t.store(id, key, InstanceOf(instance))
-	t.entries.at(id).visible = true
+	t.entries.at(id).visible = true // even a deletion, because the database still has the row
 	t.view.mu.Unlock()
 	t.pinChange(id, number)
 	t.compact()
@@ -199,11 +201,13 @@ func (t *Table) Write(key string, in Instance, number, batch uint64) {
 	t.view.mu.Lock()
 	id := t.findOrAdd(key)
 	e, w := t.entries.at(id), write{batch: batch, id: id}
+	// Direct reads keep seeing the previous state until the batch is committed. If it was not visible, they keep asking
+	// the database.
 	if e.visible || e.pending != 0 {
 		w.before = t.arena.item(e.at)
 	}
 	t.writes = append(t.writes, w)
-	if e.pending == 0 {
+	if e.pending == 0 { // otherwise an earlier write is still uncommitted, and decides what they see
 		e.pending = uint32(len(t.writes)) //nolint:gosec // a few batches
 	}
 	t.store(id, key, in)
@@ -214,7 +218,7 @@ func (t *Table) Write(key string, in Instance, number, batch uint64) {
 
 // Commit makes the writes of a batch visible to direct reads, atomically. Batches must commit in order.
 func (t *Table) Commit(batch uint64) {
-	if len(t.writes) == 0 || t.writes[0].batch > batch {
+	if len(t.writes) == 0 || t.writes[0].batch > batch { // the batch has not written to this table
 		return
 	}
 	if first := t.writes[0].batch; first < batch {
@@ -228,6 +232,7 @@ func (t *Table) Commit(batch uint64) {
 		e.pending, e.visible = 0, true
 	}
 	t.writes = slices.Delete(t.writes, 0, n)
+	// The remaining writes have moved. Going backward leaves each entry with its oldest one.
 	for i, w := range slices.Backward(t.writes) {
 		t.entries.at(w.id).pending = uint32(i + 1) //nolint:gosec // a few batches
 	}
@@ -252,7 +257,7 @@ func (t *Table) Advance(applied uint64) {
 	t.applied = max(t.applied, applied)
 	for t.unflushed > 0 {
 		id := t.entries.oldest(unflushedList)
-		if t.entries.at(id).change > applied {
+		if t.entries.at(id).change > applied { // the list is in the order of the changes, so the rest are later too
 			return
 		}
 		t.unflushed--
@@ -273,10 +278,10 @@ func (t *Table) setLocked(key string, locked bool) {
 		invariant.Fail(t.partition, "instance %q is pinned or unpinned twice", key)
 	case id != none:
 		e.locked = locked
-		if !e.in(unflushedList) {
+		if !e.in(unflushedList) { // an unflushed one stays in its list, and Advance finds the flag
 			t.place(id)
 		}
-	case locked:
+	case locked: // findOrAdd applies the pin when the instance arrives
 		t.pendingPins[key] = true
 	default:
 		delete(t.pendingPins, key)

@@ -33,7 +33,7 @@ func (t *Table) findOrAdd(key string) entryID {
 // store replaces the item of an entry. The caller holds the view's lock.
 func (t *Table) store(id entryID, key string, in Instance) {
 	e := t.entries.at(id)
-	if e.at.size > 0 {
+	if e.at.size > 0 { // a new entry has no item yet
 		t.account(e, -1)
 		t.arena.free(e.at)
 	}
@@ -56,7 +56,7 @@ func (t *Table) account(e *entry, sign int64) {
 // move makes an entry the newest of a list.
 func (t *Table) move(id, list entryID) {
 	e := t.entries.at(id)
-	if e.in(list) {
+	if e.in(list) { // its share of pinnedBytes does not change
 		t.entries.move(id, list)
 		return
 	}
@@ -73,7 +73,7 @@ func (t *Table) place(id entryID) {
 	switch {
 	case e.locked:
 		t.move(id, lockedList)
-	case e.exists || e.kept:
+	case e.exists || e.kept: // any other negative entry lasts only until the end of its batch
 		t.move(id, lruList)
 	default:
 		t.move(id, absentList)
@@ -109,7 +109,7 @@ func (t *Table) evict(id entryID) bool {
 	if e.exists || deletedHere {
 		t.filter.add(key)
 	}
-	if e.visible {
+	if e.visible { // a row that a reader began to load before this instance changed must not be cached now; see View.StillMissing
 		t.view.version++
 	}
 	t.arena.free(e.at)
@@ -125,6 +125,7 @@ func (t *Table) compact() {
 	if t.entries.isWasteful() {
 		t.view.mu.Lock()
 		defer t.view.mu.Unlock()
+		// The uncommitted writes refer to their entries by id, so they have to follow them.
 		pending := map[entryID]entryID{}
 		t.entries.shrink(func(from, to entryID) {
 			if t.entries.at(to).pending != 0 {
@@ -150,7 +151,8 @@ func (t *Table) evacuate(index uint32) {
 	for offset := 0; b.live > 0; {
 		it := item(b.items[offset:])
 		_, size := it.decode()
-		from := location{index, uint32(offset), uint32(size)}            //nolint:gosec // at most maxBlockBytes
+		from := location{index, uint32(offset), uint32(size)} //nolint:gosec // at most maxBlockBytes
+		// A block does not record which items are live. An item is if an entry in its bucket still points to it.
 		id := *t.entries.bucket(uint32(maphash.Bytes(t.seed, it.key()))) //nolint:gosec // as in Table.hash
 		for id != none && t.entries.at(id).at != from {
 			id = t.entries.at(id).chain
@@ -160,7 +162,7 @@ func (t *Table) evacuate(index uint32) {
 			copy(room[:size], it)
 			t.entries.at(id).at = to
 			t.arena.free(from) // the last one drops the block
-			b.live -= size
+			b.live -= size     // b is a copy, so free has not counted this
 		}
 		offset += size
 	}

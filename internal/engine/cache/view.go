@@ -79,9 +79,10 @@ func (v *View) Lookup(key string, session bool, after []txn.ID) Result {
 	committed, pending := v.committed(key)
 	r := Result{Value: committed.proto(), Version: v.version, Closed: v.table == nil}
 	r.Absent = committed == nil && !r.Closed && v.table.IsAbsent(key)
-	if !session || r.Closed {
+	if !session || r.Closed { // an eventual read takes the committed value, whatever is about to change it
 		return r
 	}
+	// A transaction that the client has seen commit may still hold its lock here, because its marker is in transit.
 	for i := 0; i < len(after) && !pending; i++ {
 		_, pending = v.intents[intent{key, after[i]}]
 	}
@@ -91,7 +92,10 @@ func (v *View) Lookup(key string, session bool, after []txn.ID) Result {
 		}
 		r.Wait = v.changed
 	}
-	r.Uncertain = !pending && len(after) == MaxSession && v.intentCounts[key] > 0 && span(after) < sessionSpan
+	// A full session may have dropped the id of the transaction that holds the intent. Waiting is no option, because it
+	// may as well be another client's undecided transaction.
+	mayBeOwn := !pending && len(after) == MaxSession && v.intentCounts[key] > 0
+	r.Uncertain = mayBeOwn && span(after) < sessionSpan
 	return r
 }
 
@@ -105,7 +109,7 @@ func (v *View) committed(key string) (_ item, pending bool) {
 	id := t.find(key)
 	switch e := t.entries.at(id); {
 	case id == none:
-	case e.pending != 0:
+	case e.pending != 0: // the current state is not in the journal yet, and may never be
 		return t.writes[e.pending-1].before, true
 	case e.visible:
 		return t.arena.item(e.at), false
@@ -133,6 +137,7 @@ func (v *View) StillMissing(key string, version uint64) bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	committed, _ := v.committed(key)
+	// The version is per table, so any eviction counts. A version per key would have to outlive its instance.
 	return committed == nil && v.version == version && v.table != nil
 }
 
@@ -165,7 +170,7 @@ func (v *View) Closed() bool {
 func (v *View) addIntent(i intent) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if _, known := v.intents[i]; !known {
+	if _, known := v.intents[i]; !known { // a lock is saved again whenever its intent changes
 		v.intents[i] = struct{}{}
 		v.intentCounts[i.key]++
 	}
@@ -174,7 +179,7 @@ func (v *View) addIntent(i intent) {
 func (v *View) removeIntent(i intent) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if _, known := v.intents[i]; !known {
+	if _, known := v.intents[i]; !known { // a shared lock has none
 		return
 	}
 	delete(v.intents, i)

@@ -36,8 +36,8 @@ func MayRetry(v *rkcyv1.Visit, err *txn.Error) bool {
 func StartAt(v *rkcyv1.Visit, ms int64) {
 	t := v.GetTxn()
 	earliest := max(t.GetSubmitTimeMs(), t.GetEffectiveTimeMs())
-	ms = max(ms, earliest)
-	t.DeadlineMs += ms - max(t.GetNotBeforeMs(), earliest)
+	ms = max(ms, earliest)                                 // it must not start before the time that its handlers see
+	t.DeadlineMs += ms - max(t.GetNotBeforeMs(), earliest) // NotBeforeMs is the previous start, if there was one
 	t.NotBeforeMs = ms
 }
 
@@ -59,9 +59,9 @@ func RetryAt(v *rkcyv1.Visit, ms, nowMs int64) {
 // without limit, because a rollback can last days, but is dead-lettered if its function keeps diverging.
 func AwaitUpgrade(p Partition, v *rkcyv1.Visit, cause Cause, err *txn.Error) (Cause, *txn.Error) {
 	switch {
-	case !protocol.IsAccepted(v):
-	case (cause == Outdated || v.GetMismatches() < MaxUpgradeTries) && !p.Env().Strict:
-		return Transient, txn.Errorf(errcode.Aborted, "%s", err.Message)
+	case !protocol.IsAccepted(v): // its caller gets the error, and can retry
+	case (cause == Outdated || v.GetMismatches() < MaxUpgradeTries) && !p.Env().Strict: // a unit test has no upgrade to wait for
+		return Transient, txn.Errorf(errcode.Aborted, "%s", err.Message) // with a code that MayRetry accepts
 	default:
 		p.DeadLetter(v, err.Message)
 	}

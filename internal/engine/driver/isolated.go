@@ -24,12 +24,13 @@ func (Isolated) Failed(p Partition, v *rkcyv1.Visit, cause Cause, err *txn.Error
 	if cause == Outdated || cause == Diverged {
 		cause, err = AwaitUpgrade(p, v, cause, err)
 	}
+	// A caller who waits decides about a retry. Only accepted work is retried here, and only if the cause can pass.
 	if cause != Transient || !MayRetry(v, err) {
 		return Next{Do: Abort, Visit: v, Response: protocol.Failure(v, err)}
 	}
 	next, nowMs := protocol.Restart(v), p.Env().NowMs
 	RetryAt(next, RetryTime(nowMs, v.GetAttempt()), nowMs)
-	return Next{Do: Forward, Visit: next}
+	return Next{Do: Forward, Visit: next} // its first visit then waits in a timer
 }
 
 // Due implements Driver.

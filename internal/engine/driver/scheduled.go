@@ -18,7 +18,7 @@ type Scheduled struct{ Isolated }
 
 // Due implements Driver.
 func (d Scheduled) Due(p Partition, t *timers.Timer) Next {
-	if !protocol.IsHolder(t.Visit) {
+	if !protocol.IsHolder(t.Visit) { // the pause before a retry of a call that has started
 		return d.Isolated.Due(p, t)
 	}
 	// A saga cannot be evicted like its holder. A flood of them waits here, and leaves room for the sagas of requests.
@@ -41,11 +41,13 @@ func start(p Partition, t *timers.Timer) *rkcyv1.Visit {
 
 // Cancel implements Driver.
 func (d Scheduled) Cancel(p Partition, t *timers.Timer) Next {
-	if t.Started() || t.Err != nil || !d.Cancellable(t.Visit, false) { // the request also reaches the running transaction
+	// A call that has started gets the request where it runs. An invalid one cannot be started in order to be failed,
+	// and one that has failed already only has its name left to claim.
+	if t.Started() || t.Err != nil || !d.Cancellable(t.Visit, false) {
 		return Next{}
 	}
 	var v *rkcyv1.Visit
-	if t.IsHolder() {
+	if t.IsHolder() { // it has to start, because only the claim of a running call can end its holder
 		v = start(p, t)
 	} else {
 		v = d.Isolated.Due(p, t).Visit
@@ -69,6 +71,8 @@ func (d Scheduled) Failed(p Partition, v *rkcyv1.Visit, cause Cause, err *txn.Er
 	case v.GetTxn().GetScheduled().GetFailure() != nil: // the claim must not be given up
 		return d.Isolated.Failed(p, v, Transient, txn.Errorf(errcode.Unavailable, "%s", err.Message))
 	}
+	// The call has failed for good. One more attempt claims its name, or its holder would block the later calls of the
+	// instance.
 	t := codec.Clone(v.GetTxn())
 	t.Scheduled.Failure, t.Scheduled.Cancelled = protocol.ErrorToProto(err), cause == Rejected && err.Code == errcode.Cancelled
 	next := &rkcyv1.Visit{Txn: t, Attempt: v.GetAttempt() + 1, Target: protocol.Placement(v)}
@@ -82,7 +86,8 @@ func (d Scheduled) Failed(p Partition, v *rkcyv1.Visit, cause Cause, err *txn.Er
 func (d Scheduled) Committed(p Partition, v *rkcyv1.Visit, result *rkcyv1.StepResult, _ []SentMarker) Next {
 	s := v.GetTxn().GetScheduled()
 	if failure := protocol.ErrorFromProto(s.GetFailure()); failure != nil {
-		if !s.GetCancelled() {
+		// Only the claim has committed, so the call ends with its earlier failure.
+		if !s.GetCancelled() { // a cancellation is intended, so it needs no dead letter
 			whole := *failure
 			whole.Message = protocol.StaffMessage(s.GetFailure())
 			p.DeadLetter(protocol.Unscheduled(v), fmt.Sprintf("%s %q of %s %q failed: %v",

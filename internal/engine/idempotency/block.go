@@ -50,7 +50,7 @@ func (b *Builder) Add(d Digest, en *rkcyv1.IdempotencyRecord, outcome []byte) {
 	w.Data(12, en.GetSignature())
 	w.Number(20, uint64(en.GetRedrive()))
 	b.scratch, b.entries = w.Bytes, protowire.AppendBytes(b.entries, w.Bytes)
-	if en.GetKey() == "" {
+	if en.GetKey() == "" { // only the history needs the record, so it is not indexed
 		return
 	}
 	ms, ok := b.last.timestamp(en.GetKey())
@@ -67,17 +67,17 @@ func (b *Builder) Finish(nowMs int64) *rkcyv1.OutcomeBlock {
 	for i, ms := range b.times {
 		term := Digest(b.digests[i*digestSize:]).Hash()
 		switch {
-		case ms == 0:
+		case ms == 0: // a key without a timestamp can be recognized only by its hash
 			bounds.Filtered = true
-		case ms > nowMs+aheadMs:
+		case ms > nowMs+aheadMs: // it must not raise the horizon; see aheadMs
 			Extend(bounds, &rkcyv1.IdempotencyBounds{Filtered: true, FutureMinMs: ms, FutureMaxMs: ms})
 		default:
 			bounds.HorizonMs = max(bounds.HorizonMs, ms)
-			if ms >= nowMs-behindMs {
+			if ms >= nowMs-behindMs { // an older key stays indexed by its hash; see behindMs
 				term = timeTerm(ms)
 			}
 		}
-		if len(terms) == 0 || terms[len(terms)-1] != term {
+		if len(terms) == 0 || terms[len(terms)-1] != term { // consecutive keys usually share their term
 			terms = append(terms, term)
 		}
 	}
@@ -94,10 +94,10 @@ func (b *Builder) Finish(nowMs int64) *rkcyv1.OutcomeBlock {
 func Extend(b, other *rkcyv1.IdempotencyBounds) {
 	b.Filtered = b.GetFiltered() || other.GetFiltered()
 	b.HorizonMs = max(b.GetHorizonMs(), other.GetHorizonMs())
-	if from := other.GetFutureMinMs(); from != 0 {
+	if from := other.GetFutureMinMs(); from != 0 { // 0 means that the set has no future key
 		b.FutureMinMs, b.FutureMaxMs = min(cmp.Or(b.GetFutureMinMs(), from), from), max(b.GetFutureMaxMs(), other.GetFutureMaxMs())
 	}
-	if b.GetFutureMaxMs() <= b.GetHorizonMs() {
+	if b.GetFutureMaxMs() <= b.GetHorizonMs() { // the horizon has passed the range, and covers its keys
 		b.FutureMinMs, b.FutureMaxMs = 0, 0
 	}
 }

@@ -101,7 +101,7 @@ func (s *Search) Read(entries []byte) error {
 		if r := rec.GetOutcome(); r != nil {
 			StripDetails(r)
 		}
-		if rec.GetRedrive() >= s.Found[rec.GetKey()].GetRedrive() {
+		if rec.GetRedrive() >= s.Found[rec.GetKey()].GetRedrive() { // the rows come in any order
 			s.Found[rec.GetKey()] = rec
 		}
 		return nil
@@ -115,16 +115,17 @@ func ExtendWithRow(b *rkcyv1.IdempotencyBounds, terms []int64, entries []byte, n
 	if len(terms) == 0 {
 		return nil
 	}
+	// Terms for times are not negative, so they sort last. A term stands for an interval, whose end bounds its keys.
 	if last := terms[len(terms)-1]; last >= 0 {
 		Extend(b, &rkcyv1.IdempotencyBounds{HorizonMs: (last+1)<<termShift - 1})
 	}
-	if terms[0] >= 0 {
+	if terms[0] >= 0 { // no key is indexed by its hash
 		return nil
 	}
 	b.Filtered = true
 	return Each(entries, func(e Entry) error {
 		switch ms, dated := Timestamp(string(e.Key)); {
-		case !dated:
+		case !dated: // the filter covers it
 		case ms > nowMs:
 			Extend(b, &rkcyv1.IdempotencyBounds{FutureMinMs: ms, FutureMaxMs: ms})
 		default:

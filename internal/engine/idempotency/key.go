@@ -37,11 +37,15 @@ func (d Digest) Hash() int64 {
 // has no timestamp: the id may be much older than the request.
 func Timestamp(key string) (ms int64, ok bool) {
 	const size = 36
-	if len(key) < size {
+	if len(key) < size { // too short with or without a prefix, which saves splitting it
 		return 0, false
 	}
 	_, key = record.SplitIdempotencyKey(key)
-	if len(key) < size || len(key) > size && key[size] != '#' || key[14] != '7' {
+	if len(key) < size {
+		return 0, false
+	}
+	continues := len(key) > size && key[size] != '#' // it merely begins with something like a UUID
+	if continues || key[14] != '7' {                 // the version digit
 		return 0, false
 	}
 	id, err := uuid.Parse(key[:size])

@@ -130,7 +130,7 @@ func (r *Running) Restore(rec *rkcyv1.IdempotencyRecord) {
 func (r *Running) add(one *runningRecord) {
 	key, before := one.record.GetKey(), len(r.byKey)
 	r.byKey[key] = one
-	if len(r.byKey) == before {
+	if len(r.byKey) == before { // the key was there already; comparing lengths saves a second lookup
 		invariant.Fail(r.partition, "two running transactions have the idempotency key %q", key)
 	}
 	r.bytes += int64(len(key) + runningOverhead)
@@ -153,7 +153,7 @@ func (r *Running) End(key string) Digest {
 	r.bytes -= int64(len(key) + runningOverhead)
 	r.countAwaited(one.record, -1)
 	one.record = nil
-	if one.saved {
+	if one.saved { // a record that the state log has never seen needs no tombstone
 		r.log.Set(stateKey(key), nil)
 	}
 	return one.digest
@@ -164,10 +164,10 @@ func (r *Running) End(key string) Digest {
 func (r *Running) SaveFresh() {
 	for _, one := range r.fresh {
 		switch {
-		case one.saved:
-		case one.record != nil:
+		case one.saved: // Replace has written it, and the state log may still refer to its memory
+		case one.record != nil: // its transaction continues beyond this batch
 			r.save(one)
-		case len(r.free) < maxFreeRecords:
+		case len(r.free) < maxFreeRecords: // it has ended unseen, so its memory can be reused
 			*one = runningRecord{}
 			r.free = append(r.free, one)
 		}

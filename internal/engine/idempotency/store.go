@@ -70,9 +70,10 @@ func (s *Store) Restore(number uint64, block *rkcyv1.OutcomeBlock) {
 // Start completes a restore. saved is the last value of Bounds under the previous owner, or nil.
 func (s *Store) Start(saved *rkcyv1.IdempotencyBounds, filterBytes int64) {
 	Extend(s.all, saved)
+	// Any of the earlier owner's keys may be only in the database, so all of them count as evicted.
 	Extend(s.evicted, saved)
 	s.filterBytes = filterBytes
-	if !saved.GetFiltered() {
+	if !saved.GetFiltered() { // no key in the database needs the filter, so an empty one is complete without a scan
 		s.filter = sketch.NewBloom(filterBytes)
 	}
 }
@@ -94,7 +95,7 @@ func (s *Store) Add(d Digest, en *rkcyv1.IdempotencyRecord, outcome []byte) (siz
 	}
 	const termBytes, blockOverhead = 8, 256 // blockOverhead covers two copies of the bounds and two record headers
 	size = len(s.open.entries) - before + digestSize + termBytes
-	if before == 0 {
+	if before == 0 { // the first record of a block
 		size += blockOverhead
 	}
 	return size
@@ -131,13 +132,13 @@ func (s *Store) Find(key string, d Digest) (_ *rkcyv1.IdempotencyRecord, err err
 		return nil, nil //nolint:nilnil // nil means that the record is not in memory
 	}
 	entries, search := s.open.entries, NewSearch(key)
-	if id < s.openID() {
+	if id < s.openID() { // otherwise it is in the open block, which is not compressed yet
 		entries, err = Decompress(nil, s.blocks[id-s.first].OutcomeBlock)
 	}
 	if err == nil {
 		err = search.Read(entries)
 	}
-	if err == nil && search.Found[key] == nil {
+	if err == nil && search.Found[key] == nil { // treating the key as new would run its request again
 		err = errors.New("corrupt block of outcome records: it has the key's digest, but not its record")
 	}
 	return search.Found[key], err
@@ -147,13 +148,15 @@ func (s *Store) Find(key string, d Digest) (_ *rkcyv1.IdempotencyRecord, err err
 func (s *Store) NeedsLookup(key string) bool {
 	ms, dated := s.open.last.timestamp(key)
 	belowHorizon := dated && ms <= s.evicted.GetHorizonMs()
-	if dated && !belowHorizon && (ms < s.evicted.GetFutureMinMs() || ms > s.evicted.GetFutureMaxMs()) {
+	inFutureRange := ms >= s.evicted.GetFutureMinMs() && ms <= s.evicted.GetFutureMaxMs()
+	if dated && !belowHorizon && !inFutureRange { // no evicted key has such a timestamp; the usual case
 		return false
 	}
 	d := DigestOf(key)
 	if _, inMemory := s.index[d]; inMemory {
 		return false
 	}
+	// The filter has only the keys that are indexed by their hash, so it proves nothing below the horizon.
 	return belowHorizon || s.filter == nil || s.filter.MayContain(filterHash(d.Hash()))
 }
 
@@ -163,15 +166,19 @@ func (s *Store) NeedsLookup(key string) bool {
 func (s *Store) Evict(applied uint64, beforeMs, keepBytes int64) {
 	for len(s.blocks) > 0 {
 		b := s.blocks[0]
-		if b.number > applied || b.GetTimeMs() >= beforeMs && s.bytes <= keepBytes {
+		// A recent block is worth keeping, because a retry usually comes soon.
+		recent := b.GetTimeMs() >= beforeMs && s.bytes <= keepBytes
+		if b.number > applied || recent {
 			return
 		}
 		for i := range Count(b.OutcomeBlock) {
+			// A redrive may have put a newer record of the key into a later block, which must stay indexed.
 			if d := digestAt(b.OutcomeBlock, i); s.index[d] == s.first {
 				delete(s.index, d)
 			}
 		}
 		Extend(s.evicted, b.GetBounds())
+		// A running scan may have missed this block, so its keys are merged into the result.
 		for _, f := range [...]*sketch.Bloom{s.filter, s.pending} {
 			if f != nil {
 				AddTerms(f, b.GetTerms())

@@ -56,21 +56,25 @@ type Waiting[W any] struct {
 
 // Ask applies wait-die to a request and returns the decision. It does not modify the queue.
 func (q *Queue[W]) Ask(r Request) Decision {
+	// A holder that upgrades its lock skips the queue, because the waiters wait for it. So does a single read, which
+	// delays nobody.
 	upgrade := q.holds(r.Age)
 	queued := !upgrade && !r.SingleRead && slices.ContainsFunc(q.waiters, func(w Waiting[W]) bool { return !w.SingleRead })
 	if !queued && !q.conflicts(r) {
 		return Granted
 	}
-	if !r.HoldsOther {
+	if !r.HoldsOther { // nobody waits for a transaction without locks, so it cannot close a cycle
 		return Wait
 	}
 	for _, h := range q.holders {
 		// A request that joins the queue depends on every holder, even a compatible one: the
 		// request waits for the waiters ahead of it, and they wait for the holders.
-		if h.Age != r.Age && (queued || h.Write || r.Write) && !r.Age.Older(h.Age) {
+		waitsForHolder := h.Age != r.Age && (queued || h.Write || r.Write)
+		if waitsForHolder && !r.Age.Older(h.Age) {
 			return Die
 		}
 	}
+	// The waiters ahead will become holders. If the request would die then, it dies now, and releases its locks sooner.
 	if queued {
 		for _, w := range q.waiters {
 			if !w.SingleRead && !r.Age.Older(w.Age) {
@@ -96,7 +100,7 @@ func (q *Queue[W]) Grant(r Request) {
 // its transaction.
 func (q *Queue[W]) Enqueue(r Request, value W) {
 	w := Waiting[W]{Request: r, Value: value}
-	if r.SingleRead || q.holds(r.Age) {
+	if r.SingleRead || q.holds(r.Age) { // a single read takes no lock, so going first delays nobody
 		q.waiters = slices.Insert(q.waiters, 0, w)
 		return
 	}

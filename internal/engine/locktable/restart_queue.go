@@ -51,15 +51,16 @@ func (q *restartQueue) ready(lock *Queue[*Waiter]) bool {
 		return false
 	}
 	first := q.placeholders[0].Request
+	// An older transaction that has a turn would probably win again. A turn that was passed on is the exception.
 	if q.passed == 0 && slices.ContainsFunc(q.turns, func(t turn) bool { return t.age.Older(first.Age) }) {
 		return false
 	}
-	return lock.Ask(first) != Die
+	return lock.Ask(first) != Die // a restart that would die here again only wastes an attempt
 }
 
 func (q *restartQueue) remove(match func(*Waiter) bool) []*Waiter {
 	out := extract(&q.placeholders, match)
-	q.passed = min(q.passed, len(q.placeholders))
+	q.passed = min(q.passed, len(q.placeholders)) // a surplus would let later placeholders skip the turns
 	return out
 }
 
@@ -80,6 +81,8 @@ func (t *Table) giveTurn(s *Entry, expiresMs int64) *Waiter {
 func (t *Table) EndTurns(id txn.ID, attempt uint32, wake func(*Entry)) {
 	t.endTurns(wake, func(u turn) (ends, passOn bool) {
 		// A marker can be repeated after a later step of its saga has got a turn.
+		// If a later attempt ends the turn, the transaction has lost again meanwhile, so the conflict persists and
+		// nothing is passed on.
 		return u.age.ID == id && u.age.Attempt <= attempt, u.age.Attempt == attempt
 	})
 }

@@ -182,6 +182,7 @@ func (t *Table) Ask(v *rkcyv1.Visit, key string, write bool) Decision {
 func requestOf(v *rkcyv1.Visit, write bool) Request {
 	return Request{
 		Age: protocol.AgeOf(v), Write: write, HoldsOther: len(v.GetParticipants()) > 0,
+		// Only a transaction that has restarted, or was forwarded here, can have spent time elsewhere.
 		Senior:     v.GetAttempt() > 1 || v.GetTarget() != nil,
 		SingleRead: !write && protocol.IsCommand(v),
 	}
@@ -204,7 +205,7 @@ func (t *Table) Acquire(v *rkcyv1.Visit, visit uint32, key string, write bool, c
 		t.fresh = append(t.fresh, l)
 	}
 	l.Write = l.Write || write
-	if change != nil {
+	if change != nil { // a later visit that only reads keeps the earlier intent
 		l.Change = change
 	}
 	t.entry(key).queue.Grant(Request{Age: age, Write: l.Write})
@@ -215,7 +216,7 @@ func (t *Table) Acquire(v *rkcyv1.Visit, visit uint32, key string, write bool, c
 // additional bytes that the batch must reserve for the state record that SaveFresh will write.
 func (t *Table) Update(l *Lock, bytes int) (reserve int) {
 	growth := t.resize(l, bytes)
-	if l.fresh {
+	if l.fresh { // it is written at the end of the batch, if it lasts that long
 		return max(growth, 0)
 	}
 	t.save(l)
@@ -226,7 +227,7 @@ func (t *Table) Update(l *Lock, bytes int) (reserve int) {
 // holds to the state log.
 func (t *Table) SaveFresh() {
 	for _, l := range t.fresh {
-		if l.fresh {
+		if l.fresh { // Release clears the flag
 			l.fresh = false
 			t.save(l)
 		}
@@ -242,7 +243,7 @@ func (t *Table) Restore(r *rkcyv1.Lock, sizeOf func(key string, change *rkcyv1.C
 		Age: protocol.Age{SubmitMs: r.GetSubmitTimeMs(), ID: id, Attempt: r.GetAttempt()}, Visit: r.GetVisit(), Key: r.GetKey(),
 		Write: r.GetAccess() == rkcyv1.Access_ACCESS_WRITE, saga: r.GetSaga(),
 	}
-	if r.GetIntent() != nil || len(r.GetCalls()) > 0 {
+	if r.GetIntent() != nil || len(r.GetCalls()) > 0 { // otherwise the lock was taken for a read, or for a write that failed
 		l.Change = &rkcyv1.Change{
 			Key: l.Key, After: r.GetIntent(), TxnId: id[:], Attempt: l.Age.Attempt, Visit: l.Visit,
 			EffectiveTimeMs: r.GetEffectiveTimeMs(), Before: r.Before, Events: r.GetEvents(), Origin: r.GetOrigin(), Calls: r.GetCalls(),
@@ -251,7 +252,7 @@ func (t *Table) Restore(r *rkcyv1.Lock, sizeOf func(key string, change *rkcyv1.C
 	t.add(l)
 	t.resize(l, sizeOf(l.Key, l.Change))
 	t.entry(l.Key).queue.Grant(Request{Age: l.Age, Write: l.Write})
-	if l.Write {
+	if l.Write { // a session read must wait for it, as under the previous owner
 		t.instances.AddIntent(l.Key, id)
 	}
 }
@@ -267,19 +268,24 @@ func (t *Table) Release(id txn.ID, attempt uint32, resolve func(*Lock, *Entry) b
 		if l.Age.Attempt == attempt && done {
 			done = resolve(l, s)
 		}
-		if l.Age.Attempt != attempt || !done {
+		if l.Age.Attempt != attempt || !done { // a lock of another attempt awaits its own marker
 			kept = append(kept, l)
 			continue
 		}
-		if s == nil || !s.queue.Release(l.Age) {
+		held := false
+		if s != nil {
+			held = s.queue.Release(l.Age)
+		}
+		if !held {
 			invariant.Fail(t.partition, "transaction %s has a lock on instance %q, but is not among its holders", id, l.Key)
 		}
-		if !l.fresh {
+		if !l.fresh { // a fresh lock has neither a state record nor an intent in the view
 			t.log.Set(l.stateKey(), nil)
 			t.instances.RemoveIntent(l.Key, id)
 		}
-		l.fresh = false
+		l.fresh = false // so that SaveFresh skips it
 	}
+	// The remaining locks are added again, because the last one carries the total size.
 	delete(t.locks, id)
 	for _, l := range kept {
 		t.add(l)
@@ -300,6 +306,7 @@ func (t *Table) Overdue(nowMs int64, limit time.Duration) (first *Lock, count in
 			continue
 		}
 		count++
+		// The choice is fixed, so that the report does not change with the order of the map.
 		if first == nil || slices.Compare(l.Age.ID[:], first.Age.ID[:]) < 0 {
 			first = l
 		}
@@ -353,6 +360,7 @@ func (t *Table) Contains(s *Entry) bool { return t.entries[s.key] == s }
 
 // Free removes an entry if it has no holders, waiters or turns.
 func (t *Table) Free(s *Entry) {
+	// A queued wakeup can refer to an entry that was freed, and whose instance has a new entry by now.
 	if !s.queue.Empty() || !s.restarts.empty() || !t.Contains(s) {
 		return
 	}

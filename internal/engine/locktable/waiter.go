@@ -73,6 +73,7 @@ func (t *Table) RestoreWaiter(w *Waiter) *Entry {
 // Next removes and returns the first waiter of an entry that can proceed, or nil. A placeholder gets a turn, which
 // lasts at most until the Unix time turnExpiresMs. The caller must note it in the visit.
 func (t *Table) Next(s *Entry, turnExpiresMs int64) (w *Waiter) {
+	// Waiters go first. They may hold locks elsewhere, whereas a placeholder holds none.
 	if first, ok := s.queue.Next(); ok {
 		w = first.Value
 	} else if s.restarts.ready(&s.queue) {
@@ -131,16 +132,17 @@ func (t *Table) Expire(nowMs int64, pause func() bool, end func(*Waiter, *Entry)
 			t.expiryMs = min(t.expiryMs, deadline)
 		}
 	}
+	// The output must not depend on the order of the map.
 	slices.SortFunc(late, func(a, b *Waiter) int { return cmp.Compare(a.Sequence, b.Sequence) })
 	ended, entries := map[*Waiter]bool{}, map[*Entry]bool{}
 	for _, w := range late {
 		if pause() {
-			t.expiryMs = nowMs - 1
+			t.expiryMs = nowMs - 1 // so that the next call continues with the rest
 			break
 		}
 		s := t.entries[w.Key]
 		ended[w], entries[s] = true, true
-		if w.overdue {
+		if w.overdue { // see Contention.ExpiredMs
 			s.expiredMs = nowMs
 		}
 		t.forget(s, w)
@@ -194,6 +196,7 @@ func (t *Table) Contended(nowMs int64, limit time.Duration) (worst Contention) {
 				c.Overdue++
 			}
 		}
+		// The key breaks ties, so that the report does not change with the order of the map.
 		if c.Overdue > worst.Overdue || (c.Overdue == worst.Overdue && c.Key < worst.Key) {
 			worst = c
 		}
@@ -215,7 +218,7 @@ func (t *Table) WaiterBytesOn(key string) int64 {
 // HasWaiters reports whether at least n of the waiters and placeholders of an instance match.
 func (t *Table) HasWaiters(key string, n int, match func(*Waiter) bool) bool {
 	s := t.entries[key]
-	if s == nil || len(s.queue.waiters)+len(s.restarts.placeholders) < n {
+	if s == nil || len(s.queue.waiters)+len(s.restarts.placeholders) < n { // the usual case, which needs no pass over the queue
 		return false
 	}
 	for w := range s.waiters {

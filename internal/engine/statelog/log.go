@@ -71,7 +71,7 @@ func (s *stage) write(live map[string]*rkcyv1.StateRecord, emit Emit) {
 		case r != nil:
 			s.written[key] = true
 			emit(key, r)
-		case s.written[key]:
+		case s.written[key]: // a record that was set and deleted in between needs no tombstone
 			delete(s.written, key)
 			emit(key, nil)
 		}
@@ -90,7 +90,7 @@ func (l *Log) Meter(batchBytes *int) { l.batchBytes = batchBytes }
 // Get returns a record, or nil.
 func (l *Log) Get(key string) *rkcyv1.StateRecord {
 	r := l.live[key]
-	if r == nil || r.GetKind() != nil {
+	if r == nil || r.GetKind() != nil { // a record without a kind is packed
 		return r
 	}
 	decoded := &rkcyv1.StateRecord{}
@@ -144,6 +144,7 @@ func (l *Log) Dirty() bool { return len(l.journal.pending) > 0 }
 
 // Flush emits the records for the journal.
 func (l *Log) Flush(emit Emit) {
+	// Only what the journal has may reach the state topic. Otherwise a takeover could restore state that was never committed.
 	l.journal.write(l.live, func(key string, r *rkcyv1.StateRecord) {
 		l.topic.add(key)
 		emit(key, r)
@@ -159,7 +160,9 @@ func (l *Log) RequestSnapshot() { l.snapshotRequested = true }
 // NeedsSnapshot reports whether a snapshot was requested, or the state topic has more than limit
 // records, most of them obsolete.
 func (l *Log) NeedsSnapshot(limit int) bool {
-	return l.snapshotRequested || l.topicRecords > limit && l.topicRecords > 4*len(l.live)
+	// The ratio keeps a large live state from being written again and again.
+	mostlyObsolete := l.topicRecords > limit && l.topicRecords > 4*len(l.live)
+	return l.snapshotRequested || mostlyObsolete
 }
 
 // Save emits the records for the state topic. It must follow a Flush. If it returns true, the records
@@ -175,6 +178,7 @@ func (l *Log) Save(limit int, emit Emit) (snapshot bool) {
 		})
 		return false
 	}
+	// The count tells a reader when it has the whole snapshot. Until then, it must keep the older records.
 	emit(KeySnapshot, &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Snapshot{Snapshot: &rkcyv1.Snapshot{Records: uint32(len(l.live))}}})
 	clear(l.topic.written)
 	l.topic.clear()

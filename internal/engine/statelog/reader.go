@@ -38,7 +38,7 @@ func NewReader(log *Log) *Reader {
 // Advance must be called for every record of the partition, in order and before Apply.
 func (r *Reader) Advance(offset int64) {
 	r.log.topicRecords++
-	r.truncated, r.next = r.truncated || offset > r.next, offset+1
+	r.truncated, r.next = r.truncated || offset > r.next, offset+1 // a jump in the offsets means that records were deleted
 }
 
 // Next returns the offset after the last record.
@@ -47,12 +47,13 @@ func (r *Reader) Next() int64 { return r.next }
 // Apply applies a record to the log. A record without a kind is a tombstone.
 func (r *Reader) Apply(key string, version uint64, record *rkcyv1.StateRecord) {
 	if begin := record.GetSnapshot(); begin != nil {
-		if r.snapshots[version] == nil {
+		if r.snapshots[version] == nil { // a repeated header must not discard the records seen so far
 			r.snapshots[version] = &snapshot{int(begin.GetRecords()), map[string]bool{}}
 		}
-		r.applySnapshot(version)
+		r.applySnapshot(version) // an empty snapshot is complete at once
 		return
 	}
+	// A late record of a former owner must replace neither a newer record of its key, nor its absence from a newer snapshot.
 	if version >= max(r.floor, r.versions[key]) {
 		r.versions[key] = version
 		if record.GetKind() == nil {
@@ -61,6 +62,7 @@ func (r *Reader) Apply(key string, version uint64, record *rkcyv1.StateRecord) {
 			r.log.live[key] = record
 		}
 	}
+	// It counts toward its snapshot even if a newer record has replaced it.
 	if s := r.snapshots[version]; s != nil && record.GetKind() != nil {
 		s.seen[key] = true
 		r.applySnapshot(version)
@@ -72,7 +74,7 @@ func (r *Reader) Apply(key string, version uint64, record *rkcyv1.StateRecord) {
 // truncated during the read.
 func (r *Reader) applySnapshot(version uint64) {
 	s := r.snapshots[version]
-	if len(s.seen) < s.records || version <= r.floor {
+	if len(s.seen) < s.records || version <= r.floor { // it is incomplete, or a later snapshot has been applied
 		return
 	}
 	r.floor, r.log.topicRecords, r.truncated = version, s.records+1, false

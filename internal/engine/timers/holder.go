@@ -60,12 +60,14 @@ func (q *Queue) CallBytes() int64 { return q.holders.usage.bytes }
 // known to replace, so a recurring call can continue.
 func (q *Queue) CheckQuota(t *rkcyv1.Transaction, overQuota map[string]bool) *txn.Error {
 	user, growth := protocol.SubmitterOf(t), protocol.CallBytes(t)
+	// A call that replaces another user's frees none of this user's quota.
 	if old := q.Holder(t.GetScheduled().GetKey(), t.GetScheduled().GetName()); old != nil && old.user == user {
 		growth -= old.bytes
 	}
-	if user == "" || growth <= 0 {
+	if user == "" || growth <= 0 { // staff and services have no quota
 		return nil
 	}
+	// Memory has the calls that the database's totals may still lack, and the database those that were evicted.
 	if q.holders.usage.byUser[user]+growth <= protocol.UserCallBytes && !overQuota[user] {
 		return nil
 	}
@@ -78,7 +80,7 @@ func (q *Queue) CheckQuota(t *rkcyv1.Transaction, overQuota map[string]bool) *tx
 func (q *Queue) addHolder(t *Timer) {
 	call := t.Visit.GetTxn()
 	h := &holder{id: t.ID(), name: call.GetScheduled().GetName(), order: protocol.OrderOf(call), evictableIndex: -1}
-	if other := q.Holder(t.Key, h.name); other != nil {
+	if other := q.Holder(t.Key, h.name); other != nil { // Replace removes the old holder first
 		invariant.Fail(q.partition, "the scheduled calls %s and %s of instance %q have the same name", other.ID(), h.id, t.Key)
 	}
 	t.holder, t.bytes = h, protocol.CallBytes(call)
@@ -115,6 +117,7 @@ func (q *Queue) Unpack(t *Timer) {
 // holder keeps the call's name, but is never due again.
 func (q *Queue) Start(t *Timer) *rkcyv1.Visit {
 	v := t.Visit
+	// The agenda is ordered by whether a call has started, so the holder has to leave it while that changes.
 	q.leaveAgenda(t)
 	t.DueMs = startedMs
 	q.joinAgenda(t)
@@ -148,6 +151,7 @@ func (q *Queue) Overdue(nowMs, limitMs int64) (first *Timer, count int) {
 			q.holders.started[t] = nowMs
 		case nowMs-seenMs >= limitMs:
 			count++
+			// The choice is fixed, so that the report does not change with the order of the map.
 			if first == nil || t.Sequence < first.Sequence {
 				first = t
 			}

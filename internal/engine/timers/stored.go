@@ -183,19 +183,24 @@ type Retention struct {
 func (q *Queue) Evict(r Retention) bool {
 	s := &q.stored
 	t := s.evictable.first()
-	if t == nil || t.holder.order.DueMs <= r.UntilMs && s.evictableBytes <= r.Bytes {
+	if t == nil {
+		return false
+	}
+	kept := t.holder.order.DueMs <= r.UntilMs && s.evictableBytes <= r.Bytes
+	if kept { // the others are due earlier, so they are kept too
 		return false
 	}
 	order := t.holder.order
 	s.filterEnd = q.FilterEnd() // before the cursor moves back
+	// The call becomes a stored one, so the filter must either get its instance, or end before it (invariant 3).
 	switch {
 	case !order.Before(s.filterEnd): // a later call of ExtendFilter adds it
-	case order.DueMs > r.FilterMs || q.FilterIsFull():
+	case order.DueMs > r.FilterMs || q.FilterIsFull(): // too distant to be worth a place, or no room
 		s.filterEnd = order
 	default:
 		s.filter.Add(t.Key)
 	}
-	if order.Before(s.cursor) {
+	if order.Before(s.cursor) { // invariant 2
 		q.setCursor(order)
 	}
 	q.Remove(t)
@@ -205,7 +210,7 @@ func (q *Queue) Evict(r Retention) bool {
 // HasRoom reports whether the holders before the cursor take less than limit bytes. The later ones do not count, because
 // they give way to the stored calls that precede them.
 func (q *Queue) HasRoom(limit int64) bool {
-	if q.CallBytes() < limit {
+	if q.CallBytes() < limit { // saves the pass over the holders
 		return true
 	}
 	for _, t := range q.holders.byName {
@@ -231,7 +236,7 @@ func (q *Queue) Load(t *Timer) {
 
 // AdvanceCursor records that all stored calls before an order have been passed to Load.
 func (q *Queue) AdvanceCursor(to protocol.CallOrder) {
-	if q.stored.cursor.Before(to) {
+	if q.stored.cursor.Before(to) { // a query that is shared with other partitions can end before this cursor
 		q.setCursor(to)
 		q.unblock()
 	}
@@ -250,7 +255,7 @@ func (q *Queue) FilterIsFull() bool { return q.stored.filter.Len() >= maxFilterK
 
 // ExtendFilter extends the filter to end. rows must include all stored calls between FilterEnd and end.
 func (q *Queue) ExtendFilter(rows []protocol.StoredCall, end protocol.CallOrder) {
-	if !q.FilterEnd().Before(end) {
+	if !q.FilterEnd().Before(end) { // a query that is shared with other partitions can end before this filter does
 		return
 	}
 	for _, row := range rows {
@@ -269,9 +274,10 @@ func (q *Queue) ResetFilter() {
 
 // MayOvertake reports whether t is a holder that a stored call of its instance may precede.
 func (q *Queue) MayOvertake(t *Timer) bool {
-	if t.holder == nil || t.holder.order.Before(q.stored.cursor) {
+	if t.holder == nil || t.holder.order.Before(q.stored.cursor) { // no stored call precedes the cursor
 		return false
 	}
+	// Beyond the filter's end nothing is known. Before it, the filter can rule the instance out.
 	return !t.holder.order.Before(q.stored.filterEnd) || q.stored.filter.MayContain(t.Key)
 }
 

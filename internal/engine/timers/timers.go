@@ -144,6 +144,7 @@ func (q *Queue) All() iter.Seq[*Timer] { return maps.Values(q.all) }
 
 // Of returns the timers of a transaction, in order of arrival.
 func (q *Queue) Of(id txn.ID) (out []*Timer) {
+	// Holders are not indexed by id, but their state keys are derived from it.
 	if s := q.log.Get(holderKey(id)).GetSuspendedVisit(); protocol.IsHolder(s.GetVisit()) {
 		t := q.Holder(s.GetKey(), s.GetVisit().GetTxn().GetScheduled().GetName())
 		t.Visit, out = s.GetVisit(), append(out, t)
@@ -199,7 +200,7 @@ func (q *Queue) insert(t *Timer) {
 	}
 	q.all[t.stateKey()] = t
 	q.usage.add(t.user, t.bytes)
-	if !t.Stuck {
+	if !t.Stuck { // a stuck timer waits for an operator, however long that takes
 		heap.Push(&q.scheduled, t)
 	}
 	if t.Awaits {
@@ -222,7 +223,7 @@ func sizeOf(v *rkcyv1.Visit) int64 {
 // next owner must wake them too.
 func (q *Queue) Wake(key string) {
 	for _, t := range q.awaiting[key] {
-		q.Schedule(t, 1)
+		q.Schedule(t, 1) // 1 rather than 0, which would be restored as a lock waiter if the timer were saved
 	}
 }
 
@@ -261,7 +262,7 @@ func (q *Queue) Schedule(t *Timer, dueMs int64) {
 	t.DueMs = dueMs
 	if t.index >= 0 {
 		heap.Fix(&q.scheduled, t.index)
-	} else if !t.isBehind() {
+	} else if !t.isBehind() { // a holder that is behind another is scheduled when that leaves the agenda
 		heap.Push(&q.scheduled, t)
 	}
 }

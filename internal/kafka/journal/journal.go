@@ -77,6 +77,7 @@ func (j *Journal) Next() int64 { return j.next.Load() }
 // be committed. Append must not be called concurrently.
 func (j *Journal) Append(ctx context.Context, value []byte) (int64, error) {
 	records := record.SplitCommit(value, kafka.PayloadBytes(j.cfg.MaxMessageBytes)-record.JournalKeyBytes)
+	// Each fragment passes the fencing check before the next is sent, so a sealed writer stops before its manifest.
 	for next := j.next.Load(); ; {
 		kind, part := records.Next()
 		at, err := j.appendAt(ctx, next, kind, part)
@@ -84,7 +85,8 @@ func (j *Journal) Append(ctx context.Context, value []byte) (int64, error) {
 			return 0, err
 		}
 		next = at + 1
-		if records.Appended(at) {
+		complete := records.Appended(at)
+		if complete { // next moves only now, because a recovery could not start between two fragments
 			j.next.Store(next)
 			return at, nil
 		}
@@ -95,9 +97,11 @@ func (j *Journal) Append(ctx context.Context, value []byte) (int64, error) {
 // offset after the writer's previous record.
 func (j *Journal) appendAt(ctx context.Context, next int64, kind record.JournalKind, value []byte) (int64, error) {
 	at, err := appendOne(ctx, j.p, j.tp, record.JournalKey(kind, j.writer), value)
+	// At the expected offset nothing lies in between, so no seal can. Otherwise the gap has to be read.
 	if err == nil && at != next && !failpoint.Off(failpoint.JournalOrder) {
 		err = j.checkGap(ctx, next, at)
 	}
+	// An append that has failed may still reach the log, so the writer cannot continue after any error.
 	if err != nil {
 		return 0, fmt.Errorf("%w: %w", ErrLost, err)
 	}
@@ -119,13 +123,14 @@ func (j *Journal) CatchUp(ctx context.Context) (moved bool, err error) {
 	}
 	next := j.next.Load()
 	ends, err := admin.EndOffsets(ctx, []record.TopicPartition{j.tp})
-	if err != nil || ends[j.tp] <= next {
+	if err != nil || ends[j.tp] <= next { // nobody has appended anything, or a deposed leader reports a stale end
 		return false, err
 	}
 	// The check fails if a concurrent Append has written before the end, so Next never skips a commit.
 	if err := j.checkGap(ctx, next, ends[j.tp]); err != nil {
 		return false, err
 	}
+	// An Append may have moved Next meanwhile, and it must never decrease.
 	return j.next.CompareAndSwap(next, ends[j.tp]), nil
 }
 
@@ -134,7 +139,7 @@ func (j *Journal) CatchUp(ctx context.Context) (moved bool, err error) {
 // harmless. A deleted record is an error: retention keeps everything that the current
 // writer's partitions need, so this writer must have been frozen and replaced.
 func (j *Journal) checkGap(ctx context.Context, next, before int64) error {
-	if before < next {
+	if before < next { // the log was truncated, so earlier commits may be gone
 		return fmt.Errorf("%s[%d] has lost records: the next offset was %d, but a record was appended at %d",
 			j.tp.Topic, j.tp.Partition, next, before)
 	}
@@ -148,12 +153,12 @@ func (j *Journal) checkGap(ctx context.Context, next, before int64) error {
 		if _, writer := record.ParseJournalKey(r.Key); writer == j.writer {
 			return fmt.Errorf("%s[%d] has a record at %d that fences this writer", r.Topic, r.Partition, r.Offset)
 		}
-		if r.Offset == next {
+		if r.Offset == next { // next stops at the first deleted record, which the check below reports
 			next++
 		}
 		return nil
 	})
-	if err == nil && next != before {
+	if err == nil && next != before { // without proof that it is not sealed, the writer must stop
 		err = fmt.Errorf("%s[%d] has lost the record at %d, which may have fenced this writer", j.tp.Topic, j.tp.Partition, next)
 	}
 	return err
@@ -177,10 +182,10 @@ func Read(
 			"records were deleted or the topic was recreated: see the runbook partition-stalled", tp.Topic, tp.Partition, want)
 	}
 	read := func(r record.Record) error {
-		if values.Sealed() {
+		if values.Sealed() { // whatever the writer has appended after its seal is not committed
 			return nil
 		}
-		if r.Offset != want {
+		if r.Offset != want { // the client skips deleted records silently
 			return missing()
 		}
 		want++
@@ -188,16 +193,17 @@ func Read(
 		if err != nil {
 			return txn.Errorf(errcode.DataLoss, "journal %s[%d]: %w; see the runbook partition-stalled", tp.Topic, tp.Partition, err)
 		}
-		if !committed {
+		if !committed { // a fragment, or another writer's record
 			return nil
 		}
 		return fn(value)
 	}
+	// Read before sealing, because the owner of another of the writer's partitions may have sealed it already.
 	next, err := r.ReadTo(ctx, tp, from, read)
 	if err != nil || values.Sealed() || failpoint.Off(failpoint.JournalSeal) {
 		return err
 	}
-	if want < next {
+	if want < next { // the end of the log was deleted, so no later record has revealed the gap
 		return missing()
 	}
 	// The writer is not fenced yet, so seal it. The seal also proves where the log ends, since a
@@ -206,8 +212,9 @@ func Read(
 	if err != nil {
 		return fmt.Errorf("kafka: seal journal %s[%d]: %w", tp.Topic, tp.Partition, err)
 	}
+	// The writer may have committed more until the seal, and has acknowledged that to its clients.
 	_, err = r.ReadUntil(ctx, tp, want, sealed+1, read)
-	if err == nil && !values.Sealed() {
+	if err == nil && !values.Sealed() { // the seal that was just acknowledged is gone
 		return missing()
 	}
 	return err

@@ -72,11 +72,12 @@ func CheckDrained(ctx context.Context, log kafka.Config, config *rkcyv1.Platform
 	}
 	var missing uint64
 	for p, number := range f.Changes() {
-		if !f.Idle(p) {
+		if !f.Idle(p) { // a partition with an owner or with locks can have changes that no report shows
 			return txn.Errorf(errcode.FailedPrecondition,
 				"partition %d of %s may have changes that the database lacks, because the application is running "+
 					"or did not shut down cleanly; let it run until \"status\" shows a LAG of 0, and then stop it", p.Partition, p.Concern)
 		}
+		// The database can be ahead of a report, and the difference is unsigned.
 		missing += number - min(number, at.Applied[p].Number)
 	}
 	if missing > 0 {
@@ -107,21 +108,24 @@ func check(ctx context.Context, reader *kafka.Reader, config *rkcyv1.PlatformCon
 		return err
 	}
 	for n := 1; ; n++ {
-		if err = checkOffsets(ctx, admin, config, at, f); !errors.Is(err, errShort) || n == shortChecks {
+		err = checkOffsets(ctx, admin, config, at, f)
+		if !errors.Is(err, errShort) || n == shortChecks { // a deposed leader's stale end passes within moments
 			break
 		}
 		if err := supervise.Sleep(ctx, time.Second); err != nil {
 			return err
 		}
 	}
-	if err != nil || f.Next() == 0 {
+	if err != nil || f.Next() == 0 { // a database that has consumed no report has none to compare
 		return err
 	}
+	// A log that was truncated and has grown again passes the check of the offsets. Only its contents can reveal that.
 	return checkLastReport(ctx, reader, topology.NewNames(config), f)
 }
 
 // checkBinding is the part of Check that needs no brokers.
 func checkBinding(config *rkcyv1.PlatformConfig, at sink.Position) error {
+	// Such a log starts from the rows of a database, and lacks their history. An empty one would look current, without them.
 	if config.GetRecovered() && at.Log == (sink.Log{}) {
 		return txn.Errorf(errcode.FailedPrecondition, "the database has no position, "+
 			"and cannot be filled from a log that was started by \"log recover\" or ended by \"eject\"; "+
@@ -168,7 +172,7 @@ func checkRetired(ctx context.Context, admin kafka.OffsetLister, tps []record.To
 	}
 	next := make([]int64, len(tps))
 	for i, tp := range tps {
-		if _, exists := topics[tp.Topic]; !exists {
+		if _, exists := topics[tp.Topic]; !exists { // the database still needs it, and it would have no offsets to check
 			return txn.Errorf(errcode.FailedPrecondition, "%w: topic %s has been deleted; %s", ErrTrimmed, tp.Topic, restoreRemedy)
 		}
 		next[i] = from[tp]
@@ -206,7 +210,7 @@ func checkRange(ctx context.Context, admin kafka.OffsetLister, tps []record.Topi
 // checkLastReport checks that the cut topic still has the last record that f has consumed.
 func checkLastReport(ctx context.Context, reader *kafka.Reader, names topology.Names, f *frontier.Frontier) error {
 	_, err := reader.ReadUntil(ctx, record.TopicPartition{Topic: names.CutTopic()}, f.Next()-1, f.Next(), func(r record.Record) error {
-		if r.Offset != f.Next()-1 || f.Follows(r.Value) {
+		if r.Offset != f.Next()-1 || f.Follows(r.Value) { // if retention has deleted that report, there is nothing to compare
 			return nil
 		}
 		return txn.Errorf(errcode.FailedPrecondition, "%w: the record at offset %d of %s is not the one that the database has applied; %s",

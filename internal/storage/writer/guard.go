@@ -53,10 +53,12 @@ func (g *Guard) Poll(ctx context.Context) error {
 	}
 	g.reached.Store(new(time.Now()))
 	config := g.Published()
-	if err = checkBinding(config, at); err == nil && !g.checked && at.CutNumber > 0 {
+	err = checkBinding(config, at)
+	if err == nil && !g.checked && at.CutNumber > 0 { // a database that has applied nothing cannot be ahead of the log
 		err = Check(ctx, g.Log, config, at)
-		g.checked = err == nil || errors.Is(err, ErrTrimmed)
+		g.checked = err == nil || errors.Is(err, ErrTrimmed) // after any other error, the next poll compares again
 	}
+	// A database that is too far behind is not wrong. Loads from it fail, and cached instances can still be served.
 	if txn.CodeOf(err) == errcode.FailedPrecondition && !errors.Is(err, ErrTrimmed) {
 		return err
 	}

@@ -37,7 +37,7 @@ func (w *Writer) stageAll(ctx context.Context) error {
 	add := func(concern string, generation uint32, partitions int32) {
 		for i := range partitions {
 			p := sink.Partition{Concern: concern, Generation: generation, Partition: i}
-			if _, exists := topics[s.topicPartition(p).Topic]; exists {
+			if _, exists := topics[s.topicPartition(p).Topic]; exists { // a commit that names a deleted topic would fail
 				all[p] = s.position.Applied[p]
 			}
 		}
@@ -48,7 +48,7 @@ func (w *Writer) stageAll(ctx context.Context) error {
 			add(c.GetName(), r.GetGeneration(), r.GetPartitions())
 		}
 	}
-	clear(w.uncommitted)
+	clear(w.uncommitted) // it may name such a topic
 	w.stage(all)
 	return nil
 }

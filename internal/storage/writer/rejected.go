@@ -30,25 +30,25 @@ func (w *Writer) watchRejected(ctx context.Context) {
 		case <-tick.C:
 		}
 		read := w.cfg.Target.RejectedRows
-		if len(known) > 0 && time.Now().After(retry) {
+		if len(known) > 0 && time.Now().After(retry) { // a retry writes, so unlike the check it backs off
 			read = w.cfg.Target.RetryRejected
 			retry = time.Now().Add(pauses.Next())
 		}
 		var rows []sink.RejectedRow
-		if w.active.Load() {
+		if w.active.Load() { // only the active writer may retry rows, and it alone reports them
 			limited, cancel := context.WithTimeout(ctx, maxRetryInterval)
 			var err error
 			rows, err = read(limited)
 			cancel()
 			if err != nil {
 				w.cfg.Logger.Debug("cannot read or retry the rejected rows", "error", err)
-				continue
+				continue // the last known rows stay reported
 			}
 			if len(known) > 0 && len(rows) == 0 {
 				w.cfg.Logger.Info("all rejected rows have been written")
 			}
 		}
-		if len(rows) > len(known) {
+		if len(rows) > len(known) { // a new row may have a cause that passes, so it should not inherit the long pause
 			retry = time.Time{}
 			pauses.Reset()
 		}

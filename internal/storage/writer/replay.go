@@ -81,7 +81,8 @@ func PlanReplay(ctx context.Context, cfg ReplayConfig) (*Replay, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err = r.run(ctx, end); isDamage(err) {
+	err = r.run(ctx, end)
+	if isDamage(err) {
 		r.w.cfg.BatchMax = 1 // take the remaining cuts one by one, to find the last intact one
 		err = r.run(ctx, end)
 	}
@@ -89,6 +90,7 @@ func PlanReplay(ctx context.Context, cfg ReplayConfig) (*Replay, error) {
 	case err != nil && !isDamage(err):
 		return nil, err
 	case err != nil && !cfg.Until.IsZero() && !errors.Is(err, errTorn): // a tear has held back the databases at that time too
+		// An operator who has named a time must not silently get an earlier state.
 		return nil, txn.Errorf(errcode.FailedPrecondition,
 			"the log cannot be replayed to %s, but only to %s: %w; use --until now to replay that much",
 			cfg.Until.UTC().Format(timeLayout), Moment(r.at), err)
@@ -104,7 +106,7 @@ func (p *Replay) Pending(before []*rkcyv1.SuspendedVisit) (after []*rkcyv1.Suspe
 	for _, v := range before {
 		all[string(v.GetVisit().GetTxn().GetId())] = v
 	}
-	maps.Copy(all, p.preview.pending)
+	maps.Copy(all, p.preview.pending) // a nil value replaces a transaction that has ended
 	for _, id := range slices.Sorted(maps.Keys(all)) {
 		if all[id] != nil {
 			after = append(after, all[id])
@@ -164,6 +166,7 @@ type preview struct {
 func (v preview) Apply(_ context.Context, u sink.Update) error {
 	for _, b := range u.Batches {
 		for _, c := range b.Changes {
+			// A pending record with a name belongs to a scheduled call, and one without a next visit is a tombstone.
 			if p := c.GetPending(); p != nil && p.GetName() == "" {
 				v.pending[string(p.GetTxnId())] = p.GetNext()
 			} else if p.GetNext() != nil {
@@ -195,7 +198,7 @@ func newReplayer(ctx context.Context, cfg ReplayConfig, target sink.Target) (*re
 	if err != nil {
 		return nil, err
 	}
-	w.cfg.Linger = 0
+	w.cfg.Linger = 0 // no further changes can arrive, so waiting for them gains nothing
 	r := &replayer{cfg: cfg, w: w, at: cfg.From}
 	r.at.Applied = maps.Clone(r.at.Applied) // sessions update it
 	r.reader, err = kafka.NewReader(cfg.Stream)
@@ -254,9 +257,8 @@ func (r *replayer) check(ctx context.Context) error {
 	return err
 }
 
-// findEnd returns the offset after the last report to replay. The reports of takeovers and
-// repartitionings have no time, so they are included only if they are followed by a report that is no
-// later than ReplayConfig.Until.
+// findEnd returns the offset after the last report to replay. The reports of repartitionings have no time, so they
+// are included only if they are followed by a report that is no later than ReplayConfig.Until.
 func (r *replayer) findEnd(ctx context.Context) (int64, error) {
 	if err := r.check(ctx); err != nil {
 		return 0, err
@@ -266,7 +268,7 @@ func (r *replayer) findEnd(ctx context.Context) (int64, error) {
 		return 0, err
 	}
 	all, err := r.endOf(ctx, r.w.cutTopic)
-	if err != nil || r.cfg.Until.IsZero() {
+	if err != nil || r.cfg.Until.IsZero() { // without a time, the whole log is replayed
 		return all, err
 	}
 	until, from, end := r.cfg.Until.UTC().Format(timeLayout), f.Next(), f.Next()
@@ -283,13 +285,15 @@ func (r *replayer) findEnd(ctx context.Context) (int64, error) {
 	err = r.scan(ctx, r.w.cutTopic, from, all, func(rec record.Record) error {
 		report := &rkcyv1.CutReport{}
 		switch valid := proto.Unmarshal(rec.Value, report) == nil; {
-		case !valid, report.GetTimeMs() == 0:
+		case !valid, report.GetTimeMs() == 0: // it says nothing about the time
 		case report.GetTimeMs() <= r.cfg.Until.UnixMilli():
 			end, dated = max(end, rec.Offset+1), true
 		case rec.Offset < f.Next(), !dated:
+			// The report is later than Until. If the database has consumed it, or no earlier one is known, it is past
+			// that time.
 			return past
 		default:
-			return errFound
+			return errFound // the first report after Until; later ones are left out even if their clocks are behind
 		}
 		return nil
 	})
@@ -323,8 +327,11 @@ func (r *replayer) runSession(ctx context.Context, end int64) error {
 	searches := 0 // since the last update
 	for ctx.Err() == nil {
 		tear := s.collector.Tear()
-		if len(s.reports) == 0 &&
-			(tear != nil || s.frontier.Next() < s.reach || s.cut == nil && s.frontier.CutNumber() == s.position.CutNumber) {
+		// Reports are read only when the session cannot go on without them, so that reaching the end means that all
+		// cuts are applied.
+		hasNoCut := s.cut == nil && s.frontier.CutNumber() == s.position.CutNumber
+		needsReports := tear != nil || s.frontier.Next() < s.reach || hasNoCut
+		if len(s.reports) == 0 && needsReports {
 			if s.frontier.Next() >= end {
 				return tearError(tear)
 			}
@@ -348,15 +355,16 @@ func (r *replayer) runSession(ctx context.Context, end int64) error {
 				return err
 			}
 			searches = 0
-		case blocked >= 0:
+		case blocked >= 0: // this cut needs a change beyond the damage
 			return fmt.Errorf("%w: %w", errMissing, s.unreadable[missing[blocked]])
 		case len(missing) > 0 && time.Since(s.progress) > searchInterval:
+			// A live writer would just wait. Here nothing will be written any more, so the change is either slow or lost.
 			tp := s.topicPartition(missing[0])
 			if err := r.search(ctx, tp, s.collector.Read(missing[0])); err != nil {
 				return err
 			}
 			searches, s.progress = searches+1, time.Now()
-			if searches == maxSearches {
+			if searches == maxSearches { // the changes exist, but the fetches do not bring them
 				return txn.Errorf(errcode.Unavailable, "the brokers do not deliver the changes in %s[%d]; try again",
 					tp.Topic, tp.Partition)
 			}
@@ -394,6 +402,7 @@ func (r *replayer) apply(ctx context.Context, s *session) error {
 	if err := r.w.apply(ctx, s.update); err != nil {
 		return err
 	}
+	// The session does not track the marks of the indexes, so the replay repeats what the target has done with them.
 	marks := r.at.Indexes
 	if phases := s.update.Indexes; phases != nil {
 		marks = phases.Advance(marks)
@@ -414,7 +423,7 @@ func (r *replayer) readReports(ctx context.Context, from, end int64) (reports []
 		reports = append(reports, rec)
 		return nil
 	})
-	if err == nil && int64(len(reports)) != end-from {
+	if err == nil && int64(len(reports)) != end-from { // the cut topic has no gaps
 		err = txn.Errorf(errcode.Aborted, "%s has lost records between the offsets %d and %d during the replay",
 			r.w.cutTopic.Topic, from, end)
 	}
@@ -468,7 +477,7 @@ func (r *replayer) scan(ctx context.Context, tp record.TopicPartition, from, end
 		silence.Reset(brokerSilence)
 		return fn(rec)
 	})
-	if err != nil && watched.Err() != nil && ctx.Err() == nil {
+	if err != nil && watched.Err() != nil && ctx.Err() == nil { // the timer has cancelled the read, not the caller
 		return txn.Errorf(errcode.Unavailable, "the brokers have not responded for %v: %w", brokerSilence, err)
 	}
 	return err

@@ -119,9 +119,9 @@ func (s *session) wait() time.Duration {
 	switch {
 	case s.update != nil: // the last attempt to write this update failed, and it awaits a retry
 		return pollWait
-	case len(s.reports) > 0, len(s.collector.Missing()) > 0:
+	case len(s.reports) > 0, len(s.collector.Missing()) > 0: // there is work to do, or read does the waiting, for changes
 		return 0
-	case s.cut != nil && s.collector.Tear() == nil:
+	case s.cut != nil && s.collector.Tear() == nil: // the cut is complete, and lingers until it is due
 		return min(max(time.Until(s.nextCut), 0), pollWait)
 	case s.w.caughtUp.Load() != nil && s.w.isIdle():
 		return idleWait
@@ -133,7 +133,7 @@ func (s *session) wait() time.Duration {
 // The reports do not give the size of the changes, so prepare extends the cut by one cut number at a
 // time, and reads its changes before extending it further.
 func (s *session) prepare(ctx context.Context) error {
-	if s.update != nil {
+	if s.update != nil { // its write has failed, and is retried as it is
 		return nil
 	}
 	if s.readErr != nil {
@@ -144,11 +144,12 @@ func (s *session) prepare(ctx context.Context) error {
 		s.horizon = s.frontier.Next() + int64(len(s.reports))
 	}
 	var err error
-	if tear := s.collector.Tear(); tear != nil {
+	switch tear := s.collector.Tear(); {
+	case tear != nil: // the cut cannot be applied until a later report resolves its transaction
 		err = s.advancePast(tear)
-	} else if s.frontier.Next() < s.reach {
+	case s.frontier.Next() < s.reach: // a smaller cut has been refused; see stalled
 		err = s.advanceToReach()
-	} else if s.cut == nil || len(s.collector.Missing()) == 0 && !s.isDue() {
+	case s.cut == nil, len(s.collector.Missing()) == 0 && !s.isDue(): // a cut grows only once its size so far is known
 		err = s.advance()
 	}
 	if err != nil {
@@ -157,14 +158,21 @@ func (s *session) prepare(ctx context.Context) error {
 	if err := s.follow(ctx); err != nil {
 		return err
 	}
-	if err := cmp.Or(s.read(), s.collector.Err()); err != nil || len(s.collector.Missing()) > 0 || s.collector.Tear() != nil || !s.isDue() {
+	if err := cmp.Or(s.read(), s.collector.Err()); err != nil {
 		return err
+	}
+	// A cut with a missing change or a torn transaction would show part of a transaction in the tables.
+	whole := len(s.collector.Missing()) == 0 && s.collector.Tear() == nil
+	if !whole || !s.isDue() {
+		return nil
 	}
 	u := sink.Update{From: s.position.CutNumber, To: s.position}
 	if s.cut != nil {
 		u.To = *s.cut
 	}
 	u.Batches, u.To.Applied = s.collector.Finish()
+	// Even without a cut, the offsets may have moved past duplicates. Until they are stored, those records count as
+	// unapplied, and cannot be deleted.
 	if s.cut != nil || len(u.To.Applied) > 0 {
 		s.update, s.cut = &u, nil
 	}
@@ -173,7 +181,8 @@ func (s *session) prepare(ctx context.Context) error {
 
 // isDue reports whether the current cut should be written as soon as it is complete.
 func (s *session) isDue() bool {
-	return s.isFull() || !time.Now().Before(s.nextCut) && s.frontier.Next() >= s.horizon
+	lingered := !time.Now().Before(s.nextCut) && s.frontier.Next() >= s.horizon // and has all reports from that time
+	return s.isFull() || lingered
 }
 
 // advance adds queued cut reports to the frontier until the frontier reaches a later cut number or
@@ -186,7 +195,9 @@ func (s *session) advance() error {
 			return err
 		}
 	}
-	if s.frontier.CutNumber() == s.position.CutNumber || s.cut != nil && s.frontier.Next() == next {
+	nothingNew := s.frontier.CutNumber() == s.position.CutNumber
+	unchanged := s.cut != nil && s.frontier.Next() == next // the current cut already ends at this report
+	if nothingNew || unchanged {
 		return nil
 	}
 	return s.beginCut()
@@ -200,6 +211,7 @@ func (s *session) advanceToReach() error {
 		}
 	}
 	if s.frontier.Next() < s.reach || s.frontier.CutNumber() == s.position.CutNumber {
+		// More reports have to be read, or none of them has completed a cut.
 		return nil
 	}
 	return s.beginCut()
@@ -212,7 +224,7 @@ func (s *session) advancePast(tear *frontier.Tear) error {
 		if err := s.addReport(); err != nil {
 			return err
 		}
-		if _, listed := s.frontier.Unresolved()[tear.Attempt]; listed {
+		if _, listed := s.frontier.Unresolved()[tear.Attempt]; listed { // any cut before the resolution would be torn too
 			continue
 		}
 		if s.collector.Overflowed() { // the extended cut needs changes that were dropped, so read everything again
@@ -245,7 +257,7 @@ func (s *session) beginCut() error {
 		return err
 	}
 	s.cut = &sink.Position{Log: s.position.Log, CutNumber: s.frontier.CutNumber(), Frontier: state}
-	if ms := s.frontier.TimeMs(); ms != 0 {
+	if ms := s.frontier.TimeMs(); ms != 0 { // the report of a repartitioning has no time
 		s.cut.Time = time.UnixMilli(ms)
 	}
 	s.collector.Begin(s.frontier)
@@ -256,9 +268,11 @@ func (s *session) beginCut() error {
 // isFull reports whether there is a cut beyond the target's position that must not grow any further: it has
 // reached BatchMax or BatchBytes, or the collector has dropped changes of later cuts (see maxPostponed).
 func (s *session) isFull() bool {
-	//nolint:gosec // validated
-	return s.frontier.CutNumber() > s.position.CutNumber &&
-		(s.unapplied() >= uint64(s.w.cfg.BatchMax) || s.collector.CutBytes() >= s.w.cfg.BatchBytes || s.collector.Overflowed())
+	if s.frontier.CutNumber() <= s.position.CutNumber { // however many changes wait, no cut is complete yet
+		return false
+	}
+	tooMany := s.unapplied() >= uint64(s.w.cfg.BatchMax) //nolint:gosec // validated
+	return tooMany || s.collector.CutBytes() >= s.w.cfg.BatchBytes || s.collector.Overflowed()
 }
 
 // unapplied returns the number of reported changes beyond the applied offsets.
@@ -285,7 +299,9 @@ func (s *session) follow(ctx context.Context) error {
 	var unchecked []record.TopicPartition
 	for p, reported := range s.frontier.Changes() {
 		tp, read := s.topicPartition(p), s.collector.Read(p)
-		done := p.Generation < current.Generation(p.Concern) && read.Number >= reported && !slices.Contains(unfinished, p)
+		retired := p.Generation < current.Generation(p.Concern)
+		done := retired && read.Number >= reported && !slices.Contains(unfinished, p) // its topic may be deleted now
+		// While the cut waits for one partition, the changes of the others would fill the memory.
 		ahead := s.collector.Bytes() > maxReadAhead && !slices.Contains(missing, p)
 		if done || ahead || s.unreadable[p] != nil {
 			if err := s.follower.Stop(tp); err != nil {
@@ -294,7 +310,7 @@ func (s *session) follow(ctx context.Context) error {
 		} else if !s.follower.Started(tp) {
 			from[tp] = read.Next
 			// The function Check already verifies the offsets of the current generation.
-			if _, known := s.partitions[tp]; !known && p.Generation < current.Generation(p.Concern) {
+			if _, known := s.partitions[tp]; !known && retired {
 				unchecked = append(unchecked, tp)
 			}
 			s.partitions[tp] = p
@@ -318,8 +334,9 @@ func (s *session) read() (err error) {
 		wait := time.Until(end)
 		switch {
 		case wait <= 0, s.cut != nil && len(s.collector.Missing()) == 0:
+			// The writer has to keep polling its group, and a complete cut should not wait for the changes of later ones.
 			return nil
-		case s.cut == nil:
+		case s.cut == nil: // no cut needs a change, so take only what has arrived
 			wait = 0
 		}
 		s.polled, err = s.follower.Poll(s.polled[:0], wait)
@@ -358,10 +375,13 @@ func (s *session) readAhead() (stop func()) {
 
 // collect passes the storage records in s.polled to s.collector, which gathers the changes of each cut.
 func (s *session) collect() error {
+	// One poll returns the messages of one Kafka record, so they are all from the same partition.
 	p := s.partitions[record.TopicPartition{Topic: s.polled[0].Topic, Partition: s.polled[0].Partition}]
 	needed := slices.Contains(s.collector.Missing(), p)
 	for i := range s.polled {
 		added, err := s.collector.Add(p, &s.polled[i])
+		// In a replay, the cuts before the invalid record can still be applied. A live writer stops at once, because it
+		// must not skip a change.
 		if s.unreadable != nil && errors.Is(err, frontier.ErrInvalidChange) {
 			s.unreadable[p] = err
 			return s.follower.Stop(s.topicPartition(p))
@@ -372,7 +392,7 @@ func (s *session) collect() error {
 		if added {
 			s.backlog.add(p, &s.polled[i], s.w.telemetry)
 		}
-		if added && needed {
+		if added && needed { // changes of other partitions must not hide that the cut is stuck
 			s.progress = time.Now()
 		}
 	}
@@ -383,14 +403,15 @@ func (s *session) collect() error {
 // continue.
 func (s *session) applied() error {
 	u, all := s.update, s.position.Applied
-	maps.Copy(all, u.To.Applied)
+	maps.Copy(all, u.To.Applied) // an update has only the offsets that have moved
 	s.position, s.update = u.To, nil
 	s.position.Applied = all
-	if u.To.CutNumber != u.From {
+	if u.To.CutNumber != u.From { // an update that only skips duplicates stores the old frontier
 		s.nextReport, s.progress = s.frontier.Next(), time.Now()
 	}
+	// After a large update, wait longer: more changes of the same instance then collapse into one write.
 	s.nextCut = time.Now().Add(s.w.cfg.Linger * time.Duration(min(1+countChanges(u)/1000, maxLingers)))
-	if s.collector.Overflowed() {
+	if s.collector.Overflowed() { // the next cut needs changes that were dropped, and only a new session reads them again
 		return errRestart
 	}
 	return nil
@@ -426,7 +447,9 @@ func (s *session) obstacle() string {
 			"run \"txn resolve %s\", or \"log recover\" if a topic was deleted", tear, tear.Txn)
 	}
 	missing := s.collector.Missing()
-	if s.update != nil || len(missing) == 0 && (s.unapplied() == 0 || s.frontier.CutNumber() > s.position.CutNumber) {
+	// The clock runs only while the session waits for the log: for a change, or for the report that completes a cut.
+	awaitsReport := s.unapplied() > 0 && s.frontier.CutNumber() <= s.position.CutNumber
+	if s.update != nil || len(missing) == 0 && !awaitsReport {
 		s.progress = time.Now()
 	}
 	if time.Since(s.progress) < obstacleGrace {

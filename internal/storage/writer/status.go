@@ -90,7 +90,8 @@ func (w *Writer) publish() {
 	var oldest map[string]time.Time
 	if s := w.session; s != nil {
 		oldest = s.backlog.oldest()
-		if obstacle := s.obstacle(); stopped == "" {
+		obstacle := s.obstacle() // even if it is not shown, because it keeps the session's clock
+		if stopped == "" {
 			stopped = obstacle
 		}
 	}

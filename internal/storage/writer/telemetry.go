@@ -52,7 +52,9 @@ func (b *backlog) add(p sink.Partition, r *record.Record, t *instruments) {
 	if b.times == nil {
 		b.times = map[sink.Partition][]timedChange{}
 	}
-	if times := b.times[p]; len(times) > 0 && (len(times) == maxTimes || !r.Time.After(times[len(times)-1].time)) {
+	// A timestamp that is not later shares the last entry too, so the first entry is always the oldest.
+	times := b.times[p]
+	if len(times) > 0 && (len(times) == maxTimes || !r.Time.After(times[len(times)-1].time)) {
 		times[len(times)-1].last = r.Sequence
 	} else {
 		b.times[p] = append(times, timedChange{r.Sequence, r.Time})
@@ -129,11 +131,13 @@ func (t *instruments) recordUpdate(u *sink.Update, b *backlog, began time.Time, 
 	}
 	for name, oldest := range b.oldest() {
 		if !slices.ContainsFunc(u.Batches, func(b sink.Batch) bool { return b.Partition.Concern == name }) {
+			// Its changes belong to a later cut.
 			continue
 		}
 		concern := attribute.String(telemetry.LabelConcern, name)
 		t.apply.Record(ctx, ended.Sub(began).Seconds(), metric.WithAttributes(concern, t.target, outcome))
 		if failure == nil {
+			// The record's timestamp may come from a clock that is ahead of ours.
 			t.delay.Record(ctx, max(ended.Sub(oldest), 0).Seconds(), metric.WithAttributes(concern, t.target))
 		}
 	}
@@ -152,7 +156,7 @@ func (t *instruments) trace(traced []tracedChange, began, ended time.Time, chang
 			continue // the change gets its span when a retry succeeds
 		}
 		start := c.time
-		if start.IsZero() || start.After(began) {
+		if start.IsZero() || start.After(began) { // a clock that is ahead of ours would give the span a negative length
 			start = began
 		}
 		_, span := t.tracer.Start(trace.ContextWithRemoteSpanContext(context.Background(), c.parent), "store",

@@ -51,6 +51,7 @@ func isCurrent(
 ) (at sink.Position, current bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
+	// A database that belongs to another log is not current. That is no error here, because Check reports it.
 	if at, err = target.Position(ctx); err != nil || checkBinding(config, at) != nil {
 		return at, false, err
 	}
@@ -102,6 +103,8 @@ func (w *Writer) watchValues(ctx context.Context, target IndexedTarget) {
 		case <-w.wakeValues:
 		case <-tick.C:
 		}
+		// A backfill from rows that are behind the log would miss values. Its earlier failure says nothing until it can
+		// run again.
 		if at := w.caughtUp.Load(); at == nil {
 			failure = backoff{}
 		} else if failure.due() {
@@ -110,8 +113,11 @@ func (w *Writer) watchValues(ctx context.Context, target IndexedTarget) {
 				failure = backoff{}
 			case ctx.Err() != nil, txn.CodeOf(err) == errcode.Unavailable: // the status already has the cause
 				w.cfg.Logger.Debug("cannot check or backfill the indexes", "error", err)
-			case failure.fail(maxRetryInterval, err):
-				w.cfg.Logger.Error("cannot index the existing rows; retrying", "error", err)
+			default:
+				isNew := failure.fail(maxRetryInterval, err)
+				if isNew {
+					w.cfg.Logger.Error("cannot index the existing rows; retrying", "error", err)
+				}
 			}
 		}
 		w.status.mu.Lock()
@@ -130,6 +136,7 @@ func (w *Writer) indexPhases(cutNumber uint64) *sink.IndexPhases {
 	}
 	p := &sink.IndexPhases{Revision: state.IndexRevision(), Reported: w.session.frontier.IndexRevision(), Complete: map[string]uint64{}}
 	for _, x := range indexes {
+		// An active index is complete only from a certain cut on, which this database may not have reached.
 		if x.GetPhase() == rkcyv1.IndexState_PHASE_ACTIVE && x.GetCompleteFrom() <= cutNumber {
 			p.Complete[x.GetName()] = x.GetCompleteFrom()
 		}
@@ -143,9 +150,9 @@ func (w *Writer) indexPhases(cutNumber uint64) *sink.IndexPhases {
 // advanceMarks updates the marks of a target that is at the given position, and has no changes to receive.
 func (w *Writer) advanceMarks(ctx context.Context, at sink.Position) error {
 	phases := w.indexPhases(at.CutNumber)
-	if phases == nil || maps.Equal(phases.Advance(at.Indexes), at.Indexes) {
+	if phases == nil || maps.Equal(phases.Advance(at.Indexes), at.Indexes) { // the usual case, which needs no write
 		return nil
 	}
-	at.Applied = nil
+	at.Applied = nil // the update moves no offset
 	return w.cfg.Target.Apply(ctx, sink.Update{From: at.CutNumber, To: at, Indexes: phases})
 }

@@ -197,7 +197,7 @@ func (w *Writer) Run(ctx context.Context) (err error) {
 			return errors.Join(fmt.Errorf("storage writer: %w", err), w.group.Close())
 		}
 	}
-	w.commit()
+	w.commit() // the offsets of the last update, which let the processors evict its instances
 	return w.group.Close()
 }
 
@@ -209,7 +209,7 @@ func (w *Writer) Revoked([]record.TopicPartition, bool) {
 	w.active.Store(false)
 	w.endSession()
 	w.reading, w.outage, w.blockage = false, backoff{}, backoff{}
-	clear(w.uncommitted)
+	clear(w.uncommitted) // they could overwrite the newer ones of the next writer
 	w.publish()
 }
 
@@ -218,7 +218,8 @@ func (w *Writer) step(ctx context.Context) error {
 	if err := w.pollReports(ctx); err != nil {
 		return err
 	}
-	if w.active.Load() && w.outage.due() && w.blockage.due() && ctx.Err() == nil {
+	backingOff := !w.outage.due() || !w.blockage.due()
+	if w.active.Load() && !backingOff && ctx.Err() == nil { // a writer that stands by only polls its group
 		w.handle(ctx, w.work(ctx))
 	}
 	w.commit()
@@ -230,10 +231,13 @@ func (w *Writer) step(ctx context.Context) error {
 // in its group.
 func (w *Writer) pollReports(ctx context.Context) error {
 	wait := pollWait
+	// During a backoff the session does no work, so its shorter waits would make the loop spin.
 	if w.session != nil && w.outage.due() && w.blockage.due() {
 		wait = w.session.wait()
 	}
-	if want := w.session != nil && len(w.session.reports) < maxReports; want != w.reading {
+	// While the target is down, the reports would pile up in memory.
+	want := w.session != nil && len(w.session.reports) < maxReports
+	if want != w.reading {
 		set := w.group.Pause
 		w.reading = want
 		if want {
@@ -262,7 +266,7 @@ func (w *Writer) work(ctx context.Context) error {
 		if err := w.startSession(ctx); err != nil {
 			return err
 		}
-		if last != nil {
+		if last != nil { // it had stalled; see session.stalled
 			w.session.reach = w.endOfReports
 		}
 	}
@@ -283,6 +287,8 @@ func (w *Writer) work(ctx context.Context) error {
 		}
 		return nil
 	}
+	// The update stays in the session. If the failed attempt has committed after all, the retry finds the position
+	// changed, and starts a new session.
 	if err := w.apply(ctx, s.update); err != nil {
 		s.stalled = errors.Is(err, sink.ErrTooManyRejected)
 		return targetError{err}
@@ -292,8 +298,8 @@ func (w *Writer) work(ctx context.Context) error {
 	w.status.count(s.position.Applied, u)
 	err := s.applied()
 	s.backlog.drop(s.position.Applied)
-	w.stage(u.To.Applied)
-	w.nextPosition = time.Now().Add(positionInterval)
+	w.stage(u.To.Applied)                             // even if the session ends, because the update has been written
+	w.nextPosition = time.Now().Add(positionInterval) // the update has just compared the position
 	return err
 }
 
@@ -302,6 +308,7 @@ func (w *Writer) work(ctx context.Context) error {
 func (w *Writer) startSession(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, w.cfg.ApplyTimeout)
 	defer cancel()
+	// After a failover the former primary may still answer. The target must know the latest timeline before it reads.
 	if _, err := FollowWriters(ctx, w.admin, w.names, w.cfg.TargetName, w.cfg.Target); err != nil {
 		return err
 	}
@@ -317,10 +324,10 @@ func (w *Writer) startSession(ctx context.Context) error {
 	if err := check(ctx, w.session.checker, config, at); err != nil {
 		return err
 	}
-	if at.Log == (sink.Log{}) {
+	if at.Log == (sink.Log{}) { // a new database; from now on it refuses any other log
 		w.session.position.Log = topology.LogOf(config)
 		if err := w.cfg.Target.Apply(ctx, sink.Update{To: sink.Position{Log: topology.LogOf(config)}}); err != nil {
-			w.endSession()
+			w.endSession() // handle keeps the session after a failure of the target, but this one is only half started
 			return targetError{err}
 		}
 	}
@@ -334,6 +341,7 @@ func (w *Writer) startSession(ctx context.Context) error {
 	w.endOfReports, w.reading = ends[w.cutTopic], true
 	w.nextPosition, w.nextCheck = time.Now().Add(positionInterval), time.Now().Add(checkInterval)
 	w.cfg.Logger.Debug("storage session started", "cut_number", at.CutNumber)
+	// The database's position decides where to resume, not the group's offset, which is wrong after a restore.
 	return w.group.Start(w.cutTopic, w.session.frontier.Next())
 }
 
@@ -351,12 +359,14 @@ func (w *Writer) recheck(ctx context.Context) error {
 	s := w.session
 	ctx, cancel := context.WithTimeout(ctx, w.cfg.ApplyTimeout)
 	defer cancel()
+	// An update compares the position itself. An idle writer would never notice that a backup was restored.
 	if s.update == nil && time.Now().After(w.nextPosition) {
 		at, err := w.cfg.Target.Position(ctx)
 		if err != nil {
 			return targetError{err}
 		}
-		if at.Log != s.position.Log || at.CutNumber != s.position.CutNumber || at.Diverged != "" {
+		moved := at.Log != s.position.Log || at.CutNumber != s.position.CutNumber
+		if moved || at.Diverged != "" { // the next session's check finds out which
 			return sink.ErrStale
 		}
 		if err := w.advanceMarks(ctx, at); err != nil {
@@ -364,6 +374,7 @@ func (w *Writer) recheck(ctx context.Context) error {
 		}
 		w.nextPosition = time.Now().Add(positionInterval)
 	}
+	// A failed offset commit makes the check due, and without its backoff would repeat it in every iteration.
 	if time.Now().Before(w.nextCheck) || !w.commitRetry.due() {
 		return nil
 	}
@@ -372,6 +383,7 @@ func (w *Writer) recheck(ctx context.Context) error {
 	defer cancel()
 	err := check(ctx, s.checker, w.cfg.Published(), s.position)
 	if txn.CodeOf(err) == errcode.FailedPrecondition {
+		// The log and the database disagree; any other error must not stop the writing.
 		return err
 	}
 	if err == nil {
@@ -392,6 +404,7 @@ func (w *Writer) apply(ctx context.Context, u *sink.Update) error {
 		}
 	}
 	u.Indexes = w.indexPhases(u.To.CutNumber) // after the loop, so that it lists every index whose changes are left out
+	// A cut cannot be divided, so it can be of any size. With a fixed timeout, a large one would fail forever.
 	timeout := w.cfg.ApplyTimeout * time.Duration(max(countChanges(u)/w.cfg.BatchMax, countBytes(u)/w.cfg.BatchBytes, 1))
 	applyCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout)
 	defer cancel()
@@ -418,12 +431,13 @@ func (w *Writer) handle(ctx context.Context, err error) {
 	case err == nil, ctx.Err() != nil:
 	case errors.Is(err, errRestart):
 		w.endSession()
-	case errors.Is(err, sink.ErrStale):
+	case errors.Is(err, sink.ErrStale): // nothing is wrong with the target, so there is no backoff
 		w.cfg.Logger.Warn("the position of the database has changed, " +
 			"because it was restored or another writer has advanced it; resuming from there")
 		w.endSession()
-	case ofTarget && !errors.Is(err, sink.ErrPermanent):
-		if w.outage.fail(w.cfg.RetryMax, err) {
+	case ofTarget && !errors.Is(err, sink.ErrPermanent): // keep the session, so that its changes need not be read again
+		isNew := w.outage.fail(w.cfg.RetryMax, err)
+		if isNew {
 			w.cfg.Logger.Warn("the storage target is unavailable; retrying", "error", err)
 		}
 	default:
@@ -433,8 +447,9 @@ func (w *Writer) handle(ctx context.Context, err error) {
 		if !ofTarget { // if the target rejected the update, keep the session, which knows how to retry it
 			w.endSession()
 		}
-		w.endOutage()
-		if w.blockage.fail(w.cfg.RetryMax, err) {
+		w.endOutage() // the blockage is now the reason, and status should not also show an old outage
+		isNew := w.blockage.fail(w.cfg.RetryMax, err)
+		if isNew {
 			w.cfg.Logger.Error("the storage worker is blocked; retrying", "error", err)
 		}
 	}
@@ -447,7 +462,7 @@ func (w *Writer) markDiverged(ctx context.Context, evidence error) {
 	ctx, cancel := context.WithTimeout(ctx, w.cfg.ApplyTimeout)
 	defer cancel()
 	at := w.session.position
-	at.Diverged, at.Applied = evidence.Error(), nil
+	at.Diverged, at.Applied = evidence.Error(), nil       // the update moves no offset
 	if e, ok := errors.AsType[*txn.Error](evidence); ok { // it comes from Check, and names the remedy
 		at.Diverged = e.Message
 	} else {
