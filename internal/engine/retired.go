@@ -112,7 +112,8 @@ func (env *environment) remapParticipants(v *rkcyv1.Visit) {
 	}
 	v.Participants = kept
 	for _, s := range v.GetSteps() {
-		if s.GetResult() == nil || !moved[s.GetConcern()] {
+		// A call without a result counts too: one that waits for a page has locked its instance already.
+		if !moved[s.GetConcern()] {
 			continue
 		}
 		topic, partition, err := env.cfg.Router.Route(s.GetConcern(), s.GetKey())
