@@ -67,7 +67,8 @@ func configureHTTP(c KeepaliveConfig, web *http.Server) {
 	web.IdleTimeout = c.HTTPIdle
 	web.Protocols = new(http.Protocols)
 	web.Protocols.SetHTTP1(true)
-	web.Protocols.SetUnencryptedHTTP2(true) // the gateway terminates TLS itself
+	web.Protocols.SetHTTP2(true)
+	web.Protocols.SetUnencryptedHTTP2(true)
 	web.HTTP2 = &http.HTTP2Config{
 		SendPingTimeout: c.PingInterval, PingTimeout: c.PingTimeout,
 		MaxReadFrameSize: 16 << 10, // by default, the 9-byte header of a frame could make net/http allocate 1 MiB

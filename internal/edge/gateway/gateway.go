@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -36,8 +37,7 @@ type Gateway struct {
 	// builtin limits the number of open gRPC health and reflection streams. Because anyone can open them without
 	// credentials, they use a separate pool of permits, of the same size as the pool for the application's subscriptions
 	// (long-lived server streams).
-	builtin *subscriptions
-	// connections has the TCP connections of both listeners.
+	builtin     *subscriptions
 	connections *connections
 
 	draining chan struct{} // closed when built-in streams and WebSockets must finish
@@ -79,7 +79,7 @@ func New(cfg Config, services ...Service) (_ *Gateway, err error) {
 	strangers := newCallers(cfg.Clock, []*platformv1.CallerLimit{{Caller: new(anyCaller), Concurrent: new(int32(builtinPerAddress))}})
 	s := &Gateway{
 		calls: c, builtin: newSubscriptions(cfg, strangers, c.limit, c.errorMapper), health: health.NewServer(),
-		draining: make(chan struct{}), serving: true, connections: newConnections(c.proxies, cfg.Logger),
+		draining: make(chan struct{}), serving: true, connections: &connections{limit: maxConnections()},
 	}
 	s.sockets = &sockets{
 		calls: c, draining: s.draining, stopping: stopping(0),
@@ -162,6 +162,9 @@ func (s *Gateway) register(list []Service) error {
 // maxHeaderBytes limits the size of a request's headers over HTTP and gRPC.
 const maxHeaderBytes = 64 << 10
 
+// headerTimeout limits the arrival of each HTTP/1 header, and the TLS handshake.
+const headerTimeout = 10 * time.Second
+
 // streamWorkers is the number of long-lived goroutines that handle gRPC requests. A plain call keeps its goroutine
 // until the commit, so a busy edge needs hundreds.
 const streamWorkers = 512
@@ -193,7 +196,7 @@ func newGRPC(cfg Config, outer grpc.StreamServerInterceptor, methods methodTable
 		// never completes one delays the shutdown by this long.
 		grpc.ConnectionTimeout(min(5*time.Second, cfg.DrainTimeout/2)),
 		grpc.MaxHeaderListSize(maxHeaderBytes),
-		grpc.InTapHandle(admitCall),
+		grpc.InTapHandle(keepHeader),
 		grpc.ChainStreamInterceptor(outer),
 		grpc.UnknownServiceHandler(func(_ any, stream grpc.ServerStream) error {
 			name, _ := grpc.MethodFromServerStream(stream)
@@ -207,10 +210,7 @@ func newGRPC(cfg Config, outer grpc.StreamServerInterceptor, methods methodTable
 }
 
 // ServeHTTP implements http.Handler.
-func (s *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	restoreTLS(r)
-	serveMetered(s.web, w, r)
-}
+func (s *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) { s.web.ServeHTTP(w, r) }
 
 // Serve serves two TCP listeners until ctx ends or one of them fails, and then drains. It closes the
 // listeners. It returns an error if a listener failed or requests were aborted. Serve may be called
@@ -225,14 +225,11 @@ func (s *Gateway) Serve(ctx context.Context, httpListener, grpcListener net.List
 	web := &http.Server{
 		Handler:           s,
 		ReadHeaderTimeout: headerTimeout,
-		// Its requests would not be counted.
-		DisableGeneralOptionsHandler: true,
 		// These timeouts limit requests that are rejected before their body is read, because net/http still drains the
 		// body. For an admitted request, the method httpHandler.bounded sets its own deadlines instead.
 		ReadTimeout:    s.calls.cfg.DefaultTimeout,
 		WriteTimeout:   s.calls.cfg.DefaultTimeout + writeGrace,
 		MaxHeaderBytes: maxHeaderBytes,
-		ConnState:      meterState,
 		BaseContext:    func(net.Listener) context.Context { return work },
 		ErrorLog:       slog.NewLogLogger(s.calls.cfg.Logger.Handler(), slog.LevelDebug),
 	}
@@ -249,7 +246,11 @@ func (s *Gateway) Serve(ctx context.Context, httpListener, grpcListener net.List
 		return nil
 	})
 	group.Go(func() error {
-		err := web.Serve(webListener{layerListener{Listener: httpListener, connections: s.connections}, s.calls.cfg.TLS})
+		var listener net.Listener = layerListener{Listener: httpListener, connections: s.connections}
+		if s.calls.cfg.TLS != nil {
+			listener = tls.NewListener(listener, s.calls.cfg.TLS)
+		}
+		err := web.Serve(listener)
 		if !errors.Is(err, http.ErrServerClosed) {
 			return err
 		}
@@ -357,8 +358,8 @@ type Status struct {
 	Subscriptions int
 	// HeldBytes is the memory for unsent responses, and for the requests of end users.
 	HeldBytes int
-	// Shed counts the requests rejected because Config.MaxInFlight was reached, and the connections refused or closed
-	// for lack of memory or files.
+	// Shed counts the requests rejected because Config.MaxInFlight was reached, and the connections refused for lack of
+	// open files.
 	Shed uint64
 	// Limited counts, for each entry of Config.Callers, the requests that its limits have rejected.
 	Limited map[string]uint64
@@ -376,7 +377,7 @@ func (s *Gateway) Status() Status {
 	defer l.callers.mu.Unlock()
 	out := Status{
 		InFlight: inFlight, WebSockets: s.sockets.pool.taken, Subscriptions: s.calls.subscriptions.pool.taken,
-		Shed: l.pool.shed + s.connections.shed.Load(), Limited: maps.Clone(l.callers.rejected),
+		Shed: l.pool.shed + s.connections.refused.Load(), Limited: maps.Clone(l.callers.rejected),
 	}
 	s.calls.failures.report(&out)
 	out.HeldBytes = s.calls.memory.inUse()

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc/mem"
+	"google.golang.org/grpc/tap"
 
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 )
@@ -30,6 +31,14 @@ func headerBytes(header map[string][]string) (size int) {
 		}
 	}
 	return size
+}
+
+// callHeaderKey is the context key of a gRPC call's metadata.MD, of which gRPC itself hands out only copies.
+type callHeaderKey struct{}
+
+// keepHeader is a tap.ServerInHandle that sets callHeaderKey.
+func keepHeader(ctx context.Context, call *tap.Info) (context.Context, error) {
+	return context.WithValue(ctx, callHeaderKey{}, call.Header), nil
 }
 
 // trackedConn knows the unsent messages of a gRPC connection.
