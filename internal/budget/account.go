@@ -78,6 +78,13 @@ func (a Account) ForLookups() Account {
 	return a
 }
 
+// ForFrames returns a third one, for reading the frames of WebSockets. Their pauses must not delay the refusals that
+// tell a caller that it is over budget.
+func (a Account) ForFrames() Account {
+	a.key++
+	return a
+}
+
 // isLimited reports whether the caller has a budget.
 func (a Account) isLimited() bool {
 	if a.ledger == nil {

@@ -100,7 +100,7 @@ func (e *edgeRole) openSession(router *topology.Router) (*submit.Session, error)
 		Router: router, Pause: e.member.Pause, InFlight: e.runner.InFlight, MaxInFlight: int(limits.GetMaxInFlight()),
 	}
 	cfg.Client.Capacity, cfg.Client.DefaultTimeout = int(limits.GetMaxInFlight()), quantity.Duration(limits.GetDefaultTimeout())
-	cfg.Client.OnThrottle = e.gateway.AdoptThrottle
+	cfg.Client.OnThrottle = e.gateway.Admission().Throttle
 	return submit.Open(cfg)
 }
 

@@ -63,7 +63,7 @@ func (n *Node) newMember(router *topology.Router) *member.Member {
 				limits := s.Current.GetConfig().GetCallers()
 				n.processors.budgets.SetLimits(limits)
 				if n.edge != nil {
-					n.edge.gateway.LimitCallers(limits)
+					n.edge.gateway.Admission().SetLimits(limits)
 				}
 			}
 		},

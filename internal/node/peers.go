@@ -58,7 +58,7 @@ func (e *edgeRole) callers(limit int) *adminv1.ListCallersResponse {
 	traffic := &adminv1.EdgeTraffic{TimeMs: time.Now().UnixMilli(), LostBrokers: e.member.LostBrokers()}
 	traffic.Codes, traffic.Durations = e.gateway.Traffic()
 	out := &adminv1.ListCallersResponse{Edges: []*adminv1.EdgeTraffic{traffic}}
-	for _, u := range e.gateway.Callers(limit) {
+	for _, u := range e.gateway.Admission().Busiest(limit) {
 		out.Callers = append(out.Callers, &adminv1.CallerUse{
 			//nolint:gosec // the value is too small to overflow
 			Caller: u.Caller, Limit: u.Limit, InFlight: int32(u.InFlight), Requests: int32(u.Requests),

@@ -97,7 +97,7 @@ func Catalogue() []Metric {
 		{"rpc.server.call.duration", histogram, "s", edge, labels(LabelMethod, LabelStatus),
 			"Duration of requests on all protocols, as defined by OpenTelemetry."},
 		{"rkcy.edge.in_flight", gauge, "{request}", edge, nil, "Requests in progress."},
-		{"rkcy.edge.shed", counter, "{request}", edge, nil, "Requests rejected because the in-flight limit was reached."},
+		{"rkcy.edge.shed", counter, "{request}", edge, nil, "Requests and connections refused because the edge was full."},
 		{"rkcy.edge.limited", counter, "{request}", edge, labels(LabelLimit),
 			"Requests rejected because the caller exceeded its rate, share or budget, by entry of edge.callers."},
 		{"rkcy.edge.websockets", gauge, "{connection}", edge, nil, "Open WebSockets."},

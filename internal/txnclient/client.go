@@ -10,7 +10,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"hash/maphash"
 	"maps"
 	"slices"
 	"sync"
@@ -21,6 +20,7 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -47,11 +47,8 @@ type Config struct {
 	// EdgeID distinguishes this client's responses from others in the same partition. It should be
 	// random.
 	EdgeID uint64
-	// MaxInFlight limits the number of transactions awaiting a response. Further transactions are
-	// rejected with errcode.ResourceExhausted. The default is 10,000.
-	MaxInFlight int
-	// Capacity is the number of requests that the edge admits at a time. The client keeps the transactions on one
-	// instance, or on paused partitions, from using all of it. The default is MaxInFlight.
+	// Capacity is the number of requests that the edge admits at a time; the client itself has no limit. From half of
+	// it, transactions do not wait for paused partitions. The default is that of an edge.
 	Capacity int
 	// DefaultTimeout is the timeout of a transaction whose context has no deadline. The default is
 	// 30 s, and the maximum is txn.MaxTimeout.
@@ -78,10 +75,7 @@ func timeoutWithin(wait time.Duration) time.Duration { return wait - protocol.Re
 
 // WithDefaults returns c with zero values replaced by their defaults.
 func (c Config) WithDefaults() Config {
-	if c.MaxInFlight == 0 {
-		c.MaxInFlight = 10_000
-	}
-	c.Capacity = cmp.Or(c.Capacity, c.MaxInFlight)
+	c.Capacity = cmp.Or(c.Capacity, defaults.RequestsInFlight)
 	if c.DefaultTimeout == 0 {
 		c.DefaultTimeout = protocol.DefaultTimeout
 	}
@@ -106,8 +100,8 @@ func (c Config) Validate() error {
 	if c.Queue == nil && c.Sender == nil {
 		errs = append(errs, errors.New("sender is missing"))
 	}
-	if c.MaxInFlight < 0 || c.Capacity < 0 || c.DefaultTimeout < 0 {
-		errs = append(errs, errors.New("MaxInFlight, Capacity and DefaultTimeout must not be negative"))
+	if c.Capacity < 0 || c.DefaultTimeout < 0 {
+		errs = append(errs, errors.New("Capacity and DefaultTimeout must not be negative"))
 	}
 	if c.DefaultTimeout > txn.MaxTimeout {
 		errs = append(errs, fmt.Errorf("DefaultTimeout is %v; at most %v is allowed", c.DefaultTimeout, txn.MaxTimeout))
@@ -120,7 +114,6 @@ func (c Config) Validate() error {
 type Client struct {
 	cfg Config
 
-	seed maphash.Seed // for the claims
 	// responses holds unused values of the type *rkcyv1.Response.
 	responses sync.Pool
 	// inFlight is the length of waiting.
@@ -128,7 +121,6 @@ type Client struct {
 
 	mu        sync.Mutex
 	waiting   map[txn.ID]*Call
-	writers   map[instance]int // number of in-flight transactions with a claim on each instance
 	deadlines deadlines
 	// alarm is the one timer for all deadlines. It fires at alarmAt, unless that is zero.
 	alarm   *time.Timer
@@ -145,30 +137,18 @@ func New(cfg Config) (*Client, error) {
 		return nil, fmt.Errorf("transaction client: %w", err)
 	}
 	return &Client{
-		cfg: cfg, seed: maphash.MakeSeed(),
+		cfg:       cfg,
 		responses: sync.Pool{New: func() any { return &rkcyv1.Response{} }},
-		waiting:   map[txn.ID]*Call{}, writers: map[instance]int{},
+		waiting:   map[txn.ID]*Call{},
 	}, nil
 }
 
-// enter adds a call to those that await a response. s is the step that has made its claims.
-func (c *Client) enter(call *Call, s *txn.Step) error {
+// enter adds a call to those that await a response.
+func (c *Client) enter(call *Call) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed {
 		return txn.Errorf(errcode.Unavailable, "the edge is shutting down; nothing was submitted")
-	}
-	if len(c.waiting) >= c.cfg.MaxInFlight {
-		return txn.Errorf(errcode.ResourceExhausted,
-			"this edge has reached its limit of %d transactions in flight; try again later", c.cfg.MaxInFlight)
-	}
-	for _, claim := range call.claims {
-		if err := c.checkShare(claim, s); err != nil {
-			return err
-		}
-	}
-	for _, claim := range call.claims {
-		c.writers[claim.instance]++
 	}
 	c.waiting[call.id] = call
 	c.inFlight.Add(1)
@@ -193,12 +173,6 @@ func (c *Client) take(id txn.ID) *Call {
 func (c *Client) remove(call *Call) {
 	delete(c.waiting, call.id)
 	c.inFlight.Add(-1)
-	for _, claim := range call.claims {
-		c.writers[claim.instance]--
-		if c.writers[claim.instance] == 0 {
-			delete(c.writers, claim.instance)
-		}
-	}
 	if !call.deadline.IsZero() {
 		heap.Remove(&c.deadlines, call.index)
 	}

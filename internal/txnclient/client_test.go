@@ -77,7 +77,7 @@ func isUnknown(err error) bool {
 }
 
 func TestClientConfigIsChecked(t *testing.T) {
-	err := Config{MaxInFlight: -1}.WithDefaults().Validate()
+	err := Config{Capacity: -1}.WithDefaults().Validate()
 	for _, want := range []string{"router", "sender", "negative"} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v does not name %s", err, want)
@@ -124,38 +124,6 @@ func TestClientRun(t *testing.T) {
 	if c.InFlight() != 0 {
 		t.Error("the transaction is still in flight")
 	}
-}
-
-// A hot instance cannot use up the client's in-flight limit.
-func TestClientLimitsWritersPerInstance(t *testing.T) {
-	c, log := newTestClient(t, func(cfg *Config) { cfg.MaxInFlight = 80 })
-	sent := make(chan struct{}, 1)
-	log.respond = func(context.Context, *rkcyv1.Visit) error { sent <- struct{}{}; return nil }
-	run := func(access rkcyv1.Access) error {
-		_, err := c.Run(t.Context(), txn.Step{Concern: "thing", Key: "k", Command: "Do", Access: access})
-		return err
-	}
-	var waiting sync.WaitGroup
-	defer waiting.Wait()
-	defer c.Close()
-	for range 60 {
-		waiting.Go(func() {
-			if err := run(rkcyv1.Access_ACCESS_WRITE); !isUnknown(err) {
-				t.Error(err)
-			}
-		})
-		<-sent
-	}
-	if err := run(rkcyv1.Access_ACCESS_WRITE); txn.CodeOf(err) != errcode.ResourceExhausted ||
-		!strings.Contains(err.Error(), `60 transactions in flight write thing "k"`) {
-		t.Errorf("one more: %v", err)
-	}
-	waiting.Go(func() { // the limit does not apply to reads
-		if err := run(rkcyv1.Access_ACCESS_READ); !isUnknown(err) {
-			t.Error(err)
-		}
-	})
-	<-sent
 }
 
 // The client needs no function, and starts one without an instance: with its partition key, if it has one.
@@ -348,22 +316,24 @@ func TestClientDelays(t *testing.T) {
 	})
 }
 
-func TestClientLimitAndClose(t *testing.T) {
+func TestClientReportsBusyEdgeAndCloses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, log := newTestClient(t, func(cfg *Config) { cfg.MaxInFlight = 3 })
+		c, log := newTestClient(t, func(cfg *Config) { cfg.Capacity = 4 })
 		errs := make(chan error, 3)
 		for range 3 {
 			go func() {
 				_, err := c.Run(t.Context(), oneStep())
 				errs <- err
 			}()
+			synctest.Wait()
 		}
-		synctest.Wait()
 		if c.InFlight() != 3 {
 			t.Fatalf("%d in flight", c.InFlight())
 		}
-		if _, err := c.Run(t.Context(), oneStep()); txn.CodeOf(err) != errcode.ResourceExhausted || len(log.sent) != 3 {
-			t.Errorf("one more: %v, %d sent", err, len(log.sent))
+		for i, v := range log.sent {
+			if busy := v.GetTxn().GetReplyTo().GetBusy(); busy != (i >= 2) {
+				t.Errorf("with %d transactions in flight, busy is %v", i, busy)
+			}
 		}
 		id := log.sent[0].GetTxn().GetId()
 		deliver(t, c, &rkcyv1.Response{TxnId: id, Edge: 7})

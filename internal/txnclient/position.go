@@ -29,7 +29,7 @@ func (c *Client) Position(ctx context.Context, topic string, partition int32, ke
 	}
 	b := newBlockedCall()
 	b.id, b.waiter = id, b
-	if err := c.enter(&b.Call, nil); err != nil {
+	if err := c.enter(&b.Call); err != nil {
 		return nil, err
 	}
 	defer c.take(id)

@@ -33,7 +33,7 @@ func (c *Client) Run(ctx context.Context, s txn.Step) (*txn.Result, error) {
 
 // RunFor is like Submit, but waits for the outcome for up to the given duration. The result is nil
 // if the transaction is still running by then. If the duration is not positive, the transaction
-// does not count toward MaxInFlight.
+// does not count toward InFlight.
 func (c *Client) RunFor(ctx context.Context, s txn.Step, wait time.Duration) (*txn.Result, txn.ID, error) {
 	if wait <= 0 && !txnctx.Explaining(ctx) {
 		id, err := c.Submit(ctx, s)

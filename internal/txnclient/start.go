@@ -9,7 +9,6 @@ import (
 	"unicode/utf8"
 
 	"google.golang.org/protobuf/encoding/protowire"
-	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
@@ -22,10 +21,8 @@ import (
 // Request describes a transaction to submit.
 type Request struct {
 	Step txn.Step
-	// If Step.Payload is nil, Payload is the payload, as protocol.EncodePayload would return it, and PayloadType
-	// is its type.
-	Payload     []byte
-	PayloadType protoreflect.MessageDescriptor
+	// If Step.Payload is nil, Payload is the payload, as protocol.EncodePayload would return it.
+	Payload []byte
 	// Deadline ends the wait for the transaction, which processors abort shortly before.
 	Deadline time.Time
 	// Method and From are the arguments of txnctx.WithRequest.
@@ -51,7 +48,6 @@ type Waiter interface {
 type Call struct {
 	client *Client
 	id     txn.ID
-	claims []claim
 	// Whoever removes the call from Client.waiting must call waiter.
 	waiter Waiter
 	// blocked is the enclosing struct if the caller blocks, and otherwise nil.
@@ -88,8 +84,7 @@ func (c *Client) Start(ctx context.Context, call *Call, r *Request, w Waiter) er
 	if err := f.setKey(r); err != nil {
 		return err
 	}
-	inFlight := c.InFlight()
-	f.replyTo.Busy = inFlight >= c.cfg.Capacity/2
+	f.replyTo.Busy = c.InFlight() >= c.cfg.Capacity/2
 	if err := c.route(f, r.Step.PartitionKey); err != nil {
 		return err
 	}
@@ -99,8 +94,7 @@ func (c *Client) Start(ctx context.Context, call *Call, r *Request, w Waiter) er
 		call.blocked.txn = f.txn.CloneVT()
 	}
 	if !r.mode.never {
-		call.claims = c.claimsOf(&r.Step, r.PayloadType, f.step.GetPayload(), inFlight)
-		if err := c.enter(call, &r.Step); err != nil {
+		if err := c.enter(call); err != nil {
 			return err
 		}
 	}

@@ -38,9 +38,8 @@ type Config struct {
 	// MaxInFlight limits concurrent requests across all protocols. Further requests fail with
 	// RESOURCE_EXHAUSTED. Default 4096.
 	MaxInFlight int
-	// Callers sets per-caller limits; see platformv1.CallerLimit. An entry can limit a caller to a share of the
-	// server's capacity. The share is a percentage, which applies separately to each of MaxInFlight, MaxSubscriptions and
-	// WebSocket.MaxConnections. By default, only end users are limited.
+	// Callers sets per-caller limits; see platformv1.CallerLimit. A caller's share applies separately to each of
+	// MaxInFlight, MaxSubscriptions, WebSocket.MaxConnections and the memory for messages. By default, only end users are limited.
 	Callers []*platformv1.CallerLimit
 	// Clock is the time source for rate limits, and for the dates of the clients' idempotency keys. Default time.Now.
 	Clock func() time.Time
@@ -69,8 +68,6 @@ type Config struct {
 	// MaxSubscriptions limits the number of open subscriptions across all protocols. A subscription is a call of a
 	// streaming method that has the option "subscription". Default 10,000.
 	MaxSubscriptions int
-	// MaxSubscriptionsPerConnection limits the open subscriptions on one connection. Default 100.
-	MaxSubscriptionsPerConnection int
 	// SlowReader limits how long a send may block because the client is not reading. After that
 	// time, the server ends the subscription. If a gRPC message is still unsent WebSocket.WriteTimeout later, the server closes
 	// the connection, unless it comes from one of TrustedProxies. Default 30 s.
@@ -187,9 +184,6 @@ func (c Config) WithDefaults() Config {
 	if c.MaxSubscriptions == 0 {
 		c.MaxSubscriptions = 10_000
 	}
-	if c.MaxSubscriptionsPerConnection == 0 {
-		c.MaxSubscriptionsPerConnection = 100
-	}
 	if c.SlowReader == 0 {
 		c.SlowReader = 30 * time.Second
 	}
@@ -219,8 +213,7 @@ func (c Config) Validate() error {
 	}{
 		{"MaxRequestBytes", int64(c.MaxRequestBytes)}, {"MaxInFlight", int64(c.MaxInFlight)},
 		{"DefaultTimeout", int64(c.DefaultTimeout)}, {"DrainDelay", int64(c.DrainDelay)}, {"DrainTimeout", int64(c.DrainTimeout)},
-		{"MaxSubscriptions", int64(c.MaxSubscriptions)}, {"MaxSubscriptionsPerConnection", int64(c.MaxSubscriptionsPerConnection)},
-		{"SlowReader", int64(c.SlowReader)},
+		{"MaxSubscriptions", int64(c.MaxSubscriptions)}, {"SlowReader", int64(c.SlowReader)},
 		{"WebSocket.MaxConnections", int64(c.WebSocket.MaxConnections)},
 		{"WebSocket.OutboxBytes", int64(c.WebSocket.OutboxBytes)}, {"WebSocket.PingInterval", int64(c.WebSocket.PingInterval)},
 		{"WebSocket.IdleTimeout", int64(c.WebSocket.IdleTimeout)}, {"WebSocket.WriteTimeout", int64(c.WebSocket.WriteTimeout)},

@@ -18,8 +18,8 @@ import (
 )
 
 func TestCallsWithoutCredentialsAreLimitedPerAddress(t *testing.T) {
-	s := start(t, edge.Config{}, &fake{})
-	for range 32 {
+	s := start(t, edge.Config{MaxSubscriptions: 500}, &fake{})
+	for range 10 { // the share of an anonymous user
 		w, err := healthv1.NewHealthClient(s.dial()).Watch(t.Context(), &healthv1.HealthCheckRequest{})
 		if err == nil {
 			_, err = w.Recv()

@@ -100,10 +100,10 @@ func (s *sized) sendUnread(token, line, contentType, body string, missing int) (
 	return conn.Close
 }
 
-func (s *sized) awaitHeld(t *testing.T, least, most int) {
+func (s *sized) awaitReserved(t *testing.T, least, most int) {
 	t.Helper()
 	testkit.Eventually(t, "the memory is counted", func() error {
-		if held := s.Status().HeldBytes; held < least || held > most {
+		if held := s.Status().ReservedBytes; held < least || held > most {
 			return fmt.Errorf("the edge holds %d bytes, want %d to %d", held, least, most)
 		}
 		return nil
@@ -150,12 +150,12 @@ func TestUnreadResponsesLimitOnlyTheirCaller(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			disconnect := attack()
-			defer s.awaitHeld(t, 0, 0)
+			defer s.awaitReserved(t, 0, 0)
 			defer disconnect()
-			s.awaitHeld(t, unreadBytes, unreadBytes+1<<20)
+			s.awaitReserved(t, unreadBytes, unreadBytes+1<<20)
 			before := s.ran.Load()
 			err := s.clients.As(mallory).GRPC().Invoke(ctx, openNotes, page("1"), page(""))
-			if reasonIn(err) != errreason.Overloaded || s.ran.Load() != before {
+			if reasonIn(err) != errreason.CallerLimit || s.ran.Load() != before {
 				t.Errorf("the caller's next call was not rejected before it ran: %v", err)
 			}
 			for _, size := range []string{"0", "1000000"} {
@@ -173,16 +173,16 @@ func TestUnreadGRPCResponseTimesOut(t *testing.T) {
 	s := startSized(t, edge.Config{SlowReader: timeout, WebSocket: edge.WebSocketConfig{WriteTimeout: timeout}, Logger: log.logger()})
 	s.startUnread(t.Context(), s.token(auth.Principal{Name: "mallory"}), openNotes, page("1000000"))
 	testkit.Until(t, "the log names the caller", func() bool { return strings.Contains(log.String(), "caller=user:mallory address=") })
-	s.awaitHeld(t, 0, 0)
+	s.awaitReserved(t, 0, 0)
 }
 
 func TestIncompleteRequestsAreCounted(t *testing.T) {
 	s := startSized(t, edge.Config{})
 	mallory := s.token(auth.Principal{Name: "mallory"})
 	disconnect := s.sendUnread(mallory, "POST /v1/notes:open", "application/json", strings.Repeat(" ", 1_000_000), 1)
-	s.awaitHeld(t, 1_000_000, 4<<20)
+	s.awaitReserved(t, 1_000_000, 4<<20)
 	disconnect()
-	s.awaitHeld(t, 0, 0)
+	s.awaitReserved(t, 0, 0)
 
 	// gRPC's own client cannot send only the length of a message.
 	transport := &http.Transport{Protocols: new(http.Protocols)}
@@ -200,10 +200,10 @@ func TestIncompleteRequestsAreCounted(t *testing.T) {
 			}
 		})
 		upload.Write(binary.BigEndian.AppendUint32([]byte{0}, 1_000_000))
-		s.awaitHeld(t, 1_000_000, 4<<20)
+		s.awaitReserved(t, 1_000_000, 4<<20)
 		upload.Close()
 		call.Wait()
-		s.awaitHeld(t, 0, 0)
+		s.awaitReserved(t, 0, 0)
 	}
 }
 
@@ -234,7 +234,7 @@ func TestResponseSizeLimit(t *testing.T) {
 			}
 		}
 	})
-	s.awaitHeld(t, 0, 0)
+	s.awaitReserved(t, 0, 0)
 }
 
 func TestReadIsLimitedByWhatItsCallerSees(t *testing.T) {

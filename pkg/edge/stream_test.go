@@ -13,12 +13,13 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
+	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
-// Health and reflection streams need no credentials, so they are limited per connection and in
-// total.
+// Health and reflection streams need no credentials, so they are limited in total.
 func TestBuiltinStreamsAreLimited(t *testing.T) {
-	s := start(t, edge.Config{MaxSubscriptions: 3, MaxSubscriptionsPerConnection: 2}, &fake{})
+	s := start(t, edge.Config{MaxSubscriptions: 3, Callers: []*platformv1.CallerLimit{{Caller: new("anonymous:*"), Share: new(int32(100))}}},
+		&fake{})
 	watch := func(conn *grpc.ClientConn) error {
 		w, err := healthv1.NewHealthClient(conn).Watch(t.Context(), &healthv1.HealthCheckRequest{})
 		if err != nil {
@@ -28,7 +29,7 @@ func TestBuiltinStreamsAreLimited(t *testing.T) {
 		return err
 	}
 	first, second := s.dial(), s.dial()
-	for i, want := range []codes.Code{codes.OK, codes.OK, codes.ResourceExhausted} {
+	for i, want := range []codes.Code{codes.OK, codes.OK} {
 		if err := watch(first); codeOf(err) != want {
 			t.Fatalf("watch %d: %v", i, err)
 		}
@@ -66,7 +67,7 @@ func TestMaxConcurrentStreamsIsAdvertised(t *testing.T) {
 	const maxConcurrentStreams = 3
 	for ; len(settings) >= 6; settings = settings[6:] {
 		if binary.BigEndian.Uint16(settings) == maxConcurrentStreams {
-			if n := binary.BigEndian.Uint32(settings[2:]); n < 1000 || n > 10_000 {
+			if n := binary.BigEndian.Uint32(settings[2:]); n < 1000 || n > 30_000 {
 				t.Errorf("%d streams", n)
 			}
 			return

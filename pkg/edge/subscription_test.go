@@ -306,9 +306,9 @@ func TestSubscriptionStreams(t *testing.T) {
 	}
 }
 
-// Watches and requests have separate limits. Watches are limited per connection and per edge.
+// Subscriptions and requests have separate limits.
 func TestSubscriptionLimits(t *testing.T) {
-	s := startServices(t, edge.Config{MaxInFlight: 1, MaxSubscriptions: 3, MaxSubscriptionsPerConnection: 2},
+	s := startServices(t, edge.Config{MaxInFlight: 1, MaxSubscriptions: 3},
 		subscriptionService(t, counting), (&fake{}).service(t))
 	ws, conn := s.socket(frame.JSON), s.dial()
 	first := map[string]func(int) watcher{
@@ -317,31 +317,26 @@ func TestSubscriptionLimits(t *testing.T) {
 	}
 	for name, watch := range first {
 		var held []watcher
-		for i := range 3 {
+		for i := range 2 {
 			w := watch(i)
-			_, err := w.next()
-			_, retriable := outcome.RetryDelay(status.Convert(err))
-			switch {
-			case i < 2 && err != nil:
+			if _, err := w.next(); err != nil {
 				t.Errorf("%s, watch %d: %v", name, i, err)
-			case i == 2 && (status.Code(err) != codes.ResourceExhausted || reasonIn(err) != errreason.TooManySubscriptions || !retriable):
-				t.Errorf("%s, one too many on a connection: %v", name, err)
 			}
 			held = append(held, w)
 		}
-		// Take the edge's third permit.
 		w := s.watchHTTP("1 on")
 		if _, err := w.next(); err != nil {
 			t.Errorf("%s: another connection: %v", name, err)
 		}
-		if _, err := s.watchHTTP("1 on").next(); status.Code(err) != codes.ResourceExhausted ||
-			reasonIn(err) != errreason.TooManySubscriptions {
+		_, err := watch(2).next()
+		_, retriable := outcome.RetryDelay(status.Convert(err))
+		if status.Code(err) != codes.ResourceExhausted || reasonIn(err) != errreason.TooManySubscriptions || !retriable {
 			t.Errorf("%s: one too many at the edge: %v", name, err)
 		}
 		if a := s.do(http.MethodGet, "/v1/players/p", ""); a.Code != http.StatusOK {
 			t.Errorf("%s: a request beside watches: %v", name, a)
 		}
-		for _, h := range append(held[:2], w) {
+		for _, h := range append(held, w) {
 			h.stop()
 		}
 		testkit.Until(t, "subscriptions end", func() bool { return s.Status().Subscriptions == 0 })

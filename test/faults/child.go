@@ -107,7 +107,8 @@ func (s site) platform() platformfile.Config {
 		},
 	}}
 	if s.TokenKey != "" {
-		cfg.Edge.Callers = []*platformv1.CallerLimit{{Caller: new("user:*"), BudgetMs: new(int32(0))}} // one end user sends the whole load
+		// One end user sends the whole load.
+		cfg.Edge.Callers = []*platformv1.CallerLimit{{Caller: new("user:*"), Share: new(int32(100)), BudgetMs: new(int32(0))}}
 	}
 	for _, c := range concerns {
 		// One Concern is cold after each takeover, so that every scenario covers loads as well as preloading.

@@ -48,7 +48,7 @@ func TestBudgets(t *testing.T) {
 	w, tokens := newScene(t), devtoken.New()
 	w.cfg = w.cfg.Clone()
 	w.cfg.Edge.Callers = []*platformv1.CallerLimit{
-		{Caller: new("user:*"), BudgetMs: new(int32(1)), Rate: new(int32(1_000_000)), Concurrent: new(int32(1_000_000))},
+		{Caller: new("user:*"), BudgetMs: new(int32(1)), Rate: new(int32(1_000_000)), Share: new(int32(100))},
 		{Caller: new("user:ann")},
 	}
 	publish(t, w.stream, w.cfg)

@@ -397,10 +397,9 @@ func TestIssuersAreChecked(t *testing.T) {
 
 func TestRaisedBudgetCannotDropOtherLimits(t *testing.T) {
 	for settings, valid := range map[string]bool{
-		"budget_ms: 300":                             false,
-		"budget_ms: 300, rate: 100":                  false,
-		"budget_ms: 300, rate: 100, concurrent: 200": true,
-		"rate: 100":                                  true,
+		"budget_ms: 300":            false,
+		"budget_ms: 300, rate: 100": true,
+		"rate: 100":                 true,
 	} {
 		_, err := platformfile.Parse([]byte("name: rpg\nconcerns: [{name: player}]\nstorage: {targets: [{name: main}]}\n"+
 			"edge: {callers: [{caller: 'user:*', "+settings+"}]}"), "platform.yaml")

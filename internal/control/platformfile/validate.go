@@ -426,9 +426,9 @@ func (k *checker) edge(e *platformv1.Edge) {
 		kind, from, _ := strings.Cut(callers[i], ":")
 		if l.BudgetMs != nil && kind != budget.User && kind != budget.Anonymous {
 			k.errorf(path+".budget_ms", "applies only to end users and anonymous users; limit other callers with rate, concurrent or share")
-		} else if l.GetBudgetMs() > 0 && l.BudgetMs != nil && (l.Rate == nil || l.Concurrent == nil) {
-			k.errorf(path+".budget_ms", "needs rate and concurrent next to it, because an entry replaces all default limits; "+
-				"to keep those, add rate: 100, burst: 500, share: 1, concurrent: 200")
+		} else if l.GetBudgetMs() > 0 && l.BudgetMs != nil && l.Rate == nil {
+			k.errorf(path+".budget_ms", "needs a rate next to it, because an entry replaces the default rate; "+
+				"to keep that, add rate: 100, burst: 500")
 		}
 		if (kind == "address" || kind == budget.Anonymous) && from != "*" {
 			a, notAddr := netip.ParseAddr(from)

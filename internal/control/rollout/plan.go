@@ -369,7 +369,10 @@ func CallerLimitText(l *platformv1.CallerLimit) string {
 	} else if l.BudgetMs != nil {
 		text += fmt.Sprintf(", %d ms of work per second", l.GetBudgetMs())
 	}
-	return text + fmt.Sprintf(", share %d %%", l.GetShare())
+	if l.Share != nil {
+		text += fmt.Sprintf(", share %d %%", l.GetShare())
+	}
+	return text
 }
 
 func partitionsText(n int32) string {

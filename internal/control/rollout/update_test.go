@@ -80,8 +80,8 @@ func TestUpdate(t *testing.T) {
 	registrytest.Update(t, log, without+fmt.Sprintf(callers, `{caller: "*", rate: 5, share: 10}, {caller: "key:ci"}`))
 	u, v = registrytest.Update(t, log, without+fmt.Sprintf(callers, `{caller: "*", rate: 5, burst: 9}`))
 	if text := fmt.Sprint(u.Actions); len(v.GetConfig().GetCallers()) != 1 || text != "[publish version 4: "+
-		"edge.callers[*]: 5 requests per second, 9 at once, share 100 % instead of 5 requests per second, share 10 %; "+
-		"edge.callers[key:ci]: no specific limit instead of any rate, share 100 %]" {
+		"edge.callers[*]: 5 requests per second, 9 at once instead of 5 requests per second, share 10 %; "+
+		"edge.callers[key:ci]: no specific limit instead of any rate]" {
 		t.Errorf("%v\n%s", v, text)
 	}
 	if got, err := registry.Current(t.Context(), log, names); err != nil || !proto.Equal(got, v) {

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/internal/access"
+	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
@@ -59,8 +60,8 @@ type identity struct {
 	errorMapper errorMapper
 	// recheck is the interval at which the credentials of a stream or WebSocket are verified again.
 	recheck time.Duration
-	// visitors is true if a caller without credentials is a visitor instead of being rejected.
-	visitors bool
+	// admitsAnonymous is true if a caller without credentials is an anonymous user instead of being rejected.
+	admitsAnonymous bool
 }
 
 type credentialsKey struct{}
@@ -71,8 +72,8 @@ type client struct {
 	// identified is false if the edge does not authenticate its callers.
 	identified bool
 	caller     txn.Caller
-	account    account
-	// untrusted is true if the client gets only a small share of the memory: it is an end user, or needs no credentials.
+	account    admission.Caller
+	// untrusted is true if the client's requests count toward its memory: it is an end user, or needs no credentials.
 	untrusted bool
 	// name is the principal's ID or, if there is none, the IP address. The history records it.
 	name string
@@ -91,12 +92,17 @@ func clientOf(ctx context.Context, from string) *client {
 func newClient(p auth.Principal, identified bool, caller txn.Caller, from string) *client {
 	c := &client{
 		principal: p, identified: identified, caller: caller,
-		account: accountFor(p, from), untrusted: caller.EndUser, name: p.ID(),
+		account: admission.CallerOf(p, from), untrusted: caller.EndUser, name: p.ID(),
 	}
 	if c.name == "" {
 		c.name, _, _ = net.SplitHostPort(from) // empty if the address is unknown
 	}
 	return c
+}
+
+// unauthenticatedClient returns the client of the calls that need no credentials, such as reflection.
+func unauthenticatedClient(from string) *client {
+	return &client{account: admission.CallerOf(auth.Principal{Kind: auth.KindAnonymous}, from), untrusted: true}
 }
 
 // attach returns a context with the client's credentials and principal, unless ctx already has them.
@@ -110,10 +116,10 @@ func (c *client) attach(ctx context.Context) context.Context {
 // identify returns the client that has presented the given credentials from the given address.
 func (i *identity) identify(ctx context.Context, presented auth.Credentials, from string) (*client, error) {
 	p, err := i.Authenticate(ctx, presented)
-	// Wrong credentials never make a visitor, or a user whose token has expired would silently see less.
+	// Wrong credentials never make an anonymous user, or a user whose token has expired would silently see less.
 	anonymous := len(presented.Authorization)+len(presented.APIKey) == 0
 	switch {
-	case i.visitors && anonymous && txn.CodeOf(err) == errcode.Unauthenticated:
+	case i.admitsAnonymous && anonymous && txn.CodeOf(err) == errcode.Unauthenticated:
 		p = auth.Principal{Kind: auth.KindAnonymous}
 	case err != nil:
 		return nil, err
@@ -153,7 +159,7 @@ func (i *identity) identifyCall(ctx context.Context, r *RequestCtx) (*client, er
 	}
 	// A proxy cannot add credentials to a frame. After this error, the client makes a plain call, to which it can.
 	if inFrame := r.conn.done != nil; inFrame && access.IsAnonymous(c.caller) {
-		return nil, txn.Errorf(errcode.Unauthenticated, "credentials are missing; a visitor must use plain calls")
+		return nil, txn.Errorf(errcode.Unauthenticated, "credentials are missing; an anonymous user must use plain calls")
 	}
 	c.credential = credential
 	return c, nil
@@ -189,7 +195,7 @@ func (i *identity) authorize(m *method, c *client) *status.Status {
 		return newStatus(codes.Unauthenticated, "", nil, "credentials are missing")
 	case !p.Expires.IsZero() && i.Now().After(p.Expires): // a WebSocket has outlived its token
 		return newStatus(codes.Unauthenticated, "", nil, "%s", errCredentialsExpired)
-	case p.Kind == auth.KindAnonymous && !m.visitors:
+	case p.Kind == auth.KindAnonymous && !m.anonymous:
 		return newStatus(codes.Unauthenticated, "", nil, "credentials are missing; sign in to call %s", m.name[1:])
 	case p.EndUser() && !m.endUsers:
 		return newStatus(codes.PermissionDenied, errreason.Role, map[string]string{"required": m.role.String(), "role": p.Role.String()},

@@ -1,27 +1,12 @@
 package gateway
 
 import (
-	"strings"
-
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/budget"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
-	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
-
-// budgetOf returns the budget of a caller.
-func (c *callers) budgetOf(who account) budget.Account { return who.in(c.budgets) }
-
-// in returns the caller's account in a ledger.
-func (a account) in(l *budget.Ledger) budget.Account {
-	kind, name, _ := strings.Cut(a.name, ":")
-	return l.Account(kind, name, a.tenant)
-}
-
-// AdoptThrottle makes the gateway reject the requests of an end user who is in debt at a processor.
-func (s *Gateway) AdoptThrottle(d *rkcyv1.Throttle) { s.calls.limit.callers.budgets.Adopt(d) }
 
 // paceStream is the interceptor that charges for the messages of a stream. It must be within subscriptions.intercept, which
 // would take its pauses for a slow client.

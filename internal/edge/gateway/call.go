@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
@@ -29,11 +30,11 @@ import (
 func (s *Gateway) Call(ctx context.Context, caller auth.Principal, asJSON bool, e *edgev1.Envelope) (txnIDs string, again bool, err error) {
 	c := s.calls
 	ctx = auth.WithPrincipal(ctx, caller)
-	own, full := c.limit.callers.enter(c.limit.pool, accountOf(ctx, ""))
+	reservation, full := c.admission.Reserve(admission.CallerOf(caller, ""), admission.Cost{admission.Requests: 1})
 	if full != nil {
 		return "", true, full.Err()
 	}
-	defer c.limit.callers.leave(c.limit.pool, own)
+	defer reservation.Release()
 	r := &RequestCtx{conn: enclosedConn(ctx), start: time.Now(), Method: e.GetMethod(), Body: e.GetBody(), Key: e.GetIdempotencyKey()}
 	r.conn.discards = true
 	r.conn.protocol, r.conn.codec, r.conn.header = caller.Kind, frame.Proto, nil

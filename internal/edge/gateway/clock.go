@@ -10,7 +10,7 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// Clock implements rkcy.edge.v1.ClockService. Like a health check, it needs no credentials and takes no permit.
+// Clock implements rkcy.edge.v1.ClockService. It needs no credentials and no admission.
 type Clock struct {
 	edgev1.UnimplementedClockServiceServer
 	Now func() time.Time

@@ -18,30 +18,29 @@ import (
 // Config configures a Gateway. Fields without a comment are documented in edge.Config, which also
 // applies their defaults and validates them.
 type Config struct {
-	HTTPAddr                      string // its host name is accepted in the Host header
-	MaxRequestBytes               int
-	MaxInFlight                   int
-	Callers                       []*platformv1.CallerLimit
-	Clock                         func() time.Time
-	DefaultTimeout                time.Duration
-	DrainDelay                    time.Duration
-	DrainTimeout                  time.Duration
-	AllowedOrigins                []string
-	Hosts                         []string
-	WebSocket                     WebSocketConfig
-	RESTDisabled                  bool
-	MaxSubscriptions              int
-	MaxSubscriptionsPerConnection int
-	SlowReader                    time.Duration
-	AccessLog                     string
-	Wrap                          func(api http.Handler) http.Handler
-	Authenticator                 Authenticator
-	Interceptors                  []grpc.UnaryServerInterceptor
-	StreamInterceptors            []grpc.StreamServerInterceptor
-	TrustedProxies                []string
-	TracerProvider                trace.TracerProvider
-	MeterProvider                 metric.MeterProvider
-	Logger                        *slog.Logger
+	HTTPAddr           string // its host name is accepted in the Host header
+	MaxRequestBytes    int
+	MaxInFlight        int
+	Callers            []*platformv1.CallerLimit
+	Clock              func() time.Time
+	DefaultTimeout     time.Duration
+	DrainDelay         time.Duration
+	DrainTimeout       time.Duration
+	AllowedOrigins     []string
+	Hosts              []string
+	WebSocket          WebSocketConfig
+	RESTDisabled       bool
+	MaxSubscriptions   int
+	SlowReader         time.Duration
+	AccessLog          string
+	Wrap               func(api http.Handler) http.Handler
+	Authenticator      Authenticator
+	Interceptors       []grpc.UnaryServerInterceptor
+	StreamInterceptors []grpc.StreamServerInterceptor
+	TrustedProxies     []string
+	TracerProvider     trace.TracerProvider
+	MeterProvider      metric.MeterProvider
+	Logger             *slog.Logger
 
 	// Server is the *edge.Server, which methods find in their context.
 	Server any

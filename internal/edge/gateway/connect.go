@@ -115,7 +115,7 @@ func protocolOf(r *http.Request) string {
 func (s *connectServer) serve(c *connectCall, r *http.Request) {
 	c.request = r
 	if s.handlers[r.URL.Path] != nil && c.method.subscription {
-		// A subscription takes its permit in an interceptor, and reads the body after that; see connectStream.readBody.
+		// A subscription is admitted in an interceptor, and reads the body after that; see connectStream.readBody.
 		st := checkRequest(r)
 		if st == nil {
 			c.timeout, st = timeoutIn(r.Header, 0)

@@ -102,7 +102,7 @@ func (s *connectStream) receive(v any) error {
 	case err != nil || s.call.body.Len() > 0:
 		return newStatus(codes.InvalidArgument, "", nil, "the request must consist of exactly one message").Err()
 	}
-	if err := holdRequest(s.ctx, in.codec, in.body); err != nil {
+	if err := reserveRequest(s.ctx, in.codec, in.body); err != nil {
 		return err
 	}
 	return s.server.decode(s.call.method, &in, v)

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/internal/budget"
+	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -30,7 +31,7 @@ type calls struct {
 	methods       methodTable
 	errorMapper   errorMapper
 	identity      *identity
-	limit         *limiter
+	admission     *admission.Table
 	memory        *memory
 	subscriptions *subscriptions
 	proxies       proxies
@@ -86,11 +87,11 @@ func (c *calls) chargeInvalid(r *RequestCtx, previous *client, st *status.Status
 	if who == nil {
 		return st
 	}
-	own, limited := c.limit.callers.enter(c.limit.pool, who.account)
-	if limited != nil {
-		return limited
+	var refused *status.Status
+	r.reservation, refused = c.admission.Reserve(who.account, admission.Cost{admission.Requests: 1})
+	if refused != nil {
+		return refused
 	}
-	r.permit = own
 	if hint && r.method == nil {
 		_, st = c.methods.find(r.Method, true)
 	}
@@ -201,8 +202,8 @@ func (c *calls) authenticate(r *RequestCtx) (st *status.Status) {
 	return nil
 }
 
-// admit checks the role and the limits of an authenticated call, and takes its permit. A subscription has limits of its own.
-func (c *calls) admit(r *RequestCtx) *status.Status {
+// admit checks the role and the limits of an authenticated call, and makes its reservation. A subscription makes its own.
+func (c *calls) admit(r *RequestCtx) (st *status.Status) {
 	if !r.conn.tunneled { // otherwise the application has chosen the method, after the other edge authorized its client
 		if st := c.identity.authorize(r.method, r.client); st != nil {
 			return st
@@ -214,20 +215,18 @@ func (c *calls) admit(r *RequestCtx) *status.Status {
 	if r.method.subscription {
 		return nil
 	}
+	cost := admission.Cost{admission.Methods: 1}
 	if !r.conn.enclosed {
-		own, st := c.limit.callers.enter(c.limit.pool, r.client.account)
-		if st != nil {
-			return st
-		}
-		r.permit = own
+		cost[admission.Requests] = 1
 	}
-	r.held = c.memory.holdFor(cmp.Or(r.conn.reader, r.client))
-	if st := r.held.addRequest(r.method, r.conn.codec, r.Body); st != nil {
+	if r.client.untrusted {
+		cost[admission.Bytes] = requestBytes(r.method, r.conn.codec, r.Body)
+	}
+	r.reservation, st = c.admission.Reserve(r.client.account, cost)
+	if st != nil {
 		return st
 	}
-	c.limit.begin()
-	r.running = true
-	// An end user gets at most the default timeout, because a request holds a permit, and its transaction may hold locks.
+	// An end user gets at most the default timeout, because a request keeps its reservation, and its transaction may hold locks.
 	if latest := r.start.Add(c.cfg.DefaultTimeout); r.client.caller.EndUser && (r.deadline.IsZero() || r.deadline.After(latest)) {
 		r.deadline = latest
 	}
@@ -240,29 +239,20 @@ func (c *calls) finish(r *RequestCtx, st *status.Status) {
 	r.ended = true
 	r.mu.Unlock()
 	if r.client != nil && r.client.caller.EndUser {
-		c.limit.callers.budgetOf(r.client.account).Charge(budget.Bytes(len(r.Body) + len(r.Response)))
+		c.admission.Budget(r.client.account).Charge(budget.Bytes(len(r.Body) + len(r.Response)))
 	}
 	r.Body = nil // a send queue may keep r, but must not keep its whole frame
 	if st == nil {
-		st = r.holdResponse()
+		st = c.memory.admitResponse(r)
 	}
 	r.Status = st
 	if st != nil {
 		r.Response = nil
-		r.held.release()
-	}
-	if r.held.bytes > 0 && r.conn.written != nil {
-		context.AfterFunc(r.conn.written, r.held.release)
-	}
-	if r.permit != nil {
-		c.limit.callers.leave(c.limit.pool, r.permit)
 	}
 	r.message.release()
 	c.observer.end(r)
 	c.access.call(r)
-	if r.running {
-		c.limit.end()
-	}
+	r.reservation.Release()
 	if r.finished != nil {
 		close(r.finished)
 	} else if r.conn.done != nil {
@@ -296,12 +286,10 @@ func (c *calls) serveUnary(m *method, stream grpc.ServerStream) error {
 		timeout = min(beforeClient(time.Until(at)), maxTimeout)
 	}
 	r := &RequestCtx{conn: c.remoteConn(stream.Context()), method: m, deadline: time.Now().Add(timeout), finished: make(chan struct{})}
-	defer r.held.release()
+	defer func() { r.unsent.Release() }()
 	if c.enter(r) {
 		setClient(stream, r.client)
-		if err := stream.RecvMsg((*rawMessage)(&r.Body)); err != nil {
-			c.finish(r, StatusOf(err))
-		} else if st := r.held.addRequest(m, frame.Proto, r.Body); st != nil {
+		if st := receiveRequest(r, stream); st != nil {
 			c.finish(r, st)
 		} else if !c.awaitFastPath(r) {
 			c.runHandler(r)
@@ -319,7 +307,18 @@ func (c *calls) serveUnary(m *method, stream grpc.ServerStream) error {
 	return stream.SendMsg((*rawMessage)(&r.Response))
 }
 
-// serveWeb serves the unary call of an HTTP request that holds a permit, and returns its results. ctx must have a
+// receiveRequest reads the request of an admitted gRPC call, and adds its memory to the call's reservation.
+func receiveRequest(r *RequestCtx, stream grpc.ServerStream) *status.Status {
+	if err := stream.RecvMsg((*rawMessage)(&r.Body)); err != nil {
+		return StatusOf(err)
+	}
+	if !r.client.untrusted {
+		return nil
+	}
+	return r.reservation.Resize(admission.Bytes, requestBytes(r.method, frame.Proto, r.Body))
+}
+
+// serveWeb serves the unary call of an HTTP request that is admitted, and returns its results. ctx must have a
 // deadline. If the method has not returned when ctx ends, serveWeb gives up after the grace period.
 func (c *calls) serveWeb(
 	ctx context.Context, request *http.Request, m *method, codec frame.Codec, body []byte, decode func(any) error,

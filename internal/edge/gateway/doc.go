@@ -3,8 +3,8 @@
 //
 // Each call is a RequestCtx, which passes through the functions in dispatch.go:
 //
-//	gRPC call, or call in a frame ─► trace, identity, role, permit ─┬─► generated method: fast_path.go ┬─► metrics, log
-//	HTTP ─► identity, permit, body ─► route ─► trace, role ─────────┴─► other method: handler.go ──────┘
+//	gRPC call, or call in a frame ─► trace, identity, role, limits ─┬─► generated method: fast_path.go ┬─► metrics, log
+//	HTTP ─► identity, limits, body ─► route ─► trace, role ─────────┴─► other method: handler.go ──────┘
 //
 // See docs/design/edge.md#the-path-of-a-call. HTTP requests are routed by the methods' google.api.http options or,
 // for Connect and gRPC-Web, by their names. A Gateway starts and drains these components:
@@ -15,6 +15,8 @@
 //	calls        methods and their interceptors, envelopes
 //	identity     authentication and authorization; ends streams with their credentials
 //	origins      CORS and Host checks
+//
+// Package admission applies the limits, and memory.go says what a message costs.
 //
 // The tests of package edge cover most of this package, through a real server.
 //

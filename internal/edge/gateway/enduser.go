@@ -20,7 +20,7 @@ import (
 )
 
 // allowedTimeout returns the timeout that applies to a request that asks for the given one. An end user gets at
-// most the default timeout, because a request holds a permit, and its transaction may hold locks, for that long.
+// most the default timeout, because a request keeps its reservation, and its transaction may hold locks, for that long.
 func (c *calls) allowedTimeout(ctx context.Context, timeout time.Duration) time.Duration {
 	if access.CallerFrom(ctx).EndUser {
 		return min(timeout, c.cfg.DefaultTimeout)

@@ -85,7 +85,7 @@ type failures struct {
 func (c *calls) fail(ctx context.Context, r *RequestCtx, err error) *status.Status {
 	hurried := ctx.Err() != nil || !r.deadline.IsZero() && time.Until(r.deadline) < deadlineMargin
 	if budget.WaitOf(txn.AsError(err)) > 0 {
-		c.limit.callers.countOverdraft(r.client.account)
+		c.admission.CountOverBudget(r.client.account)
 	} else if b := blameFor(err, hurried); b != blameOthers && !r.method.subscription { // subscriptions end with errors in normal operation
 		c.failures.add(b, r.method.name, err)
 	}

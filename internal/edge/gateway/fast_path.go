@@ -126,7 +126,7 @@ func (s *fastPath) prepare(r *RequestCtx, out *txnclient.Request) (ok bool) {
 	}
 	*out = txnclient.Request{Deadline: r.deadline, Method: m.shortName, From: r.client.name, Caller: r.client.caller}
 	if s.Verbatim {
-		out.Step, out.Payload, out.PayloadType = s.step, body, m.input.Descriptor()
+		out.Step, out.Payload = s.step, body
 	} else {
 		in := m.input.New().Interface()
 		err := codec.Unmarshal(body, in)
@@ -137,7 +137,7 @@ func (s *fastPath) prepare(r *RequestCtx, out *txnclient.Request) (ok bool) {
 			return false
 		}
 		if out.Step.Payload == in {
-			out.Step.Payload, out.Payload, out.PayloadType = nil, body, m.input.Descriptor()
+			out.Step.Payload, out.Payload = nil, body
 		}
 	}
 	key, inherited := r.Key, r.conn.header[IdempotencyKey]

@@ -355,8 +355,8 @@ func TestWaitingCallsEndByDeadlineCancelOrClose(t *testing.T) {
 	requests[7].Timeout = 2 * time.Second
 	before := runtime.NumGoroutine()
 	b.start(requests...)
-	if n := runtime.NumGoroutine() - before; n > 100 || b.added != 500 || b.flushes != 1 || b.limit.count() != 500 {
-		t.Errorf("%d new goroutines, %d transactions in %d flushes, %d in flight", n, b.added, b.flushes, b.limit.count())
+	if n := runtime.NumGoroutine() - before; n > 100 || b.added != 500 || b.flushes != 1 || b.unfinishedCalls() != 500 {
+		t.Errorf("%d new goroutines, %d transactions in %d flushes, %d in flight", n, b.added, b.flushes, b.unfinishedCalls())
 	}
 	expect := func(want *RequestCtx, code codes.Code) {
 		t.Helper()
@@ -376,8 +376,8 @@ func TestWaitingCallsEndByDeadlineCancelOrClose(t *testing.T) {
 	for range 498 {
 		expect(nil, codes.Unavailable)
 	}
-	if len(b.done) > 0 || b.limit.count() > 0 || b.client.InFlight() > 0 {
-		t.Errorf("%d calls finished twice, %d and %d are in flight", len(b.done), b.limit.count(), b.client.InFlight())
+	if len(b.done) > 0 || b.unfinishedCalls() > 0 || b.client.InFlight() > 0 {
+		t.Errorf("%d calls finished twice, %d and %d are in flight", len(b.done), b.unfinishedCalls(), b.client.InFlight())
 	}
 }
 
@@ -413,7 +413,7 @@ func TestEmptyResponseHasBody(t *testing.T) {
 	}
 }
 
-// A send queue refers to a call until its record is sent, even if the call has given back its permit.
+// A send queue refers to a call until its record is sent, even if the call has released its reservation.
 func TestAbandonedCallReleasesItsFrame(t *testing.T) {
 	b := newBench(t)
 	data := make([]byte, 1<<20)
@@ -430,9 +430,10 @@ func TestAbandonedCallReleasesItsFrame(t *testing.T) {
 }
 
 func TestInvalidCallsAreCharged(t *testing.T) {
-	b := newBench(t)
-	b.limit.callers.now = func() time.Time { return time.Unix(1e9, 0) }
-	b.limit.callers.limit([]*platformv1.CallerLimit{{Caller: new(anyCaller), Rate: new(int32(3))}})
+	b := newBench(t, func(cfg *Config) {
+		cfg.Clock = func() time.Time { return time.Unix(1e9, 0) }
+		cfg.Callers = []*platformv1.CallerLimit{{Caller: new("*"), Rate: new(int32(3))}}
+	})
 	typo := func() *RequestCtx { return &RequestCtx{Method: tradeMethod + "s"} }
 	b.start(typo(), typo(), &RequestCtx{Method: tradeMethod, Timeout: -1})
 	b.start(typo())
@@ -441,8 +442,8 @@ func TestInvalidCallsAreCharged(t *testing.T) {
 			t.Errorf("call %d: got %v, want %v, with a hint only for the first", i, st, want)
 		}
 	}
-	if n := b.limit.pool.taken; n != 0 {
-		t.Errorf("%d permits are still taken", n)
+	if n := b.unfinishedCalls(); n != 0 {
+		t.Errorf("%d requests are still reserved", n)
 	}
 
 	b = newBench(t, func(cfg *Config) { cfg.Authenticator = devtoken.New() })

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"math"
 	"net"
 	"net/http"
@@ -16,28 +15,22 @@ import (
 
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/health"
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/reflection"
 
-	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
+	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
-	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
 // Gateway serves services over gRPC, HTTP and WebSockets. Its methods are safe for concurrent use.
 type Gateway struct {
-	calls   *calls
-	web     *httpHandler
-	sockets *sockets
-	grpc    *grpc.Server
-	health  *health.Server
-	// builtin limits the number of open gRPC health and reflection streams. Because anyone can open them without
-	// credentials, they use a separate pool of permits, of the same size as the pool for the application's subscriptions
-	// (long-lived server streams).
-	builtin     *subscriptions
+	calls       *calls
+	web         *httpHandler
+	sockets     *sockets
+	grpc        *grpc.Server
+	health      *health.Server
 	connections *connections
 
 	draining chan struct{} // closed when built-in streams and WebSockets must finish
@@ -52,14 +45,13 @@ type Gateway struct {
 
 // New returns a gateway for the given services. It starts goroutines, so the caller must call Close.
 func New(cfg Config, services ...Service) (_ *Gateway, err error) {
-	c := &calls{
-		cfg: cfg, methods: methodTable{}, errorMapper: errorMapper{cfg.Logger, cfg.Rules},
-		limit: newLimiter(newCallers(cfg.Clock, cfg.Callers), cfg.MaxInFlight),
+	c := &calls{cfg: cfg, methods: methodTable{}, errorMapper: errorMapper{cfg.Logger, cfg.Rules}, admission: newAdmission(cfg)}
+	c.memory = &memory{
+		Table: c.admission, maxRequest: cfg.MaxRequestBytes, maxResponse: responseRatio * cfg.memoryUnit(), logger: cfg.Logger,
 	}
-	c.memory = newMemory("requests and unread responses", cfg.MaxRequestBytes, cfg.Logger)
 	c.identity = &identity{Authenticator: cfg.Authenticator, errorMapper: c.errorMapper, recheck: cfg.WebSocket.PingInterval}
-	c.identity.visitors = cfg.Rules.AdmitAnonymous()
-	c.subscriptions = newSubscriptions(cfg, c.limit.callers, c.limit, c.errorMapper)
+	c.identity.admitsAnonymous = cfg.Rules.AdmitAnonymous()
+	c.subscriptions = newSubscriptions(c)
 	c.proxies, err = parseProxies(cfg.TrustedProxies)
 	if err != nil {
 		return nil, err
@@ -76,19 +68,12 @@ func New(cfg Config, services ...Service) (_ *Gateway, err error) {
 	if err != nil {
 		return nil, err
 	}
-	strangers := newCallers(cfg.Clock, []*platformv1.CallerLimit{{Caller: new(anyCaller), Concurrent: new(int32(builtinPerAddress))}})
 	s := &Gateway{
-		calls: c, builtin: newSubscriptions(cfg, strangers, c.limit, c.errorMapper), health: health.NewServer(),
+		calls: c, health: health.NewServer(),
 		draining: make(chan struct{}), serving: true, connections: &connections{limit: maxConnections()},
 	}
 	s.sockets = &sockets{
 		calls: c, draining: s.draining, stopping: stopping(0),
-		pool: &pool{
-			what: "WebSockets", max: cfg.WebSocket.MaxConnections,
-			full: retriable(newStatus(codes.ResourceExhausted, errreason.Overloaded, nil,
-				"%d WebSockets are open at this edge, its limit; try again later, or another edge",
-				cfg.WebSocket.MaxConnections)),
-		},
 		origins: &origins{pages: cfg.AllowedOrigins, hosts: cfg.allowedHosts(), logger: cfg.Logger},
 	}
 	s.sockets.work, s.abortSockets = context.WithCancel(context.Background()) //nolint:gosec // Serve calls it
@@ -118,17 +103,13 @@ func (s *Gateway) register(list []Service) error {
 		}
 		service.Register(services)
 	}
-	edgev1.RegisterCallServiceServer(builtin, callService{sockets: s.sockets, streams: &pool{
-		what: "shared streams", max: s.calls.cfg.WebSocket.MaxConnections,
-		full: retriable(newStatus(codes.ResourceExhausted, errreason.Overloaded, nil,
-			"the edge or the caller has reached its limit on shared streams; use plain calls, or try again later")),
-	}})
+	edgev1.RegisterCallServiceServer(builtin, callService{sockets: s.sockets})
 	healthv1.RegisterHealthServer(builtin, s.health)
 	edgev1.RegisterClockServiceServer(builtin, Clock{Now: s.calls.cfg.Clock})
 	for _, m := range services.methods {
 		s.calls.prepare(m)
 	}
-	for _, m := range builtin.methods { // they need no request permit, and the shared stream checks credentials itself
+	for _, m := range builtin.methods { // they do not count as requests, and the shared stream checks credentials itself
 		m.overGRPC = m.stream
 		if m.unary != nil {
 			serve := func(srv any, stream grpc.ServerStream) error {
@@ -179,7 +160,7 @@ const receiveWindow = 256 << 10
 // reading the connection until a method returns, and a method that ignores its context may never
 // return.
 func (c Config) maxStreams() uint32 {
-	return uint32(min(c.MaxInFlight+2*c.MaxSubscriptionsPerConnection+1, math.MaxInt32)) //nolint:gosec // the value is never negative
+	return uint32(min(c.MaxInFlight+2*c.MaxSubscriptions+1, math.MaxInt32)) //nolint:gosec // the value is never negative
 }
 
 func newGRPC(cfg Config, outer grpc.StreamServerInterceptor, methods methodTable) *grpc.Server {
@@ -293,7 +274,7 @@ func (s *Gateway) drain(web *http.Server, delay time.Duration, abort context.Can
 	finished := make(chan struct{})
 	stopping.Go(func() { _ = web.Shutdown(end) })
 	stopping.Go(s.grpc.GracefulStop)
-	stopping.Go(s.sockets.wait)
+	stopping.Go(s.sockets.open.Wait)
 	go func() {
 		defer close(finished)
 		stopping.Wait()
@@ -302,7 +283,7 @@ func (s *Gateway) drain(web *http.Server, delay time.Duration, abort context.Can
 	select {
 	case <-finished:
 	case <-timeout.C:
-		if n := s.calls.limit.count(); n > 0 { // otherwise only idle connections remain
+		if n := s.calls.unfinishedCalls(); n > 0 { // otherwise only idle connections remain
 			cutOff = fmt.Errorf("%d requests did not finish within the drain time-out of %v and were cut off", n, s.calls.cfg.DrainTimeout)
 		}
 		abort()
@@ -317,7 +298,7 @@ func (s *Gateway) drain(web *http.Server, delay time.Duration, abort context.Can
 	// Give the canceled requests time to return.
 	last, cancel := context.WithTimeout(context.Background(), grace)
 	defer cancel()
-	if stuck := s.calls.limit.wait(last); stuck > 0 {
+	if stuck := s.calls.awaitCalls(last); stuck > 0 {
 		return errors.Join(cutOff, fmt.Errorf("%d requests are still running after their context was canceled", stuck))
 	}
 	return cutOff
@@ -356,9 +337,9 @@ type Status struct {
 	WebSockets int
 	// Subscriptions is the number of open subscriptions.
 	Subscriptions int
-	// HeldBytes is the memory for unsent responses, and for the requests of end users.
-	HeldBytes int
-	// Shed counts the requests rejected because Config.MaxInFlight was reached, and the connections refused for lack of
+	// ReservedBytes is the memory for unsent responses, and for the requests of end users.
+	ReservedBytes int
+	// Shed counts the requests rejected because the edge was full, and the connections refused for lack of
 	// open files.
 	Shed uint64
 	// Limited counts, for each entry of Config.Callers, the requests that its limits have rejected.
@@ -372,14 +353,11 @@ type Status struct {
 
 // Status returns the server's current load.
 func (s *Gateway) Status() Status {
-	inFlight, l := s.calls.limit.count(), s.calls.limit
-	l.callers.mu.Lock()
-	defer l.callers.mu.Unlock()
+	u := s.calls.admission.Usage()
 	out := Status{
-		InFlight: inFlight, WebSockets: s.sockets.pool.taken, Subscriptions: s.calls.subscriptions.pool.taken,
-		Shed: l.pool.shed + s.connections.refused.Load(), Limited: maps.Clone(l.callers.rejected),
+		InFlight: inFlight(u), WebSockets: u.Reserved[admission.Sockets], Subscriptions: u.Reserved[admission.Subscriptions],
+		ReservedBytes: u.Reserved[admission.Bytes], Shed: u.Shed + s.connections.refused.Load(), Limited: u.Limited,
 	}
 	s.calls.failures.report(&out)
-	out.HeldBytes = s.calls.memory.inUse()
 	return out
 }

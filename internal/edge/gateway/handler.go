@@ -12,7 +12,6 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/budget"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient"
 )
 
@@ -30,7 +29,7 @@ func (c *calls) prepare(m *method) {
 	if m.subscription {
 		around = append(around, c.subscriptions.intercept)
 	}
-	around = append(around, c.holdUntilStarted, c.identity.endWithCredentials, paceStream)
+	around = append(around, c.reserveUntilStarted, c.identity.endWithCredentials, paceStream)
 	if !m.appliesRules {
 		around = append(around, c.filterStream)
 	}
@@ -75,7 +74,7 @@ func (c *calls) callStream(r *RequestCtx, stream grpc.ServerStream, handler grpc
 
 // newContext returns a context with the client, its budget, the trace and the deadline of r.
 func (c *calls) newContext(r *RequestCtx) (context.Context, context.CancelFunc) {
-	ctx := budget.With(r.client.attach(r.conn.ctx), c.limit.callers.budgetOf(r.client.account))
+	ctx := c.admission.NewContext(r.client.attach(r.conn.ctx), r.client.account)
 	if r.conn.peer != nil {
 		ctx = peer.NewContext(ctx, r.conn.peer)
 	}
@@ -102,7 +101,8 @@ func (c *calls) callHandler(r *RequestCtx) (st *status.Status) {
 		cancel()
 	}
 	r.mu.Unlock()
-	ctx = metadata.NewIncomingContext(grpc.NewContextWithServerTransportStream(ctx, transportStream{r}), r.metadata())
+	ctx = grpc.NewContextWithServerTransportStream(ctx, transportStream{r, c.memory.maxResponse})
+	ctx = metadata.NewIncomingContext(ctx, r.metadata())
 	if r.Submitted != nil {
 		ctx = txnclient.WithSubmitted(ctx, r.Submitted)
 	}

@@ -10,12 +10,8 @@ import (
 	reflectionv1 "google.golang.org/grpc/reflection/grpc_reflection_v1"
 	reflectionv1alpha "google.golang.org/grpc/reflection/grpc_reflection_v1alpha"
 
-	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
+	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 )
-
-// builtinPerAddress limits the open health and reflection calls of one address. They need no credentials, and gRPC
-// buffers a request of the maximum size for each.
-const builtinPerAddress = 32
 
 // isBuiltin reports whether method belongs to the health or the reflection service.
 func isBuiltin(method string) bool {
@@ -30,25 +26,19 @@ func (s *Gateway) endWithServer(srv any, stream grpc.ServerStream, info *grpc.St
 	if !isBuiltin(info.FullMethod) {
 		return next(srv, stream)
 	}
-	from := s.calls.remoteConn(stream.Context()).from
-	own, st := s.builtin.enter(stream.Context(), from)
+	remote := newRemoteStream(stream)
+	remote.who = unauthenticatedClient(s.calls.remoteConn(stream.Context()).from) // behind any proxy
+	reservation, st := s.calls.admission.Reserve(remote.who.account, admission.Cost{admission.Probes: 1})
 	if st != nil {
-		if reasonOf(st) == errreason.CallerLimit { // its message refers to the platform file
-			st = retriable(newStatus(codes.ResourceExhausted, errreason.TooManySubscriptions, nil,
-				"too many health and reflection calls of this address are open; end one of them first"))
-		}
 		return st.Err()
 	}
-	remote := newRemoteStream(stream)
 	if !info.IsClientStream {
 		remote.receiveTimeout = s.calls.cfg.DefaultTimeout
 	}
 	watch := &builtinStream{ServerStream: remote}
 	done := make(chan error, 1)
-	s.calls.limit.begin()
 	go func() {
-		defer s.calls.limit.end()
-		defer s.builtin.leave(own, from)
+		defer reservation.Release()
 		done <- next(srv, watch)
 	}()
 	select {

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/internal/budget"
+	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
@@ -110,19 +111,18 @@ type received struct {
 	timeout time.Duration // timeout for the method call
 }
 
-// bounded applies the edge's limits to a request: it takes a request permit, sets deadlines and reads
-// the size-limited body, and then calls the next handler. It takes the permit before reading or
-// allocating anything for the request.
+// bounded applies the edge's limits to a request: it admits it, sets deadlines and reads the size-limited body, and
+// then calls the next handler. Nothing is read for a request that is refused.
 func (g *httpHandler) bounded(w http.ResponseWriter, r *http.Request, next func(received)) {
-	who := accountOf(r.Context(), r.RemoteAddr)
-	caller, st := g.limit.callers.enter(g.limit.pool, who)
-	g.limit.describe(w.Header(), caller, st)
+	who := clientOf(r.Context(), r.RemoteAddr).account
+	reservation, st := g.admission.Reserve(who, admission.Cost{admission.Requests: 1})
+	g.describeLimits(w.Header(), who, st == g.admission.Full(admission.Requests))
 	if st != nil {
 		g.observer.traffic.codes[st.Code()].Add(1) // the request never becomes a call
 		fail(w, st)
 		return
 	}
-	defer g.limit.callers.leave(g.limit.pool, caller)
+	defer reservation.Release()
 	if st := checkRequest(r); st != nil {
 		fail(w, st)
 		return
@@ -133,13 +133,13 @@ func (g *httpHandler) bounded(w http.ResponseWriter, r *http.Request, next func(
 		return
 	}
 	timeout = g.allowedTimeout(r.Context(), timeout)
-	// The deadlines limit how long a slow client can hold a permit. A long timeout extends only the
+	// The deadlines limit how long a slow client can keep its reservation. A long timeout extends only the
 	// time for the response, not the time to send the request.
 	control := http.NewResponseController(w)
 	_ = control.SetReadDeadline(time.Now().Add(min(timeout, g.cfg.DefaultTimeout)))
 	_ = control.SetWriteDeadline(time.Now().Add(timeout + writeGrace)) // applies until the next request
 	body, st := g.readBody(w, r)
-	g.limit.callers.budgetOf(who).Charge(budget.Bytes(len(r.RequestURI))) // calls.finish charges for the body
+	g.admission.Budget(who).Charge(budget.Bytes(len(r.RequestURI))) // calls.finish charges for the body
 	if st != nil {
 		w.Header().Set("Connection", "close")
 		fail(w, st)

@@ -6,11 +6,11 @@ import (
 	"io"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/access"
+	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 )
 
@@ -20,12 +20,9 @@ const valueBytes = 100
 // startingBytes estimates the goroutines and the other state of a stream. Far more of them can wait than calls.
 const startingBytes = 32 << 10
 
-// addRequest adds the memory that an end user's request for m will need once it is decoded. Even an empty request fails
-// if that user has too many unread responses, which stops it before it has any effect.
-func (h *hold) addRequest(m *method, codec frame.Codec, body []byte) *status.Status {
-	if !h.who.untrusted {
-		return nil
-	}
+// requestBytes estimates the memory that a request for m will need once it is decoded. It is never 0, so that even an
+// empty request is refused, before it has any effect, if its end user has too many unread responses.
+func requestBytes(m *method, codec frame.Codec, body []byte) int {
 	values := 0
 	switch {
 	case len(body) < smallBytes/valueBytes: // not worth counting
@@ -34,7 +31,7 @@ func (h *hold) addRequest(m *method, codec frame.Codec, body []byte) *status.Sta
 	default:
 		values = countValues(m.input.Descriptor(), body, protowire.DefaultRecursionLimit)
 	}
-	return h.grow(copies*len(body) + valueBytes*values)
+	return copies*len(body) + valueBytes*(values+1)
 }
 
 // countValues counts the fields of an encoded message, to the given depth, as far as they can be decoded.
@@ -54,18 +51,18 @@ func countValues(md protoreflect.MessageDescriptor, data []byte, depth int) (cou
 	return count
 }
 
-// holdUntilStarted is the interceptor that holds the memory of a server stream's request until its first response. A
+// reserveUntilStarted is the interceptor that reserves the memory of a server stream's request until its first response. A
 // subscription can wait long for that, but must not count for the rest of its life.
-func (c *calls) holdUntilStarted(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
+func (c *calls) reserveUntilStarted(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 	ctx := stream.Context()
 	if info.IsClientStream || !access.CallerFrom(ctx).EndUser {
 		return next(srv, stream)
 	}
 	who := clientOf(ctx, connectionOf(ctx))
-	s := &startingStream{ServerStream: stream, method: c.methods[info.FullMethod], held: c.memory.holdFor(who)}
-	defer s.held.release()
+	s := &startingStream{ServerStream: stream, method: c.methods[info.FullMethod], reservation: c.admission.Empty(who.account)}
+	defer s.reservation.Release()
 	if s.method.appliesRules { // the platform's subscriptions respond as soon as they can, but an application's may stay silent
-		if st := s.held.grow(startingBytes); st != nil {
+		if st := s.reservation.Grow(admission.Bytes, startingBytes); st != nil {
 			return st.Err()
 		}
 	}
@@ -75,46 +72,49 @@ func (c *calls) holdUntilStarted(srv any, stream grpc.ServerStream, info *grpc.S
 
 type startingStream struct {
 	grpc.ServerStream
-	method *method
-	held   hold
+	method      *method
+	reservation admission.Reservation
 }
 
 type startingKey struct{}
 
 // SendMsg implements grpc.ServerStream.
 func (s *startingStream) SendMsg(m any) error {
-	s.held.release()
+	s.reservation.Release()
 	return s.ServerStream.SendMsg(m)
 }
 
-// holdRequest takes the memory for the request of the stream with the context ctx, before it is decoded.
-func holdRequest(ctx context.Context, codec frame.Codec, body []byte) error {
+// reserveRequest takes the memory for the request of the stream with the context ctx, before it is decoded.
+func reserveRequest(ctx context.Context, codec frame.Codec, body []byte) error {
 	s, ok := ctx.Value(startingKey{}).(*startingStream)
 	if !ok {
 		return nil
 	}
-	return s.held.addRequest(s.method, codec, body).Err()
+	return s.reservation.Grow(admission.Bytes, requestBytes(s.method, codec, body)).Err()
 }
 
-// readAll reads a request, and holds its memory until it is complete. A client may withhold the last byte.
+// readAll reads a request. For an end user, who may withhold the last byte, it reserves the memory until then.
 func (m *memory) readAll(who *client, from io.Reader) ([]byte, error) {
-	r := heldReader{from: from, held: m.holdFor(who)}
-	defer r.held.release()
+	if !who.untrusted {
+		return io.ReadAll(from)
+	}
+	r := reservingReader{from: from, reservation: m.Empty(who.account)}
+	defer r.reservation.Release()
 	return io.ReadAll(&r)
 }
 
-type heldReader struct {
-	from io.Reader
-	held hold
-	read int
+type reservingReader struct {
+	from        io.Reader
+	reservation admission.Reservation
+	read        int
 }
 
 // Read implements io.Reader.
-func (r *heldReader) Read(p []byte) (int, error) {
+func (r *reservingReader) Read(p []byte) (int, error) {
 	n, err := r.from.Read(p)
 	r.read += n
-	if r.read > smallBytes && r.held.who.untrusted {
-		if st := r.held.grow(copies * n); st != nil {
+	if r.read > smallBytes {
+		if st := r.reservation.Resize(admission.Bytes, copies*r.read); st != nil {
 			return 0, st.Err()
 		}
 	}

@@ -38,7 +38,7 @@ type method struct {
 	input, output protoreflect.MessageType
 	role          auth.Role // minimum role of a caller that is not an end user
 	endUsers      bool      // end users may call it
-	visitors      bool      // so may visitors
+	anonymous     bool      // so may anonymous users
 	appliesRules  bool      // it is a method of the platform, which applies the visibility rules itself
 	internal      bool      // clients may not call it
 	tunneled      bool      // other edges may call it
@@ -142,7 +142,7 @@ func newMethod(d protoreflect.MethodDescriptor) (*method, error) {
 		input: messageType(d.Input()), output: messageType(d.Output()), rules: httprule.All(d), mask: httprule.MaskOf(d),
 	}
 	// These are the reads and subscriptions. An application's methods can rely on a caller who has a name.
-	m.visitors = m.endUsers && d.ParentFile().Package() == "rkcy.edge.v1"
+	m.anonymous = m.endUsers && d.ParentFile().Package() == "rkcy.edge.v1"
 	m.info = &grpc.StreamServerInfo{FullMethod: m.name, IsClientStream: d.IsStreamingClient(), IsServerStream: d.IsStreamingServer()}
 	m.tunneled = m.internal && !isGenerated(d) && !d.IsStreamingClient() && !d.IsStreamingServer()
 	for _, r := range m.rules {

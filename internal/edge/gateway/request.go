@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -40,7 +41,7 @@ type ConnCtx struct {
 	// client makes the calls that have no credentials of their own. If it is nil, they are authenticated with those
 	// in header.
 	client *client
-	// reader, if not nil, has opened a shared connection. It decides when responses are read, so all calls count toward
+	// reader, if not nil, has opened a shared connection. It decides when responses are read, so they count toward
 	// its memory.
 	reader *client
 	// written, if not nil, ends when the response of an HTTP request has been written.
@@ -49,7 +50,7 @@ type ConnCtx struct {
 	discards bool
 	// web is true if the calls arrive over HTTP or on a WebSocket.
 	web bool
-	// enclosed is true if the call is part of a request that already holds a permit.
+	// enclosed is true if the call is part of a request that is already admitted.
 	enclosed bool
 	// tunneled is true if a method at another edge makes the call, on behalf of client.
 	tunneled bool
@@ -145,11 +146,12 @@ type RequestCtx struct {
 	decode          func(any) error
 	start, deadline time.Time
 	span            trace.Span // nil if the call has no trace
-	permit          *caller    // nil if the call holds none
-	running         bool       // the limiter counts the call
-	// held is the memory of an admitted call. Once it has finished, the protocol releases that of Response.
-	held     hold
-	reserved int // the sum of the calls of Reserve
+	// reservation is what the call was admitted with. finish releases it.
+	reservation admission.Reservation
+	// unsent is the memory of a large Response, or nil. The protocol releases it.
+	unsent *admission.Reservation
+	// collected is the sum of the calls of Reserve.
+	collected int
 	// finished, if not nil, is closed when the call has finished.
 	finished chan struct{}
 	// txn and access describe the transaction of a call on the fast path.
@@ -255,7 +257,10 @@ func (r *RequestCtx) setHeader(name, value string) {
 }
 
 // transportStream is a RequestCtx as a grpc.ServerTransportStream, through which a hand-written method sets headers.
-type transportStream struct{ r *RequestCtx }
+type transportStream struct {
+	r           *RequestCtx
+	maxResponse int
+}
 
 // Method implements grpc.ServerTransportStream.
 func (s transportStream) Method() string { return s.r.method.name }

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/edge/mux"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
@@ -37,15 +38,15 @@ func (s *sockets) muxConfig(conn *ConnCtx, takeSubscription func(*mux.Call) bool
 		clear(d.Requests)
 		d.Requests = d.Requests[:0]
 	}
-	ws, outbox := s.cfg.WebSocket, s.memory.holdFor(conn.reader)
+	ws, outbox := s.cfg.WebSocket, s.admission.Empty(conn.reader.account)
 	return mux.Config{
 		Codec: conn.codec, Dispatch: dispatch, Draining: s.draining, Stopping: s.stopping,
 		Status: func(code codes.Code, message string) *status.Status { return newStatus(code, "", nil, "%s", message) },
-		// Permits limit the calls that run. This limit is for those that wait for the authenticator.
-		MaxCalls: int(s.cfg.maxStreams()) + frame.MaxItems, Full: s.limit.pool.full,
+		// Admission limits the calls that run. This limit is for those that wait for the authenticator.
+		MaxCalls: int(s.cfg.maxStreams()) + frame.MaxItems, Full: s.admission.Full(admission.Requests),
 		OutboxBytes: ws.OutboxBytes, WriteTimeout: ws.WriteTimeout, IdleTimeout: ws.IdleTimeout,
 		// Rounding down saves a lock for most responses.
-		Unsent: func(bytes int) { outbox.set(bytes - bytes%smallBytes) },
+		Unsent: func(bytes int) { outbox.Force(admission.Bytes, bytes-bytes%smallBytes) },
 	}
 }
 
@@ -58,10 +59,10 @@ func respond(r *RequestCtx) {
 	call, _ := r.Tag.(*mux.Call)
 	r.Tag = nil // it refers to the frame; see finish
 	call.Respond(&frame.Response{Status: r.Status, Pending: r.Pending(), Body: r.Response, Header: header})
-	r.held.release() // the outbox counts its copy
+	r.unsent.Release() // the outbox counts its copy
 }
 
-// excessCalls is the number of calls beyond the edge's permits that a client may have on a stream. It bounds the queue
+// excessCalls is the number of calls beyond Config.MaxInFlight that a client may have on a stream. It bounds the queue
 // in which calls wait to be rejected. With 0, the edge would not notice that a single client overloads it.
 const excessCalls = 256
 
@@ -69,7 +70,6 @@ const excessCalls = 256
 type callService struct {
 	edgev1.UnimplementedCallServiceServer
 	*sockets
-	streams *pool
 }
 
 // Stream implements edgev1.CallServiceServer.
@@ -92,7 +92,7 @@ func (s callService) Stream(stream edgev1.CallService_StreamServer) error {
 	if generated, ok := stream.(*grpc.GenericServerStream[edgev1.ClientFrame, edgev1.ServerFrame]); ok {
 		setClient(generated.ServerStream, opener)
 	}
-	own, st := s.enter(s.streams, opener.account, s.limit.callers.hold)
+	leave, st := s.enter(opener, admission.Cost{admission.Streams: 1})
 	if st != nil {
 		return st.Err()
 	}
@@ -100,7 +100,7 @@ func (s callService) Stream(stream edgev1.CallService_StreamServer) error {
 		if panicked != nil {
 			_ = s.errorMapper.panicked(ctx, edgev1.CallService_Stream_FullMethodName, panicked)
 		}
-		s.leave(s.streams, own)
+		leave()
 	}
 	switch err := mux.ServeStream(s.muxConfig(conn, nil), stream, s.cfg.MaxRequestBytes, s.cfg.MaxInFlight+excessCalls, done); {
 	case errors.Is(err, mux.ErrDrained), errors.Is(err, mux.ErrIdle):

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 )
@@ -23,7 +24,6 @@ const SocketPath = "/v1/ws"
 // drain) can wait for them, because http.Server does not track hijacked connections.
 type sockets struct {
 	*calls
-	pool     *pool
 	origins  *origins
 	draining <-chan struct{}
 	// stopping rejects a call on a connection that is draining. The client can go to another edge at once.
@@ -32,37 +32,29 @@ type sockets struct {
 	// connections.
 	work context.Context //nolint:containedctx // connections outlive their requests
 
+	// mu orders the additions to open before the end of accepting.
 	mu     sync.Mutex
-	open   int
 	closed bool
-	none   chan struct{} // closed when open drops to 0; nil if there is no waiter
+	open   sync.WaitGroup
 }
 
-// enter admits a connection, unless the server is stopping or take denies it a permit in p.
-func (c *sockets) enter(p *pool, who account, take func(*pool, account) (*caller, *status.Status)) (*caller, *status.Status) {
-	own, st := take(p, who) // outside c.mu, or connections would queue for the callers' lock one after the other
+// enter admits a connection, unless the server is stopping. The caller must call leave when it has ended.
+func (c *sockets) enter(who *client, cost admission.Cost) (leave func(), _ *status.Status) {
+	reservation, st := c.admission.Reserve(who.account, cost) // outside c.mu, or connections would queue for two locks
 	if st != nil {
 		return nil, st
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed {
-		c.limit.callers.leave(p, own)
+		reservation.Release()
 		return nil, stopping(retryDelay)
 	}
-	c.open++
-	return own, nil
-}
-
-func (c *sockets) leave(p *pool, own *caller) {
-	c.limit.callers.leave(p, own)
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.open--
-	if c.open == 0 && c.none != nil {
-		close(c.none)
-		c.none = nil
-	}
+	c.open.Add(1)
+	return func() {
+		reservation.Release()
+		c.open.Done()
+	}, nil
 }
 
 // close makes the server reject new WebSocket connections. Open connections are not affected.
@@ -70,19 +62,6 @@ func (c *sockets) close() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.closed = true
-}
-
-// wait blocks until all connections are closed. It must not be called concurrently.
-func (c *sockets) wait() {
-	c.mu.Lock()
-	if c.open == 0 {
-		c.mu.Unlock()
-		return
-	}
-	none := make(chan struct{})
-	c.none = none
-	c.mu.Unlock()
-	<-none
 }
 
 // stopping returns the rejection by a draining edge, which asks for a retry after the given delay.
@@ -109,7 +88,7 @@ func (c *sockets) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		fail(w, st)
 		return
 	}
-	own, st := c.enter(c.pool, accountOf(r.Context(), r.RemoteAddr), c.limit.callers.enter)
+	leave, st := c.enter(clientOf(r.Context(), r.RemoteAddr), admission.Cost{admission.Sockets: 1})
 	if st != nil {
 		fail(w, st)
 		return
@@ -120,20 +99,20 @@ func (c *sockets) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		CompressionMode:    websocket.CompressionDisabled,
 	})
 	if err != nil {
-		c.leave(c.pool, own)
+		leave()
 		return // Accept has written the error response
 	}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(r.Context()))
 	client := &socket{server: c, ws: ws, conn: c.httpConn(ctx, "websocket", codec, r, respond), origin: httpOrigin("websocket", codec, r)}
 	client.conn.reader = client.conn.client
-	go c.serve(ctx, cancel, client, own)
+	go c.serve(ctx, cancel, client, leave)
 }
 
 // serve serves a WebSocket until it closes. It runs in a separate goroutine so that net/http can
 // release the upgrade request, which would otherwise account for most of an idle connection's
 // memory.
-func (c *sockets) serve(ctx context.Context, cancel context.CancelFunc, client *socket, own *caller) {
-	defer c.leave(c.pool, own)
+func (c *sockets) serve(ctx context.Context, cancel context.CancelFunc, client *socket, leave func()) {
+	defer leave()
 	defer context.AfterFunc(c.work, cancel)()
 	defer func() {
 		if p := recover(); p != nil {

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/edge/mux"
 )
@@ -56,13 +57,15 @@ const itemPrice = 200 * time.Microsecond
 // than sending one, so rejections alone would let such a user take all of the edge's time.
 func (s *socket) pace(ctx context.Context, items, bytes int) error {
 	who := s.conn.reader
-	held := s.server.memory.holdFor(who)
-	defer held.release()
-	if bytes > smallBytes && held.grow(bytes) != nil {
-		s.closeForMemory()
-		return held.memory.full.Err()
+	if bytes > smallBytes {
+		reservation, st := s.server.admission.Reserve(who.account, admission.Cost{admission.Bytes: bytes})
+		if st != nil {
+			s.closeForMemory()
+			return st.Err()
+		}
+		defer reservation.Release()
 	}
-	account := who.account.in(s.server.limit.callers.frames)
+	account := s.server.admission.Budget(who.account).ForFrames()
 	account.Charge(time.Duration(items) * itemPrice)
 	return account.Pace(ctx, bytes)
 }
@@ -141,8 +144,8 @@ func (s *socket) keepAlive(ctx context.Context, calls *mux.Conn) *time.Timer {
 	return timer
 }
 
-// takeSubscription starts a call if it is a subscription, which is a server-streaming call that needs no deadline. A subscription holds no
-// request permit, because the number of subscriptions has a separate limit.
+// takeSubscription starts a call if it is a subscription, which is a server-streaming call that needs no deadline. A subscription does not
+// count as a request in flight, because the number of subscriptions has a separate limit.
 func (s *socket) takeSubscription(call *mux.Call) bool {
 	m := s.server.methods[call.Method]
 	if m == nil {
@@ -170,7 +173,7 @@ func (s *socket) takeSubscription(call *mux.Call) bool {
 		decode := func(v any) error {
 			body := call.Body
 			call.Body = nil // the call lives as long as the subscription
-			if err := holdRequest(stream.ctx, s.conn.codec, body); err != nil {
+			if err := reserveRequest(stream.ctx, s.conn.codec, body); err != nil {
 				return err
 			}
 			return decodeBody(s.conn.codec, m, body, v)

@@ -18,6 +18,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/access"
 	"github.com/rocketcycle/rocketcycle/internal/budget"
+	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
@@ -27,7 +28,7 @@ import (
 )
 
 // retryDelay is the delay that the server suggests to clients before a retry.
-const retryDelay = time.Second
+const retryDelay = admission.RetryDelay
 
 // GRPCCode converts a platform error code to a gRPC code. Unknown codes become Internal.
 func GRPCCode(c errcode.Code) codes.Code {

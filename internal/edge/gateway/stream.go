@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 )
 
@@ -38,6 +39,8 @@ type remoteStream struct {
 	conn           *trackedConn
 	// who is the client toward whose memory the messages count.
 	who *client
+	// unauthenticated is true until setClient has named the client.
+	unauthenticated bool
 	// responded belongs to the goroutine that sends.
 	responded bool
 }
@@ -57,13 +60,14 @@ func newRemoteStream(stream grpc.ServerStream) *remoteStream {
 		_ = grpc.SetSendCompressor(ctx, encoding.Identity) // every client supports it
 	}
 	addr, _ := localAddr(ctx).(*layerAddr)
-	return &remoteStream{ServerStream: stream, ctx: ctx, conn: addr.tracked, who: addr.tracked.stranger}
+	return &remoteStream{ServerStream: stream, ctx: ctx, conn: addr.tracked, who: addr.tracked.unauthenticated, unauthenticated: true}
 }
 
 // setClient names the client of a call that may have arrived over gRPC.
 func setClient(stream grpc.ServerStream, who *client) {
 	if s, ok := stream.(*remoteStream); ok {
 		s.who = who
+		s.unauthenticated = false
 	}
 }
 
@@ -79,17 +83,15 @@ func (s *remoteStream) SendMsg(m any) error {
 	if err != nil {
 		return err
 	}
-	held := s.conn.memory.holdFor(s.who)
-	st := held.setResponse(len(data))
-	if st == nil && s.who == s.conn.stranger { // no admission has limited the number of its small messages
-		st = held.grow(0)
+	reservation, st := s.conn.memory.reserveResponse(s.who, len(data))
+	if s.unauthenticated && len(data) <= smallBytes { // no rate limits the number of such messages
+		reservation, st = s.conn.memory.Reserve(s.who.account, admission.Cost{admission.Bytes: streamBytes})
 	}
-	defer held.release()
 	if st != nil {
 		return st.Err()
 	}
 	u := s.track(mem.SliceBuffer(data))
-	held.release() // send can block, and must not count the message twice meanwhile
+	reservation.Release() // send can block, and must not count the message twice meanwhile
 	return s.send(u)
 }
 
@@ -124,7 +126,7 @@ func (s *remoteStream) RecvMsg(v any) error {
 		if err := s.receive(&request{target: &body}); err != nil {
 			return err
 		}
-		if err := holdRequest(s.ctx, frame.Proto, body); err != nil {
+		if err := reserveRequest(s.ctx, frame.Proto, body); err != nil {
 			return err
 		}
 		return decodeBody(frame.Proto, nil, body, v)
@@ -161,10 +163,10 @@ func (s *remoteStream) read(r *request) error {
 	if !ok || !s.who.untrusted {
 		return s.ServerStream.RecvMsg(r)
 	}
-	held, limit := s.conn.memory.holdFor(s.who), s.conn.memory.maxRequest
-	defer held.release()
+	reservation, limit := s.conn.memory.Empty(s.who.account), s.conn.memory.maxRequest
+	defer reservation.Release()
 	if name := wire.RecvCompress(); name != "" && name != encoding.Identity { // the length says nothing, so assume the worst
-		if st := held.grow(limit); st != nil {
+		if st := reservation.Grow(admission.Bytes, limit); st != nil {
 			return st.Err()
 		}
 		return s.ServerStream.RecvMsg(r)
@@ -184,7 +186,7 @@ func (s *remoteStream) read(r *request) error {
 	case size > limit:
 		return tooLarge(int64(limit)).Err()
 	case size > smallBytes:
-		if st := held.grow(copies * size); st != nil {
+		if st := reservation.Grow(admission.Bytes, copies*size); st != nil {
 			return st.Err()
 		}
 	}

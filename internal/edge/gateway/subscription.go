@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 )
 
@@ -22,61 +23,17 @@ var (
 // subscriptions limits the number of open subscriptions (server-streaming calls without a deadline), and ends them
 // when the edge stops.
 type subscriptions struct {
-	callers     *callers
-	pool        *pool
-	maxPerConn  int
+	admission   *admission.Table
 	slowReader  time.Duration
-	running     *limiter
 	errorMapper errorMapper
 	drain       context.Context //nolint:containedctx // canceled to end all subscriptions
 	end         context.CancelFunc
-
-	mu     sync.Mutex
-	byConn map[string]int
 }
 
-func newSubscriptions(cfg Config, c *callers, running *limiter, f errorMapper) *subscriptions {
-	w := &subscriptions{
-		callers: c, maxPerConn: cfg.MaxSubscriptionsPerConnection, slowReader: cfg.SlowReader,
-		running: running, errorMapper: f, byConn: map[string]int{},
-		pool: &pool{
-			what: "subscriptions", max: cfg.MaxSubscriptions,
-			full: retriable(newStatus(codes.ResourceExhausted, errreason.TooManySubscriptions, nil,
-				"%d subscriptions are open at this edge, its limit; try again later, or another edge", cfg.MaxSubscriptions)),
-		},
-	}
+func newSubscriptions(c *calls) *subscriptions {
+	w := &subscriptions{admission: c.admission, slowReader: c.cfg.SlowReader, errorMapper: c.errorMapper}
 	w.drain, w.end = context.WithCancel(context.Background())
 	return w
-}
-
-// enter takes a permit for a subscription. conn identifies the connection, or is empty if it is unknown.
-func (w *subscriptions) enter(ctx context.Context, conn string) (*caller, *status.Status) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	switch {
-	case w.drain.Err() != nil:
-		return nil, reconnect()
-	case conn != "" && w.byConn[conn] >= w.maxPerConn:
-		return nil, retriable(newStatus(codes.ResourceExhausted, errreason.TooManySubscriptions, nil,
-			"%d subscriptions are open on this connection, the limit; end one of them first", w.maxPerConn))
-	}
-	own, st := w.callers.enter(w.pool, accountOf(ctx, conn))
-	if st == nil && conn != "" {
-		w.byConn[conn]++
-	}
-	return own, st
-}
-
-func (w *subscriptions) leave(own *caller, conn string) {
-	w.callers.leave(w.pool, own)
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if conn != "" {
-		w.byConn[conn]--
-		if w.byConn[conn] == 0 {
-			delete(w.byConn, conn)
-		}
-	}
 }
 
 func reconnect() *status.Status {
@@ -84,7 +41,7 @@ func reconnect() *status.Status {
 		"the edge is stopping; reconnect to any edge and resume from the position of the last event"))
 }
 
-// connectionOf returns the peer address of a call, which identifies its connection.
+// connectionOf returns the peer address of a call.
 func connectionOf(ctx context.Context) string {
 	if p, ok := peer.FromContext(ctx); ok {
 		return p.Addr.String()
@@ -95,8 +52,11 @@ func connectionOf(ctx context.Context) string {
 // intercept applies the limits to a subscription. It ends the subscription if the client stops reading or the
 // edge stops.
 func (w *subscriptions) intercept(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
-	from := connectionOf(stream.Context())
-	own, st := w.enter(stream.Context(), from)
+	if w.drain.Err() != nil {
+		return reconnect().Err()
+	}
+	who := clientOf(stream.Context(), connectionOf(stream.Context()))
+	reservation, st := w.admission.Reserve(who.account, admission.Cost{admission.Subscriptions: 1})
 	if st != nil {
 		return st.Err()
 	}
@@ -107,10 +67,8 @@ func (w *subscriptions) intercept(srv any, stream grpc.ServerStream, info *grpc.
 	timed := &timedStream{ServerStream: stream, sendTimeout: w.slowReader, slow: make(chan struct{})}
 	var err error
 	ended := make(chan struct{})
-	w.running.begin()
 	go func() {
-		defer w.running.end()
-		defer w.leave(own, from)
+		defer reservation.Release()
 		defer close(ended)
 		defer func() {
 			if p := recover(); p != nil {

@@ -14,6 +14,7 @@ import (
 	rpccode "google.golang.org/genproto/googleapis/rpc/code"
 	"google.golang.org/grpc/codes"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry"
 )
@@ -106,7 +107,7 @@ func (o observer) end(r *RequestCtx) {
 		return
 	}
 	o.traffic.codes[code].Add(1)
-	if r.running { // quick rejections would make an overloaded edge look fast
+	if r.reservation.Amount(admission.Methods) > 0 { // quick rejections would make an overloaded edge look fast
 		o.traffic.addDuration(took)
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	"github.com/rocketcycle/rocketcycle/internal/access"
+	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -32,7 +33,7 @@ type tunnelCall struct {
 	Principal *auth.Principal // nil if the client was not authenticated
 	Caller    txn.Caller
 	From      string
-	// Enclosed is true if a running request calls its own edge. That request has a permit, and the drain waits for it.
+	// Enclosed is true if a running request calls its own edge. That request is admitted, and the drain waits for it.
 	Enclosed bool
 }
 
@@ -70,14 +71,14 @@ func (s *Gateway) ServeTunnel(stream grpc.ServerStream) error {
 	r := &RequestCtx{conn: call.conn(ctx), method: m, decode: stream.RecvMsg}
 	if !call.Enclosed {
 		// Like a WebSocket, the call is unknown to the gateway's servers, but the drain must wait for it.
-		permit, st := s.sockets.enter(c.limit.pool, r.conn.client.account, c.limit.callers.enter)
+		leave, st := s.sockets.enter(r.conn.client, admission.Cost{admission.Requests: 1})
 		if st != nil {
 			return st.Err()
 		}
-		defer s.sockets.leave(c.limit.pool, permit)
+		defer leave()
 	}
 	defer context.AfterFunc(s.sockets.work, r.Cancel)()
-	defer r.held.release()
+	defer func() { r.unsent.Release() }()
 	if c.enter(r) {
 		c.runHandler(r)
 	}

@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/tap"
 
-	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 )
 
 // gRPC's SendMsg only queues a message. If the client grants no flow-control window, the message stays queued for the
@@ -47,10 +47,10 @@ type trackedConn struct {
 	codec   serverCodec
 	memory  *memory
 	timeout time.Duration
-	// stranger is the client of the calls that need no credentials, such as reflection.
-	stranger *client
+	// unauthenticated is the client of a call until its own is known.
+	unauthenticated *client
 
-	// mu guards the fields below, and the holds of the messages.
+	// mu guards the fields below, and the reservations of the messages.
 	mu sync.Mutex
 	// unsent maps each message to the time at which it was queued. It is nil once the connection is closed.
 	unsent map[*unsent]time.Time
@@ -61,10 +61,9 @@ type trackedConn struct {
 // trackConn starts to track a connection until its lifetime ends.
 func (c *calls) trackConn(lifetime context.Context, socket net.Conn) *trackedConn {
 	from := socket.RemoteAddr().String()
-	address := accountFor(auth.Principal{}, from)
 	t := &trackedConn{
 		socket: socket, codec: newCodec(), memory: c.memory, unsent: map[*unsent]time.Time{},
-		stranger: &client{account: account{name: "unauthenticated " + address.name}, untrusted: true},
+		unauthenticated: unauthenticatedClient(from),
 		// A subscription ends after SlowReader, and its client then needs some time to read why.
 		timeout: c.cfg.SlowReader + c.cfg.WebSocket.WriteTimeout,
 	}
@@ -81,7 +80,7 @@ func (c *trackedConn) forgetAll() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for u := range c.unsent {
-		u.held.release()
+		u.reservation.Release()
 	}
 	c.unsent = nil
 	if c.check != nil {
@@ -91,14 +90,14 @@ func (c *trackedConn) forgetAll() {
 
 // track returns a buffer that counts toward the client's memory until gRPC frees it, together with extra bytes.
 func (c *trackedConn) track(who *client, data mem.Buffer, extra int) *unsent {
-	u := &unsent{Buffer: data, conn: c, held: c.memory.holdFor(who)}
+	u := &unsent{Buffer: data, conn: c, who: who, reservation: c.memory.Empty(who.account)}
 	u.refs.Store(1)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.unsent == nil {
 		return u
 	}
-	u.held.set(streamBytes + extra + data.Len())
+	u.reservation.Force(admission.Bytes, streamBytes+extra+data.Len())
 	c.unsent[u] = time.Now()
 	if c.check == nil {
 		c.check = time.AfterFunc(c.timeout, c.expire)
@@ -123,7 +122,7 @@ func (c *trackedConn) expire() {
 	c.mu.Unlock()
 	if age >= c.timeout {
 		c.memory.logger.Warn("closing a gRPC connection whose client does not read a response",
-			"caller", oldest.held.who.account.name, "address", c.socket.RemoteAddr().String(), "timeout", c.timeout)
+			"caller", oldest.who.account.String(), "address", c.socket.RemoteAddr().String(), "timeout", c.timeout)
 		_ = c.socket.Close()
 	}
 }
@@ -131,9 +130,10 @@ func (c *trackedConn) expire() {
 // unsent is an encoded message, which the codec passes through. gRPC frees it once it is written, or its stream is reset.
 type unsent struct {
 	mem.Buffer
-	conn *trackedConn
-	held hold
-	refs atomic.Int32
+	conn        *trackedConn
+	who         *client
+	reservation admission.Reservation
+	refs        atomic.Int32
 }
 
 // Ref implements mem.Buffer.
@@ -151,6 +151,6 @@ func (u *unsent) Free() {
 func (u *unsent) forget() {
 	u.conn.mu.Lock()
 	defer u.conn.mu.Unlock()
-	u.held.release()
+	u.reservation.Release()
 	delete(u.conn.unsent, u)
 }

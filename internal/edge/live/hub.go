@@ -11,7 +11,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/access"
 	"github.com/rocketcycle/rocketcycle/internal/budget"
 	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -62,7 +61,6 @@ type Config struct {
 type Hub struct {
 	cfg   Config
 	feeds *changefeed.Set
-	quota gateway.Quota
 	// running waits for the goroutines of all trackers.
 	running sync.WaitGroup
 
@@ -80,7 +78,7 @@ func New(cfg Config, feeds *changefeed.Set) *Hub {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
-	return &Hub{cfg: cfg, feeds: feeds, quota: gateway.NewQuota("live lists", cfg.Logger), trackers: map[string]*tracker{}}
+	return &Hub{cfg: cfg, feeds: feeds, trackers: map[string]*tracker{}}
 }
 
 // Close ends all lists, and releases their feeds.

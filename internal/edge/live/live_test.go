@@ -226,7 +226,7 @@ func TestListWaitsForTheChangesOfItsSnapshot(t *testing.T) {
 
 func TestOneUserDoesNotDelayTheListsOfOthers(t *testing.T) {
 	run(t, &rkcyv1.Visibility{Public: true}, func(_ *testing.T, w *world, h *live.Hub) {
-		w.budgets = budget.NewLedger()
+		w.limitUsers()
 		w.queryTime = 200 * time.Millisecond
 		var flood []*client
 		for i := range uint32(200) {
@@ -253,7 +253,7 @@ func TestOneUserDoesNotDelayTheListsOfOthers(t *testing.T) {
 
 func TestSubscribersShareTheCostOfRefills(t *testing.T) {
 	run(t, &rkcyv1.Visibility{Public: true}, func(t *testing.T, w *world, h *live.Hub) {
-		w.budgets = budget.NewLedger()
+		w.limitUsers()
 		w.commit(ladder(0, 1000, true))
 		w.apply()
 		alone := w.client(user("ann"), "").first(1, "currency.gold").subscribe(h)
@@ -290,8 +290,7 @@ func TestSubscriberPaysForEvaluatingChanges(t *testing.T) {
 			return concern.Full
 		},
 	})
-	w.budgets = budget.NewLedger()
-	w.budgets.SetLimits([]*platformv1.CallerLimit{{Caller: new("user:mallory"), BudgetMs: new(int32(1))}}) // 20 ms in all
+	w.limitUsers(&platformv1.CallerLimit{Caller: new("user:mallory"), BudgetMs: new(int32(1))}) // 20 ms in all
 	h := w.edge(0)
 	ann, mallory := w.client(user("ann"), "").subscribe(h), w.client(user("mallory"), "").subscribe(h)
 	testkit.Until(t, "the lists have started", func() bool { return ann.received() == 1 && mallory.received() == 1 })
@@ -388,6 +387,7 @@ func TestListResumesAfterRepartitioning(t *testing.T) {
 
 func TestListsOfEndUserAreLimitedInBytes(t *testing.T) {
 	run(t, &rkcyv1.Visibility{Owner: []string{"owner"}}, func(t *testing.T, w *world, h *live.Hub) {
+		w.limitUsers(&platformv1.CallerLimit{Caller: new("user:*"), BudgetMs: new(int32(0))})
 		w.put("a", of("ann", strings.Repeat("x", 3<<20)))
 		w.apply()
 		var last *client

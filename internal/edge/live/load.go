@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/budget"
+	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -179,8 +180,8 @@ func (t *tracker) settle(w *window) {
 		t.load(w)
 	default:
 		t.index.truncate(w, max(n, 1))
-		if err := w.resize(w.bytes()); err != nil {
-			t.endWindow(w, err)
+		if refused := w.reservation.Resize(admission.ListBytes, w.bytes()); refused != nil {
+			t.endWindow(w, refused.Err())
 			return
 		}
 		w.publish()

@@ -11,6 +11,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/budget"
+	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
 	"github.com/rocketcycle/rocketcycle/internal/frontier"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -317,7 +318,7 @@ func (t *tracker) open(ctx context.Context, sub *subscriber, fresh *window) (*wi
 	}
 	defer done()
 	fresh.creator = sub.account
-	fresh.resize = t.hub.quota.Hold(ctx)
+	fresh.reservation = admission.EmptyFrom(ctx)
 	w, s, current := t.join(sub, fresh)
 	if current {
 		return w, s, nil
@@ -393,7 +394,7 @@ func (t *tracker) endWindow(w *window, err error) {
 	}
 	delete(t.windows, w.query)
 	t.index.remove(w)
-	_ = w.resize(0) // shrinking cannot fail
+	w.reservation.Release()
 	w.cancel()
 	w.replace(&state{err: err})
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/access"
 	"github.com/rocketcycle/rocketcycle/internal/budget"
+	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -68,8 +69,8 @@ type window struct {
 	subscribers map[*subscriber]struct{}
 	// unpaid is the time that the window has taken since its subscribers were last charged.
 	unpaid time.Duration
-	// resize counts the entries toward the memory of the first subscriber. Further subscribers add none.
-	resize func(bytes int) error
+	// reservation counts the entries toward the memory of the first subscriber. Further subscribers add none.
+	reservation admission.Reservation
 	// entries holds all members up to and including bound, as of the tracker's cut. If bound is nil, there are no others.
 	entries []entry
 	bound   pgtype.SortKey

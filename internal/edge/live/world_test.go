@@ -18,8 +18,8 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/access"
-	"github.com/rocketcycle/rocketcycle/internal/budget"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/listcopy"
@@ -30,9 +30,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -46,9 +48,9 @@ func newCharacter() proto.Message { return &rpgv1.Character{} }
 
 // world is a log and a database in memory. Tests run it in a synctest bubble.
 type world struct {
-	t       *testing.T
-	budgets *budget.Ledger // nil unless a test sets it
-	rules   *access.Rules
+	t         *testing.T
+	admission *admission.Table // nil unless a test calls limitUsers
+	rules     *access.Rules
 
 	mu     sync.Mutex
 	config *rkcyv1.PlatformConfig
@@ -368,11 +370,11 @@ func (w *world) read(ctx context.Context, from txnlog.Offsets, fn func([]record.
 
 // client keeps the rows of a live list.
 type client struct {
-	t       *testing.T
-	caller  txn.Caller
-	in      *edgev1.SubscribeListRequest
-	budgets *budget.Ledger
-	cancel  context.CancelFunc
+	t         *testing.T
+	caller    txn.Caller
+	in        *edgev1.SubscribeListRequest
+	admission *admission.Table
+	cancel    context.CancelFunc
 	// heartbeat is the interval between heartbeats, or 0 for none.
 	heartbeat time.Duration
 	// check, if set, is called after each update.
@@ -389,9 +391,17 @@ type client struct {
 	err error
 }
 
+// limitUsers gives further clients a budget, and a share of the memory.
+func (w *world) limitUsers(limits ...*platformv1.CallerLimit) {
+	w.admission = admission.NewTable(admission.Config{
+		Capacity: admission.Cost{admission.ListBytes: 128 << 20}, Limits: limits, Now: time.Now,
+	})
+}
+
 func (w *world) client(caller txn.Caller, filter string) *client {
 	return &client{
-		t: w.t, caller: caller, budgets: w.budgets, in: &edgev1.SubscribeListRequest{Concern: name, Filter: filter}, cancel: func() {},
+		t: w.t, caller: caller, admission: w.admission, cancel: func() {},
+		in: &edgev1.SubscribeListRequest{Concern: name, Filter: filter},
 	}
 }
 
@@ -409,8 +419,9 @@ func (c *client) subscribe(h *live.Hub) *client {
 	in := proto.CloneOf(c.in)
 	in.After = c.list.Resume()
 	ctx, cancel := context.WithCancel(txn.WithCaller(c.t.Context(), c.caller))
-	if c.budgets != nil {
-		ctx = budget.With(ctx, c.budgets.Account(budget.User, c.caller.Name, c.caller.Tenant))
+	if c.admission != nil {
+		who := auth.Principal{Kind: auth.KindJWT, Name: c.caller.Name, Tenant: c.caller.Tenant}
+		ctx = c.admission.NewContext(ctx, admission.CallerOf(who, ""))
 	}
 	beat := live.Heartbeat{Due: time.Tick(c.heartbeat), Send: func() error {
 		return c.receive(ctx, gateway.Prepare(&edgev1.ListEvent{Heartbeat: true}))

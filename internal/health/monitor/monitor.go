@@ -13,6 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/generation"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
@@ -42,7 +43,7 @@ type Config struct {
 	Edge  func() gateway.Status
 	Probe func(context.Context) Diagnosis
 	// Callers returns the busiest callers of the local edge, beginning with those that it limits.
-	Callers func(n int) []gateway.CallerUse
+	Callers func(n int) []admission.CallerUse
 	// Triggers returns the counters of its schedules and sources.
 	Triggers func() (retries, deadLetters uint64)
 	Tasks    *TaskFailures

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
@@ -159,9 +160,9 @@ func (s *symptoms) checkReader(r ReaderStatus) {
 	}
 }
 
-func (s *symptoms) checkEdge(e gateway.Status, callers func(int) []gateway.CallerUse) {
+func (s *symptoms) checkEdge(e gateway.Status, callers func(int) []admission.CallerUse) {
 	if s.edgeShed.count(e.Shed, s.now, time.Minute) > 0 {
-		s.note(0, health.EdgeShedding.New("an edge rejects requests because too many are in flight",
+		s.note(0, health.EdgeShedding.New("an edge rejects requests because it is full",
 			"follow the runbook edge-shedding"))
 	}
 	var limited uint64

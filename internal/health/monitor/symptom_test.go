@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/health"
@@ -21,8 +22,8 @@ func TestSymptomsBecomeProblemsAndClear(t *testing.T) {
 		return func(s *symptoms, _ uint64) { s.checkReader(ReaderStatus{Status: w}) }
 	}
 	edge := func(e gateway.Status) round {
-		callers := func(int) []gateway.CallerUse {
-			return []gateway.CallerUse{{Caller: "user:eve", Rejected: 9}, {Caller: "user:bob"}}
+		callers := func(int) []admission.CallerUse {
+			return []admission.CallerUse{{Caller: "user:eve", Rejected: 9}, {Caller: "user:bob"}}
 		}
 		return func(s *symptoms, _ uint64) { s.checkEdge(e, callers) }
 	}

@@ -9,7 +9,7 @@ const (
 	Internal     = "INTERNAL_METHOD"     // the method is marked internal
 	Origin       = "FOREIGN_ORIGIN"      // the Origin or Host header is not allowed
 	TooLarge     = "REQUEST_TOO_LARGE"   // the request or its response exceeds a size limit; do not retry
-	Overloaded   = "TOO_MANY_IN_FLIGHT"  // the edge has reached MaxInFlight, or the caller its share of the memory
+	Overloaded   = "TOO_MANY_IN_FLIGHT"  // the edge has reached its limit on requests, WebSockets or memory
 	CallerLimit  = "CALLER_LIMIT"        // the caller has exceeded its rate, its budget or its share of the edge's capacity
 	NotRun       = "NOT_RUN"             // a request in the file of the batch command was not sent
 	Precondition = "PRECONDITION_FAILED" // If-Match or If-None-Match was not satisfied
@@ -23,7 +23,7 @@ const NoResponse = "NO_RESPONSE"
 
 // Reasons for rejecting or ending a subscription.
 const (
-	TooManySubscriptions = "TOO_MANY_SUBSCRIPTIONS" // the edge or the connection has reached its limit
+	TooManySubscriptions = "TOO_MANY_SUBSCRIPTIONS" // the edge has reached its limit
 	ListTooLarge         = "LIST_TOO_LARGE"         // a live list exceeds its limit; use a narrower filter
 	SlowReader           = "SLOW_READER"            // the client did not read its events
 	Reconnect            = "RECONNECT"              // the edge is stopping; resume on another from the last position

@@ -130,7 +130,8 @@ func (p *Platform) publish(ctx context.Context, bootstrap string) error {
 		Edge: &platformv1.Edge{
 			Http: new("127.0.0.1:0"), Grpc: new("127.0.0.1:0"), AdminApi: new(true),
 			Callers: []*platformv1.CallerLimit{ // a test must not fail because it is fast
-				{Caller: new("user:*"), BudgetMs: new(int32(0))}, {Caller: new("anonymous:*"), BudgetMs: new(int32(0))},
+				{Caller: new("user:*"), Share: new(int32(100)), BudgetMs: new(int32(0))},
+				{Caller: new("anonymous:*"), Share: new(int32(100)), BudgetMs: new(int32(0))},
 			},
 		},
 	}}

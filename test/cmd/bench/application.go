@@ -131,7 +131,10 @@ func (c nodeConfig) platform() platformfile.Config {
 			},
 		}
 		edge.Callers = []*platformv1.CallerLimit{ // checked, but never reached
-			{Caller: new("user:*"), Rate: new(int32(1_000_000)), Concurrent: new(int32(1_000_000)), BudgetMs: new(int32(1_000_000))},
+			{
+				Caller: new("user:*"), Rate: new(int32(1_000_000)), Concurrent: new(int32(1_000_000)), Share: new(int32(100)),
+				BudgetMs: new(int32(1_000_000)),
+			},
 		}
 	}
 	return app.Complete(platformfile.Config{File: &platformv1.File{

@@ -1048,7 +1048,7 @@ type Edge struct {
 	// name one of these hosts or the local machine.
 	AllowedOrigins []string `protobuf:"bytes,7,rep,name=allowed_origins,json=allowedOrigins" json:"allowed_origins,omitempty"`
 	// Proxies whose X-Forwarded-For header is trusted, as addresses or CIDR ranges such as
-	// 10.0.0.0/8.
+	// 10.0.0.0/8. Each must set that header, so never list a TCP load balancer.
 	TrustedProxies []string `protobuf:"bytes,8,rep,name=trusted_proxies,json=trustedProxies" json:"trusted_proxies,omitempty"`
 	// Which requests to log at level Info: off, failed, all, or 1/N for all failures and one in N
 	// successes. Default: all requests, at level Debug.
@@ -1222,16 +1222,16 @@ type CallerLimit struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The caller, as KIND:NAME, where KIND is user (an end user), anonymous, tenant, jwt, key, certificate,
 	// address, schedule or source. "key:*" applies to each caller of that kind, and "*" to each client
-	// other than an end user or an anonymous user. Only the most specific matching entry applies. An end user without an
-	// entry has rate 100, burst 500, share 1 and concurrent 200.
+	// other than an end user, signed in or anonymous. Only the most specific matching entry applies. An end user
+	// without an entry has rate 100 and burst 500.
 	Caller *string `protobuf:"bytes,1,opt,name=caller" json:"caller,omitempty"`
 	// Maximum requests per second. Default: unlimited.
 	Rate *int32 `protobuf:"varint,2,opt,name=rate" json:"rate,omitempty"`
 	// Maximum number of requests in a burst. Default: the value of `rate`.
 	Burst *int32 `protobuf:"varint,3,opt,name=burst" json:"burst,omitempty"`
-	// Percentage of an edge's concurrent requests, WebSockets and subscriptions that the caller may use
-	// while the edge is more than 75% full.
-	Share *int32 `protobuf:"varint,4,opt,name=share,def=100" json:"share,omitempty"`
+	// Percentage that the caller may use of what other callers leave free, of each of an edge's concurrent requests,
+	// WebSockets, subscriptions and memory. Default: 5 for an end user, 2 for an anonymous one, and otherwise 100.
+	Share *int32 `protobuf:"varint,4,opt,name=share" json:"share,omitempty"`
 	// Maximum number of the caller's requests in progress. The same maximum applies separately to its
 	// WebSockets and to its subscriptions. Default: unlimited.
 	Concurrent *int32 `protobuf:"varint,5,opt,name=concurrent" json:"concurrent,omitempty"`
@@ -1244,7 +1244,6 @@ type CallerLimit struct {
 
 // Default values for CallerLimit fields.
 const (
-	Default_CallerLimit_Share    = int32(100)
 	Default_CallerLimit_BudgetMs = int32(100)
 )
 
@@ -1303,7 +1302,7 @@ func (x *CallerLimit) GetShare() int32 {
 	if x != nil && x.Share != nil {
 		return *x.Share
 	}
-	return Default_CallerLimit_Share
+	return 0
 }
 
 func (x *CallerLimit) GetConcurrent() int32 {
@@ -2204,12 +2203,12 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\n" +
 	"slow_lists\x18\r \x01(\t:\x06rejectB\x14\xf2\x86\x19\x10*\x06reject*\x06reportR\tslowLists\x127\n" +
 	"\acallers\x18\x0e \x03(\v2\x1d.rkcy.platform.v1.CallerLimitR\acallers\x12\x1b\n" +
-	"\tadmin_api\x18\x0f \x01(\bR\badminApi\"\xe0\x03\n" +
+	"\tadmin_api\x18\x0f \x01(\bR\badminApi\"\xdb\x03\n" +
 	"\vCallerLimit\x12\xe9\x01\n" +
 	"\x06caller\x18\x01 \x01(\tB\xd0\x01\xf2\x86\x19\xcb\x01\b\x012P\\*|(user|anonymous|tenant|jwt|key|certificate|address|schedule|source):\\S(.*\\S)?:u\"*\", or a user, anonymous, tenant, jwt, key, certificate, address, schedule or source, as in \"tenant:acme\" or \"key:*\"R\x06caller\x12&\n" +
 	"\x04rate\x18\x02 \x01(\x05B\x12\xf2\x86\x19\x0e\x12\f1 to 1000000R\x04rate\x12(\n" +
-	"\x05burst\x18\x03 \x01(\x05B\x12\xf2\x86\x19\x0e\x12\f1 to 1000000R\x05burst\x12)\n" +
-	"\x05share\x18\x04 \x01(\x05:\x03100B\x0e\xf2\x86\x19\n" +
+	"\x05burst\x18\x03 \x01(\x05B\x12\xf2\x86\x19\x0e\x12\f1 to 1000000R\x05burst\x12$\n" +
+	"\x05share\x18\x04 \x01(\x05B\x0e\xf2\x86\x19\n" +
 	"\x12\b1 to 100R\x05share\x122\n" +
 	"\n" +
 	"concurrent\x18\x05 \x01(\x05B\x12\xf2\x86\x19\x0e\x12\f1 to 1000000R\n" +

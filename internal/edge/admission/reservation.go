@@ -1,0 +1,254 @@
+package admission
+
+import (
+	"context"
+	"time"
+
+	"google.golang.org/grpc/status"
+
+	"github.com/rocketcycle/rocketcycle/internal/budget"
+)
+
+const (
+	// reservationShare is the part of what is free that one reservation may take. A few large ones could otherwise use
+	// up a resource, although each is the only one of its caller.
+	reservationShare = 4
+	// shortageDivisor divides the shares of end users while memory is short. The capacities together can exceed a small
+	// container, and the garbage collector would then take the CPU that is needed to reject further input.
+	shortageDivisor = 16
+)
+
+// Reservation is what one piece of work has reserved for its caller. It is not safe for concurrent use, and must not be
+// copied while it has anything. The zero value admits everything, and counts nothing.
+type Reservation struct {
+	table *Table
+	who   Caller
+	entry *entry // nil while the reservation is empty
+	cost  Cost
+}
+
+// Reserve admits work for a caller, or returns the status with which to refuse it. A refusal reserves nothing.
+func (t *Table) Reserve(who Caller, cost Cost) (Reservation, *status.Status) {
+	r := t.Empty(who)
+	refused := r.add(&cost)
+	return r, refused
+}
+
+// Empty returns a reservation that has nothing yet.
+func (t *Table) Empty(who Caller) Reservation { return Reservation{table: t, who: who} }
+
+// Amount returns how much of a resource is reserved.
+func (r *Reservation) Amount(of Resource) int { return r.cost[of] }
+
+// Grow reserves n more of a resource, or returns the status with which to refuse the work.
+func (r *Reservation) Grow(of Resource, n int) *status.Status {
+	var more Cost
+	more[of] = n
+	return r.add(&more)
+}
+
+// Resize is like Grow for a new amount. Shrinking always succeeds.
+func (r *Reservation) Resize(of Resource, amount int) *status.Status {
+	if amount > r.cost[of] {
+		return r.Grow(of, amount-r.cost[of])
+	}
+	r.Force(of, amount)
+	return nil
+}
+
+// Force changes an amount regardless of the limits. It is for messages that can no longer be refused.
+func (r *Reservation) Force(of Resource, amount int) {
+	t := r.table
+	if t == nil || amount == r.cost[of] {
+		return
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	r.attach()
+	r.record(of, amount-r.cost[of])
+	if r.cost == (Cost{}) {
+		r.detach()
+	}
+}
+
+// Release gives back everything. It does nothing if r is empty or nil.
+func (r *Reservation) Release() {
+	if r == nil || r.entry == nil {
+		return
+	}
+	r.table.mu.Lock()
+	defer r.table.mu.Unlock()
+	for of, n := range &r.cost {
+		if n != 0 {
+			r.record(Resource(of), -n)
+		}
+	}
+	r.detach()
+}
+
+// demand is a request for more resources, with what the table cannot find out under its lock.
+type demand struct {
+	more *Cost
+	// overBudget is the time until the caller is within its budget again, or 0.
+	overBudget time.Duration
+	// shortage is true if the caller's share is reduced, because memory is short.
+	shortage bool
+}
+
+// add reserves all of more, or nothing.
+func (r *Reservation) add(more *Cost) *status.Status {
+	t := r.table
+	if t == nil {
+		return nil
+	}
+	d := demand{more: more}
+	if r.who.isEndUser() {
+		d.shortage = t.memory.Live() > t.shortAbove
+		if more.isRequest() {
+			d.overBudget = t.Budget(r.who).ThrottleTime()
+		}
+	}
+	// The message is built without the lock. A goroutine that allocates may have to wait for the garbage collector, and
+	// a flood would meanwhile pile up behind the lock, with all of its input.
+	if why := r.tryAdd(d); why.kind != "" {
+		return t.statusOf(why)
+	}
+	return nil
+}
+
+// tryAdd is the part of add that needs the lock.
+func (r *Reservation) tryAdd(d demand) refusal {
+	t := r.table
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	wasEmpty, now := r.entry == nil, t.now()
+	r.attach()
+	if why := r.check(d, now); why.kind != "" {
+		if wasEmpty {
+			r.detach()
+		}
+		return why
+	}
+	if d.more.isRequest() {
+		r.entry.countRequest(now)
+	}
+	for of, n := range d.more {
+		if n != 0 {
+			r.record(Resource(of), n)
+		}
+	}
+	return refusal{}
+}
+
+// check applies the limits of the edge, the caller and its tenant, and counts a refusal. table.mu must be held.
+func (r *Reservation) check(d demand, now time.Time) refusal {
+	t := r.table
+	for of := range Methods {
+		if d.more[of] > 0 && !r.isSmall(of, d) && !r.fitsEdge(of, d) {
+			// Otherwise the reservation is just too large, and one hostile request would report an overload.
+			if nearlyFull := r.free(of)*reservationShare < t.capacity[of]; nearlyFull {
+				t.usage.Shed++
+			}
+			return refusal{kind: edgeFull, resource: of}
+		}
+	}
+	if d.overBudget > 0 {
+		t.countRefusal(r.entry)
+		return refusal{kind: overBudget, wait: d.overBudget}
+	}
+	for e := r.entry; e != nil; e = e.tenant {
+		if why := r.checkCaller(e, d, now); why.kind != "" {
+			t.countRefusal(e)
+			return why
+		}
+	}
+	return refusal{}
+}
+
+// isSmall reports whether the caller would have so little memory that no limit applies.
+func (r *Reservation) isSmall(of Resource, d demand) bool {
+	return of == Bytes && r.entry.reserved[of]+d.more[of] <= SmallBytes
+}
+
+// free returns what would be left of a resource without r.
+func (r *Reservation) free(of Resource) int {
+	return r.table.capacity[of] - r.table.usage.Reserved[of] + r.cost[of]
+}
+
+func (r *Reservation) fitsEdge(of Resource, d demand) bool {
+	largest := (r.free(of) + reservationShare - 1) / reservationShare // rounded up, so that the last unit can be used
+	return r.cost[of]+d.more[of] <= largest
+}
+
+// checkCaller applies the limit of e, which is the entry of the caller or of its tenant.
+func (r *Reservation) checkCaller(e *entry, d demand, now time.Time) refusal {
+	if e.limit == nil {
+		return refusal{}
+	}
+	shortage := d.shortage && e == r.entry
+	for of := range Methods {
+		// Only the caller's other reservations count, so that it can always get one, even if that exceeds its share.
+		has := e.reserved[of] - r.cost[of]
+		if d.more[of] == 0 || has == 0 || r.isSmall(of, d) {
+			continue
+		}
+		if maximum := e.maximum(of); maximum > 0 && has >= maximum {
+			return refusal{kind: overMaximum, limit: e.limit, resource: of, has: has}
+		}
+		share := (r.free(of) + has) * e.share / 100
+		if shortage {
+			share /= shortageDivisor
+		}
+		if has >= share {
+			return refusal{kind: overShare, limit: e.limit, resource: of, has: has, shortage: shortage}
+		}
+	}
+	if wait := e.wait(now); wait > 0 && d.more.isRequest() {
+		return refusal{kind: overRate, limit: e.limit, wait: wait}
+	}
+	return refusal{}
+}
+
+// attach sets r.entry, and keeps it in the table until detach. table.mu must be held, as for detach and record.
+func (r *Reservation) attach() {
+	if r.entry != nil {
+		return
+	}
+	r.entry = r.table.entryOf(r.who)
+	for e := r.entry; e != nil; e = e.tenant {
+		e.reservations++
+	}
+}
+
+func (r *Reservation) detach() {
+	for e := r.entry; e != nil; e = e.tenant {
+		e.reservations--
+	}
+	r.entry = nil
+}
+
+// record adds n, which may be negative, to the reservation, its caller, the caller's tenant and the edge.
+func (r *Reservation) record(of Resource, n int) {
+	r.cost[of] += n
+	r.table.usage.Reserved[of] += n
+	for e := r.entry; e != nil; e = e.tenant {
+		e.reserved[of] += n
+	}
+}
+
+type contextKey struct{}
+
+// NewContext returns the context for a request of a caller. If that is an end user, budget.From then returns its budget,
+// and EmptyFrom a reservation for it.
+func (t *Table) NewContext(ctx context.Context, who Caller) context.Context {
+	if !who.isEndUser() {
+		return ctx
+	}
+	return context.WithValue(budget.With(ctx, t.Budget(who)), contextKey{}, t.Empty(who))
+}
+
+// EmptyFrom returns an empty reservation for the end user of a request, or the zero value if it has none.
+func EmptyFrom(ctx context.Context) Reservation {
+	r, _ := ctx.Value(contextKey{}).(Reservation)
+	return r
+}

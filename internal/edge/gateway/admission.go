@@ -1,0 +1,80 @@
+package gateway
+
+import (
+	"context"
+	"math"
+	"net/http"
+	"strconv"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
+	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
+)
+
+// responseRatio and memoryRatio are the limits of a response and of all messages, as multiples of that of a request.
+const responseRatio, memoryRatio = 16, 128
+
+// memoryUnit returns the size to which responseRatio and memoryRatio apply.
+func (c Config) memoryUnit() int { return max(c.MaxRequestBytes, defaults.RequestBytes) }
+
+func newAdmission(cfg Config) *admission.Table {
+	return admission.NewTable(admission.Config{Limits: cfg.Callers, Now: cfg.Clock, Capacity: admission.Cost{
+		admission.Requests:      cfg.MaxInFlight,
+		admission.Sockets:       cfg.WebSocket.MaxConnections,
+		admission.Streams:       cfg.WebSocket.MaxConnections,
+		admission.Subscriptions: cfg.MaxSubscriptions,
+		admission.Probes:        cfg.MaxSubscriptions,
+		admission.Bytes:         memoryRatio * cfg.memoryUnit(),
+		admission.ListBytes:     memoryRatio * defaults.RequestBytes,
+	}})
+}
+
+// Admission returns the table that admits the gateway's requests.
+func (s *Gateway) Admission() *admission.Table { return s.calls.admission }
+
+// inFlight returns the number of requests in flight, including those still being read or written.
+func inFlight(u admission.Usage) int {
+	return max(u.Reserved[admission.Requests], u.Reserved[admission.Methods])
+}
+
+// unfinishedCalls returns the number of calls for which a stopping edge waits.
+func (c *calls) unfinishedCalls() int {
+	u := c.admission.Usage()
+	return inFlight(u) + u.Reserved[admission.Subscriptions] + u.Reserved[admission.Probes]
+}
+
+// awaitCalls waits until no call is unfinished or ctx ends, and returns the number that still are.
+func (c *calls) awaitCalls(ctx context.Context) int {
+	for ; ; time.Sleep(5 * time.Millisecond) {
+		if n := c.unfinishedCalls(); n == 0 || ctx.Err() != nil {
+			return n
+		}
+	}
+}
+
+// These headers advertise limits before a client reaches them. They follow the IETF draft
+// "RateLimit header fields for HTTP" (draft-ietf-httpapi-ratelimit-headers-10).
+const (
+	rateLimitHeader  = "Ratelimit"
+	ratePolicyHeader = "Ratelimit-Policy"
+)
+
+// describeLimits sets the RateLimit headers: the edge's limit on requests in flight, and the caller's own rate limit.
+// full is true if the first has refused the request.
+func (c *calls) describeLimits(h http.Header, who admission.Caller, full bool) {
+	q := c.admission.Quota(who)
+	policy := `"in-flight";q=` + strconv.Itoa(c.cfg.MaxInFlight) + `;qu="concurrent-requests"`
+	left := `"in-flight";r=` + strconv.Itoa(q.Free)
+	if full {
+		left = `"in-flight";r=0;t=` + strconv.Itoa(int(retryDelay.Seconds()))
+	}
+	if q.Rate > 0 {
+		policy += `, "caller";q=` + strconv.Itoa(q.Rate) + ";w=1"
+		left += `, "caller";r=` + strconv.Itoa(q.Remaining)
+	}
+	if q.Wait > 0 {
+		left += ";t=" + strconv.Itoa(int(math.Ceil(q.Wait.Seconds())))
+	}
+	h.Set(ratePolicyHeader, policy)
+	h.Set(rateLimitHeader, left)
+}
