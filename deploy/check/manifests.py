@@ -108,7 +108,7 @@ def check_manifests(path):
     for s in services:
         if s["spec"]["selector"]["app.kubernetes.io/component"] not in seen:
             fault(f"Service {s['metadata']['name']}", "selects nothing")
-    if not {"process", "storage", "edge", "admin", "portal"} <= seen:
+    if not {"process", "storage", "edge", "admin", "portal", "proxy"} <= seen:
         fault(path, f"has only the roles {sorted(seen)}")
 
 

@@ -97,7 +97,8 @@ type Config struct {
 	// StreamInterceptors is the equivalent of Interceptors for streaming methods.
 	StreamInterceptors []grpc.StreamServerInterceptor
 	// TrustedProxies lists the addresses or CIDR ranges, such as 10.0.0.0/8, whose X-Forwarded-For
-	// header is trusted. The header is ignored from all other peers. See ClientAddr.
+	// header is trusted. The header is ignored from all other peers. Never list a TCP load balancer, which passes
+	// on whatever a client has written. See ClientAddr.
 	TrustedProxies []string
 	// TLS, if set, enables TLS on both addresses.
 	TLS TLSConfig

@@ -94,7 +94,6 @@ type site struct {
 	system       *system
 	edge         *process
 	page         *gamePage
-	nginx        string // the program
 	origin       string // of the proxy
 	proxyPort    int
 	providerPort int
@@ -117,7 +116,8 @@ type listRecord struct {
 func newSite(t *testing.T) *site {
 	t.Helper()
 	childproc.Need(t, "npm")
-	s := &site{t: t, dir: t.TempDir(), nginx: childproc.Need(t, "nginx", "/usr/sbin/nginx"), history: []string{""}}
+	childproc.Need(t, "nginx", "/usr/sbin/nginx")
+	s := &site{t: t, dir: t.TempDir(), history: []string{""}}
 	out, err := exec.CommandContext(t.Context(), "../../tools/typescript.sh", "signin", filepath.Join(s.dir, "app")).CombinedOutput()
 	if err != nil {
 		t.Fatalf("%v\n%s", err, out)
@@ -145,28 +145,18 @@ func (s *site) write(name, text string) (path string) {
 	return path
 }
 
-// startProxy starts nginx as a single process. Its settings for the edge are those of docs/reference/edge.md.
+// startProxy starts nginx with the shipped configuration. It adds the other servers, and restores nginx's default
+// timeout, which is what other proxies have.
 func (s *site) startProxy() *process {
 	s.t.Helper()
-	config := s.write("nginx.conf", fmt.Sprintf(`daemon off; master_process off; pid nginx.pid; error_log stderr;
-events {}
-http {
-  access_log off;
-  client_body_temp_path tmp; proxy_temp_path tmp; fastcgi_temp_path tmp; uwsgi_temp_path tmp; scgi_temp_path tmp;
-  types { text/html html; text/javascript js; }
-  server {
-    listen 127.0.0.1:%d;
-    proxy_http_version 1.1;
-    proxy_set_header Host $http_host;
-    proxy_set_header Upgrade $http_upgrade;
-    proxy_set_header Connection $http_connection;
-    location / { proxy_pass http://%s; }
-    location /id/ { proxy_pass http://127.0.0.1:%d; }
-    location /app/ { root .; }
-    location /connections { stub_status; }
-  }
-}`, s.proxyPort, s.edge.at.HTTP, s.providerPort))
-	return s.serve("/connections", s.nginx, "-p", s.dir, "-e", "stderr", "-c", config)
+	args := childproc.Nginx{
+		Dir: s.dir, HTTPPort: s.proxyPort, GRPCPort: childproc.ReservePort(s.t), EdgeHTTP: s.edge.at.HTTP, EdgeGRPC: s.edge.at.GRPC,
+		Locations: fmt.Sprintf(`proxy_read_timeout 60s;
+location /id/ { proxy_pass http://127.0.0.1:%d; }
+location /app/ { root .; types { text/html html; text/javascript js; } }
+location /connections { stub_status; }`, s.providerPort),
+	}.Args(s.t)
+	return s.serve("/connections", args[0], args[1:]...)
 }
 
 // startProvider starts the identity provider with a new key.

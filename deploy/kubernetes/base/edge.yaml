@@ -1,4 +1,4 @@
-# Edges serve HTTP, WebSocket and gRPC without TLS. Terminate TLS in front of them.
+# Edges serve HTTP, WebSocket and gRPC without TLS. Clients reach them through proxy.yaml.
 apiVersion: apps/v1
 kind: Deployment
 metadata:

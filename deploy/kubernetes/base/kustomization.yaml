@@ -2,13 +2,16 @@ apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 
 # An overlay sets the namespace, the image and the secret rpg-servers with
-# RKCY_KAFKA_BOOTSTRAP and RKCY_POSTGRES_DSN. The secret rpg-peers comes from ../peer-keys.sh.
+# RKCY_KAFKA_BOOTSTRAP and RKCY_POSTGRES_DSN. The secret rpg-peers comes from ../peer-keys.sh,
+# and rpg-tls has the certificate of the proxy.
 resources:
   - account.yaml
   - update.yaml
   - process.yaml
   - storage.yaml
   - edge.yaml
+  - proxy.yaml
+  - ../../nginx
   - admin.yaml
   - portal.yaml
   - backup.yaml
@@ -18,11 +21,15 @@ patches:
   - path: peers.yaml
     target:
       kind: Deployment
+      labelSelector: app.kubernetes.io/component!=proxy
 
 # The name includes a hash of the contents, so pods are replaced when the file changes.
 configMapGenerator:
   - name: rpg-platform
     files: [platform.yaml]
+  - name: rpg-proxy
+    behavior: merge
+    files: [edges.conf]
 
 labels:
   - pairs:

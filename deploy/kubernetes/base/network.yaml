@@ -37,6 +37,25 @@ spec:
       app.kubernetes.io/component: edge
   policyTypes: [Ingress]
   ingress:
-    - ports:
+    # An edge believes the X-Forwarded-For of any Pod, so add only backends that you trust.
+    - from:
+        - podSelector:
+            matchLabels:
+              app.kubernetes.io/component: proxy
+      ports:
         - port: 11370
         - port: 11371
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: rpg-proxy
+spec:
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/component: proxy
+  policyTypes: [Ingress]
+  ingress:
+    - ports:
+        - port: 443
+        - port: 8443

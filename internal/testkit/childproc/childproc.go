@@ -73,11 +73,7 @@ func Need(t testing.TB, names ...string) string {
 // has changed.
 func Build(t testing.TB, program string, flags ...string) string {
 	t.Helper()
-	module, err := exec.Command("go", "list", "-m", "-f", "{{.Dir}}", "github.com/rocketcycle/rocketcycle").Output()
-	if err != nil {
-		t.Fatal(err)
-	}
-	dir := strings.TrimSpace(string(module))
+	dir := moduleDir(t)
 	path := filepath.Join(dir, "build", "test", strings.Join(append(flags, filepath.Base(program)), ""))
 	//nolint:gosec // the input comes from the test itself
 	cmd := exec.Command("go", append(append([]string{"build", "-ldflags=-w", "-o", path}, flags...), "./"+program)...)
@@ -86,4 +82,14 @@ func Build(t testing.TB, program string, flags ...string) string {
 		t.Fatalf("build %s: %v\n%s", program, err, out)
 	}
 	return path
+}
+
+// moduleDir returns the directory of the main module.
+func moduleDir(t testing.TB) string {
+	t.Helper()
+	dir, err := exec.Command("go", "list", "-m", "-f", "{{.Dir}}", "github.com/rocketcycle/rocketcycle").Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return strings.TrimSpace(string(dir))
 }

@@ -36,6 +36,9 @@ replicas:
     count: 1
   - name: rpg-admin
     count: 1
+  # A port-forward reaches the edge directly, so no certificate is needed.
+  - name: rpg-proxy
+    count: 0
 
 patches:
   # Fit on a small machine.
