@@ -315,7 +315,8 @@ func (t *tracer) result() *adminv1.TransactionTrace {
 func (t *tracer) describeCalls(out *adminv1.TransactionTrace) {
 	types, call, r, saga := t.cfg.Types, t.txn.GetCall(), t.outcome.Response, t.latest.GetSaga()
 	out.Function, out.Saga = cmp.Or(call.GetFunction(), r.GetFunction()), protocol.IsSaga(t.txn)
-	if len(call.GetPayload()) > 0 && call.GetFunction() != "" {
+	hasPayload := len(call.GetPayload()) > 0 || call.GetOmittedPayloadBytes() > 0
+	if hasPayload && call.GetFunction() != "" {
 		out.Payload = Tree(types.Payload(call))
 	}
 	undoing := false

@@ -322,6 +322,9 @@ func (x expander) deadLetterValue(q *rkcyv1.DeadLetter) any {
 
 // Payload returns a step's payload as a JSON tree.
 func (t Types) Payload(s *rkcyv1.Step) any {
+	if size := s.GetOmittedPayloadBytes(); size > 0 {
+		return fmt.Sprintf("(%d bytes, too large for the history)", size)
+	}
 	return expander{types: t, concern: s.GetConcern()}.bytes(s.GetPayload(), t.payload(s))
 }
 

@@ -72,10 +72,17 @@ func (o *output) outcome(v *rkcyv1.Visit, r *rkcyv1.Response) []byte {
 		return raw
 	}
 	// A request that ends at its key, such as a retry, has made no calls through which an erasure could find its payload.
-	if all := o.details.appendTxn(raw, v.GetTxn(), !v.GetCheckIdempotency()); len(all) <= cfg.limits.message() {
+	request := recorded
+	if v.GetCheckIdempotency() {
+		request = outline
+	}
+	if all := o.details.appendTxn(raw, v.GetTxn(), request); len(all) <= cfg.limits.message() {
 		raw = all
 	}
-	return o.appendCalls(raw, listedCalls(v), cfg.TraceCalls || r.GetError() != nil)
+	if cfg.TraceCalls || r.GetError() != nil {
+		return o.appendCalls(raw, listedCalls(v), recorded)
+	}
+	return o.appendCalls(raw, listedCalls(v), outline)
 }
 
 // store adds an entry to the open block of p; see idempotency.Builder.Add.

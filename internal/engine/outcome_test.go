@@ -1,11 +1,15 @@
 package engine
 
 import (
+	"errors"
 	"slices"
 	"testing"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 func TestOutcomeRecordHasValuesOfCallsOnlyIfTracedOrFailed(t *testing.T) {
@@ -31,6 +35,33 @@ func TestOutcomeRecordHasValuesOfCallsOnlyIfTracedOrFailed(t *testing.T) {
 		if c.history && (calls[0].GetKey() != "k0" || (len(calls[0].GetResult().GetValue()) > 0) != c.values ||
 			r.GetOutline() == c.values) {
 			t.Errorf("%+v: the first call is %v", c, calls[0])
+		}
+	}
+}
+
+func TestOutcomeRecordHasOnlySizeOfLargePayload(t *testing.T) {
+	for size, omitted := range map[int]uint32{maxRecordedPayload: 0, maxRecordedPayload + 1: maxRecordedPayload + 1} {
+		x := newTable(t)
+		out := x.engines["alpha"].engine.out
+		out.env.cfg.History = true
+		payload, value := make([]byte, size), make([]byte, 2*maxRecordedPayload)
+		v := &rkcyv1.Visit{
+			Txn:   &rkcyv1.Transaction{Call: &rkcyv1.Step{Function: "f", Payload: payload}},
+			Steps: []*rkcyv1.Step{{Concern: "alpha", Key: "k0", Command: "Append", Payload: payload, Result: &rkcyv1.StepResult{Value: value}}},
+		}
+		r, request := &rkcyv1.Response{}, &rkcyv1.Transaction{}
+		err := errors.Join(proto.Unmarshal(out.outcome(v, &rkcyv1.Response{Error: &rkcyv1.Error{}}), r), proto.Unmarshal(r.GetTxn(), request))
+		calls, callsErr := protocol.ResponseCalls(request, r)
+		if err != nil || callsErr != nil || len(calls) != 1 || calls[0].GetKey() != "k0" || len(calls[0].GetResult().GetValue()) != len(value) {
+			t.Fatalf("%d bytes: the record has the calls %v (%v, %v)", size, calls, err, callsErr)
+		}
+		for _, s := range []*rkcyv1.Step{request.GetCall(), calls[0]} {
+			if s.GetOmittedPayloadBytes() != omitted || len(s.GetPayload()) != size-int(omitted) {
+				t.Errorf("of %d bytes, %d are kept and %d omitted", size, len(s.GetPayload()), s.GetOmittedPayloadBytes())
+			}
+		}
+		if len(v.GetTxn().GetCall().GetPayload()) != size || len(v.GetSteps()[0].GetPayload()) != size {
+			t.Error("the visit has lost a payload")
 		}
 	}
 }

@@ -142,7 +142,7 @@ func (o *output) reply(to *rkcyv1.ReplyTo, r *rkcyv1.Response, calls []*rkcyv1.S
 	w := codec.Writer{Bytes: appendResponse(o.spare(), r)}
 	shared := len(w.Bytes)
 	w.Fixed64(responseEdge, to.GetEdge())
-	value := o.use(o.appendCalls(w.Bytes, calls, true), nil)
+	value := o.use(o.appendCalls(w.Bytes, calls, complete), nil)
 	o.replied.response, o.replied.raw = r, value[:shared]
 	response := o.newRecord(o.env.cfg.ResponseTopic, to.GetPartition(), r.GetTxnId(), value)
 	response.Aggregatable = true
@@ -152,16 +152,16 @@ func (o *output) reply(to *rkcyv1.ReplyTo, r *rkcyv1.Response, calls []*rkcyv1.S
 
 // appendCalls adds calls to a serialized response. It leaves out their values, and then the calls themselves, if the
 // result would be too large for a record.
-func (o *output) appendCalls(response []byte, calls []*rkcyv1.Step, values bool) []byte {
+func (o *output) appendCalls(response []byte, calls []*rkcyv1.Step, level detail) []byte {
 	if len(calls) == 0 {
 		return response
 	}
-	all := o.details.appendCalls(response, calls, values)
+	all := o.details.appendCalls(response, calls, level)
 	switch {
 	case len(all) <= o.env.cfg.limits.message():
 		return all
-	case values: // an outline of the calls may still fit
-		return o.appendCalls(response, calls, false)
+	case level != outline: // an outline of the calls may still fit
+		return o.appendCalls(response, calls, outline)
 	}
 	return response
 }

@@ -19,6 +19,21 @@ const (
 // listSteps is the number of the field StepList.steps.
 const listSteps = 1
 
+// maxRecordedPayload is the size of the largest payload that an outcome record keeps. The history lasts for weeks, and
+// an end user can pad any request, even one that fails. A part of a payload could be neither decoded nor masked.
+const maxRecordedPayload = 4 << 10
+
+// detail says how much of a step is encoded.
+type detail int
+
+const (
+	// outline omits the payload and the value of the result.
+	outline detail = iota
+	// recorded omits only a payload above maxRecordedPayload.
+	recorded
+	complete
+)
+
 // appendResponse appends the encoding of r. Like the other encoders of this file, it skips the checks of package codec
 // if a message has no error and no headers: all its other strings come from a decoded visit or a validated step.
 func appendResponse(b []byte, r *rkcyv1.Response) []byte {
@@ -39,15 +54,12 @@ type details struct {
 }
 
 // appendTxn sets the field Response.txn. It keeps what describes the request, and omits what only routes it, and the
-// secret. It omits the request's payload unless payload is true.
-func (d *details) appendTxn(response []byte, t *rkcyv1.Transaction, payload bool) []byte {
+// secret. level applies to the request.
+func (d *details) appendTxn(response []byte, t *rkcyv1.Transaction, level detail) []byte {
 	d.txn = rkcyv1.Transaction{
 		Id: t.GetId(), SubmitTimeMs: t.GetSubmitTimeMs(), DeadlineMs: t.GetDeadlineMs(), EffectiveTimeMs: protocol.DueMs(t),
-		Mode: t.GetMode(), Call: t.GetCall(), Headers: t.GetHeaders(), Explain: t.GetExplain(), Request: t.GetRequest(),
+		Mode: t.GetMode(), Call: d.reduce(t.GetCall(), level), Headers: t.GetHeaders(), Explain: t.GetExplain(), Request: t.GetRequest(),
 		Caller: t.GetCaller(), CallerName: t.GetCallerName(), CallerTenant: t.GetCallerTenant(), EndUser: t.GetEndUser(),
-	}
-	if !payload {
-		d.txn.Call = d.withoutValues(t.GetCall())
 	}
 	d.key.Key = t.GetIdempotency().GetKey()
 	if d.key.Key != "" {
@@ -62,15 +74,12 @@ func (d *details) appendTxn(response []byte, t *rkcyv1.Transaction, payload bool
 	return serialized(w.Bytes, w.Err)
 }
 
-// appendCalls sets the field Response.calls. Unless values is true, it omits the calls' payloads and the values of
-// their results.
-func (d *details) appendCalls(response []byte, calls []*rkcyv1.Step, values bool) []byte {
+// appendCalls sets the field Response.calls.
+func (d *details) appendCalls(response []byte, calls []*rkcyv1.Step, level detail) []byte {
 	w := codec.Writer{Bytes: response}
 	list := w.Begin(responseCalls)
 	for _, s := range calls {
-		if !values {
-			s = d.withoutValues(s)
-		}
+		s = d.reduce(s, level)
 		if s.GetResult().GetError() != nil || len(s.GetCalls()) > 0 { // see appendResponse
 			w.Message(listSteps, s)
 		} else {
@@ -78,21 +87,27 @@ func (d *details) appendCalls(response []byte, calls []*rkcyv1.Step, values bool
 		}
 	}
 	w.End(list)
-	if !values { // so that readers can tell omitted values from empty ones
+	if level == outline { // so that readers can tell omitted values from empty ones
 		w.Number(responseOutline, 1)
 	}
 	return serialized(w.Bytes, w.Err)
 }
 
-// withoutValues returns s without its payload and the value of its result. The result is valid until the next call.
-func (d *details) withoutValues(s *rkcyv1.Step) *rkcyv1.Step {
+// reduce returns what a level keeps of s. The result is valid until the next call.
+func (d *details) reduce(s *rkcyv1.Step, level detail) *rkcyv1.Step {
+	if level == complete || level == recorded && len(s.GetPayload()) <= maxRecordedPayload {
+		return s
+	}
 	d.step = rkcyv1.Step{
 		Concern: s.GetConcern(), Key: s.GetKey(), Command: s.GetCommand(), Access: s.GetAccess(), Function: s.GetFunction(),
 		Compensation: s.GetCompensation(), CompensateWithResult: s.GetCompensateWithResult(), Precondition: s.GetPrecondition(),
 		NewKey: s.GetNewKey(), ExternalMs: s.GetExternalMs(), Owner: s.GetOwner(), Wait: s.GetWait(), Calls: s.GetCalls(),
 		AsCaller: s.GetAsCaller(),
 	}
-	if r := s.GetResult(); r != nil {
+	if level == recorded {
+		d.step.OmittedPayloadBytes = uint32(len(s.GetPayload())) //nolint:gosec // it fits in a record
+		d.step.Result = s.GetResult()
+	} else if r := s.GetResult(); r != nil {
 		d.result = rkcyv1.StepResult{
 			Version: r.GetVersion(), Error: r.GetError(), Uncertain: r.GetUncertain(), TimeMs: r.GetTimeMs(),
 			Undone: r.GetUndone(), OwnVersion: r.GetOwnVersion(),

@@ -31,19 +31,23 @@ func setEveryField[M proto.Message](message M) M {
 }
 
 func TestListedCallsLoseOnlyTheirValues(t *testing.T) {
-	for _, values := range []bool{true, false} {
+	for _, level := range []detail{complete, recorded, outline} {
 		s := setEveryField(&rkcyv1.Step{})
 		s.Result = setEveryField(&rkcyv1.StepResult{})
+		s.Payload, s.OmittedPayloadBytes = make([]byte, maxRecordedPayload+1), 0
 		want := &rkcyv1.StepList{Steps: []*rkcyv1.Step{proto.CloneOf(s), {}}}
-		if !values {
+		if level == outline {
 			want.Steps[0].Payload, want.Steps[0].Result.Value = nil, nil
 		}
+		if level == recorded {
+			want.Steps[0].Payload, want.Steps[0].OmittedPayloadBytes = nil, maxRecordedPayload+1
+		}
 		r, got := &rkcyv1.Response{}, &rkcyv1.StepList{}
-		if err := proto.Unmarshal(new(details).appendCalls(nil, []*rkcyv1.Step{s, {}}, values), r); err != nil {
+		if err := proto.Unmarshal(new(details).appendCalls(nil, []*rkcyv1.Step{s, {}}, level), r); err != nil {
 			t.Fatal(err)
 		}
-		if err := proto.Unmarshal(r.GetCalls(), got); err != nil || !proto.Equal(got, want) || r.GetOutline() == values {
-			t.Errorf("values %t: got %v, %v; want %v", values, got, err, want)
+		if err := proto.Unmarshal(r.GetCalls(), got); err != nil || !proto.Equal(got, want) || r.GetOutline() != (level == outline) {
+			t.Errorf("level %d: got %v, %v; want %v", level, got, err, want)
 		}
 	}
 }

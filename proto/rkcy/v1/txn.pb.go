@@ -438,9 +438,11 @@ type Step struct {
 	// which instances the saga has used.
 	Calls []*Step `protobuf:"bytes,15,rep,name=calls,proto3" json:"calls,omitempty"`
 	// If the transaction's caller is an end user, the command runs only if the Concern's visibility rule allows it.
-	AsCaller      bool `protobuf:"varint,16,opt,name=as_caller,json=asCaller,proto3" json:"as_caller,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	AsCaller bool `protobuf:"varint,16,opt,name=as_caller,json=asCaller,proto3" json:"as_caller,omitempty"`
+	// In an outcome record, the size of a payload that was too large to be kept.
+	OmittedPayloadBytes uint32 `protobuf:"varint,17,opt,name=omitted_payload_bytes,json=omittedPayloadBytes,proto3" json:"omitted_payload_bytes,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *Step) Reset() {
@@ -583,6 +585,13 @@ func (x *Step) GetAsCaller() bool {
 		return x.AsCaller
 	}
 	return false
+}
+
+func (x *Step) GetOmittedPayloadBytes() uint32 {
+	if x != nil {
+		return x.OmittedPayloadBytes
+	}
+	return 0
 }
 
 // Wait is the duration of a saga's sleep, or the timeout of its wait for an instance.
@@ -5622,7 +5631,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\adetails\x18\x03 \x03(\v2\x1b.rkcy.v1.Error.DetailsEntryR\adetails\x1a:\n" +
 	"\fDetailsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa2\x04\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd6\x04\n" +
 	"\x04Step\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x18\n" +
@@ -5641,7 +5650,8 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x05owner\x18\r \x01(\tR\x05owner\x12!\n" +
 	"\x04wait\x18\x0e \x01(\v2\r.rkcy.v1.WaitR\x04wait\x12#\n" +
 	"\x05calls\x18\x0f \x03(\v2\r.rkcy.v1.StepR\x05calls\x12\x1b\n" +
-	"\tas_caller\x18\x10 \x01(\bR\basCaller\"B\n" +
+	"\tas_caller\x18\x10 \x01(\bR\basCaller\x122\n" +
+	"\x15omitted_payload_bytes\x18\x11 \x01(\rR\x13omittedPayloadBytes\"B\n" +
 	"\x04Wait\x12\x1f\n" +
 	"\vduration_ms\x18\x01 \x01(\x03R\n" +
 	"durationMs\x12\x19\n" +

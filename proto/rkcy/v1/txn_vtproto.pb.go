@@ -63,6 +63,7 @@ func (m *Step) CloneVT() *Step {
 	r.Owner = m.Owner
 	r.Wait = m.Wait.CloneVT()
 	r.AsCaller = m.AsCaller
+	r.OmittedPayloadBytes = m.OmittedPayloadBytes
 	if rhs := m.Payload; rhs != nil {
 		tmpBytes := make([]byte, len(rhs))
 		copy(tmpBytes, rhs)
@@ -1945,6 +1946,9 @@ func (this *Step) EqualVT(that *Step) bool {
 		}
 	}
 	if this.AsCaller != that.AsCaller {
+		return false
+	}
+	if this.OmittedPayloadBytes != that.OmittedPayloadBytes {
 		return false
 	}
 	return string(this.unknownFields) == string(that.unknownFields)
@@ -4785,6 +4789,13 @@ func (m *Step) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	if m.unknownFields != nil {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
+	}
+	if m.OmittedPayloadBytes != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.OmittedPayloadBytes))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0x88
 	}
 	if m.AsCaller {
 		i--
@@ -9601,6 +9612,9 @@ func (m *Step) SizeVT() (n int) {
 	if m.AsCaller {
 		n += 3
 	}
+	if m.OmittedPayloadBytes != 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(m.OmittedPayloadBytes))
+	}
 	n += len(m.unknownFields)
 	return n
 }
@@ -12258,6 +12272,25 @@ func (m *Step) UnmarshalVT(dAtA []byte) error {
 				}
 			}
 			m.AsCaller = bool(v != 0)
+		case 17:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field OmittedPayloadBytes", wireType)
+			}
+			m.OmittedPayloadBytes = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.OmittedPayloadBytes |= uint32(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
