@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
+	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -43,6 +44,32 @@ func (x *executor) endCharge(c charge) {
 	if c.txn != nil {
 		x.env.cfg.Budgets.EndRun(c.txn, c.began, x.out.bytes-c.batchBytes)
 	}
+}
+
+// chargeRetry charges for a transient failure of v. Accepted work is then written again for its next try, as a timer
+// and as a Pending record.
+func (x *executor) chargeRetry(v *rkcyv1.Visit) {
+	if protocol.IsAccepted(v) && !isOwed(v) {
+		cost := x.beginCharge(v)
+		cost.batchBytes -= 2 * protocol.StepSize(v.GetTxn().GetCall())
+		x.endCharge(cost)
+	}
+}
+
+// postponeOverBudget moves a timer that is due to a later time if its visit would only be refused, and reports whether
+// it has. A refusal would write the whole request again. The new time is not saved either: a successor checks anew.
+func (x *executor) postponeOverBudget(p *partition, t *timers.Timer) bool {
+	if t.Call != nil || isOwed(t.Visit) {
+		return false
+	}
+	wait := x.beginCharge(t.Visit).throttleTime
+	if wait <= 0 {
+		return false
+	}
+	untilMs := x.env.nowMs + wait.Milliseconds()
+	x.throttle(t.Visit, untilMs)
+	p.timers.Schedule(t, driver.RetryTime(untilMs, t.Visit.GetAttempt()))
+	return true
 }
 
 // isOwed reports whether v must run regardless of its caller's limits: it is a scheduled call, which has no submitter,

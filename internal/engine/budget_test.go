@@ -14,14 +14,18 @@ import (
 
 // fixedThrottle gives every end user the same throttle time, and counts the runs that it is charged for.
 type fixedThrottle struct {
-	wait time.Duration
-	runs int
+	wait        time.Duration
+	runs, bytes int
 }
 
 func (d *fixedThrottle) BeginRun(*rkcyv1.Transaction) (time.Time, time.Duration) {
 	return time.Time{}, d.wait
 }
-func (d *fixedThrottle) EndRun(*rkcyv1.Transaction, time.Time, int) { d.runs++ }
+
+func (d *fixedThrottle) EndRun(_ *rkcyv1.Transaction, _ time.Time, bytes int) {
+	d.runs++
+	d.bytes += bytes
+}
 
 func TestCallerOverBudgetIsRefusedButAcceptedWorkRuns(t *testing.T) {
 	x, throttle := newTable(t), &fixedThrottle{}
@@ -54,12 +58,12 @@ func TestCallerOverBudgetIsRefusedButAcceptedWorkRuns(t *testing.T) {
 	wantCode(t, locking, errcode.ResourceExhausted)
 	wantCode(t, keyed, errcode.ResourceExhausted)
 	wantCode(t, staff, 0)
-	if throttle.runs != 0 {
-		t.Errorf("%d runs were charged", throttle.runs)
+	if throttle.runs != 1 {
+		t.Errorf("%d runs were charged, want only the postponement", throttle.runs)
 	}
 
 	x.advance(time.Second)
-	if throttle.runs == 0 || x.part("alpha").timers.Holder("k0", "call") != nil {
+	if throttle.runs == 1 || x.part("alpha").timers.Holder("k0", "call") != nil {
 		t.Errorf("the scheduled call is late, or free: %d runs", throttle.runs)
 	}
 	x.advance(time.Minute)
@@ -71,6 +75,31 @@ func TestCallerOverBudgetIsRefusedButAcceptedWorkRuns(t *testing.T) {
 	x.advance(time.Minute)
 	wantCode(t, accepted, 0)
 	wantCode(t, retry, 0)
+	x.wantFree()
+}
+
+func TestRequestIsWrittenOnceWhileItsCallerIsOverBudget(t *testing.T) {
+	x, throttle := newTable(t), &fixedThrottle{wait: time.Second}
+	x.cache("alpha/k0")
+	x.engines["alpha"].engine.env.cfg.Budgets = throttle
+	s := x.submitAs(request{caller: txn.Caller{ID: "jwt:ann", Name: "ann", EndUser: true}, accepted: true}, "alpha/k0 Append")
+	x.rest()
+	if throttle.runs != 1 || throttle.bytes == 0 {
+		t.Errorf("the postponement has cost %d bytes in %d charges", throttle.bytes, throttle.runs)
+	}
+	written := x.part("alpha").changes
+	for range 10 {
+		x.advance(time.Minute)
+	}
+	x.wantWaiting(s)
+	timer := x.part("alpha").timers.Next()
+	if more := x.part("alpha").changes - written; more > 0 || timer.Visit.GetAttempt() != 2 || throttle.runs != 1 {
+		t.Errorf("%d further records were written, for attempt %d, in %d charges", more, timer.Visit.GetAttempt(), throttle.runs)
+	}
+	throttle.wait = 0
+	x.takeOver("alpha") // the successor knows only the first due time
+	x.advance(time.Minute)
+	wantCode(t, s, 0)
 	x.wantFree()
 }
 

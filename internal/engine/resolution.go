@@ -150,6 +150,9 @@ func (x *executor) fail(p *partition, v *rkcyv1.Visit, cause driver.Cause, err *
 		x.env.stats.Shed++
 		cause = driver.Transient
 	}
+	if cause == driver.Transient {
+		x.chargeRetry(v)
+	}
 	x.release(v, false)
 	x.follow(p, x.env.cfg.driverOf(v).Failed(p.site, v, cause, err))
 }

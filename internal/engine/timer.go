@@ -160,7 +160,9 @@ func (x *executor) resume(p *partition, t *timers.Timer) {
 		p.timers.Remove(t)
 		x.out.sendVisit(p.tp.Topic, p.tp.Partition, t.Key, t.Visit)
 	default:
-		x.follow(p, x.env.cfg.driverOf(t.Visit).Due(p.site, t))
+		if postponed := x.postponeOverBudget(p, t); !postponed {
+			x.follow(p, x.env.cfg.driverOf(t.Visit).Due(p.site, t))
+		}
 	}
 }
 
