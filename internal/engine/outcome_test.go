@@ -1,11 +1,8 @@
 package engine
 
 import (
-	"errors"
 	"slices"
 	"testing"
-
-	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -45,15 +42,14 @@ func TestOutcomeRecordHasOnlySizeOfLargePayload(t *testing.T) {
 		out := x.engines["alpha"].engine.out
 		out.env.cfg.History = true
 		payload, value := make([]byte, size), make([]byte, 2*maxRecordedPayload)
-		v := &rkcyv1.Visit{
-			Txn:   &rkcyv1.Transaction{Call: &rkcyv1.Step{Function: "f", Payload: payload}},
-			Steps: []*rkcyv1.Step{{Concern: "alpha", Key: "k0", Command: "Append", Payload: payload, Result: &rkcyv1.StepResult{Value: value}}},
-		}
+		call := &rkcyv1.Step{Concern: "alpha", Key: "k0", Command: "Append", Payload: payload, Result: &rkcyv1.StepResult{Value: value}}
+		v := &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Call: &rkcyv1.Step{Function: "f", Payload: payload}}, Steps: []*rkcyv1.Step{call}}
 		r, request := &rkcyv1.Response{}, &rkcyv1.Transaction{}
-		err := errors.Join(proto.Unmarshal(out.outcome(v, &rkcyv1.Response{Error: &rkcyv1.Error{}}), r), proto.Unmarshal(r.GetTxn(), request))
-		calls, callsErr := protocol.ResponseCalls(request, r)
-		if err != nil || callsErr != nil || len(calls) != 1 || calls[0].GetKey() != "k0" || len(calls[0].GetResult().GetValue()) != len(value) {
-			t.Fatalf("%d bytes: the record has the calls %v (%v, %v)", size, calls, err, callsErr)
+		x.unmarshal(out.outcome(v, &rkcyv1.Response{Error: &rkcyv1.Error{}}), r)
+		x.unmarshal(r.GetTxn(), request)
+		calls, err := protocol.ResponseCalls(request, r)
+		if err != nil || len(calls) != 1 || calls[0].GetKey() != "k0" || len(calls[0].GetResult().GetValue()) != len(value) {
+			t.Fatalf("%d bytes: the record has the calls %v (%v)", size, calls, err)
 		}
 		for _, s := range []*rkcyv1.Step{request.GetCall(), calls[0]} {
 			if s.GetOmittedPayloadBytes() != omitted || len(s.GetPayload()) != size-int(omitted) {

@@ -2,7 +2,6 @@ package edge_test
 
 import (
 	"context"
-	"crypto/tls"
 	"fmt"
 	"io"
 	"net"
@@ -52,8 +51,9 @@ func TestShippedProxyPassesOnClientAddress(t *testing.T) {
 	t.Cleanup(func() { _ = nginx.Wait() }) // the end of the test's context has killed it
 
 	dialer := &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(client)}}
-	web := func(encryption *tls.Config, http2 bool) *http.Client {
-		return &http.Client{Transport: &http.Transport{DialContext: dialer.DialContext, TLSClientConfig: encryption, ForceAttemptHTTP2: http2}}
+	web := func(http2 bool) *http.Client {
+		transport := &http.Transport{DialContext: dialer.DialContext, TLSClientConfig: ca.client(""), ForceAttemptHTTP2: http2}
+		return &http.Client{Transport: transport}
 	}
 	base, header := fmt.Sprint("https://127.0.0.1:", proxy.HTTPPort), http.Header{"X-Forwarded-For": {forged}}
 	want := func(protocol, response string, err error) {
@@ -67,7 +67,7 @@ func TestShippedProxyPassesOnClientAddress(t *testing.T) {
 		testkit.Eventually(t, "nginx responds", func() error {
 			r, _ := http.NewRequestWithContext(t.Context(), http.MethodGet, base+"/v1/players/p", nil)
 			r.Header = header
-			response, err := web(ca.client(""), http2).Do(r)
+			response, err := web(http2).Do(r)
 			if err != nil {
 				return err
 			}
@@ -80,7 +80,7 @@ func TestShippedProxyPassesOnClientAddress(t *testing.T) {
 
 	//nolint:bodyclose // websocket.Dial closes the response body
 	ws, _, err := websocket.Dial(t.Context(), base+edge.SocketPath, &websocket.DialOptions{
-		Subprotocols: []string{frame.SubprotocolJSON}, HTTPHeader: header, HTTPClient: web(ca.client(""), false),
+		Subprotocols: []string{frame.SubprotocolJSON}, HTTPHeader: header, HTTPClient: web(false),
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -104,7 +104,7 @@ func TestShippedProxyPassesOnClientAddress(t *testing.T) {
 	want("shared stream", string(answer.GetBody()), err)
 
 	// The edge's own refusal must reach a client that is still sending.
-	response, err := web(ca.client(""), true).Post(base+"/v1/players", "application/json", strings.NewReader(strings.Repeat(" ", 2<<20)))
+	response, err := web(true).Post(base+"/v1/players", "application/json", strings.NewReader(strings.Repeat(" ", 2<<20)))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -18,8 +18,8 @@ import (
 
 // Health and reflection streams need no credentials, so they are limited in total.
 func TestBuiltinStreamsAreLimited(t *testing.T) {
-	s := start(t, edge.Config{MaxSubscriptions: 3, Callers: []*platformv1.CallerLimit{{Caller: new("anonymous:*"), Share: new(int32(100))}}},
-		&fake{})
+	unlimited := []*platformv1.CallerLimit{{Caller: new("anonymous:*"), Share: new(int32(100))}}
+	s := start(t, edge.Config{MaxSubscriptions: 3, Callers: unlimited}, &fake{})
 	watch := func(conn *grpc.ClientConn) error {
 		w, err := healthv1.NewHealthClient(conn).Watch(t.Context(), &healthv1.HealthCheckRequest{})
 		if err != nil {

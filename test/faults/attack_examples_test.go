@@ -74,7 +74,11 @@ func onEveryMethod(name string, prepare func(user string) (requests, error), pac
 		}
 		return shots, err
 	}
-	return []attack{{name, valid, readingAll}, {name + "-abandoned", valid, leavingEarly}, {name + "-padded", padded, readingAll}}
+	return []attack{
+		{name: name, prepare: valid, send: readingAll},
+		{name: name + "-abandoned", prepare: valid, send: leavingEarly},
+		{name: name + "-padded", prepare: padded, send: readingAll},
+	}
 }
 
 func besiegeGame(t *testing.T) (*besieged, []attack) {
@@ -120,8 +124,11 @@ func besiegeGame(t *testing.T) (*besieged, []attack) {
 		return shots, err
 	}
 	list := []attack{
-		{"unread-grpc", largeReads, unreadGRPC}, {"unread-frames", largeReads, unreadFrame}, {"unread-json", largeReads, unreadJSON},
-		{"uploads", largeReads, unfinishedUpload}, {"headers", largeReads, unfinishedHeaders},
+		{name: "unread-grpc", prepare: largeReads, send: unreadGRPC},
+		{name: "unread-frames", prepare: largeReads, send: unreadFrame},
+		{name: "unread-json", prepare: largeReads, send: unreadJSON},
+		{name: "uploads", prepare: largeReads, send: unfinishedUpload},
+		{name: "headers", prepare: largeReads, send: unfinishedHeaders},
 	}
 	return b, append(list, onEveryMethod("methods", func(user string) (requests, error) {
 		offer, err := join(user)
@@ -206,6 +213,20 @@ func besiegeExchange(t *testing.T) (*besieged, []attack) {
 		sale := &exchangev1.PlaceOrderRequest{Market: "XEN", Side: exchangev1.Side_SELL, Price: 1, Quantity: 10_000, Lifetime: 1}
 		return []shot{{method: exchangev1.Exchange_PlaceOrder_FullMethodName, message: sale}}, join(user, "XEN", bids)
 	}
+	// An end user's order ignores the field owner. The padding is random, so that it does not shrink when it is stored.
+	var padding strings.Builder
+	for padding.Len() < paddingBytes {
+		padding.WriteString(rand.Text())
+	}
+	paddedFailures := func(string) ([]shot, error) { // the user has no account
+		return []shot{{method: exchangev1.Exchange_PlaceOrder_FullMethodName, message: bid(padding.String(), "HE3")}}, nil
+	}
+	// paddedSweeps keeps its user over budget, so that all but the first few are postponed.
+	paddedSweeps := func(user string) ([]shot, error) {
+		shots, err := sweeps(user)
+		shots[0].message.(*exchangev1.PlaceOrderRequest).Owner = padding.String()
+		return shots, err
+	}
 	own := onEveryMethod("methods", func(user string) (requests, error) {
 		expiring := bid(user, "HE3")
 		expiring.Lifetime = 1
@@ -230,9 +251,15 @@ func besiegeExchange(t *testing.T) (*besieged, []attack) {
 		}, nil
 	}, "rkcy.edge.v1", "rkcy.admin.v1")
 	return b, slices.Concat([]attack{
-		{"slow-lists", slowLists, readingAll}, {"slow-lists-abandoned", slowLists, leavingEarly},
-		{"live-lists", liveLists, unreadGRPC}, {"sweeps", sweeps, readingAll},
-	}, own, builtin)
+		{name: "slow-lists", prepare: slowLists, send: readingAll},
+		{name: "slow-lists-abandoned", prepare: slowLists, send: leavingEarly},
+		{name: "live-lists", prepare: liveLists, send: unreadGRPC},
+		{name: "sweeps", prepare: sweeps, send: readingAll},
+	}, own, builtin, []attack{
+		{name: "history", prepare: paddedFailures, send: readingAll, stored: b.historyBytes, perRequest: 16 << 10},
+		// A postponed request is in its process topic, and twice each in the journal and in the topics that follow from it.
+		{name: "postponed", prepare: paddedSweeps, send: asynchronously, stored: b.kafkaBytes, perRequest: 7 * paddingBytes},
+	})
 }
 
 func besiegeShop(t *testing.T) (*besieged, []attack) {

@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"encoding/json"
 	"fmt"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -18,6 +19,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
 
@@ -41,9 +44,9 @@ const (
 // containerMiB has the memory limits of deploy/kubernetes, by role. GOMEMLIMIT is three quarters of each.
 var containerMiB = map[string]int{"edge": 512, "process": 1024, "storage": 512}
 
-// attacks is the scenario in which one end user, and then 50, attack the examples, which have their default settings.
-// With one attacker, another user must lose no request. With 50, each process must stay within the memory of its
-// container, and rows must keep reaching the database.
+// attacks is the scenario in which one end user, and then 50, attack the examples, which have their default settings
+// and are behind the shipped proxy. With one attacker, another user must lose no request. With 50, each process must
+// stay within the memory of its container, and rows must keep reaching the database.
 func attacks(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("the scenario reads the memory of processes from /proc")
@@ -56,6 +59,9 @@ func attacks(t *testing.T) {
 			b, list := e.open(t)
 			for _, users := range []int{1, 50} {
 				for _, a := range list {
+					if a.stored != nil && users > 1 { // the claim is about what one user can cause
+						continue
+					}
 					t.Run(fmt.Sprint(a.name, "-", users), func(t *testing.T) { b.withstand(t, a, users) })
 				}
 			}
@@ -70,15 +76,21 @@ type attack struct {
 	// prepare creates what a new user needs, and returns the requests that it repeats.
 	prepare func(user string) ([]shot, error)
 	send    sender
+	// stored, if not nil, measures a store, in bytes. It may grow by perRequest for each request that is not refused.
+	stored     func() (int64, error)
+	perRequest int64
 }
 
 // besieged is an example that runs with one process for each role.
 type besieged struct {
-	at      struct{ HTTP, GRPC string }
-	running map[string]*process
-	tokens  *devtoken.Issuer
-	staff   *client.Client
-	db      *pgx.Conn
+	// at has the addresses of the proxy. Only staff connect to the edge itself.
+	at struct{ HTTP, GRPC string }
+	// kafka is the bootstrap address, and name begins the names of the example's topics.
+	kafka, name string
+	running     map[string]*process
+	tokens      *devtoken.Issuer
+	staff       *client.Client
+	db          *pgx.Conn
 	// write creates an instance of concern for the bystander, and returns its key. Its row goes to table.
 	write          func(context.Context, grpc.ClientConnInterface) (key string, err error)
 	concern, table string
@@ -105,13 +117,14 @@ func besiege(t *testing.T, example string, env ...string) *besieged {
 			t.Fatalf("%v: %v\n%s", args, err, out)
 		}
 	}
-	b := &besieged{running: map[string]*process{}, command: command}
+	b := &besieged{running: map[string]*process{}, command: command, kafka: kafka, name: name}
 	b.tokens, err = devtoken.LoadOrCreate(keyFile)
 	noError(t, err)
 	for role, mib := range containerMiB {
 		args := []string{"run", "--role", role, "--ready-file", filepath.Join(dir, role)}
 		if role == "edge" {
-			args = append(args, "--dev-key", keyFile, "--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0")
+			args = append(args, "--dev-key", keyFile, "--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0",
+				"--set", "edge.trusted_proxies=[127.0.0.1]")
 		}
 		cmd := command(args...)
 		cmd.Env = append(cmd.Env, fmt.Sprintf("GOMEMLIMIT=%dMiB", mib*3/4))
@@ -129,10 +142,62 @@ func besiege(t *testing.T, example string, env ...string) *besieged {
 	b.staff, err = client.New(client.Config{Addrs: []string{b.at.GRPC}})
 	noError(t, err)
 	t.Cleanup(b.staff.Close)
+	b.startProxy(t)
 	b.db, err = pgx.Connect(t.Context(), dsn)
 	noError(t, err)
 	t.Cleanup(func() { b.db.Close(context.Background()) })
 	return b
+}
+
+// startProxy puts nginx in front of the edge.
+func (b *besieged) startProxy(t *testing.T) {
+	t.Helper()
+	proxy := childproc.Nginx{
+		Dir: t.TempDir(), HTTPPort: childproc.ReservePort(t), GRPCPort: childproc.ReservePort(t), EdgeHTTP: b.at.HTTP, EdgeGRPC: b.at.GRPC,
+	}
+	args := proxy.Args(t)
+	b.running["proxy"] = start(t, "proxy", exec.Command(args[0], args[1:]...), nil)
+	b.at.HTTP, b.at.GRPC = fmt.Sprint("127.0.0.1:", proxy.HTTPPort), fmt.Sprint("127.0.0.1:", proxy.GRPCPort)
+	testkit.Eventually(t, "the proxy listens", func() error {
+		conn, err := net.Dial("tcp", b.at.GRPC)
+		if err != nil {
+			return err
+		}
+		return conn.Close()
+	})
+}
+
+// historyBytes returns the size of the history.
+func (b *besieged) historyBytes() (size int64, err error) {
+	err = b.db.QueryRow(context.Background(), "SELECT coalesce(sum(length(records)), 0) FROM rkcy_outcome").Scan(&size)
+	return size, err
+}
+
+// kafkaBytes returns the size of the example's topics, on one replica.
+func (b *besieged) kafkaBytes() (size int64, _ error) {
+	cluster, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(b.kafka, ",")...))
+	if err != nil {
+		return 0, err
+	}
+	defer cluster.Close()
+	response, err := kmsg.NewPtrDescribeLogDirsRequest().RequestWith(context.Background(), cluster)
+	if err != nil {
+		return 0, err
+	}
+	partitions := map[string]int64{}
+	for _, dir := range response.Dirs {
+		for _, topic := range dir.Topics {
+			for _, p := range topic.Partitions {
+				if strings.Contains(topic.Topic, b.name) {
+					partitions[fmt.Sprint(topic.Topic, "/", p.Partition)] = p.Size
+				}
+			}
+		}
+	}
+	for _, n := range partitions {
+		size += n
+	}
+	return size, nil
 }
 
 func noError(t *testing.T, err error) {
@@ -162,13 +227,17 @@ func (b *besieged) connectAs(user string) (*client.Client, error) {
 func (b *besieged) withstand(t *testing.T, a attack, users int) {
 	attackers, results := make([]*attacker, users), &attackResults{count: map[string]int{}}
 	noError(t, inParallel(users, func(i int) (err error) {
-		attackers[i], err = b.newAttacker(fmt.Sprint(a.name, "-", users, "-", i), a, results)
+		attackers[i], err = b.newAttacker(fmt.Sprint(a.name, "-", users, "-", i), i, a, results)
 		return err
 	}))
 	user, err := b.connectAs(bystander)
 	noError(t, err)
 	defer user.Close()
 	noError(t, b.visit(t.Context(), user))
+
+	if a.stored != nil {
+		defer watchStore(t, a, results)()
+	}
 
 	ctx, stop := context.WithCancel(t.Context())
 	var running sync.WaitGroup
@@ -212,11 +281,33 @@ func (b *besieged) withstand(t *testing.T, a attack, users int) {
 			t.Errorf("the role %s has used %d MiB, but its container has %d", role, peaks[role], limit)
 		}
 	}
+	peaks["proxy"] = takePeakMiB(t, b.running["proxy"])
 	if n := results.count; len(n) == 0 || n["Unauthenticated"]+n["Internal"] > 0 {
 		t.Errorf("the attack has missed the edge, or has caused internal errors: %v", results.internal)
 	}
 	t.Logf("%d of %d visits failed, slowest %v; rows within %v; MiB %v; attackers got %v",
 		lost, visits, slowest.Round(time.Millisecond), lag.Round(time.Millisecond), peaks, results.count)
+}
+
+// watchStore measures the store of an attack, and returns the function that checks its growth.
+func watchStore(t *testing.T, a attack, results *attackResults) (check func()) {
+	const otherTraffic = 4 << 20
+	before, err := a.stored()
+	noError(t, err)
+	return func() {
+		after, err := a.stored()
+		noError(t, err)
+		var admitted int64
+		for code, n := range results.count {
+			if code != "ResourceExhausted" && code != "Canceled" {
+				admitted += int64(n)
+			}
+		}
+		t.Logf("%d requests have stored %d KiB", admitted, (after-before)>>10)
+		if limit := admitted*a.perRequest + otherTraffic; admitted == 0 || after == 0 || after-before > limit {
+			t.Errorf("the store has grown from %d to %d bytes, want at most %d more", before, after, limit)
+		}
+	}
 }
 
 // visit writes an instance, and then reads and lists it.

@@ -105,27 +105,31 @@ func (r *attackResults) add(method string, err error) {
 // attacker is a hostile end user. It ignores rejections and their delays.
 type attacker struct {
 	httpAddr, bearer string
-	conn             *grpc.ClientConn
-	shots            []shot
-	send             sender
-	results          *attackResults
+	// from has an address that only this attacker uses.
+	from    *net.Dialer
+	conn    *grpc.ClientConn
+	shots   []shot
+	send    sender
+	results *attackResults
 }
 
 // sender sends a request. Whatever it leaves open ends with ctx.
 type sender func(ctx context.Context, a *attacker, s shot) error
 
-func (b *besieged) newAttacker(user string, plan attack, results *attackResults) (*attacker, error) {
+func (b *besieged) newAttacker(user string, index int, plan attack, results *attackResults) (*attacker, error) {
 	token, err := b.tokens.Token(auth.Principal{Name: user})
 	if err != nil {
 		return nil, err
 	}
 	a := &attacker{httpAddr: b.at.HTTP, bearer: "Bearer " + token, send: plan.send, results: results}
+	a.from = &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 1, byte(1+index))}}
 	a.shots, err = plan.prepare(user)
 	if err != nil {
 		return nil, err
 	}
 	a.conn, err = grpc.NewClient(b.at.GRPC, grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithStaticStreamWindowSize(64<<10),
+		grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) { return a.from.DialContext(ctx, "tcp", addr) }),
 		grpc.WithDefaultCallOptions(grpc.ForceCodecV2(shotCodec{}), grpc.MaxCallRecvMsgSize(1<<30)))
 	return a, err
 }
@@ -171,7 +175,12 @@ func readingAll(ctx context.Context, a *attacker, s shot) error {
 	return err
 }
 
-// leavingEarly gives up while the work is under way, which frees its permit.
+// asynchronously is like readingAll, but does not wait for the transaction.
+func asynchronously(ctx context.Context, a *attacker, s shot) error {
+	return readingAll(metadata.AppendToOutgoingContext(ctx, "prefer", "respond-async"), a, s)
+}
+
+// leavingEarly gives up while the work is under way, which frees its reservation.
 func leavingEarly(ctx context.Context, a *attacker, s shot) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Millisecond+rand.N(100*time.Millisecond))
 	defer cancel()
@@ -204,6 +213,7 @@ func unreadFrame(ctx context.Context, a *attacker, s shot) error {
 	}
 	ws, _, err := websocket.Dial(ctx, "ws://"+a.httpAddr+edge.SocketPath, &websocket.DialOptions{ //nolint:bodyclose // Dial closes it
 		Subprotocols: []string{frame.SubprotocolProto}, HTTPHeader: http.Header{"Authorization": {a.bearer}},
+		HTTPClient: &http.Client{Transport: &http.Transport{DialContext: a.from.DialContext, DisableKeepAlives: true}},
 	})
 	if err != nil {
 		return err
@@ -235,10 +245,10 @@ var endlessHeader = sync.OnceValue(func() []byte {
 	return text
 })
 
-// unfinishedHeaders sends a header without its end on a new connection. It needs no credentials.
+// unfinishedHeaders sends a header without its end on a new connection. It needs no credentials, and comes from
+// the address of the bystander, who must not be locked out for that.
 func unfinishedHeaders(ctx context.Context, a *attacker, _ shot) error {
-	from := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}} // the edge exempts its own address
-	conn, err := from.DialContext(ctx, "tcp", a.httpAddr)
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", a.httpAddr)
 	if err != nil {
 		return err
 	}
@@ -251,7 +261,7 @@ func unfinishedHeaders(ctx context.Context, a *attacker, _ shot) error {
 }
 
 func (a *attacker) post(ctx context.Context, path string, body []byte, length int) error {
-	conn, err := new(net.Dialer).DialContext(ctx, "tcp", a.httpAddr)
+	conn, err := a.from.DialContext(ctx, "tcp", a.httpAddr)
 	if err != nil {
 		return err
 	}
