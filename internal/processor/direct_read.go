@@ -106,7 +106,7 @@ func (p *Processor) Read(ctx context.Context, r Read) ([]Found, error) {
 	}
 	found := make([]Found, len(r.Keys))
 	var misses []miss
-	counted, deadline := false, time.Now().Add(leaseWait)
+	counted := false
 	for i, key := range r.Keys {
 		if err := txnlimit.CheckKey(key); err != nil { // a bad key fails alone, so that the others are still read
 			found[i].Err = txn.Errorf(errcode.InvalidArgument, "%w", err)
@@ -132,10 +132,10 @@ func (p *Processor) Read(ctx context.Context, r Read) ([]Found, error) {
 		case lookup.Value != nil:
 			// Each result is checked against the lease only now, after its value has been read.
 			p.readHits.Add(1)
-			found[i] = at.result(ctx, deadline, r.Concern, key, lookup.Value)
+			found[i] = at.result(ctx, r.Concern, key, lookup.Value)
 		case lookup.Absent: // the filter proves it, which saves the query
 			p.readHits.Add(1)
-			found[i] = at.result(ctx, deadline, r.Concern, key, &rkcyv1.Instance{})
+			found[i] = at.result(ctx, r.Concern, key, &rkcyv1.Instance{})
 		default:
 			misses = append(misses, miss{index: i, key: key, source: at, version: lookup.Version})
 		}
@@ -194,11 +194,10 @@ func (s *servedView) await(ctx context.Context, key string, r Read) (cache.Resul
 // result returns value if the worker is known to have owned the partition when value was read, and
 // a NotOwner error otherwise. A valid lease alone does not prove this, because the worker may have
 // lost the partition and obtained the lease under a later assignment. In that case the view was closed
-// before that assignment began, so checking the lease first and then the view is sufficient. The deadline
-// limits the wait for a renewal of the lease.
-func (s *servedView) result(ctx context.Context, deadline time.Time, concern, key string, value *rkcyv1.Instance) Found {
+// before that assignment began, so checking the lease first and then the view is sufficient.
+func (s *servedView) result(ctx context.Context, concern, key string, value *rkcyv1.Instance) Found {
 	for read := time.Now(); ; {
-		covered, attempted := s.worker.member.lease.covers(read)
+		covered, attempted, waitEnd := s.worker.member.lease.covers(read)
 		if s.view.Closed() { // must be checked after the lease
 			return Found{Err: errNotOwner(concern, key)}
 		}
@@ -209,7 +208,7 @@ func (s *servedView) result(ctx context.Context, deadline time.Time, concern, ke
 		case <-attempted:
 			continue
 		case <-ctx.Done():
-		case <-time.After(time.Until(deadline)):
+		case <-time.After(time.Until(waitEnd)):
 		}
 		return Found{Err: errNotOwner(concern, key)}
 	}
@@ -278,7 +277,6 @@ func (p *Processor) loadMisses(ctx context.Context, concern string, misses []mis
 	loaded := p.telemetry.miss(trace.SpanContextFromContext(ctx))
 	rows := p.load(loading, concern, slices.Compact(keys), nil)
 	loaded(concern, rows.Err != nil || len(rows.KeyErrs) > 0)
-	deadline := time.Now().Add(leaseWait)
 	for _, m := range misses {
 		p.readMisses.Add(1)
 		if err := rows.ErrOf(m.key); err != nil {
@@ -291,7 +289,7 @@ func (p *Processor) loadMisses(ctx context.Context, concern string, misses []mis
 			value = &rkcyv1.Instance{}
 		}
 		// The worker may have lost the partition during the query, and its successor may have changes that the database lacks.
-		found[m.index] = m.source.result(ctx, deadline, concern, m.key, value)
+		found[m.index] = m.source.result(ctx, concern, m.key, value)
 		// An absence is not cached, because another program may insert the row.
 		if found[m.index].Err == nil && value.GetVersion() > 0 {
 			m.source.worker.database.offer(engine.Offer{View: m.source.view, Key: m.key, Instance: value, Version: m.version})

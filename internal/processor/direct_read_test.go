@@ -166,7 +166,9 @@ func TestDirectReadNeedsALease(t *testing.T) {
 	w := &worker{member: &member{lease: newLease()}}
 	s := &servedView{view: cache.NewTable(record.TopicPartition{}).View(), worker: w}
 	rejected := func() bool {
-		f := s.result(t.Context(), time.Now(), "list", "k", value)
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel() // nobody renews this lease
+		f := s.result(ctx, "list", "k", value)
 		return f.Instance == nil && txn.AsError(f.Err).Details[errdetail.NotOwner] == "true"
 	}
 	if !rejected() {
@@ -211,12 +213,34 @@ func TestDirectReadWaitsForRenewal(t *testing.T) {
 			time.Sleep(defaultLease + time.Millisecond)
 			l.renew(0, sent.Add(defaultLease))
 		}()
-		if f := s.result(t.Context(), time.Now().Add(leaseWait), "list", "k", &rkcyv1.Instance{}); f.Err != nil || !l.inUse() {
+		if f := s.result(t.Context(), "list", "k", &rkcyv1.Instance{}); f.Err != nil || !l.inUse() {
 			t.Errorf("error %v, in use %v", f.Err, l.inUse())
 		}
 		time.Sleep(leaseIdleAfter)
 		if l.inUse() {
 			t.Error("the lease stays in use without reads")
+		}
+	})
+}
+
+// The coordinator responds to no commit while it fails over, or while the group waits for a dead member to join again.
+func TestOnlyFirstReadsWaitForUnresponsiveCoordinator(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLease()
+		s := &servedView{view: cache.NewTable(record.TopicPartition{}).View(), worker: &worker{member: &member{lease: l}}}
+		for outage := range 2 {
+			began := time.Now()
+			for range 10 {
+				if f := s.result(t.Context(), "list", "k", &rkcyv1.Instance{}); f.Err == nil {
+					t.Fatal("read succeeded without a lease")
+				}
+				l.renew(0, time.Time{})
+			}
+			if waited := time.Since(began); waited != leaseWait {
+				t.Errorf("in outage %d, ten reads in a row waited for %v, want %v", outage, waited, leaseWait)
+			}
+			l.renew(0, time.Now().Add(defaultLease))
+			time.Sleep(defaultLease)
 		}
 	})
 }

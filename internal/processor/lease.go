@@ -15,8 +15,10 @@ const (
 	defaultLease = 500 * time.Millisecond
 	// leaseIdleAfter is the time after the last direct read for which a worker keeps its lease in force.
 	leaseIdleAfter = 10 * time.Second
-	// leaseWait is the time for which a read waits for renewals before it gives up, and goes through the log.
-	leaseWait = time.Second
+	// leaseWait is the time for which reads wait for an expired lease, counted from the first of them. After that they go
+	// through the log, so a coordinator that does not respond delays only those few. Another edge allows a read a second,
+	// and would then avoid this node for writes too.
+	leaseWait = 750 * time.Millisecond
 	// leaseRetry is the shortest pause after a failed renewal, however many reads ask for the next.
 	leaseRetry = 50 * time.Millisecond
 	// loadReportInterval is the longest time between two commits of keepLease, which also publish the worker's load.
@@ -37,6 +39,8 @@ type lease struct {
 	assignment uint64
 	until      time.Time // expiry, with a monotonic clock reading
 	used       time.Time // the argument of the last call of covers
+	// waitEnd is when reads stop waiting for a renewal. It is zero until one finds the lease expired.
+	waitEnd time.Time
 	// attempted is closed and replaced by each call of renew.
 	attempted chan struct{}
 }
@@ -57,6 +61,9 @@ func (l *lease) renew(assignment uint64, until time.Time) {
 	if l.assignment == assignment && until.After(l.until) {
 		l.until = until
 	}
+	if time.Now().Before(l.until) {
+		l.waitEnd = time.Time{}
+	}
 	close(l.attempted)
 	l.attempted = make(chan struct{})
 }
@@ -67,20 +74,25 @@ func (l *lease) end() {
 	defer l.mu.Unlock()
 	l.assignment++
 	l.until = time.Time{}
+	l.waitEnd = time.Time{}
 }
 
 // covers reports whether the lease extends beyond the time at which a value was read, which shows that the value was
-// current. If not, it requests a renewal, and returns a channel that is closed after the next attempt. A renewal may
-// take longer than a lease lasts: it still proves that the worker was a member after the read.
-func (l *lease) covers(read time.Time) (ok bool, attempted <-chan struct{}) {
+// current. If not, it requests a renewal, and returns a channel that is closed after the next attempt, and the time until
+// which to wait for that. A renewal may take longer than a lease lasts: it still proves that the worker was a member after
+// the read.
+func (l *lease) covers(read time.Time) (ok bool, attempted <-chan struct{}, waitEnd time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.used = read
 	if read.Before(l.until) {
-		return true, nil
+		return true, nil, time.Time{}
+	}
+	if l.waitEnd.IsZero() {
+		l.waitEnd = read.Add(leaseWait)
 	}
 	signal(l.wanted)
-	return false, l.attempted
+	return false, l.attempted, l.waitEnd
 }
 
 // inUse reports whether reads have recently needed the lease.
