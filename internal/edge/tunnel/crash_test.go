@@ -3,9 +3,34 @@ package tunnel
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
+
+	"google.golang.org/grpc/connectivity"
 )
+
+// If this side closed the connection now and then, a node that is slow to accept the next one would count as crashed.
+func TestConnectionWithoutCallsNeverBecomesIdle(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var found atomic.Bool // only dial finds the node, because a socket would stop the test's clock
+		client, err := NewClient(Config{Name: "test"}, func(string) (string, bool) { return "127.0.0.1:1", !found.Swap(true) })
+		if err != nil {
+			t.Fatal(err)
+		}
+		conn, err := client.dial("node")
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer func() { _ = conn.Close() }()
+		conn.Connect()
+		time.Sleep(24 * time.Hour)
+		if conn.GetState() == connectivity.Idle {
+			t.Error("gRPC has given up the connection")
+		}
+	})
+}
 
 func TestAwaitCrashNeedsLostConnectionAndFailedRedial(t *testing.T) {
 	d := &directory{}
