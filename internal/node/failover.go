@@ -59,16 +59,17 @@ func (p *process) removeProcessor(ctx context.Context, admin *kafka.Admin, id st
 }
 
 // removable returns the group member of the process crashed, and whether the process self should remove it. If only
-// the link between the two has failed, each suspects the other, and at most one of them should lose partitions.
+// the link between the two has failed, each suspects the other, and the one that has been removed must not retaliate.
+//
+// Even a standby is worth removing. The next rebalance, which its restart causes, would wait for its session to expire, and
+// no owner can renew its lease meanwhile.
 func removable(members []kafka.GroupMember, self, crashed string) (kafka.GroupMember, bool) {
 	own := slices.IndexFunc(members, func(m kafka.GroupMember) bool { return m.Process == self })
 	other := slices.IndexFunc(members, func(m kafka.GroupMember) bool { return m.Process == crashed })
 	if own < 0 || other < 0 { // one of them has been removed already
 		return kafka.GroupMember{}, false
 	}
-	// An owner has nothing to gain from removing a standby. During a rebalance nobody appears to be an owner, which is
-	// as it should be: the rebalance would wait for the crashed member.
-	return members[other], len(members[own].Partitions) == 0 || len(members[other].Partitions) > 0
+	return members[other], true
 }
 
 // holdoff remembers the processes that were suspected within removalHoldoff. It is safe for concurrent use.

@@ -19,7 +19,7 @@ func TestWhoMayRemoveWhom(t *testing.T) {
 		want          bool
 	}{
 		{"standby", "owner", true}, {"other owner", "owner", true}, {"standby", "other standby", true},
-		{"owner", "standby", false}, {"removed", "owner", false}, {"standby", "removed", false},
+		{"owner", "standby", true}, {"removed", "owner", false}, {"standby", "removed", false},
 	} {
 		if m, ok := removable(members, c.self, c.crashed); ok != c.want || ok && m.Process != c.crashed {
 			t.Errorf("%s suspects %s: got %v, %v", c.self, c.crashed, m, ok)
