@@ -166,10 +166,10 @@ func NewGroup(cfg Config, g GroupConfig, listener Listener) (*Group, error) {
 	if g.Foreign {
 		settings["auto.offset.reset"], settings["enable.partition.eof"] = "error", true
 	}
-	if g.Process != "" {
-		settings["client.id"] = cfg.ClientID + processMark + g.Process
-	}
 	settings = *cfg.consumer(settings)
+	if g.Process != "" { // last, because Config.Extra may set the client ID
+		settings["client.id"] = fmt.Sprintf("%s%s%s", settings["client.id"], processMark, g.Process)
+	}
 	c, err := newConsumer(cfg, &settings)
 	if err != nil {
 		return nil, fmt.Errorf("kafka: group %s: %w", g.Group, err)

@@ -24,6 +24,25 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
+// Some hosted brokers route or bill by client ID, so operators set their own.
+func TestMemberNamesItsProcessDespiteCustomClientID(t *testing.T) {
+	t.Parallel()
+	b := newFixture(t, 1)
+	ctx := within(t, time.Minute)
+	cfg := b.cfg
+	cfg.Extra = map[string]string{"client.id": "custom"}
+	group, m := kafkatest.Name(t, "g"), &member{}
+	m.Group = must[*kafka.Group](t)(kafka.NewGroup(cfg, kafka.GroupConfig{Group: group, Topics: []string{b.topic}, Process: "p"}, m))
+	defer func() { noError(t, m.Close()) }()
+	for len(m.owned) == 0 && ctx.Err() == nil {
+		must[[]record.Record](t)(m.Poll(ctx, 1, 50*time.Millisecond))
+	}
+	members := must[map[string]kafka.GroupInfo](t)(b.admin.DescribeGroups(ctx, []string{group}))[group].Members
+	if len(members) != 1 || members[0].ClientID != "custom" || members[0].Process != "p" {
+		t.Errorf("the members are %+v", members)
+	}
+}
+
 func TestGroupStartsPaused(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t, 1)
