@@ -183,6 +183,8 @@ ANALYZE tree`, rows))
 	run("status").want(t, 1, "error: job fell has failed for 1 of")
 
 	db.exec("VACUUM tree") // as autovacuum would have done by the next night; it leaves the distribution in the statistics
+	// The counts include every session, and a preload of a large table can outlast the job.
+	testkit.Until(t, "preloading ends", func() bool { return strings.Contains(metricsOf(t, p), "rkcy_partitions_preloading 0") })
 	rowsBefore, buffersBefore := db.reads()
 	run("schedule", "run", "nightly", "--reason", "test").want(t, 0)
 	db.awaitRun(3)
@@ -206,6 +208,16 @@ ANALYZE tree`, rows))
 
 func wantMetrics(t *testing.T, p *process, samples ...string) {
 	t.Helper()
+	text := metricsOf(t, p)
+	for _, sample := range samples {
+		if !strings.Contains(text, sample) {
+			t.Errorf("the metrics lack %s", sample)
+		}
+	}
+}
+
+func metricsOf(t *testing.T, p *process) string {
+	t.Helper()
 	request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+p.at.Metrics+"/metrics", nil)
 	if err != nil {
 		t.Fatal(err)
@@ -216,11 +228,10 @@ func wantMetrics(t *testing.T, p *process, samples ...string) {
 	}
 	defer response.Body.Close()
 	text, err := io.ReadAll(response.Body)
-	for _, sample := range samples {
-		if !strings.Contains(string(text), sample) {
-			t.Errorf("the metrics lack %s: %v", sample, err)
-		}
+	if err != nil {
+		t.Fatal(err)
 	}
+	return string(text)
 }
 
 // orchardDatabase is the test's connection to the tables of orchardMain.
