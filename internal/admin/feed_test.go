@@ -43,7 +43,8 @@ func TestShowRefusesPrimaryBehindRepartitioning(t *testing.T) {
 	stale := func(context.Context, string, string) (*rkcyv1.Instance, error) {
 		return &rkcyv1.Instance{Version: 1}, nil
 	}
-	s := New(Config{Log: log, Router: router, Databases: []Database{{Database: checker.Database{Target: "main"}, Primary: true, Load: stale}}})
+	primary := Database{Database: checker.Database{Target: "main"}, Primary: true, Load: stale}
+	s := New(Config{Log: log, Router: router, Databases: []Database{primary}})
 	commit := func(cutNumber uint64) {
 		at := map[record.TopicPartition]kafka.Position{tp: kafka.AppliedPosition(record.AppliedOffset{}, cutNumber)}
 		for deadline := time.Now().Add(time.Minute); group.Commit(at) != nil && time.Now().Before(deadline); {

@@ -58,7 +58,7 @@ func (c *calls) dispatchFrame(d *DispatchCtx) {
 			if shared == nil {
 				shared = newMessage(d.Conn)
 			}
-			r.message = shared.hold()
+			r.message = shared.retain()
 		}
 		c.observer.begin(r)
 		r.client = c.identity.recognize(r, previous)

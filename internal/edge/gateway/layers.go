@@ -57,14 +57,14 @@ type message struct {
 	holders atomic.Int32
 }
 
-// newMessage returns a message that the caller holds.
+// newMessage returns a message that the caller must release.
 func newMessage(conn *ConnCtx) *message {
 	m := &message{}
 	m.Lifetime, m.end = context.WithCancel(conn.ctx) //nolint:gosec // release calls it
-	return m.hold()
+	return m.retain()
 }
 
-func (m *message) hold() *message {
+func (m *message) retain() *message {
 	m.holders.Add(1)
 	return m
 }

@@ -19,7 +19,8 @@ import (
 const LockRemedy = "wait for that transaction, or end it with pg_terminate_backend"
 
 // readTableLocks describes the locks, held or requested, that keep other sessions from writing to the given tables.
-const readTableLocks = `SELECT DISTINCT l.virtualtransaction, format('table %s is locked by %s', t.name, ` + pgmigrate.DescribeSession + `) ||
+const readTableLocks = `SELECT DISTINCT l.virtualtransaction, format('table %s is locked by %s', t.name, ` +
+	pgmigrate.DescribeSession + `) ||
     coalesce((SELECT ', which waits for ' || string_agg(` + pgmigrate.DescribeSession + `, ' and ' ORDER BY b.pid)
         FROM pg_stat_activity b WHERE b.pid = ANY(pg_blocking_pids(l.pid))), '')
 FROM unnest($1::text[]) AS t(name) JOIN pg_locks l ON l.relation = to_regclass(t.name) JOIN pg_stat_activity b USING (pid)

@@ -20,6 +20,7 @@ import (
 // While a schema change waits for a table lock, every later query of that table waits behind it. The change therefore
 // gives up after a short time, lets the others run, and tries again.
 const (
+	// LockTimeout is how long an attempt waits for a lock.
 	LockTimeout = 250 * time.Millisecond
 	// Every fifth attempt waits for LongLockTimeout, because autovacuum yields only to a session that has waited for
 	// deadlock_timeout, which is 1s by default.
