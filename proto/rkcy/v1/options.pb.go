@@ -135,7 +135,10 @@ type ConcernOptions struct {
 	// The instances that end users may see and change. By default, they have access to none.
 	Visibility *Visibility `protobuf:"bytes,16,opt,name=visibility,proto3" json:"visibility,omitempty"`
 	// Limits on the size of columns, for the SQL indexes that no other option declares. Set by rkcy import.
-	SizeLimit     []*SizeLimit `protobuf:"bytes,17,rep,name=size_limit,json=sizeLimit,proto3" json:"size_limit,omitempty"`
+	SizeLimit []*SizeLimit `protobuf:"bytes,17,rep,name=size_limit,json=sizeLimit,proto3" json:"size_limit,omitempty"`
+	// The instances are the application's memberships. Every visibility rule with a tenant then follows them, instead
+	// of the tenant in the caller's token. At most one Concern can have this option.
+	Membership    *Membership `protobuf:"bytes,18,opt,name=membership,proto3" json:"membership,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -282,6 +285,78 @@ func (x *ConcernOptions) GetSizeLimit() []*SizeLimit {
 	return nil
 }
 
+func (x *ConcernOptions) GetMembership() *Membership {
+	if x != nil {
+		return x.Membership
+	}
+	return nil
+}
+
+// Membership describes a Concern in which each instance gives one user a role in one tenant.
+type Membership struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The column of the key that holds the tenant. The key has two columns.
+	Tenant string `protobuf:"bytes,1,opt,name=tenant,proto3" json:"tenant,omitempty"`
+	// The column of the key that holds the user's name.
+	User string `protobuf:"bytes,2,opt,name=user,proto3" json:"user,omitempty"`
+	// An enum or string field. A membership whose role is the empty string, or an optional field that is not set, grants
+	// nothing.
+	Role          string `protobuf:"bytes,3,opt,name=role,proto3" json:"role,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Membership) Reset() {
+	*x = Membership{}
+	mi := &file_rkcy_v1_options_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Membership) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Membership) ProtoMessage() {}
+
+func (x *Membership) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_v1_options_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Membership.ProtoReflect.Descriptor instead.
+func (*Membership) Descriptor() ([]byte, []int) {
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Membership) GetTenant() string {
+	if x != nil {
+		return x.Tenant
+	}
+	return ""
+}
+
+func (x *Membership) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *Membership) GetRole() string {
+	if x != nil {
+		return x.Role
+	}
+	return ""
+}
+
 // Visibility is the rule that decides what an end user, an authenticated caller without a staff role, sees of
 // an instance: nothing, everything but the private fields, or everything. Staff see everything. All fields
 // named here are top-level fields of the Concern's message. An empty value never matches a caller.
@@ -293,8 +368,9 @@ type Visibility struct {
 	// all of it and may change it. The first field holds the creator: an end user's create fills it in, and an
 	// end user's update cannot change it.
 	Owner []string `protobuf:"bytes,2,rep,name=owner,proto3" json:"owner,omitempty"`
-	// A string field that holds a tenant. Callers of other tenants see nothing, even if the rule is public. Without an
-	// owner, all callers of the tenant see the fields that are not private, and may write unless the rule is public.
+	// A string field, or a column of the key, that holds a tenant. Callers of other tenants see nothing, even if the rule
+	// is public. Without an owner, all callers of the tenant see the fields that are not private, and may write unless the
+	// rule is public.
 	Tenant string `protobuf:"bytes,3,opt,name=tenant,proto3" json:"tenant,omitempty"`
 	// Fields that only owners and staff see.
 	Private []string `protobuf:"bytes,4,rep,name=private,proto3" json:"private,omitempty"`
@@ -306,14 +382,19 @@ type Visibility struct {
 	Writable []string `protobuf:"bytes,6,rep,name=writable,proto3" json:"writable,omitempty"`
 	// Anonymous users, who have not signed in, may read, list and subscribe to what is public. It requires public, and
 	// excludes tenant.
-	Anonymous     bool `protobuf:"varint,7,opt,name=anonymous,proto3" json:"anonymous,omitempty"`
+	Anonymous bool `protobuf:"varint,7,opt,name=anonymous,proto3" json:"anonymous,omitempty"`
+	// Only members who have one of these roles in the instance's tenant see it, even if they own it. By default, all
+	// members do. It requires tenant, and a Concern with the option membership.
+	Roles []string `protobuf:"bytes,8,rep,name=roles,proto3" json:"roles,omitempty"`
+	// Of the callers whom the rule lets write, only those with one of these roles may. By default, all may.
+	WriteRoles    []string `protobuf:"bytes,9,rep,name=write_roles,json=writeRoles,proto3" json:"write_roles,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Visibility) Reset() {
 	*x = Visibility{}
-	mi := &file_rkcy_v1_options_proto_msgTypes[1]
+	mi := &file_rkcy_v1_options_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -325,7 +406,7 @@ func (x *Visibility) String() string {
 func (*Visibility) ProtoMessage() {}
 
 func (x *Visibility) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_options_proto_msgTypes[1]
+	mi := &file_rkcy_v1_options_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -338,7 +419,7 @@ func (x *Visibility) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Visibility.ProtoReflect.Descriptor instead.
 func (*Visibility) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{1}
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Visibility) GetPublic() bool {
@@ -390,6 +471,20 @@ func (x *Visibility) GetAnonymous() bool {
 	return false
 }
 
+func (x *Visibility) GetRoles() []string {
+	if x != nil {
+		return x.Roles
+	}
+	return nil
+}
+
+func (x *Visibility) GetWriteRoles() []string {
+	if x != nil {
+		return x.WriteRoles
+	}
+	return nil
+}
+
 // Index is a secondary index. For each value of the "by" fields, it keeps an ordered list of keys.
 // The lists are stored in a separate Concern and table, <concern>_<stored_name>. A list can have any
 // length, but transactions that change it conflict with each other. If the
@@ -418,7 +513,7 @@ type Index struct {
 
 func (x *Index) Reset() {
 	*x = Index{}
-	mi := &file_rkcy_v1_options_proto_msgTypes[2]
+	mi := &file_rkcy_v1_options_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -430,7 +525,7 @@ func (x *Index) String() string {
 func (*Index) ProtoMessage() {}
 
 func (x *Index) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_options_proto_msgTypes[2]
+	mi := &file_rkcy_v1_options_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -443,7 +538,7 @@ func (x *Index) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Index.ProtoReflect.Descriptor instead.
 func (*Index) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{2}
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Index) GetName() string {
@@ -495,7 +590,7 @@ type Check struct {
 
 func (x *Check) Reset() {
 	*x = Check{}
-	mi := &file_rkcy_v1_options_proto_msgTypes[3]
+	mi := &file_rkcy_v1_options_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -507,7 +602,7 @@ func (x *Check) String() string {
 func (*Check) ProtoMessage() {}
 
 func (x *Check) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_options_proto_msgTypes[3]
+	mi := &file_rkcy_v1_options_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -520,7 +615,7 @@ func (x *Check) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Check.ProtoReflect.Descriptor instead.
 func (*Check) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{3}
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Check) GetName() string {
@@ -552,7 +647,7 @@ type SizeLimit struct {
 
 func (x *SizeLimit) Reset() {
 	*x = SizeLimit{}
-	mi := &file_rkcy_v1_options_proto_msgTypes[4]
+	mi := &file_rkcy_v1_options_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -564,7 +659,7 @@ func (x *SizeLimit) String() string {
 func (*SizeLimit) ProtoMessage() {}
 
 func (x *SizeLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_options_proto_msgTypes[4]
+	mi := &file_rkcy_v1_options_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -577,7 +672,7 @@ func (x *SizeLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SizeLimit.ProtoReflect.Descriptor instead.
 func (*SizeLimit) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{4}
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *SizeLimit) GetName() string {
@@ -626,7 +721,7 @@ type Column struct {
 
 func (x *Column) Reset() {
 	*x = Column{}
-	mi := &file_rkcy_v1_options_proto_msgTypes[5]
+	mi := &file_rkcy_v1_options_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -638,7 +733,7 @@ func (x *Column) String() string {
 func (*Column) ProtoMessage() {}
 
 func (x *Column) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_options_proto_msgTypes[5]
+	mi := &file_rkcy_v1_options_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -651,7 +746,7 @@ func (x *Column) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Column.ProtoReflect.Descriptor instead.
 func (*Column) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{5}
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Column) GetName() string {
@@ -715,7 +810,7 @@ type Unique struct {
 
 func (x *Unique) Reset() {
 	*x = Unique{}
-	mi := &file_rkcy_v1_options_proto_msgTypes[6]
+	mi := &file_rkcy_v1_options_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -727,7 +822,7 @@ func (x *Unique) String() string {
 func (*Unique) ProtoMessage() {}
 
 func (x *Unique) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_options_proto_msgTypes[6]
+	mi := &file_rkcy_v1_options_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -740,7 +835,7 @@ func (x *Unique) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unique.ProtoReflect.Descriptor instead.
 func (*Unique) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{6}
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Unique) GetName() string {
@@ -783,7 +878,7 @@ type Reference struct {
 
 func (x *Reference) Reset() {
 	*x = Reference{}
-	mi := &file_rkcy_v1_options_proto_msgTypes[7]
+	mi := &file_rkcy_v1_options_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -795,7 +890,7 @@ func (x *Reference) String() string {
 func (*Reference) ProtoMessage() {}
 
 func (x *Reference) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_options_proto_msgTypes[7]
+	mi := &file_rkcy_v1_options_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -808,7 +903,7 @@ func (x *Reference) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reference.ProtoReflect.Descriptor instead.
 func (*Reference) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{7}
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Reference) GetColumn() []string {
@@ -863,7 +958,7 @@ type FieldOptions struct {
 
 func (x *FieldOptions) Reset() {
 	*x = FieldOptions{}
-	mi := &file_rkcy_v1_options_proto_msgTypes[8]
+	mi := &file_rkcy_v1_options_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -875,7 +970,7 @@ func (x *FieldOptions) String() string {
 func (*FieldOptions) ProtoMessage() {}
 
 func (x *FieldOptions) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_options_proto_msgTypes[8]
+	mi := &file_rkcy_v1_options_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -888,7 +983,7 @@ func (x *FieldOptions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldOptions.ProtoReflect.Descriptor instead.
 func (*FieldOptions) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{8}
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *FieldOptions) GetKey() bool {
@@ -962,7 +1057,7 @@ type CommandsOptions struct {
 
 func (x *CommandsOptions) Reset() {
 	*x = CommandsOptions{}
-	mi := &file_rkcy_v1_options_proto_msgTypes[9]
+	mi := &file_rkcy_v1_options_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -974,7 +1069,7 @@ func (x *CommandsOptions) String() string {
 func (*CommandsOptions) ProtoMessage() {}
 
 func (x *CommandsOptions) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_options_proto_msgTypes[9]
+	mi := &file_rkcy_v1_options_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -987,7 +1082,7 @@ func (x *CommandsOptions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommandsOptions.ProtoReflect.Descriptor instead.
 func (*CommandsOptions) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{9}
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *CommandsOptions) GetConcern() string {
@@ -1024,7 +1119,7 @@ type CommandOptions struct {
 
 func (x *CommandOptions) Reset() {
 	*x = CommandOptions{}
-	mi := &file_rkcy_v1_options_proto_msgTypes[10]
+	mi := &file_rkcy_v1_options_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1036,7 +1131,7 @@ func (x *CommandOptions) String() string {
 func (*CommandOptions) ProtoMessage() {}
 
 func (x *CommandOptions) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_options_proto_msgTypes[10]
+	mi := &file_rkcy_v1_options_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1049,7 +1144,7 @@ func (x *CommandOptions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommandOptions.ProtoReflect.Descriptor instead.
 func (*CommandOptions) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{10}
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *CommandOptions) GetReadOnly() bool {
@@ -1094,7 +1189,7 @@ type External struct {
 
 func (x *External) Reset() {
 	*x = External{}
-	mi := &file_rkcy_v1_options_proto_msgTypes[11]
+	mi := &file_rkcy_v1_options_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1106,7 +1201,7 @@ func (x *External) String() string {
 func (*External) ProtoMessage() {}
 
 func (x *External) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_options_proto_msgTypes[11]
+	mi := &file_rkcy_v1_options_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1119,7 +1214,7 @@ func (x *External) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use External.ProtoReflect.Descriptor instead.
 func (*External) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{11}
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *External) GetWithin() string {
@@ -1160,7 +1255,7 @@ type FunctionOptions struct {
 
 func (x *FunctionOptions) Reset() {
 	*x = FunctionOptions{}
-	mi := &file_rkcy_v1_options_proto_msgTypes[12]
+	mi := &file_rkcy_v1_options_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1172,7 +1267,7 @@ func (x *FunctionOptions) String() string {
 func (*FunctionOptions) ProtoMessage() {}
 
 func (x *FunctionOptions) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_options_proto_msgTypes[12]
+	mi := &file_rkcy_v1_options_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1185,7 +1280,7 @@ func (x *FunctionOptions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FunctionOptions.ProtoReflect.Descriptor instead.
 func (*FunctionOptions) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{12}
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *FunctionOptions) GetSaga() bool {
@@ -1241,7 +1336,7 @@ type EventOptions struct {
 
 func (x *EventOptions) Reset() {
 	*x = EventOptions{}
-	mi := &file_rkcy_v1_options_proto_msgTypes[13]
+	mi := &file_rkcy_v1_options_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1253,7 +1348,7 @@ func (x *EventOptions) String() string {
 func (*EventOptions) ProtoMessage() {}
 
 func (x *EventOptions) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_options_proto_msgTypes[13]
+	mi := &file_rkcy_v1_options_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1266,7 +1361,7 @@ func (x *EventOptions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EventOptions.ProtoReflect.Descriptor instead.
 func (*EventOptions) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{13}
+	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *EventOptions) GetTopic() string {
@@ -1384,7 +1479,7 @@ var File_rkcy_v1_options_proto protoreflect.FileDescriptor
 
 const file_rkcy_v1_options_proto_rawDesc = "" +
 	"\n" +
-	"\x15rkcy/v1/options.proto\x12\arkcy.v1\x1a google/protobuf/descriptor.proto\"\xac\x04\n" +
+	"\x15rkcy/v1/options.proto\x12\arkcy.v1\x1a google/protobuf/descriptor.proto\"\xe1\x04\n" +
 	"\x0eConcernOptions\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x16\n" +
@@ -1406,7 +1501,15 @@ const file_rkcy_v1_options_proto_rawDesc = "" +
 	"visibility\x18\x10 \x01(\v2\x13.rkcy.v1.VisibilityR\n" +
 	"visibility\x121\n" +
 	"\n" +
-	"size_limit\x18\x11 \x03(\v2\x12.rkcy.v1.SizeLimitR\tsizeLimit\"\xbe\x01\n" +
+	"size_limit\x18\x11 \x03(\v2\x12.rkcy.v1.SizeLimitR\tsizeLimit\x123\n" +
+	"\n" +
+	"membership\x18\x12 \x01(\v2\x13.rkcy.v1.MembershipR\n" +
+	"membership\"L\n" +
+	"\n" +
+	"Membership\x12\x16\n" +
+	"\x06tenant\x18\x01 \x01(\tR\x06tenant\x12\x12\n" +
+	"\x04user\x18\x02 \x01(\tR\x04user\x12\x12\n" +
+	"\x04role\x18\x03 \x01(\tR\x04role\"\xf5\x01\n" +
 	"\n" +
 	"Visibility\x12\x16\n" +
 	"\x06public\x18\x01 \x01(\bR\x06public\x12\x14\n" +
@@ -1415,7 +1518,10 @@ const file_rkcy_v1_options_proto_rawDesc = "" +
 	"\aprivate\x18\x04 \x03(\tR\aprivate\x12\x16\n" +
 	"\x06custom\x18\x05 \x01(\bR\x06custom\x12\x1a\n" +
 	"\bwritable\x18\x06 \x03(\tR\bwritable\x12\x1c\n" +
-	"\tanonymous\x18\a \x01(\bR\tanonymous\"x\n" +
+	"\tanonymous\x18\a \x01(\bR\tanonymous\x12\x14\n" +
+	"\x05roles\x18\b \x03(\tR\x05roles\x12\x1f\n" +
+	"\vwrite_roles\x18\t \x03(\tR\n" +
+	"writeRoles\"x\n" +
 	"\x05Index\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02by\x18\x02 \x03(\tR\x02by\x12\x14\n" +
@@ -1507,57 +1613,59 @@ func file_rkcy_v1_options_proto_rawDescGZIP() []byte {
 }
 
 var file_rkcy_v1_options_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_rkcy_v1_options_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_rkcy_v1_options_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_rkcy_v1_options_proto_goTypes = []any{
 	(Crud)(0),                           // 0: rkcy.v1.Crud
 	(*ConcernOptions)(nil),              // 1: rkcy.v1.ConcernOptions
-	(*Visibility)(nil),                  // 2: rkcy.v1.Visibility
-	(*Index)(nil),                       // 3: rkcy.v1.Index
-	(*Check)(nil),                       // 4: rkcy.v1.Check
-	(*SizeLimit)(nil),                   // 5: rkcy.v1.SizeLimit
-	(*Column)(nil),                      // 6: rkcy.v1.Column
-	(*Unique)(nil),                      // 7: rkcy.v1.Unique
-	(*Reference)(nil),                   // 8: rkcy.v1.Reference
-	(*FieldOptions)(nil),                // 9: rkcy.v1.FieldOptions
-	(*CommandsOptions)(nil),             // 10: rkcy.v1.CommandsOptions
-	(*CommandOptions)(nil),              // 11: rkcy.v1.CommandOptions
-	(*External)(nil),                    // 12: rkcy.v1.External
-	(*FunctionOptions)(nil),             // 13: rkcy.v1.FunctionOptions
-	(*EventOptions)(nil),                // 14: rkcy.v1.EventOptions
-	(*descriptorpb.MessageOptions)(nil), // 15: google.protobuf.MessageOptions
-	(*descriptorpb.FieldOptions)(nil),   // 16: google.protobuf.FieldOptions
-	(*descriptorpb.ServiceOptions)(nil), // 17: google.protobuf.ServiceOptions
-	(*descriptorpb.MethodOptions)(nil),  // 18: google.protobuf.MethodOptions
+	(*Membership)(nil),                  // 2: rkcy.v1.Membership
+	(*Visibility)(nil),                  // 3: rkcy.v1.Visibility
+	(*Index)(nil),                       // 4: rkcy.v1.Index
+	(*Check)(nil),                       // 5: rkcy.v1.Check
+	(*SizeLimit)(nil),                   // 6: rkcy.v1.SizeLimit
+	(*Column)(nil),                      // 7: rkcy.v1.Column
+	(*Unique)(nil),                      // 8: rkcy.v1.Unique
+	(*Reference)(nil),                   // 9: rkcy.v1.Reference
+	(*FieldOptions)(nil),                // 10: rkcy.v1.FieldOptions
+	(*CommandsOptions)(nil),             // 11: rkcy.v1.CommandsOptions
+	(*CommandOptions)(nil),              // 12: rkcy.v1.CommandOptions
+	(*External)(nil),                    // 13: rkcy.v1.External
+	(*FunctionOptions)(nil),             // 14: rkcy.v1.FunctionOptions
+	(*EventOptions)(nil),                // 15: rkcy.v1.EventOptions
+	(*descriptorpb.MessageOptions)(nil), // 16: google.protobuf.MessageOptions
+	(*descriptorpb.FieldOptions)(nil),   // 17: google.protobuf.FieldOptions
+	(*descriptorpb.ServiceOptions)(nil), // 18: google.protobuf.ServiceOptions
+	(*descriptorpb.MethodOptions)(nil),  // 19: google.protobuf.MethodOptions
 }
 var file_rkcy_v1_options_proto_depIdxs = []int32{
-	4,  // 0: rkcy.v1.ConcernOptions.check:type_name -> rkcy.v1.Check
-	7,  // 1: rkcy.v1.ConcernOptions.unique:type_name -> rkcy.v1.Unique
-	8,  // 2: rkcy.v1.ConcernOptions.reference:type_name -> rkcy.v1.Reference
-	3,  // 3: rkcy.v1.ConcernOptions.index:type_name -> rkcy.v1.Index
-	2,  // 4: rkcy.v1.ConcernOptions.visibility:type_name -> rkcy.v1.Visibility
-	5,  // 5: rkcy.v1.ConcernOptions.size_limit:type_name -> rkcy.v1.SizeLimit
-	6,  // 6: rkcy.v1.FieldOptions.column:type_name -> rkcy.v1.Column
-	12, // 7: rkcy.v1.CommandOptions.external:type_name -> rkcy.v1.External
-	15, // 8: rkcy.v1.concern:extendee -> google.protobuf.MessageOptions
-	15, // 9: rkcy.v1.event:extendee -> google.protobuf.MessageOptions
-	16, // 10: rkcy.v1.field:extendee -> google.protobuf.FieldOptions
-	17, // 11: rkcy.v1.commands:extendee -> google.protobuf.ServiceOptions
-	18, // 12: rkcy.v1.command:extendee -> google.protobuf.MethodOptions
-	18, // 13: rkcy.v1.function:extendee -> google.protobuf.MethodOptions
-	18, // 14: rkcy.v1.crud:extendee -> google.protobuf.MethodOptions
-	18, // 15: rkcy.v1.forward:extendee -> google.protobuf.MethodOptions
-	1,  // 16: rkcy.v1.concern:type_name -> rkcy.v1.ConcernOptions
-	14, // 17: rkcy.v1.event:type_name -> rkcy.v1.EventOptions
-	9,  // 18: rkcy.v1.field:type_name -> rkcy.v1.FieldOptions
-	10, // 19: rkcy.v1.commands:type_name -> rkcy.v1.CommandsOptions
-	11, // 20: rkcy.v1.command:type_name -> rkcy.v1.CommandOptions
-	13, // 21: rkcy.v1.function:type_name -> rkcy.v1.FunctionOptions
-	0,  // 22: rkcy.v1.crud:type_name -> rkcy.v1.Crud
-	23, // [23:23] is the sub-list for method output_type
-	23, // [23:23] is the sub-list for method input_type
-	16, // [16:23] is the sub-list for extension type_name
-	8,  // [8:16] is the sub-list for extension extendee
-	0,  // [0:8] is the sub-list for field type_name
+	5,  // 0: rkcy.v1.ConcernOptions.check:type_name -> rkcy.v1.Check
+	8,  // 1: rkcy.v1.ConcernOptions.unique:type_name -> rkcy.v1.Unique
+	9,  // 2: rkcy.v1.ConcernOptions.reference:type_name -> rkcy.v1.Reference
+	4,  // 3: rkcy.v1.ConcernOptions.index:type_name -> rkcy.v1.Index
+	3,  // 4: rkcy.v1.ConcernOptions.visibility:type_name -> rkcy.v1.Visibility
+	6,  // 5: rkcy.v1.ConcernOptions.size_limit:type_name -> rkcy.v1.SizeLimit
+	2,  // 6: rkcy.v1.ConcernOptions.membership:type_name -> rkcy.v1.Membership
+	7,  // 7: rkcy.v1.FieldOptions.column:type_name -> rkcy.v1.Column
+	13, // 8: rkcy.v1.CommandOptions.external:type_name -> rkcy.v1.External
+	16, // 9: rkcy.v1.concern:extendee -> google.protobuf.MessageOptions
+	16, // 10: rkcy.v1.event:extendee -> google.protobuf.MessageOptions
+	17, // 11: rkcy.v1.field:extendee -> google.protobuf.FieldOptions
+	18, // 12: rkcy.v1.commands:extendee -> google.protobuf.ServiceOptions
+	19, // 13: rkcy.v1.command:extendee -> google.protobuf.MethodOptions
+	19, // 14: rkcy.v1.function:extendee -> google.protobuf.MethodOptions
+	19, // 15: rkcy.v1.crud:extendee -> google.protobuf.MethodOptions
+	19, // 16: rkcy.v1.forward:extendee -> google.protobuf.MethodOptions
+	1,  // 17: rkcy.v1.concern:type_name -> rkcy.v1.ConcernOptions
+	15, // 18: rkcy.v1.event:type_name -> rkcy.v1.EventOptions
+	10, // 19: rkcy.v1.field:type_name -> rkcy.v1.FieldOptions
+	11, // 20: rkcy.v1.commands:type_name -> rkcy.v1.CommandsOptions
+	12, // 21: rkcy.v1.command:type_name -> rkcy.v1.CommandOptions
+	14, // 22: rkcy.v1.function:type_name -> rkcy.v1.FunctionOptions
+	0,  // 23: rkcy.v1.crud:type_name -> rkcy.v1.Crud
+	24, // [24:24] is the sub-list for method output_type
+	24, // [24:24] is the sub-list for method input_type
+	17, // [17:24] is the sub-list for extension type_name
+	9,  // [9:17] is the sub-list for extension extendee
+	0,  // [0:9] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_options_proto_init() }
@@ -1571,7 +1679,7 @@ func file_rkcy_v1_options_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_v1_options_proto_rawDesc), len(file_rkcy_v1_options_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   14,
+			NumMessages:   15,
 			NumExtensions: 8,
 			NumServices:   0,
 		},

@@ -428,8 +428,8 @@ type Step struct {
 	NewKey bool `protobuf:"varint,11,opt,name=new_key,json=newKey,proto3" json:"new_key,omitempty"`
 	// If the command makes an external call, the time for which the call is retried, in ms.
 	ExternalMs int64 `protobuf:"varint,12,opt,name=external_ms,json=externalMs,proto3" json:"external_ms,omitempty"`
-	// If the processor added the step to maintain a constraint or an index, the instance whose change
-	// requires it, as "<Concern>/<key>". An error in such a step aborts the transaction.
+	// If the processor added the step to maintain a constraint or an index, or to read the caller's role, the instance
+	// that requires it, as "<Concern>/<key>". An error in such a step aborts the transaction.
 	Owner string `protobuf:"bytes,13,opt,name=owner,proto3" json:"owner,omitempty"`
 	// Set if a saga sleeps or, if the step has a command, waits for its instance to change.
 	Wait *Wait `protobuf:"bytes,14,opt,name=wait,proto3" json:"wait,omitempty"`
@@ -889,7 +889,8 @@ type Transaction struct {
 	SubmitTimeMs int64 `protobuf:"varint,2,opt,name=submit_time_ms,json=submitTimeMs,proto3" json:"submit_time_ms,omitempty"`
 	// Time after which the transaction is aborted, in Unix ms.
 	DeadlineMs int64 `protobuf:"varint,3,opt,name=deadline_ms,json=deadlineMs,proto3" json:"deadline_ms,omitempty"`
-	// The time that handlers see, in Unix ms.
+	// The time of submission or, if the transaction is delayed or scheduled, its due time, in Unix ms. Functions and
+	// handlers see it unless Visit.time_ms is set.
 	EffectiveTimeMs int64    `protobuf:"varint,4,opt,name=effective_time_ms,json=effectiveTimeMs,proto3" json:"effective_time_ms,omitempty"`
 	Mode            Mode     `protobuf:"varint,5,opt,name=mode,proto3,enum=rkcy.v1.Mode" json:"mode,omitempty"`
 	ReplyTo         *ReplyTo `protobuf:"bytes,6,opt,name=reply_to,json=replyTo,proto3" json:"reply_to,omitempty"`
@@ -930,6 +931,9 @@ type Transaction struct {
 	// If a client has submitted an update or an upsert, a hash of the fields that it knows in the Concern's message; otherwise 0,
 	// also for a scheduled update. A processor that knows the same fields can be sure that the client did not mean to clear any other.
 	Schema uint32 `protobuf:"fixed32,23,opt,name=schema,proto3" json:"schema,omitempty"`
+	// The roles that the caller had when it scheduled this call, or when the steps of this saga ran. Scheduled calls and
+	// compensations use them instead of the current memberships.
+	KeptRoles []*KeptRole `protobuf:"bytes,30,rep,name=kept_roles,json=keptRoles,proto3" json:"kept_roles,omitempty"`
 	// 16 random bytes that seed the keys and random numbers of a function; empty if "call" is a command. Whoever knows
 	// them can predict those values, so no API returns them, and Response.txn omits them.
 	Secret        []byte `protobuf:"bytes,100,opt,name=secret,proto3" json:"secret,omitempty"`
@@ -1114,11 +1118,72 @@ func (x *Transaction) GetSchema() uint32 {
 	return 0
 }
 
+func (x *Transaction) GetKeptRoles() []*KeptRole {
+	if x != nil {
+		return x.KeptRoles
+	}
+	return nil
+}
+
 func (x *Transaction) GetSecret() []byte {
 	if x != nil {
 		return x.Secret
 	}
 	return nil
+}
+
+// KeptRole is the role that a membership once gave to the caller of a transaction.
+type KeptRole struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The key of the membership.
+	Key           string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Role          string `protobuf:"bytes,2,opt,name=role,proto3" json:"role,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeptRole) Reset() {
+	*x = KeptRole{}
+	mi := &file_rkcy_v1_txn_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeptRole) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeptRole) ProtoMessage() {}
+
+func (x *KeptRole) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_v1_txn_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeptRole.ProtoReflect.Descriptor instead.
+func (*KeptRole) Descriptor() ([]byte, []int) {
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *KeptRole) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *KeptRole) GetRole() string {
+	if x != nil {
+		return x.Role
+	}
+	return ""
 }
 
 // Scheduled marks a transaction as a scheduled call. The call takes effect only together with a claim, which checks
@@ -1144,7 +1209,7 @@ type Scheduled struct {
 
 func (x *Scheduled) Reset() {
 	*x = Scheduled{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[8]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1156,7 +1221,7 @@ func (x *Scheduled) String() string {
 func (*Scheduled) ProtoMessage() {}
 
 func (x *Scheduled) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[8]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1169,7 +1234,7 @@ func (x *Scheduled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Scheduled.ProtoReflect.Descriptor instead.
 func (*Scheduled) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{8}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Scheduled) GetConcern() string {
@@ -1236,7 +1301,7 @@ type SchedulePayload struct {
 
 func (x *SchedulePayload) Reset() {
 	*x = SchedulePayload{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[9]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1248,7 +1313,7 @@ func (x *SchedulePayload) String() string {
 func (*SchedulePayload) ProtoMessage() {}
 
 func (x *SchedulePayload) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[9]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1261,7 +1326,7 @@ func (x *SchedulePayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulePayload.ProtoReflect.Descriptor instead.
 func (*SchedulePayload) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{9}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *SchedulePayload) GetName() string {
@@ -1304,7 +1369,7 @@ type CallChange struct {
 
 func (x *CallChange) Reset() {
 	*x = CallChange{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[10]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1316,7 +1381,7 @@ func (x *CallChange) String() string {
 func (*CallChange) ProtoMessage() {}
 
 func (x *CallChange) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[10]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1329,7 +1394,7 @@ func (x *CallChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallChange.ProtoReflect.Descriptor instead.
 func (*CallChange) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{10}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *CallChange) GetName() string {
@@ -1367,7 +1432,7 @@ type Idempotency struct {
 
 func (x *Idempotency) Reset() {
 	*x = Idempotency{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[11]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1379,7 +1444,7 @@ func (x *Idempotency) String() string {
 func (*Idempotency) ProtoMessage() {}
 
 func (x *Idempotency) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[11]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1392,7 +1457,7 @@ func (x *Idempotency) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Idempotency.ProtoReflect.Descriptor instead.
 func (*Idempotency) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{11}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Idempotency) GetKey() string {
@@ -1446,7 +1511,7 @@ type RedriveAttempt struct {
 
 func (x *RedriveAttempt) Reset() {
 	*x = RedriveAttempt{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[12]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1458,7 +1523,7 @@ func (x *RedriveAttempt) String() string {
 func (*RedriveAttempt) ProtoMessage() {}
 
 func (x *RedriveAttempt) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[12]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1471,7 +1536,7 @@ func (x *RedriveAttempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveAttempt.ProtoReflect.Descriptor instead.
 func (*RedriveAttempt) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{12}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *RedriveAttempt) GetNumber() uint32 {
@@ -1512,7 +1577,7 @@ type StepResult struct {
 
 func (x *StepResult) Reset() {
 	*x = StepResult{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[13]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1524,7 +1589,7 @@ func (x *StepResult) String() string {
 func (*StepResult) ProtoMessage() {}
 
 func (x *StepResult) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[13]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1537,7 +1602,7 @@ func (x *StepResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepResult.ProtoReflect.Descriptor instead.
 func (*StepResult) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{13}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *StepResult) GetValue() []byte {
@@ -1601,7 +1666,7 @@ type Participant struct {
 
 func (x *Participant) Reset() {
 	*x = Participant{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[14]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1613,7 +1678,7 @@ func (x *Participant) String() string {
 func (*Participant) ProtoMessage() {}
 
 func (x *Participant) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[14]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1626,7 +1691,7 @@ func (x *Participant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Participant.ProtoReflect.Descriptor instead.
 func (*Participant) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{14}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Participant) GetTopic() string {
@@ -1693,14 +1758,17 @@ type Visit struct {
 	Turns []*Participant `protobuf:"bytes,18,rep,name=turns,proto3" json:"turns,omitempty"`
 	// The transaction has waited for a lock or a turn under "routing: log". From then on it uses all partitions of a
 	// worker without messages, as with direct routing. It affects only speed.
-	InPlace       bool `protobuf:"varint,19,opt,name=in_place,json=inPlace,proto3" json:"in_place,omitempty"`
+	InPlace bool `protobuf:"varint,19,opt,name=in_place,json=inPlace,proto3" json:"in_place,omitempty"`
+	// The time that the unit sees, in Unix ms: that of the worker on which its attempt has made the first call. It is 0
+	// for a delayed or scheduled transaction, and for an external call.
+	TimeMs        int64 `protobuf:"varint,20,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Visit) Reset() {
 	*x = Visit{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[15]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1712,7 +1780,7 @@ func (x *Visit) String() string {
 func (*Visit) ProtoMessage() {}
 
 func (x *Visit) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[15]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1725,7 +1793,7 @@ func (x *Visit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Visit.ProtoReflect.Descriptor instead.
 func (*Visit) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{15}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Visit) GetTxn() *Transaction {
@@ -1854,6 +1922,13 @@ func (x *Visit) GetInPlace() bool {
 	return false
 }
 
+func (x *Visit) GetTimeMs() int64 {
+	if x != nil {
+		return x.TimeMs
+	}
+	return 0
+}
+
 // Saga is the progress of a saga.
 type Saga struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1886,7 +1961,7 @@ type Saga struct {
 
 func (x *Saga) Reset() {
 	*x = Saga{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[16]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1898,7 +1973,7 @@ func (x *Saga) String() string {
 func (*Saga) ProtoMessage() {}
 
 func (x *Saga) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[16]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1911,7 +1986,7 @@ func (x *Saga) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Saga.ProtoReflect.Descriptor instead.
 func (*Saga) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{16}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Saga) GetSteps() []*Step {
@@ -2002,7 +2077,7 @@ type SentMarker struct {
 
 func (x *SentMarker) Reset() {
 	*x = SentMarker{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[17]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2014,7 +2089,7 @@ func (x *SentMarker) String() string {
 func (*SentMarker) ProtoMessage() {}
 
 func (x *SentMarker) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[17]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2027,7 +2102,7 @@ func (x *SentMarker) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SentMarker.ProtoReflect.Descriptor instead.
 func (*SentMarker) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{17}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *SentMarker) GetTo() *Participant {
@@ -2057,7 +2132,7 @@ type Cancel struct {
 
 func (x *Cancel) Reset() {
 	*x = Cancel{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[18]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2069,7 +2144,7 @@ func (x *Cancel) String() string {
 func (*Cancel) ProtoMessage() {}
 
 func (x *Cancel) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[18]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2082,7 +2157,7 @@ func (x *Cancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cancel.ProtoReflect.Descriptor instead.
 func (*Cancel) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{18}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Cancel) GetTxnId() []byte {
@@ -2112,7 +2187,7 @@ type Retry struct {
 
 func (x *Retry) Reset() {
 	*x = Retry{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[19]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2124,7 +2199,7 @@ func (x *Retry) String() string {
 func (*Retry) ProtoMessage() {}
 
 func (x *Retry) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[19]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2137,7 +2212,7 @@ func (x *Retry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Retry.ProtoReflect.Descriptor instead.
 func (*Retry) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{19}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Retry) GetTxnId() []byte {
@@ -2168,7 +2243,7 @@ type Outcome struct {
 
 func (x *Outcome) Reset() {
 	*x = Outcome{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[20]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2180,7 +2255,7 @@ func (x *Outcome) String() string {
 func (*Outcome) ProtoMessage() {}
 
 func (x *Outcome) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[20]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2193,7 +2268,7 @@ func (x *Outcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcome.ProtoReflect.Descriptor instead.
 func (*Outcome) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{20}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Outcome) GetKey() string {
@@ -2233,7 +2308,7 @@ type Marker struct {
 
 func (x *Marker) Reset() {
 	*x = Marker{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[21]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2245,7 +2320,7 @@ func (x *Marker) String() string {
 func (*Marker) ProtoMessage() {}
 
 func (x *Marker) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[21]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2258,7 +2333,7 @@ func (x *Marker) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Marker.ProtoReflect.Descriptor instead.
 func (*Marker) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{21}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Marker) GetTxnId() []byte {
@@ -2317,7 +2392,7 @@ type ProcessRecord struct {
 
 func (x *ProcessRecord) Reset() {
 	*x = ProcessRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[22]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2329,7 +2404,7 @@ func (x *ProcessRecord) String() string {
 func (*ProcessRecord) ProtoMessage() {}
 
 func (x *ProcessRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[22]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2342,7 +2417,7 @@ func (x *ProcessRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProcessRecord.ProtoReflect.Descriptor instead.
 func (*ProcessRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{22}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ProcessRecord) GetKind() isProcessRecord_Kind {
@@ -2505,7 +2580,7 @@ type LocalVisit struct {
 
 func (x *LocalVisit) Reset() {
 	*x = LocalVisit{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[23]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2517,7 +2592,7 @@ func (x *LocalVisit) String() string {
 func (*LocalVisit) ProtoMessage() {}
 
 func (x *LocalVisit) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[23]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2530,7 +2605,7 @@ func (x *LocalVisit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocalVisit.ProtoReflect.Descriptor instead.
 func (*LocalVisit) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{23}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *LocalVisit) GetTxnId() []byte {
@@ -2565,7 +2640,7 @@ type End struct {
 
 func (x *End) Reset() {
 	*x = End{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[24]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2577,7 +2652,7 @@ func (x *End) String() string {
 func (*End) ProtoMessage() {}
 
 func (x *End) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[24]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2590,7 +2665,7 @@ func (x *End) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use End.ProtoReflect.Descriptor instead.
 func (*End) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{24}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *End) GetTxnId() []byte {
@@ -2617,7 +2692,7 @@ type PositionRequest struct {
 
 func (x *PositionRequest) Reset() {
 	*x = PositionRequest{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[25]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2629,7 +2704,7 @@ func (x *PositionRequest) String() string {
 func (*PositionRequest) ProtoMessage() {}
 
 func (x *PositionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[25]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2642,7 +2717,7 @@ func (x *PositionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PositionRequest.ProtoReflect.Descriptor instead.
 func (*PositionRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{25}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *PositionRequest) GetId() []byte {
@@ -2677,7 +2752,7 @@ type Barrier struct {
 
 func (x *Barrier) Reset() {
 	*x = Barrier{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[26]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2689,7 +2764,7 @@ func (x *Barrier) String() string {
 func (*Barrier) ProtoMessage() {}
 
 func (x *Barrier) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[26]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2702,7 +2777,7 @@ func (x *Barrier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Barrier.ProtoReflect.Descriptor instead.
 func (*Barrier) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{26}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Barrier) GetOffset() int64 {
@@ -2725,7 +2800,7 @@ type AggregatedRecord struct {
 
 func (x *AggregatedRecord) Reset() {
 	*x = AggregatedRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[27]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2737,7 +2812,7 @@ func (x *AggregatedRecord) String() string {
 func (*AggregatedRecord) ProtoMessage() {}
 
 func (x *AggregatedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[27]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2750,7 +2825,7 @@ func (x *AggregatedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AggregatedRecord.ProtoReflect.Descriptor instead.
 func (*AggregatedRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{27}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *AggregatedRecord) GetRecords() []*InnerRecord {
@@ -2776,7 +2851,7 @@ type InnerRecord struct {
 
 func (x *InnerRecord) Reset() {
 	*x = InnerRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[28]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2788,7 +2863,7 @@ func (x *InnerRecord) String() string {
 func (*InnerRecord) ProtoMessage() {}
 
 func (x *InnerRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[28]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2801,7 +2876,7 @@ func (x *InnerRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InnerRecord.ProtoReflect.Descriptor instead.
 func (*InnerRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{28}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *InnerRecord) GetKey() []byte {
@@ -2850,7 +2925,7 @@ type RecordHeader struct {
 
 func (x *RecordHeader) Reset() {
 	*x = RecordHeader{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[29]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2862,7 +2937,7 @@ func (x *RecordHeader) String() string {
 func (*RecordHeader) ProtoMessage() {}
 
 func (x *RecordHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[29]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2875,7 +2950,7 @@ func (x *RecordHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordHeader.ProtoReflect.Descriptor instead.
 func (*RecordHeader) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{29}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *RecordHeader) GetKey() string {
@@ -2917,7 +2992,7 @@ type Commit struct {
 
 func (x *Commit) Reset() {
 	*x = Commit{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[30]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2929,7 +3004,7 @@ func (x *Commit) String() string {
 func (*Commit) ProtoMessage() {}
 
 func (x *Commit) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[30]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2942,7 +3017,7 @@ func (x *Commit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Commit.ProtoReflect.Descriptor instead.
 func (*Commit) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{30}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Commit) GetPartitions() []*CommittedPartition {
@@ -3009,7 +3084,7 @@ type CommittedPartition struct {
 
 func (x *CommittedPartition) Reset() {
 	*x = CommittedPartition{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3021,7 +3096,7 @@ func (x *CommittedPartition) String() string {
 func (*CommittedPartition) ProtoMessage() {}
 
 func (x *CommittedPartition) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3034,7 +3109,7 @@ func (x *CommittedPartition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommittedPartition.ProtoReflect.Descriptor instead.
 func (*CommittedPartition) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{31}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *CommittedPartition) GetTopic() uint32 {
@@ -3086,7 +3161,7 @@ type CommittedRecord struct {
 
 func (x *CommittedRecord) Reset() {
 	*x = CommittedRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[32]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3098,7 +3173,7 @@ func (x *CommittedRecord) String() string {
 func (*CommittedRecord) ProtoMessage() {}
 
 func (x *CommittedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[32]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3111,7 +3186,7 @@ func (x *CommittedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommittedRecord.ProtoReflect.Descriptor instead.
 func (*CommittedRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{32}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *CommittedRecord) GetTopic() uint32 {
@@ -3176,7 +3251,7 @@ type Snapshot struct {
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3188,7 +3263,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3201,7 +3276,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{33}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Snapshot) GetRecords() uint32 {
@@ -3227,7 +3302,7 @@ type Received struct {
 
 func (x *Received) Reset() {
 	*x = Received{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3239,7 +3314,7 @@ func (x *Received) String() string {
 func (*Received) ProtoMessage() {}
 
 func (x *Received) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3252,7 +3327,7 @@ func (x *Received) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Received.ProtoReflect.Descriptor instead.
 func (*Received) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{34}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Received) GetWriter() uint64 {
@@ -3335,7 +3410,7 @@ type MessageStream struct {
 
 func (x *MessageStream) Reset() {
 	*x = MessageStream{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3347,7 +3422,7 @@ func (x *MessageStream) String() string {
 func (*MessageStream) ProtoMessage() {}
 
 func (x *MessageStream) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3360,7 +3435,7 @@ func (x *MessageStream) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MessageStream.ProtoReflect.Descriptor instead.
 func (*MessageStream) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{35}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *MessageStream) GetLast() uint64 {
@@ -3391,7 +3466,7 @@ type RequestSet struct {
 
 func (x *RequestSet) Reset() {
 	*x = RequestSet{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3403,7 +3478,7 @@ func (x *RequestSet) String() string {
 func (*RequestSet) ProtoMessage() {}
 
 func (x *RequestSet) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3416,7 +3491,7 @@ func (x *RequestSet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestSet.ProtoReflect.Descriptor instead.
 func (*RequestSet) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{36}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RequestSet) GetRanges() []uint64 {
@@ -3449,7 +3524,7 @@ type Instance struct {
 
 func (x *Instance) Reset() {
 	*x = Instance{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3461,7 +3536,7 @@ func (x *Instance) String() string {
 func (*Instance) ProtoMessage() {}
 
 func (x *Instance) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3474,7 +3549,7 @@ func (x *Instance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Instance.ProtoReflect.Descriptor instead.
 func (*Instance) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{37}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Instance) GetValue() []byte {
@@ -3527,7 +3602,7 @@ type Lock struct {
 
 func (x *Lock) Reset() {
 	*x = Lock{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3539,7 +3614,7 @@ func (x *Lock) String() string {
 func (*Lock) ProtoMessage() {}
 
 func (x *Lock) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3552,7 +3627,7 @@ func (x *Lock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lock.ProtoReflect.Descriptor instead.
 func (*Lock) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{38}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Lock) GetTxnId() []byte {
@@ -3659,7 +3734,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3671,7 +3746,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3684,7 +3759,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{39}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Event) GetType() string {
@@ -3739,7 +3814,7 @@ type SuspendedVisit struct {
 
 func (x *SuspendedVisit) Reset() {
 	*x = SuspendedVisit{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3751,7 +3826,7 @@ func (x *SuspendedVisit) String() string {
 func (*SuspendedVisit) ProtoMessage() {}
 
 func (x *SuspendedVisit) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3764,7 +3839,7 @@ func (x *SuspendedVisit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuspendedVisit.ProtoReflect.Descriptor instead.
 func (*SuspendedVisit) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{40}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *SuspendedVisit) GetSequence() uint64 {
@@ -3845,7 +3920,7 @@ type CallState struct {
 
 func (x *CallState) Reset() {
 	*x = CallState{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3857,7 +3932,7 @@ func (x *CallState) String() string {
 func (*CallState) ProtoMessage() {}
 
 func (x *CallState) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3870,7 +3945,7 @@ func (x *CallState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallState.ProtoReflect.Descriptor instead.
 func (*CallState) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{41}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *CallState) GetSinceMs() int64 {
@@ -3921,7 +3996,7 @@ type IdempotencyRecord struct {
 
 func (x *IdempotencyRecord) Reset() {
 	*x = IdempotencyRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3933,7 +4008,7 @@ func (x *IdempotencyRecord) String() string {
 func (*IdempotencyRecord) ProtoMessage() {}
 
 func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3946,7 +4021,7 @@ func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotencyRecord.ProtoReflect.Descriptor instead.
 func (*IdempotencyRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{42}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *IdempotencyRecord) GetKey() string {
@@ -4034,7 +4109,7 @@ type OutcomeBlock struct {
 
 func (x *OutcomeBlock) Reset() {
 	*x = OutcomeBlock{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4046,7 +4121,7 @@ func (x *OutcomeBlock) String() string {
 func (*OutcomeBlock) ProtoMessage() {}
 
 func (x *OutcomeBlock) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4059,7 +4134,7 @@ func (x *OutcomeBlock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutcomeBlock.ProtoReflect.Descriptor instead.
 func (*OutcomeBlock) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{43}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *OutcomeBlock) GetDigests() []byte {
@@ -4123,7 +4198,7 @@ type IdempotencyBounds struct {
 
 func (x *IdempotencyBounds) Reset() {
 	*x = IdempotencyBounds{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4135,7 +4210,7 @@ func (x *IdempotencyBounds) String() string {
 func (*IdempotencyBounds) ProtoMessage() {}
 
 func (x *IdempotencyBounds) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4148,7 +4223,7 @@ func (x *IdempotencyBounds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotencyBounds.ProtoReflect.Descriptor instead.
 func (*IdempotencyBounds) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{44}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *IdempotencyBounds) GetHorizonMs() int64 {
@@ -4190,7 +4265,7 @@ type WaitingRetry struct {
 
 func (x *WaitingRetry) Reset() {
 	*x = WaitingRetry{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4202,7 +4277,7 @@ func (x *WaitingRetry) String() string {
 func (*WaitingRetry) ProtoMessage() {}
 
 func (x *WaitingRetry) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4215,7 +4290,7 @@ func (x *WaitingRetry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitingRetry.ProtoReflect.Descriptor instead.
 func (*WaitingRetry) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{45}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *WaitingRetry) GetTxnId() []byte {
@@ -4254,7 +4329,7 @@ type StateRecord struct {
 
 func (x *StateRecord) Reset() {
 	*x = StateRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4266,7 +4341,7 @@ func (x *StateRecord) String() string {
 func (*StateRecord) ProtoMessage() {}
 
 func (x *StateRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4279,7 +4354,7 @@ func (x *StateRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StateRecord.ProtoReflect.Descriptor instead.
 func (*StateRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{46}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *StateRecord) GetKind() isStateRecord_Kind {
@@ -4459,7 +4534,7 @@ type CallCursor struct {
 
 func (x *CallCursor) Reset() {
 	*x = CallCursor{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4471,7 +4546,7 @@ func (x *CallCursor) String() string {
 func (*CallCursor) ProtoMessage() {}
 
 func (x *CallCursor) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4484,7 +4559,7 @@ func (x *CallCursor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallCursor.ProtoReflect.Descriptor instead.
 func (*CallCursor) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{47}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *CallCursor) GetDueMs() int64 {
@@ -4544,7 +4619,7 @@ type Checkpoint struct {
 
 func (x *Checkpoint) Reset() {
 	*x = Checkpoint{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4556,7 +4631,7 @@ func (x *Checkpoint) String() string {
 func (*Checkpoint) ProtoMessage() {}
 
 func (x *Checkpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4569,7 +4644,7 @@ func (x *Checkpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Checkpoint.ProtoReflect.Descriptor instead.
 func (*Checkpoint) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{48}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Checkpoint) GetEpoch() uint64 {
@@ -4672,7 +4747,7 @@ type PoisonCandidate struct {
 
 func (x *PoisonCandidate) Reset() {
 	*x = PoisonCandidate{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4684,7 +4759,7 @@ func (x *PoisonCandidate) String() string {
 func (*PoisonCandidate) ProtoMessage() {}
 
 func (x *PoisonCandidate) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4697,7 +4772,7 @@ func (x *PoisonCandidate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoisonCandidate.ProtoReflect.Descriptor instead.
 func (*PoisonCandidate) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{49}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *PoisonCandidate) GetTxnId() []byte {
@@ -4744,7 +4819,7 @@ type Deferred struct {
 
 func (x *Deferred) Reset() {
 	*x = Deferred{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4756,7 +4831,7 @@ func (x *Deferred) String() string {
 func (*Deferred) ProtoMessage() {}
 
 func (x *Deferred) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4769,7 +4844,7 @@ func (x *Deferred) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deferred.ProtoReflect.Descriptor instead.
 func (*Deferred) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{50}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Deferred) GetSequence() uint64 {
@@ -4870,7 +4945,7 @@ type Response struct {
 
 func (x *Response) Reset() {
 	*x = Response{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4882,7 +4957,7 @@ func (x *Response) String() string {
 func (*Response) ProtoMessage() {}
 
 func (x *Response) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4895,7 +4970,7 @@ func (x *Response) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Response.ProtoReflect.Descriptor instead.
 func (*Response) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{51}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Response) GetTxnId() []byte {
@@ -5093,7 +5168,7 @@ type Throttle struct {
 
 func (x *Throttle) Reset() {
 	*x = Throttle{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5105,7 +5180,7 @@ func (x *Throttle) String() string {
 func (*Throttle) ProtoMessage() {}
 
 func (x *Throttle) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5118,7 +5193,7 @@ func (x *Throttle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Throttle.ProtoReflect.Descriptor instead.
 func (*Throttle) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{52}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Throttle) GetCallerName() string {
@@ -5156,7 +5231,7 @@ type CachedInstance struct {
 
 func (x *CachedInstance) Reset() {
 	*x = CachedInstance{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[53]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5168,7 +5243,7 @@ func (x *CachedInstance) String() string {
 func (*CachedInstance) ProtoMessage() {}
 
 func (x *CachedInstance) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[53]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5181,7 +5256,7 @@ func (x *CachedInstance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CachedInstance.ProtoReflect.Descriptor instead.
 func (*CachedInstance) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{53}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *CachedInstance) GetValue() []byte {
@@ -5241,7 +5316,7 @@ type DeadLetter struct {
 
 func (x *DeadLetter) Reset() {
 	*x = DeadLetter{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5253,7 +5328,7 @@ func (x *DeadLetter) String() string {
 func (*DeadLetter) ProtoMessage() {}
 
 func (x *DeadLetter) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5266,7 +5341,7 @@ func (x *DeadLetter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadLetter.ProtoReflect.Descriptor instead.
 func (*DeadLetter) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{54}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *DeadLetter) GetTopic() string {
@@ -5401,7 +5476,7 @@ type Redrive struct {
 
 func (x *Redrive) Reset() {
 	*x = Redrive{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[55]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5413,7 +5488,7 @@ func (x *Redrive) String() string {
 func (*Redrive) ProtoMessage() {}
 
 func (x *Redrive) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[55]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5426,7 +5501,7 @@ func (x *Redrive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Redrive.ProtoReflect.Descriptor instead.
 func (*Redrive) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{55}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Redrive) GetOffset() int64 {
@@ -5484,7 +5559,7 @@ type UpdatePayload struct {
 
 func (x *UpdatePayload) Reset() {
 	*x = UpdatePayload{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[56]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5496,7 +5571,7 @@ func (x *UpdatePayload) String() string {
 func (*UpdatePayload) ProtoMessage() {}
 
 func (x *UpdatePayload) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[56]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5509,7 +5584,7 @@ func (x *UpdatePayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdatePayload.ProtoReflect.Descriptor instead.
 func (*UpdatePayload) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{56}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *UpdatePayload) GetValue() []byte {
@@ -5541,7 +5616,7 @@ type RepairPayload struct {
 
 func (x *RepairPayload) Reset() {
 	*x = RepairPayload{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[57]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5553,7 +5628,7 @@ func (x *RepairPayload) String() string {
 func (*RepairPayload) ProtoMessage() {}
 
 func (x *RepairPayload) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[57]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5566,7 +5641,7 @@ func (x *RepairPayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairPayload.ProtoReflect.Descriptor instead.
 func (*RepairPayload) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{57}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *RepairPayload) GetAfter() *Instance {
@@ -5592,7 +5667,7 @@ type Empty struct {
 
 func (x *Empty) Reset() {
 	*x = Empty{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[58]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5604,7 +5679,7 @@ func (x *Empty) String() string {
 func (*Empty) ProtoMessage() {}
 
 func (x *Empty) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[58]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5617,7 +5692,7 @@ func (x *Empty) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Empty.ProtoReflect.Descriptor instead.
 func (*Empty) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{58}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{59}
 }
 
 var File_rkcy_v1_txn_proto protoreflect.FileDescriptor
@@ -5670,7 +5745,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\aReplyTo\x12\x1c\n" +
 	"\tpartition\x18\x01 \x01(\x05R\tpartition\x12\x12\n" +
 	"\x04edge\x18\x02 \x01(\x06R\x04edge\x12\x12\n" +
-	"\x04busy\x18\x03 \x01(\bR\x04busy\"\xb1\x06\n" +
+	"\x04busy\x18\x03 \x01(\bR\x04busy\"\xe3\x06\n" +
 	"\vTransaction\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12$\n" +
 	"\x0esubmit_time_ms\x18\x02 \x01(\x03R\fsubmitTimeMs\x12\x1f\n" +
@@ -5695,11 +5770,16 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\rcaller_tenant\x18\x14 \x01(\tR\fcallerTenant\x12\x19\n" +
 	"\bend_user\x18\x15 \x01(\bR\aendUser\x120\n" +
 	"\tscheduled\x18\x16 \x01(\v2\x12.rkcy.v1.ScheduledR\tscheduled\x12\x16\n" +
-	"\x06schema\x18\x17 \x01(\aR\x06schema\x12\x16\n" +
+	"\x06schema\x18\x17 \x01(\aR\x06schema\x120\n" +
+	"\n" +
+	"kept_roles\x18\x1e \x03(\v2\x11.rkcy.v1.KeptRoleR\tkeptRoles\x12\x16\n" +
 	"\x06secret\x18d \x01(\fR\x06secret\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc3\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"0\n" +
+	"\bKeptRole\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x12\n" +
+	"\x04role\x18\x02 \x01(\tR\x04role\"\xc3\x01\n" +
 	"\tScheduled\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x12\n" +
@@ -5739,7 +5819,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"ownVersion\"A\n" +
 	"\vParticipant\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
-	"\tpartition\x18\x02 \x01(\x05R\tpartition\"\x89\x05\n" +
+	"\tpartition\x18\x02 \x01(\x05R\tpartition\"\xa2\x05\n" +
 	"\x05Visit\x12&\n" +
 	"\x03txn\x18\x01 \x01(\v2\x14.rkcy.v1.TransactionR\x03txn\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x14\n" +
@@ -5762,7 +5842,8 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x05hints\x18\x10 \x03(\v2\r.rkcy.v1.StepR\x05hints\x12\x1b\n" +
 	"\thot_hints\x18\x11 \x01(\rR\bhotHints\x12*\n" +
 	"\x05turns\x18\x12 \x03(\v2\x14.rkcy.v1.ParticipantR\x05turns\x12\x19\n" +
-	"\bin_place\x18\x13 \x01(\bR\ainPlace\"\xd7\x02\n" +
+	"\bin_place\x18\x13 \x01(\bR\ainPlace\x12\x17\n" +
+	"\atime_ms\x18\x14 \x01(\x03R\x06timeMs\"\xd7\x02\n" +
 	"\x04Saga\x12#\n" +
 	"\x05steps\x18\x01 \x03(\v2\r.rkcy.v1.StepR\x05steps\x12\x1a\n" +
 	"\bposition\x18\x02 \x01(\rR\bposition\x12\x18\n" +
@@ -6105,7 +6186,7 @@ func file_rkcy_v1_txn_proto_rawDescGZIP() []byte {
 }
 
 var file_rkcy_v1_txn_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_rkcy_v1_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 61)
+var file_rkcy_v1_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 62)
 var file_rkcy_v1_txn_proto_goTypes = []any{
 	(Code)(0),                  // 0: rkcy.v1.Code
 	(Mode)(0),                  // 1: rkcy.v1.Mode
@@ -6120,159 +6201,161 @@ var file_rkcy_v1_txn_proto_goTypes = []any{
 	(*Precondition)(nil),       // 10: rkcy.v1.Precondition
 	(*ReplyTo)(nil),            // 11: rkcy.v1.ReplyTo
 	(*Transaction)(nil),        // 12: rkcy.v1.Transaction
-	(*Scheduled)(nil),          // 13: rkcy.v1.Scheduled
-	(*SchedulePayload)(nil),    // 14: rkcy.v1.SchedulePayload
-	(*CallChange)(nil),         // 15: rkcy.v1.CallChange
-	(*Idempotency)(nil),        // 16: rkcy.v1.Idempotency
-	(*RedriveAttempt)(nil),     // 17: rkcy.v1.RedriveAttempt
-	(*StepResult)(nil),         // 18: rkcy.v1.StepResult
-	(*Participant)(nil),        // 19: rkcy.v1.Participant
-	(*Visit)(nil),              // 20: rkcy.v1.Visit
-	(*Saga)(nil),               // 21: rkcy.v1.Saga
-	(*SentMarker)(nil),         // 22: rkcy.v1.SentMarker
-	(*Cancel)(nil),             // 23: rkcy.v1.Cancel
-	(*Retry)(nil),              // 24: rkcy.v1.Retry
-	(*Outcome)(nil),            // 25: rkcy.v1.Outcome
-	(*Marker)(nil),             // 26: rkcy.v1.Marker
-	(*ProcessRecord)(nil),      // 27: rkcy.v1.ProcessRecord
-	(*LocalVisit)(nil),         // 28: rkcy.v1.LocalVisit
-	(*End)(nil),                // 29: rkcy.v1.End
-	(*PositionRequest)(nil),    // 30: rkcy.v1.PositionRequest
-	(*Barrier)(nil),            // 31: rkcy.v1.Barrier
-	(*AggregatedRecord)(nil),   // 32: rkcy.v1.AggregatedRecord
-	(*InnerRecord)(nil),        // 33: rkcy.v1.InnerRecord
-	(*RecordHeader)(nil),       // 34: rkcy.v1.RecordHeader
-	(*Commit)(nil),             // 35: rkcy.v1.Commit
-	(*CommittedPartition)(nil), // 36: rkcy.v1.CommittedPartition
-	(*CommittedRecord)(nil),    // 37: rkcy.v1.CommittedRecord
-	(*Snapshot)(nil),           // 38: rkcy.v1.Snapshot
-	(*Received)(nil),           // 39: rkcy.v1.Received
-	(*MessageStream)(nil),      // 40: rkcy.v1.MessageStream
-	(*RequestSet)(nil),         // 41: rkcy.v1.RequestSet
-	(*Instance)(nil),           // 42: rkcy.v1.Instance
-	(*Lock)(nil),               // 43: rkcy.v1.Lock
-	(*Event)(nil),              // 44: rkcy.v1.Event
-	(*SuspendedVisit)(nil),     // 45: rkcy.v1.SuspendedVisit
-	(*CallState)(nil),          // 46: rkcy.v1.CallState
-	(*IdempotencyRecord)(nil),  // 47: rkcy.v1.IdempotencyRecord
-	(*OutcomeBlock)(nil),       // 48: rkcy.v1.OutcomeBlock
-	(*IdempotencyBounds)(nil),  // 49: rkcy.v1.IdempotencyBounds
-	(*WaitingRetry)(nil),       // 50: rkcy.v1.WaitingRetry
-	(*StateRecord)(nil),        // 51: rkcy.v1.StateRecord
-	(*CallCursor)(nil),         // 52: rkcy.v1.CallCursor
-	(*Checkpoint)(nil),         // 53: rkcy.v1.Checkpoint
-	(*PoisonCandidate)(nil),    // 54: rkcy.v1.PoisonCandidate
-	(*Deferred)(nil),           // 55: rkcy.v1.Deferred
-	(*Response)(nil),           // 56: rkcy.v1.Response
-	(*Throttle)(nil),           // 57: rkcy.v1.Throttle
-	(*CachedInstance)(nil),     // 58: rkcy.v1.CachedInstance
-	(*DeadLetter)(nil),         // 59: rkcy.v1.DeadLetter
-	(*Redrive)(nil),            // 60: rkcy.v1.Redrive
-	(*UpdatePayload)(nil),      // 61: rkcy.v1.UpdatePayload
-	(*RepairPayload)(nil),      // 62: rkcy.v1.RepairPayload
-	(*Empty)(nil),              // 63: rkcy.v1.Empty
-	nil,                        // 64: rkcy.v1.Error.DetailsEntry
-	nil,                        // 65: rkcy.v1.Transaction.HeadersEntry
+	(*KeptRole)(nil),           // 13: rkcy.v1.KeptRole
+	(*Scheduled)(nil),          // 14: rkcy.v1.Scheduled
+	(*SchedulePayload)(nil),    // 15: rkcy.v1.SchedulePayload
+	(*CallChange)(nil),         // 16: rkcy.v1.CallChange
+	(*Idempotency)(nil),        // 17: rkcy.v1.Idempotency
+	(*RedriveAttempt)(nil),     // 18: rkcy.v1.RedriveAttempt
+	(*StepResult)(nil),         // 19: rkcy.v1.StepResult
+	(*Participant)(nil),        // 20: rkcy.v1.Participant
+	(*Visit)(nil),              // 21: rkcy.v1.Visit
+	(*Saga)(nil),               // 22: rkcy.v1.Saga
+	(*SentMarker)(nil),         // 23: rkcy.v1.SentMarker
+	(*Cancel)(nil),             // 24: rkcy.v1.Cancel
+	(*Retry)(nil),              // 25: rkcy.v1.Retry
+	(*Outcome)(nil),            // 26: rkcy.v1.Outcome
+	(*Marker)(nil),             // 27: rkcy.v1.Marker
+	(*ProcessRecord)(nil),      // 28: rkcy.v1.ProcessRecord
+	(*LocalVisit)(nil),         // 29: rkcy.v1.LocalVisit
+	(*End)(nil),                // 30: rkcy.v1.End
+	(*PositionRequest)(nil),    // 31: rkcy.v1.PositionRequest
+	(*Barrier)(nil),            // 32: rkcy.v1.Barrier
+	(*AggregatedRecord)(nil),   // 33: rkcy.v1.AggregatedRecord
+	(*InnerRecord)(nil),        // 34: rkcy.v1.InnerRecord
+	(*RecordHeader)(nil),       // 35: rkcy.v1.RecordHeader
+	(*Commit)(nil),             // 36: rkcy.v1.Commit
+	(*CommittedPartition)(nil), // 37: rkcy.v1.CommittedPartition
+	(*CommittedRecord)(nil),    // 38: rkcy.v1.CommittedRecord
+	(*Snapshot)(nil),           // 39: rkcy.v1.Snapshot
+	(*Received)(nil),           // 40: rkcy.v1.Received
+	(*MessageStream)(nil),      // 41: rkcy.v1.MessageStream
+	(*RequestSet)(nil),         // 42: rkcy.v1.RequestSet
+	(*Instance)(nil),           // 43: rkcy.v1.Instance
+	(*Lock)(nil),               // 44: rkcy.v1.Lock
+	(*Event)(nil),              // 45: rkcy.v1.Event
+	(*SuspendedVisit)(nil),     // 46: rkcy.v1.SuspendedVisit
+	(*CallState)(nil),          // 47: rkcy.v1.CallState
+	(*IdempotencyRecord)(nil),  // 48: rkcy.v1.IdempotencyRecord
+	(*OutcomeBlock)(nil),       // 49: rkcy.v1.OutcomeBlock
+	(*IdempotencyBounds)(nil),  // 50: rkcy.v1.IdempotencyBounds
+	(*WaitingRetry)(nil),       // 51: rkcy.v1.WaitingRetry
+	(*StateRecord)(nil),        // 52: rkcy.v1.StateRecord
+	(*CallCursor)(nil),         // 53: rkcy.v1.CallCursor
+	(*Checkpoint)(nil),         // 54: rkcy.v1.Checkpoint
+	(*PoisonCandidate)(nil),    // 55: rkcy.v1.PoisonCandidate
+	(*Deferred)(nil),           // 56: rkcy.v1.Deferred
+	(*Response)(nil),           // 57: rkcy.v1.Response
+	(*Throttle)(nil),           // 58: rkcy.v1.Throttle
+	(*CachedInstance)(nil),     // 59: rkcy.v1.CachedInstance
+	(*DeadLetter)(nil),         // 60: rkcy.v1.DeadLetter
+	(*Redrive)(nil),            // 61: rkcy.v1.Redrive
+	(*UpdatePayload)(nil),      // 62: rkcy.v1.UpdatePayload
+	(*RepairPayload)(nil),      // 63: rkcy.v1.RepairPayload
+	(*Empty)(nil),              // 64: rkcy.v1.Empty
+	nil,                        // 65: rkcy.v1.Error.DetailsEntry
+	nil,                        // 66: rkcy.v1.Transaction.HeadersEntry
 }
 var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	0,  // 0: rkcy.v1.Error.code:type_name -> rkcy.v1.Code
-	64, // 1: rkcy.v1.Error.details:type_name -> rkcy.v1.Error.DetailsEntry
+	65, // 1: rkcy.v1.Error.details:type_name -> rkcy.v1.Error.DetailsEntry
 	2,  // 2: rkcy.v1.Step.access:type_name -> rkcy.v1.Access
-	18, // 3: rkcy.v1.Step.result:type_name -> rkcy.v1.StepResult
+	19, // 3: rkcy.v1.Step.result:type_name -> rkcy.v1.StepResult
 	10, // 4: rkcy.v1.Step.precondition:type_name -> rkcy.v1.Precondition
 	7,  // 5: rkcy.v1.Step.wait:type_name -> rkcy.v1.Wait
 	6,  // 6: rkcy.v1.Step.calls:type_name -> rkcy.v1.Step
 	6,  // 7: rkcy.v1.StepList.steps:type_name -> rkcy.v1.Step
-	18, // 8: rkcy.v1.ResultList.results:type_name -> rkcy.v1.StepResult
+	19, // 8: rkcy.v1.ResultList.results:type_name -> rkcy.v1.StepResult
 	1,  // 9: rkcy.v1.Transaction.mode:type_name -> rkcy.v1.Mode
 	11, // 10: rkcy.v1.Transaction.reply_to:type_name -> rkcy.v1.ReplyTo
 	6,  // 11: rkcy.v1.Transaction.call:type_name -> rkcy.v1.Step
-	65, // 12: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
-	16, // 13: rkcy.v1.Transaction.idempotency:type_name -> rkcy.v1.Idempotency
-	13, // 14: rkcy.v1.Transaction.scheduled:type_name -> rkcy.v1.Scheduled
-	5,  // 15: rkcy.v1.Scheduled.failure:type_name -> rkcy.v1.Error
-	6,  // 16: rkcy.v1.SchedulePayload.call:type_name -> rkcy.v1.Step
-	19, // 17: rkcy.v1.Idempotency.coordinator:type_name -> rkcy.v1.Participant
-	17, // 18: rkcy.v1.Idempotency.redrive:type_name -> rkcy.v1.RedriveAttempt
-	5,  // 19: rkcy.v1.StepResult.error:type_name -> rkcy.v1.Error
-	12, // 20: rkcy.v1.Visit.txn:type_name -> rkcy.v1.Transaction
-	6,  // 21: rkcy.v1.Visit.steps:type_name -> rkcy.v1.Step
-	19, // 22: rkcy.v1.Visit.participants:type_name -> rkcy.v1.Participant
-	21, // 23: rkcy.v1.Visit.saga:type_name -> rkcy.v1.Saga
-	6,  // 24: rkcy.v1.Visit.target:type_name -> rkcy.v1.Step
-	6,  // 25: rkcy.v1.Visit.constraints:type_name -> rkcy.v1.Step
-	6,  // 26: rkcy.v1.Visit.upgrades:type_name -> rkcy.v1.Step
-	6,  // 27: rkcy.v1.Visit.hints:type_name -> rkcy.v1.Step
-	19, // 28: rkcy.v1.Visit.turns:type_name -> rkcy.v1.Participant
-	6,  // 29: rkcy.v1.Saga.steps:type_name -> rkcy.v1.Step
-	5,  // 30: rkcy.v1.Saga.undo:type_name -> rkcy.v1.Error
-	22, // 31: rkcy.v1.Saga.commits:type_name -> rkcy.v1.SentMarker
-	0,  // 32: rkcy.v1.Saga.halted:type_name -> rkcy.v1.Code
-	19, // 33: rkcy.v1.SentMarker.to:type_name -> rkcy.v1.Participant
-	26, // 34: rkcy.v1.SentMarker.marker:type_name -> rkcy.v1.Marker
-	56, // 35: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
-	22, // 36: rkcy.v1.Outcome.markers:type_name -> rkcy.v1.SentMarker
-	20, // 37: rkcy.v1.ProcessRecord.visit:type_name -> rkcy.v1.Visit
-	26, // 38: rkcy.v1.ProcessRecord.marker:type_name -> rkcy.v1.Marker
-	25, // 39: rkcy.v1.ProcessRecord.outcome:type_name -> rkcy.v1.Outcome
-	23, // 40: rkcy.v1.ProcessRecord.cancel:type_name -> rkcy.v1.Cancel
-	24, // 41: rkcy.v1.ProcessRecord.retry:type_name -> rkcy.v1.Retry
-	30, // 42: rkcy.v1.ProcessRecord.position_request:type_name -> rkcy.v1.PositionRequest
-	31, // 43: rkcy.v1.ProcessRecord.barrier:type_name -> rkcy.v1.Barrier
-	29, // 44: rkcy.v1.ProcessRecord.end:type_name -> rkcy.v1.End
-	28, // 45: rkcy.v1.ProcessRecord.local_visit:type_name -> rkcy.v1.LocalVisit
-	11, // 46: rkcy.v1.PositionRequest.reply_to:type_name -> rkcy.v1.ReplyTo
-	33, // 47: rkcy.v1.AggregatedRecord.records:type_name -> rkcy.v1.InnerRecord
-	34, // 48: rkcy.v1.InnerRecord.headers:type_name -> rkcy.v1.RecordHeader
-	36, // 49: rkcy.v1.Commit.partitions:type_name -> rkcy.v1.CommittedPartition
-	37, // 50: rkcy.v1.Commit.state:type_name -> rkcy.v1.CommittedRecord
-	37, // 51: rkcy.v1.Commit.changes:type_name -> rkcy.v1.CommittedRecord
-	37, // 52: rkcy.v1.Commit.messages:type_name -> rkcy.v1.CommittedRecord
-	37, // 53: rkcy.v1.Commit.responses:type_name -> rkcy.v1.CommittedRecord
-	34, // 54: rkcy.v1.CommittedRecord.headers:type_name -> rkcy.v1.RecordHeader
-	40, // 55: rkcy.v1.Received.stream:type_name -> rkcy.v1.MessageStream
-	41, // 56: rkcy.v1.Received.requests:type_name -> rkcy.v1.RequestSet
-	2,  // 57: rkcy.v1.Lock.access:type_name -> rkcy.v1.Access
-	42, // 58: rkcy.v1.Lock.intent:type_name -> rkcy.v1.Instance
-	44, // 59: rkcy.v1.Lock.events:type_name -> rkcy.v1.Event
-	3,  // 60: rkcy.v1.Lock.origin:type_name -> rkcy.v1.Origin
-	15, // 61: rkcy.v1.Lock.calls:type_name -> rkcy.v1.CallChange
-	20, // 62: rkcy.v1.SuspendedVisit.visit:type_name -> rkcy.v1.Visit
-	2,  // 63: rkcy.v1.SuspendedVisit.access:type_name -> rkcy.v1.Access
-	46, // 64: rkcy.v1.SuspendedVisit.call:type_name -> rkcy.v1.CallState
-	56, // 65: rkcy.v1.SuspendedVisit.outcome:type_name -> rkcy.v1.Response
-	56, // 66: rkcy.v1.IdempotencyRecord.outcome:type_name -> rkcy.v1.Response
-	50, // 67: rkcy.v1.IdempotencyRecord.waiters:type_name -> rkcy.v1.WaitingRetry
-	49, // 68: rkcy.v1.OutcomeBlock.bounds:type_name -> rkcy.v1.IdempotencyBounds
-	11, // 69: rkcy.v1.WaitingRetry.reply_to:type_name -> rkcy.v1.ReplyTo
-	43, // 70: rkcy.v1.StateRecord.lock:type_name -> rkcy.v1.Lock
-	45, // 71: rkcy.v1.StateRecord.suspended_visit:type_name -> rkcy.v1.SuspendedVisit
-	47, // 72: rkcy.v1.StateRecord.idempotency_record:type_name -> rkcy.v1.IdempotencyRecord
-	23, // 73: rkcy.v1.StateRecord.cancel:type_name -> rkcy.v1.Cancel
-	39, // 74: rkcy.v1.StateRecord.received:type_name -> rkcy.v1.Received
-	38, // 75: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
-	55, // 76: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
-	53, // 77: rkcy.v1.StateRecord.checkpoint:type_name -> rkcy.v1.Checkpoint
-	49, // 78: rkcy.v1.StateRecord.idempotency_bounds:type_name -> rkcy.v1.IdempotencyBounds
-	52, // 79: rkcy.v1.StateRecord.call_cursor:type_name -> rkcy.v1.CallCursor
-	54, // 80: rkcy.v1.Checkpoint.poison_candidates:type_name -> rkcy.v1.PoisonCandidate
-	5,  // 81: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
-	19, // 82: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
-	58, // 83: rkcy.v1.Response.cached:type_name -> rkcy.v1.CachedInstance
-	26, // 84: rkcy.v1.Response.commits:type_name -> rkcy.v1.Marker
-	57, // 85: rkcy.v1.Response.throttle:type_name -> rkcy.v1.Throttle
-	4,  // 86: rkcy.v1.DeadLetter.disposition:type_name -> rkcy.v1.Disposition
-	12, // 87: rkcy.v1.DeadLetter.txn:type_name -> rkcy.v1.Transaction
-	60, // 88: rkcy.v1.DeadLetter.redrive:type_name -> rkcy.v1.Redrive
-	6,  // 89: rkcy.v1.DeadLetter.calls:type_name -> rkcy.v1.Step
-	17, // 90: rkcy.v1.DeadLetter.attempt:type_name -> rkcy.v1.RedriveAttempt
-	42, // 91: rkcy.v1.RepairPayload.after:type_name -> rkcy.v1.Instance
-	42, // 92: rkcy.v1.RepairPayload.before:type_name -> rkcy.v1.Instance
-	93, // [93:93] is the sub-list for method output_type
-	93, // [93:93] is the sub-list for method input_type
-	93, // [93:93] is the sub-list for extension type_name
-	93, // [93:93] is the sub-list for extension extendee
-	0,  // [0:93] is the sub-list for field type_name
+	66, // 12: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
+	17, // 13: rkcy.v1.Transaction.idempotency:type_name -> rkcy.v1.Idempotency
+	14, // 14: rkcy.v1.Transaction.scheduled:type_name -> rkcy.v1.Scheduled
+	13, // 15: rkcy.v1.Transaction.kept_roles:type_name -> rkcy.v1.KeptRole
+	5,  // 16: rkcy.v1.Scheduled.failure:type_name -> rkcy.v1.Error
+	6,  // 17: rkcy.v1.SchedulePayload.call:type_name -> rkcy.v1.Step
+	20, // 18: rkcy.v1.Idempotency.coordinator:type_name -> rkcy.v1.Participant
+	18, // 19: rkcy.v1.Idempotency.redrive:type_name -> rkcy.v1.RedriveAttempt
+	5,  // 20: rkcy.v1.StepResult.error:type_name -> rkcy.v1.Error
+	12, // 21: rkcy.v1.Visit.txn:type_name -> rkcy.v1.Transaction
+	6,  // 22: rkcy.v1.Visit.steps:type_name -> rkcy.v1.Step
+	20, // 23: rkcy.v1.Visit.participants:type_name -> rkcy.v1.Participant
+	22, // 24: rkcy.v1.Visit.saga:type_name -> rkcy.v1.Saga
+	6,  // 25: rkcy.v1.Visit.target:type_name -> rkcy.v1.Step
+	6,  // 26: rkcy.v1.Visit.constraints:type_name -> rkcy.v1.Step
+	6,  // 27: rkcy.v1.Visit.upgrades:type_name -> rkcy.v1.Step
+	6,  // 28: rkcy.v1.Visit.hints:type_name -> rkcy.v1.Step
+	20, // 29: rkcy.v1.Visit.turns:type_name -> rkcy.v1.Participant
+	6,  // 30: rkcy.v1.Saga.steps:type_name -> rkcy.v1.Step
+	5,  // 31: rkcy.v1.Saga.undo:type_name -> rkcy.v1.Error
+	23, // 32: rkcy.v1.Saga.commits:type_name -> rkcy.v1.SentMarker
+	0,  // 33: rkcy.v1.Saga.halted:type_name -> rkcy.v1.Code
+	20, // 34: rkcy.v1.SentMarker.to:type_name -> rkcy.v1.Participant
+	27, // 35: rkcy.v1.SentMarker.marker:type_name -> rkcy.v1.Marker
+	57, // 36: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
+	23, // 37: rkcy.v1.Outcome.markers:type_name -> rkcy.v1.SentMarker
+	21, // 38: rkcy.v1.ProcessRecord.visit:type_name -> rkcy.v1.Visit
+	27, // 39: rkcy.v1.ProcessRecord.marker:type_name -> rkcy.v1.Marker
+	26, // 40: rkcy.v1.ProcessRecord.outcome:type_name -> rkcy.v1.Outcome
+	24, // 41: rkcy.v1.ProcessRecord.cancel:type_name -> rkcy.v1.Cancel
+	25, // 42: rkcy.v1.ProcessRecord.retry:type_name -> rkcy.v1.Retry
+	31, // 43: rkcy.v1.ProcessRecord.position_request:type_name -> rkcy.v1.PositionRequest
+	32, // 44: rkcy.v1.ProcessRecord.barrier:type_name -> rkcy.v1.Barrier
+	30, // 45: rkcy.v1.ProcessRecord.end:type_name -> rkcy.v1.End
+	29, // 46: rkcy.v1.ProcessRecord.local_visit:type_name -> rkcy.v1.LocalVisit
+	11, // 47: rkcy.v1.PositionRequest.reply_to:type_name -> rkcy.v1.ReplyTo
+	34, // 48: rkcy.v1.AggregatedRecord.records:type_name -> rkcy.v1.InnerRecord
+	35, // 49: rkcy.v1.InnerRecord.headers:type_name -> rkcy.v1.RecordHeader
+	37, // 50: rkcy.v1.Commit.partitions:type_name -> rkcy.v1.CommittedPartition
+	38, // 51: rkcy.v1.Commit.state:type_name -> rkcy.v1.CommittedRecord
+	38, // 52: rkcy.v1.Commit.changes:type_name -> rkcy.v1.CommittedRecord
+	38, // 53: rkcy.v1.Commit.messages:type_name -> rkcy.v1.CommittedRecord
+	38, // 54: rkcy.v1.Commit.responses:type_name -> rkcy.v1.CommittedRecord
+	35, // 55: rkcy.v1.CommittedRecord.headers:type_name -> rkcy.v1.RecordHeader
+	41, // 56: rkcy.v1.Received.stream:type_name -> rkcy.v1.MessageStream
+	42, // 57: rkcy.v1.Received.requests:type_name -> rkcy.v1.RequestSet
+	2,  // 58: rkcy.v1.Lock.access:type_name -> rkcy.v1.Access
+	43, // 59: rkcy.v1.Lock.intent:type_name -> rkcy.v1.Instance
+	45, // 60: rkcy.v1.Lock.events:type_name -> rkcy.v1.Event
+	3,  // 61: rkcy.v1.Lock.origin:type_name -> rkcy.v1.Origin
+	16, // 62: rkcy.v1.Lock.calls:type_name -> rkcy.v1.CallChange
+	21, // 63: rkcy.v1.SuspendedVisit.visit:type_name -> rkcy.v1.Visit
+	2,  // 64: rkcy.v1.SuspendedVisit.access:type_name -> rkcy.v1.Access
+	47, // 65: rkcy.v1.SuspendedVisit.call:type_name -> rkcy.v1.CallState
+	57, // 66: rkcy.v1.SuspendedVisit.outcome:type_name -> rkcy.v1.Response
+	57, // 67: rkcy.v1.IdempotencyRecord.outcome:type_name -> rkcy.v1.Response
+	51, // 68: rkcy.v1.IdempotencyRecord.waiters:type_name -> rkcy.v1.WaitingRetry
+	50, // 69: rkcy.v1.OutcomeBlock.bounds:type_name -> rkcy.v1.IdempotencyBounds
+	11, // 70: rkcy.v1.WaitingRetry.reply_to:type_name -> rkcy.v1.ReplyTo
+	44, // 71: rkcy.v1.StateRecord.lock:type_name -> rkcy.v1.Lock
+	46, // 72: rkcy.v1.StateRecord.suspended_visit:type_name -> rkcy.v1.SuspendedVisit
+	48, // 73: rkcy.v1.StateRecord.idempotency_record:type_name -> rkcy.v1.IdempotencyRecord
+	24, // 74: rkcy.v1.StateRecord.cancel:type_name -> rkcy.v1.Cancel
+	40, // 75: rkcy.v1.StateRecord.received:type_name -> rkcy.v1.Received
+	39, // 76: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
+	56, // 77: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
+	54, // 78: rkcy.v1.StateRecord.checkpoint:type_name -> rkcy.v1.Checkpoint
+	50, // 79: rkcy.v1.StateRecord.idempotency_bounds:type_name -> rkcy.v1.IdempotencyBounds
+	53, // 80: rkcy.v1.StateRecord.call_cursor:type_name -> rkcy.v1.CallCursor
+	55, // 81: rkcy.v1.Checkpoint.poison_candidates:type_name -> rkcy.v1.PoisonCandidate
+	5,  // 82: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
+	20, // 83: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
+	59, // 84: rkcy.v1.Response.cached:type_name -> rkcy.v1.CachedInstance
+	27, // 85: rkcy.v1.Response.commits:type_name -> rkcy.v1.Marker
+	58, // 86: rkcy.v1.Response.throttle:type_name -> rkcy.v1.Throttle
+	4,  // 87: rkcy.v1.DeadLetter.disposition:type_name -> rkcy.v1.Disposition
+	12, // 88: rkcy.v1.DeadLetter.txn:type_name -> rkcy.v1.Transaction
+	61, // 89: rkcy.v1.DeadLetter.redrive:type_name -> rkcy.v1.Redrive
+	6,  // 90: rkcy.v1.DeadLetter.calls:type_name -> rkcy.v1.Step
+	18, // 91: rkcy.v1.DeadLetter.attempt:type_name -> rkcy.v1.RedriveAttempt
+	43, // 92: rkcy.v1.RepairPayload.after:type_name -> rkcy.v1.Instance
+	43, // 93: rkcy.v1.RepairPayload.before:type_name -> rkcy.v1.Instance
+	94, // [94:94] is the sub-list for method output_type
+	94, // [94:94] is the sub-list for method input_type
+	94, // [94:94] is the sub-list for extension type_name
+	94, // [94:94] is the sub-list for extension extendee
+	0,  // [0:94] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_txn_proto_init() }
@@ -6280,7 +6363,7 @@ func file_rkcy_v1_txn_proto_init() {
 	if File_rkcy_v1_txn_proto != nil {
 		return
 	}
-	file_rkcy_v1_txn_proto_msgTypes[22].OneofWrappers = []any{
+	file_rkcy_v1_txn_proto_msgTypes[23].OneofWrappers = []any{
 		(*ProcessRecord_Visit)(nil),
 		(*ProcessRecord_Marker)(nil),
 		(*ProcessRecord_Outcome)(nil),
@@ -6291,13 +6374,13 @@ func file_rkcy_v1_txn_proto_init() {
 		(*ProcessRecord_End)(nil),
 		(*ProcessRecord_LocalVisit)(nil),
 	}
-	file_rkcy_v1_txn_proto_msgTypes[34].OneofWrappers = []any{
+	file_rkcy_v1_txn_proto_msgTypes[35].OneofWrappers = []any{
 		(*Received_Stream)(nil),
 		(*Received_Requests)(nil),
 		(*Received_Evicted)(nil),
 	}
-	file_rkcy_v1_txn_proto_msgTypes[38].OneofWrappers = []any{}
-	file_rkcy_v1_txn_proto_msgTypes[46].OneofWrappers = []any{
+	file_rkcy_v1_txn_proto_msgTypes[39].OneofWrappers = []any{}
+	file_rkcy_v1_txn_proto_msgTypes[47].OneofWrappers = []any{
 		(*StateRecord_Lock)(nil),
 		(*StateRecord_SuspendedVisit)(nil),
 		(*StateRecord_IdempotencyRecord)(nil),
@@ -6315,7 +6398,7 @@ func file_rkcy_v1_txn_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_v1_txn_proto_rawDesc), len(file_rkcy_v1_txn_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   61,
+			NumMessages:   62,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
