@@ -119,7 +119,7 @@ type Config struct {
 	progressOff, outcomesOff, relayEpochsOff         bool
 	turnsOff                                         bool
 	callBarrierOff, callChangesOff, callOrderOff     bool
-	headroomOff                                      bool
+	headroomOff, attemptTimeOff                      bool
 }
 
 const (

@@ -60,6 +60,8 @@ type environment struct {
 
 	// nowMs is the time of the current Step, in Unix ms.
 	nowMs int64
+	// attemptMs is the time of the latest attempt that has started here. Unlike nowMs, it never decreases.
+	attemptMs int64
 	// configSet holds the current instances of the config Concerns, for handlers to read. It comes from
 	// Input.Config.
 	configSet any

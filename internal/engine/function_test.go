@@ -147,6 +147,7 @@ func TestFunctionIsReplayedOnEachWorker(t *testing.T) {
 			}
 			return callLine(tx, "alpha/"+pointer.GetPaths()[0]+" Append").Get()
 		})
+		clear(seen) // the table has run the function to find its first partition
 		for _, c := range []string{"alpha", "beta", "alpha"} {
 			if s.responses > 0 {
 				t.Fatalf("early response %v", s.response)

@@ -470,6 +470,7 @@ func TestSimulationFinds(t *testing.T) {
 		"calls loaded right after a takeover": func(s *sim) { s.runScheduled(); s.bugs.callBarrierOff = true },
 		"calls loaded from outdated rows":     func(s *sim) { s.runScheduled(); s.bugs.callChangesOff = true },
 		"calls that overtake stored ones":     func(s *sim) { s.runScheduled(); s.bugs.callOrderOff = true },
+		"time that is taken at submission":    func(s *sim) { s.runPrograms(); s.bugs.attemptTimeOff = true },
 		"commits that are too large":          func(s *sim) { s.shrink(); s.sizes.off = true },
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -283,6 +283,8 @@ type simBugs struct {
 	callBarrierOff, callChangesOff, callOrderOff bool
 	// lateClaims makes a claim refer to the end of the journal, past the undelivered batches.
 	lateClaims bool
+	// attemptTimeOff gives a transaction the time of its submission.
+	attemptTimeOff bool
 }
 
 type truncation struct {
@@ -528,6 +530,7 @@ func (cl *simCluster) newEngine() *Engine {
 		evictUnflushedKeys: cl.sim.idempotency.evictUnflushed, turnMs: cl.turnMs(),
 		callWindowMs: cl.sim.database.callWindowMs, callBytes: cl.sim.database.callBytes,
 		callBarrierOff: cl.sim.bugs.callBarrierOff, callChangesOff: cl.sim.bugs.callChangesOff, callOrderOff: cl.sim.bugs.callOrderOff,
+		attemptTimeOff: cl.sim.bugs.attemptTimeOff,
 	})
 	e.env.retired, e.env.cfg.UnflushedBytes = cl.sim.moving.retired, unflushedBytes // New would replace 0 with the default
 	if cl.sim.relays.on {                                                           // engines need not agree on what is hot

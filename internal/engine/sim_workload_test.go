@@ -72,6 +72,8 @@ type execution struct {
 	sagaVersion      int
 	batch, cutNumber uint64
 	timeMs           int64
+	// firstRunMs is the time that the unit has seen, if this is the first run of its attempt and it has no due time.
+	firstRunMs int64
 }
 
 // committedChange is a change of the instance "concern/key".
@@ -162,6 +164,8 @@ type executionLog struct {
 	version int
 	// uncommitted lists the executions of the batches that are not in the journal yet.
 	uncommitted []*execution
+	// latestMs is the last nonzero execution.firstRunMs in the journal.
+	latestMs int64
 }
 
 // install gives a new engine a version of the application, and observes it.
@@ -189,6 +193,9 @@ func (l *executionLog) Finished(e Execution) {
 	if e.Command == nil {
 		x.version = l.version
 	}
+	if x.call != nil && !l.engine.executor.run.resumed && protocol.DueMs(v.GetTxn()) == 0 {
+		x.firstRunMs = protocol.EffectiveTimeMs(v)
+	}
 	l.uncommitted = append(l.uncommitted, x)
 }
 
@@ -196,7 +203,12 @@ func (l *executionLog) Finished(e Execution) {
 func (p *simPrograms) commit(e *Engine, b *Batch) {
 	log := e.env.cfg.Observer.(*executionLog)
 	for len(log.uncommitted) > 0 && log.uncommitted[0].batch < e.out.number {
-		p.executions = append(p.executions, shift(&log.uncommitted))
+		x := shift(&log.uncommitted)
+		if x.firstRunMs != 0 && x.firstRunMs < log.latestMs {
+			p.sim.fail("time runs backwards: a worker has given a first run the time %d after %d", x.firstRunMs, log.latestMs)
+		}
+		log.latestMs = max(log.latestMs, x.firstRunMs)
+		p.executions = append(p.executions, x)
 	}
 	for _, aggregated := range b.Responses {
 		for _, one := range aggregated.Split() {
@@ -212,6 +224,13 @@ func (p *simPrograms) commit(e *Engine, b *Batch) {
 
 // remember records a committed change.
 func (p *simPrograms) remember(at string, c *rkcyv1.Change) {
+	for _, other := range p.changes {
+		sameAttempt := bytes.Equal(other.GetTxnId(), c.GetTxnId()) && other.GetAttempt() == c.GetAttempt()
+		if sameAttempt && other.GetEffectiveTimeMs() != c.GetEffectiveTimeMs() {
+			p.sim.fail("an attempt of %s has seen the times %d and %d",
+				txn.ID(c.GetTxnId()), other.GetEffectiveTimeMs(), c.GetEffectiveTimeMs())
+		}
+	}
 	p.changes = append(p.changes, committedChange{at, c})
 	p.sim.edge.txns[txn.ID(c.GetTxnId())].rememberChange(c)
 }

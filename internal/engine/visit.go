@@ -62,6 +62,7 @@ func (x *executor) runUnit(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) {
 	if !mayRun {
 		return
 	}
+	x.env.setTime(v)
 	r := x.newRun(p, v, unit, kind)
 	out := r.runWatched()
 	x.crashes.endAttempt(out.State != function.Suspended)
@@ -107,6 +108,18 @@ func (x *executor) runUnit(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) {
 	default:
 		x.rejectUnlessOutdated(p, v, protocol.StepError(out.Err, unit))
 	}
+}
+
+// setTime sets the time that the next run of v sees. It is taken after all waits, and not at the edge, so that the
+// transactions that end in their first run see it in the order of their commits.
+func (env *environment) setTime(v *rkcyv1.Visit) {
+	replays := len(v.GetSteps()) > 0 // the recorded calls may depend on the time that their run has seen
+	hasDueTime := protocol.DueMs(v.GetTxn()) != 0
+	if replays || hasDueTime || env.cfg.attemptTimeOff {
+		return
+	}
+	env.attemptMs = max(env.attemptMs, env.nowMs) // the clock may have been set back
+	v.TimeMs = env.attemptMs
 }
 
 // showRoute leaves a record in each process partition that a run has used, for those who watch the topics.

@@ -1,6 +1,7 @@
 package protocol
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -34,7 +35,7 @@ func IsWaiting(v *rkcyv1.Visit) bool { return !Undoing(v) && SagaStep(v).GetWait
 
 // EffectiveTimeMs returns the time that the unit of v sees, in Unix ms.
 func EffectiveTimeMs(v *rkcyv1.Visit) int64 {
-	return max(v.GetTxn().GetEffectiveTimeMs(), v.GetSaga().GetTimeMs())
+	return cmp.Or(v.GetTimeMs(), max(v.GetTxn().GetEffectiveTimeMs(), v.GetSaga().GetTimeMs()))
 }
 
 // SagaStep returns the step at the position of a saga, or nil.

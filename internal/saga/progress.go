@@ -188,4 +188,5 @@ func moveTo(v *rkcyv1.Visit, position uint32) {
 	v.Saga.Position, v.Saga.Cause = position, ""
 	v.Steps, v.Constraints, v.Participants, v.Upgrades = nil, nil, nil, nil
 	v.Tries, v.Mismatches, v.Reloads = 0, 0, 0
+	v.TimeMs = 0
 }

@@ -67,8 +67,8 @@ func (c Context) Concern() string { return c.concern }
 // Key returns the key of the instance.
 func (c Context) Key() string { return c.key }
 
-// EffectiveTime returns the time at which the transaction was submitted or, if it was delayed, its
-// start time. The resolution is one millisecond. Handlers must use it instead of time.Now.
+// EffectiveTime returns the time of the transaction, as txn.Tx.Now does. Each step of a saga has a time of its own.
+// Handlers must use it instead of time.Now.
 func (c Context) EffectiveTime() time.Time { return c.effective }
 
 // Publish queues an event, which is published to other programs when the transaction commits.

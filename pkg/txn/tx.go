@@ -22,8 +22,9 @@ import (
 type Tx interface {
 	// ID returns the id of the transaction.
 	ID() ID
-	// Now returns the time at which the transaction was submitted or, if it was delayed, its start time. In a
-	// saga, it advances only with Sleep and Await. The resolution is one millisecond.
+	// Now returns the worker's time at the start of the current attempt, which does not decrease from one attempt to the
+	// next that the worker starts. A delayed or scheduled transaction gets its due time instead. In a saga function, Now
+	// starts at the submission, and advances only with Sleep and Await. The resolution is one millisecond.
 	Now() time.Time
 	// NewKey returns a new key in the format of a UUIDv7. It sorts after the keys that the function has generated
 	// before. An instance with this key, or a composite key with it as a part, is created without a database lookup.
