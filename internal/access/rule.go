@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -32,8 +33,12 @@ type Rule struct {
 	Anonymous bool
 	// Owner lists the string fields that hold the names of an instance's owners.
 	Owner []protoreflect.FieldDescriptor
-	// Tenant is the string field that holds an instance's tenant, or nil.
-	Tenant protoreflect.FieldDescriptor
+	// Tenant is the string field that holds an instance's tenant, or nil. TenantColumn says which part of it does.
+	Tenant       protoreflect.FieldDescriptor
+	TenantColumn Column
+	// Members is set if the rule has a tenant, and the application has memberships. A caller must then come from a Resolver or
+	// its equivalent. Any other caller has no role, and so is not a member, whatever its token says.
+	Members *Memberships
 	// Private lists the fields that only callers of level Full see.
 	Private []protoreflect.FieldDescriptor
 	// Custom is true if a predicate can lower the level that the fields above give. A query on those fields then
@@ -44,6 +49,8 @@ type Rule struct {
 	predicate func(txn.Caller, proto.Message) Level
 	// writable lists the fields that an end user's create or update may set. If it is nil, all fields are writable.
 	writable []protoreflect.FieldDescriptor
+	// roles and writeRoles list the roles that may see and change an instance. If one is empty, all roles may.
+	roles, writeRoles []string
 	// key is the key field, or nil if the message does not mark one.
 	key protoreflect.FieldDescriptor
 	// newInstance returns an empty instance. It is nil in a Rule that has no Concern definition.
@@ -67,6 +74,14 @@ func NewRule(def concern.Definition) (*Rule, error) {
 		return nil, fmt.Errorf("concern %q: the definition has a Level function, which would be ignored; set visibility.custom", def.Name)
 	}
 	r.predicate, r.newInstance = def.Level, def.New
+	members, err := NewMemberships(def.Memberships)
+	if err != nil || members == nil || r.Tenant == nil {
+		return r, err
+	}
+	r.Members = members
+	if err := members.checkRoles(slices.Concat(r.roles, r.writeRoles)); err != nil {
+		return nil, fmt.Errorf("concern %q: %w", def.Name, err)
+	}
 	return r, nil
 }
 
@@ -85,13 +100,10 @@ func Parse(message protoreflect.MessageDescriptor, v *rkcyv1.Visibility) (*Rule,
 	p := parser{message: message}
 	r := &Rule{
 		Public: v.GetPublic(), Anonymous: v.GetAnonymous(), Custom: v.GetCustom(), Owner: p.strings("owner", v.GetOwner()),
-		Private: p.fields("private", v.GetPrivate()), key: keyOf(message),
+		Private: p.fields("private", v.GetPrivate()), key: keyOf(message), roles: v.GetRoles(), writeRoles: v.GetWriteRoles(),
 	}
-	if v.GetTenant() != "" {
-		if fields := p.strings("tenant", []string{v.GetTenant()}); len(fields) > 0 {
-			r.Tenant = fields[0]
-		}
-	}
+	r.TenantColumn = p.tenant(v.GetTenant())
+	r.Tenant = r.TenantColumn.Field
 	if !slices.Equal(v.GetWritable(), []string{txn.AllFields}) {
 		r.writable = p.fields("writable", v.GetWritable())
 	}
@@ -110,6 +122,9 @@ func Parse(message protoreflect.MessageDescriptor, v *rkcyv1.Visibility) (*Rule,
 	}
 	if slices.Contains(r.Private, r.Tenant) {
 		p.errorf("visibility.private names the tenant field %q, which everyone who sees an instance knows; remove it", r.Tenant.Name())
+	}
+	if len(p.errs) == 0 {
+		p.checkRoles(r)
 	}
 	if len(p.errs) > 0 {
 		return nil, errors.Join(p.errs...)
@@ -164,6 +179,35 @@ func (p *parser) strings(option string, names []string) []protoreflect.FieldDesc
 	return fields
 }
 
+// tenant returns the zero Column if the name is empty or invalid.
+func (p *parser) tenant(name string) Column {
+	if column, found := keyColumn(p.message, name); found || name == "" {
+		return column
+	}
+	if fields := p.strings("tenant", []string{name}); len(fields) > 0 {
+		return Column{Name: name, Field: fields[0]}
+	}
+	return Column{}
+}
+
+func (p *parser) checkRoles(r *Rule) {
+	membership := concernOptions(p.message).GetMembership()
+	switch {
+	case r.Tenant == nil && len(r.roles)+len(r.writeRoles) > 0:
+		p.errorf("visibility names roles, which users have only in a tenant; set visibility.tenant")
+	case len(r.writeRoles) > 0 && !r.HasWriters():
+		p.errorf("visibility.write_roles has no effect, because a public rule without an owner lets nobody write; remove public")
+	case membership == nil:
+	case r.Tenant != nil && r.TenantColumn.Name != membership.GetTenant():
+		p.errorf("visibility.tenant is %q, but must be the same as membership.tenant", r.TenantColumn.Name)
+	case r.HasWriters() && len(r.writeRoles) == 0:
+		p.errorf("visibility would let users give themselves any role; set tenant and write_roles, or make it public without an owner")
+	}
+}
+
+// TenantIsInKey reports whether an instance's tenant follows from its key.
+func (r *Rule) TenantIsInKey() bool { return r.Tenant != nil && r.Tenant == r.key }
+
 // Declared reports whether the Concern has a rule. If not, end users see none of its instances.
 func (r *Rule) Declared() bool { return r.Public || len(r.Owner) > 0 || r.Tenant != nil || r.Custom }
 
@@ -191,16 +235,35 @@ func (r *Rule) SeesList(c txn.Caller, inputs []struct{ Field, Value string }) bo
 	if r.Custom || !r.Declared() {
 		return false
 	}
-	common, private := r.newInstance().ProtoReflect(), false
-	for _, in := range inputs {
-		fd := common.Descriptor().Fields().ByName(protoreflect.Name(in.Field))
-		private = private || slices.Contains(r.Private, fd)
-		if in.Value != "" {
-			common.Set(fd, protoreflect.ValueOfString(in.Value))
-		}
-	}
+	common, private := r.commonTo(inputs)
 	level := r.declaredLevel(c, common)
 	return level == Full || level == Shared && !private
+}
+
+// TenantOfList returns the tenant of every instance that a list of an index can have, or "" if there is no single one.
+func (r *Rule) TenantOfList(inputs []struct{ Field, Value string }) string {
+	common, _ := r.commonTo(inputs)
+	return r.TenantOf(common.Interface())
+}
+
+// commonTo returns an instance with the values that all instances of a list share, and whether an input is private.
+func (r *Rule) commonTo(inputs []struct{ Field, Value string }) (common protoreflect.Message, private bool) {
+	common = r.newInstance().ProtoReflect()
+	for _, in := range inputs {
+		field, column, isPart := strings.Cut(in.Field, ".")
+		fd := common.Descriptor().Fields().ByName(protoreflect.Name(field))
+		private = private || slices.Contains(r.Private, fd)
+		switch tenant := r.TenantColumn; {
+		case in.Value == "":
+		case !isPart:
+			common.Set(fd, protoreflect.ValueOfString(in.Value))
+		case tenant.Parts > 0 && column == tenant.Name: // the rule reads no other part of the key
+			parts := make([]string, tenant.Parts)
+			parts[tenant.Part] = in.Value
+			common.Set(fd, protoreflect.ValueOfString(txn.JoinKey(parts...)))
+		}
+	}
+	return common, private
 }
 
 // declaredLevel returns the highest level that the declared fields allow.
@@ -208,7 +271,10 @@ func (r *Rule) declaredLevel(c txn.Caller, m protoreflect.Message) Level {
 	switch {
 	case IsAnonymous(c) && !r.Anonymous: // the instance is nested in one that anonymous users see
 		return None
-	case r.Tenant != nil && (c.Tenant == "" || m.Get(r.Tenant).String() != c.Tenant):
+	case r.Tenant != nil && (c.Tenant == "" || !r.Admits(c.Role) || r.TenantColumn.Of(m) != c.Tenant):
+		if r.HoldsMemberships() && c.Name != "" && r.Members.User.Of(m) == c.Name { // or users could not find their tenants
+			return Shared
+		}
 		return None
 	case c.Name != "" && slices.ContainsFunc(r.Owner, func(fd protoreflect.FieldDescriptor) bool { return m.Get(fd).String() == c.Name }):
 		return Full

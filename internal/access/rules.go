@@ -2,6 +2,7 @@ package access
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 	"sync"
 
@@ -26,6 +27,7 @@ type Rules struct {
 	byConcern map[string]*Rule
 	byMessage map[protoreflect.FullName]*Rule
 	anonymous bool
+	members   *Memberships
 	// plans caches the *plan of each protoreflect.MessageDescriptor.
 	plans sync.Map
 }
@@ -33,12 +35,26 @@ type Rules struct {
 // NewRules returns the rules of the given Concerns. The error lists every invalid rule.
 func NewRules(defs ...concern.Definition) (*Rules, error) {
 	rs := &Rules{byConcern: map[string]*Rule{}, byMessage: map[protoreflect.FullName]*Rule{}}
+	memberships := FindMemberships(defs)
+	var err error
+	rs.members, err = NewMemberships(memberships)
+	if err != nil {
+		return nil, err
+	}
 	var errs []error
 	for _, def := range defs {
 		if def.New == nil {
 			return nil, def.Validate()
 		}
+		def.Memberships = memberships
 		r, err := NewRule(def)
+		switch {
+		case err != nil:
+		case holdsMemberships(def) && def.Name != memberships.Name:
+			err = fmt.Errorf("the Concerns %q and %q both have the option membership; keep one", memberships.Name, def.Name)
+		case memberships == nil && len(r.roles)+len(r.writeRoles) > 0:
+			err = fmt.Errorf("concern %q: visibility names roles, but no Concern has the option membership", def.Name)
+		}
 		errs = append(errs, err)
 		name := def.New().ProtoReflect().Descriptor().FullName()
 		rs.byConcern[def.Name] = r
@@ -64,6 +80,14 @@ func (rs *Rules) Concern(name string) *Rule {
 	return rs.byConcern[name]
 }
 
+// Memberships returns nil if the application has none.
+func (rs *Rules) Memberships() *Memberships {
+	if rs == nil {
+		return nil
+	}
+	return rs.members
+}
+
 // AdmitAnonymous reports whether any Concern is open to anonymous users.
 func (rs *Rules) AdmitAnonymous() bool { return rs != nil && rs.anonymous }
 
@@ -80,7 +104,45 @@ func (rs *Rules) Message(name protoreflect.FullName) *Rule {
 // its type. Data that cannot be inspected is removed too: unknown fields, and an Any of an unknown type.
 //
 // Filter never modifies m. The result shares memory with m, and is m itself if the caller is not an end user.
+//
+// Instances whose rule follows memberships are removed, unless c has been resolved for their tenant.
 func (rs *Rules) Filter(c txn.Caller, m proto.Message) proto.Message {
+	return rs.filterFor(viewer{Caller: c}, m)
+}
+
+// FilterResolving is like Filter, but resolves the caller for each instance. resolve may be nil.
+func (rs *Rules) FilterResolving(c txn.Caller, resolve Resolver, m proto.Message) (proto.Message, error) {
+	if resolve == nil {
+		return rs.Filter(c, m), nil
+	}
+	r := &resolution{resolve: resolve}
+	if m = rs.filterFor(viewer{c, r}, m); r.err != nil {
+		return nil, r.err
+	}
+	return m, nil
+}
+
+// viewer is the caller for whom a message is filtered.
+type viewer struct {
+	txn.Caller
+	// resolution is nil if the caller is the same for all instances.
+	*resolution
+}
+
+type resolution struct {
+	resolve Resolver
+	// err is the first error of resolve, which is not called again.
+	err error
+}
+
+func (v viewer) levelOf(rule *Rule, instance proto.Message) Level {
+	if v.resolution != nil && v.err == nil {
+		v.Caller, v.err = v.resolve.Caller(v.Caller, rule, instance)
+	}
+	return rule.Level(v.Caller, instance)
+}
+
+func (rs *Rules) filterFor(c viewer, m proto.Message) proto.Message {
 	if !c.EndUser || m == nil || !m.ProtoReflect().IsValid() {
 		return m
 	}
@@ -128,6 +190,9 @@ func (rs *Rules) ruleOf(d protoreflect.MessageDescriptor) *Rule {
 		return nil
 	}
 	if r, err := Parse(d, options.GetVisibility()); err == nil {
+		if r.Tenant != nil {
+			r.Members = rs.members
+		}
 		return r
 	}
 	return &Rule{}
@@ -151,13 +216,13 @@ func (rs *Rules) canHoldInstance(d protoreflect.MessageDescriptor, visited map[p
 }
 
 // filter returns the visible part of m, or nil if m must be removed. changed is false if the result is m.
-func (rs *Rules) filter(c txn.Caller, m protoreflect.Message) (out protoreflect.Message, changed bool) {
+func (rs *Rules) filter(c viewer, m protoreflect.Message) (out protoreflect.Message, changed bool) {
 	if m.Descriptor().FullName() == anyName {
 		return rs.filterAny(c, m)
 	}
 	p := rs.planOf(m.Descriptor())
 	if p.rule != nil {
-		level := p.rule.Level(c, m.Interface())
+		level := c.levelOf(p.rule, m.Interface())
 		if level == None {
 			return nil, true
 		}
@@ -170,7 +235,7 @@ func (rs *Rules) filter(c txn.Caller, m protoreflect.Message) (out protoreflect.
 
 // filterFields is like filter, but applies only to the fields of m, whose plan is p. If changed is true, m is a copy
 // that may be modified.
-func (rs *Rules) filterFields(c txn.Caller, m protoreflect.Message, p *plan, changed bool) (protoreflect.Message, bool) {
+func (rs *Rules) filterFields(c viewer, m protoreflect.Message, p *plan, changed bool) (protoreflect.Message, bool) {
 	fields := p.fields
 	if p.extendable {
 		fields = messageFields(m)
@@ -204,7 +269,7 @@ func messageFields(m protoreflect.Message) (fields []protoreflect.FieldDescripto
 }
 
 // filterField returns the visible part of a populated field, or an invalid value if the field must be cleared.
-func (rs *Rules) filterField(c txn.Caller, m protoreflect.Message, fd protoreflect.FieldDescriptor) (out protoreflect.Value, changed bool) {
+func (rs *Rules) filterField(c viewer, m protoreflect.Message, fd protoreflect.FieldDescriptor) (out protoreflect.Value, changed bool) {
 	visible := func(v protoreflect.Value) protoreflect.Value {
 		filtered, differs := rs.filter(c, v.Message())
 		if changed = changed || differs; filtered == nil {
@@ -235,7 +300,7 @@ func (rs *Rules) filterField(c txn.Caller, m protoreflect.Message, fd protorefle
 }
 
 // filterAny is like filter for an Any.
-func (rs *Rules) filterAny(c txn.Caller, m protoreflect.Message) (out protoreflect.Message, changed bool) {
+func (rs *Rules) filterAny(c viewer, m protoreflect.Message) (out protoreflect.Message, changed bool) {
 	url, value := m.Descriptor().Fields().ByNumber(anyURL), m.Descriptor().Fields().ByNumber(anyValue)
 	kind, err := protoregistry.GlobalTypes.FindMessageByURL(m.Get(url).String())
 	if err != nil {

@@ -69,7 +69,7 @@ func (rs *Rules) ViewStored(c txn.Caller, concern string, stored []byte) (value 
 // encode serializes a masked instance, after applying the rules to the instances within it. It returns the given
 // level, or None if it fails.
 func (rs *Rules) encode(c txn.Caller, m protoreflect.Message, level Level) ([]byte, Level) {
-	m, _ = rs.filterFields(c, m, rs.planOf(m.Descriptor()), false)
+	m, _ = rs.filterFields(viewer{Caller: c}, m, rs.planOf(m.Descriptor()), false)
 	value, err := proto.MarshalOptions{Deterministic: true}.Marshal(m.Interface())
 	if err != nil {
 		return nil, None

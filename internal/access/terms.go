@@ -23,10 +23,20 @@ func (r *Rule) Terms(message protoreflect.MessageDescriptor) (terms []string) {
 	add(r.Anonymous, "+anonymous")
 	add(r.Declared() && !r.Public && len(r.Owner) == 0, "+unowned")
 	add(r.Custom, "-custom")
+	if r.Members != nil {
+		add(true, "-members:"+r.Members.Concern)
+	}
+	for kind, roles := range map[string][]string{"roles": r.roles, "write_roles": r.writeRoles} {
+		add(len(roles) > 0, "-"+kind)
+		for _, role := range roles {
+			add(true, "+"+kind+":"+role)
+		}
+	}
 	for i := range message.Fields().Len() {
 		fd := message.Fields().Get(i)
 		add(slices.Contains(r.Owner, fd), fmt.Sprint("+owner:", fd.Number()))
-		add(r.Tenant == fd, fmt.Sprint("-tenant:", fd.Number()))
+		add(r.Tenant == fd && r.TenantColumn.Parts == 0, fmt.Sprint("-tenant:", fd.Number()))
+		add(r.Tenant == fd && r.TenantColumn.Parts > 0, fmt.Sprintf("-tenant:%d.%d", fd.Number(), r.TenantColumn.Part+1))
 		add(slices.Contains(r.Private, fd), fmt.Sprint("-private:", fd.Number()))
 		add(r.writable != nil && !slices.Contains(r.writable, fd), fmt.Sprint("-writable:", fd.Number()))
 	}
@@ -44,7 +54,9 @@ func Looser(terms, than []string, message protoreflect.MessageDescriptor) (by []
 		return nil
 	}
 	for _, term := range terms {
-		if strings.HasPrefix(term, "+") && !slices.Contains(than, term) {
+		kind, _, _ := strings.Cut(term[1:], ":")
+		allRoles := strings.HasSuffix(kind, "roles") && !slices.Contains(than, "-"+kind) // the other rule grants it to every role
+		if strings.HasPrefix(term, "+") && !slices.Contains(than, term) && !allRoles {
 			by = append(by, term)
 		}
 	}

@@ -17,8 +17,10 @@ func (r *Rule) SeesAll(level Level) bool {
 	return level == Full || level == Shared && len(r.Private) == 0
 }
 
-// MayWrite reports whether a caller of the given level may change an instance.
-func (r *Rule) MayWrite(level Level) bool { return level == Full || level == Shared && r.tenantOnly() }
+// MayWrite reports whether the end user c, who has the given level, may change an instance.
+func (r *Rule) MayWrite(c txn.Caller, level Level) bool {
+	return (level == Full || level == Shared && r.tenantOnly()) && r.admitsWriter(c.Role)
+}
 
 // HasWriters reports whether the rule lets any end user change an instance.
 func (r *Rule) HasWriters() bool {
@@ -70,11 +72,19 @@ func (r *Rule) PrepareCreate(c txn.Caller, instance proto.Message) error {
 	if err := fill(m, r.creator(), "name", c.Name); err != nil {
 		return err
 	}
-	if r.Tenant != nil && c.Tenant == "" {
+	switch {
+	case !r.admitsWriter(c.Role):
+		return errField(r.Tenant, "%s must be a tenant in which the caller is a member whose role may create a %s",
+			r.TenantColumn.Name, m.Descriptor().Name())
+	case r.Tenant != nil && c.Tenant == "":
 		return errField(r.Tenant, "the caller has no tenant, so it may not create a %s; "+
 			"its token needs the claim that tenant_claim in edge.auth.issuers names", m.Descriptor().Name())
+	case r.TenantColumn.Parts == 0:
+		return fill(m, r.Tenant, "tenant", c.Tenant)
+	case r.TenantColumn.Of(m) != c.Tenant: // the step has been routed by the key, so that cannot be filled in
+		return errField(r.Tenant, "the column %s of the key must be the caller's tenant, %q", r.TenantColumn.Name, c.Tenant)
 	}
-	return fill(m, r.Tenant, "tenant", c.Tenant)
+	return nil
 }
 
 // fill sets the field fd, which may be nil, to the caller's value of the named attribute.
@@ -135,7 +145,7 @@ func (r *Rule) CheckChange(c txn.Caller, before, after proto.Message) error {
 			return errField(fd, "end users may not change the field %s of a %s", fd.Name(), m.Descriptor().Name())
 		}
 	}
-	if !r.MayWrite(r.Level(c, after)) {
+	if !r.MayWrite(c, r.Level(c, after)) {
 		return txn.Errorf(errcode.PermissionDenied, "the %s would not belong to the caller", m.Descriptor().Name())
 	}
 	return nil

@@ -33,6 +33,8 @@ type TransactionService struct {
 	Platform *Service
 	// Rules decides what end users see of a response.
 	Rules *access.Rules
+	// Resolver, if not nil, returns the Resolver for the caller of a request, or nil.
+	Resolver func(context.Context) access.Resolver
 }
 
 // GetTransaction implements adminv1.TransactionServiceServer.
@@ -102,7 +104,7 @@ func (s *TransactionService) serve(
 		return nil, err
 	}
 	if access.CallerFrom(ctx).EndUser {
-		return s.endUserStatus(access.CallerFrom(ctx), id, t), nil
+		return s.endUserStatus(ctx, id, t)
 	}
 	response := t.Outcome.Response
 	out := &adminv1.TransactionStatus{

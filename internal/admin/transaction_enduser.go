@@ -1,6 +1,8 @@
 package admin
 
 import (
+	"context"
+
 	"github.com/rocketcycle/rocketcycle/internal/access"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -18,21 +20,31 @@ func submittedBy(c txn.Caller, t *txnlog.Transaction) bool {
 	return access.SeesResponse(c, t.Outcome.Response)
 }
 
-// endUserStatus returns the status that the end user c gets for t. Another user's transaction looks like one that does
+// endUserStatus returns the status that the end user in ctx gets for t. Another user's transaction looks like one that does
 // not exist.
-func (s *TransactionService) endUserStatus(c txn.Caller, id txn.ID, t *txnlog.Transaction) *adminv1.TransactionStatus {
+func (s *TransactionService) endUserStatus(
+	ctx context.Context, id txn.ID, t *txnlog.Transaction,
+) (_ *adminv1.TransactionStatus, err error) {
+	c := access.CallerFrom(ctx)
 	out, response := &adminv1.TransactionStatus{Id: id.String(), State: adminv1.TransactionStatus_STATE_UNKNOWN}, t.Outcome.Response
 	if !submittedBy(c, t) {
-		return out
+		return out, nil
 	}
 	out.State, out.OriginalTxnId = statusState(t.State()), originalOf(response)
 	switch out.GetState() {
 	case adminv1.TransactionStatus_STATE_COMMITTED:
 		value := txnlog.Typed(s.Platform.Types.ResultName(txnlog.CallOf(response)), response.GetValue())
-		out.Response = txnlog.EndUserValue(s.Rules, c, response, value)
+		var resolve access.Resolver
+		if s.Resolver != nil {
+			resolve = s.Resolver(ctx)
+		}
+		out.Response, err = txnlog.EndUserValue(s.Rules, c, resolve, response, value)
+		if err != nil {
+			return nil, err
+		}
 	case adminv1.TransactionStatus_STATE_ABORTED, adminv1.TransactionStatus_STATE_STUCK:
 		out.Error = txnlog.EndUserError(response)
 	default:
 	}
-	return out
+	return out, nil
 }

@@ -91,7 +91,7 @@ type entry struct {
 	part *partition
 	// blocked is set once a call could not run. Later calls on the instance must then wait too.
 	blocked bool
-	// awaited names the page for which the first blocked call waits, or is nil.
+	// awaited names the page or the step for which the first blocked call waits, or is nil.
 	awaited *rkcyv1.Step
 	// write is set if the instance needs an exclusive lock.
 	write bool
@@ -415,9 +415,8 @@ func (r *run) try(s *rkcyv1.Step) *txn.Error {
 	if err != nil {
 		return protocol.StepError(err, s)
 	}
-	if e.awaited != nil { // the call lacks a page and has had no effect; it runs again after a visit to that page
-		e.blocked = true
-		return nil
+	if e.awaited != nil { // the call has had no effect
+		return r.await(e, s)
 	}
 	r.outstanding--
 	r.changeBytes += r.sizeOfChange(e) - size
@@ -435,6 +434,31 @@ func (r *run) try(s *rkcyv1.Step) *txn.Error {
 		}
 	}
 	return r.grow(protocol.StepSize(s) - before)
+}
+
+// await handles the call s, which lacks e.awaited. If that is a step that can run here, the call runs again at once. Otherwise
+// it runs again after a visit to the awaited instance.
+func (r *run) await(e *entry, s *rkcyv1.Step) *txn.Error {
+	needed := e.awaited
+	if isPage(needed) {
+		e.blocked = true
+		return nil
+	}
+	if !slices.Contains(r.v.GetSteps(), needed) {
+		if err := r.record(needed); err != nil {
+			return err
+		}
+	}
+	e.awaited = nil // the step may be on the same instance
+	if err := r.try(needed); err != nil {
+		return err
+	}
+	if needed.GetResult() != nil {
+		return r.try(s)
+	}
+	e.awaited = needed
+	e.blocked = true
+	return nil
 }
 
 func (r *run) sizeOfChange(e *entry) int {

@@ -30,7 +30,7 @@ type runner struct {
 
 // run runs the command of a step on a working copy, and sets the step's result. A command that fails has no
 // effect, and its error is the result. run returns the steps that the command adds, or an error that must abort the
-// transaction. If the command has to wait for a page, run only sets e.awaited.
+// transaction. If the command has to wait for a page or another step, run only sets e.awaited.
 func (r *runner) run(in *run, e *entry, c modelapi.Command, s *rkcyv1.Step) (added []*rkcyv1.Step, abort *txn.Error) {
 	v := in.v
 	r.pager = pager{in, e}
@@ -42,7 +42,10 @@ func (r *runner) run(in *run, e *entry, c modelapi.Command, s *rkcyv1.Step) (add
 	out := &r.effect
 	r.started(v)
 	abort = r.execute(e.part, c)
-	if e.awaited != nil { // the call lacks a page, so whatever it has returned is void, and it runs again later
+	if out.Needs != nil {
+		e.awaited = out.Needs
+	}
+	if e.awaited != nil { // the call lacks a page or a step, so whatever it has returned is void, and it runs again later
 		r.finished(e.part, c, v, s, nil)
 		return nil, nil
 	}

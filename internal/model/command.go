@@ -115,6 +115,13 @@ func New(def concern.Definition) (*Concern, error) {
 		}
 		maps.DeleteFunc(s.byName, func(name string, _ *Command) bool { return name != txn.CommandRead && name != protocol.CommandRepair })
 	}
+	members, err := access.NewMemberships(&def)
+	if err != nil {
+		return nil, err
+	}
+	if members != nil {
+		s.byName[txn.CommandRole] = &Command{Name: txn.CommandRole, readOnly: true, raw: readRole(members)}
+	}
 	if def.Taken != nil {
 		s.byName[protocol.CommandInsert], s.byName[protocol.CommandRemove] = s.byName[txn.CommandCreate], s.byName[txn.CommandDelete]
 	}

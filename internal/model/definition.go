@@ -3,6 +3,7 @@ package model
 import (
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/access"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -10,9 +11,9 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// WithReferrers returns a copy of d whose ReferencedBy follows from the References of all Concerns of the
-// application.
+// WithReferrers returns a copy of d whose ReferencedBy and Memberships follow from all Concerns of the application.
 func WithReferrers(d concern.Definition, all []concern.Definition) concern.Definition {
+	d.Memberships = access.FindMemberships(all)
 	d.ReferencedBy = nil
 	for _, child := range all {
 		for _, r := range child.References {

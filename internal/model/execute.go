@@ -27,6 +27,11 @@ func (c *Command) Execute(call *modelapi.Call, out *modelapi.Effect) (abort *txn
 			return abort
 		}
 	}
+	// A scheduled call keeps the role that the caller has now.
+	usesRule := step.GetAsCaller() || step.GetPrecondition() != nil || c.Name == txn.CommandSchedule
+	if usesRule && s.awaitsRole(call, out) {
+		return nil
+	}
 	var p permit
 	if needsPermit(v, step) {
 		if abort = s.open(w, step.GetKey()); abort != nil {
@@ -70,6 +75,10 @@ func (c *Command) Execute(call *modelapi.Call, out *modelapi.Effect) (abort *txn
 		return nil
 	}
 	w.Decoded = nil // the handler may have modified it
+	mayQuoteInstance := c.raw == nil && w.Current.GetVersion() > 0
+	if mayQuoteInstance && s.awaitsRole(call, out) { // the role decides how much of the error the caller sees
+		return nil
+	}
 	*out = modelapi.Effect{Err: p.denial}
 	if p.denial == nil {
 		out.Err = s.conceal(v, step, w.Current, err)

@@ -279,16 +279,24 @@ func (s *Concern) readAhead(call *modelapi.Call, from, to uint64) {
 // determines their positions. Keys, counts and ranks then reveal nothing else. The answer does not depend on the list's
 // entries.
 func (s *Concern) checkScan(caller txn.Caller, step *rkcyv1.Step) *txn.Error {
-	of, key := s.Definition.IndexOf, step.GetKey()
-	for _, x := range of.Indexes {
-		known := x.Name == s.Definition.Name && x.Inputs != nil && indextree.RootKey(key) == key
-		if known && step.GetCommand() == indextree.CommandScan && s.indexedRule.SeesList(caller, x.Inputs(key)) {
-			return nil
-		}
+	if inputs := s.listInputs(step); inputs != nil && s.indexedRule.SeesList(caller, inputs) {
+		return nil
 	}
 	return txn.Errorf(errcode.PermissionDenied,
 		"this list of index %s could reveal instances or fields of %s that the caller may not see; "+
 			"with AsCaller, its \"by\" fields must select the caller's own instances, "+
 			"or the index must use only fields that the caller sees in all of them",
-		s.Definition.Name, of.Name)
+		s.Definition.Name, s.Definition.IndexOf.Name)
+}
+
+// listInputs returns the inputs of the list that a step scans. It returns nil for another step, or if they are unknown.
+func (s *Concern) listInputs(step *rkcyv1.Step) []struct{ Field, Value string } {
+	key := step.GetKey()
+	isScan := indextree.RootKey(key) == key && step.GetCommand() == indextree.CommandScan
+	for _, x := range s.Definition.IndexOf.Indexes {
+		if isScan && x.Name == s.Definition.Name && x.Inputs != nil {
+			return append([]struct{ Field, Value string }{}, x.Inputs(key)...) // an index may have no inputs
+		}
+	}
+	return nil
 }

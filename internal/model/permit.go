@@ -21,6 +21,8 @@ type permit struct {
 	restricted bool
 	// denial, if not nil, is the error with which the step fails instead of running.
 	denial *txn.Error
+	// caller is the end user, as the rule sees it for this instance.
+	caller txn.Caller
 	// level is the caller's level for the instance before the step.
 	level access.Level
 	// payload replaces the payload of the step.
@@ -31,19 +33,21 @@ type permit struct {
 
 // needsPermit reports whether a step runs with the rights of an end user.
 func needsPermit(v *rkcyv1.Visit, s *rkcyv1.Step) bool {
-	return s.GetAsCaller() && v.GetTxn().GetEndUser()
+	return s.GetAsCaller() && v.GetTxn().GetEndUser() && s.GetCommand() != txn.CommandRole
 }
 
 // permit applies the rule to a step for which needsPermit is true. instance is nil if it does not exist.
 func (s *Concern) permit(v *rkcyv1.Visit, c *Command, step *rkcyv1.Step, instance proto.Message) permit {
-	caller, name := protocol.CallerOf(v.GetTxn()), s.Definition.Name
-	level := s.rule.Level(caller, instance)
+	caller, _ := s.callerAt(v, step, instance)
+	level, name := s.rule.Level(caller, instance), s.Definition.Name
 	p := permit{
-		restricted: true, level: level, payload: step.GetPayload(),
+		restricted: true, caller: caller, level: level, payload: step.GetPayload(),
 		keepResult: protocol.Unit(v).GetCompensateWithResult() && protocol.Unit(v).GetFunction() == "",
 	}
 	var err error
 	switch {
+	case s.rule.Members != nil && (c.External != nil || protocol.Unit(v).GetWait() != nil):
+		err = s.errOutsideTransaction()
 	case s.Definition.IndexOf != nil:
 		p.denial = s.checkScan(caller, step)
 		return p
@@ -53,7 +57,10 @@ func (s *Concern) permit(v *rkcyv1.Visit, c *Command, step *rkcyv1.Step, instanc
 		err = s.errInsertOnly()
 	case level == access.None:
 		err = s.missing(step.GetKey())
-	case (!c.readOnly || c.External != nil) && !s.rule.MayWrite(level):
+	case s.rule.Members != nil && !c.readOnly && !s.rule.MayWrite(caller, level):
+		err = txn.Errorf(errcode.PermissionDenied, "a member with the role %s may not run %s on %s %q",
+			caller.Role, c.Name, name, step.GetKey())
+	case (!c.readOnly || c.External != nil) && !s.rule.MayWrite(caller, level):
 		err = txn.Errorf(errcode.PermissionDenied, "%s %q does not belong to the caller, who may therefore not run %s on it",
 			name, step.GetKey(), c.Name)
 	case c.opaqueResult && !s.rule.SeesAll(level):
@@ -107,10 +114,10 @@ func (s *Concern) runRestricted(
 		return nil, nil, err
 	}
 	if c.Name == txn.CommandCreate || c.Name == txn.CommandUpdate {
-		if err := s.rule.CheckChange(ctx.Caller(), instance, after); err != nil {
+		if err := s.rule.CheckChange(p.caller, instance, after); err != nil {
 			return nil, nil, err
 		}
-		p.level = s.rule.Level(ctx.Caller(), after)
+		p.level = s.rule.Level(p.caller, after)
 	}
 	return after, s.maskResult(c, result, p), nil
 }
@@ -129,7 +136,7 @@ func (s *Concern) checkPrecondition(v *rkcyv1.Visit, step *rkcyv1.Step, committe
 	if step.GetPrecondition() == nil || !v.GetTxn().GetEndUser() {
 		return err
 	}
-	if committed.GetVersion() > 0 && s.levelOf(v, committed) == access.None {
+	if committed.GetVersion() > 0 && s.levelOf(v, step, committed) == access.None {
 		err = s.checkHidden(v, step, err)
 	}
 	if err != nil && p.denial != nil && p.denial.Code != errcode.NotFound { // a missing instance fails its precondition first
@@ -159,9 +166,10 @@ func (s *Concern) checkHidden(v *rkcyv1.Visit, step *rkcyv1.Step, actual *txn.Er
 }
 
 // levelOf returns the level of the transaction's caller for a stored instance.
-func (s *Concern) levelOf(v *rkcyv1.Visit, stored *rkcyv1.Instance) access.Level {
-	instance, _ := s.decode(stored, "") // nobody owns an instance that cannot be decoded
-	return s.rule.Level(protocol.CallerOf(v.GetTxn()), instance)
+func (s *Concern) levelOf(v *rkcyv1.Visit, step *rkcyv1.Step, stored *rkcyv1.Instance) access.Level {
+	instance, _ := s.decode(stored, "")        // nobody owns an instance that cannot be decoded
+	caller, _ := s.callerAt(v, step, instance) // an external call has read no role, and so sees nothing
+	return s.rule.Level(caller, instance)
 }
 
 // conceal returns the error of a command that has failed on the given instance, as the transaction's function and
@@ -172,7 +180,7 @@ func (s *Concern) conceal(v *rkcyv1.Visit, step *rkcyv1.Step, stored *rkcyv1.Ins
 	switch {
 	case !v.GetTxn().GetEndUser(), protocol.Undoing(v), e.Details[errdetail.Public] != "":
 	case stored.GetVersion() == 0, step.GetCommand() == txn.CommandCreate: // the handler has seen no stored value
-	case !s.rule.SeesAll(s.levelOf(v, stored)):
+	case !s.rule.SeesAll(s.levelOf(v, step, stored)):
 		concealed := errConcealed(e.Code, step, e.Message)
 		if e.Details[errdetail.NoRetry] != "" { // the code alone would invite a retry
 			return protocol.ApplicationError(concealed)

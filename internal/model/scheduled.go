@@ -57,6 +57,7 @@ func newScheduled(call *modelapi.Call, in *rkcyv1.SchedulePayload) *rkcyv1.Trans
 		Scheduled: &rkcyv1.Scheduled{Concern: s.GetConcern(), Key: s.GetKey(), Name: cmp.Or(in.GetName(), id.String()), Saga: in.GetSaga()},
 	}
 	protocol.SetCaller(t, protocol.CallerOf(parent))
+	t.KeptRoles = protocol.KeptRoles(v)
 	return t
 }
 

@@ -15,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/members"
 	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
 	"github.com/rocketcycle/rocketcycle/internal/health/checker"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -129,7 +130,8 @@ const maxFeed = 50_000
 type adminAPI struct {
 	*process
 	deferred admin.Deferred
-	callers  peers.Callers // nil without the edge role
+	callers  peers.Callers  // nil without the edge role
+	members  *members.Cache // nil without the edge role, or without memberships
 }
 
 // start makes the services accept calls. Only its first call has an effect.
@@ -160,7 +162,9 @@ func author(ctx context.Context) string {
 
 // services returns the admin API if all is true, and otherwise only the part that clients need.
 func (a *adminAPI) services(all bool) ([]service.Definition, error) {
-	transactions := func(s *admin.Service) any { return &admin.TransactionService{Platform: s, Rules: a.rules} }
+	transactions := func(s *admin.Service) any {
+		return &admin.TransactionService{Platform: s, Rules: a.rules, Resolver: a.members.Resolver}
+	}
 	if !all {
 		desc, document, err := admin.TransactionQueries()
 		if err != nil {

@@ -166,7 +166,8 @@ func (a Application) Validate() error {
 	}
 	_, err := function.NewSet(a.AllFunctions()...)
 	_, jobErr := jobrun.Bind(a.Jobs, a.Concerns)
-	errs = append(errs, err, jobErr)
+	_, ruleErr := access.NewRules(a.Concerns...)
+	errs = append(errs, err, jobErr, ruleErr)
 	known := map[string]Concern{}
 	for _, c := range a.AllConcerns() {
 		name := c.Name
@@ -274,7 +275,7 @@ func (a Application) Complete(cfg platformfile.Config) platformfile.Config {
 	}
 	terms := map[string][]string{}
 	for _, c := range a.Concerns {
-		terms[c.Name] = visibilityOf(c)
+		terms[c.Name] = visibilityOf(model.WithReferrers(c, a.Concerns))
 	}
 	cfg = cfg.WithVisibility(terms).WithKafkaToken(a.KafkaToken)
 	for _, topic := range a.eventTopics() {

@@ -52,7 +52,9 @@ type edgeRole struct {
 func (e *edgeRole) open() (err error) {
 	e.database = &query.Database{Target: e.targets[e.cfg.Platform.Primary().GetName()], Client: e.runner.Client, Published: e.currentConfig}
 	e.edgeID = newEdgeID()
-	e.push, e.reads = e.newPush(), e.newReads()
+	e.reads = e.newReads()
+	e.push = e.newPush()
+	e.api.members = e.reads.Members()
 	operations, err := e.api.services(e.cfg.Platform.GetEdge().GetAdminApi())
 	if err != nil {
 		return err
@@ -74,6 +76,7 @@ func (e *edgeRole) open() (err error) {
 	parts.ID = e.id
 	parts.Peers = e.peers
 	e.gateway = parts.Gateway
+	e.gateway.SetMembers(e.reads.Members())
 	return nil
 }
 
@@ -114,6 +117,9 @@ func (e *edgeRole) run(ctx, core context.Context, router *topology.Router, c *co
 	defer session.Close()
 	e.server.SetServing(false)
 	c.supervise(core, "responses", session.Run)
+	if cache := e.reads.Members(); cache != nil {
+		c.Go(func() { cache.Run(core) })
+	}
 
 	serving, stop := context.WithCancel(ctx)
 	defer stop()

@@ -24,6 +24,7 @@ func (e *edgeRole) newPush() *push.Service {
 	return push.New(push.Config{
 		Logger:       e.cfg.Logger,
 		Rules:        e.rules,
+		Members:      e.reads.Members(),
 		InstanceType: types.InstanceName,
 		Lists:        lists,
 		Current: func(ctx context.Context, concern, key string) (uint64, []byte, error) {

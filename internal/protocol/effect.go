@@ -21,7 +21,8 @@ const CommandReindex = "rkcy.reindex"
 
 // IsDeferred reports whether s is an added step that runs only once the function has returned.
 func IsDeferred(s *rkcyv1.Step) bool {
-	return s.GetOwner() != "" && s.GetCommand() != CommandInsert && s.GetCommand() != CommandRemove
+	command := s.GetCommand()
+	return s.GetOwner() != "" && command != CommandInsert && command != CommandRemove && command != txn.CommandRole
 }
 
 // FieldOverhead bounds the bytes that a protobuf field needs besides its value, including the growth of

@@ -31,6 +31,9 @@ func CallsSize(v *rkcyv1.Visit) int {
 	if caller := len(t.GetCallerName()) + len(t.GetCallerTenant()); caller > 0 {
 		n += caller + 2*FieldOverhead
 	}
+	for _, kept := range t.GetKeptRoles() {
+		n += len(kept.GetKey()) + len(kept.GetRole()) + FieldOverhead
+	}
 	if secret := len(t.GetSecret()); secret > 0 {
 		n += secret + FieldOverhead
 	}

@@ -28,15 +28,16 @@ func ForSubmitter(call *rkcyv1.Step) bool {
 }
 
 // EndUserValue returns the part of a committed transaction's result that its submitter c may see, or nil. value
-// is r.Value with its type, and may be nil.
-func EndUserValue(rules *access.Rules, c txn.Caller, r *rkcyv1.Response, value *anypb.Any) *anypb.Any {
+// is r.Value with its type. It and resolve may be nil.
+func EndUserValue(rules *access.Rules, c txn.Caller, resolve access.Resolver, r *rkcyv1.Response, value *anypb.Any) (*anypb.Any, error) {
 	if value == nil || !ForSubmitter(CallOf(r)) {
-		return nil
+		return nil, nil //nolint:nilnil // the user sees nothing
 	}
-	if value, _ = rules.Filter(c, value).(*anypb.Any); value.GetTypeUrl() == "" { // it was an invisible instance
-		return nil
+	visible, err := rules.FilterResolving(c, resolve, value)
+	if value, _ = visible.(*anypb.Any); value.GetTypeUrl() == "" { // it was an invisible instance
+		return nil, err
 	}
-	return value
+	return value, nil
 }
 
 // EndUserError returns the error of r as the end user who submitted the transaction may see it, or nil if r has

@@ -69,6 +69,8 @@ type derived struct {
 	IndexOf *Definition
 	// ReferencedBy names the indexes that list the children of an instance.
 	ReferencedBy []string
+	// Memberships is the application's Concern with the option membership, or nil.
+	Memberships *Definition
 	// Taken is set only in the definition of a unique field's index. It returns the error for a value that is in use.
 	Taken func(ctx Context) error
 }
@@ -141,7 +143,7 @@ func (d Definition) Validate() error {
 	}
 	seen := map[string]bool{
 		txn.CommandCreate: true, txn.CommandRead: true, txn.CommandUpdate: true, txn.CommandDelete: true,
-		txn.CommandUpsert: true, txn.CommandEnsure: true, txn.CommandSchedule: true, txn.CommandCancel: true,
+		txn.CommandUpsert: true, txn.CommandEnsure: true, txn.CommandSchedule: true, txn.CommandCancel: true, txn.CommandRole: true,
 		// The platform recognizes them by name, and AsCaller does not restrict a lookup.
 		indextree.CommandScan: true, indextree.CommandLookup: true,
 	}

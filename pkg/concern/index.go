@@ -68,8 +68,8 @@ type Index struct {
 	// Layout describes Value and Order, and must change whenever their results do. The platform refuses to use lists
 	// that were built with another layout.
 	Layout string
-	// Inputs returns the top-level fields on which Value and Order depend, given a result of Value. A field's Value is empty,
-	// unless it is a string that all instances of that list share. If Inputs is nil, the index cannot be read with the rights
-	// of an end user.
+	// Inputs returns the top-level fields on which Value and Order depend, given a result of Value. For a part of a composite
+	// key, the name is followed by a dot and the column. A field's Value is empty, unless it is a string that all instances of
+	// that list share. If Inputs is nil, the index cannot be read with the rights of an end user.
 	Inputs func(value string) []struct{ Field, Value string }
 }

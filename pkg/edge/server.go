@@ -15,7 +15,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/access"
 	"github.com/rocketcycle/rocketcycle/internal/edge/edgeparts"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/members"
 	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
+	"github.com/rocketcycle/rocketcycle/internal/edge/reads"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/store"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -63,7 +65,12 @@ func NewServer(cfg Config, runner txn.Runner, services ...service.Definition) (*
 	if err != nil {
 		return nil, fmt.Errorf("edge: %w", err)
 	}
-	g, err := gateway.New(gatewayConfig(s, cfg, encryption, rules), servicesOf(runner, services)...)
+	if runner == nil {
+		runner = noRunner{}
+	}
+	config := gatewayConfig(s, cfg, encryption, rules)
+	config.Members = members.New(rules, reads.Linearizable(runner))
+	g, err := gateway.New(config, servicesOf(runner, services)...)
 	if err != nil {
 		return nil, fmt.Errorf("edge: %w", err)
 	}
@@ -151,9 +158,6 @@ func (s *Server) GRPCAddr() string {
 
 // servicesOf returns the services of an application, with methods that run their transactions through runner.
 func servicesOf(runner txn.Runner, definitions []service.Definition) []gateway.Service {
-	if runner == nil {
-		runner = noRunner{}
-	}
 	out := make([]gateway.Service, len(definitions))
 	for i, d := range definitions {
 		out[i] = gateway.Service{OpenAPI: d.OpenAPI, Pages: d.Pages, PagesPath: d.PagesPath}

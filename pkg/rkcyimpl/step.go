@@ -25,6 +25,29 @@ func (t asCaller) Call(s txn.Step) txn.RawFuture {
 	return t.Tx.Call(s)
 }
 
+// RequireRole returns an error if the caller is an end user whose membership, which has the given key, does not exist or
+// has none of the roles. Without roles, any will do.
+func RequireRole[R any](tx txn.Tx, concern, key string, roles []R) error {
+	if !tx.Caller().EndUser {
+		return nil
+	}
+	var role []byte
+	if txnlimit.CheckKey(key) == nil {
+		var err error
+		role, err = tx.Call(txn.Step{Concern: concern, Key: key, Command: txn.CommandRole, Access: rkcyv1.Access_ACCESS_READ}).Get()
+		if err != nil {
+			return err
+		}
+	}
+	switch {
+	case len(role) == 0:
+		return txn.Errorf(errcode.PermissionDenied, "you are not a member of this tenant")
+	case len(roles) > 0 && !slices.ContainsFunc(roles, func(r R) bool { return fmt.Sprint(r) == string(role) }):
+		return txn.Errorf(errcode.PermissionDenied, "this requires one of the roles %v, but yours is %s", roles, role)
+	}
+	return nil
+}
+
 // Lookup reads the instance that has a value in a unique field, given the name of the field's index Concern. valueOf is
 // concern.Unique.Value.
 func Lookup[M proto.Message](

@@ -14,8 +14,11 @@ type Caller struct {
 	ID string
 	// Name is the value that owner fields hold for the caller, as in "alice".
 	Name string
-	// Tenant is the caller's tenant, or empty if it has none.
+	// Tenant is the tenant in the caller's token, or empty if it has none. It says nothing about memberships, except in
+	// the Visibility method of a rule that follows them, where it is the instance's tenant.
 	Tenant string
+	// Role is set only in such a method. It is the caller's role in that tenant: a string, or the name of an enum's value.
+	Role string
 	// EndUser is true if the caller has no staff role, so that the visibility rules of the Concerns apply.
 	EndUser bool
 }

@@ -21,6 +21,8 @@ const (
 	// CommandSchedule and CommandCancel are the commands of [ScheduleCall] and [CancelCall].
 	CommandSchedule = "rkcy.schedule"
 	CommandCancel   = "rkcy.cancel"
+	// CommandRole is the command of the generated method RequireRole. Only the Concern of the memberships has it.
+	CommandRole = "rkcy.role"
 )
 
 // Step is a call of a command on one instance, or of a function. Programs use the generated constructors
@@ -146,6 +148,9 @@ func (s TypedStep[R]) Require(p *Precondition) TypedStep[R] {
 //   - A create fills in the owner and the tenant. Neither a create nor an update can produce an instance that the
 //     caller does not own.
 //   - An instance in the result lacks the fields that the caller cannot see.
+//
+// If the rule follows memberships, the caller's membership is read in the same transaction, as it was before that
+// transaction began. An external call or an Await cannot check a membership, and fails.
 //
 // It has no effect for other callers, or on the step's compensation.
 func (s TypedStep[R]) AsCaller() TypedStep[R] {

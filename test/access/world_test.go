@@ -1,6 +1,7 @@
 package access
 
 import (
+	"cmp"
 	"context"
 	"net/http"
 	"os"
@@ -71,7 +72,8 @@ func start(t *testing.T, cfg platformtest.Config, outsider string) *world {
 		t.Skip("makes thousands of requests")
 	}
 	t.Parallel()
-	cfg.DSN, cfg.RequireCredentials, cfg.Partitions, cfg.SessionTimeout = platformtest.Database(t), true, 1, time.Minute
+	cfg.DSN, cfg.RequireCredentials = platformtest.Database(t), true
+	cfg.Partitions, cfg.SessionTimeout = cmp.Or(cfg.Partitions, 1), cmp.Or(cfg.SessionTimeout, time.Minute)
 	w := &world{Platform: platformtest.Start(t, cfg), t: t, transport: &http.Transport{DisableCompression: true}}
 	t.Cleanup(w.transport.CloseIdleConnections)
 	add := func(label string, p auth.Principal, markers ...string) caller {

@@ -101,9 +101,9 @@ func WarnWithoutTenants(e *platformv1.Edge, concerns []concern.Definition, rules
 		return
 	}
 	for _, c := range concerns {
-		if rules.Concern(c.Name).Tenant != nil {
+		if rule := rules.Concern(c.Name); rule.Tenant != nil && rule.Members == nil {
 			logger.Warn("end users cannot see a Concern whose visibility rule requires a tenant; "+
-				"set tenant_claim in edge.auth.issuers", "concern", c.Name)
+				"set tenant_claim in edge.auth.issuers, or give a Concern the option membership", "concern", c.Name)
 		}
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/access"
+	"github.com/rocketcycle/rocketcycle/internal/edge/members"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
@@ -29,17 +30,21 @@ func (c *calls) allowedTimeout(ctx context.Context, timeout time.Duration) time.
 }
 
 // mask returns the response of a unary method as the client of r may see it. An ETag is computed from the result.
-func (c *calls) mask(r *RequestCtx, response proto.Message) proto.Message {
+// It blocks only if resolve does, which may be nil.
+func (c *calls) mask(r *RequestCtx, resolve access.Resolver, response proto.Message) (proto.Message, error) {
 	if r.method.appliesRules || r.conn.tunneled { // the calling edge masks what it passes on to its client
-		return response
+		return response, nil
 	}
-	return c.cfg.Rules.Filter(r.client.caller, response)
+	return c.cfg.Rules.FilterResolving(r.client.caller, resolve, response)
 }
+
+// SetMembers replaces Config.Members. It must be called before Serve.
+func (s *Gateway) SetMembers(cache *members.Cache) { s.calls.cfg.Members = cache }
 
 // filterStream is like mask for the messages of a stream.
 func (c *calls) filterStream(srv any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 	if access.CallerFrom(stream.Context()).EndUser {
-		stream = &filteredStream{stream, c.cfg.Rules}
+		stream = &filteredStream{stream, c.cfg.Rules, c.cfg.Members}
 	}
 	return next(srv, stream)
 }
@@ -47,7 +52,8 @@ func (c *calls) filterStream(srv any, stream grpc.ServerStream, _ *grpc.StreamSe
 // filteredStream applies the visibility rules to the messages that it sends.
 type filteredStream struct {
 	grpc.ServerStream
-	rules *access.Rules
+	rules   *access.Rules
+	members *members.Cache
 }
 
 // SendMsg implements grpc.ServerStream. It skips a message that is itself an invisible instance.
@@ -57,10 +63,18 @@ func (s *filteredStream) SendMsg(v any) error {
 		return errNoMessage
 	}
 	caller, m := access.CallerFrom(s.Context()), m.ProtoReflect().Interface() // unwraps a Prepared
-	if rule := s.rules.Message(m.ProtoReflect().Descriptor().FullName()); rule != nil && rule.Level(caller, m) == access.None {
-		return nil
+	resolve := s.members.Resolver(s.Context())
+	if rule := s.rules.Message(m.ProtoReflect().Descriptor().FullName()); rule != nil {
+		member, err := resolve.Caller(caller, rule, m)
+		if err != nil || rule.Level(member, m) == access.None {
+			return err
+		}
 	}
-	return s.ServerStream.SendMsg(s.rules.Filter(caller, m))
+	m, err := s.rules.FilterResolving(caller, resolve, m)
+	if err != nil {
+		return err
+	}
+	return s.ServerStream.SendMsg(m)
 }
 
 // retryDetails lists the details of an error, other than its outcome, that a client needs to retry the request or to

@@ -62,6 +62,9 @@ func (c *calls) startFastPath(r *RequestCtx) *txnclient.Client {
 	if s == nil || r.Submitted != nil || r.hasOptions() {
 		return nil
 	}
+	if r.client.caller.EndUser && c.cfg.Members != nil { // masking the response may have to wait for a membership
+		return nil
+	}
 	client, err := s.runner.Client()
 	var request txnclient.Request
 	if err != nil || !s.prepare(r, &request) {
@@ -224,7 +227,7 @@ func (c *calls) setResponse(r *RequestCtx, result *txn.Result) (err error) {
 	if err := codec.UnmarshalUntrusted(result.Value, out); err != nil { // an older program may have stored it
 		return txn.Errorf(errcode.Internal, "the result is not a %s: %w", r.method.output.Descriptor().FullName(), err)
 	}
-	out = c.mask(r, out)
+	out, _ = c.mask(r, nil, out) // only a resolver can fail
 	r.Response, err = encodeBody(r.conn.codec, out, c.cfg.Logger)
 	if err != nil {
 		return err

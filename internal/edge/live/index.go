@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/rocketcycle/rocketcycle/internal/access"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 )
 
@@ -41,20 +42,20 @@ func newIndex() index { return index{byTerm: map[string]*operand{}, byKey: map[s
 
 // terms returns equalities of which every member satisfies at least one.
 func (w *window) terms() (terms []term) {
-	ruleTerm := func(fd protoreflect.FieldDescriptor, value string) term {
-		return term{"rule " + string(fd.Name()), func(m protoreflect.Message) any { return m.Get(fd).String() }, value}
+	ruleTerm := func(c access.Column, value string) term {
+		return term{"rule " + c.Name, func(m protoreflect.Message) any { return c.Of(m) }, value}
 	}
 	switch {
-	case w.audience.EndUser && w.rule.OwnersOnly():
+	case w.audience.EndUser && w.rule.OwnersOnly() && !w.rule.ListsOwnMemberships(w.audience):
 		for _, fd := range w.rule.Owner {
-			terms = append(terms, ruleTerm(fd, w.audience.Name))
+			terms = append(terms, ruleTerm(access.Column{Name: string(fd.Name()), Field: fd}, w.audience.Name))
 		}
 		return terms
 	case len(w.Filter.Equalities) > 0:
 		e := w.Filter.Equalities[0]
 		return []term{{e.Name, e.Value, e.Want}}
 	case w.audience.EndUser && w.rule.Tenant != nil:
-		return []term{ruleTerm(w.rule.Tenant, w.audience.Tenant)}
+		return []term{ruleTerm(w.rule.ListScope(w.audience))}
 	}
 	return []term{{read: func(protoreflect.Message) any { return nil }}}
 }

@@ -108,9 +108,9 @@ func newWindow(s pgtype.Selection, limit int, rules *access.Rules, caller txn.Ca
 	switch {
 	case !caller.EndUser:
 		w.audience = txn.Caller{}
-	case w.rule.Custom, w.rule.OwnersOnly(), w.level == access.Full, rules.Nests(s.New()):
+	case w.rule.Custom, w.rule.OwnersOnly(), w.rule.ListsOwnMemberships(caller), w.level == access.Full, rules.Nests(s.New()):
 	case w.rule.Tenant != nil:
-		w.audience = txn.Caller{EndUser: true, Tenant: caller.Tenant}
+		w.audience = txn.Caller{EndUser: true, Tenant: caller.Tenant, Role: caller.Role}
 	default:
 		w.audience = txn.Caller{EndUser: true}
 	}

@@ -1,8 +1,13 @@
 package push
 
 import (
+	"context"
+
 	"google.golang.org/grpc"
 
+	"github.com/rocketcycle/rocketcycle/internal/access"
+	"github.com/rocketcycle/rocketcycle/internal/edge/members"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -15,5 +20,14 @@ func (s *Service) SubscribeList(in *edgev1.SubscribeListRequest, out grpc.Server
 	beat := h.heartbeats.start(in.GetHeartbeatMs(), func() error {
 		return out.Send(&edgev1.ListEvent{Heartbeat: true})
 	})
-	return h.lists.Subscribe(out.Context(), in, beat, out.SendMsg)
+	if err := s.cfg.Rules.CheckOpen(access.CallerFrom(out.Context()), in.GetConcern()); err != nil {
+		return err
+	}
+	return s.cfg.Members.Serve(out.Context(), out.SendMsg, func(ctx context.Context, stream *members.Stream) error {
+		caller, err := stream.ResolveList(ctx, s.cfg.Rules.Concern(in.GetConcern()), in.GetFilter())
+		if err != nil {
+			return err
+		}
+		return h.lists.Subscribe(txn.WithCaller(ctx, caller), in, beat, stream.Send)
+	})
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/access"
 	"github.com/rocketcycle/rocketcycle/internal/edge/live"
+	"github.com/rocketcycle/rocketcycle/internal/edge/members"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
@@ -44,6 +45,8 @@ type Config struct {
 	InstanceType func(concern string) protoreflect.FullName
 	// Rules decides what end users see.
 	Rules *access.Rules
+	// Members is nil unless the rules follow memberships.
+	Members *members.Cache
 	// Current reads an instance, regardless of the caller. The result must reflect every transaction
 	// committed before the call. Version 0 means that the instance does not exist.
 	Current func(ctx context.Context, concern, key string) (version uint64, value []byte, err error)

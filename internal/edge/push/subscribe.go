@@ -8,6 +8,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/access"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/live"
+	"github.com/rocketcycle/rocketcycle/internal/edge/members"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -37,8 +38,10 @@ func (s *Service) Subscribe(in *edgev1.SubscribeRequest, out grpc.ServerStreamin
 		return out.Send(&edgev1.InstanceEvent{Kind: edgev1.InstanceEvent_HEARTBEAT})
 	})
 	if caller.EndUser {
-		v := &viewer{hub: h.instances, caller: caller, in: in, send: out.SendMsg}
-		return v.subscribe(out.Context(), at, beat)
+		return s.cfg.Members.Serve(out.Context(), out.SendMsg, func(ctx context.Context, stream *members.Stream) error {
+			v := &viewer{hub: h.instances, caller: caller, in: in, stream: stream}
+			return v.subscribe(ctx, at, beat)
+		})
 	}
 	return h.instances.subscribe(out.Context(), in, at, beat, out.SendMsg)
 }

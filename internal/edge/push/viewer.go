@@ -10,6 +10,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/access"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/live"
+	"github.com/rocketcycle/rocketcycle/internal/edge/members"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -37,10 +38,11 @@ type viewKey struct {
 
 // viewer is an end user's subscription to an instance. Only the stream's handler uses it.
 type viewer struct {
-	hub    *instances
+	hub *instances
+	// caller is the end user, as the rule has seen it in the last call of levelOf.
 	caller txn.Caller
 	in     *edgev1.SubscribeRequest
-	send   func(any) error
+	stream *members.Stream
 	// level and position belong to the last event sent.
 	level    access.Level
 	position string
@@ -65,8 +67,12 @@ func (v *viewer) subscribe(ctx context.Context, at address, beat live.Heartbeat)
 	if err != nil {
 		return err
 	}
-	v.level, v.position = v.rule().Level(v.caller, instance), position(at.TopicPartition, from-1)
-	if err := v.send(v.event(&edgev1.InstanceEvent{Kind: edgev1.InstanceEvent_CURRENT, Position: v.position, Version: seen},
+	v.level, err = v.levelOf(ctx, instance)
+	if err != nil {
+		return err
+	}
+	v.position = position(at.TopicPartition, from-1)
+	if err := v.stream.Send(v.event(&edgev1.InstanceEvent{Kind: edgev1.InstanceEvent_CURRENT, Position: v.position, Version: seen},
 		instance, v.level)); err != nil {
 		return err
 	}
@@ -86,6 +92,15 @@ func (v *viewer) subscribe(ctx context.Context, at address, beat live.Heartbeat)
 }
 
 func (v *viewer) rule() *access.Rule { return v.hub.cfg.Rules.Concern(v.in.GetConcern()) }
+
+// levelOf returns the caller's level for a state of the instance, which may be nil.
+func (v *viewer) levelOf(ctx context.Context, instance proto.Message) (_ access.Level, err error) {
+	v.caller, err = v.stream.Resolve(ctx, v.rule(), instance)
+	if err != nil {
+		return access.None, err
+	}
+	return v.rule().Level(v.caller, instance), nil
+}
 
 // read returns the instance's current state, which is nil if it does not exist.
 func (v *viewer) read(ctx context.Context) (version uint64, instance proto.Message, err error) {
@@ -108,8 +123,10 @@ func (v *viewer) read(ctx context.Context) (version uint64, instance proto.Messa
 // publish sends the events for a change, if the caller may see it. It returns an error if the subscription ends.
 func (v *viewer) publish(ctx context.Context, c *change, missed uint64) error {
 	instance := v.decode(c)
-	level := v.rule().Level(v.caller, instance)
+	level, err := v.levelOf(ctx, instance)
 	switch {
+	case err != nil:
+		return err
 	case level < v.level:
 		return v.end(ctx, c, instance, level)
 	case level == access.None:
@@ -117,24 +134,29 @@ func (v *viewer) publish(ctx context.Context, c *change, missed uint64) error {
 	case v.level == access.None: // the skipped changes were invisible, so they are not counted
 		e := v.event(eventOf(c), instance, level)
 		e.Missed, v.level, v.position = 0, level, c.position
-		return v.send(e)
+		return v.stream.Send(e)
 	case missed > 0:
-		if err := v.send(&edgev1.InstanceEvent{Kind: edgev1.InstanceEvent_GAP, Position: v.position, Missed: missed}); err != nil {
+		if err := v.stream.Send(&edgev1.InstanceEvent{Kind: edgev1.InstanceEvent_GAP, Position: v.position, Missed: missed}); err != nil {
 			return err
 		}
 	}
 	v.level, v.position = level, c.position
-	return v.send(v.shared(c, instance, level))
+	return v.stream.Send(v.shared(c, instance, level))
 }
 
 // end handles a change that lowers the caller's level. It sends the change and returns the error that ends the
 // subscription, which is the same for a deleted instance as for an invisible one. It does nothing if the caller has its
 // level again, because the change can be older than the state with which the subscription started.
 func (v *viewer) end(ctx context.Context, c *change, instance proto.Message, level access.Level) error {
-	if _, now, err := v.read(ctx); err != nil || v.rule().Level(v.caller, now) >= v.level {
+	e := v.event(eventOf(c), instance, level) // first, because the instance may have moved to another tenant since
+	_, now, err := v.read(ctx)
+	if err != nil {
 		return err
 	}
-	if err := v.send(v.event(eventOf(c), instance, level)); err != nil {
+	if current, err := v.levelOf(ctx, now); err != nil || current >= v.level {
+		return err
+	}
+	if err := v.stream.Send(e); err != nil {
 		return err
 	}
 	if level == access.None {

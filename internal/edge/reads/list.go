@@ -32,9 +32,20 @@ func (s *Service) List(ctx context.Context, in *edgev1.ListRequest) (*edgev1.Lis
 	if err := s.cfg.Rules.CheckOpen(caller, in.GetConcern()); err != nil {
 		return nil, err
 	}
-	out, err := s.list(ctx, in)
+	rule := s.cfg.Rules.Concern(in.GetConcern())
+	member, err := s.members.ResolveList(ctx, rule, in.GetFilter())
+	if err != nil {
+		return nil, err
+	}
+	out, err := s.list(txn.WithCaller(ctx, member), in)
 	if err != nil {
 		return nil, s.withhold(ctx, in.GetConcern(), err)
+	}
+	// A list can wait for many seconds, and then has rows that were written after a removal.
+	if now, err := s.members.ResolveList(ctx, rule, in.GetFilter()); err != nil {
+		return nil, err
+	} else if now != member {
+		return nil, txn.Errorf(errcode.Unavailable, "the caller's role has changed during the list; try again")
 	}
 	if caller.EndUser {
 		out.MissingSqlIndex = ""

@@ -27,6 +27,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
 	"github.com/rocketcycle/rocketcycle/internal/budget"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/members"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
@@ -72,14 +73,20 @@ type Service struct {
 	edgev1.UnimplementedReadServiceServer
 
 	cfg         Config
+	members     *members.Cache
 	remoteReads atomic.Uint64
 	logReads    semaphore.Keyed[budget.Account]
 }
 
 // New returns a Service.
 func New(cfg Config) *Service {
-	return &Service{cfg: cfg, logReads: semaphore.Keyed[budget.Account]{Permits: maxLogReads}}
+	s := &Service{cfg: cfg, logReads: semaphore.Keyed[budget.Account]{Permits: maxLogReads}}
+	s.members = members.New(cfg.Rules, s.current)
+	return s
 }
+
+// Members returns the edge's cache of memberships, which reads through s. It is nil if the application has none.
+func (s *Service) Members() *members.Cache { return s.members }
 
 // RemoteReads returns the number of keys that were read from other nodes.
 func (s *Service) RemoteReads() uint64 { return s.remoteReads.Load() }
@@ -120,10 +127,12 @@ func (s *Service) Read(ctx context.Context, in *edgev1.ReadRequest) (*edgev1.Rea
 		if err != nil {
 			return nil, s.withhold(ctx, in.GetConcern(), err)
 		}
-		size := 0
+		size, resolve := 0, s.members.Resolver(ctx)
 		for _, result := range part.GetResults() {
 			if caller.EndUser { // first, or the limit would reveal the size of what is hidden
-				result = s.visible(ctx, in.GetConcern(), result)
+				if result, err = s.visible(ctx, resolve, in.GetConcern(), result); err != nil {
+					return nil, err
+				}
 			}
 			for _, i := range places[result.GetKey()] {
 				out.Results[i] = result

@@ -12,17 +12,24 @@ import (
 
 // visible returns a result as the end user in ctx may see it. It omits the path that the read took, which can depend
 // on whether the instance exists.
-func (s *Service) visible(ctx context.Context, concern string, r *edgev1.ReadResult) *edgev1.ReadResult {
+func (s *Service) visible(ctx context.Context, resolve access.Resolver, concern string, r *edgev1.ReadResult) (*edgev1.ReadResult, error) {
 	out := &edgev1.ReadResult{Key: r.GetKey()}
 	switch {
 	case r.GetError() != nil:
 		out.Error = protocol.ErrorToProto(txn.AsError(s.withhold(ctx, concern, protocol.ErrorFromProto(r.GetError()))))
 	case r.GetVersion() > 0:
-		if value, level := s.cfg.Rules.ViewStored(access.CallerFrom(ctx), concern, r.GetInstance().GetValue()); level > access.None {
+		caller, stored := access.CallerFrom(ctx), r.GetInstance().GetValue()
+		if rule := s.cfg.Rules.Concern(concern); rule.Members != nil {
+			var err error
+			if caller, err = resolve(rule, rule.Decode(stored)); err != nil {
+				return nil, err
+			}
+		}
+		if value, level := s.cfg.Rules.ViewStored(caller, concern, stored); level > access.None {
 			out.Version, out.Instance = r.GetVersion(), s.toAny(concern, &rkcyv1.Instance{Value: value})
 		}
 	}
-	return out
+	return out, nil
 }
 
 // withhold returns err, which may be nil, as the caller in ctx may see it. It logs an error that it replaces.

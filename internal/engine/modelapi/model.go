@@ -137,6 +137,10 @@ type Effect struct {
 	// Result is the serialized result, and Version the version of the instance that the caller is shown.
 	Result  []byte
 	Version uint64
+	// Needs is set if the call cannot run before this read has a result in Visit.Steps. The call then has no effect, and
+	// is executed again afterwards. The step is one of Visit.Steps, or else is added to them and must have an Owner. It may
+	// overtake other calls on its instance, and must need no step itself.
+	Needs *rkcyv1.Step
 	// Err is set if the command has failed. It then has no effect, so the fields below are empty.
 	Err *txn.Error
 

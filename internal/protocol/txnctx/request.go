@@ -20,8 +20,8 @@ func WithRequest(ctx context.Context, method, caller string) context.Context {
 
 // Caller is txn.Caller, which this package cannot import.
 type Caller struct {
-	ID, Name, Tenant string
-	EndUser          bool
+	ID, Name, Tenant, Role string
+	EndUser                bool
 }
 
 // AnonymousID is the ID of every caller who has not signed in. Any other ID contains a colon.

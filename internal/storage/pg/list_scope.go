@@ -56,16 +56,17 @@ func (q *listQuery) restrict(rules *access.Rules, c txn.Caller) (string, error) 
 	}
 	var tenant string
 	if rule.Tenant != nil {
-		if at, ok := q.ruleField(rule.Tenant); ok {
-			tenant, q.filter.equal = q.matches(at, c.Tenant), append(q.filter.equal, at)
+		column, value := rule.ListScope(c)
+		if at, ok := q.ruleField(column.Name); ok {
+			tenant, q.filter.equal = q.matches(at, value), append(q.filter.equal, at)
 		}
 	}
-	if !rule.OwnersOnly() {
+	if !rule.OwnersOnly() || rule.ListsOwnMemberships(c) {
 		return tenant, nil
 	}
 	var owners []field
 	for _, fd := range rule.Owner {
-		at, ok := q.ruleField(fd)
+		at, ok := q.ruleField(string(fd.Name()))
 		if !ok {
 			return tenant, nil
 		}
@@ -128,10 +129,10 @@ func within(p pgtype.Path, fields []protoreflect.FieldDescriptor) bool {
 	return slices.ContainsFunc(fields, func(fd protoreflect.FieldDescriptor) bool { return string(fd.Name()) == top })
 }
 
-// ruleField resolves an owner or tenant field. ok is false if the field has no column of its own, as in some custom
-// mappings and in composite keys.
-func (q *listQuery) ruleField(fd protoreflect.FieldDescriptor) (at field, ok bool) {
-	path, err := pgtype.PathOf(fd.ContainingMessage(), string(fd.Name()))
+// ruleField resolves a field, or a column of the key, that a rule names. ok is false if a field has no column of its own, as
+// in some custom mappings and in composite keys.
+func (q *listQuery) ruleField(name string) (at field, ok bool) {
+	path, err := pgtype.PathOf(q.mapping.New().ProtoReflect().Descriptor(), name)
 	if err == nil {
 		_, err = q.kept(path)
 	}

@@ -296,16 +296,20 @@ func afterPrefix(prefix []byte) []byte {
 	return bytes.Repeat([]byte{0xff}, indextree.MaxOrderBytes+1)
 }
 
-// Inputs returns the top-level fields on which positions depend, given the key of a list. A Value is set if all
-// instances of that list have exactly that text in the field.
+// Inputs returns the fields and the parts of the key on which positions depend, given the key of a list; see
+// concern.Index.Inputs.
 func (x *SecondaryIndex) Inputs(key string) (inputs []struct{ Field, Value string }) {
 	parts := strings.Split(key, "/")
 	for i, f := range slices.Concat(x.By, x.order) {
 		value := ""
-		if i < len(x.By) && len(parts) == len(x.By) && f.Parts == 1 && (f.domain == domainText || f.domain == domainUUID) {
+		if i < len(x.By) && len(parts) == len(x.By) && (f.domain == domainText || f.domain == domainUUID) {
 			value, _ = url.PathUnescape(parts[i]) // fails for the markers of listKey
 		}
-		inputs = append(inputs, struct{ Field, Value string }{string(f.Field.Name()), value})
+		name := string(f.Field.Name())
+		if f.Parts > 1 {
+			name += "." + f.Name
+		}
+		inputs = append(inputs, struct{ Field, Value string }{name, value})
 	}
 	for _, fd := range x.whereFields {
 		inputs = append(inputs, struct{ Field, Value string }{Field: string(fd.Name())})

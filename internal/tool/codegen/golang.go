@@ -185,6 +185,9 @@ func (p *goPrinter) accessor() {
 	p.P("func ", p.accessorName, "(tx ", tx, ") ", calls, " { return ", calls, "{tx} }")
 	p.doc("AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.", "")
 	p.P("func (", c, " ", calls, ") AsCaller() ", calls, " { return ", calls, "{", implPackage.Ident("AsCaller"), "(", c, ".tx)} }")
+	if p.memberships != nil {
+		p.requireRole(c)
+	}
 	method := func(name, parameters, arguments, result string, comment protogen.Comments) {
 		p.doc(name+" calls the step "+t+name+".", comment)
 		p.P("func (", c, " ", calls, ") ", name, "(", parameters, ") ", txnPackage.Ident("Future"), "[*", result, "] {")

@@ -48,6 +48,8 @@ type concernModel struct {
 	references []*concernModel
 	// visibility is the rule for end users. It is nil if the rule is invalid.
 	visibility *access.Rule
+	// memberships is set if the Concern has a valid option membership.
+	memberships *access.Memberships
 }
 
 // needsHandler reports whether the Concern's handler has required methods.

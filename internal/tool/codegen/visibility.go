@@ -1,6 +1,7 @@
 package codegen
 
 import (
+	"errors"
 	"slices"
 	"strings"
 
@@ -17,18 +18,24 @@ func (c *collector) visibility(concern *concernModel) {
 	const option = "option (rkcy.v1.concern)."
 	d := concern.message.Desc
 	rule, err := access.Parse(d, concernOptions(concern.message).GetVisibility())
-	if err != nil {
+	memberships, membershipErr := access.ParseMemberships(d)
+	if err = errors.Join(membershipErr, err); err != nil {
 		for line := range strings.SplitSeq(err.Error(), "\n") {
 			c.errorf(d, option+"%s", line)
 		}
 		return
 	}
 	concern.visibility = rule
+	concern.memberships = memberships
+	if memberships != nil && (concern.config || concern.insertOnly) {
+		c.errorf(d, option+"membership needs instances that transactions can read; remove config and insert_only")
+	}
 	if rule.Custom && concern.config {
 		c.errorf(d, option+"visibility.custom needs a handler, which a config Concern does not have; use public, owner or tenant")
 	}
 	for _, f := range concern.message.Fields {
-		if (f.Desc == rule.Tenant || slices.Contains(rule.Owner, f.Desc)) && fieldOptions(f).GetTransient() {
+		isRole := memberships != nil && f.Desc == memberships.Role
+		if (isRole || f.Desc == rule.Tenant || slices.Contains(rule.Owner, f.Desc)) && fieldOptions(f).GetTransient() {
 			c.errorf(f.Desc, "the visibility rule depends on the field, so it must be stored; remove the \"transient\" option")
 		}
 	}
@@ -37,6 +44,24 @@ func (c *collector) visibility(concern *concernModel) {
 			c.errorf(d, option+"index: the method AsCaller is generated for every Concern; choose another name for the index")
 		}
 	}
+}
+
+// requireRole prints the method with which a function checks its caller's membership. c names the receiver.
+func (p *goPrinter) requireRole(c string) {
+	role := "string"
+	if f := p.concernModel.message.Fields[p.memberships.Role.Index()]; f.Enum != nil {
+		role = p.QualifiedGoIdent(f.Enum.GoIdent)
+	}
+	tenant, roles := p.local("tenant"), p.local("roles")
+	var key [2]string
+	key[p.memberships.Tenant.Part], key[p.memberships.User.Part] = tenant, c+".tx.Caller().Name"
+	p.doc("RequireRole returns an error with errcode.PermissionDenied if the caller is an end user who is not a member", "")
+	p.P("// of the tenant or, if roles are given, has none of them. It sees the membership as it was before the")
+	p.P("// transaction. The function must return any error.")
+	p.P("func (", c, " ", p.typ, "Calls) RequireRole(", tenant, " string, ", roles, " ...", role, ") error {")
+	p.P("return ", implPackage.Ident("RequireRole"), "(", c, ".tx, ", p.typ, "Concern, ",
+		txnPackage.Ident("JoinKey"), "(", key[0], ", ", key[1], "), ", roles, ")")
+	p.P("}")
 }
 
 // endUserMethod checks that the Concern's rule gives a meaning to a crud or forward method for end users.

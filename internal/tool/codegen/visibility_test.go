@@ -412,6 +412,11 @@ func TestInvalidVisibilityIsRejected(t *testing.T) {
 			service S { rpc F(Cart) returns (Cart) { ` + rpc + ` } }`
 	}
 	rule := func(text string) string { return source("visibility: {"+text+"}", "") }
+	members := func(membership, visibility string) string {
+		return strings.Replace(source("membership: {"+membership+"}, visibility: {"+visibility+"}", ""), ".key = true",
+			` = {key: true, column: [{name: "org", type: "text"}, {name: "who", type: "text"}]}`, 1)
+	}
+	const membership = `tenant: "org", user: "who", role: "realm"`
 	const open = "option (rkcy.edge.v1.method).end_users = true; "
 	for text, want := range map[string]string{
 		rule(``):                              "shows no instance to any end user",
@@ -423,6 +428,14 @@ func TestInvalidVisibilityIsRejected(t *testing.T) {
 		rule(`tenant: "friends"`):             "is not a single string",
 		rule(`owner: "user", tenant: "user"`): "both owner and tenant",
 		rule(`public: true, private: "id"`):   `names the key "id"`,
+
+		rule(`owner: "user", roles: "admin"`):                                 "set visibility.tenant",
+		rule(`tenant: "realm", public: true, write_roles: "admin"`):           "lets nobody write",
+		members(`tenant: "org", user: "user", role: "realm"`, "public: true"): "the two columns of the key",
+		members(`tenant: "org", user: "who", role: "total"`, "public: true"):  "an enum or string field",
+		members(membership, `tenant: "who", public: true`):                    "the same as membership.tenant",
+		members(membership, `tenant: "org"`):                                  "give themselves any role",
+		members(membership, `owner: "user"`):                                  "give themselves any role",
 
 		rule(`tenant: "realm", private: "realm"`):              `names the tenant field "realm"`,
 		source(`config: true, visibility: {custom: true}`, ""): "needs a handler",

@@ -365,6 +365,59 @@ func (x *Club) GetPassword() string {
 	return ""
 }
 
+// A rank makes a user a member of a guild. An application that lists this Concern takes no tenant from a token.
+type Rank struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Title         string                 `protobuf:"bytes,2,opt,name=title,proto3" json:"title,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Rank) Reset() {
+	*x = Rank{}
+	mi := &file_guarded_guarded_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Rank) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Rank) ProtoMessage() {}
+
+func (x *Rank) ProtoReflect() protoreflect.Message {
+	mi := &file_guarded_guarded_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Rank.ProtoReflect.Descriptor instead.
+func (*Rank) Descriptor() ([]byte, []int) {
+	return file_guarded_guarded_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *Rank) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *Rank) GetTitle() string {
+	if x != nil {
+		return x.Title
+	}
+	return ""
+}
+
 // A vault has no rule.
 type Vault struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -376,7 +429,7 @@ type Vault struct {
 
 func (x *Vault) Reset() {
 	*x = Vault{}
-	mi := &file_guarded_guarded_proto_msgTypes[4]
+	mi := &file_guarded_guarded_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -388,7 +441,7 @@ func (x *Vault) String() string {
 func (*Vault) ProtoMessage() {}
 
 func (x *Vault) ProtoReflect() protoreflect.Message {
-	mi := &file_guarded_guarded_proto_msgTypes[4]
+	mi := &file_guarded_guarded_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -401,7 +454,7 @@ func (x *Vault) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Vault.ProtoReflect.Descriptor instead.
 func (*Vault) Descriptor() ([]byte, []int) {
-	return file_guarded_guarded_proto_rawDescGZIP(), []int{4}
+	return file_guarded_guarded_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Vault) GetId() string {
@@ -427,7 +480,7 @@ type Gold struct {
 
 func (x *Gold) Reset() {
 	*x = Gold{}
-	mi := &file_guarded_guarded_proto_msgTypes[5]
+	mi := &file_guarded_guarded_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -439,7 +492,7 @@ func (x *Gold) String() string {
 func (*Gold) ProtoMessage() {}
 
 func (x *Gold) ProtoReflect() protoreflect.Message {
-	mi := &file_guarded_guarded_proto_msgTypes[5]
+	mi := &file_guarded_guarded_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -452,7 +505,7 @@ func (x *Gold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Gold.ProtoReflect.Descriptor instead.
 func (*Gold) Descriptor() ([]byte, []int) {
-	return file_guarded_guarded_proto_rawDescGZIP(), []int{5}
+	return file_guarded_guarded_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Gold) GetValue() int64 {
@@ -472,7 +525,7 @@ type UpdateHeroRequest struct {
 
 func (x *UpdateHeroRequest) Reset() {
 	*x = UpdateHeroRequest{}
-	mi := &file_guarded_guarded_proto_msgTypes[6]
+	mi := &file_guarded_guarded_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -484,7 +537,7 @@ func (x *UpdateHeroRequest) String() string {
 func (*UpdateHeroRequest) ProtoMessage() {}
 
 func (x *UpdateHeroRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_guarded_guarded_proto_msgTypes[6]
+	mi := &file_guarded_guarded_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -497,7 +550,7 @@ func (x *UpdateHeroRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateHeroRequest.ProtoReflect.Descriptor instead.
 func (*UpdateHeroRequest) Descriptor() ([]byte, []int) {
-	return file_guarded_guarded_proto_rawDescGZIP(), []int{6}
+	return file_guarded_guarded_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *UpdateHeroRequest) GetHero() *Hero {
@@ -524,7 +577,7 @@ type SpendRequest struct {
 
 func (x *SpendRequest) Reset() {
 	*x = SpendRequest{}
-	mi := &file_guarded_guarded_proto_msgTypes[7]
+	mi := &file_guarded_guarded_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -536,7 +589,7 @@ func (x *SpendRequest) String() string {
 func (*SpendRequest) ProtoMessage() {}
 
 func (x *SpendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_guarded_guarded_proto_msgTypes[7]
+	mi := &file_guarded_guarded_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -549,7 +602,7 @@ func (x *SpendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SpendRequest.ProtoReflect.Descriptor instead.
 func (*SpendRequest) Descriptor() ([]byte, []int) {
-	return file_guarded_guarded_proto_rawDescGZIP(), []int{7}
+	return file_guarded_guarded_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *SpendRequest) GetId() string {
@@ -586,7 +639,7 @@ type Digest struct {
 
 func (x *Digest) Reset() {
 	*x = Digest{}
-	mi := &file_guarded_guarded_proto_msgTypes[8]
+	mi := &file_guarded_guarded_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -598,7 +651,7 @@ func (x *Digest) String() string {
 func (*Digest) ProtoMessage() {}
 
 func (x *Digest) ProtoReflect() protoreflect.Message {
-	mi := &file_guarded_guarded_proto_msgTypes[8]
+	mi := &file_guarded_guarded_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -611,7 +664,7 @@ func (x *Digest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Digest.ProtoReflect.Descriptor instead.
 func (*Digest) Descriptor() ([]byte, []int) {
-	return file_guarded_guarded_proto_rawDescGZIP(), []int{8}
+	return file_guarded_guarded_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Digest) GetDiary() *Diary {
@@ -727,7 +780,13 @@ const file_guarded_guarded_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12\x18\n" +
 	"\amembers\x18\x02 \x03(\tR\amembers\x12\x16\n" +
 	"\x06listed\x18\x03 \x01(\bR\x06listed\x12\x1a\n" +
-	"\bpassword\x18\x04 \x01(\tR\bpassword:\x13\xa2\x86\x19\x0f\x82\x01\f\"\bpassword(\x01\"9\n" +
+	"\bpassword\x18\x04 \x01(\tR\bpassword:\x13\xa2\x86\x19\x0f\x82\x01\f\"\bpassword(\x01\"\x84\x01\n" +
+	"\x04Rank\x125\n" +
+	"\x02id\x18\x01 \x01(\tB%\xaa\x86\x19!\b\x01J\x0e\n" +
+	"\x06player\x12\x04textJ\r\n" +
+	"\x05guild\x12\x04textR\x02id\x12\x14\n" +
+	"\x05title\x18\x02 \x01(\tR\x05title:/\xa2\x86\x19+\x82\x01\x0f\x1a\x05guildJ\x06leader\x92\x01\x16\n" +
+	"\x05guild\x12\x06player\x1a\x05title\"9\n" +
 	"\x05Vault\x12\x16\n" +
 	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12\x12\n" +
 	"\x04hero\x18\x02 \x01(\tR\x04hero:\x04\xa2\x86\x19\x00\"\x1c\n" +
@@ -790,45 +849,46 @@ func file_guarded_guarded_proto_rawDescGZIP() []byte {
 	return file_guarded_guarded_proto_rawDescData
 }
 
-var file_guarded_guarded_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_guarded_guarded_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_guarded_guarded_proto_goTypes = []any{
 	(*Hero)(nil),                  // 0: golden.guarded.Hero
 	(*Diary)(nil),                 // 1: golden.guarded.Diary
 	(*Ledger)(nil),                // 2: golden.guarded.Ledger
 	(*Club)(nil),                  // 3: golden.guarded.Club
-	(*Vault)(nil),                 // 4: golden.guarded.Vault
-	(*Gold)(nil),                  // 5: golden.guarded.Gold
-	(*UpdateHeroRequest)(nil),     // 6: golden.guarded.UpdateHeroRequest
-	(*SpendRequest)(nil),          // 7: golden.guarded.SpendRequest
-	(*Digest)(nil),                // 8: golden.guarded.Digest
-	nil,                           // 9: golden.guarded.Digest.DiariesEntry
-	nil,                           // 10: golden.guarded.Digest.TotalsEntry
-	(*fieldmaskpb.FieldMask)(nil), // 11: google.protobuf.FieldMask
-	(*anypb.Any)(nil),             // 12: google.protobuf.Any
+	(*Rank)(nil),                  // 4: golden.guarded.Rank
+	(*Vault)(nil),                 // 5: golden.guarded.Vault
+	(*Gold)(nil),                  // 6: golden.guarded.Gold
+	(*UpdateHeroRequest)(nil),     // 7: golden.guarded.UpdateHeroRequest
+	(*SpendRequest)(nil),          // 8: golden.guarded.SpendRequest
+	(*Digest)(nil),                // 9: golden.guarded.Digest
+	nil,                           // 10: golden.guarded.Digest.DiariesEntry
+	nil,                           // 11: golden.guarded.Digest.TotalsEntry
+	(*fieldmaskpb.FieldMask)(nil), // 12: google.protobuf.FieldMask
+	(*anypb.Any)(nil),             // 13: google.protobuf.Any
 }
 var file_guarded_guarded_proto_depIdxs = []int32{
 	0,  // 0: golden.guarded.UpdateHeroRequest.hero:type_name -> golden.guarded.Hero
-	11, // 1: golden.guarded.UpdateHeroRequest.update_mask:type_name -> google.protobuf.FieldMask
+	12, // 1: golden.guarded.UpdateHeroRequest.update_mask:type_name -> google.protobuf.FieldMask
 	1,  // 2: golden.guarded.Digest.diary:type_name -> golden.guarded.Diary
 	0,  // 3: golden.guarded.Digest.heroes:type_name -> golden.guarded.Hero
-	9,  // 4: golden.guarded.Digest.diaries:type_name -> golden.guarded.Digest.DiariesEntry
-	4,  // 5: golden.guarded.Digest.vault:type_name -> golden.guarded.Vault
+	10, // 4: golden.guarded.Digest.diaries:type_name -> golden.guarded.Digest.DiariesEntry
+	5,  // 5: golden.guarded.Digest.vault:type_name -> golden.guarded.Vault
 	3,  // 6: golden.guarded.Digest.club:type_name -> golden.guarded.Club
-	12, // 7: golden.guarded.Digest.attachments:type_name -> google.protobuf.Any
-	8,  // 8: golden.guarded.Digest.next:type_name -> golden.guarded.Digest
-	10, // 9: golden.guarded.Digest.totals:type_name -> golden.guarded.Digest.TotalsEntry
+	13, // 7: golden.guarded.Digest.attachments:type_name -> google.protobuf.Any
+	9,  // 8: golden.guarded.Digest.next:type_name -> golden.guarded.Digest
+	11, // 9: golden.guarded.Digest.totals:type_name -> golden.guarded.Digest.TotalsEntry
 	1,  // 10: golden.guarded.Digest.DiariesEntry.value:type_name -> golden.guarded.Diary
-	5,  // 11: golden.guarded.HeroCommands.Spend:input_type -> golden.guarded.Gold
-	5,  // 12: golden.guarded.HeroCommands.Count:input_type -> golden.guarded.Gold
-	5,  // 13: golden.guarded.HeroCommands.Afford:input_type -> golden.guarded.Gold
-	5,  // 14: golden.guarded.HeroCommands.Mail:input_type -> golden.guarded.Gold
+	6,  // 11: golden.guarded.HeroCommands.Spend:input_type -> golden.guarded.Gold
+	6,  // 12: golden.guarded.HeroCommands.Count:input_type -> golden.guarded.Gold
+	6,  // 13: golden.guarded.HeroCommands.Afford:input_type -> golden.guarded.Gold
+	6,  // 14: golden.guarded.HeroCommands.Mail:input_type -> golden.guarded.Gold
 	0,  // 15: golden.guarded.Guild.CreateHero:input_type -> golden.guarded.Hero
 	0,  // 16: golden.guarded.Guild.ReadHero:input_type -> golden.guarded.Hero
-	6,  // 17: golden.guarded.Guild.UpdateHero:input_type -> golden.guarded.UpdateHeroRequest
+	7,  // 17: golden.guarded.Guild.UpdateHero:input_type -> golden.guarded.UpdateHeroRequest
 	0,  // 18: golden.guarded.Guild.DeleteHero:input_type -> golden.guarded.Hero
-	7,  // 19: golden.guarded.Guild.Spend:input_type -> golden.guarded.SpendRequest
+	8,  // 19: golden.guarded.Guild.Spend:input_type -> golden.guarded.SpendRequest
 	0,  // 20: golden.guarded.HeroCommands.Spend:output_type -> golden.guarded.Hero
-	5,  // 21: golden.guarded.HeroCommands.Count:output_type -> golden.guarded.Gold
+	6,  // 21: golden.guarded.HeroCommands.Count:output_type -> golden.guarded.Gold
 	0,  // 22: golden.guarded.HeroCommands.Afford:output_type -> golden.guarded.Hero
 	0,  // 23: golden.guarded.HeroCommands.Mail:output_type -> golden.guarded.Hero
 	0,  // 24: golden.guarded.Guild.CreateHero:output_type -> golden.guarded.Hero
@@ -852,7 +912,7 @@ func file_guarded_guarded_proto_init() {
 		(*Hero_Motto)(nil),
 		(*Hero_Title)(nil),
 	}
-	file_guarded_guarded_proto_msgTypes[8].OneofWrappers = []any{
+	file_guarded_guarded_proto_msgTypes[9].OneofWrappers = []any{
 		(*Digest_Vault)(nil),
 		(*Digest_Club)(nil),
 	}
@@ -862,7 +922,7 @@ func file_guarded_guarded_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_guarded_guarded_proto_rawDesc), len(file_guarded_guarded_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   11,
+			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

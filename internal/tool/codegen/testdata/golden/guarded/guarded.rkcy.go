@@ -747,6 +747,189 @@ func ClubMapping() storage.Mapping {
 	}
 }
 
+// RankConcern is the name of the Concern whose instances are of type Rank.
+//
+// A rank makes a user a member of a guild. An application that lists this Concern takes no tenant from a token.
+const RankConcern = "rank"
+
+// RankKey is the key of Rank instances, with one field per column.
+type RankKey struct {
+	Player string // column "player"
+	Guild  string // column "guild"
+}
+
+// String returns the key as it appears in the field id, in steps and in tools.
+func (k RankKey) String() string {
+	return txn.JoinKey(k.Player, k.Guild)
+}
+
+// ParseRankKey is the inverse of RankKey.String. Its errors have the code errcode.InvalidArgument.
+func ParseRankKey(key string) (k RankKey, err error) {
+	if err := column.ScanKey(RankConcern, key, &k.Player, &k.Guild); err != nil {
+		return RankKey{}, err
+	}
+	return k, nil
+}
+
+// Key returns the parts of the key. It panics if the key is malformed. A stored instance always has a valid key.
+func (x *Rank) Key() RankKey {
+	k, err := ParseRankKey(x.GetId())
+	if err != nil {
+		panic(err)
+	}
+	return k
+}
+
+// RankCreate returns a step that creates in. Its result is the new instance.
+func RankCreate(in *Rank) txn.TypedStep[*Rank] {
+	return txn.NewStep(RankConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Rank { return new(Rank) })
+}
+
+// RankRead returns a step that reads the Rank with the given id.
+func RankRead(id string) txn.TypedStep[*Rank] {
+	return txn.NewStep(RankConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Rank { return new(Rank) })
+}
+
+// RankUpdate returns a step that copies the fields named by paths from in. At least one path is required;
+// txn.AllFields selects every field. The step's result is the updated Rank.
+func RankUpdate(in *Rank, paths ...string) txn.TypedStep[*Rank] {
+	return txn.NewStep(RankConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Rank { return new(Rank) })
+}
+
+// RankUpsert returns a step that creates in if it does not exist, and is otherwise like RankUpdate.
+func RankUpsert(in *Rank, paths ...string) txn.TypedStep[*Rank] {
+	return txn.NewStep(RankConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Rank { return new(Rank) })
+}
+
+// RankEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func RankEnsure(in *Rank) txn.TypedStep[*Rank] {
+	return txn.NewStep(RankConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Rank { return new(Rank) })
+}
+
+// RankDelete returns a step that deletes the Rank with the given id. Its result is the deleted instance.
+func RankDelete(id string) txn.TypedStep[*Rank] {
+	return txn.NewStep(RankConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Rank { return new(Rank) })
+}
+
+// RankCalls calls the commands of Rank instances within a function.
+type RankCalls struct{ tx txn.Tx }
+
+// Ranks returns the Rank instances as a function sees them.
+func Ranks(tx txn.Tx) RankCalls { return RankCalls{tx} }
+
+// AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
+func (c RankCalls) AsCaller() RankCalls { return RankCalls{rkcyimpl.AsCaller(c.tx)} }
+
+// RequireRole returns an error with errcode.PermissionDenied if the caller is an end user who is not a member
+// of the tenant or, if roles are given, has none of them. It sees the membership as it was before the
+// transaction. The function must return any error.
+func (c RankCalls) RequireRole(tenant string, roles ...string) error {
+	return rkcyimpl.RequireRole(c.tx, RankConcern, txn.JoinKey(c.tx.Caller().Name, tenant), roles)
+}
+
+// Create calls the step RankCreate.
+func (c RankCalls) Create(in *Rank) txn.Future[*Rank] {
+	return txn.Call(c.tx, RankCreate(in))
+}
+
+// Read calls the step RankRead.
+func (c RankCalls) Read(id RankKey) txn.Future[*Rank] {
+	return txn.Call(c.tx, RankRead(id.String()))
+}
+
+// Update calls the step RankUpdate.
+func (c RankCalls) Update(in *Rank, paths ...string) txn.Future[*Rank] {
+	return txn.Call(c.tx, RankUpdate(in, paths...))
+}
+
+// Upsert calls the step RankUpsert.
+func (c RankCalls) Upsert(in *Rank, paths ...string) txn.Future[*Rank] {
+	return txn.Call(c.tx, RankUpsert(in, paths...))
+}
+
+// Ensure calls the step RankEnsure.
+func (c RankCalls) Ensure(in *Rank) txn.Future[*Rank] {
+	return txn.Call(c.tx, RankEnsure(in))
+}
+
+// Delete calls the step RankDelete.
+func (c RankCalls) Delete(id RankKey) txn.Future[*Rank] {
+	return txn.Call(c.tx, RankDelete(id.String()))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Rank; see txn.ScheduleCall.
+func (c RankCalls) ScheduleCall(id RankKey, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(RankConcern, id.String(), name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c RankCalls) CancelCall(id RankKey, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(RankConcern, id.String(), name))
+}
+
+// RankHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
+//
+//	ValidateCreate(ctx concern.Context, in *Rank) error
+//	ValidateUpdate(ctx concern.Context, before, after *Rank) error
+//	ValidateDelete(ctx concern.Context, before *Rank) error
+type RankHandler interface {
+}
+
+// NewRank returns the Concern's definition, with the default mapping and the methods of h.
+// It panics if a validation method has the wrong signature.
+func NewRank(h RankHandler) concern.Definition {
+	d := concern.Definition{
+		Name:    RankConcern,
+		New:     func() proto.Message { return new(Rank) },
+		KeyOf:   func(m proto.Message) string { return m.(*Rank).GetId() },
+		Mapping: RankMapping(),
+		Fit:     column.Fit(new(Rank)),
+	}
+	if v, ok := rkcyimpl.Optional[interface {
+		ValidateCreate(concern.Context, *Rank) error
+	}](h); ok {
+		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
+			if _, err := ParseRankKey(in.(*Rank).GetId()); err != nil {
+				return err
+			}
+			return v.ValidateCreate(ctx, in.(*Rank))
+		}
+	}
+	if v, ok := rkcyimpl.Optional[interface {
+		ValidateUpdate(concern.Context, *Rank, *Rank) error
+	}](h); ok {
+		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
+			return v.ValidateUpdate(ctx, before.(*Rank), after.(*Rank))
+		}
+	}
+	if v, ok := rkcyimpl.Optional[interface {
+		ValidateDelete(concern.Context, *Rank) error
+	}](h); ok {
+		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
+			return v.ValidateDelete(ctx, before.(*Rank))
+		}
+	}
+	return d
+}
+
+// RankMapping returns the storage mapping between Rank and table rank.
+func RankMapping() storage.Mapping {
+	newMessage := func() proto.Message { return new(Rank) }
+	codec := column.NewCodec(newMessage, 1, 2)
+	return storage.Mapping{
+		Concern: RankConcern,
+		Table:   "rank",
+		Columns: []storage.Column{
+			{Name: "player", Type: column.Text, Key: true, Text: true},
+			{Name: "guild", Type: column.Text, Key: true, Text: true},
+			{Name: "title", Type: column.Text, NotNull: true},
+		},
+		New:    newMessage,
+		Encode: codec.Encode,
+		Decode: codec.Decode,
+	}
+}
+
 // VaultConcern is the name of the Concern whose instances are of type Vault.
 //
 // A vault has no rule.

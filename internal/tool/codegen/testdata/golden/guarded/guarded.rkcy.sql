@@ -66,6 +66,16 @@ CREATE TABLE club (
     rkcy_time    timestamptz NOT NULL
 );
 
+-- Rank: the instances of Concern rank.
+CREATE TABLE rank (
+    player       text        NOT NULL COLLATE "C",
+    guild        text        NOT NULL COLLATE "C",
+    title        text        NOT NULL COLLATE "C",
+    rkcy_version bigint      NOT NULL,
+    rkcy_time    timestamptz NOT NULL,
+    PRIMARY KEY (player, guild)
+);
+
 -- Vault: the instances of Concern vault.
 CREATE TABLE vault (
     id           text        PRIMARY KEY COLLATE "C",

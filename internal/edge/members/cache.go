@@ -1,0 +1,195 @@
+package members
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/access"
+	"github.com/rocketcycle/rocketcycle/internal/budget"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+const (
+	// lifetime is how long a role is trusted, counted from the start of its read. It leaves a tenth of a second to end a stream.
+	lifetime = 900 * time.Millisecond
+	// refreshInterval is the time between two reads of a membership on which a stream depends.
+	refreshInterval = 250 * time.Millisecond
+	// readTimeout is how long a request waits for a membership.
+	readTimeout = 2 * time.Second
+)
+
+// A Source reads instances, and calls each for every key that it could read, possibly concurrently. A missing instance is nil,
+// or has version 0. The results must reflect every transaction that was acknowledged before the call.
+type Source func(ctx context.Context, concern string, keys []string, each func(key string, instance *rkcyv1.Instance))
+
+// Cache holds the roles that have been read within their lifetime. It is safe for concurrent use. A nil Cache belongs to an
+// application without memberships.
+type Cache struct {
+	members *access.Memberships
+	read    Source
+
+	// mu guards entries, their fields, and the field err of each Stream.
+	mu      sync.Mutex
+	entries map[string]*entry // by the key of the membership
+}
+
+// entry is the result of the latest read of a membership. A different role gets another entry.
+type entry struct {
+	// role is empty if the user is not a member.
+	role string
+	// asked is when the read began.
+	asked   time.Time
+	expiry  *time.Timer
+	streams map[*Stream]struct{}
+}
+
+func (e *entry) isFresh() bool { return e != nil && time.Since(e.asked) < lifetime }
+
+// New returns a Cache, or nil if the rules follow no memberships. Its streams need Run.
+func New(rules *access.Rules, read Source) *Cache {
+	if rules.Memberships() == nil {
+		return nil
+	}
+	return &Cache{members: rules.Memberships(), read: read, entries: map[string]*entry{}}
+}
+
+// Resolver returns the Resolver for data that has been read for the caller in ctx, or nil if c is nil.
+func (c *Cache) Resolver(ctx context.Context) access.Resolver {
+	if c == nil {
+		return nil
+	}
+	since := time.Now()
+	return func(rule *access.Rule, instance proto.Message) (txn.Caller, error) {
+		return c.resolve(ctx, rule, rule.TenantOf(instance), since)
+	}
+}
+
+// resolve returns the caller in ctx as a rule must see it for the instances of a tenant.
+//
+// A role that the rule does not admit counts only if its read began after since. A user who has just joined, perhaps in the very
+// transaction whose response is being checked, must not be turned away.
+func (c *Cache) resolve(ctx context.Context, rule *access.Rule, tenant string, since time.Time) (txn.Caller, error) {
+	caller := access.CallerFrom(ctx)
+	if !caller.EndUser || rule.Members == nil {
+		return caller, nil
+	}
+	caller.Tenant, caller.Role = tenant, ""
+	key := c.members.Key(tenant, caller.Name)
+	if key == "" {
+		return caller, nil
+	}
+	c.mu.Lock()
+	e := c.entries[key]
+	known := e.isFresh() && (rule.Admits(e.role) || !e.asked.Before(since))
+	c.mu.Unlock()
+	if known {
+		caller.Role = e.role
+		return caller, nil
+	}
+	budget.From(ctx).Charge(budget.KeyPrice)
+	// The read must not inherit the values of the request, such as its idempotency key.
+	clean, cancel := context.WithTimeout(context.Background(), readTimeout)
+	defer cancel()
+	defer context.AfterFunc(ctx, cancel)()
+	err := errUnknown()
+	c.load(clean, []string{key}, func(role string) { caller.Role, err = role, nil }) //nolint:contextcheck // see above
+	return caller, err
+}
+
+// load reads memberships into the cache, and calls found for each one that it could read.
+func (c *Cache) load(ctx context.Context, keys []string, found func(role string)) {
+	asked := time.Now()
+	c.read(ctx, c.members.Concern, keys, func(key string, instance *rkcyv1.Instance) {
+		role := c.members.RoleIn(instance)
+		c.store(key, role, asked)
+		found(role)
+	})
+}
+
+func (c *Cache) store(key, role string, asked time.Time) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	e := c.entries[key]
+	if e != nil && asked.Before(e.asked) { // a later read has overtaken this one
+		return
+	}
+	if e != nil && e.role != role {
+		c.drop(key, errChanged(role))
+		e = nil
+	}
+	if e == nil {
+		e = &entry{role: role, expiry: time.AfterFunc(lifetime, func() { c.expire(key) })}
+		c.entries[key] = e
+	}
+	e.asked = asked
+	e.expiry.Reset(lifetime - time.Since(asked))
+}
+
+func (c *Cache) expire(key string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if e := c.entries[key]; e != nil && !e.isFresh() { // it may have been read again since the timer fired
+		c.drop(key, errUnknown())
+	}
+}
+
+// drop removes an entry, and ends its streams with err. mu must be held.
+func (c *Cache) drop(key string, err error) {
+	e := c.entries[key]
+	delete(c.entries, key)
+	e.expiry.Stop()
+	for s := range e.streams {
+		s.end(err)
+	}
+}
+
+// Run keeps reading the memberships on which streams depend, until ctx is done.
+func (c *Cache) Run(ctx context.Context) {
+	var reads sync.WaitGroup
+	defer reads.Wait()
+	tick := time.NewTicker(refreshInterval)
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+		if keys := c.followed(); len(keys) > 0 {
+			reads.Go(func() { // one slow key must not delay the next read of all the others
+				limited, cancel := context.WithTimeout(ctx, lifetime)
+				defer cancel()
+				c.load(limited, keys, func(string) {})
+			})
+		}
+	}
+}
+
+func (c *Cache) followed() (keys []string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for key, e := range c.entries {
+		if len(e.streams) > 0 {
+			keys = append(keys, key)
+		}
+	}
+	return keys
+}
+
+func errUnknown() error {
+	return txn.Errorf(errcode.Unavailable, "the caller's membership cannot be confirmed; try again")
+}
+
+// errChanged returns the error of a stream whose caller now has another role. Clients resume after UNAVAILABLE, and then see
+// what that role allows.
+func errChanged(role string) error {
+	if role == "" {
+		return txn.Errorf(errcode.PermissionDenied, "you are no longer a member of this tenant")
+	}
+	return txn.Errorf(errcode.Unavailable, "the caller's role has changed; resume the stream")
+}

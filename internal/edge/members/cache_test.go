@@ -1,0 +1,188 @@
+package members
+
+import (
+	"context"
+	"strconv"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/access"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/guarded"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// table is a Source.
+type table struct {
+	mu    sync.Mutex
+	roles map[string]string
+	// delay is the time between a read and its results.
+	delay time.Duration
+	calls int
+}
+
+func (x *table) read(ctx context.Context, _ string, keys []string, each func(string, *rkcyv1.Instance)) {
+	x.mu.Lock()
+	x.calls++
+	found, delay := map[string]*rkcyv1.Instance{}, x.delay
+	for _, key := range keys {
+		value, _ := proto.Marshal(&guarded.Rank{Id: key, Title: x.roles[key]})
+		found[key] = &rkcyv1.Instance{Value: value, Version: 1}
+	}
+	x.mu.Unlock()
+	select {
+	case <-ctx.Done():
+	case <-time.After(delay):
+		for key, instance := range found {
+			each(key, instance)
+		}
+	}
+}
+
+func (x *table) change(f func()) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	f()
+}
+
+// rig is a running Cache, in which ann is a member of the guild north.
+type rig struct {
+	table
+	t     *testing.T
+	cache *Cache
+	rule  *access.Rule
+}
+
+func withRig(t *testing.T, test func(*testing.T, *rig)) {
+	t.Helper()
+	synctest.Test(t, func(t *testing.T) {
+		rules, err := access.NewRules(guarded.NewRank(nil))
+		if err != nil {
+			t.Fatal(err)
+		}
+		r := &rig{table: table{roles: map[string]string{"ann/north": "leader"}}, t: t, rule: rules.Concern(guarded.RankConcern)}
+		r.cache = New(rules, r.read)
+		go r.cache.Run(t.Context())
+		test(t, r)
+	})
+}
+
+func (r *rig) as(user string) context.Context {
+	return txn.WithCaller(r.t.Context(), txn.Caller{ID: "jwt:" + user, Name: user, Tenant: "north", EndUser: true})
+}
+
+func (r *rig) role(user string) (string, error) {
+	c, err := r.cache.Resolver(r.as(user))(r.rule, &guarded.Rank{Id: "bea/north"})
+	return c.Role, err
+}
+
+// follow starts a stream, and returns the channel that receives its error.
+func (r *rig) follow(user string) <-chan error {
+	ended := make(chan error, 1)
+	go func() {
+		ended <- r.cache.Serve(r.as(user), nil, func(ctx context.Context, s *Stream) error {
+			if _, err := s.Resolve(ctx, r.rule, &guarded.Rank{Id: "bea/north"}); err != nil {
+				return err
+			}
+			<-ctx.Done()
+			if r.t.Context().Err() == nil && s.Send(nil) == nil {
+				r.t.Error("a stream that has ended can send")
+			}
+			return ctx.Err()
+		})
+	}()
+	synctest.Wait()
+	return ended
+}
+
+func TestWarmRequestNeedsNoRead(t *testing.T) {
+	withRig(t, func(t *testing.T, r *rig) {
+		for range 100 {
+			if role, err := r.role("ann"); role != "leader" {
+				t.Fatal(role, err)
+			}
+			time.Sleep(time.Millisecond)
+		}
+		if r.calls != 1 {
+			t.Errorf("%d reads, want 1", r.calls)
+		}
+	})
+}
+
+func TestJoiningTakesEffectAtOnce(t *testing.T) {
+	withRig(t, func(t *testing.T, r *rig) {
+		if role, err := r.role("bob"); role != "" || err != nil {
+			t.Fatal(role, err)
+		}
+		r.change(func() { r.roles["bob/north"] = "novice" })
+		time.Sleep(time.Microsecond)
+		if role, err := r.role("bob"); role != "novice" {
+			t.Error(role, err)
+		}
+	})
+}
+
+// A removal takes effect in time whenever it happens, and however slow the reads become then.
+func TestRemovalTakesEffectWithinASecond(t *testing.T) {
+	for _, delay := range []time.Duration{0, 300 * time.Millisecond, 800 * time.Millisecond, time.Hour} {
+		for phase := time.Millisecond; phase < time.Second; phase += 50 * time.Millisecond {
+			withRig(t, func(t *testing.T, r *rig) {
+				ended := r.follow("ann")
+				time.Sleep(time.Minute + phase)
+				if len(ended) > 0 {
+					t.Fatalf("the stream of a member has ended: %v", <-ended)
+				}
+				r.change(func() { r.roles, r.delay = nil, delay })
+				removed, want := time.Now(), errcode.PermissionDenied
+				if delay > lifetime/2 {
+					want = errcode.Unavailable
+				}
+				err := <-ended
+				if took := time.Since(removed); took >= time.Second || txn.CodeOf(err) != want && delay != 800*time.Millisecond {
+					t.Errorf("delay %v: the stream ends after %v with %v; want %v", delay, took, err, want)
+				}
+				if role, err := r.role("ann"); role != "" || (err != nil) != (delay > readTimeout) {
+					t.Errorf("delay %v: a request gets %q, %v", delay, role, err)
+				}
+			})
+		}
+	}
+}
+
+func TestSlowReadIsNotTrustedForLonger(t *testing.T) {
+	withRig(t, func(t *testing.T, r *rig) {
+		r.change(func() { r.delay = 800 * time.Millisecond })
+		time.AfterFunc(time.Millisecond, func() { r.change(func() { r.roles, r.delay = nil, 0 }) })
+		if role, err := r.role("ann"); role != "leader" {
+			t.Fatal(role, err)
+		}
+		time.Sleep(200 * time.Millisecond)
+		if role, err := r.role("ann"); role != "" || err != nil {
+			t.Errorf("a second after the removal: %q, %v", role, err)
+		}
+	})
+}
+
+func TestStreamsShareReadsAndIdleUsersAreForgotten(t *testing.T) {
+	withRig(t, func(t *testing.T, r *rig) {
+		const streams = 100
+		for i := range streams {
+			r.follow("streaming" + strconv.Itoa(i))
+			_, _ = r.role("idle" + strconv.Itoa(i))
+		}
+		r.change(func() { r.calls = 0 })
+		time.Sleep(time.Second + time.Millisecond)
+		r.cache.mu.Lock()
+		defer r.cache.mu.Unlock()
+		r.change(func() {
+			if want := int(time.Second / refreshInterval); r.calls != want || len(r.cache.entries) != streams {
+				t.Errorf("%d reads and %d entries, want %d and %d", r.calls, len(r.cache.entries), want, streams)
+			}
+		})
+	})
+}

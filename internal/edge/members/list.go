@@ -1,0 +1,57 @@
+package members
+
+import (
+	"context"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/access"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+)
+
+// ResolveList returns the caller in ctx as a rule must see it for a list. If the rule follows memberships, the filter must name
+// one tenant, or select the caller's own memberships. The result restricts the list to that, whatever else the filter says.
+// c may be nil.
+func (c *Cache) ResolveList(ctx context.Context, rule *access.Rule, filter string) (txn.Caller, error) {
+	caller := access.CallerFrom(ctx)
+	if !caller.EndUser || rule.Members == nil {
+		return caller, nil
+	}
+	condition, err := pgtype.ParseFilter(rule.Tenant.ContainingMessage(), filter)
+	if err != nil {
+		return caller, errFilter(errcode.InvalidArgument, "%w", err)
+	}
+	if rule.HoldsMemberships() && required(condition, rule.Members.User) == caller.Name {
+		caller.Tenant, caller.Role = "", ""
+		return caller, nil
+	}
+	name, tenant := rule.TenantColumn.Name, required(condition, rule.TenantColumn)
+	if tenant == "" {
+		return caller, errFilter(errcode.InvalidArgument, `it must name one tenant, as in %s = "acme"`, name)
+	}
+	caller, err = c.resolve(ctx, rule, tenant, time.Now())
+	if err == nil && !rule.Admits(caller.Role) {
+		err = errFilter(errcode.PermissionDenied,
+			"you are not a member of %s %q, or your role there does not allow this list", name, tenant)
+	}
+	return caller, err
+}
+
+// required returns the value that a column must have to satisfy a condition, or "" if there is no single one.
+func required(c pgtype.Condition, column access.Column) string {
+	if c.Operator == "=" && c.Path.Name == column.Name {
+		return c.Value
+	}
+	for _, term := range c.Terms {
+		if value := required(term, column); value != "" && c.Operator == pgtype.And {
+			return value
+		}
+	}
+	return ""
+}
+
+func errFilter(code errcode.Code, format string, args ...any) error {
+	return txn.Errorf(code, "filter: "+format, args...).With(errdetail.Field, "filter")
+}

@@ -1,0 +1,77 @@
+package reads
+
+import (
+	"context"
+	"slices"
+	"sync"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/rocketcycle/rocketcycle/internal/edge/members"
+	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// current is a members.Source that prefers direct reads.
+//
+// They have a full session, so an owner refuses the instances that have a write intent, and those are read through the log. An
+// EVENTUAL read would return the old value for as long as the marker of an acknowledged transaction is delayed.
+func (s *Service) current(ctx context.Context, concern string, keys []string, each func(string, *rkcyv1.Instance)) {
+	var chunks sync.WaitGroup
+	defer chunks.Wait()
+	for some := range slices.Chunk(keys, s.cfg.MaxKeys) {
+		chunks.Go(func() {
+			read := tunnel.Read{Concern: concern, Keys: some, Session: true, After: make([]txn.ID, s.cfg.MaxAfter)}
+			Linearizable(s.cfg.Runner)(ctx, concern, s.readDirectly(ctx, read, each), each)
+		})
+	}
+}
+
+// readDirectly calls each for the keys that their owners serve, and returns the others.
+func (s *Service) readDirectly(ctx context.Context, read tunnel.Read, each func(string, *rkcyv1.Instance)) (others []string) {
+	served := make([]bool, len(read.Keys))
+	take := func(i int, _ string, a tunnel.Answer) {
+		if a.Err == nil {
+			served[i] = true
+			each(read.Keys[i], a.Instance)
+		}
+	}
+	unserved := func() (indexes []int) {
+		for i := range served {
+			if !served[i] {
+				indexes = append(indexes, i)
+			}
+		}
+		return indexes
+	}
+	answers, _ := s.cfg.Local(ctx, read) // after an error, the keys take the other paths
+	for i, a := range answers {
+		take(i, "", a)
+	}
+	s.readFromOwners(ctx, read, unserved(), take)
+	for _, i := range unserved() {
+		others = append(others, read.Keys[i])
+	}
+	return others
+}
+
+// Linearizable returns a members.Source that reads each key in a transaction.
+func Linearizable(runner txn.Runner) members.Source {
+	return func(ctx context.Context, concern string, keys []string, each func(string, *rkcyv1.Instance)) {
+		var g errgroup.Group
+		g.SetLimit(maxLogReads)
+		for _, key := range keys {
+			if ctx.Err() != nil {
+				break
+			}
+			g.Go(func() error {
+				if instance, err := ThroughLog(ctx, runner, concern, key); err == nil {
+					each(key, instance)
+				}
+				return nil
+			})
+		}
+		_ = g.Wait() // a key that has failed is left out
+	}
+}

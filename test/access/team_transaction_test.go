@@ -1,0 +1,188 @@
+package access
+
+import (
+	"strconv"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	teamv1 "github.com/rocketcycle/rocketcycle/test/access/proto/team/v1"
+)
+
+// teamUser returns an end user whose token claims the tenant acme, which must make no difference.
+func teamUser(name string) txn.Caller {
+	return txn.Caller{ID: "jwt:" + name, Name: name, Tenant: "acme", EndUser: true}
+}
+
+// script returns a function that runs body.
+func script(name string, body func(txn.Tx) error) txn.Function {
+	return txn.NewFunction(name, func(tx txn.Tx, in *teamv1.Ref) (*teamv1.Ref, error) { return in, body(tx) })
+}
+
+func invoke(f txn.Function) txn.TypedStep[*teamv1.Ref] {
+	return txn.Invoke[*teamv1.Ref](f, &teamv1.Ref{})
+}
+
+func newTeam(t *testing.T, functions ...txn.Function) *concerntest.Runner {
+	t.Helper()
+	r := concerntest.NewRunner(t, concerntest.Config{Concerns: teamApplication().Concerns, Functions: functions})
+	r.Put(teamData()...)
+	return r
+}
+
+func edit(key, text string) txn.TypedStep[*teamv1.Doc] {
+	return teamv1.DocUpdate(&teamv1.Doc{Id: key, Text: text}, "text").AsCaller()
+}
+
+func TestStepsFollowMemberships(t *testing.T) {
+	const ok, missing, denied = errcode.Code(0), errcode.NotFound, errcode.PermissionDenied
+	count := script("count", func(tx txn.Tx) error {
+		_, err := teamv1.Tasks(tx).AsCaller().OfOrg("acme").Keys().Get()
+		return err
+	})
+	anyRole := script("anyRole", func(tx txn.Tx) error { return teamv1.Members(tx).RequireRole("acme") })
+	adminOnly := script("adminOnly", func(tx txn.Tx) error { return teamv1.Members(tx).RequireRole("acme", teamv1.Role_ADMIN) })
+	promote := func(c txn.Caller) *teamv1.Member { return member("acme", c.Name, teamv1.Role_ADMIN) }
+	fixed := func(s txn.Step) func(txn.Caller) txn.Step { return func(txn.Caller) txn.Step { return s } }
+	// The users are an admin, an editor and a viewer of acme, and an admin of another tenant.
+	users := [4]string{"alice", "eddie", "bob", "mallory"}
+	for name, c := range map[string]struct {
+		step func(txn.Caller) txn.Step
+		want [4]errcode.Code
+	}{
+		"read":         {fixed(teamv1.DocRead("acme/plan").AsCaller().Step), [4]errcode.Code{ok, ok, ok, missing}},
+		"custom rule":  {fixed(teamv1.DocRead("acme/draft").AsCaller().Step), [4]errcode.Code{ok, ok, missing, missing}},
+		"roles":        {fixed(teamv1.InvoiceRead("acme").AsCaller().Step), [4]errcode.Code{ok, missing, missing, missing}},
+		"update":       {fixed(edit("acme/plan", "x").Step), [4]errcode.Code{ok, ok, denied, missing}},
+		"delete":       {fixed(teamv1.DocDelete("acme/plan").AsCaller().Step), [4]errcode.Code{ok, ok, denied, missing}},
+		"create":       {fixed(teamv1.DocCreate(&teamv1.Doc{Id: "acme/new"}).AsCaller().Step), [4]errcode.Code{ok, ok, denied, denied}},
+		"scan":         {fixed(invoke(count).Step), [4]errcode.Code{ok, ok, ok, denied}},
+		"any role":     {fixed(invoke(anyRole).Step), [4]errcode.Code{ok, ok, ok, denied}},
+		"certain role": {fixed(invoke(adminOnly).Step), [4]errcode.Code{ok, denied, denied, denied}},
+		"create with the tenant in a field": {
+			fixed(teamv1.InvoiceCreate(&teamv1.Invoice{Id: "new", Org: "acme"}).AsCaller().Step),
+			[4]errcode.Code{ok, denied, denied, denied},
+		},
+		"create without a tenant": {
+			fixed(teamv1.InvoiceCreate(&teamv1.Invoice{Id: "new"}).AsCaller().Step), [4]errcode.Code{denied, denied, denied, denied},
+		},
+		"overwrite from another tenant": {
+			fixed(teamv1.InvoiceUpsert(&teamv1.Invoice{Id: "acme", Org: "evil"}, "org").AsCaller().Step),
+			[4]errcode.Code{denied, missing, missing, missing},
+		},
+		"own membership": {
+			func(c txn.Caller) txn.Step { return teamv1.MemberUpsert(promote(c), "role").AsCaller().Step },
+			[4]errcode.Code{ok, denied, denied, denied},
+		},
+		"precondition on a trusted step": {
+			fixed(teamv1.DocRead("acme/plan").Require(&txn.Precondition{Exists: true}).Step),
+			[4]errcode.Code{ok, ok, ok, errcode.FailedPrecondition},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			for i, user := range users {
+				caller := teamUser(user)
+				_, err := newTeam(t, count, anyRole, adminOnly).Run(txn.WithCaller(t.Context(), caller), c.step(caller))
+				if (err == nil) != (c.want[i] == ok) || err != nil && txn.CodeOf(err) != c.want[i] {
+					t.Errorf("as %s: %v; want the code %v", user, err, c.want[i])
+				}
+			}
+		})
+	}
+}
+
+func TestOnlyMembersSeeTheErrorOfAHandler(t *testing.T) {
+	r, quote := newTeam(t), teamv1.DocQuote("acme/plan", &teamv1.Ref{})
+	concerntest.StartAs(t, r, teamUser("bob"), quote).Rejected(errcode.FailedPrecondition, tenantMarker)
+	concerntest.StartAs(t, r, teamUser("mallory"), quote).Rejected(errcode.FailedPrecondition, "may not see")
+}
+
+func TestCheckSeesMembershipFromBeforeTheTransaction(t *testing.T) {
+	leave := script("leave", func(tx txn.Tx) error {
+		if _, err := txn.Call(tx, teamv1.MemberDelete("acme/eddie")).Get(); err != nil {
+			return err
+		}
+		txn.Call(tx, edit("acme/plan", "goodbye"))
+		return nil
+	})
+	r := newTeam(t, leave)
+	concerntest.StartAs(t, r, teamUser("eddie"), invoke(leave)).Ok()
+	concerntest.StartAs(t, r, teamUser("eddie"), edit("acme/plan", "again")).Rejected(errcode.NotFound)
+}
+
+func wantText(t *testing.T, r *concerntest.Runner, key, want string) {
+	t.Helper()
+	if got := r.Instance(teamv1.DocConcern, key); !proto.Equal(got, &teamv1.Doc{Id: key, Text: want}) {
+		t.Errorf("got %v, want the text %q", got, want)
+	}
+}
+
+func TestScheduledCallsOutliveMembership(t *testing.T) {
+	var tick txn.Function
+	tick = script("tick", func(tx txn.Tx) error {
+		if err := teamv1.Members(tx).RequireRole("acme", teamv1.Role_EDITOR); err != nil {
+			return err
+		}
+		txn.Call(tx, edit("acme/plan", strconv.Itoa(tx.Now().Hour())))
+		txn.Call(tx, txn.ScheduleCall(teamv1.DocConcern, "acme/plan", "tick", invoke(tick).At(tx.Now().Add(time.Hour))))
+		return nil
+	})
+	begin := script("begin", func(tx txn.Tx) error {
+		soon := tx.Now().Add(time.Hour)
+		txn.Call(tx, txn.ScheduleCall(teamv1.DocConcern, "acme/plan", "tick", invoke(tick).At(soon)))
+		txn.Call(tx, txn.ScheduleCall(teamv1.DocConcern, "acme/plan", "theft", edit("evil/plan", "stolen").At(soon)))
+		return nil
+	})
+	r := newTeam(t, tick, begin)
+	concerntest.StartAs(t, r, teamUser("eddie"), invoke(begin)).Ok()
+	delayed := concerntest.StartAs(t, r, teamUser("eddie"), edit("acme/plan", "delayed").At(r.Now().Add(time.Minute)))
+	concerntest.Start(t, r, teamv1.MemberDelete("acme/eddie")).Ok()
+	r.Advance(2 * time.Hour)
+	wantText(t, r, "acme/plan", strconv.Itoa(r.Now().Hour()))
+	delayed.Rejected(errcode.NotFound) // it was never checked, so it has kept no role
+	wantText(t, r, "evil/plan", "")
+	if failed := r.FailedCalls(); len(failed) != 1 {
+		t.Errorf("the failed calls are %q; want only the one in another tenant", failed)
+	}
+}
+
+func TestCompensationOutlivesMembership(t *testing.T) {
+	setText := func(text string) txn.Function {
+		return script(text, func(tx txn.Tx) error {
+			_, err := txn.Call(tx, edit("acme/plan", text)).Get()
+			return err
+		})
+	}
+	do, undo := setText("done"), setText("undone")
+	saga := txn.NewSaga("saga", func(s txn.Saga, in *teamv1.Ref) (*teamv1.Ref, error) {
+		txn.Call(s, invoke(do).CompensatedBy(undo.Name))
+		if err := s.Sleep(time.Hour); err != nil {
+			return nil, err
+		}
+		return txn.Call(s, invoke(do).CompensatedBy(undo.Name)).Get()
+	})
+	r := newTeam(t, do, undo, saga)
+	running := concerntest.StartAs(t, r, teamUser("eddie"), invoke(saga)).Waiting()
+	concerntest.Start(t, r, teamv1.MemberDelete("acme/eddie")).Ok()
+	r.Advance(time.Hour)
+	running.Rejected(errcode.NotFound)
+	wantText(t, r, "acme/plan", "undone")
+}
+
+func TestStepsWithoutLocksCannotCheckMembership(t *testing.T) {
+	mail := txn.NewSaga("mail", func(s txn.Saga, in *teamv1.Ref) (*teamv1.Ref, error) {
+		return txn.Call(s, teamv1.DocMail("acme/plan", in).AsCaller()).Get()
+	})
+	await := txn.NewSaga("await", func(s txn.Saga, in *teamv1.Ref) (*teamv1.Ref, error) {
+		_, err := txn.Await(s, teamv1.DocRead("acme/plan").AsCaller(), time.Hour, (*teamv1.Doc).GetDraft)
+		return in, err
+	})
+	r := newTeam(t, mail, await)
+	for _, f := range []txn.Function{mail, await} {
+		concerntest.StartAs(t, r, teamUser("alice"), invoke(f)).Rejected(errcode.FailedPrecondition, "RequireRole")
+	}
+}
