@@ -152,7 +152,7 @@ func (x expander) bytes(value []byte, to proto.Message) any {
 			out["paths"] = m.GetPaths()
 		}
 		return out
-	case *rkcyv1.StepList, *rkcyv1.ResultList, *rkcyv1.SchedulePayload: // they hold application messages as bytes
+	case *rkcyv1.StepList, *rkcyv1.ResultList, *rkcyv1.SchedulePayload, *rkcyv1.Delivery: // they hold application messages as bytes
 		x.step = nil
 		return x.message(m.ProtoReflect())
 	}

@@ -104,8 +104,9 @@ func (x *table) loseLog() {
 	clear(x.brokers.log)
 	clear(x.brokers.journals)
 	clear(x.brokers.offsets)
+	clear(x.brokers.start)
 	clear(x.database.applied)
-	x.brokers.reports = nil
+	x.brokers.reports, x.brokers.truncations = nil, nil
 	x.checker.frontier, _ = frontier.Decode(nil) // an empty input is valid
 	x.brokers.append(records)
 	x.now, x.cluster.workers = x.now.Add(time.Hour), nil

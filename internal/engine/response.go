@@ -110,7 +110,7 @@ func (d *details) reduce(s *rkcyv1.Step, level detail) *rkcyv1.Step {
 	} else if r := s.GetResult(); r != nil {
 		d.result = rkcyv1.StepResult{
 			Version: r.GetVersion(), Error: r.GetError(), Uncertain: r.GetUncertain(), TimeMs: r.GetTimeMs(),
-			Undone: r.GetUndone(), OwnVersion: r.GetOwnVersion(),
+			Undone: r.GetUndone(), OwnVersion: r.GetOwnVersion(), Retry: r.GetRetry(),
 		}
 		d.step.Result = &d.result
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -45,6 +46,10 @@ type simScheduled struct {
 	waiting []*rkcyv1.Transaction
 	// called maps the id of every call to its name.
 	called map[txn.ID]simCallName
+	// hooks maps tokens to the idempotency keys of their best-effort calls, and answered is the set of those calls that have
+	// got a definite response.
+	hooks    map[string]string
+	answered map[string]bool
 	// seen counts the kinds of events, to show that the runs exercise them.
 	seen map[string]int
 }
@@ -56,6 +61,7 @@ func (s *sim) runScheduled() {
 	s.scheduled = &simScheduled{
 		sim: s, current: map[string]string{}, planned: map[string]uint64{}, noted: map[string]uint64{},
 		cancelled: map[string]bool{}, called: map[txn.ID]simCallName{}, seen: map[string]int{},
+		hooks: map[string]string{}, answered: map[string]bool{},
 	}
 	s.concerns, s.edge.keys, s.env.steadiness = nil, 2*s.edge.keys, s.rng.IntN(4)
 	// Most runs evict nearly every call that the database has, because it is too distant or because memory is full.
@@ -67,7 +73,7 @@ func (s *sim) runScheduled() {
 	s.must(err)
 	for _, c := range simConcerns {
 		def := enginetest.ListDefinition(c)
-		def.Commands = s.itemDefinitions()[0].Commands
+		def.Commands = append(s.itemDefinitions()[0].Commands, notifyCommand(10*365*24*time.Hour, s.scheduled.receive))
 		s.serve(def)
 		for k := range s.edge.keys {
 			s.database.rows[c+"/"+s.key(k)] = &rkcyv1.Instance{Value: s.marshal(item{key: s.key(k)}.list()), Version: 1}
@@ -89,6 +95,25 @@ func draw(text, purpose string, n uint32) uint32 {
 func isCommandToken(token string) bool { return draw(token, "command", 4) == 0 }
 func isFailingToken(token string) bool { return draw(token, "fail", 5) == 0 && !isCommandToken(token) }
 func isSagaToken(token string) bool    { return draw(token, "saga", 4) == 0 }
+func isHookToken(token string) bool    { return draw(token, "hook", 3) == 0 }
+
+// receive is the destination of the best-effort calls. It fails up to two attempts, and then accepts or rejects the call.
+func (w *simScheduled) receive(call concern.Call, in *list) error {
+	token := itemOf(in).group
+	if key, again := w.hooks[token]; again && key != call.IdempotencyKey() {
+		w.sim.fail("the best-effort call of %s has the keys %s and %s", token, key, call.IdempotencyKey())
+	}
+	w.hooks[token] = call.IdempotencyKey()
+	if call.Attempt() <= int(draw(token, "failures", 3)) {
+		w.seen["retried hook"]++
+		return errors.New("no connection")
+	}
+	w.answered[token] = true
+	if draw(token, "gone", 4) == 0 {
+		return txn.Errorf(errcode.NotFound, "gone")
+	}
+	return nil
+}
 
 // scopeOf returns the Concern of the instance that names an item's call. In beta, that instance does not change.
 func scopeOf(key string) string { return simConcerns[draw(key, "scope", 2)] }
@@ -112,6 +137,9 @@ func scheduleToken(tx txn.Tx, key, token string) {
 	if draw(token, "plain", 2) == 0 { // nothing replaces it, and it often has the same time as other calls of the instance
 		idle := txn.Invoke[*list](txn.Function{Name: idleName}, item{key: key, group: token + "/plain"}.list())
 		txn.Call(tx, txn.ScheduleCall(scopeOf(key), key, "", idle.At(tx.Now().Add(delay).Truncate(time.Second).Add(time.Second))))
+	}
+	if isHookToken(token) {
+		txn.Call(tx, txn.ScheduleCall(scopeOf(key), key, "", notifyStep("beta", key, item{key: key, group: token}.list())))
 	}
 	if isSagaToken(token) {
 		note := txn.Invoke[*list](txn.Function{Name: noteName, Saga: true}, item{key: key, group: token}.list())
@@ -158,8 +186,11 @@ func noteCall(s txn.Saga, in *list) (*list, error) {
 
 // callOf returns the key and the token of a scheduled call. isNote is true if it is a saga.
 func (w *simScheduled) callOf(t *rkcyv1.Transaction) (key, token string, isNote bool) {
-	in := &list{}
-	w.sim.unmarshal(t.GetCall().GetPayload(), in)
+	in, call := &list{}, t.GetCall()
+	if d := protocol.DeliveryOf(&rkcyv1.Visit{Txn: t}); d != nil {
+		call = d.GetCall()
+	}
+	w.sim.unmarshal(call.GetPayload(), in)
 	return itemOf(in).key, itemOf(in).group, t.GetCall().GetFunction() == noteName
 }
 
@@ -273,7 +304,7 @@ func (w *simScheduled) checkCut(cut uint64) {
 	if w == nil {
 		return
 	}
-	calls, notes := map[string]string{}, map[string]int{}
+	calls, notes, hooks := map[string]string{}, map[string]int{}, map[string]bool{}
 	pending := w.sim.database.calls.All()
 	for _, next := range w.sim.database.pending {
 		pending = append(pending, next.GetVisit().GetTxn())
@@ -281,6 +312,8 @@ func (w *simScheduled) checkCut(cut uint64) {
 	for _, t := range pending {
 		switch key, token, isNote := w.callOf(t); {
 		case t.GetCall().GetFunction() == planName, t.GetCall().GetFunction() == idleName:
+		case t.GetCall().GetFunction() == protocol.DeliveryFunction:
+			hooks[token] = true
 		case isNote:
 			notes[token]++
 		case calls[key] != "":
@@ -299,6 +332,9 @@ func (w *simScheduled) checkCut(cut uint64) {
 		}
 	}
 	for token, planned := range w.planned {
+		if isHookToken(token) && planned < cut && !w.answered[token] && !hooks[token] {
+			w.sim.fail("the database at cut number %d would never make the best-effort call of %s", cut, token)
+		}
 		want := 0
 		if noted, ran := w.noted[token]; isSagaToken(token) && planned < cut && (!ran || noted >= cut) {
 			want = 1
@@ -343,6 +379,16 @@ func (w *simScheduled) check() error {
 		if _, ran := w.noted[token]; ran != isSagaToken(token) {
 			errs = append(errs, fmt.Errorf("the saga of %s has run: %v", token, ran))
 		}
+		if w.answered[token] != isHookToken(token) {
+			errs = append(errs, fmt.Errorf("the best-effort call of %s has got a response: %v", token, w.answered[token]))
+		}
+	}
+	keys := map[string]bool{}
+	for token, key := range w.hooks {
+		if _, ok := w.planned[token]; !ok || keys[key] {
+			errs = append(errs, fmt.Errorf("the best-effort call of %s belongs to no commit, or shares the key %s", token, key))
+		}
+		keys[key] = true
 	}
 	for token := range w.noted {
 		if _, ok := w.planned[token]; !ok {
@@ -382,7 +428,7 @@ func TestSimulationScheduledCalls(t *testing.T) {
 	t.Logf("%d seeds: %v", last-first+1, seen)
 	for _, kind := range []string{
 		"ran", "cancelled or replaced", "saga", "dead letter", "in a cut", "ahead of a due call",
-		"page", "shared page", "filter", "loaded by id",
+		"page", "shared page", "filter", "loaded by id", "retried hook",
 	} {
 		if seen[kind] == 0 && *simSeed == 0 {
 			t.Errorf("the runs had no event of kind %q", kind)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/health"
+	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -19,6 +20,8 @@ const rejectionLife = time.Minute
 type callQueue struct {
 	concern, command string
 	limit            int
+	// destinations admits the calls to this queue if the command is best effort. Otherwise it is nil.
+	destinations *destinations
 
 	mu      sync.Mutex
 	running int
@@ -32,6 +35,14 @@ type callQueue struct {
 type queuedCall struct {
 	run   func(waited bool)
 	since time.Time
+}
+
+func newCallQueue(concern string, c *model.Command, limit int) *callQueue {
+	q := &callQueue{concern: concern, command: c.Name, limit: limit}
+	if c.External.BestEffort {
+		q.destinations = &destinations{queue: q, active: map[string]*callWindow{}}
+	}
+	return q
 }
 
 // do calls run on another goroutine as soon as a slot is free, and tells it whether it had to wait for that.

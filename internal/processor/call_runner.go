@@ -45,17 +45,31 @@ func (cr *callRunner) start(calls []*driver.Call) {
 		// A call that starts at the last moment times out with an unknown outcome, and must be compensated. Under lasting
 		// overload that would be the fate of every call. So the queue may take only part of the step's time.
 		queue, needed := cr.member.p.queues[c.Command], min(c.Command.External.Timeout, cr.timeLeft(c)/2)
-		queue.do(func(waited bool) {
+		call := func(waited bool) (succeeded bool) {
 			defer cr.wg.Done()
 			switch {
 			case ctx.Err() != nil: // the partition was given up while the call was queued; its next owner makes it
+				return false
 			case waited && cr.timeLeft(c) <= needed: // a call that was never made needs no compensation
 				cr.report(ctx, &driver.CallResult{Call: c.Call, Err: queue.reject(), Unsent: true})
+				return false
 			default:
-				cr.run(ctx, c)
+				return cr.run(ctx, c)
 			}
-		})
+		}
+		if queue.destinations == nil {
+			queue.do(func(waited bool) { call(waited) })
+		} else if accepted := queue.destinations.do(c.Context.Key(), call); !accepted {
+			go cr.turnAway(ctx, c) // this goroutine receives the result
+		}
 	}
+}
+
+// turnAway fails a best-effort call without making it, so that it backs off like the calls that its destination has failed.
+func (cr *callRunner) turnAway(ctx context.Context, c *saga.Call) {
+	defer cr.wg.Done()
+	err := txn.Errorf(errcode.Unavailable, "the call was not made, because %d earlier ones for its instance are waiting", destinationBacklog)
+	cr.report(ctx, &driver.CallResult{Call: c.Call, Err: err})
 }
 
 // stop cancels the calls of a partition, including queued calls and any call started before the
@@ -114,14 +128,14 @@ func (cr *callRunner) report(ctx context.Context, r *driver.CallResult) {
 const callGracePeriod = time.Second
 
 // run makes one call and sends at most one result to the worker.
-func (cr *callRunner) run(ctx context.Context, c *saga.Call) {
+func (cr *callRunner) run(ctx context.Context, c *saga.Call) (succeeded bool) {
 	// The timer below and the handler can both have a result. A second one could be taken for that of the next try.
 	var once sync.Once
 	report := func(r *driver.CallResult) { once.Do(func() { cr.report(ctx, r) }) }
 	timeout := min(c.Command.External.Timeout, cr.timeLeft(c))
 	if timeout <= 0 {
 		report(&driver.CallResult{Call: c.Call, Err: txn.Errorf(errcode.DeadlineExceeded, "no time was left for the call")})
-		return
+		return false
 	}
 	attrs := []any{"txn_id", c.Context.TxnID().String(), "concern", c.Context.Concern(), "key", c.Context.Key(), "command", c.Command.Name}
 	// A handler that ignores its context cannot be stopped, but its saga must not wait for it forever.
@@ -140,7 +154,9 @@ func (cr *callRunner) run(ctx context.Context, c *saga.Call) {
 	if r.Stack != "" {
 		cr.member.cfg.Logger.Error("handler panicked", append(attrs, "error", r.Err, "stack", r.Stack)...)
 	}
-	report(r)
+	succeeded = r.Err == nil
+	report(r) // r now belongs to the worker
+	return succeeded
 }
 
 // close cancels all calls and waits a limited time for their handlers to return.

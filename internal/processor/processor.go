@@ -330,9 +330,7 @@ func New(cfg Config) (*Processor, error) {
 		}
 		for c := range set.All() {
 			if c.External != nil {
-				p.queues[c] = &callQueue{
-					concern: s.Definition.Name, command: c.Name, limit: cmp.Or(s.MaxCalls[c.Name], defaults.MaxCalls),
-				}
+				p.queues[c] = newCallQueue(s.Definition.Name, c, cmp.Or(s.MaxCalls[c.Name], defaults.MaxCalls))
 			}
 		}
 		p.served[s.Topics.Process] = &engine.Concern{

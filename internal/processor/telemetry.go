@@ -15,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/model"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry"
@@ -69,7 +70,8 @@ func newProcessorTelemetry(cfg Config, served map[string]*engine.Concern) (*proc
 			}
 		}
 	}
-	for _, name := range append(slices.Collect(maps.Keys(cfg.Functions)), function.ListName, function.SagaListName) {
+	builtIn := []string{function.ListName, function.SagaListName, protocol.DeliveryFunction}
+	for _, name := range slices.AppendSeq(builtIn, maps.Keys(cfg.Functions)) {
 		t.functions[name] = recordOption(attribute.String(telemetry.LabelFunction, name))
 	}
 	return t, i.Err()

@@ -84,14 +84,36 @@ func schedulePayload(name string, s txn.Step) (*rkcyv1.SchedulePayload, error) {
 	if year := s.NotBefore.Year(); year < 1 || year > 9999 {
 		return nil, fmt.Errorf("the scheduled call starts in the year %d; at most 9999 is allowed", year)
 	}
+	external := s.Within > 0
+	if external && s.Access != rkcyv1.Access_ACCESS_READ {
+		return nil, errors.New("an external command can be scheduled only if it has the option best_effort; " +
+			"schedule a saga that calls it")
+	}
 	p := &rkcyv1.SchedulePayload{Name: name, Call: &rkcyv1.Step{}, Saga: s.Saga, NotBeforeMs: max(s.NotBefore.UnixMilli(), 0)}
 	s.Saga, s.NotBefore = false, time.Time{}
-	payload, err := (*Arena)(nil).EncodeStep(p.GetCall(), &s, false)
+	payload, err := (*Arena)(nil).EncodeStep(p.GetCall(), &s, external)
 	if err != nil {
 		return nil, errors.New(err.Message)
 	}
 	if payload != nil { // a replay must produce the same bytes
 		p.Call.Payload = codec.Canonical(payload.ProtoReflect().Type(), p.GetCall().GetPayload())
 	}
+	if external {
+		delivery := codec.AppendTrusted(nil, &rkcyv1.Delivery{Call: p.GetCall()})
+		p.Call, p.Saga = &rkcyv1.Step{Function: DeliveryFunction, Payload: delivery}, true
+	}
 	return p, nil
+}
+
+// DeliveryFunction is the name of the built-in saga that makes a scheduled call of a best-effort command. Its request is
+// a Delivery. See docs/design/sagas.md#best-effort-calls.
+const DeliveryFunction = "rkcy.Deliver"
+
+// DeliveryOf returns the request of v if its function is DeliveryFunction, and nil otherwise.
+func DeliveryOf(v *rkcyv1.Visit) *rkcyv1.Delivery {
+	call, d := v.GetTxn().GetCall(), &rkcyv1.Delivery{}
+	if call.GetFunction() != DeliveryFunction || codec.Unmarshal(call.GetPayload(), d) != nil {
+		return nil
+	}
+	return d
 }

@@ -1,6 +1,7 @@
 package saga
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"math"
@@ -41,7 +42,7 @@ func beginCalls(p driver.Partition, v *rkcyv1.Visit) driver.Next {
 		return driver.Failure(v, driver.Transient, p.Missing(v))
 	}
 	accept(v, env.NowMs)
-	t := &timers.Timer{Visit: v, DueMs: env.NowMs, Call: &rkcyv1.CallState{SinceMs: env.NowMs}}
+	t := &timers.Timer{Visit: v, DueMs: env.NowMs, Call: firstCallState(v, env.NowMs)}
 	p.Suspend(t)
 	return tryCall(p, t)
 }
@@ -59,7 +60,7 @@ func retryCall(p driver.Partition, t *timers.Timer) driver.Next {
 		postponeCall(p, t, nowMs+driver.MaxRetryPauseMs)
 		return driver.Next{}
 	case nowMs > callDeadline(p, t):
-		return abandonCalls(p, t, errCallGivenUp(p, t), nil)
+		return giveUp(p, t, errCallGivenUp(p, t))
 	default:
 		return tryCall(p, t)
 	}
@@ -101,7 +102,7 @@ func tryCall(p driver.Partition, t *timers.Timer) driver.Next {
 
 func newCall(p driver.Partition, t *timers.Timer, command *model.Command, call *model.ExternalCall) *driver.Call {
 	v := t.Visit
-	key, undoes := protocol.CallKey(v), ""
+	key, undoes := callKey(t), ""
 	if protocol.Undoing(v) {
 		key, undoes = key+".undo", key
 	}
@@ -113,13 +114,16 @@ func newCall(p driver.Partition, t *timers.Timer, command *model.Command, call *
 	return c.Call
 }
 
+// callKey returns the idempotency key for the calls of t. The retry of a delivery keeps that of its first saga.
+func callKey(t *timers.Timer) string { return cmp.Or(t.Call.GetKey(), protocol.CallKey(t.Visit)) }
+
 // Returned implements driver.Sequencer.
 func (d Driver) Returned(p driver.Partition, r *driver.CallResult) driver.Next {
 	t := r.Call.Timer
 	v, result := t.Visit, &rkcyv1.StepResult{Value: r.Value, Version: t.Version}
 	switch {
 	case r.Unsent: // a retry would wait in the same queue, and this call needs no compensation
-		return abandonCalls(p, t, protocol.StepError(r.Err, protocol.Unit(v)), nil)
+		return giveUp(p, t, protocol.StepError(r.Err, protocol.Unit(v)))
 	case r.Err != nil && isRejection(r.Err):
 		// A stored refusal is also the outcome of every earlier call. A code alone proves nothing, because the handler,
 		// a proxy or the service can refuse a call without looking at its key.
@@ -156,14 +160,36 @@ func refuseCall(p driver.Partition, t *timers.Timer, err *txn.Error, uncertain b
 
 // failCall handles a call whose effect is unknown: it schedules a retry or abandons the step.
 func failCall(p driver.Partition, t *timers.Timer, err *txn.Error) driver.Next {
-	t.Call = &rkcyv1.CallState{SinceMs: t.Call.GetSinceMs(), Failed: t.Call.GetFailed() + 1, Error: protocol.ErrorToProto(err).GetMessage()}
-	dueMs := p.Env().NowMs + min(int64(callPauseMs)<<min(t.Call.GetFailed()-1, 16), maxCallPauseMs)
-	if dueMs > callDeadline(p, t) {
-		return abandonCalls(p, t, errCallGivenUp(p, t), nil)
+	t.Call = proto.CloneOf(t.Call)
+	t.Call.Failed++
+	t.Call.Error = protocol.ErrorToProto(err).GetMessage()
+	pauseMs := min(int64(callPauseMs)<<min(t.Call.GetFailed()-1, 16), maxCallPauseMs)
+	bestEffort := isBestEffort(p, t)
+	if bestEffort {
+		pauseMs = bestEffortPauseMs(t)
+	}
+	env := p.Env()
+	dueMs := env.NowMs + pauseMs
+	switch {
+	case dueMs > callDeadline(p, t):
+		return giveUp(p, t, errCallGivenUp(p, t))
+	case bestEffort && protocol.DeliveryOf(t.Visit) != nil:
+		return endAttempt(p, t, dueMs)
+	case bestEffort && p.Timers().Bytes() > env.TimerBytes/2: // dead destinations must leave room for other sagas
+		return giveUp(p, t, errCallFailed(t, "is not retried, because waiting sagas take half of their partition's memory"))
 	}
 	p.Timers().Schedule(t, dueMs)
 	p.Timers().Save(t)
 	return driver.Next{}
+}
+
+// giveUp ends a step that has no definite response. The function may handle the error only if the call is best effort,
+// because it would otherwise assume that the call has had no effect.
+func giveUp(p driver.Partition, t *timers.Timer, err *txn.Error) driver.Next {
+	if isBestEffort(p, t) {
+		return refuseCall(p, t, err, mayHaveCalled(t))
+	}
+	return abandonCalls(p, t, err, nil)
 }
 
 // abandonCalls stops the saga. result is the last call's result, or nil if that is unknown.
@@ -213,12 +239,14 @@ func postponeCall(p driver.Partition, t *timers.Timer, dueMs int64) {
 }
 
 func errCallGivenUp(p driver.Partition, t *timers.Timer) *txn.Error {
-	s, last := protocol.Unit(t.Visit), "the processor that made the call stopped before it returned"
-	if t.Call.GetFailed() > 0 {
-		last = t.Call.GetError()
-	}
-	message := fmt.Sprintf("external command %s did not succeed within %v (%d failed calls)", s.GetCommand(),
-		time.Duration(callDeadline(p, t)-t.Call.GetSinceMs())*time.Millisecond, t.Call.GetFailed())
+	within := time.Duration(callDeadline(p, t)-t.Call.GetSinceMs()) * time.Millisecond
+	return errCallFailed(t, fmt.Sprint("did not succeed within ", within))
+}
+
+// errCallFailed returns the error of a step whose calls have failed. what follows the name of the command.
+func errCallFailed(t *timers.Timer, what string) *txn.Error {
+	s, last := protocol.Unit(t.Visit), cmp.Or(t.Call.GetError(), "the processor that made the call stopped before it returned")
+	message := fmt.Sprintf("external command %s %s (%d failed calls)", s.GetCommand(), what, t.Call.GetFailed())
 	if t.Visit.GetTxn().GetEndUser() {
 		return protocol.StepError(protocol.ErrConcealed(errcode.Unavailable, message, last), s)
 	}

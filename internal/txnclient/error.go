@@ -59,6 +59,7 @@ func errDiverged(original *rkcyv1.Response) error {
 	}
 	return txn.Errorf(errcode.AlreadyExists,
 		"an earlier request with this idempotency key ran a different transaction, %v, which %s; "+
-			"this retry makes no further changes; look up the result by that id",
+			"this retry makes no further changes; look up the result by that id. "+
+			"If the method generates keys, secrets or times, let a function generate them",
 		id, outcome).With(errdetail.OriginalTxnID, id.String())
 }

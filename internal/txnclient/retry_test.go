@@ -156,17 +156,31 @@ func TestRetryWithAnotherWriteStops(t *testing.T) {
 	k.want(1, 0)
 }
 
-func TestRetryWithGeneratedValues(t *testing.T) {
+// A method that returns the secret which it has generated must not take the original's result for its own.
+func TestRetryWithGeneratedValuesStops(t *testing.T) {
+	k := newBank(t)
+	create := func(a *account.Account) (*account.Account, error) {
+		return txn.Do(k.request("K"), k, account.AccountCreate(a))
+	}
+	k.ok(create(&account.Account{Id: "hash of a secret"}))
+	k.ok(create(&account.Account{Id: "hash of a secret"}))
+	k.diverged(create(&account.Account{Id: "hash of another secret"}))
+	k.ok(k.credit(k.request("credit"), "a", 1))
+	k.diverged(k.credit(k.request("credit"), "a", 2))
+	k.want(1, 0)
+}
+
+func TestRetryOfFinalCommandGetsOriginalValues(t *testing.T) {
 	k := newBank(t)
 	var original string
 	for i := range 3 {
 		ctx, key := k.request("K"), txn.NewID().String()
-		created := k.ok(txn.Do(ctx, k, account.AccountCreate(&account.Account{Id: key})))
+		created := k.ok(txn.Do(ctx, k, account.AccountCreate(&account.Account{Id: key}).Final()))
 		if i == 0 {
 			original = key
 		}
 		for _, got := range []*account.Account{
-			created, k.ok(k.credit(k.request("credit"), original, int64(7+i))),
+			created, k.ok(txn.Do(k.request("credit"), k, credit(original, int64(7+i)).Final())),
 			k.ok(txn.Do(ctx, k, account.AccountRead(created.GetId()))),
 		} {
 			if got.GetId() != original || got.GetBalance() > 7 {

@@ -10,13 +10,19 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-// External configures a command that calls a service outside the platform. Only sagas can run such
-// a command. Fields that are left zero take their default values.
+// External configures a command that calls a service outside the platform. Only sagas can call such
+// a command, but any function can schedule one that is BestEffort. Fields that are left zero take their
+// default values.
 type External struct {
-	// Within limits the total time for which the step is retried. Default txn.DefaultWithin.
+	// Within limits the total time for which the step is retried. Default txn.DefaultWithin, or
+	// txn.DefaultBestEffortWithin.
 	Within time.Duration
 	// Timeout limits the duration of one call. Default 10 s.
 	Timeout time.Duration
+	// BestEffort declares that nothing has to be undone, whether or not the call takes effect. Its retries back off to
+	// an hour, and after Within the step fails with errcode.Unavailable. Each instance counts as one destination, whose
+	// failures do not delay the others. The command's steps must have the access ACCESS_READ, as generated ones do.
+	BestEffort bool
 	// Call is the handler, and may block. It is retried, possibly by another process, until it
 	// returns a result or a permanent error. The permanent errors are errcode.InvalidArgument,
 	// NotFound, AlreadyExists, FailedPrecondition, PermissionDenied, Unauthenticated and
@@ -27,6 +33,9 @@ type External struct {
 
 // WithDefaults returns a copy of o with zero fields set to their defaults.
 func (o External) WithDefaults() External {
+	if o.BestEffort {
+		o.Within = cmp.Or(o.Within, txn.DefaultBestEffortWithin)
+	}
 	o.Within = cmp.Or(o.Within, txn.DefaultWithin)
 	o.Timeout = cmp.Or(o.Timeout, 10*time.Second)
 	return o

@@ -59,9 +59,11 @@ type Change[M proto.Message] struct {
 //	})
 //
 // The function is called in order for each instance, and concurrently for different instances. If
-// it fails or takes longer than 30 s, it is retried with a backoff of up to one minute, which
-// delays only later changes to the same instance. Delivery is at least once: after a crash, the
-// function may receive a change again, and can recognize it by its ID.
+// it fails or takes longer than 30 s, it is retried with a backoff of up to one minute, and
+// later changes to that instance wait. Once 400 changes of a partition are unfinished, all its
+// instances wait. To call a server that may stay down, such as a customer's, schedule an external
+// command that is best effort instead. Delivery is at least once: after a crash, the function may
+// receive a change again, and can recognize it by its ID.
 //
 // A new change handler receives the changes committed after it has been added to the platform's published
 // configuration. Set All on the result to also receive the earlier changes that the log still retains.

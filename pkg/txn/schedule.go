@@ -12,6 +12,9 @@ func (s Step) step() Step { return s }
 // given to TypedStep.At, or else right after the commit. A command or function that fails becomes a dead letter. A
 // saga that fails is compensated as usual, and leaves none.
 //
+// call may also be an external command that is best effort. It runs as a saga with that one step, and its retries wait
+// in the database, like scheduled calls.
+//
 // The name belongs to the given instance, which need not exist, and has at most 512 bytes. The call replaces any other
 // with that name. A call with an empty name can be neither replaced nor cancelled.
 //

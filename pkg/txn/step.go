@@ -81,6 +81,9 @@ type Precondition = rkcyv1.Precondition
 // DefaultWithin is the default time for which an external call is retried.
 const DefaultWithin = 10 * time.Minute
 
+// DefaultBestEffortWithin replaces DefaultWithin for a command that is best effort.
+const DefaultBestEffortWithin = 24 * time.Hour
+
 // TypedStep is a Step that returns a message of type R.
 type TypedStep[R proto.Message] struct {
 	Step
@@ -125,7 +128,7 @@ func (s TypedStep[R]) WithoutCompensation() TypedStep[R] {
 }
 
 // External returns a copy of s that is marked as an external call, which is retried for at most the
-// given duration. Only a saga can call it.
+// given duration. Only a saga can call it. If its access is ACCESS_READ, it needs no compensation, and can be scheduled.
 func (s TypedStep[R]) External(within time.Duration) TypedStep[R] {
 	s.Within = within
 	return s
@@ -159,8 +162,8 @@ func (s TypedStep[R]) AsCaller() TypedStep[R] {
 }
 
 // Final returns a copy of s for a method of an edge that does nothing afterwards but return the result. Its client may
-// then decide not to wait, and a retry gets the original result even if it passes the function another argument.
-// Generated methods mark their transaction. The mark has no effect within a function.
+// then decide not to wait, and a retry gets the original result even if its step has another payload, or creates an
+// instance with another key. Generated methods mark their transaction. The mark has no effect within a function.
 //
 // If the request has "Prefer: respond-async", [Do] returns an error as soon as the transaction is in the log. The
 // method must return that error, which the edge turns into the response 202.

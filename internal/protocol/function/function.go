@@ -57,6 +57,8 @@ func (s Set) Find(name string) *txn.Function {
 		return &list
 	case SagaListName:
 		return &sagaList
+	case protocol.DeliveryFunction:
+		return &delivery
 	}
 	return s[name]
 }

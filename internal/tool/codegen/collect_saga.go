@@ -45,6 +45,8 @@ func (c *collector) compensation(concern *concernModel, cmd *commandModel, name 
 			name, concern.message.Desc.Name(), strings.Join(writing, ", "))
 	case undo.readOnly:
 		c.errorf(d, "compensation %s is read-only, so it undoes nothing; name one of %s", name, strings.Join(writing, ", "))
+	case undo.bestEffort():
+		c.errorf(d, "compensation %s is best effort, but a compensation must not be given up; remove best_effort from it", name)
 	case undo.outside != nil && cmd.outside == nil:
 		c.errorf(d, "compensation %s makes external calls, so it can only undo a command that also does; "+
 			"set the \"external\" option on %s, or name another compensation",

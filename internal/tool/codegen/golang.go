@@ -162,7 +162,7 @@ func (p *goPrinter) provided() {
 func (p *goPrinter) command(cmd commandModel) {
 	m := cmd.method
 	access := "Access_ACCESS_WRITE"
-	if cmd.readOnly {
+	if cmd.readOnly || cmd.bestEffort() { // neither leaves anything to undo
 		access = "Access_ACCESS_READ"
 	}
 	result := p.QualifiedGoIdent(m.Output.GoIdent)
@@ -368,6 +368,9 @@ func (p *goPrinter) definedCommand(h string, cmd commandModel) {
 		}
 		if o.timeout > 0 {
 			p.P("Timeout: ", p.duration(o.timeout), ",")
+		}
+		if o.bestEffort {
+			p.P("BestEffort: true,")
 		}
 		run = "Call: "
 	}

@@ -106,9 +106,12 @@ type commandModel struct {
 	outside *outsideModel
 }
 
+func (c commandModel) bestEffort() bool { return c.outside != nil && c.outside.bestEffort }
+
 // outsideModel holds the parsed external option of a command. Zero values select the defaults.
 type outsideModel struct {
 	within, timeout time.Duration
+	bestEffort      bool
 }
 
 // goNames maps the package-level Go names generated for every Concern to their descriptions. It

@@ -1110,8 +1110,8 @@ type CommandOptions struct {
 	// The command cannot be undone, so a saga that fails after it is stuck.
 	NoCompensation bool `protobuf:"varint,3,opt,name=no_compensation,json=noCompensation,proto3" json:"no_compensation,omitempty"`
 	// The command makes external calls. Its handler may block, and is retried if it fails. It can
-	// read the instance but not modify it. Only sagas can contain such steps. Use {} for the
-	// defaults.
+	// read the instance but not modify it. Only a saga can call it, but any function can schedule one
+	// that is best effort. Use {} for the defaults.
 	External      *External `protobuf:"bytes,4,opt,name=external,proto3" json:"external,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1179,10 +1179,13 @@ func (x *CommandOptions) GetExternal() *External {
 type External struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Total time allowed for the step, including retries. The caller's deadline does not shorten
-	// it. Defaults to 10m.
+	// it. Defaults to 10m, or to 24h with best_effort.
 	Within string `protobuf:"bytes,1,opt,name=within,proto3" json:"within,omitempty"`
 	// Timeout for a single call. Defaults to 10s.
-	Timeout       string `protobuf:"bytes,2,opt,name=timeout,proto3" json:"timeout,omitempty"`
+	Timeout string `protobuf:"bytes,2,opt,name=timeout,proto3" json:"timeout,omitempty"`
+	// The call needs no compensation, and never an operator. Its retries back off to an hour, and after
+	// `within` the step fails with UNAVAILABLE. An instance whose calls fail does not delay the others.
+	BestEffort    bool `protobuf:"varint,3,opt,name=best_effort,json=bestEffort,proto3" json:"best_effort,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1229,6 +1232,13 @@ func (x *External) GetTimeout() string {
 		return x.Timeout
 	}
 	return ""
+}
+
+func (x *External) GetBestEffort() bool {
+	if x != nil {
+		return x.BestEffort
+	}
+	return false
 }
 
 // FunctionOptions marks an rpc as a transaction function or a saga function.
@@ -1569,10 +1579,12 @@ const file_rkcy_v1_options_proto_rawDesc = "" +
 	"\tread_only\x18\x01 \x01(\bR\breadOnly\x12\"\n" +
 	"\fcompensation\x18\x02 \x01(\tR\fcompensation\x12'\n" +
 	"\x0fno_compensation\x18\x03 \x01(\bR\x0enoCompensation\x12-\n" +
-	"\bexternal\x18\x04 \x01(\v2\x11.rkcy.v1.ExternalR\bexternal\"<\n" +
+	"\bexternal\x18\x04 \x01(\v2\x11.rkcy.v1.ExternalR\bexternal\"]\n" +
 	"\bExternal\x12\x16\n" +
 	"\x06within\x18\x01 \x01(\tR\x06within\x12\x18\n" +
-	"\atimeout\x18\x02 \x01(\tR\atimeout\"\xce\x01\n" +
+	"\atimeout\x18\x02 \x01(\tR\atimeout\x12\x1f\n" +
+	"\vbest_effort\x18\x03 \x01(\bR\n" +
+	"bestEffort\"\xce\x01\n" +
 	"\x0fFunctionOptions\x12\x12\n" +
 	"\x04saga\x18\x01 \x01(\bR\x04saga\x12\x1b\n" +
 	"\tread_only\x18\x02 \x01(\bR\breadOnly\x12\"\n" +

@@ -1570,7 +1570,9 @@ type StepResult struct {
 	Undone bool `protobuf:"varint,6,opt,name=undone,proto3" json:"undone,omitempty"`
 	// If a saga would undo this create by deleting the instance: the version that its later steps have produced,
 	// as long as no other transaction changed the instance in between. It is 0 until they have changed it.
-	OwnVersion    uint64 `protobuf:"varint,7,opt,name=own_version,json=ownVersion,proto3" json:"own_version,omitempty"`
+	OwnVersion uint64 `protobuf:"varint,7,opt,name=own_version,json=ownVersion,proto3" json:"own_version,omitempty"`
+	// If the call of a Delivery has failed and must be made again, the value of Delivery.retry for the next saga.
+	Retry         *CallState `protobuf:"bytes,8,opt,name=retry,proto3" json:"retry,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1652,6 +1654,13 @@ func (x *StepResult) GetOwnVersion() uint64 {
 		return x.OwnVersion
 	}
 	return 0
+}
+
+func (x *StepResult) GetRetry() *CallState {
+	if x != nil {
+		return x.Retry
+	}
+	return nil
 }
 
 // Participant identifies a process partition that takes part in a transaction.
@@ -3913,7 +3922,11 @@ type CallState struct {
 	// Number of failed calls.
 	Failed uint32 `protobuf:"varint,2,opt,name=failed,proto3" json:"failed,omitempty"`
 	// Error of the last failed call.
-	Error         string `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
+	Error string `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
+	// Set only in the retry of a Delivery: the idempotency key of its first call, and the time for which the retry
+	// is scheduled, in Unix ms.
+	Key           string `protobuf:"bytes,4,opt,name=key,proto3" json:"key,omitempty"`
+	DueMs         int64  `protobuf:"varint,5,opt,name=due_ms,json=dueMs,proto3" json:"due_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3969,6 +3982,74 @@ func (x *CallState) GetError() string {
 	return ""
 }
 
+func (x *CallState) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *CallState) GetDueMs() int64 {
+	if x != nil {
+		return x.DueMs
+	}
+	return 0
+}
+
+// Delivery is the request of the built-in saga that makes a scheduled call of a best-effort command.
+type Delivery struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Call  *Step                  `protobuf:"bytes,1,opt,name=call,proto3" json:"call,omitempty"`
+	// Set if earlier sagas have made the call, and failed.
+	Retry         *CallState `protobuf:"bytes,2,opt,name=retry,proto3" json:"retry,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Delivery) Reset() {
+	*x = Delivery{}
+	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Delivery) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Delivery) ProtoMessage() {}
+
+func (x *Delivery) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Delivery.ProtoReflect.Descriptor instead.
+func (*Delivery) Descriptor() ([]byte, []int) {
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{43}
+}
+
+func (x *Delivery) GetCall() *Step {
+	if x != nil {
+		return x.Call
+	}
+	return nil
+}
+
+func (x *Delivery) GetRetry() *CallState {
+	if x != nil {
+		return x.Retry
+	}
+	return nil
+}
+
 // IdempotencyRecord associates an idempotency key with the transaction that first used it. It is a
 // state record while the transaction runs. Once the transaction has ended, it is an entry of an OutcomeBlock,
 // where the key is empty if no retry needs the entry.
@@ -3996,7 +4077,7 @@ type IdempotencyRecord struct {
 
 func (x *IdempotencyRecord) Reset() {
 	*x = IdempotencyRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4008,7 +4089,7 @@ func (x *IdempotencyRecord) String() string {
 func (*IdempotencyRecord) ProtoMessage() {}
 
 func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4021,7 +4102,7 @@ func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotencyRecord.ProtoReflect.Descriptor instead.
 func (*IdempotencyRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{43}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *IdempotencyRecord) GetKey() string {
@@ -4109,7 +4190,7 @@ type OutcomeBlock struct {
 
 func (x *OutcomeBlock) Reset() {
 	*x = OutcomeBlock{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4121,7 +4202,7 @@ func (x *OutcomeBlock) String() string {
 func (*OutcomeBlock) ProtoMessage() {}
 
 func (x *OutcomeBlock) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4134,7 +4215,7 @@ func (x *OutcomeBlock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutcomeBlock.ProtoReflect.Descriptor instead.
 func (*OutcomeBlock) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{44}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *OutcomeBlock) GetDigests() []byte {
@@ -4198,7 +4279,7 @@ type IdempotencyBounds struct {
 
 func (x *IdempotencyBounds) Reset() {
 	*x = IdempotencyBounds{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4210,7 +4291,7 @@ func (x *IdempotencyBounds) String() string {
 func (*IdempotencyBounds) ProtoMessage() {}
 
 func (x *IdempotencyBounds) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4223,7 +4304,7 @@ func (x *IdempotencyBounds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotencyBounds.ProtoReflect.Descriptor instead.
 func (*IdempotencyBounds) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{45}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *IdempotencyBounds) GetHorizonMs() int64 {
@@ -4265,7 +4346,7 @@ type WaitingRetry struct {
 
 func (x *WaitingRetry) Reset() {
 	*x = WaitingRetry{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4277,7 +4358,7 @@ func (x *WaitingRetry) String() string {
 func (*WaitingRetry) ProtoMessage() {}
 
 func (x *WaitingRetry) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4290,7 +4371,7 @@ func (x *WaitingRetry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitingRetry.ProtoReflect.Descriptor instead.
 func (*WaitingRetry) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{46}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *WaitingRetry) GetTxnId() []byte {
@@ -4329,7 +4410,7 @@ type StateRecord struct {
 
 func (x *StateRecord) Reset() {
 	*x = StateRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4341,7 +4422,7 @@ func (x *StateRecord) String() string {
 func (*StateRecord) ProtoMessage() {}
 
 func (x *StateRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4354,7 +4435,7 @@ func (x *StateRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StateRecord.ProtoReflect.Descriptor instead.
 func (*StateRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{47}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *StateRecord) GetKind() isStateRecord_Kind {
@@ -4534,7 +4615,7 @@ type CallCursor struct {
 
 func (x *CallCursor) Reset() {
 	*x = CallCursor{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4546,7 +4627,7 @@ func (x *CallCursor) String() string {
 func (*CallCursor) ProtoMessage() {}
 
 func (x *CallCursor) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4559,7 +4640,7 @@ func (x *CallCursor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallCursor.ProtoReflect.Descriptor instead.
 func (*CallCursor) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{48}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *CallCursor) GetDueMs() int64 {
@@ -4619,7 +4700,7 @@ type Checkpoint struct {
 
 func (x *Checkpoint) Reset() {
 	*x = Checkpoint{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4631,7 +4712,7 @@ func (x *Checkpoint) String() string {
 func (*Checkpoint) ProtoMessage() {}
 
 func (x *Checkpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4644,7 +4725,7 @@ func (x *Checkpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Checkpoint.ProtoReflect.Descriptor instead.
 func (*Checkpoint) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{49}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Checkpoint) GetEpoch() uint64 {
@@ -4747,7 +4828,7 @@ type PoisonCandidate struct {
 
 func (x *PoisonCandidate) Reset() {
 	*x = PoisonCandidate{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4759,7 +4840,7 @@ func (x *PoisonCandidate) String() string {
 func (*PoisonCandidate) ProtoMessage() {}
 
 func (x *PoisonCandidate) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4772,7 +4853,7 @@ func (x *PoisonCandidate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoisonCandidate.ProtoReflect.Descriptor instead.
 func (*PoisonCandidate) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{50}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *PoisonCandidate) GetTxnId() []byte {
@@ -4819,7 +4900,7 @@ type Deferred struct {
 
 func (x *Deferred) Reset() {
 	*x = Deferred{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4831,7 +4912,7 @@ func (x *Deferred) String() string {
 func (*Deferred) ProtoMessage() {}
 
 func (x *Deferred) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4844,7 +4925,7 @@ func (x *Deferred) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deferred.ProtoReflect.Descriptor instead.
 func (*Deferred) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{51}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Deferred) GetSequence() uint64 {
@@ -4945,7 +5026,7 @@ type Response struct {
 
 func (x *Response) Reset() {
 	*x = Response{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4957,7 +5038,7 @@ func (x *Response) String() string {
 func (*Response) ProtoMessage() {}
 
 func (x *Response) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4970,7 +5051,7 @@ func (x *Response) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Response.ProtoReflect.Descriptor instead.
 func (*Response) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{52}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Response) GetTxnId() []byte {
@@ -5168,7 +5249,7 @@ type Throttle struct {
 
 func (x *Throttle) Reset() {
 	*x = Throttle{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[53]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5180,7 +5261,7 @@ func (x *Throttle) String() string {
 func (*Throttle) ProtoMessage() {}
 
 func (x *Throttle) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[53]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5193,7 +5274,7 @@ func (x *Throttle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Throttle.ProtoReflect.Descriptor instead.
 func (*Throttle) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{53}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Throttle) GetCallerName() string {
@@ -5231,7 +5312,7 @@ type CachedInstance struct {
 
 func (x *CachedInstance) Reset() {
 	*x = CachedInstance{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5243,7 +5324,7 @@ func (x *CachedInstance) String() string {
 func (*CachedInstance) ProtoMessage() {}
 
 func (x *CachedInstance) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5256,7 +5337,7 @@ func (x *CachedInstance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CachedInstance.ProtoReflect.Descriptor instead.
 func (*CachedInstance) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{54}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *CachedInstance) GetValue() []byte {
@@ -5316,7 +5397,7 @@ type DeadLetter struct {
 
 func (x *DeadLetter) Reset() {
 	*x = DeadLetter{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[55]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5328,7 +5409,7 @@ func (x *DeadLetter) String() string {
 func (*DeadLetter) ProtoMessage() {}
 
 func (x *DeadLetter) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[55]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5341,7 +5422,7 @@ func (x *DeadLetter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadLetter.ProtoReflect.Descriptor instead.
 func (*DeadLetter) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{55}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *DeadLetter) GetTopic() string {
@@ -5476,7 +5557,7 @@ type Redrive struct {
 
 func (x *Redrive) Reset() {
 	*x = Redrive{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[56]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5488,7 +5569,7 @@ func (x *Redrive) String() string {
 func (*Redrive) ProtoMessage() {}
 
 func (x *Redrive) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[56]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5501,7 +5582,7 @@ func (x *Redrive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Redrive.ProtoReflect.Descriptor instead.
 func (*Redrive) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{56}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Redrive) GetOffset() int64 {
@@ -5559,7 +5640,7 @@ type UpdatePayload struct {
 
 func (x *UpdatePayload) Reset() {
 	*x = UpdatePayload{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[57]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5571,7 +5652,7 @@ func (x *UpdatePayload) String() string {
 func (*UpdatePayload) ProtoMessage() {}
 
 func (x *UpdatePayload) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[57]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5584,7 +5665,7 @@ func (x *UpdatePayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdatePayload.ProtoReflect.Descriptor instead.
 func (*UpdatePayload) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{57}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *UpdatePayload) GetValue() []byte {
@@ -5616,7 +5697,7 @@ type RepairPayload struct {
 
 func (x *RepairPayload) Reset() {
 	*x = RepairPayload{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[58]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5628,7 +5709,7 @@ func (x *RepairPayload) String() string {
 func (*RepairPayload) ProtoMessage() {}
 
 func (x *RepairPayload) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[58]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5641,7 +5722,7 @@ func (x *RepairPayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairPayload.ProtoReflect.Descriptor instead.
 func (*RepairPayload) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{58}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *RepairPayload) GetAfter() *Instance {
@@ -5667,7 +5748,7 @@ type Empty struct {
 
 func (x *Empty) Reset() {
 	*x = Empty{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[59]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5679,7 +5760,7 @@ func (x *Empty) String() string {
 func (*Empty) ProtoMessage() {}
 
 func (x *Empty) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[59]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5692,7 +5773,7 @@ func (x *Empty) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Empty.ProtoReflect.Descriptor instead.
 func (*Empty) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{59}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{60}
 }
 
 var File_rkcy_v1_txn_proto protoreflect.FileDescriptor
@@ -5806,7 +5887,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	" \x01(\v2\x17.rkcy.v1.RedriveAttemptR\aredrive\"C\n" +
 	"\x0eRedriveAttempt\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x19\n" +
-	"\bsince_ms\x18\x02 \x01(\x03R\asinceMs\"\xd2\x01\n" +
+	"\bsince_ms\x18\x02 \x01(\x03R\asinceMs\"\xfc\x01\n" +
 	"\n" +
 	"StepResult\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\fR\x05value\x12\x18\n" +
@@ -5816,7 +5897,8 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\atime_ms\x18\x05 \x01(\x03R\x06timeMs\x12\x16\n" +
 	"\x06undone\x18\x06 \x01(\bR\x06undone\x12\x1f\n" +
 	"\vown_version\x18\a \x01(\x04R\n" +
-	"ownVersion\"A\n" +
+	"ownVersion\x12(\n" +
+	"\x05retry\x18\b \x01(\v2\x12.rkcy.v1.CallStateR\x05retry\"A\n" +
 	"\vParticipant\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
 	"\tpartition\x18\x02 \x01(\x05R\tpartition\"\xa2\x05\n" +
@@ -5987,11 +6069,16 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x06due_ms\x18\x06 \x01(\x03R\x05dueMs\x12\x14\n" +
 	"\x05stuck\x18\a \x01(\bR\x05stuck\x12&\n" +
 	"\x04call\x18\b \x01(\v2\x12.rkcy.v1.CallStateR\x04call\x12+\n" +
-	"\aoutcome\x18\t \x01(\v2\x11.rkcy.v1.ResponseR\aoutcome\"T\n" +
+	"\aoutcome\x18\t \x01(\v2\x11.rkcy.v1.ResponseR\aoutcome\"}\n" +
 	"\tCallState\x12\x19\n" +
 	"\bsince_ms\x18\x01 \x01(\x03R\asinceMs\x12\x16\n" +
 	"\x06failed\x18\x02 \x01(\rR\x06failed\x12\x14\n" +
-	"\x05error\x18\x03 \x01(\tR\x05error\"\xa4\x02\n" +
+	"\x05error\x18\x03 \x01(\tR\x05error\x12\x10\n" +
+	"\x03key\x18\x04 \x01(\tR\x03key\x12\x15\n" +
+	"\x06due_ms\x18\x05 \x01(\x03R\x05dueMs\"W\n" +
+	"\bDelivery\x12!\n" +
+	"\x04call\x18\x01 \x01(\v2\r.rkcy.v1.StepR\x04call\x12(\n" +
+	"\x05retry\x18\x02 \x01(\v2\x12.rkcy.v1.CallStateR\x05retry\"\xa4\x02\n" +
 	"\x11IdempotencyRecord\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12 \n" +
 	"\vfingerprint\x18\x02 \x01(\fR\vfingerprint\x12\x15\n" +
@@ -6186,7 +6273,7 @@ func file_rkcy_v1_txn_proto_rawDescGZIP() []byte {
 }
 
 var file_rkcy_v1_txn_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_rkcy_v1_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 62)
+var file_rkcy_v1_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 63)
 var file_rkcy_v1_txn_proto_goTypes = []any{
 	(Code)(0),                  // 0: rkcy.v1.Code
 	(Mode)(0),                  // 1: rkcy.v1.Mode
@@ -6236,29 +6323,30 @@ var file_rkcy_v1_txn_proto_goTypes = []any{
 	(*Event)(nil),              // 45: rkcy.v1.Event
 	(*SuspendedVisit)(nil),     // 46: rkcy.v1.SuspendedVisit
 	(*CallState)(nil),          // 47: rkcy.v1.CallState
-	(*IdempotencyRecord)(nil),  // 48: rkcy.v1.IdempotencyRecord
-	(*OutcomeBlock)(nil),       // 49: rkcy.v1.OutcomeBlock
-	(*IdempotencyBounds)(nil),  // 50: rkcy.v1.IdempotencyBounds
-	(*WaitingRetry)(nil),       // 51: rkcy.v1.WaitingRetry
-	(*StateRecord)(nil),        // 52: rkcy.v1.StateRecord
-	(*CallCursor)(nil),         // 53: rkcy.v1.CallCursor
-	(*Checkpoint)(nil),         // 54: rkcy.v1.Checkpoint
-	(*PoisonCandidate)(nil),    // 55: rkcy.v1.PoisonCandidate
-	(*Deferred)(nil),           // 56: rkcy.v1.Deferred
-	(*Response)(nil),           // 57: rkcy.v1.Response
-	(*Throttle)(nil),           // 58: rkcy.v1.Throttle
-	(*CachedInstance)(nil),     // 59: rkcy.v1.CachedInstance
-	(*DeadLetter)(nil),         // 60: rkcy.v1.DeadLetter
-	(*Redrive)(nil),            // 61: rkcy.v1.Redrive
-	(*UpdatePayload)(nil),      // 62: rkcy.v1.UpdatePayload
-	(*RepairPayload)(nil),      // 63: rkcy.v1.RepairPayload
-	(*Empty)(nil),              // 64: rkcy.v1.Empty
-	nil,                        // 65: rkcy.v1.Error.DetailsEntry
-	nil,                        // 66: rkcy.v1.Transaction.HeadersEntry
+	(*Delivery)(nil),           // 48: rkcy.v1.Delivery
+	(*IdempotencyRecord)(nil),  // 49: rkcy.v1.IdempotencyRecord
+	(*OutcomeBlock)(nil),       // 50: rkcy.v1.OutcomeBlock
+	(*IdempotencyBounds)(nil),  // 51: rkcy.v1.IdempotencyBounds
+	(*WaitingRetry)(nil),       // 52: rkcy.v1.WaitingRetry
+	(*StateRecord)(nil),        // 53: rkcy.v1.StateRecord
+	(*CallCursor)(nil),         // 54: rkcy.v1.CallCursor
+	(*Checkpoint)(nil),         // 55: rkcy.v1.Checkpoint
+	(*PoisonCandidate)(nil),    // 56: rkcy.v1.PoisonCandidate
+	(*Deferred)(nil),           // 57: rkcy.v1.Deferred
+	(*Response)(nil),           // 58: rkcy.v1.Response
+	(*Throttle)(nil),           // 59: rkcy.v1.Throttle
+	(*CachedInstance)(nil),     // 60: rkcy.v1.CachedInstance
+	(*DeadLetter)(nil),         // 61: rkcy.v1.DeadLetter
+	(*Redrive)(nil),            // 62: rkcy.v1.Redrive
+	(*UpdatePayload)(nil),      // 63: rkcy.v1.UpdatePayload
+	(*RepairPayload)(nil),      // 64: rkcy.v1.RepairPayload
+	(*Empty)(nil),              // 65: rkcy.v1.Empty
+	nil,                        // 66: rkcy.v1.Error.DetailsEntry
+	nil,                        // 67: rkcy.v1.Transaction.HeadersEntry
 }
 var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	0,  // 0: rkcy.v1.Error.code:type_name -> rkcy.v1.Code
-	65, // 1: rkcy.v1.Error.details:type_name -> rkcy.v1.Error.DetailsEntry
+	66, // 1: rkcy.v1.Error.details:type_name -> rkcy.v1.Error.DetailsEntry
 	2,  // 2: rkcy.v1.Step.access:type_name -> rkcy.v1.Access
 	19, // 3: rkcy.v1.Step.result:type_name -> rkcy.v1.StepResult
 	10, // 4: rkcy.v1.Step.precondition:type_name -> rkcy.v1.Precondition
@@ -6269,7 +6357,7 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	1,  // 9: rkcy.v1.Transaction.mode:type_name -> rkcy.v1.Mode
 	11, // 10: rkcy.v1.Transaction.reply_to:type_name -> rkcy.v1.ReplyTo
 	6,  // 11: rkcy.v1.Transaction.call:type_name -> rkcy.v1.Step
-	66, // 12: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
+	67, // 12: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
 	17, // 13: rkcy.v1.Transaction.idempotency:type_name -> rkcy.v1.Idempotency
 	14, // 14: rkcy.v1.Transaction.scheduled:type_name -> rkcy.v1.Scheduled
 	13, // 15: rkcy.v1.Transaction.kept_roles:type_name -> rkcy.v1.KeptRole
@@ -6278,84 +6366,87 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	20, // 18: rkcy.v1.Idempotency.coordinator:type_name -> rkcy.v1.Participant
 	18, // 19: rkcy.v1.Idempotency.redrive:type_name -> rkcy.v1.RedriveAttempt
 	5,  // 20: rkcy.v1.StepResult.error:type_name -> rkcy.v1.Error
-	12, // 21: rkcy.v1.Visit.txn:type_name -> rkcy.v1.Transaction
-	6,  // 22: rkcy.v1.Visit.steps:type_name -> rkcy.v1.Step
-	20, // 23: rkcy.v1.Visit.participants:type_name -> rkcy.v1.Participant
-	22, // 24: rkcy.v1.Visit.saga:type_name -> rkcy.v1.Saga
-	6,  // 25: rkcy.v1.Visit.target:type_name -> rkcy.v1.Step
-	6,  // 26: rkcy.v1.Visit.constraints:type_name -> rkcy.v1.Step
-	6,  // 27: rkcy.v1.Visit.upgrades:type_name -> rkcy.v1.Step
-	6,  // 28: rkcy.v1.Visit.hints:type_name -> rkcy.v1.Step
-	20, // 29: rkcy.v1.Visit.turns:type_name -> rkcy.v1.Participant
-	6,  // 30: rkcy.v1.Saga.steps:type_name -> rkcy.v1.Step
-	5,  // 31: rkcy.v1.Saga.undo:type_name -> rkcy.v1.Error
-	23, // 32: rkcy.v1.Saga.commits:type_name -> rkcy.v1.SentMarker
-	0,  // 33: rkcy.v1.Saga.halted:type_name -> rkcy.v1.Code
-	20, // 34: rkcy.v1.SentMarker.to:type_name -> rkcy.v1.Participant
-	27, // 35: rkcy.v1.SentMarker.marker:type_name -> rkcy.v1.Marker
-	57, // 36: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
-	23, // 37: rkcy.v1.Outcome.markers:type_name -> rkcy.v1.SentMarker
-	21, // 38: rkcy.v1.ProcessRecord.visit:type_name -> rkcy.v1.Visit
-	27, // 39: rkcy.v1.ProcessRecord.marker:type_name -> rkcy.v1.Marker
-	26, // 40: rkcy.v1.ProcessRecord.outcome:type_name -> rkcy.v1.Outcome
-	24, // 41: rkcy.v1.ProcessRecord.cancel:type_name -> rkcy.v1.Cancel
-	25, // 42: rkcy.v1.ProcessRecord.retry:type_name -> rkcy.v1.Retry
-	31, // 43: rkcy.v1.ProcessRecord.position_request:type_name -> rkcy.v1.PositionRequest
-	32, // 44: rkcy.v1.ProcessRecord.barrier:type_name -> rkcy.v1.Barrier
-	30, // 45: rkcy.v1.ProcessRecord.end:type_name -> rkcy.v1.End
-	29, // 46: rkcy.v1.ProcessRecord.local_visit:type_name -> rkcy.v1.LocalVisit
-	11, // 47: rkcy.v1.PositionRequest.reply_to:type_name -> rkcy.v1.ReplyTo
-	34, // 48: rkcy.v1.AggregatedRecord.records:type_name -> rkcy.v1.InnerRecord
-	35, // 49: rkcy.v1.InnerRecord.headers:type_name -> rkcy.v1.RecordHeader
-	37, // 50: rkcy.v1.Commit.partitions:type_name -> rkcy.v1.CommittedPartition
-	38, // 51: rkcy.v1.Commit.state:type_name -> rkcy.v1.CommittedRecord
-	38, // 52: rkcy.v1.Commit.changes:type_name -> rkcy.v1.CommittedRecord
-	38, // 53: rkcy.v1.Commit.messages:type_name -> rkcy.v1.CommittedRecord
-	38, // 54: rkcy.v1.Commit.responses:type_name -> rkcy.v1.CommittedRecord
-	35, // 55: rkcy.v1.CommittedRecord.headers:type_name -> rkcy.v1.RecordHeader
-	41, // 56: rkcy.v1.Received.stream:type_name -> rkcy.v1.MessageStream
-	42, // 57: rkcy.v1.Received.requests:type_name -> rkcy.v1.RequestSet
-	2,  // 58: rkcy.v1.Lock.access:type_name -> rkcy.v1.Access
-	43, // 59: rkcy.v1.Lock.intent:type_name -> rkcy.v1.Instance
-	45, // 60: rkcy.v1.Lock.events:type_name -> rkcy.v1.Event
-	3,  // 61: rkcy.v1.Lock.origin:type_name -> rkcy.v1.Origin
-	16, // 62: rkcy.v1.Lock.calls:type_name -> rkcy.v1.CallChange
-	21, // 63: rkcy.v1.SuspendedVisit.visit:type_name -> rkcy.v1.Visit
-	2,  // 64: rkcy.v1.SuspendedVisit.access:type_name -> rkcy.v1.Access
-	47, // 65: rkcy.v1.SuspendedVisit.call:type_name -> rkcy.v1.CallState
-	57, // 66: rkcy.v1.SuspendedVisit.outcome:type_name -> rkcy.v1.Response
-	57, // 67: rkcy.v1.IdempotencyRecord.outcome:type_name -> rkcy.v1.Response
-	51, // 68: rkcy.v1.IdempotencyRecord.waiters:type_name -> rkcy.v1.WaitingRetry
-	50, // 69: rkcy.v1.OutcomeBlock.bounds:type_name -> rkcy.v1.IdempotencyBounds
-	11, // 70: rkcy.v1.WaitingRetry.reply_to:type_name -> rkcy.v1.ReplyTo
-	44, // 71: rkcy.v1.StateRecord.lock:type_name -> rkcy.v1.Lock
-	46, // 72: rkcy.v1.StateRecord.suspended_visit:type_name -> rkcy.v1.SuspendedVisit
-	48, // 73: rkcy.v1.StateRecord.idempotency_record:type_name -> rkcy.v1.IdempotencyRecord
-	24, // 74: rkcy.v1.StateRecord.cancel:type_name -> rkcy.v1.Cancel
-	40, // 75: rkcy.v1.StateRecord.received:type_name -> rkcy.v1.Received
-	39, // 76: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
-	56, // 77: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
-	54, // 78: rkcy.v1.StateRecord.checkpoint:type_name -> rkcy.v1.Checkpoint
-	50, // 79: rkcy.v1.StateRecord.idempotency_bounds:type_name -> rkcy.v1.IdempotencyBounds
-	53, // 80: rkcy.v1.StateRecord.call_cursor:type_name -> rkcy.v1.CallCursor
-	55, // 81: rkcy.v1.Checkpoint.poison_candidates:type_name -> rkcy.v1.PoisonCandidate
-	5,  // 82: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
-	20, // 83: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
-	59, // 84: rkcy.v1.Response.cached:type_name -> rkcy.v1.CachedInstance
-	27, // 85: rkcy.v1.Response.commits:type_name -> rkcy.v1.Marker
-	58, // 86: rkcy.v1.Response.throttle:type_name -> rkcy.v1.Throttle
-	4,  // 87: rkcy.v1.DeadLetter.disposition:type_name -> rkcy.v1.Disposition
-	12, // 88: rkcy.v1.DeadLetter.txn:type_name -> rkcy.v1.Transaction
-	61, // 89: rkcy.v1.DeadLetter.redrive:type_name -> rkcy.v1.Redrive
-	6,  // 90: rkcy.v1.DeadLetter.calls:type_name -> rkcy.v1.Step
-	18, // 91: rkcy.v1.DeadLetter.attempt:type_name -> rkcy.v1.RedriveAttempt
-	43, // 92: rkcy.v1.RepairPayload.after:type_name -> rkcy.v1.Instance
-	43, // 93: rkcy.v1.RepairPayload.before:type_name -> rkcy.v1.Instance
-	94, // [94:94] is the sub-list for method output_type
-	94, // [94:94] is the sub-list for method input_type
-	94, // [94:94] is the sub-list for extension type_name
-	94, // [94:94] is the sub-list for extension extendee
-	0,  // [0:94] is the sub-list for field type_name
+	47, // 21: rkcy.v1.StepResult.retry:type_name -> rkcy.v1.CallState
+	12, // 22: rkcy.v1.Visit.txn:type_name -> rkcy.v1.Transaction
+	6,  // 23: rkcy.v1.Visit.steps:type_name -> rkcy.v1.Step
+	20, // 24: rkcy.v1.Visit.participants:type_name -> rkcy.v1.Participant
+	22, // 25: rkcy.v1.Visit.saga:type_name -> rkcy.v1.Saga
+	6,  // 26: rkcy.v1.Visit.target:type_name -> rkcy.v1.Step
+	6,  // 27: rkcy.v1.Visit.constraints:type_name -> rkcy.v1.Step
+	6,  // 28: rkcy.v1.Visit.upgrades:type_name -> rkcy.v1.Step
+	6,  // 29: rkcy.v1.Visit.hints:type_name -> rkcy.v1.Step
+	20, // 30: rkcy.v1.Visit.turns:type_name -> rkcy.v1.Participant
+	6,  // 31: rkcy.v1.Saga.steps:type_name -> rkcy.v1.Step
+	5,  // 32: rkcy.v1.Saga.undo:type_name -> rkcy.v1.Error
+	23, // 33: rkcy.v1.Saga.commits:type_name -> rkcy.v1.SentMarker
+	0,  // 34: rkcy.v1.Saga.halted:type_name -> rkcy.v1.Code
+	20, // 35: rkcy.v1.SentMarker.to:type_name -> rkcy.v1.Participant
+	27, // 36: rkcy.v1.SentMarker.marker:type_name -> rkcy.v1.Marker
+	58, // 37: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
+	23, // 38: rkcy.v1.Outcome.markers:type_name -> rkcy.v1.SentMarker
+	21, // 39: rkcy.v1.ProcessRecord.visit:type_name -> rkcy.v1.Visit
+	27, // 40: rkcy.v1.ProcessRecord.marker:type_name -> rkcy.v1.Marker
+	26, // 41: rkcy.v1.ProcessRecord.outcome:type_name -> rkcy.v1.Outcome
+	24, // 42: rkcy.v1.ProcessRecord.cancel:type_name -> rkcy.v1.Cancel
+	25, // 43: rkcy.v1.ProcessRecord.retry:type_name -> rkcy.v1.Retry
+	31, // 44: rkcy.v1.ProcessRecord.position_request:type_name -> rkcy.v1.PositionRequest
+	32, // 45: rkcy.v1.ProcessRecord.barrier:type_name -> rkcy.v1.Barrier
+	30, // 46: rkcy.v1.ProcessRecord.end:type_name -> rkcy.v1.End
+	29, // 47: rkcy.v1.ProcessRecord.local_visit:type_name -> rkcy.v1.LocalVisit
+	11, // 48: rkcy.v1.PositionRequest.reply_to:type_name -> rkcy.v1.ReplyTo
+	34, // 49: rkcy.v1.AggregatedRecord.records:type_name -> rkcy.v1.InnerRecord
+	35, // 50: rkcy.v1.InnerRecord.headers:type_name -> rkcy.v1.RecordHeader
+	37, // 51: rkcy.v1.Commit.partitions:type_name -> rkcy.v1.CommittedPartition
+	38, // 52: rkcy.v1.Commit.state:type_name -> rkcy.v1.CommittedRecord
+	38, // 53: rkcy.v1.Commit.changes:type_name -> rkcy.v1.CommittedRecord
+	38, // 54: rkcy.v1.Commit.messages:type_name -> rkcy.v1.CommittedRecord
+	38, // 55: rkcy.v1.Commit.responses:type_name -> rkcy.v1.CommittedRecord
+	35, // 56: rkcy.v1.CommittedRecord.headers:type_name -> rkcy.v1.RecordHeader
+	41, // 57: rkcy.v1.Received.stream:type_name -> rkcy.v1.MessageStream
+	42, // 58: rkcy.v1.Received.requests:type_name -> rkcy.v1.RequestSet
+	2,  // 59: rkcy.v1.Lock.access:type_name -> rkcy.v1.Access
+	43, // 60: rkcy.v1.Lock.intent:type_name -> rkcy.v1.Instance
+	45, // 61: rkcy.v1.Lock.events:type_name -> rkcy.v1.Event
+	3,  // 62: rkcy.v1.Lock.origin:type_name -> rkcy.v1.Origin
+	16, // 63: rkcy.v1.Lock.calls:type_name -> rkcy.v1.CallChange
+	21, // 64: rkcy.v1.SuspendedVisit.visit:type_name -> rkcy.v1.Visit
+	2,  // 65: rkcy.v1.SuspendedVisit.access:type_name -> rkcy.v1.Access
+	47, // 66: rkcy.v1.SuspendedVisit.call:type_name -> rkcy.v1.CallState
+	58, // 67: rkcy.v1.SuspendedVisit.outcome:type_name -> rkcy.v1.Response
+	6,  // 68: rkcy.v1.Delivery.call:type_name -> rkcy.v1.Step
+	47, // 69: rkcy.v1.Delivery.retry:type_name -> rkcy.v1.CallState
+	58, // 70: rkcy.v1.IdempotencyRecord.outcome:type_name -> rkcy.v1.Response
+	52, // 71: rkcy.v1.IdempotencyRecord.waiters:type_name -> rkcy.v1.WaitingRetry
+	51, // 72: rkcy.v1.OutcomeBlock.bounds:type_name -> rkcy.v1.IdempotencyBounds
+	11, // 73: rkcy.v1.WaitingRetry.reply_to:type_name -> rkcy.v1.ReplyTo
+	44, // 74: rkcy.v1.StateRecord.lock:type_name -> rkcy.v1.Lock
+	46, // 75: rkcy.v1.StateRecord.suspended_visit:type_name -> rkcy.v1.SuspendedVisit
+	49, // 76: rkcy.v1.StateRecord.idempotency_record:type_name -> rkcy.v1.IdempotencyRecord
+	24, // 77: rkcy.v1.StateRecord.cancel:type_name -> rkcy.v1.Cancel
+	40, // 78: rkcy.v1.StateRecord.received:type_name -> rkcy.v1.Received
+	39, // 79: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
+	57, // 80: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
+	55, // 81: rkcy.v1.StateRecord.checkpoint:type_name -> rkcy.v1.Checkpoint
+	51, // 82: rkcy.v1.StateRecord.idempotency_bounds:type_name -> rkcy.v1.IdempotencyBounds
+	54, // 83: rkcy.v1.StateRecord.call_cursor:type_name -> rkcy.v1.CallCursor
+	56, // 84: rkcy.v1.Checkpoint.poison_candidates:type_name -> rkcy.v1.PoisonCandidate
+	5,  // 85: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
+	20, // 86: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
+	60, // 87: rkcy.v1.Response.cached:type_name -> rkcy.v1.CachedInstance
+	27, // 88: rkcy.v1.Response.commits:type_name -> rkcy.v1.Marker
+	59, // 89: rkcy.v1.Response.throttle:type_name -> rkcy.v1.Throttle
+	4,  // 90: rkcy.v1.DeadLetter.disposition:type_name -> rkcy.v1.Disposition
+	12, // 91: rkcy.v1.DeadLetter.txn:type_name -> rkcy.v1.Transaction
+	62, // 92: rkcy.v1.DeadLetter.redrive:type_name -> rkcy.v1.Redrive
+	6,  // 93: rkcy.v1.DeadLetter.calls:type_name -> rkcy.v1.Step
+	18, // 94: rkcy.v1.DeadLetter.attempt:type_name -> rkcy.v1.RedriveAttempt
+	43, // 95: rkcy.v1.RepairPayload.after:type_name -> rkcy.v1.Instance
+	43, // 96: rkcy.v1.RepairPayload.before:type_name -> rkcy.v1.Instance
+	97, // [97:97] is the sub-list for method output_type
+	97, // [97:97] is the sub-list for method input_type
+	97, // [97:97] is the sub-list for extension type_name
+	97, // [97:97] is the sub-list for extension extendee
+	0,  // [0:97] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_txn_proto_init() }
@@ -6380,7 +6471,7 @@ func file_rkcy_v1_txn_proto_init() {
 		(*Received_Evicted)(nil),
 	}
 	file_rkcy_v1_txn_proto_msgTypes[39].OneofWrappers = []any{}
-	file_rkcy_v1_txn_proto_msgTypes[47].OneofWrappers = []any{
+	file_rkcy_v1_txn_proto_msgTypes[48].OneofWrappers = []any{
 		(*StateRecord_Lock)(nil),
 		(*StateRecord_SuspendedVisit)(nil),
 		(*StateRecord_IdempotencyRecord)(nil),
@@ -6398,7 +6489,7 @@ func file_rkcy_v1_txn_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_v1_txn_proto_rawDesc), len(file_rkcy_v1_txn_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   62,
+			NumMessages:   63,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1,0 +1,117 @@
+package guide
+
+import (
+	"bytes"
+	"crypto/hmac"
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
+	"fmt"
+	"net"
+	"net/http"
+	"net/netip"
+	"syscall"
+
+	"google.golang.org/protobuf/types/known/emptypb"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	pb "github.com/rocketcycle/rocketcycle/test/guide/proto/credits/v1"
+)
+
+// This file is the application that the guides' recipes for webhooks and secrets are taken from.
+
+func creditsApplication(client *http.Client) platform.Application {
+	return platform.Application{
+		Name:     "credits",
+		Concerns: []platform.Concern{pb.NewAccount(Account{Client: client}), pb.NewPaymentEvent(nil)},
+		Services: []platform.Service{pb.NewCreditsService(Credits{})},
+	}
+}
+
+// Credits implements pb.CreditsServiceHandler.
+type Credits struct{}
+
+func (Credits) Spend(tx txn.Tx, in *pb.SpendRequest) (*pb.Account, error) {
+	accounts, id := pb.Accounts(tx), in.GetAccount()
+	account, err := accounts.Add(id, &pb.Amount{Value: -in.GetAmount()}).Get()
+	if err != nil {
+		return nil, err
+	}
+	accounts.ScheduleCall(id, "", pb.AccountPostBalance(id, &pb.Amount{Value: account.GetBalance()}))
+	return account, nil
+}
+
+func (Credits) RecordPayment(tx txn.Tx, event *pb.PaymentEvent) (*emptypb.Empty, error) {
+	event.Received = timestamppb.New(tx.Now())
+	_, err := pb.PaymentEvents(tx).Create(event).Get()
+	if txn.CodeOf(err) == errcode.AlreadyExists { // the provider has sent it before
+		return &emptypb.Empty{}, nil
+	} else if err != nil {
+		return nil, err
+	}
+	_, err = pb.Accounts(tx).Add(event.GetAccount(), &pb.Amount{Value: event.GetAmount()}).Get()
+	return &emptypb.Empty{}, err
+}
+
+func (Credits) CreateKey(tx txn.Tx, in *pb.CreateKeyRequest) (*pb.Secret, error) {
+	key := fmt.Sprintf("sk_%016x%016x", tx.Rand().Uint64(), tx.Rand().Uint64())
+	hash := sha256.Sum256([]byte(key))
+	pb.Accounts(tx).Update(&pb.Account{Id: in.GetAccount(), KeyHash: hex.EncodeToString(hash[:])}, "key_hash")
+	return &pb.Secret{Key: key}, nil
+}
+
+// Account implements pb.AccountHandler.
+type Account struct{ Client *http.Client }
+
+func (Account) Add(_ concern.Context, a *pb.Account, in *pb.Amount) (*pb.Account, error) {
+	a.Balance += in.GetValue()
+	return a, nil
+}
+
+func (h Account) PostBalance(call concern.Call, a *pb.Account, in *pb.Amount) (*emptypb.Empty, error) {
+	body, err := json.Marshal(map[string]any{"id": call.IdempotencyKey(), "balance": in.GetValue()})
+	if err != nil {
+		return nil, err
+	}
+	request, err := http.NewRequestWithContext(call, http.MethodPost, a.GetWebhookUrl(), bytes.NewReader(body))
+	if err != nil || request.URL.Scheme != "https" {
+		return nil, txn.Errorf(errcode.FailedPrecondition, "the account has no https URL") // this ends the retries
+	}
+	request.Header.Set("Content-Type", "application/json")
+	request.Header.Set("X-Signature", sign(a.GetWebhookSecret(), body))
+	response, err := h.Client.Do(request)
+	if err != nil {
+		return nil, err
+	}
+	defer response.Body.Close()
+	if response.StatusCode >= 300 {
+		return nil, fmt.Errorf("the webhook has responded with %d", response.StatusCode)
+	}
+	return &emptypb.Empty{}, nil
+}
+
+func sign(secret string, body []byte) string {
+	mac := hmac.New(sha256.New, []byte(secret))
+	mac.Write(body)
+	return hex.EncodeToString(mac.Sum(nil))
+}
+
+// publicClient returns a client that connects only to public addresses, and follows no redirects.
+func publicClient() *http.Client {
+	shared := netip.MustParsePrefix("100.64.0.0/10") // some clouds use it for their own services
+	dialer := &net.Dialer{Control: func(_, address string, _ syscall.RawConn) error {
+		to, err := netip.ParseAddrPort(address)
+		if ip := to.Addr().Unmap(); err != nil || !ip.IsGlobalUnicast() || ip.IsPrivate() || shared.Contains(ip) {
+			return fmt.Errorf("%s is not a public address", address)
+		}
+		return nil
+	}}
+	return &http.Client{
+		Transport:     &http.Transport{DialContext: dialer.DialContext, MaxIdleConns: 1000, MaxResponseHeaderBytes: 64 << 10},
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+	}
+}

@@ -1,0 +1,138 @@
+package guide
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
+	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
+	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	pb "github.com/rocketcycle/rocketcycle/test/guide/proto/credits/v1"
+)
+
+func creditsRunner(t *testing.T, client *http.Client) *concerntest.Runner {
+	app := creditsApplication(client)
+	return concerntest.NewRunner(t, concerntest.Config{Concerns: app.Concerns, Functions: app.Services[0].Functions})
+}
+
+func TestRetryReturnsStoredSecret(t *testing.T) {
+	r := creditsRunner(t, nil)
+	r.Put(&pb.Account{Id: "acme"})
+	var secrets []string
+	for _, key := range []string{"first", "first", "second"} {
+		ctx := must(txn.WithIdempotency(t.Context(), key, nil))
+		secrets = append(secrets, must(txn.Do(ctx, r, pb.CreditsServiceCreateKey(&pb.CreateKeyRequest{Account: "acme"}))).GetKey())
+	}
+	if secrets[0] != secrets[1] || secrets[0] == secrets[2] {
+		t.Errorf("the secrets are %q", secrets)
+	}
+}
+
+func TestWebhookIsSignedAndRetriedWithItsID(t *testing.T) {
+	var mu sync.Mutex
+	var bodies []string
+	customer := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		mu.Lock()
+		defer mu.Unlock()
+		body := must(io.ReadAll(r.Body))
+		bodies = append(bodies, string(body))
+		if len(bodies) < 10 || r.Header.Get("X-Signature") != sign("secret", body) {
+			w.WriteHeader(http.StatusNotFound)
+		}
+	}))
+	defer customer.Close()
+	r := creditsRunner(t, customer.Client())
+	r.Put(&pb.Account{Id: "acme", WebhookUrl: customer.URL, WebhookSecret: "secret"})
+	concerntest.Start(t, r, pb.CreditsServiceSpend(&pb.SpendRequest{Account: "acme", Amount: 3})).Ok()
+	r.Advance(48 * time.Hour)
+	mu.Lock()
+	defer mu.Unlock()
+	if len(bodies) != 10 || len(slices.Compact(slices.Clone(bodies))) != 1 || !json.Valid([]byte(bodies[0])) {
+		t.Errorf("the customer has received %q", bodies)
+	}
+}
+
+func TestPublicClientRefusesInternalAddresses(t *testing.T) {
+	for _, host := range []string{"localhost", "[::1]", "0.0.0.0", "10.0.0.1", "169.254.169.254", "[::ffff:10.0.0.1]", "100.100.100.200"} {
+		request := must(http.NewRequestWithContext(t.Context(), http.MethodPost, "https://"+host, nil))
+		response, err := publicClient().Do(request)
+		if err == nil {
+			_ = response.Body.Close()
+		}
+		if err == nil || !strings.Contains(err.Error(), "is not a public address") {
+			t.Errorf("%s: %v", host, err)
+		}
+	}
+}
+
+// The dead destinations accept a connection, and never respond. Together they have more webhooks than may be sent at once.
+func TestDeadDestinationsDoNotDelayHealthyOne(t *testing.T) {
+	const dead = 100
+	each := 40
+	if testing.Short() {
+		each = 11
+	}
+	var hanging atomic.Int32
+	arrived := make(chan struct{}, 100)
+	customers := httptest.NewTLSServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body) // the server then notices a closed connection
+		if r.URL.Path == "/healthy" {
+			arrived <- struct{}{}
+			return
+		}
+		hanging.Add(1)
+		<-r.Context().Done()
+	}))
+	t.Cleanup(customers.Close)
+	app := creditsApplication(customers.Client())
+	for _, c := range app.Concerns[0].Commands {
+		if c.External != nil {
+			c.External.Timeout = time.Hour // no slot becomes free, however slow the machine is
+		}
+	}
+	p := platformtest.Start(t, platformtest.Config{Application: app, Partitions: 1})
+	spend := func(id string) {
+		if _, err := txn.Do(t.Context(), p, pb.CreditsServiceSpend(&pb.SpendRequest{Account: id, Amount: 1})); err != nil {
+			t.Error(err)
+		}
+	}
+	create(t.Context(), t, p, pb.AccountCreate(&pb.Account{Id: "healthy", WebhookUrl: customers.URL + "/healthy"}))
+	var wg sync.WaitGroup
+	for i := range dead {
+		id := fmt.Sprint("dead", i)
+		create(t.Context(), t, p, pb.AccountCreate(&pb.Account{Id: id, WebhookUrl: customers.URL + "/dead"}))
+		wg.Go(func() {
+			for range each {
+				spend(id)
+			}
+		})
+	}
+	wg.Wait()
+	testkit.Until(t, "each dead destination has a call", func() bool { return hanging.Load() >= dead })
+
+	var delays []time.Duration
+	for range 10 {
+		start := time.Now()
+		spend("healthy")
+		select {
+		case <-arrived:
+			delays = append(delays, time.Since(start))
+		case <-time.After(testkit.Timeout):
+			t.Fatal("the healthy destination gets no webhook")
+		}
+	}
+	t.Log("from the request to the webhook:", delays)
+	if fastest := slices.Min(delays); fastest > time.Second || hanging.Load() != dead { // a busy machine may delay some
+		t.Errorf("the fastest webhook took %v, and %d calls hang", fastest, hanging.Load())
+	}
+}
