@@ -47,10 +47,9 @@ func WithExplain(ctx context.Context) context.Context {
 // a key that no client can choose.
 //
 // A request may read freely, but has only one transaction that writes. Running that again in the same context is a retry,
-// and any other write fails. A retry must call the same function with the same argument (but see TypedStep.Final), or
-// the same command on the same instance. Otherwise it fails with errcode.AlreadyExists and the detail
-// errdetail.OriginalTxnID. The payload of a command and the key of a created instance may differ; the original values
-// remain in effect, so read generated values from the result.
+// and any other write fails. A retry must make the same write, with the same key and payload (but see TypedStep.Final).
+// Otherwise it fails with errcode.AlreadyExists and the detail errdetail.OriginalTxnID. Let a function generate keys,
+// secrets and times, and read them from its result.
 func WithIdempotency(ctx context.Context, key string, fingerprint []byte) (context.Context, error) {
 	switch {
 	case key == "":
@@ -86,7 +85,8 @@ type Result struct {
 // The transaction runs even if the processors or the database are down for a long time, and
 // TypedStep.At can delay it by months. The time that remains until the deadline of ctx becomes
 // the timeout of each attempt. It cannot check a precondition of the client's request, such as
-// If-Match, so it fails if there is one.
+// If-Match, so it fails if there is one. Nor can it tell whether an earlier request had the same
+// idempotency key, in which case s does not run. Do not hand out a value that you have generated for s.
 //
 // Submit returns errcode.Unimplemented if runner can only run transactions synchronously. The
 // runners provided by the platform and its edges support Submit.

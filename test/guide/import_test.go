@@ -93,7 +93,7 @@ func newCustomer(ctx context.Context, runner txn.Runner, numbers *postgres.Seque
 	if err != nil {
 		return err
 	}
-	_, err = txn.Do(ctx, runner, shop.WalletCreate(&shop.Wallet{Id: id}))
+	_, err = txn.Do(ctx, runner, shop.WalletCreate(&shop.Wallet{Id: id}).Final()) // a retry draws another id
 	return err
 }
 

@@ -18,20 +18,21 @@ const commandCreate = "create"
 // not be cryptographic, since only the attempts of one request are compared.
 type Signature [8]byte
 
-// SignatureOf returns the signature of a call. It covers what the call acts on, and omits what a retry may generate anew,
-// such as a timestamp in the payload of a command. final is txn.Step.Final.
+// SignatureOf returns the signature of a call. final is txn.Step.Final.
+//
+// It covers the key and the payload, because the method may return or keep what it has put there, such as a secret. A
+// method that only returns the stored result cannot, so it may generate the payload and the key of a new instance anew.
 func SignatureOf(call *rkcyv1.Step, final bool) (out Signature) {
 	var room [256]byte
 	text := room[:0]
 	for _, name := range [...]string{call.GetFunction(), call.GetConcern(), call.GetCommand()} {
 		text = append(append(text, name...), 0)
 	}
-	if call.GetCommand() != commandCreate { // the key of a new instance may be generated
+	if !final || call.GetCommand() != commandCreate {
 		text = append(text, call.GetKey()...)
 	}
-	// Only its payload tells which instances a function calls. That is irrelevant if the method just returns the result.
-	if call.GetFunction() != "" && !final {
-		text = append(text, call.GetPayload()...)
+	if !final {
+		text = append(append(text, 0), call.GetPayload()...)
 	}
 	binary.BigEndian.PutUint64(out[:], xxhash.Sum64(text))
 	return out
