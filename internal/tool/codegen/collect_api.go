@@ -63,6 +63,7 @@ func (c *collector) api(s *protogen.Service, names goNames) *apiModel {
 		if !generated(m) || proto.HasExtension(m.Desc.Options(), rkcyv1.E_Function) {
 			c.endUserResponse(m)
 		}
+		c.rejectHTTPBody(m)
 	}
 	if !slices.ContainsFunc(s.Methods, generated) {
 		return nil
@@ -88,6 +89,17 @@ func (c *collector) api(s *protogen.Service, names goNames) *apiModel {
 		}
 	}
 	return api
+}
+
+// rejectHTTPBody reports an rpc that expects a raw body. The edge would treat the HttpBody like any other message, as JSON.
+func (c *collector) rejectHTTPBody(m *protogen.Method) {
+	isBody := func(m *protogen.Message) bool { return m != nil && m.Desc.FullName() == "google.api.HttpBody" }
+	hasBody := func(m *protogen.Message) bool {
+		return isBody(m) || slices.ContainsFunc(m.Fields, func(f *protogen.Field) bool { return isBody(f.Message) })
+	}
+	if hasBody(m.Input) || hasBody(m.Output) {
+		c.errorf(m.Desc, "google.api.HttpBody is not supported; to read or write a raw body, add an http.Handler to the service's Routes")
+	}
 }
 
 func (c *collector) rpc(m *protogen.Method) *rpcModel {

@@ -370,6 +370,7 @@ rpc Peek(Cart) returns (Cart) { option (rkcy.v1.command) = {read_only: true, no_
 rpc A(Cart) returns (Cart) { option (rkcy.v1.command) = {external: {within: "soon", timeout: "48h"}}; }
 rpc B(Cart) returns (Cart) { option (rkcy.v1.command) = {external: {timeout: "11m"}, read_only: true}; }
 rpc C(Cart) returns (Cart) { option (rkcy.v1.command).compensation = "A"; }
+rpc D(Cart) returns (Cart) { option (rkcy.v1.command) = {external: {best_effort: true}, compensation: "D"}; }
 }`,
 			[]string{
 				`shop.proto:4: rpc S.A: external.within is "soon", but must be a duration from 1ms to 24h0m0s, such as 90s or 10m`,
@@ -379,6 +380,19 @@ rpc C(Cart) returns (Cart) { option (rkcy.v1.command).compensation = "A"; }
 				"shop.proto:5: rpc S.B: external.timeout (per call) must not exceed external.within (10m0s for all attempts)",
 				"shop.proto:6: rpc S.C: compensation A makes external calls, so it can only undo a command that also does; " +
 					"set the \"external\" option on C, or name another compensation",
+				`shop.proto:7: rpc S.D: a best-effort command needs no compensation; remove "compensation" and "no_compensation"`,
+				"shop.proto:7: rpc S.D: compensation D is best effort, but a compensation must not be given up; remove best_effort from it",
+			},
+		},
+		"raw body": {
+			`import "google/api/httpbody.proto"; message Upload { google.api.HttpBody file = 1; } message Done {}
+service S { rpc A(Upload) returns (Done);
+rpc B(Done) returns (google.api.HttpBody); }`,
+			[]string{
+				"shop.proto:3: rpc S.A: google.api.HttpBody is not supported; " +
+					"to read or write a raw body, add an http.Handler to the service's Routes",
+				"shop.proto:4: rpc S.B: google.api.HttpBody is not supported; " +
+					"to read or write a raw body, add an http.Handler to the service's Routes",
 			},
 		},
 		"relation": {

@@ -18,6 +18,7 @@ import (
 
 	"github.com/bufbuild/protocompile"
 	_ "google.golang.org/genproto/googleapis/api/annotations" // google/api/*.proto
+	_ "google.golang.org/genproto/googleapis/api/httpbody"    // so that the generator can explain its refusal
 	_ "google.golang.org/genproto/googleapis/rpc/errdetails"  // google/rpc/error_details.proto
 	_ "google.golang.org/genproto/googleapis/rpc/status"      // google/rpc/status.proto
 	"google.golang.org/protobuf/proto"
