@@ -11,6 +11,10 @@ const (
 	// ReplayedKey is a response header that is "true" if the result comes from an earlier request
 	// with the same idempotency key.
 	ReplayedKey = "idempotent-replayed"
+	// OutcomeKey is a trailer of a failed unary call to the gRPC address. "recorded" means that the error is the outcome
+	// of all calls with its idempotency key. "rejected" means that this call has had no effect, and that gRPC has made
+	// no earlier attempt at it. Without the trailer, the request may have taken effect.
+	OutcomeKey = "rkcy-outcome"
 	// ExplainKey is a request header. If it is "true", the transaction runs and is rolled back. Its calls
 	// and their results are returned as the message of an ABORTED status with the reason errreason.Explained.
 	// If the edge authenticates callers, the header requires the operator role.

@@ -15,6 +15,7 @@ func TestConstantsMatchTheImplementation(t *testing.T) {
 		{edge.IdempotencyKey, gateway.IdempotencyKey},
 		{edge.TxnIDKey, gateway.TxnIDKey},
 		{edge.ReplayedKey, gateway.ReplayedKey},
+		{edge.OutcomeKey, gateway.OutcomeKey},
 		{edge.ExplainKey, gateway.ExplainKey},
 		{edge.ETagKey, gateway.ETagKey},
 		{edge.IfMatchKey, gateway.IfMatchKey},

@@ -75,7 +75,7 @@ func TestCodeBlocksMatchRepository(t *testing.T) {
 				}
 				n++
 			case f.Language == "go" || f.Language == "ts" || f.Language == "js" || f.Language == "proto" ||
-				f.Language == "sql" || f.Language == "yaml" ||
+				f.Language == "sql" || f.Language == "yaml" || f.Language == "python" ||
 				(f.Language == "text" || f.Language == "diff") && f.Path != "":
 				if f.Path == "" {
 					t.Errorf("%v: the block must name its source file after the language", f)

@@ -9,18 +9,29 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
 )
 
-// playOverConnect runs protoc and Connect's Python plugins on the output of rkcy gen --export, and plays the game
-// with the result. lib is the directory of Python packages, and url is the edge's.
-func playOverConnect(t *testing.T, lib, url string) {
+// exportAPI does what rkcy gen --export does for the game, and returns the directory and the names of the files.
+func exportAPI(t *testing.T) (api string, names []string) {
 	t.Helper()
 	files, err := clientgen.Protos(t.Context(), "../../examples/rpg/proto")
 	if err != nil {
 		t.Fatal(err)
 	}
-	api, dir := t.TempDir(), t.TempDir()
+	api = t.TempDir()
 	if err := compile.Write(api, files); err != nil {
 		t.Fatal(err)
 	}
+	for _, f := range files {
+		names = append(names, f.Name)
+	}
+	return api, names
+}
+
+// playOverConnect runs protoc and Connect's Python plugins on the output of rkcy gen --export, and plays the game
+// with the result. lib is the directory of Python packages, and url is the edge's.
+func playOverConnect(t *testing.T, lib, url string) {
+	t.Helper()
+	api, files := exportAPI(t)
+	dir := t.TempDir()
 	out := filepath.Join(dir, "gen")
 	if err := os.Mkdir(out, 0o700); err != nil {
 		t.Fatal(err)
@@ -29,9 +40,6 @@ func playOverConnect(t *testing.T, lib, url string) {
 	for _, name := range []string{"py", "connectrpc"} {
 		args = append(args, "--plugin="+filepath.Join(lib, "bin", "protoc-gen-"+name), "--"+name+"_out="+out)
 	}
-	for _, f := range files {
-		args = append(args, f.Name)
-	}
-	python(t, lib, args...)
+	python(t, lib, append(args, files...)...)
 	t.Log(python(t, lib+string(os.PathListSeparator)+dir, "play_connect.py", url))
 }

@@ -295,13 +295,17 @@ func (c *calls) serveUnary(m *method, stream grpc.ServerStream) error {
 			c.runHandler(r)
 		}
 	}
-	if len(r.ResponseHeader) > 0 {
+	// A client's retry policy would list these codes, but gRPC does not retry a call whose response has headers.
+	if code := r.Status.Code(); code == codes.Unavailable || code == codes.ResourceExhausted {
+		stream.SetTrailer(toMetadata(r.ResponseHeader))
+	} else if len(r.ResponseHeader) > 0 {
 		_ = stream.SetHeader(toMetadata(r.ResponseHeader)) // fails only if the call has ended
 	}
 	if len(r.Trailer) > 0 {
 		stream.SetTrailer(toMetadata(r.Trailer))
 	}
 	if r.Status != nil {
+		stream.SetTrailer(FailureTrailer(r.conn.header, r.Status))
 		return r.Status.Err()
 	}
 	return stream.SendMsg((*rawMessage)(&r.Response))

@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/health"
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/reflection"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
@@ -181,7 +182,10 @@ func newGRPC(cfg Config, outer grpc.StreamServerInterceptor, methods methodTable
 		grpc.ChainStreamInterceptor(outer),
 		grpc.UnknownServiceHandler(func(_ any, stream grpc.ServerStream) error {
 			name, _ := grpc.MethodFromServerStream(stream)
-			return methods.unknown(name, true).Err()
+			header, _ := metadata.FromIncomingContext(stream.Context())
+			st := methods.unknown(name, true)
+			stream.SetTrailer(FailureTrailer(header, st))
+			return st.Err()
 		}),
 	)
 	if cfg.TLS != nil {

@@ -1,0 +1,19 @@
+"""Plays the game with grpcio's generated stubs and retry.py. The edge loses its first response."""
+import sys
+
+import grpc
+
+from retry import RETRY_POLICY, call, channel_options
+from rpg.v1.edge_pb2 import CreatePlayerRequest
+from rpg.v1.edge_pb2_grpc import RpgServiceStub
+
+RETRY_POLICY["initialBackoff"] = "0.01s"
+rpg = RpgServiceStub(grpc.insecure_channel(sys.argv[1], options=channel_options()))
+player = call(rpg.CreatePlayer, CreatePlayerRequest(player={"username": "anna"}))
+assert player.username == "anna", player
+
+try:
+    call(rpg.CreatePlayer, CreatePlayerRequest(player={"username": "anna"}))
+    sys.exit("the name was given out twice")
+except grpc.RpcError as e:
+    assert e.code() == grpc.StatusCode.ALREADY_EXISTS, e
