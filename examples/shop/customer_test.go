@@ -46,10 +46,9 @@ func TestCustomersSeeOnlyTheirOwn(t *testing.T) {
 			"probe for a cart": code(mallory.CreateCart(ctx, &shopv1.CreateCartRequest{Id: cart})),
 			"create product": code(mallory.CreateProduct(ctx,
 				&shopv1.CreateProductRequest{Product: &shopv1.Product{Name: "Air", Price: 1}})),
-			"restock":          code(mallory.Restock(ctx, &shopv1.RestockRequest{Id: "tea", Quantity: 1})),
-			"call the webhook": code(mallory.NotifyPayment(ctx, &shopv1.NotifyPaymentRequest{PaymentId: order.GetPaymentId()})),
-			"list reports":     code(mallorysConn.List(ctx, &edgev1.ListRequest{Concern: shopv1.ReportConcern})),
-			"make report":      code(mallory.MakeReport(ctx, &shopv1.MakeReportRequest{})),
+			"restock":      code(mallory.Restock(ctx, &shopv1.RestockRequest{Id: "tea", Quantity: 1})),
+			"list reports": code(mallorysConn.List(ctx, &edgev1.ListRequest{Concern: shopv1.ReportConcern})),
+			"make report":  code(mallory.MakeReport(ctx, &shopv1.MakeReportRequest{})),
 		},
 	} {
 		for name, got := range attempts {

@@ -20,6 +20,7 @@ import (
 	shopv1 "github.com/rocketcycle/rocketcycle/examples/shop/proto/shop/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/embedded"
+	"github.com/rocketcycle/rocketcycle/pkg/service"
 )
 
 //go:embed platform.yaml
@@ -33,10 +34,15 @@ const partners = "127.0.0.1:11380"
 const partnersFile = ".shop/partners.json"
 
 func main() {
-	os.Exit(platform.Main(application(partner.Client{URL: cmp.Or(os.Getenv("SHOP_PARTNERS"), "http://"+partners)}, 15*time.Minute)))
+	// A real shop would read its secret from a file.
+	client := partner.Client{URL: cmp.Or(os.Getenv("SHOP_PARTNERS"), "http://"+partners), Secret: partner.FakeSecret}
+	os.Exit(platform.Main(application(client, 15*time.Minute)))
 }
 
 func application(partners partner.Client, paymentTimeout time.Duration) platform.Application {
+	shop := edge.Shop{Payments: partners, PaymentTimeout: paymentTimeout}
+	api := shopv1.NewShopService(shop)
+	api.Routes = []service.Route{{Pattern: "POST /webhooks/payments", Public: true, Handler: shop.PaymentWebhook}}
 	return platform.Application{
 		Name: "shop",
 		Concerns: []platform.Concern{
@@ -47,13 +53,12 @@ func application(partners partner.Client, paymentTimeout time.Duration) platform
 		},
 		Functions:      edge.Functions(),
 		ChangeHandlers: []platform.ChangeHandler{platform.OnChange("receipts", receipts(partners))},
-		Services:       []platform.Service{shopv1.NewShopService(edge.Shop{Payments: partners, PaymentTimeout: paymentTimeout})},
+		Services:       []platform.Service{api},
 		Examples: map[string]string{
 			"CreateProduct": `id=tea name="Green tea" price=450 stock=100`,
 			"Restock":       "id=tea quantity=50",
 			"PutItem":       "cart_id=ID product_id=tea quantity=2",
 			"Checkout":      "cart_id=ID email=anna@example.com card=visa",
-			"NotifyPayment": "payment_id=ID",
 			"ReadOrder":     "id=ID",
 		},
 		Migrations:   db.Migrations(),

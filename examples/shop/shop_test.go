@@ -37,8 +37,8 @@ func openWith(t *testing.T, partners http.Handler, paymentTimeout time.Duration)
 	server := httptest.NewServer(partners)
 	t.Cleanup(server.Close)
 	p := platformtest.Start(t, platformtest.Config{
-		Application: application(partner.Client{URL: server.URL}, paymentTimeout), DSN: platformtest.Database(t),
-		Processors: 2, ActiveProcessors: 2,
+		Application: application(partner.Client{URL: server.URL, Secret: partner.FakeSecret}, paymentTimeout),
+		DSN:         platformtest.Database(t), Processors: 2, ActiveProcessors: 2,
 	})
 	shop := shopv1.NewShopServiceClient(p.Conn())
 	_, err := shop.CreateProduct(within(t), &shopv1.CreateProductRequest{

@@ -4,6 +4,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -89,6 +90,8 @@ func (s *slowShop) await(event chan struct{}) {
 // payment is the id that the fake provider gives to its first charge.
 const payment = "1"
 
+const webhook = "/webhooks/payments"
+
 func (s *slowShop) decide(approve bool) {
 	s.t.Helper()
 	if ids := s.partners.Decide(approve); !slices.Equal(ids, []string{payment}) {
@@ -98,7 +101,7 @@ func (s *slowShop) decide(approve bool) {
 
 func (s *slowShop) notify() {
 	s.t.Helper()
-	if _, err := s.shop.NotifyPayment(within(s.t), &shopv1.NotifyPaymentRequest{PaymentId: payment}); err != nil {
+	if err := partner.Notify(within(s.t), s.platform.HTTP()+webhook, payment); err != nil {
 		s.t.Fatal(err)
 	}
 }
@@ -145,20 +148,24 @@ func (s *slowShop) wantCanceled(message string, items int) {
 	}
 }
 
-func TestWebhookCompletesPaymentOnlyIfProviderAgrees(t *testing.T) {
+func TestWebhookCompletesPaymentOnlyIfProviderHasSignedIt(t *testing.T) {
 	s := checkOutSlowly(t, time.Hour)
 	close(s.respond)
-	s.notify() // forged: the payment is still pending
-	if _, err := s.shop.NotifyPayment(within(t),
-		&shopv1.NotifyPaymentRequest{PaymentId: "2"}); status.Code(err) != codes.FailedPrecondition {
-		t.Errorf("a webhook for an unknown payment: %v", err)
+	s.notify() // the payment is still pending
+	s.decide(true)
+	forged, err := http.NewRequestWithContext(within(t), http.MethodPost, s.platform.HTTP()+webhook, strings.NewReader(`{"payment_id": "1"}`))
+	if err != nil {
+		t.Fatal(err)
+	}
+	response, err := http.DefaultClient.Do(forged)
+	if err != nil || response.Body.Close() != nil || response.StatusCode != http.StatusUnauthorized {
+		t.Errorf("a webhook without a signature: %v, %v", response, err)
 	}
 	select {
 	case <-s.done:
 		t.Fatalf("a forged webhook has ended the checkout: %v, %v", s.order, s.err)
 	case <-time.After(time.Second):
 	}
-	s.decide(true)
 	s.notify()
 	s.notify()
 	s.wantPaid()

@@ -164,6 +164,13 @@ func servicesOf(runner txn.Runner, definitions []service.Definition) []gateway.S
 		if d.Register != nil { // the gateway reports a missing function
 			out[i].Register = func(r grpc.ServiceRegistrar) { d.Register(r, gateway.Runner{Runner: runner}) }
 		}
+		for _, r := range d.Routes {
+			route := gateway.Route{Pattern: r.Pattern, Public: r.Public}
+			if r.Handler != nil { // likewise
+				route.Handler = r.Handler(runner)
+			}
+			out[i].Routes = append(out[i].Routes, route)
+		}
 	}
 	return out
 }

@@ -2,6 +2,7 @@ package service
 
 import (
 	"io/fs"
+	"net/http"
 
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -27,4 +28,19 @@ type Definition struct {
 	Pages fs.FS
 	// PagesPath is the URL prefix for Pages, in the form "/name/".
 	PagesPath string
+	// Routes lists ordinary HTTP handlers, such as webhooks, which the edge serves next to the methods.
+	Routes []Route
+}
+
+// Route mounts an http.Handler on the HTTP address of an edge. The edge applies its limits on size, time and rate, and
+// has read the whole body before it calls the handler. Interceptors and visibility rules do not apply.
+type Route struct {
+	// Pattern is a pattern of http.ServeMux, such as "POST /webhooks/{provider}". It must not cover a method's path.
+	Pattern string
+	// Public opens the route to anyone, and the edge then ignores credentials. The handler must authenticate the request
+	// itself, because its transactions are trusted and have no caller. Other routes require the role submitter.
+	Public bool
+	// Handler returns the handler. The runner can run any function, even an internal one, and any number of them. It
+	// ignores the request's headers, such as Idempotency-Key. Pass it the request's context.
+	Handler func(txn.Runner) http.Handler
 }

@@ -158,7 +158,7 @@ func openShop(t *testing.T) *shopper {
 	c := &shopper{t: t, partners: partners, dsn: dsn, bought: map[string]int64{}}
 	addrs, httpAddrs := []string{freeAddr(t), freeAddr(t)}, []string{freeAddr(t), freeAddr(t)}
 	c.verify = func() { awaitVerified(t, func() error { return oncall.Run(command("db", "verify")) }) }
-	c.webhook = "http://" + httpAddrs[0] + "/v1/payments:notify"
+	c.webhook = "http://" + httpAddrs[0] + "/webhooks/payments"
 	watch, metricsAddrs := oncall.Start(t), []string{freeAddr(t), freeAddr(t)}
 	watch.SetStatus(func(context.Context) error { return oncall.Run(command("status")) })
 	for _, addr := range metricsAddrs {

@@ -7,16 +7,20 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"fmt"
+	"io"
+	"log/slog"
 	"net"
 	"net/http"
 	"net/netip"
 	"syscall"
 
+	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/types/known/emptypb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
+	"github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	pb "github.com/rocketcycle/rocketcycle/test/guide/proto/credits/v1"
@@ -25,10 +29,35 @@ import (
 // This file is the application that the guides' recipes for webhooks and secrets are taken from.
 
 func creditsApplication(client *http.Client) platform.Application {
+	credits := pb.NewCreditsService(Credits{})
+	credits.Routes = []service.Route{{Pattern: "POST /webhooks/payments", Public: true, Handler: payments(providerSecret)}}
 	return platform.Application{
 		Name:     "credits",
 		Concerns: []platform.Concern{pb.NewAccount(Account{Client: client}), pb.NewPaymentEvent(nil)},
-		Services: []platform.Service{pb.NewCreditsService(Credits{})},
+		Services: []platform.Service{credits},
+	}
+}
+
+const providerSecret = "known to the provider"
+
+func payments(secret string) func(txn.Runner) http.Handler {
+	return func(runner txn.Runner) http.Handler {
+		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			body, err := io.ReadAll(r.Body)
+			if err != nil || !hmac.Equal([]byte(r.Header.Get("X-Signature")), []byte(sign(secret, body))) {
+				http.Error(w, "invalid signature", http.StatusUnauthorized)
+				return
+			}
+			event := &pb.PaymentEvent{}
+			if err := (protojson.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(body, event); err != nil {
+				http.Error(w, "invalid event", http.StatusBadRequest)
+				return
+			}
+			if _, err := txn.Do(r.Context(), runner, pb.CreditsServiceRecordPayment(event)); err != nil {
+				slog.ErrorContext(r.Context(), "cannot record a payment", "event", event.GetId(), "error", err)
+				http.Error(w, "try again", http.StatusServiceUnavailable)
+			}
+		})
 	}
 }
 

@@ -13,8 +13,14 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
+	"github.com/rocketcycle/rocketcycle/pkg/edge"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/edgetest"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	pb "github.com/rocketcycle/rocketcycle/test/guide/proto/credits/v1"
@@ -36,6 +42,86 @@ func TestRetryReturnsStoredSecret(t *testing.T) {
 	if secrets[0] != secrets[1] || secrets[0] == secrets[2] {
 		t.Errorf("the secrets are %q", secrets)
 	}
+}
+
+// provider sends events to an edge that requires credentials.
+type provider struct {
+	t      *testing.T
+	runner *concerntest.Runner
+	edge   *edgetest.Edge
+}
+
+func newProvider(t *testing.T, cfg edge.Config) provider {
+	r := creditsRunner(t, nil)
+	r.Put(&pb.Account{Id: "acme"})
+	services := creditsApplication(nil).Services
+	return provider{t, r, edgetest.Start(t, edgetest.Config{Services: services, Runner: r, RequireCredentials: true, Edge: cfg})}
+}
+
+// payment has spaces and an unknown field, so its signature would not survive decoding.
+const payment = `{"id": "evt_1",  "amount": 5, "account": "acme", "livemode": true}`
+
+// post sends a body with a signature, and returns the status of the response.
+func (p provider) post(body io.Reader, signature string) int {
+	p.t.Helper()
+	request := must(http.NewRequestWithContext(p.t.Context(), http.MethodPost, "http://"+p.edge.Server.HTTPAddr()+"/webhooks/payments", body))
+	request.Header.Set("X-Signature", signature)
+	request.Header.Set("Authorization", "Basic the provider's own")
+	response, err := http.DefaultClient.Do(request)
+	if err != nil {
+		p.t.Fatal(err)
+	}
+	defer response.Body.Close()
+	return response.StatusCode
+}
+
+func (p provider) want(what string, got, want int, balance int64) {
+	p.t.Helper()
+	if is := p.runner.Instance(pb.AccountConcern, "acme").(*pb.Account).GetBalance(); got != want || is != balance {
+		p.t.Errorf("%s: the status is %d and the balance %d, want %d and %d", what, got, is, want, balance)
+	}
+}
+
+func TestSignedWebhookTakesEffectOnce(t *testing.T) {
+	p := newProvider(t, edge.Config{MaxRequestBytes: 64 << 10})
+	post := func(body, secret string) int { return p.post(strings.NewReader(body), sign(secret, []byte(body))) }
+	p.want("forged", post(payment, "a guess"), http.StatusUnauthorized, 0)
+	altered := strings.NewReader(strings.Replace(payment, "5", "9", 1))
+	p.want("altered", p.post(altered, sign(providerSecret, []byte(payment))), http.StatusUnauthorized, 0)
+	padded := payment + strings.Repeat(" ", 64<<10)
+	p.want("oversized", post(padded, providerSecret), http.StatusRequestEntityTooLarge, 0)
+	chunked := io.MultiReader(strings.NewReader(padded))
+	p.want("oversized, of unknown length", p.post(chunked, sign(providerSecret, []byte(padded))), http.StatusRequestEntityTooLarge, 0)
+
+	restore := p.edge.Inject(edgetest.LoseResponse())
+	p.want("with a lost response", post(payment, providerSecret), http.StatusServiceUnavailable, 5)
+	restore()
+	p.want("repeated", post(payment, providerSecret), http.StatusOK, 5)
+	p.runner.Advance(72 * time.Hour)
+	p.want("repeated after three days", post(payment, providerSecret), http.StatusOK, 5)
+	p.want("another", post(strings.Replace(payment, "evt_1", "evt_2", 1), providerSecret), http.StatusOK, 10)
+
+	admin := pb.NewCreditsServiceClient(p.edge.As(p.edge.Token(auth.Principal{Name: "eve", Role: auth.Admin})).GRPC())
+	if _, err := admin.RecordPayment(t.Context(), &pb.PaymentEvent{Id: "evt_3"}); status.Code(err) != codes.PermissionDenied {
+		t.Errorf("a direct call of the function: %v", err)
+	}
+}
+
+func TestSlowWebhookIsCutOff(t *testing.T) {
+	p := newProvider(t, edge.Config{DefaultTimeout: 200 * time.Millisecond})
+	rest, never := io.Pipe()
+	defer never.Close()
+	body := io.MultiReader(strings.NewReader(payment), rest)
+	p.want("a body that does not end", p.post(body, sign(providerSecret, []byte(payment))), http.StatusBadRequest, 0)
+}
+
+func TestFloodOfWebhooksIsLimited(t *testing.T) {
+	now := time.Now()
+	p := newProvider(t, edge.Config{Clock: func() time.Time { return now }})
+	for range 500 {
+		p.want("within the burst", p.post(nil, "forged"), http.StatusUnauthorized, 0)
+	}
+	p.want("beyond the burst", p.post(nil, "forged"), http.StatusTooManyRequests, 0)
 }
 
 func TestWebhookIsSignedAndRetriedWithItsID(t *testing.T) {

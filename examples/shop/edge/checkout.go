@@ -30,7 +30,7 @@ func (s Shop) Checkout(saga txn.Saga, in *shopv1.CheckoutRequest) (*shopv1.Order
 		return nil, txn.Errorf(errcode.FailedPrecondition,
 			"an earlier payment for this request was refunded or does not match the order; check out with a new idempotency key")
 	}
-	if payment.GetState() == shopv1.PaymentState_PENDING { // wait for NotifyPayment, unless it has come first
+	if payment.GetState() == shopv1.PaymentState_PENDING { // wait for the webhook, unless it has come first
 		order, err = txn.Await(saga, shopv1.OrderRead(order.GetId()), s.PaymentTimeout, func(o *shopv1.Order) bool {
 			return o.GetPaymentState() != shopv1.PaymentState_PENDING
 		})

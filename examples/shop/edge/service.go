@@ -3,7 +3,6 @@ package edge
 
 import (
 	"cmp"
-	"context"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/examples/shop/partner"
@@ -37,20 +36,4 @@ func (Shop) PutItem(tx txn.Tx, in *shopv1.PutItemRequest) (*shopv1.Cart, error) 
 	}
 	item := &shopv1.Item{ProductId: product.GetId(), Name: product.GetName(), Price: product.GetPrice(), Quantity: in.GetQuantity()}
 	return shopv1.Carts(tx).AsCaller().Put(in.GetCartId(), item).Get()
-}
-
-// NotifyPayment implements shopv1.ShopServiceHandler. It does not trust its caller, so the order and the decision
-// come from the provider. It only records the decision; Checkout, which waits for it, confirms the order.
-func (s Shop) NotifyPayment(
-	ctx context.Context, runner txn.Runner, in *shopv1.NotifyPaymentRequest,
-) (*shopv1.NotifyPaymentResponse, error) {
-	payment, err := s.Payments.Lookup(ctx, in.GetPaymentId())
-	if err != nil {
-		return nil, err
-	}
-	_, err = txn.Do(ctx, runner, shopv1.OrderRecordPayment(payment.GetOrderId(), payment))
-	if err != nil && txn.CodeOf(err) != errcode.NotFound { // the order was canceled, or lost in a recovery
-		return nil, err
-	}
-	return &shopv1.NotifyPaymentResponse{}, nil
 }

@@ -19,7 +19,11 @@ import (
 
 // Client calls the partner services at URL. Every request has an idempotency key, so it takes
 // effect only once even if it is retried.
-type Client struct{ URL string }
+type Client struct {
+	URL string
+	// Secret is the key with which the provider signs its webhooks.
+	Secret string
+}
 
 // Charge is a request to charge a card.
 type Charge struct {

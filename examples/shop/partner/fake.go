@@ -1,7 +1,6 @@
 package partner
 
 import (
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -12,9 +11,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"strings"
 	"sync"
-	"time"
 
 	shopv1 "github.com/rocketcycle/rocketcycle/examples/shop/proto/shop/v1"
 )
@@ -135,29 +132,6 @@ func (f *Fake) Decide(approve bool) (ids []string) {
 		ids = append(ids, d.ID)
 	}
 	return ids
-}
-
-// Notify calls the shop's webhook for a payment, and retries until the shop accepts the call or ctx is done.
-func Notify(ctx context.Context, webhook, id string) error {
-	for {
-		request, err := http.NewRequestWithContext(ctx, http.MethodPost, webhook, strings.NewReader(fmt.Sprintf(`{"payment_id": %q}`, id)))
-		if err != nil {
-			return err
-		}
-		request.Header.Set("Content-Type", "application/json")
-		response, err := partners.Do(request)
-		if err == nil {
-			if _ = response.Body.Close(); response.StatusCode == http.StatusOK {
-				return nil
-			}
-			err = errors.New(response.Status)
-		}
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("webhook for payment %s: %w", id, err)
-		case <-time.After(200 * time.Millisecond):
-		}
-	}
 }
 
 // ServeHTTP implements http.Handler.

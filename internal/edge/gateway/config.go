@@ -79,6 +79,8 @@ type Service struct {
 	Pages fs.FS
 	// PagesPath is the URL prefix for Pages, in the form "/name/".
 	PagesPath string
+	// Routes lists the service's own HTTP handlers.
+	Routes []Route
 }
 
 // CheckProxies returns an error if an entry of list is not valid in Config.TrustedProxies.

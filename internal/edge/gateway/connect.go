@@ -27,12 +27,6 @@ const (
 	grpcStatusHeader     = "Grpc-Status"
 )
 
-// connectRequestHeaders lists the request headers of the Connect and gRPC-Web protocols, for CORS.
-var connectRequestHeaders = []string{
-	connectVersionHeader, connectTimeoutHeader, "Connect-Content-Encoding", "Connect-Accept-Encoding", "Content-Encoding",
-	"Grpc-Encoding", "Grpc-Accept-Encoding", "X-Grpc-Web", "X-User-Agent",
-}
-
 // connectResponseHeaders lists the response headers that browser clients of these protocols must be able to read.
 var connectResponseHeaders = []string{
 	grpcStatusHeader, "Grpc-Message", "Grpc-Status-Details-Bin", "Grpc-Encoding", "Connect-Content-Encoding",

@@ -54,8 +54,7 @@ func (o *origins) crossOrigin(api http.Handler) http.Handler {
 	return cors.New(cors.Options{
 		AllowedOrigins: o.pages,
 		AllowedMethods: []string{http.MethodGet, http.MethodHead, http.MethodPost, http.MethodPut, http.MethodPatch, http.MethodDelete},
-		AllowedHeaders: slices.Concat(slices.Sorted(maps.Keys(forwardedHeaders)),
-			[]string{"Authorization", "X-Api-Key", "Content-Type", "Grpc-Timeout"}, connectRequestHeaders),
+		AllowedHeaders: []string{"*"}, // a method may read any header
 		ExposedHeaders: slices.Concat(slices.Sorted(maps.Values(returnedHeaders)),
 			[]string{"Retry-After", rateLimitHeader, ratePolicyHeader}, connectResponseHeaders),
 		MaxAge: int(preflightAge.Seconds()),

@@ -36,16 +36,13 @@ func httpOrigin(protocol string, codec frame.Codec, r *http.Request) origin {
 	return o
 }
 
-// metadataOf converts the Authorization header and the headers listed in forwardedHeaders to gRPC metadata.
-// Per-request headers, such as Idempotency-Key, are included only if the parameter named all is true.
+// metadataOf converts HTTP headers to gRPC metadata. Per-request headers, such as Idempotency-Key, are included only if
+// the parameter named all is true.
 func metadataOf(h http.Header, all bool) metadata.MD {
-	md := metadata.MD{}
-	if auth := h.Values("Authorization"); len(auth) > 0 {
-		md.Set("authorization", auth...)
-	}
-	for name, key := range forwardedHeaders {
-		if v := h.Values(name); len(v) > 0 && (all || !perRequestKeys[key]) {
-			md.Set(key, v...)
+	md := make(metadata.MD, len(h))
+	for name, values := range h {
+		if key := strings.ToLower(name); all || !perRequestKeys[key] {
+			md[key] = values
 		}
 	}
 	return md

@@ -190,7 +190,7 @@ func checkRequest(r *http.Request) *status.Status {
 	if st := checkURL(r.URL); st != nil {
 		return st
 	}
-	for name := range forwardedHeaders {
+	for _, name := range ownHeaders {
 		for _, v := range r.Header.Values(name) {
 			if !printable(v) {
 				return notPrintable(name)

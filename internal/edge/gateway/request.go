@@ -79,7 +79,7 @@ func (c *calls) remoteConn(ctx context.Context) *ConnCtx {
 func (c *calls) grpcConn(ctx context.Context, protocol string, done func(*RequestCtx)) *ConnCtx {
 	conn := c.remoteConn(ctx)
 	conn.protocol, conn.done = protocol, done
-	maps.DeleteFunc(conn.header, func(key string, _ []string) bool { return perRequestKeys[key] || key == ExplainKey })
+	maps.DeleteFunc(conn.header, func(key string, _ []string) bool { return perRequestKeys[key] })
 	return conn
 }
 

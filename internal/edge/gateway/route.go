@@ -23,21 +23,12 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 )
 
-// forwardedHeaders maps the request headers that are passed to services to their metadata keys.
-// Authorization is always passed as well.
-var forwardedHeaders = map[string]string{
-	"Idempotency-Key": IdempotencyKey,
-	"Traceparent":     "traceparent",
-	"Tracestate":      "tracestate",
-	"X-Request-Id":    "x-request-id",
-	"If-Match":        IfMatchKey,
-	"If-None-Match":   IfNoneMatchKey,
-	"Prefer":          PreferKey,
-}
+// ownHeaders lists the request headers that the edge itself interprets, and may put into a transaction.
+var ownHeaders = []string{"Idempotency-Key", "Traceparent", "Tracestate", "X-Request-Id", "If-Match", "If-None-Match", "Prefer"}
 
-// perRequestKeys holds the forwarded metadata keys that apply to a single request. The requests
-// on a WebSocket do not inherit these keys from the enclosing HTTP request.
-var perRequestKeys = map[string]bool{IdempotencyKey: true, IfMatchKey: true, IfNoneMatchKey: true, PreferKey: true}
+// perRequestKeys holds the metadata keys that apply to a single request. The requests in frames do not inherit them from
+// their connection.
+var perRequestKeys = map[string]bool{IdempotencyKey: true, IfMatchKey: true, IfNoneMatchKey: true, PreferKey: true, ExplainKey: true}
 
 // returnedHeaders maps the response metadata keys that are passed to HTTP clients to their header names.
 var returnedHeaders = map[string]string{
@@ -79,7 +70,10 @@ func newHTTPHandler(c *calls, s *sockets, services []Service, document func() []
 	}
 	g.connect = newConnectServer(g)
 	g.clock = s.origins.crossOrigin(Clock{Now: c.cfg.Clock}.handler())
-	g.api = g.connect.recognize(s.origins.requireLocalHost(g.api))
+	g.api, err = g.withRoutes(services, g.connect.recognize(s.origins.requireLocalHost(g.api)))
+	if err != nil {
+		return nil, err
+	}
 	if c.cfg.Wrap != nil {
 		g.api = c.cfg.Wrap(g.api)
 	}

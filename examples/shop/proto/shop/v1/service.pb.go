@@ -289,87 +289,6 @@ func (x *CheckoutRequest) GetCard() string {
 	return ""
 }
 
-type NotifyPaymentRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The payment ID assigned by the provider.
-	PaymentId     string `protobuf:"bytes,1,opt,name=payment_id,json=paymentId,proto3" json:"payment_id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *NotifyPaymentRequest) Reset() {
-	*x = NotifyPaymentRequest{}
-	mi := &file_shop_v1_service_proto_msgTypes[5]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *NotifyPaymentRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*NotifyPaymentRequest) ProtoMessage() {}
-
-func (x *NotifyPaymentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_shop_v1_service_proto_msgTypes[5]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use NotifyPaymentRequest.ProtoReflect.Descriptor instead.
-func (*NotifyPaymentRequest) Descriptor() ([]byte, []int) {
-	return file_shop_v1_service_proto_rawDescGZIP(), []int{5}
-}
-
-func (x *NotifyPaymentRequest) GetPaymentId() string {
-	if x != nil {
-		return x.PaymentId
-	}
-	return ""
-}
-
-type NotifyPaymentResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *NotifyPaymentResponse) Reset() {
-	*x = NotifyPaymentResponse{}
-	mi := &file_shop_v1_service_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *NotifyPaymentResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*NotifyPaymentResponse) ProtoMessage() {}
-
-func (x *NotifyPaymentResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_shop_v1_service_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use NotifyPaymentResponse.ProtoReflect.Descriptor instead.
-func (*NotifyPaymentResponse) Descriptor() ([]byte, []int) {
-	return file_shop_v1_service_proto_rawDescGZIP(), []int{6}
-}
-
 type ReadOrderRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -379,7 +298,7 @@ type ReadOrderRequest struct {
 
 func (x *ReadOrderRequest) Reset() {
 	*x = ReadOrderRequest{}
-	mi := &file_shop_v1_service_proto_msgTypes[7]
+	mi := &file_shop_v1_service_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -391,7 +310,7 @@ func (x *ReadOrderRequest) String() string {
 func (*ReadOrderRequest) ProtoMessage() {}
 
 func (x *ReadOrderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_shop_v1_service_proto_msgTypes[7]
+	mi := &file_shop_v1_service_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -404,7 +323,7 @@ func (x *ReadOrderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadOrderRequest.ProtoReflect.Descriptor instead.
 func (*ReadOrderRequest) Descriptor() ([]byte, []int) {
-	return file_shop_v1_service_proto_rawDescGZIP(), []int{7}
+	return file_shop_v1_service_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ReadOrderRequest) GetId() string {
@@ -424,7 +343,7 @@ type MakeReportRequest struct {
 
 func (x *MakeReportRequest) Reset() {
 	*x = MakeReportRequest{}
-	mi := &file_shop_v1_service_proto_msgTypes[8]
+	mi := &file_shop_v1_service_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -436,7 +355,7 @@ func (x *MakeReportRequest) String() string {
 func (*MakeReportRequest) ProtoMessage() {}
 
 func (x *MakeReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_shop_v1_service_proto_msgTypes[8]
+	mi := &file_shop_v1_service_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -449,7 +368,7 @@ func (x *MakeReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MakeReportRequest.ProtoReflect.Descriptor instead.
 func (*MakeReportRequest) Descriptor() ([]byte, []int) {
-	return file_shop_v1_service_proto_rawDescGZIP(), []int{8}
+	return file_shop_v1_service_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *MakeReportRequest) GetAt() *timestamppb.Timestamp {
@@ -479,23 +398,18 @@ const file_shop_v1_service_proto_rawDesc = "" +
 	"\x0fCheckoutRequest\x12\x17\n" +
 	"\acart_id\x18\x01 \x01(\tR\x06cartId\x12\x14\n" +
 	"\x05email\x18\x02 \x01(\tR\x05email\x12\x17\n" +
-	"\x04card\x18\x03 \x01(\tB\x03\x80\x01\x01R\x04card\"5\n" +
-	"\x14NotifyPaymentRequest\x12\x1d\n" +
-	"\n" +
-	"payment_id\x18\x01 \x01(\tR\tpaymentId\"\x17\n" +
-	"\x15NotifyPaymentResponse\"\"\n" +
+	"\x04card\x18\x03 \x01(\tB\x03\x80\x01\x01R\x04card\"\"\n" +
 	"\x10ReadOrderRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"?\n" +
 	"\x11MakeReportRequest\x12*\n" +
-	"\x02at\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x02at2\xb3\x06\n" +
+	"\x02at\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x02at2\xc3\x05\n" +
 	"\vShopService\x12c\n" +
 	"\rCreateProduct\x12\x1d.shop.v1.CreateProductRequest\x1a\x10.shop.v1.Product\"!І\x19\x01\x82\xd3\xe4\x93\x02\x17:\aproduct\"\f/v1/products\x12m\n" +
 	"\aRestock\x12\x17.shop.v1.RestockRequest\x1a\x10.shop.v1.Product\"7چ\x19\x0fProduct.Restock\x82\xd3\xe4\x93\x02\x1e:\x01*\"\x19/v1/products/{id}:restock\x12W\n" +
 	"\n" +
 	"CreateCart\x12\x1a.shop.v1.CreateCartRequest\x1a\r.shop.v1.Cart\"\x1eʆ\x19\x00\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x0e:\x01*\"\t/v1/carts\x12n\n" +
 	"\aPutItem\x12\x17.shop.v1.PutItemRequest\x1a\r.shop.v1.Cart\";ʆ\x19\x00\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02+:\x01*\x1a&/v1/carts/{cart_id}/items/{product_id}\x12i\n" +
-	"\bCheckout\x12\x18.shop.v1.CheckoutRequest\x1a\x0e.shop.v1.Order\"3ʆ\x19\x02\b\x01\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02!:\x01*\"\x1c/v1/carts/{cart_id}:checkout\x12n\n" +
-	"\rNotifyPayment\x12\x1d.shop.v1.NotifyPaymentRequest\x1a\x1e.shop.v1.NotifyPaymentResponse\"\x1e\x82\xd3\xe4\x93\x02\x18:\x01*\"\x13/v1/payments:notify\x12Y\n" +
+	"\bCheckout\x12\x18.shop.v1.CheckoutRequest\x1a\x0e.shop.v1.Order\"3ʆ\x19\x02\b\x01\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02!:\x01*\"\x1c/v1/carts/{cart_id}:checkout\x12Y\n" +
 	"\tReadOrder\x12\x19.shop.v1.ReadOrderRequest\x1a\x0e.shop.v1.Order\"!І\x19\x02\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x11\x12\x0f/v1/orders/{id}\x12Q\n" +
 	"\n" +
 	"MakeReport\x12\x1a.shop.v1.MakeReportRequest\x1a\x0f.shop.v1.Report\"\x16\x82\xd3\xe4\x93\x02\x10:\x01*\"\v/v1/reportsBGZEgithub.com/rocketcycle/rocketcycle/examples/shop/proto/shop/v1;shopv1b\x06proto3"
@@ -512,44 +426,40 @@ func file_shop_v1_service_proto_rawDescGZIP() []byte {
 	return file_shop_v1_service_proto_rawDescData
 }
 
-var file_shop_v1_service_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_shop_v1_service_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_shop_v1_service_proto_goTypes = []any{
 	(*CreateProductRequest)(nil),  // 0: shop.v1.CreateProductRequest
 	(*RestockRequest)(nil),        // 1: shop.v1.RestockRequest
 	(*CreateCartRequest)(nil),     // 2: shop.v1.CreateCartRequest
 	(*PutItemRequest)(nil),        // 3: shop.v1.PutItemRequest
 	(*CheckoutRequest)(nil),       // 4: shop.v1.CheckoutRequest
-	(*NotifyPaymentRequest)(nil),  // 5: shop.v1.NotifyPaymentRequest
-	(*NotifyPaymentResponse)(nil), // 6: shop.v1.NotifyPaymentResponse
-	(*ReadOrderRequest)(nil),      // 7: shop.v1.ReadOrderRequest
-	(*MakeReportRequest)(nil),     // 8: shop.v1.MakeReportRequest
-	(*Product)(nil),               // 9: shop.v1.Product
-	(*timestamppb.Timestamp)(nil), // 10: google.protobuf.Timestamp
-	(*Cart)(nil),                  // 11: shop.v1.Cart
-	(*Order)(nil),                 // 12: shop.v1.Order
-	(*Report)(nil),                // 13: shop.v1.Report
+	(*ReadOrderRequest)(nil),      // 5: shop.v1.ReadOrderRequest
+	(*MakeReportRequest)(nil),     // 6: shop.v1.MakeReportRequest
+	(*Product)(nil),               // 7: shop.v1.Product
+	(*timestamppb.Timestamp)(nil), // 8: google.protobuf.Timestamp
+	(*Cart)(nil),                  // 9: shop.v1.Cart
+	(*Order)(nil),                 // 10: shop.v1.Order
+	(*Report)(nil),                // 11: shop.v1.Report
 }
 var file_shop_v1_service_proto_depIdxs = []int32{
-	9,  // 0: shop.v1.CreateProductRequest.product:type_name -> shop.v1.Product
-	10, // 1: shop.v1.MakeReportRequest.at:type_name -> google.protobuf.Timestamp
+	7,  // 0: shop.v1.CreateProductRequest.product:type_name -> shop.v1.Product
+	8,  // 1: shop.v1.MakeReportRequest.at:type_name -> google.protobuf.Timestamp
 	0,  // 2: shop.v1.ShopService.CreateProduct:input_type -> shop.v1.CreateProductRequest
 	1,  // 3: shop.v1.ShopService.Restock:input_type -> shop.v1.RestockRequest
 	2,  // 4: shop.v1.ShopService.CreateCart:input_type -> shop.v1.CreateCartRequest
 	3,  // 5: shop.v1.ShopService.PutItem:input_type -> shop.v1.PutItemRequest
 	4,  // 6: shop.v1.ShopService.Checkout:input_type -> shop.v1.CheckoutRequest
-	5,  // 7: shop.v1.ShopService.NotifyPayment:input_type -> shop.v1.NotifyPaymentRequest
-	7,  // 8: shop.v1.ShopService.ReadOrder:input_type -> shop.v1.ReadOrderRequest
-	8,  // 9: shop.v1.ShopService.MakeReport:input_type -> shop.v1.MakeReportRequest
-	9,  // 10: shop.v1.ShopService.CreateProduct:output_type -> shop.v1.Product
-	9,  // 11: shop.v1.ShopService.Restock:output_type -> shop.v1.Product
-	11, // 12: shop.v1.ShopService.CreateCart:output_type -> shop.v1.Cart
-	11, // 13: shop.v1.ShopService.PutItem:output_type -> shop.v1.Cart
-	12, // 14: shop.v1.ShopService.Checkout:output_type -> shop.v1.Order
-	6,  // 15: shop.v1.ShopService.NotifyPayment:output_type -> shop.v1.NotifyPaymentResponse
-	12, // 16: shop.v1.ShopService.ReadOrder:output_type -> shop.v1.Order
-	13, // 17: shop.v1.ShopService.MakeReport:output_type -> shop.v1.Report
-	10, // [10:18] is the sub-list for method output_type
-	2,  // [2:10] is the sub-list for method input_type
+	5,  // 7: shop.v1.ShopService.ReadOrder:input_type -> shop.v1.ReadOrderRequest
+	6,  // 8: shop.v1.ShopService.MakeReport:input_type -> shop.v1.MakeReportRequest
+	7,  // 9: shop.v1.ShopService.CreateProduct:output_type -> shop.v1.Product
+	7,  // 10: shop.v1.ShopService.Restock:output_type -> shop.v1.Product
+	9,  // 11: shop.v1.ShopService.CreateCart:output_type -> shop.v1.Cart
+	9,  // 12: shop.v1.ShopService.PutItem:output_type -> shop.v1.Cart
+	10, // 13: shop.v1.ShopService.Checkout:output_type -> shop.v1.Order
+	10, // 14: shop.v1.ShopService.ReadOrder:output_type -> shop.v1.Order
+	11, // 15: shop.v1.ShopService.MakeReport:output_type -> shop.v1.Report
+	9,  // [9:16] is the sub-list for method output_type
+	2,  // [2:9] is the sub-list for method input_type
 	2,  // [2:2] is the sub-list for extension type_name
 	2,  // [2:2] is the sub-list for extension extendee
 	0,  // [0:2] is the sub-list for field type_name
@@ -567,7 +477,7 @@ func file_shop_v1_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_shop_v1_service_proto_rawDesc), len(file_shop_v1_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   9,
+			NumMessages:   7,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -44,9 +44,6 @@ type ShopServiceHandler interface {
 	// Turns a cart into an order: reserves the goods, charges the card, and confirms. On failure, the
 	// cart is restored and any charge is refunded.
 	Checkout(saga txn.Saga, in *CheckoutRequest) (*Order, error)
-	// The payment provider's webhook: reports that a pending payment has been decided. The provider
-	// needs a key with the submitter role. The shop then asks the provider for the decision.
-	NotifyPayment(ctx context.Context, runner txn.Runner, in *NotifyPaymentRequest) (*NotifyPaymentResponse, error)
 	// Summarizes all paid orders. A schedule calls this every night.
 	MakeReport(ctx context.Context, runner txn.Runner, in *MakeReportRequest) (*Report, error)
 }
@@ -128,10 +125,6 @@ func (s *shopServiceEdge) Checkout(ctx context.Context, in *CheckoutRequest) (*O
 
 func (*shopServiceEdge) stepCheckout(in *CheckoutRequest) (none txn.TypedStep[*Order], _ error) {
 	return ShopServiceCheckout(in), nil
-}
-
-func (s *shopServiceEdge) NotifyPayment(ctx context.Context, in *NotifyPaymentRequest) (*NotifyPaymentResponse, error) {
-	return s.handler.NotifyPayment(ctx, s.runner, in)
 }
 
 func (s *shopServiceEdge) ReadOrder(ctx context.Context, in *ReadOrderRequest) (*Order, error) {

@@ -26,7 +26,6 @@ const (
 	ShopService_CreateCart_FullMethodName    = "/shop.v1.ShopService/CreateCart"
 	ShopService_PutItem_FullMethodName       = "/shop.v1.ShopService/PutItem"
 	ShopService_Checkout_FullMethodName      = "/shop.v1.ShopService/Checkout"
-	ShopService_NotifyPayment_FullMethodName = "/shop.v1.ShopService/NotifyPayment"
 	ShopService_ReadOrder_FullMethodName     = "/shop.v1.ShopService/ReadOrder"
 	ShopService_MakeReport_FullMethodName    = "/shop.v1.ShopService/MakeReport"
 )
@@ -51,9 +50,6 @@ type ShopServiceClient interface {
 	// Turns a cart into an order: reserves the goods, charges the card, and confirms. On failure, the
 	// cart is restored and any charge is refunded.
 	Checkout(ctx context.Context, in *CheckoutRequest, opts ...grpc.CallOption) (*Order, error)
-	// The payment provider's webhook: reports that a pending payment has been decided. The provider
-	// needs a key with the submitter role. The shop then asks the provider for the decision.
-	NotifyPayment(ctx context.Context, in *NotifyPaymentRequest, opts ...grpc.CallOption) (*NotifyPaymentResponse, error)
 	// Returns an order.
 	ReadOrder(ctx context.Context, in *ReadOrderRequest, opts ...grpc.CallOption) (*Order, error)
 	// Summarizes all paid orders. A schedule calls this every night.
@@ -118,16 +114,6 @@ func (c *shopServiceClient) Checkout(ctx context.Context, in *CheckoutRequest, o
 	return out, nil
 }
 
-func (c *shopServiceClient) NotifyPayment(ctx context.Context, in *NotifyPaymentRequest, opts ...grpc.CallOption) (*NotifyPaymentResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(NotifyPaymentResponse)
-	err := c.cc.Invoke(ctx, ShopService_NotifyPayment_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
 func (c *shopServiceClient) ReadOrder(ctx context.Context, in *ReadOrderRequest, opts ...grpc.CallOption) (*Order, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Order)
@@ -168,9 +154,6 @@ type ShopServiceServer interface {
 	// Turns a cart into an order: reserves the goods, charges the card, and confirms. On failure, the
 	// cart is restored and any charge is refunded.
 	Checkout(context.Context, *CheckoutRequest) (*Order, error)
-	// The payment provider's webhook: reports that a pending payment has been decided. The provider
-	// needs a key with the submitter role. The shop then asks the provider for the decision.
-	NotifyPayment(context.Context, *NotifyPaymentRequest) (*NotifyPaymentResponse, error)
 	// Returns an order.
 	ReadOrder(context.Context, *ReadOrderRequest) (*Order, error)
 	// Summarizes all paid orders. A schedule calls this every night.
@@ -199,9 +182,6 @@ func (UnimplementedShopServiceServer) PutItem(context.Context, *PutItemRequest) 
 }
 func (UnimplementedShopServiceServer) Checkout(context.Context, *CheckoutRequest) (*Order, error) {
 	return nil, status.Error(codes.Unimplemented, "method Checkout not implemented")
-}
-func (UnimplementedShopServiceServer) NotifyPayment(context.Context, *NotifyPaymentRequest) (*NotifyPaymentResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method NotifyPayment not implemented")
 }
 func (UnimplementedShopServiceServer) ReadOrder(context.Context, *ReadOrderRequest) (*Order, error) {
 	return nil, status.Error(codes.Unimplemented, "method ReadOrder not implemented")
@@ -320,24 +300,6 @@ func _ShopService_Checkout_Handler(srv interface{}, ctx context.Context, dec fun
 	return interceptor(ctx, in, info, handler)
 }
 
-func _ShopService_NotifyPayment_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(NotifyPaymentRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(ShopServiceServer).NotifyPayment(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: ShopService_NotifyPayment_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(ShopServiceServer).NotifyPayment(ctx, req.(*NotifyPaymentRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
 func _ShopService_ReadOrder_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ReadOrderRequest)
 	if err := dec(in); err != nil {
@@ -400,10 +362,6 @@ var ShopService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Checkout",
 			Handler:    _ShopService_Checkout_Handler,
-		},
-		{
-			MethodName: "NotifyPayment",
-			Handler:    _ShopService_NotifyPayment_Handler,
 		},
 		{
 			MethodName: "ReadOrder",

@@ -1,0 +1,132 @@
+package gateway
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/internal/edge/httprule"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+)
+
+// Route is an application's own HTTP handler. See service.Route.
+type Route struct {
+	Pattern string
+	Public  bool
+	Handler http.Handler
+}
+
+// withRoutes serves the routes of the services, and passes other requests to next.
+func (g *httpHandler) withRoutes(services []Service, next http.Handler) (http.Handler, error) {
+	mux, mounted := http.NewServeMux(), false
+	for _, service := range services {
+		for _, route := range service.Routes {
+			if err := g.mount(mux, route); err != nil {
+				return nil, fmt.Errorf("route %q: %w", route.Pattern, err)
+			}
+			mounted = true
+		}
+	}
+	if !mounted {
+		return next, nil
+	}
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if _, pattern := mux.Handler(r); pattern == "" {
+			next.ServeHTTP(w, r)
+			return
+		}
+		mux.ServeHTTP(w, r)
+	}), nil
+}
+
+// mount adds a route to mux.
+func (g *httpHandler) mount(mux *http.ServeMux, route Route) (err error) {
+	if route.Handler == nil {
+		return errors.New("it has no Handler")
+	}
+	// The route is admitted, traced and measured like a method.
+	m := &method{
+		name: "/" + route.Pattern, shortName: route.Pattern, role: auth.Submitter, endUsers: route.Public, anonymous: route.Public,
+	}
+	g.observer.prepare(m)
+	var handler http.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if route.Public { // each address gets the limits of an anonymous user, whatever credentials it sends
+			r = r.WithContext(auth.WithPrincipal(r.Context(), auth.Principal{Kind: auth.KindAnonymous}))
+		}
+		g.bounded(w, r, func(in received) { g.serveRoute(w, r, m, route, in) })
+	})
+	// A public route grants nothing to a browser or a local caller, so it needs no check of the origin or the host either.
+	if origins := g.sockets.origins; !route.Public {
+		handler = origins.requireLocalHost(origins.crossOrigin(g.identity.authenticating(handler)))
+	}
+	defer func() {
+		if p := recover(); p != nil { // this is how ServeMux reports an invalid pattern, or a conflict
+			err = fmt.Errorf("%v", p)
+		}
+	}()
+	mux.Handle(route.Pattern, handler)
+	if hidden := g.methods.coveredBy(mux); hidden != nil {
+		return fmt.Errorf("it would hide the method %s; choose another path", hidden.name[1:])
+	}
+	return nil
+}
+
+// coveredBy returns a method whose requests mux would take, or nil.
+func (t methodTable) coveredBy(mux *http.ServeMux) *method {
+	covers := func(verb, path string) bool {
+		_, pattern := mux.Handler(&http.Request{Method: verb, URL: &url.URL{Path: path}})
+		return pattern != ""
+	}
+	for _, m := range t {
+		if covers(http.MethodPost, m.name) || slices.ContainsFunc(m.rules, func(r *httprule.Rule) bool { return covers(r.Verb, r.Path) }) {
+			return m
+		}
+	}
+	return nil
+}
+
+// serveRoute calls the handler of a route with a request that bounded has admitted.
+func (g *httpHandler) serveRoute(w http.ResponseWriter, r *http.Request, m *method, route Route, in received) {
+	conn := g.httpConn(r.Context(), "", frame.JSON, r, nil) // the codec only estimates the memory of the body
+	conn.enclosed = true
+	call := &RequestCtx{conn: conn, method: m, Body: in.body, deadline: time.Now().Add(in.timeout)}
+	if !g.enter(call) {
+		fail(w, call.Status)
+		return
+	}
+	st := status.New(codes.Internal, "the handler has panicked")
+	defer func() { g.finish(call, st) }()
+	ctx, cancel := g.newContext(call)
+	defer cancel()
+	ctx = txnctx.WithRequest(g.withLayers(ctx, call), m.shortName, call.client.name)
+	if route.Public { // an anonymous user could not run a transaction that writes
+		ctx = txn.WithCaller(ctx, txn.Caller{})
+	}
+	r = r.WithContext(ctx)
+	r.Body = io.NopCloser(bytes.NewReader(in.body))
+	route.Handler.ServeHTTP(w, r)
+	st = statusOfResponse(recorderOf(w))
+}
+
+// statusOfResponse returns the status under which the response of a route is counted, or nil if it is a success.
+func statusOfResponse(w *recorder) *status.Status {
+	switch {
+	case w == nil || w.code < http.StatusBadRequest: // Config.Wrap may have replaced the writer
+		return nil
+	case w.code < http.StatusInternalServerError:
+		return status.New(codes.InvalidArgument, http.StatusText(w.code))
+	default:
+		return status.New(codes.Internal, http.StatusText(w.code))
+	}
+}
