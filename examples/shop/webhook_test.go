@@ -153,7 +153,8 @@ func TestWebhookCompletesPaymentOnlyIfProviderHasSignedIt(t *testing.T) {
 	close(s.respond)
 	s.notify() // the payment is still pending
 	s.decide(true)
-	forged, err := http.NewRequestWithContext(within(t), http.MethodPost, s.platform.HTTP()+webhook, strings.NewReader(`{"payment_id": "1"}`))
+	body := strings.NewReader(`{"payment_id": "1"}`)
+	forged, err := http.NewRequestWithContext(within(t), http.MethodPost, s.platform.HTTP()+webhook, body)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -68,7 +68,8 @@ func (cr *callRunner) start(calls []*driver.Call) {
 // turnAway fails a best-effort call without making it, so that it backs off like the calls that its destination has failed.
 func (cr *callRunner) turnAway(ctx context.Context, c *saga.Call) {
 	defer cr.wg.Done()
-	err := txn.Errorf(errcode.Unavailable, "the call was not made, because %d earlier ones for its instance are waiting", destinationBacklog)
+	err := txn.Errorf(errcode.Unavailable,
+		"the call was not made, because %d earlier ones for its instance are waiting", destinationBacklog)
 	cr.report(ctx, &driver.CallResult{Call: c.Call, Err: err})
 }
 

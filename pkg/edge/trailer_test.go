@@ -46,7 +46,8 @@ func TestTrailersGuideRetryPolicyOfGRPC(t *testing.T) {
 			t.Fatal(err)
 		}
 		var trailer metadata.MD
-		err = conn.Invoke(t.Context(), "/lab.edge.v1.Lab/Echo", &wrapperspb.StringValue{}, &wrapperspb.StringValue{}, grpc.Trailer(&trailer))
+		text := &wrapperspb.StringValue{}
+		err = conn.Invoke(t.Context(), "/lab.edge.v1.Lab/Echo", text, text, grpc.Trailer(&trailer))
 		if int(attempts.Load()) != len(c.attempts) || !slices.Equal(trailer.Get(edge.OutcomeKey), c.outcome) {
 			t.Errorf("%v: %d attempts have ended with %v and the trailer %v", c.attempts, attempts.Load(), err, trailer)
 		}

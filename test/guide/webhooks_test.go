@@ -64,7 +64,8 @@ const payment = `{"id": "evt_1",  "amount": 5, "account": "acme", "livemode": tr
 // post sends a body with a signature, and returns the status of the response.
 func (p provider) post(body io.Reader, signature string) int {
 	p.t.Helper()
-	request := must(http.NewRequestWithContext(p.t.Context(), http.MethodPost, "http://"+p.edge.Server.HTTPAddr()+"/webhooks/payments", body))
+	url := "http://" + p.edge.Server.HTTPAddr() + "/webhooks/payments"
+	request := must(http.NewRequestWithContext(p.t.Context(), http.MethodPost, url, body))
 	request.Header.Set("X-Signature", signature)
 	request.Header.Set("Authorization", "Basic the provider's own")
 	response, err := http.DefaultClient.Do(request)

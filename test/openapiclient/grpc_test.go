@@ -171,7 +171,8 @@ func TestGRPCRecipeRetriesLostResponseOfEdge(t *testing.T) {
 	})
 	api, files := exportAPI(t)
 	out := t.TempDir()
-	python(t, lib, slices.Concat([]string{"-m", "grpc_tools.protoc", "-I", api, "--python_out=" + out, "--grpc_python_out=" + out}, files)...)
+	protoc := []string{"-m", "grpc_tools.protoc", "-I", api, "--python_out=" + out, "--grpc_python_out=" + out}
+	python(t, lib, slices.Concat(protoc, files)...)
 	python(t, lib+string(os.PathListSeparator)+out, "play_grpc.py", e.GRPC().Target())
 	if players := len(runner.Instances(rpgv1.PlayerConcern)); attempts.Load() != 3 || players != 1 {
 		t.Errorf("%d attempts have created %d players", attempts.Load(), players)
