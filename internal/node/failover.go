@@ -14,8 +14,8 @@ import (
 // This file lets a standby take over from a crashed processor without waiting for the session timeout. A wrong suspicion
 // costs a takeover, but is safe. See docs/design/takeover.md#detecting-a-crash.
 
-// removalHoldoff is the time for which a process ignores further signs that another one has crashed. If there are any,
-// that process was alive, and a faulty network must not keep moving partitions.
+// removalHoldoff is the time for which a process does not remove the same one again. If that is back in the group,
+// it was alive, and a faulty network must not keep moving partitions.
 const removalHoldoff = 10 * time.Minute
 
 // removeCrashedProcessors removes processors from their consumer group when their tunnel closes, until ctx is done.
@@ -27,10 +27,7 @@ func (p *process) removeCrashedProcessors(ctx context.Context) error {
 	defer admin.Close()
 	var recent holdoff
 	p.peers.WatchCrashes(ctx, registry.RoleProcess, func(id string) {
-		if !recent.begin(id, time.Now()) {
-			return
-		}
-		if err := p.removeProcessor(ctx, admin, id); err != nil && ctx.Err() == nil {
+		if err := p.removeProcessor(ctx, admin, id, &recent); err != nil && ctx.Err() == nil {
 			p.cfg.Logger.WarnContext(ctx, "cannot remove a processor whose tunnel has closed; its session must expire instead",
 				"node", id, "error", err)
 		}
@@ -39,7 +36,7 @@ func (p *process) removeCrashedProcessors(ctx context.Context) error {
 	return nil
 }
 
-func (p *process) removeProcessor(ctx context.Context, admin *kafka.Admin, id string) error {
+func (p *process) removeProcessor(ctx context.Context, admin *kafka.Admin, id string, recent *holdoff) error {
 	ctx, cancel := context.WithTimeout(ctx, p.cfg.SessionTimeout) // by then, the brokers have removed a crashed member
 	defer cancel()
 	group := p.cfg.Platform.Names().ProcessGroup()
@@ -49,6 +46,9 @@ func (p *process) removeProcessor(ctx context.Context, admin *kafka.Admin, id st
 	}
 	member, ok := removable(groups[group].Members, p.id, id)
 	if !ok {
+		return nil
+	}
+	if began := recent.begin(id, time.Now()); !began {
 		return nil
 	}
 	if err := kafka.RemoveMember(ctx, p.cfg.log(), group, member.ID); err != nil {
@@ -72,7 +72,7 @@ func removable(members []kafka.GroupMember, self, crashed string) (kafka.GroupMe
 	return members[other], true
 }
 
-// holdoff remembers the processes that were suspected within removalHoldoff. It is safe for concurrent use.
+// holdoff remembers the processes that were removed within removalHoldoff. It is safe for concurrent use.
 type holdoff struct {
 	mu    sync.Mutex
 	since map[string]time.Time
