@@ -554,7 +554,10 @@ func (g *Group) commit(tps []kafka.TopicPartition) error {
 	for _, tp := range got {
 		err = cmp.Or(err, tp.Error)
 	}
-	return err
+	if err != nil {
+		return err
+	}
+	return g.isMember() // the library may have cleared the member id between the first check and the request
 }
 
 // CommitOffsets is like Commit, with empty metadata.
