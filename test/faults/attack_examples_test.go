@@ -24,6 +24,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+	"github.com/rocketcycle/rocketcycle/test/internal/oncall"
 )
 
 // requests maps the short name of a method to a request for it.
@@ -221,10 +222,16 @@ func besiegeExchange(t *testing.T) (*besieged, []attack) {
 	paddedFailures := func(string) ([]shot, error) { // the user has no account
 		return []shot{{method: exchangev1.Exchange_PlaceOrder_FullMethodName, message: bid(padding.String(), "HE3")}}, nil
 	}
-	// paddedSweeps keeps its user over budget, so that all but the first few are postponed.
+	// Each of paddedSweeps costs more at the processor than at the edge, which therefore accepts more than can run. A
+	// small budget keeps those waiting for the whole attack.
+	const sweepBytes = 50_000
 	paddedSweeps := func(user string) ([]shot, error) {
+		limit := fmt.Sprintf(`edge.callers=[{caller: "user:%s", rate: 100, burst: 500, budget_ms: 10}]`, user)
+		if err := oncall.Run(b.command("platform", "update", "--set", limit)); err != nil {
+			return nil, err
+		}
 		shots, err := sweeps(user)
-		shots[0].message.(*exchangev1.PlaceOrderRequest).Owner = padding.String()
+		shots[0].message.(*exchangev1.PlaceOrderRequest).Owner = padding.String()[:sweepBytes]
 		return shots, err
 	}
 	own := onEveryMethod("methods", func(user string) (requests, error) {
@@ -256,9 +263,9 @@ func besiegeExchange(t *testing.T) (*besieged, []attack) {
 		{name: "live-lists", prepare: liveLists, send: unreadGRPC},
 		{name: "sweeps", prepare: sweeps, send: readingAll},
 	}, own, builtin, []attack{
-		{name: "history", prepare: paddedFailures, send: readingAll, stored: b.historyBytes, perRequest: 16 << 10},
+		{name: "history", prepare: paddedFailures, send: readingAll, stored: b.historyBytes, most: 16 << 10},
 		// A postponed request is in its process topic, and twice each in the journal and in the topics that follow from it.
-		{name: "postponed", prepare: paddedSweeps, send: asynchronously, stored: b.kafkaBytes, perRequest: 7 * paddingBytes},
+		{name: "postponed", prepare: paddedSweeps, send: asynchronously, stored: b.kafkaBytes, least: 2 * sweepBytes, most: 7 * sweepBytes},
 	})
 }
 

@@ -76,9 +76,9 @@ type attack struct {
 	// prepare creates what a new user needs, and returns the requests that it repeats.
 	prepare func(user string) ([]shot, error)
 	send    sender
-	// stored, if not nil, measures a store, in bytes. It may grow by perRequest for each request that is not refused.
-	stored     func() (int64, error)
-	perRequest int64
+	// stored, if not nil, measures a store, in bytes. It must grow by least to most for each request that is not refused.
+	stored      func() (int64, error)
+	least, most int64
 }
 
 // besieged is an example that runs with one process for each role.
@@ -261,7 +261,7 @@ func (b *besieged) withstand(t *testing.T, a attack, users int) {
 		}
 	})
 	lasting := *duration
-	if users > 1 { // it takes a while to fill the memory
+	if users > 1 || a.stored != nil { // it takes a while to fill the memory, or a store
 		lasting *= 5
 	}
 	during(t, lasting, func() {
@@ -304,8 +304,8 @@ func watchStore(t *testing.T, a attack, results *attackResults) (check func()) {
 			}
 		}
 		t.Logf("%d requests have stored %d KiB", admitted, (after-before)>>10)
-		if limit := admitted*a.perRequest + otherTraffic; admitted == 0 || after == 0 || after-before > limit {
-			t.Errorf("the store has grown from %d to %d bytes, want at most %d more", before, after, limit)
+		if grown := after - before; admitted == 0 || grown <= admitted*a.least || grown > admitted*a.most+otherTraffic {
+			t.Errorf("the store has grown by %d bytes, want %d to %d for each request", grown, a.least, a.most)
 		}
 	}
 }
