@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/jsonfield"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -43,10 +44,9 @@ func (s *instanceAPI) ListInstances(ctx context.Context, in *adminv1.ListInstanc
 	if err := s.Types.searchable(in.GetConcern(), in.GetFilter()+" "+in.GetOrderBy()); err != nil {
 		return nil, err
 	}
-	out := &adminv1.ListInstancesResponse{}
+	var instances []*adminv1.ListedInstance
 	zeros := s.Types.zeroValues(in.GetConcern())
-	var err error
-	out.NextPageToken, out.MissingSqlIndex, err = s.List(ctx, in, func(key string, i *rkcyv1.Instance) {
+	out, err := s.List(ctx, in, func(key string, i *rkcyv1.Instance) {
 		value := s.Types.Value(in.GetConcern(), i)
 		if m, ok := value.(map[string]any); ok && m["value"] != nil { // omit the version
 			value = m["value"]
@@ -56,12 +56,42 @@ func (s *instanceAPI) ListInstances(ctx context.Context, in *adminv1.ListInstanc
 			maps.Copy(all, fields)
 			value = all
 		}
-		out.Instances = append(out.Instances, &adminv1.ListedInstance{Key: key, Version: i.GetVersion(), Instance: Tree(value)})
+		instances = append(instances, &adminv1.ListedInstance{Key: key, Version: i.GetVersion(), Instance: Tree(value)})
 	})
 	if err != nil {
 		return nil, err
 	}
+	out.Instances = instances
+	if empty := s.Types.instance(in.GetConcern()); out.GetTable() != nil && empty != nil {
+		out.Table.Fields = declaredFields(empty.ProtoReflect().Descriptor(), "")
+	}
 	return out, nil
+}
+
+// declaredFields returns the value of InstanceTable.fields. prefix is empty, except for the fields of a nested message.
+func declaredFields(d protoreflect.MessageDescriptor, prefix string) (out []*adminv1.InstanceField) {
+	for i := range d.Fields().Len() {
+		f := d.Fields().Get(i)
+		path := prefix + string(f.Name())
+		out = append(out, &adminv1.InstanceField{Path: path, Numeric: isNumeric(f)})
+		if prefix == "" && f.Message() != nil && f.Cardinality() != protoreflect.Repeated {
+			out = append(out, declaredFields(f.Message(), path+".")...)
+		}
+	}
+	return out
+}
+
+func isNumeric(f protoreflect.FieldDescriptor) bool {
+	if f.IsMap() {
+		f = f.MapValue()
+	}
+	switch f.Kind() {
+	case protoreflect.BoolKind, protoreflect.EnumKind, protoreflect.StringKind, protoreflect.BytesKind,
+		protoreflect.MessageKind, protoreflect.GroupKind:
+		return false
+	default:
+		return true
+	}
 }
 
 // zeroValues returns the fields of an empty instance. Without them, a table would show nothing for false, 0 or the

@@ -63,11 +63,11 @@ type Config struct {
 	// all Concerns if concern is empty. It is required if History is set.
 	Named func(ctx context.Context, concern, name string) ([]history.Instance, error)
 	// List reads one page of instances from the primary database, and passes every instance to the
-	// callback. It returns the next page token and, if the query needs an index that does not
-	// exist, a description of that index. List is nil if the primary database is not configured.
+	// callback. It returns the rest of the response, except for the fields of the table.
+	// List is nil if the primary database is not configured.
 	List func(
 		ctx context.Context, in *adminv1.ListInstancesRequest, each func(key string, instance *rkcyv1.Instance),
-	) (next, missingIndex string, err error)
+	) (*adminv1.ListInstancesResponse, error)
 	// MaxFeed limits the number of offsets that one request reads from a storage partition. It reads fewer if they
 	// hold more than changesPerOffset changes on average. The default is no limit.
 	MaxFeed int64

@@ -120,6 +120,7 @@ func adminCommands() []adminCommand {
 			use: "instance list CONCERN", method: "PlatformService.ListInstances",
 			examples: []string{`{c} --order-by "id desc" --limit 20`}, timeout: long, reveals: true, databases: true,
 			table: columns("KEY: key, VERSION: version, INSTANCE: instance"), empty: "no instance matches",
+			without: "newest_first describe",
 		},
 		{
 			use: "instance show CONCERN KEY", method: "PlatformService.ShowInstance", examples: []string{"{c} ID"},

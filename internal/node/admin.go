@@ -84,8 +84,16 @@ func (a Application) Admin(
 		c.Calls = db
 		c.List = func(
 			ctx context.Context, in *adminv1.ListInstancesRequest, each func(string, *rkcyv1.Instance),
-		) (next, missingIndex string, err error) {
-			return listInstances(ctx, db, platform, nil, in, each)
+		) (*adminv1.ListInstancesResponse, error) {
+			page, err := listInstances(ctx, db, platform, in, pg.ListRequest{NewestFirst: in.GetNewestFirst(), Count: in.GetDescribe()}, each)
+			if err != nil {
+				return nil, err
+			}
+			out := &adminv1.ListInstancesResponse{NextPageToken: page.Next, MissingSqlIndex: page.MissingSQLIndex}
+			if in.GetDescribe() {
+				out.Table = &adminv1.InstanceTable{Rows: page.Size.Rows, Estimated: page.Size.Estimated, ByTime: page.ByTime}
+			}
+			return out, nil
 		}
 	}
 	return c

@@ -2,7 +2,6 @@ package node
 
 import (
 	"context"
-	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
@@ -55,8 +54,8 @@ func (n *Node) localState() peers.Local {
 
 // callers implements peers.Callers.
 func (e *edgeRole) callers(limit int) *adminv1.ListCallersResponse {
-	traffic := &adminv1.EdgeTraffic{TimeMs: time.Now().UnixMilli(), LostBrokers: e.member.LostBrokers()}
-	traffic.Codes, traffic.Durations = e.gateway.Traffic()
+	traffic := e.gateway.Traffic()
+	traffic.LostBrokers = e.member.LostBrokers()
 	out := &adminv1.ListCallersResponse{Edges: []*adminv1.EdgeTraffic{traffic}}
 	for _, u := range e.gateway.Admission().Busiest(limit) {
 		out.Callers = append(out.Callers, &adminv1.CallerUse{

@@ -64,7 +64,11 @@ func (d listDatabase) List(
 	if d.db.Target == nil {
 		return "", "", query.ErrNoDatabase()
 	}
-	return listInstances(ctx, d.db.Target, d.platform, d.rules, in, each)
+	page, err := listInstances(ctx, d.db.Target, d.platform, in, pg.ListRequest{Rules: d.rules}, each)
+	if err != nil {
+		return "", "", err
+	}
+	return page.Next, page.MissingSQLIndex, nil
 }
 
 // listRequest is a list request of the edge API or of the admin API.
@@ -77,18 +81,18 @@ type listRequest interface {
 }
 
 func listInstances(
-	ctx context.Context, db query.Target, p platformfile.Config, rules *access.Rules, in listRequest,
-	each func(string, *rkcyv1.Instance),
-) (next, missingIndex string, err error) {
-	page, err := db.List(ctx, pg.ListRequest{
-		Concern: in.GetConcern(), Filter: in.GetFilter(), OrderBy: in.GetOrderBy(), PageSize: int(in.GetPageSize()),
-		PageToken: in.GetPageToken(), Slow: p.GetEdge().GetSlowLists() == "report", Caller: access.CallerFrom(ctx), Rules: rules,
-	})
+	ctx context.Context, db query.Target, p platformfile.Config, in listRequest, list pg.ListRequest, each func(string, *rkcyv1.Instance),
+) (*pg.Page, error) {
+	list.Concern, list.Filter, list.OrderBy = in.GetConcern(), in.GetFilter(), in.GetOrderBy()
+	list.PageSize, list.PageToken = int(in.GetPageSize()), in.GetPageToken()
+	list.Slow = p.GetEdge().GetSlowLists() == "report"
+	list.Caller = access.CallerFrom(ctx)
+	page, err := db.List(ctx, list)
 	if err != nil {
-		return "", "", err
+		return nil, err
 	}
 	for _, i := range page.Instances {
 		each(i.Key, i.Instance)
 	}
-	return page.Next, page.MissingSQLIndex, nil
+	return page, nil
 }

@@ -1,6 +1,7 @@
 package inprocess
 
 import (
+	"strconv"
 	"strings"
 	"testing"
 
@@ -27,17 +28,34 @@ func TestBrowserOverview(t *testing.T) {
 		return eval[bool](p, "new Promise((done) => setTimeout(() => done(Boolean("+ready+")), 200))")
 	})
 	p.shows("failed precondition", "Database lag")
+	// Half of the requests are trades, and only those fail.
+	p.await("the requests are broken down", `(() => {
+		const [first, ...others] = document.querySelector('[aria-label="Requests by function"] tbody')?.rows ?? [];
+		return first?.querySelector('a[href$="function=rpg.v1.RpgService.Trade"]') && first.cells[2].innerText > 0 &&
+			others.some((row) => row.cells[0].innerText === 'FundCharacter' && row.cells[2].innerText === '0');
+	})()`)
 	p.inspect("overview")
+
+	eval[string](p, `import('/assets/js/api.js').then(({post}) => post('/v1/platform:pause', {scope: {target: 'main'}, reason: 'test'}))
+		.then(() => '')`)
+	testkit.Until(t, "the lag of the paused database grows, in seconds", func() bool {
+		w.load(2, heroes...)
+		lag := eval[string](p, `new Promise((done) => setTimeout(() =>
+			done(document.querySelector('[aria-label="Database lag"] strong').innerText), 200))`)
+		seconds, err := strconv.ParseFloat(strings.TrimSuffix(lag, " s"), 64)
+		return err == nil && seconds >= 2
+	})
 
 	// Edge a answers 10 requests per second and b 30, all within 0.71 to 1 ms. The totals of a new edge are not a rate.
 	got := eval[string](p, `import('/assets/js/traffic.js').then(({rates, quantile}) => {
-		const edge = (edge, time_ms, n) => ({edge, time_ms, codes: [n], durations: ['0', '0', '0', '0', n]});
+		const edge = (edge, time_ms, n) =>
+			({edge, time_ms, codes: [n], durations: ['0', '0', '0', '0', n], methods: [{name: 'm', requests: n, errors: '0'}]});
 		const r = rates([edge('a', '1000', '5'), edge('b', '9000', '0'), edge('gone', '1000', '7')],
 			[edge('a', '3000', '25'), edge('b', '10000', '30'), edge('new', '3000', '900')]);
-		return [r.codes, quantile(r.durations, 0.5).toFixed(2), typeof quantile([0], 0.5)].join();
+		return [r.codes, r.methods.get('m').requests, quantile(r.durations, 0.5).toFixed(2), typeof quantile([0], 0.5)].join();
 	})`)
-	if want := "40,0.84,undefined"; got != want {
-		t.Errorf("the rate, the median and the median of nothing are %s, want %s", got, want)
+	if want := "40,40,0.84,undefined"; got != want {
+		t.Errorf("the rate, that of the method, the median and the median of nothing are %s, want %s", got, want)
 	}
 
 	// The platform is healthy, so only the server's list can make the page say otherwise.

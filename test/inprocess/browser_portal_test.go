@@ -244,9 +244,11 @@ func TestBrowserListFiltersAllTransactions(t *testing.T) {
 
 	// They also choose the keys of maps.
 	eval[string](p, `window.asked = fetch; window.fetch = async (url, o) => url.includes('/instances/')
-		? Response.json({instances: [{key: 'k', instance: {labels: {...Array(1000).fill(1)}, name: 'n'}}]}) : asked(url, o); ''`)
+		? Response.json({instances: [{key: 'k', instance: {labels: {...Array(1000).fill(1)}, name: 'n'}}],
+			table: {fields: [], rows: '123456789', estimated: true}}) : asked(url, o); ''`)
 	p.visit("#/instances")
 	p.await("a large map has no columns", "document.querySelector('thead')?.textContent === 'Keyname'")
+	p.shows("About 120,000,000 rows", "Highest key first")
 }
 
 // Every page can be used with the keyboard.

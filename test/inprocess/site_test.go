@@ -70,7 +70,8 @@ func newSite(t *testing.T, authenticated bool) *site {
 			rpgv1.NewPlayer(logic.Player{}),
 			rpgv1.NewCharacter(breakable{broken: &w.broken}).WithMapping(store.CharacterMapping()),
 		},
-		Services: append(rpgedge.Services(), node.Service{Register: func(_ grpc.ServiceRegistrar, r txn.Runner) { w.runner = r }}),
+		Functions: []txn.Function{payWages},
+		Services:  append(rpgedge.Services(), node.Service{Register: func(_ grpc.ServiceRegistrar, r txn.Runner) { w.runner = r }}),
 	}
 	file := newFile(t, log, db.Migrations(), partitioned("player", 2), partitioned("character", 4))
 	file.Routing = new("log") // the pages show visits

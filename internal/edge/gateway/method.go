@@ -51,6 +51,7 @@ type method struct {
 	fastPath    *fastPath // nil if every call needs runHandler
 	spanOptions []trace.SpanStartOption
 	labels      [][]metric.RecordOption // by status code; nil if the method is not measured
+	traffic     methodTraffic
 
 	// overGRPC serves a gRPC call of the method.
 	overGRPC grpc.StreamHandler

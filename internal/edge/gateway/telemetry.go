@@ -46,6 +46,7 @@ func newObserver(cfg Config) (o observer, err error) {
 
 // prepare computes the attributes of a method's spans and measurements, so that a call need not.
 func (o observer) prepare(m *method) {
+	o.traffic.addMethod(m)
 	m.spanOptions = []trace.SpanStartOption{
 		trace.WithSpanKind(trace.SpanKindServer),
 		trace.WithAttributes(attribute.String("rpc.method", m.name[1:]), attribute.String("rpc.system.name", "grpc")),
@@ -107,6 +108,7 @@ func (o observer) end(r *RequestCtx) {
 		return
 	}
 	o.traffic.codes[code].Add(1)
+	r.method.traffic.add(code, r.start)
 	if r.reservation.Amount(admission.Methods) > 0 { // quick rejections would make an overloaded edge look fast
 		o.traffic.addDuration(took)
 	}

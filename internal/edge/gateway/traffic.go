@@ -1,11 +1,16 @@
 package gateway
 
 import (
+	"cmp"
 	"math"
+	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/codes"
+
+	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
 // traffic counts finished calls for the portal, whose charts must work without a metrics system. The message
@@ -13,6 +18,31 @@ import (
 type traffic struct {
 	codes     [codes.Unauthenticated + 1]atomic.Uint64
 	durations [37]atomic.Uint64 // up to about a minute
+	// methods does not change once the gateway serves.
+	methods []*methodTraffic
+}
+
+// methodTraffic counts the finished calls of one method.
+type methodTraffic struct {
+	name             string
+	requests, errors atomic.Uint64
+	// lastCall is a Unix time in seconds.
+	lastCall atomic.Int64
+}
+
+// addMethod includes a method in the result of Gateway.Traffic.
+func (t *traffic) addMethod(m *method) {
+	withoutPackage := m.name[max(strings.LastIndexByte(m.name, '.'), 0)+1:] // gossip has little room
+	m.traffic.name = strings.Replace(withoutPackage, "/", ".", 1)
+	t.methods = append(t.methods, &m.traffic)
+}
+
+func (m *methodTraffic) add(code codes.Code, at time.Time) {
+	m.requests.Add(1)
+	if code != codes.OK {
+		m.errors.Add(1)
+	}
+	m.lastCall.Store(at.Unix())
 }
 
 func (t *traffic) addDuration(d time.Duration) {
@@ -21,14 +51,22 @@ func (t *traffic) addDuration(d time.Duration) {
 	t.durations[min(bucket, len(t.durations)-1)].Add(1)
 }
 
-// Traffic returns the number of finished calls by status code, and a histogram of their durations.
-func (s *Gateway) Traffic() (byCode, byDuration []uint64) {
-	t := s.calls.observer.traffic
+// Traffic returns the counters of the finished calls.
+func (s *Gateway) Traffic() *adminv1.EdgeTraffic {
+	t, now := s.calls.observer.traffic, time.Now()
+	out := &adminv1.EdgeTraffic{TimeMs: now.UnixMilli()}
 	for i := range t.codes {
-		byCode = append(byCode, t.codes[i].Load())
+		out.Codes = append(out.Codes, t.codes[i].Load())
 	}
 	for i := range t.durations {
-		byDuration = append(byDuration, t.durations[i].Load())
+		out.Durations = append(out.Durations, t.durations[i].Load())
 	}
-	return byCode, byDuration
+	for _, m := range t.methods {
+		// A method that was busy long ago would keep the current ones out of the gossip message.
+		if now.Sub(time.Unix(m.lastCall.Load(), 0)) < time.Minute {
+			out.Methods = append(out.Methods, &adminv1.MethodTraffic{Name: m.name, Requests: m.requests.Load(), Errors: m.errors.Load()})
+		}
+	}
+	slices.SortFunc(out.Methods, func(a, b *adminv1.MethodTraffic) int { return cmp.Compare(b.GetRequests(), a.GetRequests()) })
+	return out
 }

@@ -24,14 +24,19 @@ const (
 // Callers returns the traffic of an edge and its busiest callers, at most limit of them.
 type Callers func(limit int) *adminv1.ListCallersResponse
 
-// encode serializes the traffic, and as many of the busiest callers as fit in a gossip message.
+// encode serializes the traffic, with as many of the busiest callers and methods as fit in a gossip message.
 func (c Callers) encode() []byte {
-	for note := c(maxAdvertisedCallers); ; note.Callers = note.Callers[:len(note.Callers)-1] {
-		data, err := proto.Marshal(note)
-		if err != nil || len(data) <= cluster.MaxNote || len(note.GetCallers()) == 0 {
-			return data
+	note := c(maxAdvertisedCallers)
+	for proto.Size(note) > cluster.MaxNote {
+		// Shorten the longer list, so that neither displaces the other. The counters alone always fit.
+		if traffic := note.GetEdges()[0]; len(traffic.GetMethods()) > len(note.GetCallers()) {
+			traffic.Methods = traffic.Methods[:len(traffic.Methods)-1]
+		} else {
+			note.Callers = note.Callers[:len(note.Callers)-1]
 		}
 	}
+	data, _ := proto.Marshal(note) // a caller's name that is not UTF-8 only costs this one note
+	return data
 }
 
 // Service implements adminv1.ClusterServiceServer from the node's view of the cluster.

@@ -185,6 +185,7 @@ func (col *collector) count(ctx context.Context) error {
 	if len(from) == 0 || !col.figures {
 		return nil
 	}
+	readAt := time.Now() // the offsets are of this moment, so the time for reading the records must not count as lag
 	reader, err := kafka.NewReader(col.cfg.Log)
 	if err != nil {
 		return err
@@ -206,5 +207,34 @@ func (col *collector) count(ctx context.Context) error {
 		return nil
 	})
 	col.positions.uncounted = err != nil || ctx.Err() != nil
+	col.positions.ages = map[string]map[record.TopicPartition]time.Duration{}
+	for group := range col.positions.appliedSequence {
+		col.positions.ages[group] = col.readAges(ctx, reader, group, readAt)
+	}
 	return nil
+}
+
+// readAges returns the age of a group's first unprocessed record in each partition that has one.
+func (col *collector) readAges(
+	ctx context.Context, reader *kafka.Reader, group string, readAt time.Time,
+) map[record.TopicPartition]time.Duration {
+	from, until := map[record.TopicPartition]int64{}, map[record.TopicPartition]int64{}
+	for tp := range col.positions.committed[group] {
+		if at := col.position(group, tp); at < col.positions.end[tp] {
+			from[tp], until[tp] = at, at+1
+		}
+	}
+	if len(from) == 0 {
+		return nil
+	}
+	ages := map[record.TopicPartition]time.Duration{}
+	_ = reader.FollowMany(ctx, from, until, func(batch []record.Record) error { // after an error, an age is just unknown
+		for _, r := range batch {
+			if tp := (record.TopicPartition{Topic: r.Topic, Partition: r.Partition}); r.Offset == from[tp] {
+				ages[tp] = readAt.Sub(r.Time)
+			}
+		}
+		return nil
+	})
+	return ages
 }

@@ -3,6 +3,7 @@ package checker
 import (
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -69,6 +70,8 @@ type positions struct {
 	appliedSequence map[string]map[record.TopicPartition]uint64
 	// lastSequence holds the highest sequence number read from each partition.
 	lastSequence map[record.TopicPartition]uint64
+	// ages holds the age of the first change that each group of appliedSequence has yet to apply.
+	ages map[string]map[record.TopicPartition]time.Duration
 	// unavailable holds a retired topic that a reader needs but cannot read, by Concern and reader.
 	unavailable map[[2]string]string
 }

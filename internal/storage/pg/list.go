@@ -63,6 +63,15 @@ func (l *lister) List(ctx context.Context, in ListRequest) (*Page, error) {
 	if err != nil {
 		return nil, err
 	}
+	if in.Count || in.NewestFirst {
+		err = l.withTimeout(ctx, func(ctx context.Context, conn *pgxpool.Conn) (err error) {
+			in.size, err = countRows(ctx, conn, nameOf(tbl.mapping))
+			return err
+		})
+		if err != nil {
+			return nil, listError(in, err)
+		}
+	}
 	q, err := tbl.query(in)
 	if err != nil {
 		return nil, err
@@ -93,6 +102,8 @@ func (l *lister) List(ctx context.Context, in ListRequest) (*Page, error) {
 		return nil, listError(in, err)
 	}
 	page.MissingSQLIndex = missing
+	page.Size = in.size
+	page.ByTime = q.byTime
 	page.Next, err = sealToken(l.binding.log.Load(), in.Caller, page.Next)
 	return page, err
 }
@@ -179,6 +190,8 @@ type listQuery struct {
 	size   int
 	// anyCollation is set for a job, which needs no particular order, and must be able to use any primary key.
 	anyCollation bool
+	// byTime is Page.ByTime.
+	byTime bool
 	// state is a hash of the request. Page tokens include it so that they cannot be used with a
 	// different list.
 	state string
@@ -204,6 +217,10 @@ func (t *table) query(in ListRequest) (*listQuery, error) {
 	if err := q.parseOrder(in.OrderBy); err != nil {
 		return nil, err
 	}
+	newestFirst := in.NewestFirst && in.OrderBy == ""
+	if newestFirst {
+		q.orderNewestFirst(in.size)
+	}
 	if in.Caller.EndUser {
 		allowed, err := q.restrict(in.Rules, in.Caller)
 		if err != nil {
@@ -217,7 +234,7 @@ func (t *table) query(in ListRequest) (*listQuery, error) {
 		return nil, err
 	}
 	where = and(where, bounds)
-	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q", in.Concern, in.Filter, in.OrderBy))
+	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q %t", in.Concern, in.Filter, in.OrderBy, newestFirst))
 	q.state = base64.RawURLEncoding.EncodeToString(sum[:9])
 	if in.PageToken != "" {
 		after, err := q.after(in.PageToken)
@@ -274,6 +291,17 @@ func (q *listQuery) parseOrder(text string) (err error) {
 		return errOrder(err)
 	}
 	return nil
+}
+
+// orderNewestFirst replaces the order by key.
+func (q *listQuery) orderNewestFirst(size Size) {
+	q.byTime = !size.Estimated && !q.mapping.Existing // an imported table has no such column
+	if q.byTime {
+		q.orders = slices.Insert(q.orders, 0, pgtype.Order{Path: pgtype.ColumnPath(storage.TimeColumn, pgtype.TimestampTZ)})
+	}
+	for i := range q.orders {
+		q.orders[i].Desc = true
+	}
 }
 
 func errOrder(err error) error {

@@ -309,3 +309,45 @@ func TestListNeedsIndex(t *testing.T) {
 		}
 	}
 }
+
+// A small table is counted, and sorted by its last changes. A large one gets an estimate, and needs only its primary key.
+func TestListNewestFirst(t *testing.T) {
+	k, dsn := storagetest.NewKind(), devpostgres.Test(t).NewDatabase(t)
+	target := readyAt(t, Config{DSN: dsn, Mappings: []storage.Mapping{k.Mapping("thing", "thing")}})
+	var things []*rkcyv1.Change
+	for key, ms := range map[string]int64{"a": 3001, "b": 1000, "c": 3001, "d": 3000} {
+		change := storagetest.Put(k.Thing(key, nil), 1)
+		change.EffectiveTimeMs = ms
+		things = append(things, change)
+	}
+	if err := storagetest.WriteAll(t.Context(), target, batch("thing", things...)); err != nil {
+		t.Fatal(err)
+	}
+	in := ListRequest{Concern: "thing", NewestFirst: true, Count: true, PageSize: 1}
+	if got := strings.Join(keys(t, target, in), ""); got != "cadb" {
+		t.Errorf("the order is %s, want cadb", got)
+	}
+	page, err := target.List(t.Context(), in)
+	if err != nil || page.Size != (Size{Rows: 4}) || !page.ByTime {
+		t.Fatalf("%+v, %v; want 4 counted rows, sorted by time", page, err)
+	}
+	if got := keys(t, target, ListRequest{Concern: "thing", NewestFirst: true, OrderBy: "id"}); !slices.IsSorted(got) {
+		t.Errorf("the order is %v, although the request has its own", got)
+	}
+
+	fillThings(t, target, dsn, map[string]string{"id": "'z' || (1000000 + i)", "flag": "false", "parts": "'{}'"})
+	page, err = target.List(t.Context(), in) // it would be rejected if it had to sort the table
+	if err != nil || page.ByTime || page.Instances[0].Key != "z1100000" {
+		t.Fatalf("%+v, %v; want the highest key first", page, err)
+	}
+	in.PageToken = page.Next
+	if _, err := target.List(t.Context(), ListRequest{Concern: "thing", PageToken: page.Next}); err == nil {
+		t.Error("the token is accepted for the opposite order")
+	}
+	// Only a count that does not read the table can return this.
+	execute(t, dsn, "UPDATE pg_class SET reltuples = 1e8 WHERE relname = 'thing'")
+	page, err = target.List(t.Context(), in)
+	if err != nil || page.Size != (Size{Rows: 100_000_000, Estimated: true}) || page.Instances[0].Key != "z1099999" {
+		t.Errorf("%+v, %v; want the second key, and an estimate of 100 million rows", page, err)
+	}
+}

@@ -24,6 +24,11 @@ type ListRequest struct {
 	After, Last string
 	// Complete makes the list fail while the database has rejected rows, instead of omitting them.
 	Complete bool
+	// NewestFirst replaces the default order; see Page.ByTime. Count asks for Page.Size.
+	NewestFirst, Count bool
+
+	// size is set by List if either of them is.
+	size Size
 }
 
 // The default and the maximum for ListRequest.PageSize.
@@ -40,6 +45,16 @@ type Page struct {
 	// MissingSQLIndex is set if the list scanned most of a large table. It is the statement that
 	// creates the index that the list needs.
 	MissingSQLIndex string
+	Size            Size
+	// ByTime is set if NewestFirst has sorted by the time of the last change. That column has no index, which would slow
+	// down every write, so a large table is sorted by descending key instead. Generated keys grow with time.
+	ByTime bool
+}
+
+// Size is the number of rows in a table.
+type Size struct {
+	Rows      int64
+	Estimated bool
 }
 
 // PageItem is an instance with its key.

@@ -95,11 +95,24 @@ func (s *scans) missing(ctx context.Context, db querier, q *listQuery) (string, 
 	return q.index(), nil
 }
 
+// countRows returns the size of a table. It reads at most largeTable rows, and none of a table that is known to be large.
+func countRows(ctx context.Context, db querier, table string) (Size, error) {
+	// Unlike reltuples, the planner's estimate allows for growth since the last ANALYZE, and for partitions.
+	plan, err := explain(ctx, db, "SELECT FROM "+table, nil)
+	if err != nil || plan.Rows >= largeTable {
+		return Size{Rows: int64(plan.Rows), Estimated: true}, err
+	}
+	var rows int64
+	err = db.QueryRow(ctx, fmt.Sprintf("SELECT count(*) FROM (SELECT FROM %s LIMIT %d) AS first", table, largeTable)).Scan(&rows)
+	return Size{Rows: rows, Estimated: rows == largeTable}, err
+}
+
 // planNode is a node in the JSON output of EXPLAIN.
 type planNode struct {
 	Type  string     `json:"Node Type"`
 	Cond  string     `json:"Index Cond"`
 	Cost  float64    `json:"Total Cost"`
+	Rows  float64    `json:"Plan Rows"`
 	Plans []planNode `json:"Plans"`
 }
 

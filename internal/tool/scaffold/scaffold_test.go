@@ -21,6 +21,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/cli"
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
 )
 
@@ -312,6 +313,18 @@ func traversableDir(t *testing.T) string {
 		}
 	}
 	return dir
+}
+
+func TestPageLinksToPortalAndAPI(t *testing.T) {
+	page, err := os.ReadFile("template/fresh/web/public/index.html.tmpl")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, address := range []string{"http://" + node.DefaultPortalAddr + "/", "/openapi.json"} {
+		if !bytes.Contains(page, []byte(`<a href="`+address+`">`)) {
+			t.Errorf("the page has no link to %s", address)
+		}
+	}
 }
 
 // A new project builds, passes its tests and runs without changes.

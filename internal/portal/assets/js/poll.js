@@ -19,7 +19,7 @@ export const pageSignal = () => page.signal;
 export const refresh = () => dispatchEvent(new Event('refresh'));
 
 // redraw replaces the content of el, but keeps its tables scrolled, and the focus on the same link or row.
-function redraw(el, content) {
+export function redraw(el, content) {
   const scrolled = [...el.querySelectorAll('.scrollx')].map((table) => table.scrollLeft);
   const twins = (of) => [...el.querySelectorAll(of.tagName)].filter((other) => other.isEqualNode(of));
   const focused = document.activeElement;

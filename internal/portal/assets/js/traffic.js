@@ -8,7 +8,7 @@ const intervalMs = 2000;
 // A point averages over windowMs, which must exceed the interval at which edges gossip their counters.
 const windowMs = 10_000;
 
-// points holds { at, edges, codes, durations }, oldest first. The last two are the counters of EdgeTraffic, per second.
+// points holds { at, edges, codes, durations, methods }, oldest first. The last three are the counters of EdgeTraffic, per second.
 // If the request has failed, a point has only its time.
 export const points = [];
 let timer;
@@ -40,8 +40,22 @@ export function rates(earlier, edges) {
     for (const name of ['codes', 'durations']) {
       out[name] = now[name].map((n, i) => (out[name]?.[i] ?? 0) + (n - before[name][i]) / seconds);
     }
+    addMethods(out.methods ??= new Map(), earlier.filter((e) => e.edge === now.edge), now);
   }
   return out;
+}
+
+// addMethods adds the rates of an edge to a map from names to { requests, errors }. An edge lists a method only while
+// it is in use, so each method has its own first entry.
+function addMethods(all, earlier, now) {
+  for (const method of now.methods ?? []) {
+    const counters = (edge) => edge.methods?.find((m) => m.name === method.name);
+    const before = earlier.find(counters) ?? now;
+    const seconds = (now.time_ms - before.time_ms) / 1000;
+    if (seconds <= 0) continue;
+    const rate = (counter) => (all.get(method.name)?.[counter] ?? 0) + (method[counter] - counters(before)[counter]) / seconds;
+    all.set(method.name, { requests: rate('requests'), errors: rate('errors') });
+  }
 }
 
 // quantile estimates a quantile of a histogram of durations, in ms. It is undefined if the histogram is empty.

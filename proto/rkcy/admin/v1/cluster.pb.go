@@ -127,7 +127,10 @@ type EdgeTraffic struct {
 	// that the last bucket has none.
 	Durations []uint64 `protobuf:"varint,4,rep,packed,name=durations,proto3" json:"durations,omitempty"`
 	// Whether the brokers have stopped answering the edge.
-	LostBrokers   bool `protobuf:"varint,5,opt,name=lost_brokers,json=lostBrokers,proto3" json:"lost_brokers,omitempty"`
+	LostBrokers bool `protobuf:"varint,5,opt,name=lost_brokers,json=lostBrokers,proto3" json:"lost_brokers,omitempty"`
+	// The methods that were called in the last minute, by descending number of requests. Other nodes report only as
+	// many as fit in a gossip message.
+	Methods       []*MethodTraffic `protobuf:"bytes,6,rep,name=methods,proto3" json:"methods,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -197,6 +200,76 @@ func (x *EdgeTraffic) GetLostBrokers() bool {
 	return false
 }
 
+func (x *EdgeTraffic) GetMethods() []*MethodTraffic {
+	if x != nil {
+		return x.Methods
+	}
+	return nil
+}
+
+// MethodTraffic is one method's part of an EdgeTraffic.
+type MethodTraffic struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The service and the method, without the package, such as "RpgService.Trade".
+	Name     string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Requests uint64 `protobuf:"varint,2,opt,name=requests,proto3" json:"requests,omitempty"`
+	// The number of those requests that have failed.
+	Errors        uint64 `protobuf:"varint,3,opt,name=errors,proto3" json:"errors,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MethodTraffic) Reset() {
+	*x = MethodTraffic{}
+	mi := &file_rkcy_admin_v1_cluster_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MethodTraffic) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MethodTraffic) ProtoMessage() {}
+
+func (x *MethodTraffic) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_admin_v1_cluster_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MethodTraffic.ProtoReflect.Descriptor instead.
+func (*MethodTraffic) Descriptor() ([]byte, []int) {
+	return file_rkcy_admin_v1_cluster_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *MethodTraffic) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *MethodTraffic) GetRequests() uint64 {
+	if x != nil {
+		return x.Requests
+	}
+	return 0
+}
+
+func (x *MethodTraffic) GetErrors() uint64 {
+	if x != nil {
+		return x.Errors
+	}
+	return 0
+}
+
 // CallerUse describes the load that one caller puts on one edge.
 type CallerUse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -220,7 +293,7 @@ type CallerUse struct {
 
 func (x *CallerUse) Reset() {
 	*x = CallerUse{}
-	mi := &file_rkcy_admin_v1_cluster_proto_msgTypes[3]
+	mi := &file_rkcy_admin_v1_cluster_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -232,7 +305,7 @@ func (x *CallerUse) String() string {
 func (*CallerUse) ProtoMessage() {}
 
 func (x *CallerUse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_cluster_proto_msgTypes[3]
+	mi := &file_rkcy_admin_v1_cluster_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -245,7 +318,7 @@ func (x *CallerUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallerUse.ProtoReflect.Descriptor instead.
 func (*CallerUse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_cluster_proto_rawDescGZIP(), []int{3}
+	return file_rkcy_admin_v1_cluster_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *CallerUse) GetCaller() string {
@@ -307,7 +380,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_rkcy_admin_v1_cluster_proto_msgTypes[4]
+	mi := &file_rkcy_admin_v1_cluster_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -319,7 +392,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_cluster_proto_msgTypes[4]
+	mi := &file_rkcy_admin_v1_cluster_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -332,7 +405,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_cluster_proto_rawDescGZIP(), []int{4}
+	return file_rkcy_admin_v1_cluster_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ListNodesRequest) GetReplicaSet() string {
@@ -353,7 +426,7 @@ type ListNodesResponse struct {
 
 func (x *ListNodesResponse) Reset() {
 	*x = ListNodesResponse{}
-	mi := &file_rkcy_admin_v1_cluster_proto_msgTypes[5]
+	mi := &file_rkcy_admin_v1_cluster_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -365,7 +438,7 @@ func (x *ListNodesResponse) String() string {
 func (*ListNodesResponse) ProtoMessage() {}
 
 func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_cluster_proto_msgTypes[5]
+	mi := &file_rkcy_admin_v1_cluster_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -378,7 +451,7 @@ func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesResponse.ProtoReflect.Descriptor instead.
 func (*ListNodesResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_cluster_proto_rawDescGZIP(), []int{5}
+	return file_rkcy_admin_v1_cluster_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ListNodesResponse) GetNodes() []*ClusterNode {
@@ -418,7 +491,7 @@ type ClusterNode struct {
 
 func (x *ClusterNode) Reset() {
 	*x = ClusterNode{}
-	mi := &file_rkcy_admin_v1_cluster_proto_msgTypes[6]
+	mi := &file_rkcy_admin_v1_cluster_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -430,7 +503,7 @@ func (x *ClusterNode) String() string {
 func (*ClusterNode) ProtoMessage() {}
 
 func (x *ClusterNode) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_cluster_proto_msgTypes[6]
+	mi := &file_rkcy_admin_v1_cluster_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -443,7 +516,7 @@ func (x *ClusterNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterNode.ProtoReflect.Descriptor instead.
 func (*ClusterNode) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_rkcy_admin_v1_cluster_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ClusterNode) GetId() string {
@@ -504,7 +577,7 @@ type ListOwnersRequest struct {
 
 func (x *ListOwnersRequest) Reset() {
 	*x = ListOwnersRequest{}
-	mi := &file_rkcy_admin_v1_cluster_proto_msgTypes[7]
+	mi := &file_rkcy_admin_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -516,7 +589,7 @@ func (x *ListOwnersRequest) String() string {
 func (*ListOwnersRequest) ProtoMessage() {}
 
 func (x *ListOwnersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_cluster_proto_msgTypes[7]
+	mi := &file_rkcy_admin_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -529,7 +602,7 @@ func (x *ListOwnersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOwnersRequest.ProtoReflect.Descriptor instead.
 func (*ListOwnersRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_rkcy_admin_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ListOwnersRequest) GetConcern() string {
@@ -549,7 +622,7 @@ type ListOwnersResponse struct {
 
 func (x *ListOwnersResponse) Reset() {
 	*x = ListOwnersResponse{}
-	mi := &file_rkcy_admin_v1_cluster_proto_msgTypes[8]
+	mi := &file_rkcy_admin_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -561,7 +634,7 @@ func (x *ListOwnersResponse) String() string {
 func (*ListOwnersResponse) ProtoMessage() {}
 
 func (x *ListOwnersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_cluster_proto_msgTypes[8]
+	mi := &file_rkcy_admin_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -574,7 +647,7 @@ func (x *ListOwnersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOwnersResponse.ProtoReflect.Descriptor instead.
 func (*ListOwnersResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_rkcy_admin_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ListOwnersResponse) GetConcern() string {
@@ -605,7 +678,7 @@ type PartitionOwner struct {
 
 func (x *PartitionOwner) Reset() {
 	*x = PartitionOwner{}
-	mi := &file_rkcy_admin_v1_cluster_proto_msgTypes[9]
+	mi := &file_rkcy_admin_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -617,7 +690,7 @@ func (x *PartitionOwner) String() string {
 func (*PartitionOwner) ProtoMessage() {}
 
 func (x *PartitionOwner) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_cluster_proto_msgTypes[9]
+	mi := &file_rkcy_admin_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -630,7 +703,7 @@ func (x *PartitionOwner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartitionOwner.ProtoReflect.Descriptor instead.
 func (*PartitionOwner) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_rkcy_admin_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *PartitionOwner) GetPartition() int32 {
@@ -662,13 +735,18 @@ const file_rkcy_admin_v1_cluster_proto_rawDesc = "" +
 	"\x12ListCallersRequest\"{\n" +
 	"\x13ListCallersResponse\x122\n" +
 	"\acallers\x18\x01 \x03(\v2\x18.rkcy.admin.v1.CallerUseR\acallers\x120\n" +
-	"\x05edges\x18\x02 \x03(\v2\x1a.rkcy.admin.v1.EdgeTrafficR\x05edges\"\x91\x01\n" +
+	"\x05edges\x18\x02 \x03(\v2\x1a.rkcy.admin.v1.EdgeTrafficR\x05edges\"\xc9\x01\n" +
 	"\vEdgeTraffic\x12\x12\n" +
 	"\x04edge\x18\x01 \x01(\tR\x04edge\x12\x17\n" +
 	"\atime_ms\x18\x02 \x01(\x03R\x06timeMs\x12\x14\n" +
 	"\x05codes\x18\x03 \x03(\x04R\x05codes\x12\x1c\n" +
 	"\tdurations\x18\x04 \x03(\x04R\tdurations\x12!\n" +
-	"\flost_brokers\x18\x05 \x01(\bR\vlostBrokers\"\xc3\x01\n" +
+	"\flost_brokers\x18\x05 \x01(\bR\vlostBrokers\x126\n" +
+	"\amethods\x18\x06 \x03(\v2\x1c.rkcy.admin.v1.MethodTrafficR\amethods\"W\n" +
+	"\rMethodTraffic\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
+	"\brequests\x18\x02 \x01(\x04R\brequests\x12\x16\n" +
+	"\x06errors\x18\x03 \x01(\x04R\x06errors\"\xc3\x01\n" +
 	"\tCallerUse\x12\x16\n" +
 	"\x06caller\x18\x01 \x01(\tR\x06caller\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\tR\x05limit\x12\x1b\n" +
@@ -721,36 +799,38 @@ func file_rkcy_admin_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_rkcy_admin_v1_cluster_proto_rawDescData
 }
 
-var file_rkcy_admin_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_rkcy_admin_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_rkcy_admin_v1_cluster_proto_goTypes = []any{
 	(*ListCallersRequest)(nil),  // 0: rkcy.admin.v1.ListCallersRequest
 	(*ListCallersResponse)(nil), // 1: rkcy.admin.v1.ListCallersResponse
 	(*EdgeTraffic)(nil),         // 2: rkcy.admin.v1.EdgeTraffic
-	(*CallerUse)(nil),           // 3: rkcy.admin.v1.CallerUse
-	(*ListNodesRequest)(nil),    // 4: rkcy.admin.v1.ListNodesRequest
-	(*ListNodesResponse)(nil),   // 5: rkcy.admin.v1.ListNodesResponse
-	(*ClusterNode)(nil),         // 6: rkcy.admin.v1.ClusterNode
-	(*ListOwnersRequest)(nil),   // 7: rkcy.admin.v1.ListOwnersRequest
-	(*ListOwnersResponse)(nil),  // 8: rkcy.admin.v1.ListOwnersResponse
-	(*PartitionOwner)(nil),      // 9: rkcy.admin.v1.PartitionOwner
+	(*MethodTraffic)(nil),       // 3: rkcy.admin.v1.MethodTraffic
+	(*CallerUse)(nil),           // 4: rkcy.admin.v1.CallerUse
+	(*ListNodesRequest)(nil),    // 5: rkcy.admin.v1.ListNodesRequest
+	(*ListNodesResponse)(nil),   // 6: rkcy.admin.v1.ListNodesResponse
+	(*ClusterNode)(nil),         // 7: rkcy.admin.v1.ClusterNode
+	(*ListOwnersRequest)(nil),   // 8: rkcy.admin.v1.ListOwnersRequest
+	(*ListOwnersResponse)(nil),  // 9: rkcy.admin.v1.ListOwnersResponse
+	(*PartitionOwner)(nil),      // 10: rkcy.admin.v1.PartitionOwner
 }
 var file_rkcy_admin_v1_cluster_proto_depIdxs = []int32{
-	3, // 0: rkcy.admin.v1.ListCallersResponse.callers:type_name -> rkcy.admin.v1.CallerUse
-	2, // 1: rkcy.admin.v1.ListCallersResponse.edges:type_name -> rkcy.admin.v1.EdgeTraffic
-	6, // 2: rkcy.admin.v1.ListNodesResponse.nodes:type_name -> rkcy.admin.v1.ClusterNode
-	9, // 3: rkcy.admin.v1.ListOwnersResponse.partitions:type_name -> rkcy.admin.v1.PartitionOwner
-	6, // 4: rkcy.admin.v1.PartitionOwner.owner:type_name -> rkcy.admin.v1.ClusterNode
-	4, // 5: rkcy.admin.v1.ClusterService.ListNodes:input_type -> rkcy.admin.v1.ListNodesRequest
-	7, // 6: rkcy.admin.v1.ClusterService.ListOwners:input_type -> rkcy.admin.v1.ListOwnersRequest
-	0, // 7: rkcy.admin.v1.ClusterService.ListCallers:input_type -> rkcy.admin.v1.ListCallersRequest
-	5, // 8: rkcy.admin.v1.ClusterService.ListNodes:output_type -> rkcy.admin.v1.ListNodesResponse
-	8, // 9: rkcy.admin.v1.ClusterService.ListOwners:output_type -> rkcy.admin.v1.ListOwnersResponse
-	1, // 10: rkcy.admin.v1.ClusterService.ListCallers:output_type -> rkcy.admin.v1.ListCallersResponse
-	8, // [8:11] is the sub-list for method output_type
-	5, // [5:8] is the sub-list for method input_type
-	5, // [5:5] is the sub-list for extension type_name
-	5, // [5:5] is the sub-list for extension extendee
-	0, // [0:5] is the sub-list for field type_name
+	4,  // 0: rkcy.admin.v1.ListCallersResponse.callers:type_name -> rkcy.admin.v1.CallerUse
+	2,  // 1: rkcy.admin.v1.ListCallersResponse.edges:type_name -> rkcy.admin.v1.EdgeTraffic
+	3,  // 2: rkcy.admin.v1.EdgeTraffic.methods:type_name -> rkcy.admin.v1.MethodTraffic
+	7,  // 3: rkcy.admin.v1.ListNodesResponse.nodes:type_name -> rkcy.admin.v1.ClusterNode
+	10, // 4: rkcy.admin.v1.ListOwnersResponse.partitions:type_name -> rkcy.admin.v1.PartitionOwner
+	7,  // 5: rkcy.admin.v1.PartitionOwner.owner:type_name -> rkcy.admin.v1.ClusterNode
+	5,  // 6: rkcy.admin.v1.ClusterService.ListNodes:input_type -> rkcy.admin.v1.ListNodesRequest
+	8,  // 7: rkcy.admin.v1.ClusterService.ListOwners:input_type -> rkcy.admin.v1.ListOwnersRequest
+	0,  // 8: rkcy.admin.v1.ClusterService.ListCallers:input_type -> rkcy.admin.v1.ListCallersRequest
+	6,  // 9: rkcy.admin.v1.ClusterService.ListNodes:output_type -> rkcy.admin.v1.ListNodesResponse
+	9,  // 10: rkcy.admin.v1.ClusterService.ListOwners:output_type -> rkcy.admin.v1.ListOwnersResponse
+	1,  // 11: rkcy.admin.v1.ClusterService.ListCallers:output_type -> rkcy.admin.v1.ListCallersResponse
+	9,  // [9:12] is the sub-list for method output_type
+	6,  // [6:9] is the sub-list for method input_type
+	6,  // [6:6] is the sub-list for extension type_name
+	6,  // [6:6] is the sub-list for extension extendee
+	0,  // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_admin_v1_cluster_proto_init() }
@@ -764,7 +844,7 @@ func file_rkcy_admin_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_admin_v1_cluster_proto_rawDesc), len(file_rkcy_admin_v1_cluster_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   10,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

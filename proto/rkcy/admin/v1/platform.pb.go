@@ -1703,9 +1703,11 @@ type StorageStatus struct {
 	Target  string                 `protobuf:"bytes,2,opt,name=target,proto3" json:"target,omitempty"`
 	Members []string               `protobuf:"bytes,3,rep,name=members,proto3" json:"members,omitempty"`
 	// Number of changes that the target has not applied; see PartitionStatus.lag.
-	Lag           int64 `protobuf:"varint,4,opt,name=lag,proto3" json:"lag,omitempty"`
-	Exact         bool  `protobuf:"varint,5,opt,name=exact,proto3" json:"exact,omitempty"`
-	Paused        bool  `protobuf:"varint,6,opt,name=paused,proto3" json:"paused,omitempty"`
+	Lag    int64 `protobuf:"varint,4,opt,name=lag,proto3" json:"lag,omitempty"`
+	Exact  bool  `protobuf:"varint,5,opt,name=exact,proto3" json:"exact,omitempty"`
+	Paused bool  `protobuf:"varint,6,opt,name=paused,proto3" json:"paused,omitempty"`
+	// Age of the oldest of those changes, in ms. It is 0 if there is none, or if it could not be read.
+	LagMs         int64 `protobuf:"varint,7,opt,name=lag_ms,json=lagMs,proto3" json:"lag_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1780,6 +1782,13 @@ func (x *StorageStatus) GetPaused() bool {
 		return x.Paused
 	}
 	return false
+}
+
+func (x *StorageStatus) GetLagMs() int64 {
+	if x != nil {
+		return x.LagMs
+	}
+	return 0
 }
 
 // Member is a process of the platform.
@@ -5300,7 +5309,11 @@ type ListInstancesRequest struct {
 	// Maximum number of results (default 50).
 	PageSize int32 `protobuf:"varint,4,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
 	// Token from the previous page. The filter and the order must not change between pages.
-	PageToken     string `protobuf:"bytes,5,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	PageToken string `protobuf:"bytes,5,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	// Without order_by, list the newest instances first; see InstanceTable.by_time.
+	NewestFirst bool `protobuf:"varint,6,opt,name=newest_first,json=newestFirst,proto3" json:"newest_first,omitempty"`
+	// Also describe the table.
+	Describe      bool `protobuf:"varint,7,opt,name=describe,proto3" json:"describe,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5370,6 +5383,20 @@ func (x *ListInstancesRequest) GetPageToken() string {
 	return ""
 }
 
+func (x *ListInstancesRequest) GetNewestFirst() bool {
+	if x != nil {
+		return x.NewestFirst
+	}
+	return false
+}
+
+func (x *ListInstancesRequest) GetDescribe() bool {
+	if x != nil {
+		return x.Describe
+	}
+	return false
+}
+
 type ListInstancesResponse struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Instances []*ListedInstance      `protobuf:"bytes,1,rep,name=instances,proto3" json:"instances,omitempty"`
@@ -5378,8 +5405,10 @@ type ListInstancesResponse struct {
 	// If the query needs an index to stay fast on a large table and that index is missing, the SQL
 	// statement that creates it.
 	MissingSqlIndex string `protobuf:"bytes,3,opt,name=missing_sql_index,json=missingSqlIndex,proto3" json:"missing_sql_index,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Set if the request has asked for it.
+	Table         *InstanceTable `protobuf:"bytes,4,opt,name=table,proto3" json:"table,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListInstancesResponse) Reset() {
@@ -5433,6 +5462,141 @@ func (x *ListInstancesResponse) GetMissingSqlIndex() string {
 	return ""
 }
 
+func (x *ListInstancesResponse) GetTable() *InstanceTable {
+	if x != nil {
+		return x.Table
+	}
+	return nil
+}
+
+// InstanceTable describes all instances of a Concern, whatever the filter.
+type InstanceTable struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The fields in the order of their declaration. A message is followed by its own fields, but not by theirs.
+	Fields []*InstanceField `protobuf:"bytes,1,rep,name=fields,proto3" json:"fields,omitempty"`
+	// The number of rows. Only a table with fewer than 100,000 is counted.
+	Rows int64 `protobuf:"varint,2,opt,name=rows,proto3" json:"rows,omitempty"`
+	// The number is PostgreSQL's estimate.
+	Estimated bool `protobuf:"varint,3,opt,name=estimated,proto3" json:"estimated,omitempty"`
+	// The list has the last changed instance first. A large or imported table cannot be sorted that way. For it,
+	// newest_first means the highest key first, which is the newest one if the keys are generated.
+	ByTime        bool `protobuf:"varint,4,opt,name=by_time,json=byTime,proto3" json:"by_time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *InstanceTable) Reset() {
+	*x = InstanceTable{}
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[65]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InstanceTable) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InstanceTable) ProtoMessage() {}
+
+func (x *InstanceTable) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[65]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InstanceTable.ProtoReflect.Descriptor instead.
+func (*InstanceTable) Descriptor() ([]byte, []int) {
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{65}
+}
+
+func (x *InstanceTable) GetFields() []*InstanceField {
+	if x != nil {
+		return x.Fields
+	}
+	return nil
+}
+
+func (x *InstanceTable) GetRows() int64 {
+	if x != nil {
+		return x.Rows
+	}
+	return 0
+}
+
+func (x *InstanceTable) GetEstimated() bool {
+	if x != nil {
+		return x.Estimated
+	}
+	return false
+}
+
+func (x *InstanceTable) GetByTime() bool {
+	if x != nil {
+		return x.ByTime
+	}
+	return false
+}
+
+type InstanceField struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Such as "currency.gold".
+	Path string `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	// The field is a number, or a map of numbers. JSON has strings for large integers, so the values cannot tell.
+	Numeric       bool `protobuf:"varint,2,opt,name=numeric,proto3" json:"numeric,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *InstanceField) Reset() {
+	*x = InstanceField{}
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[66]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InstanceField) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InstanceField) ProtoMessage() {}
+
+func (x *InstanceField) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[66]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InstanceField.ProtoReflect.Descriptor instead.
+func (*InstanceField) Descriptor() ([]byte, []int) {
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{66}
+}
+
+func (x *InstanceField) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *InstanceField) GetNumeric() bool {
+	if x != nil {
+		return x.Numeric
+	}
+	return false
+}
+
 type ListedInstance struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Key           string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
@@ -5444,7 +5608,7 @@ type ListedInstance struct {
 
 func (x *ListedInstance) Reset() {
 	*x = ListedInstance{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[65]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5456,7 +5620,7 @@ func (x *ListedInstance) String() string {
 func (*ListedInstance) ProtoMessage() {}
 
 func (x *ListedInstance) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[65]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5469,7 +5633,7 @@ func (x *ListedInstance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListedInstance.ProtoReflect.Descriptor instead.
 func (*ListedInstance) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{65}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ListedInstance) GetKey() string {
@@ -5503,7 +5667,7 @@ type ShowInstanceRequest struct {
 
 func (x *ShowInstanceRequest) Reset() {
 	*x = ShowInstanceRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[66]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5515,7 +5679,7 @@ func (x *ShowInstanceRequest) String() string {
 func (*ShowInstanceRequest) ProtoMessage() {}
 
 func (x *ShowInstanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[66]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5528,7 +5692,7 @@ func (x *ShowInstanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShowInstanceRequest.ProtoReflect.Descriptor instead.
 func (*ShowInstanceRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{66}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ShowInstanceRequest) GetConcern() string {
@@ -5567,7 +5731,7 @@ type InstanceView struct {
 
 func (x *InstanceView) Reset() {
 	*x = InstanceView{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[67]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5579,7 +5743,7 @@ func (x *InstanceView) String() string {
 func (*InstanceView) ProtoMessage() {}
 
 func (x *InstanceView) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[67]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5592,7 +5756,7 @@ func (x *InstanceView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceView.ProtoReflect.Descriptor instead.
 func (*InstanceView) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{67}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *InstanceView) GetConcern() string {
@@ -5688,7 +5852,7 @@ type DatabaseRow struct {
 
 func (x *DatabaseRow) Reset() {
 	*x = DatabaseRow{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[68]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5700,7 +5864,7 @@ func (x *DatabaseRow) String() string {
 func (*DatabaseRow) ProtoMessage() {}
 
 func (x *DatabaseRow) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[68]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5713,7 +5877,7 @@ func (x *DatabaseRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DatabaseRow.ProtoReflect.Descriptor instead.
 func (*DatabaseRow) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{68}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *DatabaseRow) GetTarget() string {
@@ -5764,7 +5928,7 @@ type InstanceHistoryRequest struct {
 
 func (x *InstanceHistoryRequest) Reset() {
 	*x = InstanceHistoryRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[69]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5776,7 +5940,7 @@ func (x *InstanceHistoryRequest) String() string {
 func (*InstanceHistoryRequest) ProtoMessage() {}
 
 func (x *InstanceHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[69]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5789,7 +5953,7 @@ func (x *InstanceHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceHistoryRequest.ProtoReflect.Descriptor instead.
 func (*InstanceHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{69}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *InstanceHistoryRequest) GetConcern() string {
@@ -5832,7 +5996,7 @@ type InstanceHistoryResponse struct {
 
 func (x *InstanceHistoryResponse) Reset() {
 	*x = InstanceHistoryResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[70]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5844,7 +6008,7 @@ func (x *InstanceHistoryResponse) String() string {
 func (*InstanceHistoryResponse) ProtoMessage() {}
 
 func (x *InstanceHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[70]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5857,7 +6021,7 @@ func (x *InstanceHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceHistoryResponse.ProtoReflect.Descriptor instead.
 func (*InstanceHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{70}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *InstanceHistoryResponse) GetChanges() []*InstanceChange {
@@ -5900,7 +6064,7 @@ type InstanceChange struct {
 
 func (x *InstanceChange) Reset() {
 	*x = InstanceChange{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[71]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5912,7 +6076,7 @@ func (x *InstanceChange) String() string {
 func (*InstanceChange) ProtoMessage() {}
 
 func (x *InstanceChange) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[71]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5925,7 +6089,7 @@ func (x *InstanceChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceChange.ProtoReflect.Descriptor instead.
 func (*InstanceChange) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{71}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *InstanceChange) GetOffset() int64 {
@@ -5999,7 +6163,7 @@ type ReadRecordsRequest struct {
 
 func (x *ReadRecordsRequest) Reset() {
 	*x = ReadRecordsRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[72]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6011,7 +6175,7 @@ func (x *ReadRecordsRequest) String() string {
 func (*ReadRecordsRequest) ProtoMessage() {}
 
 func (x *ReadRecordsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[72]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6024,7 +6188,7 @@ func (x *ReadRecordsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadRecordsRequest.ProtoReflect.Descriptor instead.
 func (*ReadRecordsRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{72}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ReadRecordsRequest) GetTopic() string {
@@ -6064,7 +6228,7 @@ type ReadRecordsResponse struct {
 
 func (x *ReadRecordsResponse) Reset() {
 	*x = ReadRecordsResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[73]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6076,7 +6240,7 @@ func (x *ReadRecordsResponse) String() string {
 func (*ReadRecordsResponse) ProtoMessage() {}
 
 func (x *ReadRecordsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[73]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6089,7 +6253,7 @@ func (x *ReadRecordsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadRecordsResponse.ProtoReflect.Descriptor instead.
 func (*ReadRecordsResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{73}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ReadRecordsResponse) GetRecords() []*WatchedRecord {
@@ -6123,7 +6287,7 @@ type WatchRecordsRequest struct {
 
 func (x *WatchRecordsRequest) Reset() {
 	*x = WatchRecordsRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[74]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6135,7 +6299,7 @@ func (x *WatchRecordsRequest) String() string {
 func (*WatchRecordsRequest) ProtoMessage() {}
 
 func (x *WatchRecordsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[74]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6148,7 +6312,7 @@ func (x *WatchRecordsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRecordsRequest.ProtoReflect.Descriptor instead.
 func (*WatchRecordsRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{74}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *WatchRecordsRequest) GetConcern() string {
@@ -6227,7 +6391,7 @@ type WatchedRecord struct {
 
 func (x *WatchedRecord) Reset() {
 	*x = WatchedRecord{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[75]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6239,7 +6403,7 @@ func (x *WatchedRecord) String() string {
 func (*WatchedRecord) ProtoMessage() {}
 
 func (x *WatchedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[75]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6252,7 +6416,7 @@ func (x *WatchedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchedRecord.ProtoReflect.Descriptor instead.
 func (*WatchedRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{75}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *WatchedRecord) GetTimeMs() int64 {
@@ -6491,14 +6655,15 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\x03end\x18\x04 \x01(\x03R\x03end\x12\x10\n" +
 	"\x03lag\x18\x05 \x01(\x03R\x03lag\x12\x14\n" +
 	"\x05exact\x18\x06 \x01(\bR\x05exact\x12\x16\n" +
-	"\x06paused\x18\a \x01(\bR\x06paused\"\x9b\x01\n" +
+	"\x06paused\x18\a \x01(\bR\x06paused\"\xb2\x01\n" +
 	"\rStorageStatus\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x16\n" +
 	"\x06target\x18\x02 \x01(\tR\x06target\x12\x18\n" +
 	"\amembers\x18\x03 \x03(\tR\amembers\x12\x10\n" +
 	"\x03lag\x18\x04 \x01(\x03R\x03lag\x12\x14\n" +
 	"\x05exact\x18\x05 \x01(\bR\x05exact\x12\x16\n" +
-	"\x06paused\x18\x06 \x01(\bR\x06paused\"\xe2\x01\n" +
+	"\x06paused\x18\x06 \x01(\bR\x06paused\x12\x15\n" +
+	"\x06lag_ms\x18\a \x01(\x03R\x05lagMs\"\xe2\x01\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05roles\x18\x02 \x03(\tR\x05roles\x12\x12\n" +
@@ -6793,18 +6958,29 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\x06action\x18\x04 \x01(\tR\x06action\x12\x18\n" +
 	"\asubject\x18\x05 \x01(\tR\asubject\x12\x16\n" +
 	"\x06reason\x18\x06 \x01(\tR\x06reason\x12\x18\n" +
-	"\aoutcome\x18\a \x01(\tR\aoutcome\"\x9f\x01\n" +
+	"\aoutcome\x18\a \x01(\tR\aoutcome\"\xde\x01\n" +
 	"\x14ListInstancesRequest\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x16\n" +
 	"\x06filter\x18\x02 \x01(\tR\x06filter\x12\x19\n" +
 	"\border_by\x18\x03 \x01(\tR\aorderBy\x12\x1b\n" +
 	"\tpage_size\x18\x04 \x01(\x05R\bpageSize\x12\x1d\n" +
 	"\n" +
-	"page_token\x18\x05 \x01(\tR\tpageToken\"\xa8\x01\n" +
+	"page_token\x18\x05 \x01(\tR\tpageToken\x12!\n" +
+	"\fnewest_first\x18\x06 \x01(\bR\vnewestFirst\x12\x1a\n" +
+	"\bdescribe\x18\a \x01(\bR\bdescribe\"\xdc\x01\n" +
 	"\x15ListInstancesResponse\x12;\n" +
 	"\tinstances\x18\x01 \x03(\v2\x1d.rkcy.admin.v1.ListedInstanceR\tinstances\x12&\n" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\x12*\n" +
-	"\x11missing_sql_index\x18\x03 \x01(\tR\x0fmissingSqlIndex\"p\n" +
+	"\x11missing_sql_index\x18\x03 \x01(\tR\x0fmissingSqlIndex\x122\n" +
+	"\x05table\x18\x04 \x01(\v2\x1c.rkcy.admin.v1.InstanceTableR\x05table\"\x90\x01\n" +
+	"\rInstanceTable\x124\n" +
+	"\x06fields\x18\x01 \x03(\v2\x1c.rkcy.admin.v1.InstanceFieldR\x06fields\x12\x12\n" +
+	"\x04rows\x18\x02 \x01(\x03R\x04rows\x12\x1c\n" +
+	"\testimated\x18\x03 \x01(\bR\testimated\x12\x17\n" +
+	"\aby_time\x18\x04 \x01(\bR\x06byTime\"=\n" +
+	"\rInstanceField\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\tR\x04path\x12\x18\n" +
+	"\anumeric\x18\x02 \x01(\bR\anumeric\"p\n" +
 	"\x0eListedInstance\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x122\n" +
@@ -6926,7 +7102,7 @@ func file_rkcy_admin_v1_platform_proto_rawDescGZIP() []byte {
 	return file_rkcy_admin_v1_platform_proto_rawDescData
 }
 
-var file_rkcy_admin_v1_platform_proto_msgTypes = make([]protoimpl.MessageInfo, 79)
+var file_rkcy_admin_v1_platform_proto_msgTypes = make([]protoimpl.MessageInfo, 81)
 var file_rkcy_admin_v1_platform_proto_goTypes = []any{
 	(*GetPlatformRequest)(nil),         // 0: rkcy.admin.v1.GetPlatformRequest
 	(*ListVersionsRequest)(nil),        // 1: rkcy.admin.v1.ListVersionsRequest
@@ -6993,160 +7169,164 @@ var file_rkcy_admin_v1_platform_proto_goTypes = []any{
 	(*AuditEntry)(nil),                 // 62: rkcy.admin.v1.AuditEntry
 	(*ListInstancesRequest)(nil),       // 63: rkcy.admin.v1.ListInstancesRequest
 	(*ListInstancesResponse)(nil),      // 64: rkcy.admin.v1.ListInstancesResponse
-	(*ListedInstance)(nil),             // 65: rkcy.admin.v1.ListedInstance
-	(*ShowInstanceRequest)(nil),        // 66: rkcy.admin.v1.ShowInstanceRequest
-	(*InstanceView)(nil),               // 67: rkcy.admin.v1.InstanceView
-	(*DatabaseRow)(nil),                // 68: rkcy.admin.v1.DatabaseRow
-	(*InstanceHistoryRequest)(nil),     // 69: rkcy.admin.v1.InstanceHistoryRequest
-	(*InstanceHistoryResponse)(nil),    // 70: rkcy.admin.v1.InstanceHistoryResponse
-	(*InstanceChange)(nil),             // 71: rkcy.admin.v1.InstanceChange
-	(*ReadRecordsRequest)(nil),         // 72: rkcy.admin.v1.ReadRecordsRequest
-	(*ReadRecordsResponse)(nil),        // 73: rkcy.admin.v1.ReadRecordsResponse
-	(*WatchRecordsRequest)(nil),        // 74: rkcy.admin.v1.WatchRecordsRequest
-	(*WatchedRecord)(nil),              // 75: rkcy.admin.v1.WatchedRecord
-	nil,                                // 76: rkcy.admin.v1.PlatformAction.SettingsEntry
-	nil,                                // 77: rkcy.admin.v1.PlatformStatus.WaitingEntry
-	nil,                                // 78: rkcy.admin.v1.WorkerLoad.WaitingEntry
-	(*v1.PlatformVersion)(nil),         // 79: rkcy.v1.PlatformVersion
-	(*WaitingTransaction)(nil),         // 80: rkcy.admin.v1.WaitingTransaction
-	(*v1.Problem)(nil),                 // 81: rkcy.v1.Problem
-	(*v1.Error)(nil),                   // 82: rkcy.v1.Error
-	(*structpb.Value)(nil),             // 83: google.protobuf.Value
-	(TransactionStatus_State)(0),       // 84: rkcy.admin.v1.TransactionStatus.State
-	(*v1.ScheduleRun)(nil),             // 85: rkcy.v1.ScheduleRun
+	(*InstanceTable)(nil),              // 65: rkcy.admin.v1.InstanceTable
+	(*InstanceField)(nil),              // 66: rkcy.admin.v1.InstanceField
+	(*ListedInstance)(nil),             // 67: rkcy.admin.v1.ListedInstance
+	(*ShowInstanceRequest)(nil),        // 68: rkcy.admin.v1.ShowInstanceRequest
+	(*InstanceView)(nil),               // 69: rkcy.admin.v1.InstanceView
+	(*DatabaseRow)(nil),                // 70: rkcy.admin.v1.DatabaseRow
+	(*InstanceHistoryRequest)(nil),     // 71: rkcy.admin.v1.InstanceHistoryRequest
+	(*InstanceHistoryResponse)(nil),    // 72: rkcy.admin.v1.InstanceHistoryResponse
+	(*InstanceChange)(nil),             // 73: rkcy.admin.v1.InstanceChange
+	(*ReadRecordsRequest)(nil),         // 74: rkcy.admin.v1.ReadRecordsRequest
+	(*ReadRecordsResponse)(nil),        // 75: rkcy.admin.v1.ReadRecordsResponse
+	(*WatchRecordsRequest)(nil),        // 76: rkcy.admin.v1.WatchRecordsRequest
+	(*WatchedRecord)(nil),              // 77: rkcy.admin.v1.WatchedRecord
+	nil,                                // 78: rkcy.admin.v1.PlatformAction.SettingsEntry
+	nil,                                // 79: rkcy.admin.v1.PlatformStatus.WaitingEntry
+	nil,                                // 80: rkcy.admin.v1.WorkerLoad.WaitingEntry
+	(*v1.PlatformVersion)(nil),         // 81: rkcy.v1.PlatformVersion
+	(*WaitingTransaction)(nil),         // 82: rkcy.admin.v1.WaitingTransaction
+	(*v1.Problem)(nil),                 // 83: rkcy.v1.Problem
+	(*v1.Error)(nil),                   // 84: rkcy.v1.Error
+	(*structpb.Value)(nil),             // 85: google.protobuf.Value
+	(TransactionStatus_State)(0),       // 86: rkcy.admin.v1.TransactionStatus.State
+	(*v1.ScheduleRun)(nil),             // 87: rkcy.v1.ScheduleRun
 }
 var file_rkcy_admin_v1_platform_proto_depIdxs = []int32{
 	3,  // 0: rkcy.admin.v1.ListVersionsResponse.versions:type_name -> rkcy.admin.v1.VersionEntry
-	79, // 1: rkcy.admin.v1.VersionEntry.version:type_name -> rkcy.v1.PlatformVersion
+	81, // 1: rkcy.admin.v1.VersionEntry.version:type_name -> rkcy.v1.PlatformVersion
 	10, // 2: rkcy.admin.v1.UpdatePlatformResponse.actions:type_name -> rkcy.admin.v1.PlatformAction
 	22, // 3: rkcy.admin.v1.UpdatePlatformResponse.acknowledged:type_name -> rkcy.admin.v1.Member
 	22, // 4: rkcy.admin.v1.UpdatePlatformResponse.missing:type_name -> rkcy.admin.v1.Member
 	22, // 5: rkcy.admin.v1.UpdatePlatformResponse.fenced:type_name -> rkcy.admin.v1.Member
 	11, // 6: rkcy.admin.v1.UpdatePlatformResponse.repartition:type_name -> rkcy.admin.v1.Repartition
 	9,  // 7: rkcy.admin.v1.UpdatePlatformResponse.check:type_name -> rkcy.admin.v1.ReleaseCheck
-	76, // 8: rkcy.admin.v1.PlatformAction.settings:type_name -> rkcy.admin.v1.PlatformAction.SettingsEntry
+	78, // 8: rkcy.admin.v1.PlatformAction.settings:type_name -> rkcy.admin.v1.PlatformAction.SettingsEntry
 	16, // 9: rkcy.admin.v1.PlatformStatus.workers:type_name -> rkcy.admin.v1.Worker
 	19, // 10: rkcy.admin.v1.PlatformStatus.concerns:type_name -> rkcy.admin.v1.ConcernStatus
 	21, // 11: rkcy.admin.v1.PlatformStatus.storage:type_name -> rkcy.admin.v1.StorageStatus
 	22, // 12: rkcy.admin.v1.PlatformStatus.members:type_name -> rkcy.admin.v1.Member
 	53, // 13: rkcy.admin.v1.PlatformStatus.pauses:type_name -> rkcy.admin.v1.PauseState
-	80, // 14: rkcy.admin.v1.PlatformStatus.oldest_open:type_name -> rkcy.admin.v1.WaitingTransaction
-	81, // 15: rkcy.admin.v1.PlatformStatus.problems:type_name -> rkcy.v1.Problem
-	77, // 16: rkcy.admin.v1.PlatformStatus.waiting:type_name -> rkcy.admin.v1.PlatformStatus.WaitingEntry
+	82, // 14: rkcy.admin.v1.PlatformStatus.oldest_open:type_name -> rkcy.admin.v1.WaitingTransaction
+	83, // 15: rkcy.admin.v1.PlatformStatus.problems:type_name -> rkcy.v1.Problem
+	79, // 16: rkcy.admin.v1.PlatformStatus.waiting:type_name -> rkcy.admin.v1.PlatformStatus.WaitingEntry
 	15, // 17: rkcy.admin.v1.PlatformStatus.databases:type_name -> rkcy.admin.v1.DatabaseStatus
 	14, // 18: rkcy.admin.v1.PlatformStatus.sources:type_name -> rkcy.admin.v1.SourceStatus
 	17, // 19: rkcy.admin.v1.Worker.loads:type_name -> rkcy.admin.v1.WorkerLoad
 	18, // 20: rkcy.admin.v1.WorkerLoad.hottest:type_name -> rkcy.admin.v1.HotInstance
-	78, // 21: rkcy.admin.v1.WorkerLoad.waiting:type_name -> rkcy.admin.v1.WorkerLoad.WaitingEntry
-	80, // 22: rkcy.admin.v1.WorkerLoad.oldest_open:type_name -> rkcy.admin.v1.WaitingTransaction
+	80, // 21: rkcy.admin.v1.WorkerLoad.waiting:type_name -> rkcy.admin.v1.WorkerLoad.WaitingEntry
+	82, // 22: rkcy.admin.v1.WorkerLoad.oldest_open:type_name -> rkcy.admin.v1.WaitingTransaction
 	20, // 23: rkcy.admin.v1.ConcernStatus.partitions:type_name -> rkcy.admin.v1.PartitionStatus
-	80, // 24: rkcy.admin.v1.ResolveTransactionResponse.at:type_name -> rkcy.admin.v1.WaitingTransaction
-	80, // 25: rkcy.admin.v1.ListTransactionsResponse.transactions:type_name -> rkcy.admin.v1.WaitingTransaction
+	82, // 24: rkcy.admin.v1.ResolveTransactionResponse.at:type_name -> rkcy.admin.v1.WaitingTransaction
+	82, // 25: rkcy.admin.v1.ListTransactionsResponse.transactions:type_name -> rkcy.admin.v1.WaitingTransaction
 	30, // 26: rkcy.admin.v1.SearchTransactionsResponse.transactions:type_name -> rkcy.admin.v1.Activity
 	29, // 27: rkcy.admin.v1.SearchTransactionsResponse.instances:type_name -> rkcy.admin.v1.InstanceName
 	31, // 28: rkcy.admin.v1.Activity.steps:type_name -> rkcy.admin.v1.ActivityStep
-	82, // 29: rkcy.admin.v1.Activity.error:type_name -> rkcy.v1.Error
-	82, // 30: rkcy.admin.v1.TransactionTrace.error:type_name -> rkcy.v1.Error
+	84, // 29: rkcy.admin.v1.Activity.error:type_name -> rkcy.v1.Error
+	84, // 30: rkcy.admin.v1.TransactionTrace.error:type_name -> rkcy.v1.Error
 	35, // 31: rkcy.admin.v1.TransactionTrace.steps:type_name -> rkcy.admin.v1.TracedStep
-	75, // 32: rkcy.admin.v1.TransactionTrace.records:type_name -> rkcy.admin.v1.WatchedRecord
-	83, // 33: rkcy.admin.v1.TransactionTrace.payload:type_name -> google.protobuf.Value
-	83, // 34: rkcy.admin.v1.TransactionTrace.response:type_name -> google.protobuf.Value
-	82, // 35: rkcy.admin.v1.TracedStep.error:type_name -> rkcy.v1.Error
-	83, // 36: rkcy.admin.v1.TracedStep.payload:type_name -> google.protobuf.Value
-	83, // 37: rkcy.admin.v1.TracedStep.result:type_name -> google.protobuf.Value
-	83, // 38: rkcy.admin.v1.TracedStep.before:type_name -> google.protobuf.Value
-	83, // 39: rkcy.admin.v1.TracedStep.after:type_name -> google.protobuf.Value
+	77, // 32: rkcy.admin.v1.TransactionTrace.records:type_name -> rkcy.admin.v1.WatchedRecord
+	85, // 33: rkcy.admin.v1.TransactionTrace.payload:type_name -> google.protobuf.Value
+	85, // 34: rkcy.admin.v1.TransactionTrace.response:type_name -> google.protobuf.Value
+	84, // 35: rkcy.admin.v1.TracedStep.error:type_name -> rkcy.v1.Error
+	85, // 36: rkcy.admin.v1.TracedStep.payload:type_name -> google.protobuf.Value
+	85, // 37: rkcy.admin.v1.TracedStep.result:type_name -> google.protobuf.Value
+	85, // 38: rkcy.admin.v1.TracedStep.before:type_name -> google.protobuf.Value
+	85, // 39: rkcy.admin.v1.TracedStep.after:type_name -> google.protobuf.Value
 	35, // 40: rkcy.admin.v1.TracedStep.calls:type_name -> rkcy.admin.v1.TracedStep
 	25, // 41: rkcy.admin.v1.BulkRequest.filter:type_name -> rkcy.admin.v1.ListTransactionsRequest
 	38, // 42: rkcy.admin.v1.BulkResponse.items:type_name -> rkcy.admin.v1.BulkItem
-	84, // 43: rkcy.admin.v1.BulkItem.state:type_name -> rkcy.admin.v1.TransactionStatus.State
-	82, // 44: rkcy.admin.v1.BulkItem.error:type_name -> rkcy.v1.Error
+	86, // 43: rkcy.admin.v1.BulkItem.state:type_name -> rkcy.admin.v1.TransactionStatus.State
+	84, // 44: rkcy.admin.v1.BulkItem.error:type_name -> rkcy.v1.Error
 	41, // 45: rkcy.admin.v1.ListDeadLettersResponse.dead_letters:type_name -> rkcy.admin.v1.DeadLetter
-	83, // 46: rkcy.admin.v1.DeadLetter.record:type_name -> google.protobuf.Value
+	85, // 46: rkcy.admin.v1.DeadLetter.record:type_name -> google.protobuf.Value
 	45, // 47: rkcy.admin.v1.RedriveResponse.items:type_name -> rkcy.admin.v1.RedriveItem
-	84, // 48: rkcy.admin.v1.RedriveItem.state:type_name -> rkcy.admin.v1.TransactionStatus.State
+	86, // 48: rkcy.admin.v1.RedriveItem.state:type_name -> rkcy.admin.v1.TransactionStatus.State
 	49, // 49: rkcy.admin.v1.ListSchedulesResponse.schedules:type_name -> rkcy.admin.v1.ScheduleStatus
-	85, // 50: rkcy.admin.v1.ScheduleStatus.runs:type_name -> rkcy.v1.ScheduleRun
+	87, // 50: rkcy.admin.v1.ScheduleStatus.runs:type_name -> rkcy.v1.ScheduleRun
 	50, // 51: rkcy.admin.v1.PauseRequest.scope:type_name -> rkcy.admin.v1.Scope
 	53, // 52: rkcy.admin.v1.PauseResponse.pauses:type_name -> rkcy.admin.v1.PauseState
 	50, // 53: rkcy.admin.v1.PauseState.scope:type_name -> rkcy.admin.v1.Scope
 	56, // 54: rkcy.admin.v1.SkipResponse.failing:type_name -> rkcy.admin.v1.SkippableChange
 	59, // 55: rkcy.admin.v1.PurgeResponse.partitions:type_name -> rkcy.admin.v1.PurgedPartition
 	62, // 56: rkcy.admin.v1.ListAuditResponse.entries:type_name -> rkcy.admin.v1.AuditEntry
-	65, // 57: rkcy.admin.v1.ListInstancesResponse.instances:type_name -> rkcy.admin.v1.ListedInstance
-	83, // 58: rkcy.admin.v1.ListedInstance.instance:type_name -> google.protobuf.Value
-	83, // 59: rkcy.admin.v1.InstanceView.committed:type_name -> google.protobuf.Value
-	80, // 60: rkcy.admin.v1.InstanceView.holders:type_name -> rkcy.admin.v1.WaitingTransaction
-	80, // 61: rkcy.admin.v1.InstanceView.queue:type_name -> rkcy.admin.v1.WaitingTransaction
-	68, // 62: rkcy.admin.v1.InstanceView.databases:type_name -> rkcy.admin.v1.DatabaseRow
-	83, // 63: rkcy.admin.v1.DatabaseRow.row:type_name -> google.protobuf.Value
-	71, // 64: rkcy.admin.v1.InstanceHistoryResponse.changes:type_name -> rkcy.admin.v1.InstanceChange
-	83, // 65: rkcy.admin.v1.InstanceChange.instance:type_name -> google.protobuf.Value
-	75, // 66: rkcy.admin.v1.ReadRecordsResponse.records:type_name -> rkcy.admin.v1.WatchedRecord
-	83, // 67: rkcy.admin.v1.WatchedRecord.record:type_name -> google.protobuf.Value
-	0,  // 68: rkcy.admin.v1.PlatformService.GetPlatform:input_type -> rkcy.admin.v1.GetPlatformRequest
-	1,  // 69: rkcy.admin.v1.PlatformService.ListVersions:input_type -> rkcy.admin.v1.ListVersionsRequest
-	4,  // 70: rkcy.admin.v1.PlatformService.DiffVersions:input_type -> rkcy.admin.v1.DiffVersionsRequest
-	6,  // 71: rkcy.admin.v1.PlatformService.UpdatePlatform:input_type -> rkcy.admin.v1.UpdatePlatformRequest
-	7,  // 72: rkcy.admin.v1.PlatformService.RollbackPlatform:input_type -> rkcy.admin.v1.RollbackPlatformRequest
-	12, // 73: rkcy.admin.v1.PlatformService.GetStatus:input_type -> rkcy.admin.v1.GetStatusRequest
-	25, // 74: rkcy.admin.v1.PlatformService.ListTransactions:input_type -> rkcy.admin.v1.ListTransactionsRequest
-	27, // 75: rkcy.admin.v1.PlatformService.SearchTransactions:input_type -> rkcy.admin.v1.SearchTransactionsRequest
-	32, // 76: rkcy.admin.v1.PlatformService.FollowTransactions:input_type -> rkcy.admin.v1.FollowTransactionsRequest
-	33, // 77: rkcy.admin.v1.PlatformService.TraceTransaction:input_type -> rkcy.admin.v1.TraceTransactionRequest
-	36, // 78: rkcy.admin.v1.PlatformService.CancelTransactions:input_type -> rkcy.admin.v1.BulkRequest
-	36, // 79: rkcy.admin.v1.PlatformService.RetryTransactions:input_type -> rkcy.admin.v1.BulkRequest
-	23, // 80: rkcy.admin.v1.PlatformService.ResolveTransaction:input_type -> rkcy.admin.v1.ResolveTransactionRequest
-	39, // 81: rkcy.admin.v1.PlatformService.ListDeadLetters:input_type -> rkcy.admin.v1.ListDeadLettersRequest
-	42, // 82: rkcy.admin.v1.PlatformService.GetDeadLetter:input_type -> rkcy.admin.v1.GetDeadLetterRequest
-	43, // 83: rkcy.admin.v1.PlatformService.Redrive:input_type -> rkcy.admin.v1.RedriveRequest
-	43, // 84: rkcy.admin.v1.PlatformService.Discard:input_type -> rkcy.admin.v1.RedriveRequest
-	46, // 85: rkcy.admin.v1.PlatformService.ListSchedules:input_type -> rkcy.admin.v1.ListSchedulesRequest
-	48, // 86: rkcy.admin.v1.PlatformService.RunSchedule:input_type -> rkcy.admin.v1.RunScheduleRequest
-	51, // 87: rkcy.admin.v1.PlatformService.Pause:input_type -> rkcy.admin.v1.PauseRequest
-	51, // 88: rkcy.admin.v1.PlatformService.Resume:input_type -> rkcy.admin.v1.PauseRequest
-	54, // 89: rkcy.admin.v1.PlatformService.Skip:input_type -> rkcy.admin.v1.SkipRequest
-	57, // 90: rkcy.admin.v1.PlatformService.Purge:input_type -> rkcy.admin.v1.PurgeRequest
-	60, // 91: rkcy.admin.v1.PlatformService.ListAudit:input_type -> rkcy.admin.v1.ListAuditRequest
-	63, // 92: rkcy.admin.v1.PlatformService.ListInstances:input_type -> rkcy.admin.v1.ListInstancesRequest
-	66, // 93: rkcy.admin.v1.PlatformService.ShowInstance:input_type -> rkcy.admin.v1.ShowInstanceRequest
-	69, // 94: rkcy.admin.v1.PlatformService.InstanceHistory:input_type -> rkcy.admin.v1.InstanceHistoryRequest
-	72, // 95: rkcy.admin.v1.PlatformService.ReadRecords:input_type -> rkcy.admin.v1.ReadRecordsRequest
-	74, // 96: rkcy.admin.v1.PlatformService.WatchRecords:input_type -> rkcy.admin.v1.WatchRecordsRequest
-	79, // 97: rkcy.admin.v1.PlatformService.GetPlatform:output_type -> rkcy.v1.PlatformVersion
-	2,  // 98: rkcy.admin.v1.PlatformService.ListVersions:output_type -> rkcy.admin.v1.ListVersionsResponse
-	5,  // 99: rkcy.admin.v1.PlatformService.DiffVersions:output_type -> rkcy.admin.v1.DiffVersionsResponse
-	8,  // 100: rkcy.admin.v1.PlatformService.UpdatePlatform:output_type -> rkcy.admin.v1.UpdatePlatformResponse
-	8,  // 101: rkcy.admin.v1.PlatformService.RollbackPlatform:output_type -> rkcy.admin.v1.UpdatePlatformResponse
-	13, // 102: rkcy.admin.v1.PlatformService.GetStatus:output_type -> rkcy.admin.v1.PlatformStatus
-	26, // 103: rkcy.admin.v1.PlatformService.ListTransactions:output_type -> rkcy.admin.v1.ListTransactionsResponse
-	28, // 104: rkcy.admin.v1.PlatformService.SearchTransactions:output_type -> rkcy.admin.v1.SearchTransactionsResponse
-	30, // 105: rkcy.admin.v1.PlatformService.FollowTransactions:output_type -> rkcy.admin.v1.Activity
-	34, // 106: rkcy.admin.v1.PlatformService.TraceTransaction:output_type -> rkcy.admin.v1.TransactionTrace
-	37, // 107: rkcy.admin.v1.PlatformService.CancelTransactions:output_type -> rkcy.admin.v1.BulkResponse
-	37, // 108: rkcy.admin.v1.PlatformService.RetryTransactions:output_type -> rkcy.admin.v1.BulkResponse
-	24, // 109: rkcy.admin.v1.PlatformService.ResolveTransaction:output_type -> rkcy.admin.v1.ResolveTransactionResponse
-	40, // 110: rkcy.admin.v1.PlatformService.ListDeadLetters:output_type -> rkcy.admin.v1.ListDeadLettersResponse
-	41, // 111: rkcy.admin.v1.PlatformService.GetDeadLetter:output_type -> rkcy.admin.v1.DeadLetter
-	44, // 112: rkcy.admin.v1.PlatformService.Redrive:output_type -> rkcy.admin.v1.RedriveResponse
-	44, // 113: rkcy.admin.v1.PlatformService.Discard:output_type -> rkcy.admin.v1.RedriveResponse
-	47, // 114: rkcy.admin.v1.PlatformService.ListSchedules:output_type -> rkcy.admin.v1.ListSchedulesResponse
-	47, // 115: rkcy.admin.v1.PlatformService.RunSchedule:output_type -> rkcy.admin.v1.ListSchedulesResponse
-	52, // 116: rkcy.admin.v1.PlatformService.Pause:output_type -> rkcy.admin.v1.PauseResponse
-	52, // 117: rkcy.admin.v1.PlatformService.Resume:output_type -> rkcy.admin.v1.PauseResponse
-	55, // 118: rkcy.admin.v1.PlatformService.Skip:output_type -> rkcy.admin.v1.SkipResponse
-	58, // 119: rkcy.admin.v1.PlatformService.Purge:output_type -> rkcy.admin.v1.PurgeResponse
-	61, // 120: rkcy.admin.v1.PlatformService.ListAudit:output_type -> rkcy.admin.v1.ListAuditResponse
-	64, // 121: rkcy.admin.v1.PlatformService.ListInstances:output_type -> rkcy.admin.v1.ListInstancesResponse
-	67, // 122: rkcy.admin.v1.PlatformService.ShowInstance:output_type -> rkcy.admin.v1.InstanceView
-	70, // 123: rkcy.admin.v1.PlatformService.InstanceHistory:output_type -> rkcy.admin.v1.InstanceHistoryResponse
-	73, // 124: rkcy.admin.v1.PlatformService.ReadRecords:output_type -> rkcy.admin.v1.ReadRecordsResponse
-	75, // 125: rkcy.admin.v1.PlatformService.WatchRecords:output_type -> rkcy.admin.v1.WatchedRecord
-	97, // [97:126] is the sub-list for method output_type
-	68, // [68:97] is the sub-list for method input_type
-	68, // [68:68] is the sub-list for extension type_name
-	68, // [68:68] is the sub-list for extension extendee
-	0,  // [0:68] is the sub-list for field type_name
+	67, // 57: rkcy.admin.v1.ListInstancesResponse.instances:type_name -> rkcy.admin.v1.ListedInstance
+	65, // 58: rkcy.admin.v1.ListInstancesResponse.table:type_name -> rkcy.admin.v1.InstanceTable
+	66, // 59: rkcy.admin.v1.InstanceTable.fields:type_name -> rkcy.admin.v1.InstanceField
+	85, // 60: rkcy.admin.v1.ListedInstance.instance:type_name -> google.protobuf.Value
+	85, // 61: rkcy.admin.v1.InstanceView.committed:type_name -> google.protobuf.Value
+	82, // 62: rkcy.admin.v1.InstanceView.holders:type_name -> rkcy.admin.v1.WaitingTransaction
+	82, // 63: rkcy.admin.v1.InstanceView.queue:type_name -> rkcy.admin.v1.WaitingTransaction
+	70, // 64: rkcy.admin.v1.InstanceView.databases:type_name -> rkcy.admin.v1.DatabaseRow
+	85, // 65: rkcy.admin.v1.DatabaseRow.row:type_name -> google.protobuf.Value
+	73, // 66: rkcy.admin.v1.InstanceHistoryResponse.changes:type_name -> rkcy.admin.v1.InstanceChange
+	85, // 67: rkcy.admin.v1.InstanceChange.instance:type_name -> google.protobuf.Value
+	77, // 68: rkcy.admin.v1.ReadRecordsResponse.records:type_name -> rkcy.admin.v1.WatchedRecord
+	85, // 69: rkcy.admin.v1.WatchedRecord.record:type_name -> google.protobuf.Value
+	0,  // 70: rkcy.admin.v1.PlatformService.GetPlatform:input_type -> rkcy.admin.v1.GetPlatformRequest
+	1,  // 71: rkcy.admin.v1.PlatformService.ListVersions:input_type -> rkcy.admin.v1.ListVersionsRequest
+	4,  // 72: rkcy.admin.v1.PlatformService.DiffVersions:input_type -> rkcy.admin.v1.DiffVersionsRequest
+	6,  // 73: rkcy.admin.v1.PlatformService.UpdatePlatform:input_type -> rkcy.admin.v1.UpdatePlatformRequest
+	7,  // 74: rkcy.admin.v1.PlatformService.RollbackPlatform:input_type -> rkcy.admin.v1.RollbackPlatformRequest
+	12, // 75: rkcy.admin.v1.PlatformService.GetStatus:input_type -> rkcy.admin.v1.GetStatusRequest
+	25, // 76: rkcy.admin.v1.PlatformService.ListTransactions:input_type -> rkcy.admin.v1.ListTransactionsRequest
+	27, // 77: rkcy.admin.v1.PlatformService.SearchTransactions:input_type -> rkcy.admin.v1.SearchTransactionsRequest
+	32, // 78: rkcy.admin.v1.PlatformService.FollowTransactions:input_type -> rkcy.admin.v1.FollowTransactionsRequest
+	33, // 79: rkcy.admin.v1.PlatformService.TraceTransaction:input_type -> rkcy.admin.v1.TraceTransactionRequest
+	36, // 80: rkcy.admin.v1.PlatformService.CancelTransactions:input_type -> rkcy.admin.v1.BulkRequest
+	36, // 81: rkcy.admin.v1.PlatformService.RetryTransactions:input_type -> rkcy.admin.v1.BulkRequest
+	23, // 82: rkcy.admin.v1.PlatformService.ResolveTransaction:input_type -> rkcy.admin.v1.ResolveTransactionRequest
+	39, // 83: rkcy.admin.v1.PlatformService.ListDeadLetters:input_type -> rkcy.admin.v1.ListDeadLettersRequest
+	42, // 84: rkcy.admin.v1.PlatformService.GetDeadLetter:input_type -> rkcy.admin.v1.GetDeadLetterRequest
+	43, // 85: rkcy.admin.v1.PlatformService.Redrive:input_type -> rkcy.admin.v1.RedriveRequest
+	43, // 86: rkcy.admin.v1.PlatformService.Discard:input_type -> rkcy.admin.v1.RedriveRequest
+	46, // 87: rkcy.admin.v1.PlatformService.ListSchedules:input_type -> rkcy.admin.v1.ListSchedulesRequest
+	48, // 88: rkcy.admin.v1.PlatformService.RunSchedule:input_type -> rkcy.admin.v1.RunScheduleRequest
+	51, // 89: rkcy.admin.v1.PlatformService.Pause:input_type -> rkcy.admin.v1.PauseRequest
+	51, // 90: rkcy.admin.v1.PlatformService.Resume:input_type -> rkcy.admin.v1.PauseRequest
+	54, // 91: rkcy.admin.v1.PlatformService.Skip:input_type -> rkcy.admin.v1.SkipRequest
+	57, // 92: rkcy.admin.v1.PlatformService.Purge:input_type -> rkcy.admin.v1.PurgeRequest
+	60, // 93: rkcy.admin.v1.PlatformService.ListAudit:input_type -> rkcy.admin.v1.ListAuditRequest
+	63, // 94: rkcy.admin.v1.PlatformService.ListInstances:input_type -> rkcy.admin.v1.ListInstancesRequest
+	68, // 95: rkcy.admin.v1.PlatformService.ShowInstance:input_type -> rkcy.admin.v1.ShowInstanceRequest
+	71, // 96: rkcy.admin.v1.PlatformService.InstanceHistory:input_type -> rkcy.admin.v1.InstanceHistoryRequest
+	74, // 97: rkcy.admin.v1.PlatformService.ReadRecords:input_type -> rkcy.admin.v1.ReadRecordsRequest
+	76, // 98: rkcy.admin.v1.PlatformService.WatchRecords:input_type -> rkcy.admin.v1.WatchRecordsRequest
+	81, // 99: rkcy.admin.v1.PlatformService.GetPlatform:output_type -> rkcy.v1.PlatformVersion
+	2,  // 100: rkcy.admin.v1.PlatformService.ListVersions:output_type -> rkcy.admin.v1.ListVersionsResponse
+	5,  // 101: rkcy.admin.v1.PlatformService.DiffVersions:output_type -> rkcy.admin.v1.DiffVersionsResponse
+	8,  // 102: rkcy.admin.v1.PlatformService.UpdatePlatform:output_type -> rkcy.admin.v1.UpdatePlatformResponse
+	8,  // 103: rkcy.admin.v1.PlatformService.RollbackPlatform:output_type -> rkcy.admin.v1.UpdatePlatformResponse
+	13, // 104: rkcy.admin.v1.PlatformService.GetStatus:output_type -> rkcy.admin.v1.PlatformStatus
+	26, // 105: rkcy.admin.v1.PlatformService.ListTransactions:output_type -> rkcy.admin.v1.ListTransactionsResponse
+	28, // 106: rkcy.admin.v1.PlatformService.SearchTransactions:output_type -> rkcy.admin.v1.SearchTransactionsResponse
+	30, // 107: rkcy.admin.v1.PlatformService.FollowTransactions:output_type -> rkcy.admin.v1.Activity
+	34, // 108: rkcy.admin.v1.PlatformService.TraceTransaction:output_type -> rkcy.admin.v1.TransactionTrace
+	37, // 109: rkcy.admin.v1.PlatformService.CancelTransactions:output_type -> rkcy.admin.v1.BulkResponse
+	37, // 110: rkcy.admin.v1.PlatformService.RetryTransactions:output_type -> rkcy.admin.v1.BulkResponse
+	24, // 111: rkcy.admin.v1.PlatformService.ResolveTransaction:output_type -> rkcy.admin.v1.ResolveTransactionResponse
+	40, // 112: rkcy.admin.v1.PlatformService.ListDeadLetters:output_type -> rkcy.admin.v1.ListDeadLettersResponse
+	41, // 113: rkcy.admin.v1.PlatformService.GetDeadLetter:output_type -> rkcy.admin.v1.DeadLetter
+	44, // 114: rkcy.admin.v1.PlatformService.Redrive:output_type -> rkcy.admin.v1.RedriveResponse
+	44, // 115: rkcy.admin.v1.PlatformService.Discard:output_type -> rkcy.admin.v1.RedriveResponse
+	47, // 116: rkcy.admin.v1.PlatformService.ListSchedules:output_type -> rkcy.admin.v1.ListSchedulesResponse
+	47, // 117: rkcy.admin.v1.PlatformService.RunSchedule:output_type -> rkcy.admin.v1.ListSchedulesResponse
+	52, // 118: rkcy.admin.v1.PlatformService.Pause:output_type -> rkcy.admin.v1.PauseResponse
+	52, // 119: rkcy.admin.v1.PlatformService.Resume:output_type -> rkcy.admin.v1.PauseResponse
+	55, // 120: rkcy.admin.v1.PlatformService.Skip:output_type -> rkcy.admin.v1.SkipResponse
+	58, // 121: rkcy.admin.v1.PlatformService.Purge:output_type -> rkcy.admin.v1.PurgeResponse
+	61, // 122: rkcy.admin.v1.PlatformService.ListAudit:output_type -> rkcy.admin.v1.ListAuditResponse
+	64, // 123: rkcy.admin.v1.PlatformService.ListInstances:output_type -> rkcy.admin.v1.ListInstancesResponse
+	69, // 124: rkcy.admin.v1.PlatformService.ShowInstance:output_type -> rkcy.admin.v1.InstanceView
+	72, // 125: rkcy.admin.v1.PlatformService.InstanceHistory:output_type -> rkcy.admin.v1.InstanceHistoryResponse
+	75, // 126: rkcy.admin.v1.PlatformService.ReadRecords:output_type -> rkcy.admin.v1.ReadRecordsResponse
+	77, // 127: rkcy.admin.v1.PlatformService.WatchRecords:output_type -> rkcy.admin.v1.WatchedRecord
+	99, // [99:128] is the sub-list for method output_type
+	70, // [70:99] is the sub-list for method input_type
+	70, // [70:70] is the sub-list for extension type_name
+	70, // [70:70] is the sub-list for extension extendee
+	0,  // [0:70] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_admin_v1_platform_proto_init() }
@@ -7164,7 +7344,7 @@ func file_rkcy_admin_v1_platform_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_admin_v1_platform_proto_rawDesc), len(file_rkcy_admin_v1_platform_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   79,
+			NumMessages:   81,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -25,8 +25,14 @@ function scalars(v, at = '', out = {}) {
   return out;
 }
 
+// rowCount rounds an estimate, so that it does not look like a count.
+function rowCount({ rows, estimated }) {
+  return estimated ? `About ${plural(Number(rows).toPrecision(2), 'row')}` : plural(rows, 'row');
+}
+
 function list(r) {
-  const { concern = portal.concerns[0], filter, order_by: order } = r.query;
+  const { concern = portal.concerns[0], filter, order_by: order, by } = r.query;
+  const newestFirst = !order && by !== 'key';
   const filterBox = searchBox(r, 'filter', 'Filter');
   const openKey = (e) => {
     e.preventDefault();
@@ -35,9 +41,11 @@ function list(r) {
   };
   const heading = (path) => h('a', { href: href('instances', { concern, filter, order_by: order === path ? `${path} desc` : path }), title: `Sort by ${path}` },
     path, { [path]: ' ↑', [`${path} desc`]: ' ↓' }[order]);
-  const load = (token, signal) => get(`/v1/platform/instances/${segment(concern)}`, { filter, order_by: order, page_token: token }, { signal });
+  const load = (token, signal) => get(`/v1/platform/instances/${segment(concern)}`, {
+    filter, order_by: order, newest_first: newestFirst, describe: true, page_token: token,
+  }, { signal });
 
-  function draw({ instances: found, missing_sql_index: missingIndex }) {
+  function draw({ instances: found, missing_sql_index: missingIndex, table: described }) {
     const warning = missingIndex ? callout('warn', 'This list scans most of a large table, and needs an index', h('code', null, missingIndex)) : null;
     if (!found.length) return [warning, empty('instances', filter ? `No ${concern} matches the filter` : `There is no ${concern} yet`)];
     const values = found.map((i) => scalars(i.instance));
@@ -45,13 +53,20 @@ function list(r) {
     const keyField = fields.find((path) => values.every((v, n) => v[path] === found[n].key));
     const all = fields.filter((path) => path !== keyField);
     const paths = all.length > maxColumns ? all.filter((path) => !path.includes('.')) : all;
+    // The keys of a map are not declared, and take the place of their field.
+    const declared = new Map(described.fields.map((f, position) => [f.path, { ...f, position }]));
+    const fieldOf = (path) => declared.get(path) ?? declared.get(path.split('.')[0]) ?? { position: declared.size };
+    paths.sort((a, b) => fieldOf(a).position - fieldOf(b).position);
     const example = paths.find((path) => values[0][path]);
     if (example) filterBox.lastChild.placeholder = `Filter, such as ${example} = ${JSON.stringify(values[0][example]).replace(/^"(-?\d+)"$/, '$1')}`;
     const rows = found.map(({ key }, n) => row(instanceHref(concern, key), [
       td(h('a', { href: instanceHref(concern, key), title: key }, shortKey(key)), 'mono clip'),
-      paths.map((path) => td(String(values[n][path] ?? ''), 'clip'))]));
-    const byKey = h('a', { href: href('instances', { concern, filter }), title: 'Sort by key' }, 'Key');
-    return [warning, card(null, { flush: true }, table(`Instances of ${concern}`, [byKey, ...paths.map(heading)], rows))];
+      paths.map((path) => td(String(values[n][path] ?? ''), fieldOf(path).numeric ? 'num' : 'clip'))]));
+    const byKey = h('a', { href: href('instances', { concern, filter, by: 'key' }), title: 'Sort by key' }, 'Key', !order && !newestFirst && ' ↑');
+    const sorted = newestFirst ? h('span', { class: 'muted small' }, described.by_time ? 'Last changed first' : 'Highest key first')
+      : h('a', { class: 'small', href: href('instances', { concern, filter }) }, 'Newest first');
+    return [warning, card(rowCount(described) + (filter ? ' before the filter' : ''), { flush: true, actions: sorted },
+      table(`Instances of ${concern}`, [byKey, ...paths.map(heading)], rows))];
   }
   return [pageHead('Instances', 'From the primary database, which can be a moment behind.'),
     tabs('Concerns', portal.concerns.map((c) => [c, c]), concern, (c) => href('instances', { concern: c })),

@@ -1,10 +1,11 @@
 // The first page: is anything wrong, how busy is the platform, and where?
 import { h, put } from '../dom.js';
 import { get } from '../api.js';
-import { figure, num, plural, sum } from '../format.js';
+import { figure, functionName, num, plural, sum } from '../format.js';
 import { callout, card, chip, instanceLink, meter, note, pageHead, table, td, when } from '../ui.js';
 import { chart } from '../chart.js';
-import { pageSignal, section } from '../poll.js';
+import { href } from '../list.js';
+import { pageSignal, redraw, section } from '../poll.js';
 import { portal } from '../session.js';
 import { keptMs, points, quantile } from '../traffic.js';
 import { stateOfWait } from './transactions.js';
@@ -22,8 +23,11 @@ function addLag(storage) {
 
 export function overview() {
   const charts = h('div', { class: 'cols two' });
-  const details = h('div', { class: 'cols' });
-  const drawCharts = () => put(charts, trafficCharts(), lagChart());
+  const [functions, instances, work] = [h('div'), h('div'), h('div')];
+  const drawCharts = () => {
+    redraw(functions, busiestFunctions());
+    return put(charts, trafficCharts(), lagChart());
+  };
   addEventListener('sample', drawCharts, { signal: pageSignal() });
   // The lag was not sampled while another page or tab was shown, so the chart gets a gap.
   addLag();
@@ -39,10 +43,12 @@ export function overview() {
     }
   };
   const health = section(load, (status) => {
-    put(details, hottest(status), openWork(status));
+    redraw(instances, hottest(status));
+    redraw(work, openWork(status));
     return problems(status);
   });
-  return [pageHead('Overview', 'The charts begin when you open the portal, and keep ten minutes.'), health, drawCharts(), details];
+  return [pageHead('Overview', 'The charts begin when you open the portal, and keep ten minutes.'), health, drawCharts(),
+    h('div', { class: 'cols three' }, functions, instances, work)];
 }
 
 // problems shows the server's verdict. The portal has none of its own.
@@ -77,10 +83,22 @@ function trafficCharts() {
 }
 
 function lagChart() {
-  return chart('Database lag', lags, (n) => plural(n, 'change'), portal.storage_targets.map((name, i) => ({
+  return chart('Database lag', lags, (seconds) => `${figure(seconds)} s`, portal.storage_targets.map((name, i) => ({
     name, tone: ['good', 'violet', 'warn'][i % 3],
-    value: (p) => p.storage && sum(p.storage.filter((x) => x.target === name).map((x) => x.lag)),
+    value: (p) => p.storage && Math.max(0, ...p.storage.filter((x) => x.target === name).map((x) => x.lag_ms / 1000)),
   })));
+}
+
+// busiestFunctions breaks the current rate of requests down. A method without a function, such as a read, counts too.
+function busiestFunctions() {
+  const list = [...points.at(-1)?.methods ?? []].filter(([, m]) => m.requests > 0).sort(([, a], [, b]) => b.requests - a.requests);
+  const link = (name) => {
+    const own = portal.functions.find((f) => `.${f}`.endsWith(`.${name}`));
+    return h(own ? 'a' : 'span', { href: own && href('transactions', { function: own }), title: name }, functionName(name));
+  };
+  const rows = list.slice(0, 8).map(([name, m]) => h('tr', null, td(link(name), 'clip'), td(figure(m.requests), 'num'), td(figure(m.errors), 'num')));
+  return card('Requests by function', { flush: true },
+    rows.length ? table('Requests by function', ['Function', 'Requests/s', 'Errors/s'], rows) : note('No requests in the last 10 seconds.'));
 }
 
 function hottest(status) {

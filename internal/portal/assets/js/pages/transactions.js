@@ -44,6 +44,7 @@ export function transactions(r) {
 
 function openList(filter) {
   const alone = filter.states.length > 0; // otherwise thousands of timers must not bury the ended transactions
+  const delayed = filter.states[0] === 'delayed';
   // Until it ends, a transaction can be found by its ID only on its own page.
   const byID = /^[0-9a-f-]{36}$/.test(filter.key) && h('p', { class: 'hint' }, h('a', { href: `#/transactions/${filter.key}` }, 'Look up the transaction with this ID'));
   const load = (token, signal) => get('/v1/platform/transactions', { ...filter, page_size: alone ? 50 : 3, page_token: token }, { signal });
@@ -52,10 +53,11 @@ function openList(filter) {
       const w = waits.find((x) => x.state !== 'prepared') ?? waits[0];
       const message = w.cause || w.reason;
       return line({ ...w, state: stateOfWait(w.state), attempts: w.attempt, steps: waits, error: message && { message } },
-        Number(w.due_ms) ? when(w.due_ms) : '—');
+        Number(w.due_ms) ? when(w.due_ms) : '—', delayed);
     });
     const incomplete = res.warning ? callout('warn', 'The list is incomplete', 'It lacks the scheduled calls that are only in the primary database, which cannot be read.') : null;
-    return [byID, incomplete, card(['Open', h('span', { class: 'muted small' }, plural(res.total, 'lock or wait', 'locks and waits'))],
+    const total = delayed ? plural(res.total, 'delayed call') : plural(res.total, 'lock, wait or delay', 'locks, waits and delays');
+    return [byID, incomplete, card(['Open', h('span', { class: 'muted small' }, total)],
       { flush: true, id: 'open', actions: bulkActions(filter, res.transactions) },
       rows.length ? table('Open transactions', ['State', 'Call', 'Instances', 'Due', 'Since'], rows) : note(res.next_page_token ? 'None on this page.' : 'None.'))];
   }, () => !live);
@@ -85,17 +87,20 @@ function links(steps) {
   return distinct.length > 2 ? [...shown, h('small', { class: 'muted' }, `+${distinct.length - 2}`)] : shown;
 }
 
-function line(t, time) {
+// line returns the row of a transaction. A narrow screen has room for one of the last two columns; preferTime picks the first.
+function line(t, time, preferTime = false) {
   const to = `#/transactions/${t.txn_id}`;
   return row(to, [
     td(badge(t.state)),
     td([h('a', { href: to, class: 'name' }, t.request || functionName(t.function) || t.steps[0]?.command || 'Transaction'), ' ',
       t.saga ? chip('saga') : null,
+      t.scheduled_call ? chip(t.scheduled_call, 'The name of the scheduled call') : null,
       t.attempts > 1 ? chip(`${t.attempts} attempts`) : null,
       t.original_txn_id ? chip('repeat', `Repeated the idempotency key of ${t.original_txn_id} and had no effect of its own`) : null,
       t.caller ? h('small', { class: 'muted wide-only' }, t.caller) : null,
       t.error ? h('div', { class: 'err', title: code(t.error) }, t.error.message) : null]),
-    td(links(t.steps), 'touched wide-only'), td(time, 'num wide-only'), td(at(t.ended_ms ?? t.submitted_ms), 'num muted')]);
+    td(links(t.steps), 'touched wide-only'), td(time, preferTime ? 'num' : 'num wide-only'),
+    td(at(t.ended_ms ?? t.submitted_ms), preferTime ? 'num muted wide-only' : 'num muted')]);
 }
 
 function bulkActions(filter, listed) {

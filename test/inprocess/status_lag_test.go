@@ -1,0 +1,43 @@
+package inprocess
+
+import (
+	"testing"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
+)
+
+// The lag in time is the age of the oldest change that a target lacks, also if there are too many to count.
+func TestStatusGivesAgeOfOldestUnappliedChange(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	publish(t, w.stream, w.cfg)
+	config := w.prepare(t, t.Context(), 2).Current.GetConfig()
+	producer, err := kafka.NewProducer(w.stream)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer producer.Close()
+	changes := make([]record.Record, 500)
+	for i := range changes {
+		changes[i] = record.Record{Topic: topology.NewNames(config).StorageTopic("character"), Partition: 1, Sequence: uint64(i + 1)}
+	}
+	changes[0].Date(time.Now().Add(-time.Hour))
+	if _, err := producer.Deliver(t.Context(), changes).Wait(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	status, err := w.admin(config).GetStatus(t.Context(), &adminv1.GetStatusRequest{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	hours := map[string]int64{}
+	for _, s := range status.GetStorage() {
+		hours[s.GetConcern()] = s.GetLagMs() / time.Hour.Milliseconds()
+	}
+	if hours["character"] != 1 || hours["player"] != 0 {
+		t.Errorf("the lags are %v, want an hour for character, and none for player", status.GetStorage())
+	}
+}
