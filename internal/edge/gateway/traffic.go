@@ -34,6 +34,9 @@ type methodTraffic struct {
 func (t *traffic) addMethod(m *method) {
 	withoutPackage := m.name[max(strings.LastIndexByte(m.name, '.'), 0)+1:] // gossip has little room
 	m.traffic.name = strings.Replace(withoutPackage, "/", ".", 1)
+	if m.input == nil { // an application's HTTP route, whose pattern has no package
+		m.traffic.name = m.shortName
+	}
 	t.methods = append(t.methods, &m.traffic)
 }
 
