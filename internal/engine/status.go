@@ -98,7 +98,7 @@ type TimerStatus struct {
 	// Bytes is the size of the other timers.
 	Bytes int64
 	// NextCallMs is the due time, in Unix ms, of the scheduled call that a partition must load or start next. It is 0 if
-	// there is none, or if other timers come first.
+	// there is none, or if other timers come first and no call is stored in the database.
 	NextCallMs int64
 }
 

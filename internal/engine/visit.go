@@ -85,7 +85,7 @@ func (x *executor) runUnit(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) {
 	if !endsHere {
 		r.detach(&out)
 	}
-	if x.env.logRouting && v.GetInPlace() {
+	if x.env.logRouting && v.GetInPlace() { // after its wait for a lock, it no longer passes through the topics
 		x.showRoute(r)
 	}
 	x.env.countVisits(r)

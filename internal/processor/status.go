@@ -55,7 +55,7 @@ func (p *Processor) Status() Status {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	sum := Status{Standby: p.standby.status(), Preloading: p.preloader.pending()}
-	// Verification also fails briefly during a normal rebalance.
+	// assigner.verify also fails briefly during a normal rebalance.
 	if s := p.assigner.conflict.Load(); s != nil && time.Since(s.Since) >= stallGrace {
 		sum.Stalls = append(sum.Stalls, *s)
 	}

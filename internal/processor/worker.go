@@ -403,7 +403,7 @@ func (w *worker) step(records []record.Record, direct []*engine.Submission) {
 // and no checkpoint is needed. The argument requests a checkpoint batch. No commit may be in
 // flight.
 func (w *worker) startCommit(checkpoint bool) {
-	c := w.pipeline.committer.Load() // nil until a partition is taken over
+	c := w.pipeline.committer.Load() // nil while the worker has no journal
 	caughtUp := false                // whether the checkpoints can move past other writers' records
 	if c != nil {
 		caughtUp = c.caughtUp.Swap(false)
