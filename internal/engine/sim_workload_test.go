@@ -193,7 +193,8 @@ func (l *executionLog) Finished(e Execution) {
 	if e.Command == nil {
 		x.version = l.version
 	}
-	if x.call != nil && !l.engine.executor.run.resumed && protocol.DueMs(v.GetTxn()) == 0 {
+	fromWait := protocol.EffectiveTimeMs(v) == v.GetSaga().GetTimeMs() // another worker's clock may have set it
+	if x.call != nil && !l.engine.executor.run.resumed && protocol.DueMs(v.GetTxn()) == 0 && !fromWait {
 		x.firstRunMs = protocol.EffectiveTimeMs(v)
 	}
 	l.uncommitted = append(l.uncommitted, x)

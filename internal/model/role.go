@@ -21,7 +21,12 @@ import (
 // step runs depends on where the instances are, and the result must not.
 func readRole(members *access.Memberships) func(*modelapi.Call, *modelapi.Effect) error {
 	return func(call *modelapi.Call, out *modelapi.Effect) error {
-		out.Result = []byte(cmp.Or(protocol.KeptRole(call.Visit, call.Step.GetKey()), members.RoleIn(call.Instance.Committed)))
+		key, role := call.Step.GetKey(), ""
+		// RequireRole joins any two strings. A row with an empty user must not make all anonymous users members.
+		if key == members.Key(members.Tenant.In(key), call.Visit.GetTxn().GetCallerName()) {
+			role = cmp.Or(protocol.KeptRole(call.Visit, key), members.RoleIn(call.Instance.Committed))
+		}
+		out.Result = []byte(role)
 		return nil
 	}
 }

@@ -169,3 +169,13 @@ func TestFirstVisitStartsWithPartitionKey(t *testing.T) {
 		}
 	}
 }
+
+// The wait has ended at 2000 on one worker, and the next step runs on another.
+func TestStepNeverSeesTimeBeforeEndOfWait(t *testing.T) {
+	for workerMs, want := range map[int64]int64{0: 2000, 1900: 2000, 2100: 2100} {
+		v := &rkcyv1.Visit{Txn: &rkcyv1.Transaction{EffectiveTimeMs: 1000}, Saga: &rkcyv1.Saga{TimeMs: 2000}, TimeMs: workerMs}
+		if got := EffectiveTimeMs(v); got != want {
+			t.Errorf("with the worker's time %d, the step sees %d; want %d", workerMs, got, want)
+		}
+	}
+}

@@ -123,7 +123,6 @@ func (Driver) Committed(p driver.Partition, v *rkcyv1.Visit, result *rkcyv1.Step
 		v.Saga.Bytes += int64(markerSize(m.To))
 	}
 	trackOwnVersions(v)
-	v.Txn.KeptRoles = protocol.KeptRoles(v) // for the step's compensation
 	return afterStep(p, v, result)
 }
 

@@ -62,7 +62,13 @@ func innerCalls(v *rkcyv1.Visit) []*rkcyv1.Step {
 	if len(calls) > 0 && protocol.SagaStep(v).GetFunction() == "" { // the first call is the step itself
 		calls = calls[1:]
 	}
-	return protocol.Outline(calls)
+	outline := protocol.Outline(calls)
+	for i, s := range calls {
+		if s.GetCommand() == txn.CommandRole && s.GetResult() != nil { // see protocol.KeptRole
+			outline[i].Result.Value = s.GetResult().GetValue()
+		}
+	}
+	return outline
 }
 
 // keepCalls stores the calls of a saga's unit in its current step.

@@ -1,6 +1,7 @@
 package access
 
 import (
+	"errors"
 	"strconv"
 	"testing"
 	"time"
@@ -150,13 +151,15 @@ func TestScheduledCallsOutliveMembership(t *testing.T) {
 	}
 }
 
+// setText returns a function that edits the plan of acme as its caller.
+func setText(text string) txn.Function {
+	return script(text, func(tx txn.Tx) error {
+		_, err := txn.Call(tx, edit("acme/plan", text)).Get()
+		return err
+	})
+}
+
 func TestCompensationOutlivesMembership(t *testing.T) {
-	setText := func(text string) txn.Function {
-		return script(text, func(tx txn.Tx) error {
-			_, err := txn.Call(tx, edit("acme/plan", text)).Get()
-			return err
-		})
-	}
 	do, undo := setText("done"), setText("undone")
 	saga := txn.NewSaga("saga", func(s txn.Saga, in *teamv1.Ref) (*teamv1.Ref, error) {
 		txn.Call(s, invoke(do).CompensatedBy(undo.Name))
@@ -171,6 +174,99 @@ func TestCompensationOutlivesMembership(t *testing.T) {
 	r.Advance(time.Hour)
 	running.Rejected(errcode.NotFound)
 	wantText(t, r, "acme/plan", "undone")
+}
+
+// A compensation needs the role that its own step had, which can differ from those of the steps before and after it.
+func TestCompensationHasRoleOfItsStep(t *testing.T) {
+	do, undo := setText("done"), setText("undone")
+	saga := txn.NewSaga("saga", func(s txn.Saga, in *teamv1.Ref) (*teamv1.Ref, error) {
+		if err := errors.Join(teamv1.Members(s).RequireRole("acme"), s.Sleep(time.Hour)); err != nil {
+			return nil, err
+		}
+		txn.Call(s, invoke(do).CompensatedBy(undo.Name))
+		if err := s.Sleep(time.Hour); err != nil {
+			return nil, err
+		}
+		return in, teamv1.Members(s).RequireRole("acme", teamv1.Role_EDITOR)
+	})
+	r := newTeam(t, do, undo, saga)
+	running := concerntest.StartAs(t, r, teamUser("bob"), invoke(saga)).Waiting()
+	for _, role := range []teamv1.Role{teamv1.Role_EDITOR, teamv1.Role_VIEWER} {
+		concerntest.Start(t, r, teamv1.MemberUpdate(member("acme", "bob", role), "role")).Ok()
+		r.Advance(time.Hour)
+	}
+	running.Rejected(errcode.PermissionDenied, "yours is VIEWER")
+	wantText(t, r, "acme/plan", "undone")
+}
+
+func TestSagaCannotScheduleWithRemovedRole(t *testing.T) {
+	saga := txn.NewSaga("saga", func(s txn.Saga, in *teamv1.Ref) (*teamv1.Ref, error) {
+		if err := errors.Join(teamv1.Members(s).RequireRole("acme"), s.Sleep(time.Hour)); err != nil {
+			return nil, err
+		}
+		theft := edit("acme/plan", "stolen").At(s.Now().Add(time.Hour))
+		txn.Call(s, txn.ScheduleCall(teamv1.DocConcern, "acme/plan", "theft", theft).WithoutCompensation())
+		return in, nil
+	})
+	r := newTeam(t, saga)
+	running := concerntest.StartAs(t, r, teamUser("eddie"), invoke(saga)).Waiting()
+	concerntest.Start(t, r, teamv1.MemberDelete("acme/eddie")).Ok()
+	r.Advance(3 * time.Hour)
+	running.Ok()
+	wantText(t, r, "acme/plan", tenantMarker)
+	if failed := r.FailedCalls(); len(failed) != 1 {
+		t.Errorf("the failed calls are %q; want the one that was scheduled after the removal", failed)
+	}
+}
+
+// A scheduled saga keeps the roles that it was scheduled with, but not those that its own steps read.
+func TestScheduledSagaSeesRemovalElsewhere(t *testing.T) {
+	saga := txn.NewSaga("saga", func(s txn.Saga, in *teamv1.Ref) (*teamv1.Ref, error) {
+		if err := errors.Join(teamv1.Members(s).RequireRole("acme"), s.Sleep(2*time.Hour)); err != nil {
+			return nil, err
+		}
+		if teamv1.Members(s).RequireRole("acme") == nil {
+			txn.Call(s, teamv1.DocDelete("acme/plan"))
+		}
+		txn.Call(s, teamv1.DocCreate(&teamv1.Doc{Id: "solo/end", Text: "reached"}).AsCaller())
+		return in, nil
+	})
+	begin := script("begin", func(tx txn.Tx) error {
+		txn.Call(tx, txn.ScheduleCall(teamv1.DocConcern, "solo/end", "saga", invoke(saga).At(tx.Now().Add(time.Minute))))
+		return nil
+	})
+	r := newTeam(t, begin, saga)
+	concerntest.StartAs(t, r, teamUser("bob"), invoke(begin)).Ok()
+	r.Advance(time.Hour)
+	concerntest.Start(t, r, teamv1.MemberDelete("acme/bob")).Ok()
+	concerntest.Start(t, r, teamv1.MemberDelete("solo/bob")).Ok()
+	r.Advance(2 * time.Hour)
+	wantText(t, r, "acme/plan", tenantMarker)
+	wantText(t, r, "solo/end", "reached")
+}
+
+// Each row is a membership of an admin, but not of this caller in this tenant.
+func TestOddKeysGrantNothing(t *testing.T) {
+	for name, c := range map[string]struct {
+		row    *teamv1.Member
+		tenant string
+		caller txn.Caller
+	}{
+		"anonymous user":   {member("acme", "", teamv1.Role_ADMIN), "acme", txn.Caller{ID: "anonymous", EndUser: true}},
+		"empty tenant":     {member("", "mallory", teamv1.Role_ADMIN), "", teamUser("mallory")},
+		"moved separator":  {member("acme", "x/mallory", teamv1.Role_ADMIN), "acme/x", teamUser("mallory")},
+		"escaped name":     {member("acme", "a/b", teamv1.Role_ADMIN), "acme", teamUser("a%2Fb")},
+		"different casing": {member("ACME", "mallory", teamv1.Role_ADMIN), "acme", teamUser("mallory")},
+	} {
+		t.Run(name, func(t *testing.T) {
+			check := script("check", func(tx txn.Tx) error { return teamv1.Members(tx).RequireRole(c.tenant) })
+			r := newTeam(t, check)
+			concerntest.Start(t, r, teamv1.MemberCreate(c.row)).Ok()
+			concerntest.StartAs(t, r, c.caller, invoke(check)).Rejected(errcode.PermissionDenied)
+			doc := &teamv1.Doc{Id: teamv1.DocKey{Org: c.tenant, Name: "new"}.String()}
+			concerntest.StartAs(t, r, c.caller, teamv1.DocCreate(doc).AsCaller()).Rejected(errcode.PermissionDenied)
+		})
+	}
 }
 
 func TestStepsWithoutLocksCannotCheckMembership(t *testing.T) {

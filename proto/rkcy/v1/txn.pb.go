@@ -434,8 +434,8 @@ type Step struct {
 	// Set if a saga sleeps or, if the step has a command, waits for its instance to change.
 	Wait *Wait `protobuf:"bytes,14,opt,name=wait,proto3" json:"wait,omitempty"`
 	// In a saga, the calls that this step made in its last attempt: those of its function, and those added for
-	// constraints and indexes. They have no payloads, values or error messages. They tell tools, such as erasure,
-	// which instances the saga has used.
+	// constraints and indexes. They have no payloads or error messages, and no values but the caller's roles. They tell
+	// tools, such as erasure, which instances the saga has used.
 	Calls []*Step `protobuf:"bytes,15,rep,name=calls,proto3" json:"calls,omitempty"`
 	// If the transaction's caller is an end user, the command runs only if the Concern's visibility rule allows it.
 	AsCaller bool `protobuf:"varint,16,opt,name=as_caller,json=asCaller,proto3" json:"as_caller,omitempty"`
@@ -931,8 +931,8 @@ type Transaction struct {
 	// If a client has submitted an update or an upsert, a hash of the fields that it knows in the Concern's message; otherwise 0,
 	// also for a scheduled update. A processor that knows the same fields can be sure that the client did not mean to clear any other.
 	Schema uint32 `protobuf:"fixed32,23,opt,name=schema,proto3" json:"schema,omitempty"`
-	// The roles that the caller had when it scheduled this call, or when the steps of this saga ran. Scheduled calls and
-	// compensations use them instead of the current memberships.
+	// The roles that the caller had when it scheduled this call. The call uses them instead of the current
+	// memberships.
 	KeptRoles []*KeptRole `protobuf:"bytes,30,rep,name=kept_roles,json=keptRoles,proto3" json:"kept_roles,omitempty"`
 	// 16 random bytes that seed the keys and random numbers of a function; empty if "call" is a command. Whoever knows
 	// them can predict those values, so no API returns them, and Response.txn omits them.
