@@ -23,8 +23,8 @@ func (r *Rule) Terms(message protoreflect.MessageDescriptor) (terms []string) {
 	add(r.Anonymous, "+anonymous")
 	add(r.Declared() && !r.Public && len(r.Owner) == 0, "+unowned")
 	add(r.Custom, "-custom")
-	if r.Members != nil {
-		add(true, "-members:"+r.Members.Concern)
+	if m := r.Members; m != nil { // another column for the tenant, or another field for the role, makes other users members
+		add(true, fmt.Sprintf("-members:%s.%d.%d", m.Concern, m.Tenant.Part+1, m.Role.Number()))
 	}
 	for kind, roles := range map[string][]string{"roles": r.roles, "write_roles": r.writeRoles} {
 		add(len(roles) > 0, "-"+kind)
