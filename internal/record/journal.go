@@ -45,7 +45,9 @@ type CommitSplitter struct {
 }
 
 // SplitCommit returns a CommitSplitter whose records hold at most limit bytes of value each.
-func SplitCommit(value []byte, limit int) CommitSplitter { return CommitSplitter{rest: value, limit: limit} }
+func SplitCommit(value []byte, limit int) CommitSplitter {
+	return CommitSplitter{rest: value, limit: limit}
+}
 
 // Next returns the record to append.
 func (s *CommitSplitter) Next() (JournalKind, []byte) {
