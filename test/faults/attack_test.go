@@ -225,6 +225,8 @@ func (b *besieged) connectAs(user string) (*client.Client, error) {
 
 // withstand runs an attack. The attackers are new users, so each starts with all that its limits allow.
 func (b *besieged) withstand(t *testing.T, a attack, users int) {
+	// The proxy has a connection to the edge for each call of the previous attack, and the edge may still be closing them.
+	testkit.Eventually(t, "the edge has recovered", func() error { return b.writeRow(t.Context()) })
 	attackers, results := make([]*attacker, users), &attackResults{count: map[string]int{}}
 	noError(t, inParallel(users, func(i int) (err error) {
 		attackers[i], err = b.newAttacker(fmt.Sprint(a.name, "-", users, "-", i), i, a, results)
