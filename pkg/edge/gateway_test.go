@@ -25,7 +25,7 @@ func TestConfigSetsEveryGatewayField(t *testing.T) {
 		TracerProvider: tracenoop.NewTracerProvider(), MeterProvider: noop.NewMeterProvider(),
 	}.WithDefaults()
 	for field, value := range reflect.ValueOf(gatewayConfig(&Server{}, cfg, &tls.Config{}, &access.Rules{})).Fields() {
-		if value.IsZero() {
+		if value.IsZero() && field.Name != "Members" { // NewServer derives that from the runner
 			t.Errorf("gateway.Config.%s is not set", field.Name)
 		}
 	}

@@ -378,9 +378,9 @@ rpc D(Cart) returns (Cart) { option (rkcy.v1.command) = {external: {best_effort:
 				"shop.proto:4: rpc S.A: external.timeout (per call) must not exceed external.within (10m0s for all attempts)",
 				"shop.proto:5: rpc S.B: a command that makes external calls never changes the instance; remove read_only",
 				"shop.proto:5: rpc S.B: external.timeout (per call) must not exceed external.within (10m0s for all attempts)",
+				`shop.proto:7: rpc S.D: a best-effort command needs no compensation; remove "compensation" and "no_compensation"`,
 				"shop.proto:6: rpc S.C: compensation A makes external calls, so it can only undo a command that also does; " +
 					"set the \"external\" option on C, or name another compensation",
-				`shop.proto:7: rpc S.D: a best-effort command needs no compensation; remove "compensation" and "no_compensation"`,
 				"shop.proto:7: rpc S.D: compensation D is best effort, but a compensation must not be given up; remove best_effort from it",
 			},
 		},
