@@ -85,7 +85,8 @@ func (a Application) Admin(
 		c.List = func(
 			ctx context.Context, in *adminv1.ListInstancesRequest, each func(string, *rkcyv1.Instance),
 		) (*adminv1.ListInstancesResponse, error) {
-			page, err := listInstances(ctx, db, platform, in, pg.ListRequest{NewestFirst: in.GetNewestFirst(), Count: in.GetDescribe()}, each)
+			options := pg.ListRequest{NewestFirst: in.GetNewestFirst(), Count: in.GetDescribe()}
+			page, err := listInstances(ctx, db, platform, in, options, each)
 			if err != nil {
 				return nil, err
 			}

@@ -101,7 +101,7 @@ func (c Config) Validate() error {
 		errs = append(errs, errors.New("sender is missing"))
 	}
 	if c.Capacity < 0 || c.DefaultTimeout < 0 {
-		errs = append(errs, errors.New("Capacity and DefaultTimeout must not be negative"))
+		errs = append(errs, errors.New("the fields Capacity and DefaultTimeout must not be negative"))
 	}
 	if c.DefaultTimeout > txn.MaxTimeout {
 		errs = append(errs, fmt.Errorf("DefaultTimeout is %v; at most %v is allowed", c.DefaultTimeout, txn.MaxTimeout))
