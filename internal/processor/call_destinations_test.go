@@ -36,6 +36,7 @@ func TestDestinationsThatHangTakeOneSlotEach(t *testing.T) {
 			t.Errorf("%d calls hang, %d were turned away, and %d delivered", hanging.Load(), turnedAway.Load(), delivered.Load())
 		}
 		time.Sleep(time.Hour)
+		synctest.Wait() // orders the read below after the goroutines that have ended
 		if len(ds.active) > 0 {
 			t.Errorf("%d idle destinations are remembered", len(ds.active))
 		}
