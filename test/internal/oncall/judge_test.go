@@ -11,6 +11,7 @@ import (
 
 // The negative controls: an outage that status or the shipped rules miss fails the test.
 func TestJudgeDetectsUnnoticedOutages(t *testing.T) {
+	t.Chdir("..") // the path of the rules is relative to a suite, which is two levels below the repository
 	if _, err := exec.LookPath("promtool"); err != nil {
 		t.Skip(err)
 	}
