@@ -68,8 +68,7 @@ func NewServer(cfg Config, runner txn.Runner, services ...service.Definition) (*
 	if runner == nil {
 		runner = noRunner{}
 	}
-	config := gatewayConfig(s, cfg, encryption, rules)
-	config.Members = members.New(rules, reads.Linearizable(runner))
+	config := gatewayConfig(s, cfg, encryption, rules, members.New(rules, reads.Linearizable(runner)))
 	g, err := gateway.New(config, servicesOf(runner, services)...)
 	if err != nil {
 		return nil, fmt.Errorf("edge: %w", err)
