@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/rocketcycle/rocketcycle/internal/edge/edgeconfig"
+	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry/provider"
 )
 
@@ -60,7 +60,7 @@ func (f *telemetryFlags) start(ctx context.Context, s *serveConfig) (*provider.P
 	}
 	cfg := f.config(name)
 	cfg.Logger = s.node.Logger
-	cfg.RequireAdmin = func(r *http.Request) error { return edgeconfig.RequireAdmin(s.node.Platform.File, r, s.node.Logger) }
+	cfg.RequireAdmin = func(r *http.Request) error { return node.RequireAdmin(s.node.Platform.File, r, s.node.Logger) }
 	p, err := provider.Start(ctx, cfg)
 	if err != nil {
 		return nil, err

@@ -13,7 +13,6 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/edge/edgeconfig"
 	"github.com/rocketcycle/rocketcycle/internal/edge/edgeparts"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/push"
@@ -34,7 +33,7 @@ import (
 type edgeRole struct {
 	*process
 	api      *adminAPI
-	security edgeconfig.Security
+	security Security
 	// processors takes the requests and reads for partitions that this node owns.
 	processors *processorRole
 
@@ -60,7 +59,7 @@ func (e *edgeRole) open() (err error) {
 		return err
 	}
 	app, cfg := e.cfg.Application, e.security.Edge(e.cfg.Platform.GetEdge())
-	edgeconfig.WarnWithoutTenants(e.cfg.Platform.GetEdge(), app.Concerns, e.rules, e.cfg.Logger)
+	warnWithoutTenants(e.cfg.Platform.GetEdge(), app.Concerns, e.rules, e.cfg.Logger)
 	cfg.Concerns, cfg.Interceptors, cfg.StreamInterceptors = app.Concerns, app.Interceptors, app.StreamInterceptors
 	cfg.Clock, cfg.Logger, cfg.TracerProvider, cfg.MeterProvider = e.cfg.Now, e.cfg.Logger, e.cfg.TracerProvider, e.cfg.MeterProvider
 	cfg.Store = e.cfg.Store

@@ -12,7 +12,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/budget"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/edge/edgeconfig"
 	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
 	"github.com/rocketcycle/rocketcycle/internal/health/monitor"
 	"github.com/rocketcycle/rocketcycle/internal/storage/indexing"
@@ -25,7 +24,7 @@ import (
 type Node struct {
 	*process
 	// security is shared by the edge and the portal.
-	security edgeconfig.Security
+	security Security
 	ready    chan struct{}
 
 	edge       *edgeRole // nil without that role
@@ -51,7 +50,7 @@ func New(cfg Config) (*Node, error) {
 		budgets: budget.NewLedger(), ownIndexes: cfg.Application.indexNames(),
 	}
 	if cfg.Roles.Edge || cfg.Roles.Portal {
-		n.security, err = edgeconfig.OpenSecurity(cfg.Platform.File, cfg.DevTokens, cfg.Now, cfg.Logger)
+		n.security, err = OpenSecurity(cfg.Platform.File, cfg.DevTokens, cfg.Now, cfg.Logger)
 	}
 	if err == nil && cfg.Roles.Edge {
 		n.edge = &edgeRole{process: p, api: api, security: n.security, processors: &n.processors}

@@ -16,7 +16,6 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/edge/edgeconfig"
 	"github.com/rocketcycle/rocketcycle/internal/flows/jobrun"
 	"github.com/rocketcycle/rocketcycle/internal/portal"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
@@ -62,7 +61,7 @@ func (c PortalConfig) validate() error {
 type portalRole struct {
 	*process
 	api      *adminAPI
-	security edgeconfig.Security
+	security Security
 
 	// server is nil until the portal is serving.
 	server atomic.Pointer[edge.Server]

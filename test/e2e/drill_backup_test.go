@@ -16,10 +16,10 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/base/pgbin"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 )
@@ -232,7 +232,7 @@ func TestDrillPlainDumpsAreExact(t *testing.T) {
 	}
 	run := func(program string, args ...string) {
 		t.Helper()
-		path, _, err := pgbin.Find(t.Context(), program, version)
+		path, _, err := pgclient.FindProgram(t.Context(), program, version)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -5,14 +5,14 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/rocketcycle/rocketcycle/internal/tool/clientgen"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
 )
 
 // exportAPI does what rkcy gen --export does for the game, and returns the directory and the names of the files.
 func exportAPI(t *testing.T) (api string, names []string) {
 	t.Helper()
-	files, err := clientgen.Protos(t.Context(), "../../examples/rpg/proto")
+	files, err := codegen.Protos(t.Context(), "../../examples/rpg/proto")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -17,7 +17,6 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/accesslog"
 	"github.com/rocketcycle/rocketcycle/internal/base/protofile"
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
@@ -25,6 +24,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/budget"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/telemetry"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
@@ -398,7 +398,7 @@ func (k *checker) dsn(path, dsn string) {
 func (k *checker) edge(e *platformv1.Edge) {
 	k.address("edge.http", e.GetHttp(), true)
 	k.address("edge.grpc", e.GetGrpc(), true)
-	if _, err := accesslog.Parse(e.GetAccessLog()); err != nil {
+	if _, err := telemetry.ParseAccessLogMode(e.GetAccessLog()); err != nil {
 		k.errorf("edge.access_log", "%v", err)
 	}
 	for i, o := range e.GetAllowedOrigins() {

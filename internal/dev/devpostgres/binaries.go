@@ -13,7 +13,7 @@ import (
 
 	embedded "github.com/fergusstrange/embedded-postgres"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/pgbin"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 )
 
 const (
@@ -23,7 +23,7 @@ const (
 	fetched = string(embedded.V18)
 	// EnvBinaries is the environment variable that overrides the directory of the PostgreSQL
 	// binaries.
-	EnvBinaries = pgbin.Env
+	EnvBinaries = pgclient.EnvPrograms
 	// EnvVersion is the environment variable with the default for [Config.Version].
 	EnvVersion = "RKCY_TEST_POSTGRES_VERSION"
 )
@@ -48,7 +48,7 @@ func findBinaries(ctx context.Context, version string, o *owner, progress func(s
 		return b, nil
 	}
 	var best binaries
-	for _, dir := range pgbin.Dirs("postgres") {
+	for _, dir := range pgclient.ProgramDirs("postgres") {
 		if b, err := inspect(ctx, o, dir); err == nil && b.major > best.major {
 			best = b
 		}
@@ -74,7 +74,7 @@ func inspect(ctx context.Context, o *owner, dir string) (binaries, error) {
 	if at := o.blockedAt(dir); at != "" {
 		return binaries{}, fmt.Errorf("the user %s cannot traverse %s", o.name, at)
 	}
-	major, err := pgbin.Version(ctx, filepath.Join(dir, "postgres"))
+	major, err := pgclient.ProgramVersion(ctx, filepath.Join(dir, "postgres"))
 	if err != nil {
 		return binaries{}, err
 	}

@@ -1,4 +1,5 @@
-// Package frame reads and writes the frames of rkcy.edge.v1, as protobuf or as JSON.
+// Package frame reads and writes the frames of rkcy.edge.v1, as protobuf or as JSON. It also has the codecs with which
+// edges and their clients send frames and other messages over gRPC.
 //
 // The JSON encoding is protobuf JSON, except that a body is an inline JSON message instead of
 // base64. The body is kept verbatim until its type is known, so numbers in it lose no precision.

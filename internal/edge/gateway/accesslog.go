@@ -14,9 +14,9 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/accesslog"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/telemetry"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
@@ -25,14 +25,14 @@ import (
 type accessLog struct {
 	logger *slog.Logger
 	level  slog.Level
-	mode   accesslog.Mode
+	mode   telemetry.AccessLogMode
 	seen   atomic.Uint64
 }
 
 func newAccessLog(mode string, logger *slog.Logger) (*accessLog, error) {
 	l := &accessLog{logger: logger, level: slog.LevelInfo}
 	var err error
-	l.mode, err = accesslog.Parse(mode)
+	l.mode, err = telemetry.ParseAccessLogMode(mode)
 	if err != nil {
 		return nil, fmt.Errorf("AccessLog: %w", err)
 	}

@@ -14,7 +14,6 @@ import (
 	"google.golang.org/protobuf/types/dynamicpb"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
-	"github.com/rocketcycle/rocketcycle/internal/base/codec/grpccodec"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 )
 
@@ -34,7 +33,7 @@ type rawMessage []byte
 
 // newCodec returns a codec that discards unknown fields. Behind the edge, they would pass for the data of a newer release.
 func newCodec() serverCodec {
-	return serverCodec{frame.GRPCCodec{CodecV2: grpccodec.New().DiscardUnknown()}}
+	return serverCodec{frame.GRPCCodec{CodecV2: frame.NewMessageCodec().DiscardUnknown()}}
 }
 
 func (c serverCodec) Unmarshal(data mem.BufferSlice, v any) error {

@@ -17,7 +17,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/status"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/codec/grpccodec"
+	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -95,7 +95,7 @@ func Listen(cfg Config, h Handler) (*Server, error) {
 		return nil, txn.Errorf(errcode.FailedPrecondition, "tunnel: cannot listen on %s: %w", cfg.Listen, err)
 	}
 	s := &Server{cfg: cfg, handler: h, listener: l}
-	s.grpc = grpc.NewServer(grpc.Creds(creds), grpc.ForceServerCodecV2(grpccodec.New()),
+	s.grpc = grpc.NewServer(grpc.Creds(creds), grpc.ForceServerCodecV2(frame.NewMessageCodec()),
 		grpc.MaxRecvMsgSize(maxRequestBytes), grpc.MaxSendMsgSize(math.MaxInt32), grpc.MaxHeaderListSize(64<<10),
 		grpc.MaxConcurrentStreams(uint32(min(cfg.MaxInFlight, math.MaxInt32))), //nolint:gosec // min keeps the value in range
 		grpc.StaticStreamWindowSize(windowBytes), grpc.StaticConnWindowSize(windowBytes), grpc.NumStreamWorkers(streamWorkers),

@@ -8,7 +8,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/pgbin"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgdump"
@@ -68,7 +67,7 @@ func TestCheckRestoreRejectsClientThatIsTooNew(t *testing.T) {
 		t.Fatal(err)
 	}
 	target := openBare(t, devpostgres.Test(t).NewDatabase(t))
-	t.Setenv(pgbin.Env, dir) // after the server has started, because it would look for its binaries there
+	t.Setenv(pgclient.EnvPrograms, dir) // after the server has started, because it would look for its binaries there
 	_, rejected := target.pool.Exec(t.Context(), "SET transaction_timeout = 0")
 	switch err := target.Dumps().CheckRestore(t.Context(), 15); {
 	case rejected == nil && err != nil:

@@ -14,7 +14,6 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/pgbin"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -62,7 +61,7 @@ func (d Database) Dump(ctx context.Context, work *pgx.Batch, file string) (versi
 	if err := conn.SendBatch(ctx, work).Close(); err != nil {
 		return 0, fmt.Errorf("postgres: export a snapshot: %w", pgclient.Describe(err))
 	}
-	path, version, err := pgbin.Find(ctx, "pg_dump", version)
+	path, version, err := pgclient.FindProgram(ctx, "pg_dump", version)
 	if err != nil {
 		return 0, txn.Errorf(errcode.FailedPrecondition, "%w", err)
 	}
@@ -79,7 +78,7 @@ type File struct {
 
 // ReadRows calls fn with each row of a table, in the text format of COPY.
 func (f File) ReadRows(ctx context.Context, table string, fn func(row []byte) error) error {
-	path, _, err := pgbin.Find(ctx, "pg_restore", f.Version)
+	path, _, err := pgclient.FindProgram(ctx, "pg_restore", f.Version)
 	if err != nil {
 		return txn.Errorf(errcode.FailedPrecondition, "%w", err)
 	}
@@ -129,7 +128,7 @@ func (d Database) prepareRestore(ctx context.Context, version int) (string, erro
 	if err := d.CheckEmpty(ctx); err != nil {
 		return "", err
 	}
-	path, version, err := pgbin.Find(ctx, "pg_restore", version)
+	path, version, err := pgclient.FindProgram(ctx, "pg_restore", version)
 	if err != nil {
 		return "", txn.Errorf(errcode.FailedPrecondition, "%w", err)
 	}

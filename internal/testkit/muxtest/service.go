@@ -13,7 +13,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
-	"github.com/rocketcycle/rocketcycle/internal/base/codec/grpccodec"
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/edge/mux"
@@ -24,7 +23,7 @@ const maxCalls = 1 << 16
 
 // ServerOption returns the option that a server needs for Register.
 func ServerOption() grpc.ServerOption {
-	return grpc.ForceServerCodecV2(frame.GRPCCodec{CodecV2: grpccodec.New()})
+	return grpc.ForceServerCodecV2(frame.GRPCCodec{CodecV2: frame.NewMessageCodec()})
 }
 
 // Register adds CallService to a plain gRPC server. The unary methods of the services that are added to the result are

@@ -14,8 +14,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/pgbin"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/tool/importer"
 )
 
@@ -41,7 +41,7 @@ func TestNewFromDatabase(t *testing.T) {
 		}
 	}
 	dsn, dir := devpostgres.Test(t).NewDatabase(t), filepath.Join(t.TempDir(), "bench")
-	pgbench, _, err := pgbin.Find(t.Context(), "pgbench", 0)
+	pgbench, _, err := pgclient.FindProgram(t.Context(), "pgbench", 0)
 	must(err)
 	inProject(t, ".", nil, pgbench, "-i", dsn)
 	conn, err := pgx.Connect(t.Context(), dsn)

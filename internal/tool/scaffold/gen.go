@@ -9,7 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/rocketcycle/rocketcycle/internal/tool/clientgen"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
 )
 
@@ -124,16 +124,16 @@ func (f genFlags) generate(cmd *cobra.Command) ([]genTree, error) {
 	}
 	trees := []genTree{{f.protos, compile.GoOutput, files}}
 	if f.typeScript != "" {
-		if files, err = clientgen.TypeScript(cmd.Context(), f.protos, f.typeScript); err != nil {
+		if files, err = codegen.TypeScript(cmd.Context(), f.protos, f.typeScript); err != nil {
 			return nil, fmt.Errorf("--typescript: %w", err)
 		}
-		trees = append(trees, genTree{f.typeScript, clientgen.TypeScriptOutput, files})
+		trees = append(trees, genTree{f.typeScript, codegen.TypeScriptOutput, files})
 	}
 	if f.export != "" {
-		if files, err = clientgen.Protos(cmd.Context(), f.protos); err != nil {
+		if files, err = codegen.Protos(cmd.Context(), f.protos); err != nil {
 			return nil, err
 		}
-		trees = append(trees, genTree{f.export, clientgen.ProtoOutput, files})
+		trees = append(trees, genTree{f.export, codegen.ProtoOutput, files})
 	}
 	return trees, nil
 }

@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/rocketcycle/rocketcycle/internal/tool/clientgen"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen"
 )
 
 // The files of a project's web page.
@@ -68,11 +68,11 @@ func buildPage(cmd *cobra.Command) error {
 			return err
 		}
 	}
-	files, err := clientgen.TypeScript(cmd.Context(), "proto", pageTypes)
+	files, err := codegen.TypeScript(cmd.Context(), "proto", pageTypes)
 	if err != nil {
 		return err
 	}
-	if err := writeTrees(cmd, []genTree{{pageTypes, clientgen.TypeScriptOutput, files}}); err != nil {
+	if err := writeTrees(cmd, []genTree{{pageTypes, codegen.TypeScriptOutput, files}}); err != nil {
 		return err
 	}
 	return npm(cmd, "run", "--silent", "build")

@@ -11,7 +11,6 @@ import (
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/metadata"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/codec/grpccodec"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
@@ -79,7 +78,7 @@ func (c *Client) runShared(usable context.Context, conn *grpc.ClientConn, s *sha
 // openShared opens a stream, and waits for its response header. The header is nil if the stream has failed.
 func openShared(ctx context.Context, conn *grpc.ClientConn) (grpc.ClientStream, metadata.MD) {
 	stream, err := conn.NewStream(ctx, &edgev1.CallService_ServiceDesc.Streams[0], edgev1.CallService_Stream_FullMethodName,
-		grpc.ForceCodecV2(frame.GRPCCodec{CodecV2: grpccodec.New()}))
+		grpc.ForceCodecV2(frame.GRPCCodec{CodecV2: frame.NewMessageCodec()}))
 	if err != nil {
 		return nil, nil
 	}

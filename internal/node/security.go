@@ -1,6 +1,4 @@
-// Package edgeconfig converts the edge section of the platform file to the configuration of an
-// edge.Server. It must not depend on how the file is read or published.
-package edgeconfig
+package node
 
 import (
 	"cmp"
@@ -93,9 +91,9 @@ func (s Security) Edge(e *platformv1.Edge) edge.Config {
 	return s.Apply(c)
 }
 
-// WarnWithoutTenants logs a warning for each Concern that no end user can see, because its rule requires a tenant
+// warnWithoutTenants logs a warning for each Concern that no end user can see, because its rule requires a tenant
 // and e takes none from the tokens.
-func WarnWithoutTenants(e *platformv1.Edge, concerns []concern.Definition, rules *access.Rules, logger *slog.Logger) {
+func warnWithoutTenants(e *platformv1.Edge, concerns []concern.Definition, rules *access.Rules, logger *slog.Logger) {
 	issuers := e.GetAuth().GetIssuers()
 	if len(issuers) == 0 || slices.ContainsFunc(issuers, func(i *platformv1.Issuer) bool { return i.GetTenantClaim() != "" }) {
 		return

@@ -1,4 +1,4 @@
-package grpccodec_test
+package frame_test
 
 import (
 	"strings"
@@ -6,12 +6,12 @@ import (
 
 	"google.golang.org/grpc/mem"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/codec/grpccodec"
 	"github.com/rocketcycle/rocketcycle/internal/base/codec/testdata/samplev1"
+	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 )
 
 func TestMessageOutlivesItsBuffer(t *testing.T) {
-	c := grpccodec.New()
+	c := frame.NewMessageCodec()
 	for _, size := range []int{0, 10, 5000, 2 << 20} {
 		text, got := strings.Repeat("a", size), &samplev1.Sample{}
 		data, err := c.Marshal(&samplev1.Sample{Text: text, Data: []byte(text)})
@@ -28,7 +28,7 @@ func TestMessageOutlivesItsBuffer(t *testing.T) {
 }
 
 func TestInvalidTextIsRefused(t *testing.T) {
-	c := grpccodec.New()
+	c := frame.NewMessageCodec()
 	if _, err := c.Marshal(&samplev1.Sample{Text: strings.Repeat("\xff", 5000)}); err == nil {
 		t.Error("it was encoded")
 	}

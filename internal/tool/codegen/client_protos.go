@@ -1,4 +1,4 @@
-package clientgen
+package codegen
 
 import (
 	"context"
@@ -32,7 +32,7 @@ func Protos(ctx context.Context, protoDir string) ([]compile.File, error) {
 		if err != nil {
 			return nil, fmt.Errorf("export %s: %w", name, err)
 		}
-		files = append(files, compile.File{Name: name, Content: header + text})
+		files = append(files, compile.File{Name: name, Content: clientHeader + text})
 	}
 	return files, nil
 }

@@ -1,4 +1,4 @@
-package defaults_test
+package node_test
 
 import (
 	"testing"

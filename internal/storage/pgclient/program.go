@@ -1,5 +1,4 @@
-// Package pgbin finds the installed programs of PostgreSQL.
-package pgbin
+package pgclient
 
 import (
 	"context"
@@ -11,12 +10,12 @@ import (
 	"strings"
 )
 
-// Env is the environment variable that names the preferred directory of the programs.
-const Env = "RKCY_POSTGRES_BIN"
+// EnvPrograms is the environment variable that names the preferred directory of the programs.
+const EnvPrograms = "RKCY_POSTGRES_BIN"
 
-// Dirs returns the directories in which a program may be installed: its directory in PATH, followed by
-// the installation directories of the Debian, RPM and Homebrew packages.
-func Dirs(program string) (dirs []string) {
+// ProgramDirs returns the directories in which a program may be installed: its directory in PATH,
+// followed by the installation directories of the Debian, RPM and Homebrew packages.
+func ProgramDirs(program string) (dirs []string) {
 	if path, err := exec.LookPath(program); err == nil {
 		dirs = append(dirs, filepath.Dir(path))
 		// The other programs of the installation are next to the target of a symbolic link.
@@ -34,8 +33,8 @@ func Dirs(program string) (dirs []string) {
 	return dirs
 }
 
-// Version returns the major version of the program at path.
-func Version(ctx context.Context, path string) (int, error) {
+// ProgramVersion returns the major version of the program at path.
+func ProgramVersion(ctx context.Context, path string) (int, error) {
 	out, err := exec.CommandContext(ctx, path, "--version").Output() //nolint:gosec // the operator has installed the program
 	if err != nil {
 		return 0, fmt.Errorf("%s --version: %w", path, err)
@@ -48,20 +47,20 @@ func Version(ctx context.Context, path string) (int, error) {
 	return strconv.Atoi(strings.TrimSuffix(rest, strings.TrimLeft(rest, "0123456789")))
 }
 
-// Find returns the path and major version of a client program whose major version is no lower than
-// least. It prefers the directory in Env. Otherwise it chooses the oldest suitable version, because the
-// output of a newer pg_dump or pg_restore may not suit an older server.
-func Find(ctx context.Context, program string, least int) (path string, version int, err error) {
-	if dir := os.Getenv(Env); dir != "" {
-		if v, err := Version(ctx, filepath.Join(dir, program)); err == nil && v >= least {
+// FindProgram returns the path and major version of a client program whose major version is no lower than
+// least. It prefers the directory in EnvPrograms. Otherwise it chooses the oldest suitable version,
+// because the output of a newer pg_dump or pg_restore may not suit an older server.
+func FindProgram(ctx context.Context, program string, least int) (path string, version int, err error) {
+	if dir := os.Getenv(EnvPrograms); dir != "" {
+		if v, err := ProgramVersion(ctx, filepath.Join(dir, program)); err == nil && v >= least {
 			return filepath.Join(dir, program), v, nil
 		}
 	}
 	problem := program + " is not installed"
 	// Also search next to the postgres binary, because the embedded server uses that installation.
-	for _, dir := range append(Dirs(program), Dirs("postgres")...) {
+	for _, dir := range append(ProgramDirs(program), ProgramDirs("postgres")...) {
 		candidate := filepath.Join(dir, program)
-		switch v, err := Version(ctx, candidate); {
+		switch v, err := ProgramVersion(ctx, candidate); {
 		case err != nil:
 		case v < least:
 			problem = fmt.Sprintf("%s has version %d, which is too old", candidate, v)
@@ -73,7 +72,7 @@ func Find(ctx context.Context, program string, least int) (path string, version 
 	}
 	if path == "" {
 		return "", 0, fmt.Errorf("%s; install the client programs of PostgreSQL %d, and add their directory to PATH or name it in %s",
-			problem, least, Env)
+			problem, least, EnvPrograms)
 	}
 	return path, version, nil
 }

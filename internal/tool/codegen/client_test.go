@@ -1,4 +1,4 @@
-package clientgen_test
+package codegen_test
 
 import (
 	"errors"
@@ -13,7 +13,7 @@ import (
 
 	"github.com/bufbuild/protocompile"
 
-	"github.com/rocketcycle/rocketcycle/internal/tool/clientgen"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
 )
 
@@ -24,7 +24,7 @@ const (
 
 // The exported files compile with nothing but the well-known types.
 func TestProtosAreSelfContained(t *testing.T) {
-	files, err := clientgen.Protos(t.Context(), rpgProtos)
+	files, err := codegen.Protos(t.Context(), rpgProtos)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -62,7 +62,7 @@ func TestTypeScriptImportsResolve(t *testing.T) {
 	if err := errors.Join(noNode, noPlugin); err != nil {
 		t.Skipf("needs Node.js and npm ci in the repository's root: %v", err)
 	}
-	files, err := clientgen.TypeScript(t.Context(), rpgProtos, root+"/does/not/exist")
+	files, err := codegen.TypeScript(t.Context(), rpgProtos, root+"/does/not/exist")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -78,7 +78,7 @@ func TestTypeScriptImportsResolve(t *testing.T) {
 				t.Errorf("%s imports %s, which is not generated", f.Name, match[1])
 			}
 		}
-		if !clientgen.TypeScriptOutput.Generated(f.Name, f.Content) {
+		if !codegen.TypeScriptOutput.Generated(f.Name, f.Content) {
 			t.Errorf("%s would not be detected as a leftover", f.Name)
 		}
 	}
@@ -90,13 +90,13 @@ func TestTypeScriptImportsResolve(t *testing.T) {
 func TestTypeScriptNamesMissingTool(t *testing.T) {
 	dir := t.TempDir()
 	t.Setenv("PATH", dir)
-	if _, err := clientgen.TypeScript(t.Context(), rpgProtos, dir); err == nil || !strings.Contains(err.Error(), "install Node.js") {
+	if _, err := codegen.TypeScript(t.Context(), rpgProtos, dir); err == nil || !strings.Contains(err.Error(), "install Node.js") {
 		t.Errorf("without Node.js: %v", err)
 	}
 	if err := os.WriteFile(filepath.Join(dir, "node"), nil, 0o700); err != nil { //nolint:gosec // it must be executable
 		t.Fatal(err)
 	}
-	if _, err := clientgen.TypeScript(t.Context(), rpgProtos, dir); err == nil ||
+	if _, err := codegen.TypeScript(t.Context(), rpgProtos, dir); err == nil ||
 		!strings.Contains(err.Error(), "npm install --save-dev @bufbuild/protoc-gen-es") {
 		t.Errorf("without the plugin: %v", err)
 	}

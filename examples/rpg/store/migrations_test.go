@@ -1,7 +1,6 @@
-package db_test
+package store_test
 
 import (
-	"os"
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/examples/rpg/db"
@@ -13,8 +12,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
 )
-
-func TestMain(m *testing.M) { os.Exit(devpostgres.Main(m)) }
 
 // The migrations create the tables that the mappings need.
 func TestMigrationsFitMappings(t *testing.T) {

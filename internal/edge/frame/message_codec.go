@@ -1,5 +1,4 @@
-// Package grpccodec lets gRPC servers and clients use package codec.
-package grpccodec
+package frame
 
 import (
 	"fmt"
@@ -11,27 +10,29 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 )
 
-// Codec replaces gRPC's protobuf codec. It does not trust the bytes that it decodes.
-type Codec struct {
+// MessageCodec replaces gRPC's protobuf codec with package codec. It does not trust the bytes that it decodes.
+type MessageCodec struct {
 	pool   mem.BufferPool
 	decode func([]byte, proto.Message) error
 }
 
-// New returns a codec with its own buffers. gRPC's default pool zeroes a 1 MiB buffer for every message above 32 KiB,
-// and a batch of a hundred requests is already that large.
-func New() Codec {
-	return Codec{mem.NewTieredBufferPool(2<<10, 8<<10, 32<<10, 64<<10, 128<<10, 256<<10, 1<<20), codec.UnmarshalUntrusted}
+// NewMessageCodec returns a codec with its own buffers. gRPC's default pool zeroes a 1 MiB buffer for every message
+// above 32 KiB, and a batch of a hundred requests is already that large.
+func NewMessageCodec() MessageCodec {
+	return MessageCodec{mem.NewTieredBufferPool(2<<10, 8<<10, 32<<10, 64<<10, 128<<10, 256<<10, 1<<20), codec.UnmarshalUntrusted}
 }
 
 // DiscardUnknown returns a copy of c that discards unknown fields when it decodes.
-func (c Codec) DiscardUnknown() Codec { return Codec{c.pool, codec.UnmarshalKnown} }
+func (c MessageCodec) DiscardUnknown() MessageCodec {
+	return MessageCodec{c.pool, codec.UnmarshalKnown}
+}
 
 // Name implements encoding.CodecV2.
-func (Codec) Name() string { return "proto" }
+func (MessageCodec) Name() string { return "proto" }
 
 // Marshal implements encoding.CodecV2.
-func (c Codec) Marshal(v any) (mem.BufferSlice, error) {
-	m, err := message(v)
+func (c MessageCodec) Marshal(v any) (mem.BufferSlice, error) {
+	m, err := messageOf(v)
 	if err != nil {
 		return nil, err
 	}
@@ -51,8 +52,8 @@ func (c Codec) Marshal(v any) (mem.BufferSlice, error) {
 }
 
 // Unmarshal implements encoding.CodecV2.
-func (c Codec) Unmarshal(data mem.BufferSlice, v any) error {
-	m, err := message(v)
+func (c MessageCodec) Unmarshal(data mem.BufferSlice, v any) error {
+	m, err := messageOf(v)
 	if err != nil {
 		return err
 	}
@@ -61,7 +62,7 @@ func (c Codec) Unmarshal(data mem.BufferSlice, v any) error {
 	return c.decode(raw.ReadOnlyData(), m)
 }
 
-func message(v any) (proto.Message, error) {
+func messageOf(v any) (proto.Message, error) {
 	switch m := v.(type) {
 	case proto.Message:
 		return m, nil

@@ -1,4 +1,4 @@
-package edgeconfig
+package node
 
 import (
 	"log/slog"

@@ -1,4 +1,4 @@
-package clientgen
+package codegen
 
 import (
 	"context"
@@ -37,7 +37,7 @@ func TypeScript(ctx context.Context, protoDir, outDir string) ([]compile.File, e
 	files, err := compile.Program(plugin, typeScriptParameter)(ctx, request)
 	files = append(files, client...)
 	for i := range files {
-		files[i].Content = header + files[i].Content
+		files[i].Content = clientHeader + files[i].Content
 	}
 	return files, err
 }
