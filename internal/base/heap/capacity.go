@@ -11,12 +11,15 @@ import (
 	"github.com/KimMachineGun/automemlimit/memlimit"
 )
 
+// maxCapacity is more than any process needs, and keeps calculations with a capacity from overflowing.
+const maxCapacity = min(1<<40, math.MaxInt)
+
 // Capacity returns the bytes that the process can use: GOMEMLIMIT if that is set, and otherwise three quarters of the
-// memory of its machine or its control group, such as a container or a systemd unit. It is practically infinite if
-// neither is known.
-func Capacity() uint64 {
+// memory of its machine or its control group, such as a container or a systemd unit. It is at most 1 TiB, which is
+// also the result if neither is known.
+func Capacity() int {
 	if limit := debug.SetMemoryLimit(-1); os.Getenv("GOMEMLIMIT") != "" && limit != math.MaxInt64 {
-		return uint64(limit) //nolint:gosec // never negative
+		return int(min(limit, maxCapacity))
 	}
 	available := uint64(math.MaxUint64)
 	for _, provider := range []memlimit.Provider{memlimit.FromCgroup, memlimit.FromSystem} {
@@ -24,7 +27,7 @@ func Capacity() uint64 {
 			available = min(available, limit)
 		}
 	}
-	return available / 4 * 3
+	return int(min(available/4*3, maxCapacity))
 }
 
 // gaugeInterval is the time for which a Gauge reuses a measurement.

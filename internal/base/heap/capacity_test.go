@@ -20,7 +20,7 @@ func TestGarbageIsNotLive(t *testing.T) {
 }
 
 func TestCapacityIsKnownOnLinux(t *testing.T) {
-	if got := Capacity(); runtime.GOOS == "linux" && (got < 64<<20 || got > 1<<50) {
+	if got := Capacity(); runtime.GOOS == "linux" && (got < 64<<20 || got > maxCapacity) {
 		t.Errorf("capacity = %d bytes", got)
 	}
 }

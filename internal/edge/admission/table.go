@@ -57,9 +57,8 @@ type Table struct {
 // NewTable returns a table in which nothing is reserved.
 func NewTable(cfg Config) *Table {
 	t := &Table{
-		capacity: cfg.Capacity, now: cfg.Now, budgets: budget.NewLedger(),
-		shortAbove: int(min(heap.Capacity(), 1<<40) / 3 * 2), //nolint:gosec // it is below 1<<40
-		callers:    map[Caller]*entry{}, sweepAt: fewCallers, usage: Usage{Limited: map[string]uint64{}},
+		capacity: cfg.Capacity, now: cfg.Now, budgets: budget.NewLedger(), shortAbove: heap.Capacity() / 3 * 2,
+		callers: map[Caller]*entry{}, sweepAt: fewCallers, usage: Usage{Limited: map[string]uint64{}},
 	}
 	for r := range Methods {
 		t.full[r] = fullStatus(r, cfg.Capacity[r])
