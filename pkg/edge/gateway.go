@@ -14,11 +14,10 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/access"
 	"github.com/rocketcycle/rocketcycle/internal/base/reload"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
-	"github.com/rocketcycle/rocketcycle/internal/edge/members"
 )
 
 // gatewayConfig returns the configuration of the server's gateway. encryption is nil without TLS.
-func gatewayConfig(s *Server, c Config, encryption *tls.Config, rules *access.Rules, roles *members.Cache) gateway.Config {
+func gatewayConfig(s *Server, c Config, encryption *tls.Config, rules *access.Rules) gateway.Config {
 	return gateway.Config{
 		HTTPAddr:           c.HTTPAddr,
 		MaxRequestBytes:    c.MaxRequestBytes,
@@ -45,7 +44,6 @@ func gatewayConfig(s *Server, c Config, encryption *tls.Config, rules *access.Ru
 		Logger:             c.Logger,
 		Server:             s,
 		Rules:              rules,
-		Members:            roles,
 		TLS:                encryption,
 		GRPCOptions:        grpcKeepalive(c.Keepalive),
 		ConfigureHTTP:      func(web *http.Server) { configureHTTP(c.Keepalive, web) },

@@ -12,7 +12,6 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/rocketcycle/rocketcycle/internal/access"
-	"github.com/rocketcycle/rocketcycle/internal/edge/members"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
@@ -25,7 +24,7 @@ func TestConfigSetsEveryGatewayField(t *testing.T) {
 		Interceptors: []grpc.UnaryServerInterceptor{}, StreamInterceptors: []grpc.StreamServerInterceptor{}, TrustedProxies: []string{},
 		TracerProvider: tracenoop.NewTracerProvider(), MeterProvider: noop.NewMeterProvider(),
 	}.WithDefaults()
-	for field, value := range reflect.ValueOf(gatewayConfig(&Server{}, cfg, &tls.Config{}, &access.Rules{}, &members.Cache{})).Fields() {
+	for field, value := range reflect.ValueOf(gatewayConfig(&Server{}, cfg, &tls.Config{}, &access.Rules{})).Fields() {
 		if value.IsZero() {
 			t.Errorf("gateway.Config.%s is not set", field.Name)
 		}

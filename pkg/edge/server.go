@@ -68,11 +68,11 @@ func NewServer(cfg Config, runner txn.Runner, services ...service.Definition) (*
 	if runner == nil {
 		runner = noRunner{}
 	}
-	config := gatewayConfig(s, cfg, encryption, rules, members.New(rules, reads.Linearizable(runner)))
-	g, err := gateway.New(config, servicesOf(runner, services)...)
+	g, err := gateway.New(gatewayConfig(s, cfg, encryption, rules), servicesOf(runner, services)...)
 	if err != nil {
 		return nil, fmt.Errorf("edge: %w", err)
 	}
+	g.SetMembers(members.New(rules, reads.Linearizable(runner))) // a platform replaces it with one that reads directly
 	*edgeparts.Of(s) = edgeparts.Parts{Gateway: g, ID: uuid.NewString(), Peers: peers.New(cfg.peers(), cfg.Logger)}
 	return s, nil
 }

@@ -12,7 +12,6 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/rocketcycle/rocketcycle/internal/access"
-	"github.com/rocketcycle/rocketcycle/internal/edge/members"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
@@ -47,8 +46,6 @@ type Config struct {
 	Server any
 	// Rules holds the visibility rules of the application's Concerns.
 	Rules *access.Rules
-	// Members is nil unless the rules follow memberships.
-	Members *members.Cache
 	// TLS enables TLS on both listeners if it is not nil.
 	TLS *tls.Config
 	// GRPCOptions are additional options for the gRPC server.

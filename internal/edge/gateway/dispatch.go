@@ -16,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/budget"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/internal/edge/members"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -31,6 +32,7 @@ type calls struct {
 	methods       methodTable
 	errorMapper   errorMapper
 	identity      *identity
+	members       *members.Cache // nil unless the rules follow memberships
 	admission     *admission.Table
 	memory        *memory
 	subscriptions *subscriptions

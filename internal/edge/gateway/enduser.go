@@ -38,13 +38,14 @@ func (c *calls) mask(r *RequestCtx, resolve access.Resolver, response proto.Mess
 	return c.cfg.Rules.FilterResolving(r.client.caller, resolve, response)
 }
 
-// SetMembers replaces Config.Members. It must be called before Serve.
-func (s *Gateway) SetMembers(cache *members.Cache) { s.calls.cfg.Members = cache }
+// SetMembers sets the source of end users' roles, without which a rule that follows memberships hides every instance.
+// It must be called before Serve.
+func (s *Gateway) SetMembers(cache *members.Cache) { s.calls.members = cache }
 
 // filterStream is like mask for the messages of a stream.
 func (c *calls) filterStream(srv any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 	if access.CallerFrom(stream.Context()).EndUser {
-		stream = &filteredStream{stream, c.cfg.Rules, c.cfg.Members}
+		stream = &filteredStream{stream, c.cfg.Rules, c.members}
 	}
 	return next(srv, stream)
 }

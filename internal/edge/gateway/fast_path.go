@@ -62,7 +62,7 @@ func (c *calls) startFastPath(r *RequestCtx) *txnclient.Client {
 	if s == nil || r.Submitted != nil || r.hasOptions() {
 		return nil
 	}
-	if r.client.caller.EndUser && c.cfg.Members != nil { // masking the response may have to wait for a membership
+	if r.client.caller.EndUser && c.members != nil { // masking the response may have to wait for a membership
 		return nil
 	}
 	client, err := s.runner.Client()

@@ -130,7 +130,7 @@ func (c *calls) intercept(ctx context.Context, r *RequestCtx, in any, info *grpc
 	}
 	out, err := end(ctx, in)
 	if response, ok := out.(proto.Message); ok && err == nil {
-		return c.mask(r, c.cfg.Members.Resolver(ctx), response)
+		return c.mask(r, c.members.Resolver(ctx), response)
 	}
 	return out, err
 }
