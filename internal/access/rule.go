@@ -59,6 +59,15 @@ type Rule struct {
 
 // NewRule returns the rule of a Concern.
 func NewRule(def concern.Definition) (*Rule, error) {
+	members, err := NewMemberships(def.Memberships)
+	if err != nil {
+		return nil, err
+	}
+	return newRule(def, members)
+}
+
+// newRule is like NewRule, but takes the application's memberships, which may be nil.
+func newRule(def concern.Definition, members *Memberships) (*Rule, error) {
 	message, v := def.New().ProtoReflect().Descriptor(), def.Visibility
 	if v == nil {
 		v = concernOptions(message).GetVisibility()
@@ -74,9 +83,8 @@ func NewRule(def concern.Definition) (*Rule, error) {
 		return nil, fmt.Errorf("concern %q: the definition has a Level function, which would be ignored; set visibility.custom", def.Name)
 	}
 	r.predicate, r.newInstance = def.Level, def.New
-	members, err := NewMemberships(def.Memberships)
-	if err != nil || members == nil || r.Tenant == nil {
-		return r, err
+	if members == nil || r.Tenant == nil {
+		return r, nil
 	}
 	r.Members = members
 	if err := members.checkRoles(slices.Concat(r.roles, r.writeRoles)); err != nil {

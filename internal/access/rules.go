@@ -34,25 +34,22 @@ type Rules struct {
 
 // NewRules returns the rules of the given Concerns. The error lists every invalid rule.
 func NewRules(defs ...concern.Definition) (*Rules, error) {
-	rs := &Rules{byConcern: map[string]*Rule{}, byMessage: map[protoreflect.FullName]*Rule{}}
-	memberships := FindMemberships(defs)
-	var err error
-	rs.members, err = NewMemberships(memberships)
+	members, err := NewMemberships(FindMemberships(defs))
 	if err != nil {
 		return nil, err
 	}
+	rs := &Rules{byConcern: map[string]*Rule{}, byMessage: map[protoreflect.FullName]*Rule{}, members: members}
 	var errs []error
 	for _, def := range defs {
 		if def.New == nil {
 			return nil, def.Validate()
 		}
-		def.Memberships = memberships
-		r, err := NewRule(def)
+		r, err := newRule(def, members)
 		switch {
 		case err != nil:
-		case holdsMemberships(def) && def.Name != memberships.Name:
-			err = fmt.Errorf("the Concerns %q and %q both have the option membership; keep one", memberships.Name, def.Name)
-		case memberships == nil && len(r.roles)+len(r.writeRoles) > 0:
+		case holdsMemberships(def) && def.Name != members.Concern:
+			err = fmt.Errorf("the Concerns %q and %q both have the option membership; keep one", members.Concern, def.Name)
+		case members == nil && len(r.roles)+len(r.writeRoles) > 0:
 			err = fmt.Errorf("concern %q: visibility names roles, but no Concern has the option membership", def.Name)
 		}
 		errs = append(errs, err)
