@@ -48,6 +48,8 @@ func (ch *simChecker) check() error {
 			errs = append(errs, ch.sim.ledger.check())
 		case ch.sim.scheduled != nil:
 			errs = append(errs, ch.sim.scheduled.check())
+		case ch.sim.roles != nil:
+			errs = append(errs, ch.sim.roles.check())
 		default:
 			errs = slices.Concat(errs, ch.checkSagas(), ch.checkSeen(), ch.checkPayments())
 		}
@@ -65,7 +67,7 @@ func (ch *simChecker) check() error {
 			}
 		}
 	}
-	if len(errs) > 0 || ch.sim.programs != nil || ch.sim.ledger != nil || ch.sim.scheduled != nil {
+	if len(errs) > 0 || ch.sim.programs != nil || ch.sim.ledger != nil || ch.sim.scheduled != nil || ch.sim.roles != nil {
 		return errors.Join(errs...)
 	}
 	if _, err := ch.serialize(true); err != nil {

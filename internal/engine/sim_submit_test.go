@@ -32,6 +32,10 @@ func (ed *simEdge) submit() {
 		ed.send(x, w.invent(x))
 		return
 	}
+	if w := ed.sim.roles; w != nil {
+		ed.send(x, w.invent(x))
+		return
+	}
 	if p := ed.sim.programs; p != nil {
 		ed.send(x, p.invent(x))
 		return
@@ -150,6 +154,7 @@ func (ed *simEdge) send(x *simTxn, call txn.Step) {
 	}
 	t, err := protocol.NewTransaction(x.id, call, ed.now(), ed.now().Add(timeout))
 	ed.sim.must(err)
+	protocol.SetCaller(t, x.caller)
 	t.ReplyTo, x.payload = &rkcyv1.ReplyTo{}, t.GetCall().GetPayload()
 	x.accepted = x.id[1]%8 == 0 && !ed.plain
 	t.Accepted = x.accepted && !ed.sim.bugs.acceptedOff

@@ -59,7 +59,8 @@ func TestMain(m *testing.M) {
 //
 // The instances are lists. Transactions append their id to some lists, and read, create and delete
 // others, so every state of an instance is unique. sim_program_test.go has a second workload, of random programs,
-// sim_ledger_test.go a third, of sagas that move money, and sim_scheduled_test.go a fourth, of scheduled calls.
+// sim_ledger_test.go a third, of sagas that move money, sim_scheduled_test.go a fourth, of scheduled calls, and
+// sim_role_test.go a fifth, of memberships.
 
 // unappend returns the compensation of Append. sim.rejectUndo can make it fail.
 func (s *sim) unappend() concern.Command {
@@ -135,6 +136,8 @@ type sim struct {
 	ledger *simLedger
 	// scheduled is nil unless the workload consists of scheduled calls.
 	scheduled *simScheduled
+	// roles is nil unless the workload consists of end users whose memberships change.
+	roles *simRoles
 }
 
 // simEdge generates the workload and receives the responses.
@@ -345,6 +348,7 @@ type simTxn struct {
 	last          *rkcyv1.Response
 	stuck         []*rkcyv1.Response // responses that reported the saga as stuck
 
+	caller    txn.Caller
 	saga      bool
 	accepted  bool
 	skips     map[int]simSkip // by step
@@ -613,6 +617,10 @@ func (ch *simChecker) remember(r record.Record) {
 	}
 	if ch.sim.ledger != nil {
 		ch.sim.ledger.remember(at, c)
+		return
+	}
+	if ch.sim.roles != nil {
+		ch.sim.edge.txns[txn.ID(c.GetTxnId())].rememberChange(c)
 		return
 	}
 	ch.checkExtras(at, c)
