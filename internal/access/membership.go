@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -112,6 +113,45 @@ func FindMemberships(defs []concern.Definition) *concern.Definition {
 
 func holdsMemberships(def concern.Definition) bool {
 	return def.New != nil && concernOptions(def.New().ProtoReflect().Descriptor()).GetMembership() != nil
+}
+
+// CheckMemberships returns an error if rs has no memberships, although the package of a service's file, or of one that it
+// imports, declares them. Rules would then follow the tenant in a token, and admit users who have been removed.
+func (rs *Rules) CheckMemberships(file protoreflect.FileDescriptor) error {
+	if rs.Memberships() != nil {
+		return nil
+	}
+	if name := declaredMemberships(file, map[protoreflect.FullName]bool{}); name != "" {
+		return fmt.Errorf("%s holds the memberships on which end users' access depends; add it to Concerns", name)
+	}
+	return nil
+}
+
+// declaredMemberships returns the message with the option membership in the package of a file or in those that the package
+// imports, or "".
+func declaredMemberships(file protoreflect.FileDescriptor, visited map[protoreflect.FullName]bool) protoreflect.FullName {
+	if visited[file.Package()] {
+		return ""
+	}
+	visited[file.Package()] = true
+	var files []protoreflect.FileDescriptor // collected first, because the registry is locked during the callback
+	protoregistry.GlobalFiles.RangeFilesByPackage(file.Package(), func(f protoreflect.FileDescriptor) bool {
+		files = append(files, f)
+		return true
+	})
+	for _, f := range files {
+		for i := range f.Messages().Len() {
+			if m := f.Messages().Get(i); concernOptions(m).GetMembership() != nil {
+				return m.FullName()
+			}
+		}
+		for i := range f.Imports().Len() {
+			if name := declaredMemberships(f.Imports().Get(i), visited); name != "" {
+				return name
+			}
+		}
+	}
+	return ""
 }
 
 // NewMemberships returns the description of a Concern's memberships, or nil if def is nil or holds none.

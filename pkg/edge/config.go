@@ -86,7 +86,7 @@ type Config struct {
 	Authenticator Authenticator
 	// Concerns lists the application's Concerns, whose visibility rules apply to every response to an end user.
 	// For a Concern that is not listed, the rule in its .proto file applies; if that rule needs a predicate, it
-	// hides every instance. Include the Concern of the memberships, if there is one, or rules follow the token's tenant.
+	// hides every instance. If the services' .proto files declare memberships, their Concern must be listed.
 	Concerns []concern.Definition
 	// Interceptors wrap every unary method on every protocol.
 	// The first interceptor is the outermost. Interceptors run after authorization, so they

@@ -14,6 +14,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
@@ -87,6 +88,19 @@ func teamApplication() platform.Application {
 	}
 	app.Migrations = fstest.MapFS{"00001_tables.sql": {Data: []byte(sql)}}
 	return app
+}
+
+func TestEdgeWithoutItsMembershipsIsRefused(t *testing.T) {
+	app := teamApplication()
+	_, err := edge.NewServer(edge.Config{}, nil, app.Services...)
+	if err == nil || !strings.Contains(err.Error(), "team.v1.Member holds the memberships") {
+		t.Errorf("got %v, want the name of the missing Concern", err)
+	}
+	server, err := edge.NewServer(edge.Config{Concerns: app.Concerns}, nil, app.Services...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	server.Close()
 }
 
 // startTeam runs the application. Its owner is an admin of acme, and the other user a viewer, who is an admin elsewhere.

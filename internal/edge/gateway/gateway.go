@@ -97,7 +97,8 @@ func New(cfg Config, services ...Service) (_ *Gateway, err error) {
 
 // register adds the services and the built-in services to the gRPC server.
 func (s *Gateway) register(list []Service) error {
-	services, builtin := &registrar{methods: s.calls.methods}, &registrar{methods: methodTable{}}
+	services := &registrar{rules: s.calls.cfg.Rules, methods: s.calls.methods}
+	builtin := &registrar{methods: methodTable{}}
 	for i, service := range list {
 		if service.Register == nil {
 			return fmt.Errorf("service %d has no Register function", i)

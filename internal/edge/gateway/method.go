@@ -19,6 +19,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 	"google.golang.org/protobuf/types/dynamicpb"
 
+	"github.com/rocketcycle/rocketcycle/internal/access"
 	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
 	"github.com/rocketcycle/rocketcycle/internal/edge/httprule"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
@@ -64,6 +65,7 @@ type methodTable map[string]*method
 
 // registrar collects the methods that services register.
 type registrar struct {
+	rules    *access.Rules
 	methods  methodTable
 	services []*grpc.ServiceDesc
 	impls    []any
@@ -82,6 +84,7 @@ func (r *registrar) RegisterService(desc *grpc.ServiceDesc, impl any) {
 		r.errs = append(r.errs, fmt.Errorf("service %s is registered twice", desc.ServiceName)) // gRPC would exit the process
 		return
 	}
+	r.errs = append(r.errs, r.rules.CheckMemberships(service.ParentFile()))
 	r.services, r.impls = append(r.services, desc), append(r.impls, impl)
 	add := func(name string, unary grpc.MethodHandler, stream grpc.StreamHandler) {
 		described := service.Methods().ByName(protoreflect.Name(name))
