@@ -82,6 +82,15 @@ func onEveryMethod(name string, prepare func(user string) (requests, error), pac
 	}
 }
 
+// randomText returns n bytes that compression can shrink to no less than five eighths.
+func randomText(n int) string {
+	var text strings.Builder
+	for text.Len() < n {
+		text.WriteString(rand.Text())
+	}
+	return text.String()[:n]
+}
+
 func besiegeGame(t *testing.T) (*besieged, []attack) {
 	b, ctx := besiege(t, "rpg"), t.Context()
 	b.concern, b.table = "player", "player"
@@ -214,24 +223,24 @@ func besiegeExchange(t *testing.T) (*besieged, []attack) {
 		sale := &exchangev1.PlaceOrderRequest{Market: "XEN", Side: exchangev1.Side_SELL, Price: 1, Quantity: 10_000, Lifetime: 1}
 		return []shot{{method: exchangev1.Exchange_PlaceOrder_FullMethodName, message: sale}}, join(user, "XEN", bids)
 	}
-	// An end user's order ignores the field owner. The padding is random, so that it does not shrink when it is stored.
-	var padding strings.Builder
-	for padding.Len() < paddingBytes {
-		padding.WriteString(rand.Text())
-	}
+	// An end user's order ignores the field owner, so that can take the padding.
 	paddedFailures := func(string) ([]shot, error) { // the user has no account
-		return []shot{{method: exchangev1.Exchange_PlaceOrder_FullMethodName, message: bid(padding.String(), "HE3")}}, nil
+		return []shot{{method: exchangev1.Exchange_PlaceOrder_FullMethodName, message: bid(randomText(paddingBytes), "HE3")}}, nil
 	}
 	// Each of paddedSweeps costs more at the processor than at the edge, which therefore accepts more than can run. A
 	// small budget keeps those waiting for the whole attack.
 	const sweepBytes = 50_000
-	paddedSweeps := func(user string) ([]shot, error) {
+	paddedSweeps := func(user string) (shots []shot, err error) {
 		limit := fmt.Sprintf(`edge.callers=[{caller: "user:%s", rate: 100, burst: 500, budget_ms: 10}]`, user)
 		if err := oncall.Run(b.command("platform", "update", "--set", limit)); err != nil {
 			return nil, err
 		}
-		shots, err := sweeps(user)
-		shots[0].message.(*exchangev1.PlaceOrderRequest).Owner = padding.String()[:sweepBytes]
+		plain, err := sweeps(user)
+		for range 500 { // equal requests would be compressed to one if they were in the same batch
+			sale := proto.CloneOf(plain[0].message.(*exchangev1.PlaceOrderRequest))
+			sale.Owner = randomText(sweepBytes)
+			shots = append(shots, shot{method: plain[0].method, message: sale})
+		}
 		return shots, err
 	}
 	own := onEveryMethod("methods", func(user string) (requests, error) {
@@ -264,8 +273,9 @@ func besiegeExchange(t *testing.T) (*besieged, []attack) {
 		{name: "sweeps", prepare: sweeps, send: readingAll},
 	}, own, builtin, []attack{
 		{name: "history", prepare: paddedFailures, send: readingAll, stored: b.historyBytes, most: 16 << 10},
-		// A postponed request is in its process topic, and twice each in the journal and in the topics that follow from it.
-		{name: "postponed", prepare: paddedSweeps, send: asynchronously, stored: b.kafkaBytes, least: 2 * sweepBytes, most: 7 * sweepBytes},
+		// A postponed request is at least in the journal. At most, it is in its process topic, and twice each in the journal
+		// and in the topics that follow from it.
+		{name: "postponed", prepare: paddedSweeps, send: asynchronously, stored: b.kafkaBytes, least: sweepBytes / 2, most: 7 * sweepBytes},
 	})
 }
 
