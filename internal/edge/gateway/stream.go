@@ -41,8 +41,8 @@ type remoteStream struct {
 	who *client
 	// unauthenticated is true until setClient has named the client.
 	unauthenticated bool
-	// responded belongs to the goroutine that sends.
-	responded bool
+	// backlog is the zero value until the first message is sent.
+	backlog backlog
 }
 
 // wireStream has methods of gRPC's transport that are not part of its public interface. Tests fail if they go away.
@@ -84,7 +84,10 @@ func (s *remoteStream) SendMsg(m any) error {
 		return err
 	}
 	reservation, st := s.conn.memory.reserveResponse(s.who, len(data))
-	if s.unauthenticated && len(data) <= smallBytes { // no rate limits the number of such messages
+	// A small message is always sent, unless nothing else limits the number of such messages. No rate applies without
+	// credentials, and gRPC queues thousands for a stream that is not read.
+	pilesUp := s.who.untrusted && int(s.backlog.bytes.Load())+len(data) > smallBytes
+	if len(data) <= smallBytes && (s.unauthenticated || pilesUp) {
 		reservation, st = s.conn.memory.Reserve(s.who.account, admission.Cost{admission.Bytes: streamBytes})
 	}
 	if st != nil {
@@ -95,14 +98,16 @@ func (s *remoteStream) SendMsg(m any) error {
 	return s.send(u)
 }
 
-// track counts a message until it is sent. The first one also stands for the headers, which an unsent message keeps alive.
+// track counts a message until it is sent.
 func (s *remoteStream) track(data mem.Buffer) *unsent {
-	var header metadata.MD
-	if s.who.untrusted && !s.responded {
-		header, _ = s.ServerStream.Context().Value(callHeaderKey{}).(metadata.MD)
+	if s.backlog.who == nil {
+		var header metadata.MD
+		if s.who.untrusted {
+			header, _ = s.ServerStream.Context().Value(callHeaderKey{}).(metadata.MD)
+		}
+		s.backlog = backlog{who: s.who, reservation: s.conn.memory.Empty(s.who.account), stateBytes: streamBytes + headerBytes(header)}
 	}
-	s.responded = true
-	return s.conn.track(s.who, data, headerBytes(header))
+	return s.conn.track(&s.backlog, data)
 }
 
 func (s *remoteStream) send(u *unsent) error {

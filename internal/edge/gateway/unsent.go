@@ -19,8 +19,12 @@ import (
 // life of the connection, even after its call has ended or timed out. This file counts such messages, and closes their
 // connection in the end, because gRPC gives a server no way to reset a single stream.
 
-// streamBytes estimates the state of a gRPC stream, which lives as long as its last message.
-const streamBytes = 4 << 10
+const (
+	// streamBytes estimates the state of a gRPC stream, which lives as long as its last message.
+	streamBytes = 4 << 10
+	// messageBytes estimates what a queued message needs besides its data.
+	messageBytes = 256
+)
 
 // headerBytes estimates the memory of a call's headers. They live as long as its stream, and take a few bytes on the wire
 // if they repeat earlier ones.
@@ -50,7 +54,7 @@ type trackedConn struct {
 	// unauthenticated is the client of a call until its own is known.
 	unauthenticated *client
 
-	// mu guards the fields below, and the reservations of the messages.
+	// mu guards the fields below, and the backlogs of the streams.
 	mu sync.Mutex
 	// unsent maps each message to the time at which it was queued. It is nil once the connection is closed.
 	unsent map[*unsent]time.Time
@@ -80,7 +84,7 @@ func (c *trackedConn) forgetAll() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for u := range c.unsent {
-		u.reservation.Release()
+		u.backlog.add(-u.size)
 	}
 	c.unsent = nil
 	if c.check != nil {
@@ -88,16 +92,16 @@ func (c *trackedConn) forgetAll() {
 	}
 }
 
-// track returns a buffer that counts toward the client's memory until gRPC frees it, together with extra bytes.
-func (c *trackedConn) track(who *client, data mem.Buffer, extra int) *unsent {
-	u := &unsent{Buffer: data, conn: c, who: who, reservation: c.memory.Empty(who.account)}
+// track returns a buffer that is part of a backlog until gRPC frees it.
+func (c *trackedConn) track(b *backlog, data mem.Buffer) *unsent {
+	u := &unsent{Buffer: data, conn: c, backlog: b, size: messageBytes + data.Len()}
 	u.refs.Store(1)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.unsent == nil {
 		return u
 	}
-	u.reservation.Force(admission.Bytes, streamBytes+extra+data.Len())
+	b.add(u.size)
 	c.unsent[u] = time.Now()
 	if c.check == nil {
 		c.check = time.AfterFunc(c.timeout, c.expire)
@@ -122,18 +126,37 @@ func (c *trackedConn) expire() {
 	c.mu.Unlock()
 	if age >= c.timeout {
 		c.memory.logger.Warn("closing a gRPC connection whose client does not read a response",
-			"caller", oldest.who.account.String(), "address", c.socket.RemoteAddr().String(), "timeout", c.timeout)
+			"caller", oldest.backlog.who.account.String(), "address", c.socket.RemoteAddr().String(), "timeout", c.timeout)
 		_ = c.socket.Close()
+	}
+}
+
+// backlog counts the unsent messages of a stream toward the memory of its client.
+type backlog struct {
+	who         *client
+	reservation admission.Reservation
+	// stateBytes is what any unsent message keeps alive: the stream and its headers.
+	stateBytes int
+	// bytes is the size of the messages. Only the stream's sender reads it without trackedConn.mu.
+	bytes atomic.Int64
+}
+
+// add changes the size of the messages by n.
+func (b *backlog) add(n int) {
+	if bytes := b.bytes.Add(int64(n)); bytes > 0 {
+		b.reservation.Force(admission.Bytes, b.stateBytes+int(bytes))
+	} else {
+		b.reservation.Release()
 	}
 }
 
 // unsent is an encoded message, which the codec passes through. gRPC frees it once it is written, or its stream is reset.
 type unsent struct {
 	mem.Buffer
-	conn        *trackedConn
-	who         *client
-	reservation admission.Reservation
-	refs        atomic.Int32
+	conn    *trackedConn
+	backlog *backlog
+	size    int
+	refs    atomic.Int32
 }
 
 // Ref implements mem.Buffer.
@@ -147,10 +170,12 @@ func (u *unsent) Free() {
 	}
 }
 
-// forget stops counting the message.
+// forget stops counting the message, unless that has happened already.
 func (u *unsent) forget() {
 	u.conn.mu.Lock()
 	defer u.conn.mu.Unlock()
-	u.reservation.Release()
-	delete(u.conn.unsent, u)
+	if _, counted := u.conn.unsent[u]; counted {
+		u.backlog.add(-u.size)
+		delete(u.conn.unsent, u)
+	}
 }
