@@ -33,8 +33,8 @@ func setContext(stream grpc.ServerStream, ctx context.Context) {
 type remoteStream struct {
 	grpc.ServerStream
 	ctx context.Context //nolint:containedctx // the stream's Context method returns this field
-	// receiveTimeout limits the wait for the request message; 0 means no limit. gRPC calls the
-	// handler as soon as the headers arrive, and would otherwise wait indefinitely.
+	// receiveTimeout limits the wait for the request message. gRPC calls the handler as soon as the headers arrive, and
+	// would otherwise wait indefinitely. It is 0 for a client stream, which can wait until its deadline.
 	receiveTimeout time.Duration
 	conn           *trackedConn
 	// who is the client toward whose memory the messages count.
@@ -146,14 +146,17 @@ func (s *remoteStream) RecvMsg(v any) error {
 func (s *remoteStream) receive(r *request) error {
 	// WriteStatus is the only way to interrupt RecvMsg without a goroutine per request.
 	stream, ok := grpc.ServerTransportStreamFromContext(s.ctx).(wireStream)
+	until, limited := s.ctx.Deadline() // an end user's may be earlier than the one that gRPC knows
+	code := codes.DeadlineExceeded     // earlier messages of a client stream may have taken effect
+	if s.receiveTimeout > 0 {
+		until, limited, code = time.Now().Add(s.receiveTimeout), true, codes.InvalidArgument
+	}
 	deadline, bounded := s.ServerStream.Context().Deadline() // gRPC itself ends the wait then
-	if !ok || s.receiveTimeout == 0 || bounded && time.Until(deadline) <= s.receiveTimeout {
+	if !ok || !limited || bounded && !deadline.After(until) {
 		return s.read(r)
 	}
-	tooLate := func() *status.Status {
-		return newStatus(codes.InvalidArgument, "", nil, "the request did not arrive in time")
-	}
-	late := time.AfterFunc(s.receiveTimeout, func() { _ = stream.WriteStatus(tooLate()) })
+	tooLate := func() *status.Status { return newStatus(code, "", nil, "the request did not arrive in time") }
+	late := time.AfterFunc(time.Until(until), func() { _ = stream.WriteStatus(tooLate()) })
 	err := s.read(r)
 	if !late.Stop() {
 		return tooLate().Err() // even if the message has arrived, the status was already sent
