@@ -63,6 +63,10 @@ func (o observer) prepare(m *method) {
 
 func codeName(c codes.Code) string { return rpccode.Code(c).String() } //nolint:gosec // codes are small
 
+// maxTraceState is the length of a tracestate header that W3C Trace Context asks to be passed on. A longer one is
+// dropped, because a client could pad it to 16 KiB, which each record of its transaction and the history would keep.
+const maxTraceState = 512
+
 // begin continues the call's trace or starts a new one, and returns its traceparent to the client.
 func (o observer) begin(r *RequestCtx) {
 	parent := r.values(txnctx.HeaderTraceparent)
@@ -72,7 +76,7 @@ func (o observer) begin(r *RequestCtx) {
 	ctx := r.conn.ctx
 	if len(parent) > 0 {
 		carrier := propagation.MapCarrier{txnctx.HeaderTraceparent: parent[0]}
-		if state := r.values(txnctx.HeaderTracestate); len(state) > 0 {
+		if state := r.values(txnctx.HeaderTracestate); len(state) > 0 && len(state[0]) <= maxTraceState {
 			carrier[txnctx.HeaderTracestate] = state[0]
 		}
 		ctx = propagation.TraceContext{}.Extract(ctx, carrier)
