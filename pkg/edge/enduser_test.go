@@ -74,6 +74,9 @@ service Notes {
     option (google.api.http) = {get: "/v1/notes/{value}:follow"};
     option (rkcy.edge.v1.method) = {end_users: true, subscription: true};
   }
+  rpc Upload(stream Page) returns (Page) {
+    option (rkcy.edge.v1.method) = {end_users: true};
+  }
 }
 `
 
@@ -81,6 +84,7 @@ const (
 	openNotes   = "/lab.notes.v1.Notes/Open"
 	closedNotes = "/lab.notes.v1.Notes/Closed"
 	followNotes = "/lab.notes.v1.Notes/Follow"
+	uploadNotes = "/lab.notes.v1.Notes/Upload"
 	// alicesNote and othersNote are the notes that the service returns. They belong to different tenants.
 	alicesNote = `{"owner":"alice","tenant":"acme","secret":"MARKER"}`
 	othersNote = `{"owner":"alice","tenant":"other","secret":"FOREIGN"}`
@@ -175,7 +179,10 @@ func startNotes(t *testing.T, cfg edge.Config) *notes {
 	cfg.Concerns = []concern.Definition{{Name: "note", New: func() proto.Message { return notesMessage("Note", "{}") }}}
 	desc := &grpc.ServiceDesc{
 		ServiceName: "lab.notes.v1.Notes", HandlerType: (*any)(nil),
-		Streams: []grpc.StreamDesc{{StreamName: "Follow", ServerStreams: true, Handler: followAll}},
+		Streams: []grpc.StreamDesc{
+			{StreamName: "Follow", ServerStreams: true, Handler: followAll},
+			{StreamName: "Upload", ClientStreams: true, Handler: func(_ any, s grpc.ServerStream) error { return s.RecvMsg(page("")) }},
+		},
 	}
 	for _, name := range []string{"Open", "Closed"} {
 		desc.Methods = append(desc.Methods, grpc.MethodDesc{MethodName: name, Handler: func(

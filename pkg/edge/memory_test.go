@@ -31,6 +31,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	readservice "github.com/rocketcycle/rocketcycle/internal/edge/reads"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
@@ -167,6 +168,40 @@ func TestUnreadResponsesLimitOnlyTheirCaller(t *testing.T) {
 	}
 }
 
+// gRPC queues 64 KiB for each stream that is not read, which can be many small messages.
+func TestUnreadSmallMessagesLimitOnlyTheirCaller(t *testing.T) {
+	var sent, refused atomic.Int64
+	flood := func(_ any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, _ grpc.StreamHandler) error {
+		for m := page(strings.Repeat("y", 100)); ; sent.Add(1) {
+			if err := stream.SendMsg(m); err != nil {
+				if reasonIn(err) == errreason.CallerLimit {
+					refused.Add(1)
+				}
+				return err
+			}
+		}
+	}
+	s := startSized(t, edge.Config{StreamInterceptors: []grpc.StreamServerInterceptor{flood}})
+	disconnect := s.startUnread(t.Context(), s.token(auth.Principal{Name: "root", Role: auth.Admin}), followNotes, nil)
+	testkit.Until(t, "the client's window and most of the queue are full", func() bool { return sent.Load() > 1100 })
+	if held := s.Status().ReservedBytes; held > 512<<10 {
+		t.Errorf("one stalled stream counts as %d bytes", held)
+	}
+	disconnect()
+	s.awaitReserved(t, 0, 0)
+
+	for range 60 {
+		s.startUnread(t.Context(), s.token(auth.Principal{Name: "mallory"}), followNotes, nil)
+	}
+	testkit.Until(t, "a stream is refused, or the edge is full", func() bool {
+		return refused.Load() > 0 || s.Status().ReservedBytes > 128<<20
+	})
+	ann := s.clients.As(s.token(auth.Principal{Name: "ann"})).GRPC()
+	if err := ann.Invoke(t.Context(), openNotes, page("1000000"), page("")); err != nil {
+		t.Errorf("another user's call: %v", err)
+	}
+}
+
 func TestUnreadGRPCResponseTimesOut(t *testing.T) {
 	var log logs
 	const timeout = 50 * time.Millisecond
@@ -220,6 +255,39 @@ func TestEndUserCannotSendBeyondItsRequest(t *testing.T) {
 	}
 	if err := stream.RecvMsg(page("")); status.Code(err) != codes.InvalidArgument || s.ran.Load() != 0 {
 		t.Errorf("got %v after %d runs, want INVALID_ARGUMENT before any", err, s.ran.Load())
+	}
+}
+
+// The deadline that the edge gives an end user also ends a method that is waiting for a message.
+func TestSilentClientStreamOfEndUserTimesOut(t *testing.T) {
+	s := startNotes(t, edge.Config{DefaultTimeout: 50 * time.Millisecond})
+	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	defer cancel()
+	ctx = metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+s.token(auth.Principal{Name: "mallory"}))
+	stream, err := s.conn().NewStream(ctx, &grpc.StreamDesc{ClientStreams: true}, uploadNotes)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := stream.RecvMsg(page("")); status.Code(err) != codes.DeadlineExceeded || !strings.Contains(err.Error(), "did not arrive") {
+		t.Errorf("got %v, want the edge's DEADLINE_EXCEEDED", err)
+	}
+	testkit.Until(t, "the reservation is released", func() bool { return s.Status().InFlight == 0 })
+}
+
+// A trace state is copied to the records of a transaction and to the history, so a client must not be able to pad it.
+func TestLongTraceStateIsDropped(t *testing.T) {
+	s := start(t, edge.Config{}, &fake{read: func(ctx context.Context, _ *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) {
+		headers := txnctx.TraceHeaders(ctx)
+		return &rpgv1.Player{Id: headers[txnctx.HeaderTraceparent], Username: headers[txnctx.HeaderTracestate]}, nil
+	}})
+	const parent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
+	longest := "a=" + strings.Repeat("x", 254) + ",b=" + strings.Repeat("x", 253)
+	for state, want := range map[string]string{longest: longest, longest + "x": ""} {
+		ctx := metadata.AppendToOutgoingContext(t.Context(), "traceparent", parent, "tracestate", state)
+		got, err := rpgv1.NewRpgServiceClient(s.conn()).ReadPlayer(ctx, &rpgv1.ReadPlayerRequest{Id: "p"})
+		if err != nil || got.GetId() != parent || got.GetUsername() != want {
+			t.Errorf("a state of %d bytes: got %v, %v", len(state), got, err)
+		}
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/coder/websocket"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
@@ -23,6 +24,57 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 )
+
+func startNginx(t *testing.T, proxy childproc.Nginx) {
+	t.Helper()
+	args := proxy.Args(t)
+	nginx := exec.CommandContext(t.Context(), args[0], args[1:]...)
+	nginx.Stderr = t.Output()
+	if err := nginx.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = nginx.Wait() }) // the end of the test's context has killed it
+}
+
+// By default, nginx takes a server out of use for 10 s when it resets a stream, as gRPC does at a call's deadline.
+func TestClientCannotMakeShippedProxyAvoidEdges(t *testing.T) {
+	s := start(t, edge.Config{}, &fake{read: func(_ context.Context, in *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) {
+		return &rpgv1.Player{Id: in.GetId()}, nil
+	}})
+	proxy := childproc.Nginx{
+		Dir: t.TempDir(), HTTPPort: childproc.ReservePort(t), GRPCPort: childproc.ReservePort(t),
+		EdgeHTTP: s.HTTPAddr(), EdgeGRPC: s.GRPCAddr(), Twice: true,
+	}
+	startNginx(t, proxy)
+	addr := fmt.Sprint("127.0.0.1:", proxy.GRPCPort)
+	conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(insecure.NewCredentials()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	read := func() error {
+		_, err := rpgv1.NewRpgServiceClient(conn).ReadPlayer(t.Context(), &rpgv1.ReadPlayerRequest{Id: "p"})
+		return err
+	}
+	testkit.Eventually(t, "nginx responds", read)
+
+	// Unlike gRPC's own client, this one keeps waiting after the deadline. It never sends its request.
+	transport := &http.Transport{Protocols: new(http.Protocols)}
+	transport.Protocols.SetUnencryptedHTTP2(true)
+	defer transport.CloseIdleConnections()
+	for range 30 { // the reset races with the status of the method
+		body, upload := io.Pipe()
+		r, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+addr+rpgv1.RpgService_ReadPlayer_FullMethodName, body)
+		r.Header = http.Header{"Content-Type": {"application/grpc"}, "Grpc-Timeout": {"20m"}}
+		if response, err := transport.RoundTrip(r); err == nil {
+			upload.Close()
+			response.Body.Close()
+		}
+	}
+	if err := read(); err != nil {
+		t.Errorf("another client's call: %v", err)
+	}
+}
 
 // Behind the configuration in deploy/nginx, an edge sees each client's own address on every protocol, whatever it forges.
 func TestShippedProxyPassesOnClientAddress(t *testing.T) {
@@ -42,13 +94,7 @@ func TestShippedProxyPassesOnClientAddress(t *testing.T) {
 		Dir: t.TempDir(), HTTPPort: childproc.ReservePort(t), GRPCPort: childproc.ReservePort(t),
 		EdgeHTTP: s.HTTPAddr(), EdgeGRPC: s.GRPCAddr(), CertFile: files.CertFile, KeyFile: files.KeyFile,
 	}
-	args := proxy.Args(t)
-	nginx := exec.CommandContext(t.Context(), args[0], args[1:]...)
-	nginx.Stderr = t.Output()
-	if err := nginx.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = nginx.Wait() }) // the end of the test's context has killed it
+	startNginx(t, proxy)
 
 	dialer := &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(client)}}
 	web := func(http2 bool) *http.Client {

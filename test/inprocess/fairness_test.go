@@ -1,14 +1,22 @@
 package inprocess
 
 import (
+	"context"
+	"net"
+	"runtime"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 
+	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -52,4 +60,48 @@ func TestCallerLimitsApplyToAllEdges(t *testing.T) {
 		}
 		return err == nil && len(edges) == 2 && len(out.GetEdges()) == 2
 	})
+}
+
+// Writes that never wait for a lock meet no limit behind the edge, even if they all go to one instance. Only a share
+// keeps a trusted caller from filling the edge with them.
+func TestShareKeepsFloodingBackendFromFillingEdge(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("needs a second loopback address")
+	}
+	t.Parallel()
+	w := newScene(t, func(file platformfile.Config) {
+		file.Edge.MaxInFlight = new(int32(64))
+		file.Edge.Callers = []*platformv1.CallerLimit{{Caller: new("*"), Share: new(int32(75))}}
+	})
+	p := w.start(node.AllRoles())
+	w.cast(p)
+	var flood sync.WaitGroup
+	defer flood.Wait()
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	var refused atomic.Int64
+	for range 100 {
+		flood.Go(func() {
+			for ctx.Err() == nil {
+				if _, err := p.FundCharacter(ctx, fund(1)); status.Code(err) == codes.ResourceExhausted {
+					refused.Add(1)
+					time.Sleep(20 * time.Millisecond)
+				}
+			}
+		})
+	}
+	testkit.Until(t, "the flood is being refused", func() bool { return refused.Load() > 100 })
+
+	dialer := &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}}
+	conn, err := grpc.NewClient(p.grpc, grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) { return dialer.DialContext(ctx, "tcp", addr) }))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = conn.Close() }()
+	for range 20 {
+		if _, err := rpgv1.NewRpgServiceClient(conn).FundCharacter(ctx, fund(1)); err != nil {
+			t.Errorf("another caller's write: %v", err)
+		}
+	}
 }

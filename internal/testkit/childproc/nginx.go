@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 )
@@ -16,6 +17,8 @@ type Nginx struct {
 	HTTPPort, GRPCPort int
 	// EdgeHTTP and EdgeGRPC are the addresses of the edge.
 	EdgeHTTP, EdgeGRPC string
+	// Twice lists the edge as two servers, because nginx treats a single one differently.
+	Twice bool
 	// CertFile and KeyFile are empty for a proxy without TLS.
 	CertFile, KeyFile string
 	// Locations is added to the server for HTTP.
@@ -48,6 +51,8 @@ func (n Nginx) Args(t testing.TB) []string {
 	}
 }
 
+var upstreamServer = regexp.MustCompile(`(?m)^ +server .*;$`)
+
 // install copies a file from deploy/nginx with some replacements, and returns its new path.
 func (n Nginx) install(t testing.TB, name string, replacements map[string]string) string {
 	t.Helper()
@@ -61,6 +66,9 @@ func (n Nginx) install(t testing.TB, name string, replacements map[string]string
 			t.Fatalf("%s must contain %q once", name, from)
 		}
 		text = strings.Replace(text, from, to, 1)
+	}
+	if n.Twice {
+		text = upstreamServer.ReplaceAllString(text, "$0\n$0")
 	}
 	path := filepath.Join(n.Dir, name)
 	if err := os.WriteFile(path, []byte(text), 0o600); err != nil { //nolint:gosec // the test chooses the path
