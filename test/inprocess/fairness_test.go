@@ -93,12 +93,8 @@ func TestShareKeepsFloodingBackendFromFillingEdge(t *testing.T) {
 	testkit.Until(t, "the flood is being refused", func() bool { return refused.Load() > 100 })
 
 	dialer := &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}}
-	conn, err := grpc.NewClient(p.grpc, grpc.WithTransportCredentials(insecure.NewCredentials()),
+	conn := dialEdge(t, p.node,
 		grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) { return dialer.DialContext(ctx, "tcp", addr) }))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer func() { _ = conn.Close() }()
 	for range 20 {
 		if _, err := rpgv1.NewRpgServiceClient(conn).FundCharacter(ctx, fund(1)); err != nil {
 			t.Errorf("another caller's write: %v", err)
