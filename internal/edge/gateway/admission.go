@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 )
 
@@ -45,11 +46,13 @@ func (c *calls) unfinishedCalls() int {
 
 // awaitCalls waits until no call is unfinished or ctx ends, and returns the number that still are.
 func (c *calls) awaitCalls(ctx context.Context) int {
-	for ; ; time.Sleep(5 * time.Millisecond) {
-		if n := c.unfinishedCalls(); n == 0 || ctx.Err() != nil {
-			return n
+	pause := supervise.Backoff{Min: time.Millisecond, Max: 50 * time.Millisecond}
+	for c.unfinishedCalls() > 0 {
+		if err := pause.Wait(ctx); err != nil {
+			return c.unfinishedCalls()
 		}
 	}
+	return 0
 }
 
 // These headers advertise limits before a client reaches them. They follow the IETF draft
