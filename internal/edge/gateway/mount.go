@@ -7,7 +7,9 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"path"
 	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -30,6 +32,7 @@ type Route struct {
 // withRoutes serves the routes of the services, and passes other requests to next.
 func (g *httpHandler) withRoutes(services []Service, next http.Handler) (http.Handler, error) {
 	mux, mounted := http.NewServeMux(), false
+	mux.Handle("/", next)
 	for _, service := range services {
 		for _, route := range service.Routes {
 			if err := g.mount(mux, route); err != nil {
@@ -42,7 +45,8 @@ func (g *httpHandler) withRoutes(services []Service, next http.Handler) (http.Ha
 		return next, nil
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if _, pattern := mux.Handler(r); pattern == "" {
+		// The mux would redirect a path that is not clean, but in the API, a segment such as ".." is an ID.
+		if given := r.URL.EscapedPath(); given != "/" && path.Clean(given) != strings.TrimSuffix(given, "/") {
 			next.ServeHTTP(w, r)
 			return
 		}
@@ -75,18 +79,20 @@ func (g *httpHandler) mount(mux *http.ServeMux, route Route) (err error) {
 			err = fmt.Errorf("%v", p)
 		}
 	}()
-	mux.Handle(route.Pattern, handler)
-	if hidden := g.methods.coveredBy(mux); hidden != nil {
+	if hidden := g.methods.coveredBy(route.Pattern); hidden != nil {
 		return fmt.Errorf("it would hide the method %s; choose another path", hidden.name[1:])
 	}
+	mux.Handle(route.Pattern, handler)
 	return nil
 }
 
-// coveredBy returns a method whose requests mux would take, or nil.
-func (t methodTable) coveredBy(mux *http.ServeMux) *method {
+// coveredBy returns a method whose requests match a pattern, or nil. It panics if the pattern is invalid.
+func (t methodTable) coveredBy(pattern string) *method {
+	mux := http.NewServeMux()
+	mux.Handle(pattern, http.NotFoundHandler())
 	covers := func(verb, path string) bool {
-		_, pattern := mux.Handler(&http.Request{Method: verb, URL: &url.URL{Path: path}})
-		return pattern != ""
+		_, matched := mux.Handler(&http.Request{Method: verb, URL: &url.URL{Path: path}})
+		return matched != ""
 	}
 	for _, m := range t {
 		if covers(http.MethodPost, m.name) || slices.ContainsFunc(m.rules, func(r *httprule.Rule) bool { return covers(r.Verb, r.Path) }) {

@@ -62,6 +62,8 @@ func TestOnlyPublicRoutesNeedNoRole(t *testing.T) {
 		{"/public/a", token(auth.Admin), "", `200 true "" false`},
 		{"/public/panic", "", "", "500"},
 		{"/public/../staff/a", "", "", "401"},
+		{"/staff/../public/a", "", "", "401"},
+		{"/public/..%2Fstaff%2Fa", "", "", `200 true "" false`},
 		{"/staff/a", "", "", "401"},
 		{"/staff/a", token(auth.None), "", "403"},
 		{"/staff/a", token(auth.Viewer), "", "403"},
