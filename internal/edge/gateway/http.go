@@ -29,6 +29,9 @@ const grace = time.Second
 // writeGrace is the extra time that a client gets to read the response after the request's timeout.
 const writeGrace = 10 * time.Second
 
+// ownPaths lists the paths that ServeHTTP and serveAPI serve without a method.
+var ownPaths = []string{"/healthz", "/readyz", "/openapi.json", edgev1.ClockService_GetTime_FullMethodName, SocketPath, devtoken.Path}
+
 // ServeHTTP implements http.Handler.
 func (g *httpHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	g.proxies.address(r)

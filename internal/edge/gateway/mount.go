@@ -79,19 +79,24 @@ func (g *httpHandler) mount(mux *http.ServeMux, route Route) (err error) {
 			err = fmt.Errorf("%v", p)
 		}
 	}()
-	if hidden := g.methods.coveredBy(route.Pattern); hidden != nil {
+	before, rest, _ := strings.Cut(route.Pattern, "/")
+	host := before[strings.LastIndexAny(before, " \t")+1:] // it follows the HTTP method
+	if slices.Contains(ownPaths, "/"+rest) {
+		return errors.New("the edge serves that path itself; choose another")
+	}
+	if hidden := g.methods.coveredBy(route.Pattern, host); hidden != nil {
 		return fmt.Errorf("it would hide the method %s; choose another path", hidden.name[1:])
 	}
 	mux.Handle(route.Pattern, handler)
 	return nil
 }
 
-// coveredBy returns a method whose requests match a pattern, or nil. It panics if the pattern is invalid.
-func (t methodTable) coveredBy(pattern string) *method {
+// coveredBy returns a method whose requests to a host match a pattern, or nil. It panics if the pattern is invalid.
+func (t methodTable) coveredBy(pattern, host string) *method {
 	mux := http.NewServeMux()
 	mux.Handle(pattern, http.NotFoundHandler())
 	covers := func(verb, path string) bool {
-		_, matched := mux.Handler(&http.Request{Method: verb, URL: &url.URL{Path: path}})
+		_, matched := mux.Handler(&http.Request{Method: verb, Host: host, URL: &url.URL{Path: path}})
 		return matched != ""
 	}
 	for _, m := range t {

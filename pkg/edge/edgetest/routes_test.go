@@ -95,6 +95,7 @@ func TestOnlyPublicRoutesNeedNoRole(t *testing.T) {
 func TestInvalidRouteIsRefused(t *testing.T) {
 	for pattern, want := range map[string]string{
 		"/": "would hide the method", "GET /v1/players/{any}": "would hide the method", "webhook": "missing /", "/first": "conflicts",
+		"api.example/": "would hide the method", "GET api.example/v1/": "would hide the method", "GET /healthz": "serves that path",
 	} {
 		_, err := edge.NewServer(edge.Config{}, nil, withRoutes(
 			service.Route{Pattern: "/first", Handler: describeRequest}, service.Route{Pattern: pattern, Handler: describeRequest})...)
