@@ -95,8 +95,23 @@ func TestClientStopsMethodBeforeItsWrite(t *testing.T) {
 }
 
 func (h *handWritten) submit(ctx context.Context, step txn.TypedStep[*rpgv1.Player]) error {
-	_, err := txn.Submit(ctx, h.runner, step)
+	_, err := txn.Submit(ctx, h.runner, step.Final())
 	return err
+}
+
+// A retry of this method would succeed, although nothing was stored under its new secret.
+func TestMethodCannotSubmitStepThatIsNotFinal(t *testing.T) {
+	for _, headers := range [][]string{nil, {edge.IdempotencyKey, "k"}} {
+		h := startHandWritten(t, func(ctx context.Context, h *handWritten) error {
+			secret := txn.NewID().String()
+			_, err := txn.Submit(ctx, h.runner, touch(secret))
+			return err
+		})
+		_, err := h.call(t.Context(), headers...)
+		if status.Code(err) != codes.Internal || !strings.Contains(err.Error(), "Final") || h.count() > 0 {
+			t.Errorf("headers %v: the method ran %d transactions: %v", headers, h.count(), err)
+		}
+	}
 }
 
 func TestSecondWriteOfMethodIsRefused(t *testing.T) {

@@ -86,7 +86,8 @@ type Result struct {
 // TypedStep.At can delay it by months. The time that remains until the deadline of ctx becomes
 // the timeout of each attempt. It cannot check a precondition of the client's request, such as
 // If-Match, so it fails if there is one. Nor can it tell whether an earlier request had the same
-// idempotency key, in which case s does not run. Do not hand out a value that you have generated for s.
+// idempotency key, in which case s does not run, and the id leads to the earlier outcome. Do not hand out a value that
+// you have generated for s. A unary method of an edge must promise that with TypedStep.Final, or Submit fails.
 //
 // Submit returns errcode.Unimplemented if runner can only run transactions synchronously. The
 // runners provided by the platform and its edges support Submit.

@@ -91,6 +91,13 @@ func (r Runner) RunFor(ctx context.Context, step txn.Step, wait time.Duration) (
 	if o == nil {
 		return async.RunFor(ctx, step, wait)
 	}
+	// In a retry, step does not run, and the method cannot tell. A request without a key is refused too, or the mistake
+	// would show only with some clients.
+	if !step.Final {
+		return nil, txn.ID{}, txn.Errorf(errcode.Internal,
+			"%s was not submitted: Submit cannot detect a retry, so the method could return values that were never stored; "+
+				"use Do or, if the method returns nothing of its step but the transaction's id, mark the step with Final", step)
+	}
 	if o.ifMatch != nil || o.ifNoneMatch != nil {
 		return nil, txn.ID{}, txn.Errorf(errcode.InvalidArgument,
 			"this method does not wait for its transaction, so it cannot check If-Match or If-None-Match; nothing was done")
