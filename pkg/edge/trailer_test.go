@@ -27,10 +27,12 @@ func TestTrailersGuideRetryPolicyOfGRPC(t *testing.T) {
 	for _, c := range []struct {
 		attempts []error
 		outcome  []string
+		keyless  bool
 	}{
-		{[]error{denied}, []string{"rejected"}},
-		{[]error{lost, denied}, nil},
-		{[]error{lost, closed}, []string{"recorded"}},
+		{attempts: []error{denied}, outcome: []string{"rejected"}},
+		{attempts: []error{lost, denied}},
+		{attempts: []error{lost, closed}, outcome: []string{"recorded"}},
+		{attempts: []error{lost}, keyless: true}, // a second attempt could double the effect
 	} {
 		var attempts atomic.Int32
 		h := startHandWritten(t, func(ctx context.Context, h *handWritten) error {
@@ -47,7 +49,11 @@ func TestTrailersGuideRetryPolicyOfGRPC(t *testing.T) {
 		}
 		var trailer metadata.MD
 		text := &wrapperspb.StringValue{}
-		err = conn.Invoke(t.Context(), "/lab.edge.v1.Lab/Echo", text, text, grpc.Trailer(&trailer))
+		ctx := t.Context()
+		if !c.keyless {
+			ctx = metadata.AppendToOutgoingContext(ctx, edge.IdempotencyKey, "k")
+		}
+		err = conn.Invoke(ctx, "/lab.edge.v1.Lab/Echo", text, text, grpc.Trailer(&trailer))
 		if int(attempts.Load()) != len(c.attempts) || !slices.Equal(trailer.Get(edge.OutcomeKey), c.outcome) {
 			t.Errorf("%v: %d attempts have ended with %v and the trailer %v", c.attempts, attempts.Load(), err, trailer)
 		}

@@ -164,7 +164,7 @@ func TestGRPCRecipeRetriesLostResponseOfEdge(t *testing.T) {
 	var attempts atomic.Int32
 	e.Inject(func(ctx context.Context, step txn.Step, run edgetest.Next) (*txn.Result, error) {
 		_ = grpc.SetHeader(ctx, metadata.Pairs("some", "header")) // as a trace does
-		if attempts.Add(1) > 1 {
+		if n := attempts.Add(1); n != 1 && n != 4 {
 			return run(ctx)
 		}
 		return edgetest.LoseResponse()(ctx, step, run)
@@ -174,7 +174,7 @@ func TestGRPCRecipeRetriesLostResponseOfEdge(t *testing.T) {
 	protoc := []string{"-m", "grpc_tools.protoc", "-I", api, "--python_out=" + out, "--grpc_python_out=" + out}
 	python(t, lib, slices.Concat(protoc, files)...)
 	python(t, lib+string(os.PathListSeparator)+out, "play_grpc.py", e.GRPC().Target())
-	if players := len(runner.Instances(rpgv1.PlayerConcern)); attempts.Load() != 3 || players != 1 {
+	if players := len(runner.Instances(rpgv1.PlayerConcern)); attempts.Load() != 4 || players != 2 {
 		t.Errorf("%d attempts have created %d players", attempts.Load(), players)
 	}
 }

@@ -1,4 +1,4 @@
-"""Plays the game with grpcio's generated stubs and retry.py. The edge loses its first response."""
+"""Plays the game with grpcio's generated stubs and retry.py. The edge loses the first response for each new player."""
 import sys
 
 import grpc
@@ -17,3 +17,9 @@ try:
     sys.exit("the name was given out twice")
 except grpc.RpcError as e:
     assert e.code() == grpc.StatusCode.ALREADY_EXISTS, e
+
+try:
+    rpg.CreatePlayer(CreatePlayerRequest(player={"username": "bob"}))
+    sys.exit("a write without a key was repeated")
+except grpc.RpcError as e:
+    assert "idempotency-key" in e.details(), e

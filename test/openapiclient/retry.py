@@ -23,11 +23,11 @@ def new_key():
     return f"{uuid7}#random"
 
 
-def call(method, request, key=None, timeout=30):
+def call(method, request, key=None, timeout=30, metadata=()):
     definite = ["recorded"] if key else ["recorded", "rejected"]  # a given key may have been used before
     key = key or new_key()
     try:
-        return method(request, metadata=[("idempotency-key", key)], timeout=timeout)
+        return method(request, metadata=[("idempotency-key", key), *metadata], timeout=timeout)
     except grpc.RpcError as e:
         if dict(e.trailing_metadata() or ()).get("rkcy-outcome") in definite:
             raise

@@ -291,7 +291,7 @@ func (c *calls) serveUnary(m *method, stream grpc.ServerStream) error {
 	defer func() { r.unsent.Release() }()
 	if c.enter(r) {
 		setClient(stream, r.client)
-		if st := receiveRequest(r, stream); st != nil {
+		if st := cmp.Or(receiveRequest(r, stream), checkRetry(r)); st != nil {
 			c.finish(r, st)
 		} else if !c.awaitFastPath(r) {
 			c.runHandler(r)

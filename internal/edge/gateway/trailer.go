@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
@@ -15,6 +16,18 @@ const (
 	previousAttemptsKey = "grpc-previous-rpc-attempts"
 	pushbackKey         = "grpc-retry-pushback-ms"
 )
+
+// checkRetry refuses a write that gRPC's retry policy repeats without an idempotency key. The policy covers all calls on
+// its channel, and repeats even one whose connection has broken after the commit.
+func checkRetry(r *RequestCtx) *status.Status {
+	header := r.conn.header
+	if len(header[previousAttemptsKey]) == 0 || len(header[IdempotencyKey]) > 0 || r.method.readOnly {
+		return nil
+	}
+	return outcome.Unknown(newStatus(codes.FailedPrecondition, "", nil,
+		"gRPC has retried a call of %s that has no %s, and could have made it twice; send one with each write",
+		r.method.name[1:], IdempotencyKey))
+}
 
 // FailureTrailer returns the trailer of a unary gRPC call with the given request header, which has failed with st. It
 // tells a stock client what package outcome tells ours.
