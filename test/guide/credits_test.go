@@ -12,7 +12,9 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"slices"
 	"syscall"
+	"time"
 
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/types/known/emptypb"
@@ -44,7 +46,7 @@ func payments(secret string) func(txn.Runner) http.Handler {
 	return func(runner txn.Runner) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			body, err := io.ReadAll(r.Body)
-			if err != nil || !hmac.Equal([]byte(r.Header.Get("X-Signature")), []byte(sign(secret, body))) {
+			if err != nil || secret == "" || !hmac.Equal([]byte(r.Header.Get("X-Signature")), []byte(sign(secret, body))) {
 				http.Error(w, "invalid signature", http.StatusUnauthorized)
 				return
 			}
@@ -131,16 +133,27 @@ func sign(secret string, body []byte) string {
 
 // publicClient returns a client that connects only to public addresses, and follows no redirects.
 func publicClient() *http.Client {
-	shared := netip.MustParsePrefix("100.64.0.0/10") // some clouds use it for their own services
-	dialer := &net.Dialer{Control: func(_, address string, _ syscall.RawConn) error {
-		to, err := netip.ParseAddrPort(address)
-		if ip := to.Addr().Unmap(); err != nil || !ip.IsGlobalUnicast() || ip.IsPrivate() || shared.Contains(ip) {
+	dialer := &net.Dialer{Timeout: 10 * time.Second, Control: func(_, address string, _ syscall.RawConn) error {
+		if to, err := netip.ParseAddrPort(address); err != nil || !isPublic(to.Addr().Unmap().WithZone("")) {
 			return fmt.Errorf("%s is not a public address", address)
 		}
 		return nil
 	}}
 	return &http.Client{
-		Transport:     &http.Transport{DialContext: dialer.DialContext, MaxIdleConns: 1000, MaxResponseHeaderBytes: 64 << 10},
+		Transport: &http.Transport{
+			DialContext: dialer.DialContext, MaxIdleConns: 1000, MaxResponseHeaderBytes: 64 << 10,
+			// A handshake outlasts its request, so a server that stays silent could use up the process's open files.
+			TLSHandshakeTimeout: 10 * time.Second,
+		},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
+}
+
+func isPublic(ip netip.Addr) bool {
+	reserved := []string{
+		"0.0.0.0/8", "100.64.0.0/10", "168.63.129.16/32", "192.0.0.0/24", "198.18.0.0/15", "240.0.0.0/4", // used within clouds
+		"::/3", "2001::/32", "2002::/16", "8000::/1", // local, or translated to any IPv4 address
+	}
+	contains := func(prefix string) bool { return netip.MustParsePrefix(prefix).Contains(ip) }
+	return ip.IsGlobalUnicast() && !ip.IsPrivate() && !slices.ContainsFunc(reserved, contains)
 }
