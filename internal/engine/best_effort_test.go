@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -142,6 +143,26 @@ func TestScheduledBestEffortCallsTakeNoMemoryBetweenAttempts(t *testing.T) {
 			x.wantPending(0)
 		})
 	}
+}
+
+// The destination may be another customer's, so its retries must not use up the user's quota. They are limited nevertheless.
+func TestDeadDestinationDoesNotFailTransactionsOfEndUser(t *testing.T) {
+	const size = 16 << 10
+	x := newTable(t)
+	x.deadDestination()
+	alice := request{caller: txn.Caller{ID: "jwt:alice", Name: "alice", EndUser: true}}
+	for range protocol.UserCallBytes/size + 10 {
+		s := x.scheduleMany(alice, 1, notifyStep("alpha", "k0", &list{Value: make([]byte, size)}))
+		x.rest()
+		if err := s.response.GetError(); s.response == nil || err != nil {
+			t.Fatalf("with %d bytes of retries: %v", x.part("alpha").timers.CallBytes(), err)
+		}
+	}
+	retries := x.part("alpha").timers
+	if retries.CallBytes() < protocol.UserCallBytes/2 || retries.CallBytes() > protocol.UserCallBytes || retries.Len() > retries.Calls() {
+		t.Errorf("%d retries take %d bytes, among %d timers", retries.Calls(), retries.CallBytes(), retries.Len())
+	}
+	x.wantDispositions("alpha")
 }
 
 func TestSagasWithDeadDestinationLeaveRoomForOthers(t *testing.T) {

@@ -187,7 +187,7 @@ func noteCall(s txn.Saga, in *list) (*list, error) {
 // callOf returns the key and the token of a scheduled call. isNote is true if it is a saga.
 func (w *simScheduled) callOf(t *rkcyv1.Transaction) (key, token string, isNote bool) {
 	in, call := &list{}, t.GetCall()
-	if d := protocol.DeliveryOf(&rkcyv1.Visit{Txn: t}); d != nil {
+	if d := protocol.DeliveryOf(t); d != nil {
 		call = d.GetCall()
 	}
 	w.sim.unmarshal(call.GetPayload(), in)

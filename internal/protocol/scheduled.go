@@ -109,10 +109,13 @@ func schedulePayload(name string, s txn.Step) (*rkcyv1.SchedulePayload, error) {
 // a Delivery. See docs/design/sagas.md#best-effort-calls.
 const DeliveryFunction = "rkcy.Deliver"
 
-// DeliveryOf returns the request of v if its function is DeliveryFunction, and nil otherwise.
-func DeliveryOf(v *rkcyv1.Visit) *rkcyv1.Delivery {
-	call, d := v.GetTxn().GetCall(), &rkcyv1.Delivery{}
-	if call.GetFunction() != DeliveryFunction || codec.Unmarshal(call.GetPayload(), d) != nil {
+// DeliveryOf returns the request of t if its function is DeliveryFunction, and nil otherwise.
+func DeliveryOf(t *rkcyv1.Transaction) *rkcyv1.Delivery {
+	if t.GetCall().GetFunction() != DeliveryFunction {
+		return nil
+	}
+	d := &rkcyv1.Delivery{}
+	if codec.Unmarshal(t.GetCall().GetPayload(), d) != nil {
 		return nil
 	}
 	return d

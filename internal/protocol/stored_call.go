@@ -66,7 +66,7 @@ type StoredCall struct {
 // CallTotals summarizes the scheduled calls of one Concern in a database.
 type CallTotals struct {
 	Calls int64
-	// OverQuota is the set of end users, as identified by SubmitterOf, whose calls exceed UserCallBytes.
+	// OverQuota is the set of quotas, as identified by QuotaOf, whose calls exceed UserCallBytes.
 	OverQuota map[string]bool
 }
 
@@ -90,3 +90,14 @@ func HolderOf(call *rkcyv1.Transaction) *rkcyv1.Visit {
 
 // SubmitterOf returns Submitter for the caller of t, which is empty unless that is an end user.
 func SubmitterOf(t *rkcyv1.Transaction) string { return string(Submitter(CallerOf(t))) }
+
+// QuotaOf identifies the quota of UserCallBytes toward which the scheduled call t counts. It is empty if there is none.
+// The retries of an end user's deliveries have their own. A dead destination, which somebody else may have chosen,
+// would otherwise make every transaction of that user fail that schedules a call.
+func QuotaOf(t *rkcyv1.Transaction) string {
+	user := SubmitterOf(t)
+	if user != "" && DeliveryOf(t).GetRetry() != nil {
+		return user + "retries"
+	}
+	return user
+}

@@ -43,7 +43,7 @@ func endAttempt(p driver.Partition, t *timers.Timer, dueMs int64) driver.Next {
 // firstCallState returns the state in which the step of v begins its calls. The retry of a delivery continues where
 // endAttempt has left off.
 func firstCallState(v *rkcyv1.Visit, nowMs int64) *rkcyv1.CallState {
-	retry := protocol.DeliveryOf(v).GetRetry()
+	retry := protocol.DeliveryOf(v.GetTxn()).GetRetry()
 	if retry == nil {
 		return &rkcyv1.CallState{SinceMs: nowMs}
 	}

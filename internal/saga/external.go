@@ -173,7 +173,7 @@ func failCall(p driver.Partition, t *timers.Timer, err *txn.Error) driver.Next {
 	switch {
 	case dueMs > callDeadline(p, t):
 		return giveUp(p, t, errCallGivenUp(p, t))
-	case bestEffort && protocol.DeliveryOf(t.Visit) != nil:
+	case bestEffort && protocol.DeliveryOf(t.Visit.GetTxn()) != nil:
 		return endAttempt(p, t, dueMs)
 	case bestEffort && p.Timers().Bytes() > env.TimerBytes/2: // dead destinations must leave room for other sagas
 		return giveUp(p, t, errCallFailed(t, "is not retried, because waiting sagas take half of their partition's memory"))

@@ -56,10 +56,10 @@ func (q *Queue) Calls() int { return len(q.holders.byName) }
 func (q *Queue) CallBytes() int64 { return q.holders.usage.bytes }
 
 // CheckQuota returns an error if the scheduled call t would take its end user beyond protocol.UserCallBytes. overQuota is the
-// set of users who have that much in the database. There is always room for a call that is no larger than one that it is
+// set of quotas that have that much in the database. There is always room for a call that is no larger than one that it is
 // known to replace, so a recurring call can continue.
 func (q *Queue) CheckQuota(t *rkcyv1.Transaction, overQuota map[string]bool) *txn.Error {
-	user, growth := protocol.SubmitterOf(t), protocol.CallBytes(t)
+	user, growth := protocol.QuotaOf(t), protocol.CallBytes(t)
 	// A call that replaces another user's frees none of this user's quota.
 	if old := q.Holder(t.GetScheduled().GetKey(), t.GetScheduled().GetName()); old != nil && old.user == user {
 		growth -= old.bytes
@@ -84,6 +84,7 @@ func (q *Queue) addHolder(t *Timer) {
 		invariant.Fail(q.partition, "the scheduled calls %s and %s of instance %q have the same name", other.ID(), h.id, t.Key)
 	}
 	t.holder, t.bytes = h, protocol.CallBytes(call)
+	t.user = protocol.QuotaOf(call)
 	q.holders.byName[t.callName()] = t
 	q.holders.usage.add(t.user, t.bytes)
 	if t.Started() { // by an earlier owner

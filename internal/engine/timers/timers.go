@@ -64,7 +64,7 @@ type Timer struct {
 	holder *holder
 	// bytes is the timer's share of Queue.Bytes, or of Queue.CallBytes.
 	bytes int64
-	// user identifies the end user toward whom bytes counts.
+	// user identifies the end user toward whom bytes counts or, in a holder, the quota.
 	user string
 	// index is the position in the heap, or -1 if the timer is not scheduled.
 	index int
@@ -190,11 +190,11 @@ func (q *Queue) insert(t *Timer) {
 		invariant.Fail(q.partition, "the timer of transaction %s is added twice", t.ID())
 	}
 	t.queued, t.index, t.bytes = true, -1, 0
-	t.user = protocol.SubmitterOf(t.Visit.GetTxn())
 	if protocol.IsHolder(t.Visit) {
 		q.addHolder(t)
 		return
 	}
+	t.user = protocol.SubmitterOf(t.Visit.GetTxn())
 	if !t.Exempt {
 		t.bytes = sizeOf(t.Visit)
 	}

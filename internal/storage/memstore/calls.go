@@ -82,7 +82,7 @@ func (c *Calls) Totals() map[string]protocol.CallTotals {
 			totals.OverQuota = map[string]bool{}
 		}
 		totals.Calls++
-		user := protocol.SubmitterOf(call)
+		user := protocol.QuotaOf(call)
 		owner := [2]string{name.concern, user}
 		sizes[owner] += protocol.CallBytes(call)
 		if user != "" && sizes[owner] > protocol.UserCallBytes {

@@ -102,7 +102,7 @@ func (r *scheduledRows) add(call *rkcyv1.Transaction) error {
 	r.ids = append(r.ids, id)
 	r.dueMs = append(r.dueMs, order.DueMs)
 	r.positions = append(r.positions, order.Position)
-	r.endUsers = append(r.endUsers, []byte(protocol.SubmitterOf(call)))
+	r.endUsers = append(r.endUsers, []byte(protocol.QuotaOf(call)))
 	r.bytes = append(r.bytes, protocol.CallBytes(call))
 	r.txns = append(r.txns, raw)
 	r.size += len(raw)
