@@ -184,6 +184,22 @@ func TestSagasWithDeadDestinationLeaveRoomForOthers(t *testing.T) {
 	}
 }
 
+// After repeated crashes, few calls run at a time, so one that hangs must give way soon.
+func TestBestEffortCallIsShortWhileAttemptsAreRecorded(t *testing.T) {
+	x := newTable(t)
+	d := x.deadDestination()
+	x.makeLethal(true)
+	for crashes := range recordAfterCrashes + 1 {
+		x.submitFunc(asSaga, tied(notifyStep("alpha", "k1", &list{})))
+		x.advance(time.Second)
+		deadline, _ := d.calls[crashes].Deadline()
+		if short := time.Until(deadline) <= time.Second; short != (crashes == recordAfterCrashes) {
+			t.Errorf("after %d crashes, the call has %v left", crashes, time.Until(deadline))
+		}
+		x.takeOver("alpha")
+	}
+}
+
 func TestOnlyBestEffortCommandCanBeScheduled(t *testing.T) {
 	x := newTable(t)
 	s := x.submitStep(txn.ScheduleCall("beta", "k0", "", parseLine(x.nextID(), "beta/k0 Pay")))

@@ -88,6 +88,7 @@ func (s *site) StartCall(c *driver.Call) bool {
 	default:
 		p.timers.Unschedule(t) // otherwise the timer would fire again during the call
 		c.Partition, t.Calling = p.tp, true
+		c.Recorded = s.crashes.recording
 		p.touched = true // force a commit, which confirms ownership before the call starts
 		s.out.effects.calls = append(s.out.effects.calls, c)
 	}

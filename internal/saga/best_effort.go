@@ -3,6 +3,7 @@ package saga
 import (
 	"fmt"
 	"hash/crc32"
+	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
@@ -15,6 +16,9 @@ const (
 	minBestEffortPauseMs = 1000
 	maxBestEffortPauseMs = 3_600_000
 )
+
+// recordedTimeout limits a best-effort call that is driver.Call.Recorded.
+const recordedTimeout = time.Second
 
 // isBestEffort reports whether the call of t may be given up. A compensation never is.
 func isBestEffort(p driver.Partition, t *timers.Timer) bool {

@@ -52,6 +52,9 @@ func isRejection(err error) bool {
 // Run calls the handler with a timeout. It does not access the engine.
 func (c *Call) Run(ctx context.Context, timeout time.Duration) (out *driver.CallResult) {
 	out = &driver.CallResult{Call: c.Call}
+	if c.Recorded && c.Command.External.BestEffort { // dead destinations would keep all other calls waiting
+		timeout = min(timeout, recordedTimeout)
+	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	defer func() {

@@ -132,6 +132,9 @@ type Call struct {
 	Timer   *timers.Timer
 	// Partition is set by StartCall.
 	Partition record.TopicPartition
+	// Recorded is set by StartCall if the engine looks for the cause of repeated crashes. It then runs only a few calls
+	// at a time, and all else slowly, until the calls that it has inherited have returned.
+	Recorded bool
 }
 
 // CallResult is the result of a Call. To abandon a call, the worker creates a CallResult with Err set.
