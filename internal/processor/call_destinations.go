@@ -1,72 +1,108 @@
 package processor
 
-import "sync"
+import (
+	"hash/maphash"
+	"sync"
+)
 
-// destinationBacklog is the number of calls that may wait for one destination. Each is a saga in memory, and keeps the
-// instance as it was, which may have an address that has since been corrected.
-const destinationBacklog = 16
+const (
+	// maxWaitingProbes is the number of failing destinations that may wait in memory for their next call.
+	maxWaitingProbes = 2000
+	// maxDestinations is the number of destinations at which their latest results are forgotten.
+	maxDestinations = 100_000
+)
 
-// destinations keeps the instances whose best-effort calls hang from taking all the slots of a callQueue. As in TCP's
-// slow start, an instance may have one call in the queue at first, one more after each success, and one again after a
-// failure. It is safe for concurrent use.
+// callKind is the reason why a best-effort call is admitted. Probes and extra calls may each take a third of the slots.
+type callKind int
+
+const (
+	soleCall  callKind = iota // its destination has no other
+	extraCall                 // its destination already has one
+	probeCall                 // its destination is failing
+	callKinds
+)
+
+// destinations keeps the instances whose best-effort calls hang from taking all the slots of a callQueue. It is safe for
+// concurrent use.
 type destinations struct {
 	queue *callQueue
+	third int
+	// probeSlots is a semaphore for the probes in the queue. It is fair, so a destination that has recovered gets its turn.
+	probeSlots chan struct{}
+	seed       maphash.Seed
 
 	mu sync.Mutex
-	// active has the instances with unfinished calls, by key.
-	active map[string]*callWindow
+	// These have the number of unfinished calls, and the result of the latest call, by the hash of an instance's key.
+	unfinished map[uint64]int
+	succeeded  map[uint64]bool
+	// byKind counts the unfinished calls.
+	byKind [callKinds]int
 }
 
-// callWindow is the state of one destination.
-type callWindow struct {
-	// admitted is the number of calls in the queue. No more are added while it is at least size.
-	admitted, size int
-	waiting        []callFunc
-}
-
-// callFunc makes a call, and reports whether it has succeeded. waited is true if it has waited for a slot of the queue.
-type callFunc func(waited bool) (succeeded bool)
-
-// do passes a call to the queue as soon as the window of its instance has room. It returns false instead if the backlog
-// of that instance is full.
-func (ds *destinations) do(key string, call callFunc) (accepted bool) {
-	ds.mu.Lock()
-	defer ds.mu.Unlock()
-	w := ds.active[key]
-	if w == nil {
-		w = &callWindow{size: 1}
-		ds.active[key] = w
+func newDestinations(queue *callQueue) *destinations {
+	third := max(queue.limit/3, 1)
+	return &destinations{
+		queue: queue, third: third, probeSlots: make(chan struct{}, third), seed: maphash.MakeSeed(),
+		unfinished: map[uint64]int{}, succeeded: map[uint64]bool{},
 	}
-	if len(w.waiting) == destinationBacklog {
+}
+
+// do passes a call to the queue, or returns false if its instance may have no more. retry is true if the call has failed
+// before. call is told whether it has waited for a slot of the queue.
+func (ds *destinations) do(key string, retry bool, call func(waited bool) (succeeded bool)) (accepted bool) {
+	id := maphash.String(ds.seed, key)
+	kind, accepted := ds.admit(id, retry)
+	switch {
+	case !accepted:
 		return false
+	case kind == probeCall:
+		go func() {
+			ds.probeSlots <- struct{}{}
+			ds.queue.do(func(waited bool) {
+				ds.finish(id, kind, call(waited))
+				<-ds.probeSlots
+			})
+		}()
+	default:
+		ds.queue.do(func(waited bool) { ds.finish(id, kind, call(waited)) })
 	}
-	w.waiting = append(w.waiting, call)
-	ds.admit(key, w)
 	return true
 }
 
-// admit fills the window of w. The caller must hold ds.mu.
-func (ds *destinations) admit(key string, w *callWindow) {
-	for len(w.waiting) > 0 && w.admitted < w.size {
-		call := w.waiting[0]
-		w.waiting = w.waiting[1:]
-		w.admitted++
-		ds.queue.do(func(waited bool) { ds.finish(key, w, call(waited)) })
-	}
-}
-
-func (ds *destinations) finish(key string, w *callWindow, succeeded bool) {
+// admit counts a call if there is room for it.
+func (ds *destinations) admit(id uint64, retry bool) (kind callKind, ok bool) {
 	ds.mu.Lock()
 	defer ds.mu.Unlock()
-	w.admitted--
-	if succeeded {
-		// A busy destination can die too, and then keeps its whole window for one timeout.
-		w.size = min(w.size+1, max(ds.queue.limit/10, 1))
-	} else {
-		w.size = 1
+	succeeded, known := ds.succeeded[id]
+	failing := !succeeded && (known || retry) // after a takeover, only the call itself tells
+	has, free := ds.unfinished[id], ds.third-ds.byKind[extraCall]
+	switch {
+	case failing:
+		kind, ok = probeCall, has == 0 && ds.byKind[probeCall] < ds.third+maxWaitingProbes
+	case has == 0:
+		kind, ok = soleCall, true
+	case succeeded: // a share of what is free leaves room for the next destination
+		kind, ok = extraCall, has < free/2
+	default: // it may be dead
+		kind, ok = extraCall, has < free/20
 	}
-	ds.admit(key, w)
-	if w.admitted == 0 {
-		delete(ds.active, key)
+	if ok {
+		ds.byKind[kind]++
+		ds.unfinished[id]++
 	}
+	return kind, ok
+}
+
+func (ds *destinations) finish(id uint64, kind callKind, succeeded bool) {
+	ds.mu.Lock()
+	defer ds.mu.Unlock()
+	ds.byKind[kind]--
+	ds.unfinished[id]--
+	if ds.unfinished[id] == 0 {
+		delete(ds.unfinished, id)
+	}
+	if len(ds.succeeded) == maxDestinations {
+		clear(ds.succeeded)
+	}
+	ds.succeeded[id] = succeeded
 }

@@ -40,7 +40,7 @@ type queuedCall struct {
 func newCallQueue(concern string, c *model.Command, limit int) *callQueue {
 	q := &callQueue{concern: concern, command: c.Name, limit: limit}
 	if c.External.BestEffort {
-		q.destinations = &destinations{queue: q, active: map[string]*callWindow{}}
+		q.destinations = newDestinations(q)
 	}
 	return q
 }

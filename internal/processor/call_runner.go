@@ -59,7 +59,7 @@ func (cr *callRunner) start(calls []*driver.Call) {
 		}
 		if queue.destinations == nil {
 			queue.do(func(waited bool) { call(waited) })
-		} else if accepted := queue.destinations.do(c.Context.Key(), call); !accepted {
+		} else if accepted := queue.destinations.do(c.Context.Key(), c.Context.Attempt() > 1, call); !accepted {
 			go cr.turnAway(ctx, c) // this goroutine receives the result
 		}
 	}
@@ -68,8 +68,7 @@ func (cr *callRunner) start(calls []*driver.Call) {
 // turnAway fails a best-effort call without making it, so that it backs off like the calls that its destination has failed.
 func (cr *callRunner) turnAway(ctx context.Context, c *saga.Call) {
 	defer cr.wg.Done()
-	err := txn.Errorf(errcode.Unavailable,
-		"the call was not made, because %d earlier ones for its instance are waiting", destinationBacklog)
+	err := txn.Errorf(errcode.Unavailable, "the call was not made, because the calls of its instance are failing, or too many are running")
 	cr.report(ctx, &driver.CallResult{Call: c.Call, Err: err})
 }
 
