@@ -194,7 +194,8 @@ func (c *jobCommand) runDry(ctx context.Context, l *platformAccess, client *txnc
 	}
 	d := &jobrun.Driver{Job: j, Database: database}
 	return c.withProgress(func(progress func(*jobv1.Job)) (*jobv1.Job, error) {
-		return d.DryRun(ctx, client, &c.request, progress, func(f *jobv1.Failure) { c.print(c.cmd.ErrOrStderr(), f, failureText(f)) })
+		failed := func(f *jobv1.Failure) { c.print(c.cmd.ErrOrStderr(), f, failureText(f)) }
+		return d.DryRun(ctx, client.DryRun, &c.request, progress, failed)
 	})
 }
 

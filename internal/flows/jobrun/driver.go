@@ -148,19 +148,24 @@ func (d *Driver) Drive(ctx context.Context, runner txn.Runner) error {
 }
 
 // DryRun runs the job from its start, and rolls back every batch. It neither reads nor changes the stored state.
+// rollBack is txnclient.Client.DryRun.
 func (d *Driver) DryRun(
-	ctx context.Context, client *txnclient.Client, in *jobv1.Control, progress func(*jobv1.Job), failed func(*jobv1.Failure),
+	ctx context.Context, rollBack RunFunc, in *jobv1.Control, progress func(*jobv1.Job), failed func(*jobv1.Failure),
 ) (*jobv1.Job, error) {
-	p := &pass{Driver: d, runner: dryRunner{client}, state: d.Job.begin(nil, in, time.Now()), dryFailure: failed}
-	err := p.run(ctx, progress)
+	p := &pass{Driver: d, runner: rollBack, state: d.Job.begin(nil, in, time.UnixMilli(0)), dryFailure: failed}
+	// As in a real run, a processor's clock decides what "now" is in the filter. An empty batch asks for it.
+	err := p.commit(ctx, &jobv1.Batch{Next: p.next(nil), Selection: d.Job.selection()})
+	if err == nil {
+		err = p.run(ctx, progress)
+	}
 	return p.state, err
 }
 
-type dryRunner struct{ client *txnclient.Client }
+// RunFunc is a function that implements txn.Runner.
+type RunFunc func(context.Context, txn.Step) (*txn.Result, error)
 
-func (r dryRunner) Run(ctx context.Context, s txn.Step) (*txn.Result, error) {
-	return r.client.DryRun(ctx, s)
-}
+// Run calls f.
+func (f RunFunc) Run(ctx context.Context, s txn.Step) (*txn.Result, error) { return f(ctx, s) }
 
 // pass is the work of a Driver from reading the job's state until the first error.
 type pass struct {
@@ -272,7 +277,7 @@ func (p *pass) step(ctx context.Context) error {
 	} else if len(keys) > 0 {
 		next.Streak = 0
 	}
-	err := p.commit(ctx, &jobv1.Batch{Keys: keys, Next: next})
+	err := p.commit(ctx, &jobv1.Batch{Keys: keys, Next: next, Selection: p.Job.selection()})
 	if err == nil {
 		p.rows, p.size = p.rows[n:], 2*p.size
 		return nil
@@ -305,7 +310,8 @@ func isTransient(e *txn.Error) bool {
 	if e.Details[detailInstance] != "" || e.Details[errdetail.LimitBytes] != "" {
 		return false
 	}
-	return protocol.MayRunAgain(protocol.ErrorToProto(e)) || e.Code == errcode.Unimplemented || e.Code == errcode.DataLoss
+	deploying := e.Code == errcode.Unimplemented || e.Details[detailSelection] != ""
+	return protocol.MayRunAgain(protocol.ErrorToProto(e)) || deploying || e.Code == errcode.DataLoss
 }
 
 // next returns the state after the given rows have been processed.

@@ -371,6 +371,36 @@ func TestOutageIsShownAndIsNoFailure(t *testing.T) {
 	}
 }
 
+// A driver with a narrower filter than the processors' would skip instances, and report success.
+func TestDriverWithAnotherSelectionIsRefused(t *testing.T) {
+	bonus := job.New("bonus", credit).Where("balance < 5")
+	for _, other := range []job.Definition{bonus.Where("id = 001"), bonus.Where("id = none"), job.New("bonus", fell)} {
+		b := newBank(t, 3, bonus)
+		d := newBank(t, 0, other).driver()
+		d.Database = b
+		_, err := d.DryRun(t.Context(), b.Run, &jobv1.Control{}, func(*jobv1.Job) {}, func(*jobv1.Failure) {})
+		if txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), "every account where balance < 5") {
+			t.Errorf("the dry run with the filter %q: %v", other.Filter, err)
+		}
+		b.start()
+		if err := d.Drive(t.Context(), b); err == nil || b.state().GetScanned() != 0 {
+			t.Errorf("the run with the filter %q is in the state %v: %v", other.Filter, b.state(), err)
+		}
+		b.wantProblems("job_stopped")
+		b.must(b.driver().Drive(t.Context(), b))
+		b.want("111")
+	}
+}
+
+func TestDryRunTakesItsTimeFromTheProcessors(t *testing.T) {
+	b := newBank(t, 0, job.New("bonus", credit))
+	b.Advance(100 * 365 * 24 * time.Hour)
+	s, err := b.driver().DryRun(t.Context(), b.Run, &jobv1.Control{}, func(*jobv1.Job) {}, func(*jobv1.Failure) {})
+	if err != nil || time.UnixMilli(s.GetTimeMs()).Sub(b.Now()).Abs() > time.Minute {
+		t.Errorf("the state is %v at %v: %v", s, b.Now(), err)
+	}
+}
+
 func TestRate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b, began := newBank(t, 20, job.New("bonus", credit)), time.Now()

@@ -33,6 +33,8 @@ const (
 	detailInstance = "job_instance"
 	// detailOvertaken marks a batch that was made for an earlier state.
 	detailOvertaken = "job_overtaken"
+	// detailSelection marks a batch whose driver selects other instances than the processor.
+	detailSelection = "job_selection"
 )
 
 // Job is a valid job. It is immutable.
@@ -72,6 +74,14 @@ func bind(d job.Definition, concerns []concern.Definition) (j *Job, err error) {
 	j = &Job{Definition: d, concern: concerns[at]}
 	_, err = j.filterAt(time.Now())
 	return j, err
+}
+
+// selection returns the value of Batch.selection.
+func (j *Job) selection() string {
+	if j.Filter == "" {
+		return "every " + j.concern.Name
+	}
+	return fmt.Sprintf("every %s where %s", j.concern.Name, j.Filter)
 }
 
 // filter is the filter of one run, in the forms for the database and for memory.
@@ -200,8 +210,16 @@ func StateText(s *jobv1.Job) string {
 // runBatch applies a batch and stores the job's next state. The sequence number lets only one successor of each state
 // commit, which is all that keeps instances from being applied twice.
 func (j *Job) runBatch(tx txn.Tx, in *jobv1.Batch) (*jobv1.Job, error) {
+	// The driver skips what its own filter does not match, so the run would silently apply only what both select.
+	if chosen := in.GetSelection(); chosen != "" && chosen != j.selection() {
+		return nil, txn.Errorf(errcode.FailedPrecondition,
+			"job %s selects %s in the processors, but %s in the program that drives it; use the same build and environment for both",
+			j.Name, j.selection(), chosen).With(detailSelection, "true")
+	}
 	next := in.GetNext()
-	if !in.GetDryRun() {
+	if in.GetDryRun() {
+		next.TimeMs = cmp.Or(next.GetTimeMs(), tx.Now().UnixMilli())
+	} else {
 		s, err := j.read(tx)
 		if err != nil {
 			return nil, err

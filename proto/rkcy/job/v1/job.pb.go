@@ -423,8 +423,12 @@ type Batch struct {
 	Next *Job `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`
 	// If set, it is stored as failure number next.failed.
 	Failure *Failure `protobuf:"bytes,3,opt,name=failure,proto3" json:"failure,omitempty"`
-	// If true, the stored state is neither checked nor changed. The transaction must be rolled back.
-	DryRun        bool `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	// If true, the stored state is neither checked nor changed. The transaction must be rolled back. If
+	// next.time_ms is 0, the processor sets it.
+	DryRun bool `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	// The Concern and the filter by which the driver has chosen the keys. A processor refuses the batch if its own differ.
+	// It is empty if the batch only reports a problem.
+	Selection     string `protobuf:"bytes,5,opt,name=selection,proto3" json:"selection,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -485,6 +489,13 @@ func (x *Batch) GetDryRun() bool {
 		return x.DryRun
 	}
 	return false
+}
+
+func (x *Batch) GetSelection() string {
+	if x != nil {
+		return x.Selection
+	}
+	return ""
 }
 
 // Control is the request of an operator or a schedule.
@@ -609,12 +620,13 @@ const file_rkcy_job_v1_job_proto_rawDesc = "" +
 	"\aFailure\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x12\n" +
 	"\x04code\x18\x02 \x01(\tR\x04code\x12\x18\n" +
-	"\amessage\x18\x03 \x01(\tR\amessage\"\x8a\x01\n" +
+	"\amessage\x18\x03 \x01(\tR\amessage\"\xa8\x01\n" +
 	"\x05Batch\x12\x12\n" +
 	"\x04keys\x18\x01 \x03(\tR\x04keys\x12$\n" +
 	"\x04next\x18\x02 \x01(\v2\x10.rkcy.job.v1.JobR\x04next\x12.\n" +
 	"\afailure\x18\x03 \x01(\v2\x14.rkcy.job.v1.FailureR\afailure\x12\x17\n" +
-	"\adry_run\x18\x04 \x01(\bR\x06dryRun\"\x80\x01\n" +
+	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12\x1c\n" +
+	"\tselection\x18\x05 \x01(\tR\tselection\"\x80\x01\n" +
 	"\aControl\x12\x16\n" +
 	"\x06action\x18\x01 \x01(\tR\x06action\x12\x10\n" +
 	"\x03run\x18\x02 \x01(\rR\x03run\x12\x12\n" +
