@@ -1,6 +1,6 @@
 import type { DescMessage, MessageShape } from "@bufbuild/protobuf";
 import { Code } from "@connectrpc/connect";
-import { useCallback, useEffect, useMemo, useSyncExternalStore } from "react";
+import { useCallback, useEffect, useMemo, useRef, useSyncExternalStore } from "react";
 import type { EdgeClient } from "./client.js";
 import type { Row } from "./concern.js";
 import type { EdgeError } from "./errors.js";
@@ -21,7 +21,8 @@ const loadingInstance: InstanceSnapshot<never> = { state: "loading", row: undefi
 
 /**
  * useLiveList follows a live list while the component is mounted. The query is compared by value, so it can be an
- * object literal. While it is undefined, the list stays "loading" and nothing is requested.
+ * object literal, but it must not have a value that changes with each render, such as `new Date()`. While it is
+ * undefined, the list stays "loading" and nothing is requested.
  *
  * After a change of the limit or the order, the list is "loading", but keeps its rows until the new ones arrive. It
  * never has the rows of another filter. Components with equal queries share one subscription.
@@ -35,7 +36,12 @@ export function useLiveList<Desc extends DescMessage>(
   const limit = query?.limit || undefined;
   const id = text && JSON.stringify([schema.typeName, text, limit]);
   const snapshot = useSubscription<ListSnapshot<MessageShape<Desc>>>(edge, id, loadingList, (publish, signal) => {
-    edge.liveList(schema, query, { signal }).subscribe(publish);
+    edge.liveList(schema, query, { signal }).subscribe((next) => {
+      // The first snapshot is no news. Rendering it would make a query that changes with each render loop without a pause.
+      if (next.state !== "loading" || next.error) {
+        publish(next);
+      }
+    });
   });
 
   // The rows that the component has last shown for this filter.
@@ -154,5 +160,24 @@ function useSubscription<Snapshot extends Shared["snapshot"]>(
     };
   };
   const current = () => (subscriptions.get(edge)?.get(id ?? "")?.snapshot as Snapshot | undefined) ?? initial;
-  return useSyncExternalStore(useCallback(subscribe, [edge, id]), current, () => initial);
+  const snapshot = useSyncExternalStore(useCallback(subscribe, [edge, id]), current, () => initial);
+  useRestartWarning(edge, id, snapshot.state);
+  return snapshot;
+}
+
+/** maxRestarts is more than a user causes by typing while a list loads. */
+const maxRestarts = 20;
+
+/** useRestartWarning warns if a component keeps replacing its subscription before it has shown a result. */
+function useRestartWarning(edge: EdgeClient, id: string | undefined, state: LiveState): void {
+  const restarts = useRef(0);
+  useEffect(() => {
+    restarts.current = id !== undefined && state === "loading" ? restarts.current + 1 : 0;
+    if (restarts.current === maxRestarts) {
+      console.warn(
+        `rocketcycle: the arguments of useLiveList or useInstance have changed ${maxRestarts} times without a result, last to ${id}. ` +
+          "If each render makes a new value, such as new Date() or a new client, it never loads; keep the value in useState.",
+      );
+    }
+  }, [edge, id, state]);
 }

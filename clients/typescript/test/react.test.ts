@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { type TestContext, test } from "node:test";
 import { Window } from "happy-dom";
-import { createElement, StrictMode, useEffect } from "react";
+import { createElement, StrictMode, useEffect, useState } from "react";
 import { createRoot } from "react-dom/client";
 import { renderToString } from "react-dom/server";
 import {
@@ -168,6 +168,45 @@ test("an invalid query fails the list instead of the render", async (t) => {
   const { shown, render } = mount(t, (owner) => useLiveList(client, AccountSchema, { filter: { owner } }).state);
   render(undefined);
   assert.deepEqual([await shown.next(), await shown.next()], ["loading", "failed"]);
+});
+
+test("a hook whose arguments change with each render warns, and does not render in a loop", async (t) => {
+  const { client, calls } = await setup(t);
+  const warnings = new Queue<string>();
+  t.mock.method(console, "warn", (text: string) => warnings.push(text));
+  let renders = 0;
+  const hooks = [
+    () => useLiveList(client, AccountSchema, { filter: { "openedAt >": new Date(++renders) } }),
+    () => useInstance(client, AccountSchema, String(++renders)),
+  ];
+  for (const useUnsettled of hooks) {
+    const { shown, render, root } = mount(t, (argument) => `${argument} ${useUnsettled().state}`);
+    renders = 0;
+    for (let i = 0; i < 20; i++) {
+      render(String(i));
+      assert.equal(await shown.next(), `${i} loading`);
+      await calls.next();
+    }
+    assert.match(await warnings.next(), /new Date\(\)/);
+    assert.equal(renders, 40); // strict mode renders twice
+    root.unmount();
+  }
+});
+
+test("a query that keeps its time loads, and causes no warning however often it changes", async (t) => {
+  const { client: edge, calls } = await setup(t);
+  const warn = t.mock.method(console, "warn");
+  const { shown, render } = mount(t, (owner) => {
+    const [since] = useState(() => new Date());
+    const { state } = useLiveList(edge, AccountSchema, { filter: { owner, "openedAt >": since } });
+    return state;
+  });
+  for (let i = 0; i < 25; i++) {
+    render(String(i));
+    sendList(await calls.next(), "a");
+    assert.deepEqual([await shown.next(), await shown.next()], ["loading", "live"]);
+  }
+  assert.equal(warn.mock.callCount(), 0);
 });
 
 test("the hooks render on a server", async (t) => {
