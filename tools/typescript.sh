@@ -79,7 +79,7 @@ if [ "$(cat node_modules/.built 2>/dev/null)" != "$sources" ] || [ ! -d clients/
 	types clients/typescript/src/gen rkcy/edge/v1/{clock,envelope,push,read}.proto rkcy/admin/v1/admin.proto rkcy/v1/txn.proto google/rpc/{error_details,status}.proto "${imports[@]}"
 	types examples/rpg/web/src/gen -I examples/rpg/proto rpg/v1/{edge,model}.proto "${imports[@]}"
 	types examples/exchange/web/src/gen -I examples/exchange/proto exchange/v1/exchange.proto "${imports[@]}"
-	types clients/typescript/test/gen -I clients/typescript/test test.proto rkcy/v1/options.proto google/api/{annotations,http}.proto
+	types clients/typescript/test/gen -I clients/typescript/test {test,sample}.proto rkcy/v1/options.proto google/api/{annotations,http}.proto
 	# The README's example is type-checked with the client's tests.
 	types clients/typescript/test/gen/readme/gen -I "$tickets/proto" tickets/v1/app.proto "${imports[@]}"
 	cp "$tickets/seats.ts" clients/typescript/test/gen/readme

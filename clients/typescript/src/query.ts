@@ -1,5 +1,5 @@
 import { type DescField, type DescMessage, isMessage, type Message, type MessageShape, toJson } from "@bufbuild/protobuf";
-import { type Timestamp, TimestampSchema } from "@bufbuild/protobuf/wkt";
+import { isWrapperDesc, type Timestamp, TimestampSchema } from "@bufbuild/protobuf/wkt";
 import { Code } from "@connectrpc/connect";
 import { concernName } from "./concern.js";
 import { localError } from "./errors.js";
@@ -45,14 +45,15 @@ type Member<V, Prefix extends string, Name extends string> = { case: undefined }
   ? V extends { case: infer Case extends string; value: infer Value } ? WithNested<Value, `${Prefix}${Case}`> : never
   : WithNested<V, `${Prefix}${Name}`>;
 
-// The depth is limited because a message may contain itself.
+// The depth is limited because a message may contain itself. A nested time is stored as JSON, and cannot be compared.
 type WithNested<V, Path extends string> =
-  | Entry<Path, V>
+  | Entry<Path, Path extends `${string}.${string}` ? (V extends Timestamp ? Message : V) : V>
   | (Path extends `${string}.${string}.${string}.${string}` ? never
     : V extends Message<`google.protobuf.${string}`> ? never
     : V extends Message ? Field<V, `${Path}.`> : never);
 
-type Comparable = string | number | bigint | boolean | Timestamp;
+type Scalar = string | number | bigint | boolean;
+type Comparable = Scalar | Timestamp;
 type Operand<V> = V extends bigint ? bigint | number : V extends Timestamp ? Timestamp | Date : V;
 
 /** Condition has an Entry for each condition that the fields F allow. */
@@ -60,7 +61,7 @@ type Condition<F> = F extends Entry<infer Path, infer V>
   ? | Entry<`${Path} isSet`, boolean>
     | ([V] extends [Comparable] ? Entry<Path | `${Path} ${"!=" | "<" | "<=" | ">" | ">="}`, Operand<V>> : never)
     | (V extends string ? Entry<`${Path} startsWith`, string> : never)
-    | (V extends (infer Element extends Comparable)[] ? Entry<`${Path} contains`, Operand<Element>> : never)
+    | (V extends (infer Element extends Scalar)[] ? Entry<`${Path} contains`, Operand<Element>> : never)
   : never;
 
 type Term<F> = F extends Entry<infer Path, Comparable> ? Path | `${Path} ${"asc" | "desc"}` : never;
@@ -143,14 +144,19 @@ function conditionText(schema: DescMessage, key: string, value: unknown): string
 function resolve(schema: DescMessage, text: string): [path: string, rest: string] {
   const [path = "", ...rest] = text.split(" ");
   let fields: DescField[] = schema.fields;
+  let wrapped = false;
   const names = path.split(".").map((name) => {
     const field = fields.find(({ localName }) => localName === name);
     if (!field) {
       throw invalid(`${schema.name} has no field "${path}"; available fields: ${fields.map((f) => f.localName).join(", ") || "none"}`);
     }
     fields = field.message?.fields ?? [];
+    wrapped = field.message !== undefined && isWrapperDesc(field.message);
     return field.name;
   });
+  if (wrapped && rest[0] !== "isSet") { // the generated type shows a StringValue as a string
+    names.push("value");
+  }
   return [names.join("."), rest.join(" ")];
 }
 

@@ -140,7 +140,7 @@ func (f field) isZero(text string) bool {
 
 // compare compiles a comparison.
 func (f *filter) compare(at field, operator, text string) string {
-	sql, typ := at.SQL, at.Type
+	typ := at.Type
 	if typ == pgtype.Smallint {
 		typ = pgtype.Integer // the range of the field
 	}
@@ -148,15 +148,30 @@ func (f *filter) compare(at field, operator, text string) string {
 		f.others = append(f.others, at)
 	} else {
 		f.equal = append(f.equal, at)
-		if !at.isZero(text) { // a nonzero value needs no COALESCE, so a plain column index applies
-			sql = at.indexed(true)
+		if !at.isZero(text) {
+			return f.equals(at, text, typ)
 		}
 	}
-	sql = f.comparison(sql, operator, text, typ)
+	sql := f.comparison(at.SQL, operator, text, typ)
 	if at.Unset && (operator == "!=" || operator[0] == '<') {
 		sql = fmt.Sprintf("(%s OR %s IS NULL)", sql, at.Bare)
 	}
 	return sql
+}
+
+// equals returns the condition that a field is set to a value. That needs no COALESCE, so a plain column index applies.
+func (f *filter) equals(at field, text, typ string) string {
+	sql := f.comparison(at.indexed(true), "=", text, typ)
+	listed := slices.ContainsFunc(f.table.mapping.Indexes, func(index string) bool { return strings.Contains(index, at.SQL) })
+	if listed && at.indexed(true) != at.SQL { // the index of a list option has COALESCE around each optional field
+		sql = and(sql, f.comparison(at.SQL, "=", text, typ))
+	}
+	return sql
+}
+
+// fixes reports whether the SQL condition allows only one value of Path.SQL.
+func (f *filter) fixes(p pgtype.Path) bool {
+	return slices.ContainsFunc(f.equal, func(at field) bool { return at.indexed(true) == p.SQL })
 }
 
 // comparison returns the condition that compares an expression with a literal of the given type. Text compares bytewise.
@@ -194,10 +209,8 @@ func (f field) isSet() string {
 		return f.Bare + " NOT IN ('[]', '{}')"
 	case kind == protoreflect.BoolKind:
 		return f.Bare
-	case kind == protoreflect.BytesKind && f.Whole():
+	case kind == protoreflect.BytesKind:
 		return "length(" + f.Bare + ") > 0"
-	case kind == protoreflect.BytesKind: // JSON omits an empty value
-		return strings.Replace(f.Bare, "::bytea", "", 1) + " IS NOT NULL"
 	case kind == protoreflect.StringKind:
 		return f.Bare + "::text <> ''"
 	}

@@ -1,6 +1,7 @@
 package pg
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/base64"
@@ -28,8 +29,11 @@ import (
 // pageBytes is the size above which a page ends early.
 const pageBytes = 2 << 20
 
-// maxOrderBytes limits ListRequest.OrderBy.
-const maxOrderBytes = 1 << 10
+// The limits of ListRequest.OrderBy. Each term costs a subquery.
+const (
+	maxOrderBytes = 1 << 10
+	maxOrderTerms = 16
+)
 
 // cancelGrace is the time that the server has to cancel a list, before the edge closes the connection.
 const cancelGrace = time.Second
@@ -236,27 +240,64 @@ func (t *table) query(in ListRequest) (*listQuery, error) {
 	where = and(where, bounds)
 	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q %t", in.Concern, in.Filter, in.OrderBy, newestFirst))
 	q.state = base64.RawURLEncoding.EncodeToString(sum[:9])
-	if in.PageToken != "" {
-		after, err := q.after(in.PageToken)
-		if err != nil {
-			return nil, err
-		}
-		where = and(where, after)
+	after, err := q.parseToken(in.PageToken)
+	if err != nil {
+		return nil, err
 	}
-	if where != "" {
-		where = " WHERE " + where
-	}
-	var values, by []string
-	for _, o := range q.orders {
-		sql := q.collated(o)
-		if !pgtype.IsExpression(o.SQL) {
-			sql = "t." + sql // without the alias, ORDER BY would use the output column, which may be cast to text
-		}
-		values, by = append(values, o.SQL+"::text"), append(by, sql+o.Direction())
-	}
-	q.sql = fmt.Sprintf("SELECT %s, %s FROM %s AS t%s ORDER BY %s LIMIT %d",
-		t.selected, strings.Join(values, ", "), nameOf(t.mapping), where, strings.Join(by, ", "), q.size+1)
+	q.sql = q.selectPage(where, after)
 	return q, nil
+}
+
+// selectPage returns the query for the first rows that meet a condition, and that follow the sort values in after unless
+// it is nil.
+//
+// In the order "score desc, id", the rows after (7, "b") are two ranges of an index: those with score = 7 and id > "b",
+// and those with score < 7. The query merges one subquery for each range. With OR, PostgreSQL would start at the first
+// row that has the score 7. So it would with a row comparison, if the directions differ or the filter names the score.
+func (q *listQuery) selectPage(where string, after []string) string {
+	var columns, values, by []string
+	var terms []pgtype.Order
+	var bounds []string
+	for i, o := range q.orders {
+		name := fmt.Sprint("rkcy_sort", i)
+		columns = append(columns, q.collated(o)+" AS "+name)
+		values = append(values, name+"::text AS value") // under its own name, ORDER BY would sort the text
+		if q.filter.fixes(o.Path) && i < len(q.orders)-1 {
+			continue // all rows tie, so the term needs no range
+		}
+		terms, by = append(terms, o), append(by, name+o.Direction())
+		if after != nil {
+			// The subquery hides the value from the planner, which near the end of a range would rather sort all of it.
+			bounds = append(bounds, "(SELECT "+parameter(&q.args, after[i], o.Type)+")")
+		}
+	}
+	first := func(from, limit string) string {
+		return fmt.Sprintf("%s ORDER BY %s LIMIT %s", from, strings.Join(by, ", "), limit)
+	}
+	subquery := func(where, limit string) string {
+		all := fmt.Sprintf("SELECT *, %s FROM %s WHERE %s", strings.Join(columns, ", "), nameOf(q.mapping), cmp.Or(where, "true"))
+		return "(" + first(all, limit) + ")"
+	}
+	size := strconv.Itoa(q.size + 1)
+	var ranges []string
+	if after == nil {
+		ranges = append(ranges, subquery(where, size))
+	}
+	tied, limit := where, size
+	for i, bound := range bounds {
+		term, sign := q.collated(terms[i]), " > "
+		if terms[i].Desc {
+			sign = " < "
+		}
+		ranges = append(ranges, subquery(and(tied, term+sign+bound), limit))
+		// Told that the term is constant, the planner would drop it from the order, and could walk the primary key instead.
+		tied = and(where, fmt.Sprintf("%[1]s >= %[2]s AND %[1]s <= %[2]s", term, bound))
+		where = and(where, term+" = "+bound)
+		// The planner takes a tie for a few rows, which it may as well sort. An unknown limit makes it read them in order.
+		limit = "(SELECT " + size + ")"
+	}
+	return first(fmt.Sprintf("SELECT %s, %s FROM (%s) AS t",
+		q.selected, strings.Join(values, ", "), strings.Join(ranges, " UNION ALL ")), size)
 }
 
 // collated returns the expression by which a term of the order sorts.
@@ -284,6 +325,9 @@ func (q *listQuery) parseOrder(text string) (err error) {
 		key = append(key, &rkcyv1.Column{Name: c.Name, Type: c.Type})
 	}
 	q.orders, err = pgtype.OrderOf(q.mapping.New().ProtoReflect().Descriptor(), text, key)
+	if len(q.orders) > maxOrderTerms {
+		err = fmt.Errorf("it has %d fields, including the key; at most %d are allowed", len(q.orders), maxOrderTerms)
+	}
 	for i := 0; i < len(q.orders) && err == nil; i++ {
 		_, err = q.kept(q.orders[i].Path)
 	}
@@ -320,37 +364,20 @@ func errPageToken() error {
 		With(errdetail.Field, "page_token")
 }
 
-// after returns the condition that selects the rows after a page token.
-func (q *listQuery) after(text string) (string, error) {
+// parseToken returns the sort values in a page token, or nil if it is empty.
+func (q *listQuery) parseToken(text string) (values []string, _ error) {
+	if text == "" {
+		return values, nil
+	}
 	var at pageToken
 	raw, err := base64.RawURLEncoding.DecodeString(text)
 	if err == nil {
 		err = json.Unmarshal(raw, &at)
 	}
 	if err != nil || at.State != q.state || len(at.Values) != len(q.orders) {
-		return "", errPageToken()
+		return nil, errPageToken()
 	}
-	var names, values []string
-	for i, o := range q.orders {
-		names, values = append(names, q.collated(o)), append(values, parameter(&q.args, at.Values[i], o.Type))
-	}
-	sign := func(o pgtype.Order) string {
-		if o.Desc {
-			return "<"
-		}
-		return ">"
-	}
-	if !slices.ContainsFunc(q.orders, func(o pgtype.Order) bool { return o.Desc != q.orders[0].Desc }) {
-		return fmt.Sprintf("(%s) %s (%s)", strings.Join(names, ", "), sign(q.orders[0]), strings.Join(values, ", ")), nil
-	}
-	last := len(q.orders) - 1
-	out := fmt.Sprintf("%s %s %s", names[last], sign(q.orders[last]), values[last])
-	for i := last - 1; i >= 0; i-- {
-		s := sign(q.orders[i])
-		// The first comparison is redundant, but allows an index range scan.
-		out = fmt.Sprintf("(%[1]s %[2]s= %[3]s AND (%[1]s %[2]s %[3]s OR %[4]s))", names[i], s, values[i], out)
-	}
-	return out, nil
+	return at.Values, nil
 }
 
 // keyRange returns the condition for ListRequest.After and Last.

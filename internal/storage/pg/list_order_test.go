@@ -107,6 +107,7 @@ func TestIndexesAndListsAgreeOnRandomData(t *testing.T) {
 			mapped = append(mapped, c.name+" "+c.typ)
 			defined = append(defined, c.name+" "+typ)
 		}
+		mapped = append(mapped, "tags text[] null")
 		// The view has the same rows with a plain text key, which an index does not repeat in its sort keys.
 		target := withTables(t, devpostgres.Test(t).NewDatabase(t),
 			"CREATE TABLE task ("+strings.Join(defined, ", ")+`, tags text[], PRIMARY KEY (region, id));
@@ -121,7 +122,7 @@ CREATE VIEW flat AS SELECT region || id AS key, * FROM task`,
 					in := ListRequest{Concern: pick(rng, []string{"task", "flat"}), PageSize: 5 + rng.IntN(15)}
 					in.Filter, _ = randomFilter(rng, columns, rows, rng.IntN(2))
 					in.OrderBy, _ = randomOrder(rng, columns)
-					if in.OrderBy != "" && !strings.Contains(in.Filter, "tags:") {
+					if in.OrderBy != "" {
 						wantOneOrder(t, target, in)
 					}
 					wantBoundLikeFilter(t, rng, target, pick(rng, columns))

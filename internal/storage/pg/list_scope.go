@@ -153,7 +153,7 @@ func (q *listQuery) matches(at field, value string) string {
 	if typ := castType(at.Type); typ != pgtype.Text && typ != "character varying" {
 		q.scope.inexact = true
 	}
-	return q.filter.comparison(at.Bare, "=", text, at.Type)
+	return q.filter.equals(at, text, at.Type)
 }
 
 // visible returns the page that an end user gets, given the rows that q has read. If the scope is inexact, it reads

@@ -31,8 +31,8 @@ func (l *lister) Selection(in ListRequest) (s pgtype.Selection, err error) {
 	if err != nil {
 		return s, err
 	}
-	if n := max(len(q.filter.named), len(q.orders)); n > maxLiveComparisons {
-		return s, errFilter("a live list allows %d comparisons and as many sort fields, not %d", maxLiveComparisons, n)
+	if n := len(q.filter.named); n > maxLiveComparisons {
+		return s, errFilter("a live list allows %d comparisons, not %d", maxLiveComparisons, n)
 	}
 	s = pgtype.Selection{Concern: in.Concern, Where: in.Filter, OrderBy: in.OrderBy, New: tbl.mapping.New}
 	md := s.New().ProtoReflect().Descriptor()

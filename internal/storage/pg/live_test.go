@@ -82,7 +82,7 @@ func TestSelectionAgreesWithSQLOnColumnTypes(t *testing.T) {
 			in := ListRequest{Concern: "task"}
 			in.Filter, _ = randomFilter(rng, columns, rows, rng.IntN(3))
 			in.OrderBy, _ = randomOrder(rng, columns)
-			refusable := strings.Contains(in.Filter+in.OrderBy, "nick") || strings.Contains(in.Filter, "tags:")
+			refusable := strings.Contains(in.Filter+in.OrderBy, "nick")
 			if _, err := wantSameInMemory(t, target, in); err != nil && (!refusable || txn.CodeOf(err) != errcode.InvalidArgument) {
 				t.Fatalf("%s by %s: %v", in.Filter, in.OrderBy, err)
 			}
@@ -104,7 +104,7 @@ func TestSelectionAgreesWithSQLOnFieldKinds(t *testing.T) {
 	for query, want := range map[string]string{
 		";": "abc", "id = a;": "a", `user != "";id desc`: "ba", "user = u* AND flag = false;": "b", "big <= -05;": "a",
 		"huge > 08;huge desc": "ba", "color = COLOR_RED;": "a", ";color desc, flag": "abc", "maybe_int = 0;": "ac",
-		"maybe_int:*;": "ab", `maybe_text = "";`: "ac", "NOT part:*;": "c",
+		"maybe_int:*;": "ab", `maybe_text = "";`: "ac", "NOT part:*;": "c", "user:*;": "ab",
 		"part.n > 0;": "a", ";part.n desc": "abc", // SQL does not see inside the part of b
 	} {
 		filter, orderBy, _ := strings.Cut(query, ";")
@@ -115,11 +115,25 @@ func TestSelectionAgreesWithSQLOnFieldKinds(t *testing.T) {
 		}
 	}
 	for _, filter := range []string{
-		"words:a", "user:*", "nothing = 1", "big = x", strings.Repeat("big != 1 AND ", maxLiveComparisons) + "big != 1",
+		"nothing = 1", "big = x", strings.Repeat("big != 1 AND ", maxLiveComparisons) + "big != 1",
 	} {
 		if _, err := target.Selection(ListRequest{Concern: "thing", Filter: filter}); txn.CodeOf(err) != errcode.InvalidArgument {
 			t.Errorf("%s: got %v", filter, err)
 		}
+	}
+}
+
+func TestSelectionAgreesWithSQLOnArrays(t *testing.T) {
+	target := withTables(t, devpostgres.Test(t).NewDatabase(t), `CREATE TABLE bag (id text PRIMARY KEY, prices numeric[], sizes integer[]);
+INSERT INTO bag VALUES ('a', '{1.50,NULL}', '{-1}'), ('b', '{15}', '{}'), ('c', NULL, NULL)`,
+		existing(t, "bag", "id text key", "prices numeric[] null", "sizes integer[] null"))
+	for filter, want := range map[string]string{"prices:1.5": "a", "NOT prices:1.5": "bc", "sizes:-01": "a", "sizes:*": "ab"} {
+		if got, err := wantSameInMemory(t, target, ListRequest{Concern: "bag", Filter: filter}); strings.Join(got, "") != want {
+			t.Errorf("%s selects %q, %v; want %q", filter, got, err, want)
+		}
+	}
+	if _, err := target.List(t.Context(), ListRequest{Concern: "bag", Filter: `sizes = "{}"`}); txn.CodeOf(err) != errcode.InvalidArgument {
+		t.Errorf("a comparison of arrays, which a live list cannot make: %v", err)
 	}
 }
 

@@ -32,6 +32,11 @@ func Type(fd protoreflect.FieldDescriptor) string {
 	if fd.IsList() || fd.IsMap() {
 		return JSONB
 	}
+	return scalarType(fd)
+}
+
+// scalarType is like Type, but describes the elements of a list.
+func scalarType(fd protoreflect.FieldDescriptor) string {
 	switch fd.Kind() {
 	case protoreflect.StringKind, protoreflect.Uint64Kind, protoreflect.Fixed64Kind:
 		return Text

@@ -15,7 +15,8 @@ import (
 )
 
 // Condition is a parsed filter, or a part of one. The grammar is a subset of AIP-160. Package pg compiles a Condition
-// to SQL, and Filter evaluates it in memory.
+// to SQL, and Filter evaluates it in memory. The parser alone decides what is valid: both accept all that it returns,
+// with the one exception of Operand.checkComparable.
 type Condition struct {
 	// Operator is one of the constants below, or one of = != < <= > >=.
 	Operator string

@@ -83,12 +83,16 @@ func (f *Filter) compile(md protoreflect.MessageDescriptor, c Condition, require
 		return func(m protoreflect.Message) bool {
 			return slices.ContainsFunc(terms, func(term predicate) bool { return term(m) == or }) == or
 		}, nil
-	case Nonzero, Contains:
-		return nil, fmt.Errorf("%s: only List can search a list or test for a zero value with \":\"; use a comparison", c.Path.Name)
 	}
 	o := newOperand(md, c.Path)
-	if c.Operator == Null {
+	switch c.Operator {
+	case Null:
 		return func(m protoreflect.Message) bool { return o.read(m).IsValid() == c.Not }, nil
+	case Nonzero:
+		return func(m protoreflect.Message) bool { return o.isNonzero(m) != c.Not }, nil
+	case Contains:
+		contains, err := o.search(md, c.Value)
+		return func(m protoreflect.Message) bool { return contains(m) != c.Not }, err
 	}
 	if err := o.checkComparable(); err != nil {
 		return nil, err

@@ -39,10 +39,16 @@ const (
 
 // domainOf returns the domain of a column, or "" if the column cannot be indexed.
 func domainOf(fd protoreflect.FieldDescriptor, c *rkcyv1.Column) domain {
+	if fd.IsList() || fd.IsMap() {
+		return ""
+	}
+	return scalarDomain(fd, c)
+}
+
+// scalarDomain is like domainOf, but describes the elements of a list.
+func scalarDomain(fd protoreflect.FieldDescriptor, c *rkcyv1.Column) domain {
 	typ := typeParts.FindStringSubmatch(c.GetType())
 	switch kind := fd.Kind(); {
-	case fd.IsList() || fd.IsMap():
-		return ""
 	case isTimestamp(fd):
 		return domainTimestamp
 	case slices.Contains([]protoreflect.Kind{
@@ -87,12 +93,12 @@ func (f IndexField) canonical(v any) any {
 		}
 	case string:
 		return f.parse(v)
-	case proto.Message:
-		return f.canonical(v.ProtoReflect())
 	case protoreflect.Message:
 		fields := v.Descriptor().Fields()
 		t := time.Unix(v.Get(fields.ByName("seconds")).Int(), v.Get(fields.ByName("nanos")).Int())
 		return t.UTC().Truncate(f.precision) // as Fit does, so that a lookup finds the time that was written
+	case proto.Message: // it comes second, because a dynamic message is both
+		return f.canonical(v.ProtoReflect())
 	}
 	return v
 }

@@ -3,6 +3,7 @@ package pgtype
 import (
 	"bytes"
 	"fmt"
+	"reflect"
 	"slices"
 	"strconv"
 	"strings"
@@ -19,7 +20,8 @@ import (
 // Operand computes the value of Path.SQL from an instance.
 type Operand struct {
 	Path
-	// parents lists the message fields that lead to a nested field, and json encodes the first of them.
+	// parents lists the message fields that lead to a nested field, and json encodes the column if the operand
+	// looks inside JSON.
 	parents []protoreflect.FieldDescriptor
 	json    *Codec
 	field   IndexField
@@ -41,19 +43,23 @@ func newOperand(md protoreflect.MessageDescriptor, p Path) *Operand {
 			fd := in.Fields().ByName(protoreflect.Name(name))
 			o.parents, in = append(o.parents, fd), fd.Message()
 		}
-		o.json = NewCodec(func() proto.Message { return dynamicpb.NewMessage(md) }, o.parents[0].Number())
+		o.json = columnCodec(md, o.parents[0])
 		o.field = IndexField{Field: p.Field, Column: &rkcyv1.Column{Type: p.Type}, Nullable: true}
-		if p.Field.Message() == nil { // the database would round a time in JSON
-			o.field.domain = domainOf(p.Field, o.field.Column)
-		}
+		o.field.domain = domainOf(p.Field, o.field.Column)
 	}
 	return o
 }
 
-// checkComparable returns an error unless Value compares as in PostgreSQL. The operand may be nil.
+func columnCodec(md protoreflect.MessageDescriptor, fd protoreflect.FieldDescriptor) *Codec {
+	return NewCodec(func() proto.Message { return dynamicpb.NewMessage(md) }, fd.Number())
+}
+
+// checkComparable returns an error unless Value compares as in PostgreSQL, which folds the case of citext by the rules
+// of the database's locale. The operand may be nil.
 func (o *Operand) checkComparable() error {
-	if o != nil && (o.field.domain == "" || o.field.domain == domainCaseless) {
-		return fmt.Errorf("%s has the type %s, whose values only List can compare; use another field", o.Name, o.Type)
+	if o != nil && o.field.domain == domainCaseless {
+		return fmt.Errorf("%s has the type citext, which only PostgreSQL can compare; use a plain list, or a text field in lower case",
+			o.Name)
 	}
 	return nil
 }
@@ -66,7 +72,7 @@ type Frozen struct {
 	opaque map[string]bool
 }
 
-// isOpaque reports whether the column of a nested field is stored in the wire format, inside which SQL does not see.
+// isOpaque reports whether the operand's column is stored in the wire format, inside which SQL does not see.
 func (o *Operand) isOpaque(m protoreflect.Message) bool {
 	if f, ok := m.(*Frozen); ok {
 		if f.opaque == nil {
@@ -110,6 +116,49 @@ func (o *Operand) read(m protoreflect.Message) (null protoreflect.Value) {
 // Value returns the operand's value in an instance. Equal values have the same result.
 func (o *Operand) Value(m protoreflect.Message) any {
 	return o.field.coalesce(o.field.canonical(o.read(m).Interface()))
+}
+
+// isNonzero reports whether a field without explicit presence differs from its zero value.
+func (o *Operand) isNonzero(m protoreflect.Message) bool {
+	switch v := o.read(m).Interface().(type) {
+	case nil:
+		return false
+	case []byte:
+		return len(v) > 0
+	case interface{ Len() int }: // a list or a map
+		return v.Len() > 0
+	default:
+		return !reflect.ValueOf(v).IsZero()
+	}
+}
+
+// search returns the predicate that a list or an array has an element, given in PostgreSQL's input format.
+func (o *Operand) search(md protoreflect.MessageDescriptor, text string) (predicate, error) {
+	typ, isArray := strings.CutSuffix(o.Type, "[]")
+	if !isArray {
+		typ = scalarType(o.Field)
+		if o.Whole() {
+			o.json = columnCodec(md, o.Field)
+		}
+	}
+	element := Operand{Path: Path{Type: typ}, field: IndexField{Column: &rkcyv1.Column{Type: typ}}}
+	element.field.domain = scalarDomain(o.Field, element.field.Column)
+	want, err := element.parse(text)
+	equals := func(v any) bool { return element.field.compare(element.field.canonical(v), want) == 0 }
+	return func(m protoreflect.Message) bool {
+		switch v := o.read(m).Interface().(type) {
+		case string:
+			items, _ := ParseArray(v) // Fit has checked it
+			return slices.ContainsFunc(items, func(item *string) bool { return item != nil && equals(*item) })
+		case protoreflect.List:
+			for i := range v.Len() {
+				if equals(v.Get(i).Interface()) {
+					return true
+				}
+			}
+		}
+		return false
+	}, err
 }
 
 // parse is like Value for text in PostgreSQL's input format.

@@ -102,7 +102,7 @@ func PathOf(md protoreflect.MessageDescriptor, path string) (Path, error) {
 		if in = p.Field.Message(); in == nil || p.Field.IsList() || p.Field.IsMap() {
 			return p, fmt.Errorf("%s is not a message, so it has no field %q", strings.Join(names[:i+1], "."), names[i+1])
 		}
-		if in.ParentFile().Package() == "google.protobuf" { // its JSON is not an object with these fields
+		if in.ParentFile().Package() == "google.protobuf" && !isWrapper(in) { // its JSON is not an object with these fields
 			return p, fmt.Errorf("%s is a %s, whose fields cannot be queried", strings.Join(names[:i+1], "."), in.FullName())
 		}
 	}
@@ -122,7 +122,7 @@ func PathOf(md protoreflect.MessageDescriptor, path string) (Path, error) {
 			return p, fmt.Errorf("%s is not stored as jsonb, so its fields cannot be queried", names[0])
 		}
 		p.Type, nullable = Type(p.Field), true
-		p.Bare = fmt.Sprintf("((%s #>> '{%s}')::%s)", p.Bare, strings.Join(names[1:], ","), p.Type)
+		p.Bare = extract(p.Bare, names[1:], p.Field)
 	}
 	if k := p.Field.Kind(); p.Type == Text && (k == protoreflect.Uint64Kind || k == protoreflect.Fixed64Kind) {
 		p.Type, p.Bare = "numeric", "("+p.Bare+"::numeric)" // stored as text, which sorts differently
@@ -141,6 +141,26 @@ func PathOf(md protoreflect.MessageDescriptor, path string) (Path, error) {
 	return p, nil
 }
 
+// extract returns the expression for a nested field, to which the names lead from a jsonb column.
+func extract(column string, names []string, fd protoreflect.FieldDescriptor) string {
+	if isWrapper(fd.ContainingMessage()) { // its JSON is the plain value
+		names = names[:len(names)-1]
+	}
+	switch path := "'{" + strings.Join(names, ",") + "}'"; {
+	case Type(fd) == JSONB: // as text, the JSON of a Timestamp would lose its quotes
+		return fmt.Sprintf("(%s #> %s)", column, path)
+	case len(names) == 0: // the column may hold the wire format instead
+		return fmt.Sprintf("(CASE WHEN jsonb_typeof(%[1]s) <> 'object' THEN %[1]s #>> '{}' END::%[2]s)", column, Type(fd))
+	default:
+		return fmt.Sprintf("((%s #>> %s)::%s)", column, path, Type(fd))
+	}
+}
+
+// isWrapper reports whether a message is google.protobuf.StringValue or one of its siblings.
+func isWrapper(md protoreflect.MessageDescriptor) bool {
+	return md.ParentFile().Path() == "google/protobuf/wrappers.proto"
+}
+
 // Whole reports whether the path names a top-level field, and so a whole column.
 func (p Path) Whole() bool { return !strings.Contains(p.Name, ".") }
 
@@ -150,7 +170,7 @@ func (p Path) Ordered() error {
 	case p.Type == JSONB && isTimestamp(p.Field):
 		return fmt.Errorf("%s is stored as JSON, so its values cannot be compared; "+
 			"make it a top-level field, with a column of type timestamp with time zone", p.Name)
-	case p.Field.IsList() || p.Field.IsMap() || p.Type == JSONB || p.Type == "json" || p.Type == Bytea:
+	case p.Field.IsList() || p.Field.IsMap() || p.Type == JSONB || p.Type == "json" || p.Type == Bytea || strings.HasSuffix(p.Type, "[]"):
 		return fmt.Errorf("values of %s have no order, so they cannot be sorted or compared", p.Name)
 	}
 	return nil

@@ -62,6 +62,9 @@ func NewKind() Kind {
 	return Kind{files[0].Messages().ByName("Thing")}
 }
 
+// KindOf returns a Kind for another message, whose first field is the key "id".
+func KindOf(desc protoreflect.MessageDescriptor) Kind { return Kind{desc} }
+
 // New returns an empty instance.
 func (k Kind) New() proto.Message { return dynamicpb.NewMessage(k.desc) }
 
@@ -76,6 +79,9 @@ func (k Kind) Mapping(concern, table string) storage.Mapping {
 			Name: string(fd.Name()), Type: pgtype.Type(fd), Key: fd.Number() == 1, NotNull: !pgtype.Nullable(fd),
 			Index: fd.Name() == "user" || fd.Name() == "big" || fd.Name() == "part" || fd.Name() == "raw",
 		})
+		if pgtype.Textual(fd) { // a Timestamp
+			m.Columns[i].Type, m.Columns[i].Text = pgtype.TimestampTZ, true
+		}
 	}
 	codec := pgtype.NewCodec(k.New, numbers...)
 	m.Encode, m.Decode = codec.Encode, codec.Decode
