@@ -23,6 +23,7 @@ linters:
     - unconvert
     - usestdlibvars
     - depguard       # keeps Kafka and PostgreSQL clients in their packages
+    - forbidigo      # package time rounds down, which makes a due time early
     - lll            # the end of a long line goes unread
   settings:
     lll:
@@ -33,6 +34,11 @@ linters:
       # The constants of these types are range bounds or a protocol's full list of
       # requests, which no switch is meant to cover.
       ignore-types: 'protobuf/encoding/protowire\.Number$|franz-go/pkg/kmsg\.Key$'
+    forbidigo:
+      analyze-types: true
+      forbid:
+        - pattern: '^time\.(Time|Duration)\.(Unix|UnixMilli|UnixMicro|Milliseconds|Microseconds|Truncate)$'
+          msg: it rounds down; choose the direction with internal/base/quantity
     gosec:
       excludes:
         - G115       # conversions between integer widths are bounded by the formats
@@ -56,6 +62,13 @@ linters:
     generated: strict
     rules:
       - path: _test\.go
-        linters: [gosec, errcheck, containedctx]
+        linters: [gosec, errcheck, containedctx, forbidigo]
+      # A reading of the clock is rounded down: time.Now().UnixMilli(), now.UnixMilli().
+      - text: '\b(Now\(\)|now)\.Unix(Milli)?`'
+        linters: [forbidigo]
+      # pgtype truncates values as their columns do, and the store rounds its expiries up to Badger's seconds. The examples
+      # cannot import internal packages.
+      - path: ^(internal/base/quantity|internal/storage/pgtype|pkg/edge/store|examples|test)/
+        linters: [forbidigo]
 formatters:
   enable: [gofmt]

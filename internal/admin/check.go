@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -87,7 +88,7 @@ func Check(in proto.Message) error {
 		if len(in.GetOffsets()) > 0 && in.GetConcern() == "" {
 			return invalid("offsets", "offsets require the Concern whose dead-letter topic they refer to")
 		}
-		if ms := in.GetDeadlineMs(); ms != 0 && (ms < 1000 || ms > maxDeadline.Milliseconds()) {
+		if ms := in.GetDeadlineMs(); ms != 0 && (ms < 1000 || ms > quantity.CeilMs(maxDeadline)) {
 			return invalid("deadline_ms", "%v is out of range; use 1s to %v", time.Duration(ms)*time.Millisecond, maxDeadline)
 		}
 		return firstError(notNegative("offsets", in.GetOffsets()...),

@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
@@ -70,7 +71,7 @@ func (l *platformLog) broadcast(ctx context.Context, id txn.ID, r *rkcyv1.Proces
 // given time. The cancellation expires only after the transaction's deadline, when the partitions
 // would reject the transaction anyway.
 func (l *platformLog) broadcastCancel(ctx context.Context, id txn.ID, submitted time.Time) error {
-	cancel := &rkcyv1.Cancel{TxnId: id[:], ExpiresMs: submitted.Add(txn.MaxTimeout + txnlog.ClockSkew).UnixMilli()}
+	cancel := &rkcyv1.Cancel{TxnId: id[:], ExpiresMs: quantity.CeilUnixMs(submitted.Add(txn.MaxTimeout + txnlog.ClockSkew))}
 	return l.broadcast(ctx, id, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Cancel{Cancel: cancel}})
 }
 

@@ -45,7 +45,7 @@ func (c catalog) purgeTargets(in *adminv1.PurgeRequest) ([]purgeTarget, error) {
 			if age = olderThan; kind != "dead-letter" && (retention < 0 || age < retention) {
 				violations = append(violations,
 					fmt.Sprintf("topic %s has a retention of %v, so records cannot be purged after only %v",
-						topic, quantity.RetentionText(retention.Milliseconds()), age))
+						topic, quantity.RetentionText(quantity.CeilMs(retention)), age))
 			}
 		}
 		out = append(out, purgeTarget{topic: topic, partitions: partitions, age: age, group: group})

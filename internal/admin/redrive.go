@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
@@ -41,7 +42,7 @@ func redriveDefaults(in *adminv1.RedriveRequest) *adminv1.RedriveRequest {
 	in = proto.CloneOf(in)
 	in.Limit = cmp.Or(in.GetLimit(), defaultBulk)
 	in.Rate = cmp.Or(in.GetRate(), defaultRate)
-	in.DeadlineMs = cmp.Or(in.GetDeadlineMs(), protocol.DefaultTimeout.Milliseconds())
+	in.DeadlineMs = cmp.Or(in.GetDeadlineMs(), quantity.CeilMs(protocol.DefaultTimeout))
 	return in
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -156,7 +157,7 @@ func (p redrivePlanner) nextAttempt(r *deadLetter) *rkcyv1.RedriveAttempt {
 		// used up to half a window earlier.
 		firstUse, dated := idempotency.Timestamp(t.GetIdempotency().GetKey())
 		if !dated {
-			firstUse = next.GetSinceMs() - topology.IdempotencyWindow(p.router.Config()).Milliseconds()/2
+			firstUse = next.GetSinceMs() - quantity.CeilMs(topology.IdempotencyWindow(p.router.Config()))/2
 		}
 		next.SinceMs = min(next.GetSinceMs(), firstUse)
 	}
@@ -170,7 +171,7 @@ func (p redrivePlanner) restart(r *deadLetter) (*delivery, *txn.Error) {
 	t := proto.CloneOf(r.visit.GetTxn())
 	id := RedrivenID(p.router.Names().DeadLetterTopic(r.concern), r.offset, r.message.GetTimeMs())
 	t.Id, t.NotBeforeMs, t.Pending = id[:], 0, false
-	t.DeadlineMs, t.EffectiveTimeMs = p.now.Add(p.timeout).UnixMilli(), p.now.UnixMilli()
+	t.DeadlineMs, t.EffectiveTimeMs = quantity.FloorUnixMs(p.now.Add(p.timeout)), p.now.UnixMilli()
 	t.Accepted = true
 	t.ReplyTo = &rkcyv1.ReplyTo{} // no edge is waiting for the response, but it can be looked up by ID
 	v := protocol.FirstVisit(t, "", p.router)

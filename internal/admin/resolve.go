@@ -13,6 +13,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
@@ -361,7 +362,7 @@ func (r *resolution) force(ctx context.Context, in *adminv1.ResolveTransactionRe
 		return err
 	}
 	if !in.GetDryRun() {
-		submitted := time.UnixMilli(max(r.service.Now().UnixMilli(), r.id.Time().UnixMilli()))
+		submitted := time.UnixMilli(max(r.service.Now().UnixMilli(), quantity.FloorUnixMs(r.id.Time())))
 		if err := r.log.broadcastCancel(ctx, r.id, submitted); err != nil {
 			return err
 		}

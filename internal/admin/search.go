@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
@@ -89,7 +90,7 @@ func (s *transactionAPI) SearchTransactions(
 				out.Transactions = append(out.Transactions, endedActivity(e))
 			}
 			if len(out.GetTransactions()) == size && (i < len(found)-1 || next != (history.Place{})) {
-				out.NextPageToken = strconv.FormatInt(e.Ended.UnixMilli(), 10) + "." + e.ID.String()
+				out.NextPageToken = strconv.FormatInt(quantity.FloorUnixMs(e.Ended), 10) + "." + e.ID.String()
 				return out, nil
 			}
 		}

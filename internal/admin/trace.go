@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
@@ -159,7 +160,7 @@ func (t *tracer) readRecords(ctx context.Context, reader txnlog.Reader) error {
 	// Order causes before effects: sort records of the same millisecond by the order in which a
 	// transaction passes through the topics.
 	slices.SortStableFunc(t.records, func(a, b record.Record) int {
-		return cmp.Or(a.Time.Truncate(time.Millisecond).Compare(b.Time.Truncate(time.Millisecond)),
+		return cmp.Or(quantity.FloorTime(a.Time).Compare(quantity.FloorTime(b.Time)),
 			cmp.Compare(layout.Topic(a.Topic).Kind, layout.Topic(b.Topic).Kind),
 			cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition), cmp.Compare(a.Offset, b.Offset))
 	})

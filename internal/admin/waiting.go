@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/kafkalog"
@@ -208,7 +209,7 @@ func (t Types) describeWait(w *txnlog.Wait) *adminv1.WaitingTransaction {
 		describeSuspended(out, k.SuspendedVisit)
 	case *rkcyv1.StateRecord_IdempotencyRecord:
 		out.Key = k.IdempotencyRecord.GetKey()
-		out.SubmittedMs = w.ID.Time().UnixMilli()
+		out.SubmittedMs = quantity.FloorUnixMs(w.ID.Time())
 	}
 	return out
 }

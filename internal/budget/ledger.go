@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/base/semaphore"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -161,11 +162,11 @@ func (l *Ledger) Adopt(d *rkcyv1.Throttle) {
 
 // Exhausted returns the error for a caller who stays over budget for the given time.
 func Exhausted(wait time.Duration) *txn.Error {
-	wait = (wait + time.Millisecond - 1).Truncate(time.Millisecond)
+	waitMs := quantity.CeilMs(wait)
 	return txn.Errorf(errcode.ResourceExhausted,
 		"the caller's recent requests have used up its budget; try again in %v. "+
-			"The limit is budget_ms of edge.callers in the platform file", wait).
-		With("kind", "budget").With(errdetail.RetryAfter, strconv.FormatInt(wait.Milliseconds(), 10))
+			"The limit is budget_ms of edge.callers in the platform file", time.Duration(waitMs)*time.Millisecond).
+		With("kind", "budget").With(errdetail.RetryAfter, strconv.FormatInt(waitMs, 10))
 }
 
 // WaitOf returns the time to wait if e comes from Exhausted, and otherwise 0.

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/rocketcycle/rocketcycle/internal/admin"
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/repartition"
@@ -220,6 +221,6 @@ func (l *platformAccess) repartition(
 	if made == nil {
 		return nil, nil, err
 	}
-	out.PauseMs = made.Pause.Milliseconds()
+	out.PauseMs = quantity.CeilMs(made.Pause)
 	return made.Version, out, err
 }

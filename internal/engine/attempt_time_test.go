@@ -72,3 +72,15 @@ func TestAttemptKeepsItsTimeOnOtherWorkers(t *testing.T) {
 		t.Errorf("the runs have seen %v, want %d in each of several", seen, start)
 	}
 }
+
+func TestSleepCountsFromTimeOfSagaIfWorkerIsBehind(t *testing.T) {
+	x := newTable(t)
+	workerClock := x.now
+	x.now = workerClock.Add(time.Second)
+	s := x.submitFunc(asSaga, sleeper("alpha/k0 Append", "alpha/k1 Append"))
+	x.now = workerClock
+	x.restAll()
+	if got := (&list{}); proto.Unmarshal(s.response.GetValue(), got) != nil || !slices.Equal(got.GetPaths(), []string{"24h0m0s"}) {
+		t.Errorf("the time of the saga has advanced by %v, want a day", got)
+	}
+}

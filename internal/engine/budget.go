@@ -3,6 +3,7 @@ package engine
 import (
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
@@ -66,7 +67,7 @@ func (x *executor) postponeOverBudget(p *partition, t *timers.Timer) bool {
 	if wait <= 0 {
 		return false
 	}
-	untilMs := x.env.nowMs + wait.Milliseconds()
+	untilMs := x.env.nowMs + quantity.CeilMs(wait)
 	x.throttle(t.Visit, untilMs)
 	p.timers.Schedule(t, driver.RetryTime(untilMs, t.Visit.GetAttempt()))
 	return true

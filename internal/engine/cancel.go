@@ -3,6 +3,7 @@ package engine
 import (
 	"math"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
@@ -85,7 +86,7 @@ func (x *executor) cancel(p *partition, c *rkcyv1.Cancel) {
 		// Extend the expiry by the time that the cancel request spent in the log. Accepted work
 		// still runs after an outage, so the request to cancel that work must not expire during the
 		// outage.
-		c = &rkcyv1.Cancel{TxnId: c.GetTxnId(), ExpiresMs: c.GetExpiresMs() + max(nowMs-m.record.Time.UnixMilli(), 0)}
+		c = &rkcyv1.Cancel{TxnId: c.GetTxnId(), ExpiresMs: c.GetExpiresMs() + max(nowMs-quantity.FloorUnixMs(m.record.Time), 0)}
 	}
 	// The request is kept even if it has found something here. The transaction may not have been cancellable yet, or
 	// may come back.

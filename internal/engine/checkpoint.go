@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -248,7 +249,7 @@ func (e *Engine) CheckpointDue() bool {
 func (env *environment) overdueSnapshot() *partition {
 	for _, p := range env.sorted {
 		last := p.checkpoints.snapshotMs // 0 until the first Tick
-		overdue := last != 0 && env.nowMs-last >= SnapshotInterval.Milliseconds()
+		overdue := last != 0 && env.nowMs-last >= quantity.CeilMs(SnapshotInterval)
 		if overdue && p.concern.Retired == nil { // a retired partition has not restored its state, and its topic will be deleted
 			return p
 		}

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
@@ -33,7 +34,7 @@ func (e *Engine) Conditions() (out []Condition) {
 		if c := p.locks.Contended(e.env.nowMs, contendedAfter); c.Overdue >= contendedWaiters {
 			condition := e.env.contention(p, c, &earlier)
 			out = append(out, condition)
-			timesOut := c.ExpiredMs > 0 && e.env.nowMs-c.ExpiredMs < timeoutsLife.Milliseconds()
+			timesOut := c.ExpiredMs > 0 && e.env.nowMs-c.ExpiredMs < quantity.CeilMs(timeoutsLife)
 			if timesOut { // a separate reason, because callers now see errors and not just delays
 				condition.Kind = health.ContentionTimeouts
 				condition.Cause = fmt.Sprintf("requests time out in the queue for %s %q", p.concern.Name(), c.Key)
@@ -52,7 +53,7 @@ func (e *Engine) Conditions() (out []Condition) {
 					l.Age.ID),
 			})
 		}
-		if t, count := p.timers.Overdue(e.env.nowMs, lockOverdueAfter.Milliseconds()); t != nil {
+		if t, count := p.timers.Overdue(e.env.nowMs, quantity.CeilMs(lockOverdueAfter)); t != nil {
 			out = append(out, Condition{
 				Partition: p.tp, Kind: health.ScheduledCallBlocked, Grace: time.Second,
 				Cause: fmt.Sprintf("the scheduled call %q of %s %q has not ended after %v, "+
@@ -122,7 +123,7 @@ func (env *environment) contention(p *partition, c locktable.Contention, earlier
 		causes = append(causes, "hops between workers")
 		remedies = append(remedies, "run one active processor with one worker; "+
 			"more of them help only Concerns that have a common partition key")
-	case len(causes) == 0 && c.MovedMs > 0 && env.nowMs-c.MovedMs < contendedAfter.Milliseconds():
+	case len(causes) == 0 && c.MovedMs > 0 && env.nowMs-c.MovedMs < quantity.CeilMs(contendedAfter):
 		// A slow queue need not move between two calls.
 		causes = append(causes, "the slow transactions before it")
 		remedies = append(remedies, "check the latency of the database and the brokers, and shorten the transactions that use the instance")

@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -36,7 +37,7 @@ func (o *output) deadLetterRecord(p *partition, r *record.Record, disposition rk
 	o.env.cfg.Logger.Warn("record dead-lettered", "topic", r.Topic, "partition", r.Partition, "offset", r.Offset, "reason", reason)
 	o.addDeadLetter(p, &rkcyv1.DeadLetter{
 		Topic: r.Topic, Partition: r.Partition, Offset: r.Offset, Reason: reason,
-		Key: r.Key, Value: r.Value, TimeMs: o.env.nowMs, Disposition: disposition, RecordTimeMs: max(r.Time.UnixMilli(), 0),
+		Key: r.Key, Value: r.Value, TimeMs: o.env.nowMs, Disposition: disposition, RecordTimeMs: max(quantity.FloorUnixMs(r.Time), 0),
 	})
 }
 

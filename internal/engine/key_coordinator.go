@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
@@ -67,7 +68,7 @@ func (k *keyCoordinator) evict() {
 		if cfg.evictUnflushedKeys { // a negative control of the simulation
 			applied = p.changes
 		}
-		p.keys.completed.Evict(applied, k.env.nowMs-recentTime.Milliseconds(), k.env.outcomeLimit(p)/recentShare)
+		p.keys.completed.Evict(applied, k.env.nowMs-quantity.CeilMs(recentTime), k.env.outcomeLimit(p)/recentShare)
 	}
 }
 
@@ -98,7 +99,7 @@ func (k *keyCoordinator) find(p *partition, want *rkcyv1.Idempotency, digest ide
 	// The database has no record, but may have had one. Treating the key as new could run the request twice. A redrive
 	// is checked by mayHaveExpired instead.
 	ms, dated := idempotency.Timestamp(key)
-	if dated && ms < lookup.Since.UnixMilli() && want.GetRedrive() == nil {
+	if dated && ms < quantity.CeilUnixMs(lookup.Since) && want.GetRedrive() == nil {
 		return nil, txn.Errorf(errcode.FailedPrecondition,
 			"idempotency key %q is a UUIDv7 from %s, and records from before %s have expired; "+
 				"check whether the request took effect, then use a new key",
@@ -271,10 +272,10 @@ func (k *keyCoordinator) checkLater(p *partition, v *rkcyv1.Visit) {
 // exactly. A redrive states since when records must have been kept.
 func (k *keyCoordinator) mayHaveExpired(t *rkcyv1.Transaction) bool {
 	if redrive := t.GetIdempotency().GetRedrive(); redrive != nil {
-		return k.env.nowMs-redrive.GetSinceMs() > k.env.cfg.IdempotencyWindow().Milliseconds()
+		return k.env.nowMs-redrive.GetSinceMs() > quantity.CeilMs(k.env.cfg.IdempotencyWindow())
 	}
 	_, exact := idempotency.Timestamp(t.GetIdempotency().GetKey())
-	return !exact && k.env.nowMs-t.GetSubmitTimeMs() > k.env.cfg.IdempotencyWindow().Milliseconds()/2
+	return !exact && k.env.nowMs-t.GetSubmitTimeMs() > quantity.CeilMs(k.env.cfg.IdempotencyWindow())/2
 }
 
 // retryResponse returns the outcome of rec's transaction, addressed to a retry.

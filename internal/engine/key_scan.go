@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/base/sketch"
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
@@ -92,7 +93,7 @@ func (e *Engine) nextRecordScan() (next *partition) {
 			return p
 		case !c.completed.Filtered(): // no evicted key is in the filter, so it has nothing to forget
 			c.scanMs = e.env.nowMs
-		case e.env.nowMs-c.scanMs > e.env.cfg.IdempotencyWindow().Milliseconds()/2:
+		case e.env.nowMs-c.scanMs > quantity.CeilMs(e.env.cfg.IdempotencyWindow())/2:
 			// Less urgent, so keep looking for a partition without a filter.
 			next = p
 		}

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
@@ -118,7 +119,7 @@ func (r *Restorer) AddState(rec record.Record) error {
 	if r.state.Next() == 0 && !rec.Time.IsZero() {
 		// Use the time of the oldest state record as the time of the last snapshot. If it were the time of the
 		// takeover, frequent takeovers would keep postponing the next snapshot.
-		r.p.checkpoints.snapshotMs = rec.Time.UnixMilli()
+		r.p.checkpoints.snapshotMs = quantity.FloorUnixMs(rec.Time)
 	}
 	r.state.Advance(rec.Offset)
 	key := string(rec.Key)

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -206,7 +207,7 @@ func (e *Engine) Waiting() (out Waiting) {
 			if t.Call != nil {
 				out.Calls++
 				_, undoing := e.env.cfg.Sequencer.Trouble(t.Visit)
-				if undoing && e.env.nowMs-t.Call.GetSinceMs() > txn.DefaultWithin.Milliseconds() {
+				if undoing && e.env.nowMs-t.Call.GetSinceMs() > quantity.CeilMs(txn.DefaultWithin) {
 					out.OverdueUndos++
 				}
 			}

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/budget"
 	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
@@ -30,7 +31,7 @@ func (x *executor) visit(p *partition, v *rkcyv1.Visit) {
 	// they wait for a load or a lock, and only then become expensive.
 	cost := x.beginCharge(v)
 	if cost.throttleTime > 0 && !isOwed(v) {
-		x.throttle(v, cost.began.Add(cost.throttleTime).UnixMilli())
+		x.throttle(v, quantity.CeilUnixMs(cost.began.Add(cost.throttleTime)))
 		x.fail(p, v, driver.Transient, budget.Exhausted(cost.throttleTime))
 		return
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
@@ -169,7 +170,7 @@ func (a *Admin) metadata(ctx context.Context, topic *string, allTopics bool) (*k
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
 	for wait := time.Second; ; {
-		meta, err := a.a.GetMetadata(topic, allTopics, int(min(timeout(ctx), wait).Milliseconds()))
+		meta, err := a.a.GetMetadata(topic, allTopics, int(quantity.CeilMs(min(timeout(ctx), wait))))
 		if err == nil {
 			a.authErr.Store(nil) // an earlier failure must not explain a later outage
 			return meta, nil

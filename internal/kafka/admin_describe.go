@@ -10,6 +10,7 @@ import (
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
@@ -152,7 +153,7 @@ func (a *Admin) OffsetsSince(ctx context.Context, tps []record.TopicPartition, a
 		return nil, err
 	}
 	// A client can choose the time, through a transaction id. Negative timestamps are invalid, or have special meanings.
-	since, err := a.offsets(ctx, tps, kafka.NewOffsetSpecForTimestamp(max(at.UnixMilli(), 0)))
+	since, err := a.offsets(ctx, tps, kafka.NewOffsetSpecForTimestamp(max(quantity.FloorUnixMs(at), 0)))
 	if err != nil {
 		return nil, err
 	}
@@ -216,7 +217,7 @@ func (a *Admin) listVisible(ctx context.Context, topics []string) error {
 	if err != nil {
 		return fmt.Errorf("kafka: brokers at %s: %w", a.cfg.Bootstrap, err)
 	}
-	meta, err := a.a.GetMetadata(nil, true, int(timeout(ctx).Milliseconds()))
+	meta, err := a.a.GetMetadata(nil, true, int(quantity.CeilMs(timeout(ctx))))
 	if err != nil {
 		return fmt.Errorf("kafka: topics at %s: %w", a.cfg.Bootstrap, err)
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
@@ -38,7 +39,7 @@ func newGroupView(cfg Config, group string) (*groupView, error) {
 // responds or ctx is done.
 func (g *groupView) positions(ctx context.Context, tps []record.TopicPartition) (map[record.TopicPartition]Position, error) {
 	for {
-		got, err := g.c.Committed(toKafkaPartitions(tps), int(min(timeout(ctx), 2*time.Second).Milliseconds()))
+		got, err := g.c.Committed(toKafkaPartitions(tps), int(quantity.CeilMs(min(timeout(ctx), 2*time.Second))))
 		g.drain()
 		if e, ok := errors.AsType[kafka.Error](err); ok && e.Code() == kafka.ErrGroupIDNotFound {
 			got, err = toKafkaPartitions(tps), nil // some brokers return this for a group without commits

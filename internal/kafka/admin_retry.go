@@ -12,6 +12,7 @@ import (
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
@@ -175,7 +176,7 @@ func (a *Admin) acquireCoordinatorClient(ctx context.Context) (*coordinatorClien
 // if that arrives within 500 ms.
 func (a *Admin) knownBrokers(ctx context.Context) string {
 	addrs := []string{a.cfg.Bootstrap}
-	if meta, err := a.a.GetMetadata(nil, false, int(min(timeout(ctx), 500*time.Millisecond).Milliseconds())); err == nil {
+	if meta, err := a.a.GetMetadata(nil, false, int(quantity.CeilMs(min(timeout(ctx), 500*time.Millisecond)))); err == nil {
 		for _, b := range meta.Brokers {
 			addrs = append(addrs, net.JoinHostPort(b.Host, strconv.Itoa(b.Port)))
 		}

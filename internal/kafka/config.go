@@ -11,6 +11,7 @@ import (
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 )
 
 // Config holds the connection settings shared by all clients.
@@ -90,7 +91,7 @@ func (c Config) common() kafka.ConfigMap {
 		"log.connection.close": false,
 		"socket.nagle.disable": true,
 		// This timeout detects a broker that hangs without closing its connections.
-		"socket.timeout.ms":                  int(min(10*time.Second, c.SendTimeout).Milliseconds()),
+		"socket.timeout.ms":                  int(quantity.CeilMs(min(10*time.Second, c.SendTimeout))),
 		"socket.connection.setup.timeout.ms": 5_000,
 		"reconnect.backoff.ms":               20,
 		"reconnect.backoff.max.ms":           1000,

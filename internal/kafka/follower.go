@@ -7,6 +7,7 @@ import (
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
@@ -31,7 +32,7 @@ func NewFollower(cfg Config) (*Follower, error) {
 // given duration before they respond to a fetch.
 func NewBulkFollower(cfg Config, wait time.Duration) (*Follower, error) {
 	return newFollower(cfg, kafka.ConfigMap{
-		"fetch.wait.max.ms":       int(wait.Milliseconds()),
+		"fetch.wait.max.ms":       int(quantity.CeilMs(wait)),
 		"fetch.min.bytes":         defaultFetchBytes / 4, // a backlog in a single partition must reach it
 		"fetch.message.max.bytes": defaultFetchBytes / 2,
 	})

@@ -13,6 +13,7 @@ import (
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -155,10 +156,10 @@ func NewGroup(cfg Config, g GroupConfig, listener Listener) (*Group, error) {
 	}
 	settings := kafka.ConfigMap{
 		"group.id":                      g.Group,
-		"session.timeout.ms":            int(g.SessionTimeout.Milliseconds()),
-		"heartbeat.interval.ms":         int(cmp.Or(g.HeartbeatInterval, max(g.SessionTimeout/6, 100*time.Millisecond)).Milliseconds()),
+		"session.timeout.ms":            int(quantity.CeilMs(g.SessionTimeout)),
+		"heartbeat.interval.ms":         int(quantity.CeilMs(cmp.Or(g.HeartbeatInterval, max(g.SessionTimeout/6, 100*time.Millisecond)))),
 		"partition.assignment.strategy": strategy,
-		"max.poll.interval.ms":          int(max(maxPollInterval, g.SessionTimeout).Milliseconds()),
+		"max.poll.interval.ms":          int(quantity.CeilMs(max(maxPollInterval, g.SessionTimeout))),
 	}
 	if g.AwaitTransactions || g.Foreign {
 		settings["isolation.level"] = "read_committed"
@@ -419,7 +420,7 @@ func (g *Group) Committed(ctx context.Context, tps []record.TopicPartition) (map
 		if err := g.enter(); err != nil {
 			return nil, fmt.Errorf("kafka: committed offsets: %w", err)
 		}
-		got, err := g.c.Committed(toKafkaPartitions(tps), int(min(timeout(ctx), time.Second).Milliseconds()))
+		got, err := g.c.Committed(toKafkaPartitions(tps), int(quantity.CeilMs(min(timeout(ctx), time.Second))))
 		g.exit()
 		for _, tp := range got {
 			err = cmp.Or(err, tp.Error)

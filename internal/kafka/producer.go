@@ -9,6 +9,7 @@ import (
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -72,7 +73,7 @@ func NewLazyProducer(cfg Config) (*Producer, error) {
 // through an ackChecker.
 func newIdempotent(cfg Config, more kafka.ConfigMap) (*idempotent, error) {
 	settings := kafka.ConfigMap{
-		"delivery.timeout.ms":       int(cfg.SendTimeout.Milliseconds()),
+		"delivery.timeout.ms":       int(quantity.CeilMs(cfg.SendTimeout)),
 		"go.delivery.report.fields": "none", // otherwise each record is copied into its report
 	}
 	maps.Copy(settings, more)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
@@ -216,7 +217,7 @@ const briefLookup = 200 * time.Millisecond
 // lookUpLeaders makes a consumer look up the leaders of a topic now. If the topic is assigned to a client that is
 // already connected, the library does so only when a one-second timer fires. That timer also repeats a failed lookup.
 func lookUpLeaders(c *consumer, topic string, wait time.Duration) {
-	_, _ = c.GetMetadata(&topic, false, int(wait.Milliseconds()))
+	_, _ = c.GetMetadata(&topic, false, int(quantity.CeilMs(wait)))
 }
 
 // Follow calls fn for each record of a partition, starting at the given offset, until ctx is done.

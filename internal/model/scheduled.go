@@ -6,6 +6,7 @@ import (
 	"strconv"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
@@ -53,7 +54,7 @@ func newScheduled(call *modelapi.Call, in *rkcyv1.SchedulePayload) *rkcyv1.Trans
 	}
 	t := &rkcyv1.Transaction{
 		Id: id[:], Secret: secret, Call: in.GetCall(),
-		SubmitTimeMs: nowMs, EffectiveTimeMs: dueMs, NotBeforeMs: dueMs, DeadlineMs: dueMs + protocol.DefaultTimeout.Milliseconds(),
+		SubmitTimeMs: nowMs, EffectiveTimeMs: dueMs, NotBeforeMs: dueMs, DeadlineMs: dueMs + quantity.CeilMs(protocol.DefaultTimeout),
 		Scheduled: &rkcyv1.Scheduled{Concern: s.GetConcern(), Key: s.GetKey(), Name: cmp.Or(in.GetName(), id.String()), Saga: in.GetSaga()},
 	}
 	protocol.SetCaller(t, protocol.CallerOf(parent))

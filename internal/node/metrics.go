@@ -6,6 +6,7 @@ import (
 
 	"go.opentelemetry.io/otel/attribute"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/health/monitor"
@@ -38,7 +39,7 @@ func (n *Node) edgeProblems() (problems []*rkcyv1.Problem) {
 	for _, f := range n.security.Failures() {
 		p := health.IssuerKeys.New(fmt.Sprintf("cannot fetch the keys of the issuer %s: %v", f.Issuer, f.Err),
 			"start the identity provider, or correct its entry in edge.auth.issuers and restart that process")
-		p.SinceMs = f.Since.UnixMilli()
+		p.SinceMs = quantity.FloorUnixMs(f.Since)
 		problems = append(problems, p)
 	}
 	if n.edge == nil {

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/base/sketch"
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
@@ -60,7 +61,7 @@ func (m *loadMeter) measure(now loadSample, visited *sketch.HotKeys) *adminv1.Wo
 	from, to := &first.stats, &now.stats
 	commits := float64(to.Traffic.Commits - from.Traffic.Commits)
 	load := &adminv1.WorkerLoad{
-		Worker: m.worker, TimeMs: now.at.UnixMilli(), Busy: min((now.busy-first.busy).Seconds()/seconds, 1),
+		Worker: m.worker, TimeMs: quantity.FloorUnixMs(now.at), Busy: min((now.busy-first.busy).Seconds()/seconds, 1),
 		TransactionsPerSecond: commits / seconds, LockWaitsPerSecond: float64(to.LockWaits-from.LockWaits) / seconds,
 		RestartsPerSecond: float64(to.Restarts-from.Restarts) / seconds,
 		Crossing:          float64(to.Traffic.Crossed-from.Traffic.Crossed) / max(commits, 1),

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -89,7 +90,7 @@ func schedulePayload(name string, s txn.Step) (*rkcyv1.SchedulePayload, error) {
 		return nil, errors.New("an external command can be scheduled only if it has the option best_effort; " +
 			"schedule a saga that calls it")
 	}
-	p := &rkcyv1.SchedulePayload{Name: name, Call: &rkcyv1.Step{}, Saga: s.Saga, NotBeforeMs: max(s.NotBefore.UnixMilli(), 0)}
+	p := &rkcyv1.SchedulePayload{Name: name, Call: &rkcyv1.Step{}, Saga: s.Saga, NotBeforeMs: max(quantity.CeilUnixMs(s.NotBefore), 0)}
 	s.Saga, s.NotBefore = false, time.Time{}
 	payload, err := (*Arena)(nil).EncodeStep(p.GetCall(), &s, external)
 	if err != nil {

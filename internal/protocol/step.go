@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -39,14 +40,15 @@ func InitTransaction(t *rkcyv1.Transaction, s txn.Step, now, deadline time.Time)
 	if s.Saga && s.Function == "" {
 		return txn.Errorf(errcode.InvalidArgument, "a saga must call a function")
 	}
-	delay := Delay(s, now)
-	t.SubmitTimeMs, t.DeadlineMs, t.EffectiveTimeMs = now.UnixMilli(), deadline.Add(delay).UnixMilli(), now.Add(delay).UnixMilli()
 	if s.Saga {
 		t.Mode = rkcyv1.Mode_MODE_SAGA
 	}
 	if !s.NotBefore.IsZero() {
-		t.NotBeforeMs = s.NotBefore.UnixMilli()
+		t.NotBeforeMs = quantity.CeilUnixMs(s.NotBefore)
 	}
+	t.SubmitTimeMs = now.UnixMilli()
+	t.EffectiveTimeMs = max(t.GetSubmitTimeMs(), t.GetNotBeforeMs())
+	t.DeadlineMs = quantity.FloorUnixMs(deadline) + t.GetEffectiveTimeMs() - t.GetSubmitTimeMs()
 	if update, ok := s.Payload.(interface{ Schema() uint32 }); ok {
 		t.Schema = update.Schema()
 	}
@@ -86,7 +88,7 @@ func (a *Arena) encodeStep(out *rkcyv1.Step, s *txn.Step, saga, keepUnknown bool
 		out.Precondition = proto.CloneOf(s.Precondition)
 	}
 	if s.Within > 0 {
-		out.ExternalMs = max(s.Within.Milliseconds(), 1)
+		out.ExternalMs = quantity.CeilMs(s.Within)
 	}
 	if saga && !s.NoCompensation {
 		out.Compensation, out.CompensateWithResult = s.Compensation, s.CompensateWithResult

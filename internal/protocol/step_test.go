@@ -56,6 +56,14 @@ func TestNewTransactionRejectsInvalidSteps(t *testing.T) {
 	}
 }
 
+func TestTimesOfTransactionAreRoundedTowardSafety(t *testing.T) {
+	at := func(microseconds int64) time.Time { return time.UnixMicro(microseconds) }
+	got, err := NewTransaction(txn.ID{1}, txn.Step{Function: "f", NotBefore: at(1_000_200)}, at(1_000_700), at(2_000_700))
+	if err != nil || got.GetSubmitTimeMs() != 1000 || got.GetEffectiveTimeMs() != 1001 || got.GetDeadlineMs() != 2001 {
+		t.Errorf("got %v, %v", got, err)
+	}
+}
+
 func TestNewTransactionCarriesItsStep(t *testing.T) {
 	id, p := txn.ID{1}, &txn.Precondition{Exists: true}
 	got, err := newTransaction(txn.Step{

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -352,8 +353,8 @@ func WaitLimitMs(v *rkcyv1.Visit) int64 {
 	if !CanShed(v) || IsAccepted(v) { // accepted work gets more time with its next attempt
 		return deadline
 	}
-	timeoutMs := min(max(deadline-v.GetTxn().GetSubmitTimeMs(), 0), txn.MaxTimeout.Milliseconds())
-	reserveMs := Reserve(time.Duration(timeoutMs) * time.Millisecond).Milliseconds()
+	timeoutMs := min(max(deadline-v.GetTxn().GetSubmitTimeMs(), 0), quantity.CeilMs(txn.MaxTimeout))
+	reserveMs := quantity.CeilMs(Reserve(time.Duration(timeoutMs) * time.Millisecond))
 	if len(v.GetTurns()) > 0 { // its turn may have come just before the limit, and it must still reach its first lock
 		reserveMs /= 2
 	}

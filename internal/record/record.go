@@ -3,6 +3,8 @@ package record
 import (
 	"slices"
 	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 )
 
 // TopicPartition names a partition of a topic.
@@ -62,7 +64,7 @@ type Record struct {
 
 // Date sets the timestamp with which the record will be written. By default, a record gets the time
 // at which it is sent.
-func (r *Record) Date(at time.Time) { r.CreateTimeMs = at.UnixMilli() }
+func (r *Record) Date(at time.Time) { r.CreateTimeMs = quantity.FloorUnixMs(at) }
 
 // Next returns the offset at which to resume reading after this record. That is normally Offset+1. The inner
 // records of an aggregated record share one offset, so for all but the last of them, Next returns Offset: the

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
 	"github.com/rocketcycle/rocketcycle/internal/model"
@@ -53,7 +54,7 @@ func (Driver) Begin(p driver.Partition, v *rkcyv1.Visit) driver.Next {
 		if p.Timers().Bytes() > env.TimerBytes && protocol.CanShed(v) {
 			return shed(v, env.TimerBytes)
 		}
-		wait.UntilMs = max(env.NowMs+wait.GetDurationMs(), 1)
+		wait.UntilMs = max(waitStartMs(v, env.NowMs)+wait.GetDurationMs(), 1)
 		driver.StartAt(v, wait.GetUntilMs())
 	}
 	switch sleeps := wait != nil && unit.GetCommand() == ""; {
@@ -68,6 +69,14 @@ func (Driver) Begin(p driver.Partition, v *rkcyv1.Visit) driver.Next {
 		v.Target = protocol.Placement(v)
 	}
 	return driver.Next{Do: driver.Run, Visit: v}
+}
+
+// waitStartMs returns the time from which a wait counts. The function may have computed the duration from its own time,
+// which comes from another clock, and must not wake up before the time that it meant.
+func waitStartMs(v *rkcyv1.Visit, nowMs int64) int64 {
+	const maxSkewMs = 1000 // a clock that is further ahead is wrong, and must not hold up the saga
+	seenMs := max(v.GetTxn().GetEffectiveTimeMs(), v.GetSaga().GetTimeMs())
+	return min(max(seenMs, nowMs), nowMs+maxSkewMs)
 }
 
 // Replay implements driver.Sequencer. It runs the function of a saga against its completed steps.
@@ -153,7 +162,7 @@ func afterStep(p driver.Partition, v *rkcyv1.Visit, result *rkcyv1.StepResult) d
 // the deadline that its caller has chosen limits only how long that caller waits.
 func accept(v *rkcyv1.Visit, nowMs int64) {
 	t := v.GetTxn()
-	t.Accepted, t.DeadlineMs = true, max(t.GetDeadlineMs(), nowMs+protocol.DefaultTimeout.Milliseconds())
+	t.Accepted, t.DeadlineMs = true, max(t.GetDeadlineMs(), nowMs+quantity.CeilMs(protocol.DefaultTimeout))
 }
 
 // keepWaiting handles a saga whose last step has read an instance that is not ready. The step keeps that result

@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
 	"github.com/rocketcycle/rocketcycle/internal/model"
@@ -226,7 +227,7 @@ func callDeadline(p driver.Partition, t *timers.Timer) int64 {
 	if c := modelOf(p).External(t.Visit); c != nil {
 		within = c.External.Within
 	}
-	return t.Call.GetSinceMs() + within.Milliseconds()
+	return t.Call.GetSinceMs() + quantity.CeilMs(within)
 }
 
 // postponeCall reschedules the next call to dueMs (Unix ms). It extends the step's

@@ -181,7 +181,7 @@ func (s TypedStep[R]) Near(partitionKey string) TypedStep[R] {
 	return s
 }
 
-// At returns a copy of s that [Do] or [Submit] delays until the given time, which has millisecond resolution
+// At returns a copy of s that [Do] or [Submit] delays until the given time, which is rounded up to a millisecond
 // and may be months away. Functions and handlers see that time as the current time. If the processors or the
 // database are down then, the transaction starts later. Its timeout applies to each attempt. Within a transaction, pass
 // the copy to [ScheduleCall]. Within a saga, use Saga.Sleep instead.

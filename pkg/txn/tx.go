@@ -73,7 +73,8 @@ type Saga interface {
 	// from it. Use it as the key of an instance that those calls refer to, such as an order. If the request has no
 	// idempotency key, RequestKey returns the transaction's id.
 	RequestKey() string
-	// Sleep suspends the saga for the given duration. The function must return any error, as after Future.Get.
+	// Sleep suspends the saga for the given duration, rounded up to a millisecond. The function must return any error,
+	// as after Future.Get.
 	Sleep(time.Duration) error
 	// Await implements the generic [Await].
 	Await(read Step, timeout time.Duration, ready func(instance []byte) bool) ([]byte, error)

@@ -1,4 +1,5 @@
-// Package quantity reads and writes the durations and sizes of a platform file, such as 7d and 64MiB.
+// Package quantity reads and writes the durations and sizes of a platform file, such as 7d and 64MiB. It is also
+// the one place that rounds times and durations to coarser units.
 package quantity
 
 import (
@@ -92,7 +93,7 @@ func ParseSize(s string) (int64, error) {
 // "forever" becomes -1.
 func RetentionMs(text string) int64 {
 	if d := Duration(text); d != Forever {
-		return d.Milliseconds()
+		return CeilMs(d)
 	}
 	return -1
 }

@@ -12,6 +12,8 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 	"google.golang.org/protobuf/types/dynamicpb"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 )
 
 // Fields exposes the fields of a request as a command's arguments and flags. A flag is named after
@@ -214,19 +216,19 @@ func (v *fieldValue) into(s *setter, text string) error {
 	switch d, err := time.ParseDuration(text); {
 	case !strings.HasSuffix(string(fd.Name()), "_ms"):
 	case isTimestamp(fd) && err == nil && d >= 0:
-		value = fmt.Sprint(time.Now().Add(-d).UnixMilli())
+		value = fmt.Sprint(quantity.FloorUnixMs(time.Now().Add(-d)))
 	case isTimestamp(fd):
 		t, err := time.Parse(time.RFC3339, text)
 		if err != nil {
 			return fmt.Errorf("%q is neither an age like 10m nor a time like 2026-01-31T12:00:00Z", text)
 		}
-		value = fmt.Sprint(t.UnixMilli())
+		value = fmt.Sprint(quantity.FloorUnixMs(t))
 	case err != nil:
 		return fmt.Errorf("%q is not a duration like 10m", text)
 	case d < 0:
 		return fmt.Errorf("%q is negative; use a duration such as 10m", text)
 	default:
-		value = fmt.Sprint(d.Milliseconds())
+		value = fmt.Sprint(quantity.CeilMs(d))
 	}
 	path, err := resolve(v.input, v.field.full)
 	if err != nil {

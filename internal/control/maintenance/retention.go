@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/control/generation"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
@@ -65,7 +66,7 @@ func (w *Worker) TrimTopics(ctx context.Context, now time.Time) {
 	}
 	trim(reports, topology.CutRetentionMs(w.cfg.Router.Config()))
 	replies := kafka.Retention{Topic: names.ResponseTopic(), Partitions: w.cfg.Router.Config().GetResponsePartitions(), NoReaders: true}
-	trim(replies, topology.ResponseRetention.Milliseconds())
+	trim(replies, quantity.CeilMs(topology.ResponseRetention))
 }
 
 // readers returns the names of everything that reads the storage topic of c: the targets and its

@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -383,7 +384,7 @@ func (s *State) snapshot(since time.Time, isAlive func(id string) bool) *rkcyv1.
 		}
 	}
 	for _, op := range s.Operations {
-		if op.GetTimeMs() >= since.UnixMilli() {
+		if op.GetTimeMs() >= quantity.FloorUnixMs(since) {
 			p.Operations = append(p.Operations, op)
 		}
 	}

@@ -176,8 +176,8 @@ func compare(current, wanted *rkcyv1.PlatformConfig) (changes []string, errs []e
 	}
 	keep("replication_factor", current.GetReplicationFactor(), wanted.GetReplicationFactor())
 	change("min_insync_replicas", current.GetMinInsyncReplicas(), wanted.GetMinInsyncReplicas())
-	change("idempotency_window", quantity.RetentionText(topology.IdempotencyWindow(current).Milliseconds()),
-		quantity.RetentionText(topology.IdempotencyWindow(wanted).Milliseconds()))
+	change("idempotency_window", quantity.RetentionText(quantity.CeilMs(topology.IdempotencyWindow(current))),
+		quantity.RetentionText(quantity.CeilMs(topology.IdempotencyWindow(wanted))))
 	if have, want := topology.MessageBytes(current), topology.MessageBytes(wanted); have != want {
 		changes = append(changes, fmt.Sprintf(
 			"kafka.max_message_bytes: %d instead of %d, which scales the size limits of transactions and instances",

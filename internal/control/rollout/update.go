@@ -16,6 +16,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
@@ -308,7 +309,7 @@ func (u *Update) Apply(ctx context.Context, author string) (*rkcyv1.PlatformVers
 	version := u.Current
 	if publish {
 		version = &rkcyv1.PlatformVersion{
-			Version: u.Current.GetVersion() + 1, Config: u.Wanted, TimeMs: u.Time.UnixMilli(), Author: author,
+			Version: u.Current.GetVersion() + 1, Config: u.Wanted, TimeMs: quantity.FloorUnixMs(u.Time), Author: author,
 			Reason: u.Reason, RollbackTo: u.rollbackTo,
 		}
 		if err := recheck(); err != nil {

@@ -57,7 +57,7 @@ func Topics(p *rkcyv1.PlatformConfig) []kafka.TopicSpec {
 		}
 		return kafka.TopicSpec{Name: name, Partitions: int(partitions), Replication: int(p.GetReplicationFactor()), Config: all}
 	}
-	roll := strconv.FormatInt(workingRoll.Milliseconds(), 10)
+	roll := strconv.FormatInt(quantity.CeilMs(workingRoll), 10)
 	// The platform and config topics are not compacted. If two records have the same version, the
 	// first wins, but compaction would keep the last.
 	specs := []kafka.TopicSpec{
@@ -68,10 +68,10 @@ func Topics(p *rkcyv1.PlatformConfig) []kafka.TopicSpec {
 		spec(n.JournalTopic(), JournalCount(p), map[string]string{"segment.bytes": strconv.Itoa(journalSegment), "segment.ms": roll}),
 		// Trimmed by maintenance, along with the storage topics.
 		spec(n.CutTopic(), 1, segmentRoll(CutRetentionMs(p))),
-		spec(n.ResponseTopic(), p.GetResponsePartitions(), expiry(ResponseRetention.Milliseconds())),
+		spec(n.ResponseTopic(), p.GetResponsePartitions(), expiry(quantity.CeilMs(ResponseRetention))),
 	}
 	if len(p.GetSources()) > 0 {
-		specs = append(specs, spec(n.SourceTopic(), 1, expiry(sourceRetention.Milliseconds())))
+		specs = append(specs, spec(n.SourceTopic(), 1, expiry(quantity.CeilMs(sourceRetention))))
 	}
 	for _, c := range p.GetConcerns() {
 		specs = append(specs,
@@ -118,7 +118,7 @@ func segmentRoll(ms int64) map[string]string {
 	if ms > 0 {
 		roll = min(max(time.Duration(ms)*time.Millisecond/4, shortestRoll), longestRoll)
 	}
-	return map[string]string{"segment.ms": strconv.FormatInt(roll.Milliseconds(), 10)}
+	return map[string]string{"segment.ms": strconv.FormatInt(quantity.CeilMs(roll), 10)}
 }
 
 // RetentionMs returns a topic's effective retention in ms, whether the brokers or maintenance enforce
@@ -144,10 +144,10 @@ func RetentionMs(p *rkcyv1.PlatformConfig, topic string) int64 {
 		return CutRetentionMs(p)
 	}
 	if topic == n.ResponseTopic() {
-		return ResponseRetention.Milliseconds()
+		return quantity.CeilMs(ResponseRetention)
 	}
 	if topic == n.SourceTopic() {
-		return sourceRetention.Milliseconds()
+		return quantity.CeilMs(sourceRetention)
 	}
 	return -1
 }

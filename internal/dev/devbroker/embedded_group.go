@@ -10,6 +10,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 )
 
 // kfake mishandles group members that are waiting for a rebalance:
@@ -72,9 +74,9 @@ func (s *sessions) observe(r kmsg.Request) {
 	case *kmsg.JoinGroupRequest:
 		s.timeouts[r.Group] = time.Duration(r.SessionTimeoutMillis) * time.Millisecond
 		if s.timeouts[r.Group] >= minSession { // leave a shorter timeout unchanged, so that kfake rejects it
-			r.SessionTimeoutMillis = max(r.SessionTimeoutMillis, int32(longSession.Milliseconds()))
+			r.SessionTimeoutMillis = max(r.SessionTimeoutMillis, int32(quantity.CeilMs(longSession)))
 		}
-		r.RebalanceTimeoutMillis = min(r.RebalanceTimeoutMillis, int32(rebalanceTimeout.Milliseconds()))
+		r.RebalanceTimeoutMillis = min(r.RebalanceTimeoutMillis, int32(quantity.CeilMs(rebalanceTimeout)))
 		s.forget(r.MemberID)
 	case *kmsg.LeaveGroupRequest:
 		s.forget(r.MemberID)

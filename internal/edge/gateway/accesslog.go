@@ -164,7 +164,7 @@ func (l *accessLog) http(w *recorder, r *http.Request, start time.Time) {
 func (l *accessLog) write(ctx context.Context, e *logEntry, bytes int, start time.Time, peer, traceID string, line ...slog.Attr) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	line = append(line, slog.Float64("ms", float64(time.Since(start).Microseconds())/1000), slog.Int("bytes", bytes),
+	line = append(line, slog.Float64("ms", float64(time.Since(start).Round(time.Microsecond))/1e6), slog.Int("bytes", bytes),
 		slog.String("peer", peer))
 	for _, a := range []struct{ name, value string }{{"txn_id", e.txnID}, {"principal", e.principal}, {"trace_id", traceID}} {
 		if a.value != "" {

@@ -2,12 +2,12 @@ package gateway
 
 import (
 	"context"
-	"math"
 	"net/http"
 	"strconv"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 )
@@ -69,14 +69,14 @@ func (c *calls) describeLimits(h http.Header, who admission.Caller, full bool) {
 	policy := `"in-flight";q=` + strconv.Itoa(c.cfg.MaxInFlight) + `;qu="concurrent-requests"`
 	left := `"in-flight";r=` + strconv.Itoa(q.Free)
 	if full {
-		left = `"in-flight";r=0;t=` + strconv.Itoa(int(retryDelay.Seconds()))
+		left = `"in-flight";r=0;t=` + strconv.FormatInt(quantity.CeilSeconds(retryDelay), 10)
 	}
 	if q.Rate > 0 {
 		policy += `, "caller";q=` + strconv.Itoa(q.Rate) + ";w=1"
 		left += `, "caller";r=` + strconv.Itoa(q.Remaining)
 	}
 	if q.Wait > 0 {
-		left += ";t=" + strconv.Itoa(int(math.Ceil(q.Wait.Seconds())))
+		left += ";t=" + strconv.FormatInt(quantity.CeilSeconds(q.Wait), 10)
 	}
 	h.Set(ratePolicyHeader, policy)
 	h.Set(rateLimitHeader, left)

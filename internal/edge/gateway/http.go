@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/budget"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
@@ -231,9 +232,9 @@ var timeoutUnits = map[byte]time.Duration{
 func timeoutIn(h http.Header, missing time.Duration) (time.Duration, *status.Status) {
 	if text := h.Get(connectTimeoutHeader); text != "" {
 		ms, err := strconv.ParseInt(text, 10, 64)
-		if err != nil || ms <= 0 || ms > maxTimeout.Milliseconds() {
+		if err != nil || ms <= 0 || ms > quantity.CeilMs(maxTimeout) {
 			return 0, newStatus(codes.InvalidArgument, "", nil,
-				"connect-timeout-ms %q is not valid; use a number of milliseconds from 1 to %d", text, maxTimeout.Milliseconds())
+				"connect-timeout-ms %q is not valid; use a number of milliseconds from 1 to %d", text, quantity.CeilMs(maxTimeout))
 		}
 		return time.Duration(ms) * time.Millisecond, nil
 	}

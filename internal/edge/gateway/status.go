@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/rocketcycle/rocketcycle/internal/access"
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/budget"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
@@ -280,5 +281,5 @@ func retryAfter(s *status.Status) int {
 	if !requested {
 		return 0
 	}
-	return max(1, int((wait+time.Second-1)/time.Second)) // rounded up
+	return max(1, int(quantity.CeilSeconds(wait)))
 }

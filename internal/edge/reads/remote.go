@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/edge/cluster"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
@@ -122,7 +123,7 @@ func (s *Service) redirect(concern, key string) error {
 	owner, epoch, ok := s.remoteOwner(concern, key)
 	if !ok {
 		return txn.Errorf(errcode.Unavailable, "%s %q is not owned by this node, and its owner is unknown; try again", concern, key).
-			With(errdetail.NotOwner, "true").With(errdetail.RetryAfter, strconv.FormatInt(hopDelay.Milliseconds(), 10))
+			With(errdetail.NotOwner, "true").With(errdetail.RetryAfter, strconv.FormatInt(quantity.CeilMs(hopDelay), 10))
 	}
 	err := txn.Errorf(errcode.Unavailable, "%s %q is owned by node %s; send the read there", concern, key, owner.ID).
 		With(errdetail.NotOwner, "true").With(errdetail.Owner, owner.ID).With(errdetail.OwnerEpoch,

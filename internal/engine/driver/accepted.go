@@ -1,6 +1,7 @@
 package driver
 
 import (
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -49,9 +50,9 @@ func RetryAt(v *rkcyv1.Visit, ms, nowMs int64) {
 	StartAt(v, ms)
 	timeoutMs := t.GetDeadlineMs() - t.GetNotBeforeMs()
 	if late {
-		timeoutMs = min(2*timeoutMs, txn.MaxTimeout.Milliseconds())
+		timeoutMs = min(2*timeoutMs, quantity.CeilMs(txn.MaxTimeout))
 	}
-	t.DeadlineMs = max(t.GetDeadlineMs(), t.GetNotBeforeMs()+max(timeoutMs, protocol.DefaultTimeout.Milliseconds()))
+	t.DeadlineMs = max(t.GetDeadlineMs(), t.GetNotBeforeMs()+max(timeoutMs, quantity.CeilMs(protocol.DefaultTimeout)))
 }
 
 // AwaitUpgrade turns an Outdated or Diverged failure into a Transient or Rejected one. Accepted work is retried,

@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -78,7 +79,7 @@ func (d Scheduled) Failed(p Partition, v *rkcyv1.Visit, cause Cause, err *txn.Er
 	next := &rkcyv1.Visit{Txn: t, Attempt: v.GetAttempt() + 1, Target: protocol.Placement(v)}
 	// A cancelled call need not wait for its start time.
 	t.NotBeforeMs, t.EffectiveTimeMs = t.GetSubmitTimeMs(), min(t.GetEffectiveTimeMs(), p.Env().NowMs)
-	t.DeadlineMs = max(t.GetSubmitTimeMs(), t.GetEffectiveTimeMs()) + protocol.DefaultTimeout.Milliseconds()
+	t.DeadlineMs = max(t.GetSubmitTimeMs(), t.GetEffectiveTimeMs()) + quantity.CeilMs(protocol.DefaultTimeout)
 	return Next{Do: Forward, Visit: next}
 }
 

@@ -14,6 +14,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
@@ -302,7 +303,7 @@ func (t *Table) Overdue(nowMs int64, limit time.Duration) (first *Lock, count in
 		if l.seenMs == 0 {
 			l.seenMs = nowMs
 		}
-		if nowMs-l.seenMs < limit.Milliseconds() {
+		if nowMs-l.seenMs < quantity.CeilMs(limit) {
 			continue
 		}
 		count++

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/engine/origin"
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
@@ -191,7 +192,7 @@ func (t *Table) Contended(nowMs int64, limit time.Duration) (worst Contention) {
 		s.resumed = 0
 		for w := range s.waiters {
 			w.seenMs = cmp.Or(w.seenMs, nowMs)
-			if nowMs-w.seenMs >= limit.Milliseconds() {
+			if nowMs-w.seenMs >= quantity.CeilMs(limit) {
 				w.overdue = true
 				c.Overdue++
 			}

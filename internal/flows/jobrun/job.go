@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/job"
@@ -160,7 +161,7 @@ func endedWithFailures(s *jobv1.Job) bool {
 func (j *Job) RunScheduled(ctx context.Context, runner txn.Runner, planned time.Time) (ended bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, batchTimeout)
 	defer cancel()
-	s, err := txn.Do(ctx, runner, j.Control(&jobv1.Control{Action: "start", ScheduledMs: planned.UnixMilli()}))
+	s, err := txn.Do(ctx, runner, j.Control(&jobv1.Control{Action: "start", ScheduledMs: quantity.CeilUnixMs(planned)}))
 	return err == nil && !isActive(s), err
 }
 

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
@@ -51,7 +52,7 @@ type fingerprint struct {
 }
 
 func fingerprintOf(r record.Record) fingerprint {
-	sum := crc32.ChecksumIEEE(binary.AppendVarint(nil, r.Time.UnixMilli()))
+	sum := crc32.ChecksumIEEE(binary.AppendVarint(nil, quantity.FloorUnixMs(r.Time)))
 	sum = crc32.Update(sum, crc32.IEEETable, r.Key)
 	return fingerprint{r.Offset, crc32.Update(sum, crc32.IEEETable, r.Value)}
 }
@@ -87,7 +88,7 @@ func (p *partition) position() kafka.Position {
 		firstAttempt = p.firstAttempt
 	}
 	if !firstAttempt.IsZero() {
-		at.Metadata = fmt.Sprintf("%d %d", max(p.next, p.until), firstAttempt.UnixMilli())
+		at.Metadata = fmt.Sprintf("%d %d", max(p.next, p.until), quantity.FloorUnixMs(firstAttempt))
 	}
 	at.Metadata += fmt.Sprintf(";%d %d %s", p.last.offset, p.last.checksum, p.topicID)
 	return at

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
@@ -98,7 +99,7 @@ func (s *schedules) check(ctx context.Context, c *platformv1.Schedule) {
 			s.next[name] = next
 			return
 		}
-		run.Id, run.PlannedMs, run.Attempt = registry.RunID(due), due.UnixMilli(), 1
+		run.Id, run.PlannedMs, run.Attempt = registry.RunID(due), quantity.CeilUnixMs(due), 1
 	case open.GetMember() == member:
 		s.start(ctx, open)
 		return

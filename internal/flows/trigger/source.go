@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
@@ -389,10 +390,10 @@ func (s *source) finish(t *job) *job {
 func (s *source) call(t *job) {
 	ctx, letter := t.partition.ctx, &rkcyv1.DeadLetter{
 		Topic: t.Topic, Partition: t.Partition, Offset: t.Offset, Key: t.Key, Value: t.Value,
-		RecordTimeMs: t.Time.UnixMilli(), Source: s.GetName(),
+		RecordTimeMs: quantity.FloorUnixMs(t.Time), Source: s.GetName(),
 		ContentType: contentTypeOf(t.Headers),
 	}
-	letter.Attempt = &rkcyv1.RedriveAttempt{SinceMs: t.firstAttempt.UnixMilli()}
+	letter.Attempt = &rkcyv1.RedriveAttempt{SinceMs: quantity.FloorUnixMs(t.firstAttempt)}
 	if t.Topic == s.names.SourceTopic() {
 		if proto.Unmarshal(t.Value, letter) != nil || letter.GetSource() != s.GetName() || t.Sequence == 0 {
 			return

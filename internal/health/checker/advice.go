@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/health"
@@ -46,7 +47,7 @@ func (f *facts) loads(m kafka.GroupMember) (loads []*adminv1.WorkerLoad) {
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(newest)) {
-		if latestMs-newest[name].GetTimeMs() < staleLoad.Milliseconds() {
+		if latestMs-newest[name].GetTimeMs() < quantity.CeilMs(staleLoad) {
 			loads = append(loads, newest[name])
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -59,7 +60,7 @@ func Schedules(state *registry.State, now time.Time) (out []*adminv1.ScheduleSta
 			}
 		}
 		if _, next := state.Due(c, now); !next.IsZero() {
-			x.NextMs = next.UnixMilli()
+			x.NextMs = quantity.CeilUnixMs(next)
 		}
 		switch open := registry.OpenRun(state.Schedule(c.GetName())); {
 		case open.GetMember() != "":

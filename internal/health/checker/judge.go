@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -209,7 +210,7 @@ func (j *judge) storage(s *adminv1.PlatformStatus, c *rkcyv1.ConcernConfig, targ
 			out.Lag += lag
 			out.Exact = out.GetExact() && exact
 			if lag > 0 { // otherwise the unprocessed records are only the copies of a repartitioning
-				out.LagMs = max(out.GetLagMs(), j.positions.ages[group][tp].Milliseconds())
+				out.LagMs = max(out.GetLagMs(), quantity.CeilMs(j.positions.ages[group][tp]))
 			}
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"go.opentelemetry.io/otel/attribute"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/health"
@@ -103,7 +104,7 @@ func (m *Monitor) rejectionStalls(now time.Time) []*rkcyv1.Problem {
 			r.Topic, topology.MessageBytes(m.cfg.Router.Config())),
 		"raise the limit of the brokers and topics; or stop all processes, set kafka.max_message_bytes to the brokers' limit, "+
 			"and run \"platform update\" (see the runbook partition-stalled)")
-	p.SinceMs = r.Time.UnixMilli()
+	p.SinceMs = quantity.FloorUnixMs(r.Time)
 	return []*rkcyv1.Problem{p}
 }
 
@@ -112,7 +113,7 @@ func (m *Monitor) rejectionStalls(now time.Time) []*rkcyv1.Problem {
 func processorStalls(status *processor.Status) (out []*rkcyv1.Problem) {
 	for _, s := range status.Stalls {
 		p := s.Kind.New(s.Cause, s.Remedy)
-		p.Concern, p.SinceMs = s.Concern, s.Since.UnixMilli()
+		p.Concern, p.SinceMs = s.Concern, quantity.FloorUnixMs(s.Since)
 		i := slices.IndexFunc(out, func(o *rkcyv1.Problem) bool {
 			return o.GetConcern() == s.Concern && s.Kind.Is(o) && o.GetCause() == p.GetCause()
 		})

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -121,7 +122,8 @@ func (w *Progress) Sample(ctx context.Context, admin *kafka.Admin) (stalls []*rk
 			}
 			waiting[key] = at
 			if at.repeats >= ProgressSamples {
-				stall.Partitions, stall.SinceMs = append(stall.Partitions, tp.Partition), max(stall.GetSinceMs(), at.since.UnixMilli())
+				stall.Partitions = append(stall.Partitions, tp.Partition)
+				stall.SinceMs = max(stall.GetSinceMs(), quantity.FloorUnixMs(at.since))
 			}
 		}
 		if len(stall.GetPartitions()) > 0 {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/health"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -91,6 +92,6 @@ func (w *requestWatch) sample(ctx context.Context, s gateway.Status, now time.Ti
 		return nil
 	}
 	p := health.RequestsFailing.New("requests are failing: "+w.latest.Cause, w.latest.Remedy)
-	p.SinceMs = w.first.UnixMilli()
+	p.SinceMs = quantity.FloorUnixMs(w.first)
 	return []*rkcyv1.Problem{p}
 }

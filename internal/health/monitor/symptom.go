@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/health"
@@ -61,7 +62,7 @@ func (s *symptoms) note(grace time.Duration, p *rkcyv1.Problem) {
 	since := cmp.Or(s.before[id], s.now)
 	s.since[id] = since
 	if s.now.Sub(since) >= grace {
-		p.SinceMs = since.UnixMilli()
+		p.SinceMs = quantity.FloorUnixMs(since)
 		s.found = append(s.found, p)
 	}
 }

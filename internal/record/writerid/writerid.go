@@ -13,6 +13,8 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 )
 
 const (
@@ -41,7 +43,7 @@ func Edge(now time.Time) uint64 {
 func Redrive(topic string, offset, timeMs int64) (id, number uint64) {
 	const block = 4096
 	//nolint:gosec // the value is never negative
-	return hash(topic, offset/block, timeMs/time.Hour.Milliseconds()) | kindRedrive, uint64(offset%block) + 1
+	return hash(topic, offset/block, timeMs/quantity.CeilMs(time.Hour)) | kindRedrive, uint64(offset%block) + 1
 }
 
 // SendsRequests reports whether id belongs to an edge or a redrive.

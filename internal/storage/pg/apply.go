@@ -14,6 +14,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -162,7 +163,7 @@ func transactionTimeout(ctx context.Context) string {
 	if !ok {
 		return "0" // no limit
 	}
-	return fmt.Sprintf("%dms", min(max(time.Until(until), 0), 24*time.Hour).Milliseconds()+5000)
+	return fmt.Sprintf("%dms", quantity.CeilMs(min(max(time.Until(until), 0), 24*time.Hour))+5000)
 }
 
 // lastChanges returns the last change of each instance, sorted by the given order of Concerns and

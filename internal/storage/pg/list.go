@@ -17,6 +17,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -152,7 +153,7 @@ func (l *lister) preamble(q *listQuery, in ListRequest) *pgx.Batch {
 	work := &pgx.Batch{}
 	work.Queue(standardSettings)
 	if !in.Complete { // a job counts all rows, however long that takes
-		work.Queue(listLimits, strconv.FormatInt(l.timeout.Milliseconds(), 10))
+		work.Queue(listLimits, strconv.FormatInt(quantity.CeilMs(l.timeout), 10))
 	}
 	if slices.ContainsFunc(q.mapping.Columns, func(c storage.Column) bool { return c.Type == citext }) {
 		work.Queue(findCitext)

@@ -14,6 +14,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/jackc/pgx/v5/stdlib"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 )
 
@@ -47,7 +48,7 @@ func RetryLocks(ctx context.Context, attempt func(limit string) error) error {
 			timeout = LongLockTimeout
 		}
 		err := attempt(fmt.Sprintf("SET LOCAL lock_timeout = %d; SET LOCAL application_name = '%s'; ",
-			timeout.Milliseconds(), Client))
+			quantity.CeilMs(timeout), Client))
 		if !isLockFailure(err) {
 			return err
 		}

@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/control/configset"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -30,7 +31,7 @@ func (p *Plan) planConfigs(ctx context.Context) error {
 	for _, d := range p.cfg.ConfigConcerns {
 		switch v := latest[d.Name]; {
 		case v != nil:
-			if !p.cfg.Until.IsZero() && v.GetTimeMs() > p.cfg.Until.UnixMilli() {
+			if !p.cfg.Until.IsZero() && v.GetTimeMs() > quantity.FloorUnixMs(p.cfg.Until) {
 				p.Warnings = append(p.Warnings, fmt.Sprintf("version %d of config Concern %s was published after the "+
 					"--until time, and remains in effect; undo it with \"config replace\"", v.GetVersion(), d.Name))
 			}

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -48,7 +49,7 @@ func (p *Plan) rewind(c *platformv1.Schedule, x *rkcyv1.ScheduleState, now time.
 		cut = now
 	}
 	if p.From.CutNumber > 0 || len(lost) > 0 {
-		x.AttemptedMs = max(x.GetAttemptedMs(), cut.Add(clockSkew).UnixMilli())
+		x.AttemptedMs = max(x.GetAttemptedMs(), quantity.CeilUnixMs(cut.Add(clockSkew)))
 	}
 	// A new calendar starts at the present, and so does a schedule that is resumed.
 	skipsAll := x.GetCalendar() != registry.CalendarText(c) || isPaused(p.Carried, &rkcyv1.PauseScope{Schedule: c.GetName()})
@@ -63,11 +64,11 @@ func (p *Plan) rewind(c *platformv1.Schedule, x *rkcyv1.ScheduleState, now time.
 	if len(lost) == registry.MaxRuns && c.GetMissed() == "all" { // earlier runs may be lost too
 		// The calendar does not repeat those from before the schedule was resumed.
 		calendar, err := platformfile.ParseCalendar(c.GetCron(), c.GetTimeZone()) // the platform file has been validated
-		if err == nil && x.GetStartedMs() > cut.UnixMilli() {
-			first := &rkcyv1.ScheduleRun{Schedule: c.GetName(), PlannedMs: calendar.Next(cut).UnixMilli()}
+		if err == nil && x.GetStartedMs() > quantity.FloorUnixMs(cut) {
+			first := &rkcyv1.ScheduleRun{Schedule: c.GetName(), PlannedMs: quantity.CeilUnixMs(calendar.Next(cut))}
 			p.oblige(registry.RunObligation(first, "may have been lost in a recovery"))
 		}
-		x.SinceMs = max(x.GetStartedMs(), min(x.GetSinceMs(), cut.Add(-longestRun).UnixMilli()))
+		x.SinceMs = max(x.GetStartedMs(), min(x.GetSinceMs(), quantity.FloorUnixMs(cut.Add(-longestRun))))
 		p.Warnings = append(p.Warnings, fmt.Sprintf(`schedule %s has lost more runs than it remembers, and continues after %s; `+
 			`if it or the database was already behind at that time, make up the earlier runs with "schedule run"`,
 			c.GetName(), registry.RunID(time.UnixMilli(x.GetSinceMs()))))

@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/frontier"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -286,7 +287,7 @@ func (r *replayer) findEnd(ctx context.Context) (int64, error) {
 		report := &rkcyv1.CutReport{}
 		switch valid := proto.Unmarshal(rec.Value, report) == nil; {
 		case !valid, report.GetTimeMs() == 0: // it says nothing about the time
-		case report.GetTimeMs() <= r.cfg.Until.UnixMilli():
+		case report.GetTimeMs() <= quantity.FloorUnixMs(r.cfg.Until):
 			end, dated = max(end, rec.Offset+1), true
 		case rec.Offset < f.Next(), !dated:
 			// The report is later than Until. If the database has consumed it, or no earlier one is known, it is past

@@ -10,6 +10,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -80,7 +81,7 @@ func (e entry) took() time.Duration { return e.ended.Sub(Began(e.id, e.dueMs, e.
 // Began returns the time from which the duration of a transaction counts: its submission or, if it was delayed, the time
 // at which it was due. A transaction that is cancelled before then has taken no time.
 func Began(id txn.ID, dueMs int64, ended time.Time) time.Time {
-	return time.UnixMilli(min(max(id.Time().UnixMilli(), dueMs), ended.UnixMilli()))
+	return time.UnixMilli(min(max(quantity.FloorUnixMs(id.Time()), dueMs), quantity.FloorUnixMs(ended)))
 }
 
 // idTerm returns the term of a transaction ID. The IDs of a 32 ms interval share one, so the index needs no entry per

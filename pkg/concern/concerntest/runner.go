@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/flows/jobrun"
@@ -40,7 +41,7 @@ type Config struct {
 	Functions []txn.Function
 	// Jobs lists the jobs that Runner.RunJob can run.
 	Jobs []job.Definition
-	// Now is the initial time of the clock. The default is the result of Epoch().
+	// Now is the initial time of the clock, which counts whole milliseconds. The default is the result of Epoch().
 	Now time.Time
 	// Impure runs each handler only once, without the purity check, and does not fail the test if the replay of a
 	// function differs. Use it for test code that keeps state, for example to fail on the first call.
@@ -90,7 +91,7 @@ func NewRunner(t testing.TB, cfg Config) *Runner {
 	if cfg.Now.IsZero() {
 		cfg.Now = Epoch()
 	}
-	r := &Runner{t: t, now: cfg.Now, submitted: map[txn.ID]*submission{}}
+	r := &Runner{t: t, now: quantity.FloorTime(cfg.Now), submitted: map[txn.ID]*submission{}}
 	var checked []concern.Definition
 	for _, d := range cfg.Concerns {
 		d = model.WithReferrers(d, cfg.Concerns)
@@ -261,7 +262,7 @@ func (r *Runner) Advance(d time.Duration) {
 	r.t.Helper()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	end := r.now.Add(d)
+	end := quantity.CeilTime(r.now.Add(d)) // as due times are rounded, or a call that is due after d would not run
 	if err := r.work(func(due time.Time) bool { return !due.After(end) }); err != nil {
 		r.t.Fatal(err)
 	}

@@ -18,6 +18,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/edge/httprule"
 )
 
@@ -100,7 +101,7 @@ func (c *httpConn) headers(ctx context.Context, r *http.Request) {
 		r.Header.Set(authorization, "Bearer "+c.key)
 	}
 	if at, ok := ctx.Deadline(); ok {
-		if left := time.Until(at).Milliseconds(); left > 0 && left < 100_000_000 {
+		if left := quantity.CeilMs(time.Until(at)); left > 0 && left < 100_000_000 {
 			r.Header.Set("Grpc-Timeout", fmt.Sprintf("%dm", left))
 		}
 	}

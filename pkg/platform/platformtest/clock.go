@@ -3,6 +3,8 @@ package platformtest
 import (
 	"sync"
 	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 )
 
 // Clock is a manually advanced clock. It controls effective times, deadlines, delayed starts,
@@ -18,7 +20,7 @@ func NewClock(now time.Time) *Clock {
 	if now.IsZero() {
 		now = time.Now()
 	}
-	return &Clock{now: now.Truncate(time.Millisecond)}
+	return &Clock{now: quantity.FloorTime(now)}
 }
 
 // Now returns the clock's time.
@@ -28,9 +30,10 @@ func (c *Clock) Now() time.Time {
 	return c.now
 }
 
-// Advance moves the clock forward by d. Processors notice within 50 ms of real time.
+// Advance moves the clock forward by d, rounded up to milliseconds as due times are. Processors notice within 50 ms of
+// real time.
 func (c *Clock) Advance(d time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.now = c.now.Add(d)
+	c.now = quantity.CeilTime(c.now.Add(d))
 }
