@@ -123,9 +123,9 @@ func (s *Concern) execute(c *Command, call *modelapi.Call, p *permit, out *model
 	}
 	returnsInstance := !c.readOnly && after != nil && result == after
 	if !returnsInstance {
-		out.Result, _, err = call.Arena.Encode(result)
+		out.Result, err = c.encodeResult(call, result)
 		if err != nil {
-			return txn.Errorf(errcode.Internal, "the result of %s cannot be serialized: %w", c.Name, err)
+			return err
 		}
 	}
 	if c.readOnly {
@@ -153,6 +153,23 @@ func (s *Concern) execute(c *Command, call *modelapi.Call, p *permit, out *model
 		return err
 	}
 	return s.write(call, value, events, nil, out)
+}
+
+// encodeResult validates the result of a command, and returns its encoding.
+func (c *Command) encodeResult(call *modelapi.Call, result proto.Message) ([]byte, error) {
+	value, report, err := call.Arena.Encode(result)
+	if err != nil {
+		return nil, txn.Errorf(errcode.Internal, "the result of %s cannot be serialized: %w", c.Name, err)
+	}
+	// After the commit, a caller that uses JSON could get only an error. A delete is exempt: it returns the stored
+	// instance, and is the remedy for one without a JSON form.
+	isResponse := call.Visit.GetTxn().GetCall().GetFunction() == ""
+	if isResponse && !c.readOnly && c.Name != txn.CommandDelete {
+		if err := report.CheckJSON(result, value); err != nil {
+			return nil, txn.Errorf(errcode.InvalidArgument, "the result of %s: %w", c.Name, err)
+		}
+	}
+	return value, nil
 }
 
 // store validates the instance that a handler has produced, and returns its encoding, or nil if it is deleted.

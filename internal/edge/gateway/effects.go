@@ -88,6 +88,14 @@ type unfinishedError struct{ error }
 
 func (e unfinishedError) Unwrap() error { return e.error }
 
+// responseError returns the error of a call of m that has succeeded, but whose response has failed with err, which may be nil.
+func (m *method) responseError(err error) error {
+	if err == nil || m.readOnly {
+		return err
+	}
+	return unfinishedError{err}
+}
+
 // unfinished returns st as the status of an unfinishedError. If st asks for a retry, it becomes Unavailable, which
 // clients retry only with a key.
 func unfinished(st *status.Status) *status.Status {

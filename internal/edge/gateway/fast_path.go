@@ -201,7 +201,7 @@ func (c *calls) respond(r *RequestCtx, result *txn.Result, err error) (st *statu
 		if result.Repeated {
 			r.setHeader(ReplayedKey, "true")
 		}
-		if err = c.setResponse(r, result); err == nil {
+		if err = r.method.responseError(c.setResponse(r, result)); err == nil {
 			return nil
 		}
 	} else {

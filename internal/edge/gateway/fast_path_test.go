@@ -452,3 +452,12 @@ func TestInvalidCallsAreCharged(t *testing.T) {
 		t.Errorf("without credentials: %v", st)
 	}
 }
+
+func TestCommittedCallWithoutJSONResponseDoesNotLookRejected(t *testing.T) {
+	b := newBench(t)
+	b.response, b.conn.codec = &rkcyv1.Response{Value: []byte{255}}, frame.JSON
+	b.start(&RequestCtx{Method: tradeMethod, Body: []byte(`{}`)})
+	if r := b.next(); !r.tookFastPath() || !outcome.IsUnknown(r.Status) {
+		t.Errorf("got %v, want an unknown outcome from the fast path", r.Status)
+	}
+}

@@ -112,8 +112,9 @@ func (c *calls) callHandler(r *RequestCtx) (st *status.Status) {
 	out, err := r.method.unary(r.method.impl, ctx, r.decodeRequest, around)
 	if response, ok := out.(proto.Message); err == nil && ok && response.ProtoReflect().IsValid() {
 		r.Response, err = encodeBody(r.conn.codec, response, c.cfg.Logger)
+		err = r.method.responseError(err)
 	} else if err == nil {
-		err = errors.New("the method returned neither a response nor an error")
+		err = r.method.responseError(errors.New("the method returned neither a response nor an error"))
 	}
 	if err != nil {
 		return c.fail(ctx, r, err)

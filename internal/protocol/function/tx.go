@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -460,7 +461,7 @@ func (t *tx) Sleep(d time.Duration) error {
 	}
 	c := t.newCall()
 	if t.count() {
-		s := &rkcyv1.Step{Access: rkcyv1.Access_ACCESS_READ, Wait: &rkcyv1.Wait{DurationMs: max(d.Milliseconds(), 0)}}
+		s := &rkcyv1.Step{Access: rkcyv1.Access_ACCESS_READ, Wait: &rkcyv1.Wait{DurationMs: max(quantity.CeilMs(d), 0)}}
 		t.isNewKey(s)
 		t.add(c, s, nil)
 	}
@@ -476,7 +477,7 @@ func (t *tx) Await(read txn.Step, timeout time.Duration, ready func([]byte) bool
 	if read.Command != txn.CommandRead {
 		t.invalid("Await needs the built-in read of an instance, not " + read.String())
 	}
-	c := t.begin(&read, &rkcyv1.Wait{DurationMs: max(timeout.Milliseconds(), 0)})
+	c := t.begin(&read, &rkcyv1.Wait{DurationMs: max(quantity.CeilMs(timeout), 0)})
 	value, err := c.Get()
 	t.nowMs = max(t.nowMs, c.step.GetResult().GetTimeMs())
 	switch {
@@ -531,11 +532,20 @@ func (t *tx) outcome(response proto.Message, err error) Outcome {
 	if outstanding {
 		return Outcome{State: Suspended}
 	}
-	value, _, err := t.arena.Encode(response)
+	value, report, err := t.arena.Encode(response)
 	if err != nil {
 		return Outcome{
 			State: Invalid, Err: txn.Errorf(errcode.Internal, "the response of function %s cannot be serialized: %w",
 				t.call.GetFunction(), err),
+		}
+	}
+	// After the commit, a caller that uses JSON could get only an error. A read has no effect to hide, and the result of
+	// a saga's step goes only to its function.
+	if isResponse := t.call == t.txn.GetCall(); isResponse && !t.readOnly {
+		if err := report.CheckJSON(response, value); err != nil {
+			return Outcome{
+				State: Invalid, Err: txn.Errorf(errcode.InvalidArgument, "the response of function %s: %w", t.call.GetFunction(), err),
+			}
 		}
 	}
 	return Outcome{State: Returned, Result: t.arena.Result(value, t.subjectVersion())}
