@@ -6,7 +6,7 @@ const (
 	// once and returns the same result.
 	IdempotencyKey = "idempotency-key"
 	// TxnIDKey is a response header with the IDs of the transactions that the request ran, in
-	// order.
+	// order: the first 10, and the one with which a unary method has written.
 	TxnIDKey = "rkcy-txn-id"
 	// ReplayedKey is a response header that is "true" if the result comes from an earlier request
 	// with the same idempotency key.

@@ -46,6 +46,10 @@ func TestContractTrace(t *testing.T) {
 		if a := s.do(http.MethodGet, "/v1/nothing", "", "Traceparent", trace); a.Code != 404 || a.Header.Get("Traceparent") != trace {
 			t.Errorf("%d %v", a.Code, a.Header)
 		}
+		long := "01" + trace[2:] + "-" + strings.Repeat("x", 8000) // a later version may add fields
+		if a := s.do(http.MethodGet, "/v1/nothing", "", "Traceparent", long); a.Header.Get("Traceparent") != trace {
+			t.Errorf("%d %.200v", a.Code, a.Header)
+		}
 		if a := s.do(http.MethodGet, "/v1/nothing", "", "Traceparent", "00-zz"); a.Header.Get("Traceparent") != "" {
 			t.Errorf("%d %v", a.Code, a.Header)
 		}

@@ -29,6 +29,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/edgetest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // failure is a row of the table that the Go and TypeScript clients share; see pkg/edge/client/failures_test.go.
@@ -164,6 +165,9 @@ func TestGRPCRecipeRetriesLostResponseOfEdge(t *testing.T) {
 	var attempts atomic.Int32
 	e.Inject(func(ctx context.Context, step txn.Step, run edgetest.Next) (*txn.Result, error) {
 		_ = grpc.SetHeader(ctx, metadata.Pairs("some", "header")) // as a trace does
+		if step.Key == "long" {
+			return nil, txn.Errorf(errcode.FailedPrecondition, "%s", strings.Repeat("語", 2000))
+		}
 		if n := attempts.Add(1); n != 1 && n != 4 {
 			return run(ctx)
 		}

@@ -4,7 +4,7 @@ import sys
 import grpc
 
 from retry import RETRY_POLICY, call, channel_options
-from rpg.v1.edge_pb2 import CreatePlayerRequest
+from rpg.v1.edge_pb2 import CreatePlayerRequest, ReadPlayerRequest
 from rpg.v1.edge_pb2_grpc import RpgServiceStub
 
 RETRY_POLICY["initialBackoff"] = "0.01s"
@@ -23,3 +23,9 @@ try:
     sys.exit("a write without a key was repeated")
 except grpc.RpcError as e:
     assert "idempotency-key" in e.details(), e
+
+try:
+    rpg.ReadPlayer(ReadPlayerRequest(id="long"))
+    sys.exit("the edge was to respond with a long error")
+except grpc.RpcError as e:
+    assert e.code() == grpc.StatusCode.FAILED_PRECONDITION, e

@@ -234,6 +234,9 @@ func (c *connectCall) failure(st *status.Status) error {
 	if st.Code() == codes.Unauthenticated {
 		c.Header().Set("WWW-Authenticate", "Bearer")
 	}
+	if protocolOf(c.request) != "connect" { // which has its errors in the body
+		st = fitStatus(st)
+	}
 	return connectError(st)
 }
 

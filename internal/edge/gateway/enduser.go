@@ -4,7 +4,6 @@ import (
 	"context"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
@@ -88,9 +87,7 @@ func (f errorMapper) endUserStatus(ctx context.Context, st *status.Status) *stat
 	if !access.WithholdsMessage(TxnCode(st.Code()), outcome.Info(st).GetMetadata()) {
 		//nolint:forcetypeassert // Filter keeps the type
 		visible := f.rules.Filter(access.CallerFrom(ctx), st.Proto()).(*spb.Status)
-		if len(visible.GetMessage()) > smallBytes { // it quotes the request, and errors are sent regardless of memory
-			visible.Message = strings.ToValidUTF8(visible.GetMessage()[:smallBytes], "") + "…"
-		}
+		visible.Message = elide(visible.GetMessage(), smallBytes) // it may quote the request, and errors are sent regardless of memory
 		return status.FromProto(visible)
 	}
 	message := "internal error"

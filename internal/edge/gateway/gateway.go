@@ -186,7 +186,7 @@ func newGRPC(cfg Config, outer grpc.StreamServerInterceptor, methods methodTable
 			header, _ := metadata.FromIncomingContext(stream.Context())
 			st := methods.unknown(name, true)
 			stream.SetTrailer(FailureTrailer(header, st))
-			return st.Err()
+			return fitStatus(st).Err()
 		}),
 	)
 	if cfg.TLS != nil {

@@ -15,6 +15,8 @@ type Layer struct {
 	Lifetime context.Context //nolint:containedctx // it outlasts the calls that share it
 	// State belongs to the application.
 	State sync.Map
+
+	transactions atomic.Int64 // of a request: the number that have succeeded
 }
 
 // Layers is what encloses the call of a method.

@@ -119,13 +119,13 @@ func (r *registrar) serve(server *grpc.Server, receiveTimeout time.Duration) {
 				StreamName: m.name[len(desc.ServiceName)+2:], ServerStreams: m.info.IsServerStream, ClientStreams: m.info.IsClientStream,
 				Handler: func(srv any, stream grpc.ServerStream) error {
 					if isBuiltin(m.name) { // endWithServer wraps the stream
-						return m.overGRPC(srv, stream)
+						return fitError(m.overGRPC(srv, stream))
 					}
 					call := newRemoteStream(stream)
 					if !m.info.IsClientStream { // a client stream may be silent for any length of time
 						call.receiveTimeout = receiveTimeout
 					}
-					return m.overGRPC(srv, call)
+					return fitError(m.overGRPC(srv, call))
 				},
 			})
 		}

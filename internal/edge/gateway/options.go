@@ -28,6 +28,10 @@ const (
 	ExplainKey     = "rkcy-explain"
 )
 
+// maxReportedIDs is the number of transactions that a response names, apart from the write of a unary method. With 100
+// headers, Python's clients for HTTP and gRPC would fail a request that has taken effect.
+const maxReportedIDs = 10
+
 // Runner wraps a txn.Runner for use in request handlers. It applies the request's If-Match,
 // If-None-Match and Prefer headers to each transaction, and reports transaction IDs and instance
 // versions in the response headers. It lets a unary method run one transaction that writes.
@@ -49,11 +53,15 @@ func (r Runner) Run(ctx context.Context, step txn.Step) (*txn.Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	md := metadata.Pairs(TxnIDKey, result.ID.String())
-	if result.Repeated {
-		md.Set(ReplayedKey, "true")
+	request := LayersFrom(ctx).Request
+	isEarly := request == nil || request.transactions.Add(1) <= maxReportedIDs
+	isOnlyWrite := o != nil && !step.ReadOnly()
+	if isEarly || isOnlyWrite {
+		setHeader(ctx, TxnIDKey, result.ID.String())
+		if result.Repeated {
+			setHeader(ctx, ReplayedKey, "true")
+		}
 	}
-	_ = grpc.SetHeader(ctx, md) // fails only outside a request
 	if o != nil {
 		o.remember(step, result)
 	}

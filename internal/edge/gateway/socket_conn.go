@@ -116,7 +116,8 @@ func (s *socket) Close(reason error) {
 		code, text = websocket.StatusInternalError, "a frame cannot be encoded"
 		s.server.cfg.Logger.Error(text, "error", reason)
 	}
-	_ = s.ws.Close(code, text) // the library applies a timeout
+	const maxReasonBytes = 123                        // with a longer one, the client would not get the code
+	_ = s.ws.Close(code, elide(text, maxReasonBytes)) // the library applies a timeout
 }
 
 // keepAlive pings the client until ctx ends, and aborts the connection if the client is unresponsive.

@@ -83,8 +83,12 @@ func (o observer) begin(r *RequestCtx) {
 	}
 	_, r.span = o.tracer.Start(ctx, r.method.name[1:], r.method.spanOptions...) //nolint:spancheck // observer.end ends it
 	if sc := r.span.SpanContext(); sc.IsValid() {
-		r.setHeader(txnctx.HeaderTraceparent, "00-"+sc.TraceID().String()+"-"+sc.SpanID().String()+"-"+sc.TraceFlags().String())
+		r.setHeader(txnctx.HeaderTraceparent, traceparent(sc))
 	}
+}
+
+func traceparent(sc trace.SpanContext) string {
+	return "00-" + sc.TraceID().String() + "-" + sc.SpanID().String() + "-" + sc.TraceFlags().String()
 }
 
 // end ends the span of a finished call, and records its duration.
@@ -130,8 +134,8 @@ func traceparentOf(h http.Header) string {
 		return ""
 	}
 	ctx := propagation.TraceContext{}.Extract(context.Background(), propagation.MapCarrier{txnctx.HeaderTraceparent: text})
-	if !trace.SpanContextFromContext(ctx).IsValid() {
-		return ""
+	if sc := trace.SpanContextFromContext(ctx); sc.IsValid() {
+		return traceparent(sc) // not text, which can have any length in a later version of the format
 	}
-	return text
+	return ""
 }
