@@ -122,7 +122,8 @@ func (rs *Rules) CheckMemberships(file protoreflect.FileDescriptor) error {
 		return nil
 	}
 	if name := declaredMemberships(file, map[protoreflect.FullName]bool{}); name != "" {
-		return fmt.Errorf("%s holds the memberships on which end users' access depends; add it to Concerns", name)
+		return fmt.Errorf("%s holds the memberships on which end users' access depends; "+
+			"add it to platform.Application.Concerns or, for an edge on its own, to edge.Config.Concerns", name)
 	}
 	return nil
 }

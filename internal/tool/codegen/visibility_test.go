@@ -17,6 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/guarded"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
+	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/edgetest"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
@@ -212,6 +213,7 @@ func TestAsCallerFillsInAndMasks(t *testing.T) {
 func TestGeneratedMethodsRunAsCaller(t *testing.T) {
 	e := edgetest.Start(t, edgetest.Config{
 		Services: []service.Definition{guarded.NewGuild(nil)}, Runner: newGuild(t), RequireCredentials: true,
+		Edge: edge.Config{Concerns: []concern.Definition{guarded.NewRank(nil)}},
 	})
 	guild, ctx := guarded.NewGuildClient(e.As(e.Token(auth.Principal{Name: "mallory"})).GRPC()), t.Context()
 	if got, err := guild.CreateHero(ctx, &guarded.Hero{Name: "Brock"}); err != nil || got.GetOwner() != "mallory" {

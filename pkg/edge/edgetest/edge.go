@@ -113,7 +113,8 @@ type Config struct {
 	Services []service.Definition
 	// Runner runs the services' transactions. It must have their functions.
 	Runner txn.Runner
-	// Edge configures the server. By default it listens on free ports and logs to the test.
+	// Edge configures the server. By default it listens on free ports and logs to the test. Set Edge.Concerns if the
+	// application has memberships or custom visibility rules.
 	Edge edge.Config
 	// RequireCredentials makes the edge accept only the tokens from Edge.Token. Use it to test end users and roles.
 	RequireCredentials bool
