@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"os"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -10,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/reload"
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -258,7 +258,7 @@ func withFile(app node.Application, f *platformFlags, in proto.Message) error {
 	text := app.PlatformFile
 	if f.file.file != "" {
 		var err error
-		if text, err = os.ReadFile(f.file.file); err != nil {
+		if text, err = reload.ReadText(f.file.file); err != nil {
 			return usagef("%w", err)
 		}
 	}

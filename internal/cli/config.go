@@ -8,13 +8,13 @@ import (
 	"io"
 	"io/fs"
 	"maps"
-	"os"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/reload"
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
 	"github.com/rocketcycle/rocketcycle/internal/control/configset"
@@ -62,7 +62,7 @@ replace the same config Concern at the same time, one of them fails; you can run
 			if file == "" {
 				return usagef("--file is required; it must list all instances of %s", definition.Name)
 			}
-			data, err := os.ReadFile(file) //nolint:gosec // the user chose the file
+			data, err := reload.ReadText(file)
 			if errors.Is(err, fs.ErrNotExist) {
 				return usagef("file %s does not exist", file)
 			}

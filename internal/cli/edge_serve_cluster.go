@@ -6,6 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/reload"
 	"github.com/rocketcycle/rocketcycle/internal/edge/cluster"
 	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
 )
@@ -57,7 +58,7 @@ func (f *clusterFlags) config() (peers.Config, error) {
 	raw := []byte(os.Getenv(EnvGossipKeys))
 	if f.keyFile != "" {
 		var err error
-		if raw, err = os.ReadFile(f.keyFile); err != nil {
+		if raw, err = reload.ReadText(f.keyFile); err != nil {
 			return c, usagef("--gossip-key-file: %w", err)
 		}
 	}

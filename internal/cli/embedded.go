@@ -12,6 +12,7 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/reload"
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/node"
@@ -126,7 +127,7 @@ func ownsDatabase(dir string) bool {
 
 // recordedDatabase returns the address that RecordDatabase has stored in dir, or "" if there is none.
 func recordedDatabase(dir string) (string, error) {
-	raw, err := os.ReadFile(filepath.Join(dir, dsnFile)) //nolint:gosec // the path is inside the user's data directory
+	raw, err := reload.ReadText(filepath.Join(dir, dsnFile))
 	if errors.Is(err, os.ErrNotExist) {
 		return "", nil
 	}

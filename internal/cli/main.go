@@ -49,7 +49,19 @@ func NewTool(commands ...*cobra.Command) *cobra.Command {
 	return root
 }
 
+// trimEnvironment removes the carriage returns that a shell leaves in variables when it reads a file with CRLF, such as
+// a .env file from Windows. In an address or a password, they would cause failures that nobody can see the reason for.
+func trimEnvironment() {
+	for _, entry := range os.Environ() {
+		if entry, found := strings.CutSuffix(entry, "\r"); found {
+			name, value, _ := strings.Cut(entry, "=")
+			_ = os.Setenv(name, value) // the name is valid
+		}
+	}
+}
+
 func execute(name string, root *cobra.Command) int {
+	trimEnvironment()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	go func() {

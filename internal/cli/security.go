@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/reload"
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/node"
@@ -105,7 +106,7 @@ func readByOthers(f *os.File) bool {
 
 // appendLine appends a line to a file, first ending the last line if necessary.
 func appendLine(path, line string) error {
-	before, err := os.ReadFile(path)
+	before, err := reload.ReadText(path)
 	if err != nil && !os.IsNotExist(err) {
 		return usagef("--auth-keys: %w", err)
 	}

@@ -7,7 +7,6 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"os"
 	"strings"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -17,6 +16,8 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/oauth"
 	"github.com/twmb/franz-go/pkg/sasl/plain"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/reload"
 )
 
 // RemoveMember removes a member from a consumer group, as if its session had expired. It succeeds if the member has
@@ -72,7 +73,7 @@ func (c Config) franzClient(ctx context.Context) (*kgo.Client, error) {
 func (s Security) tlsConfig() (*tls.Config, error) {
 	config := &tls.Config{MinVersion: tls.VersionTLS12}
 	if s.CAFile != "" && s.CAFile != systemCA {
-		authorities, err := os.ReadFile(s.CAFile)
+		authorities, err := reload.ReadText(s.CAFile)
 		if err != nil {
 			return nil, err
 		}
@@ -80,7 +81,7 @@ func (s Security) tlsConfig() (*tls.Config, error) {
 		config.RootCAs.AppendCertsFromPEM(authorities) // without any, the handshake fails
 	}
 	if s.CertFile != "" {
-		certificate, err := tls.LoadX509KeyPair(s.CertFile, s.KeyFile)
+		certificate, err := reload.ReadKeyPair(s.CertFile, s.KeyFile)
 		if err != nil {
 			return nil, err
 		}

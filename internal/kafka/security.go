@@ -12,6 +12,7 @@ import (
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/reload"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -123,7 +124,7 @@ func (s Security) password() (string, error) {
 	if s.Password != "" || s.PasswordFile == "" {
 		return s.Password, nil
 	}
-	raw, err := os.ReadFile(s.PasswordFile)
+	raw, err := reload.ReadText(s.PasswordFile)
 	if err != nil {
 		return "", err
 	}

@@ -14,6 +14,8 @@ import (
 	"github.com/goccy/go-yaml/ast"
 	"github.com/goccy/go-yaml/parser"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/reload"
 )
 
 // File is a parsed file that contains one document. It is not safe for concurrent use.
@@ -34,6 +36,7 @@ type File struct {
 // Syntax errors are recorded in Faults.
 func Parse(data []byte, name string) *File {
 	f := &File{name: name, anchors: map[string]ast.Node{}, lines: map[string]int{}, origins: map[string]string{}}
+	data = reload.Text(data) // the file may be embedded in the program
 	if !utf8.Valid(data) {
 		f.add(0, "", "the file is not valid UTF-8")
 		return f

@@ -1,5 +1,5 @@
-// Package reload rereads files, such as certificates and keys, when they change. It imports no
-// other package of the project.
+// Package reload reads the text files that people edit, such as certificates and keys, and rereads them when they
+// change. It imports no other package of the project.
 package reload
 
 import (
@@ -29,7 +29,7 @@ type Files[T any] struct {
 	failed  string // the last error logged
 }
 
-// Open reads the files and passes their contents to parse, in the order of paths. now and logger
+// Open reads the files and passes their Text to parse, in the order of paths. now and logger
 // may be nil.
 func Open[T any](paths []string, now func() time.Time, logger *slog.Logger, parse func(contents [][]byte) (T, error)) (*Files[T], error) {
 	if now == nil {
@@ -96,7 +96,7 @@ func (f *Files[T]) read() (T, error) {
 	var contents [][]byte
 	var errs []error
 	for _, p := range f.paths {
-		raw, err := os.ReadFile(p)
+		raw, err := ReadText(p)
 		contents, errs = append(contents, raw), append(errs, err)
 	}
 	if err := errors.Join(errs...); err != nil {

@@ -72,7 +72,7 @@ func TestBatch(t *testing.T) {
 		got[1].Error.Code != int(codes.NotFound) || got[2].ID != "2" {
 		t.Errorf("exit %d %s\n%s", o.code, o.err, o.out)
 	}
-	o = s.run(t, rpg(), "batch", "-f", fileOf(t, readLine(2, "p")))
+	o = s.run(t, rpg(), "batch", "-f", fileOf(t, "\uFEFF"+readLine(2, "p")+"\r\n")) // as saved on Windows
 	method, _ := s.last()
 	if o.code != 0 || sent.Load() != 4 || method != rpgv1.RpgService_ReadPlayer_FullMethodName ||
 		!slices.Equal(s.header.Get("idempotency-key"), []string{"k2"}) {

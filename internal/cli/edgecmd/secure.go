@@ -5,11 +5,11 @@ import (
 	"crypto/x509"
 	"errors"
 	"net"
-	"os"
 	"strings"
 
 	"github.com/spf13/cobra"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/reload"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 )
 
@@ -105,7 +105,7 @@ func (s secure) encrypts() bool { return s.ca+s.cert+s.key != "" }
 func (s secure) tlsConfig() (*tls.Config, error) {
 	cfg := &tls.Config{MinVersion: tls.VersionTLS12, ServerName: s.serverName}
 	if s.ca != "" && s.ca != systemCAs {
-		raw, err := os.ReadFile(s.ca)
+		raw, err := reload.ReadText(s.ca)
 		if err != nil {
 			return nil, usagef("--tls-ca: %w", err)
 		}
@@ -118,7 +118,7 @@ func (s secure) tlsConfig() (*tls.Config, error) {
 	case (s.cert == "") != (s.key == ""):
 		return nil, usagef("--tls-cert and --tls-key must be given together")
 	case s.cert != "":
-		pair, err := tls.LoadX509KeyPair(s.cert, s.key)
+		pair, err := reload.ReadKeyPair(s.cert, s.key)
 		if err != nil {
 			return nil, usagef("--tls-cert: %w", err)
 		}
@@ -154,7 +154,7 @@ func (s secure) credentials(cfg Config) (token, key string, err error) {
 
 // secret reads a file that contains only a secret.
 func secret(file string) (string, error) {
-	raw, err := os.ReadFile(file)
+	raw, err := reload.ReadText(file)
 	if err != nil {
 		return "", err
 	}

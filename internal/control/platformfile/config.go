@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
-	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -16,6 +15,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/protofile"
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
+	"github.com/rocketcycle/rocketcycle/internal/base/reload"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -41,7 +41,7 @@ type Config struct {
 
 // Load reads a platform file and passes it to Parse.
 func Load(file string, overrides ...Override) (Config, error) {
-	data, err := os.ReadFile(file) //nolint:gosec // the user chose the file
+	data, err := reload.ReadText(file)
 	if err != nil {
 		return Config{}, fmt.Errorf("platform file: %w", err)
 	}

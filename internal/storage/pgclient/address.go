@@ -4,13 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"regexp"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/reload"
 )
 
 // PasswordFile is a DSN parameter, in addition to libpq's, that names a file containing only the
@@ -62,7 +63,7 @@ func readPassword(c *pgx.ConnConfig) error {
 		return nil
 	}
 	delete(c.RuntimeParams, PasswordFile) // not a server parameter
-	raw, err := os.ReadFile(path)
+	raw, err := reload.ReadText(path)
 	if err != nil {
 		return fmt.Errorf("%s: %w", PasswordFile, err)
 	}

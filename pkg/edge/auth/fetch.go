@@ -9,9 +9,10 @@ import (
 	"net"
 	"net/http"
 	"net/url"
-	"os"
 	"strings"
 	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/reload"
 )
 
 const (
@@ -80,7 +81,7 @@ func fetchKeys(ctx context.Context, web *http.Client, c Issuer) (keySet, error) 
 }
 
 func readKeys(path string) (keySet, error) {
-	data, err := os.ReadFile(path) //nolint:gosec // the operator chose the file
+	data, err := reload.ReadText(path)
 	if err != nil {
 		return nil, err
 	}
