@@ -6,5 +6,5 @@ import "embed"
 
 // Sources contains the hand-written files of the directory src.
 //
-//go:embed src/*.ts
+//go:embed src/[a-z]*.ts
 var Sources embed.FS

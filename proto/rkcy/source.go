@@ -5,5 +5,5 @@ import "embed"
 
 // Sources contains the .proto files. Their import paths are their names with the prefix "rkcy/".
 //
-//go:embed v1/*.proto */v1/*.proto
+//go:embed v1/[a-z]*.proto */v1/[a-z]*.proto
 var Sources embed.FS

@@ -5,5 +5,5 @@ import "embed"
 
 // Migrations holds the goose migration files, named NNNNN_name.sql.
 //
-//go:embed *.sql
+//go:embed [0-9]*.sql
 var Migrations embed.FS

@@ -23,7 +23,7 @@ func hasHeader(_, content string) bool { return strings.HasPrefix(content, clien
 // compileWithImports compiles the .proto files in dir, and the extra files. The request also generates their
 // imports, except for the well-known types, which come with every protobuf runtime.
 func compileWithImports(ctx context.Context, dir string, extra ...string) (*pluginpb.CodeGeneratorRequest, error) {
-	names, err := compile.Find(dir)
+	names, err := compile.Find(dir, ".proto")
 	if err != nil {
 		return nil, err
 	}

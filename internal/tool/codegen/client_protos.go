@@ -12,6 +12,7 @@ import (
 	_ "google.golang.org/genproto/googleapis/rpc/errdetails" // google/rpc/error_details.proto
 	"google.golang.org/protobuf/reflect/protoregistry"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/reload"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
 	"github.com/rocketcycle/rocketcycle/proto/rkcy"
 	_ "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1" // rkcy/admin/v1/admin.proto
@@ -45,7 +46,7 @@ func source(protoDir, name string) (string, error) {
 		text, err = rkcy.Sources.ReadFile(own)
 	}
 	if !errors.Is(err, fs.ErrNotExist) {
-		return string(text), err
+		return string(reload.Text(text)), err
 	}
 	file, err := protoregistry.GlobalFiles.FindFileByPath(name)
 	if err != nil {

@@ -75,8 +75,9 @@ func (c *collector) method(m *protogen.Method, concern *concernModel) {
 		c.errorf(m.Desc, "create, read, update, upsert, ensure and delete are provided for every Concern; choose another name")
 	case m.GoName == "ScheduleCall", m.GoName == "CancelCall":
 		c.errorf(m.Desc, "ScheduleCall and CancelCall are provided for every Concern; choose another name")
-	case m.GoName == "AsCaller", m.GoName == "Visibility":
-		c.errorf(m.Desc, "AsCaller and Visibility are reserved for the methods that apply a visibility rule; choose another name")
+	case m.GoName == "AsCaller", m.GoName == "RequireRole", m.GoName == "Visibility":
+		c.errorf(m.Desc, "RequireRole, AsCaller and Visibility are reserved for the methods that apply a visibility rule; "+
+			"choose another name")
 	case rules[m.GoName]:
 		c.errorf(m.Desc, "ValidateCreate, ValidateUpdate and ValidateDelete are reserved for a handler's optional "+
 			"validation methods; choose another name")

@@ -29,7 +29,7 @@ func generate(t *testing.T, dir string, names ...string) ([]compile.File, error)
 }
 
 func TestGolden(t *testing.T) {
-	names, err := compile.Find(golden)
+	names, err := compile.Find(golden, ".proto")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -80,7 +80,7 @@ func firstDifference(want, got string) string {
 // A file's output does not depend on the order of the input files, or on which other files are
 // generated.
 func TestGenerateOneByOne(t *testing.T) {
-	names, err := compile.Find(golden)
+	names, err := compile.Find(golden, ".proto")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -10,6 +10,8 @@ import (
 
 	"google.golang.org/protobuf/compiler/protogen"
 	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/types/descriptorpb"
+	"google.golang.org/protobuf/types/pluginpb"
 )
 
 // goNames maps each package-level name in a generated Go package to a description of the .proto
@@ -101,6 +103,22 @@ const platformPrefix = "rkcy_"
 // systemColumns exist in every PostgreSQL table.
 var systemColumns = map[string]bool{
 	"tableoid": true, "xmin": true, "cmin": true, "xmax": true, "cmax": true, "ctid": true,
+}
+
+// GoName returns the Go name of a top-level message or service, or of a field that conflicts with nothing. For example,
+// B2bOrder becomes B2BOrder. It returns name itself if that is not a valid identifier.
+//
+// Package protogen does not export its rule, so GoName has it name a message.
+func GoName(name string) string {
+	plugin, err := protogen.Options{}.New(&pluginpb.CodeGeneratorRequest{ProtoFile: []*descriptorpb.FileDescriptorProto{{
+		Name:        new("name.proto"),
+		Options:     &descriptorpb.FileOptions{GoPackage: new("example.com/name")},
+		MessageType: []*descriptorpb.DescriptorProto{{Name: &name}},
+	}}})
+	if err != nil {
+		return name
+	}
+	return plugin.Files[0].Messages[0].GoIdent.GoName
 }
 
 // ConcernName returns the default name of the Concern of a message.

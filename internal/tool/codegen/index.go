@@ -66,7 +66,7 @@ func (c *collector) secondaryIndexes(concern *concernModel) {
 
 // methods returns the names of the accessor's methods for the commands and indexes that have been collected.
 func (c *concernModel) methods() []string {
-	methods := []string{"Create", "Read", "Update", "Upsert", "Ensure", "Delete", "ScheduleCall", "CancelCall"}
+	methods := []string{"Create", "Read", "Update", "Upsert", "Ensure", "Delete", "ScheduleCall", "CancelCall", "AsCaller", "RequireRole"}
 	for _, cmd := range c.commands {
 		methods = append(methods, cmd.method.GoName)
 	}
@@ -89,6 +89,9 @@ func camelCase(name string, exported bool) string {
 			word = strings.ToUpper(word[:1]) + word[1:]
 		}
 		b.WriteString(word)
+	}
+	if exported { // spell it as in the field's getter
+		return GoName(b.String())
 	}
 	return b.String()
 }

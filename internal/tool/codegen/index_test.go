@@ -28,6 +28,9 @@ string secret = 5 [(rkcy.v1.field).sensitive = true]; string hidden = 6 [debug_r
 string data = 8 [(rkcy.v1.field).column = {type: "jsonb"}];`
 	for _, c := range []struct{ option, more, want string }{
 		{`index: {name: "ByA"}`, "", `the index name "ByA" must be in lower snake case`},
+		{`index: {name: "as_caller", by: "a"}`, "", "index as_caller: its method AsCaller has the name of"},
+		{`index: {name: "require_role", by: "a"}`, "", "index require_role: its method RequireRole has the name of"},
+		{`index: [{name: "by_b2b"}, {name: "by_b2_b"}]`, "", "index by_b2_b: its method ByB2B has the name of"},
 		{`index: {name: "x", by: "b"}`, "", `index x: "b" is neither a field nor a column; use one of id, a,`},
 		{`index: {name: "x", by: "a", order: "a desc"}`, "", "index x: a is listed twice"},
 		{`index: {name: "x", by: "many"}`, "", "index x: many cannot be indexed"},

@@ -21,6 +21,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/descriptorpb"
 
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -250,30 +251,28 @@ func kindText(f protoreflect.FieldDescriptor) string {
 func generatedWith(dir string) (*descriptorpb.FileDescriptorSet, error) {
 	set := &descriptorpb.FileDescriptorSet{}
 	known := map[string]bool{}
-	err := filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
-		if err != nil || !entry.Type().IsRegular() || !strings.HasSuffix(path, ".pb.go") {
-			return err
-		}
+	names, err := compile.Find(dir, ".pb.go")
+	if errors.Is(err, fs.ErrNotExist) {
+		return set, nil
+	}
+	for _, name := range names {
+		path := filepath.Join(dir, name)
 		source, err := os.ReadFile(path) //nolint:gosec // the path is inside the user's own project
 		if err != nil {
-			return err
+			return nil, err
 		}
 		raw := rawDescriptor(source)
 		if raw == "" {
-			return nil
+			continue
 		}
 		file := &descriptorpb.FileDescriptorProto{}
 		if err := proto.Unmarshal([]byte(raw), file); err != nil {
-			return fmt.Errorf("%s: decode descriptor: %w", path, err)
+			return nil, fmt.Errorf("%s: decode descriptor: %w", path, err)
 		}
 		if !known[file.GetName()] {
 			known[file.GetName()] = true
 			set.File = append(set.File, file)
 		}
-		return nil
-	})
-	if errors.Is(err, fs.ErrNotExist) {
-		return set, nil
 	}
 	return set, err
 }

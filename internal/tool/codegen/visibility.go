@@ -39,11 +39,6 @@ func (c *collector) visibility(concern *concernModel) {
 			c.errorf(f.Desc, "the visibility rule depends on the field, so it must be stored; remove the \"transient\" option")
 		}
 	}
-	for _, x := range concern.secondary {
-		if x.method == "AsCaller" {
-			c.errorf(d, option+"index: the method AsCaller is generated for every Concern; choose another name for the index")
-		}
-	}
 }
 
 // requireRole prints the method with which a function checks its caller's membership. c names the receiver.

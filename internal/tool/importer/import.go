@@ -102,6 +102,9 @@ func (c Config) File(ctx context.Context, messages []Message, module string) (co
 	if protoDir == "." {
 		parts = []string{strings.TrimSuffix(path.Base(c.Out), ".proto")}
 	}
+	for i, part := range parts {
+		parts[i] = snake(part) // a directory may have a hyphen, but a package may not
+	}
 	goPackage := path.Join(module, filepath.ToSlash(c.Protos), protoDir) + ";" + strings.Join(parts, "")
 	file := compile.File{Name: c.Out, Content: Proto(messages, strings.Join(parts, "."), goPackage)}
 	if err := checkGenerates(ctx, file); err != nil {

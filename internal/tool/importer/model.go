@@ -10,6 +10,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/catalog"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -207,7 +208,7 @@ func (m *Message) keyField(key []string) {
 		}
 		f.Name = unused(f.Name, m.names, "_")
 		m.note("its key is %s, with / between the values (%sKey); a row whose key changes becomes a different instance",
-			strings.Join(key, ", "), m.Name)
+			strings.Join(key, ", "), codegen.GoName(m.Name))
 	}
 	if len(key) == 1 && f.Name == key[0] && f.Columns[0].Type == pgtype.Text && !strings.HasPrefix(f.Name, "rkcy_") {
 		f.Columns = nil

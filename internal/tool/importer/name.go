@@ -37,7 +37,8 @@ func messageNames(tables []Table) []string {
 	for _, i := range order {
 		for name := names[i]; ; name += "Row" {
 			name = unused(name, messages, "")
-			needed := append(codegen.GoNames(name), name)
+			goName := codegen.GoName(name)
+			needed := append(codegen.GoNames(goName), goName)
 			if codegen.ConcernName(name) == topology.ReservedConcern ||
 				slices.ContainsFunc(needed, func(n string) bool { return goNames[n] }) {
 				continue

@@ -62,6 +62,13 @@ func TestGeneratorAcceptsAwkwardNames(t *testing.T) {
 	}
 }
 
+func TestPackageIsDerivedFromAnyDirectory(t *testing.T) {
+	file, err := Config{Protos: "proto", Out: "old-shop/v1/a.proto"}.File(t.Context(), nil, "example.com/a")
+	if err != nil || !strings.Contains(file.Content, "package old_shop.v1;") {
+		t.Errorf("got %v:\n%s", err, file.Content)
+	}
+}
+
 func TestSingular(t *testing.T) {
 	for plural, want := range map[string]string{
 		"Books": "Book", "Categories": "Category", "Addresses": "Address", "Warehouses": "Warehouse", "Status": "Status",

@@ -63,7 +63,7 @@ func TestServed(t *testing.T) {
 			service S { rpc Do(M) returns (M) { option (google.api.http) = {get: "/m"}; } }`,
 		"plain.proto": `syntax = "proto3"; package m; option go_package = "example.com/m"; message P {}`,
 	})
-	names, err := compile.Find(dir)
+	names, err := compile.Find(dir, ".proto")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -98,7 +98,7 @@ func buildOwn(ctx context.Context, root string) error {
 // generate returns the target's generated files.
 func (t target) generate(ctx context.Context, root string) ([]compile.File, error) {
 	dir := filepath.Join(root, filepath.FromSlash(t.dir))
-	names, err := compile.Find(dir)
+	names, err := compile.Find(dir, ".proto")
 	if err != nil {
 		return nil, err
 	}

@@ -19,6 +19,10 @@ import (
 type table struct {
 	// Message, Concern and Key name the table's message, its Concern and its key field.
 	Message, Concern, Key string
+	// GoName is the name of the message in Go.
+	GoName string
+	// Scope qualifies the names of the table's requests, if another table's methods would hide them.
+	Scope string
 	// Path is the first segment of the table's HTTP paths, after /v1/.
 	Path string
 	// Segments is "=**" if the key has several columns and thus spans several path segments, and otherwise empty.
@@ -74,13 +78,23 @@ func (p *project) adopt(ctx context.Context, source importer.Config, stdout io.W
 	if migration != "" {
 		p.imported = append(p.imported, compile.File{Name: "db/migrations/00001_import.sql", Content: migration})
 	}
+	p.addTables(messages)
+	report := importer.Report(messages)
+	for _, why := range skipped {
+		report += "skipped " + why + "\n"
+	}
+	_, err = io.WriteString(stdout, report+"\n")
+	return err
+}
+
+func (p *project) addTables(messages []importer.Message) {
 	// The platform's own services use these paths.
 	paths := []string{"cluster", "instances", "platform", "portal", "read", "transactions", "txns", "ws"}
 	for _, m := range messages {
 		key := m.Fields[0]
 		t := table{
 			Message: m.Name, Concern: codegen.ConcernName(m.Name), Key: key.Name, Path: m.Table.Name,
-			Reads: !m.InsertOnly,
+			GoName: codegen.GoName(m.Name), Reads: !m.InsertOnly,
 		}
 		if !plainPath.MatchString(t.Path) {
 			t.Path = t.Concern
@@ -91,12 +105,10 @@ func (p *project) adopt(ctx context.Context, source importer.Config, stdout io.W
 		if len(key.Columns) > 1 {
 			t.Segments = "=**"
 		}
+		// With the tables payments and payment_requests, ReadPaymentRequest is both a message and a method.
+		if slices.ContainsFunc(messages, func(other importer.Message) bool { return other.Name == m.Name+"Request" }) {
+			t.Scope = "." + p.ProtoPackage + ".v1."
+		}
 		paths, p.Tables = append(paths, t.Path), append(p.Tables, t)
 	}
-	report := importer.Report(messages)
-	for _, why := range skipped {
-		report += "skipped " + why + "\n"
-	}
-	_, err = io.WriteString(stdout, report+"\n")
-	return err
 }

@@ -50,3 +50,57 @@ func TestGenExport(t *testing.T) {
 	gen("", "--export", "api")
 	exist(map[string]bool{"api/a.proto": true, "api/b.proto": false, "api/mine.proto": true})
 }
+
+func TestGenIgnoresWhatEditorsAndGitLeave(t *testing.T) {
+	t.Chdir(t.TempDir())
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	const start = "syntax = \"proto3\";\npackage a;\nimport \"rkcy/v1/options.proto\";\noption go_package = \"example.com/a/proto\";\n"
+	const a = start + "/* An A\n * has an id. */\nmessage A {\n  option (rkcy.v1.concern) = {};\n" +
+		"  string id = 1 [(rkcy.v1.field).key = true];\n}\n"
+	must(compile.Write(".", []compile.File{
+		{Name: "go.mod", Content: "module example.com/a\n"},
+		{Name: "proto/a.proto", Content: a},
+		{Name: "proto/b.proto", Content: start + "message B {}\n"},
+		{Name: "proto/._a.proto", Content: "\x00\x05\x16\x07"},
+		{Name: "proto/.history/a.proto", Content: a},
+	}))
+	for _, lock := range []string{"proto/.#a.proto", "proto/.#a.pb.go"} {
+		must(os.Symlink("anna@host.1234", lock))
+	}
+	must(execute(t, []string{"gen"}, []string{"--export", "api"}))
+
+	names, err := compile.Find(".", "")
+	must(err)
+	for _, name := range names {
+		text, err := os.ReadFile(name)
+		must(err)
+		must(os.WriteFile(name, []byte("\uFEFF"+strings.ReplaceAll(string(text), "\n", "\r\n")), 0o600))
+	}
+	must(execute(t, []string{"gen"}, []string{"--export", "api", "--verify"}))
+
+	// Comments reach the OpenAPI documents as strings, in which Git would not convert them back.
+	request, err := compile.Compile(t.Context(), []string{"proto"}, "a.proto")
+	must(err)
+	if info := request.GetProtoFile()[len(request.GetProtoFile())-1].GetSourceCodeInfo().String(); strings.Contains(info, `\r`) {
+		t.Errorf("a comment has a carriage return: %s", info)
+	}
+	must(os.Remove("proto/b.proto"))
+	must(execute(t, []string{"gen"}, nil))
+	if _, err := os.Stat("proto/b.pb.go"); err == nil {
+		t.Error("a leftover file with CRLF was not removed")
+	}
+}
+
+// Without the attribute, a clone with core.autocrlf has a makefile and scripts that do not run.
+func TestRepositoriesAreCheckedOutWithLF(t *testing.T) {
+	for _, name := range []string{"template/gitattributes.tmpl", root(t) + "/.gitattributes"} {
+		if text, err := os.ReadFile(name); err != nil || !strings.Contains(string(text), "\n* text=auto eol=lf\n") {
+			t.Errorf("%s does not set the line endings: %v", name, err)
+		}
+	}
+}

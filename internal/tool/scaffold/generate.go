@@ -34,7 +34,7 @@ type tool struct{ name, parameter string }
 // and protos is the directory of the .proto files, relative to dir.
 func generate(ctx context.Context, dir, protos string, stderr io.Writer) ([]compile.File, error) {
 	protoDir := filepath.Join(dir, protos)
-	names, err := compile.Find(protoDir)
+	names, err := compile.Find(protoDir, ".proto")
 	if err != nil {
 		return nil, err
 	}

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/mod/modfile"
 	"golang.org/x/mod/module"
 
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
 )
 
@@ -55,6 +56,16 @@ type project struct {
 
 var validName = regexp.MustCompile(`^[a-z][a-z0-9]*(-[a-z0-9]+)*$`)
 
+// reservedNames lists the names that a project cannot have, with or without hyphens.
+var reservedNames = []string{
+	"google", "imported", "rkcy", // packages that its code imports
+	"internal", "main", "nodemodules", "vendor", // directories and packages that tools treat specially
+	"git", "gitattributes", "github", "gitignore", // its data directory is its name after a dot
+}
+
+// reservedModules lists the module paths that the go command takes for patterns or for its own modules.
+var reservedModules = []string{"all", "cmd", "go", "std", "tool", "toolchain", "work"}
+
 // maxName limits the length of a project name, which becomes part of topic names.
 const maxName = 30
 
@@ -68,27 +79,25 @@ func newProject(ctx context.Context, name, modulePath, dir, replace string) (*pr
 			"starting with a letter, e.g. ticket-shop", name)
 	case len(name) > maxName:
 		errorf("the name %q has %d characters; at most %d are allowed", name, len(name), maxName)
-	case name == "rkcy" || name == "main" || name == "internal" || name == "vendor" || name == "google" || name == "imported":
+	case slices.Contains(reservedNames, strings.ReplaceAll(name, "-", "")):
 		errorf("the name %q is reserved; choose another", name)
 	}
 	p := &project{
 		Name: name, Module: modulePath, dir: dir, ProtoPackage: strings.ReplaceAll(name, "-", "_"),
 		GoPackage: strings.ReplaceAll(name, "-", "") + "v1", Go: goVersion, Gateway: gatewayVersion, GoGRPC: goGRPCVersion,
 	}
-	for _, word := range strings.Split(name, "-") {
-		if word != "" {
-			p.Service += strings.ToUpper(word[:1]) + word[1:]
-		}
-	}
-	p.Service += "Service"
+	// The templates use this name in the .proto file and in Go. That works because a Go name is its own Go name.
+	p.Service = codegen.GoName(p.ProtoPackage + "_service")
 	if p.Module == "" {
 		p.Module = name
 	}
 	if len(errs) == 0 {
 		if err := module.CheckImportPath(p.Module); err != nil {
 			errorf("--module: %w", err)
-		} else if p.Module == "std" || p.Module == "cmd" || strings.HasPrefix(p.Module, "cmd/") {
-			errorf("--module: %q is reserved by Go", p.Module)
+		} else if err := module.CheckImportPath(p.ProtoPackage); err != nil { // the name of a device on Windows, such as aux
+			errorf("the name %q is not allowed: %w", name, err)
+		} else if slices.Contains(reservedModules, p.Module) || strings.HasPrefix(p.Module, "cmd/") {
+			errorf("--module: %q is reserved by Go; choose another path, e.g. --module example.com/%s", p.Module, name)
 		} else if taken, err := standard(ctx, p.Module); err != nil {
 			errs = append(errs, err)
 		} else if taken {
@@ -199,5 +208,5 @@ func checkout() string {
 // isCheckout reports whether dir contains the platform's source.
 func isCheckout(dir string) bool {
 	raw, err := os.ReadFile(filepath.Join(dir, "go.mod")) //nolint:gosec // the path is inside the user's own project
-	return err == nil && strings.HasPrefix(string(raw), "module "+modulePath+"\n")
+	return err == nil && modfile.ModulePath(raw) == modulePath
 }

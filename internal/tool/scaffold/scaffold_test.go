@@ -66,6 +66,10 @@ func TestNewRejectsInvalidArguments(t *testing.T) {
 		"not UTF-8":         {"a\xff", "", filepath.Join(dir, "a"), checkout, []string{`\xff`}},
 		"too long":          {strings.Repeat("a", maxName+1), "", filepath.Join(dir, "a"), checkout, []string{"30"}},
 		"taken":             {"google", "", filepath.Join(dir, "a"), checkout, []string{"is reserved"}},
+		"taken, by parts":   {"import-ed", "", filepath.Join(dir, "a"), checkout, []string{"is reserved"}},
+		"data in .git":      {"git", "", filepath.Join(dir, "a"), checkout, []string{"is reserved"}},
+		"a device":          {"aux", "example.com/a", filepath.Join(dir, "a"), checkout, []string{`"aux" is not allowed`}},
+		"a pattern":         {"work", "", filepath.Join(dir, "a"), checkout, []string{"is reserved by Go", "example.com/work"}},
 		"no module":         {"a", "example.com/ shop", filepath.Join(dir, "a"), checkout, []string{"--module", "example.com/ shop"}},
 		"of Go":             {"a", "cmd/a", filepath.Join(dir, "a"), checkout, []string{"--module", "is reserved by Go"}},
 		"name of a package": {"log", "", filepath.Join(dir, "a"), checkout,
@@ -329,13 +333,18 @@ func TestPageLinksToPortalAndAPI(t *testing.T) {
 
 // A new project builds, passes its tests and runs without changes.
 func TestNew(t *testing.T) {
-	dir := filepath.Join(traversableDir(t), "ticket-shop")
-	if err := execute(t, []string{"new", "ticket-shop"}, []string{
-		"--module", "example.com/ticket-shop", "--dir", dir, "--replace", root(t),
+	dir := filepath.Join(traversableDir(t), "b2b-shop")
+	if err := execute(t, []string{"new", "b2b-shop"}, []string{
+		"--module", "example.com/b2b-shop", "--dir", dir, "--replace", root(t),
 	}); err != nil {
 		t.Fatal(err)
 	}
 	env := []string{goFlags()}
+	for _, lock := range []string{"proto/b2b_shop/v1/.#app.proto", "db/migrations/.#00001_account.sql", "web/public/.#style.css"} {
+		if err := os.Symlink("anna@host.1234", filepath.Join(dir, lock)); err != nil { // as Emacs does for an unsaved file
+			t.Fatal(err)
+		}
+	}
 	if out := inProject(t, dir, env, "gofmt", "-l", "."); out != "" {
 		t.Errorf("not formatted: %s", out)
 	}
@@ -360,10 +369,10 @@ func TestNew(t *testing.T) {
 	}
 	inProject(t, dir, env, "make", "build")
 
-	at := append(env, "TICKET_SHOP_EDGE="+runProject(t, dir, env, "ticket-shop").GRPC)
-	inProject(t, dir, at, "build/ticket-shop", "edge", "create", "account", "id=alice", "balance=100")
-	inProject(t, dir, at, "build/ticket-shop", "edge", "create", "account", "id=bob")
-	if got := inProject(t, dir, at, "build/ticket-shop", "edge", "transfer", "from=alice", "to=bob",
+	at := append(env, "B2B_SHOP_EDGE="+runProject(t, dir, env, "b2b-shop").GRPC)
+	inProject(t, dir, at, "build/b2b-shop", "edge", "create", "account", "id=alice", "balance=100")
+	inProject(t, dir, at, "build/b2b-shop", "edge", "create", "account", "id=bob")
+	if got := inProject(t, dir, at, "build/b2b-shop", "edge", "transfer", "from=alice", "to=bob",
 		"amount=30"); !strings.Contains(got, "balance: 30") {
 		t.Errorf("transfer: %s", got)
 	}

@@ -33,7 +33,7 @@ func (p *project) files() ([]compile.File, error) {
 		if slices.Contains(unused, name) {
 			return fs.SkipDir
 		}
-		if err != nil || entry.IsDir() {
+		if err != nil || path.Ext(name) != ".tmpl" { // a directory, or a backup of an editor
 			return err
 		}
 		raw, err := templates.ReadFile(name)

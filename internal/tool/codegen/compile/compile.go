@@ -7,9 +7,11 @@
 package compile
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"path/filepath"
 	"regexp"
@@ -28,6 +30,7 @@ import (
 	"google.golang.org/protobuf/types/descriptorpb"
 	"google.golang.org/protobuf/types/pluginpb"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/reload"
 	_ "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1" // rkcy/edge/v1/*.proto
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -41,7 +44,7 @@ func Compile(ctx context.Context, dirs []string, files ...string) (*pluginpb.Cod
 	}
 	compiler := protocompile.Compiler{
 		Resolver: protocompile.CompositeResolver{
-			&protocompile.SourceResolver{ImportPaths: dirs},
+			&protocompile.SourceResolver{ImportPaths: dirs, Accessor: openSource},
 			protocompile.ResolverFunc(linked),
 		},
 		SourceInfoMode: protocompile.SourceInfoStandard,
@@ -58,6 +61,12 @@ func Compile(ctx context.Context, dirs []string, files ...string) (*pluginpb.Cod
 		}
 	}
 	return request, nil
+}
+
+// openSource opens a .proto file. Its line endings would reach the generated files through its comments.
+func openSource(path string) (io.ReadCloser, error) {
+	text, err := reload.ReadText(path)
+	return io.NopCloser(bytes.NewReader(text)), err
 }
 
 // unknownName matches the compiler's errors for an undeclared option or type, which have no error type of their own.
@@ -106,12 +115,22 @@ func add(request *pluginpb.CodeGeneratorRequest, seen map[string]bool, fd protor
 	return nil
 }
 
-// Find returns the sorted, relative names of the .proto files in a directory tree.
-func Find(dir string) ([]string, error) {
+// Find returns the sorted, relative names of the files in a directory tree that have one of the suffixes. It skips
+// node_modules, and hidden files and directories, in which editors keep their locks and copies.
+func Find(dir string, suffixes ...string) ([]string, error) {
 	var files []string
-	err := filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
-		if err != nil || entry.IsDir() || !strings.HasSuffix(path, ".proto") {
+	root := dir + string(filepath.Separator) // dir itself may be a link
+	err := filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
+		if err != nil || path == root {
 			return err
+		}
+		ignored := strings.HasPrefix(entry.Name(), ".") || entry.Name() == "node_modules"
+		if ignored && entry.IsDir() {
+			return filepath.SkipDir
+		}
+		matches := slices.ContainsFunc(suffixes, func(suffix string) bool { return strings.HasSuffix(path, suffix) })
+		if ignored || entry.IsDir() || !matches {
+			return nil
 		}
 		name, err := filepath.Rel(dir, path)
 		files = append(files, filepath.ToSlash(name))

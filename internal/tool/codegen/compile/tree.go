@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/reload"
 )
 
 // Output is a kind of generated files. Its methods ignore all other files in a directory.
@@ -25,30 +27,21 @@ var GoOutput = Output{Suffixes: []string{".pb.go", ".openapi.json", ".rkcy.go", 
 // not in the given list. It returns their names relative to dir, and ignores hand-written files and
 // the output of other generators.
 func (o Output) LeftOver(dir string, files []File) ([]string, error) {
-	current := map[string]bool{}
-	for _, f := range files {
-		current[f.Name] = true
-	}
-	if _, err := os.Stat(dir); errors.Is(err, fs.ErrNotExist) {
+	names, err := Find(dir, o.Suffixes...)
+	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
 	var old []string
-	tree := os.DirFS(dir)
-	err := fs.WalkDir(tree, ".", func(name string, entry fs.DirEntry, err error) error {
-		if err == nil && entry.IsDir() && entry.Name() == "node_modules" {
-			return fs.SkipDir
+	for _, name := range names {
+		if slices.ContainsFunc(files, func(f File) bool { return f.Name == name }) {
+			continue
 		}
-		if err != nil || !entry.Type().IsRegular() || current[name] || !slices.ContainsFunc(o.Suffixes, func(s string) bool {
-			return strings.HasSuffix(name, s)
-		}) {
-			return err
-		}
-		content, err := fs.ReadFile(tree, name)
+		// What cannot be read, such as a dangling link, is not known to be generated.
+		content, err := reload.ReadText(filepath.Join(dir, filepath.FromSlash(name)))
 		if err == nil && o.Generated(name, string(content)) {
 			old = append(old, name)
 		}
-		return err
-	})
+	}
 	return old, err
 }
 
@@ -77,11 +70,11 @@ func generated(name, content string) bool {
 }
 
 // Compare compares freshly generated files with the contents of dir. It returns a message for each
-// file that is out of date, missing, or no longer generated.
+// file that is out of date, missing, or no longer generated. Line endings do not count.
 func (o Output) Compare(dir string, files []File) ([]string, error) {
 	var errs []string
 	for _, f := range files {
-		have, err := os.ReadFile(filepath.Join(dir, filepath.FromSlash(f.Name)))
+		have, err := reload.ReadText(filepath.Join(dir, filepath.FromSlash(f.Name)))
 		switch {
 		case errors.Is(err, fs.ErrNotExist):
 			errs = append(errs, f.Name+" is missing")
