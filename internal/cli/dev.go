@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"maps"
 	"os"
@@ -20,8 +21,12 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
 )
 
-// pollInterval is the time between two looks at the sources.
-const pollInterval = 200 * time.Millisecond
+const (
+	// pollInterval is the time between two looks at the sources.
+	pollInterval = 200 * time.Millisecond
+	// retryInterval is the time between two runs of a step that has failed, if no source changes.
+	retryInterval = 2 * time.Second
+)
 
 // devLoop rebuilds and replaces the program of a project whenever its sources change. One child process has the
 // embedded servers, and another one the application's roles. Both run "run --embedded"; see devFlags.
@@ -36,6 +41,9 @@ type devLoop struct {
 	inputs buildInputs
 	// seen holds the sources of the last attempt.
 	seen sources
+	// failed is the step that has ended the last attempt, if any, and failedAt the time of its last run.
+	failed   *DevStep
+	failedAt time.Time
 	// servers and app are nil until they have started.
 	servers, app *child
 }
@@ -113,6 +121,7 @@ func (d *devLoop) run(ctx context.Context) error {
 			}
 			d.app = nil
 		}
+		d.retryFailedStep(ctx)
 		now := d.scan()
 		settled := maps.Equal(now, last) // an editor may save in several steps
 		last = now
@@ -168,6 +177,7 @@ func (d *devLoop) update(ctx context.Context, now sources) error {
 
 // generate runs the steps whose files have changed.
 func (d *devLoop) generate(now sources) error {
+	d.failed = nil
 	for i := range d.steps {
 		step := &d.steps[i]
 		read := now.only(filepath.IsLocal).only(step.Reads)
@@ -180,10 +190,27 @@ func (d *devLoop) generate(now sources) error {
 		case step.Optional:
 			d.printf("%v", err)
 		default:
+			d.failed, d.failedAt = step, time.Now()
 			return err
 		}
 	}
 	return nil
+}
+
+// retryFailedStep causes another attempt once the failed step succeeds. The cause of a failure need not be among the
+// sources: it may be a dangling link, a permission, or the network. The user has seen the error, so these runs are silent.
+func (d *devLoop) retryFailedStep(ctx context.Context) {
+	if d.failed == nil || time.Since(d.failedAt) < retryInterval {
+		return
+	}
+	silent := &cobra.Command{}
+	silent.SetContext(ctx)
+	silent.SetOut(io.Discard)
+	silent.SetErr(io.Discard)
+	if err := d.failed.Run(silent); err == nil {
+		d.seen = nil
+	}
+	d.failedAt = time.Now()
 }
 
 // watchBuild finds the inputs of the next build, and marks them as seen, so that generated files cause no second build.

@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -24,7 +25,11 @@ func (s sources) only(match func(path string) bool) sources {
 	return s
 }
 
-// add adds the matching files at or below root. It skips tests, and hidden files such as an editor's.
+// editorFile matches the names of the backups, autosave files, locks and swap files of editors. A build may embed them,
+// but they are no reason to restart the program.
+var editorFile = regexp.MustCompile(`~$|^#.*#$|^\.#|^\..*\.sw.$`)
+
+// add adds the matching files at or below root. It skips tests, hidden files, and the files of editors.
 func (s sources) add(root string, match func(path string) bool) {
 	_ = filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
 		if err != nil {
@@ -35,7 +40,7 @@ func (s sources) add(root string, match func(path string) bool) {
 		if ignored && entry.IsDir() {
 			return filepath.SkipDir
 		}
-		if ignored || entry.IsDir() || strings.HasSuffix(name, "_test.go") || !match(path) {
+		if ignored || entry.IsDir() || strings.HasSuffix(name, "_test.go") || editorFile.MatchString(name) || !match(path) {
 			return nil
 		}
 		if info, err := os.Stat(path); err == nil {

@@ -1,10 +1,15 @@
 package cli
 
 import (
+	"context"
+	"errors"
 	"maps"
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
+
+	"github.com/spf13/cobra"
 )
 
 func TestDevWatchesWhatTheBuildReads(t *testing.T) {
@@ -44,6 +49,7 @@ var files embed.FS
 		"app/prices.json": true, "app/assets/.hidden": true, "app/assets/new/logo.png": true,
 		"lib/lib.go": true, "lib/new.go": true, "lib/go.mod": true,
 		"app/main_test.go": false, "app/ready.json": false, "app/.app/a.go": false, "app/assets/.logo.swp": false,
+		"app/assets/#logo.svg#": false, "app/assets/logo.svg~": false, "app/.#main.go": false, "app/proto/.#a.proto": false,
 		"lib/lib_test.go": false, "lib/unused/a.go": false,
 	} {
 		before := inputs.scan(isProto)
@@ -51,5 +57,32 @@ var files embed.FS
 		if got := !maps.Equal(before, inputs.scan(isProto)); got != want {
 			t.Errorf("a change of %s is noticed: %v, want %v", name, got, want)
 		}
+	}
+}
+
+func TestDevRepeatsFailedStepWithoutChange(t *testing.T) {
+	t.Chdir(t.TempDir())
+	if err := os.WriteFile("go.mod", nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	everything := func(string) bool { return true }
+	runs, continued := 0, false
+	cmd := Dev(DevStep{Reads: everything, Run: func(*cobra.Command) error {
+		runs++
+		if runs == 1 {
+			return errors.New("the network is down")
+		}
+		return nil
+	}}, DevStep{Reads: everything, Run: func(*cobra.Command) error {
+		continued = true
+		cancel()
+		return ctx.Err()
+	}})
+	cmd.SetArgs([]string{"--migrations", "."})
+	cmd.SetOut(t.Output())
+	if err := cmd.ExecuteContext(ctx); err != nil || !continued {
+		t.Errorf("the step ran %d times, and the next one never: %v", runs, err)
 	}
 }
