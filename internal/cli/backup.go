@@ -268,7 +268,7 @@ Privileges are not restored; if you use several roles, run "db grants --apply" a
 					return fmt.Errorf("storage target %s: %w", t.GetName(), err)
 				}
 				if err := pg.CheckMigrated(cmd.Context(), target, app.Migrations); err != nil {
-					result.Warnings = append(result.Warnings, "run \"db migrate\" next: "+oneLine(err.Error()))
+					result.Warnings = append(result.Warnings, oneLine(err.Error()))
 					if errors.Is(err, pg.ErrNotMigrated) {
 						result.Warnings = append(result.Warnings, backup.MigrationWarning)
 					}

@@ -38,7 +38,13 @@ func newMigrate(app node.Application) *cobra.Command {
 	cmd := targetCommand(app, "migrate",
 		"Apply pending migrations to every storage target, and guard its tables against writes by other programs", false,
 		func(ctx context.Context, t targetSession) error {
-			return t.migrate(ctx, app)
+			if err := t.migrate(ctx, app); err != nil {
+				return err
+			}
+			if warning := t.indexWarning(ctx); warning != "" {
+				t.printf("warning: %s", warning)
+			}
+			return nil
 		})
 	// A migration may have to outwait a report, or build a large index. Warnings say what it waits for.
 	for name, value := range map[string]string{"timeout": time.Hour.String(), "log-level": "warn"} {
@@ -59,16 +65,13 @@ func (t targetSession) migrate(ctx context.Context, app node.Application) error 
 	for _, name := range applied {
 		t.printf("applied %s", name)
 	}
-	if err := t.CheckSchema(ctx); errors.Is(err, pg.ErrUnsafeSchema) || pgclient.IsUnavailable(err) {
-		return err
-	} else if err != nil {
-		return txn.Errorf(errcode.FailedPrecondition, "all migrations are applied, but the schema is incomplete; "+
-			"run \"db draft\" to generate the missing migration: %w", err)
+	err = pg.CheckCurrent(ctx, t.Target, app.Migrations)
+	if errors.Is(err, pg.ErrUnguarded) { // the schema is complete, so the tables are known to be the platform's
+		if err = pg.InstallGuards(ctx, t.Target); err == nil {
+			err = pg.CheckCurrent(ctx, t.Target, app.Migrations)
+		}
 	}
-	if err := pg.InstallGuards(ctx, t.Target); err != nil {
-		return err
-	}
-	if err := pg.CheckIndexes(ctx, t.Target); err != nil {
+	if err != nil {
 		return err
 	}
 	reasons, err := pg.RecordModels(ctx, t.Target)
@@ -88,6 +91,15 @@ func (t targetSession) migrate(ctx context.Context, app node.Application) error 
 	}
 	t.printf("up to date")
 	return nil
+}
+
+// indexWarning returns a warning if "db draft" would add or drop an SQL index. The program runs without that migration,
+// so a failure to find out, as for a role that may not create temporary tables, is no error either.
+func (t targetSession) indexWarning(ctx context.Context) string {
+	if draft, _ := t.DraftIndexes(ctx); draft == "" {
+		return ""
+	}
+	return `the SQL indexes differ from those that the program needs; run "db draft"`
 }
 
 func newDatabaseResume(app node.Application) *cobra.Command {
@@ -135,21 +147,23 @@ type tablesStatus struct {
 	State string `json:"state"`
 	// Error describes the mismatch or the connection failure.
 	Error string `json:"error,omitempty"`
+	// Warning describes a difference with which the program can run.
+	Warning string `json:"warning,omitempty"`
 }
 
 func newDatabaseStatus(app node.Application) *cobra.Command {
 	all := []tablesStatus{}
 	var asJSON bool
 	cmd := targetCommand(app, "status", "Check the schema of every storage target", true, func(ctx context.Context, t targetSession) error {
-		s, err := tablesStatus{Target: t.name, State: tablesOK}, t.CheckSchema(ctx)
-		if err != nil {
+		s := tablesStatus{Target: t.name, State: tablesOK}
+		err := pg.CheckCurrent(ctx, t.Target, app.Migrations)
+		switch {
+		case err == nil:
+			s.Warning = t.indexWarning(ctx)
+		case pgclient.IsUnavailable(err):
 			s.State, s.Error = tablesUnavailable, pgclient.Redact(err.Error())
-			if errors.Is(err, pg.ErrUnsafeSchema) {
-				s.State = tablesDifferent
-			} else if !pgclient.IsUnavailable(err) {
-				s.State = tablesDifferent
-				err = txn.Errorf(errcode.FailedPrecondition, "%w; run \"db migrate\", or \"db draft\" to generate a missing migration", err)
-			}
+		default:
+			s.State, s.Error = tablesDifferent, pgclient.Redact(err.Error())
 		}
 		all = append(all, s)
 		return err
@@ -165,6 +179,9 @@ func newDatabaseStatus(app node.Application) *cobra.Command {
 			for _, s := range all {
 				if s.State == tablesOK {
 					_, _ = terminal.Fprintf(w, "%s: the schema is up to date\n", s.Target)
+				}
+				if s.Warning != "" {
+					_, _ = terminal.Fprintf(w, "%s: warning: %s\n", s.Target, s.Warning)
 				}
 			}
 		}))

@@ -2,7 +2,9 @@ package cli_test
 
 import (
 	"bytes"
+	"fmt"
 	"io"
+	"io/fs"
 	"net"
 	"os"
 	"path/filepath"
@@ -12,6 +14,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/cli"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 )
 
 // In the directory of a stopped embedded run, the db commands start its database temporarily.
@@ -71,6 +74,62 @@ func TestDBCommandsStartStoppedEmbeddedDatabase(t *testing.T) {
 	run(0, []string{"DELETE 0"}, "sql", "--write", "SET LOCAL rkcy.writer = 'on'; DELETE FROM player")
 	run(4, []string{"may have been committed"}, "sql", "--write", "SELECT pg_terminate_backend(pg_backend_pid()), pg_sleep(60)")
 	run(3, []string{"nonsense"}, "sql", "SELECT nonsense;\nSELECT 1 AS later;")
+}
+
+// Whatever keeps "db migrate" from being done also keeps the other commands from saying that the schema is up to date.
+func TestCommandsAgreeOnSchema(t *testing.T) {
+	t.Parallel()
+	s, a := newServers(t), clumsyApp()
+	s.want(t, 0, nil, "platform", "update")
+	files := fstest.MapFS{}
+	names, _ := fs.Glob(a.Migrations, "*.sql")
+	for _, name := range names {
+		data, _ := fs.ReadFile(a.Migrations, name)
+		files[name] = &fstest.MapFile{Data: data}
+	}
+	a.Migrations = files
+	add := func(name, sql string) { files[name] = &fstest.MapFile{Data: []byte("-- +goose Up\n" + sql + ";\n")} }
+	run := func(ok bool, want string, commands ...string) {
+		t.Helper()
+		for _, command := range commands {
+			var out bytes.Buffer
+			root := cli.New(a)
+			root.SetArgs(append(strings.Fields(command), "-f", s.file))
+			root.SetOut(&out)
+			root.SetErr(&out)
+			if err := root.ExecuteContext(t.Context()); (err == nil) != ok || !strings.Contains(fmt.Sprint(&out, err), want) {
+				t.Errorf("%s: got %v, want success %v and %q:\n%s", command, err, ok, want, &out)
+			}
+		}
+	}
+	run(true, "up to date", "db migrate", "db status", "db draft")
+
+	add("00101_check.sql", "ALTER TABLE player ADD CHECK (id <> '')")
+	run(false, "00101_check.sql", "db status", "db draft", "status --deep")
+	run(true, "up to date", "db migrate", "db status")
+
+	add("00102_guard.sql", "ALTER TABLE player DISABLE TRIGGER USER")
+	if _, err := pgmigrate.Up(t.Context(), s.postgres, files, nil); err != nil {
+		t.Fatal(err)
+	}
+	run(false, "write guard is missing", "db status", "db draft", "status --deep")
+	run(true, "up to date", "db migrate", "db status")
+
+	add("00103_index.sql", "CREATE INDEX by_limits ON player (limits_id, username)")
+	run(false, "size_limit", "db migrate", "db status", "db draft", "status --deep")
+
+	add("00104_former.sql", "DROP INDEX by_limits; ALTER TABLE player ADD level int; CREATE INDEX ON player (level)")
+	run(true, "warning: the SQL indexes differ", "db migrate", "db status")
+
+	// An editor's lock is no migration that the program lacks.
+	dir := t.TempDir()
+	if err := os.Symlink("anna@host.1234", filepath.Join(dir, ".#00104_former.sql")); err != nil {
+		t.Fatal(err)
+	}
+	run(true, "00105_draft_indexes.sql", "db draft --dir "+dir)
+
+	add("00101_check.sql", "ALTER TABLE player ADD CHECK (id <> 'x')")
+	run(false, "are not those that were applied", "db migrate", "db status", "db draft", "status --deep")
 }
 
 func TestUnreachableDatabaseExitsAsUnavailable(t *testing.T) {

@@ -6,11 +6,11 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
-	"strconv"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -36,7 +36,8 @@ func newDraft(app node.Application) *cobra.Command {
 		Long: `Compare the tables of the primary storage target with the program's Concerns, and
 generate a migration that adds whatever is missing. Review the draft before you use it.
 The database must have all of the program's migrations, so run "db migrate" first.
-New indexes of existing tables get a second migration, which builds them concurrently.
+A second migration builds the new indexes of existing tables concurrently, and drops the
+indexes and constraints of removed fields.
 
 Where you need to make a decision, such as whether a column is new or renamed, the draft
 contains the comment "-- To be done by hand". The "db migrate" and "run" commands reject a
@@ -77,6 +78,9 @@ func writeDraft(ctx context.Context, cmd *cobra.Command, app node.Application, p
 	var drafts []draft
 	if err = pgmigrate.CheckDraftable(ctx, primary.GetDsn(), app.Migrations); err == nil {
 		drafts, err = draftMigrations(ctx, target, name)
+	}
+	if err == nil && len(drafts) == 0 { // a draft cannot mend everything
+		err = pg.CheckCurrent(ctx, target, app.Migrations)
 	}
 	if err != nil {
 		return fmt.Errorf("storage target %s: %w", primary.GetName(), err)
@@ -121,7 +125,7 @@ func saveDrafts(drafts []draft, known fs.FS, dir string, out io.Writer) error {
 		return err
 	}
 	for i, d := range drafts {
-		path := filepath.Join(dir, fmt.Sprintf("%05d_%s.sql", number+i, d.name))
+		path := filepath.Join(dir, fmt.Sprintf("%05d_%s.sql", number+int64(i), d.name))
 		// Never overwrite a file: it may already have been reviewed.
 		f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644) //nolint:gosec // source files are meant to be world-readable
 		if err != nil {
@@ -140,36 +144,21 @@ func saveDrafts(drafts []draft, known fs.FS, dir string, out io.Writer) error {
 
 // nextMigration returns the number that follows the program's last migration. It fails if dir has a
 // migration that is not built into the program, because the new draft would repeat its changes.
-func nextMigration(known fs.FS, dir string) (int, error) {
-	there, err := fs.Glob(os.DirFS(dir), "*.sql")
-	if err != nil {
+func nextMigration(known fs.FS, dir string) (int64, error) {
+	built, builtErr := pgmigrate.Numbers(known)
+	written, writtenErr := pgmigrate.Numbers(os.DirFS(dir))
+	if err := errors.Join(builtErr, writtenErr); err != nil {
 		return 0, err
 	}
-	var names []string
-	if known != nil {
-		if names, err = fs.Glob(known, "*.sql"); err != nil {
-			return 0, err
-		}
-	}
-	next := 1
-	for _, n := range names {
-		digits := len(n) - len(trimDigits(n))
-		if at, err := strconv.Atoi(n[:digits]); err == nil {
-			next = max(next, at+1)
-		}
-	}
-	for _, n := range there {
-		if !slices.Contains(names, n) {
+	for _, name := range slices.Sorted(maps.Keys(written)) {
+		if _, ok := built[name]; !ok {
 			return 0, usagef("the program was built without %s; rebuild it, or delete the file, before drafting another migration",
-				filepath.Join(dir, n))
+				filepath.Join(dir, name))
 		}
 	}
-	return next, nil
-}
-
-func trimDigits(s string) string {
-	for s != "" && s[0] >= '0' && s[0] <= '9' {
-		s = s[1:]
+	var last int64
+	for _, number := range built {
+		last = max(last, number)
 	}
-	return s
+	return last + 1, nil
 }

@@ -24,7 +24,7 @@ func TestEjectWaitsForAcknowledgedChanges(t *testing.T) {
 	s.shows(t, "anna", "db", "sql", "SELECT username FROM player")
 	stop()
 	s.want(t, 0, []string{"public.rkcy_position"}, "db", "eject")
-	s.want(t, 3, []string{"table rkcy_position is missing"}, "db", "status")
+	s.want(t, 3, []string{"lacks migrations", "00006_position.sql"}, "db", "status")
 
 	// A replay would overwrite the changes that other programs have made since.
 	conn, err := pgx.Connect(t.Context(), s.postgres)

@@ -1,7 +1,6 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -57,6 +56,12 @@ func (c *databaseCheck) report(kind health.Kind, cause, remedy string) {
 	c.problems = append(c.problems, kind.New("storage target "+c.name+": "+pgclient.Redact(cause), remedy))
 }
 
+// reportError reports an error that ends with its remedy.
+func (c *databaseCheck) reportError(kind health.Kind, err error) {
+	p := kind.FromError(err)
+	c.report(kind, p.GetCause(), p.GetRemedy())
+}
+
 // run returns the position of the database. If it fails although the database is running, the problems say why.
 func (c *databaseCheck) run(ctx context.Context, log kafka.Config, published *rkcyv1.PlatformConfig) (at sink.Position, err error) {
 	limited, cancel := context.WithTimeout(ctx, databaseTimeout)
@@ -85,8 +90,7 @@ func (c *databaseCheck) run(ctx context.Context, log kafka.Config, published *rk
 	limited, cancel = context.WithTimeout(ctx, 2*databaseTimeout)
 	defer cancel()
 	if err := writer.Check(limited, log, published, at); txn.CodeOf(err) == errcode.FailedPrecondition {
-		p := health.DatabaseMismatch.FromError(err)
-		c.report(health.DatabaseMismatch, p.GetCause(), p.GetRemedy())
+		c.reportError(health.DatabaseMismatch, err)
 	}
 	if len(locked) > 0 { // the remaining checks would wait for the lock
 		return at, nil
@@ -108,28 +112,23 @@ func (c *databaseCheck) checkJobs(ctx context.Context) {
 
 // checkTables compares the tables with the program, and checks the route to them.
 func (c *databaseCheck) checkTables(ctx context.Context, db *pg.Target) {
-	migrate := fmt.Sprintf("run \"%s db migrate\"", c.app.Name)
-	if err := db.CheckSchema(ctx); errors.Is(err, pg.ErrUnsafeSchema) {
-		c.report(health.Schema, err.Error(), "change the tables or the .proto file as described")
-		return
-	} else if err != nil {
-		c.report(health.Schema, err.Error(), migrate)
-		return
+	const settingsRemedy = "correct the settings of the database or of its pooler"
+	switch err := pg.CheckCurrent(ctx, db, c.app.Migrations); {
+	case err == nil:
+	case pgclient.IsUnavailable(err):
+		c.report(health.DatabaseUnavailable, err.Error(), settingsRemedy)
+	case errors.Is(err, pg.ErrUnguarded):
+		c.reportError(health.WriteGuardMissing, err)
+	case errors.Is(err, pg.ErrNotMigrated):
+		c.reportError(health.Schema, err)
+	default:
+		c.report(health.Schema, err.Error(), "change the migrations or the .proto file as described")
 	}
-	if err := pg.CheckIndexes(ctx, db); err != nil {
-		c.report(health.Schema, err.Error(), "drop the index, or change the .proto file as described")
-	}
-	tables, guardErr := pg.Unguarded(ctx, db)
-	if len(tables) > 0 {
-		c.report(health.WriteGuardMissing,
-			"other programs can write to "+strings.Join(tables, ", ")+", because the write guard is missing or disabled",
-			fmt.Sprintf("%s, and then \"%s db verify\"", migrate, c.app.Name))
-	}
-	pooled, poolerErr := pg.CheckPooler(ctx, db)
+	pooled, err := pg.CheckPooler(ctx, db)
 	if pooled {
 		c.report(health.Pooler, "it is reached through a connection pooler, so statements are not prepared", "no action is needed")
 	}
-	if err := cmp.Or(guardErr, poolerErr); err != nil {
-		c.report(health.DatabaseUnavailable, err.Error(), "correct the settings of the database or of its pooler")
+	if err != nil {
+		c.report(health.DatabaseUnavailable, err.Error(), settingsRemedy)
 	}
 }

@@ -118,7 +118,8 @@ func (v *venue) close() {
 // deploy publishes a release, and replaces the running process with it.
 func (v *venue) deploy(release int) error {
 	v.t.Helper()
-	if _, err := v.output(v.program(release), "db", "status"); err != nil {
+	// The first migration has created the tables of all releases, but has guarded only those of the first.
+	if _, err := v.output(v.program(release), "db", "status"); err != nil && !errors.Is(err, pg.ErrUnguarded) {
 		return err
 	}
 	if err := v.publish(v.program(release)); err != nil {

@@ -226,18 +226,45 @@ func fits(want, have string) bool {
 	return false
 }
 
-// ErrNotMigrated is wrapped by the error for a database that has pending migrations.
-var ErrNotMigrated = errors.New("the database lacks migrations")
+var (
+	// ErrNotMigrated is wrapped by the error for a database that has pending migrations.
+	ErrNotMigrated = errors.New("the database lacks migrations")
+	// ErrUnguarded is wrapped by the error for tables that InstallGuards has yet to protect.
+	ErrUnguarded = errors.New("the write guard is missing or disabled")
+)
 
 // CheckMigrated is like Target.CheckSchema, but first requires that no migration is pending. The
-// schema does not reveal a migration that only updates rows or adds a constraint.
+// schema does not reveal a migration that only updates rows or adds a constraint. The error names the remedy.
 func CheckMigrated(ctx context.Context, t *Target, migrations fs.FS) error {
 	pending, err := pgmigrate.Pending(ctx, t.cfg.DSN, migrations)
 	if err != nil {
 		return err
 	}
 	if len(pending) > 0 {
-		return txn.Errorf(errcode.FailedPrecondition, "%w: %s", ErrNotMigrated, strings.Join(pending, ", "))
+		return txn.Errorf(errcode.FailedPrecondition, "%w: %s; run \"db migrate\"", ErrNotMigrated, strings.Join(pending, ", "))
 	}
-	return t.CheckSchema(ctx)
+	err = t.CheckSchema(ctx)
+	if err == nil || errors.Is(err, ErrUnsafeSchema) || pgclient.IsUnavailable(err) {
+		return err
+	}
+	return txn.Errorf(errcode.FailedPrecondition, "all migrations are applied, but the schema is incomplete; "+
+		"run \"db draft\" to generate the missing migration: %w", err)
+}
+
+// CheckCurrent returns an error unless the database is up to date. Every command that says so must ask this function.
+// A starting process asks less, because it must also run on the tables of a newer release.
+func CheckCurrent(ctx context.Context, t *Target, migrations fs.FS) error {
+	if err := CheckMigrated(ctx, t, migrations); err != nil {
+		return err
+	}
+	tables, err := Unguarded(ctx, t)
+	if err != nil {
+		return err
+	}
+	if len(tables) > 0 {
+		return txn.Errorf(errcode.FailedPrecondition,
+			"other programs can write to %s, because %w; run \"db migrate\", and then \"db verify\"",
+			strings.Join(tables, ", "), ErrUnguarded)
+	}
+	return CheckIndexes(ctx, t)
 }

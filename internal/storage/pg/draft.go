@@ -81,9 +81,9 @@ func (t *Target) Draft(ctx context.Context) (string, error) {
 // readPartitioned lists those of the given tables that are partitioned.
 const readPartitioned = `SELECT t.name FROM unnest($1::text[]) AS t(name) JOIN pg_partitioned_table ON partrelid = to_regclass(t.name)`
 
-// DraftIndexes returns a migration that follows the result of Draft, and adds the missing indexes of the tables that
-// already exist. It returns "" if none is missing. The indexes are built concurrently, so the migration has no
-// transaction; it can be repeated after a failure.
+// DraftIndexes returns a migration that follows the result of Draft. It adds the missing indexes of the tables that
+// already exist, and drops the indexes and constraints of removed fields. It returns "" if there is nothing to do. The
+// indexes are built concurrently, so the migration has no transaction; it can be repeated after a failure.
 func (t *Target) DraftIndexes(ctx context.Context) (string, error) {
 	have, _, err := t.inspect(ctx)
 	if err != nil {
@@ -126,11 +126,71 @@ func (t *Target) DraftIndexes(ctx context.Context) (string, error) {
 		for _, columns := range indexes {
 			add(m, nameOf(m), "("+columns+")")
 		}
+		if m.Existing { // its other columns belong to other programs
+			continue
+		}
+		for _, w := range wanted(m) {
+			if err := t.dropLeftovers(ctx, &up, &down, w.table, w.abandoned(have[w.table])); err != nil {
+				return "", pgclient.SchemaError(err)
+			}
+		}
 	}
 	if up.Len() == 0 {
 		return "", nil
 	}
 	return "-- +goose NO TRANSACTION\n-- +goose Up\n" + up.String() + "\n-- +goose Down\n" + down.String(), nil
+}
+
+// readLeftovers returns the statements that drop and restore what DROP COLUMN would drop with the columns $2 of table $1.
+// It ignores the columns that PostgreSQL may fill by itself, with a default that is no constant or with a trigger:
+// somebody has added those on purpose.
+const readLeftovers = `WITH dependent AS (
+    SELECT d.classid, d.objid FROM pg_attribute a
+    JOIN pg_depend d ON d.refclassid = 'pg_class'::regclass AND d.refobjid = a.attrelid AND d.refobjsubid = a.attnum
+    LEFT JOIN pg_attrdef f ON f.adrelid = a.attrelid AND f.adnum = a.attnum
+    WHERE a.attrelid = to_regclass($1) AND a.attname = ANY ($2) AND a.attidentity = '' AND a.attgenerated = ''
+    AND coalesce(pg_get_expr(f.adbin, f.adrelid), '0') ~ '^([''0-9]|true$|false$)'
+    AND NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = a.attrelid AND tgtype & 3 = 3)) -- BEFORE and FOR EACH ROW
+SELECT format('ALTER TABLE %s DROP CONSTRAINT IF EXISTS %I', $1::text, conname),
+    format('ALTER TABLE %s ADD CONSTRAINT %I %s', $1::text, conname, pg_get_constraintdef(oid))
+FROM pg_constraint WHERE (tableoid, oid) IN (TABLE dependent) AND conrelid = to_regclass($1) AND contype IN ('c', 'f', 'u', 'x')
+UNION ALL
+SELECT format('DROP INDEX %sIF EXISTS %s', CASE relkind WHEN 'i' THEN 'CONCURRENTLY ' END, oid::regclass), pg_get_indexdef(oid)
+FROM pg_class WHERE (tableoid, oid) IN (TABLE dependent) AND relkind IN ('i', 'I')
+ORDER BY 1`
+
+// dropLeftovers writes the statements that drop the indexes and constraints on the columns of removed fields. Nothing
+// checks those before a commit any longer, so they could reject a row.
+func (t *Target) dropLeftovers(ctx context.Context, up, down *strings.Builder, table string, columns []string) error {
+	rows, err := t.pool.Query(ctx, readLeftovers, table, columns)
+	if err != nil {
+		return err
+	}
+	var drop, restore string
+	_, err = pgx.ForEachRow(rows, []any{&drop, &restore}, func() error {
+		fmt.Fprintf(up, "-- This covers a column that no longer has a field.\n%s;\n", drop)
+		fmt.Fprintf(down, "%s;\n", restore)
+		return nil
+	})
+	return err
+}
+
+// uses reports whether a column belongs to a field or to the platform.
+func (w wantedTable) uses(f found) bool {
+	return strings.HasPrefix(f.name, "rkcy_") || slices.ContainsFunc(w.columns, func(c storage.Column) bool { return c.Name == f.name })
+}
+
+// abandoned returns the names of the columns that have no field, except for those whose field may have been renamed.
+func (w wantedTable) abandoned(have []found) (names []string) {
+	missing := slices.DeleteFunc(w.spelled(), func(c storage.Column) bool {
+		return slices.ContainsFunc(have, func(f found) bool { return f.name == c.Name })
+	})
+	for _, f := range have {
+		if !w.uses(f) && !slices.ContainsFunc(missing, func(c storage.Column) bool { return alike(c.Type, f.typ) }) {
+			names = append(names, f.name)
+		}
+	}
+	return names
 }
 
 // emptyInstance returns an instance in which every column is empty. A composite key still needs its separators.
@@ -183,7 +243,7 @@ func (w wantedTable) draft(up, down *strings.Builder, concern string, have []fou
 	var unused []found
 	filled := map[string]string{}
 	for i, f := range have {
-		if strings.HasPrefix(f.name, "rkcy_") || slices.ContainsFunc(w.columns, func(c storage.Column) bool { return c.Name == f.name }) {
+		if w.uses(f) {
 			continue
 		}
 		unused = append(unused, f)

@@ -299,6 +299,56 @@ func TestDraftKeepsColumnOfRemovedField(t *testing.T) {
 	}
 }
 
+func TestDraftDropsIndexesAndConstraintsOfRemovedField(t *testing.T) {
+	before, _ := hero(t, "string id = 1; string tenant = 2; string name = 3; int64 coins = 4;")
+	before.Indexes = []string{"tenant, name", "(coins * 2)", "id DESC"}
+	after, _ := hero(t, "string id = 1; string name = 3; reserved 2, 4;")
+	renamed, _ := hero(t, "string id = 1; string org = 2; string name = 3; int64 coins = 4;")
+	dsn := devpostgres.Test(t).NewDatabase(t)
+	migrations := fstest.MapFS{}
+	apply := func(text string, err error) string {
+		t.Helper()
+		migrations[fmt.Sprintf("%05d_next.sql", len(migrations)+1)] = &fstest.MapFile{Data: []byte(text)}
+		if _, upErr := pgmigrate.Up(t.Context(), dsn, migrations, nil); err != nil || upErr != nil {
+			t.Fatalf("%v, %v\n%s", err, upErr, text)
+		}
+		return text
+	}
+	// The last two columns never had a field.
+	apply("-- +goose Up\n"+pg.Schema(before)+`ALTER TABLE hero ADD UNIQUE (coins), ADD CHECK (tenant <> ''),
+ADD seen timestamptz DEFAULT now(), ADD size int GENERATED ALWAYS AS (length(name)) STORED;
+CREATE INDEX ON hero (seen);
+CREATE INDEX ON hero (size);`, nil)
+	if text, err := openOne(t, dsn, renamed).DraftIndexes(t.Context()); err != nil || text != "" {
+		t.Errorf("the draft for a field that may have been renamed: %v\n%s", err, text)
+	}
+
+	target := openOne(t, dsn, after)
+	if err := pg.CheckIndexes(t.Context(), target); err == nil || !strings.Contains(err.Error(), "db draft") {
+		t.Errorf("before the draft: %v", err)
+	}
+	indexes, err := target.DraftIndexes(t.Context())
+	apply(target.Draft(t.Context()))
+	up, down, _ := strings.Cut(apply(indexes, err), "-- +goose Down")
+	var dropped []string
+	for _, match := range regexp.MustCompile(`IF EXISTS (\w+)`).FindAllStringSubmatch(up, -1) {
+		dropped = append(dropped, match[1])
+	}
+	if got, want := strings.Join(dropped, " "), "hero_coins_key hero_tenant_check hero_expr_idx hero_tenant_name_idx"; got != want {
+		t.Errorf("dropped %s, want %s", got, want)
+	}
+	if err := errors.Join(pg.CheckMigrated(t.Context(), target, migrations), pg.CheckIndexes(t.Context(), target)); err != nil {
+		t.Error(err)
+	}
+	if again, err := target.DraftIndexes(t.Context()); err != nil || again != "" {
+		t.Errorf("the next draft: %v\n%s", err, again)
+	}
+	apply("-- +goose Up"+down, nil)
+	if again, err := target.DraftIndexes(t.Context()); err != nil || again != indexes {
+		t.Errorf("the section Down has not restored everything: %v\n%s", err, again)
+	}
+}
+
 // The draft converts a jsonb column to the same times that Fit leaves in memory.
 func TestDraftConvertsTimestampFromJSON(t *testing.T) {
 	m, parse := hero(t, "string id = 1; google.protobuf.Timestamp born = 2;")

@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -44,11 +45,16 @@ func Grants(mappings []storage.Mapping, r Roles) []string {
 	}
 	written := strings.Join(slices.Concat(slices.Sorted(maps.Keys(tables)), stateTables), ", ")
 	position := strings.Join(positionTables, ", ")
+	both := role(r.Storage) + ", " + role(r.Read)
 	return []string{
 		fmt.Sprintf("GRANT SELECT, INSERT, UPDATE, DELETE ON %s TO %s", written, role(r.Storage)),
 		fmt.Sprintf("GRANT SELECT, INSERT, UPDATE ON %s TO %s", position, role(r.Storage)),
 		fmt.Sprintf("GRANT SELECT ON %s, %s, %s TO %s", written, position, insertionTable, role(r.Read)),
 		fmt.Sprintf("GRANT SELECT ON %s TO %s", insertionTable, role(r.Storage)),
+		fmt.Sprintf("GRANT SELECT ON %s TO %s", pgmigrate.PlatformVersions, both),
+		// An application without migrations lacks this table.
+		fmt.Sprintf("DO $$ BEGIN GRANT SELECT ON %s TO %s; EXCEPTION WHEN undefined_table THEN NULL; END $$",
+			pgmigrate.ApplicationVersions, both),
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io/fs"
+	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -83,6 +84,16 @@ func TestMigrationIsIdentifiedByItsStatements(t *testing.T) {
 	}{
 		"renamed and reformatted": {files: branch("00002_s.sql",
 			"-- Why.\r\nALTER TABLE a\r\n  ADD s text DEFAULT 'x y';\n-- +goose Down\nALTER TABLE a DROP s;")},
+		"saved on Windows": {files: fstest.MapFS{
+			"00001_a.sql":    file("\uFEFF-- +goose Up\r\nCREATE TABLE a (n int);\r\n"),
+			"00002_dev.sql":  file("\uFEFF-- +goose Up\r\nALTER TABLE a ADD s text DEFAULT 'x y';\r\n"),
+			".#00003_x.sql":  file("an editor's lock"),
+			"00002_dev.sql~": file("an editor's backup"),
+		}},
+		"without the first": {
+			fstest.MapFS{"00002_dev.sql": file("-- +goose Up\nALTER TABLE a ADD s text DEFAULT 'x y';")},
+			pgmigrate.ErrDiverged, pgmigrate.ErrDiverged,
+		},
 		"another branch": {other, pgmigrate.ErrDiverged, pgmigrate.ErrDiverged},
 		"another literal": {
 			branch("00002_dev.sql", "ALTER TABLE a ADD s text DEFAULT 'x  y';"), pgmigrate.ErrDiverged, pgmigrate.ErrDiverged,
@@ -100,15 +111,89 @@ func TestMigrationIsIdentifiedByItsStatements(t *testing.T) {
 			t.Errorf("%s: CheckDraftable returned %v, want %v", name, err, c.draft)
 		}
 	}
-	// The statement in the error makes the database accept the file.
-	_, err := pgmigrate.Up(ctx, dsn, other, nil)
-	if err == nil {
-		t.Fatal("the other branch was accepted")
+}
+
+// declare adds the line that the error of a database asks for to a migration.
+func declare(t *testing.T, dsn string, files fstest.MapFS, name string) {
+	t.Helper()
+	_, err := pgmigrate.Up(t.Context(), dsn, files, nil)
+	if !errors.Is(err, pgmigrate.ErrDiverged) {
+		t.Fatalf("got %v, want a refusal of %s", err, name)
 	}
-	_, remedy, _ := strings.Cut(err.Error(), "run: ")
-	execute(t, dsn, remedy)
-	if applied, err := pgmigrate.Up(ctx, dsn, other, nil); err != nil || !slices.Equal(applied, []string{"00003_b.sql"}) {
-		t.Errorf("after %q: %q, %v", remedy, applied, err)
+	_, line, found := strings.Cut(err.Error(), "add this line to the file: ")
+	if !found {
+		t.Fatalf("the error offers no line: %v", err)
+	}
+	files[name] = file(line + "\n" + string(files[name].Data))
+}
+
+func TestSquashedMigrationReplacesOnlyItsParts(t *testing.T) {
+	up := func(sql string) *fstest.MapFile { return file("-- +goose Up\n" + sql + "\n") }
+	first, second := up("CREATE TABLE a (n int);"), up("ALTER TABLE a ADD x int;")
+	separate := fstest.MapFS{
+		"00001_a.sql": first, "00002_dev.sql": second,
+		"00003_dev.sql": up("ALTER TABLE a ADD y int;"), "00004_dev.sql": up("ALTER TABLE a DROP x;"),
+	}
+	having := func(files fstest.MapFS) string {
+		t.Helper()
+		dsn := devpostgres.Test(t).NewDatabase(t)
+		if _, err := pgmigrate.Up(t.Context(), dsn, files, nil); err != nil {
+			t.Fatal(err)
+		}
+		return dsn
+	}
+	accepts := func(what, dsn string, files fstest.MapFS, want ...string) {
+		t.Helper()
+		applied, err := pgmigrate.Up(t.Context(), dsn, files, nil)
+		if err := errors.Join(err, pgmigrate.CheckDraftable(t.Context(), dsn, files)); err != nil || !slices.Equal(applied, want) {
+			t.Errorf("%s: applied %q, %v; want %q", what, applied, err, want)
+		}
+	}
+	refuses := func(what, dsn string, files fstest.MapFS, want string) {
+		t.Helper()
+		applied, err := pgmigrate.Up(t.Context(), dsn, files, nil)
+		if !errors.Is(err, pgmigrate.ErrDiverged) || !strings.Contains(err.Error(), want) || len(applied) > 0 {
+			t.Errorf("%s: applied %q, %v; want a refusal with %q", what, applied, err, want)
+		}
+	}
+	mine, sum := having(separate), up("ALTER TABLE a ADD y int;")
+	refuses("the first number", mine, fstest.MapFS{"00001_a.sql": first, "00002_y.sql": sum}, "the number of the last one")
+	squashed := fstest.MapFS{"00001_a.sql": first, "00004_y.sql": sum}
+	declare(t, mine, squashed, "00004_y.sql")
+	accepts("the author's database", mine, squashed)
+	accepts("the previous release", mine, separate)
+	accepts("a colleague's database", having(separate), squashed)
+	production := having(fstest.MapFS{"00001_a.sql": first})
+	accepts("a database without any part", production, squashed, "00004_y.sql")
+	refuses("a database with one part", having(fstest.MapFS{"00001_a.sql": first, "00002_dev.sql": second}), squashed, "separate files")
+	branch := maps.Clone(separate)
+	branch["00003_dev.sql"] = up("ALTER TABLE a ADD z int;")
+	refuses("another branch", having(branch), squashed, "00002_dev.sql, 00003_dev.sql, 00004_dev.sql")
+	edited := maps.Clone(squashed)
+	edited["00004_y.sql"] = file(string(squashed["00004_y.sql"].Data) + "ALTER TABLE a ADD CHECK (y > 0);\n")
+	refuses("a later edit", mine, edited, "are not those that were applied")
+	refuses("a number that is skipped", production, separate, "give it a number after the last one")
+
+	// The history goes on, and can be squashed again, with a line for each of its variants.
+	squashed["00005_dev.sql"] = up("ALTER TABLE a ADD z int;")
+	again := fstest.MapFS{"00005_all.sql": up("CREATE TABLE a (n int, y int, z int);")}
+	for _, dsn := range []string{mine, production} {
+		accepts("the next migration", dsn, squashed, "00005_dev.sql")
+		declare(t, dsn, again, "00005_all.sql")
+	}
+	accepts("squashed twice", mine, again)
+	accepts("squashed twice", production, again)
+}
+
+func TestMigrationWithByteOrderMarkRuns(t *testing.T) {
+	files := fstest.MapFS{"00001_a.sql": file("\uFEFF-- +goose Up\r\nCREATE TABLE a (s text DEFAULT 'x\r\ny');\r\n")}
+	dsn := devpostgres.Test(t).NewDatabase(t)
+	if _, err := pgmigrate.Up(t.Context(), dsn, files, nil); err != nil {
+		t.Fatal(err)
+	}
+	files["00001_a.sql"] = file("-- +goose Up\nCREATE TABLE a (s text DEFAULT 'x\ny');\n")
+	if err := pgmigrate.CheckDraftable(t.Context(), dsn, files); err != nil {
+		t.Errorf("the same file with LF: %v", err)
 	}
 }
 

@@ -59,9 +59,14 @@ func checkRules(ctx context.Context, t *Target) error {
 // and its Concern does not limit that value. CheckSchema does so only for existing tables, because a process must still
 // start after the migrations of a newer program have added an index.
 func CheckIndexes(ctx context.Context, t *Target) error {
-	return checkSelectedRules(ctx, t, func(m storage.Mapping, rule catalog.Rule) bool {
+	err := checkSelectedRules(ctx, t, func(m storage.Mapping, rule catalog.Rule) bool {
 		return m.Concern != "" && len(rule.Option.GetSizeLimit()) > 0
 	})
+	if errors.Is(err, ErrUnsafeSchema) {
+		return fmt.Errorf("%w\nIf an index is left over from a removed field or option, "+
+			"drop it in a migration instead. For a field, \"db draft\" writes that migration", err)
+	}
+	return err
 }
 
 // checkSelectedRules checks the rules for which selected returns true. For a child table, it passes the zero Mapping.

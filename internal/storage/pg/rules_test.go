@@ -19,6 +19,9 @@ func TestCheckIndexesNamesMissingSizeLimit(t *testing.T) {
 	if err := CheckIndexes(t.Context(), target); !errors.Is(err, ErrUnsafeSchema) || !strings.Contains(err.Error(), want) {
 		t.Errorf("got %v, want a request for %s", err, want)
 	}
+	if err := CheckIndexes(t.Context(), target); !strings.Contains(err.Error(), "drop it in a migration") {
+		t.Errorf("the error has no remedy for an index that is left over: %v", err)
+	}
 	if err := target.CheckSchema(t.Context()); err != nil {
 		t.Error(err)
 	}

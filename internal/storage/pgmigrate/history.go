@@ -6,16 +6,19 @@ import (
 	"database/sql"
 	"encoding/hex"
 	"errors"
+	"fmt"
 	"io/fs"
 	"maps"
 	"slices"
 	"strings"
+	"testing/fstest"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/pressly/goose/v3"
 	"github.com/pressly/goose/v3/database"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/reload"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -34,15 +37,35 @@ type migrationHistory struct {
 	files    map[int64]migrationFile
 }
 
-type migrationFile struct{ name, text string }
+// migrationFile is a migration that a program has.
+type migrationFile struct {
+	number     int64
+	name, text string
+}
+
+// Numbers returns the number of each migration in files, which may be nil, by name. It ignores all other files, such as
+// those of editors.
+func Numbers(files fs.FS) (map[string]int64, error) {
+	numbers := map[string]int64{}
+	if files == nil {
+		return numbers, nil
+	}
+	names, err := fs.Glob(files, "*.sql")
+	for _, name := range names {
+		if number, err := goose.NumericComponent(name); err == nil {
+			numbers[name] = number
+		}
+	}
+	return numbers, err
+}
 
 // upSection returns the part of the file that Up runs.
 func upSection(text string) string { return downSection.Split(text, 2)[0] }
 
-// Checksum identifies the statements that Up runs. It ignores comments, spacing and line endings.
+// Checksum identifies the statements that Up runs. It ignores comments and spacing.
 func Checksum(text string) string {
 	sum := sha256.New()
-	for rest := strings.ReplaceAll(upSection(text), "\r\n", "\n"); rest != ""; {
+	for rest := upSection(text); rest != ""; {
 		token := pgclient.NextToken(rest)
 		if !pgclient.IsBlank(token) {
 			sum.Write([]byte(token + "\x00"))
@@ -60,21 +83,22 @@ func newMigrationHistory(db *sql.DB, table string, files fs.FS) (*migrationHisto
 	}
 	h := &migrationHistory{files: map[int64]migrationFile{}}
 	h.StoreExtender = store.(database.StoreExtender) //nolint:forcetypeassert // goose's own store has all methods
-	h.provider, err = goose.NewProvider(goose.DialectCustom, db, files, goose.WithStore(h), goose.WithDisableGlobalRegistry(true))
-	if errors.Is(err, goose.ErrNoMigrations) {
-		return h, nil
+	numbers, err := Numbers(files)
+	if err != nil || len(numbers) == 0 {
+		return h, err
 	}
-	if err != nil {
-		return nil, err
-	}
-	for _, source := range h.provider.ListSources() {
-		text, err := fs.ReadFile(files, source.Path)
+	texts := fstest.MapFS{} // goose cannot parse a file that has a byte order mark
+	for name, number := range numbers {
+		data, err := fs.ReadFile(files, name)
 		if err != nil {
 			return nil, err
 		}
-		h.files[source.Version] = migrationFile{source.Path, string(text)}
+		text := reload.Text(data)
+		texts[name] = &fstest.MapFile{Data: text}
+		h.files[number] = migrationFile{number, name, string(text)}
 	}
-	return h, nil
+	h.provider, err = goose.NewProvider(goose.DialectCustom, db, texts, goose.WithStore(h), goose.WithDisableGlobalRegistry(true))
+	return h, err
 }
 
 // CreateVersionTable implements database.Store.
@@ -94,31 +118,77 @@ func (h *migrationHistory) Insert(ctx context.Context, db database.DBTxConn, req
 	return err
 }
 
-// compare returns the files that the database has not applied, in order, and the names of the applied migrations that
-// have no file, as after the rollback of a release. It fails if a file differs from what was applied under its number.
-// It does not modify the database.
-func (h *migrationHistory) compare(ctx context.Context, pool *pgxpool.Pool) (pending []migrationFile, unknown []string, err error) {
-	applied, err := h.applied(ctx, pool)
-	if err != nil {
+// compare returns the files that the database has not applied, in order, and the applied migrations that follow the
+// last file, as after the rollback of a release. It does not modify the database.
+//
+// A file stands for all migrations after the previous file, up to its own number. If the database has applied any of
+// them, compare fails unless the file is equivalent to those.
+func (h *migrationHistory) compare(
+	ctx context.Context, pool *pgxpool.Pool,
+) (pending []migrationFile, later []appliedMigration, err error) {
+	if later, err = h.applied(ctx, pool); err != nil {
 		return nil, nil, err
 	}
-	left := maps.Clone(h.files)
-	for _, a := range applied {
-		file, known := h.files[a.Number]
-		if !known {
-			unknown = append(unknown, a.Name)
-		} else if Checksum(file.text) != a.Checksum {
-			return nil, nil, txn.Errorf(errcode.FailedPrecondition,
-				"%w: the statements in %s are not those that were applied as %s. Restore that file, and make the change in a new "+
-					"migration. If both have the same effect, run: UPDATE %s SET checksum = '%s' WHERE version_id = %d",
-				ErrDiverged, file.name, a.Name, h.Tablename(), Checksum(file.text), a.Number)
+	for _, number := range slices.Sorted(maps.Keys(h.files)) {
+		n := 0
+		for n < len(later) && later[n].Number <= number {
+			n++
 		}
-		delete(left, a.Number)
+		switch file := h.files[number]; {
+		case n > 0:
+			if err := file.checkEquivalent(later[:n]); err != nil {
+				return nil, nil, err
+			}
+		case len(later) > 0:
+			return nil, nil, txn.Errorf(errcode.FailedPrecondition,
+				"%w: the database lacks %s, but has applied %s. If that file is new, give it a number after the last one",
+				ErrDiverged, file.name, appliedNames(later))
+		default:
+			pending = append(pending, file)
+		}
+		later = later[n:]
 	}
-	for _, number := range slices.Sorted(maps.Keys(left)) {
-		pending = append(pending, left[number])
+	return pending, later, nil
+}
+
+// checkEquivalent returns an error unless f has the statements of the applied migrations, or declares that it replaces
+// them. The declaration is a comment, so it reaches every database and every restored backup with the program.
+func (f migrationFile) checkEquivalent(applied []appliedMigration) error {
+	checksum, last := Checksum(f.text), applied[len(applied)-1]
+	if last.Number < f.number {
+		return txn.Errorf(errcode.FailedPrecondition,
+			"%w: the database has applied %s, which this program lacks, but not migration %d. Restore what is missing. "+
+				"If it was squashed into %s, first migrate this database with a program that has the separate files",
+			ErrDiverged, appliedNames(applied), f.number, f.name)
 	}
-	return pending, unknown, nil
+	if len(applied) == 1 && last.Checksum == checksum {
+		return nil
+	}
+	// The digest covers both sides, so it holds neither for the migrations of another branch nor after another edit.
+	digest := sha256.New()
+	digest.Write([]byte(checksum))
+	for _, a := range applied {
+		digest.Write([]byte(a.Checksum))
+	}
+	declaration := fmt.Sprintf("-- Replaces %x", digest.Sum(nil)[:8])
+	if strings.Contains(f.text, declaration) {
+		return nil
+	}
+	return txn.Errorf(errcode.FailedPrecondition,
+		"%w: the statements in %s are not those that were applied as %s. Restore what was applied, and make any change in a "+
+			"new migration. %s. If the effect is the same, add this line to the file: %s",
+		ErrDiverged, f.name, appliedNames(applied), squashRule, declaration)
+}
+
+// squashRule is part of the errors that a squashed file with another number can cause.
+const squashRule = "A file that squashes several migrations needs the number of the last one"
+
+func appliedNames(applied []appliedMigration) string {
+	var names []string
+	for _, a := range applied {
+		names = append(names, a.Name)
+	}
+	return strings.Join(names, ", ")
 }
 
 type appliedMigration struct {

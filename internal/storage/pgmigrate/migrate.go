@@ -29,7 +29,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-//go:embed migrations/*.sql
+//go:embed migrations
 var platformMigrations embed.FS
 
 // The tables that record the applied migrations.
@@ -60,8 +60,8 @@ var downSection = regexp.MustCompile(`(?im)^--\s*\+goose\s+down\b`)
 // goose files named NNNNN_name.sql, and may be nil. Up returns the migrations that it applied,
 // even on error. It is idempotent and safe to run from several processes at once. If a pending
 // migration is an unfinished draft, or changes a session that a connection pooler shares, Up
-// fails without running any. So it does, with ErrDiverged, if a file differs from the migration that
-// was applied under its number.
+// fails without running any. So it does, with ErrDiverged, if a file is not equivalent to what
+// was applied in its place.
 //
 // A migration that cannot get a lock is retried until ctx is done, and logs the sessions that block it.
 func Up(ctx context.Context, dsn string, migrations fs.FS, logger *slog.Logger) (applied []string, err error) {
@@ -167,8 +167,8 @@ func CheckDraftable(ctx context.Context, dsn string, migrations fs.FS) error {
 		switch {
 		case len(unknown) > 0:
 			return txn.Errorf(errcode.FailedPrecondition,
-				"%w: the database has applied %s, which this program lacks. Restore what is missing, perhaps from another branch",
-				ErrDiverged, strings.Join(unknown, ", "))
+				"%w: the database has applied %s, which this program lacks. Restore what is missing, perhaps from another branch. %s",
+				ErrDiverged, appliedNames(unknown), squashRule)
 		case len(pending) > 0:
 			return txn.Errorf(errcode.FailedPrecondition,
 				"the database lacks %s, whose changes a draft would repeat; run \"db migrate\" first",

@@ -65,9 +65,7 @@ func (p *Plan) primaryPosition(ctx context.Context) (sink.Position, error) {
 	target := p.cfg.Targets[p.primary()]
 	switch err := pg.CheckMigrated(ctx, target, p.cfg.Migrations); {
 	case errors.Is(err, pg.ErrNotMigrated) && p.cfg.Replay:
-		return sink.Position{}, fmt.Errorf("%w; run \"db migrate\"; %s", err, backup.MigrationWarning)
-	case errors.Is(err, pg.ErrNotMigrated):
-		return sink.Position{}, fmt.Errorf("%w; run \"db migrate\"", err)
+		return sink.Position{}, fmt.Errorf("%w; %s", err, backup.MigrationWarning)
 	case err != nil:
 		return sink.Position{}, err
 	}
