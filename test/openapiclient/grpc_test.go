@@ -165,7 +165,7 @@ func TestGRPCRecipeRetriesLostResponseOfEdge(t *testing.T) {
 	var attempts atomic.Int32
 	e.Inject(func(ctx context.Context, step txn.Step, run edgetest.Next) (*txn.Result, error) {
 		_ = grpc.SetHeader(ctx, metadata.Pairs("some", "header")) // as a trace does
-		if step.Key == "long" {
+		if step.ReadOnly() {
 			return nil, txn.Errorf(errcode.FailedPrecondition, "%s", strings.Repeat("語", 2000))
 		}
 		if n := attempts.Add(1); n != 1 && n != 4 {
