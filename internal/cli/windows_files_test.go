@@ -57,7 +57,7 @@ func TestFilesFromWindowsEditorsAreRead(t *testing.T) {
 		must(err)
 		must(os.WriteFile(path, edited(string(text)), 0o600))
 	}
-	_, err = reload.ReadKeyPair(pair.Cert, pair.Key)
+	_, err = reload.OpenTLS(reload.TLSFiles{Cert: pair.Cert, Key: pair.Key}, nil)
 	must(err)
 
 	wide := filepath.Join(dir, "wide")

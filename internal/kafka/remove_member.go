@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"strings"
@@ -54,10 +53,12 @@ func (c Config) franzClient(ctx context.Context) (*kgo.Client, error) {
 	seeds := strings.FieldsFunc(c.Bootstrap, func(r rune) bool { return r == ',' || r == ' ' })
 	options := []kgo.Opt{kgo.SeedBrokers(seeds...), kgo.ClientID(c.ClientID), kgo.DisableClientMetrics()}
 	if c.Security.encrypts() {
-		config, err := c.Security.tlsConfig()
+		files, err := reload.OpenTLS(c.Security.TLSFiles(), nil)
 		if err != nil {
 			return nil, err
 		}
+		loaded := files.Get()
+		config := &tls.Config{MinVersion: tls.VersionTLS12, RootCAs: loaded.CAs, Certificates: loaded.Certificates}
 		options = append(options, kgo.DialTLSConfig(config))
 	}
 	if c.Security.usesSASL() {
@@ -68,26 +69,6 @@ func (c Config) franzClient(ctx context.Context) (*kgo.Client, error) {
 		options = append(options, kgo.SASL(mechanism))
 	}
 	return kgo.NewClient(options...)
-}
-
-func (s Security) tlsConfig() (*tls.Config, error) {
-	config := &tls.Config{MinVersion: tls.VersionTLS12}
-	if s.CAFile != "" && s.CAFile != systemCA {
-		authorities, err := reload.ReadText(s.CAFile)
-		if err != nil {
-			return nil, err
-		}
-		config.RootCAs = x509.NewCertPool()
-		config.RootCAs.AppendCertsFromPEM(authorities) // without any, the handshake fails
-	}
-	if s.CertFile != "" {
-		certificate, err := reload.ReadKeyPair(s.CertFile, s.KeyFile)
-		if err != nil {
-			return nil, err
-		}
-		config.Certificates = []tls.Certificate{certificate}
-	}
-	return config, nil
 }
 
 func (s Security) saslMechanism(ctx context.Context) (sasl.Mechanism, error) {

@@ -63,6 +63,15 @@ func (s Security) usesSASL() bool { return s.Username != "" || s.Mechanism == me
 
 func (s Security) encrypts() bool { return s.CAFile != "" || s.CertFile != "" }
 
+// TLSFiles returns the files that a client reads when it is created.
+func (s Security) TLSFiles() reload.TLSFiles {
+	files := reload.TLSFiles{Cert: s.CertFile, Key: s.KeyFile}
+	if s.CAFile != systemCA {
+		files.CA = s.CAFile
+	}
+	return files
+}
+
 // Validate returns an error that lists every invalid field. The error contains no secrets.
 func (s Security) Validate() error {
 	var errs []error
@@ -93,11 +102,8 @@ func (s Security) Validate() error {
 	if s.Mechanism != "" && !slices.Contains(mechanisms(), s.Mechanism) {
 		errorf("unknown SASL mechanism %q; use one of %s", s.Mechanism, strings.Join(mechanisms(), ", "))
 	}
-	files := []string{s.CertFile, s.KeyFile}
-	if s.CAFile != systemCA {
-		files = append(files, s.CAFile)
-	}
-	for _, f := range files {
+	files := s.TLSFiles()
+	for _, f := range []string{files.Cert, files.Key, files.CA} {
 		if f == "" {
 			continue
 		}
@@ -142,8 +148,8 @@ func (s Security) settings() kafka.ConfigMap {
 		return m
 	}
 	protocol := "ssl"
-	if s.CAFile != "" && s.CAFile != systemCA {
-		m["ssl.ca.location"] = s.CAFile
+	if ca := s.TLSFiles().CA; ca != "" {
+		m["ssl.ca.location"] = ca
 	}
 	if s.CertFile != "" {
 		m["ssl.certificate.location"], m["ssl.key.location"] = s.CertFile, s.KeyFile

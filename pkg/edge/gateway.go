@@ -2,8 +2,6 @@ package edge
 
 import (
 	"crypto/tls"
-	"crypto/x509"
-	"errors"
 	"fmt"
 	"log/slog"
 	"net/http"
@@ -81,36 +79,22 @@ func loadTLS(c TLSConfig, logger *slog.Logger) (*tls.Config, error) {
 	if !c.Enabled() {
 		return nil, nil //nolint:nilnil // nil means that TLS is off
 	}
-	paths := []string{c.CertFile, c.KeyFile}
-	if c.ClientCAFile != "" {
-		paths = append(paths, c.ClientCAFile)
-	}
-	files, err := reload.Open(paths, nil, logger, serverTLS)
+	files, err := reload.OpenTLS(reload.TLSFiles{Cert: c.CertFile, Key: c.KeyFile, CA: c.ClientCAFile}, logger)
 	if err != nil {
 		return nil, fmt.Errorf("TLS: %w", err)
 	}
-	outer := files.Get().Clone()
-	outer.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) { return files.Get(), nil }
+	outer := serverTLS(files.Get())
+	outer.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) { return serverTLS(files.Get()), nil }
 	return outer, nil
 }
 
-// serverTLS builds a TLS configuration from the contents of CertFile, KeyFile and, optionally,
-// ClientCAFile.
-func serverTLS(contents [][]byte) (*tls.Config, error) {
-	cert, err := tls.X509KeyPair(contents[0], contents[1])
-	if err != nil {
-		return nil, err
-	}
+func serverTLS(files *reload.TLS) *tls.Config {
 	cfg := &tls.Config{
-		Certificates: []tls.Certificate{cert}, MinVersion: tls.VersionTLS12,
+		Certificates: files.Certificates, ClientCAs: files.CAs, MinVersion: tls.VersionTLS12,
 		NextProtos: []string{"h2", "http/1.1"}, // WebSockets need HTTP/1.1
 	}
-	if len(contents) > 2 {
-		pool := x509.NewCertPool()
-		if !pool.AppendCertsFromPEM(contents[2]) {
-			return nil, errors.New("the client CA file contains no certificate")
-		}
-		cfg.ClientCAs, cfg.ClientAuth = pool, tls.RequireAndVerifyClientCert
+	if files.CAs != nil {
+		cfg.ClientAuth = tls.RequireAndVerifyClientCert
 	}
-	return cfg, nil
+	return cfg
 }

@@ -2,8 +2,6 @@ package reload
 
 import (
 	"bytes"
-	"crypto/tls"
-	"errors"
 	"fmt"
 	"os"
 )
@@ -22,14 +20,4 @@ func ReadText(path string) ([]byte, error) {
 		return nil, fmt.Errorf("%s is encoded in UTF-16; save it as UTF-8", path)
 	}
 	return Text(data), err
-}
-
-// ReadKeyPair is like tls.LoadX509KeyPair, which overlooks a PEM block that follows a byte order mark.
-func ReadKeyPair(certFile, keyFile string) (tls.Certificate, error) {
-	cert, certErr := ReadText(certFile)
-	key, keyErr := ReadText(keyFile)
-	if err := errors.Join(certErr, keyErr); err != nil {
-		return tls.Certificate{}, err
-	}
-	return tls.X509KeyPair(cert, key)
 }

@@ -2,7 +2,6 @@ package edgecmd
 
 import (
 	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"net"
 	"strings"
@@ -103,28 +102,18 @@ func newClient(addr string, cfg Config, onResume func(error)) (*client.Client, e
 func (s secure) encrypts() bool { return s.ca+s.cert+s.key != "" }
 
 func (s secure) tlsConfig() (*tls.Config, error) {
-	cfg := &tls.Config{MinVersion: tls.VersionTLS12, ServerName: s.serverName}
-	if s.ca != "" && s.ca != systemCAs {
-		raw, err := reload.ReadText(s.ca)
-		if err != nil {
-			return nil, usagef("--tls-ca: %w", err)
-		}
-		cfg.RootCAs = x509.NewCertPool()
-		if !cfg.RootCAs.AppendCertsFromPEM(raw) {
-			return nil, usagef("--tls-ca: %s contains no certificate", s.ca)
-		}
-	}
-	switch {
-	case (s.cert == "") != (s.key == ""):
+	if (s.cert == "") != (s.key == "") {
 		return nil, usagef("--tls-cert and --tls-key must be given together")
-	case s.cert != "":
-		pair, err := reload.ReadKeyPair(s.cert, s.key)
-		if err != nil {
-			return nil, usagef("--tls-cert: %w", err)
-		}
-		cfg.Certificates = []tls.Certificate{pair}
 	}
-	return cfg, nil
+	if s.ca == systemCAs {
+		s.ca = ""
+	}
+	files, err := reload.OpenTLS(reload.TLSFiles{Cert: s.cert, Key: s.key, CA: s.ca}, nil)
+	if err != nil {
+		return nil, usagef("--tls-ca, --tls-cert or --tls-key: %w", err)
+	}
+	loaded := files.Get()
+	return &tls.Config{MinVersion: tls.VersionTLS12, ServerName: s.serverName, RootCAs: loaded.CAs, Certificates: loaded.Certificates}, nil
 }
 
 // credentials returns the token or the API key to send to the edge, if any. Flags take precedence over environment

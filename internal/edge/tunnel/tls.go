@@ -4,7 +4,6 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
-	"fmt"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/reload"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -14,32 +13,14 @@ import (
 // identity is the node's certificate and trusted CAs. It is nil without TLS.
 type identity struct {
 	name  string
-	files *reload.Files[*credentials]
-}
-
-type credentials struct {
-	own  tls.Certificate
-	pool *x509.CertPool
+	files *reload.Files[*reload.TLS]
 }
 
 func (c Config) identity() (*identity, error) {
 	if !c.secured() {
 		return nil, nil //nolint:nilnil // nil means that TLS is off
 	}
-	files, err := reload.Open([]string{c.CertFile, c.KeyFile, c.CAFile}, nil, c.Logger, func(contents [][]byte) (*credentials, error) {
-		own, err := tls.X509KeyPair(contents[0], contents[1])
-		if err != nil {
-			return nil, err
-		}
-		if own.Leaf == nil || own.Leaf.VerifyHostname(c.Name) != nil {
-			return nil, fmt.Errorf("the certificate is not valid for platform %[1]s: it needs the DNS name %[1]s", c.Name)
-		}
-		pool := x509.NewCertPool()
-		if !pool.AppendCertsFromPEM(contents[2]) {
-			return nil, errors.New("the CA file contains no certificate")
-		}
-		return &credentials{own: own, pool: pool}, nil
-	})
+	files, err := reload.OpenTLS(reload.TLSFiles{Cert: c.CertFile, Key: c.KeyFile, CA: c.CAFile, DNSName: c.Name}, c.Logger)
 	if err != nil {
 		return nil, txn.Errorf(errcode.InvalidArgument, "tunnel: TLS: %w", err)
 	}
@@ -54,8 +35,8 @@ func (i *identity) server() *tls.Config {
 		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
 			now := i.files.Get()
 			return &tls.Config{
-				MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{now.own}, NextProtos: []string{"h2"},
-				ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: now.pool, VerifyConnection: i.check,
+				MinVersion: tls.VersionTLS13, Certificates: now.Certificates, NextProtos: []string{"h2"},
+				ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: now.CAs, VerifyConnection: i.check,
 			}, nil
 		},
 	}
@@ -68,8 +49,7 @@ func (i *identity) client() *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13, ServerName: i.name,
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-			own := i.files.Get().own
-			return &own, nil
+			return &i.files.Get().Certificates[0], nil
 		},
 		InsecureSkipVerify: true, //nolint:gosec // VerifyConnection checks the certificate instead
 		VerifyConnection: func(s tls.ConnectionState) error {
@@ -81,7 +61,7 @@ func (i *identity) client() *tls.Config {
 				intermediates.AddCert(c)
 			}
 			_, err := s.PeerCertificates[0].Verify(x509.VerifyOptions{
-				Roots: i.files.Get().pool, Intermediates: intermediates, DNSName: i.name,
+				Roots: i.files.Get().CAs, Intermediates: intermediates, DNSName: i.name,
 				KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 			})
 			return err
