@@ -72,7 +72,8 @@ func (h *hostedKafka) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	client, secret, _ := r.BasicAuth()
 	token, _, err := h.token(client)
-	if err != nil || secret != "sesame" || r.PostFormValue("grant_type") != "client_credentials" || r.PostFormValue("scope") != "log" {
+	if err != nil || secret != "sesame" || r.PostFormValue("grant_type") != "client_credentials" || r.PostFormValue("scope") != "log" ||
+		r.PostFormValue("audience") != "kafka" {
 		w.WriteHeader(http.StatusUnauthorized)
 		_, _ = fmt.Fprint(w, `{"error": "invalid_client"}`)
 		return
@@ -134,6 +135,7 @@ kafka:
     username: hosted-admin
     password_file: %q
     scope: log
+    token_parameters: {audience: kafka}
     extensions: {logicalCluster: one}
 `, h.postgres, cluster.SASLBootstrap(), ca.CertFile, issuer.URL, secret), 0o600))
 	h.want(t, 0, nil, "platform", "acls", "--apply", "--set", "kafka.security.username=root")

@@ -27,8 +27,8 @@ type Admin struct {
 	done chan struct{}
 	wg   sync.WaitGroup
 
-	stopTokens func()
-	authErr    atomic.Pointer[kafka.Error] // the last authentication or TLS error, if any
+	stopRenewing func()
+	authErr      atomic.Pointer[kafka.Error] // the last authentication or TLS error, if any
 
 	mu           sync.Mutex
 	coordinators *coordinatorClient    // nil until a request needs it
@@ -57,12 +57,13 @@ func NewAdmin(cfg Config) (*Admin, error) {
 		cfg.closeProducer(p)
 		return nil, fmt.Errorf("kafka: admin: %w", err)
 	}
-	admin := &Admin{cfg: cfg, p: p, a: a, done: make(chan struct{}), stopTokens: cfg.supplyTokens(p)}
+	admin := &Admin{cfg: cfg, p: p, a: a, done: make(chan struct{}), stopRenewing: cfg.renewCredentials(p)}
 	admin.wg.Go(func() {
 		for {
 			select {
 			case e := <-p.Events():
 				admin.recordAuthError(e)
+				cfg.Security.Tokens.observe(e)
 				cfg.Logger.Debug("admin", "event", e.String())
 			case <-admin.done:
 				return
@@ -83,7 +84,7 @@ func newQuietAdmin(cfg Config) (*Admin, error) {
 	if err != nil {
 		return nil, fmt.Errorf("kafka: admin: %w", err)
 	}
-	return &Admin{cfg: cfg, a: a, done: make(chan struct{}), stopTokens: cfg.supplyTokens(a)}, nil
+	return &Admin{cfg: cfg, a: a, done: make(chan struct{}), stopRenewing: cfg.renewCredentials(a)}, nil
 }
 
 // Close closes the admin's connections, unless it is shared and has other users.
@@ -100,7 +101,7 @@ func (a *Admin) Close() {
 	a.mu.Unlock()
 	close(a.done)
 	a.wg.Wait()
-	a.stopTokens()
+	a.stopRenewing()
 	_ = a.cfg.closeClient(func() error { a.a.Close(); return nil }) // closeClient logs the only possible error
 	if a.p != nil {
 		a.cfg.closeProducer(a.p)
@@ -184,6 +185,7 @@ func (a *Admin) metadata(ctx context.Context, topic *string, allTopics bool) (*k
 		if !transient {
 			return nil, fmt.Errorf("kafka: brokers at %s: %w", a.cfg.Bootstrap, err)
 		}
+		a.cfg.Security.Tokens.reject() // as in retry
 		if isUnanswered(err) {
 			wait = min(wait+time.Second, longestAttempt)
 		}

@@ -32,7 +32,7 @@ const (
 // dead, the request waits for it until it times out, even after another broker has taken over. So retry abandons
 // an attempt that gets no response, and calls refresh, if not nil, to update the cache before the next one. Each
 // attempt may take a second longer than the last, so that a slow broker can still respond.
-func retry(ctx context.Context, request, refresh func(context.Context) error) error {
+func (a *Admin) retry(ctx context.Context, request, refresh func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout(ctx))
 	defer cancel()
 	for wait := firstAttempt; ; {
@@ -41,6 +41,7 @@ func retry(ctx context.Context, request, refresh func(context.Context) error) er
 		cancel()
 		if isUnanswered(err) {
 			wait = min(wait+time.Second, longestAttempt)
+			a.cfg.Security.Tokens.reject() // most admins read no events, so silence is all that they see of a rejection
 		} else if e, ok := errors.AsType[kafka.Error](err); !ok || !isLeaderChange(e) && !isCoordinatorChange(e) {
 			return err
 		}
@@ -69,7 +70,7 @@ func (a *Admin) askLeaders(ctx context.Context, tps []record.TopicPartition, req
 	if err := a.locate(ctx, tps); err != nil {
 		return err
 	}
-	err := retry(ctx, request, func(ctx context.Context) error {
+	err := a.retry(ctx, request, func(ctx context.Context) error {
 		a.forgetLeaders(tps)
 		return a.locate(ctx, tps)
 	})
@@ -82,7 +83,7 @@ func (a *Admin) askLeaders(ctx context.Context, tps []record.TopicPartition, req
 // askController retries a request that the library sends to the controller. With KRaft, the metadata
 // names a random broker as the controller.
 func askController[T any](ctx context.Context, a *Admin, request func(context.Context) (T, error)) (result T, err error) {
-	err = retry(ctx, func(ctx context.Context) (err error) {
+	err = a.retry(ctx, func(ctx context.Context) (err error) {
 		result, err = request(ctx)
 		return err
 	}, func(ctx context.Context) error {
@@ -117,7 +118,7 @@ type coordinatorClient struct {
 
 // askCoordinator retries a request to a group's coordinator.
 func (a *Admin) askCoordinator(ctx context.Context, request func(context.Context, *kafka.AdminClient) error) error {
-	return retry(ctx, func(ctx context.Context) error {
+	return a.retry(ctx, func(ctx context.Context) error {
 		if err := ctx.Err(); err != nil {
 			return err
 		}

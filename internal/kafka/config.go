@@ -57,6 +57,9 @@ func (c Config) WithDefaults() Config {
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}
+	if c.Security.Mechanism == mechanismOAuth && c.Security.Tokens == nil {
+		c.Security.Tokens = &TokenCache{}
+	}
 	return c
 }
 

@@ -33,7 +33,8 @@ type consumer struct {
 	queue unsafe.Pointer
 	// The library writes a byte to signal when the queue ceases to be empty. wakeups is the other end of that pipe.
 	wakeups, signal *os.File
-	stopTokens      func()
+	stopRenewing    func()
+	tokens          *TokenCache
 }
 
 func newConsumer(cfg Config, settings *kafka.ConfigMap) (*consumer, error) {
@@ -41,12 +42,12 @@ func newConsumer(cfg Config, settings *kafka.ConfigMap) (*consumer, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &consumer{wakeups: wakeups, signal: signal}
+	c := &consumer{wakeups: wakeups, signal: signal, tokens: cfg.Security.Tokens}
 	c.Consumer, err = kafka.NewConsumer(settings)
 	if err != nil {
 		return nil, errors.Join(err, wakeups.Close(), signal.Close())
 	}
-	c.stopTokens = cfg.supplyTokens(c.Consumer)
+	c.stopRenewing = cfg.renewCredentials(c.Consumer)
 	if err := c.signalEvents(); err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
@@ -68,6 +69,13 @@ func (c *consumer) signalEvents() error {
 		return err
 	}
 	return raw.Control(func(fd uintptr) { C.signal_events(c.queue, C.int(fd)) })
+}
+
+// Poll is that of the library, but also notices a rejected token.
+func (c *consumer) Poll(timeoutMs int) kafka.Event {
+	event := c.Consumer.Poll(timeoutMs)
+	c.tokens.observe(event)
+	return event
 }
 
 // poll returns the next event. It returns nil if there is none within the given duration or before ctx is done, or if
@@ -100,6 +108,6 @@ func (c *consumer) hasEvent() bool { return !c.IsClosed() && C.rd_kafka_queue_le
 
 // Close closes the client. The library writes to the pipe until then.
 func (c *consumer) Close() error {
-	c.stopTokens()
+	c.stopRenewing()
 	return errors.Join(c.Consumer.Close(), c.signal.Close(), c.wakeups.Close())
 }

@@ -42,7 +42,7 @@ type idempotent struct {
 	firstMu sync.Mutex
 	first   map[record.TopicPartition]*firstRecord // in flight or acknowledged
 
-	stopTokens func()
+	stopRenewing func()
 }
 
 // NewProducer returns a Producer. It succeeds even if no broker is reachable.
@@ -82,7 +82,7 @@ func newIdempotent(cfg Config, more kafka.ConfigMap) (*idempotent, error) {
 		return nil, fmt.Errorf("kafka: producer: %w", err)
 	}
 	i := &idempotent{cfg: cfg, p: p, done: make(chan struct{}), first: map[record.TopicPartition]*firstRecord{}}
-	i.stopTokens = cfg.supplyTokens(p)
+	i.stopRenewing = cfg.renewCredentials(p)
 	i.wg.Go(i.events)
 	i.wg.Go(func() { connect(p) })
 	return i, nil
@@ -129,6 +129,7 @@ func (i *idempotent) events() {
 					r.report(record.TopicPartition{Topic: *tp.Topic, Partition: tp.Partition}, int64(tp.Offset), err)
 				}
 			case kafka.Error:
+				i.cfg.Security.Tokens.observe(e)
 				i.cfg.Logger.Info("producer", "error", e)
 			}
 		case <-i.done:
@@ -167,7 +168,7 @@ func (i *idempotent) close() {
 func (i *idempotent) abandon() {
 	close(i.done)
 	i.wg.Wait()
-	i.stopTokens()
+	i.stopRenewing()
 	i.cfg.closeProducer(i.p)
 }
 

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -25,9 +26,26 @@ import (
 //
 // librdkafka cannot send LeaveGroup for another member, so this one request uses franz-go, which ignores Config.Extra.
 func RemoveMember(ctx context.Context, cfg Config, group, id string) error {
-	client, err := cfg.WithDefaults().franzClient(ctx)
-	if err != nil {
+	cfg = cfg.WithDefaults()
+	err := cfg.leaveGroup(ctx, group, id)
+	if errors.Is(err, kerr.SaslAuthenticationFailed) && cfg.Security.Mechanism == mechanismOAuth {
+		// The other clients keep their connections, so this one may be the first to learn that the token is invalid.
+		cfg.Security.Tokens.reject()
+		for ctx.Err() == nil && !time.Now().Before(cfg.Security.Tokens.load().due) {
+			_ = cfg.Security.Tokens.refresh(ctx, cfg.Security.fetchToken) // after a failure, the brokers reject the old token again
+		}
+		err = cfg.leaveGroup(ctx, group, id)
+	}
+	if err != nil && !errors.Is(err, kerr.UnknownMemberID) {
 		return fmt.Errorf("kafka: remove a member of group %s: %w", group, err)
+	}
+	return nil
+}
+
+func (c Config) leaveGroup(ctx context.Context, group, id string) error {
+	client, err := c.franzClient(ctx)
+	if err != nil {
+		return err
 	}
 	defer client.Close()
 	request := kmsg.NewPtrLeaveGroupRequest()
@@ -35,17 +53,14 @@ func RemoveMember(ctx context.Context, cfg Config, group, id string) error {
 	request.MemberID = id // for brokers that lack version 3 of the request
 	request.Members = []kmsg.LeaveGroupRequestMember{{MemberID: id}}
 	response, err := request.RequestWith(ctx, client)
-	if err == nil {
-		code := response.ErrorCode
-		for _, m := range response.Members {
-			code = cmp.Or(code, m.ErrorCode)
-		}
-		err = kerr.ErrorForCode(code)
+	if err != nil {
+		return err
 	}
-	if err != nil && !errors.Is(err, kerr.UnknownMemberID) {
-		return fmt.Errorf("kafka: remove a member of group %s: %w", group, err)
+	code := response.ErrorCode
+	for _, m := range response.Members {
+		code = cmp.Or(code, m.ErrorCode)
 	}
-	return nil
+	return kerr.ErrorForCode(code)
 }
 
 // franzClient returns a franz-go client with the equivalent of Security.settings.
@@ -73,9 +88,8 @@ func (c Config) franzClient(ctx context.Context) (*kgo.Client, error) {
 
 func (s Security) saslMechanism(ctx context.Context) (sasl.Mechanism, error) {
 	if s.Mechanism == mechanismOAuth {
-		cache := cmp.Or(s.Tokens, &TokenCache{})
-		_ = cache.refresh(ctx, s.fetchToken) // the previous token may still be valid, and the brokers reject any other
-		return oauth.Auth{Token: cache.load().value, Extensions: s.Extensions}.AsMechanism(), nil
+		_ = s.Tokens.refresh(ctx, s.fetchToken) // the previous token may still be valid, and the brokers reject any other
+		return oauth.Auth{Token: s.Tokens.load().value, Extensions: s.Extensions}.AsMechanism(), nil
 	}
 	password, err := s.password()
 	switch s.Mechanism {

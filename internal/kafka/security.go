@@ -26,7 +26,7 @@ type Security struct {
 	// CertFile and KeyFile are the client certificate and its private key, in PEM format.
 	CertFile, KeyFile string
 	// Username and Password are the SASL credentials. If Password is empty, it is read from
-	// PasswordFile each time a client is created.
+	// PasswordFile, whose changes apply to new connections.
 	Username, Password, PasswordFile string
 	// Mechanism is the SASL mechanism: SCRAM-SHA-512 (the default), SCRAM-SHA-256, PLAIN or OAUTHBEARER.
 	Mechanism string
@@ -34,8 +34,9 @@ type Security struct {
 	// The remaining fields are for OAUTHBEARER.
 
 	// TokenURL is an OAuth 2.0 token endpoint, for which Username and Password are the client credentials. Scope lists
-	// the scopes to request, separated by spaces.
+	// the scopes to request, separated by spaces, and TokenParameters holds any other parameters of the request.
 	TokenURL, Scope string
+	TokenParameters map[string]string
 	// Token provides the tokens if TokenURL is empty.
 	Token TokenFunc
 	// Extensions are sent to the brokers along with each token.
@@ -80,8 +81,8 @@ func (s Security) Validate() error {
 		errorf("a client certificate and its private key must be set together")
 	}
 	switch {
-	case s.Mechanism != mechanismOAuth && (s.TokenURL+s.Scope != "" || len(s.Extensions) > 0):
-		errorf("token_url, scope and extensions need the mechanism %s", mechanismOAuth)
+	case s.Mechanism != mechanismOAuth && (s.TokenURL+s.Scope != "" || len(s.TokenParameters)+len(s.Extensions) > 0):
+		errorf("token_url, scope, token_parameters and extensions need the mechanism %s", mechanismOAuth)
 	case !s.usesSASL() && s.Password+s.PasswordFile+s.Mechanism != "":
 		errorf("a password or mechanism is set without a user name")
 	case !s.usesSASL():

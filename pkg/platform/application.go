@@ -57,8 +57,8 @@ type Application struct {
 	// development servers are not linked into the program.
 	Embedded Servers
 	// KafkaToken returns a token for the brokers, such as one for Amazon MSK's IAM. It is used if kafka.security has
-	// the mechanism OAUTHBEARER and no token_url, and is called again after half of each token's lifetime. It must
-	// return when its context is done.
+	// the mechanism OAUTHBEARER and no token_url, and is called again after half of each token's lifetime, and
+	// when the brokers reject the token, so it must not cache one. It must return when its context is done.
 	KafkaToken func(context.Context) (token string, expires time.Time, err error)
 }
 

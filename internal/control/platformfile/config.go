@@ -225,7 +225,8 @@ func (c Config) Security() kafka.Security {
 	return kafka.Security{
 		CAFile: s.GetCa(), CertFile: s.GetCert(), KeyFile: s.GetKey(),
 		Username: s.GetUsername(), Password: c.password, PasswordFile: s.GetPasswordFile(), Mechanism: s.GetMechanism(),
-		TokenURL: s.GetTokenUrl(), Scope: s.GetScope(), Extensions: s.GetExtensions(), Token: c.token, Tokens: c.tokens,
+		TokenURL: s.GetTokenUrl(), Scope: s.GetScope(), TokenParameters: s.GetTokenParameters(),
+		Extensions: s.GetExtensions(), Token: c.token, Tokens: c.tokens,
 	}
 }
 

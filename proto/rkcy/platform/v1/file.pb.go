@@ -457,6 +457,8 @@ type Security struct {
 	TokenUrl *string `protobuf:"bytes,7,opt,name=token_url,json=tokenUrl" json:"token_url,omitempty"`
 	// The scopes to request from `token_url`, separated by spaces.
 	Scope *string `protobuf:"bytes,8,opt,name=scope" json:"scope,omitempty"`
+	// Further parameters of the request to `token_url`, such as audience or resource.
+	TokenParameters map[string]string `protobuf:"bytes,10,rep,name=token_parameters,json=tokenParameters" json:"token_parameters,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// For OAUTHBEARER, the SASL extensions, such as Confluent Cloud's logicalCluster and identityPoolId.
 	Extensions    map[string]string `protobuf:"bytes,9,rep,name=extensions" json:"extensions,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
@@ -547,6 +549,13 @@ func (x *Security) GetScope() string {
 		return *x.Scope
 	}
 	return ""
+}
+
+func (x *Security) GetTokenParameters() map[string]string {
+	if x != nil {
+		return x.TokenParameters
+	}
+	return nil
 }
 
 func (x *Security) GetExtensions() map[string]string {
@@ -2133,7 +2142,7 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\n" +
 	"ExtraEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xdd\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xfd\x03\n" +
 	"\bSecurity\x12\x0e\n" +
 	"\x02ca\x18\x01 \x01(\tR\x02ca\x12\x12\n" +
 	"\x04cert\x18\x02 \x01(\tR\x04cert\x12\x10\n" +
@@ -2142,10 +2151,15 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\rpassword_file\x18\x05 \x01(\tR\fpasswordFile\x12\x1c\n" +
 	"\tmechanism\x18\x06 \x01(\tR\tmechanism\x12\x1b\n" +
 	"\ttoken_url\x18\a \x01(\tR\btokenUrl\x12\x14\n" +
-	"\x05scope\x18\b \x01(\tR\x05scope\x12J\n" +
+	"\x05scope\x18\b \x01(\tR\x05scope\x12Z\n" +
+	"\x10token_parameters\x18\n" +
+	" \x03(\v2/.rkcy.platform.v1.Security.TokenParametersEntryR\x0ftokenParameters\x12J\n" +
 	"\n" +
 	"extensions\x18\t \x03(\v2*.rkcy.platform.v1.Security.ExtensionsEntryR\n" +
-	"extensions\x1a=\n" +
+	"extensions\x1aB\n" +
+	"\x14TokenParametersEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a=\n" +
 	"\x0fExtensionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9d\x04\n" +
@@ -2290,7 +2304,7 @@ func file_rkcy_platform_v1_file_proto_rawDescGZIP() []byte {
 	return file_rkcy_platform_v1_file_proto_rawDescData
 }
 
-var file_rkcy_platform_v1_file_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
+var file_rkcy_platform_v1_file_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
 var file_rkcy_platform_v1_file_proto_goTypes = []any{
 	(*Rule)(nil),                      // 0: rkcy.platform.v1.Rule
 	(*File)(nil),                      // 1: rkcy.platform.v1.File
@@ -2314,10 +2328,11 @@ var file_rkcy_platform_v1_file_proto_goTypes = []any{
 	(*EventTopic)(nil),                // 19: rkcy.platform.v1.EventTopic
 	(*Source)(nil),                    // 20: rkcy.platform.v1.Source
 	nil,                               // 21: rkcy.platform.v1.Kafka.ExtraEntry
-	nil,                               // 22: rkcy.platform.v1.Security.ExtensionsEntry
-	nil,                               // 23: rkcy.platform.v1.Issuer.RolesEntry
-	(*structpb.Struct)(nil),           // 24: google.protobuf.Struct
-	(*descriptorpb.FieldOptions)(nil), // 25: google.protobuf.FieldOptions
+	nil,                               // 22: rkcy.platform.v1.Security.TokenParametersEntry
+	nil,                               // 23: rkcy.platform.v1.Security.ExtensionsEntry
+	nil,                               // 24: rkcy.platform.v1.Issuer.RolesEntry
+	(*structpb.Struct)(nil),           // 25: google.protobuf.Struct
+	(*descriptorpb.FieldOptions)(nil), // 26: google.protobuf.FieldOptions
 }
 var file_rkcy_platform_v1_file_proto_depIdxs = []int32{
 	2,  // 0: rkcy.platform.v1.File.kafka:type_name -> rkcy.platform.v1.Kafka
@@ -2330,26 +2345,27 @@ var file_rkcy_platform_v1_file_proto_depIdxs = []int32{
 	18, // 7: rkcy.platform.v1.File.events:type_name -> rkcy.platform.v1.Events
 	3,  // 8: rkcy.platform.v1.Kafka.security:type_name -> rkcy.platform.v1.Security
 	21, // 9: rkcy.platform.v1.Kafka.extra:type_name -> rkcy.platform.v1.Kafka.ExtraEntry
-	22, // 10: rkcy.platform.v1.Security.extensions:type_name -> rkcy.platform.v1.Security.ExtensionsEntry
-	7,  // 11: rkcy.platform.v1.Concern.retention:type_name -> rkcy.platform.v1.Retention
-	6,  // 12: rkcy.platform.v1.Concern.change_handlers:type_name -> rkcy.platform.v1.ChangeHandler
-	5,  // 13: rkcy.platform.v1.Concern.external_commands:type_name -> rkcy.platform.v1.ExternalCommand
-	9,  // 14: rkcy.platform.v1.Storage.targets:type_name -> rkcy.platform.v1.Target
-	12, // 15: rkcy.platform.v1.Edge.keepalive:type_name -> rkcy.platform.v1.Keepalive
-	13, // 16: rkcy.platform.v1.Edge.tls:type_name -> rkcy.platform.v1.Tls
-	14, // 17: rkcy.platform.v1.Edge.auth:type_name -> rkcy.platform.v1.Auth
-	11, // 18: rkcy.platform.v1.Edge.callers:type_name -> rkcy.platform.v1.CallerLimit
-	15, // 19: rkcy.platform.v1.Auth.issuers:type_name -> rkcy.platform.v1.Issuer
-	23, // 20: rkcy.platform.v1.Issuer.roles:type_name -> rkcy.platform.v1.Issuer.RolesEntry
-	24, // 21: rkcy.platform.v1.Schedule.request:type_name -> google.protobuf.Struct
-	19, // 22: rkcy.platform.v1.Events.topics:type_name -> rkcy.platform.v1.EventTopic
-	25, // 23: rkcy.platform.v1.rule:extendee -> google.protobuf.FieldOptions
-	0,  // 24: rkcy.platform.v1.rule:type_name -> rkcy.platform.v1.Rule
-	25, // [25:25] is the sub-list for method output_type
-	25, // [25:25] is the sub-list for method input_type
-	24, // [24:25] is the sub-list for extension type_name
-	23, // [23:24] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	22, // 10: rkcy.platform.v1.Security.token_parameters:type_name -> rkcy.platform.v1.Security.TokenParametersEntry
+	23, // 11: rkcy.platform.v1.Security.extensions:type_name -> rkcy.platform.v1.Security.ExtensionsEntry
+	7,  // 12: rkcy.platform.v1.Concern.retention:type_name -> rkcy.platform.v1.Retention
+	6,  // 13: rkcy.platform.v1.Concern.change_handlers:type_name -> rkcy.platform.v1.ChangeHandler
+	5,  // 14: rkcy.platform.v1.Concern.external_commands:type_name -> rkcy.platform.v1.ExternalCommand
+	9,  // 15: rkcy.platform.v1.Storage.targets:type_name -> rkcy.platform.v1.Target
+	12, // 16: rkcy.platform.v1.Edge.keepalive:type_name -> rkcy.platform.v1.Keepalive
+	13, // 17: rkcy.platform.v1.Edge.tls:type_name -> rkcy.platform.v1.Tls
+	14, // 18: rkcy.platform.v1.Edge.auth:type_name -> rkcy.platform.v1.Auth
+	11, // 19: rkcy.platform.v1.Edge.callers:type_name -> rkcy.platform.v1.CallerLimit
+	15, // 20: rkcy.platform.v1.Auth.issuers:type_name -> rkcy.platform.v1.Issuer
+	24, // 21: rkcy.platform.v1.Issuer.roles:type_name -> rkcy.platform.v1.Issuer.RolesEntry
+	25, // 22: rkcy.platform.v1.Schedule.request:type_name -> google.protobuf.Struct
+	19, // 23: rkcy.platform.v1.Events.topics:type_name -> rkcy.platform.v1.EventTopic
+	26, // 24: rkcy.platform.v1.rule:extendee -> google.protobuf.FieldOptions
+	0,  // 25: rkcy.platform.v1.rule:type_name -> rkcy.platform.v1.Rule
+	26, // [26:26] is the sub-list for method output_type
+	26, // [26:26] is the sub-list for method input_type
+	25, // [25:26] is the sub-list for extension type_name
+	24, // [24:25] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_platform_v1_file_proto_init() }
@@ -2363,7 +2379,7 @@ func file_rkcy_platform_v1_file_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_platform_v1_file_proto_rawDesc), len(file_rkcy_platform_v1_file_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   24,
+			NumMessages:   25,
 			NumExtensions: 1,
 			NumServices:   0,
 		},
