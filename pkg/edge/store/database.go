@@ -2,10 +2,12 @@ package store
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/dgraph-io/badger/v4"
@@ -14,15 +16,35 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// entryOverhead approximates the bytes that an entry uses in addition to its key and value.
-const entryOverhead = 64
+const (
+	// entryOverhead approximates the bytes that an entry uses in addition to its key and value.
+	entryOverhead = 64
+	// sweepBatch is the number of deletions in one transaction. Badger allows that many even with the largest keys.
+	sweepBatch = 256
+	// reopenDelay is the time for which a failure is repeated, because an attempt to open may read all files.
+	reopenDelay = time.Second
+)
 
 // database is an open Badger database with a limit on its size. Badger hides expired entries, but does not report
 // them. They count toward the limit until a write needs their space, and sweeps them away.
+//
+// A database stops for good at its first failure, and the Store then opens another. Badger does not recover by itself: if
+// it cannot create a memtable, a read panics and a write exits the process, and if it cannot flush or compact, all
+// operations eventually block. The accepted writes are in its log.
 type database struct {
-	badger   *badger.DB
+	badger   *badger.DB // nil if it could not be opened
 	dir      *directory
 	maxBytes int64
+
+	// inUse is read-locked during each operation. stop locks it forever.
+	inUse sync.RWMutex
+	// stopped is the reason why the database has stopped, or nil.
+	stopped atomic.Pointer[error]
+	closing sync.Once
+	// closed is closed once Badger is. closeErr and closedAt are valid from then on.
+	closed   chan struct{}
+	closeErr error
+	closedAt time.Time
 
 	// writing serializes writes, and guards the following fields. Reads do not take it.
 	writing sync.Mutex
@@ -34,30 +56,82 @@ type database struct {
 	nextSweep time.Time
 }
 
-func openDatabase(cfg Config) (*database, error) {
-	dir, err := lockDirectory(cfg.Dir)
+// openDatabase returns a database, which has stopped if it could not be opened.
+func openDatabase(dir *directory, cfg Config) *database {
+	db := &database{dir: dir, maxBytes: cfg.MaxBytes, closed: make(chan struct{})}
+	err := db.use(func() (err error) {
+		db.badger, err = dir.open(badgerLogger{cfg.Logger, db.stop})
+		if err != nil {
+			db.stopped.Store(&err) // unlike what Badger may have logged, it names the remedy
+			return err
+		}
+		return db.sweep()
+	})
 	if err != nil {
-		return nil, err
+		db.stop(err)
 	}
-	db := &database{dir: dir, maxBytes: cfg.MaxBytes}
-	db.badger, err = dir.open(cfg.Logger)
-	if err != nil {
-		return nil, errors.Join(err, dir.release())
-	}
-	if err := db.sweep(); err != nil {
-		return nil, errors.Join(err, db.close())
-	}
-	if dir.temporary {
-		cfg.Logger.Warn("the edge's store has no directory, so a restart will lose its values; set --store-dir, or store.Config.Dir")
-	}
-	return db, nil
+	return db
 }
 
-func (db *database) close() error {
-	if err := errors.Join(db.badger.Close(), db.dir.release()); err != nil {
-		return fmt.Errorf("store: %w", err)
+// use runs an operation, unless the database has stopped.
+func (db *database) use(operation func() error) (err error) {
+	if !db.inUse.TryRLock() {
+		return db.failure()
+	}
+	defer db.inUse.RUnlock()
+	defer func() {
+		if p := recover(); p != nil { // a read can overtake the news of a failed write
+			db.stop(fmt.Errorf("%.200v", p))
+			err = db.failure()
+		}
+	}()
+	return operation()
+}
+
+// failure returns the reason why the database has stopped, or nil.
+func (db *database) failure() error {
+	if cause := db.stopped.Load(); cause != nil {
+		return *cause
 	}
 	return nil
+}
+
+// stop makes all further operations fail, and closes Badger after the running ones. It does not wait, because Badger
+// closes only once it has flushed, which takes as long as the fault lasts.
+func (db *database) stop(cause error) {
+	db.stopped.CompareAndSwap(nil, &cause)
+	db.closing.Do(func() {
+		go func() {
+			db.inUse.Lock()
+			if db.badger != nil {
+				db.closeErr = db.badger.Close()
+			}
+			db.closedAt = time.Now()
+			close(db.closed)
+		}()
+	})
+}
+
+// isReplaceable reports whether the database has stopped, and it is time to open another.
+func (db *database) isReplaceable() bool {
+	select {
+	case <-db.closed:
+		return time.Since(db.closedAt) >= reopenDelay
+	default:
+		return false
+	}
+}
+
+// commit runs a transaction that writes. The caller must hold db.writing, unless it is opening the database.
+func (db *database) commit(write func(*badger.Txn) error) error {
+	if err := cmp.Or(db.failure(), db.dir.checkSpace()); err != nil { // a full disk must not stop the reads
+		return err
+	}
+	err := db.badger.Update(write)
+	if err != nil {
+		db.stop(err)
+	}
+	return err
 }
 
 // find calls f with the entry of a key, unless that is missing or has expired.
@@ -113,10 +187,7 @@ func (db *database) replace(key []byte, size int64, write func(*badger.Txn) erro
 		return txn.Errorf(errcode.ResourceExhausted,
 			"the edge's store has reached its limit of %d bytes; wait for keys to expire, delete some, or raise the limit", db.maxBytes)
 	}
-	if err := db.dir.checkSpace(); err != nil {
-		return err
-	}
-	if err := db.badger.Update(write); err != nil {
+	if err := db.commit(write); err != nil {
 		return err
 	}
 	db.bytes += growth
@@ -136,17 +207,13 @@ func (db *database) sweepIsDue() bool {
 // sweep measures the live entries, and deletes the expired ones. Badger would drop those only when a write falls into
 // the same range of keys, which never happens if the keys ascend.
 func (db *database) sweep() error {
-	if err := db.dir.checkSpace(); err != nil {
-		return err
-	}
 	start := time.Now()
 	snapshot := db.badger.NewTransaction(false)
 	defer snapshot.Discard()
 	entries := snapshot.NewIterator(badger.IteratorOptions{AllVersions: true}) // includes the expired ones
 	defer entries.Close()
-	deletions := db.badger.NewWriteBatch()
-	defer deletions.Cancel()
 
+	var expired [][]byte
 	var key []byte
 	var live int64
 	firstExpiry := uint64(math.MaxUint64)
@@ -163,12 +230,16 @@ func (db *database) sweep() error {
 				firstExpiry = min(firstExpiry, item.ExpiresAt())
 			}
 		} else if expires { // otherwise it is a deletion already
-			if err := deletions.Delete(bytes.Clone(key)); err != nil {
+			expired = append(expired, bytes.Clone(key))
+		}
+		if len(expired) == sweepBatch {
+			if err := db.deleteAll(expired); err != nil {
 				return err
 			}
+			expired = nil
 		}
 	}
-	if err := deletions.Flush(); err != nil {
+	if err := db.deleteAll(expired); err != nil {
 		return err
 	}
 	db.bytes = live
@@ -176,4 +247,14 @@ func (db *database) sweep() error {
 	// In a large store, more keys expire during each sweep. Without a pause, every waiting write would run its own.
 	db.nextSweep = time.Now().Add(time.Since(start))
 	return nil
+}
+
+// deleteAll does not use Badger's WriteBatch, which would send further writes after one has failed.
+func (db *database) deleteAll(keys [][]byte) error {
+	return db.commit(func(t *badger.Txn) (err error) {
+		for _, key := range keys {
+			err = cmp.Or(err, t.Delete(key))
+		}
+		return err
+	})
 }

@@ -27,7 +27,7 @@ const memtableBytes = 8 << 20
 
 // options configures Badger for a small database. All values stay in its tables, so its value log needs no garbage
 // collection.
-func options(dir string, logger *slog.Logger) badger.Options {
+func options(dir string, logger badger.Logger) badger.Options {
 	return badger.DefaultOptions(dir).
 		WithMemTableSize(memtableBytes).WithNumMemtables(2).WithNumLevelZeroTables(2).WithNumLevelZeroTablesStall(6).
 		WithBaseTableSize(memtableBytes / 4).WithBaseLevelSize(memtableBytes).
@@ -35,7 +35,7 @@ func options(dir string, logger *slog.Logger) badger.Options {
 		WithCompression(badgeroptions.None).WithBlockCacheSize(0).WithIndexCacheSize(0).
 		WithChecksumVerificationMode(badgeroptions.OnTableAndBlockRead).
 		WithNumCompactors(2).WithDetectConflicts(false).WithMetricsEnabled(false).
-		WithLogger(badgerLogger{logger})
+		WithLogger(logger)
 }
 
 // lockDirectory creates a directory if necessary, and locks it. If path is empty, it creates a temporary one.
@@ -72,7 +72,7 @@ func (d *directory) release() error {
 
 // open opens the database. It never discards one, because Badger's errors do not tell damage from a passing fault, such
 // as a lack of file descriptors.
-func (d *directory) open(logger *slog.Logger) (_ *badger.DB, err error) {
+func (d *directory) open(logger badger.Logger) (db *badger.DB, err error) {
 	if err := d.checkSpace(); err != nil {
 		return nil, err
 	}
@@ -82,6 +82,7 @@ func (d *directory) open(logger *slog.Logger) (_ *badger.DB, err error) {
 			err = fmt.Errorf("%.200v", p)
 		}
 		if err != nil {
+			db = nil // Badger may return one that it has begun to open, and that must not be closed
 			err = fmt.Errorf("%w; if the files are damaged, delete %s to start with an empty store", err, opts.Dir)
 		}
 	}()
@@ -108,24 +109,29 @@ func (d *directory) checkSpace() error {
 	return nil
 }
 
-// badgerLogger forwards Badger's log messages at debug level, since few of them matter.
-type badgerLogger struct{ logger *slog.Logger }
-
-func (l badgerLogger) debugf(format string, args ...any) {
-	l.logger.Debug("store", "text", strings.TrimSpace(fmt.Sprintf(format, args...)))
+// badgerLogger receives Badger's log, which is the only place where its background goroutines report a failure.
+type badgerLogger struct {
+	logger *slog.Logger
+	failed func(error)
 }
 
-// Errorf implements badger.Logger. Badger also returns these errors from its calls.
-func (l badgerLogger) Errorf(format string, args ...any) { l.debugf(format, args...) }
+// Errorf implements badger.Logger.
+func (l badgerLogger) Errorf(format string, args ...any) {
+	err := fmt.Errorf("%.300s", strings.TrimSpace(fmt.Sprintf(format, args...)))
+	l.logger.Warn("the edge's store has failed, and will be opened again", "error", err)
+	l.failed(err)
+}
 
-// Warningf implements badger.Logger.
-func (l badgerLogger) Warningf(format string, args ...any) { l.debugf(format, args...) }
+// Warningf implements badger.Logger. With our options, Badger warns only if a compaction has failed.
+func (l badgerLogger) Warningf(format string, args ...any) { l.Errorf(format, args...) }
 
 // Infof implements badger.Logger.
-func (l badgerLogger) Infof(format string, args ...any) { l.debugf(format, args...) }
+func (l badgerLogger) Infof(format string, args ...any) { l.Debugf(format, args...) }
 
 // Debugf implements badger.Logger.
-func (l badgerLogger) Debugf(format string, args ...any) { l.debugf(format, args...) }
+func (l badgerLogger) Debugf(format string, args ...any) {
+	l.logger.Debug("store", "text", strings.TrimSpace(fmt.Sprintf(format, args...)))
+}
 
 // checkFiles prepares a closed database for Badger. It verifies the tables, because Badger reads them on background
 // goroutines, where a corrupt one would crash the process.

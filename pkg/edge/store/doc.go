@@ -6,7 +6,8 @@
 //	rates, found, err := s.Get("rates/EUR")
 //
 // A value that Put has accepted stays until it expires or is deleted, even if the process is killed. A power failure can
-// undo the latest writes. A full store rejects writes; it never evicts a value.
+// undo the latest writes, and a failure to create a file during a compaction can undo older ones. A full store rejects
+// writes; it never evicts a value.
 //
 // The store is not replicated, and takes no part in transactions. Backups and erasure do not reach it, and a value that
 // is gone may remain in its files until later writes displace it. Keep personal data, and data that must not be lost, in

@@ -3,6 +3,7 @@ package store
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"log/slog"
 	"sync"
 	"time"
@@ -21,24 +22,22 @@ const (
 
 	// keyPrefix keeps the keys apart from those that Badger reserves.
 	keyPrefix = "k"
-	// reopenDelay is the time for which a failure to open is repeated, because an attempt may read all files.
-	reopenDelay = time.Second
+	// closeTimeout limits the wait for a database that cannot flush. Its log has the values anyway.
+	closeTimeout = 30 * time.Second
 )
 
+var errClosed = errors.New("it is closed")
+
 // Store is a key-value store that opens on first use. Until then, it has no directory, buffers or goroutines. Its
-// methods are safe for concurrent use, and fail with errcode.Unavailable if the directory cannot be used.
+// methods are safe for concurrent use. They fail with errcode.Unavailable while the directory cannot be used, and work
+// again a few seconds after it can.
 type Store struct {
 	cfg Config
 
-	// inUse is read-locked during each operation, so that Close waits for it. It guards closed.
-	inUse  sync.RWMutex
+	mu     sync.Mutex
 	closed bool
-
-	// opening guards the following fields.
-	opening  sync.Mutex
-	db       *database // nil until the store is open
-	failure  error     // of the latest attempt to open
-	failedAt time.Time
+	dir    *directory // nil before the first use
+	db     *database  // likewise
 }
 
 // New returns a store. The caller must call Close.
@@ -83,14 +82,9 @@ func (s *Store) use(key string, f func(db *database, key []byte) error) error {
 	if key == "" || len(key) > MaxKeyBytes {
 		return txn.Errorf(errcode.InvalidArgument, "store: the key has %d bytes; it must have 1 to %d", len(key), MaxKeyBytes)
 	}
-	s.inUse.RLock()
-	defer s.inUse.RUnlock()
-	if s.closed {
-		return txn.Errorf(errcode.Unavailable, "store: already closed")
-	}
 	db, err := s.open()
 	if err == nil {
-		err = f(db, []byte(keyPrefix+key))
+		err = db.use(func() error { return f(db, []byte(keyPrefix+key)) })
 	}
 	if _, coded := errors.AsType[*txn.Error](err); err == nil || coded {
 		return err
@@ -100,27 +94,44 @@ func (s *Store) use(key string, f func(db *database, key []byte) error) error {
 }
 
 // open returns the database, and opens it if necessary.
-func (s *Store) open() (*database, error) {
-	s.opening.Lock()
-	defer s.opening.Unlock()
-	if s.db != nil || time.Since(s.failedAt) < reopenDelay {
-		return s.db, s.failure
+func (s *Store) open() (_ *database, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.closed {
+		return nil, errClosed
 	}
-	s.db, s.failure = openDatabase(s.cfg)
-	if s.failure != nil {
-		s.failedAt = time.Now()
+	if s.dir == nil {
+		s.dir, err = lockDirectory(s.cfg.Dir)
+		if err != nil {
+			return nil, err
+		}
+		if s.dir.temporary {
+			s.cfg.Logger.Warn("the edge's store has no directory, so a restart will lose its values; set --store-dir, or store.Config.Dir")
+		}
 	}
-	return s.db, s.failure
+	if s.db == nil || s.db.isReplaceable() {
+		s.db = openDatabase(s.dir, s.cfg)
+	}
+	return s.db, s.db.failure()
 }
 
 // Close waits for running operations, and closes the store. It may be called more than once.
 func (s *Store) Close() error {
-	s.inUse.Lock()
-	defer s.inUse.Unlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	wasOpen := !s.closed && s.db != nil
 	s.closed = true
 	if !wasOpen {
 		return nil
 	}
-	return s.db.close()
+	s.db.stop(errClosed)
+	select {
+	case <-s.db.closed:
+	case <-time.After(closeTimeout):
+		return fmt.Errorf("store: timed out closing %s, which stays locked", s.dir.path)
+	}
+	if err := errors.Join(s.db.closeErr, s.dir.release()); err != nil {
+		return fmt.Errorf("store: %w", err)
+	}
+	return nil
 }

@@ -195,6 +195,48 @@ func TestStoreOpensOnceItsDirectoryIsFree(t *testing.T) {
 	testkit.Until(t, "the store opens", func() bool { return second.Delete("k") == nil })
 }
 
+// A directory in the place of a file keeps Badger from creating it. The store is temporary, and must still keep its values.
+func TestStoreRecoversAfterItCouldNotCreateFile(t *testing.T) {
+	for name, fault := range map[string]struct {
+		pattern string
+		first   int
+	}{"memtable": {"%05d.mem", 2}, "flush": {"%06d.sst", 1}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := open(t, Config{MaxBytes: 1 << 30})
+			must(t, s.Put("first", []byte("v"), 0))
+			obstruct := func(do func(path string) error) {
+				for i := range 500 { // each attempt uses the next number
+					must(t, do(filepath.Join(s.dir.path, "data", fmt.Sprintf(fault.pattern, fault.first+i))))
+				}
+			}
+			obstruct(func(path string) error { return os.Mkdir(path, 0o700) })
+			var readers sync.WaitGroup
+			readers.Go(func() { // it does not pause, so as to overtake the news of the failure
+				var err error
+				for err == nil {
+					_, _, err = s.Get("first")
+				}
+				wantCode(t, err, errcode.Unavailable)
+			})
+			large, accepted := strings.Repeat("v", MaxValueBytes/2), 0
+			for s.Put(key(accepted), []byte(large), 0) == nil {
+				accepted++
+			}
+			readers.Wait()
+			wantCode(t, s.Put("late", nil, 0), errcode.Unavailable)
+
+			obstruct(os.RemoveAll)
+			testkit.Eventually(t, "the store recovers", func() error { return s.Put("late", nil, 0) })
+			for i := range accepted {
+				if get(t, s, key(i)) != large {
+					t.Fatalf("%d of %d is lost", i, accepted)
+				}
+			}
+		})
+	}
+}
+
 func TestInvalidInputIsRejected(t *testing.T) {
 	_, negative := New(Config{MaxBytes: -1})
 	s := open(t, Config{})
@@ -312,7 +354,8 @@ func TestDamagedFilesAreReported(t *testing.T) {
 						t.Errorf("no remedy in %v", err)
 					}
 					must(t, os.RemoveAll(filepath.Dir(victim)))
-					s.failedAt = time.Time{}
+					<-s.db.closed
+					s.db.closedAt = time.Time{}
 				}
 				for i := range 2000 {
 					if got := get(t, s, key(i)); got != missing && got != string(value(i)) {
