@@ -72,7 +72,8 @@ func removable(members []kafka.GroupMember, self, crashed string) (kafka.GroupMe
 	return members[other], true
 }
 
-// holdoff remembers the processes that were removed within removalHoldoff. It is safe for concurrent use.
+// holdoff remembers the processes that were removed within removalHoldoff. A pause in WatchCrashes could not replace it,
+// because a process gets a new watcher whenever it rejoins the gossip. It is safe for concurrent use.
 type holdoff struct {
 	mu    sync.Mutex
 	since map[string]time.Time

@@ -23,7 +23,7 @@ type ClusterConfig struct {
 	// Addr is the IP:port for gossip, over both UDP and TCP. Port 0 picks a free port. Default 127.0.0.1:0.
 	Addr string
 	// Join lists the gossip addresses of other servers. Reaching one of them is enough. The server keeps trying those
-	// that do not respond, so servers can start in any order.
+	// that do not respond, so servers can start in any order. It also keeps trying the last 32 members that have failed.
 	Join []string
 	// Keys encrypt the gossip, and have 16, 24 or 32 bytes each. The first encrypts, and any may decrypt. Without keys,
 	// Addr must be a loopback address.

@@ -40,7 +40,8 @@ type Cluster struct {
 
 	mu        sync.Mutex
 	nodes     map[string]Node
-	self      Node // this node as the other members see it
+	self      Node     // this node as the other members see it
+	failed    []string // see Failed
 	followers map[*follower]struct{}
 	closed    bool // Close was called; the node's metadata announces that it is leaving
 	shutDown  bool // memberlist has shut down; later events are ignored
@@ -167,6 +168,17 @@ func (c *Cluster) Nodes() []Node {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.sorted(func(Node) bool { return true })
+}
+
+// maxFailed limits the result of Failed, since a node that has crashed may never return.
+const maxFailed = 32
+
+// Failed returns the gossip addresses of the latest members that stopped responding and have not returned, newest
+// first. Gossip soon forgets them, so if only the network had failed, somebody must call Join.
+func (c *Cluster) Failed() []string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.Clone(c.failed)
 }
 
 // Find returns the member with the given ID.

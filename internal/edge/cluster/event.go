@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -125,6 +126,10 @@ func (e events) publish(kind Kind, n *memberlist.Node) {
 		if node.ID == c.cfg.ID {
 			c.self = node
 		}
+	}
+	c.failed = slices.DeleteFunc(c.failed, func(addr string) bool { return addr == node.Addr })
+	if kind == Fail {
+		c.failed = slices.Insert(c.failed[:min(len(c.failed), maxFailed-1)], 0, node.Addr)
 	}
 	for f := range c.followers {
 		f.add(Event{kind, node})

@@ -23,9 +23,9 @@ const (
 	maxJoinCandidates = 32
 )
 
-// discovery joins nodes that are listed in the configuration or the platform topic but are not yet
-// known through gossip. This also heals a cluster after a network partition. It is not safe for
-// concurrent use.
+// discovery joins nodes that are listed in the configuration or the platform topic, or were members
+// before, but are not known through gossip. This also heals a cluster after a network partition. It is
+// not safe for concurrent use.
 type discovery struct {
 	cluster *cluster.Cluster
 	seeds   []string
@@ -77,7 +77,11 @@ func (d *discovery) missing(members []*rkcyv1.Member) (addrs []string) {
 	for _, node := range d.cluster.Nodes() {
 		known[node.ID], known[node.Addr] = true, true
 	}
-	for _, addr := range d.seeds {
+	candidates := d.seeds
+	if len(members) == 0 { // without a platform topic, only memory tells who is missing, and the seeds may be long gone
+		candidates = slices.Concat(candidates, d.cluster.Failed())
+	}
+	for _, addr := range candidates {
 		if !known[addr] {
 			addrs = append(addrs, addr)
 		}

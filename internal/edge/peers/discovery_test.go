@@ -4,12 +4,14 @@ import (
 	"context"
 	"log/slog"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/cluster"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 )
 
 // fakeEdge is ready once it is closed.
@@ -69,5 +71,46 @@ func TestGossipIsNotBlockedByDeadNodes(t *testing.T) {
 	}
 	if err := c.Close(); err != nil {
 		t.Error(err)
+	}
+}
+
+// gossip runs a node without a platform until the test ends.
+func gossip(t *testing.T, cfg Config, local Local) *Peers {
+	t.Helper()
+	p := New(cfg, slog.New(slog.DiscardHandler))
+	if err := p.Open(Identity{Platform: t.Name(), Roles: []string{"edge"}}); err != nil {
+		t.Fatal(err)
+	}
+	var running sync.WaitGroup
+	running.Go(func() { p.Gossip(t.Context(), local) })
+	t.Cleanup(func() { running.Wait(); p.Leave() })
+	return p
+}
+
+func TestServersRejoinAfterTheirSeedHasLeft(t *testing.T) {
+	t.Parallel()
+	common, other := [][]byte{[]byte("0123456789abcdef")}, [][]byte{[]byte("fedcba9876543210")}
+	seed := gossip(t, Config{Keys: common}, Standalone(make(fakeEdge)))
+	cfg := Config{Keys: common, Join: []string{seed.Addr()}}
+	a, b := gossip(t, cfg, Standalone(make(fakeEdge))), gossip(t, cfg, Standalone(make(fakeEdge)))
+	await := func(what string, nodes int) {
+		t.Helper()
+		testkit.Until(t, what, func() bool { return len(a.Nodes()) == nodes && len(b.Nodes()) == nodes })
+	}
+	await("all have joined", 3)
+	seed.Leave()
+	await("the seed has left", 2)
+
+	if err := b.cluster.SetKeys(other); err != nil { // this cuts the link
+		t.Fatal(err)
+	}
+	await("each takes the other for dead", 1)
+	time.Sleep(2 * time.Second) // until they have stopped telling each other so, which would make them object
+	if err := b.cluster.SetKeys(common); err != nil {
+		t.Fatal(err)
+	}
+	await("they have rejoined", 2)
+	if failed := a.cluster.Failed(); slices.Contains(failed, b.Addr()) {
+		t.Errorf("a member that has returned is still among %v", failed)
 	}
 }
