@@ -35,6 +35,7 @@ var (
 	NoEdge             = declare("no_edge", Critical)
 	NoStorageWorker    = declare("no_storage_worker", Critical)
 	BrokersUnreachable = declare("brokers_unreachable", Critical)
+	SessionExpired     = declare("session_expired", Info)
 	CheckFailed        = declare("check_failed", Critical)
 	CheckIncomplete    = declare("check_incomplete", Warning)
 	TopicUnavailable   = declare("topic_unavailable", Critical)

@@ -25,6 +25,12 @@ func (k Kind) FromError(err error) *rkcyv1.Problem {
 	return k.New(cause, remedy)
 }
 
+// DependsOnObserver reports whether p is a failure to reach a server, which one process can have while others do not.
+func DependsOnObserver(p *rkcyv1.Problem) bool {
+	return p.GetConcern() == "" &&
+		(BrokersUnreachable.Is(p) || CheckFailed.Is(p) || DatabaseUnavailable.Is(p) || DatabaseNotAdvancing.Is(p))
+}
+
 // Sort puts the most severe problems first, and otherwise keeps their order.
 func Sort(list []*rkcyv1.Problem) {
 	order := []string{Critical, Error, Warning, Info}

@@ -10,6 +10,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/health"
+	"github.com/rocketcycle/rocketcycle/internal/health/checker"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -87,6 +88,18 @@ func betterOff(members []*rkcyv1.Member, self string, canReplace func(*rkcyv1.Me
 	return ids
 }
 
+// cutOffPeers names the processes that have gossiped that they cannot reach the brokers.
+func (p *process) cutOffPeers() (names []string) {
+	for _, id := range p.peers.CutOff() {
+		name := id
+		if state := p.member.State(); state.Has(id) { // a snapshot drops a process without a session, unless it is an edge
+			name = checker.MemberName(state.Member(id))
+		}
+		names = append(names, name)
+	}
+	return names
+}
+
 // watchTimeline keeps the process from reading a former primary, until ctx is done.
 func (p *process) watchTimeline(ctx context.Context) error {
 	admin, err := kafka.SharedAdmin(p.cfg.log())
@@ -139,8 +152,9 @@ func (e *edgeRole) watchReadiness(ctx context.Context) {
 // hasBetterEdge reports whether another edge may still have the brokers. The database cannot show that: it also advances
 // if only the edges have lost them, for example because their common credentials have expired.
 func (e *edgeRole) hasBetterEdge() bool {
+	cutOff := e.peers.CutOff()
 	return slices.ContainsFunc(e.member.Members(), func(m *rkcyv1.Member) bool {
-		return m.GetEdge() != 0 && m.GetId() != e.id && !e.peers.LostBrokers(m.GetId())
+		return m.GetEdge() != 0 && m.GetId() != e.id && !slices.Contains(cutOff, m.GetId())
 	})
 }
 

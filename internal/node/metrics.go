@@ -20,7 +20,7 @@ func (n *Node) monitorConfig(router *topology.Router) monitor.Config {
 		Log: n.cfg.log(), Router: router, State: n.member.State, Processor: n.processors.current.Load, Readers: n.StorageStatus,
 		Flows: n.cfg.Roles.Edge, EdgeProblems: n.edgeProblems, Publish: n.member.SetProblems, Logger: n.cfg.Logger,
 		Check: n.newAdmin(router).Problems, Tasks: &n.failedTasks,
-		LostBrokers: n.member.LostBrokers, LostDatabase: func() bool { return n.guard.Outage(databaseGrace) },
+		LostBrokers: n.member.LostBrokers, CutOffPeers: n.cutOffPeers, LostDatabase: func() bool { return n.guard.Outage(databaseGrace) },
 	}
 	if n.cfg.Roles.Processor {
 		cfg.Concerns = n.cfg.concernNames()

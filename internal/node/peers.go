@@ -45,7 +45,7 @@ func (n *Node) openPeers(ctx context.Context, names topology.Names) error {
 
 // localState returns the providers of the local state that the node gossips to its peers.
 func (n *Node) localState() peers.Local {
-	local := peers.Local{Owned: n.processors.owned, Members: n.member.Members}
+	local := peers.Local{Owned: n.processors.owned, Members: n.member.Members, LostBrokers: n.member.LostBrokers}
 	if n.cfg.Roles.Edge {
 		local.Edge, local.Callers = n.edge.server, n.edge.callers
 	}
@@ -54,9 +54,7 @@ func (n *Node) localState() peers.Local {
 
 // callers implements peers.Callers.
 func (e *edgeRole) callers(limit int) *adminv1.ListCallersResponse {
-	traffic := e.gateway.Traffic()
-	traffic.LostBrokers = e.member.LostBrokers()
-	out := &adminv1.ListCallersResponse{Edges: []*adminv1.EdgeTraffic{traffic}}
+	out := &adminv1.ListCallersResponse{Edges: []*adminv1.EdgeTraffic{e.gateway.Traffic()}}
 	for _, u := range e.gateway.Admission().Busiest(limit) {
 		out.Callers = append(out.Callers, &adminv1.CallerUse{
 			//nolint:gosec // the value is too small to overflow

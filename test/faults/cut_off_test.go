@@ -84,6 +84,7 @@ func edgeLosesBrokers(t *testing.T) {
 	own.link.shut(true)
 	testkit.Until(t, "the edge is not ready", func() bool { return !w.isReady(second) })
 	w.awaitPage("brokers_unreachable")
+	w.awaitStatus("the brokers cannot be reached by") // the edge that has gossip
 	if !w.isReady(w.edge) || !w.isReady(direct) {
 		t.Error("an edge that has the brokers, or the tunnel, is not ready")
 	}

@@ -28,6 +28,8 @@ type Node struct {
 	GRPC        string   `json:"grpc,omitempty"`
 	// Addr is the node's gossip address, as host:port.
 	Addr string `json:"addr"`
+	// CutOff is what the node has passed to SetCutOff.
+	CutOff bool `json:"cut_off,omitempty"`
 }
 
 // Cluster is this node's connection to the gossip cluster. It tracks which nodes are alive and
@@ -112,14 +114,24 @@ func (c *Cluster) Join(addrs []string) error {
 
 // Serve announces the HTTP and gRPC addresses at which clients reach this node.
 func (c *Cluster) Serve(http, grpc string) error {
+	return c.update(func(cfg *Config) { cfg.HTTP, cfg.GRPC = http, grpc })
+}
+
+// SetCutOff announces whether this node has lost the servers that it depends on. It must not overlap with Serve.
+func (c *Cluster) SetCutOff(cutOff bool) error {
+	return c.update(func(cfg *Config) { cfg.cutOff = cutOff })
+}
+
+// update changes this node's metadata, and waits until that has been broadcast.
+func (c *Cluster) update(change func(*Config)) error {
 	c.mu.Lock()
 	changed := c.cfg
-	changed.HTTP, changed.GRPC = http, grpc
+	change(&changed)
 	if err := changed.Validate(); err != nil {
 		c.mu.Unlock()
 		return txn.Errorf(errcode.InvalidArgument, "%w", err)
 	}
-	c.cfg.HTTP, c.cfg.GRPC = http, grpc // the other fields are read without the lock
+	change(&c.cfg) // the other fields are read without the lock
 	closed := c.closed
 	c.mu.Unlock()
 	if closed {
@@ -248,7 +260,7 @@ func (c *Cluster) Told() map[string][]byte {
 func nodeOf(n *memberlist.Node) Node {
 	m, _ := parseMeta(n.Meta) // guard.NotifyAlive has already validated the metadata
 	return Node{
-		ID: n.Name, Role: m.Role, ReplicaSets: m.ReplicaSets, Tunnel: m.Tunnel, HTTP: m.HTTP, GRPC: m.GRPC,
+		ID: n.Name, Role: m.Role, ReplicaSets: m.ReplicaSets, Tunnel: m.Tunnel, HTTP: m.HTTP, GRPC: m.GRPC, CutOff: m.CutOff,
 		Addr: net.JoinHostPort(n.Addr.String(), strconv.Itoa(int(n.Port))),
 	}
 }

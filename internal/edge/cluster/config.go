@@ -43,6 +43,7 @@ type Config struct {
 
 	// probeInterval is the interval between failure-detection probes. Default 1 s.
 	probeInterval time.Duration
+	cutOff        bool // see Cluster.SetCutOff
 }
 
 // WithDefaults returns the configuration with defaults in place of zero values.
@@ -113,15 +114,16 @@ type meta struct {
 	Tunnel      string   `json:"t,omitempty"`
 	HTTP        string   `json:"h,omitempty"`
 	GRPC        string   `json:"g,omitempty"`
+	CutOff      bool     `json:"c,omitempty"`
 	// Leaving is set before a graceful shutdown. Memberlist's events do not distinguish a node that
 	// left from a failed one (its Node.State is shadowed by another field).
 	Leaving bool `json:"l,omitempty"`
 }
 
 func (c Config) meta(leaving bool) []byte {
-	m := meta{Role: c.Role, ReplicaSets: c.ReplicaSets, Tunnel: c.Tunnel, HTTP: c.HTTP, GRPC: c.GRPC, Leaving: leaving}
+	m := meta{Role: c.Role, ReplicaSets: c.ReplicaSets, Tunnel: c.Tunnel, HTTP: c.HTTP, GRPC: c.GRPC, CutOff: c.cutOff, Leaving: leaving}
 	raw, err := json.Marshal(m)
-	if err != nil { // cannot happen: meta holds only strings and a bool
+	if err != nil { // cannot happen: meta holds only strings and bools
 		return nil
 	}
 	return raw

@@ -90,9 +90,9 @@ func gossip(t *testing.T, cfg Config, local Local) *Peers {
 func TestServersRejoinAfterTheirSeedHasLeft(t *testing.T) {
 	t.Parallel()
 	common, other := [][]byte{[]byte("0123456789abcdef")}, [][]byte{[]byte("fedcba9876543210")}
-	seed := gossip(t, Config{Keys: common}, Standalone(make(fakeEdge)))
+	seed := gossip(t, Config{Keys: common}, Standalone(nil))
 	cfg := Config{Keys: common, Join: []string{seed.Addr()}}
-	a, b := gossip(t, cfg, Standalone(make(fakeEdge))), gossip(t, cfg, Standalone(make(fakeEdge)))
+	a, b := gossip(t, cfg, Standalone(nil)), gossip(t, cfg, Standalone(nil))
 	await := func(what string, nodes int) {
 		t.Helper()
 		testkit.Until(t, what, func() bool { return len(a.Nodes()) == nodes && len(b.Nodes()) == nodes })
@@ -113,4 +113,17 @@ func TestServersRejoinAfterTheirSeedHasLeft(t *testing.T) {
 	if failed := a.cluster.Failed(); slices.Contains(failed, b.Addr()) {
 		t.Errorf("a member that has returned is still among %v", failed)
 	}
+}
+
+func TestPeersLearnWhoHasLostTheBrokers(t *testing.T) {
+	t.Parallel()
+	var lost atomic.Bool
+	local := Standalone(nil)
+	local.LostBrokers = lost.Load
+	witness := gossip(t, Config{}, Standalone(nil))
+	p := gossip(t, Config{Join: []string{witness.Addr()}}, local)
+	lost.Store(true)
+	testkit.Until(t, "the loss is known", func() bool { return slices.Equal(witness.CutOff(), []string{p.cluster.Self().ID}) })
+	lost.Store(false)
+	testkit.Until(t, "its end is known", func() bool { return len(witness.CutOff()) == 0 && len(witness.Nodes()) == 2 })
 }

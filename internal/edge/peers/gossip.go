@@ -7,8 +7,6 @@ import (
 	"sync"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/rocketcycle/rocketcycle/internal/edge/cluster"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -30,6 +28,8 @@ type Local struct {
 	// Owned returns the partitions for which the local processor serves direct reads, as a sorted
 	// list per topic.
 	Owned func() map[string][]int32
+	// LostBrokers reports whether the brokers have stopped answering this node, which it cannot tell anyone through them.
+	LostBrokers func() bool
 	// Edge is the local edge, or nil if the node does not run the edge role.
 	Edge Edge
 	// Callers lists the callers of Edge. It must be set if Edge is.
@@ -39,10 +39,11 @@ type Local struct {
 // Standalone returns the local state of an edge that is not part of a platform.
 func Standalone(server Edge) Local {
 	return Local{
-		Members: func() []*rkcyv1.Member { return nil },
-		Owned:   func() map[string][]int32 { return nil },
-		Edge:    server,
-		Callers: func(int) *adminv1.ListCallersResponse { return nil },
+		Members:     func() []*rkcyv1.Member { return nil },
+		Owned:       func() map[string][]int32 { return nil },
+		LostBrokers: func() bool { return false },
+		Edge:        server,
+		Callers:     func(int) *adminv1.ListCallersResponse { return nil },
 	}
 }
 
@@ -68,8 +69,17 @@ func (p *Peers) Gossip(ctx context.Context, local Local) {
 	if p.client != nil {
 		wg.Go(func() { p.cluster.Follow(ctx, p.disconnectDeparted) })
 	}
+	wg.Go(func() {
+		if local.Edge != nil {
+			p.advertiseAddrs(ctx, local.Edge)
+		}
+		every(ctx, time.Second, func() {
+			if lost := local.LostBrokers(); lost != p.cluster.Self().CutOff {
+				_ = p.cluster.SetCutOff(lost) // if the broadcast times out, the next state exchange has the news
+			}
+		})
+	})
 	if local.Edge != nil {
-		wg.Go(func() { p.advertiseAddrs(ctx, local.Edge) })
 		wg.Go(func() { every(ctx, callersInterval, func() { p.cluster.Tell(local.Callers.encode()) }) })
 	}
 	var advertised map[string][]int32
@@ -81,13 +91,14 @@ func (p *Peers) Gossip(ctx context.Context, local Local) {
 	})
 }
 
-// LostBrokers reports whether another edge has advertised that it cannot reach the brokers.
-func (p *Peers) LostBrokers(id string) bool {
-	note := &adminv1.ListCallersResponse{}
-	if p.cluster == nil || proto.Unmarshal(p.cluster.Told()[id], note) != nil {
-		return false
+// CutOff returns the IDs of the live nodes that have advertised that they cannot reach the brokers.
+func (p *Peers) CutOff() (ids []string) {
+	for _, n := range p.Nodes() {
+		if n.CutOff {
+			ids = append(ids, n.ID)
+		}
 	}
-	return slices.ContainsFunc(note.GetEdges(), (*adminv1.EdgeTraffic).GetLostBrokers)
+	return ids
 }
 
 func (p *Peers) advertiseAddrs(ctx context.Context, server Edge) {

@@ -14,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/registrytest"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 func TestFailedDescriptionsStopNeitherStatusNorUpdate(t *testing.T) {
@@ -48,5 +49,35 @@ func TestFailedDescriptionsStopNeitherStatusNorUpdate(t *testing.T) {
 	j.checkTopicIDs()
 	if len(j.problems) != 1 || j.problems[0].GetSeverity() != health.Warning {
 		t.Errorf("without brokers, got %v, want one warning", j.problems)
+	}
+}
+
+func TestStatusNamesProcessThatHasLostTheBrokers(t *testing.T) {
+	t.Parallel()
+	log := registrytest.Broker(t, 1)
+	_, v := registrytest.Update(t, log, registrytest.Small)
+	router := topology.NewRouter(v.GetConfig())
+	hearsay := []*rkcyv1.Problem{health.BrokersUnreachable.New("hearsay", "")}
+	for _, m := range []*rkcyv1.Member{
+		{Id: "1", Client: "witness", Host: "a", Gossip: "127.0.0.1:1", Problems: hearsay},
+		{Id: "2", Client: "second", Host: "a", Gossip: "127.0.0.1:2", Problems: hearsay},
+		{Id: "3", Client: "crashed", Host: "a", Gossip: "127.0.0.1:3"},
+		{Id: "4", Client: "alone", Host: "b", Gossip: "127.0.0.1:4", Roles: []string{"edge"}},
+	} {
+		record := &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Member{Member: m}}
+		if err := registry.Append(t.Context(), log, router.Names(), "member", record); err != nil {
+			t.Fatal(err)
+		}
+	}
+	state, err := registry.Read(t.Context(), log, router.Names())
+	if err != nil {
+		t.Fatal(err)
+	}
+	j := &judge{facts: &facts{cfg: &Config{Router: router}, state: state, alive: map[string]bool{"1": true, "2": true}}}
+	j.checkReports()
+	j.checkSessions()
+	got := health.Texts(j.problems)
+	if len(got) != 2 || !strings.Contains(got[0], "critical: hearsay") || !strings.Contains(got[1], "the brokers: alone (edge);") {
+		t.Errorf("got %q", got)
 	}
 }

@@ -2,6 +2,7 @@ package checker
 
 import (
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
@@ -27,6 +28,11 @@ func Members(list []*rkcyv1.Member, s *registry.State, alive map[string]bool) []
 		out = append(out, a)
 	}
 	return out
+}
+
+// MemberName names a process in a problem, as in "rpg@host:4711 (edge)".
+func MemberName(m *rkcyv1.Member) string {
+	return m.GetClient() + " (" + strings.Join(m.GetRoles(), ", ") + ")"
 }
 
 // Pauses describes the operations that have paused something.

@@ -67,6 +67,7 @@ func (j *judge) status() *adminv1.PlatformStatus {
 	}
 	j.checkDatabases(out)
 	j.checkReports()
+	j.checkSessions()
 	j.checkSchedules()
 	j.checkMismatches()
 	j.checkOperations()

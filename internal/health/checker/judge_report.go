@@ -3,6 +3,7 @@ package checker
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -52,8 +53,10 @@ func (j *judge) checkReports() {
 // repeat that, or be out of date.
 func (j *judge) knowsBetter(s *rkcyv1.Problem) bool {
 	switch {
-	case health.BrokersUnreachable.Is(s): // the reporter has a session again
-		return true
+	case health.DependsOnObserver(s): // any number of processes may have seen it
+		return slices.ContainsFunc(j.problems, func(p *rkcyv1.Problem) bool {
+			return p.GetReason() == s.GetReason() && p.GetTarget() == s.GetTarget()
+		})
 	case health.RowsRejected.Is(s):
 		return positionOf(j.databases, s.GetTarget()) != nil
 	}
@@ -70,6 +73,7 @@ func (j *judge) describeReport(reporter *rkcyv1.Member, s *rkcyv1.Problem, parti
 		subject += fmt.Sprint(partitions)
 	}
 	switch target := s.GetTarget(); {
+	case subject == "": // the cause names the target, if there is one
 	case slices.Contains(j.cfg.Router.Config().GetStorageTargets(), target):
 		subject = "storage target " + target + " of " + subject
 	case target != "":
@@ -82,6 +86,36 @@ func (j *judge) describeReport(reporter *rkcyv1.Member, s *rkcyv1.Problem, parti
 	out.Partitions = partitions
 	out.Cause = fmt.Sprintf("%s%s (reported by %s since %s)", subject, s.GetCause(), reporter.GetClient(), timeText(s.GetSinceMs()))
 	return out
+}
+
+// maxExpiredSessions limits the number of processes that checkSessions names.
+const maxExpiredSessions = 3
+
+// checkSessions names the newest processes that have lost their session without leaving. The brokers cannot tell whether
+// one has crashed or is cut off from them, so that raises no alert.
+func (j *judge) checkSessions() {
+	members := j.state.Members()
+	// Gossip is sure to connect only the processes of one host. There, another one reports a process that is cut off.
+	witnessed := map[string]bool{}
+	for _, m := range members {
+		if j.alive[m.GetId()] && m.GetGossip() != "" {
+			witnessed[m.GetHost()] = true
+		}
+	}
+	var names []string
+	for _, m := range slices.Backward(members) {
+		hasWitness := m.GetGossip() != "" && witnessed[m.GetHost()]
+		if !j.alive[m.GetId()] && !hasWitness {
+			names = append(names, MemberName(m))
+		}
+	}
+	if more := len(names) - maxExpiredSessions; more > 0 {
+		names = append(names[:maxExpiredSessions], fmt.Sprint("and ", more, " more"))
+	}
+	if len(names) > 0 {
+		j.report(health.SessionExpired, "processes have crashed, or cannot reach the brokers: "+strings.Join(names, ", "),
+			"if one is running, check its network and its credentials; the others are forgotten when the next version is published")
+	}
 }
 
 // maxMismatchKeys limits the number of keys that a problem names.

@@ -51,6 +51,8 @@ type Config struct {
 	Check func(context.Context, *registry.State) ([]*rkcyv1.Problem, error)
 	// LostBrokers and LostDatabase report whether the process is cut off from the brokers, or the primary database.
 	LostBrokers, LostDatabase func() bool
+	// CutOffPeers names the processes that are known by gossip to have lost the brokers.
+	CutOffPeers func() []string
 	// Publish receives the current problems once a second.
 	Publish func([]*rkcyv1.Problem)
 	Logger  *slog.Logger

@@ -61,8 +61,9 @@ func (m *Monitor) collect(now time.Time) (out []*rkcyv1.Problem) {
 	status := m.cfg.processorStatus()
 	s := &m.symptoms
 	s.begin(now)
-	if m.cfg.LostBrokers() {
-		s.note(0, health.BrokersUnreachable.New("a process cannot reach the brokers", "check the brokers, and its network"))
+	if !m.cfg.LostBrokers() { // otherwise these would be published only after the outage, when they no longer hold
+		s.checkPeers(m.cfg.CutOffPeers())
+		s.checkOwnView(latest(&m.checked))
 	}
 	if m.cfg.LostDatabase() {
 		s.note(0, health.DatabaseUnreachable.New(
@@ -133,6 +134,9 @@ func processorStalls(status *processor.Status) (out []*rkcyv1.Problem) {
 func (m *Monitor) sampleProblems(sample telemetry.Sample) {
 	type labels struct{ concern, reason, severity string }
 	values := map[labels]float64{{"", health.NoProgress.Name, health.NoProgress.Severity}: 0} // a healthy process has the metric too
+	if m.cfg.LostBrokers() {
+		values[labels{"", health.BrokersUnreachable.Name, health.BrokersUnreachable.Severity}] = 1
+	}
 	for _, p := range slices.Concat(latest(&m.problems), latest(&m.checked)) {
 		values[labels{p.GetConcern(), p.GetReason(), p.GetSeverity()}] = 1
 	}

@@ -7,6 +7,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
@@ -25,6 +27,9 @@ const (
 	maxOpenAge    = 2 * time.Minute
 	// ageGrace is how long work must be overdue. A backlog is old too, but needs no operator while it drains quickly.
 	ageGrace = 30 * time.Second
+	// relayGrace is how long a process waits before it publishes what it has heard by gossip or found in its own check.
+	// Both lag behind the end of an outage. It is shorter than the time after which an alert pages.
+	relayGrace = 2 * checkInterval
 	// namedCallers is the number of limited callers that a problem names, and namingInterval how often they are
 	// looked up, which blocks the admission of requests.
 	namedCallers   = 3
@@ -84,6 +89,25 @@ func (b *burst) count(total uint64, now time.Time, quiet time.Duration) uint64 {
 	}
 	b.total = total
 	return b.size
+}
+
+// checkPeers speaks for the processes that cannot reach the platform topic.
+func (s *symptoms) checkPeers(cutOff []string) {
+	if len(cutOff) > 0 {
+		s.note(relayGrace, health.BrokersUnreachable.New("the brokers cannot be reached by "+strings.Join(cutOff, ", "),
+			"check the network and the credentials of each such process, and read its log"))
+	}
+}
+
+// checkOwnView publishes those results of the process's own check that depend on its network, addresses or permissions.
+// They raise alerts, but status runs elsewhere, and may not find them.
+func (s *symptoms) checkOwnView(checked []*rkcyv1.Problem) {
+	for _, p := range checked {
+		reported := p.GetSinceMs() != 0 // the check has it from a member record, perhaps from this process's
+		if !reported && health.DependsOnObserver(p) {
+			s.note(relayGrace, proto.CloneOf(p))
+		}
+	}
 }
 
 func (s *symptoms) checkProcessor(p *processor.Status) {

@@ -12,6 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 func TestSymptomsBecomeProblemsAndClear(t *testing.T) {
@@ -47,6 +48,12 @@ func TestSymptomsBecomeProblemsAndClear(t *testing.T) {
 		{"function_mismatches", 0, 0, constant(processor.Status{Stats: engine.Stats{Mismatches: 50}})},
 		{"storage_lag", 91, end, reader(writer.Status{Oldest: start})},
 		{"database_unavailable", 10, end, reader(writer.Status{Oldest: start, Outage: errors.New("refused")})},
+		{"reached by edge-2", 20, end, func(s *symptoms, _ uint64) { s.checkPeers([]string{"edge-2"}) }},
+		{"first-hand", 20, end, func(s *symptoms, _ uint64) {
+			reported := health.CheckFailed.New("reported", "")
+			reported.SinceMs = 1
+			s.checkOwnView([]*rkcyv1.Problem{reported, health.NoEdge.New("", ""), health.DatabaseUnavailable.New("first-hand", "")})
+		}},
 		{"rows_rejected", 10, end, reader(writer.Status{Rejected: 1})},
 		{"trigger_retrying", 360, end, func(s *symptoms, i uint64) { s.checkTriggers(i / 60) }},
 		{"edge_shedding", 0, 60, edge(gateway.Status{Shed: 1})},

@@ -126,8 +126,6 @@ type EdgeTraffic struct {
 	// A histogram of the durations of the admitted requests. The upper bound of bucket i is 0.25 ms * 2^(i/2), except
 	// that the last bucket has none.
 	Durations []uint64 `protobuf:"varint,4,rep,packed,name=durations,proto3" json:"durations,omitempty"`
-	// Whether the brokers have stopped answering the edge.
-	LostBrokers bool `protobuf:"varint,5,opt,name=lost_brokers,json=lostBrokers,proto3" json:"lost_brokers,omitempty"`
 	// The methods that were called in the last minute, by descending number of requests. Other nodes report only as
 	// many as fit in a gossip message.
 	Methods       []*MethodTraffic `protobuf:"bytes,6,rep,name=methods,proto3" json:"methods,omitempty"`
@@ -191,13 +189,6 @@ func (x *EdgeTraffic) GetDurations() []uint64 {
 		return x.Durations
 	}
 	return nil
-}
-
-func (x *EdgeTraffic) GetLostBrokers() bool {
-	if x != nil {
-		return x.LostBrokers
-	}
-	return false
 }
 
 func (x *EdgeTraffic) GetMethods() []*MethodTraffic {
@@ -735,13 +726,12 @@ const file_rkcy_admin_v1_cluster_proto_rawDesc = "" +
 	"\x12ListCallersRequest\"{\n" +
 	"\x13ListCallersResponse\x122\n" +
 	"\acallers\x18\x01 \x03(\v2\x18.rkcy.admin.v1.CallerUseR\acallers\x120\n" +
-	"\x05edges\x18\x02 \x03(\v2\x1a.rkcy.admin.v1.EdgeTrafficR\x05edges\"\xc9\x01\n" +
+	"\x05edges\x18\x02 \x03(\v2\x1a.rkcy.admin.v1.EdgeTrafficR\x05edges\"\xa6\x01\n" +
 	"\vEdgeTraffic\x12\x12\n" +
 	"\x04edge\x18\x01 \x01(\tR\x04edge\x12\x17\n" +
 	"\atime_ms\x18\x02 \x01(\x03R\x06timeMs\x12\x14\n" +
 	"\x05codes\x18\x03 \x03(\x04R\x05codes\x12\x1c\n" +
-	"\tdurations\x18\x04 \x03(\x04R\tdurations\x12!\n" +
-	"\flost_brokers\x18\x05 \x01(\bR\vlostBrokers\x126\n" +
+	"\tdurations\x18\x04 \x03(\x04R\tdurations\x126\n" +
 	"\amethods\x18\x06 \x03(\v2\x1c.rkcy.admin.v1.MethodTrafficR\amethods\"W\n" +
 	"\rMethodTraffic\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
