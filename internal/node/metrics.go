@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"go.opentelemetry.io/otel/attribute"
 
@@ -18,7 +19,7 @@ import (
 func (n *Node) monitorConfig(router *topology.Router) monitor.Config {
 	cfg := monitor.Config{
 		Log: n.cfg.log(), Router: router, State: n.member.State, Processor: n.processors.current.Load, Readers: n.StorageStatus,
-		Flows: n.cfg.Roles.Edge, EdgeProblems: n.edgeProblems, Publish: n.member.SetProblems, Logger: n.cfg.Logger,
+		Flows: n.cfg.Roles.Edge, OtherProblems: n.otherProblems, Publish: n.member.SetProblems, Logger: n.cfg.Logger,
 		Check: n.newAdmin(router).Problems, Tasks: &n.failedTasks,
 		LostBrokers: n.member.LostBrokers, CutOffPeers: n.cutOffPeers, LostDatabase: func() bool { return n.guard.Outage(databaseGrace) },
 	}
@@ -34,8 +35,11 @@ func (n *Node) monitorConfig(router *topology.Router) monitor.Config {
 	return cfg
 }
 
-// edgeProblems returns the problems of sign-in, and of the sources that the node's edge reads.
-func (n *Node) edgeProblems() (problems []*rkcyv1.Problem) {
+// otherProblems returns the problems of certificates, of sign-in, and of the sources that the node's edge reads.
+func (n *Node) otherProblems() (problems []*rkcyv1.Problem) {
+	for _, c := range n.certificates {
+		problems = append(problems, c.problems(time.Now())...)
+	}
 	for _, f := range n.security.Failures() {
 		p := health.IssuerKeys.New(fmt.Sprintf("cannot fetch the keys of the issuer %s: %v", f.Issuer, f.Err),
 			"start the identity provider, or correct its entry in edge.auth.issuers and restart that process")

@@ -24,8 +24,9 @@ import (
 type Node struct {
 	*process
 	// security is shared by the edge and the portal.
-	security Security
-	ready    chan struct{}
+	security     Security
+	certificates []certificates
+	ready        chan struct{}
 
 	edge       *edgeRole // nil without that role
 	portal     portalRole
@@ -43,7 +44,7 @@ func New(cfg Config) (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	n := &Node{process: p, ready: make(chan struct{})}
+	n := &Node{process: p, certificates: cfg.watchCertificates(), ready: make(chan struct{})}
 	api := &adminAPI{process: p, deferred: admin.Deferred{ErrStarting: submit.ErrStarting}}
 	n.processors = processorRole{
 		id: n.id, cfg: &n.cfg, targets: n.targets, versions: n.versions, guard: n.guard, peers: n.peers,

@@ -31,7 +31,7 @@ func (n *Node) openPeers(ctx context.Context, names topology.Names) error {
 		return txn.Errorf(errcode.Unavailable, "%w", err)
 	}
 	self := peers.Identity{
-		ID: n.id, Platform: n.cfg.Platform.GetName() + "." + n.cfg.Platform.GetEnvironment(), TopicID: topicID,
+		ID: n.id, Platform: n.cfg.platformName(), TopicID: topicID,
 		Roles: n.cfg.Roles.names(), RequireCert: n.cfg.Platform.Authenticates(),
 	}
 	if n.cfg.Roles.Edge || n.cfg.Roles.Processor { // the other roles accept no calls from peers
@@ -41,6 +41,11 @@ func (n *Node) openPeers(ctx context.Context, names topology.Names) error {
 		self.Gateway = n.edge.gateway
 	}
 	return n.peers.Open(self)
+}
+
+// platformName returns the name by which the nodes of a platform recognize each other.
+func (c Config) platformName() string {
+	return c.Platform.GetName() + "." + c.Platform.GetEnvironment()
 }
 
 // localState returns the providers of the local state that the node gossips to its peers.

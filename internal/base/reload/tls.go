@@ -3,6 +3,7 @@ package reload
 import (
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/pem"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -24,6 +25,8 @@ type TLS struct {
 	Certificates []tls.Certificate
 	// CAs is nil without a CA file.
 	CAs *x509.CertPool
+	// Expiring maps Cert and CA to the certificate whose expiry makes that file useless.
+	Expiring map[string]*x509.Certificate
 }
 
 // OpenTLS reads the files. logger may be nil.
@@ -39,7 +42,7 @@ func OpenTLS(f TLSFiles, logger *slog.Logger) (*Files[*TLS], error) {
 }
 
 func (f TLSFiles) parse(contents map[string][]byte) (*TLS, error) {
-	out := &TLS{}
+	out := &TLS{Expiring: map[string]*x509.Certificate{}}
 	if f.Key != "" {
 		own, err := tls.X509KeyPair(contents[f.Cert], contents[f.Key])
 		if err != nil {
@@ -50,11 +53,39 @@ func (f TLSFiles) parse(contents map[string][]byte) (*TLS, error) {
 		}
 		out.Certificates = []tls.Certificate{own}
 	}
+	byExpiry := func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) }
+	chain := certificatesIn(contents[f.Cert])
 	if f.CA != "" {
-		out.CAs = x509.NewCertPool()
-		if !out.CAs.AppendCertsFromPEM(contents[f.CA]) {
+		authorities := certificatesIn(contents[f.CA])
+		if len(authorities) == 0 {
 			return nil, fmt.Errorf("the CA file %s contains no certificate", f.CA)
 		}
+		out.CAs = x509.NewCertPool()
+		var issuers []*x509.Certificate
+		for _, ca := range authorities {
+			out.CAs.AddCert(ca)
+			if len(chain) > 0 && chain[len(chain)-1].CheckSignatureFrom(ca) == nil {
+				issuers = append(issuers, ca)
+			}
+		}
+		// A bundle may keep authorities that are retired. The only one known to be in use is that of the own certificate.
+		if len(issuers) == 0 {
+			issuers = authorities
+		}
+		out.Expiring[f.CA] = slices.MaxFunc(issuers, byExpiry)
+	}
+	if len(chain) > 0 {
+		out.Expiring[f.Cert] = slices.MinFunc(chain, byExpiry)
 	}
 	return out, nil
+}
+
+// certificatesIn skips all PEM blocks that are not valid certificates, as crypto/x509 does for a pool.
+func certificatesIn(file []byte) (certificates []*x509.Certificate) {
+	for block, rest := pem.Decode(file); block != nil; block, rest = pem.Decode(rest) {
+		if c, err := x509.ParseCertificate(block.Bytes); err == nil {
+			certificates = append(certificates, c)
+		}
+	}
+	return certificates
 }

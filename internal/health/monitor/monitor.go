@@ -36,8 +36,8 @@ type Config struct {
 	Readers func() []ReaderStatus
 	// Flows is true if the node runs schedules and sources.
 	Flows bool
-	// EdgeProblems returns the problems of sign-in and of the local sources.
-	EdgeProblems func() []*rkcyv1.Problem
+	// OtherProblems returns the problems of certificates, of sign-in and of the local sources.
+	OtherProblems func() []*rkcyv1.Problem
 	// Edge returns the counters of the local edge, and Probe tries what its requests depend on. Both are nil
 	// without an edge.
 	Edge  func() gateway.Status

@@ -84,7 +84,7 @@ func (m *Monitor) collect(now time.Time) (out []*rkcyv1.Problem) {
 	}
 	s.checkProcessor(&status)
 	for _, p := range slices.Concat(
-		latest(&m.failingRequests), m.rejectionStalls(now), processorStalls(&status), m.cfg.EdgeProblems(), s.found, latest(&m.unmoved),
+		latest(&m.failingRequests), m.rejectionStalls(now), processorStalls(&status), m.cfg.OtherProblems(), s.found, latest(&m.unmoved),
 	) {
 		p = proto.CloneOf(p) // other goroutines read the previous result
 		p.Cause = pgclient.Redact(p.GetCause())

@@ -16,6 +16,8 @@ import (
 	"strings"
 
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/reload"
 )
 
 var (
@@ -39,6 +41,16 @@ func parametersOf(dsn string) map[string]string {
 		found[m[1]] = escaped.ReplaceAllString(m[2]+m[3], "$1")
 	}
 	return found
+}
+
+// TLSFiles returns the client certificate and the CA file of a valid DSN, but not the key, which may be encrypted.
+func TLSFiles(dsn string) reload.TLSFiles {
+	given := parametersOf(dsn)
+	files := reload.TLSFiles{Cert: cmp.Or(given["sslcert"], os.Getenv("PGSSLCERT"))}
+	if ca := cmp.Or(given["sslrootcert"], os.Getenv("PGSSLROOTCERT")); ca != "system" {
+		files.CA = ca
+	}
+	return files
 }
 
 // libpqConnection is a DSN in the form that PostgreSQL's own programs accept.

@@ -2,6 +2,7 @@
 package devtls
 
 import (
+	"cmp"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
@@ -20,6 +21,8 @@ import (
 type Authority struct {
 	// Dir holds all generated files. CertFile is the path of the CA certificate.
 	Dir, CertFile string
+	// Expires, if set, is the end of the certificates that it issues from now on.
+	Expires time.Time
 
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
@@ -79,7 +82,7 @@ func (a *Authority) sign(name string, template *x509.Certificate) (Files, error)
 		return files, err
 	}
 	template.SerialNumber, template.Subject = serial, pkix.Name{CommonName: name}
-	template.NotBefore, template.NotAfter = time.Now().Add(-time.Hour), time.Now().Add(24*time.Hour)
+	template.NotBefore, template.NotAfter = time.Now().Add(-time.Hour), cmp.Or(a.Expires, time.Now().Add(24*time.Hour))
 	parent, signer := a.cert, a.key
 	if parent == nil {
 		parent, signer = template, key

@@ -1,0 +1,69 @@
+package node
+
+import (
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
+	"github.com/rocketcycle/rocketcycle/internal/health"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/devtls"
+)
+
+func TestCertificatesInUseAreReportedBeforeTheyExpire(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const day = 24 * time.Hour
+		must := func(err error) {
+			t.Helper()
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+		ca, err := devtls.New(t.TempDir()) // it lasts a day
+		must(err)
+		ca.Expires = time.Now().Add(90 * day)
+		own, err := ca.Node("own", "rpg.dev")
+		must(err)
+		platform, err := platformfile.Parse(fmt.Appendf(nil, `name: rpg
+edge: {tls: {cert: %[1]q, key: %[2]q}}
+kafka: {security: {cert: %[1]q, key: %[2]q}}
+storage: {targets: [{name: main, dsn: "postgres://db/rpg?sslcert=%[1]s&sslkey=%[2]s"}]}
+`, own.Cert, own.Key), "test")
+		must(err)
+		tunnel := peers.TunnelConfig{Cert: own.Cert, Key: own.Key, CA: ca.CertFile}
+		watched := Config{Platform: platform, Roles: AllRoles(), Cluster: peers.Config{Tunnel: tunnel}}.watchCertificates()
+		after := func(d time.Duration, want ...string) {
+			t.Helper()
+			time.Sleep(d)
+			var got []string
+			for _, c := range watched {
+				got = append(got, health.Texts(c.problems(time.Now()))...)
+			}
+			if !slices.EqualFunc(got, want, strings.Contains) {
+				t.Errorf("got %q, want %q", got, want)
+			}
+		}
+		const expiredCA = `critical: the certificate "CN=authority"`
+		after(12 * time.Hour)
+		after(8*time.Hour, `warning: the certificate "CN=authority"`)
+		after(75*day, expiredCA)
+		after(day, "edge.tls, expires", expiredCA, "tunnel, expires", "main, expires", "kafka.security, expires")
+
+		// Without its key, the new certificate is not used. Only the key of the database is not checked.
+		key, err := os.ReadFile(own.Key)
+		must(err)
+		ca.Expires = time.Now().Add(90 * day)
+		_, err = ca.Node("own", "rpg.dev")
+		must(err)
+		must(os.WriteFile(own.Key, key, 0o600))
+		after(14*day, "edge.tls, expired", expiredCA, "tunnel, expired", "kafka.security, expired")
+		_, err = ca.Node("own", "rpg.dev")
+		must(err)
+		after(day, expiredCA, "kafka.security, expired")
+	})
+}
