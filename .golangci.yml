@@ -66,9 +66,8 @@ linters:
       # A reading of the clock is rounded down: time.Now().UnixMilli(), now.UnixMilli().
       - text: '\b(Now\(\)|now)\.Unix(Milli)?`'
         linters: [forbidigo]
-      # pgtype truncates values as their columns do, and the store rounds its expiries up to Badger's seconds. The examples
-      # cannot import internal packages.
-      - path: ^(internal/base/quantity|internal/storage/pgtype|pkg/edge/store|examples|test)/
+      # pgtype truncates values as their columns do. The examples cannot import internal packages.
+      - path: ^(internal/base/quantity|internal/storage/pgtype|examples|test)/
         linters: [forbidigo]
 formatters:
   enable: [gofmt]

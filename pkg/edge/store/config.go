@@ -10,8 +10,8 @@ type Config struct {
 	// Dir is the store's directory, which is created on first use. Only one store can use it at a time. By default, the
 	// store logs a warning and uses a temporary directory, which Close deletes.
 	Dir string
-	// MaxBytes limits the total size of the keys and values, counting 64 more bytes for each key. The files may take
-	// about twice as much, plus 100 MiB. Default DefaultMaxBytes.
+	// MaxBytes limits the total size of the keys and values, counting 64 more bytes for each key. The file may take
+	// up to four times as much, and does not shrink. Default DefaultMaxBytes.
 	MaxBytes int64
 	// Logger receives warnings. By default they are discarded.
 	Logger *slog.Logger

@@ -5,11 +5,11 @@
 //	err := s.Put("rates/EUR", rates, time.Hour)
 //	rates, found, err := s.Get("rates/EUR")
 //
-// A value that Put has accepted stays until it expires or is deleted, even if the process is killed. A power failure can
-// undo the latest writes, and a failure to create a file during a compaction can undo older ones. A full store rejects
-// writes; it never evicts a value.
+// A value that Put has accepted stays until it expires or is deleted, even if the process is killed or the power fails.
+// Writes run one at a time, and each waits for the disk. Reads run concurrently. A full store rejects writes; it never
+// evicts a value.
 //
 // The store is not replicated, and takes no part in transactions. Backups and erasure do not reach it, and a value that
-// is gone may remain in its files until later writes displace it. Keep personal data, and data that must not be lost, in
+// is gone may remain in its file until later writes displace it. Keep personal data, and data that must not be lost, in
 // a Concern instead. The platform keeps nothing in the store.
 package store

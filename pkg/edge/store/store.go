@@ -1,14 +1,19 @@
 package store
 
 import (
+	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
+	"path/filepath"
+	"runtime/debug"
 	"sync"
 	"time"
 
-	"github.com/dgraph-io/badger/v4"
+	"go.etcd.io/bbolt"
+	bbolterrors "go.etcd.io/bbolt/errors"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -20,24 +25,24 @@ const (
 	// MaxValueBytes is the maximum combined size of a key and its value.
 	MaxValueBytes = 1 << 20
 
-	// keyPrefix keeps the keys apart from those that Badger reserves.
-	keyPrefix = "k"
-	// closeTimeout limits the wait for a database that cannot flush. Its log has the values anyway.
-	closeTimeout = 30 * time.Second
+	fileName = "store.db"
 )
 
-var errClosed = errors.New("it is closed")
+var (
+	errClosed = errors.New("it is closed")
+	errPanic  = errors.New("the database has panicked")
+)
 
-// Store is a key-value store that opens on first use. Until then, it has no directory, buffers or goroutines. Its
-// methods are safe for concurrent use. They fail with errcode.Unavailable while the directory cannot be used, and work
-// again a few seconds after it can.
+// Store is a key-value store that opens on first use. Until then, it has no directory or file. Its methods are safe for
+// concurrent use. They fail with errcode.Unavailable while the directory cannot be used, and work again once it can.
 type Store struct {
 	cfg Config
 
-	mu     sync.Mutex
-	closed bool
-	dir    *directory // nil before the first use
-	db     *database  // likewise
+	mu  sync.Mutex
+	dir string    // empty before the first use, and constant once the store is open
+	db  *bbolt.DB // nil unless the store is open
+	// stopped is set once the store must not be opened again.
+	stopped error
 }
 
 // New returns a store. The caller must call Close.
@@ -52,18 +57,18 @@ func New(cfg Config) (*Store, error) {
 
 // Get returns the value of a key. found is false if the key does not exist or has expired.
 func (s *Store) Get(key string) (value []byte, found bool, err error) {
-	err = s.use(key, func(db *database, key []byte) error {
-		return db.find(key, func(item *badger.Item) (err error) {
-			value, err = item.ValueCopy(nil)
-			found = err == nil
-			return err
-		})
+	err = s.use(key, (*bbolt.DB).View, func(b buckets) error {
+		e, exists, err := b.find([]byte(key))
+		if exists && !e.isExpired() {
+			value, found = bytes.Clone(e.value), true
+		}
+		return err
 	})
 	return value, found, err
 }
 
-// Put sets the value of a key, which expires after ttl or up to a second later. With a ttl of 0, it never expires. If
-// the store is full, Put fails with errcode.ResourceExhausted, and the key keeps its previous value.
+// Put sets the value of a key, which expires after ttl. With a ttl of 0, it never expires. If the store is full, Put fails
+// with errcode.ResourceExhausted, and the key keeps its previous value.
 func (s *Store) Put(key string, value []byte, ttl time.Duration) error {
 	if size := len(key) + len(value); size > MaxValueBytes {
 		return txn.Errorf(errcode.InvalidArgument, "store: the key and the value have %d bytes; the limit is %d", size, MaxValueBytes)
@@ -71,66 +76,109 @@ func (s *Store) Put(key string, value []byte, ttl time.Duration) error {
 	if ttl < 0 {
 		return txn.Errorf(errcode.InvalidArgument, "store: the TTL is %v; it must be positive, or 0 for no expiry", ttl)
 	}
-	return s.use(key, func(db *database, key []byte) error { return db.put(key, value, ttl) })
+	return s.use(key, (*bbolt.DB).Update, func(b buckets) error {
+		return b.put(newEntry(key, value, ttl), uint64(s.cfg.MaxBytes)) //nolint:gosec // validated
+	})
 }
 
 // Delete removes a key, if it exists.
-func (s *Store) Delete(key string) error { return s.use(key, (*database).delete) }
+func (s *Store) Delete(key string) error {
+	return s.use(key, (*bbolt.DB).Update, func(b buckets) error { return b.remove([]byte(key)) })
+}
 
-// use validates a key, and calls f with the open database and the key's stored form.
-func (s *Store) use(key string, f func(db *database, key []byte) error) error {
+// use validates a key, and calls f in a transaction.
+func (s *Store) use(key string, transact func(*bbolt.DB, func(*bbolt.Tx) error) error, f func(buckets) error) error {
 	if key == "" || len(key) > MaxKeyBytes {
 		return txn.Errorf(errcode.InvalidArgument, "store: the key has %d bytes; it must have 1 to %d", len(key), MaxKeyBytes)
 	}
 	db, err := s.open()
 	if err == nil {
-		err = db.use(func() error { return f(db, []byte(keyPrefix+key)) })
+		err = s.guard(func() error {
+			return transact(db, func(tx *bbolt.Tx) error { return f(bucketsOf(tx)) })
+		})
 	}
-	if _, coded := errors.AsType[*txn.Error](err); err == nil || coded {
-		return err
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, errFull):
+		return txn.Errorf(errcode.ResourceExhausted,
+			"the edge's store has reached its limit of %d bytes; wait for keys to expire, delete some, or raise the limit", s.cfg.MaxBytes)
 	}
 	// The cause may name files. The edge logs a wrapped cause, and keeps it from its client.
 	return txn.Errorf(errcode.Unavailable, "the edge's store cannot be used: %w", err)
 }
 
+// guard runs an operation on the file, and adds a remedy to its error. bbolt maps the file into memory and trusts its
+// contents, so damage can cause any error, a panic or a fault.
+func (s *Store) guard(operation func() error) (err error) {
+	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
+	defer func() {
+		if p := recover(); p != nil {
+			err = fmt.Errorf("%w: %.200v", errPanic, p)
+		}
+		if err != nil {
+			err = fmt.Errorf("%w; if the file is damaged, delete %s and restart the edge with an empty store", err, s.path())
+		}
+	}()
+	return operation()
+}
+
 // open returns the database, and opens it if necessary.
-func (s *Store) open() (_ *database, err error) {
+func (s *Store) open() (*bbolt.DB, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.closed {
-		return nil, errClosed
+	if s.db != nil || s.stopped != nil {
+		return s.db, s.stopped
 	}
-	if s.dir == nil {
-		s.dir, err = lockDirectory(s.cfg.Dir)
+	if err := s.makeDir(); err != nil {
+		return nil, err
+	}
+	var db *bbolt.DB
+	err := s.guard(func() (err error) {
+		db, err = bbolt.Open(s.path(), 0o600, &bbolt.Options{Timeout: time.Millisecond, FreelistType: bbolt.FreelistMapType})
 		if err != nil {
-			return nil, err
+			return err
 		}
-		if s.dir.temporary {
-			s.cfg.Logger.Warn("the edge's store has no directory, so a restart will lose its values; set --store-dir, or store.Config.Dir")
+		if err := db.Update(createBuckets); err != nil {
+			return errors.Join(err, db.Close())
 		}
+		return nil
+	})
+	switch {
+	case err == nil:
+		s.db = db
+	case errors.Is(err, errPanic): // each further attempt would leak another mapping of the file
+		s.stopped = err
+	case errors.Is(err, bbolterrors.ErrTimeout):
+		err = fmt.Errorf("the directory %s is in use by another store; give each edge its own", s.dir)
 	}
-	if s.db == nil || s.db.isReplaceable() {
-		s.db = openDatabase(s.dir, s.cfg)
+	return s.db, err
+}
+
+func (s *Store) path() string { return filepath.Join(s.dir, fileName) }
+
+func (s *Store) makeDir() (err error) {
+	s.dir = cmp.Or(s.dir, s.cfg.Dir)
+	if s.dir != "" {
+		return os.MkdirAll(s.dir, 0o700)
 	}
-	return s.db, s.db.failure()
+	s.cfg.Logger.Warn("the edge's store has no directory, so a restart will lose its values; set --store-dir, or store.Config.Dir")
+	s.dir, err = os.MkdirTemp("", "rkcy-store-")
+	return err
 }
 
 // Close waits for running operations, and closes the store. It may be called more than once.
-func (s *Store) Close() error {
+func (s *Store) Close() (err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	wasOpen := !s.closed && s.db != nil
-	s.closed = true
-	if !wasOpen {
-		return nil
+	if s.db != nil {
+		err = s.db.Close()
 	}
-	s.db.stop(errClosed)
-	select {
-	case <-s.db.closed:
-	case <-time.After(closeTimeout):
-		return fmt.Errorf("store: timed out closing %s, which stays locked", s.dir.path)
+	s.db, s.stopped = nil, errClosed
+	if s.cfg.Dir == "" {
+		err = errors.Join(err, os.RemoveAll(s.dir))
 	}
-	if err := errors.Join(s.db.closeErr, s.dir.release()); err != nil {
+	if err != nil {
 		return fmt.Errorf("store: %w", err)
 	}
 	return nil

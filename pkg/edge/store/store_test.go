@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -26,7 +27,7 @@ func TestMain(m *testing.M) {
 		s, err := New(Config{Dir: dir})
 		for i := 0; err == nil; i++ {
 			err = s.Put(key(i%10_000), value(i%10_000), time.Hour)
-			if i == 5000 {
+			if i == 500 {
 				fmt.Println("written")
 			}
 		}
@@ -77,7 +78,7 @@ func get(t *testing.T, s *Store, key string) string {
 func TestValuesSurviveRestart(t *testing.T) {
 	cfg := Config{Dir: filepath.Join(t.TempDir(), "made", "on", "use")}
 	s := open(t, cfg)
-	values := map[string]string{"k": "new", "empty": "", "!badger!head": "reserved", "l": strings.Repeat("x", MaxValueBytes-1)}
+	values := map[string]string{"k": "new", "empty": "", "l": strings.Repeat("x", MaxValueBytes-1)}
 	for k, v := range values {
 		must(t, s.Put(k, []byte("old"), time.Nanosecond))
 		must(t, s.Put(k, []byte(v), math.MaxInt64))
@@ -133,9 +134,8 @@ func TestEachKeyHasItsOwnTTL(t *testing.T) {
 	if took := time.Since(start); took < time.Second {
 		t.Errorf("the key expired after %v", took)
 	}
-	must(t, s.db.sweep())
 	if get(t, s, "long") != "v" || get(t, s, "renewed") != "v" || get(t, s, "short") != missing {
-		t.Error("the sweep has changed a key")
+		t.Error("another key has changed")
 	}
 }
 
@@ -160,27 +160,18 @@ func TestFullStoreRejectsOnlyGrowth(t *testing.T) {
 	must(t, s.Put("d", []byte("v"), 0))
 }
 
-// The keys ascend, so no later write makes Badger compact the tables of the expired ones.
 func TestExpiredKeysFreeTheirSpace(t *testing.T) {
-	const limit = 48 << 20
-	dir := t.TempDir()
-	s := open(t, Config{Dir: dir, MaxBytes: limit})
+	const limit = 16 << 20
+	s := open(t, Config{Dir: t.TempDir(), MaxBytes: limit})
+	must(t, s.Put("kept", []byte("v"), time.Hour))
 	large := make([]byte, 256<<10)
 	for i := range 7 * limit / len(large) {
-		testkit.Until(t, "there is room", func() bool { return s.Put(key(i), large, time.Second) == nil })
+		testkit.Until(t, "there is room", func() bool { return s.Put(key(i), large, time.Millisecond) == nil })
 	}
-	must(t, s.Close())
-	files, err := os.ReadDir(filepath.Join(dir, "data"))
+	info, err := os.Stat(s.path())
 	must(t, err)
-	var disk int64
-	for _, f := range files {
-		info, err := f.Info()
-		must(t, err)
-		disk += info.Size()
-	}
-	t.Logf("%d MiB on disk", disk>>20)
-	if disk > 2*limit+(100<<20) {
-		t.Error("the files exceed their limit")
+	if kept := get(t, s, "kept"); info.Size() > 4*limit || kept != "v" {
+		t.Errorf("the file has %d MiB, and the key that has not expired is %q", info.Size()>>20, kept)
 	}
 }
 
@@ -195,45 +186,38 @@ func TestStoreOpensOnceItsDirectoryIsFree(t *testing.T) {
 	testkit.Until(t, "the store opens", func() bool { return second.Delete("k") == nil })
 }
 
-// A directory in the place of a file keeps Badger from creating it. The store is temporary, and must still keep its values.
 func TestStoreRecoversAfterItCouldNotCreateFile(t *testing.T) {
-	for name, fault := range map[string]struct {
-		pattern string
-		first   int
-	}{"memtable": {"%05d.mem", 2}, "flush": {"%06d.sst", 1}} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			s := open(t, Config{MaxBytes: 1 << 30})
-			must(t, s.Put("first", []byte("v"), 0))
-			obstruct := func(do func(path string) error) {
-				for i := range 500 { // each attempt uses the next number
-					must(t, do(filepath.Join(s.dir.path, "data", fmt.Sprintf(fault.pattern, fault.first+i))))
-				}
-			}
-			obstruct(func(path string) error { return os.Mkdir(path, 0o700) })
-			var readers sync.WaitGroup
-			readers.Go(func() { // it does not pause, so as to overtake the news of the failure
-				var err error
-				for err == nil {
-					_, _, err = s.Get("first")
-				}
-				wantCode(t, err, errcode.Unavailable)
-			})
-			large, accepted := strings.Repeat("v", MaxValueBytes/2), 0
-			for s.Put(key(accepted), []byte(large), 0) == nil {
-				accepted++
-			}
-			readers.Wait()
-			wantCode(t, s.Put("late", nil, 0), errcode.Unavailable)
+	dir := t.TempDir()
+	must(t, os.Mkdir(filepath.Join(dir, fileName), 0o700))
+	s := open(t, Config{Dir: dir})
+	wantCode(t, s.Put("k", nil, 0), errcode.Unavailable)
+	must(t, os.Remove(s.path()))
+	must(t, s.Put("k", nil, 0))
+}
 
-			obstruct(os.RemoveAll)
-			testkit.Eventually(t, "the store recovers", func() error { return s.Put("late", nil, 0) })
-			for i := range accepted {
-				if get(t, s, key(i)) != large {
-					t.Fatalf("%d of %d is lost", i, accepted)
-				}
-			}
-		})
+// A limit on the size of files stands for a full disk. It applies to the whole process, so no test may run in parallel.
+func TestFailedWriteLosesNothing(t *testing.T) {
+	s := open(t, Config{MaxBytes: 1 << 30})
+	var usual syscall.Rlimit
+	must(t, syscall.Getrlimit(syscall.RLIMIT_FSIZE, &usual))
+	must(t, syscall.Setrlimit(syscall.RLIMIT_FSIZE, &syscall.Rlimit{Cur: 16 << 20, Max: usual.Max}))
+	large, accepted := strings.Repeat("v", MaxValueBytes/2), 0
+	var err error
+	for ; err == nil; accepted++ {
+		err = s.Put(key(accepted), []byte(large), 0)
+	}
+	accepted--
+	_, readable, _ := s.Get(key(0))
+	must(t, syscall.Setrlimit(syscall.RLIMIT_FSIZE, &usual))
+	wantCode(t, err, errcode.Unavailable)
+	if !readable || get(t, s, key(accepted)) != missing {
+		t.Error("the failure has stopped reads, or the failed write has taken effect")
+	}
+	must(t, s.Put("late", []byte(large), 0))
+	for i := range accepted {
+		if get(t, s, key(i)) != large {
+			t.Fatalf("%d of %d is lost", i, accepted)
+		}
 	}
 }
 
@@ -274,96 +258,52 @@ func TestStoreSurvivesKill(t *testing.T) {
 	if err != nil || string(line) != "written\n" {
 		t.Fatalf("%q, %v", line, err)
 	}
-	// Add what a kill at the worst moments would leave.
-	for name, content := range map[string]string{"00099.mem": "", "000099.vlog": "", "000099.sst": "half a table"} {
-		must(t, os.WriteFile(filepath.Join(dir, "data", name), []byte(content), 0o600))
-	}
 	s := open(t, Config{Dir: dir})
-	for i := range 5001 {
+	for i := range 501 {
 		if get(t, s, key(i)) != string(value(i)) {
 			t.Fatalf("%d is lost", i)
 		}
 	}
 }
 
-// However its files are damaged, the store neither crashes nor returns a wrong value. It works, or names a remedy that does.
-func TestDamagedFilesAreReported(t *testing.T) {
-	made := t.TempDir()
-	var s *Store
-	for half := range 2 { // the first ends up in a table, and the second in the write-ahead log
-		s = open(t, Config{Dir: made})
-		for i := range 1000 {
-			must(t, s.Put(key(2*i+half), value(2*i+half), 0))
-		}
-		if half == 0 {
-			must(t, s.Close())
-		}
+// However its file is damaged, the store neither crashes nor returns a wrong value. It works, or names the remedy.
+func TestDamagedFileIsReported(t *testing.T) {
+	const keys, page = 200, 4 << 10
+	made := open(t, Config{Dir: t.TempDir()})
+	for i := range keys {
+		must(t, made.Put(key(i), value(i), 0))
 	}
-	// Copy the files of the open store, to get the state that a killed process leaves.
-	var left string
-	testkit.Until(t, "the files cannot be copied", func() bool { // a file may be deleted during the copy
-		left = t.TempDir()
-		return os.CopyFS(left, os.DirFS(made)) == nil
-	})
-	if err := s.Close(); err != nil {
-		t.Fatal(err)
-	}
-	made = left
-	files, err := filepath.Glob(filepath.Join(made, "data", "*"))
-	if err != nil || len(files) < 4 {
-		t.Fatalf("%v, %v", files, err)
+	must(t, made.Close())
+	whole, err := os.ReadFile(made.path())
+	must(t, err)
+	damaged := [][]byte{whole[:3*page], whole[:len(whole)/4], bytes.Repeat([]byte{0xa5}, len(whole))}
+	for start := 0; start < len(whole)/2; start += page {
+		for _, at := range []int{0, 16, page / 4} { // the header of a page, those of its elements, and their data
+			b := bytes.Clone(whole)
+			for i := range 64 {
+				b[start+at+i] ^= 0xff
+			}
+			damaged = append(damaged, b)
+		}
 	}
 	reported := 0
-	for _, file := range files {
-		for how, damage := range map[string]func([]byte) []byte{
-			"cut":     func(b []byte) []byte { return b[:len(b)/2] },
-			"emptied": func([]byte) []byte { return nil },
-			"turned": func(b []byte) []byte {
-				b = bytes.Clone(b)
-				for i := len(b) / 3; i < len(b)/3+64 && i < len(b); i++ {
-					b[i] ^= 0xff
-				}
-				return b
-			},
-			"noise": func(b []byte) []byte { return bytes.Repeat([]byte{0xa5}, len(b)) },
-			"gone":  nil,
-		} {
-			t.Run(filepath.Base(file)+" "+how, func(t *testing.T) {
-				dir := t.TempDir()
-				if err := os.CopyFS(dir, os.DirFS(made)); err != nil {
-					t.Fatal(err)
-				}
-				victim := filepath.Join(dir, "data", filepath.Base(file))
-				if damage == nil {
-					if err := os.Remove(victim); err != nil {
-						t.Fatal(err)
-					}
-				} else {
-					raw, err := os.ReadFile(victim)
-					if err == nil {
-						err = os.WriteFile(victim, damage(raw), 0o600)
-					}
-					if err != nil {
-						t.Fatal(err)
-					}
-				}
-				s := open(t, Config{Dir: dir})
-				if err := s.Put("new", nil, 0); err != nil {
-					reported++
-					if !strings.Contains(err.Error(), "delete "+filepath.Dir(victim)) {
-						t.Errorf("no remedy in %v", err)
-					}
-					must(t, os.RemoveAll(filepath.Dir(victim)))
-					<-s.db.closed
-					s.db.closedAt = time.Time{}
-				}
-				for i := range 2000 {
-					if got := get(t, s, key(i)); got != missing && got != string(value(i)) {
-						t.Fatalf("%d has a wrong value", i)
-					}
-				}
-			})
+	for _, content := range damaged {
+		dir := t.TempDir()
+		must(t, os.WriteFile(filepath.Join(dir, fileName), content, 0o600))
+		s := open(t, Config{Dir: dir})
+		for i := range keys {
+			got, found, err := s.Get(key(i))
+			if i%50 == 0 && err == nil {
+				err = s.Put(key(i), nil, 0)
+			}
+			if found && !bytes.Equal(got, value(i)) || err != nil && !strings.Contains(err.Error(), "delete "+s.path()) {
+				t.Fatalf("%d has a wrong value, or its error has no remedy: %v", i, err)
+			}
+			if err != nil {
+				reported++
+			}
 		}
+		must(t, s.Close())
 	}
 	if reported == 0 {
 		t.Error("no damage was detected in any case")
