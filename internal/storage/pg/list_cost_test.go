@@ -61,7 +61,9 @@ func TestLatePageReadsOnePageOfItsIndex(t *testing.T) {
 	if testing.Short() {
 		rows = 20_000
 	}
-	columns := []string{"id text key", "score integer", "level integer", "realm text", "best integer null", "guild text null", "new boolean"}
+	columns := []string{
+		"id text key", "score integer", "level integer", "realm text", "best integer null", "guild text null", "new boolean",
+	}
 	player := existing(t, "player", columns...)
 	player.Indexes = []string{`(COALESCE(guild, '')) COLLATE "C", score DESC, id COLLATE "C"`}
 	target := withTables(t, devpostgres.Test(t).NewDatabase(t), fmt.Sprintf(`
