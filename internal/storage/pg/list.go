@@ -34,6 +34,9 @@ const pageBytes = 2 << 20
 const (
 	maxOrderBytes = 1 << 10
 	maxOrderTerms = 16
+	// maxRepeatedComparisons limits the comparisons in all subqueries, each of which repeats the filter. It is about as
+	// many as the longest filter has, whose prepared statement takes 2 MiB of PostgreSQL's memory.
+	maxRepeatedComparisons = 1200
 )
 
 // cancelGrace is the time that the server has to cancel a list, before the edge closes the connection.
@@ -225,6 +228,11 @@ func (t *table) query(in ListRequest) (*listQuery, error) {
 	newestFirst := in.NewestFirst && in.OrderBy == ""
 	if newestFirst {
 		q.orderNewestFirst(in.size)
+	}
+	// The first page has only one subquery, but a list must not fail halfway.
+	if n := len(q.filter.named); n*len(q.orders) > maxRepeatedComparisons {
+		return nil, errFilter("it has %d comparisons; with an order of %d fields, including the key, at most %d are allowed",
+			n, len(q.orders), maxRepeatedComparisons/len(q.orders))
 	}
 	if in.Caller.EndUser {
 		allowed, err := q.restrict(in.Rules, in.Caller)

@@ -3,10 +3,14 @@ package pg
 import (
 	"encoding/json"
 	"fmt"
+	"slices"
+	"strings"
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // analyzed is a node in the JSON output of EXPLAIN (ANALYZE, BUFFERS).
@@ -105,6 +109,31 @@ INSERT INTO member SELECT realm, id, score FROM player`, rows),
 		t.Logf("%+v: %d entries, %d blocks", c, entries, blocks)
 		if want := 51*c.ranges + 1; entries < 51 || entries > want || blocks > want {
 			t.Errorf("%+v: a page reads %d entries and %d blocks, want at most %d", c, entries, blocks, want)
+		}
+	}
+}
+
+// PostgreSQL keeps about 35 bytes for each byte of a prepared statement, and a client can make it keep hundreds of those.
+func TestOrderDoesNotMultiplyLongestStatement(t *testing.T) {
+	columns, order := []string{"id text key"}, strings.Split("abcdefghijklmno", "")
+	for _, name := range order {
+		columns = append(columns, name+" text null")
+	}
+	wide := newTable(existing(t, "wide", columns...))
+	filter := func(comparisons int) string { return strings.Repeat("a=1 OR ", comparisons-1) + "a=1" }
+	longest := must[*listQuery](t)(wide.query(ListRequest{Filter: filter(1170)})).sql
+	for _, comparisons := range []int{75, 1170} {
+		in := ListRequest{Filter: filter(comparisons), OrderBy: strings.Join(order, ",")}
+		first, err := wide.query(in)
+		if comparisons > 75 && txn.CodeOf(err) == errcode.InvalidArgument {
+			continue
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		in.PageToken = must[string](t)(first.token(slices.Repeat([]any{"1"}, len(first.orders))))
+		if n := len(must[*listQuery](t)(wide.query(in)).sql); n > 2*len(longest) {
+			t.Errorf("with %d comparisons, the second page has %d bytes of SQL; without an order, it has %d", comparisons, n, len(longest))
 		}
 	}
 }
