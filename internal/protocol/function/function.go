@@ -148,6 +148,7 @@ func (s Set) RunSaga(v *rkcyv1.Visit) Outcome {
 	t := &tx{
 		txn: v.GetTxn(), call: call, nowMs: v.GetTxn().GetEffectiveTimeMs(),
 		saga: true, version: int(saga.GetVersion()), history: saga.GetSteps(), unmatched: len(saga.GetSteps()),
+		irreversible: protocol.IsIrreversible(v),
 	}
 	if f := s.Find(call.GetFunction()); f != nil && f.Version < t.version {
 		return Outcome{State: Diverged, Err: txn.Errorf(errcode.FailedPrecondition,

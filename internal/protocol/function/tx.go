@@ -48,6 +48,8 @@ type tx struct {
 	saga, readOnly bool
 	version        int
 	nowMs          int64
+	// irreversible is true if history has a step that cannot be undone.
+	irreversible bool
 
 	// recorded lists, for each instance, the recorded calls of a transaction that the run has not repeated yet.
 	recorded map[instance][]*rkcyv1.Step
@@ -540,8 +542,8 @@ func (t *tx) outcome(response proto.Message, err error) Outcome {
 		}
 	}
 	// After the commit, a caller that uses JSON could get only an error. A read has no effect to hide, and the result of
-	// a saga's step goes only to its function.
-	if isResponse := t.call == t.txn.GetCall(); isResponse && !t.readOnly {
+	// a saga's step goes only to its function. An irreversible saga would get stuck, although all its work is done.
+	if isResponse := t.call == t.txn.GetCall(); isResponse && !t.readOnly && !t.irreversible {
 		if err := report.CheckJSON(response, value); err != nil {
 			return Outcome{
 				State: Invalid, Err: txn.Errorf(errcode.InvalidArgument, "the response of function %s: %w", t.call.GetFunction(), err),

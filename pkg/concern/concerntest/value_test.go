@@ -57,6 +57,20 @@ func TestResponseWithoutJSONFormFailsWithoutEffect(t *testing.T) {
 	refusesResponse(t, &nested.Tree{Planted: &timestamppb.Timestamp{Nanos: -1}})
 }
 
+// Such a saga cannot fail without effect. If it were stuck, cancelling it would undo the debit and keep the credit.
+func TestIrreversibleSagaEndsAlthoughResponseHasNoJSONForm(t *testing.T) {
+	saga := txn.NewSaga("bank.Saga", func(s txn.Saga, in *account.Amount) (*timestamppb.Timestamp, error) {
+		account.Accounts(s).Debit("alice", in)
+		txn.Call(s, account.AccountCredit("bob", in).WithoutCompensation())
+		return &timestamppb.Timestamp{Nanos: -1}, nil
+	})
+	p := newPlanner(t, saga)
+	if _, err := p.Run(t.Context(), txn.Invoke[*timestamppb.Timestamp](saga, amount(1)).Step); err != nil {
+		t.Error(err)
+	}
+	wantBalances(t, p.Runner, 9, 1)
+}
+
 // refusesResponse debits alice in a function, a saga and a command, each of which responds with bad.
 func refusesResponse[R proto.Message](t *testing.T, bad R) {
 	t.Helper()
