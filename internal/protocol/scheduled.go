@@ -4,12 +4,10 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"math"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
-	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -82,15 +80,16 @@ func schedulePayload(name string, s txn.Step) (*rkcyv1.SchedulePayload, error) {
 	if s.ReadOnly() {
 		return nil, errors.New("the scheduled call is read-only, so it would have no effect")
 	}
-	if year := s.NotBefore.Year(); year < 1 || year > 9999 {
-		return nil, fmt.Errorf("the scheduled call starts in the year %d; at most 9999 is allowed", year)
+	startMs, err := notBeforeMs(s)
+	if err != nil {
+		return nil, errors.New(err.Message)
 	}
 	external := s.Within > 0
 	if external && s.Access != rkcyv1.Access_ACCESS_READ {
 		return nil, errors.New("an external command can be scheduled only if it has the option best_effort; " +
 			"schedule a saga that calls it")
 	}
-	p := &rkcyv1.SchedulePayload{Name: name, Call: &rkcyv1.Step{}, Saga: s.Saga, NotBeforeMs: max(quantity.CeilUnixMs(s.NotBefore), 0)}
+	p := &rkcyv1.SchedulePayload{Name: name, Call: &rkcyv1.Step{}, Saga: s.Saga, NotBeforeMs: max(startMs, 0)}
 	s.Saga, s.NotBefore = false, time.Time{}
 	payload, err := (*Arena)(nil).EncodeStep(p.GetCall(), &s, external)
 	if err != nil {

@@ -43,9 +43,11 @@ func InitTransaction(t *rkcyv1.Transaction, s txn.Step, now, deadline time.Time)
 	if s.Saga {
 		t.Mode = rkcyv1.Mode_MODE_SAGA
 	}
-	if !s.NotBefore.IsZero() {
-		t.NotBeforeMs = quantity.CeilUnixMs(s.NotBefore)
+	startMs, err := notBeforeMs(s)
+	if err != nil {
+		return err
 	}
+	t.NotBeforeMs = startMs
 	t.SubmitTimeMs = now.UnixMilli()
 	t.EffectiveTimeMs = max(t.GetSubmitTimeMs(), t.GetNotBeforeMs())
 	t.DeadlineMs = quantity.FloorUnixMs(deadline) + t.GetEffectiveTimeMs() - t.GetSubmitTimeMs()
@@ -57,6 +59,18 @@ func InitTransaction(t *rkcyv1.Transaction, s txn.Step, now, deadline time.Time)
 		return err
 	}
 	return nil
+}
+
+// notBeforeMs returns s.NotBefore in Unix ms, or 0 if s is not delayed.
+func notBeforeMs(s txn.Step) (int64, *txn.Error) {
+	if s.NotBefore.IsZero() {
+		return 0, nil
+	}
+	// A client may have chosen the time. If its milliseconds overflowed, the call could start at once.
+	if year := s.NotBefore.UTC().Year(); year < 1 || year > 9999 {
+		return 0, txn.Errorf(errcode.InvalidArgument, "the call starts in the year %d; use one from 1 to 9999", year)
+	}
+	return quantity.CeilUnixMs(s.NotBefore), nil
 }
 
 // Delay returns how long s must still wait before it may start, or 0 if it is not delayed.

@@ -64,6 +64,17 @@ func TestTimesOfTransactionAreRoundedTowardSafety(t *testing.T) {
 	}
 }
 
+// A client may choose the time with a Timestamp, whose seconds overflow as milliseconds: 1<<62 would start at once.
+func TestStartTimeOutOfRangeIsRefused(t *testing.T) {
+	now := time.UnixMilli(1000)
+	for _, seconds := range []int64{1 << 62, 1<<63/1000 - 1, 1 << 40, -1 << 62} {
+		got, err := NewTransaction(txn.ID{1}, txn.Step{Function: "f", NotBefore: time.Unix(seconds, 0)}, now, now.Add(time.Minute))
+		if txn.CodeOf(err) != errcode.InvalidArgument {
+			t.Errorf("%d s: got %v, %v", seconds, got, err)
+		}
+	}
+}
+
 func TestNewTransactionCarriesItsStep(t *testing.T) {
 	id, p := txn.ID{1}, &txn.Precondition{Exists: true}
 	got, err := newTransaction(txn.Step{
