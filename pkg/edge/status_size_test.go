@@ -38,6 +38,7 @@ func TestLongErrorFitsIntoHeaders(t *testing.T) {
 		"details": crowded,
 		"unknown": crowded.With(errdetail.Outcome, errdetail.OutcomeUnknown),
 		"kept":    crowded.With(errdetail.Kept, strings.Repeat("1,", 2000)),
+		"plan":    crowded.With("plan", "free"), // an application's detail, and no explanation
 		"foreign": foreign.Err(),
 		"retry":   retryIn(t, time.Minute),
 	}

@@ -98,8 +98,8 @@ func Final(details map[string]string) bool {
 }
 
 // Plan is the key of a detail that marks an error as the result of txn.WithExplain. Such an error does
-// not report a failure; it describes how the transaction would run.
-const Plan = "plan"
+// not report a failure; it describes how the transaction would run. Applications have their own uses for "plan".
+const Plan = "explain_plan"
 
 // Values of Saga.
 const (
