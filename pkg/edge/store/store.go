@@ -100,6 +100,11 @@ func (s *Store) use(key string, transact func(*bbolt.DB, func(*bbolt.Tx) error) 
 	switch {
 	case err == nil:
 		return nil
+	case errors.Is(err, errPanic):
+		// bbolt may still hold its locks, so even closing it could block forever, and opening it again would leak a mapping.
+		s.mu.Lock()
+		s.db, s.stopped = nil, err
+		s.mu.Unlock()
 	case errors.Is(err, errFull):
 		return txn.Errorf(errcode.ResourceExhausted,
 			"the edge's store has reached its limit of %d bytes; wait for keys to expire, delete some, or raise the limit", s.cfg.MaxBytes)
@@ -133,8 +138,10 @@ func (s *Store) open() (*bbolt.DB, error) {
 	if err := s.makeDir(); err != nil {
 		return nil, err
 	}
+	info, err := os.Stat(s.path())
+	isNew := errors.Is(err, os.ErrNotExist) || err == nil && info.Size() == 0
 	var db *bbolt.DB
-	err := s.guard(func() (err error) {
+	err = s.guard(func() (err error) {
 		db, err = bbolt.Open(s.path(), 0o600, &bbolt.Options{Timeout: time.Millisecond, FreelistType: bbolt.FreelistMapType})
 		if err != nil {
 			return err
@@ -147,10 +154,10 @@ func (s *Store) open() (*bbolt.DB, error) {
 	switch {
 	case err == nil:
 		s.db = db
-	case errors.Is(err, errPanic): // each further attempt would leak another mapping of the file
-		s.stopped = err
 	case errors.Is(err, bbolterrors.ErrTimeout):
 		err = fmt.Errorf("the directory %s is in use by another store; give each edge its own", s.dir)
+	case isNew: // a full disk may have left a part of the first pages, which bbolt would take for damage
+		err = errors.Join(err, os.Truncate(s.path(), 0))
 	}
 	return s.db, err
 }

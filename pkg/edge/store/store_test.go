@@ -309,3 +309,28 @@ func TestDamagedFileIsReported(t *testing.T) {
 		t.Error("no damage was detected in any case")
 	}
 }
+
+// bbolt faults while it holds a lock, which it then never releases.
+func TestFileTruncatedWhileInUseBlocksNothing(t *testing.T) {
+	s := open(t, Config{Dir: t.TempDir()})
+	must(t, s.Put("k", nil, 0))
+	must(t, os.Truncate(s.path(), 0))
+	for range 2 {
+		_, _, err := s.Get("k")
+		wantCode(t, err, errcode.Unavailable)
+		wantCode(t, s.Put("k", nil, 0), errcode.Unavailable)
+	}
+}
+
+func TestStoreRecoversAfterDiskFilledDuringCreation(t *testing.T) {
+	var usual syscall.Rlimit
+	must(t, syscall.Getrlimit(syscall.RLIMIT_FSIZE, &usual))
+	for _, room := range []uint64{4 << 10, 8 << 10, 12 << 10, 16 << 10} {
+		s := open(t, Config{Dir: t.TempDir()})
+		must(t, syscall.Setrlimit(syscall.RLIMIT_FSIZE, &syscall.Rlimit{Cur: room, Max: usual.Max}))
+		err := s.Put("k", nil, 0)
+		must(t, syscall.Setrlimit(syscall.RLIMIT_FSIZE, &usual))
+		wantCode(t, err, errcode.Unavailable)
+		must(t, s.Put("k", nil, 0))
+	}
+}
