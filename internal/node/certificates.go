@@ -14,13 +14,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-const (
-	// expiryNotice is how long before its expiry a certificate becomes a problem.
-	expiryNotice = 14 * 24 * time.Hour
-	// shortLifetime is the lifetime up to which a certificate must be assumed to be renewed automatically. It becomes a
-	// problem only in its last quarter, when a renewal is overdue.
-	shortLifetime = 8 * 24 * time.Hour
-)
+// expiryNotice is how long before its expiry a certificate becomes a problem.
+const expiryNotice = 14 * 24 * time.Hour
 
 // certificates are the TLS files of one use in a process.
 type certificates struct {
@@ -76,9 +71,8 @@ func (c certificates) problems(now time.Time) (problems []*rkcyv1.Problem) {
 	return problems
 }
 
+// noticeOf leaves a short-lived certificate alone until its automatic renewal is overdue. Otherwise, even a new one could
+// be a problem.
 func noticeOf(cert *x509.Certificate) time.Duration {
-	if lifetime := cert.NotAfter.Sub(cert.NotBefore); lifetime <= shortLifetime {
-		return lifetime / 4
-	}
-	return expiryNotice
+	return min(expiryNotice, cert.NotAfter.Sub(cert.NotBefore)/4)
 }

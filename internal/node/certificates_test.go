@@ -1,6 +1,7 @@
 package node
 
 import (
+	"crypto/x509"
 	"fmt"
 	"os"
 	"slices"
@@ -66,4 +67,14 @@ storage: {targets: [{name: main, dsn: "postgres://db/rpg?sslcert=%[1]s&sslkey=%[
 		must(err)
 		after(day, expiredCA, "kafka.security, expired")
 	})
+}
+
+// Tools such as cert-manager renew a certificate after two thirds of its lifetime.
+func TestTimelyRenewalIsNoProblem(t *testing.T) {
+	for _, days := range []int{1, 10, 14, 30, 90} {
+		cert := &x509.Certificate{NotAfter: time.Time{}.AddDate(0, 0, days)}
+		if notice := noticeOf(cert); notice >= cert.NotAfter.Sub(cert.NotBefore)/3 {
+			t.Errorf("a certificate for %d days is a problem for the last %v", days, notice)
+		}
+	}
 }
