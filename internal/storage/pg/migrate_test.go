@@ -157,7 +157,10 @@ func TestSquashedMigrationReplacesOnlyItsParts(t *testing.T) {
 		}
 	}
 	mine, sum := having(separate), up("ALTER TABLE a ADD y int;")
-	refuses("the first number", mine, fstest.MapFS{"00001_a.sql": first, "00002_y.sql": sum}, "the number of the last one")
+	// A line that let these pass would make a database that has only 00002_dev.sql skip the other parts.
+	refuses("the first number", mine, fstest.MapFS{"00001_a.sql": first, "00002_y.sql": sum}, "which this program lacks")
+	refuses("a part that is merely missing", mine,
+		fstest.MapFS{"00001_a.sql": first, "00002_dev.sql": second, "00004_dev.sql": separate["00004_dev.sql"]}, "which this program lacks")
 	squashed := fstest.MapFS{"00001_a.sql": first, "00004_y.sql": sum}
 	declare(t, mine, squashed, "00004_y.sql")
 	accepts("the author's database", mine, squashed)
@@ -183,6 +186,14 @@ func TestSquashedMigrationReplacesOnlyItsParts(t *testing.T) {
 	}
 	accepts("squashed twice", mine, again)
 	accepts("squashed twice", production, again)
+}
+
+func TestMisnamedMigrationIsNotSkipped(t *testing.T) {
+	for _, name := range []string{"00002-b.sql", "00002b_c.sql", "00002.sql", "00000_b.sql"} {
+		if _, err := pgmigrate.Numbers(fstest.MapFS{name: file("")}); err == nil || !strings.Contains(err.Error(), name) {
+			t.Errorf("%s: got %v, want a refusal", name, err)
+		}
+	}
 }
 
 func TestMigrationWithByteOrderMarkRuns(t *testing.T) {

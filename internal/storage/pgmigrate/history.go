@@ -43,17 +43,17 @@ type migrationFile struct {
 	name, text string
 }
 
-// Numbers returns the number of each migration in files, which may be nil, by name. It ignores all other files, such as
-// those of editors.
+// Numbers returns the number of each migration in files, which may be nil, by name. It ignores the files whose names
+// do not begin with a digit, such as those of editors.
 func Numbers(files fs.FS) (map[string]int64, error) {
 	numbers := map[string]int64{}
 	if files == nil {
 		return numbers, nil
 	}
-	names, err := fs.Glob(files, "*.sql")
+	names, err := fs.Glob(files, "[0-9]*.sql")
 	for _, name := range names {
-		if number, err := goose.NumericComponent(name); err == nil {
-			numbers[name] = number
+		if numbers[name], err = goose.NumericComponent(name); err != nil { // goose would skip the file silently
+			return nil, txn.Errorf(errcode.FailedPrecondition, "the migration %s needs a name such as 00001_name.sql: %w", name, err)
 		}
 	}
 	return numbers, err
@@ -129,14 +129,18 @@ func (h *migrationHistory) compare(
 	if later, err = h.applied(ctx, pool); err != nil {
 		return nil, nil, err
 	}
-	for _, number := range slices.Sorted(maps.Keys(h.files)) {
+	numbers := slices.Sorted(maps.Keys(h.files))
+	beyond := slices.DeleteFunc(slices.Clone(later), func(a appliedMigration) bool {
+		return len(numbers) > 0 && a.Number <= numbers[len(numbers)-1]
+	})
+	for _, number := range numbers {
 		n := 0
 		for n < len(later) && later[n].Number <= number {
 			n++
 		}
 		switch file := h.files[number]; {
 		case n > 0:
-			if err := file.checkEquivalent(later[:n]); err != nil {
+			if err := file.checkEquivalent(later[:n], beyond); err != nil {
 				return nil, nil, err
 			}
 		case len(later) > 0:
@@ -153,7 +157,8 @@ func (h *migrationHistory) compare(
 
 // checkEquivalent returns an error unless f has the statements of the applied migrations, or declares that it replaces
 // them. The declaration is a comment, so it reaches every database and every restored backup with the program.
-func (f migrationFile) checkEquivalent(applied []appliedMigration) error {
+// beyond lists the applied migrations that follow the program's last file.
+func (f migrationFile) checkEquivalent(applied, beyond []appliedMigration) error {
 	checksum, last := Checksum(f.text), applied[len(applied)-1]
 	if last.Number < f.number {
 		return txn.Errorf(errcode.FailedPrecondition,
@@ -161,8 +166,8 @@ func (f migrationFile) checkEquivalent(applied []appliedMigration) error {
 				"If it was squashed into %s, first migrate this database with a program that has the separate files",
 			ErrDiverged, appliedNames(applied), f.number, f.name)
 	}
-	if len(applied) == 1 && last.Checksum == checksum {
-		return nil
+	if last.Checksum == checksum { // the file is unchanged, so it replaces nothing
+		return checkNoneLacking(applied[:len(applied)-1])
 	}
 	// The digest covers both sides, so it holds neither for the migrations of another branch nor after another edit.
 	digest := sha256.New()
@@ -174,6 +179,10 @@ func (f migrationFile) checkEquivalent(applied []appliedMigration) error {
 	if strings.Contains(f.text, declaration) {
 		return nil
 	}
+	// If f has absorbed later migrations, its declaration would make the databases that lack those skip them.
+	if err := checkNoneLacking(beyond); err != nil {
+		return fmt.Errorf("%s has changed, and %w", f.name, err)
+	}
 	return txn.Errorf(errcode.FailedPrecondition,
 		"%w: the statements in %s are not those that were applied as %s. Restore what was applied, and make any change in a "+
 			"new migration. %s. If the effect is the same, add this line to the file: %s",
@@ -182,6 +191,16 @@ func (f migrationFile) checkEquivalent(applied []appliedMigration) error {
 
 // squashRule is part of the errors that a squashed file with another number can cause.
 const squashRule = "A file that squashes several migrations needs the number of the last one"
+
+// checkNoneLacking returns an error if there are applied migrations that no file stands for.
+func checkNoneLacking(lacking []appliedMigration) error {
+	if len(lacking) == 0 {
+		return nil
+	}
+	return txn.Errorf(errcode.FailedPrecondition,
+		"%w: the database has applied %s, which this program lacks. Restore what is missing, perhaps from another branch. %s",
+		ErrDiverged, appliedNames(lacking), squashRule)
+}
 
 func appliedNames(applied []appliedMigration) string {
 	var names []string

@@ -166,9 +166,7 @@ func CheckDraftable(ctx context.Context, dsn string, migrations fs.FS) error {
 		pending, unknown, err := app.compare(ctx, pool)
 		switch {
 		case len(unknown) > 0:
-			return txn.Errorf(errcode.FailedPrecondition,
-				"%w: the database has applied %s, which this program lacks. Restore what is missing, perhaps from another branch. %s",
-				ErrDiverged, appliedNames(unknown), squashRule)
+			return checkNoneLacking(unknown)
 		case len(pending) > 0:
 			return txn.Errorf(errcode.FailedPrecondition,
 				"the database lacks %s, whose changes a draft would repeat; run \"db migrate\" first",
