@@ -175,9 +175,10 @@ func (s *Store) makeDir() (err error) {
 }
 
 // Close waits for running operations, and closes the store. It may be called more than once.
-func (s *Store) Close() (err error) {
+func (s *Store) Close() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	var err error
 	if s.db != nil {
 		err = s.db.Close()
 	}
