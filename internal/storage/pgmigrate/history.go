@@ -52,7 +52,8 @@ func Numbers(files fs.FS) (map[string]int64, error) {
 	}
 	names, err := fs.Glob(files, "[0-9]*.sql")
 	for _, name := range names {
-		if numbers[name], err = goose.NumericComponent(name); err != nil { // goose would skip the file silently
+		numbers[name], err = goose.NumericComponent(name)
+		if err != nil { // goose would skip the file silently
 			return nil, txn.Errorf(errcode.FailedPrecondition, "the migration %s needs a name such as 00001_name.sql: %w", name, err)
 		}
 	}
