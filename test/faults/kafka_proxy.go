@@ -13,6 +13,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 )
 
 // kafkaProxy is a fault-injecting proxy between a process and all brokers. It listens on one port
@@ -116,7 +118,7 @@ func (p *kafkaProxy) close() {
 
 func (p *kafkaProxy) serve(l net.Listener, broker string) {
 	for {
-		c, err := l.Accept()
+		c, err := supervise.Accept(l)
 		if err != nil {
 			return
 		}

@@ -5,6 +5,8 @@ import (
 	"net"
 	"sync"
 	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 )
 
 // link is a simulated network between a process and a server. Its faults apply to both existing and
@@ -134,7 +136,7 @@ func (p *tcpProxy) addr() string { return p.listener.Addr().String() }
 
 func (p *tcpProxy) serve() {
 	for {
-		c, err := p.listener.Accept()
+		c, err := supervise.Accept(p.listener)
 		if err != nil {
 			return
 		}

@@ -7,6 +7,8 @@ import (
 	"net"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 )
 
 const (
@@ -32,9 +34,9 @@ type wrappingListener struct {
 	wrap func(net.Conn) net.Conn
 }
 
-// Accept implements net.Listener.
+// Accept implements net.Listener. It hides temporary errors, because kfake stops listening at the first one.
 func (l wrappingListener) Accept() (net.Conn, error) {
-	c, err := l.Listener.Accept()
+	c, err := supervise.Accept(l.Listener)
 	if err != nil {
 		return nil, err
 	}

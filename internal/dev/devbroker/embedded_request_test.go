@@ -4,6 +4,7 @@ import (
 	"errors"
 	"net"
 	"os"
+	"syscall"
 	"testing"
 	"time"
 
@@ -53,4 +54,27 @@ func TestBrokerDisconnectsOtherProtocols(t *testing.T) {
 		}
 		client.Close()
 	}
+}
+
+// The test is not parallel, because it changes a limit of the process.
+func TestBrokerSurvivesLackOfFiles(t *testing.T) {
+	embedded, err := devbroker.StartEmbedded(t.Context(), devbroker.EmbeddedConfig{})
+	noError(t, err)
+	t.Cleanup(embedded.Close)
+	var files syscall.Rlimit
+	noError(t, syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files))
+	// Control runs after the client has got its socket, so that only the broker lacks one.
+	dialer := net.Dialer{Control: func(string, string, syscall.RawConn) error {
+		return syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Max: files.Max})
+	}}
+	conn, err := dialer.Dial("tcp", embedded.Bootstrap())
+	time.Sleep(100 * time.Millisecond) // the broker's failure to accept cannot be observed
+	noError(t, syscall.Setrlimit(syscall.RLIMIT_NOFILE, &files))
+	noError(t, err)
+	defer conn.Close()
+
+	client, err := kgo.NewClient(kgo.SeedBrokers(embedded.Bootstrap()))
+	noError(t, err)
+	defer client.Close()
+	noError(t, client.Ping(t.Context()))
 }

@@ -5,6 +5,8 @@ import (
 	"io"
 	"net"
 	"sync"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 )
 
 // relay is a TCP proxy in front of an edge, which lets a test break connections.
@@ -34,7 +36,7 @@ func (r *relay) addr() string { return r.listener.Addr().String() }
 
 func (r *relay) accept() {
 	for {
-		c, err := r.listener.Accept()
+		c, err := supervise.Accept(r.listener)
 		if err != nil {
 			return // the listener is closed
 		}

@@ -10,6 +10,8 @@ import (
 	"net/netip"
 	"os"
 	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 )
 
 // endpoints holds the addresses of PostgreSQL and of the only broker, as IP:port.
@@ -77,7 +79,7 @@ func (p *delayProxy) addr() string { return p.listener.Addr().String() }
 // serve forwards connections until the listener is closed. A connection lasts until either side closes it.
 func (p *delayProxy) serve() {
 	for {
-		client, err := p.listener.Accept()
+		client, err := supervise.Accept(p.listener)
 		if err != nil {
 			return
 		}

@@ -8,6 +8,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 )
 
 // pgProxy is a PostgreSQL proxy that can delay each statement or disconnect all clients. It parses
@@ -31,7 +33,7 @@ func newPgProxy(target string) (*pgProxy, error) {
 	p := &pgProxy{target: target, listener: l, conns: map[net.Conn]struct{}{}}
 	p.wg.Go(func() {
 		for {
-			c, err := l.Accept()
+			c, err := supervise.Accept(l)
 			if err != nil {
 				return
 			}
