@@ -21,7 +21,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
-	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
 // grace is the extra time that a handler gets to return after its context ends.
@@ -29,9 +28,6 @@ const grace = time.Second
 
 // writeGrace is the extra time that a client gets to read the response after the request's timeout.
 const writeGrace = 10 * time.Second
-
-// ownPaths lists the paths that ServeHTTP and serveAPI serve without a method.
-var ownPaths = []string{"/healthz", "/readyz", "/openapi.json", edgev1.ClockService_GetTime_FullMethodName, SocketPath, devtoken.Path}
 
 // ServeHTTP implements http.Handler.
 func (g *httpHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -54,32 +50,39 @@ func (g *httpHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			fail(out, st)
 		}
 	}()
-	switch r.URL.Path {
-	case "/healthz":
-		serveFixed(out, r, []byte("{\"status\":\"ALIVE\"}\n"))
-	case "/readyz":
-		if !g.serving() {
-			fail(out, newStatus(codes.Unavailable, "", nil, "not serving"))
-			return
-		}
-		serveFixed(out, r, []byte("{\"status\":\"SERVING\"}\n"))
-	case "/openapi.json":
-		if g.openapi == nil || g.cfg.RESTDisabled {
-			g.noRoute(out, r, http.StatusNotFound)
-			return
-		}
-		serveFixed(out, r, g.openapi())
-	case edgev1.ClockService_GetTime_FullMethodName:
-		g.clock.ServeHTTP(out, r)
-	case SocketPath:
-		if g.cfg.WebSocket.Disabled {
-			g.noRoute(out, r, http.StatusNotFound)
-			return
-		}
-		g.sockets.ServeHTTP(out, r)
-	default:
-		g.api.ServeHTTP(out, r)
+	if builtin := g.builtins[r.URL.Path]; builtin != nil {
+		builtin(out, r)
+		return
 	}
+	g.api.ServeHTTP(out, r)
+}
+
+func serveHealth(w http.ResponseWriter, r *http.Request) {
+	serveFixed(w, r, []byte("{\"status\":\"ALIVE\"}\n"))
+}
+
+func (g *httpHandler) serveReadiness(w http.ResponseWriter, r *http.Request) {
+	if !g.serving() {
+		fail(w, newStatus(codes.Unavailable, "", nil, "not serving"))
+		return
+	}
+	serveFixed(w, r, []byte("{\"status\":\"SERVING\"}\n"))
+}
+
+func (g *httpHandler) serveOpenAPI(w http.ResponseWriter, r *http.Request) {
+	if g.openapi == nil || g.cfg.RESTDisabled {
+		g.noRoute(w, r, http.StatusNotFound)
+		return
+	}
+	serveFixed(w, r, g.openapi())
+}
+
+func (g *httpHandler) serveSocket(w http.ResponseWriter, r *http.Request) {
+	if g.cfg.WebSocket.Disabled {
+		g.noRoute(w, r, http.StatusNotFound)
+		return
+	}
+	g.sockets.ServeHTTP(w, r)
 }
 
 func serveFixed(w http.ResponseWriter, r *http.Request, body []byte) {

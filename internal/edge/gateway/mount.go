@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/edge/httprule"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
@@ -81,7 +82,7 @@ func (g *httpHandler) mount(mux *http.ServeMux, route Route) (err error) {
 	}()
 	before, rest, _ := strings.Cut(route.Pattern, "/")
 	host := before[strings.LastIndexAny(before, " \t")+1:] // it follows the HTTP method
-	if slices.Contains(ownPaths, "/"+rest) {
+	if own := "/" + rest; g.builtins[own] != nil || own == devtoken.Path {
 		return errors.New("the edge serves that path itself; choose another")
 	}
 	if hidden := g.methods.coveredBy(route.Pattern, host); hidden != nil {

@@ -21,6 +21,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/edge/httprule"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
 // ownHeaders lists the request headers that the edge itself interprets, and may put into a transaction.
@@ -51,8 +52,9 @@ type httpHandler struct {
 	openapi func() []byte // nil if no service has an OpenAPI document
 	mux     *runtime.ServeMux
 	connect *connectServer
-	clock   http.Handler
-	api     http.Handler // serves all paths except health, OpenAPI and WebSocket
+	// builtins has the handlers of the edge's own paths, and api serves all others.
+	builtins map[string]http.HandlerFunc
+	api      http.Handler
 }
 
 // newHTTPHandler returns the HTTP handler. All methods must already be registered.
@@ -69,7 +71,15 @@ func newHTTPHandler(c *calls, s *sockets, services []Service, document func() []
 		return nil, err
 	}
 	g.connect = newConnectServer(g)
-	g.clock = s.origins.crossOrigin(Clock{Now: c.cfg.Clock}.handler())
+	clock := s.origins.crossOrigin(Clock{Now: c.cfg.Clock}.handler())
+	g.builtins = map[string]http.HandlerFunc{
+		"/healthz":      serveHealth,
+		"/readyz":       g.serveReadiness,
+		"/openapi.json": g.serveOpenAPI,
+		SocketPath:      g.serveSocket,
+
+		edgev1.ClockService_GetTime_FullMethodName: clock.ServeHTTP,
+	}
 	g.api, err = g.withRoutes(services, g.connect.recognize(s.origins.requireLocalHost(g.api)))
 	if err != nil {
 		return nil, err
