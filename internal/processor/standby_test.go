@@ -298,6 +298,8 @@ func TestStandbyDiscardsCopyAfterGap(t *testing.T) {
 	// Stop the copy from advancing, as if the standby were frozen until the takeover.
 	tp := r.partitionsOf("process")[0]
 	frozen := standby.standby.take(tp)
+	// Until the standby has replaced the copy, it would pass the changes to it as soon as it is put back.
+	testkit.Until(t, "the standby has started another copy", func() bool { return standby.standby.view(tp) != nil })
 	r.must("Append", "a", "a")
 	r.db.apply(r.rig, 4)
 	admin, err := kafka.NewAdmin(r.cfg)
