@@ -76,8 +76,9 @@ type attack struct {
 	// prepare creates what a new user needs, and returns the requests that it repeats.
 	prepare func(user string) ([]shot, error)
 	send    sender
-	// stored, if not nil, measures a store, in bytes. It must grow by least to most for each request that is not refused.
-	stored      func() (int64, error)
+	// stored, if not nil, starts to count the bytes that are written to a store, and returns the function that ends the
+	// count. They must be between least and most for each request that is not refused.
+	stored      func(*testing.T) (end func() int64)
 	least, most int64
 }
 
@@ -167,22 +168,53 @@ func (b *besieged) startProxy(t *testing.T) {
 	})
 }
 
-// historyBytes returns the size of the history.
-func (b *besieged) historyBytes() (size int64, err error) {
-	err = b.db.QueryRow(context.Background(), "SELECT coalesce(sum(length(records)), 0) FROM rkcy_outcome").Scan(&size)
-	return size, err
+// historyBytes counts the bytes that are added to the history.
+func (b *besieged) historyBytes(t *testing.T) (end func() int64) {
+	size := func() (n int64) {
+		noError(t, b.db.QueryRow(context.Background(), "SELECT coalesce(sum(length(records)), 0) FROM rkcy_outcome").Scan(&n))
+		return n
+	}
+	before := size()
+	return func() int64 { return size() - before }
 }
 
-// kafkaBytes returns the size of the example's topics, on one replica.
-func (b *besieged) kafkaBytes() (size int64, _ error) {
+// kafkaBytes counts the bytes that are appended to the example's topics. It adds up their growth between frequent samples,
+// because maintenance meanwhile deletes what earlier attacks have written.
+func (b *besieged) kafkaBytes(t *testing.T) (end func() int64) {
 	cluster, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(b.kafka, ",")...))
-	if err != nil {
-		return 0, err
+	noError(t, err)
+	last, err := b.partitionSizes(cluster)
+	noError(t, err)
+	var appended int64
+	var sampling errgroup.Group
+	ctx, stop := context.WithCancel(t.Context())
+	sampling.Go(func() error {
+		defer cluster.Close()
+		for ctx.Err() == nil {
+			time.Sleep(50 * time.Millisecond)
+			sizes, err := b.partitionSizes(cluster)
+			if err != nil {
+				return err
+			}
+			for partition, size := range sizes {
+				appended += max(size-last[partition], 0)
+			}
+			last = sizes
+		}
+		return nil
+	})
+	return func() int64 {
+		stop()
+		noError(t, sampling.Wait())
+		return appended
 	}
-	defer cluster.Close()
+}
+
+// partitionSizes returns the size of each of the example's partitions, on one replica.
+func (b *besieged) partitionSizes(cluster *kgo.Client) (map[string]int64, error) {
 	response, err := kmsg.NewPtrDescribeLogDirsRequest().RequestWith(context.Background(), cluster)
 	if err != nil {
-		return 0, err
+		return nil, err
 	}
 	partitions := map[string]int64{}
 	for _, dir := range response.Dirs {
@@ -194,10 +226,7 @@ func (b *besieged) kafkaBytes() (size int64, _ error) {
 			}
 		}
 	}
-	for _, n := range partitions {
-		size += n
-	}
-	return size, nil
+	return partitions, nil
 }
 
 func noError(t *testing.T, err error) {
@@ -293,20 +322,18 @@ func (b *besieged) withstand(t *testing.T, a attack, users int) {
 
 // watchStore measures the store of an attack, and returns the function that checks its growth.
 func watchStore(t *testing.T, a attack, results *attackResults) (check func()) {
-	const otherTraffic = 4 << 20
-	before, err := a.stored()
-	noError(t, err)
+	const otherTraffic = 1 << 20
+	end := a.stored(t)
 	return func() {
-		after, err := a.stored()
-		noError(t, err)
+		grown := end()
 		var admitted int64
 		for code, n := range results.count {
 			if code != "ResourceExhausted" && code != "Canceled" {
 				admitted += int64(n)
 			}
 		}
-		t.Logf("%d requests have stored %d KiB", admitted, (after-before)>>10)
-		if grown := after - before; admitted == 0 || grown <= admitted*a.least || grown > admitted*a.most+otherTraffic {
+		t.Logf("%d requests have stored %d KiB", admitted, grown>>10)
+		if admitted == 0 || grown <= admitted*a.least || grown > admitted*a.most+otherTraffic {
 			t.Errorf("the store has grown by %d bytes, want %d to %d for each request", grown, a.least, a.most)
 		}
 	}
