@@ -183,6 +183,25 @@ func TestRepartitionReportsFailedRead(t *testing.T) {
 	}
 }
 
+// A repartition that runs out of time must say so, instead of blaming the request that it was making.
+func TestRepartitionReportsTimeLimit(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for the limit")
+	}
+	t.Parallel()
+	w := newWorld(t)
+	u := w.prepare(t, t.Context(), 5)
+	_, err := repartition.Run(t.Context(), w.stream, w.cfg, u, "test", func(line string) {
+		if strings.HasPrefix(line, u.Repartitions()[0].Concern+":") { // it has been copied
+			time.Sleep(registry.RepartitionLease)
+		}
+	})
+	_, unreachable := errors.AsType[*kafka.UnreachableError](err)
+	if txn.CodeOf(err) != errcode.Unavailable || unreachable || !strings.Contains(err.Error(), "try again: processors pause for at most") {
+		t.Errorf("got %v, want UNAVAILABLE and the limit", err)
+	}
+}
+
 // A version record that arrives after processors have resumed on the old partitions must be
 // ignored, because the new partitions do not include the transactions that have run since then.
 func TestRepartitionIgnoresLateVersion(t *testing.T) {

@@ -154,9 +154,10 @@ func (r *Change) Apply(ctx context.Context) (*Result, error) {
 		return nil, errUnchanged(txn.Errorf(errcode.Aborted, "%w", announceErr))
 	}
 	failpoint.Hit(failpoint.RepartitionAnnounced)
-	work, cancel := context.WithTimeout(ctx, registry.RepartitionLease-5*time.Second)
+	work, cancel := context.WithTimeout(ctx, moveTimeout)
 	defer cancel()
 	done, err := r.move(work)
+	timedOut := work.Err() != nil
 	if r.group != nil {
 		err = errors.Join(err, r.group.Close())
 	}
@@ -165,7 +166,7 @@ func (r *Change) Apply(ctx context.Context) (*Result, error) {
 		return nil, err
 	}
 	if done == nil {
-		return nil, errUnchanged(r.explainFailure(ctx, err))
+		return nil, errUnchanged(r.explainFailure(ctx, err, timedOut))
 	}
 	outcome = fmt.Sprintf("version %d", done.Version.GetVersion())
 	r.alter(ctx)
@@ -189,14 +190,26 @@ func (r *Change) checkSuperseded(ctx context.Context) error {
 	return nil
 }
 
-// explainFailure replaces failure with a conflict error if another version has been published in the
-// meantime, since that is then the likely cause.
-func (r *Change) explainFailure(ctx context.Context, failure error) error {
+// moveTimeout limits the work that is done while the processors pause. It ends before they would resume by themselves.
+const moveTimeout = registry.RepartitionLease - 5*time.Second
+
+// explainFailure replaces failure with its likely cause: another version that has been published in the meantime, or
+// the expiry of moveTimeout.
+func (r *Change) explainFailure(ctx context.Context, failure error, timedOut bool) error {
 	current, err := registry.Current(ctx, r.log, r.old)
-	if err != nil || current.GetVersion() == r.update.Current.GetVersion() {
+	switch {
+	case err != nil:
 		return failure
+	case current.GetVersion() != r.update.Current.GetVersion():
+		return errOutdated(current)
+	case timedOut:
+		// The brokers have just responded, although the interrupted request may call them unreachable. Not wrapping its
+		// error keeps the command from advising another address.
+		return txn.Errorf(errcode.Unavailable,
+			"processors pause for at most %v, which was not enough; choose a time when the brokers and this machine are less busy. "+
+				"The interrupted step reported: %s", moveTimeout, failure.Error())
 	}
-	return errOutdated(current)
+	return failure
 }
 
 // errUnchanged tells the operator that a failure came before the commit point, and whether another attempt may succeed.
