@@ -136,7 +136,18 @@ func (s *stadium) publish(settings string) {
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	s.run("platform", "update")
+	// On a busy machine, a repartition may not fit into its pause. It is then repeated, as its error advises.
+	for tries := 1; ; tries++ {
+		out, err := s.command("platform", "update").CombinedOutput()
+		s.t.Logf("platform update: %s", out)
+		if err == nil {
+			break
+		}
+		if tries == 4 || !strings.Contains(string(out), "try again: processors pause") {
+			s.t.Fatal(err)
+		}
+		s.awaitCalls(100)
+	}
 	s.awaitCalls(100)
 }
 

@@ -157,7 +157,7 @@ func (r *Change) Apply(ctx context.Context) (*Result, error) {
 	work, cancel := context.WithTimeout(ctx, moveTimeout)
 	defer cancel()
 	done, err := r.move(work)
-	timedOut := work.Err() != nil
+	timedOut := work.Err() != nil && txn.CodeOf(err) != errcode.FailedPrecondition // a refusal names its own remedy
 	if r.group != nil {
 		err = errors.Join(err, r.group.Close())
 	}
