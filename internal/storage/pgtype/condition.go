@@ -94,6 +94,15 @@ type filterToken struct {
 	word, quoted, prefix bool
 }
 
+// resemblesPresenceTest reports whether a value is an unquoted null or *. Compared as text, those would silently match
+// other instances than the author has in mind.
+func (t filterToken) resemblesPresenceTest() bool {
+	if t.prefix {
+		return t.word && t.text == ""
+	}
+	return t.word && strings.EqualFold(t.text, "null")
+}
+
 func filterTokens(s string) (out []filterToken, err error) {
 	const signs = "()=!<>:"
 	for s = strings.TrimSpace(s); s != ""; s = strings.TrimLeft(s, " \t\r\n") {
@@ -213,6 +222,8 @@ func (f *filterParser) restriction(not bool) (none Condition, _ error) {
 		return compareKey(paths, negated(operator, not), value)
 	case operator == ":":
 		return paths[0].has(value, not)
+	case paths[0].IsText() && value.resemblesPresenceTest():
+		return none, fmt.Errorf("%[1]s: write %[1]s:* to test whether the field is set, or put the value in quotes", name)
 	}
 	if err := paths[0].Ordered(); err != nil {
 		return none, fmt.Errorf("%w; use : to search for a list element", err)

@@ -198,8 +198,9 @@ func OrderOf(md protoreflect.MessageDescriptor, text string, key []*rkcyv1.Colum
 		if strings.TrimSpace(text) == "" {
 			break
 		}
-		if len(words) == 0 || len(words) > 2 || len(words) == 2 && words[1] != "desc" && words[1] != "asc" {
-			return nil, fmt.Errorf("%q must be a field name, optionally followed by asc or desc", strings.TrimSpace(part))
+		wellFormed := len(words) == 1 || len(words) == 2 && (words[1] == "desc" || words[1] == "asc")
+		if !wellFormed || strings.HasPrefix(words[0], "-") { // for -price, PathsOf would suggest the opposite order
+			return nil, fmt.Errorf("%q must be a field name, optionally followed by asc or desc in lower case", strings.TrimSpace(part))
 		}
 		paths, err := PathsOf(md, words[0])
 		if err != nil {
