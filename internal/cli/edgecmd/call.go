@@ -82,7 +82,7 @@ func callError(err error, addr string, opts *options, cfg Config) error {
 		e.hint = "Check whether the request took effect before you repeat it."
 	case outcome.IsApplicationError(st): // its code says nothing about the edge or the credentials
 	case own && st.Code() == codes.Unavailable:
-		e.hint = fmt.Sprintf("Is the edge running at %s? Set another address with --edge or %s.", addr, cfg.env())
+		e.hint = connectionHint(st.Message(), addr, cfg)
 	case st.Code() == codes.Unauthenticated:
 		e.hint = "Add credentials with --token-file or --api-key-file."
 	case st.Code() == codes.Unimplemented && strings.HasPrefix(st.Message(), `"rkcy.admin.`):
@@ -160,3 +160,14 @@ func (a Asked) Within(ctx context.Context) (context.Context, context.CancelFunc)
 // Error converts the error of a gRPC call to an *ExitError, with a hint for the user where one
 // applies.
 func (a Asked) Error(err error) error { return callError(err, a.addr, a.opts, a.cfg) }
+
+// connectionHint returns advice for a connection that has failed. gRPC gives the reason only as text.
+func connectionHint(reason, addr string, cfg Config) string {
+	switch {
+	case strings.Contains(reason, "authentication handshake failed"):
+		return fmt.Sprintf("Does the edge at %s use TLS? Check its certificate, --tls-ca and --tls-server-name.", addr)
+	case strings.Contains(reason, "server preface"): // the server has accepted the connection, but has not spoken HTTP/2
+		return fmt.Sprintf("Is %s the edge's gRPC address? If it uses TLS, add --tls-ca, and --tls-cert if it requires one.", addr)
+	}
+	return fmt.Sprintf("Is the edge running at %s? Set another address with --edge or %s.", addr, cfg.env())
+}

@@ -1,10 +1,10 @@
 package edgecmd_test
 
 import (
-	"bufio"
 	"context"
 	"encoding/json"
 	"errors"
+	"io"
 	"net"
 	"os"
 	"strings"
@@ -300,15 +300,19 @@ func TestUnreachableServerExitsUnavailable(t *testing.T) {
 				return
 			}
 			_, _ = c.Write([]byte("HTTP/1.1 400 Bad Request\r\n\r\n"))
-			_, _ = bufio.NewReader(c).ReadString('\n')
+			_, _ = io.Copy(io.Discard, c) // closing first could fail the client's writes, with another error
 			_ = c.Close()
 		}
 	}()
 	o = command(t.Context(), rpg(), nil, "edge", "read", "player", "id=p", "--edge", listener.Addr().String(), "--timeout", "5s")
-	if o.code != 4 {
+	if o.code != 4 || !strings.Contains(o.err, "If it uses TLS, add --tls-ca") {
 		t.Errorf("no edge: exit %d %s", o.code, o.err)
 	}
 	printableOnly(t, o.err)
+	o = command(t.Context(), rpg(), nil, "edge", "read", "player", "id=p", "--edge", listener.Addr().String(), "--tls-ca", "system")
+	if o.code != 4 || !strings.Contains(o.err, "Check its certificate") {
+		t.Errorf("no TLS: exit %d %s", o.code, o.err)
+	}
 	_ = listener.Close()
 	<-done
 
