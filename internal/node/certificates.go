@@ -24,10 +24,11 @@ type certificates struct {
 	current func() *reload.TLS
 }
 
-// watchCertificates returns all certificates that the process loads. It leaves it to their users to report unusable files.
+// watchCertificates returns all certificates that the process loads. Their users report files that are unusable at the
+// start. A failed renewal is logged here too, because a user notices it only at its next handshake.
 func (c Config) watchCertificates() (all []certificates) {
 	watch := func(use string, files reload.TLSFiles) {
-		if f, err := reload.OpenTLS(files, nil); err == nil {
+		if f, err := reload.OpenTLS(files, c.Logger); err == nil {
 			const remedy = "replace the file; if that is done, the log of that process says why it is not used"
 			all = append(all, certificates{use, remedy, f.Get})
 		}

@@ -3,6 +3,7 @@ package node
 import (
 	"crypto/x509"
 	"fmt"
+	"log/slog"
 	"os"
 	"slices"
 	"strings"
@@ -37,7 +38,10 @@ storage: {targets: [{name: main, dsn: "postgres://db/rpg?sslcert=%[1]s&sslkey=%[
 `, own.Cert, own.Key), "test")
 		must(err)
 		tunnel := peers.TunnelConfig{Cert: own.Cert, Key: own.Key, CA: ca.CertFile}
-		watched := Config{Platform: platform, Roles: AllRoles(), Cluster: peers.Config{Tunnel: tunnel}}.watchCertificates()
+		var log strings.Builder
+		watched := Config{
+			Platform: platform, Roles: AllRoles(), Cluster: peers.Config{Tunnel: tunnel}, Logger: slog.New(slog.NewTextHandler(&log, nil)),
+		}.watchCertificates()
 		after := func(d time.Duration, want ...string) {
 			t.Helper()
 			time.Sleep(d)
@@ -63,6 +67,9 @@ storage: {targets: [{name: main, dsn: "postgres://db/rpg?sslcert=%[1]s&sslkey=%[
 		must(err)
 		must(os.WriteFile(own.Key, key, 0o600))
 		after(14*day, "edge.tls, expired", expiredCA, "tunnel, expired", "kafka.security, expired")
+		if !strings.Contains(log.String(), "private key does not match") {
+			t.Errorf("the log does not say why the certificate is not used:\n%s", &log)
+		}
 		_, err = ca.Node("own", "rpg.dev")
 		must(err)
 		after(day, expiredCA, "kafka.security, expired")
