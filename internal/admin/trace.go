@@ -399,7 +399,7 @@ func (t *tracer) step(s *rkcyv1.Step, last map[instance]write) *adminv1.TracedSt
 		out.Access = "sleep"
 	case s.GetWait() != nil:
 		out.Access = "await"
-	case s.GetExternalMs() > 0:
+	case s.GetExternal():
 		out.Access = "external"
 	case s.GetAccess() == rkcyv1.Access_ACCESS_READ:
 		out.Access = "read"

@@ -248,7 +248,7 @@ func (x expander) value(of protoreflect.Message, fd protoreflect.FieldDescriptor
 
 // isDuration reports whether a field whose name ends in _ms is a duration rather than a timestamp.
 func isDuration(name string) bool {
-	return strings.HasSuffix(name, "_retention_ms") || name == "duration_ms" || name == "external_ms"
+	return strings.HasSuffix(name, "_retention_ms") || name == "duration_ms"
 }
 
 // field decodes a bytes field according to its name and the message that contains it.

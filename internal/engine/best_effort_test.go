@@ -30,7 +30,7 @@ func notifyCommand(within time.Duration, receive func(concern.Call, *list) error
 
 func notifyStep(concern, key string, in *list) txn.TypedStep[*list] {
 	step := txn.NewStep(concern, key, "Notify", rkcyv1.Access_ACCESS_READ, in, func() *list { return &list{} })
-	return step.External(txn.DefaultBestEffortWithin)
+	return step.External()
 }
 
 // destination receives the best-effort calls of alpha. Those of k0 fail while it is dead.

@@ -278,7 +278,8 @@ func TestExternalCallIsNotMade(t *testing.T) {
 func TestExternalCallIsMisplaced(t *testing.T) {
 	x := newTable(t)
 	pay := parseLine(txn.ID{}, "beta/k0 Pay")
-	unmarked := pay.External(0)
+	unmarked := pay
+	unmarked.IsExternal = false
 	inner := register(x.functions, false, tied(unmarked)).WithoutCompensation()
 	for name, call := range map[string]txn.Step{
 		"command":            unmarked.Step,

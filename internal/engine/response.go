@@ -101,7 +101,7 @@ func (d *details) reduce(s *rkcyv1.Step, level detail) *rkcyv1.Step {
 	d.step = rkcyv1.Step{
 		Concern: s.GetConcern(), Key: s.GetKey(), Command: s.GetCommand(), Access: s.GetAccess(), Function: s.GetFunction(),
 		Compensation: s.GetCompensation(), CompensateWithResult: s.GetCompensateWithResult(), Precondition: s.GetPrecondition(),
-		NewKey: s.GetNewKey(), ExternalMs: s.GetExternalMs(), Owner: s.GetOwner(), Wait: s.GetWait(), Calls: s.GetCalls(),
+		NewKey: s.GetNewKey(), External: s.GetExternal(), Owner: s.GetOwner(), Wait: s.GetWait(), Calls: s.GetCalls(),
 		AsCaller: s.GetAsCaller(),
 	}
 	if level == recorded {

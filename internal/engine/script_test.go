@@ -3,7 +3,6 @@ package engine
 import (
 	"strconv"
 	"strings"
-	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -21,7 +20,6 @@ import (
 //	about      make the instance the subject of the transaction
 //	undo=Name  compensate with the command Name
 //	noundo     do not compensate
-//	within=2s  retry the external call for that long
 //
 // The response is a ResultList, in which a skipped call has an empty value.
 const (
@@ -67,7 +65,7 @@ func parseLine(id txn.ID, line string) txn.TypedStep[*list] {
 	case "Append", "Refuse", "Panic":
 		step = step.CompensatedBy("Unappend")
 	case "Pay":
-		step = step.CompensatedBy("Refund").External(txn.DefaultWithin)
+		step = step.CompensatedBy("Refund").External()
 	}
 	for _, word := range f[2:] {
 		switch name, value, _ := strings.Cut(word, "="); name {
@@ -75,9 +73,6 @@ func parseLine(id txn.ID, line string) txn.TypedStep[*list] {
 			step = step.CompensatedBy(value)
 		case "noundo":
 			step = step.WithoutCompensation()
-		case "within":
-			within, _ := time.ParseDuration(value)
-			step = step.External(within)
 		}
 	}
 	return step

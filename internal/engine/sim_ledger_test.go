@@ -110,7 +110,7 @@ func (l *simLedger) saga(s txn.Saga, in *list) (*list, error) {
 	kind, from, to, volatile := in.GetPaths()[0], in.GetPaths()[1], in.GetPaths()[2], in.GetPaths()[3]
 	call := func(step txn.TypedStep[*list]) (*list, error) { return txn.Call(s, step).Get() }
 	debit := accountStep(from, "Subtract", price).CompensatedBy("Add")
-	pay := accountStep(from, "Pay", 0).CompensatedBy("Refund").External(2 * time.Second)
+	pay := accountStep(from, "Pay", 0).CompensatedBy("Refund").External()
 	credit := func(account string, amount int) (*list, error) {
 		out, err := call(accountStep(account, "Add", amount).WithoutCompensation())
 		if err == nil && l.buggy[s.ID()] {

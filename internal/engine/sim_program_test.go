@@ -435,7 +435,7 @@ func (r *programRun) sagaOp(s *countingSaga) error {
 		//nolint:gosec // the sum is not negative
 		f = txn.Call(s, invokeProgram(programName, r.rng.Uint64()+uint64(r.sum), s.steps).CompensatedBy(undoName))
 	case n == 7 && r.programs.recoverAt == 0: // a recovery forgets payments
-		f = txn.Call(s, itemStep(c, "Pay", item{key: r.permanent()}).CompensatedBy("Refund").External(2*time.Second))
+		f = txn.Call(s, itemStep(c, "Pay", item{key: r.permanent()}).CompensatedBy("Refund").External())
 	case n == 8:
 		f = txn.Call(s, itemStep(c, "Set", r.item(c, r.key())).WithoutCompensation())
 	case n == 9: // the key of the group is new, until the first step has used it

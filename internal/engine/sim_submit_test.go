@@ -123,9 +123,6 @@ func (ed *simEdge) invent(x *simTxn) {
 func (x *simTxn) lines() (lines []string) {
 	for i, step := range x.steps {
 		line := step.Concern + "/" + step.Key + " " + step.Command
-		if step.Command == "Pay" {
-			line += " within=2s"
-		}
 		if from, ok := x.inputs[i]; ok {
 			line += fmt.Sprint(" <", from)
 		}

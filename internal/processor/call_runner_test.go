@@ -35,7 +35,7 @@ func externalCommand(name string, o concern.External, call func(concern.Call) er
 // payment is a saga that makes an external call and stores its result. Its request holds the key and the command.
 var payment = txn.NewSaga("Pay", func(s txn.Saga, in *list) (*list, error) {
 	key := string(in.GetValue())
-	response, err := txn.Call(s, listStep(in.GetPaths()[0], key).WithoutCompensation().External(time.Minute)).Get()
+	response, err := txn.Call(s, listStep(in.GetPaths()[0], key).WithoutCompensation().External()).Get()
 	if err != nil {
 		return nil, err
 	}

@@ -84,21 +84,20 @@ func schedulePayload(name string, s txn.Step) (*rkcyv1.SchedulePayload, error) {
 	if err != nil {
 		return nil, errors.New(err.Message)
 	}
-	external := s.Within > 0
-	if external && s.Access != rkcyv1.Access_ACCESS_READ {
+	if s.IsExternal && s.Access != rkcyv1.Access_ACCESS_READ {
 		return nil, errors.New("an external command can be scheduled only if it has the option best_effort; " +
 			"schedule a saga that calls it")
 	}
 	p := &rkcyv1.SchedulePayload{Name: name, Call: &rkcyv1.Step{}, Saga: s.Saga, NotBeforeMs: max(startMs, 0)}
 	s.Saga, s.NotBefore = false, time.Time{}
-	payload, err := (*Arena)(nil).EncodeStep(p.GetCall(), &s, external)
+	payload, err := (*Arena)(nil).EncodeStep(p.GetCall(), &s, s.IsExternal)
 	if err != nil {
 		return nil, errors.New(err.Message)
 	}
 	if payload != nil { // a replay must produce the same bytes
 		p.Call.Payload = codec.Canonical(payload.ProtoReflect().Type(), p.GetCall().GetPayload())
 	}
-	if external {
+	if s.IsExternal {
 		delivery := codec.AppendTrusted(nil, &rkcyv1.Delivery{Call: p.GetCall()})
 		p.Call, p.Saga = &rkcyv1.Step{Function: DeliveryFunction, Payload: delivery}, true
 	}

@@ -97,12 +97,9 @@ func (a *Arena) EncodeStep(out *rkcyv1.Step, s *txn.Step, saga bool) (payload pr
 
 func (a *Arena) encodeStep(out *rkcyv1.Step, s *txn.Step, saga, keepUnknown bool) (payload proto.Message, _ *txn.Error) {
 	out.Function, out.Concern, out.Key, out.Command = s.Function, s.Concern, s.Key, s.Command
-	out.Access, out.AsCaller = s.Access, s.AsCaller
+	out.Access, out.AsCaller, out.External = s.Access, s.AsCaller, s.IsExternal
 	if s.Precondition != nil { // the step may run later, when its caller has reused the message
 		out.Precondition = proto.CloneOf(s.Precondition)
-	}
-	if s.Within > 0 {
-		out.ExternalMs = quantity.CeilMs(s.Within)
 	}
 	if saga && !s.NoCompensation {
 		out.Compensation, out.CompensateWithResult = s.Compensation, s.CompensateWithResult
@@ -128,7 +125,7 @@ func checkStep(out *rkcyv1.Step, s *txn.Step, saga bool) error {
 		return errors.New("a saga cannot be a step of another function; call it as an ordinary Go function from a saga")
 	case !s.NotBefore.IsZero():
 		return errors.New("a call within a function cannot be delayed; pass it to ScheduleCall, or use Sleep in a saga")
-	case s.Within > 0 && !saga:
+	case s.IsExternal && !saga:
 		return errors.New("an external call cannot be rolled back or run under a lock; call it from a saga function")
 	case saga && s.Access != rkcyv1.Access_ACCESS_READ && s.Compensation == "" && !s.NoCompensation:
 		return errors.New("a saga cannot undo this step: declare a compensation in the options of its rpc, " +
@@ -263,7 +260,7 @@ func ResponseCalls(t *rkcyv1.Transaction, r *rkcyv1.Response) ([]*rkcyv1.Step, e
 // StepSize returns an upper bound for the bytes that a step adds to a record. It is cheaper than proto.Size.
 func StepSize(s *rkcyv1.Step) int {
 	const framing = 43 // tags and lengths of the usual fields, the access and the version
-	if s.GetPrecondition() != nil || s.GetWait() != nil || s.GetExternalMs() != 0 || s.GetResult().GetError() != nil ||
+	if s.GetPrecondition() != nil || s.GetWait() != nil || s.GetExternal() || s.GetResult().GetError() != nil ||
 		len(s.GetCalls()) > 0 {
 		return proto.Size(s) + framing
 	}

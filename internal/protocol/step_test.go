@@ -34,7 +34,7 @@ func TestNewTransactionRejectsInvalidSteps(t *testing.T) {
 		"long key":             {func(s *txn.Step) { s.Key = strings.Repeat("k", txnlimit.MaxKeyBytes+1) }, "at most 512"},
 		"key not UTF-8":        {func(s *txn.Step) { s.Key = "\xff" }, "not valid UTF-8"},
 		"key with NUL":         {func(s *txn.Step) { s.Key = "a\x00" }, "NUL"},
-		"external call":        {func(s *txn.Step) { s.Within = time.Second }, "call it from a saga"},
+		"external call":        {func(s *txn.Step) { s.IsExternal = true }, "call it from a saga"},
 		"saga of a command":    {func(s *txn.Step) { s.Saga = true }, "a saga must call a function"},
 		"too many versions": {func(s *txn.Step) {
 			s.Precondition = &txn.Precondition{OtherThan: make([]uint64, txnlimit.MaxPreconditionVersions+1)}

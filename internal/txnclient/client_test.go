@@ -416,7 +416,7 @@ func TestSubmit(t *testing.T) {
 func TestClientWaitsForExternalCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := newTestClient(t, nil)
-		saga, start := function.SagaList(txntest.Thing("pay", "k").WithoutCompensation().External(txn.DefaultWithin).Step), time.Now()
+		saga, start := function.SagaList(txntest.Thing("pay", "k").WithoutCompensation().External().Step), time.Now()
 		if _, err := txn.Do(t.Context(), c, saga); !isUnknown(err) || time.Since(start) != txn.DefaultWithin+32*time.Second {
 			t.Errorf("%v after %v", err, time.Since(start))
 		}

@@ -143,7 +143,7 @@ func notes(s *rkcyv1.Step) []string {
 	switch {
 	case s.GetWait() != nil:
 		out[0] = fmt.Sprint("waits for up to ", time.Duration(s.GetWait().GetDurationMs())*time.Millisecond)
-	case s.GetExternalMs() > 0:
+	case s.GetExternal():
 		out[0] = "makes an external call"
 	case s.GetAccess() == rkcyv1.Access_ACCESS_READ:
 		out[0] = "reads"

@@ -73,9 +73,9 @@ would commit; it was rolled back
 fails with FAILED_PRECONDITION: "too few"
 `},
 		{explained(t, function.SagaList(take.CompensatedBy("give").Step,
-			txntest.Thing("pay", "a").WithoutCompensation().External(time.Minute).Step).Step, errRolledBack,
+			txntest.Thing("pay", "a").WithoutCompensation().External().Step).Step, errRolledBack,
 			&rkcyv1.Step{Concern: "thing", Key: "k", Command: "take", Compensation: "give"},
-			&rkcyv1.Step{Concern: "thing", Key: "a", Command: "pay", ExternalMs: 1}), `saga rkcy.SagaList
+			&rkcyv1.Step{Concern: "thing", Key: "a", Command: "pay", External: true}), `saga rkcy.SagaList
 1. thing "k" take at things[1]: writes; undone by give
 2. thing "a" pay at things[1]: makes an external call
 a saga is not run, so the calls that follow the first result are unknown

@@ -50,8 +50,8 @@ type Step struct {
 	CompensateWithResult bool
 	// NoCompensation declares that a saga need not undo the step.
 	NoCompensation bool
-	// Within is the time for which an external call is retried. It is 0 for all other steps.
-	Within time.Duration
+	// IsExternal is true if the command calls a service outside the platform.
+	IsExternal bool
 	// Precondition is a requirement on the instance; see TypedStep.Require.
 	Precondition *Precondition
 	// NotBefore is the earliest time at which the step may start; see TypedStep.At.
@@ -65,7 +65,7 @@ type Step struct {
 }
 
 // ReadOnly reports whether the step can have no effect.
-func (s Step) ReadOnly() bool { return s.Access == rkcyv1.Access_ACCESS_READ && s.Within == 0 }
+func (s Step) ReadOnly() bool { return s.Access == rkcyv1.Access_ACCESS_READ && !s.IsExternal }
 
 // String returns the name of the function, or the names of the Concern and the command.
 func (s Step) String() string {
@@ -127,10 +127,10 @@ func (s TypedStep[R]) WithoutCompensation() TypedStep[R] {
 	return s
 }
 
-// External returns a copy of s that is marked as an external call, which is retried for at most the
-// given duration. Only a saga can call it. If its access is ACCESS_READ, it needs no compensation, and can be scheduled.
-func (s TypedStep[R]) External(within time.Duration) TypedStep[R] {
-	s.Within = within
+// External returns a copy of s that is marked as an external call. Only a saga can call it. If its access is
+// ACCESS_READ, it needs no compensation, and can be scheduled. The command's declaration says for how long it is retried.
+func (s TypedStep[R]) External() TypedStep[R] {
+	s.IsExternal = true
 	return s
 }
 

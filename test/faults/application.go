@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 	"testing/fstest"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
@@ -120,7 +121,7 @@ func definition(name string) concern.Definition {
 			}),
 			{
 				Name: commandCall, NewPayload: newMessage, NewResult: newMessage,
-				External: &concern.External{Timeout: patience, Call: callPartner},
+				External: &concern.External{Within: time.Hour, Timeout: patience, Call: callPartner},
 			},
 			command(commandMove, false, func(at, in *instance) (*instance, error) {
 				_, have, err := entries(at)

@@ -177,7 +177,7 @@ func (t transfer) wait(saga txn.Saga) (err error) {
 		_, err = txn.Await(saga, gate, time.Hour, nil)
 	case calling:
 		call := step{Concern: left, Key: t.From, Command: commandCall, Entry: string(toJSON(t).GetValue())}
-		_, err = txn.Call(saga, call.typed().External(time.Hour).CompensatedBy(txn.CommandRead)).Get() // there is nothing to undo
+		_, err = txn.Call(saga, call.typed().External().CompensatedBy(txn.CommandRead)).Get() // there is nothing to undo
 	}
 	return err
 }

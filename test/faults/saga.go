@@ -129,7 +129,7 @@ func (t transfer) charge(saga txn.Saga, command, card string) error {
 		partner.Charge{Order: strconv.FormatInt(t.Op, 10), Amount: fromCard, Card: card},
 	}
 	call := step{Concern: left, Key: t.From, Command: command, Entry: string(toJSON(in).GetValue())}
-	_, err := txn.Call(saga, call.typed().External(time.Hour).CompensatedBy(commandRefund)).Get()
+	_, err := txn.Call(saga, call.typed().External().CompensatedBy(commandRefund)).Get()
 	return err
 }
 

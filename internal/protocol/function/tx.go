@@ -179,7 +179,7 @@ func (t *tx) isNewKey(s *rkcyv1.Step) (isNew bool) {
 	if len(t.source.unused) == 0 {
 		return false
 	}
-	if s.GetFunction() != "" || s.GetExternalMs() > 0 || s.GetWait() != nil {
+	if s.GetFunction() != "" || s.GetExternal() || s.GetWait() != nil {
 		clear(t.source.unused)
 		return false
 	}

@@ -171,7 +171,7 @@ func (p *goPrinter) command(cmd commandModel) {
 		m.Comments.Leading)
 	p.P("func ", p.typ, m.GoName, "(", id, " string, ", in, " *", m.Input.GoIdent, ") ", p.step, "[*", result, "] {")
 	p.P("return ", txnPackage.Ident("NewStep"), "(", p.typ, "Concern, ", id, ", ", strconv.Quote(string(m.Desc.Name())), ", ",
-		rkcyPackage.Ident(access), ", ", in, ", func() *", result, " { return new(", result, ") })", cmd.compensation, p.within(cmd))
+		rkcyPackage.Ident(access), ", ", in, ", func() *", result, " { return new(", result, ") })", cmd.compensation, cmd.externalMark())
 	p.P("}")
 }
 
@@ -221,16 +221,12 @@ func (p *goPrinter) accessor() {
 	}
 }
 
-// The within method returns the source text ".External(d)", which marks a generated step as an external call that
-// is retried for up to the duration d. It returns "" if the command makes no external calls.
-func (p *goPrinter) within(cmd commandModel) string {
-	switch {
-	case cmd.outside == nil:
+// externalMark returns the source text that marks a generated step as an external call, or "" for another command.
+func (cmd commandModel) externalMark() string {
+	if cmd.outside == nil {
 		return ""
-	case cmd.outside.within == 0:
-		return ".External(" + p.QualifiedGoIdent(txnPackage.Ident("DefaultWithin")) + ")"
 	}
-	return ".External(" + p.duration(cmd.outside.within) + ")"
+	return ".External()"
 }
 
 // duration returns a Go expression for d, using the largest unit that divides it.

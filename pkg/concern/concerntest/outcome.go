@@ -120,7 +120,7 @@ func Run[R proto.Message](t testing.TB, c Concern, step txn.TypedStep[R]) *Outco
 
 // runAlone runs a command as a transaction or, if it makes an external call, as a saga with one step.
 func (r *Runner) runAlone(ctx context.Context, step txn.Step) (*txn.Result, error) {
-	if step.Within == 0 {
+	if !step.IsExternal {
 		return r.Run(ctx, step)
 	}
 	step.NoCompensation = step.Compensation == ""

@@ -59,7 +59,7 @@ func (m *Step) CloneVT() *Step {
 	r.Result = m.Result.CloneVT()
 	r.Precondition = m.Precondition.CloneVT()
 	r.NewKey = m.NewKey
-	r.ExternalMs = m.ExternalMs
+	r.External = m.External
 	r.Owner = m.Owner
 	r.Wait = m.Wait.CloneVT()
 	r.AsCaller = m.AsCaller
@@ -1966,7 +1966,7 @@ func (this *Step) EqualVT(that *Step) bool {
 	if this.NewKey != that.NewKey {
 		return false
 	}
-	if this.ExternalMs != that.ExternalMs {
+	if this.External != that.External {
 		return false
 	}
 	if this.Owner != that.Owner {
@@ -4958,8 +4958,13 @@ func (m *Step) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i--
 		dAtA[i] = 0x6a
 	}
-	if m.ExternalMs != 0 {
-		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.ExternalMs))
+	if m.External {
+		i--
+		if m.External {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
 		i--
 		dAtA[i] = 0x60
 	}
@@ -9855,8 +9860,8 @@ func (m *Step) SizeVT() (n int) {
 	if m.NewKey {
 		n += 2
 	}
-	if m.ExternalMs != 0 {
-		n += 1 + protohelpers.SizeOfVarint(uint64(m.ExternalMs))
+	if m.External {
+		n += 2
 	}
 	l = len(m.Owner)
 	if l > 0 {
@@ -12452,9 +12457,9 @@ func (m *Step) UnmarshalVT(dAtA []byte) error {
 			m.NewKey = bool(v != 0)
 		case 12:
 			if wireType != 0 {
-				return fmt.Errorf("proto: wrong wireType = %d for field ExternalMs", wireType)
+				return fmt.Errorf("proto: wrong wireType = %d for field External", wireType)
 			}
-			m.ExternalMs = 0
+			var v int
 			for shift := uint(0); ; shift += 7 {
 				if shift >= 64 {
 					return protohelpers.ErrIntOverflow
@@ -12464,11 +12469,12 @@ func (m *Step) UnmarshalVT(dAtA []byte) error {
 				}
 				b := dAtA[iNdEx]
 				iNdEx++
-				m.ExternalMs |= int64(b&0x7F) << shift
+				v |= int(b&0x7F) << shift
 				if b < 0x80 {
 					break
 				}
 			}
+			m.External = bool(v != 0)
 		case 13:
 			if wireType != 2 {
 				return fmt.Errorf("proto: wrong wireType = %d for field Owner", wireType)

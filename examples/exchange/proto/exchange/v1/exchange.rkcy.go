@@ -785,7 +785,7 @@ func WithdrawalDelete(id string) txn.TypedStep[*Withdrawal] {
 //
 // Tells the bank to pay, and returns the id and the reference. A payment cannot be undone.
 func WithdrawalPay(id string, in *emptypb.Empty) txn.TypedStep[*Withdrawal] {
-	return txn.NewStep(WithdrawalConcern, id, "Pay", v1.Access_ACCESS_WRITE, in, func() *Withdrawal { return new(Withdrawal) }).WithoutCompensation().External(txn.DefaultWithin)
+	return txn.NewStep(WithdrawalConcern, id, "Pay", v1.Access_ACCESS_WRITE, in, func() *Withdrawal { return new(Withdrawal) }).WithoutCompensation().External()
 }
 
 // WithdrawalCalls calls the commands of Withdrawal instances within a function.

@@ -439,14 +439,14 @@ func OrderDelete(id string) txn.TypedStep[*Order] {
 // Charges the order total. The call is retried for up to ten minutes, until the provider
 // responds.
 func OrderPay(id string, in *Card) txn.TypedStep[*Payment] {
-	return txn.NewStep(OrderConcern, id, "Pay", v1.Access_ACCESS_WRITE, in, func() *Payment { return new(Payment) }).CompensatedBy("Refund").External(txn.DefaultWithin)
+	return txn.NewStep(OrderConcern, id, "Pay", v1.Access_ACCESS_WRITE, in, func() *Payment { return new(Payment) }).CompensatedBy("Refund").External()
 }
 
 // OrderRefund returns a step that runs Refund on the Order with the given id.
 //
 // Refunds the order's payment, if there was one, or cancels it if it is pending.
 func OrderRefund(id string, in *Card) txn.TypedStep[*Payment] {
-	return txn.NewStep(OrderConcern, id, "Refund", v1.Access_ACCESS_WRITE, in, func() *Payment { return new(Payment) }).WithoutCompensation().External(txn.DefaultWithin)
+	return txn.NewStep(OrderConcern, id, "Refund", v1.Access_ACCESS_WRITE, in, func() *Payment { return new(Payment) }).WithoutCompensation().External()
 }
 
 // OrderRecordPayment returns a step that runs RecordPayment on the Order with the given id.

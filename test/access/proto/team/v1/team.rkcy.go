@@ -274,7 +274,7 @@ func DocQuote(id string, in *Ref) txn.TypedStep[*Doc] {
 
 // DocMail returns a step that runs Mail on the Doc with the given id.
 func DocMail(id string, in *Ref) txn.TypedStep[*Ref] {
-	return txn.NewStep(DocConcern, id, "Mail", v1.Access_ACCESS_WRITE, in, func() *Ref { return new(Ref) }).WithoutCompensation().External(txn.DefaultWithin)
+	return txn.NewStep(DocConcern, id, "Mail", v1.Access_ACCESS_WRITE, in, func() *Ref { return new(Ref) }).WithoutCompensation().External()
 }
 
 // DocCalls calls the commands of Doc instances within a function.

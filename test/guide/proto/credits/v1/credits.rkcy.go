@@ -59,7 +59,7 @@ func AccountAdd(id string, in *Amount) txn.TypedStep[*Account] {
 
 // AccountPostBalance returns a step that runs PostBalance on the Account with the given id.
 func AccountPostBalance(id string, in *Amount) txn.TypedStep[*emptypb.Empty] {
-	return txn.NewStep(AccountConcern, id, "PostBalance", v1.Access_ACCESS_READ, in, func() *emptypb.Empty { return new(emptypb.Empty) }).External(24 * time.Hour)
+	return txn.NewStep(AccountConcern, id, "PostBalance", v1.Access_ACCESS_READ, in, func() *emptypb.Empty { return new(emptypb.Empty) }).External()
 }
 
 // AccountCalls calls the commands of Account instances within a function.

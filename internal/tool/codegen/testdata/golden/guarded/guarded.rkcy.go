@@ -71,7 +71,7 @@ func HeroAfford(id string, in *Gold) txn.TypedStep[*Hero] {
 
 // HeroMail returns a step that runs Mail on the Hero with the given id.
 func HeroMail(id string, in *Gold) txn.TypedStep[*Hero] {
-	return txn.NewStep(HeroConcern, id, "Mail", v1.Access_ACCESS_WRITE, in, func() *Hero { return new(Hero) }).WithoutCompensation().External(txn.DefaultWithin)
+	return txn.NewStep(HeroConcern, id, "Mail", v1.Access_ACCESS_WRITE, in, func() *Hero { return new(Hero) }).WithoutCompensation().External()
 }
 
 // HeroCalls calls the commands of Hero instances within a function.

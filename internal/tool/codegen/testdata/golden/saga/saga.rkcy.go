@@ -81,12 +81,12 @@ func StockCount(id string, in *Order) txn.TypedStep[*Stock] {
 //
 // Asks the supplier for more.
 func StockBuy(id string, in *Order) txn.TypedStep[*Reservation] {
-	return txn.NewStep(StockConcern, id, "Buy", v1.Access_ACCESS_WRITE, in, func() *Reservation { return new(Reservation) }).CompensatedBy("SendBack").External(90 * time.Second)
+	return txn.NewStep(StockConcern, id, "Buy", v1.Access_ACCESS_WRITE, in, func() *Reservation { return new(Reservation) }).CompensatedBy("SendBack").External()
 }
 
 // StockSendBack returns a step that runs SendBack on the Stock with the given id.
 func StockSendBack(id string, in *Order) txn.TypedStep[*Reservation] {
-	return txn.NewStep(StockConcern, id, "SendBack", v1.Access_ACCESS_WRITE, in, func() *Reservation { return new(Reservation) }).WithoutCompensation().External(txn.DefaultWithin)
+	return txn.NewStep(StockConcern, id, "SendBack", v1.Access_ACCESS_WRITE, in, func() *Reservation { return new(Reservation) }).WithoutCompensation().External()
 }
 
 // StockCalls calls the commands of Stock instances within a function.

@@ -754,12 +754,12 @@ func OrderUnclaim(id string, in *Card) txn.TypedStep[*Order] {
 
 // OrderCharge returns a step that runs Charge on the Order with the given id.
 func OrderCharge(id string, in *Card) txn.TypedStep[*Payment] {
-	return txn.NewStep(OrderConcern, id, "Charge", v1.Access_ACCESS_WRITE, in, func() *Payment { return new(Payment) }).CompensatedBy("Refund").External(20 * time.Second)
+	return txn.NewStep(OrderConcern, id, "Charge", v1.Access_ACCESS_WRITE, in, func() *Payment { return new(Payment) }).CompensatedBy("Refund").External()
 }
 
 // OrderRefund returns a step that runs Refund on the Order with the given id.
 func OrderRefund(id string, in *Card) txn.TypedStep[*Payment] {
-	return txn.NewStep(OrderConcern, id, "Refund", v1.Access_ACCESS_WRITE, in, func() *Payment { return new(Payment) }).WithoutCompensation().External(txn.DefaultWithin)
+	return txn.NewStep(OrderConcern, id, "Refund", v1.Access_ACCESS_WRITE, in, func() *Payment { return new(Payment) }).WithoutCompensation().External()
 }
 
 // OrderCalls calls the commands of Order instances within a function.
