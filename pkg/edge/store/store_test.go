@@ -195,8 +195,29 @@ func TestStoreRecoversAfterItCouldNotCreateFile(t *testing.T) {
 	must(t, s.Put("k", nil, 0))
 }
 
-// A limit on the size of files stands for a full disk. It applies to the whole process, so no test may run in parallel.
+// rerunAlone runs t in a process of its own, and returns true. In that process, it returns false. A test that limits the
+// size of files needs this, because the limit would also fail the log that the go command has each test binary write.
+func rerunAlone(t *testing.T) bool {
+	t.Helper()
+	const envAlone = "RKCY_TEST_ALONE"
+	if os.Getenv(envAlone) != "" {
+		return false
+	}
+	program, err := os.Executable()
+	must(t, err)
+	cmd := exec.Command(program, "-test.v", "-test.run=^"+t.Name()+"$")
+	cmd.Env = append(os.Environ(), envAlone+"=true")
+	if out, err := cmd.CombinedOutput(); err != nil || !bytes.Contains(out, []byte("--- PASS: "+t.Name())) {
+		t.Errorf("%v\n%s", err, out)
+	}
+	return true
+}
+
+// A limit on the size of files stands for a full disk.
 func TestFailedWriteLosesNothing(t *testing.T) {
+	if rerunAlone(t) {
+		return
+	}
 	s := open(t, Config{MaxBytes: 1 << 30})
 	var usual syscall.Rlimit
 	must(t, syscall.Getrlimit(syscall.RLIMIT_FSIZE, &usual))
@@ -323,6 +344,9 @@ func TestFileTruncatedWhileInUseBlocksNothing(t *testing.T) {
 }
 
 func TestStoreRecoversAfterDiskFilledDuringCreation(t *testing.T) {
+	if rerunAlone(t) {
+		return
+	}
 	var usual syscall.Rlimit
 	must(t, syscall.Getrlimit(syscall.RLIMIT_FSIZE, &usual))
 	for _, room := range []uint64{4 << 10, 8 << 10, 12 << 10, 16 << 10} {
