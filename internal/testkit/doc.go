@@ -1,5 +1,5 @@
 // Package testkit and its subpackages hold the scaffolding that serves only this repository's own tests: launchers for
-// servers, fixtures, conformance suites, and the helper for waiting. No shipped program and no public package imports
+// servers, fixtures, conformance suites, and small helpers. No shipped program and no public package imports
 // them, which test/depstest enforces.
 //
 // Whatever applications need for their tests, such as the embedded broker, belongs elsewhere. This package itself

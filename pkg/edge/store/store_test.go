@@ -195,27 +195,10 @@ func TestStoreRecoversAfterItCouldNotCreateFile(t *testing.T) {
 	must(t, s.Put("k", nil, 0))
 }
 
-// rerunAlone runs t in a process of its own, and returns true. In that process, it returns false. A test that limits the
-// size of files needs this, because the limit would also fail the log that the go command has each test binary write.
-func rerunAlone(t *testing.T) bool {
-	t.Helper()
-	const envAlone = "RKCY_TEST_ALONE"
-	if os.Getenv(envAlone) != "" {
-		return false
-	}
-	program, err := os.Executable()
-	must(t, err)
-	cmd := exec.Command(program, "-test.v", "-test.run=^"+t.Name()+"$")
-	cmd.Env = append(os.Environ(), envAlone+"=true")
-	if out, err := cmd.CombinedOutput(); err != nil || !bytes.Contains(out, []byte("--- PASS: "+t.Name())) {
-		t.Errorf("%v\n%s", err, out)
-	}
-	return true
-}
-
-// A limit on the size of files stands for a full disk.
+// A limit on the size of files stands for a full disk. It needs a process of its own, because it would also fail the log
+// that the go command has each test binary write.
 func TestFailedWriteLosesNothing(t *testing.T) {
-	if rerunAlone(t) {
+	if testkit.RerunAlone(t) {
 		return
 	}
 	s := open(t, Config{MaxBytes: 1 << 30})
@@ -344,7 +327,7 @@ func TestFileTruncatedWhileInUseBlocksNothing(t *testing.T) {
 }
 
 func TestStoreRecoversAfterDiskFilledDuringCreation(t *testing.T) {
-	if rerunAlone(t) {
+	if testkit.RerunAlone(t) {
 		return
 	}
 	var usual syscall.Rlimit
