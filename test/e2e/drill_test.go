@@ -97,16 +97,15 @@ func (s *system) command(args ...string) result {
 	return rpg(s.t, s.env(), append(args, "-f", s.file)...)
 }
 
-// repartition applies a changed number of partitions. The command gives up if it cannot finish within its lease,
-// which happens under load with the race detector. It is then repeated, as its error advises.
+// repartition applies a changed number of partitions.
 func (s *system) repartition() {
 	s.t.Helper()
-	r := s.command("platform", "update")
-	for tries := 1; tries < 4 && r.code != 0 && strings.Contains(r.stderr, "nothing was changed, try again"); tries++ {
-		s.t.Log(r.stderr)
-		r = s.command("platform", "update")
-	}
-	r.want(s.t, 0)
+	testkit.Repartition(s.t, func() error {
+		if r := s.command("platform", "update"); r.code != 0 {
+			return fmt.Errorf("exit code %d\nstdout: %s\nstderr: %s", r.code, r.stdout, r.stderr)
+		}
+		return nil
+	})
 }
 
 // copyDatabase returns the DSN of a copy of the database, which no process may be using.

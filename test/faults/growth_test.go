@@ -136,19 +136,16 @@ func (s *stadium) publish(settings string) {
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	// On a busy machine, a repartition may not fit into its pause. It is then repeated, as its error advises.
-	for tries := 1; ; tries++ {
+	testkit.Repartition(s.t, func() error {
 		out, err := s.command("platform", "update").CombinedOutput()
-		s.t.Logf("platform update: %s", out)
-		if err == nil {
-			break
-		}
-		if tries == 4 || !strings.Contains(string(out), "try again: processors pause") {
-			s.t.Fatal(err)
+		if err != nil {
+			err = fmt.Errorf("%w\n%s", err, out)
+		} else {
+			s.t.Logf("platform update: %s", out)
 		}
 		s.awaitCalls(100)
-	}
-	s.awaitCalls(100)
+		return err
+	})
 }
 
 // wantRefusal runs a command, which must fail with the given reason.

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -312,11 +313,8 @@ func (o *shift) repair() error {
 func (o *shift) repartition() error {
 	c := o.file.Concerns[0]
 	c.Partitions = new(c.GetPartitions()%3 + 1)
-	retry(o.t, func() error {
+	testkit.Repartition(o.t, func() error {
 		_, err := o.output(o.app(), "platform", "update")
-		if err != nil && strings.Contains(err.Error(), "try again") { // it could not finish within its lease
-			return txn.Errorf(errcode.Unavailable, "%w", err)
-		}
 		return err
 	})
 	return nil
