@@ -115,13 +115,14 @@ func (c *collector) outside(m *protogen.Method, options *rkcyv1.CommandOptions) 
 		return d
 	}
 	out := &outsideModel{duration("within", o.GetWithin()), duration("timeout", o.GetTimeout()), o.GetBestEffort()}
+	defaultWithin := txn.DefaultWithin
 	if out.bestEffort {
-		out.within = cmp.Or(out.within, txn.DefaultBestEffortWithin)
+		defaultWithin = txn.DefaultBestEffortWithin
 		if options.GetCompensation() != "" || options.GetNoCompensation() {
 			c.errorf(m.Desc, "a best-effort command needs no compensation; remove \"compensation\" and \"no_compensation\"")
 		}
 	}
-	if within := cmp.Or(out.within, txn.DefaultWithin); out.timeout > within {
+	if within := cmp.Or(out.within, defaultWithin); out.timeout > within {
 		c.errorf(m.Desc, "external.timeout (per call) must not exceed external.within (%v for all attempts)", within)
 	}
 	return out

@@ -15,7 +15,6 @@ import (
 	grpc "google.golang.org/grpc"
 	proto "google.golang.org/protobuf/proto"
 	emptypb "google.golang.org/protobuf/types/known/emptypb"
-	time "time"
 )
 
 // AccountConcern is the name of the Concern whose instances are of type Account.
@@ -160,7 +159,6 @@ func NewAccount(h AccountHandler) concern.Definition {
 				NewPayload: func() proto.Message { return new(Amount) },
 				NewResult:  func() proto.Message { return new(emptypb.Empty) },
 				External: &concern.External{
-					Within:     24 * time.Hour,
 					BestEffort: true,
 					Call: func(ctx concern.Call, instance, payload proto.Message) (proto.Message, error) {
 						return h.PostBalance(ctx, instance.(*Account), payload.(*Amount))
