@@ -18,12 +18,17 @@ const (
 	bytesDuration = time.Minute
 
 	// outcomeBytes is the size of the platform's tables that grow with every transaction, including their indexes.
+	// It omits rkcy_index_entry, which the backfill of the dataset's index has emptied, and which shrinks whenever
+	// autovacuum gets to it.
 	outcomeBytes = `SELECT coalesce(sum(pg_total_relation_size(oid)), 0)::bigint FROM pg_class
-WHERE relkind = 'r' AND relname LIKE 'rkcy\_%' AND relname NOT IN ('rkcy_position', 'rkcy_applied_offset')`
+WHERE relkind = 'r' AND relname LIKE 'rkcy\_%' AND relname NOT IN ('rkcy_position', 'rkcy_applied_offset', 'rkcy_index_entry')`
 )
 
 // bytes measures what a keyed trade adds to Kafka and to the platform's own tables, at a light and at full load.
 func (r deployer) bytes(ctx context.Context) (err error) {
+	if r.at.kind != brokerKafka {
+		return errors.New("the workload reads the sizes of Apache Kafka's files; run it with -brokers kafka")
+	}
 	d, err := r.deployOne(ctx, wlBytes, characters(bytesCharacters))
 	if err != nil {
 		return err
@@ -65,8 +70,12 @@ func (d *deployment) bytesOf(ctx context.Context, name string, run func() error)
 		return err
 	}
 	n := float64(d.acknowledged.Load() - trades)
-	d.record(ratio{Name: "trade, " + name + ": bytes in Kafka", Target: 1000, Less: true}, float64(d.segmentBytes(sizes)-log)/n)
-	d.record(ratio{Name: "trade, " + name + ": bytes in the platform's tables", Target: 345, Less: true}, float64(after-before)/n)
+	inKafka, inTables := float64(d.segmentBytes(sizes)-log)/n, float64(after-before)/n
+	if inKafka <= 0 || inTables <= 0 { // such a figure would meet any target
+		return fmt.Errorf("%s: the measurement failed: a trade added %.0f bytes to Kafka and %.0f to the tables", name, inKafka, inTables)
+	}
+	d.record(ratio{Name: "trade, " + name + ": bytes in Kafka", Target: 1000, Less: true}, inKafka)
+	d.record(ratio{Name: "trade, " + name + ": bytes in the platform's tables", Target: 345, Less: true}, inTables)
 	return nil
 }
 
