@@ -214,6 +214,8 @@ func (f *filterParser) restriction(not bool) (none Condition, _ error) {
 	f.tokens = t[3:]
 	paths, err := PathsOf(f.message, name)
 	switch {
+	case strings.HasPrefix(name, "-"): // AIP-160 has this form too. Suggesting the field's name would select the opposite rows.
+		return none, fmt.Errorf("%s: write NOT instead of a minus sign to negate a comparison", name)
 	case err != nil:
 		return none, err
 	case operator != ":" && opposites[operator] == "":
@@ -223,7 +225,7 @@ func (f *filterParser) restriction(not bool) (none Condition, _ error) {
 	case operator == ":":
 		return paths[0].has(value, not)
 	case paths[0].IsText() && value.resemblesPresenceTest():
-		return none, fmt.Errorf("%[1]s: write %[1]s:* to test whether the field is set, or put the value in quotes", name)
+		return none, fmt.Errorf(`%[1]s: write %[1]s:* to test whether the field is set, or "null" or "\*" to compare with that text`, name)
 	}
 	if err := paths[0].Ordered(); err != nil {
 		return none, fmt.Errorf("%w; use : to search for a list element", err)
