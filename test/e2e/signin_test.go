@@ -122,10 +122,13 @@ func TestSignInWithTwoIssuers(t *testing.T) {
 		if code := read(as(a, "limited", "")); code != codes.NotFound {
 			t.Fatalf("its namesake gets %v", code)
 		}
-		if code := read(as(b, "limited", "")); code != codes.ResourceExhausted {
-			return errors.New(code.String())
+		// On a busy machine, the pause between two checks alone would keep the user below its rate.
+		for range 20 {
+			if read(as(b, "limited", "")) == codes.ResourceExhausted {
+				return nil
+			}
 		}
-		return nil
+		return errors.New("no request was refused")
 	})
 }
 

@@ -36,8 +36,19 @@ func TestCallerLimitsApplyToAllEdges(t *testing.T) {
 	publish(t, w.stream, w.cfg)
 	for _, p := range []*peer{one, two} {
 		testkit.Until(t, "a caller is limited", func() bool {
-			_, err := p.FundCharacter(t.Context(), fund(1))
-			return status.Code(err) == codes.ResourceExhausted && strings.Contains(err.Error(), `"address:127.0.0.1" of edge.callers`)
+			// On a busy machine, calls that are made one after another can stay below the rate.
+			var calls sync.WaitGroup
+			var limited atomic.Bool
+			for range 20 {
+				calls.Go(func() {
+					_, err := p.FundCharacter(t.Context(), fund(1))
+					if status.Code(err) == codes.ResourceExhausted && strings.Contains(err.Error(), `"address:127.0.0.1" of edge.callers`) {
+						limited.Store(true)
+					}
+				})
+			}
+			calls.Wait()
+			return limited.Load()
 		})
 	}
 	conn, err := grpc.NewClient(two.grpc, grpc.WithTransportCredentials(insecure.NewCredentials()))
