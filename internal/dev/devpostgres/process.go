@@ -34,6 +34,7 @@ type process struct {
 // command returns a command that runs a PostgreSQL program. If this process is root, the program runs as the
 // unprivileged user s.owner.
 func (s *Server) command(ctx context.Context, program string, args ...string) *exec.Cmd {
+	closeFilesOnExec()
 	cmd := exec.CommandContext(ctx, filepath.Join(s.binaries.dir, program), args...) //nolint:gosec // path from findBinaries
 	cmd.Dir = s.dir
 	cmd.Env = append(os.Environ(), "LC_ALL=C", "TZ=UTC")
@@ -93,7 +94,6 @@ func (s *Server) launch(ctx context.Context, addr string) (*process, error) {
 	cmd := s.command(context.WithoutCancel(ctx), "postgres", args...)
 	cmd.Stdout, cmd.Stderr = logFile, logFile
 	endWithParent(cmd.SysProcAttr)
-	closeFilesOnExec()
 	p := &process{cmd: cmd, dataDir: s.dataDir(), done: make(chan struct{})}
 	if err := p.start(); err != nil {
 		return nil, err

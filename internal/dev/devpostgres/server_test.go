@@ -421,16 +421,21 @@ func TestNewDatabase(t *testing.T) {
 	}
 }
 
-// Descriptors that the parent leaves inheritable must not exhaust the server's limit.
+// Descriptors that the parent leaves inheritable must not exhaust the limit of initdb or the server.
 func TestParentWithManyFiles(t *testing.T) {
+	var pipe [2]int
 	for range 600 {
-		var pipe [2]int
 		if err := syscall.Pipe(pipe[:]); err != nil {
 			t.Skipf("so many files are not allowed: %v", err)
 		}
 		for _, fd := range pipe {
 			t.Cleanup(func() { _ = syscall.Close(fd) })
 		}
+	}
+	// initdb fails only under a low limit, such as the usual 1,024, so also look at what a program inherits.
+	shell := &Server{binaries: binaries{dir: "/bin"}}
+	if err := shell.command(t.Context(), "sh", "-c", fmt.Sprintf("test ! -e /proc/self/fd/%d", pipe[0])).Run(); err != nil {
+		t.Errorf("a program inherited descriptor %d: %v", pipe[0], err)
 	}
 	s, err := Start(t.Context(), Config{})
 	if err != nil {
