@@ -1,7 +1,7 @@
 // Command protoc-gen-rkcy is the protoc plugin that generates Go code and the default SQL schema
 // for Concerns. With the parameter against=DIR, it compares the input with the code previously
-// generated in DIR, and fails if a Concern is missing, or a command or field that is not marked as retired or
-// reserved. It also generates vtprotobuf's methods for all messages, unless it gets the parameter vtproto=false.
+// generated in DIR, and fails if a change could alter the meaning of stored data.
+// It also generates vtprotobuf's methods for all messages, unless it gets the parameter vtproto=false.
 package main
 
 import (
@@ -16,11 +16,11 @@ import (
 func main() {
 	var flags flag.FlagSet
 	against := flags.String("against", "", "directory with the previously generated code; "+
-		"generation fails if a definition in it was removed without being reserved or retired")
+		"generation fails if data that it has stored would be misread")
 	methods := flags.Bool("vtproto", true, "generate the methods of vtprotobuf; turn this off if protoc-gen-go-vtproto runs too")
 	protogen.Options{ParamFunc: flags.Set}.Run(func(plugin *protogen.Plugin) error {
 		if *against != "" {
-			if err := codegen.CheckRemoved(plugin, *against); err != nil {
+			if err := codegen.CheckCompatible(plugin, *against); err != nil {
 				return err
 			}
 		}

@@ -47,9 +47,10 @@ With --export, it also writes the .proto files that a client needs: the project'
 platform's, and their imports. Run buf or protoc on that directory to generate a client in
 another language.
 
-Messages that are already stored may still use a definition that you remove. If you remove
-a field or an enum value, reserve its number. If you remove a command, list it in the option
-(rkcy.v1.commands).retired.
+The command refuses a change that could alter the meaning of stored instances, or of pending
+calls of commands and functions. Keep the number and the type of each field, and the number of
+each enum value. If you remove one, reserve its number. If you remove a command, list it in the
+option (rkcy.v1.commands).retired.
 
 Run the command in the directory that contains go.mod.`,
 		Example: "  go tool rkcy gen\n  go tool rkcy gen --typescript web/src/gen\n  go tool rkcy gen --export build/api",

@@ -50,7 +50,7 @@ func generate(ctx context.Context, dir, protos string, stderr io.Writer) ([]comp
 		return nil, err
 	}
 	own, err := compile.Function(relative, func(plugin *protogen.Plugin) error {
-		if err := codegen.CheckRemoved(plugin, protoDir); err != nil {
+		if err := codegen.CheckCompatible(plugin, protoDir); err != nil {
 			return err
 		}
 		if err := codegen.Generate(plugin); err != nil {

@@ -21,18 +21,19 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/descriptorpb"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/compat"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// CheckRemoved rejects .proto changes that would make existing log records or database rows
-// unreadable. A Concern cannot be removed. A removed command must be listed in the option
-// (rkcy.v1.commands).retired, and a removed field or enum value of a stored message must be reserved.
+// CheckCompatible rejects .proto changes that would alter the meaning of stored data: of instances, and of the requests
+// and responses of commands and functions. Package compat has the rules for their messages. Besides, a Concern cannot be
+// removed, and a removed command must be listed in the option (rkcy.v1.commands).retired.
 //
-// CheckRemoved compares the plugin's files with the descriptors embedded in the previously
+// CheckCompatible compares the plugin's files with the descriptors embedded in the previously
 // generated code under dir, so it needs no separate record of earlier versions. The plugin must have all files
 // whose code is there.
-func CheckRemoved(plugin *protogen.Plugin, dir string) error {
+func CheckCompatible(plugin *protogen.Plugin, dir string) error {
 	before, err := generatedWith(dir)
 	if err != nil || len(before.GetFile()) == 0 {
 		return err
@@ -41,7 +42,10 @@ func CheckRemoved(plugin *protogen.Plugin, dir string) error {
 	if err != nil {
 		return fmt.Errorf("the code in %s: %w", dir, err)
 	}
-	r := &removal{now: map[protoreflect.FullName]*concernCommands{}, seen: map[protoreflect.FullName]bool{}}
+	r := &evolution{
+		now:     map[protoreflect.FullName]*concernCommands{},
+		methods: map[protoreflect.FullName]protoreflect.MethodDescriptor{},
+	}
 	for _, f := range plugin.Files {
 		r.known(f)
 	}
@@ -52,22 +56,25 @@ func CheckRemoved(plugin *protogen.Plugin, dir string) error {
 			}
 		}
 		for i := range f.Services().Len() {
-			r.service(f.Services().Get(i))
+			r.commands(f.Services().Get(i))
+			r.functions(f.Services().Get(i))
 		}
 		return true
 	})
-	if len(r.errs) == 0 {
+	if len(r.problems) == 0 {
 		return nil
 	}
-	return fmt.Errorf("%w\nThese checks protect stored data. If there is none yet, delete the *.pb.go files in %s and generate again",
-		errors.Join(r.errs...), dir)
+	slices.Sort(r.problems)
+	problems := slices.Compact(r.problems) // several commands and functions may share a message
+	return fmt.Errorf("%s\nThese checks protect stored data, including calls that are scheduled or still running. "+
+		"If there is none that you need, delete the *.pb.go files in %s and generate again", strings.Join(problems, "\n"), dir)
 }
 
-// removal holds the state of CheckRemoved's search for removed commands, fields and enum values.
-type removal struct {
-	now  map[protoreflect.FullName]*concernCommands
-	seen map[protoreflect.FullName]bool
-	errs []error
+// evolution holds the current definitions, and the problems that CheckCompatible has found in the step to them.
+type evolution struct {
+	now      map[protoreflect.FullName]*concernCommands
+	methods  map[protoreflect.FullName]protoreflect.MethodDescriptor
+	problems []string
 }
 
 // concernCommands holds a Concern's current and retired commands.
@@ -77,12 +84,12 @@ type concernCommands struct {
 	retired map[string]bool
 }
 
-func (r *removal) errorf(d protoreflect.Descriptor, format string, args ...any) {
-	r.errs = append(r.errs, fmt.Errorf("%s: %s: %s", position(d), describe(d), fmt.Sprintf(format, args...)))
+func (r *evolution) errorf(d protoreflect.Descriptor, format string, args ...any) {
+	r.problems = append(r.problems, fmt.Sprintf("%s: %s: %s", position(d), describe(d), fmt.Sprintf(format, args...)))
 }
 
-// known records the Concerns in a file and their commands.
-func (r *removal) known(f *protogen.File) {
+// known records the Concerns in a file, their commands, and all other methods.
+func (r *evolution) known(f *protogen.File) {
 	for _, m := range f.Messages {
 		if proto.HasExtension(m.Desc.Options(), rkcyv1.E_Concern) {
 			r.now[m.Desc.FullName()] = &concernCommands{
@@ -91,6 +98,9 @@ func (r *removal) known(f *protogen.File) {
 		}
 	}
 	for _, s := range f.Services {
+		for _, m := range s.Methods {
+			r.methods[m.Desc.FullName()] = m.Desc
+		}
 		concern, retired := commandsOf(s.Desc)
 		now := r.now[concern]
 		if now == nil {
@@ -106,7 +116,7 @@ func (r *removal) known(f *protogen.File) {
 }
 
 // concern compares a Concern's old message with its new one, which may have been renamed.
-func (r *removal) concern(old protoreflect.MessageDescriptor) {
+func (r *evolution) concern(old protoreflect.MessageDescriptor) {
 	name, isConfig := storedName(old)
 	// Try the same message first, because the Concerns of different packages can have the same name.
 	for _, message := range slices.Concat([]protoreflect.FullName{old.FullName()}, slices.Sorted(maps.Keys(r.now))) {
@@ -121,7 +131,7 @@ func (r *removal) concern(old protoreflect.MessageDescriptor) {
 		}
 	}
 	if !isConfig { // a config Concern has no transactions and no rows
-		r.errs = append(r.errs, fmt.Errorf("%s: %s: the Concern %s was removed, but the log and its table may still contain it; "+
+		r.problems = append(r.problems, fmt.Sprintf("%s: %s: the Concern %s was removed, but the log and its table may still contain it; "+
 			"restore it or, if you have renamed its message, set option (rkcy.v1.concern).name = %[3]q",
 			old.ParentFile().Path(), describe(old), name))
 	}
@@ -142,7 +152,8 @@ func commandsOf(s protoreflect.ServiceDescriptor) (concern protoreflect.FullName
 	return s.ParentFile().Package().Append(protoreflect.Name(options.GetConcern())), options.GetRetired()
 }
 
-func (r *removal) service(s protoreflect.ServiceDescriptor) {
+// commands compares the commands of an old service with the current ones of its Concern.
+func (r *evolution) commands(s protoreflect.ServiceDescriptor) {
 	concern, retired := commandsOf(s)
 	now := r.now[concern]
 	if now == nil {
@@ -167,84 +178,26 @@ func (r *removal) service(s protoreflect.ServiceDescriptor) {
 	}
 }
 
-// The message method compares the old and new definitions of a stored message, and of the messages and enums in
-// its fields. It records an error for each field that was removed without reserving its number, each incompatible
-// change of type, and each reserved number that is no longer reserved.
-func (r *removal) message(old, now protoreflect.MessageDescriptor) {
-	if r.seen[old.FullName()] || old.IsPlaceholder() || now.IsPlaceholder() {
-		return
-	}
-	r.seen[old.FullName()] = true
-	for i := range old.Fields().Len() {
-		was := old.Fields().Get(i)
-		is := now.Fields().ByNumber(was.Number())
-		switch {
-		case is == nil && !now.ReservedRanges().Has(was.Number()):
-			r.errorf(now, "field %s = %d was removed, but stored data may still contain it; add \"reserved %[2]d;\" to the message",
-				was.Name(), was.Number())
-		case is == nil:
-		case wireKind(was) != wireKind(is) || was.IsList() != is.IsList() || was.IsMap() != is.IsMap():
-			r.errorf(is, "number %d had the type %s, and stored data still has that type; "+
-				"give the field a new number, and add \"reserved %[1]d;\" to the message", was.Number(), kindText(was))
-		case was.Enum() != nil && is.Enum() != nil:
-			r.enum(was.Enum(), is.Enum())
-		case was.Message() != nil && is.Message() != nil:
-			r.message(was.Message(), is.Message())
-		}
-	}
-	for i := range old.ReservedRanges().Len() {
-		from, to := old.ReservedRanges().Get(i)[0], old.ReservedRanges().Get(i)[1]
-		for n := from; n < to; n++ {
-			if !now.ReservedRanges().Has(n) {
-				r.errorf(now, "number %d was reserved because stored data may contain it; restore \"reserved %[1]d;\" in the message", n)
-				break
-			}
-			if to-from > 1000 {
-				break // check only the start of a huge range, such as "to max"
-			}
-		}
+// message records the changes between the old and the new definition of a stored message.
+func (r *evolution) message(old, now protoreflect.MessageDescriptor) {
+	for _, change := range compat.Compare(old, now) {
+		r.errorf(change.At, "%s", change.Problem)
 	}
 }
 
-func (r *removal) enum(old, now protoreflect.EnumDescriptor) {
-	if r.seen[old.FullName()] || old.IsPlaceholder() || now.IsPlaceholder() {
-		return
-	}
-	r.seen[old.FullName()] = true
-	for i := range old.Values().Len() {
-		v := old.Values().Get(i)
-		if now.Values().ByNumber(v.Number()) == nil && !now.ReservedRanges().Has(v.Number()) {
-			r.errorf(now, "value %s = %d was removed, but stored data may still contain it; add \"reserved %[2]d;\" to the enum",
-				v.Name(), v.Number())
+// functions compares the functions of an old service with those that still have their names. Whether one may be
+// removed depends on its pending calls, which only the dry run of a release can count.
+func (r *evolution) functions(s protoreflect.ServiceDescriptor) {
+	for i := range s.Methods().Len() {
+		m := s.Methods().Get(i)
+		options, _ := proto.GetExtension(m.Options(), rkcyv1.E_Function).(*rkcyv1.FunctionOptions)
+		// Other methods store at most a command. A read-only function is rarely kept for later, so it too is left to the
+		// dry run.
+		if next := r.methods[m.FullName()]; next != nil && options != nil && !options.GetReadOnly() {
+			r.message(m.Input(), next.Input())
+			r.message(m.Output(), next.Output())
 		}
 	}
-}
-
-// wireKind returns a canonical kind for a field, such that two fields have the same canonical kind
-// if their wire encodings are compatible.
-func wireKind(f protoreflect.FieldDescriptor) protoreflect.Kind {
-	switch k := f.Kind(); k {
-	case protoreflect.Int32Kind, protoreflect.Uint32Kind, protoreflect.Int64Kind, protoreflect.Uint64Kind, protoreflect.EnumKind:
-		return protoreflect.Int64Kind
-	case protoreflect.Sint32Kind:
-		return protoreflect.Sint64Kind
-	case protoreflect.Fixed32Kind:
-		return protoreflect.Sfixed32Kind
-	case protoreflect.Fixed64Kind:
-		return protoreflect.Sfixed64Kind
-	default:
-		return k
-	}
-}
-
-func kindText(f protoreflect.FieldDescriptor) string {
-	switch {
-	case f.IsMap():
-		return "a map"
-	case f.IsList():
-		return "repeated " + f.Kind().String()
-	}
-	return f.Kind().String()
 }
 
 // generatedWith returns the file descriptors embedded in the generated code in a directory tree.
