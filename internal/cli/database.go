@@ -41,7 +41,7 @@ func newMigrate(app node.Application) *cobra.Command {
 			if err := t.migrate(ctx, app); err != nil {
 				return err
 			}
-			if warning := t.indexWarning(ctx); warning != "" {
+			for _, warning := range t.warnings(ctx) {
 				t.printf("warning: %s", warning)
 			}
 			return nil
@@ -57,6 +57,11 @@ func newMigrate(app node.Application) *cobra.Command {
 
 // migrate applies the pending migrations, checks the resulting schema and installs the write guards.
 func (t targetSession) migrate(ctx context.Context, app node.Application) error {
+	// This refuses a release before anything has changed. RecordModels repeats the check, so a failure to make it can be
+	// left to the next steps, which explain it better.
+	if err := pg.CheckStored(ctx, t.Target); errors.Is(err, pg.ErrMisread) {
+		return err
+	}
 	before, _ := t.Position(ctx) // a new database has none
 	applied, err := pgmigrate.Up(ctx, t.dsn, app.Migrations, t.logger)
 	if err != nil {
@@ -71,7 +76,7 @@ func (t targetSession) migrate(ctx context.Context, app node.Application) error 
 			err = pg.CheckCurrent(ctx, t.Target, app.Migrations)
 		}
 	}
-	if err != nil {
+	if err != nil && !errors.Is(err, pg.ErrUnaccepted) { // that is the next step
 		return err
 	}
 	reasons, err := pg.RecordModels(ctx, t.Target)
@@ -93,13 +98,14 @@ func (t targetSession) migrate(ctx context.Context, app node.Application) error 
 	return nil
 }
 
-// indexWarning returns a warning if "db draft" would add or drop an SQL index. The program runs without that migration,
-// so a failure to find out, as for a role that may not create temporary tables, is no error either.
-func (t targetSession) indexWarning(ctx context.Context) string {
-	if draft, _ := t.DraftIndexes(ctx); draft == "" {
-		return ""
+// warnings returns those of pg.Warnings, and one if "db draft" would add or drop an SQL index. The program runs either
+// way, so a failure to find out, as for a role that may not create temporary tables, is no error either.
+func (t targetSession) warnings(ctx context.Context) []string {
+	warnings, _ := pg.Warnings(ctx, t.Target)
+	if draft, _ := t.DraftIndexes(ctx); draft != "" {
+		warnings = append(warnings, `the SQL indexes differ from those that the program needs; run "db draft"`)
 	}
-	return `the SQL indexes differ from those that the program needs; run "db draft"`
+	return warnings
 }
 
 func newDatabaseResume(app node.Application) *cobra.Command {
@@ -147,8 +153,8 @@ type tablesStatus struct {
 	State string `json:"state"`
 	// Error describes the mismatch or the connection failure.
 	Error string `json:"error,omitempty"`
-	// Warning describes a difference with which the program can run.
-	Warning string `json:"warning,omitempty"`
+	// Warnings describes the differences with which the program can run.
+	Warnings []string `json:"warnings,omitempty"`
 }
 
 func newDatabaseStatus(app node.Application) *cobra.Command {
@@ -159,7 +165,7 @@ func newDatabaseStatus(app node.Application) *cobra.Command {
 		err := pg.CheckCurrent(ctx, t.Target, app.Migrations)
 		switch {
 		case err == nil:
-			s.Warning = t.indexWarning(ctx)
+			s.Warnings = t.warnings(ctx)
 		case pgclient.IsUnavailable(err):
 			s.State, s.Error = tablesUnavailable, pgclient.Redact(err.Error())
 		default:
@@ -180,8 +186,8 @@ func newDatabaseStatus(app node.Application) *cobra.Command {
 				if s.State == tablesOK {
 					_, _ = terminal.Fprintf(w, "%s: the schema is up to date\n", s.Target)
 				}
-				if s.Warning != "" {
-					_, _ = terminal.Fprintf(w, "%s: warning: %s\n", s.Target, s.Warning)
+				for _, warning := range s.Warnings {
+					_, _ = terminal.Fprintf(w, "%s: warning: %s\n", s.Target, warning)
 				}
 			}
 		}))
@@ -295,7 +301,7 @@ func targetCommand(app node.Application, use, short string, every bool, do func(
 
 // openTarget opens a storage target, and reports a failure as a usage error.
 func openTarget(app node.Application, t *platformv1.Target, logger *slog.Logger) (*pg.Target, error) {
-	target, err := pg.Open(pg.Config{DSN: t.GetDsn(), Mappings: app.Mappings(), Logger: logger})
+	target, err := pg.Open(pg.Config{DSN: t.GetDsn(), Mappings: app.Mappings(), Signatures: app.Signatures(), Logger: logger})
 	if err != nil {
 		return nil, usagef("storage target %s: %w", t.GetName(), err)
 	}

@@ -115,15 +115,21 @@ func TestCommandsAgreeOnSchema(t *testing.T) {
 	run(false, "write guard is missing", "db status", "db draft", "status --deep")
 	run(true, "up to date", "db migrate", "db status")
 
+	// An index on text can reject a long value, but must keep nothing from running.
 	add("00103_index.sql", "CREATE INDEX by_limits ON player (limits_id, username)")
-	run(false, "size_limit", "db migrate", "db status", "db draft", "status --deep")
+	run(true, "size_limit", "db migrate", "db status")
+	run(false, "size_limit", "status --deep") // it fails because no process is running
+	run(true, "up to date", "db draft")
 
-	add("00104_former.sql", "DROP INDEX by_limits; ALTER TABLE player ADD level int; CREATE INDEX ON player (level)")
+	add("00104_by_hand.sql", "ALTER TABLE player ADD level int; CREATE UNIQUE INDEX ON player (level)")
+	run(true, "up to date", "db migrate", "db status", "db draft")
+
+	a.Concerns[0].Mapping.Indexes = append(a.Concerns[0].Mapping.Indexes, "active, id")
 	run(true, "warning: the SQL indexes differ", "db migrate", "db status")
 
 	// An editor's lock is no migration that the program lacks.
 	dir := t.TempDir()
-	if err := os.Symlink("anna@host.1234", filepath.Join(dir, ".#00104_former.sql")); err != nil {
+	if err := os.Symlink("anna@host.1234", filepath.Join(dir, ".#00104_by_hand.sql")); err != nil {
 		t.Fatal(err)
 	}
 	run(true, "00105_draft_indexes.sql", "db draft --dir "+dir)

@@ -13,6 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -53,6 +54,9 @@ func joinEmbedded(dir string) (*embedded, error) {
 
 // draftMissing applies the migrations in dir, which must be those of app, and adds drafts for what is still missing.
 func (t targetSession) draftMissing(ctx context.Context, app node.Application, dir string) error {
+	if err := pg.CheckStored(ctx, t.Target); errors.Is(err, pg.ErrMisread) { // a refused change must leave no draft behind
+		return err
+	}
 	if _, err := pgmigrate.Up(ctx, t.dsn, app.Migrations, t.logger); err != nil {
 		return err
 	}

@@ -36,8 +36,8 @@ func newDraft(app node.Application) *cobra.Command {
 		Long: `Compare the tables of the primary storage target with the program's Concerns, and
 generate a migration that adds whatever is missing. Review the draft before you use it.
 The database must have all of the program's migrations, so run "db migrate" first.
-A second migration builds the new indexes of existing tables concurrently, and drops the
-indexes and constraints of removed fields.
+A second migration builds the new indexes of existing tables concurrently, and drops those
+of removed fields. It never drops an index or a constraint that you have added by hand.
 
 Where you need to make a decision, such as whether a column is new or renamed, the draft
 contains the comment "-- To be done by hand". The "db migrate" and "run" commands reject a

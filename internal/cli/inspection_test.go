@@ -97,15 +97,21 @@ func (s servers) want(t *testing.T, code int, words []string, args ...string) re
 // node runs roles until the test ends or stop is called.
 func (s servers) node(t *testing.T, roles node.Roles, concerns ...string) (n *node.Node, stop func()) {
 	t.Helper()
+	return s.nodeOf(t, clumsyApp(), roles, concerns...)
+}
+
+// nodeOf is like node for any application.
+func (s servers) nodeOf(t *testing.T, a node.Application, roles node.Roles, concerns ...string) (n *node.Node, stop func()) {
+	t.Helper()
 	cfg, err := platformfile.Load(s.file)
 	if err != nil {
 		t.Fatal(err)
 	}
-	cfg = clumsyApp().Complete(cfg)
+	cfg = a.Complete(cfg)
 	cfg.Edge.Http, cfg.Edge.Grpc = new("127.0.0.1:0"), new("127.0.0.1:0")
 	cfg.Edge.AdminApi = new(true)
 	n, err = node.New(node.Config{
-		Application: clumsyApp(), Platform: cfg, Roles: roles, Concerns: concerns, Logger: slog.New(slog.NewTextHandler(t.Output(), nil)),
+		Application: a, Platform: cfg, Roles: roles, Concerns: concerns, Logger: slog.New(slog.NewTextHandler(t.Output(), nil)),
 	}.WithTestTimeouts())
 	if err != nil {
 		t.Fatal(err)

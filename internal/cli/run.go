@@ -23,6 +23,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -272,7 +273,8 @@ func run(ctx context.Context, app node.Application, f runFlags, roles node.Roles
 	}
 	if f.embedded || f.update {
 		if err := prepare(ctx, app, cfg, logger, f.dev.migrations, out); err != nil {
-			if errors.Is(err, pgmigrate.ErrDiverged) && f.embedded && ownsDatabase(f.dataDir) {
+			dataDiffers := errors.Is(err, pgmigrate.ErrDiverged) || errors.Is(err, pg.ErrMisread)
+			if dataDiffers && f.embedded && ownsDatabase(f.dataDir) {
 				err = fmt.Errorf("%w\nTo reset the development data instead, stop this command and delete %s", err, f.dataDir)
 			}
 			return interrupted(ctx, err)
@@ -353,6 +355,12 @@ func prepare(
 		}
 		if err == nil {
 			err = targetSession{target, t.GetName(), t.GetDsn(), logger, io.Discard}.migrate(ctx, app)
+		}
+		if err == nil {
+			warnings, _ := pg.Warnings(ctx, target) // the program runs either way
+			for _, warning := range warnings {
+				logger.Warn("the database may reject a row", "target", t.GetName(), "reason", warning)
+			}
 		}
 		target.Close()
 		if err != nil {

@@ -120,6 +120,7 @@ var (
 var (
 	Schema            = declare("schema", Critical)
 	WriteGuardMissing = declare("write_guard_missing", Warning)
+	RowsAtRisk        = declare("rows_at_risk", Warning)
 	PlatformFile      = declare("platform_file", Critical)
 	Unpublished       = declare("unpublished", Info)
 	Durability        = declare("durability", Info)

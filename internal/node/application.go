@@ -21,6 +21,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/flows/jobrun"
 	"github.com/rocketcycle/rocketcycle/internal/model"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/job"
@@ -256,6 +257,11 @@ func (a Application) Mappings() []storage.Mapping {
 		out = append(out, c.Mapping)
 	}
 	return out
+}
+
+// Signatures returns the messages that the application stores besides those of its mappings.
+func (a Application) Signatures() []pg.Signature {
+	return pg.Signatures(a.AllFunctions(), a.Concerns, a.ConfigConcerns)
 }
 
 // Complete returns cfg with the entries that can be derived from the application: Concerns, change handlers,

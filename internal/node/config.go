@@ -194,6 +194,7 @@ type Target interface {
 
 func (c Config) openPostgres(t *platformv1.Target) (Target, error) {
 	return pg.Open(pg.Config{
-		DSN: t.GetDsn(), Mappings: c.Application.Mappings(), LoadTimeout: c.LoadTimeout, Logger: c.Logger.With("target", t.GetName()),
+		DSN: t.GetDsn(), Mappings: c.Application.Mappings(), Signatures: c.Application.Signatures(),
+		LoadTimeout: c.LoadTimeout, Logger: c.Logger.With("target", t.GetName()),
 	})
 }

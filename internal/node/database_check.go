@@ -115,11 +115,15 @@ func (c *databaseCheck) checkTables(ctx context.Context, db *pg.Target) {
 	const settingsRemedy = "correct the settings of the database or of its pooler"
 	switch err := pg.CheckCurrent(ctx, db, c.app.Migrations); {
 	case err == nil:
+		warnings, _ := pg.Warnings(ctx, db) // the other checks report a database that fails
+		for _, text := range warnings {
+			c.report(health.RowsAtRisk, text, "change the migrations or the .proto file as described")
+		}
 	case pgclient.IsUnavailable(err):
 		c.report(health.DatabaseUnavailable, err.Error(), settingsRemedy)
 	case errors.Is(err, pg.ErrUnguarded):
 		c.reportError(health.WriteGuardMissing, err)
-	case errors.Is(err, pg.ErrNotMigrated):
+	case errors.Is(err, pg.ErrNotMigrated), errors.Is(err, pg.ErrUnaccepted):
 		c.reportError(health.Schema, err)
 	default:
 		c.report(health.Schema, err.Error(), "change the migrations or the .proto file as described")

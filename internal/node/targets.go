@@ -45,6 +45,9 @@ func (s targetSet) check(ctx context.Context, cfg *Config, state *registry.State
 		name, t := used.GetName(), s[used.GetName()]
 		limited, cancel := context.WithTimeout(ctx, 5*time.Second)
 		err := t.CheckSchema(limited)
+		if db, ok := t.(*pg.Target); ok && err == nil {
+			err = pg.CheckSignatures(limited, db)
+		}
 		cancel()
 		schemaOK := err == nil
 		if schemaOK {
@@ -59,7 +62,7 @@ func (s targetSet) check(ctx context.Context, cfg *Config, state *registry.State
 				message = "cannot index the existing rows; a storage worker will do it"
 			}
 			cfg.Logger.Warn(message, "target", name, "error", err)
-		case schemaOK, errors.Is(err, pg.ErrUnsafeSchema): // no migration is missing
+		case schemaOK, errors.Is(err, pg.ErrUnsafeSchema), errors.Is(err, pg.ErrUnaccepted): // no migration is missing
 			valueErrs = append(valueErrs, fmt.Errorf("storage target %s: %w", name, err))
 		default:
 			schemaErrs = append(schemaErrs, fmt.Errorf("storage target %s: %w", name, err))

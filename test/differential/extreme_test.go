@@ -34,8 +34,8 @@ func TestExtremeValues(t *testing.T) {
 			p := platformtest.Start(t, platformtest.Config{
 				DSN: w.dsn, Application: app, Partitions: 1, SessionTimeout: time.Minute, Timeout: patience,
 			})
-			if err := pg.CheckIndexes(t.Context(), target); err != nil {
-				t.Error(err)
+			if warnings, err := pg.Warnings(t.Context(), target); err != nil || len(warnings) > 0 {
+				t.Error(warnings, err)
 			}
 			var senders []*sender
 			for _, d := range m.concerns {

@@ -25,7 +25,7 @@ var (
 	// stateTables hold the platform's own state, which is valid only together with the log.
 	stateTables = []string{
 		rejectedTable, instanceTable, deletedTable, outcomeTable, pendingTable, platformTable, erasureTable, modelTable,
-		scheduledTable, scheduledTotalTable,
+		signatureTable, scheduledTable, scheduledTotalTable,
 		indexTable, entryTable,
 	}
 	// platformTables adds the table that only the write guards change.
@@ -266,5 +266,5 @@ func CheckCurrent(ctx context.Context, t *Target, migrations fs.FS) error {
 			"other programs can write to %s, because %w; run \"db migrate\", and then \"db verify\"",
 			strings.Join(tables, ", "), ErrUnguarded)
 	}
-	return CheckIndexes(ctx, t)
+	return CheckSignatures(ctx, t)
 }

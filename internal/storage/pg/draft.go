@@ -35,6 +35,10 @@ func (t *Target) Draft(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", pgclient.SchemaError(err)
 	}
+	models, err := t.readModels(ctx)
+	if err != nil {
+		return "", pgclient.SchemaError(err)
+	}
 	var up, down strings.Builder
 	for _, m := range t.cfg.Mappings {
 		var empty []any // column values of an empty instance; nil for imported tables
@@ -61,10 +65,12 @@ func (t *Target) Draft(ctx context.Context) (string, error) {
 				fmt.Fprintf(&down, "DROP TABLE %s;\n", w.table)
 				continue
 			}
+			byHand := func(column string) bool { return models.addedByHand(m, column) }
 			if i > 0 {
-				empty = nil // an empty instance has no child row to take defaults from
+				empty = nil                                 // an empty instance has no child row to take defaults from
+				byHand = func(string) bool { return false } // models do not describe child tables
 			}
-			w.draft(&up, &down, m.Concern, have[w.table], unique[w.table], empty)
+			w.draft(&up, &down, m.Concern, have[w.table], unique[w.table], empty, byHand)
 		}
 		if len(have[nameOf(m)]) == 0 {
 			for _, columns := range m.Indexes {
@@ -82,7 +88,7 @@ func (t *Target) Draft(ctx context.Context) (string, error) {
 const readPartitioned = `SELECT t.name FROM unnest($1::text[]) AS t(name) JOIN pg_partitioned_table ON partrelid = to_regclass(t.name)`
 
 // DraftIndexes returns a migration that follows the result of Draft. It adds the missing indexes of the tables that
-// already exist, and drops the indexes and constraints of removed fields. It returns "" if there is nothing to do. The
+// already exist, and drops the platform's indexes on removed fields. It returns "" if there is nothing to do. The
 // indexes are built concurrently, so the migration has no transaction; it can be repeated after a failure.
 func (t *Target) DraftIndexes(ctx context.Context) (string, error) {
 	have, _, err := t.inspect(ctx)
@@ -90,6 +96,10 @@ func (t *Target) DraftIndexes(ctx context.Context) (string, error) {
 		return "", pgclient.SchemaError(err)
 	}
 	partitioned, err := queryNames(ctx, t.pool, readPartitioned, slices.Collect(maps.Keys(have)))
+	if err != nil {
+		return "", pgclient.SchemaError(err)
+	}
+	models, err := t.readModels(ctx)
 	if err != nil {
 		return "", pgclient.SchemaError(err)
 	}
@@ -126,53 +136,14 @@ func (t *Target) DraftIndexes(ctx context.Context) (string, error) {
 		for _, columns := range indexes {
 			add(m, nameOf(m), "("+columns+")")
 		}
-		if m.Existing { // its other columns belong to other programs
-			continue
-		}
-		for _, w := range wanted(m) {
-			if err := t.dropLeftovers(ctx, &up, &down, w.table, w.abandoned(have[w.table])); err != nil {
-				return "", pgclient.SchemaError(err)
-			}
+		if err := t.dropLeftovers(ctx, &up, &down, models, m, have[nameOf(m)]); err != nil {
+			return "", pgclient.SchemaError(err)
 		}
 	}
 	if up.Len() == 0 {
 		return "", nil
 	}
 	return "-- +goose NO TRANSACTION\n-- +goose Up\n" + up.String() + "\n-- +goose Down\n" + down.String(), nil
-}
-
-// readLeftovers returns the statements that drop and restore what DROP COLUMN would drop with the columns $2 of table $1.
-// It ignores the columns that PostgreSQL may fill by itself, with a default that is no constant or with a trigger:
-// somebody has added those on purpose.
-const readLeftovers = `WITH dependent AS (
-    SELECT d.classid, d.objid FROM pg_attribute a
-    JOIN pg_depend d ON d.refclassid = 'pg_class'::regclass AND d.refobjid = a.attrelid AND d.refobjsubid = a.attnum
-    LEFT JOIN pg_attrdef f ON f.adrelid = a.attrelid AND f.adnum = a.attnum
-    WHERE a.attrelid = to_regclass($1) AND a.attname = ANY ($2) AND a.attidentity = '' AND a.attgenerated = ''
-    AND coalesce(pg_get_expr(f.adbin, f.adrelid), '0') ~ '^([''0-9]|true$|false$)'
-    AND NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = a.attrelid AND tgtype & 3 = 3)) -- BEFORE and FOR EACH ROW
-SELECT format('ALTER TABLE %s DROP CONSTRAINT IF EXISTS %I', $1::text, conname),
-    format('ALTER TABLE %s ADD CONSTRAINT %I %s', $1::text, conname, pg_get_constraintdef(oid))
-FROM pg_constraint WHERE (tableoid, oid) IN (TABLE dependent) AND conrelid = to_regclass($1) AND contype IN ('c', 'f', 'u', 'x')
-UNION ALL
-SELECT format('DROP INDEX %sIF EXISTS %s', CASE relkind WHEN 'i' THEN 'CONCURRENTLY ' END, oid::regclass), pg_get_indexdef(oid)
-FROM pg_class WHERE (tableoid, oid) IN (TABLE dependent) AND relkind IN ('i', 'I')
-ORDER BY 1`
-
-// dropLeftovers writes the statements that drop the indexes and constraints on the columns of removed fields. Nothing
-// checks those before a commit any longer, so they could reject a row.
-func (t *Target) dropLeftovers(ctx context.Context, up, down *strings.Builder, table string, columns []string) error {
-	rows, err := t.pool.Query(ctx, readLeftovers, table, columns)
-	if err != nil {
-		return err
-	}
-	var drop, restore string
-	_, err = pgx.ForEachRow(rows, []any{&drop, &restore}, func() error {
-		fmt.Fprintf(up, "-- This covers a column that no longer has a field.\n%s;\n", drop)
-		fmt.Fprintf(down, "%s;\n", restore)
-		return nil
-	})
-	return err
 }
 
 // uses reports whether a column belongs to a field or to the platform.
@@ -234,8 +205,10 @@ func (w wantedTable) spelled() []storage.Column {
 }
 
 // draft writes the statements that add the missing columns of w. empty holds the column values of
-// an empty instance, if they are known.
-func (w wantedTable) draft(up, down *strings.Builder, concern string, have []found, unique [][]string, empty []any) {
+// an empty instance, if they are known. byHand reports whether a column is known never to have had a field.
+func (w wantedTable) draft(
+	up, down *strings.Builder, concern string, have []found, unique [][]string, empty []any, byHand func(column string) bool,
+) {
 	table := w.table
 	// A column that no field maps to may belong to a renamed field. If it does not and stays in the
 	// table, it needs a default, because inserts no longer supply a value.
@@ -243,7 +216,7 @@ func (w wantedTable) draft(up, down *strings.Builder, concern string, have []fou
 	var unused []found
 	filled := map[string]string{}
 	for i, f := range have {
-		if w.uses(f) {
+		if w.uses(f) || byHand(f.name) {
 			continue
 		}
 		unused = append(unused, f)

@@ -299,53 +299,75 @@ func TestDraftKeepsColumnOfRemovedField(t *testing.T) {
 	}
 }
 
-func TestDraftDropsIndexesAndConstraintsOfRemovedField(t *testing.T) {
+func TestDraftDropsOnlyOwnIndexesOfRemovedField(t *testing.T) {
 	before, _ := hero(t, "string id = 1; string tenant = 2; string name = 3; int64 coins = 4;")
-	before.Indexes = []string{"tenant, name", "(coins * 2)", "id DESC"}
+	before.Indexes, before.Columns[1].Index = []string{"tenant, name", "(coins * 2)", "id DESC"}, true
 	after, _ := hero(t, "string id = 1; string name = 3; reserved 2, 4;")
 	renamed, _ := hero(t, "string id = 1; string org = 2; string name = 3; int64 coins = 4;")
-	dsn := devpostgres.Test(t).NewDatabase(t)
-	migrations := fstest.MapFS{}
-	apply := func(text string, err error) string {
-		t.Helper()
-		migrations[fmt.Sprintf("%05d_next.sql", len(migrations)+1)] = &fstest.MapFile{Data: []byte(text)}
-		if _, upErr := pgmigrate.Up(t.Context(), dsn, migrations, nil); err != nil || upErr != nil {
-			t.Fatalf("%v, %v\n%s", err, upErr, text)
-		}
-		return text
-	}
-	// The last two columns never had a field.
-	apply("-- +goose Up\n"+pg.Schema(before)+`ALTER TABLE hero ADD UNIQUE (coins), ADD CHECK (tenant <> ''),
-ADD seen timestamptz DEFAULT now(), ADD size int GENERATED ALWAYS AS (length(name)) STORED;
-CREATE INDEX ON hero (seen);
-CREATE INDEX ON hero (size);`, nil)
-	if text, err := openOne(t, dsn, renamed).DraftIndexes(t.Context()); err != nil || text != "" {
+	d := newSharedDatabase(t, before)
+	d.exec(`ALTER TABLE hero ADD UNIQUE (coins), ADD CHECK (tenant <> ''); CREATE INDEX by_hand ON hero (coins, id)`)
+	if text, err := openOne(t, d.dsn, renamed).DraftIndexes(t.Context()); err != nil || text != "" {
 		t.Errorf("the draft for a field that may have been renamed: %v\n%s", err, text)
 	}
 
-	target := openOne(t, dsn, after)
-	if err := pg.CheckIndexes(t.Context(), target); err == nil || !strings.Contains(err.Error(), "db draft") {
-		t.Errorf("before the draft: %v", err)
-	}
+	target := d.release(after)
 	indexes, err := target.DraftIndexes(t.Context())
-	apply(target.Draft(t.Context()))
-	up, down, _ := strings.Cut(apply(indexes, err), "-- +goose Down")
+	d.must(err)
+	migrations := fstest.MapFS{}
+	apply := func(text string) {
+		t.Helper()
+		migrations[fmt.Sprintf("%05d_next.sql", len(migrations)+1)] = &fstest.MapFile{Data: []byte(text)}
+		_, err := pgmigrate.Up(t.Context(), d.dsn, migrations, nil)
+		d.must(err)
+	}
+	apply(indexes)
+	up, down, _ := strings.Cut(indexes, "-- +goose Down")
 	var dropped []string
 	for _, match := range regexp.MustCompile(`IF EXISTS (\w+)`).FindAllStringSubmatch(up, -1) {
 		dropped = append(dropped, match[1])
 	}
-	if got, want := strings.Join(dropped, " "), "hero_coins_key hero_tenant_check hero_expr_idx hero_tenant_name_idx"; got != want {
+	if got, want := strings.Join(dropped, " "), "hero_expr_idx hero_tenant_idx hero_tenant_name_idx"; got != want {
 		t.Errorf("dropped %s, want %s", got, want)
 	}
-	if err := errors.Join(pg.CheckMigrated(t.Context(), target, migrations), pg.CheckIndexes(t.Context(), target)); err != nil {
-		t.Error(err)
+	warnings, err := pg.Warnings(t.Context(), target)
+	if len(warnings) != 2 || !strings.Contains(warnings[0], "hero_coins_key") || !strings.Contains(warnings[1], "hero_tenant_check") {
+		t.Errorf("got %q, %v; want a warning for each constraint", warnings, err)
 	}
 	if again, err := target.DraftIndexes(t.Context()); err != nil || again != "" {
 		t.Errorf("the next draft: %v\n%s", err, again)
 	}
-	apply("-- +goose Up"+down, nil)
+	apply("-- +goose Up" + down)
 	if again, err := target.DraftIndexes(t.Context()); err != nil || again != indexes {
 		t.Errorf("the section Down has not restored everything: %v\n%s", err, again)
+	}
+}
+
+// A column that was added by hand is taken neither for a removed field nor for a renamed one.
+func TestDraftLeavesColumnAddedByHand(t *testing.T) {
+	before, _ := hero(t, "string id = 1;")
+	after, _ := hero(t, "string id = 1; string title = 2;")
+	d := newSharedDatabase(t, before)
+	d.exec(`ALTER TABLE hero ADD crm_id text, ADD rank int CHECK (rank > 0); CREATE UNIQUE INDEX ON hero (crm_id);
+		CREATE INDEX ON hero (rank)`)
+	wantNothing := func(target *pg.Target) {
+		t.Helper()
+		tables, tablesErr := target.Draft(t.Context())
+		indexes, indexesErr := target.DraftIndexes(t.Context())
+		warnings, err := pg.Warnings(t.Context(), target)
+		if err := errors.Join(tablesErr, indexesErr, err); err != nil || tables+indexes != "" || len(warnings) > 0 {
+			t.Errorf("got %v, %q\n%s%s", err, warnings, tables, indexes)
+		}
+	}
+	wantNothing(d.first)
+	wantNothing(d.release(after)) // a question about a rename would leave the column title missing
+
+	d.exec("DELETE FROM rkcy_model") // as in a new database, which has only run the migrations
+	wantNothing(openOne(t, d.dsn, after))
+	d.exec("ALTER TABLE hero ADD region text NOT NULL")
+	d.wantReasons(d.first)
+	if text, err := d.first.Draft(t.Context()); err != nil || strings.Contains(text, "ALTER COLUMN region") ||
+		!strings.Contains(text, pgmigrate.ByHand+"table hero: column region is NOT NULL without a default") {
+		t.Errorf("the draft must not choose a default for the column: %v\n%s", err, text)
 	}
 }
 

@@ -27,6 +27,7 @@ type model struct {
 	Children   int    `json:"children,omitempty"`
 
 	Columns []storage.Column `json:"columns"`
+	Indexes []string         `json:"indexes,omitempty"`
 	// Message names the type of the instances. Types is a FileDescriptorSet with that type and those of its fields.
 	Message protoreflect.FullName `json:"message"`
 	Types   []byte                `json:"types"`
@@ -39,7 +40,7 @@ func modelOf(m storage.Mapping) *model {
 	desc := m.New().ProtoReflect().Descriptor()
 	return &model{
 		Concern: m.Concern, Schema: m.Schema, Table: m.Table, Existing: m.Existing, InsertOnly: m.InsertOnly, IsIndex: m.Index != nil,
-		Children: len(m.Children), Columns: m.Columns, Message: desc.FullName(), desc: desc,
+		Children: len(m.Children), Columns: m.Columns, Indexes: m.Indexes, Message: desc.FullName(), desc: desc,
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -46,8 +47,9 @@ var errModels = errors.New("the models that releases have recorded in table " + 
 type releases struct {
 	db *pgxpool.Pool
 	// own holds the tables as the program defines them, and ownModels returns their encoded models, by Concern.
-	own       *tableSet
-	ownModels func() (map[string][]byte, error)
+	own        *tableSet
+	ownModels  func() (map[string][]byte, error)
+	signatures []Signature
 	// extended adds the fields and Concerns of other releases to own. Concurrent refreshes can leave an outdated set
 	// here. That is harmless, because each use checks the set's number.
 	extended atomic.Pointer[tableSet]
@@ -55,8 +57,8 @@ type releases struct {
 	recorded atomic.Bool
 }
 
-func newReleases(db *pgxpool.Pool, mappings []storage.Mapping) *releases {
-	r := &releases{db: db, own: newTableSet(nil)}
+func newReleases(db *pgxpool.Pool, mappings []storage.Mapping, signatures []Signature) *releases {
+	r := &releases{db: db, signatures: signatures, own: newTableSet(nil)}
 	r.ownModels = sync.OnceValues(func() (map[string][]byte, error) { return encodeModels(mappings) })
 	for _, m := range mappings {
 		r.own.add(m, nil)
@@ -146,6 +148,11 @@ func (r *releases) refresh(ctx context.Context) (*tableSet, error) {
 	for _, m := range slices.Concat(r.own.mappings, r.otherConcerns(found)) {
 		exists := func(column string) bool { return slices.Contains(found.columns[nameOf(m)], column) }
 		e, err := extend(modelOf(m), found.others[m.Concern], exists)
+		if err == nil && r.own.tables[m.Concern] != nil { // the Concerns of other releases have no message to compare
+			if problems := found.misread(m); len(problems) > 0 {
+				err = errors.New(strings.Join(problems, "\n"))
+			}
+		}
 		switch {
 		case err != nil:
 			// Only the calls that need this Concern fail. The other Concerns can still be loaded.
@@ -260,6 +267,9 @@ func (r *releases) ensureRecorded(ctx context.Context) error {
 		return nil
 	}
 	err := r.record(ctx, nil)
+	if err == nil {
+		err = recordSignatures(ctx, r.db, r.signatures, false)
+	}
 	r.recorded.Store(err == nil)
 	return err
 }

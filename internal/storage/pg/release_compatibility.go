@@ -2,11 +2,18 @@ package pg
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/rocketcycle/rocketcycle/internal/storage/compat"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // incompatibilities holds, by Concern, the reasons why the previous release could not run next to this program.
@@ -23,15 +30,77 @@ func (in incompatibilities) sorted() (all []string) {
 
 // RecordModels tells the older programs that use the database how this one stores its Concerns. It returns the result of
 // Incompatibilities. Those Concerns are recorded only before the program's first write, because that stops the older programs.
+//
+// It also records and accepts the program's signatures. It records nothing if CheckStored fails.
 func RecordModels(ctx context.Context, t *Target) ([]string, error) {
+	if err := CheckStored(ctx, t); err != nil {
+		return nil, err
+	}
 	reasons, err := t.releases.compare(ctx)
 	if err == nil {
 		err = t.releases.record(ctx, reasons)
+	}
+	if err == nil {
+		err = recordSignatures(ctx, t.pool, t.cfg.Signatures, true)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("postgres: write %s: %w", modelTable, pgclient.Describe(err))
 	}
 	return reasons.sorted(), nil
+}
+
+// ErrMisread is wrapped by the error of CheckStored.
+var ErrMisread = errors.New("this program would change the meaning of stored data")
+
+// CheckStored returns an error if the program would misread the instances, or the pending calls, that other releases
+// have stored. It needs no migration, so it can refuse a release before anything has changed.
+func CheckStored(ctx context.Context, t *Target) error {
+	found, err := t.readModels(ctx)
+	if err != nil {
+		return pgclient.SchemaError(err)
+	}
+	if found.number == 0 { // this is the first release
+		return nil
+	}
+	problems, err := misreadCalls(ctx, t)
+	if err != nil {
+		return pgclient.SchemaError(err)
+	}
+	for _, m := range t.cfg.Mappings {
+		problems = append(problems, found.misread(m)...)
+	}
+	if len(problems) == 0 {
+		return nil
+	}
+	return txn.Errorf(errcode.FailedPrecondition, "%w:\n%s", ErrMisread, strings.Join(problems, "\n"))
+}
+
+// misread returns the ways in which a mapping's message would misread the instances of other releases. Any of them may
+// have written a row, however long ago.
+func (r *recordedModels) misread(m storage.Mapping) (problems []string) {
+	// A recorded model has passed this check. Later ones may have widened its fields, but a rollback must still start.
+	if r.own[m.Concern] {
+		return nil
+	}
+	now, others := m.New().ProtoReflect().Descriptor(), r.others[m.Concern]
+	for _, other := range others {
+		// Once a release has removed a field, a later one may give its name and its column to another.
+		var removed []protoreflect.FieldNumber
+		for i := range other.desc.Fields().Len() {
+			n := other.desc.Fields().Get(i).Number()
+			if now.ReservedRanges().Has(n) && slices.ContainsFunc(others, func(o *model) bool { return o.desc.ReservedRanges().Has(n) }) {
+				removed = append(removed, n)
+			}
+		}
+		for _, change := range compat.Compare(other.desc, now, removed...) {
+			// A hotfix lacks the fields of the next release, and keeps their values. The reuse of a number is still found,
+			// because no model is ever deleted.
+			if !change.Unreserved && !slices.Contains(problems, change.String()) {
+				problems = append(problems, change.String())
+			}
+		}
+	}
+	return problems
 }
 
 // Incompatibilities returns the reasons why the previous release could not run next to this program, or after it. It
@@ -60,6 +129,10 @@ func (r *releases) compare(ctx context.Context) (incompatibilities, error) {
 		}
 		report := func(format string, args ...any) {
 			reasons[m.Concern] = append(reasons[m.Concern], m.Concern+": "+fmt.Sprintf(format, args...))
+		}
+		if problems := found.misread(m); len(problems) > 0 {
+			reasons[m.Concern] = problems
+			continue
 		}
 		mine := modelOf(m)
 		previous := modelOf(emptyMapping(mine)) // what a release starts from if it lacks the Concern

@@ -9,11 +9,14 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/function"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -205,6 +208,101 @@ func TestConflictingReleaseIsRefused(t *testing.T) {
 		}
 		d.must(d.first.CheckSchema(t.Context()))
 	}
+}
+
+// The recorded models stand in for the generated code of earlier releases, which a project may not have kept.
+func TestReleaseThatWouldMisreadRowsIsRefused(t *testing.T) {
+	release := func(roles, place string) storage.Mapping {
+		m, _ := heroAt(t, "string id = 1; Role role = 2; Place home = 3; enum Role {"+roles+"}", place)
+		return m
+	}
+	const roles = "VIEWER = 0; EDITOR = 1; ADMIN = 2;"
+	d := newSharedDatabase(t, release(roles, "int32 zip = 1;"))
+	// A release without the last value is harmless by itself, but must not make the database forget that value.
+	d.release(release("VIEWER = 0; EDITOR = 1;", "int64 zip = 1;"))
+	for want, m := range map[string]storage.Mapping{
+		"value ADMIN had the number 2":           release("VIEWER = 0; COMMENTER = 1; EDITOR = 2; ADMIN = 3;", "int64 zip = 1;"),
+		"for ADMIN, and would be read as GUEST":  release("VIEWER = 0; EDITOR = 1; GUEST = 2;", "int64 zip = 1;"),
+		"Place.zip: number 1 had the type int64": release(roles+"OWNER = 3;", "int32 zip = 1;"),
+	} {
+		next := openOne(t, d.dsn, m)
+		dryRun, err := pg.Incompatibilities(t.Context(), next)
+		d.must(err)
+		_, recordErr := pg.RecordModels(t.Context(), next)
+		_, loadErr := next.Load(t.Context(), "hero", []string{"h"})
+		for i, got := range []any{dryRun, pg.CheckStored(t.Context(), next), recordErr, next.CheckSchema(t.Context()), loadErr} {
+			if !strings.Contains(fmt.Sprint(got), want) {
+				t.Errorf("check %d gave %v, want %q", i, got, want)
+			}
+		}
+	}
+	d.must(errors.Join(d.first.CheckSchema(t.Context()), pg.CheckStored(t.Context(), d.first))) // a rollback
+}
+
+// signed opens the database with a function and a config Concern, whose messages have the given fields.
+func (d *sharedDatabase) signed(m storage.Mapping, request, config string) *pg.Target {
+	d.t.Helper()
+	in, _ := hero(d.t, request)
+	instance, _ := hero(d.t, config)
+	target, err := pg.Open(pg.Config{DSN: d.dsn, Mappings: []storage.Mapping{m}, Signatures: pg.Signatures(
+		[]txn.Function{{Name: "expire", NewInput: in.New, NewResult: m.New}}, nil,
+		[]concern.ConfigDefinition{{Name: "prices", New: instance.New}},
+	)})
+	d.must(err)
+	d.t.Cleanup(target.Close)
+	return target
+}
+
+func TestSignaturesProtectWhatIsStored(t *testing.T) {
+	const fields = "string id = 1; int64 cents = 2;"
+	m, parse := hero(t, fields)
+	d := newSharedDatabase(t, m)
+	first := d.signed(m, fields, fields)
+	payload, err := proto.Marshal(parse(`{"cents":"999"}`))
+	d.must(err)
+	// The call is inside a list of steps. No migration has recorded the signatures, so the first write must.
+	call := storagetest.NewCall("hero", "h", "pay", protocol.CallOrder{DueMs: 1})
+	call.Call.Payload, err = proto.Marshal(&rkcyv1.StepList{Steps: []*rkcyv1.Step{{Function: "expire", Payload: payload}}})
+	call.Call.Function = function.ListName
+	d.must(err)
+	d.must(storagetest.WriteAll(t.Context(), first, batchOf("hero", storagetest.Schedule(call))))
+	for _, c := range []struct {
+		request, config, conflict, note string
+		refused                         bool
+	}{
+		{fields + "string memo = 3;", fields + "string memo = 3;", "", "", false},
+		{"string id = 1; string cents = 2;", fields, "function expire has 1 pending call: Hero.cents", "", true},
+		{"string id = 1;", fields, "field cents = 2 was removed", "", false},
+		{"string id = 1; reserved 2; string amount = 3;", fields, "", "1 pending call with a removed field", false},
+		{fields, "string id = 1; string cents = 2;", "config Concern prices: Hero.cents", "", true},
+	} {
+		next := d.signed(m, c.request, c.config)
+		conflicts, notes, err := pg.CheckCalls(t.Context(), next)
+		d.must(err)
+		for _, pair := range [][2]string{{strings.Join(conflicts, "\n"), c.conflict}, {strings.Join(notes, "\n"), c.note}} {
+			if got, want := pair[0], pair[1]; !strings.Contains(got, want) || (got == "") != (want == "") {
+				t.Errorf("%s: got %q, want %q", c.request, got, want)
+			}
+		}
+		if err := pg.CheckStored(t.Context(), next); errors.Is(err, pg.ErrMisread) != c.refused {
+			t.Errorf("%s: got %v, want refused = %v", c.request, err, c.refused)
+		}
+	}
+
+	// A rollback must not make the database forget a field that pending calls may have.
+	d.wantReasons(d.signed(m, fields+"int64 tip = 3;", fields))
+	d.wantReasons(first)
+	reused := d.signed(m, fields+"string memo = 3;", fields)
+	if _, err := pg.RecordModels(t.Context(), reused); !errors.Is(err, pg.ErrMisread) {
+		t.Errorf("the reuse of a number gave %v", err)
+	}
+	// Only "db migrate" accepts the change once the call has ended, and not a write.
+	d.must(storagetest.WriteAll(t.Context(), reused, batchOf("hero", storagetest.Unschedule(call))))
+	if err := pg.CheckSignatures(t.Context(), reused); !errors.Is(err, pg.ErrUnaccepted) {
+		t.Errorf("before the migration: %v", err)
+	}
+	d.wantReasons(reused)
+	d.must(pg.CheckSignatures(t.Context(), reused))
 }
 
 // The older program works until the newer one writes. It then stops rather than drop the field.

@@ -147,7 +147,8 @@ func sharedDatabase(t *testing.T) func(t *testing.T, script string, mappings ...
 	dsn := withTables(t, devpostgres.Test(t).NewDatabase(t), "CREATE SCHEMA app").cfg.DSN + "&search_path=app,public"
 	return func(t *testing.T, script string, mappings ...storage.Mapping) *Target {
 		t.Helper()
-		execute(t, dsn, "DROP SCHEMA app CASCADE; CREATE SCHEMA app; DELETE FROM rkcy_rejected; DELETE FROM rkcy_instance; "+script)
+		execute(t, dsn, "DROP SCHEMA app CASCADE; CREATE SCHEMA app; "+
+			"DELETE FROM rkcy_rejected; DELETE FROM rkcy_instance; DELETE FROM rkcy_model; "+script)
 		return open(t, Config{DSN: dsn, Mappings: mappings})
 	}
 }

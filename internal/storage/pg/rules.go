@@ -50,27 +50,37 @@ func (t *table) queueVisible(work *pgx.Batch) {
 // the application's migrations create, only fatal rules count: its constraints and triggers are the
 // application's own, and a violation becomes a rejected row.
 func checkRules(ctx context.Context, t *Target) error {
-	return checkSelectedRules(ctx, t, func(m storage.Mapping, rule catalog.Rule) bool {
+	broken, err := brokenRules(ctx, t, func(m storage.Mapping, rule catalog.Rule) bool {
 		return m.Existing || rule.Severity == catalog.Fatal
 	})
-}
-
-// CheckIndexes returns an error that wraps ErrUnsafeSchema if a table has an SQL index that can reject a long value,
-// and its Concern does not limit that value. CheckSchema does so only for existing tables, because a process must still
-// start after the migrations of a newer program have added an index.
-func CheckIndexes(ctx context.Context, t *Target) error {
-	err := checkSelectedRules(ctx, t, func(m storage.Mapping, rule catalog.Rule) bool {
-		return m.Concern != "" && len(rule.Option.GetSizeLimit()) > 0
-	})
-	if errors.Is(err, ErrUnsafeSchema) {
-		return fmt.Errorf("%w\nIf an index is left over from a removed field or option, "+
-			"drop it in a migration instead. For a field, \"db draft\" writes that migration", err)
+	if len(broken) > 0 {
+		return txn.Errorf(errcode.FailedPrecondition, "postgres: %w\n%w", ErrUnsafeSchema, errors.Join(broken...))
 	}
 	return err
 }
 
-// checkSelectedRules checks the rules for which selected returns true. For a child table, it passes the zero Mapping.
-func checkSelectedRules(ctx context.Context, t *Target, selected func(storage.Mapping, catalog.Rule) bool) error {
+// Warnings describes the indexes and constraints that can make the database reject a row after its transaction has
+// committed, and that the user may not expect to. They stop nothing: a process must still start after an administrator
+// or a newer release has added an index, and such a row is only set aside.
+func Warnings(ctx context.Context, t *Target) ([]string, error) {
+	unlimited, err := brokenRules(ctx, t, func(m storage.Mapping, rule catalog.Rule) bool {
+		return m.Concern != "" && len(rule.Option.GetSizeLimit()) > 0
+	})
+	if err != nil {
+		return nil, err
+	}
+	warnings, err := t.leftoverWarnings(ctx)
+	if err != nil {
+		return nil, pgclient.SchemaError(err)
+	}
+	for _, problem := range unlimited {
+		warnings = append(warnings, fmt.Sprintf("%v, or drop the index in a migration; until then, it may reject a long value", problem))
+	}
+	return warnings, nil
+}
+
+// brokenRules returns the problems with the rules that selected accepts. For a child table, it passes the zero Mapping.
+func brokenRules(ctx context.Context, t *Target, selected func(storage.Mapping, catalog.Rule) bool) (broken []error, err error) {
 	var names []string
 	var uses []catalog.Use
 	mappings, declared := map[int]storage.Mapping{}, map[int]*rkcyv1.ConcernOptions{} // by index in uses
@@ -102,24 +112,20 @@ func checkSelectedRules(ctx context.Context, t *Target, selected func(storage.Ma
 	}
 	tables, err := catalog.Read(ctx, t.pool, names...)
 	if err != nil {
-		return pgclient.SchemaError(err)
+		return nil, pgclient.SchemaError(err)
 	}
 	for i, table := range tables {
 		uses[i].Table = table
 		if table == nil {
-			return fmt.Errorf("postgres: table %s was dropped during the schema check", names[i])
+			return nil, fmt.Errorf("postgres: table %s was dropped during the schema check", names[i])
 		}
 	}
-	var errs []error
 	for i, u := range uses {
 		for _, rule := range catalog.Rules(u, uses) {
 			if err := rule.Check(u, declared[i]); err != nil && selected(mappings[i], rule) {
-				errs = append(errs, fmt.Errorf("table %s: %w", names[i], err))
+				broken = append(broken, fmt.Errorf("table %s: %w", names[i], err))
 			}
 		}
 	}
-	if len(errs) > 0 {
-		return txn.Errorf(errcode.FailedPrecondition, "postgres: %w\n%w", ErrUnsafeSchema, errors.Join(errs...))
-	}
-	return nil
+	return broken, nil
 }

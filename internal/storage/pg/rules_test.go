@@ -1,7 +1,6 @@
 package pg
 
 import (
-	"errors"
 	"strings"
 	"testing"
 
@@ -9,18 +8,15 @@ import (
 )
 
 // An index that a migration adds is reported, but does not keep a process from starting.
-func TestCheckIndexesNamesMissingSizeLimit(t *testing.T) {
+func TestWarningNamesMissingSizeLimit(t *testing.T) {
 	target := constrained(t, storagetest.NewKind(), `CREATE INDEX ON first (big, id)`, `CREATE INDEX ON first (md5("user"))`)
-	if err := CheckIndexes(t.Context(), target); err != nil {
-		t.Error(err)
+	if got, err := Warnings(t.Context(), target); err != nil || len(got) > 0 {
+		t.Errorf("got %q, %v", got, err)
 	}
 	execute(t, target.cfg.DSN, `CREATE INDEX by_user ON first ("user", big)`)
 	const want = `size_limit: {name: "by_user", column: ["user", "big"]}`
-	if err := CheckIndexes(t.Context(), target); !errors.Is(err, ErrUnsafeSchema) || !strings.Contains(err.Error(), want) {
-		t.Errorf("got %v, want a request for %s", err, want)
-	}
-	if err := CheckIndexes(t.Context(), target); !strings.Contains(err.Error(), "drop it in a migration") {
-		t.Errorf("the error has no remedy for an index that is left over: %v", err)
+	if got, err := Warnings(t.Context(), target); len(got) != 1 || !strings.Contains(got[0], want) {
+		t.Errorf("got %q, %v; want a request for %s", got, err, want)
 	}
 	if err := target.CheckSchema(t.Context()); err != nil {
 		t.Error(err)

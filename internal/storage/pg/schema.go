@@ -54,59 +54,63 @@ func keyIndex(m storage.Mapping) []string {
 	return []string{pgtype.Index(order)}
 }
 
-// missingIndexes returns the indexes of a mapping that its table lacks. PostgreSQL normalizes index
-// expressions, so they are created on an empty temporary table for comparison and then rolled back.
+// missingIndexes returns the indexes of a mapping that its table lacks.
 func missingIndexes(ctx context.Context, pool *pgxpool.Pool, m storage.Mapping) (missing []string, err error) {
 	indexes := slices.Concat(m.Indexes, keyIndex(m))
 	if len(indexes) == 0 {
 		return nil, nil
 	}
+	rows, err := pool.Query(ctx, readIndexes, nameOf(m))
+	if err != nil {
+		return nil, err
+	}
+	known, err := pgx.CollectRows(rows, pgx.RowTo[string])
+	if err != nil {
+		return nil, err
+	}
+	var clauses []string
+	for _, columns := range indexes {
+		clauses = append(clauses, "("+columns+")")
+	}
+	definitions, err := indexDefinitions(ctx, pool, nameOf(m), m.Columns, clauses)
+	for i, d := range definitions {
+		if !slices.Contains(known, d) {
+			missing = append(missing, indexes[i])
+			known = append(known, d) // two options may call for the same index
+		}
+	}
+	return missing, err
+}
+
+// indexDefinitions returns what readIndexes would say about each of the given indexes, if the table had them and all of
+// columns. PostgreSQL normalizes index expressions, so they are created on an empty temporary table and then rolled back.
+func indexDefinitions(
+	ctx context.Context, pool *pgxpool.Pool, table string, columns []storage.Column, clauses []string,
+) (definitions []string, err error) {
 	tx, err := pool.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.ReadCommitted})
 	if err != nil {
 		return nil, err
 	}
 	defer func() { _ = tx.Rollback(context.WithoutCancel(ctx)) }()
-	definitions := func(table string) (map[string]bool, error) {
-		rows, err := tx.Query(ctx, readIndexes, table)
-		if err != nil {
-			return nil, err
-		}
-		list, err := pgx.CollectRows(rows, pgx.RowTo[string])
-		out := map[string]bool{}
-		for _, d := range list {
-			out[d] = true
-		}
-		return out, err
-	}
-	known, err := definitions(nameOf(m))
-	if err != nil {
-		return nil, err
-	}
-	var columns []string
-	for _, c := range m.Columns {
-		columns = append(columns, "ADD IF NOT EXISTS "+pgtype.Quote(c.Name)+" "+c.Type+pgtype.Collation(c.Type))
+	var additions []string
+	for _, c := range columns {
+		additions = append(additions, "ADD IF NOT EXISTS "+pgtype.Quote(c.Name)+" "+c.Type+pgtype.Collation(c.Type))
 	}
 	const empty = "pg_temp.rkcy_empty"
 	// A definition omits the collation that its column has anyway, so the copy needs the table's collations.
-	create := fmt.Sprintf("CREATE TEMP TABLE rkcy_empty (LIKE %s); ALTER TABLE %s %s", nameOf(m), empty, strings.Join(columns, ", "))
+	create := fmt.Sprintf("CREATE TEMP TABLE rkcy_empty (LIKE %s); ALTER TABLE %s %s", table, empty, strings.Join(additions, ", "))
 	if _, err := tx.Exec(ctx, create); err != nil {
 		return nil, err
 	}
-	before := map[string]bool{}
-	for _, index := range indexes {
-		if _, err := tx.Exec(ctx, pgtype.CreateIndex(empty, index)); err != nil {
-			return nil, err
+	for _, clause := range clauses {
+		if _, err := tx.Exec(ctx, "DROP INDEX IF EXISTS pg_temp.rkcy_probe; CREATE INDEX rkcy_probe ON "+empty+" "+clause); err != nil {
+			return definitions, err
 		}
-		now, err := definitions(empty)
-		if err != nil {
-			return nil, err
+		var d string
+		if err := tx.QueryRow(ctx, readIndexes, empty).Scan(&d); err != nil {
+			return definitions, err
 		}
-		for d := range now {
-			if !before[d] && !known[d] {
-				missing = append(missing, index)
-			}
-		}
-		before = now
+		definitions = append(definitions, d)
 	}
-	return missing, nil
+	return definitions, nil
 }

@@ -53,7 +53,7 @@ func Open(cfg Config) (*Target, error) {
 		cfg:      cfg,
 		pools:    conns,
 		binding:  &binding{},
-		releases: newReleases(conns.pool, cfg.Mappings),
+		releases: newReleases(conns.pool, cfg.Mappings, cfg.Signatures),
 		keyScans: semaphore.NewWeighted(int64(max(cfg.MaxConns/4, 1))),
 	}
 	t.loader = &loader{
@@ -91,6 +91,8 @@ type Config struct {
 	DSN string
 	// Mappings lists the mappings of all Concerns that the target stores.
 	Mappings []storage.Mapping
+	// Signatures lists the other messages that the program stores. They are recorded with the models of the mappings.
+	Signatures []Signature
 	// MaxConns is the maximum number of connections for loads and writes. The default is 8. Queries have their own.
 	MaxConns int32
 	// LoadTimeout limits the duration of one Load, and of one connection attempt unless the DSN has a positive

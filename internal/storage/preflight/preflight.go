@@ -1,6 +1,6 @@
-// Package preflight checks a release before it is deployed: whether it can run next to the current one, whether the data
-// satisfies its constraints, and whether it can be rolled back. It changes nothing. The data may change afterwards, so
-// nothing else relies on the result.
+// Package preflight checks a release before it is deployed: whether it can run next to the current one, whether it can run
+// the pending calls, whether the data satisfies its constraints, and whether it can be rolled back. It changes nothing.
+// The data may change afterwards, so nothing else relies on the result.
 package preflight
 
 import (
@@ -68,6 +68,12 @@ func Check(ctx context.Context, concerns []concern.Definition, s *registry.State
 		ctx, cancel = context.WithTimeout(ctx, time.Until(deadline)*9/10)
 		defer cancel()
 	}
+	conflicts, notes, err := pg.CheckCalls(ctx, db)
+	if err != nil {
+		out.Unchecked = append(out.Unchecked, "the pending calls: "+pgclient.Redact(txn.AsError(err).Message))
+	}
+	out.Conflicts = append(out.Conflicts, conflicts...)
+	out.Notes = append(out.Notes, notes...)
 	for _, c := range concerns {
 		if c.Mapping.Index != nil || c.Mapping.InsertOnly || c.Fit == nil && len(inactive[c.Name]) == 0 {
 			continue

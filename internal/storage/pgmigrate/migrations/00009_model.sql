@@ -10,5 +10,12 @@ CREATE TABLE rkcy_model (
 );
 CREATE INDEX ON rkcy_model (number);
 
+-- The messages of each function, command and config Concern. A release must be able to read the stored ones.
+CREATE TABLE rkcy_signature (
+    name     text    PRIMARY KEY,
+    messages bytea[] NOT NULL,
+    accepted bytea[] NOT NULL -- the hashes of the definitions with which a program may start
+);
+
 -- +goose Down
-DROP TABLE rkcy_model;
+DROP TABLE rkcy_model, rkcy_signature;
