@@ -14,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/budget"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
@@ -143,7 +144,12 @@ func (f *Database) Await(ctx context.Context, name string, after []string) error
 	if failpoint.Off(failpoint.ListSession) || len(after) > 0 && c.has(after) {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
+	timeout := catchUpTimeout
+	if deadline, ok := ctx.Deadline(); ok { // end the wait in time to tell the caller its cause
+		left := time.Until(deadline)
+		timeout = min(timeout, left-protocol.Reserve(left))
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	want, err := c.positions.do(ctx, func(ctx context.Context) (positions, error) { return f.positions(ctx, name) })
 	if err != nil {
