@@ -92,6 +92,7 @@ var (
 	DatabaseNotAdvancing = declare("database_not_advancing", Critical)
 	DatabaseMismatch     = declare("database_mismatch", Critical)
 	DatabaseBehind       = declare("database_behind", Critical)
+	DatabaseOverloaded   = declare("database_overloaded", Warning)
 	TableLocked          = declare("table_locked", Critical)
 	RowsRejected         = declare("rows_rejected", Critical)
 	ReaderStopped        = declare("reader_stopped", Critical)

@@ -80,10 +80,16 @@ func (s *storageRole) runIndexing(ctx context.Context, router *topology.Router, 
 	if !await(ctx, s.member.Announced()) {
 		return nil
 	}
+	connect := func(ctx context.Context) (txn.Runner, error) {
+		client, err := s.storageClient(ctx, router, c)
+		if err != nil {
+			return nil, err
+		}
+		return client.Background(), nil
+	}
 	return indexing.Run(ctx, indexing.Config{
 		Log: s.cfg.log(), Names: router.Names(), Member: s.id, State: s.member.State, Position: s.guard.Position, Target: s.buildTarget(),
-		Connect: func(ctx context.Context) (txn.Runner, error) { return s.storageClient(ctx, router, c) }, Logger: s.cfg.Logger,
-		Owns: owns, Primary: s.guard.Target,
+		Connect: connect, Logger: s.cfg.Logger, Owns: owns, Primary: s.guard.Target,
 	})
 }
 

@@ -216,6 +216,8 @@ func Catalogue() []Metric {
 			"Age of the oldest change that has been read but not applied to the target; 0 if there is none."},
 		{"rkcy.storage.lag.offsets", gauge, "{offset}", storage, labels(LabelConcern, LabelTarget),
 			"Distance from the target's applied offsets to the ends of the partitions, summed over all partitions."},
+		{"rkcy.storage.write_delay", gauge, "s", storage, labels(LabelConcern, LabelTarget),
+			"Time by which flow control delays new writes, because the primary target is overloaded. It is the same for all Concerns."},
 		{"rkcy.storage.failing", gauge, "", storage, labels(LabelConcern, LabelTarget),
 			"1 while writes to the target fail, whether for all rows, one partition or one row."},
 		{"rkcy.job.instances", counter, "{instance}", storage, labels(LabelJob, LabelOutcome),

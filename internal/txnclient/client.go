@@ -118,6 +118,7 @@ type Client struct {
 	responses sync.Pool
 	// inFlight is the length of waiting.
 	inFlight atomic.Int64
+	flow     flowGate
 
 	mu        sync.Mutex
 	waiting   map[txn.ID]*Call
@@ -191,6 +192,10 @@ func (c *Client) Deliver(value []byte) error {
 	r := c.responses.Get().(*rkcyv1.Response) //nolint:forcetypeassert // the pool holds no other type
 	if err := codec.Unmarshal(value, r); err != nil {
 		return fmt.Errorf("response record: %w", err)
+	}
+	if notice := r.GetFlowControl(); notice != nil { // it is addressed to all edges
+		c.flow.set(time.Duration(notice.GetDelayMs()) * time.Millisecond)
+		return nil
 	}
 	if r.GetEdge() != c.cfg.EdgeID {
 		return nil

@@ -106,6 +106,11 @@ func (b *blockedCall) received() *rkcyv1.Response {
 
 // await starts the transaction of s as the call b, and returns its outcome. Both results are nil if w ends the wait first.
 func (c *Client) await(ctx context.Context, b *blockedCall, s txn.Step, w waitMode) (*txn.Result, error) {
+	if !s.ReadOnly() && !w.rollBack {
+		if err := c.delayWrite(ctx); err != nil {
+			return nil, err
+		}
+	}
 	timeout, patience, err := c.timeouts(ctx, s, w)
 	if err != nil {
 		return nil, err

@@ -51,7 +51,7 @@ func ACLs(c platformfile.Config, role, principal string) []kafka.ACL {
 		each(topology.KindProcess, "Write") // jobs and index builds submit transactions
 		l.topic(topology.ReservedConcern, topology.KindPlatform, "Read")
 		l.topic(topology.ReservedConcern, topology.KindCut, "Read")
-		l.topic(topology.ReservedConcern, topology.KindResponse, "Read")
+		l.topic(topology.ReservedConcern, topology.KindResponse, "Read", "Write") // for flow control
 		l.add("group", own+"storage.", true, "Read")
 		for _, t := range c.Proto().GetEventTopics() {
 			l.add("topic", t.GetName(), false, "Write")

@@ -70,6 +70,9 @@ func (c *calls) startFastPath(r *RequestCtx) *txnclient.Client {
 	if err != nil || !s.prepare(r, &request) {
 		return nil
 	}
+	if !request.Step.ReadOnly() && client.DelaysWrites() { // the wait needs a goroutine
+		return nil
+	}
 	ctx := context.Background()
 	if r.span != nil {
 		ctx = trace.ContextWithSpan(ctx, r.span)

@@ -107,7 +107,7 @@ func (d *Driver) Serve(ctx context.Context, load Loader, connect func() (*txncli
 		}
 		client, err := connect()
 		if err == nil {
-			err = d.Drive(ctx, client)
+			err = d.Drive(ctx, client.Background())
 		}
 		if err != nil && ctx.Err() == nil {
 			logger.WarnContext(ctx, "a job is waiting", "job", d.Job.Name, "error", err)

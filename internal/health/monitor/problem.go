@@ -76,6 +76,7 @@ func (m *Monitor) collect(now time.Time) (out []*rkcyv1.Problem) {
 			s.checkReader(r)
 		}
 	}
+	s.checkFlowControl()
 	if m.cfg.Edge != nil {
 		s.checkEdge(m.cfg.Edge(), m.cfg.Callers)
 		retries, deadLetters := m.cfg.Triggers()

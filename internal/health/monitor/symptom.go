@@ -2,6 +2,7 @@ package monitor
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"strings"
 	"sync/atomic"
@@ -15,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -30,6 +32,9 @@ const (
 	// relayGrace is how long a process waits before it publishes what it has heard by gossip or found in its own check.
 	// Both lag behind the end of an outage. It is shorter than the time after which an alert pages.
 	relayGrace = 2 * checkInterval
+	// Flow control is reported once it has acted for overloadGrace, with no gap as long as delayLife. Near the database's
+	// capacity, the delay comes and goes.
+	overloadGrace, delayLife = 15 * time.Second, 10 * time.Second
 	// namedCallers is the number of limited callers that a problem names, and namingInterval how often they are
 	// looked up, which blocks the admission of requests.
 	namedCallers   = 3
@@ -49,6 +54,8 @@ type symptoms struct {
 	// callers names those that were being limited at the time named.
 	callers []string
 	named   time.Time
+	// delayedAt is when flow control was last seen to delay writes.
+	delayedAt time.Time
 }
 
 type symptomID struct{ reason, concern, target string }
@@ -163,7 +170,10 @@ func (s *symptoms) checkReader(r ReaderStatus) {
 	// An error may contain the address of the database, which API callers must not see.
 	const seeLog = "if the database is running and no table is locked, fix the error in the log of that process"
 	const unwritable = "the storage worker cannot write to its database"
-	if cause, remedy := pg.Diagnose(r.Outage); cause != "" {
+	if errors.Is(r.Outage, writer.ErrUpdateTimeout) {
+		note(readerGrace, health.StorageLag.New("the database answers, but its updates time out",
+			"look for locks, slow triggers and slow disks; see the runbook storage-lag"))
+	} else if cause, remedy := pg.Diagnose(r.Outage); cause != "" {
 		note(readerGrace, health.DatabaseUnavailable.New(unwritable+": "+cause, remedy))
 	} else if r.Outage != nil {
 		note(readerGrace, health.DatabaseUnavailable.New(unwritable, seeLog))
@@ -178,10 +188,22 @@ func (s *symptoms) checkReader(r ReaderStatus) {
 		note(readerGrace, health.RowsRejected.New("the database has rejected rows",
 			`"db resume" shows why, and writes them once that is fixed`))
 	}
+	if r.WriteDelay > 0 {
+		s.delayedAt = s.now
+	}
 	explained := r.Outage != nil || r.Stopped != ""
 	if !explained && !r.Oldest.IsZero() && s.now.Sub(r.Oldest) > maxStorageLag {
 		note(ageGrace, health.StorageLag.New(fmt.Sprintf("changes wait for more than %v", maxStorageLag),
 			"unless the lag is shrinking, follow the runbook storage-lag"))
+	}
+}
+
+// checkFlowControl reports that writes are being delayed. It follows the calls of checkReader.
+func (s *symptoms) checkFlowControl() {
+	if s.now.Sub(s.delayedAt) < delayLife {
+		s.note(overloadGrace, health.DatabaseOverloaded.New(
+			"the primary database is the bottleneck: new writes are delayed to the rate at which it applies them",
+			"make the database faster, or write less; see the runbook storage-lag"))
 	}
 }
 

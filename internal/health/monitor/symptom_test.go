@@ -47,6 +47,15 @@ func TestSymptomsBecomeProblemsAndClear(t *testing.T) {
 		}},
 		{"function_mismatches", 0, 0, constant(processor.Status{Stats: engine.Stats{Mismatches: 50}})},
 		{"storage_lag", 91, end, reader(writer.Status{Oldest: start})},
+		{"updates time out", 10, end, reader(writer.Status{Oldest: start, Outage: writer.ErrUpdateTimeout})},
+		{"database_overloaded", 15, 105, func(s *symptoms, i uint64) {
+			var r ReaderStatus
+			if i < 100 && i%5 == 0 {
+				r.WriteDelay = time.Second
+			}
+			s.checkReader(r)
+			s.checkFlowControl()
+		}},
 		{"database_unavailable", 10, end, reader(writer.Status{Oldest: start, Outage: errors.New("refused")})},
 		{"reached by edge-2", 20, end, func(s *symptoms, _ uint64) { s.checkPeers([]string{"edge-2"}) }},
 		{"first-hand", 20, end, func(s *symptoms, _ uint64) {

@@ -26,9 +26,9 @@ const (
 	// timeout covers clients that stall between statements. The TCP settings and
 	// transaction_timeout (PostgreSQL 17 and later) cover clients that stall during a statement.
 	// They are set per transaction, because connection poolers reject some of them as connection
-	// parameters.
+	// parameters. The database's statement_timeout could make a large cut fail forever, so only the caller's deadline applies.
 	setWriterSession = `SELECT set_config('` + guardSetting + `', 'on', true), set_config('` + workerSetting + `', 'on', true),
-set_config('idle_in_transaction_session_timeout', '5s', true),
+set_config('idle_in_transaction_session_timeout', '5s', true), set_config('statement_timeout', '0', true),
 ` + exactValues + `,
 set_config('tcp_keepalives_idle', '3', true), set_config('tcp_keepalives_interval', '1', true),
     set_config('tcp_keepalives_count', '5', true),

@@ -352,6 +352,9 @@ func (r *replayer) runSession(ctx context.Context, end int64) error {
 				r.reach = end
 				return errRestart
 			}
+			if s.tooLarge {
+				return errRestart
+			}
 			if err != nil {
 				return err
 			}

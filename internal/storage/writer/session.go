@@ -78,6 +78,8 @@ type session struct {
 	// stalled is true if the target has refused s.update with sink.ErrTooManyRejected. Later changes may delete or
 	// correct those instances, so the next attempt uses a new session whose first cut reaches the end of the log.
 	stalled bool
+	// tooLarge is true if s.update has failed, and the next attempt uses a new session to make it smaller.
+	tooLarge bool
 	// update is the finished cut that has yet to be applied, or nil.
 	update *sink.Update
 	// nextCut is the time until which changes accumulate, unless they fill a batch.
@@ -266,12 +268,12 @@ func (s *session) beginCut() error {
 }
 
 // isFull reports whether there is a cut beyond the target's position that must not grow any further: it has
-// reached BatchMax or BatchBytes, or the collector has dropped changes of later cuts (see maxPostponed).
+// reached its limit of changes or BatchBytes, or the collector has dropped changes of later cuts (see maxPostponed).
 func (s *session) isFull() bool {
 	if s.frontier.CutNumber() <= s.position.CutNumber { // however many changes wait, no cut is complete yet
 		return false
 	}
-	tooMany := s.unapplied() >= uint64(s.w.cfg.BatchMax) //nolint:gosec // validated
+	tooMany := s.unapplied() >= min(s.w.size.limit, uint64(s.w.cfg.BatchMax)) //nolint:gosec // validated
 	return tooMany || s.collector.CutBytes() >= s.w.cfg.BatchBytes || s.collector.Overflowed()
 }
 
@@ -279,6 +281,15 @@ func (s *session) isFull() bool {
 func (s *session) unapplied() (n uint64) {
 	for p, reported := range s.frontier.Changes() {
 		n += reported - min(reported, s.position.Applied[p].Number)
+	}
+	return n
+}
+
+// covered returns the number of changes by which u advances the applied offsets, including those that it leaves out
+// because later ones overwrite them.
+func (s *session) covered(u *sink.Update) (n uint64) {
+	for p, at := range u.To.Applied {
+		n += at.Number - min(at.Number, s.position.Applied[p].Number)
 	}
 	return n
 }

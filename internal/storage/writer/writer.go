@@ -39,8 +39,10 @@ type Config struct {
 	// TracerProvider and MeterProvider, if set, receive the spans and metrics of updates.
 	TracerProvider trace.TracerProvider
 	MeterProvider  metric.MeterProvider
-	// BatchMax is the number of changes at which an update is written without waiting for more. An
-	// update can be larger, because it never divides a cut number. Default 20,000.
+	// FlowControl makes the writer slow down new writes while the target is overloaded. It is for the primary target.
+	FlowControl bool
+	// BatchMax is the number of changes at which an update is written without waiting for more, however fast the target
+	// is; see updateSizer. An update can be larger, because it never divides a cut number. Default 100,000.
 	BatchMax int
 	// BatchBytes is like BatchMax, for the size of the changes in bytes. Default 32 MiB.
 	BatchBytes int
@@ -50,7 +52,7 @@ type Config struct {
 	// update, up to four times Linger. Default 100 ms.
 	Linger time.Duration
 	// ApplyTimeout limits the duration of an update within BatchMax and BatchBytes. A larger
-	// update gets proportionally more time. Default 30 s.
+	// update gets proportionally more time, and each timeout doubles the next. Default 30 s.
 	ApplyTimeout time.Duration
 	// StopTimeout limits how long an update in progress may continue after Run's context ends.
 	// Default 5 s.
@@ -68,7 +70,7 @@ func (c Config) WithDefaults() Config {
 		c.State = func() *registry.State { return &registry.State{} }
 	}
 	if c.BatchMax == 0 {
-		c.BatchMax = 20_000
+		c.BatchMax = 100_000
 	}
 	if c.BatchBytes == 0 {
 		c.BatchBytes = 32 << 20
@@ -123,6 +125,7 @@ type Writer struct {
 	cutTopic  record.TopicPartition
 	telemetry *instruments
 	status    statusBoard
+	flow      flowBoard
 	// active is true while the group has assigned the cut topic to this writer.
 	active atomic.Bool
 	// caughtUp is the position at which the session has caught up with the log, or nil if it has not.
@@ -136,6 +139,7 @@ type Writer struct {
 	admin *kafka.Admin
 	// session is nil while the writer stands by, and after a failure.
 	session *session
+	size    updateSizer
 	// endOfReports is the end offset that the cut topic had when the session began.
 	endOfReports int64
 	// reading is true while the group fetches the cut topic.
@@ -165,7 +169,7 @@ func New(cfg Config) (*Writer, error) {
 	return &Writer{
 		cfg: cfg, names: names, cutTopic: record.TopicPartition{Topic: names.CutTopic()}, telemetry: telemetry,
 		wakeValues: make(chan struct{}, 1), status: statusBoard{counts: map[string]Status{}},
-		uncommitted: map[record.TopicPartition]kafka.Position{},
+		uncommitted: map[record.TopicPartition]kafka.Position{}, size: updateSizer{limit: firstUpdateChanges},
 	}, nil
 }
 
@@ -191,6 +195,9 @@ func (w *Writer) Run(ctx context.Context) (err error) {
 	background.Go(func() { w.watchRejected(ctx) })
 	if target, ok := w.cfg.Target.(IndexedTarget); ok {
 		background.Go(func() { w.watchValues(ctx, target) })
+	}
+	if w.cfg.FlowControl {
+		background.Go(func() { w.watchFlow(ctx) })
 	}
 	for ctx.Err() == nil {
 		if err := w.step(ctx); err != nil {
@@ -261,12 +268,12 @@ func (e targetError) Unwrap() error { return e.error }
 
 // work advances the session by one step, and starts one if there is none.
 func (w *Writer) work(ctx context.Context) error {
-	if last := w.session; last == nil || last.stalled {
+	if last := w.session; last == nil || last.stalled || last.tooLarge {
 		w.endSession()
 		if err := w.startSession(ctx); err != nil {
 			return err
 		}
-		if last != nil { // it had stalled; see session.stalled
+		if last != nil && last.stalled {
 			w.session.reach = w.endOfReports
 		}
 	}
@@ -320,6 +327,7 @@ func (w *Writer) startSession(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	w.flow.setPosition(at.Applied)
 	config := w.cfg.Published()
 	if err := check(ctx, w.session.checker, config, at); err != nil {
 		return err
@@ -404,8 +412,9 @@ func (w *Writer) apply(ctx context.Context, u *sink.Update) error {
 		}
 	}
 	u.Indexes = w.indexPhases(u.To.CutNumber) // after the loop, so that it lists every index whose changes are left out
-	// A cut cannot be divided, so it can be of any size. With a fixed timeout, a large one would fail forever.
-	timeout := w.cfg.ApplyTimeout * time.Duration(max(countChanges(u)/w.cfg.BatchMax, countBytes(u)/w.cfg.BatchBytes, 1))
+	// A cut cannot be divided, so it can be of any size.
+	batches := max(countChanges(u)/w.cfg.BatchMax, countBytes(u)/w.cfg.BatchBytes, 1)
+	timeout := (w.cfg.ApplyTimeout * time.Duration(batches)) << w.size.doublings
 	applyCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout)
 	defer cancel()
 	defer context.AfterFunc(ctx, func() {
@@ -415,12 +424,38 @@ func (w *Writer) apply(ctx context.Context, u *sink.Update) error {
 		case <-applyCtx.Done():
 		}
 	})()
-	began := time.Now()
+	changes, began := w.session.covered(u), time.Now()
+	w.flow.beginUpdate(changes)
 	stop := w.session.readAhead()
 	err := w.cfg.Target.Apply(applyCtx, *u)
+	took, timedOut := time.Since(began), applyCtx.Err() != nil
 	stop()
+	w.flow.endUpdate(u, changes, err)
 	w.telemetry.recordUpdate(u, &w.session.backlog, began, err)
+	if err == nil {
+		w.size.succeeded(changes, took)
+		return nil
+	}
+	// An update that is refused at once, for what it contains, or by a database that is down, would fail at any size.
+	refused := errors.Is(err, sink.ErrPermanent) || errors.Is(err, sink.ErrStale) || took < time.Second && !timedOut
+	if refused || !w.targetAnswers(ctx) {
+		return err
+	}
+	w.session.tooLarge = w.size.failed(changes, timedOut)
+	if timedOut {
+		return fmt.Errorf("%w: %d changes in %v: %w", ErrUpdateTimeout, changes, timeout, err)
+	}
 	return err
+}
+
+// ErrUpdateTimeout is wrapped by Status.Outage if the database answers, but has not finished the last update in time.
+var ErrUpdateTimeout = errors.New("the database has not finished an update in time")
+
+func (w *Writer) targetAnswers(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
+	_, err := w.cfg.Target.Position(ctx)
+	return err == nil
 }
 
 // handle processes the error, if any, that Writer.work returned. Depending on its cause, it ends the session,
@@ -437,7 +472,9 @@ func (w *Writer) handle(ctx context.Context, err error) {
 		w.endSession()
 	case ofTarget && !errors.Is(err, sink.ErrPermanent): // keep the session, so that its changes need not be read again
 		isNew := w.outage.fail(w.cfg.RetryMax, err)
-		if isNew {
+		if errors.Is(err, ErrUpdateTimeout) {
+			w.cfg.Logger.Warn("the storage target is slow, or a table is locked; retrying with fewer changes and more time", "error", err)
+		} else if isNew {
 			w.cfg.Logger.Warn("the storage target is unavailable; retrying", "error", err)
 		}
 	default:

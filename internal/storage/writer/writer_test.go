@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/memstore"
@@ -489,4 +491,97 @@ func TestWriterConfig(t *testing.T) {
 	if _, err := writer.New(writer.Config{BatchMax: -1}); err == nil {
 		t.Error("no error")
 	}
+}
+
+// slowRows is a target that needs a fixed time for each change.
+type slowRows struct {
+	*memstore.Memory
+	perChange time.Duration
+}
+
+func (s slowRows) Apply(ctx context.Context, u sink.Update) error {
+	for _, b := range u.Batches {
+		if err := supervise.Sleep(ctx, time.Duration(len(b.Changes))*s.perChange); err != nil {
+			return err
+		}
+	}
+	return s.Memory.Apply(ctx, u)
+}
+
+// An update that times out is retried with fewer changes. If it is a single cut, it is retried with more time.
+func TestSlowTargetAdvances(t *testing.T) {
+	for name, c := range map[string]struct{ cuts, each int }{"many cuts": {30, 10}, "one cut": {1, 100}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			r := newRig(t, 1)
+			for i := range c.cuts * c.each {
+				r.send(r.thing(fmt.Sprint(i), 1))
+				if (i+1)%c.each == 0 {
+					r.closeCut()
+				}
+			}
+			target := slowRows{memory(r), 10 * time.Millisecond}
+			var log lockedBuffer
+			w, _ := r.start(target, func(c *writer.Config) {
+				c.ApplyTimeout, c.Logger = 800*time.Millisecond, slog.New(slog.NewTextHandler(&log, nil))
+			})
+			r.awaitOffsets()
+			r.check(target.Memory)
+			r.awaitHealthy(w)
+			if text := log.String(); !strings.Contains(text, "is slow") || strings.Contains(text, "is unavailable") {
+				t.Errorf("the log does not blame a slow database:\n%s", text)
+			}
+			if got := w.Status(storagetest.First).Batches; c.cuts > 1 && got < 2 {
+				t.Errorf("%d updates, want the retry to be smaller", got)
+			}
+		})
+	}
+}
+
+// An update counts as progress while it runs, even beyond the database's statement_timeout, but not while it waits for
+// a lock.
+func TestSlowUpdateIsToldFromABlockedOne(t *testing.T) {
+	r := newRig(t, 1)
+	dsn := devpostgres.Test(t).NewDatabase(t)
+	target := database(r, dsn)
+	conn, err := pgx.Connect(t.Context(), dsn)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = conn.Close(context.Background()) }()
+	execute := func(sql string) {
+		t.Helper()
+		if _, err := conn.Exec(t.Context(), sql); err != nil {
+			t.Fatal(err)
+		}
+	}
+	// The trigger waits for an advisory lock, and then works until the table "gate" has a row.
+	execute(`CREATE TABLE gate (); SELECT pg_advisory_lock(1);
+CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+	IF current_setting('statement_timeout') <> '0' THEN RAISE 'a statement_timeout applies'; END IF;
+	PERFORM pg_advisory_xact_lock(1);
+	WHILE NOT EXISTS (SELECT FROM gate) LOOP PERFORM pg_sleep(0.02); END LOOP;
+	RETURN NEW;
+END $$;
+CREATE TRIGGER slow BEFORE INSERT ON ` + storagetest.Mappings(r.kind)[0].Table + ` FOR EACH ROW EXECUTE FUNCTION slow();
+DO $$ BEGIN EXECUTE format('ALTER DATABASE %I SET statement_timeout = 60000', current_database()); END $$`)
+	if target.IsUpdating(t.Context()) {
+		t.Error("an idle database is updating")
+	}
+	r.put(r.thing("a", 1))
+	r.start(target, nil)
+	testkit.Until(t, "the update waits", func() bool {
+		var waits bool
+		err := conn.QueryRow(t.Context(), `SELECT EXISTS (SELECT FROM pg_stat_activity
+WHERE datname = current_database() AND wait_event = 'advisory')`).Scan(&waits)
+		return err == nil && waits
+	})
+	if target.IsUpdating(t.Context()) {
+		t.Error("a blocked update counts as progress")
+	}
+	execute("SELECT pg_advisory_unlock(1)")
+	testkit.Until(t, "the update counts as progress", func() bool { return target.IsUpdating(t.Context()) })
+	execute("INSERT INTO gate DEFAULT VALUES")
+	r.awaitOffsets()
+	r.check(target)
 }

@@ -5019,7 +5019,9 @@ type Response struct {
 	// If set, the reply belongs to no transaction, and txn_id is all zeros.
 	Throttle *Throttle `protobuf:"bytes,25,opt,name=throttle,proto3" json:"throttle,omitempty"`
 	// The message of "error" as staff see it, if parts of it are concealed from the end user who submitted the transaction.
-	StaffMessage  string `protobuf:"bytes,26,opt,name=staff_message,json=staffMessage,proto3" json:"staff_message,omitempty"`
+	StaffMessage string `protobuf:"bytes,26,opt,name=staff_message,json=staffMessage,proto3" json:"staff_message,omitempty"`
+	// If set, the reply comes from the primary's storage worker and is addressed to all edges. txn_id is all zeros.
+	FlowControl   *FlowControl `protobuf:"bytes,27,opt,name=flow_control,json=flowControl,proto3" json:"flow_control,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5236,6 +5238,59 @@ func (x *Response) GetStaffMessage() string {
 	return ""
 }
 
+func (x *Response) GetFlowControl() *FlowControl {
+	if x != nil {
+		return x.FlowControl
+	}
+	return nil
+}
+
+// FlowControl tells the edges that the primary database has a backlog. Jobs and index builds yield while it applies.
+type FlowControl struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// How long each new write waits before it is submitted, in ms.
+	DelayMs       int64 `protobuf:"varint,1,opt,name=delay_ms,json=delayMs,proto3" json:"delay_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FlowControl) Reset() {
+	*x = FlowControl{}
+	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FlowControl) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FlowControl) ProtoMessage() {}
+
+func (x *FlowControl) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FlowControl.ProtoReflect.Descriptor instead.
+func (*FlowControl) Descriptor() ([]byte, []int) {
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{54}
+}
+
+func (x *FlowControl) GetDelayMs() int64 {
+	if x != nil {
+		return x.DelayMs
+	}
+	return 0
+}
+
 // Throttle tells an edge that an end user has overdrawn its budget at a processor.
 type Throttle struct {
 	state        protoimpl.MessageState `protogen:"open.v1"`
@@ -5249,7 +5304,7 @@ type Throttle struct {
 
 func (x *Throttle) Reset() {
 	*x = Throttle{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5261,7 +5316,7 @@ func (x *Throttle) String() string {
 func (*Throttle) ProtoMessage() {}
 
 func (x *Throttle) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5274,7 +5329,7 @@ func (x *Throttle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Throttle.ProtoReflect.Descriptor instead.
 func (*Throttle) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{54}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Throttle) GetCallerName() string {
@@ -5312,7 +5367,7 @@ type CachedInstance struct {
 
 func (x *CachedInstance) Reset() {
 	*x = CachedInstance{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[55]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5324,7 +5379,7 @@ func (x *CachedInstance) String() string {
 func (*CachedInstance) ProtoMessage() {}
 
 func (x *CachedInstance) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[55]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5337,7 +5392,7 @@ func (x *CachedInstance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CachedInstance.ProtoReflect.Descriptor instead.
 func (*CachedInstance) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{55}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *CachedInstance) GetValue() []byte {
@@ -5397,7 +5452,7 @@ type DeadLetter struct {
 
 func (x *DeadLetter) Reset() {
 	*x = DeadLetter{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[56]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5409,7 +5464,7 @@ func (x *DeadLetter) String() string {
 func (*DeadLetter) ProtoMessage() {}
 
 func (x *DeadLetter) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[56]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5422,7 +5477,7 @@ func (x *DeadLetter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadLetter.ProtoReflect.Descriptor instead.
 func (*DeadLetter) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{56}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *DeadLetter) GetTopic() string {
@@ -5557,7 +5612,7 @@ type Redrive struct {
 
 func (x *Redrive) Reset() {
 	*x = Redrive{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[57]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5569,7 +5624,7 @@ func (x *Redrive) String() string {
 func (*Redrive) ProtoMessage() {}
 
 func (x *Redrive) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[57]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5582,7 +5637,7 @@ func (x *Redrive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Redrive.ProtoReflect.Descriptor instead.
 func (*Redrive) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{57}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Redrive) GetOffset() int64 {
@@ -5640,7 +5695,7 @@ type UpdatePayload struct {
 
 func (x *UpdatePayload) Reset() {
 	*x = UpdatePayload{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[58]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5652,7 +5707,7 @@ func (x *UpdatePayload) String() string {
 func (*UpdatePayload) ProtoMessage() {}
 
 func (x *UpdatePayload) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[58]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5665,7 +5720,7 @@ func (x *UpdatePayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdatePayload.ProtoReflect.Descriptor instead.
 func (*UpdatePayload) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{58}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *UpdatePayload) GetValue() []byte {
@@ -5697,7 +5752,7 @@ type RepairPayload struct {
 
 func (x *RepairPayload) Reset() {
 	*x = RepairPayload{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[59]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5709,7 +5764,7 @@ func (x *RepairPayload) String() string {
 func (*RepairPayload) ProtoMessage() {}
 
 func (x *RepairPayload) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[59]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5722,7 +5777,7 @@ func (x *RepairPayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairPayload.ProtoReflect.Descriptor instead.
 func (*RepairPayload) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{59}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *RepairPayload) GetAfter() *Instance {
@@ -5748,7 +5803,7 @@ type Empty struct {
 
 func (x *Empty) Reset() {
 	*x = Empty{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[60]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5760,7 +5815,7 @@ func (x *Empty) String() string {
 func (*Empty) ProtoMessage() {}
 
 func (x *Empty) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[60]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5773,7 +5828,7 @@ func (x *Empty) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Empty.ProtoReflect.Descriptor instead.
 func (*Empty) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{60}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{61}
 }
 
 var File_rkcy_v1_txn_proto protoreflect.FileDescriptor
@@ -6149,7 +6204,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x03R\x06offset\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12\x14\n" +
-	"\x05value\x18\x04 \x01(\fR\x05value\"\xba\x06\n" +
+	"\x05value\x18\x04 \x01(\fR\x05value\"\xf3\x06\n" +
 	"\bResponse\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12\x12\n" +
 	"\x04edge\x18\x02 \x01(\x06R\x04edge\x12$\n" +
@@ -6178,7 +6233,10 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\tas_caller\x18\x17 \x01(\bR\basCaller\x12\x18\n" +
 	"\aoutline\x18\x18 \x01(\bR\aoutline\x12-\n" +
 	"\bthrottle\x18\x19 \x01(\v2\x11.rkcy.v1.ThrottleR\bthrottle\x12#\n" +
-	"\rstaff_message\x18\x1a \x01(\tR\fstaffMessage\"k\n" +
+	"\rstaff_message\x18\x1a \x01(\tR\fstaffMessage\x127\n" +
+	"\fflow_control\x18\x1b \x01(\v2\x14.rkcy.v1.FlowControlR\vflowControl\"(\n" +
+	"\vFlowControl\x12\x19\n" +
+	"\bdelay_ms\x18\x01 \x01(\x03R\adelayMs\"k\n" +
 	"\bThrottle\x12\x1f\n" +
 	"\vcaller_name\x18\x01 \x01(\tR\n" +
 	"callerName\x12#\n" +
@@ -6272,7 +6330,7 @@ func file_rkcy_v1_txn_proto_rawDescGZIP() []byte {
 }
 
 var file_rkcy_v1_txn_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_rkcy_v1_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 63)
+var file_rkcy_v1_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 64)
 var file_rkcy_v1_txn_proto_goTypes = []any{
 	(Code)(0),                  // 0: rkcy.v1.Code
 	(Mode)(0),                  // 1: rkcy.v1.Mode
@@ -6333,19 +6391,20 @@ var file_rkcy_v1_txn_proto_goTypes = []any{
 	(*PoisonCandidate)(nil),    // 56: rkcy.v1.PoisonCandidate
 	(*Deferred)(nil),           // 57: rkcy.v1.Deferred
 	(*Response)(nil),           // 58: rkcy.v1.Response
-	(*Throttle)(nil),           // 59: rkcy.v1.Throttle
-	(*CachedInstance)(nil),     // 60: rkcy.v1.CachedInstance
-	(*DeadLetter)(nil),         // 61: rkcy.v1.DeadLetter
-	(*Redrive)(nil),            // 62: rkcy.v1.Redrive
-	(*UpdatePayload)(nil),      // 63: rkcy.v1.UpdatePayload
-	(*RepairPayload)(nil),      // 64: rkcy.v1.RepairPayload
-	(*Empty)(nil),              // 65: rkcy.v1.Empty
-	nil,                        // 66: rkcy.v1.Error.DetailsEntry
-	nil,                        // 67: rkcy.v1.Transaction.HeadersEntry
+	(*FlowControl)(nil),        // 59: rkcy.v1.FlowControl
+	(*Throttle)(nil),           // 60: rkcy.v1.Throttle
+	(*CachedInstance)(nil),     // 61: rkcy.v1.CachedInstance
+	(*DeadLetter)(nil),         // 62: rkcy.v1.DeadLetter
+	(*Redrive)(nil),            // 63: rkcy.v1.Redrive
+	(*UpdatePayload)(nil),      // 64: rkcy.v1.UpdatePayload
+	(*RepairPayload)(nil),      // 65: rkcy.v1.RepairPayload
+	(*Empty)(nil),              // 66: rkcy.v1.Empty
+	nil,                        // 67: rkcy.v1.Error.DetailsEntry
+	nil,                        // 68: rkcy.v1.Transaction.HeadersEntry
 }
 var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	0,  // 0: rkcy.v1.Error.code:type_name -> rkcy.v1.Code
-	66, // 1: rkcy.v1.Error.details:type_name -> rkcy.v1.Error.DetailsEntry
+	67, // 1: rkcy.v1.Error.details:type_name -> rkcy.v1.Error.DetailsEntry
 	2,  // 2: rkcy.v1.Step.access:type_name -> rkcy.v1.Access
 	19, // 3: rkcy.v1.Step.result:type_name -> rkcy.v1.StepResult
 	10, // 4: rkcy.v1.Step.precondition:type_name -> rkcy.v1.Precondition
@@ -6356,7 +6415,7 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	1,  // 9: rkcy.v1.Transaction.mode:type_name -> rkcy.v1.Mode
 	11, // 10: rkcy.v1.Transaction.reply_to:type_name -> rkcy.v1.ReplyTo
 	6,  // 11: rkcy.v1.Transaction.call:type_name -> rkcy.v1.Step
-	67, // 12: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
+	68, // 12: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
 	17, // 13: rkcy.v1.Transaction.idempotency:type_name -> rkcy.v1.Idempotency
 	14, // 14: rkcy.v1.Transaction.scheduled:type_name -> rkcy.v1.Scheduled
 	13, // 15: rkcy.v1.Transaction.kept_roles:type_name -> rkcy.v1.KeptRole
@@ -6431,21 +6490,22 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	56, // 84: rkcy.v1.Checkpoint.poison_candidates:type_name -> rkcy.v1.PoisonCandidate
 	5,  // 85: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
 	20, // 86: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
-	60, // 87: rkcy.v1.Response.cached:type_name -> rkcy.v1.CachedInstance
+	61, // 87: rkcy.v1.Response.cached:type_name -> rkcy.v1.CachedInstance
 	27, // 88: rkcy.v1.Response.commits:type_name -> rkcy.v1.Marker
-	59, // 89: rkcy.v1.Response.throttle:type_name -> rkcy.v1.Throttle
-	4,  // 90: rkcy.v1.DeadLetter.disposition:type_name -> rkcy.v1.Disposition
-	12, // 91: rkcy.v1.DeadLetter.txn:type_name -> rkcy.v1.Transaction
-	62, // 92: rkcy.v1.DeadLetter.redrive:type_name -> rkcy.v1.Redrive
-	6,  // 93: rkcy.v1.DeadLetter.calls:type_name -> rkcy.v1.Step
-	18, // 94: rkcy.v1.DeadLetter.attempt:type_name -> rkcy.v1.RedriveAttempt
-	43, // 95: rkcy.v1.RepairPayload.after:type_name -> rkcy.v1.Instance
-	43, // 96: rkcy.v1.RepairPayload.before:type_name -> rkcy.v1.Instance
-	97, // [97:97] is the sub-list for method output_type
-	97, // [97:97] is the sub-list for method input_type
-	97, // [97:97] is the sub-list for extension type_name
-	97, // [97:97] is the sub-list for extension extendee
-	0,  // [0:97] is the sub-list for field type_name
+	60, // 89: rkcy.v1.Response.throttle:type_name -> rkcy.v1.Throttle
+	59, // 90: rkcy.v1.Response.flow_control:type_name -> rkcy.v1.FlowControl
+	4,  // 91: rkcy.v1.DeadLetter.disposition:type_name -> rkcy.v1.Disposition
+	12, // 92: rkcy.v1.DeadLetter.txn:type_name -> rkcy.v1.Transaction
+	63, // 93: rkcy.v1.DeadLetter.redrive:type_name -> rkcy.v1.Redrive
+	6,  // 94: rkcy.v1.DeadLetter.calls:type_name -> rkcy.v1.Step
+	18, // 95: rkcy.v1.DeadLetter.attempt:type_name -> rkcy.v1.RedriveAttempt
+	43, // 96: rkcy.v1.RepairPayload.after:type_name -> rkcy.v1.Instance
+	43, // 97: rkcy.v1.RepairPayload.before:type_name -> rkcy.v1.Instance
+	98, // [98:98] is the sub-list for method output_type
+	98, // [98:98] is the sub-list for method input_type
+	98, // [98:98] is the sub-list for extension type_name
+	98, // [98:98] is the sub-list for extension extendee
+	0,  // [0:98] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_txn_proto_init() }
@@ -6488,7 +6548,7 @@ func file_rkcy_v1_txn_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_v1_txn_proto_rawDesc), len(file_rkcy_v1_txn_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   63,
+			NumMessages:   64,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -111,7 +111,7 @@ const (
 	variantTests = "^TestSimulation."
 	// procedureTests, in test/inprocess, take a platform through a long procedure, or run a random workload on it.
 	procedureTests = "Repartition|Retired|Recovery|Redrive|^Test(Resolve|Maintenance|Source|Random|TargetOutage|Journals|DroppedIndex)" +
-		"|Rebuild|^Test(RepairReaches|BuildCanBe|VerifyCompares)"
+		"|Rebuild|^Test(FlowControl|RepairReaches|BuildCanBe|VerifyCompares)"
 	// serverTests, in internal/storage/pg, start servers of their own, run pg_dump, or fill large tables.
 	serverTests = "Pooler|TLS|DatabaseUnavailable|LargeTable|^Test(Dump|LoadAfterRestart|LoadWithSlowConnect|BlackHole|" +
 		"ShortDeadline|StandbyIsSkipped|PasswordFromEnvironment|FilesAreReadAgain|ListNeedsIndex|ConformanceWithGuards)"
