@@ -33,6 +33,8 @@ func (n *node) middle() (left, right item, count uint64) {
 		all = append(all, *it)
 	}
 	half := len(all) / 2
+	// A few long sort keys can exceed the capacity. Such a page stays too large: an inner page with one child would
+	// leave that child without a neighbor to merge with.
 	if half == 0 || half == 1 && n.height > 0 {
 		return left, right, 0
 	}
@@ -72,6 +74,8 @@ func (e *edit) run() ([]Page, error) {
 	}
 	// The root keeps its key, so the tree grows and shrinks by moving the root's items.
 	if _, _, count := root.middle(); count > 0 {
+		// Treat the root's items as a single child, which store then splits. The two halves are the new root's
+		// children.
 		var whole item
 		for it := range root.all() {
 			whole.count += it.count
@@ -86,9 +90,12 @@ func (e *edit) run() ([]Page, error) {
 		}
 		root = node{height: root.height + 1, items: items}
 	} else if root.hasOneChild() {
+		// The root's last two children have just been merged, and store wrote the result last. It becomes the root, and
+		// its own page is deleted.
 		merged := &e.pages[len(e.pages)-1]
 		root, merged.Content = decode(merged.Content), nil
 	}
+	// A page was added, or the root was replaced by a node without lastPage. The cached encoding has the old number.
 	if root.lastPage != e.lastPage {
 		root.lastPage, root.content = e.lastPage, nil
 	}
@@ -99,7 +106,10 @@ func (e *edit) run() ([]Page, error) {
 func (e *edit) apply(n node) (node, error) {
 	it, previous, _ := n.seek(e.entry)
 	if n.height == 0 {
+		// it is the zero item if the entry precedes all others. A new entry then goes to offset 0, and otherwise after
+		// it.
 		switch found := it.count > 0 && it.Compare(e.entry) == 0; {
+		// Not an error: while an index is being built, it may lack an entry or have it already.
 		case found == e.insert:
 			e.unchanged = true
 		case e.insert:
@@ -122,11 +132,14 @@ func (e *edit) apply(n node) (node, error) {
 		it.count--
 	}
 	var spare uint64
+	// One long bound can fill more than a quarter of an inner page, so the size alone does not show that it has stopped
+	// branching.
 	if !e.insert && (len(child.items) < child.capacity()/4 || child.hasOneChild()) {
 		if spare, err = e.merge(&n, &child, &it, previous); err != nil {
 			return n, err
 		}
 	}
+	// If the merged page is too large, store splits it again, which shares the items evenly between the two pages.
 	items, err := e.store(child, it, spare)
 	return n.replace(it.start, it.end, items), err
 }
@@ -135,9 +148,11 @@ func (e *edit) apply(n node) (node, error) {
 // the page that is no longer used.
 func (e *edit) merge(parent, child *node, it *item, previous int) (spare uint64, _ error) {
 	var other item
+	// Take the right neighbor, or the left one for the last child.
 	if !parent.read(it.end, &other) {
 		parent.read(previous, &other)
 	}
+	// Every inner page has at least two children, unless it is damaged.
 	if other.start == it.start {
 		return 0, e.errDamaged(it.page)
 	}
@@ -147,6 +162,7 @@ func (e *edit) merge(parent, child *node, it *item, previous int) (spare uint64,
 		left, right = right, left
 		slices.Reverse(items)
 	}
+	// The merged item keeps the left one's page and lower bound. It spans both items, so that apply replaces both.
 	left.count, left.end = left.count+right.count, right.end
 	*it, *child = left, node{height: child.height, items: slices.Concat(items...)}
 	return right.page, err
@@ -166,6 +182,8 @@ func (e *edit) store(n node, it item, spare uint64) (items []byte, err error) {
 	}
 	second := item{Entry: right.Entry, page: spare, count: it.count - count}
 	if n.height == 0 {
+		// A shorter bound lets the parent hold more children. The bound of an inner page's item cannot be shortened
+		// here, because that takes the last entry below its left neighbor.
 		second.Entry = separator(left.Entry, right.Entry)
 	}
 	if spare == 0 {
@@ -180,6 +198,7 @@ func (e *edit) store(n node, it item, spare uint64) (items []byte, err error) {
 // newPage returns the number of a page that does not exist.
 func (e *edit) newPage() (uint64, error) {
 	e.lastPage++
+	// If the page exists, the root is older than the rest of the list, and writing the page would destroy entries.
 	content, err := e.Read(pageKey(e.Root, e.lastPage))
 	if content != nil {
 		err = e.errDamaged(e.lastPage)

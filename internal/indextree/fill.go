@@ -25,12 +25,16 @@ func (l List) Fill(count uint64, next func() (Entry, error), write func(Page) er
 		return err
 	}
 	f.lastPage = root.lastPage
+	// Every change rewrites the root. If there is one, it decides the shape of the tree; otherwise count does.
 	if len(root.items) > 0 {
 		if err = f.verify(root); err == nil && f.left > 0 {
 			err = ErrMismatch
 		}
 		return err
 	}
+	// Find the lowest tree that holds count entries. lastPage reserves the numbers of a full tree of that height, even
+	// those that build does not use, so that a later split cannot take the number of a page that is still missing in
+	// another database.
 	for span := uint64(fanOut); span < count; span *= fanOut {
 		root.height, f.lastPage = root.height+1, f.lastPage+span
 	}
@@ -48,10 +52,13 @@ type filler struct {
 }
 
 func (f *filler) take() (_ Entry, err error) {
+	// The pages claim more entries than the list has.
 	if f.left == 0 {
 		return Entry{}, ErrMismatch
 	}
 	f.left, f.previous = f.left-1, f.current
+	// Read one entry ahead, because build needs the entries on both sides of a boundary. The entry after the last one
+	// would belong to the caller's next list.
 	if f.left > 0 {
 		f.current, err = f.next()
 	}
@@ -93,12 +100,14 @@ func (f *filler) verifyItem(height uint64, it item) error {
 // numbered as in a heap.
 func (f *filler) build(it item, height uint64) error {
 	n, span := node{height: height}, uint64(1)
+	// Fill has reserved the number of every page that it builds. A later split would be given this one.
 	if it.page > f.lastPage {
 		return ErrMismatch
 	}
 	if it.page == 0 {
 		n.lastPage = f.lastPage
 	}
+	// span is the largest number of entries below one item of this page.
 	for range height {
 		span *= fanOut
 	}
@@ -112,6 +121,9 @@ func (f *filler) build(it item, height uint64) error {
 			n.items = appendEntry(n.items, e)
 			continue
 		}
+		// The children of page p have the numbers from p*fanOut+1 on, so a subtree can be numbered without its
+		// siblings. The first child inherits the lower bound of its parent, or seek would find no child for an entry
+		// that precedes all others.
 		child := item{Entry: it.Entry, page: it.page*fanOut + i + 1, count: it.count*(i+1)/items - it.count*i/items}
 		if i > 0 {
 			child.Entry = separator(f.previous, f.current)

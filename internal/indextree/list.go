@@ -24,6 +24,8 @@ func (l List) root() (node, error) {
 func (l List) child(parent *node, it *item) (node, error) {
 	content, err := l.Read(pageKey(l.Root, it.page))
 	n := decode(content)
+	// An empty page is never stored, so this one is missing. Checking the height also ends a descent through damaged
+	// pages that form a cycle.
 	if err == nil && (len(n.items) == 0 || n.height != parent.height-1) {
 		err = l.errDamaged(it.page)
 	}
@@ -50,6 +52,7 @@ func (l List) Rank(e Entry) (rank uint64, _ error) {
 		it, _, skipped := n.seek(e)
 		rank += skipped
 		if n.height == 0 {
+			// seek has not counted the item that it found, which precedes e unless it is e.
 			if it.Compare(e) < 0 {
 				rank += it.count
 			}
@@ -68,6 +71,7 @@ func (l List) Slice(from, to uint64) ([]Entry, error) {
 		return nil, err
 	}
 	found := make([]Entry, 0, to-from)
+	// The counts in the inner pages have promised this many entries.
 	if err = l.collect(n, 0, from, to, &found); err == nil && uint64(len(found)) != to-from {
 		err = l.errDamaged(0)
 	}

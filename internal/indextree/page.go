@@ -54,6 +54,7 @@ func (e Entry) Compare(o Entry) int {
 
 // separator returns the shortest position that follows left, but does not follow right.
 func separator(left, right Entry) Entry {
+	// distinct returns the shortest prefix of b that follows a.
 	distinct := func(a, b []byte) []byte {
 		n := 0
 		for n < len(a) && n < len(b) && a[n] == b[n] {
@@ -64,6 +65,7 @@ func separator(left, right Entry) Entry {
 	if bytes.Equal(left.Order, right.Order) {
 		return Entry{right.Order, distinct(left.Key, right.Key)}
 	}
+	// The sort keys differ, so no key is needed. The empty one precedes all others, and so cannot follow right.
 	return Entry{Order: distinct(left.Order, right.Order)}
 }
 
@@ -110,6 +112,7 @@ type item struct {
 func decode(content []byte) node {
 	height, n := binary.Uvarint(content)
 	last, m := binary.Uvarint(content[max(n, 0):])
+	// A malformed header also yields an empty page, which List.child reports as damaged.
 	if n <= 0 || m <= 0 {
 		return node{}
 	}
@@ -153,6 +156,7 @@ func (n *node) read(start int, it *item) bool {
 	if a == 0 {
 		it.Order, a = protowire.ConsumeBytes(rest)
 	}
+	// A negative length means malformed bytes. max keeps the slices valid until the one check below.
 	it.Key, b = shortBytes(rest[max(a, 0):])
 	if b == 0 {
 		it.Key, b = protowire.ConsumeBytes(rest[max(a, 0):])
@@ -197,6 +201,7 @@ func (n *node) seek(e Entry) (found item, previous int, skipped uint64) {
 	for n.read(next.end, &next) && next.Compare(e) <= 0 {
 		previous, start, skipped, count = start, next.start, skipped+count, next.count
 	}
+	// next has moved past the item. Decoding that one again is cheaper than copying each item in the loop.
 	if count > 0 {
 		n.read(start, &found)
 	}

@@ -37,9 +37,11 @@ func checkRows(ctx context.Context, tx pgx.Tx, m storage.Mapping, at sink.Positi
 	if err != nil && !errors.Is(err, pgx.ErrNoRows) {
 		return err
 	}
+	// The database may have been restored or replaced since the caller saw that position.
 	if p.Check(at.Log) != nil || p.CutNumber < at.CutNumber {
 		return txn.Errorf(errcode.Unavailable, "the rows of table %s cannot be indexed yet: %w", m.Table, sink.ErrStale)
 	}
+	// The position also advances past a change that the table has rejected, so that row is out of date.
 	var rejected bool
 	if err := tx.QueryRow(ctx, hasRejected, m.Concern).Scan(&rejected); err != nil || !rejected {
 		return err

@@ -27,7 +27,7 @@ const (
 	createEntries = `CREATE TEMPORARY TABLE rkcy_entry (value text COLLATE "C", sort_key bytea, key text COLLATE "C", ` +
 		`stale boolean) ON COMMIT DROP`
 	insertEntries = `INSERT INTO pg_temp.rkcy_entry SELECT *, $4::boolean FROM unnest($1::text[], $2::bytea[], $3::text[])`
-	// differences selects the entries that only the rows have, or only the index.
+	// differences selects the entries that only the rows have, or only the index. One that both have occurs twice.
 	differences = `SELECT NOT bool_or(stale) AS missing, value, sort_key, key FROM pg_temp.rkcy_entry
 GROUP BY value, sort_key, key HAVING count(*) = 1`
 	saveDifferences   = `INSERT INTO ` + entryTable + ` SELECT $1, * FROM (` + differences + `) AS d ORDER BY 2, 3, 4, 5`
@@ -80,12 +80,15 @@ func (c *Comparison) Run(ctx context.Context, t *Target) error {
 		return err
 	}
 	index := tbl.mapping
+	// The position, the rows and the entries must come from one snapshot, or each concurrent update would look like a
+	// difference.
 	err = pgx.BeginTxFunc(ctx, t.pool, pgx.TxOptions{IsoLevel: pgx.RepeatableRead}, func(tx pgx.Tx) error {
 		var at sink.Position
 		work := &pgx.Batch{}
 		work.Queue(longRead)
 		work.Queue(createEntries)
 		queueReadPosition(work, &at)
+		// A row that row-level security hides would look like a difference, too.
 		tbl.queueVisible(work)
 		newTable(index.Index.Of).queueVisible(work)
 		if err := tx.SendBatch(ctx, work).Close(); err != nil {
@@ -104,6 +107,8 @@ func (c *Comparison) Run(ctx context.Context, t *Target) error {
 		if c.Save {
 			tag, err := tx.Exec(ctx, saveDifferences, c.Index)
 			c.Differences = tag.RowsAffected()
+			// A row that the index cannot hold need not cause a difference, so both are checked. The saved cut tells
+			// promoteMarks that the build has compared this database.
 			if err == nil && c.Differences == 0 && c.Violation == nil {
 				_, err = tx.Exec(ctx, saveAgreement, c.Index, c.CutNumber)
 			}
@@ -166,6 +171,7 @@ func (c *Comparison) collectEntries(ctx context.Context, tx pgx.Tx, index storag
 	if err := scanInstances(ctx, tx, index.Index.Of, nil, func(keys []string, instances []proto.Message) error {
 		var rows indexedRows
 		for i, key := range keys {
+			// Continue after a violation, so that a build still adds the entries of all other rows.
 			c.Violation = cmp.Or(c.Violation, rows.add(index, key, instances[i]))
 		}
 		c.Rows += int64(len(keys))
@@ -193,6 +199,7 @@ func (c *Comparison) collectEntries(ctx context.Context, tx pgx.Tx, index storag
 				return insert(rows, true)
 			})
 	}
+	// Two rows with one value would only show as a missing entry, which no correction can add.
 	var one, other string
 	if err := tx.QueryRow(ctx, selectDuplicate).Scan(&one, &other); err == nil {
 		c.Violation = ErrDuplicate(index, one, other)
@@ -253,6 +260,7 @@ func Orphans(
 			slices.Sort(wanted)
 			found, unreadable, err := parents.Load(ctx, slices.Compact(wanted))
 			for i, m := range instances {
+				// A parent whose row cannot be decoded still exists.
 				if !slices.ContainsFunc(parentsOf(m), func(key string) bool { return found[key] == nil && unreadable[key] == nil }) {
 					continue
 				}

@@ -26,7 +26,9 @@ const (
 	// fillLogInterval is the time between the log lines of a backfill.
 	fillLogInterval = 10 * time.Second
 
-	// insertMark is formatted with the index's table. The lock waits for an update that has not seen the mark.
+	// insertMark is formatted with the index's table. Any entries that it has are from the log, so they set "changed".
+	// An update that began before the mark existed has not set that column, and its entries are invisible until it
+	// commits. lockPosition waits for it, because every update writes the position first.
 	insertMark = `INSERT INTO ` + indexTable + ` (name, concern, layout, state, total, cursor, changed)
 VALUES ($1, $2, $3, $4, $5, '', EXISTS (SELECT FROM %s)) ON CONFLICT DO NOTHING`
 	lockPosition = `SELECT FROM ` + positionTable + ` FOR SHARE`
@@ -93,6 +95,8 @@ func (t *Target) addMark(ctx context.Context, index storage.Mapping, state strin
 func (t *Target) backfill(ctx context.Context, index storage.Mapping, at sink.Position, onlySmall bool) error {
 	var rows int64
 	source := nameOf(index.Index.Of)
+	// The planner's estimate is missing or too low for a table that was just loaded, and a full count would be slow.
+	// The limited count is enough to tell whether the table is small.
 	estimate := fmt.Sprintf(`SELECT greatest((SELECT count(*) FROM (SELECT FROM %s LIMIT %d) AS first), reltuples::bigint)
 FROM pg_class WHERE oid = to_regclass($1)`, source, smallTable+1)
 	if err := t.pool.QueryRow(ctx, estimate, source).Scan(&rows); err != nil || onlySmall && rows > smallTable {
@@ -158,6 +162,7 @@ func (f *fill) run(ctx context.Context, tx pgx.Tx, at sink.Position) error {
 	// If the log writes entries, then another database was backfilled first, and the rows do change. This transaction
 	// then does everything, while its lock holds back those changes.
 	if f.changed {
+		// Earlier steps have read rows that may have changed since.
 		f.cursor, f.done = new(""), 0
 		work.Queue(deleteEntries, f.index.Concern)
 	}
@@ -185,6 +190,8 @@ func (f *fill) step(ctx context.Context, tx pgx.Tx) error {
 	}
 	listed, err := buildLists(ctx, tx, f.index, f.changed)
 	f.done += listed
+	// With changed set, buildLists has taken all entries. A second call would find no list for the pages, and report a
+	// mismatch.
 	f.ended = listed == 0 || f.changed
 	return err
 }
@@ -208,6 +215,7 @@ func (f *fill) readRows(ctx context.Context, tx pgx.Tx) error {
 			return err
 		}
 	}
+	// A short batch is the last one.
 	f.cursor = nil
 	if len(keys) == fillStep {
 		f.cursor = &keys[len(keys)-1]
@@ -217,6 +225,7 @@ func (f *fill) readRows(ctx context.Context, tx pgx.Tx) error {
 		f.ended = f.cursor == nil
 		return addValues(ctx, tx, f.index, batch.values, batch.keys)
 	}
+	// Each entry is counted again when its list is built.
 	f.total += int64(len(batch.keys))
 	_, err = tx.Exec(ctx, stageEntries, f.index.Concern, batch.values, batch.orders, batch.keys)
 	return err
@@ -261,6 +270,8 @@ ON CONFLICT (value) DO NOTHING`, table, storage.VersionColumn, storage.TimeColum
 	if err != nil {
 		return err
 	}
+	// A conflict is harmless if the log has written the same owner. Any other owner is a duplicate, whether it is from
+	// this batch or an earlier one.
 	var value, one, other string
 	err = tx.QueryRow(ctx, fmt.Sprintf(`SELECT u.value, t.owner, u.owner FROM unnest($1::text[], $2::text[]) AS u(value, owner)
 JOIN %s AS t USING (value) WHERE t.owner <> u.owner ORDER BY 1, 2, 3 LIMIT 1`, table), values, owners).Scan(&value, &one, &other)

@@ -23,7 +23,9 @@ const (
 	selectLastList = `SELECT max(value) FROM (SELECT value FROM ` + entryTable +
 		` WHERE name = $1 AND missing ORDER BY value LIMIT $2) AS e`
 	stagedUpTo = ` FROM ` + entryTable + ` WHERE name = $1 AND missing AND value <= $2`
-	// declareEntries selects the fields of listedRow, given the index's table.
+	// declareEntries selects the fields of listedRow, given the index's table. Each entry carries the length of its
+	// list, which List.Fill needs in advance. If $3 is true, the first one also carries the stored root, which saves a
+	// query per list.
 	declareEntries = `DECLARE rkcy_entries NO SCROLL CURSOR FOR SELECT e.value, e.n,
     CASE WHEN e.i = 1 AND $3 THEN (SELECT entries FROM %s AS t WHERE t.value = e.value) END, e.sort_key, e.key FROM (
 SELECT *, count(*) OVER (PARTITION BY value) AS n, row_number() OVER (PARTITION BY value ORDER BY sort_key, key) AS i` + stagedUpTo + `
@@ -63,6 +65,8 @@ func buildLists(ctx context.Context, tx pgx.Tx, index storage.Mapping, all bool)
 		limit = math.MaxInt64
 		work.Queue("SELECT count(*) FROM " + f.table).QueryRow(func(row pgx.Row) error { return row.Scan(&f.unvisited) })
 	}
+	// A step ends with a whole list, because the shape of a tree depends on all its entries. last is nil if none are
+	// left, and the statements below then match nothing.
 	var last *string
 	work.Queue(selectLastList, index.Concern, limit).QueryRow(func(row pgx.Row) error { return row.Scan(&last) })
 	if err := tx.SendBatch(ctx, work).Close(); err != nil {
@@ -101,6 +105,7 @@ func (f *listFiller) fillAll(ctx context.Context, index storage.Mapping) error {
 			return err
 		}
 	}
+	// The log has written a page that belongs to none of the lists that the rows call for.
 	if f.unvisited != 0 {
 		return mismatch("a page")
 	}
@@ -128,6 +133,7 @@ func (f *listFiller) fill(ctx context.Context, first listedRow) error {
 		if key == first.Root {
 			content = first.Stored
 		} else {
+			// The outer SELECT turns a missing page into NULL, which is what List.Read must return.
 			err = f.tx.QueryRow(ctx, "SELECT (SELECT entries FROM "+f.table+" WHERE value = $1)", key).Scan(&content)
 		}
 		if content != nil {

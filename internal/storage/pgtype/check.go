@@ -121,6 +121,7 @@ func (p *checkParser) binary(level int) (check, error) {
 	if level == len(operators) {
 		return p.cast()
 	}
+	// NOT binds more tightly than AND, but less than a comparison: NOT a = b means NOT (a = b).
 	if level == comparing && p.take("NOT") {
 		c, err := p.binary(level)
 		if err == nil && c.typ != Boolean {
@@ -169,6 +170,7 @@ func (p *checkParser) is(c check) (check, error) {
 	p.postfix = append(p.postfix, fmt.Sprint("IS ", !not, " ", strings.ToUpper(p.next())))
 	var want any
 	switch {
+	// Unlike the operators, IS never yields NULL, so it cannot use check.then.
 	case p.take("NULL"):
 		return check{Boolean, false, func(at *evalContext) any { return (c.eval(at) == nil) != not }}, nil
 	case c.typ == Boolean && p.take("TRUE"):
@@ -192,6 +194,8 @@ func (p *checkParser) list(left check, operator string) (check, error) {
 	if err != nil {
 		return check{}, err
 	}
+	// Start from the result for an empty list, and join one comparison per item. This also gives SQL's results for
+	// NULL: x NOT IN (1, NULL) is never true.
 	all := check{Boolean, true, func(*evalContext) any { return joined == "AND" }}
 	for _, item := range items {
 		if item, err = combine(operator, left, item); err != nil {
@@ -229,6 +233,7 @@ func (p *checkParser) array() (items []check, err error) {
 	for err == nil && p.take("::") {
 		var typ string
 		typ, err = p.typeName()
+		// A cast of the array is a cast of each item.
 		for i := 0; i < len(items) && err == nil; i++ {
 			items[i], err = items[i].as(strings.TrimSuffix(typ, "[]"))
 		}
@@ -339,10 +344,14 @@ func (p *checkParser) primary() (check, error) {
 		if err != nil {
 			return check{}, err
 		}
+		// The zero has the narrowest type, so that the result has the type of the operand, and overflows when that
+		// does.
 		return combine("-", literal(Smallint, numberOf("0")), c)
 	case token[0] == '\'':
 		return literal(unknown, unquote(token)), nil
 	case token[0] >= '0' && token[0] <= '9':
+		// As in PostgreSQL, a number has the first of integer, bigint and numeric that holds it. The type decides when
+		// arithmetic on it overflows.
 		typ := "numeric"
 		if _, err := strconv.ParseInt(token, 10, 32); err == nil {
 			typ = Integer
@@ -421,6 +430,7 @@ func (p *checkParser) function(name string) (check, error) {
 		//nolint:forcetypeassert // the operand is text
 		return args[0].then(Integer,
 			func(v any, _ *evalContext) any { return numberOf(strconv.Itoa(utf8.RuneCountInString(v.(string)))) }), nil
+	// PostgreSQL counts the padding of a character column here, although length does not.
 	case name == "octet_length" && args[0].typ != "character":
 		//nolint:forcetypeassert // the operand is text
 		return args[0].then(Integer, func(v any, _ *evalContext) any { return numberOf(strconv.Itoa(len(v.(string)))) }), nil

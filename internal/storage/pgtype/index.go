@@ -66,6 +66,7 @@ func NewSecondaryIndex(desc protoreflect.MessageDescriptor, i int) (*SecondaryIn
 		for _, f := range found {
 			f.descending = descending
 			if !used(f) {
+				// A composite key may repeat a part that was listed on its own, and then stands for its other parts.
 				*to = append(*to, f)
 			} else if len(found) == 1 {
 				return fmt.Errorf("%s is listed twice in \"by\" and \"order\"; remove one", f.Name)
@@ -267,6 +268,7 @@ func (x *SecondaryIndex) Bounds(operator string, value any) (from, to []byte, er
 		if !f.accepts(text) {
 			return nil, nil, fmt.Errorf("the bound %q is not a value of %s", text, f.Name)
 		}
+		// The bound is truncated to the preceding microsecond below, so the operator must make up for that.
 		if betweenMicroseconds(f.Column.GetType(), text) {
 			operator = forPrecedingValue[operator]
 		}
@@ -276,6 +278,9 @@ func (x *SecondaryIndex) Bounds(operator string, value any) (from, to []byte, er
 		from = at[:1]
 	}
 	to = afterPrefix(from)
+	// A descending field is encoded in reverse, so its > is an upper bound of the sort keys. at is only a prefix of the
+	// sort keys that have this value. They all follow it, so the bound must move past them if it is an exclusive lower
+	// one, or an inclusive upper one.
 	lower, inclusive := (operator[0] == '>') != f.descending, len(operator) == 2
 	if lower != inclusive {
 		at = afterPrefix(at)
@@ -293,6 +298,7 @@ func afterPrefix(prefix []byte) []byte {
 			return append(slices.Clone(prefix[:i]), b+1)
 		}
 	}
+	// The prefix is empty or all 0xff. No sort key is this long, so each one precedes the result.
 	return bytes.Repeat([]byte{0xff}, indextree.MaxOrderBytes+1)
 }
 
@@ -350,11 +356,13 @@ func listKey(values []any) string {
 		} else {
 			parts[i] = escapeListKey.Replace(textOf(v))
 			if parts[i] == "" {
+				// An instance's key cannot be empty, and Value returns "" for an instance that is in no list.
 				parts[i] = "%empty"
 			}
 		}
 	}
 	key := strings.Join(parts, "/")
+	// The values are too long for a key, or contain bytes that a key cannot have.
 	if txnlimit.CheckKey(key) != nil {
 		sum := sha256.Sum256([]byte(key))
 		return "%sha256:" + hex.EncodeToString(sum[:])

@@ -113,6 +113,7 @@ func (f IndexField) parse(s string) any {
 		}
 	case domainDecimal:
 		if n, err := numericForm(0, 0)(s); err == nil {
+			// 1.50 and 1.5 must select the same list. The zeros of 150 are significant.
 			if strings.Contains(n, ".") {
 				n = strings.TrimSuffix(strings.TrimRight(n, "0"), ".")
 			}
@@ -149,6 +150,7 @@ func (f IndexField) accepts(text string) bool {
 		}
 		return err == nil
 	case domainInteger, domainDecimal, domainBoolean:
+		// parse changes the type of valid text, and returns any other text as it is.
 		return f.parse(text) != any(text)
 	default:
 		return true
@@ -275,12 +277,16 @@ func appendInt(key []byte, n int64) []byte {
 		return appendUint(key, uint64(n))
 	}
 	start := len(key)
+	// Inverting puts the first byte below 0x80, and so before all other numbers. It also makes larger magnitudes sort
+	// first.
 	key = appendUint(key, uint64(^n)) //nolint:gosec // the complement of a negative number is not negative
 	invert(key[start:])
 	return key
 }
 
 func appendOrderedFloat(key []byte, f float64) []byte {
+	// The bits of a float sort by magnitude. Setting the sign bit moves the positive numbers above the negative ones,
+	// and inverting those reverses their order. NaN has many bit patterns, of either sign, which must all be equal.
 	n := math.Float64bits(f)
 	switch {
 	case math.IsNaN(f):
@@ -308,6 +314,8 @@ func appendDecimal(key []byte, s string) []byte {
 	whole, fraction, _ := strings.Cut(s, ".")
 	start := len(key)
 	key = append(key, 2)
+	// With integer parts of equal length, the digits compare as text. The terminator precedes every digit, and keeps
+	// 1.5 from being a prefix of 1.55, which would spoil the order once it is inverted or another field follows.
 	key = append(append(appendInt(key, int64(len(whole))), whole+fraction...), 0)
 	if negative {
 		invert(key[start:])

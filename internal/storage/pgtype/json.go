@@ -32,6 +32,7 @@ func encodeJSON(r protoreflect.Message, fd protoreflect.FieldDescriptor, f *plan
 		}
 		return []byte("[]"), nil
 	}
+	// The field has a plan, which is the fast path.
 	if f.fd != nil {
 		if text, ok := f.appendField(make([]byte, 0, 64), r.Get(fd), 0); ok && storable(text) {
 			return text, nil
@@ -69,6 +70,7 @@ func jsonOf(alone protoreflect.Message) []byte {
 		return nil
 	}
 	text := compact.Bytes() // {"name":…}
+	// Strip the enclosing object: its closing brace, and everything up to the end of the only key.
 	_, text, ok := bytes.Cut(text[:len(text)-1], []byte(`":`))
 	if !ok || !storable(text) {
 		return nil
@@ -153,6 +155,7 @@ func wireForm(text []byte) []byte {
 	if err != nil {
 		return nil
 	}
+	// An empty encoding must not be nil, which means that the text is ordinary JSON.
 	return append([]byte{}, wire...)
 }
 
@@ -173,11 +176,13 @@ func decodeJSON(r protoreflect.Message, fd protoreflect.FieldDescriptor, value a
 			return err
 		}
 	} else {
+		// The text is spliced into an object below, where a fragment could close it or add other fields.
 		if !json.Valid(text) {
 			return errors.New("the value is not JSON")
 		}
 		name := fd.TextName()
 		if takenName(fd) {
+			// protojson tries the JSON names first, and would choose the other field.
 			name = fd.JSONName()
 		}
 		object, _ := appendString(append(make([]byte, 0, len(text)+64), '{'), name)

@@ -85,6 +85,7 @@ func (ps plans) propagate() {
 // appendField appends the JSON of a populated field. It returns false if the caller must fall back
 // to protojson.
 func (f plannedField) appendField(b []byte, v protoreflect.Value, level int) ([]byte, bool) {
+	// storable would reject the text anyway.
 	if level > maxDepth {
 		return b, false
 	}
@@ -178,6 +179,7 @@ func (f plannedField) appendOne(b []byte, kind protoreflect.Kind, v protoreflect
 	case protoreflect.BytesKind:
 		return append(base64.StdEncoding.AppendEncode(append(b, '"'), v.Bytes()), '"'), true
 	case protoreflect.EnumKind:
+		// A number, unlike a name, stays readable after the value is renamed.
 		return strconv.AppendInt(b, int64(v.Enum()), 10), true
 	case protoreflect.MessageKind:
 		return f.message.appendMessage(b, v.Message(), level)
@@ -219,6 +221,7 @@ func appendFloat(b []byte, n float64, bits int) []byte {
 	}
 	format := byte('f')
 	abs := math.Abs(n)
+	// These are the thresholds of protojson, which compares a float32 at its own precision.
 	if abs != 0 && (bits == 64 && (abs < 1e-6 || abs >= 1e21) || bits == 32 && (float32(abs) < 1e-6 || float32(abs) >= 1e21)) {
 		format = 'e'
 	}

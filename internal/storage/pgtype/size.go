@@ -188,6 +188,7 @@ func sizeLimitsOf(desc protoreflect.MessageDescriptor) (all []sizeLimit, err err
 			if err != nil {
 				return nil, fmt.Errorf("size limit of %s: %w", l.what, err)
 			}
+			// Whatever does not vary is subtracted once, so that holds only adds up the rest.
 			l.room -= ValueOverhead
 			if v.size == nil {
 				l.room -= v.max
@@ -260,9 +261,11 @@ func (c storedColumn) textFunc() func(protoreflect.Message) string {
 
 // holdsBelow returns a size such that the limit holds for every message whose encoding is shorter.
 func (l sizeLimit) holdsBelow() int {
+	// Padding, JSON and array headers can make a value larger than its encoding.
 	if slices.ContainsFunc(l.values, func(v sizedValue) bool { return !v.plain }) {
 		return 0
 	}
+	// A limit can count one field twice, as when the owner is also the key.
 	return l.room / max(len(l.values), 1)
 }
 
