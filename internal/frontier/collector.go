@@ -267,6 +267,7 @@ func (c *Collector) Add(p sink.Partition, r *record.Record) (bool, error) {
 		}
 		return false, nil
 	}
+	// Work on a copy, so that a corrupt record is not consumed.
 	order := f.order
 	if !order.Take(r) {
 		// The record is a duplicate, or has overtaken a missing change and will be resent. In the
@@ -417,6 +418,7 @@ func (c *Collector) Finish() (batches []sink.Batch, applied map[sink.Partition]s
 	}
 	for i := range c.selections {
 		s := &c.selections[i]
+		// The instance's changes were only read again because of a postponed change before them.
 		if c.hasApplied(s.last) {
 			continue
 		}
@@ -450,6 +452,8 @@ func (c *Collector) Finish() (batches []sink.Batch, applied map[sink.Partition]s
 		if incomplete != nil && incomplete.partition.Generation < f.partition.Generation {
 			continue
 		}
+		// A restart resumes at this offset, so it must precede every change that the database lacks. Postponed changes
+		// precede the queued ones in the partition.
 		at := f.read
 		if len(f.postponed) > 0 {
 			at, incomplete = f.postponed[0].before, cmp.Or(incomplete, f)

@@ -144,6 +144,7 @@ func (f *Frontier) Add(value []byte) error {
 		return nil //nolint:nilerr // only workers write reports, and a worker never writes an invalid one
 	}
 	end := uint64(s.GetNext()) //nolint:gosec // an offset is not negative
+	// A worker's cut number is an end offset that it has seen before it wrote the report, so the topic has shrunk.
 	if report.GetCutNumber() >= end {
 		return fmt.Errorf("%w: a worker has seen offset %d of the cut topic, but its report is at offset %d",
 			ErrDiverged, report.GetCutNumber()-1, offset)
@@ -154,6 +155,7 @@ func (f *Frontier) Add(value []byte) error {
 			return err
 		}
 	}
+	// This time for the partitions that the report has released.
 	f.advanceReleased(end)
 	closed, resolved := end, end
 	for p := range f.current() {
@@ -194,6 +196,7 @@ func (f *Frontier) advanceReleased(end uint64) {
 
 // update applies the report of one partition, which closes the cut numbers before cutNumber.
 func (f *Frontier) update(r *rkcyv1.PartitionReport, cutNumber, end uint64) error {
+	// An unknown partition may be the first of a new generation. retire may then also add it.
 	if f.index[partitionOf(r)] == nil {
 		f.retire(r)
 	}
@@ -214,6 +217,8 @@ func (f *Frontier) update(r *rkcyv1.PartitionReport, cutNumber, end uint64) erro
 	r.IndexRevision = max(r.GetIndexRevision(), last.GetIndexRevision()) // no later owner can have a lower revision
 	mergeUnresolved(r, last)
 	p.Report, p.Closed = r, max(p.GetClosed(), cutNumber)
+	// A partition with locks may still receive a marker with a low cut number, so it is resolved only as far as all
+	// partitions had closed before its last barrier. Without locks, no marker can change anything.
 	p.Resolved = max(p.GetResolved(), f.closedBefore(r.GetBarrier()))
 	if !r.GetLocked() {
 		p.Resolved = max(p.GetResolved(), cutNumber)
@@ -229,6 +234,7 @@ func mergeUnresolved(r, last *rkcyv1.PartitionReport) {
 		barrier = last.GetBarrier()
 	}
 	switch {
+	// r is the older report, or has no list. It must not erase the attempts by which a lost marker is noticed.
 	case r.GetBarrier() < barrier, r.GetLocked() && r.GetUnresolved() == nil:
 		r.Barrier, r.Unresolved = barrier, last.GetUnresolved()
 	case r.GetBarrier() == barrier && r.GetUnresolved() != nil: // until the next barrier, the list only shrinks
@@ -261,6 +267,8 @@ func (f *Frontier) retire(r *rkcyv1.PartitionReport) {
 		if old := p.GetReport(); old.GetConcern() == r.GetConcern() && old.GetGeneration() < r.GetGeneration() {
 			p.Retired, unresolved = true, append(unresolved, old.GetUnresolved().GetAttempts()...)
 			old.Unresolved = nil
+			// Without a release, the owner may have taken locks after its last report. The new partitions start from
+			// the one that is least resolved.
 			if (old.GetLocked() || !old.GetReleased()) && (locked == nil || p.GetResolved() < locked.GetResolved()) {
 				locked = p
 			}
@@ -292,6 +300,7 @@ func (f *Frontier) recordClosed(closed uint64) {
 	if n := len(s.GetClosed()); n == 0 || closed > s.GetClosed()[n-1].GetCutNumber() {
 		s.Closed = append(s.Closed, &rkcyv1.ClosedCut{Offset: s.GetNext(), CutNumber: closed})
 	}
+	// The cut has passed these, so no barrier can advance it by them.
 	s.Closed = slices.DeleteFunc(s.Closed, func(c *rkcyv1.ClosedCut) bool { return c.GetCutNumber() <= s.GetCutNumber() })
 	if n := len(s.GetClosed()); n > maxClosed {
 		// Dropping an entry is safe: closedBefore then returns an earlier cut number for some offsets, which

@@ -99,6 +99,7 @@ func (c *Collector) checkResolved(change *rkcyv1.Change) {
 	case pending.GetNext() == nil:
 		ended(pending.GetTxnId(), 0, math.MaxUint32)
 	default: // the transaction has no outcome yet
+		// Only the attempts before the pending one have ended.
 		ended(pending.GetTxnId(), 1, max(pending.GetNext().GetVisit().GetAttempt(), 1)-1)
 	}
 }

@@ -86,6 +86,7 @@ type row struct {
 func (t *Target) Apply(ctx context.Context, u sink.Update) error {
 	return t.releases.write(ctx, func(set *tableSet) error {
 		err := t.apply(ctx, set, &u, false)
+		// The bulk write has rolled back. It does not know which row is at fault, and can fail although none is.
 		if errors.Is(err, errRejected) {
 			err = t.apply(ctx, set, &u, true)
 		}
@@ -119,6 +120,8 @@ func (t *Target) apply(ctx context.Context, set *tableSet, u *sink.Update, bisec
 	work.Queue(beginWrite)
 	work.Queue(setWriterSession, transactionTimeout(ctx))
 	work.Queue(deferConstraints)
+	// The position comes first. Its row lock admits one update at a time, and a writer that has been replaced fails
+	// here, before it locks any row.
 	queuePosition(work, u)
 	set.queueCheckNumber(work)
 	set.queueMarks(work, u, changes)
@@ -140,6 +143,7 @@ func (t *Target) apply(ctx context.Context, set *tableSet, u *sink.Update, bisec
 	}
 	failpoint.Hit(failpoint.DatabaseBeforeCommit)
 	tag, err := conn.Exec(ctx, "COMMIT")
+	// PostgreSQL ends an aborted transaction with the tag ROLLBACK, and reports no error.
 	if err == nil && tag.String() != "COMMIT" {
 		err = fmt.Errorf("the database responded to COMMIT with %s", tag)
 	}
@@ -205,6 +209,7 @@ func (t *table) appendLast(to, changes []batchChange) []batchChange {
 	for i, l := range changes {
 		places[i] = place{l.change.GetKey(), i}
 	}
+	// The index keeps the changes of one key in the order of the log.
 	slices.SortFunc(places, func(a, b place) int { return cmp.Or(strings.Compare(a.key, b.key), a.index-b.index) })
 	for i, p := range places {
 		l := changes[p.index]
@@ -234,6 +239,7 @@ func byConcern(changes []batchChange) (runs [][]batchChange) {
 func (s *tableSet) queueRows(work *pgx.Batch, changes []batchChange, spares []spare) error {
 	runs := byConcern(changes)
 	for _, run := range runs {
+		// opClear is only the first half of a change, so it does not supersede a rejected one.
 		if run[0].op != opClear {
 			work.Queue(deleteRejected, run[0].partition.Concern, storableKeys(run))
 		}
@@ -247,6 +253,8 @@ func (s *tableSet) queueRows(work *pgx.Batch, changes []batchChange, spares []sp
 			return err
 		}
 	}
+	// Deletes come last, because an update may remove the last reference to a row. They begin with the referring
+	// tables.
 	for _, run := range slices.Backward(runs) {
 		s.tables[run[0].partition.Concern].queueDeletes(work, run)
 	}
@@ -289,6 +297,7 @@ func (t *table) queueOperation(work *pgx.Batch, changes []batchChange, op operat
 		}
 		if len(rows) > 0 && size+r.bytes > maxStatementBytes {
 			t.queuePut(work, rows)
+			// Not rows[:0]: the queued statement refers to these rows until it is sent.
 			rows, size = rows[len(rows):], 0
 		}
 		if rows == nil {

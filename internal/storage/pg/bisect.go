@@ -62,6 +62,7 @@ func (s *bisector) bisect(ctx context.Context, groups ...[]batchChange) ([]rejec
 	if err != nil {
 		return nil, err
 	}
+	// Left to COMMIT, a violation of a deferred constraint would fail the whole update.
 	if _, err = s.db.Exec(ctx, checkConstraints); err == nil || pgclient.Classify(err) != pgclient.ClassRow {
 		return rejected, err
 	}
@@ -84,6 +85,7 @@ func (s *bisector) separate(ctx context.Context, groups [][]batchChange) (reject
 		}
 	}
 	var left []rejection // the failed rows that may succeed once other rows have been written
+	// Step 2. Each pass can only shrink left, so an unchanged length means that no row has succeeded.
 	for progress := true; progress; {
 		before := len(left)
 		left = nil
@@ -101,6 +103,7 @@ func (s *bisector) separate(ctx context.Context, groups [][]batchChange) (reject
 			}
 		}
 	}
+	// Step 3. The rows that are left need each other, or are invalid.
 	for range maxJointAttempts {
 		err := s.tryVacating(ctx, changesOf(left), 1)
 		if !errors.Is(err, errRejected) {
@@ -114,6 +117,7 @@ func (s *bisector) separate(ctx context.Context, groups [][]batchChange) (reject
 			rejected = append(rejected, r)
 			return true
 		})
+		// No row has failed in this way on its own, so there is none to blame, and another attempt would fail again.
 		if len(left) == before {
 			break
 		}
@@ -141,6 +145,7 @@ func (s *bisector) clearReplaced(ctx context.Context, changes []batchChange) err
 	if !slices.ContainsFunc(changes, isReplace) {
 		return nil
 	}
+	// Referring rows go first. The second round deletes the rows to which the updates have removed the last reference.
 	slices.Reverse(clears)
 	for _, step := range [][]batchChange{clears, updates, clears} {
 		s.failed = nil // a change that fails is tried again later
@@ -192,6 +197,7 @@ func (s *bisector) try(ctx context.Context, changes []batchChange, spares ...spa
 		return err
 	}
 	changes = slices.Clone(changes)
+	// queueRows needs each Concern's changes together, and deletesLast has separated them.
 	slices.SortStableFunc(changes, func(a, b batchChange) int {
 		return slices.Index(order, a.partition.Concern) - slices.Index(order, b.partition.Concern)
 	})

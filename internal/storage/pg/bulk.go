@@ -41,6 +41,7 @@ func (b *bulkWriter) write(ctx context.Context, changes []batchChange) error {
 	for i, run := range runs {
 		probes[i] = b.tables[run[0].partition.Concern].queueProbe(b.work, run)
 	}
+	// encode needs the results of the probes. Without any, the statements share a round trip with the first rows.
 	if slices.ContainsFunc(probes, func(p *probe) bool { return p != nil }) {
 		if err := send(ctx, b.conn, b.work); err != nil {
 			return err
@@ -87,6 +88,7 @@ func (b *bulkWriter) encode(ctx context.Context, runs [][]batchChange, probes []
 			if err := t.queueWrites(b.work, chunk); err != nil {
 				return err
 			}
+			// A few rows wait for the next flush, and share its round trip.
 			if len(others) < minBulkRows {
 				continue
 			}
@@ -112,6 +114,7 @@ func (b *bulkWriter) copyRows(ctx context.Context, t *table, added []batchChange
 	for _, c := range t.children { // a row that was deleted by hand may have left child rows behind
 		b.work.Queue(c.deleteRows, storableKeys(added))
 	}
+	// COPY is a request of its own, and must not overtake the statements that are still queued.
 	if err := b.flush(ctx); err != nil {
 		return err
 	}

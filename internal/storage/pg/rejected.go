@@ -31,9 +31,9 @@ ON CONFLICT (concern, key) DO UPDATE SET generation = EXCLUDED.generation, parti
 	// retryLock is the advisory lock that serializes retries. Without it, a retry would skip the
 	// rows that another one has locked, and report them as still rejected.
 	retryLock = 0x726b6379_72747279
-	// lockRejected locks rejected changes for a retry, skipping any that a writer is replacing. A
-	// writer that has a newer change for the same instance accesses this table before the
-	// instance's row, so it is blocked until the retry ends.
+	// lockRejected locks rejected changes for a retry, skipping any that a writer is replacing. A writer that has a
+	// newer change for the same instance accesses this table before the instance's row, so it is blocked until the
+	// retry ends. The order is random, so that changes that keep failing cannot keep the others beyond the limit.
 	lockRejected = `SELECT concern, key, generation, partition, change FROM ` + rejectedTable + `
 WHERE concern = ANY($1::text[]) ORDER BY random() LIMIT 1000 FOR UPDATE SKIP LOCKED`
 	// deleteRejected removes the rejected changes of instances whose rows are being written.
@@ -94,6 +94,8 @@ func (s *tableSet) bisect(ctx context.Context, db querier, changes []batchChange
 	if err != nil {
 		return nil, err
 	}
+	// The earlier rejections of again are replaced by this update's. A table that is already above the limit stops only
+	// the updates that would add to it.
 	total := len(known) - len(again) + len(rejected)
 	if total > max(maxRejected, len(known)) {
 		return nil, tooManyRejected(s.tables, rejected)
@@ -128,6 +130,8 @@ func (s *tableSet) combineRejected(ctx context.Context, db querier, changes []ba
 func queueDeleteRejected(work *pgx.Batch, changes []batchChange) {
 	work.Queue(deleteRejected+" RETURNING change", changes[0].partition.Concern, storableKeys(changes)).Query(func(rows pgx.Rows) error {
 		return forEachChange(rows, func(c *rkcyv1.Change) error {
+			// A rejected update can simply be overwritten. After a rejected deletion or creation, the row in the table
+			// is not this instance's.
 			if record.Interrupts(c) || c.GetOrigin() == rkcyv1.Origin_ORIGIN_CREATED {
 				return errRejected
 			}

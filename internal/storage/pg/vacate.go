@@ -114,6 +114,9 @@ func (c *conflict) holders(changes []batchChange) (with string, args []any, err 
 	}
 	key := columnNames(t.mapping.KeyColumns())
 	sameKey := fmt.Sprintf("(%s) = (%s)", columnList("n.", key), columnList("h.", key))
+	// A holder meets two conditions. It does not keep its indexed values, which is also true if it is deleted. They are
+	// compared as text, because not every type has an equality operator. And another new row wants them, as far as
+	// c.equal can tell: for an expression or an exclusion constraint, that is any other new row.
 	unchanged := sameKey
 	for _, column := range c.columns {
 		unchanged += fmt.Sprintf(" AND n.%[1]s::text IS NOT DISTINCT FROM h.%[1]s::text", quote(column.Name))
@@ -157,6 +160,7 @@ func spareValues(table string, c storage.Column) (values []string) {
 	}
 	name := quote(c.Name)
 	taken := fmt.Sprintf("(SELECT %[1]s FROM %[2]s UNION ALL SELECT %[1]s FROM rkcy_new) AS taken(v)", name, table)
+	// In these expressions, h.rkcy_n gives each holder a different value.
 	unused := func(candidates string) string {
 		return fmt.Sprintf("(ARRAY(%s EXCEPT SELECT v FROM %s ORDER BY 1))[h.rkcy_n]", candidates, taken)
 	}
@@ -166,6 +170,8 @@ func spareValues(table string, c storage.Column) (values []string) {
 	const random = "replace(gen_random_uuid()::text, '-', '')"
 	switch typ := withoutLimit(c.Type); typ {
 	case pgtype.Smallint, pgtype.Integer, pgtype.Bigint, pgtype.Real, pgtype.Double, "numeric", "date":
+		// A CHECK constraint or the range of the type may rule out both ends, so a gap between the values is the last
+		// resort.
 		return append(append(values, beyond("h.rkcy_n")...), unused("SELECT v + 1 FROM "+taken))
 	case pgtype.Timestamp, pgtype.TimestampTZ, "time without time zone":
 		return append(values, beyond("h.rkcy_n * interval '1 second'")...)
@@ -215,11 +221,13 @@ func (s *bisector) tryVacating(ctx context.Context, changes []batchChange, minHo
 	var spares []spare
 	var seen []*conflict
 	failure := s.try(ctx, changes)
+	// An error names only one index. Each round adds the spare values for that one, and may then run into the next.
 	for errors.Is(failure, errRejected) && len(changes) > minHolders {
 		c, err := s.set.conflictOf(ctx, s.db, failure)
 		if err != nil {
 			return err
 		}
+		// If an index rejects the changes again after it was vacated, the duplicate is real.
 		if c == nil || slices.ContainsFunc(seen, func(o *conflict) bool {
 			return o.table == c.table && slices.Equal(o.columns, c.columns)
 		}) {
@@ -240,6 +248,7 @@ func (s *bisector) tryVacating(ctx context.Context, changes []batchChange, minHo
 		err = errNoSpare
 		for _, update := range c.spareUpdates() {
 			more := append(slices.Clip(spares), spare{with + update, args})
+			// The spare value is valid, even if the changes have failed for another reason, so later rounds keep it.
 			if err = s.try(ctx, changes, more...); !errors.Is(err, errNoSpare) {
 				spares = more
 				break
@@ -254,12 +263,14 @@ func (s *bisector) tryVacating(ctx context.Context, changes []batchChange, minHo
 			}
 			err = s.try(ctx, changes, spares...)
 		}
+		// rotate vacates only this index, so it cannot help if an earlier one needs spare values too.
 		if errors.Is(err, errNoSpare) && len(changes) <= maxRotated && len(spares) == 0 {
 			err = s.rotate(ctx, c, changes)
 		}
 		if errors.Is(err, errNoSpare) {
 			break
 		}
+		// The changes are known to exchange values, so any further index is vacated however few holders it has.
 		failure, minHolders = err, 1
 	}
 	return failure
@@ -288,6 +299,7 @@ func (s *bisector) rotate(ctx context.Context, c *conflict, changes []batchChang
 			continue
 		}
 		err := errNoSpare
+		// If vacating one holder has not let any change through, the changes are not a cycle that this can break.
 		if !vacated {
 			vacated, err = true, s.vacateOne(ctx, c, changes)
 		}

@@ -136,6 +136,7 @@ func (c constraint) holds(r protoreflect.Message) error {
 	switch {
 	case err != nil:
 		return txn.Errorf(errcode.InvalidArgument, "constraint %s: %w", c.name, err).With(errdetail.Constraint, c.name)
+	// As in SQL, a CHECK constraint holds if its result is NULL.
 	case result == false:
 		return txn.Errorf(errcode.InvalidArgument, "constraint %s: CHECK %s does not hold",
 			c.name, c.expression).With(errdetail.Constraint, c.name)
@@ -248,6 +249,7 @@ func joined(desc protoreflect.MessageDescriptor, names []string, unique *rkcyv1.
 	condition := constraint{"", where, parsed, columns}
 	return func(m proto.Message) (string, bool) {
 		r := m.ProtoReflect()
+		// Unlike a CHECK constraint, a WHERE condition that yields NULL is not met.
 		if result, err := condition.result(r); result != true || err != nil {
 			return "", false
 		}

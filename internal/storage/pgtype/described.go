@@ -98,6 +98,8 @@ func describe(fd protoreflect.FieldDescriptor) (*described, error) {
 		case c.GetDefault() != "" &&
 			(d.key || !single || d.isTime != (c.GetDefault() == "now") || !d.isTime && fd.Kind() != protoreflect.StringKind):
 			return nil, errors.New("default is allowed only on non-key string fields, or as \"now\" on google.protobuf.Timestamp fields")
+		// A string can stand for a value of any type that has a Form, and a Timestamp for one of either timestamp type.
+		// These values are transferred as text.
 		case single && fd.Kind() == protoreflect.StringKind && (c.GetType() != Text || len(d.columns) > 1),
 			d.isTime && typ != nil && slices.Contains([]string{Timestamp, TimestampTZ}, typ[1]+typ[4]) && typ[5] == "":
 			f, err := FormOf(c.GetType(), c.GetLabels())
@@ -111,6 +113,7 @@ func describe(fd protoreflect.FieldDescriptor) (*described, error) {
 			if d.isTime {
 				d.layout, d.unit = layouts[typ[1]+typ[4]], precisionOf(c.GetType())
 			}
+		// The field keeps its ordinary encoding. fit checks the range of a smallint.
 		case c.GetType() == Type(fd), c.GetType() == Smallint && Type(fd) == Integer && fd.Kind() != protoreflect.EnumKind:
 		default:
 			return nil, fmt.Errorf("a column of type %s cannot store this field; use type %s, or make the field a string",
@@ -136,6 +139,7 @@ func zoneOf(c *rkcyv1.Column) (*time.Location, error) {
 		return nil, errors.New(`time_zone applies only to the default "now" of a column of type timestamp without time zone; remove it`)
 	}
 	zone, err := time.LoadLocation(name)
+	// "Local" would make the stored value depend on the machine that runs the transaction.
 	if err != nil || zone == time.Local {
 		return nil, fmt.Errorf("time_zone %q is unknown; use an IANA name, such as America/New_York", name)
 	}
@@ -264,6 +268,7 @@ func Fit(of proto.Message) func(effective time.Time, m proto.Message) error {
 		if err := checkNesting(r, nesting); err != nil {
 			return err
 		}
+		// Most instances are too small to exceed any limit, and need not be measured field by field.
 		if len(limits) > 0 && codec.Size(m) >= small {
 			for _, l := range limits {
 				if err := l.holds(r); err != nil {
@@ -285,6 +290,8 @@ func (d *described) fit(r protoreflect.Message, effective time.Time) (*rkcyv1.Co
 	if d.nullable && !r.Has(d.fd) {
 		switch {
 		case first.GetDefault() == "now":
+			// A column without a time zone is read and written as UTC, so the local time is stored by shifting the
+			// instant.
 			_, offset := effective.In(d.zone).Zone()
 			d.setTime(r, effective.Add(time.Duration(offset)*time.Second))
 		case first.GetNotNull():
@@ -302,6 +309,7 @@ func (d *described) fit(r protoreflect.Message, effective time.Time) (*rkcyv1.Co
 		return nil, nil //nolint:nilnil // nil means that the value is valid
 	case d.isTime:
 		t, err := timeOf(v)
+		// The row keeps neither the excess precision nor unknown fields, so the cached instance must not either.
 		if stored := t.Truncate(d.unit); err == nil && (!stored.Equal(t) || len(v.Message().GetUnknown()) > 0) {
 			d.setTime(r, stored)
 		}
@@ -349,6 +357,7 @@ func Key(types []string) func(key string) (parts []string, ok bool) {
 			return nil, false
 		}
 		for i, f := range forms {
+			// PostgreSQL would read 007 as 7, and so find the row of another instance.
 			if written, err := f(parts[i]); err != nil || written != parts[i] {
 				return nil, false
 			}

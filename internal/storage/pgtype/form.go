@@ -91,6 +91,7 @@ func KeyRemedy(typ string, labels []string) string {
 
 func textForm(limit int) Form {
 	return func(s string) (string, error) {
+		// The limit is in characters. A text has at least as many bytes, so most need not be counted.
 		if limit > 0 && len(s) > limit && utf8.RuneCountInString(s) > limit {
 			return "", fmt.Errorf("the text has %d characters, and at most %d are allowed", utf8.RuneCountInString(s), limit)
 		}
@@ -176,6 +177,7 @@ const (
 // numericForm returns the Form for numeric(precision, scale). Precision 0 means unconstrained.
 func numericForm(precision, scale int) Form {
 	return func(s string) (string, error) {
+		// A column with a precision can hold NaN, but no infinity.
 		if s == "NaN" || precision == 0 && (s == "Infinity" || s == "-Infinity") {
 			return s, nil
 		}
@@ -186,6 +188,7 @@ func numericForm(precision, scale int) Form {
 		exponent := 0
 		if power != "" {
 			var err error
+			// A client chooses the exponent, and shift allocates that many digits.
 			if exponent, err = strconv.Atoi(power); err != nil || exponent > maxWhole || exponent < -maxFraction {
 				return "", fmt.Errorf("the exponent is not between -%d and %d", maxFraction, maxWhole)
 			}
@@ -205,6 +208,7 @@ func numericForm(precision, scale int) Form {
 				maxWhole, maxFraction)
 		}
 		out := make([]byte, 0, 32)
+		// The type numeric has no negative zero.
 		if sign == "-" && !isZero(whole, fraction) {
 			out = append(out, '-')
 		}
@@ -243,9 +247,11 @@ func fit(whole, fraction string, precision, scale int) (string, string, error) {
 		fraction = fraction[:behind]
 	}
 	fraction += strings.Repeat("0", behind-len(fraction))
+	// A negative scale rounds to tens, hundreds and so on.
 	if scale < 0 && strings.Trim(whole[max(0, len(whole)+scale):], "0") != "" {
 		return "", "", fmt.Errorf("the number is not a multiple of 1%s", strings.Repeat("0", -scale))
 	}
+	// If the scale exceeds the precision, as in numeric(2,4), the fraction must also begin with that many zeros.
 	if most := precision - scale; len(whole) > max(most, 0) || most < 0 && strings.Trim(fraction[:-most], "0") != "" {
 		return "", "", fmt.Errorf("the number has more than %d digits before the decimal point", most)
 	}
@@ -275,6 +281,7 @@ func timeForm(layout string, digits int) Form {
 		if err != nil {
 			return "", fmt.Errorf("the value does not match the format %s", strings.ReplaceAll(layout, "Z07:00", "Z"))
 		}
+		// An offset can move a valid time into a year that the layout cannot read back.
 		if year := t.UTC().Year(); dated && (year < 1 || year > 9999) {
 			return "", errors.New("the time is outside the years 1 to 9999")
 		}

@@ -48,6 +48,7 @@ func checkNumbers(s string) error {
 				return err
 			}
 			i, digits = i+n-1, digits+len(number)
+			// jsonb writes 1e100000 in full, so a short text could otherwise grow without bound.
 			if digits > txnlimit.MaxRecordBytes {
 				return errExpands
 			}
@@ -94,6 +95,7 @@ func checkEscapes(s string) error {
 			if utf16.DecodeRune(r, code(i+6)) == '\uFFFD' {
 				return errors.New("the JSON contains an unpaired surrogate")
 			}
+			// Skip both escapes, or the second half would look unpaired.
 			i += 11
 		default:
 			i++ // skip the escaped character
@@ -170,6 +172,7 @@ func arrayForm(item Form) Form {
 				return "", err
 			}
 			items[i], size = &written, size+len(written)
+			// As in checkNumbers, the items can be far longer than their text.
 			if size > txnlimit.MaxRecordBytes {
 				return "", errExpands
 			}
@@ -188,6 +191,7 @@ func ParseArray(s string) ([]*string, error) {
 	}
 	s = s[1 : len(s)-1]
 	items := []*string{}
+	// The condition tests s, so it only skips the empty array. After a trailing comma, the empty rest is an error.
 	for rest := s; len(s) > 0; {
 		item, quoted, n := arrayItem(rest)
 		if n < 0 || !quoted && (item == "" || strings.ContainsAny(item, `{}"`)) {
