@@ -99,6 +99,8 @@ func (t *tracker) run() error {
 	if err != nil {
 		return t.errFollow(err)
 	}
+	// The tail has none of the earlier changes, so a load from a database that is restored to before this cut must
+	// fail.
 	t.tail.floor = t.cuts.last
 	changes, err := t.hub.feeds.Acquire(t.ctx, t.topic)
 	if err != nil {
@@ -339,6 +341,7 @@ func (t *tracker) join(sub *subscriber, fresh *window) (w *window, s *state, cur
 	if w == nil {
 		w, t.windows[fresh.query] = fresh, fresh
 		w.ctx, w.cancel = context.WithCancel(t.ctx)
+		// The empty state is only something to wait on: open returns the one that replaces it.
 		w.replace(&state{})
 		t.load(w)
 	}
@@ -361,6 +364,7 @@ func (t *tracker) leave(w *window, sub *subscriber) {
 func (t *tracker) charge(w *window, began time.Time) time.Time {
 	elapsed := time.Since(began)
 	w.unpaid += elapsed
+	// A small share is carried over to the next call, not forgiven.
 	each := w.unpaid / time.Duration(max(len(w.subscribers), 1))
 	if each < minCharge {
 		return began.Add(elapsed)
@@ -386,6 +390,7 @@ func (t *tracker) endSubscriber(w *window, sub *subscriber, err error) {
 
 // endWindow makes the subscribers of a window fail with err. Later calls have no effect. mu must be held.
 func (t *tracker) endWindow(w *window, err error) {
+	// The query may have a new window by now, which must stay.
 	if t.windows[w.query] != w {
 		return
 	}

@@ -137,6 +137,7 @@ func (h *instances) take(feed *changefeed.Feed, batch []record.Record) {
 	var changed []*topic
 	for i := range batch {
 		if t := h.topics[topicID{feed, string(batch[i].Key)}]; t != nil {
+			// If t has an unpublished change, it is already in changed, or has a timer.
 			scheduled := t.latest != nil
 			h.handle(t, &batch[i])
 			if !scheduled && t.latest != nil {
@@ -155,6 +156,7 @@ func (h *instances) take(feed *changefeed.Feed, batch []record.Record) {
 
 // handle makes the change in a storage record the latest of t. mu must be held.
 func (h *instances) handle(t *topic, r *record.Record) {
+	// A new owner sends changes again after a takeover.
 	if r.Sequence != 0 && r.Sequence <= t.number {
 		return
 	}
@@ -298,15 +300,18 @@ func (h *instances) leave(s *subscriber) {
 // changes skipped. The has parameter is the version that the client last received, or 0 for none.
 func (h *instances) wait(ctx context.Context, s *subscriber, has uint64, beat live.Heartbeat) (c *change, missed uint64, err error) {
 	for feed := s.topic.feed; ; {
+		// Read this first, so that a change that arrives just before the feed ends is still delivered.
 		ended := feed.Err()
 		h.mu.Lock()
 		c, missed, deleted := s.pending, s.missed, s.deleted
 		s.pending, s.missed, s.deleted = nil, 0, false
 		h.mu.Unlock()
 		switch {
+		// A subscription joins the feed before it reads the instance, so the feed can repeat what that read has shown.
 		case c != nil && has > 0 && !deleted && c.version <= has:
 			continue
 		case c != nil && has > 0 && !deleted:
+			// Of the skipped changes, count only those that the client's version does not include.
 			return c, min(missed, c.version-has-1), nil
 		case c != nil:
 			return c, missed, nil

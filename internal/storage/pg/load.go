@@ -89,6 +89,7 @@ func (l *loader) guarded(ctx context.Context, name string, read func(context.Con
 	}
 	caller := ctx
 	until, ok := caller.Deadline()
+	// A caller with a short deadline can time out on a healthy database, and must not open the breaker for everyone.
 	hurried := ok && time.Until(until) < l.timeout/2
 	ctx, cancel := context.WithTimeout(ctx, l.timeout)
 	defer cancel()
@@ -163,6 +164,7 @@ func (l *loader) read(
 	if tbl.several() {
 		work.Queue(beginRead)
 	}
+	// The position is checked with every read, because the database can be restored between any two of them.
 	l.binding.queueCheck(work, set)
 	tbl.queueComplete(work)
 	work.Queue(selectRejected, tbl.mapping.Concern, keys).Query(func(rows pgx.Rows) (err error) {
@@ -196,6 +198,7 @@ func (t *table) assemble(
 	out = make(map[string]*rkcyv1.Instance, len(found))
 	for key, instance := range rejected {
 		delete(found, key)
+		// Version 0 is a rejected deletion: the row is still there, but the instance is gone.
 		if instance.GetVersion() > 0 {
 			out[key] = instance
 		}

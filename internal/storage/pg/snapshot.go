@@ -126,6 +126,8 @@ func (s *Snapshot) Load(
 	case len(keys) == 1:
 		unreadable[keys[0]] = tbl.errUnreadable(keys[0], err)
 	default:
+		// The driver's error does not say which row it could not decode. It arose in the client, so the transaction is
+		// still usable.
 		for half := range slices.Chunk(keys, (len(keys)+1)/2) {
 			some, errs, err := s.Load(ctx, half)
 			if err != nil {

@@ -217,10 +217,14 @@ func (f *lossFinder) storageTopic(ctx context.Context, c *rkcyv1.ConcernConfig, 
 			if err != nil {
 				return err
 			}
+			// The applied offset stays before a postponed change, so the database has some of the later ones. The cut
+			// number tells which. A copy that a repartitioning has made is counted with its original.
 			lacked := !rec.IsCopy() && change.GetCutNumber() >= f.at.CutNumber
 			switch p := change.GetPending(); {
+			// The transaction has ended in the log, but the database still has it as pending.
 			case p.GetNext() == nil && f.saved[string(p.GetTxnId())]:
 				ended++
+			// Only a scheduled call has a name. stateTopic counts the other pending transactions.
 			case p.GetName() == "" || !lacked:
 			case p.GetNext() == nil:
 				unscheduled++

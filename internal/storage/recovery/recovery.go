@@ -147,6 +147,7 @@ func Prepare(ctx context.Context, cfg Config) (*Plan, error) {
 	if err := p.chooseTargets(ctx); err != nil {
 		return nil, err
 	}
+	// Check again, now that p.Rebound names the databases.
 	if err := p.checkStopped(ctx); err != nil {
 		return nil, err
 	}
@@ -217,6 +218,7 @@ func (p *Plan) chooseTargets(ctx context.Context) (err error) {
 	primary := p.primary()
 	p.positions[primary] = p.From
 	for name, target := range p.cfg.Targets {
+		// An empty database has no position to read. It keeps the zero position, and so counts as stale.
 		if name == primary || target.Dumps().CheckEmpty(ctx) == nil {
 			continue
 		}
@@ -245,6 +247,8 @@ func (p *Plan) chooseTargets(ctx context.Context) (err error) {
 				"%s, but the primary would start from another log, %s; "+
 				"make it the primary in the platform file, or remove it from the file to give up those transactions",
 				t.GetName(), p.old.ID, p.From.Log.ID)
+		// Only a database with exactly the primary's transactions can continue. The new log cannot supply what any
+		// other one lacks.
 		case resumed, at.Log == p.From.Log && at.CutNumber == p.From.CutNumber:
 			p.Rebound = append(p.Rebound, t.GetName())
 		default:
@@ -262,6 +266,8 @@ func (p *Plan) checkStopped(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	// The instances of config Concerns are in no database, and the offsets of sources belong to other topics than the
+	// log's. Both outlive the log.
 	removal.Topics = slices.DeleteFunc(removal.Topics, func(topic string) bool { return topic == names.ConfigTopic() })
 	removal.Groups = slices.DeleteFunc(removal.Groups, func(group string) bool { return strings.HasPrefix(group, names.SourceGroup("")) })
 	p.Removal = removal
@@ -315,6 +321,7 @@ func (p *Plan) Apply(ctx context.Context) error {
 		return err
 	}
 	detached := sink.Position{Log: p.From.Log, CutNumber: p.From.CutNumber, Diverged: unfinished}
+	// The primary is detached first and rebound last, so no process can start while any database is in between.
 	for _, name := range slices.Backward(p.Rebound) {
 		err := p.cfg.Targets[name].Detach(ctx, p.positions[name], detached)
 		if err == nil { // if the recovery is interrupted, the next one may no longer find the old platform topic

@@ -54,6 +54,8 @@ func (s selection) overlaps(by record.Partitioner, partition, partitions int32) 
 	for n := partitions; n > 0; {
 		divisor, n = n, divisor%n
 	}
+	// The partition and the bucket are remainders of the same hash, so they agree modulo any common divisor of their
+	// counts.
 	return partition%divisor == s.index%divisor
 }
 
@@ -89,6 +91,8 @@ type loggedState struct {
 
 // add consumes a record of the partition.
 func (p *partitionCut) add(r record.Record, of selection, cutNumber uint64) error {
+	// seen must get the numbers of all instances, or the others would look like gaps. Records can be out of order, so
+	// the last change is the one with the highest number.
 	if r.Sequence == 0 || !p.seen.Add(r.Sequence) || !of.has(r.Key) || r.Sequence < p.last[string(r.Key)].sequence {
 		return nil
 	}
@@ -120,6 +124,8 @@ func (c *logCut) lookup(key string) (instance *rkcyv1.Instance, known bool) {
 		if s, ok := p.last[key]; ok && s.sequence >= p.floor {
 			return s.instance, true
 		}
+		// The partition has lost its first changes. One of them may be this instance's, and newer than anything in an
+		// older generation.
 		if p.floor > 1 {
 			return nil, false
 		}
@@ -196,6 +202,7 @@ func (l *logReader) cut(
 		return nil, registry.Unavailable(err)
 	}
 	for i, tp := range tps {
+		// A deposed leader can report a stale end. The database proves that the records up to its offset exist.
 		until := max(end[tp], applied[i].Next)
 		if err := l.read(ctx, tp, low[tp], until, func(r record.Record) error {
 			progress((float64(i) + float64(r.Offset-low[tp])/float64(until-low[tp])) / float64(len(tps)))
@@ -270,6 +277,8 @@ func (l *logReader) tail(
 			}
 			err = l.read(ctx, tp, next, end[tp], add)
 			next = max(next, end[tp])
+			// The log must have every change from the applied one to highest. A missing one could be the last of its
+			// key.
 			return highest <= from.Number || seen.RangeStart(highest) == from.Number+1 && seen.Has(highest), err
 		})
 	return last, err

@@ -87,11 +87,14 @@ func (p *pass) run(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+		// In each of these cases, the table can have valid rows that no change in this log has written.
 		p.cut.complete = p.cut.complete && !p.cfg.Published.GetRecovered() && !p.table.hasUnloggedRows() && !migrated
 		return p.readRows(ctx, s)
 	}); err != nil {
 		return err
 	}
+	// The rest needs no snapshot. The caches are read after the rows, so they can only be ahead, which readLater then
+	// accounts for.
 	for partition := range p.queued {
 		if err := p.readCache(ctx, partition); err != nil {
 			return err
@@ -177,6 +180,7 @@ func (p *pass) readRows(ctx context.Context, s *pg.Snapshot) error {
 	if err := s.Keys(ctx, func(keys []string) error { return add(slices.Values(keys)) }); err != nil {
 		return err
 	}
+	// A row that was deleted by hand is found only through the log.
 	if err := add(p.cut.keys); err != nil {
 		return err
 	}
@@ -243,6 +247,7 @@ func (p *pass) readCache(ctx context.Context, partition int32) error {
 				p.observe(o)
 			}
 		}
+		// The owner may answer only the first keys.
 		queue = queue[len(results):]
 	}
 	p.queued[partition] = nil
@@ -263,6 +268,7 @@ func (p *pass) readLater(ctx context.Context, partition int32) error {
 		return err
 	}
 	for _, o := range p.differing[partition] {
+		// A change can follow the applied offset and still be in the snapshot, if a postponed one precedes it.
 		if c := last[o.key]; c != nil && c.GetCutNumber() >= p.at.CutNumber {
 			o.later = c
 		}
@@ -284,6 +290,7 @@ func (o *observation) current() *rkcyv1.Instance {
 }
 
 func (p *pass) cacheDiffers(o *observation) bool {
+	// If the log lacks the instance and its row is unreadable, there is nothing to compare the cache with.
 	return o.cached != nil && (o.known || o.later != nil || o.unreadable == nil) && !p.table.matches(o.key, o.current(), o.cached)
 }
 
@@ -310,6 +317,7 @@ func (p *pass) differences(o *observation) (out []Difference) {
 	case o.known || o.later != nil:
 		add(KindCached, o.current(), o.cached, nil)
 	default:
+		// Without the log, nothing shows whether the row or the cache is right.
 		add(KindUncertain, o.cached, o.row, nil)
 	}
 	return out

@@ -88,10 +88,12 @@ func (v *Verifier) PrepareRepair(ctx context.Context, concern, key, from string)
 		return nil, txn.Errorf(errcode.FailedPrecondition, "%s %q is not cached; repair it from the log or from the database", concern, key)
 	}
 	absent := &rkcyv1.Instance{}
+	// The precondition is checked against what the processor serves, which is the row if nothing is cached.
 	served := cmp.Or(o.cached, o.row, absent)
 	source := map[string]*rkcyv1.Instance{FromLog: o.logged, FromDatabase: o.row, FromCache: o.cached}[from]
 	r.State, r.version, r.before = proto.CloneOf(cmp.Or(source, absent)), served.GetVersion(), served
 	if o.known {
+		// The indexes have the entries of the last state in the log, which the repair must remove.
 		r.before = cmp.Or(o.logged, absent)
 	}
 	return r, nil
@@ -203,6 +205,7 @@ func (r *Repair) awaitTargets(ctx context.Context, id txn.ID) error {
 		if err != nil {
 			return fmt.Errorf("transaction %v has committed, but is not confirmed in storage target %s: %w", id, target, err)
 		}
+		// Inspect a copy, so that r keeps the differences that were repaired.
 		check := *r
 		if _, err := check.inspect(ctx, target); err != nil {
 			return fmt.Errorf("transaction %v has committed, but is not confirmed in %w", id, err)
