@@ -348,6 +348,7 @@ func (g *Group) Poll(ctx context.Context, maximum int, wait time.Duration) ([]re
 		if g.stranded {
 			return nil, errStranded
 		}
+		// The rebalance callback runs inside the poll, so records of these partitions may have been collected already.
 		if g.revoked != nil {
 			records = slices.DeleteFunc(records, func(r record.Record) bool {
 				return slices.Contains(g.revoked, record.TopicPartition{Topic: r.Topic, Partition: r.Partition})
@@ -364,6 +365,7 @@ func (g *Group) Poll(ctx context.Context, maximum int, wait time.Duration) ([]re
 			}
 		case *kafka.Message:
 			if g.group.Foreign {
+				// Another system's key can be anything, including the one that marks an aggregated record.
 				records = append(records, recordOf(e))
 			} else {
 				records = recordOf(e).SplitTo(records)

@@ -178,6 +178,8 @@ func (f *feed) subscribe(tp record.TopicPartition, from int64) *subscriber {
 	if assigned && from >= p.next {
 		return s
 	}
+	// The partition is new, or the client has passed from and must go back. deliver then skips the records that the
+	// other subscribers have.
 	at := toKafkaPartitions([]record.TopicPartition{tp})
 	if assigned {
 		_ = f.c.IncrementalUnassign(at) // if this fails, so does the next call

@@ -166,6 +166,7 @@ func (r *Reader) ReadUntil(ctx context.Context, tp record.TopicPartition, from, 
 		switch e := r.c.poll(ctx, idleWait).(type) {
 		case *kafka.Message:
 			at := int64(e.TopicPartition.Offset)
+			// Offsets have gaps after compaction or deletion, so the record before end may never arrive.
 			if at >= end {
 				return at, nil
 			}
@@ -179,6 +180,8 @@ func (r *Reader) ReadUntil(ctx context.Context, tp record.TopicPartition, from, 
 				return end, nil
 			}
 		case kafka.PartitionEOF:
+			// An earlier end may come from a deposed leader. The caller knows of later records, so keep waiting for
+			// them.
 			if int64(e.Offset) >= end {
 				return int64(e.Offset), nil
 			}
@@ -246,6 +249,8 @@ func (r *Reader) Follow(ctx context.Context, tp record.TopicPartition, from int6
 	}
 	if p := r.cfg.Pool; p != nil {
 		r.closeBounded() // it would sit idle from now on
+		// If the shared client drops this reader, it continues below with its own client, from the first record that it
+		// lacks.
 		from = p.follow(ctx, r, tp, from, start, deliver)
 		if ctx.Err() != nil {
 			return nil //nolint:nilerr // cancellation is not an error

@@ -115,6 +115,7 @@ func (s *SharedReader) readUntil(
 	case <-s.closed:
 		return 0, errReaderClosed
 	}
+	// Do not also wait for ctx: fn may be running. The other goroutine notices the cancellation, and ends the read.
 	<-r.done
 	return r.reached, r.err
 }
@@ -141,6 +142,7 @@ func (s *SharedReader) run() {
 		}
 		select {
 		case r := <-s.requests:
+			// Collect all new reads first, so that one call assigns their partitions.
 			s.waiting = append(s.waiting, r)
 			continue
 		case <-s.closed:

@@ -141,6 +141,7 @@ func pageOf(call *modelapi.Call, key string) *modelapi.Copy {
 // listOf decodes the payload of a call into in, and returns the list whose root is the call's instance.
 func (s *Concern) listOf(call *modelapi.Call, in proto.Message) (indextree.List, error) {
 	root := call.Step.GetKey()
+	// Locking a list means locking its root. A step on another page would bypass that lock.
 	if indextree.RootOf(root) != root {
 		return indextree.List{}, txn.Errorf(errcode.InvalidArgument, "%q is not the root of a list", root)
 	}
@@ -219,6 +220,7 @@ func (s *Concern) scanList(call *modelapi.Call) (*rkcyv1.IndexKeys, error) {
 	if err != nil {
 		return nil, err
 	}
+	// The ranks are unsigned, so an empty range must be ruled out before they are subtracted.
 	if to <= from || to-from <= in.GetSkip() {
 		return &rkcyv1.IndexKeys{}, nil
 	}
@@ -229,6 +231,7 @@ func (s *Concern) scanList(call *modelapi.Call) (*rkcyv1.IndexKeys, error) {
 			"a scan of index %s would return %d keys; at most %d are allowed, so set a limit", s.Definition.Name, n, txnlimit.MaxSteps)
 	}
 	if in.GetDescending() {
+		// A descending scan skips from the end of the range. Slice reads forward, so its result is reversed below.
 		first = to - in.GetSkip() - n
 	}
 	entries, err := list.Slice(first, first+n)

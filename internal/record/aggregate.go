@@ -123,6 +123,7 @@ func fields(raw []byte, fn func(field protowire.Number, value []byte) error) err
 		if m < 0 {
 			return errMalformed
 		}
+		// Limit the capacity, or appending to one inner record would overwrite the next.
 		if err := fn(field, value[:len(value):len(value)]); err != nil {
 			return err
 		}
@@ -135,6 +136,7 @@ func fields(raw []byte, fn func(field protowire.Number, value []byte) error) err
 func split(to []Record, aggregate Record) ([]Record, error) {
 	before, n := len(to), 0
 	_ = fields(aggregate.Value, func(protowire.Number, []byte) error { n++; return nil }) // the second pass reports errors
+	// n comes from the input, which may be hostile.
 	to = slices.Grow(to, min(n, MaxAggregateRecords))
 	err := fields(aggregate.Value, func(field protowire.Number, value []byte) error {
 		if field != fieldRecords {
@@ -211,6 +213,7 @@ func Aggregate(records []Record) []Record {
 		value []byte
 		at    int // index of the aggregated record in the result
 	}
+	// The first pass assigns records to aggregates and measures those, so that the second allocates each value once.
 	open, of := map[TopicPartition]*aggregate{}, make([]*aggregate, len(records))
 	for i := range records {
 		r := &records[i]

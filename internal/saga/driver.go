@@ -83,6 +83,7 @@ func waitStartMs(v *rkcyv1.Visit, nowMs int64) int64 {
 func (Driver) Replay(v *rkcyv1.Visit, functions function.Set) function.Outcome {
 	if v.GetSaga() == nil {
 		v.Saga = &rkcyv1.Saga{}
+		// The version is fixed at the first run, so that later releases can keep the calls of this one.
 		if f := functions.Find(v.GetTxn().GetCall().GetFunction()); f != nil {
 			v.Saga.Version = uint32(f.Version) //nolint:gosec // NewSet rejects a negative version
 		}
@@ -205,6 +206,8 @@ func (Driver) Due(p driver.Partition, t *timers.Timer) driver.Next {
 		return retryCall(p, t)
 	}
 	v, nowMs := t.Visit, p.Env().NowMs
+	// The timer was woken before its timeout, but the instance is still as the saga has read it, so a replay would
+	// decide the same.
 	if untilMs := protocol.Unit(v).GetWait().GetUntilMs(); untilMs > nowMs && isUnchanged(p, t) {
 		p.Timers().Schedule(t, untilMs)
 		return driver.Next{}

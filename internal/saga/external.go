@@ -39,6 +39,7 @@ func beginCalls(p driver.Partition, v *rkcyv1.Visit) driver.Next {
 	if p.Timers().Bytes() > env.TimerBytes && protocol.CanShed(v) && !admitted {
 		return shed(v, env.TimerBytes)
 	}
+	// No call has been made yet, so the step can fail like any other. Past this point, it may need a compensation.
 	if _, key := protocol.Instance(v); p.LoadFailed(key) && !protocol.Undoing(v) {
 		return driver.Failure(v, driver.Transient, p.Missing(v))
 	}
@@ -87,6 +88,7 @@ func tryCall(p driver.Partition, t *timers.Timer) driver.Next {
 		return driver.Failure(v, driver.Persistent, err)
 	}
 	switch call := command.Prepare(v, instance); { // before every call, because an earlier try may have failed before it got here
+	// A precondition counts only before the first call, which may have taken effect by now.
 	case call.Unmet != nil && !mayHaveCalled(t):
 		return abandonCalls(p, t, protocol.StepError(call.Unmet, s), nil)
 	case call.Refusal != nil:
@@ -105,6 +107,7 @@ func newCall(p driver.Partition, t *timers.Timer, command *model.Command, call *
 	v := t.Visit
 	key, undoes := callKey(t), ""
 	if protocol.Undoing(v) {
+		// With the same key, the service would take the compensation for a repetition of the call that it undoes.
 		key, undoes = key+".undo", key
 	}
 	c := &Call{
@@ -135,11 +138,13 @@ func (d Driver) Returned(p driver.Partition, r *driver.CallResult) driver.Next {
 		delete(refusal.Details, errdetail.StoredResponse)
 		err := CallOf(r.Call).call.Conceal(v, &refusal)
 		return refuseCall(p, t, protocol.StepError(err, protocol.Unit(v)), mayHaveCalled(t) && !stored)
+	// The call may have taken effect despite the error. Passing a result makes the saga undo it.
 	case r.Err != nil && p.Cancelled(v):
 		return abandonCalls(p, t, protocol.ErrCancelled(v), result)
 	case r.Err != nil:
 		return failCall(p, t, protocol.StepError(r.Err, protocol.Unit(v)))
 	}
+	// The call has taken effect, but its result cannot be recorded, so it must be undone.
 	if err := d.CheckResult(v, result, p.Env().RecordBytes); err != nil {
 		return abandonCalls(p, t, err, result)
 	}
@@ -221,6 +226,7 @@ func mayHaveCalled(t *timers.Timer) bool {
 // callDeadline returns the time after which no call of a step may begin, in Unix ms.
 func callDeadline(p driver.Partition, t *timers.Timer) int64 {
 	if protocol.Undoing(t.Visit) {
+		// A compensation has no fallback, so it is retried for as long as the service is unavailable.
 		return math.MaxInt64
 	}
 	within := txn.DefaultWithin

@@ -61,6 +61,7 @@ func (r Reader) Lookup(ctx context.Context, id txn.ID) (*Lookup, error) {
 	if err != nil {
 		return nil, err
 	}
+	// No outcome can precede the time in the transaction's ID, so earlier records need not be read.
 	for tp, offset := range submitted {
 		l.next[tp] = max(l.next[tp], offset)
 	}
@@ -167,6 +168,8 @@ func (r Reader) Outcomes(ctx context.Context, ids []txn.ID, since time.Time) (ou
 	for _, id := range ids {
 		outcomes[id] = &Outcome{}
 	}
+	// As in Lookup, this precedes the history. Otherwise the database could apply a record in between, and neither
+	// source would yield it.
 	from, err := r.Log.Applied(ctx)
 	if err != nil {
 		return nil, nil, err
@@ -203,6 +206,7 @@ func (r Reader) OutcomesRetained(ctx context.Context, at time.Time) (bool, error
 	if err != nil {
 		return false, err
 	}
+	// In a trimmed partition, only a retained record from before that time proves that no later one is gone.
 	return !slices.ContainsFunc(tps, func(tp record.TopicPartition) bool { return start[tp] > 0 && since[tp] <= start[tp] }), nil
 }
 

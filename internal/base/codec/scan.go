@@ -91,6 +91,8 @@ func (r *Report) message(t *table, b []byte, depth int) {
 		switch rest := b[i:]; {
 		case f.kind < kindFixed32 && len(rest) > 0 && rest[0] < 0x80:
 			v, i = uint64(rest[0]), i+1
+		// A varint of two bytes. The subtraction wraps if the second is 0, which leaves such a padded encoding to
+		// r.number, which reports it.
 		case f.kind < kindFixed32 && len(rest) > 1 && rest[1]-1 < 0x7f:
 			v, i = uint64(rest[0]&0x7f)|uint64(rest[1])<<7, i+2
 		default:
@@ -122,6 +124,7 @@ func (r *Report) message(t *table, b []byte, depth int) {
 		default:
 		}
 	}
+	// The runtime writes both the key and the value of an entry, even if they are zero.
 	if t.mapEntry && count != 2 {
 		r.flags |= irregular
 	}
@@ -152,6 +155,7 @@ func (r *Report) tag(t *table, b []byte) (*field, int) {
 }
 
 func (r *Report) varint(b []byte) (v uint64, n int) {
+	// A last byte of 0 is padding: valid, but longer than what the runtime writes.
 	if v, n = protowire.ConsumeVarint(b); n < 0 || n > 1 && b[n-1] == 0 {
 		r.flags |= irregular
 	}
@@ -198,6 +202,7 @@ func (r *Report) text(f *field, s []byte) {
 	switch n := len(s); {
 	case n >= 8:
 		for i := 0; i < n; i += 8 {
+			// The last word overlaps the one before it, so no loop over the remaining bytes is needed.
 			word := binary.LittleEndian.Uint64(s[min(i, n-8):])
 			seen |= word | (word - 0x0101010101010101)
 		}

@@ -186,6 +186,7 @@ func (b *stateBuilder) add(r record.Record) bool {
 			b.logger.Debug("ignoring a version that is out of sequence", "topic", r.Topic, "offset", r.Offset, "version", v.GetVersion())
 			return false
 		}
+		// Processors may have resumed since the abort, so the copies in the new partitions are out of date.
 		if v.GetAnnouncement() != 0 && s.isDecided(v.GetAnnouncement()) {
 			b.logger.Debug("ignoring the version of an aborted repartitioning", "topic", r.Topic, "offset", r.Offset,
 				"version", v.GetVersion())
@@ -217,6 +218,7 @@ func (b *stateBuilder) record(r record.Record, m *rkcyv1.PlatformRecord) bool {
 	case *rkcyv1.PlatformRecord_Acknowledgement:
 		a := k.Acknowledgement
 		key := ackKey{a.GetMember(), a.GetPhase()}
+		// A late record must not take back a newer acknowledgement, or leave one behind for a member that is gone.
 		if have := s.acks[key]; s.members[a.GetMember()] == nil || have.GetVersion() > a.GetVersion() || have.GetOffset() > a.GetOffset() {
 			return false
 		}
@@ -241,6 +243,8 @@ func (b *stateBuilder) record(r record.Record, m *rkcyv1.PlatformRecord) bool {
 			s.removeMember(id)
 		}
 	case *rkcyv1.PlatformRecord_Snapshot:
+		// Another record was appended after the snapshot had been computed, and adopting the snapshot would undo that
+		// record.
 		if k.Snapshot.GetOffset() != r.Offset {
 			b.logger.Debug("ignoring a snapshot that is not at its expected offset", "topic", r.Topic, "offset", r.Offset)
 			return false
@@ -258,6 +262,7 @@ func (s *State) applyMember(m *rkcyv1.Member) {
 	switch {
 	case m.GetGone():
 		s.removeMember(m.GetId())
+	// A fenced member may only have been frozen, and must not come back by announcing itself again.
 	case s.FencedMember(m.GetId()) == nil && len(s.members) < maxMembers:
 		s.members[m.GetId()] = m
 	}
@@ -294,6 +299,8 @@ func (s *State) Skips(consumer, id string) bool {
 func (s *State) applyOperation(op *rkcyv1.Operation) {
 	s.applyMismatches(op)
 	op.Mismatches = nil // s.Mismatches has them, so do not store a second copy in every snapshot
+	// The second record of an operation adds its outcome, and must not repeat its effect. Earlier States share the
+	// first one, so it is copied.
 	if i := slices.IndexFunc(s.Operations, func(o *rkcyv1.Operation) bool { return o.GetId() == op.GetId() }); i >= 0 {
 		ended := proto.CloneOf(s.Operations[i])
 		ended.Outcome = op.GetOutcome()

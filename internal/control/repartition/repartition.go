@@ -158,6 +158,7 @@ func (r *Change) Apply(ctx context.Context) (*Result, error) {
 	defer cancel()
 	done, err := r.move(work)
 	timedOut := work.Err() != nil && txn.CodeOf(err) != errcode.FailedPrecondition // a refusal names its own remedy
+	// Leave the group whatever the result, because the processors cannot resume until then.
 	if r.group != nil {
 		err = errors.Join(err, r.group.Close())
 	}
@@ -374,6 +375,7 @@ func (r *Change) checkOwned(ctx context.Context) error {
 			return fmt.Errorf("%s[%d] is still assigned to one of them", tp.Topic, tp.Partition)
 		}
 	}
+	// Processors are assigned slots, not process partitions, so having all of those does not prove that they have left.
 	return processor.CheckExclusive(ctx, r.admin, r.old.ProcessGroup(), r.all[0].Topic)
 }
 
@@ -439,6 +441,7 @@ func (r *Change) move(ctx context.Context) (*Result, error) {
 func (r *Change) fill(ctx context.Context, mover *concernMove) error {
 	last, err := r.producer.Deliver(ctx, mover.records).Wait(ctx)
 	if err == nil {
+		// A checkpoint refers to the offsets of those records, which are known only now.
 		_, err = r.producer.Deliver(ctx, mover.Checkpoints(last)).Wait(ctx)
 	}
 	return err

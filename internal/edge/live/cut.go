@@ -84,6 +84,7 @@ func (c *cutter) check() (missing bool, err error) {
 		}
 	}
 	for _, p := range c.collector.Missing() {
+		// The reports cover all Concerns, but only this one's changes are read.
 		missing = missing || p == c.partition(p.Partition)
 	}
 	return missing, c.collector.Err()
@@ -119,6 +120,7 @@ func (l *lookup) get(ctx context.Context, reports *changefeed.Feed) (cut, error)
 		return 0, context.Cause(ctx)
 	}
 	defer func() { <-l.lock }()
+	// That request began after this call. The result of an earlier one could lack a report that the caller has seen.
 	if l.number > before {
 		return l.end, nil
 	}

@@ -57,6 +57,7 @@ func (w *window) terms() (terms []term) {
 	case w.audience.EndUser && w.rule.Tenant != nil:
 		return []term{ruleTerm(w.rule.ListScope(w.audience))}
 	}
+	// Every row satisfies this term, so the window is offered every change.
 	return []term{{read: func(protoreflect.Message) any { return nil }}}
 }
 
@@ -148,6 +149,7 @@ func (x *index) truncate(w *window, n int) {
 	for _, e := range w.entries[n:] {
 		x.unlink(w, e.key)
 	}
+	// The bound moves back too. Otherwise a later row could enter the window behind members that it no longer has.
 	w.entries, w.bound = slices.Delete(w.entries, n, len(w.entries)), w.entries[n-1].sort
 }
 

@@ -64,11 +64,15 @@ func (t *tracker) fill(w *window) error {
 	if err != nil {
 		return err
 	}
+	// The database may be ahead of the tracker. Its rows would then show transactions that the tail has only in part,
+	// or not at all.
 	if err := t.await(w.ctx, at); err != nil {
 		return err
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	// Below the floor, a change may be in neither the snapshot nor the tail. If the floor has moved, the tail has
+	// overflowed during the load, and may have dropped the changes for which scan has skipped rows.
 	if at < t.tail.floor || s.floor != t.tail.floor {
 		return t.errBehind()
 	}
@@ -153,12 +157,14 @@ func (t *tracker) chargeRefill(w *window, began time.Time) {
 
 // merge sets the entries of a window from a snapshot and the tail. mu must be held.
 func (t *tracker) merge(w *window, s *snapshot) {
+	// These instances have changed since scan read them.
 	entries := slices.DeleteFunc(s.entries, func(e entry) bool { return t.tail.has(e.key) })
 	for _, c := range t.tail.changes {
 		if w.includes(c.row) {
 			entries = append(entries, w.entryOf(c.row))
 		}
 	}
+	// Beyond the bound, the database has rows that were not read, so the list would have holes.
 	entries = slices.DeleteFunc(entries, func(e entry) bool { return !w.within(e.sort, s.bound) })
 	slices.SortFunc(entries, func(a, b entry) int { return w.Sorter.Compare(a.sort, b.sort) })
 	if len(entries) > w.capacity {
@@ -173,8 +179,10 @@ func (t *tracker) merge(w *window, s *snapshot) {
 func (t *tracker) settle(w *window) {
 	n, exceeded := w.fitting()
 	switch {
+	// Rows that are too large matter only if the list itself needs them. In the reserve, they are dropped below.
 	case exceeded && n <= w.need, w.limit == 0 && n > maxRows:
 		t.endWindow(w, errTooLarge())
+	// Without a bound, the window has all members, and the list is simply short.
 	case n < w.need && w.bound != nil:
 		w.current = false
 		t.load(w)

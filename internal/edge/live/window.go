@@ -108,6 +108,7 @@ func newWindow(s pgtype.Selection, limit int, rules *access.Rules, caller txn.Ca
 	switch {
 	case !caller.EndUser:
 		w.audience = txn.Caller{}
+	// The rows, or what is shown of them, depend on the user, so the audience stays the caller.
 	case w.rule.Custom, w.rule.OwnersOnly(), w.rule.ListsOwnMemberships(caller), w.level == access.Full, rules.Nests(s.New()):
 	case w.rule.Tenant != nil:
 		w.audience = txn.Caller{EndUser: true, Tenant: caller.Tenant, Role: caller.Role}
@@ -180,6 +181,7 @@ func (w *window) replace(next *state) {
 	last := w.state.Load()
 	if last != nil {
 		next.number = last.number + 1
+		// Deferred, so that a subscriber that wakes up finds the new state.
 		defer close(last.replaced)
 	}
 	w.state.Store(next)

@@ -112,6 +112,7 @@ type call struct {
 // remember indexes the calls that earlier runs of a transaction have made.
 func (t *tx) remember(steps []*rkcyv1.Step) {
 	for _, s := range steps {
+		// The platform has added this step, so the function will not repeat it.
 		if s.GetOwner() != "" {
 			continue
 		}
@@ -320,12 +321,14 @@ func (t *tx) callHost(s *rkcyv1.Step) {
 // first call on its subject.
 func (t *tx) check(s *rkcyv1.Step) {
 	switch n := len(t.calls); {
+	// The next step would commit although the function has not noticed that the last one failed.
 	case t.saga && n > 0 && t.calls[n-1].ignoredError() != nil:
 		t.stop(Failed, t.calls[n-1].ignoredError())
 	case t.readOnly && s.GetAccess() != rkcyv1.Access_ACCESS_READ:
 		t.invalid("it is read-only, but calls " + protocol.Describe(s))
 	case !t.saga && (s.GetFunction() != "" || s.GetWait() != nil):
 		t.invalid("only a saga can wait, or call a function as a step; call other functions as ordinary Go functions")
+	// The remaining cases place the request's precondition. There is none, or s is a sleep, which cannot take it.
 	case t.call.GetPrecondition() == nil || s.GetConcern() == "" && s.GetFunction() == "":
 	case t.subject == instance{} && (s.GetFunction() != "" || n > 0 && !protocol.SameInstance(s, t.firstCommand(s))):
 		t.invalid("the request has a precondition, but the function calls several instances; use About to select one")
@@ -351,6 +354,8 @@ func (t *tx) take(s *rkcyv1.Step) *rkcyv1.Step {
 		return nil
 	}
 	if t.saga {
+		// A saga's steps have committed in this order, so it must repeat them in the same one. A transaction is matched
+		// instance by instance, which lets it loop over a map.
 		return t.history[len(t.calls)]
 	}
 	at := instance{s.GetConcern(), s.GetKey()}
@@ -433,6 +438,7 @@ func (c *call) Get() ([]byte, error) {
 	t, result := c.tx, c.step.GetResult()
 	t.asked = true
 	if t.stopped != nil {
+		// Count this too, so that a loop that keeps calling Get and ignores the error still ends.
 		t.count()
 	} else if result == nil {
 		t.stop(Suspended, ErrSuspended)
@@ -486,6 +492,7 @@ func (t *tx) Await(read txn.Step, timeout time.Duration, ready func([]byte) bool
 	case t.stopped != nil, err == nil && t.isReady(ready, value), err != nil && txn.CodeOf(err) != errcode.NotFound:
 		return value, err
 	case t.unmatched > 0:
+		// Later steps have completed, so the condition held in an earlier run.
 		t.stop(Diverged, t.errDiverged("call %d, %s, no longer accepts the instance", len(t.calls), protocol.Describe(c.step)))
 	default:
 		t.stop(Waiting, ErrSuspended)
@@ -523,6 +530,7 @@ func (t *tx) outcome(response proto.Message, err error) Outcome {
 		return Outcome{State: Diverged, Err: t.errMissing(nil)}
 	}
 	for _, c := range t.calls {
+		// A failed call whose result was never asked for fails the function, which would otherwise commit without it.
 		if err := c.ignoredError(); err != nil {
 			return Outcome{State: Failed, Err: err}
 		}
