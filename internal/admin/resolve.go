@@ -440,6 +440,7 @@ func (r *resolution) decide(ctx context.Context, in *adminv1.ResolveTransactionR
 	if err != nil {
 		return err
 	}
+	// Read the choice back, because an earlier or concurrent command may have recorded another one first.
 	for _, op := range state.OperationsOfLog() {
 		if first, ok := strings.CutPrefix(op.GetSubject(), prefix); ok && op.GetAction() == actionDecide {
 			choice = first
@@ -456,6 +457,7 @@ func (r *resolution) decide(ctx context.Context, in *adminv1.ResolveTransactionR
 		}
 		failure = txn.Errorf(errcode.FailedPrecondition, "the request took effect, but its response was lost").
 			With(errdetail.Outcome, errdetail.OutcomeKept)
+		// With the cut number of the transaction's other changes, the missing ones join the same cut.
 		r.decision.End(attempt, &rkcyv1.Marker{Attempt: attempt, CutNumber: change.GetCutNumber()})
 	case r.saga:
 		r.decision.End(attempt)
@@ -503,6 +505,7 @@ func (r *resolution) send(ctx context.Context) (sent []record.TopicPartition, er
 		attempt uint32 // 0 for the idempotency record
 	}
 	done := map[target]bool{}
+	// Markers first, as in a normal commit: a retry that gets the response must find the transaction's effects.
 	for _, state := range []string{txnlog.StatePrepared, txnlog.StateKeyRunning} {
 		for _, at := range r.waits {
 			to := target{r.service.catalog.processPartition(at), attemptOf(at)}

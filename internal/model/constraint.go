@@ -122,6 +122,7 @@ func (s *Concern) restrict(call *modelapi.Call) error {
 func lookUp(call *modelapi.Call) (*rkcyv1.UniqueEntry, error) {
 	raw, reserved := call.Instance.Current.GetValue(), false
 	for _, step := range call.Visit.GetConstraints() {
+		// Releases run before reservations, so a reservation wins wherever it is in the list.
 		if !reserved && protocol.SameInstance(step, call.Step) {
 			raw, reserved = step.GetPayload(), step.GetCommand() == txn.CommandCreate // a release has no payload
 		}

@@ -55,6 +55,7 @@ func (c *Command) Execute(call *modelapi.Call, out *modelapi.Effect) (abort *txn
 		(!p.restricted || p.level == access.Full):
 		out.Result = w.Current.GetValue() // the stored bytes need no decoding
 	case c.raw != nil:
+		// Damage aborts the transaction. As an error of the call, the function could handle it and commit.
 		if err = c.raw(call, out); err != nil && txn.CodeOf(err) == errcode.DataLoss {
 			return txn.AsError(err)
 		}
@@ -83,6 +84,7 @@ func (c *Command) Execute(call *modelapi.Call, out *modelapi.Effect) (abort *txn
 	if p.denial == nil {
 		out.Err = s.conceal(v, step, w.Current, err)
 	}
+	// The version would reveal that a hidden instance exists.
 	if !p.restricted || p.level != access.None {
 		out.Version = w.Current.GetVersion()
 	}
@@ -198,6 +200,8 @@ func (s *Concern) write(
 ) error {
 	w, change := call.Instance, call.Arena.Change()
 	after := change.GetAfter()
+	// Versions continue after a deletion. Otherwise a precondition that was meant for the deleted instance could match
+	// a new one with its key.
 	last := max(w.Committed.GetVersion(), w.Committed.GetDeletedVersion(), repair.GetAfter().GetVersion())
 	change.Origin = w.Change.GetOrigin()
 	if value != nil {
@@ -214,6 +218,8 @@ func (s *Concern) write(
 	change.Events = events
 	switch before := cmp.Or(repair.GetBefore(), w.Committed); {
 	case w.Change != nil:
+		// The transaction has written the instance before. It commits one change, with the first previous value and the
+		// events of all calls.
 		change.Before, change.Events = w.Change.Before, append(slices.Clip(w.Change.GetEvents()), events...)
 	case s.Definition.Before && before.GetVersion() > 0:
 		change.Before = append([]byte{}, before.GetValue()...)

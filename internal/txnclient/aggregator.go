@@ -229,6 +229,7 @@ func (a *Aggregator) returned(b *batch, err error) {
 func (a *Aggregator) sendToLog(b *batch, unsure bool) {
 	r := b.requests.Record()
 	err := a.log.SendRecord(context.Background(), r)
+	// The log's error alone might say that nothing was written, although the owner may have committed the batch.
 	if err != nil && unsure {
 		err = txn.Errorf(errcode.Unavailable, "the owner of %s[%d] did not respond, and writing to the log failed: %w",
 			r.Topic, r.Partition, err).

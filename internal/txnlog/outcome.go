@@ -121,7 +121,9 @@ func (d *Decision) add(r *rkcyv1.Response, rank Rank) {
 	switch {
 	case isRepeat(r) || attempt == 0: // the transaction never ran
 	case r.GetSagaAttempt() > 0 && rank == RankStuck:
+		// A stuck saga can continue, so this proves only that its earlier attempts have ended.
 		d.End(r.GetSagaAttempt()-1, r.GetCommits()...)
+	// A success is final. A later error is the rejection of a duplicate.
 	case d.Response != nil && d.Response.GetError() == nil:
 	case r.GetSagaAttempt() > 0:
 		d.End(r.GetSagaAttempt(), r.GetCommits()...)
@@ -132,6 +134,8 @@ func (d *Decision) add(r *rkcyv1.Response, rank Rank) {
 	case rank == RankAborted && r.GetAbortedLocks():
 		d.EndedThrough, d.Response = max(d.EndedThrough, attempt), r
 	case rank == RankAborted:
+		// An error that has released no locks may be that of a late duplicate, while the original of this attempt
+		// commits.
 		d.EndedThrough, d.Response = max(d.EndedThrough, attempt-1), r
 	}
 }

@@ -99,6 +99,7 @@ type typedTable struct {
 // tableFor is like tableOf for the type of m.
 func tableFor(m proto.Message) *table {
 	address := uintptr(reflect.ValueOf(reflect.TypeOf(m)).UnsafePointer())
+	// Fibonacci hashing. The low bits of an address say little, because types are aligned.
 	cached := &recent[uint64(address)*0x9e3779b97f4a7c15>>(64-recentBits)]
 	if t := cached.Load(); t != nil && t.address == address {
 		return t.table
@@ -137,6 +138,7 @@ func newTable(md protoreflect.MessageDescriptor, seen map[protoreflect.MessageDe
 	}
 	t := &table{sparse: map[uint64]*field{}, mapEntry: md.IsMapEntry(), name: md.FullName()}
 	seen[md] = t
+	// The scanner does not check that required fields are present, so it cannot vouch for such a message.
 	if md.RequiredNumbers().Len() > 0 {
 		t.flags |= irregular
 	}

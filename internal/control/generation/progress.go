@@ -180,6 +180,7 @@ func (p *Progress) Forwarded(ctx context.Context, c *rkcyv1.ConcernConfig, r *rk
 		return false, err
 	}
 	for i, moved := range r.GetProcessEnds() {
+		// The repartitioning has copied the records before moved. Only later ones must be forwarded.
 		if max(committed[tps[i]], moved) < ends[tps[i]] {
 			return false, nil
 		}

@@ -135,6 +135,7 @@ func (w *Worker) journalPartitions(ctx context.Context) (journals, states []reco
 		}
 	}
 	for topic := range needed {
+		// Without all checkpoints, a journal could be trimmed beyond what a takeover needs.
 		if topics[topic] == 0 {
 			return nil, nil, fmt.Errorf("topic %s is missing or has a partition without a leader, so its checkpoints are unknown", topic)
 		}

@@ -60,9 +60,11 @@ func (s *State) applyIndex(x *rkcyv1.IndexState) bool {
 	switch {
 	case old == nil:
 		return false
+	// A pace is an operator's setting and changes no phase, so it needs no revision.
 	case x.GetPace() != nil:
 		old.Pace = x.GetPace()
 		x = old
+	// The sender has acted on a phase that has ended since.
 	case old.GetRevision() != x.GetRevision():
 		return false
 	case x.GetPhase() == rkcyv1.IndexState_PHASE_ACTIVE && old.GetPhase() != x.GetPhase():
@@ -72,6 +74,7 @@ func (s *State) applyIndex(x *rkcyv1.IndexState) bool {
 		x.Pace = old.GetPace()
 	}
 	if x.GetPhase() != old.GetPhase() {
+		// All indexes share one counter, so that a single number in a report says which phases a partition knows.
 		x.Revision = s.IndexRevision() + 1
 	}
 	s.indexes = append(slices.DeleteFunc(slices.Clone(s.indexes), named(x.GetName())), x)

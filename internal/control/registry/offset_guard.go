@@ -41,6 +41,8 @@ func (g *OffsetGuard) Check(
 ) (map[record.TopicPartition]error, error) {
 	unverified := maps.Clone(committed)
 	maps.DeleteFunc(unverified, func(_ record.TopicPartition, at kafka.Position) bool { return at.IsGenuine() })
+	// A lagging state can lack a start, but cannot invent one. It is therefore good enough to refuse, but not to
+	// accept.
 	if refusals := g.refusals(g.State(), unverified); len(refusals) == len(unverified) {
 		return refusals, nil
 	}
@@ -161,9 +163,11 @@ func (s *State) addStart(r *rkcyv1.ReaderStart) {
 	}
 	merged := proto.CloneOf(s.starts[i])
 	merged.Partitions = slices.Compact(slices.Sorted(slices.Values(slices.Concat(merged.GetPartitions(), r.GetPartitions()))))
+	// A resume permits one reset. Once the reader has started from it, the next reset is refused again.
 	merged.ResumedPartitions = slices.DeleteFunc(merged.GetResumedPartitions(), func(p int32) bool {
 		return slices.Contains(r.GetPartitions(), p)
 	})
+	// The first proposal wins; see FirstOffsets.
 	if len(merged.GetFirstOffsets()) == 0 {
 		merged.FirstOffsets = r.GetFirstOffsets()
 	}

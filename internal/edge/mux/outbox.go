@@ -40,6 +40,7 @@ func (c *Conn) respond(id string, r *frame.Response) {
 	}
 	o := &c.outbox
 	n := len(o.frames)
+	// Two protobuf frames concatenate to one, which is not so in JSON.
 	if n == 0 || c.cfg.Codec != frame.Proto || o.frames[n-1].subscription != nil || len(o.frames[n-1].data) >= frameBytes {
 		var f outgoing
 		if last := len(o.spare) - 1; last >= 0 {
@@ -123,6 +124,7 @@ func (c *Conn) awaitRoom(ctx context.Context) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	defer c.paused.Store(false)
+	// Subscriptions do not count. A busy one could otherwise keep the reader paused, even for its own cancellation.
 	for c.outbox.bytes-c.outbox.partBytes > min(pauseBytes, c.cfg.OutboxBytes/4) {
 		c.paused.Store(true)
 		if err := c.awaitSpace(ctx); err != nil {

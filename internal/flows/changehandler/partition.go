@@ -111,6 +111,7 @@ func (p *partition) add(r record.Record) {
 	p.pending, p.bytes = append(p.pending, c), p.bytes+c.size
 	key := c.GetKey()
 	p.queues[key] = append(p.queues[key], c)
+	// Otherwise the instance has a goroutine already, which keeps its changes in order.
 	if len(p.queues[key]) == 1 {
 		p.running.Go(func() { p.work(c) })
 	}
@@ -144,6 +145,7 @@ func (p *partition) handle(c *change) bool {
 		case <-p.loopCtx.Done():
 			return false
 		}
+		// The select may have taken a permit although the partition has stopped.
 		err := p.loopCtx.Err()
 		if err == nil {
 			err = p.call(c)
@@ -212,6 +214,8 @@ func (p *partition) snapshot() (offset int64, n Metadata, oldest time.Time) {
 	}
 	offset, n = p.read, Metadata{Sequence: p.sequence}
 	for i, c := range p.pending {
+		// The next owner reads again from the first pending change. Later ones may have been handled, so the metadata
+		// lists those that have not.
 		if i == 0 {
 			offset, n.Sequence, n.Next, oldest = c.offset, c.previous, p.read, c.timestamp
 		}

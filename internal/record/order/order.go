@@ -141,6 +141,7 @@ func (s *State) Take(r *record.Record) (accepted, ended bool) {
 		}
 		p = &part{int(record.GetSnapshot().GetRecords()), map[string]bool{}}
 		s.parts[r.Sequence] = p
+	// A set, not a count: a record that is sent again must not make the snapshot look complete.
 	case p != nil && len(r.Value) > 0 && string(r.Key) != SnapshotKey:
 		p.seen[string(r.Key)] = true
 	}

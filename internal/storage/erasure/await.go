@@ -300,6 +300,7 @@ func (p *platform) readState(ctx context.Context, reader *kafka.Reader, tp recor
 		return nil, err
 	}
 	after, err := p.admin.LowWatermarks(ctx, []record.TopicPartition{tp})
+	// The read may have skipped the deleted records, and ended before the snapshot that replaces them.
 	if err == nil && after[tp] != before[tp] {
 		err = obstacle(fmt.Sprintf("%s[%d] was trimmed while it was read; try again", tp.Topic, tp.Partition))
 	}
@@ -321,6 +322,7 @@ func (r Request) isNamedBy(v *rkcyv1.Visit) bool {
 	named := protocol.NamedBy(v)
 	if len(named) == 0 {
 		return slices.ContainsFunc(r.Keys, func(key string) bool {
+			// With its length prefix, the key matches a whole string field, and not the beginning of a longer one.
 			return bytes.Contains(v.GetTxn().GetCall().GetPayload(), protowire.AppendString(nil, key))
 		})
 	}

@@ -152,6 +152,7 @@ func Erase(ctx context.Context, cfg Config, r Request) (*Result, error) {
 	}
 	err = p.remove(ctx, r, result)
 	if err == nil && !r.DryRun {
+		// A database that lacks this ID, such as an earlier backup, is then known to have the data again.
 		err = p.eachTarget(func(_ string, t *pg.Target) error { return pg.Eraser{Target: t}.Record(ctx, op.GetId()) })
 	}
 	if err == nil {

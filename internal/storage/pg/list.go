@@ -444,6 +444,7 @@ func (q *listQuery) collectPage(rows pgx.Rows, found map[string]*loaded) (items 
 	defer rows.Close()
 	n, size := len(q.mapping.Columns), 0
 	for rows.Next() {
+		// The query selects one row more than a page has, so a token is returned only if another page exists.
 		if len(items) == q.size || size > pageBytes {
 			if next, err = q.token(items[len(items)-1].sort); err != nil {
 				return nil, "", err

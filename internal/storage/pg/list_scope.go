@@ -48,6 +48,7 @@ type scope struct {
 func (q *listQuery) restrict(rules *access.Rules, c txn.Caller) (string, error) {
 	rule := rules.Concern(q.mapping.Concern)
 	q.scope = scope{level: access.Shared, inexact: rule.Custom}
+	// End users see nothing of a Concern without a rule.
 	if !rule.Declared() {
 		return "false", nil
 	}
@@ -68,6 +69,7 @@ func (q *listQuery) restrict(rules *access.Rules, c txn.Caller) (string, error) 
 	for _, fd := range rule.Owner {
 		at, ok := q.ruleField(string(fd.Name()))
 		if !ok {
+			// Matching only the other owner fields would omit visible rows. ruleField has marked the scope as inexact.
 			return tenant, nil
 		}
 		owners = append(owners, at)

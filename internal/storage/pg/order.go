@@ -49,6 +49,7 @@ func (s *tableSet) writeOrder(ctx context.Context, db querier, reload bool) ([]s
 	parents, referrers := map[string][]string{}, map[string][]foreignKey{}
 	for _, k := range keys {
 		parents[k.child] = append(parents[k.child], k.parent)
+		// The child rows of an instance are deleted with it, so they never keep its row from being deleted.
 		if !k.toChildTable && (k.child != k.parent || !k.fromChildTable) {
 			referrers[k.parent] = append(referrers[k.parent], k)
 		}

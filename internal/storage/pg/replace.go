@@ -49,6 +49,7 @@ func (t *table) operationOf(c *rkcyv1.Change) operation {
 		origin = rkcyv1.Origin_ORIGIN_UNSPECIFIED
 	}
 	switch deleted := c.GetAfter().GetVersion() == 0; {
+	// The instance never had a row. If one has this key, it is another program's.
 	case deleted && origin == rkcyv1.Origin_ORIGIN_CREATED:
 		return opNone
 	case deleted:
@@ -181,6 +182,7 @@ func (t *table) queueOverwrite(work *pgx.Batch, rows []row, args []any) {
 		for _, name := range k.stored {
 			switch {
 			case slices.Contains(key, name):
+			// An UPDATE can set a GENERATED ALWAYS identity column only to DEFAULT.
 			case slices.Contains(k.numbered, name):
 				set = append(set, quote(name)+" = DEFAULT")
 			default:
@@ -198,6 +200,7 @@ func (t *table) queueOverwrite(work *pgx.Batch, rows []row, args []any) {
 // queueNoInheritance adds a statement that fails if k may refer to one of the given rows. keys is a result of keyArgs.
 func (t *table) queueNoInheritance(work *pgx.Batch, k foreignKey, keys []any) {
 	condition := "true"
+	// If the role cannot see all referring rows, any of them may refer to these.
 	if k.readable {
 		condition = "EXISTS (" + k.referring() + ")"
 	}

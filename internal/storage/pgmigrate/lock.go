@@ -143,6 +143,7 @@ func (c *migratorConn) ExecContext(ctx context.Context, query string, args []dri
 		result, err = c.Conn.ExecContext(ctx, query, args)
 	}
 	if !c.atomic && isLockFailure(err) {
+		// Drop the SQLSTATE, or RetryLocks would repeat the statements that have committed.
 		err = errors.New(err.Error())
 	}
 	return result, err

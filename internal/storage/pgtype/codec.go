@@ -65,6 +65,7 @@ func (c *Codec) plan() {
 			}
 		}
 	}
+	// A plan for a recursive type may have been accepted above on an assumption that turns out to be wrong.
 	known.propagate()
 	for i := range c.fields {
 		if f := &c.fields[i]; f.planned.message != nil && !f.planned.message.plain {
@@ -89,6 +90,7 @@ func (c *Codec) Encode(m proto.Message) ([]any, error) {
 		var err error
 		switch {
 		case f.nullable && !r.Has(f.fd):
+			// The unused capacity holds nils, which stand for NULL.
 			row = row[:len(row)+f.width]
 		case f.described != nil:
 			row, err = f.described.appendValues(row, r.Get(f.fd))

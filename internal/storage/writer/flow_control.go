@@ -165,6 +165,8 @@ func (w *Writer) controlFlow(ctx context.Context) (err error) {
 	for supervise.Sleep(ctx, flowInterval) == nil && w.active.Load() {
 		s, began := w.flow.take()
 		now := time.Now()
+		// A blocked update is no progress. If it counted, an outage would look like an overload, and delay writes that
+		// the processors can still accept.
 		if s.inProgress > 0 && now.Sub(began) >= probeAfter && !w.isUpdating(ctx) {
 			s.inProgress = 0
 		}
