@@ -169,6 +169,8 @@ func (s *State) applyRun(r *rkcyv1.ScheduleRun) (applied bool) {
 		open := OpenRun(x)
 		switch {
 		case open == nil:
+			// Only a first lease begins a run, and only for a time that has had none. A late lease would otherwise
+			// repeat a run that has ended.
 			if r.GetEndedMs() > 0 || r.GetAttempt() != 1 || r.GetPlannedMs() <= x.GetSinceMs() {
 				return
 			}
@@ -178,11 +180,14 @@ func (s *State) applyRun(r *rkcyv1.ScheduleRun) (applied bool) {
 				begun.BegunMs = r.GetPlannedMs()
 			}
 			x.SinceMs, x.Runs = r.GetPlannedMs(), append(x.Runs, begun)
+		// A takeover must name the next attempt, so the first of several edges wins. An outcome counts from any
+		// attempt, because all use one idempotency key.
 		case open.GetId() != r.GetId(), r.GetEndedMs() == 0 && r.GetAttempt() != open.GetAttempt()+1:
 			return
 		default:
 			next := proto.CloneOf(open)
 			next.Member, next.Attempt = r.GetMember(), r.GetAttempt()
+			// A takeover keeps the first attempt's time, from which the idempotency key may have been in use.
 			if next.GetBegunMs() == 0 {
 				next.BegunMs = r.GetBegunMs()
 			}

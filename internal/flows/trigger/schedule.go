@@ -150,6 +150,7 @@ func (s *schedules) isDead(ctx context.Context, member string) bool {
 			}
 		}
 	}
+	// If the brokers cannot tell, the member keeps its run.
 	return s.alive != nil && !s.alive[member]
 }
 

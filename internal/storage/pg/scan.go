@@ -81,6 +81,8 @@ func (s *scans) missing(ctx context.Context, db querier, q *listQuery) (string, 
 		if err != nil {
 			return "", err
 		}
+		// With PostgreSQL's default settings, reading the table costs 1 per page and 0.01 per row. A plan is expensive
+		// if it costs more than half of that.
 		plan = cachedPlan{top.scans(top.Cost > (size.pages+size.rows/100)/2 || q.filter.guesses()), now.Add(planLife)}
 		s.mu.Lock()
 		if len(s.plans) > plansMax {

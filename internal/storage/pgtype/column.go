@@ -38,6 +38,7 @@ func Type(fd protoreflect.FieldDescriptor) string {
 // scalarType is like Type, but describes the elements of a list.
 func scalarType(fd protoreflect.FieldDescriptor) string {
 	switch fd.Kind() {
+	// PostgreSQL has no unsigned types. A uint32 fits into the next wider one, but a uint64 into no integer type.
 	case protoreflect.StringKind, protoreflect.Uint64Kind, protoreflect.Fixed64Kind:
 		return Text
 	case protoreflect.BoolKind:
