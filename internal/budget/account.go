@@ -15,11 +15,16 @@ type Account struct {
 	ledger *Ledger
 	entry  entry
 	key    uint64
+	// tab, if not nil, collects the charges in place of a ledger; see WithTab.
+	tab *atomic.Int64
 }
 
 // charge sets the budget back by the time in which the caller earns cost, but by at most limit. It returns the time
 // until the budget is full again.
 func (a Account) charge(cost, limit time.Duration) time.Duration {
+	if a.tab != nil {
+		a.tab.Add(int64(cost))
+	}
 	l := a.ledger
 	if l == nil {
 		return 0
@@ -110,6 +115,14 @@ func With(ctx context.Context, a Account) context.Context {
 	return context.WithValue(ctx, requestKey{}, &request{Account: a})
 }
 
+// WithTab returns a context for work that several callers share. Its account has no limit, and total returns what has been
+// charged to it, so that the cost can be divided afterward.
+func WithTab(ctx context.Context) (_ context.Context, total func() time.Duration) {
+	tab := new(atomic.Int64)
+	ctx = context.WithValue(ctx, requestKey{}, &request{Account: Account{tab: tab}})
+	return ctx, func() time.Duration { return time.Duration(tab.Load()) }
+}
+
 // From returns the account of a request, which is the zero Account if the caller has no budget.
 func From(ctx context.Context) Account {
 	if r, ok := ctx.Value(requestKey{}).(*request); ok {
@@ -123,7 +136,7 @@ func From(ctx context.Context) Account {
 // the caller must call done.
 func BeginQuery(ctx context.Context) (done func(), err error) {
 	r, ok := ctx.Value(requestKey{}).(*request)
-	if !ok || r.querying.Load() { // a nested query would wait for its own request
+	if !ok || r.tab != nil || r.querying.Load() { // a nested query would wait for its own request
 		return func() {}, nil
 	}
 	release, err := r.ledger.queries.Acquire(ctx, r.key)

@@ -278,6 +278,24 @@ func TestSubscribersShareTheCostOfRefills(t *testing.T) {
 	})
 }
 
+func TestRefillIsNotChargedForWaiting(t *testing.T) {
+	run(t, &rkcyv1.Visibility{Public: true}, func(t *testing.T, w *world, h *live.Hub) {
+		w.limitUsers()
+		w.commit(ladder(0, 1000, true))
+		w.apply()
+		ann := w.client(user("ann"), "").first(1, "currency.gold").subscribe(h)
+		synctest.Wait()
+		w.do(func() { w.connectionWait = 3 * time.Second })
+		for i := range 4 {
+			w.commit(ladder(100*i, 100*i+100, false))
+			time.Sleep(4 * time.Second)
+		}
+		if err := ann.failure(); err != nil || ann.received() != 5 {
+			t.Errorf("the subscriber has %d events and the error %v; want 5 and none", ann.received(), err)
+		}
+	})
+}
+
 // The test uses the real clock, because that of synctest stands still while a goroutine waits for a mutex.
 func TestSubscriberPaysForEvaluatingChanges(t *testing.T) {
 	var evaluated atomic.Int32

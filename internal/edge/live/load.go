@@ -96,7 +96,10 @@ func (t *tracker) scan(w *window) (*snapshot, error) {
 	if first := w.state.Load().number == 0; first {
 		ctx = budget.With(ctx, w.creator)
 	} else {
-		defer t.chargeRefill(w, time.Now())
+		// The database charges only for the time on a connection. Other callers cause the wait for one.
+		var cost func() time.Duration
+		ctx, cost = budget.WithTab(ctx)
+		defer func() { t.chargeRefill(w, cost()) }()
 	}
 	t.mu.Lock()
 	s := &snapshot{floor: t.tail.floor}
@@ -149,10 +152,11 @@ func (t *tracker) scan(w *window) (*snapshot, error) {
 	return s, failure
 }
 
-func (t *tracker) chargeRefill(w *window, began time.Time) {
+func (t *tracker) chargeRefill(w *window, cost time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.charge(w, began)
+	w.unpaid += cost
+	t.charge(w, time.Now())
 }
 
 // merge sets the entries of a window from a snapshot and the tail. mu must be held.

@@ -18,6 +18,7 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/access"
+	"github.com/rocketcycle/rocketcycle/internal/budget"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
@@ -77,8 +78,8 @@ type world struct {
 	down     bool
 	// afterQuery, if set, runs once when a query has read its snapshot.
 	afterQuery func()
-	// queryTime is the duration of a query.
-	queryTime time.Duration
+	// queryTime is the duration of a query, and connectionWait is the time before it begins.
+	queryTime, connectionWait time.Duration
 	// queries and scanned count the queries and the rows that they have returned.
 	queries, scanned int
 }
@@ -256,16 +257,18 @@ func (w *world) Selection(concern, filter, orderBy string, _ *access.Rules, _ tx
 
 // Scan ignores the filter and the rule, so the hub must apply both. It treats the key "7" as a rejected change.
 func (w *world) Scan(
-	_ context.Context, s pgtype.Selection, _ int, _ *access.Rules, _ txn.Caller, each func(string, *rkcyv1.Instance, bool) bool,
+	ctx context.Context, s pgtype.Selection, _ int, _ *access.Rules, _ txn.Caller, each func(string, *rkcyv1.Instance, bool) bool,
 ) (sink.Position, error) {
 	w.mu.Lock()
 	rows, at, then, duration, down := w.rows, w.position, w.afterQuery, w.queryTime, w.down
 	w.afterQuery, w.queries = nil, w.queries+1
+	wait := w.connectionWait
 	w.mu.Unlock()
 	if down {
 		return at, txn.Errorf(errcode.Unavailable, "connection refused")
 	}
-	time.Sleep(duration)
+	time.Sleep(wait + duration)
+	budget.From(ctx).Charge(duration) // as the pool of connections does
 	sortKeys := map[string]pgtype.SortKey{}
 	for key, instance := range rows {
 		sortKeys[key] = s.Sorter.Key(key, w.decode(instance).ProtoReflect())
