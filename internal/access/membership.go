@@ -5,11 +5,13 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -72,6 +74,11 @@ func (c Column) Of(m protoreflect.Message) string { return c.In(m.Get(c.Field).S
 func (c Column) In(field string) string {
 	if c.Parts == 0 {
 		return field
+	}
+	// A request resolves its tenant several times, so the usual key is split without allocating.
+	if c.Parts == 2 && strings.Count(field, "/") == 1 && !strings.Contains(field, "%") {
+		first, second, _ := strings.Cut(field, "/")
+		return [...]string{first, second}[c.Part]
 	}
 	parts, err := txn.SplitKey(field, c.Parts)
 	if err != nil {
@@ -185,7 +192,7 @@ func (m *Memberships) Key(tenant, user string) string {
 // nothing, if the membership does not exist or has no role.
 func (m *Memberships) RoleIn(stored *rkcyv1.Instance) string {
 	instance := m.newInstance()
-	if stored.GetVersion() == 0 || proto.Unmarshal(stored.GetValue(), instance) != nil {
+	if stored.GetVersion() == 0 || codec.UnmarshalNew(stored.GetValue(), instance) != nil {
 		return ""
 	}
 	value := instance.ProtoReflect().Get(m.Role)

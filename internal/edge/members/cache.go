@@ -2,12 +2,14 @@ package members
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"time"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/access"
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/budget"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -33,9 +35,19 @@ type Cache struct {
 	members *access.Memberships
 	read    Source
 
-	// mu guards entries, their fields, and the field err of each Stream.
+	// mu guards both maps, the fields of the entries, and the field err of each Stream.
 	mu      sync.Mutex
-	entries map[string]*entry // by the key of the membership
+	entries map[string]*entry  // by the key of the membership
+	lookups map[string]*lookup // the latest one that is still running, by the same key
+}
+
+// lookup is a read of one membership, which the requests that need it meanwhile share.
+type lookup struct {
+	asked time.Time
+	// done is closed once role and found are set.
+	done  chan struct{}
+	role  string
+	found bool
 }
 
 // entry is the result of the latest read of a membership. A different role gets another entry.
@@ -55,7 +67,7 @@ func New(rules *access.Rules, read Source) *Cache {
 	if rules.Memberships() == nil {
 		return nil
 	}
-	return &Cache{members: rules.Memberships(), read: read, entries: map[string]*entry{}}
+	return &Cache{members: rules.Memberships(), read: read, entries: map[string]*entry{}, lookups: map[string]*lookup{}}
 }
 
 // Resolver returns the Resolver for data that has been read for the caller in ctx, or nil if c is nil.
@@ -65,7 +77,51 @@ func (c *Cache) Resolver(ctx context.Context) access.Resolver {
 	}
 	since := time.Now()
 	return func(rule *access.Rule, instance proto.Message) (txn.Caller, error) {
-		return c.resolve(ctx, rule, rule.TenantOf(instance), since)
+		return c.resolve(ctx, rule, rule.TenantOf(instance), since, readTimeout)
+	}
+}
+
+// PatientResolver is like Resolver, but keeps trying until the deadline of ctx.
+func (c *Cache) PatientResolver(ctx context.Context) access.Resolver {
+	deadline, ok := ctx.Deadline()
+	if c == nil || !ok {
+		return c.Resolver(ctx)
+	}
+	since := time.Now()
+	return func(rule *access.Rule, instance proto.Message) (txn.Caller, error) {
+		pause := supervise.Backoff{Min: 10 * time.Millisecond, Max: refreshInterval}
+		for {
+			caller, err := c.resolve(ctx, rule, rule.TenantOf(instance), since, time.Until(deadline))
+			if err == nil || pause.Wait(ctx) != nil {
+				return caller, err
+			}
+		}
+	}
+}
+
+// ErrNotCached is the only error of a CachedResolver.
+var ErrNotCached = errors.New("the membership has to be read")
+
+// CachedResolver returns a Resolver that never blocks, or nil if c is nil or the caller is not an end user.
+func (c *Cache) CachedResolver(caller txn.Caller) access.Resolver {
+	if c == nil || !caller.EndUser {
+		return nil
+	}
+	return func(rule *access.Rule, instance proto.Message) (txn.Caller, error) {
+		member := caller
+		member.Tenant, member.Role = rule.TenantOf(instance), ""
+		key := c.members.Key(member.Tenant, member.Name)
+		if key == "" {
+			return member, nil
+		}
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		e := c.entries[key]
+		if !e.isFresh() || !rule.Admits(e.role) { // see resolve
+			return member, ErrNotCached
+		}
+		member.Role = e.role
+		return member, nil
 	}
 }
 
@@ -73,7 +129,9 @@ func (c *Cache) Resolver(ctx context.Context) access.Resolver {
 //
 // A role that the rule does not admit counts only if its read began after since. A user who has just joined, perhaps in the very
 // transaction whose response is being checked, must not be turned away.
-func (c *Cache) resolve(ctx context.Context, rule *access.Rule, tenant string, since time.Time) (txn.Caller, error) {
+func (c *Cache) resolve(
+	ctx context.Context, rule *access.Rule, tenant string, since time.Time, timeout time.Duration,
+) (txn.Caller, error) {
 	caller := access.CallerFrom(ctx)
 	if !caller.EndUser || rule.Members == nil {
 		return caller, nil
@@ -83,22 +141,62 @@ func (c *Cache) resolve(ctx context.Context, rule *access.Rule, tenant string, s
 	if key == "" {
 		return caller, nil
 	}
+	counts := func(role string, asked time.Time) bool { return rule.Admits(role) || !asked.Before(since) }
 	c.mu.Lock()
-	e := c.entries[key]
-	known := e.isFresh() && (rule.Admits(e.role) || !e.asked.Before(since))
-	c.mu.Unlock()
-	if known {
+	if e := c.entries[key]; e.isFresh() && counts(e.role, e.asked) {
 		caller.Role = e.role
+		c.mu.Unlock()
 		return caller, nil
 	}
-	budget.From(ctx).Charge(budget.KeyPrice)
+	c.mu.Unlock()
+
 	// The read must not inherit the values of the request, such as its idempotency key.
-	clean, cancel := context.WithTimeout(context.Background(), readTimeout)
+	clean, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	defer context.AfterFunc(ctx, cancel)()
-	err := errUnknown()
-	c.load(clean, []string{key}, func(role string) { caller.Role, err = role, nil }) //nolint:contextcheck // see above
-	return caller, err
+	for clean.Err() == nil {
+		l, own := c.share(clean, key) //nolint:contextcheck // see above
+		if own {
+			budget.From(ctx).Charge(budget.KeyPrice)
+		}
+		if l != nil && l.found && counts(l.role, l.asked) {
+			caller.Role = l.role
+			return caller, nil
+		}
+		if own { // another request's lookup may only have been canceled, or have begun too early
+			break
+		}
+	}
+	return caller, errUnknown()
+}
+
+// share returns a finished lookup that began less than a lifetime before the call, or nil if ctx ends first. own is true if
+// the call has made the lookup itself.
+func (c *Cache) share(ctx context.Context, key string) (l *lookup, own bool) {
+	c.mu.Lock()
+	l = c.lookups[key]
+	own = l == nil || time.Since(l.asked) >= lifetime
+	if own {
+		l = &lookup{asked: time.Now(), done: make(chan struct{})}
+		c.lookups[key] = l
+	}
+	c.mu.Unlock()
+	if !own {
+		select {
+		case <-l.done:
+			return l, false
+		case <-ctx.Done():
+			return nil, false
+		}
+	}
+	defer close(l.done)
+	c.load(ctx, []string{key}, func(role string) { l.role, l.found = role, true })
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.lookups[key] == l { // otherwise it was too slow, and has been replaced
+		delete(c.lookups, key)
+	}
+	return l, true
 }
 
 // load reads memberships into the cache, and calls found for each one that it could read.

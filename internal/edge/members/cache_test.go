@@ -186,3 +186,78 @@ func TestStreamsShareReadsAndIdleUsersAreForgotten(t *testing.T) {
 		})
 	})
 }
+
+func TestConcurrentRequestsShareARead(t *testing.T) {
+	withRig(t, func(t *testing.T, r *rig) {
+		r.change(func() { r.delay = 100 * time.Millisecond })
+		var requests sync.WaitGroup
+		for range 1000 {
+			requests.Go(func() {
+				if role, err := r.role("ann"); role != "leader" {
+					t.Error(role, err)
+				}
+			})
+		}
+		requests.Wait()
+		if r.calls != 1 {
+			t.Errorf("%d reads, want 1", r.calls)
+		}
+	})
+}
+
+// A request must not depend on a running read that is too old, has begun before its user joined, or is canceled.
+func TestSharedReadIsRepeatedIfItDoesNotCount(t *testing.T) {
+	for name, c := range map[string]struct {
+		before, after string
+		wait          time.Duration
+		cancel        bool
+	}{
+		"removed":  {before: "leader", wait: time.Second},
+		"joined":   {after: "leader", wait: time.Millisecond},
+		"canceled": {before: "leader", after: "leader", wait: time.Millisecond, cancel: true},
+	} {
+		withRig(t, func(t *testing.T, r *rig) {
+			r.change(func() { r.roles["bob/north"], r.delay = c.before, 1500*time.Millisecond })
+			first, cancel := context.WithCancel(r.as("bob"))
+			defer cancel()
+			go r.cache.Resolver(first)(r.rule, &guarded.Rank{Id: "bea/north"})
+			time.Sleep(c.wait)
+			r.change(func() { r.roles["bob/north"], r.delay = c.after, 0 })
+			if c.cancel {
+				time.AfterFunc(time.Millisecond, cancel)
+			}
+			if role, err := r.role("bob"); role != c.after || err != nil {
+				t.Errorf("%s: got %q, %v; want %q", name, role, err, c.after)
+			}
+		})
+	}
+}
+
+func TestResponseToAWriteOutwaitsASlowRead(t *testing.T) {
+	withRig(t, func(t *testing.T, r *rig) {
+		r.change(func() { r.delay = 2 * readTimeout })
+		ctx, cancel := context.WithTimeout(r.as("ann"), 3*readTimeout)
+		defer cancel()
+		if c, err := r.cache.PatientResolver(ctx)(r.rule, &guarded.Rank{Id: "bea/north"}); c.Role != "leader" {
+			t.Error(c, err)
+		}
+	})
+}
+
+func TestCachedResolverTrustsOnlyAFreshMember(t *testing.T) {
+	withRig(t, func(t *testing.T, r *rig) {
+		isCached := func(user string) bool {
+			_, err := r.cache.CachedResolver(access.CallerFrom(r.as(user)))(r.rule, &guarded.Rank{Id: "bea/north"})
+			return err == nil
+		}
+		r.role("ann")
+		r.role("bob")
+		if !isCached("ann") || isCached("bob") {
+			t.Error("want only the member, because the other user may just have joined")
+		}
+		time.Sleep(lifetime)
+		if isCached("ann") {
+			t.Error("an expired role is trusted")
+		}
+	})
+}

@@ -31,7 +31,7 @@ func (c *Cache) ResolveList(ctx context.Context, rule *access.Rule, filter strin
 	if tenant == "" {
 		return caller, errFilter(errcode.InvalidArgument, `it must name one tenant, as in %s = "acme"`, name)
 	}
-	caller, err = c.resolve(ctx, rule, tenant, time.Now())
+	caller, err = c.resolve(ctx, rule, tenant, time.Now(), readTimeout)
 	if err == nil && !rule.Admits(caller.Role) {
 		err = errFilter(errcode.PermissionDenied,
 			"you are not a member of %s %q, or your role there does not allow this list", name, tenant)

@@ -45,7 +45,7 @@ func (s *Stream) Resolve(ctx context.Context, rule *access.Rule, instance proto.
 	if s.entry != nil && tenant == s.caller.Tenant {
 		return s.caller, nil
 	}
-	caller, err := s.cache.resolve(ctx, rule, tenant, time.Now())
+	caller, err := s.cache.resolve(ctx, rule, tenant, time.Now(), readTimeout)
 	if err != nil {
 		return caller, err
 	}
