@@ -131,3 +131,31 @@ func TestKeysDoNotRunOut(t *testing.T) {
 		t.Errorf("the retry made %d lookups, want 1", got)
 	}
 }
+
+// A replaced record stays replaced, and a request that may only repeat leaves its key unused, wherever the records are.
+func TestReadReplacesItsRecord(t *testing.T) {
+	for name, settle := range map[string]func(*table){
+		"in memory":        func(*table) {},
+		"after a takeover": func(x *table) { x.takeOver("alpha") },
+		"in the database":  (*table).evictKeys,
+	} {
+		t.Run(name, func(t *testing.T) {
+			x := newTable(t)
+			read := func(r request) *simTxn {
+				r.key, r.print = "read", "a"
+				s := x.submitAs(r, "alpha/k0 Look")
+				x.restAll()
+				settle(x)
+				return s
+			}
+			wantCode(t, read(request{repeatOnly: true}), errcode.Aborted)
+			for _, r := range []request{{}, {replace: true}, {replace: true}} {
+				latest := read(r)
+				if latest.response.GetOriginalTxnId() != nil {
+					t.Errorf("the read has not run: %v", latest.response)
+				}
+				wantRepeat(t, read(request{repeatOnly: true}), latest)
+			}
+		})
+	}
+}

@@ -128,7 +128,13 @@ func (k *keyCoordinator) check(p *partition, v *rkcyv1.Visit) (first *rkcyv1.Vis
 	switch {
 	case err != nil:
 		k.reject(p, v, err)
-	case rec == nil, supersedes(want, rec):
+	case rec == nil && want.GetRepeatOnly():
+		k.respondError(p, v, protocol.ErrNothingToRepeat())
+	case rec == nil, supersedes(want, rec) && !want.GetRepeatOnly():
+		return k.begin(p, v, digest)
+	case want.GetReplace() && rec.GetOutcome() != nil && bytes.Equal(rec.GetFingerprint(), want.GetFingerprint()):
+		// Of several records with one key, lookups return the one with the highest run number.
+		want.Redrive = &rkcyv1.RedriveAttempt{Number: rec.GetRedrive() + 1, SinceMs: k.env.nowMs}
 		return k.begin(p, v, digest)
 	default:
 		k.repeat(p, v, rec)
@@ -199,8 +205,10 @@ func isAwaited(v *rkcyv1.Visit) bool {
 // response, or waits for the original transaction to end. A different request that reuses the key is rejected.
 func (k *keyCoordinator) repeat(p *partition, v *rkcyv1.Visit, rec *rkcyv1.IdempotencyRecord) {
 	t := v.GetTxn()
-	switch want := t.GetIdempotency(); {
-	case !bytes.Equal(rec.GetFingerprint(), want.GetFingerprint()):
+	want := t.GetIdempotency()
+	matchesAny := want.GetRepeatOnly() && len(want.GetFingerprint()) == 0
+	switch {
+	case !matchesAny && !bytes.Equal(rec.GetFingerprint(), want.GetFingerprint()):
 		// The stored response would answer a question that this caller has not asked.
 		k.respondError(p, v, txn.Errorf(errcode.InvalidArgument,
 			"idempotency key %q was used with another request or by another caller; use a new key for a new request",
@@ -208,6 +216,11 @@ func (k *keyCoordinator) repeat(p *partition, v *rkcyv1.Visit, rec *rkcyv1.Idemp
 	case rec.GetOutcome() != nil: // the transaction has ended, or its saga is stuck
 		k.env.stats.Repeats++
 		k.out.respond(p, v, retryResponse(rec, rec.GetOutcome(), t.GetId()))
+	case t.GetCall().GetFunction() == protocol.LookupFunction && !idempotency.IsAwaited(rec):
+		// A saga or accepted work can run for months, and the lookup needs to know only that it exists.
+		running := protocol.Failure(v, txn.Errorf(errcode.FailedPrecondition, "the transaction of the key is still running").
+			With(errdetail.Outcome, errdetail.OutcomeUnknown))
+		k.out.respond(p, v, retryResponse(rec, running, t.GetId()))
 	case protocol.IsAccepted(v) && !rec.GetAccepted():
 		// This retry is accepted work, but the original request is not. Check again later instead
 		// of sharing the original's outcome: an outage could fail the original, and accepted work

@@ -47,6 +47,9 @@ func listedCalls(v *rkcyv1.Visit) []*rkcyv1.Step {
 // rejections and retries continue during an outage, so nothing else would bound their records. If such a transaction
 // leaves a lock behind, an operator can abort it without proof.
 func (o *output) record(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response) {
+	if v.GetTxn().GetCall().GetFunction() == protocol.LookupFunction { // no client knows its id
+		return
+	}
 	noEffect := r.GetError() != nil || len(r.GetOriginalTxnId()) > 0 || v.GetTxn().GetCall().GetAccess() == rkcyv1.Access_ACCESS_READ
 	farBehind := p.keys.completed.Bytes() > o.env.outcomeLimit(p)/2
 	// A saga that has failed may have had effects all the same, and accepted work has nobody else to tell.

@@ -32,6 +32,8 @@ func (ch *simChecker) checkKeys() (errs []error) {
 	for _, x := range ch.sim.edge.order {
 		original, err := protocol.IDFromBytes(x.response.GetOriginalTxnId())
 		switch {
+		case err != nil && x.repeatOnly && (x.response.GetError() == nil || len(x.parts) > 0):
+			report("%v was only to repeat the key %s, but has run", x.id, x.key)
 		case err != nil && x.key != "" && x.response.GetError() == nil:
 			if was := first[x.key]; was != nil {
 				report("%v and %v both committed with key %s", was.id, x.id, x.key)

@@ -50,6 +50,7 @@ func (ed *simEdge) submit() {
 		}
 		x.steps, x.inputs, x.skips, x.saga, x.reversed = first.steps, first.inputs, first.skips, first.saga, first.reversed
 		x.key, x.print = first.key, first.print
+		x.repeatOnly = ed.retries && x.id[5]%4 == 0
 		if ed.sim.rng.IntN(6) == 0 {
 			x.print += "'"
 		}
@@ -176,6 +177,7 @@ func (ed *simEdge) send(x *simTxn, call txn.Step) {
 	if x.key != "" {
 		t.Idempotency = &rkcyv1.Idempotency{
 			Key: x.key, Fingerprint: []byte(x.print), Coordinator: &rkcyv1.Participant{Topic: topic, Partition: partition},
+			RepeatOnly: x.repeatOnly,
 		}
 	}
 	ed.sim.say("submit %v saga %v key %q %v", x.id, x.saga, x.key, t.GetCall())

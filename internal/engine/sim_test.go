@@ -348,6 +348,9 @@ type simTxn struct {
 	last          *rkcyv1.Response
 	stuck         []*rkcyv1.Response // responses that reported the saga as stuck
 
+	// repeatOnly is Idempotency.repeat_only.
+	repeatOnly bool
+
 	caller    txn.Caller
 	saga      bool
 	accepted  bool

@@ -36,6 +36,21 @@ func MayRunAgain(err *rkcyv1.Error) bool {
 	return isTransient(err.GetCode()) && !errdetail.Final(err.GetDetails())
 }
 
+// LookupFunction names the call of a transaction that only asks for the record of its idempotency key. No such function
+// exists, because the transaction has Idempotency.repeat_only.
+const LookupFunction = "rkcy.LookUpKey"
+
+// ErrNothingToRepeat returns the error of a transaction with Idempotency.repeat_only whose key has no record.
+func ErrNothingToRepeat() *txn.Error {
+	return txn.Errorf(errcode.Aborted, "no earlier request with this idempotency key has taken effect; try again").
+		With(errdetail.Outcome, errdetail.OutcomeNone)
+}
+
+// IsNothingToRepeat reports whether a transaction with Idempotency.repeat_only has failed with ErrNothingToRepeat.
+func IsNothingToRepeat(err error) bool {
+	return txn.CodeOf(err) == errcode.Aborted && txn.AsError(err).Details[errdetail.Outcome] == errdetail.OutcomeNone
+}
+
 // CoordinatorKey returns the routing key that selects the coordinator partition of an
 // idempotency key.
 func CoordinatorKey(key string) string { return record.IdempotencyPrefix + key }
@@ -66,6 +81,8 @@ func CheckVisit(v *rkcyv1.Visit) error {
 		return errors.New("the visit's attempt is 0; attempts are numbered from 1")
 	case v.GetCheckIdempotency() && (t.GetIdempotency().GetKey() == "" || v.GetVisit() != 0):
 		return errors.New("an idempotency check requires a key and must be the first visit")
+	case t.GetIdempotency().GetReplace() && t.GetCall().GetAccess() != rkcyv1.Access_ACCESS_READ:
+		return errors.New("only a read can replace an idempotency record")
 	case t.GetReplyTo().GetPartition() < 0:
 		return fmt.Errorf("reply partition %d is negative", t.GetReplyTo().GetPartition())
 	case t.GetCall().GetResult() != nil || t.GetCall().GetWait() != nil:

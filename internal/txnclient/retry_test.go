@@ -339,3 +339,66 @@ func TestRetryWithSubmit(t *testing.T) {
 		k.want(1, 0)
 	}
 }
+
+// userRequest is like request for an end user. The key has no fingerprint, so each transaction has its own.
+func (k *bank) userRequest(key string) context.Context {
+	ann := txn.Caller{ID: "jwt:ann", Name: "ann", EndUser: true}
+	ctx, err := txn.WithIdempotency(txn.WithCaller(k.t.Context(), ann), key, nil)
+	if err != nil {
+		k.t.Fatal(err)
+	}
+	return ctx
+}
+
+func (k *bank) wantBalance(ctx context.Context, key string, want int64) {
+	k.t.Helper()
+	if got := k.ok(txn.Do(ctx, k, account.AccountRead(key))).GetBalance(); got != want {
+		k.t.Errorf("the request has read %d in account %s, want %d", got, key, want)
+	}
+}
+
+func TestUserGetsOutdatedReadOnlyIfTheWriteTookEffect(t *testing.T) {
+	k := newBank(t)
+	k.wantBalance(k.userRequest("cut"), "a", 0)
+	for range 2 {
+		ctx := k.userRequest("complete")
+		k.wantBalance(ctx, "a", 0)
+		k.ok(k.credit(ctx, "a", 1))
+	}
+	for range 2 { // the second retry sees what the first one saw, because that has made the write
+		retry := k.userRequest("cut")
+		k.wantBalance(retry, "a", 1)
+		k.ok(k.credit(retry, "a", 1))
+	}
+	k.want(2, 0)
+}
+
+func TestUserReadsNothingNewAfterOutdatedRead(t *testing.T) {
+	k := newBank(t)
+	ctx := k.userRequest("K")
+	k.wantBalance(ctx, "a", 0)
+	k.ok(k.credit(ctx, "a", 1))
+	for range 2 {
+		ctx = k.userRequest("K")
+		k.wantBalance(ctx, "a", 0)
+		got, err := txn.Do(ctx, k, account.AccountRead("b"))
+		if err == nil || txn.AsError(err).Details[errdetail.Outcome] != errdetail.OutcomeKept {
+			t.Errorf("got %v, %v; want an error that says that the write has committed", got, err)
+		}
+	}
+}
+
+func TestUserRetryDoesNotWaitForDelayedWrite(t *testing.T) {
+	k := newBank(t)
+	start := k.Now()
+	for i := range 2 {
+		ctx := k.userRequest("K")
+		k.wantBalance(ctx, "b", 0)
+		if _, err := txn.Submit(ctx, k, credit("a", 1).At(start.Add(time.Hour))); err != nil || k.Now().Sub(start) > time.Minute {
+			t.Fatalf("attempt %d ends after %v with %v", i, k.Now().Sub(start), err)
+		}
+		k.ok(k.credit(t.Context(), "b", 1))
+	}
+	k.Advance(2 * time.Hour)
+	k.want(1, 2)
+}

@@ -53,6 +53,8 @@ type waitMode struct {
 	until <-chan time.Time
 	// rollBack sets Transaction.explain.
 	rollBack bool
+	// replace, if not empty, is the key of the idempotency record that a read replaces.
+	replace string
 }
 
 // awaitsOutcome reports whether the caller waits for as long as it can. Otherwise the transaction is accepted work: no
@@ -65,6 +67,10 @@ func (c *Client) run(ctx context.Context, s txn.Step, w waitMode) (*txn.Result, 
 	}
 	b := newBlockedCall()
 	result, err := c.await(ctx, b, s, w)
+	hasOutcome := result != nil || err != nil
+	if hasOutcome && txnctx.RequestOf(ctx).IsOfEndUser() {
+		result, err = c.recheck(ctx, b, s, outcome{result, err})
+	}
 	return result, b.id, err
 }
 
@@ -72,7 +78,9 @@ func (c *Client) run(ctx context.Context, s txn.Step, w waitMode) (*txn.Result, 
 type blockedCall struct {
 	Call
 	// txn is a copy of the transaction if that is to be rolled back.
-	txn  *rkcyv1.Transaction
+	txn *rkcyv1.Transaction
+	// key is that of the transaction's idempotency record, if any.
+	key  string
 	sent chan error
 	// done is closed once the remaining fields are set.
 	done   chan struct{}
@@ -102,6 +110,11 @@ func (b *blockedCall) received() *rkcyv1.Response {
 	default:
 		return nil
 	}
+}
+
+// isRepeat reports whether b has got the outcome of an earlier transaction. result comes from await.
+func (b *blockedCall) isRepeat(result *txn.Result) bool {
+	return result != nil && result.Repeated || len(b.received().GetOriginalTxnId()) > 0
 }
 
 // await starts the transaction of s as the call b, and returns its outcome. Both results are nil if w ends the wait first.

@@ -90,6 +90,9 @@ func (c *Client) Start(ctx context.Context, call *Call, r *Request, w Waiter) er
 	}
 
 	*call = Call{client: c, id: f.id, waiter: w, blocked: call.blocked, deadline: r.Deadline, signature: f.signature}
+	if r.keyed != nil {
+		call.blocked.key = f.idempotency.GetKey()
+	}
 	if r.mode.rollBack {
 		call.blocked.txn = f.txn.CloneVT()
 	}
@@ -147,11 +150,18 @@ func (f *firstVisit) setKey(r *Request) error {
 	}
 	f.txn.Idempotency = &f.idempotency
 	f.idempotency.Coordinator = &f.coordinator
-	if r.keyed == nil {
+	switch {
+	case r.keyed == nil:
 		f.fingerprint = r.Fingerprint
 		txnctx.NewKey(txnctx.Caller(r.Caller), r.Key, f.fingerprint[:]).AssignWrite(&f.txn)
-	} else if ok := r.keyed.Assign(&f.txn); !ok {
-		return ErrSecondWrite(r.Step)
+	case r.Step.Function == protocol.LookupFunction:
+		r.keyed.AssignLookup(&f.txn)
+	case r.mode.replace != "":
+		r.keyed.AssignReplacement(&f.txn, r.mode.replace)
+	default:
+		if ok := r.keyed.Assign(&f.txn); !ok {
+			return ErrSecondWrite(r.Step)
+		}
 	}
 	if writes(&f.txn) {
 		f.signature = txnctx.SignatureOf(&f.step, r.Step.Final)

@@ -12,10 +12,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/access"
 	"github.com/rocketcycle/rocketcycle/internal/base/reload"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
 // gatewayConfig returns the configuration of the server's gateway. encryption is nil without TLS.
-func gatewayConfig(s *Server, c Config, encryption *tls.Config, rules *access.Rules) gateway.Config {
+func gatewayConfig(s *Server, c Config, encryption *tls.Config, rules *access.Rules, runner txn.Runner) gateway.Config {
 	return gateway.Config{
 		HTTPAddr:           c.HTTPAddr,
 		MaxRequestBytes:    c.MaxRequestBytes,
@@ -41,6 +42,7 @@ func gatewayConfig(s *Server, c Config, encryption *tls.Config, rules *access.Ru
 		MeterProvider:      c.MeterProvider,
 		Logger:             c.Logger,
 		Server:             s,
+		Runner:             runner,
 		Rules:              rules,
 		TLS:                encryption,
 		GRPCOptions:        grpcKeepalive(c.Keepalive),

@@ -24,7 +24,7 @@ func TestConfigSetsEveryGatewayField(t *testing.T) {
 		Interceptors: []grpc.UnaryServerInterceptor{}, StreamInterceptors: []grpc.StreamServerInterceptor{}, TrustedProxies: []string{},
 		TracerProvider: tracenoop.NewTracerProvider(), MeterProvider: noop.NewMeterProvider(),
 	}.WithDefaults()
-	for field, value := range reflect.ValueOf(gatewayConfig(&Server{}, cfg, &tls.Config{}, &access.Rules{})).Fields() {
+	for field, value := range reflect.ValueOf(gatewayConfig(&Server{}, cfg, &tls.Config{}, &access.Rules{}, noRunner{})).Fields() {
 		if value.IsZero() {
 			t.Errorf("gateway.Config.%s is not set", field.Name)
 		}

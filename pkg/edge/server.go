@@ -68,7 +68,7 @@ func NewServer(cfg Config, runner txn.Runner, services ...service.Definition) (*
 	if runner == nil {
 		runner = noRunner{}
 	}
-	g, err := gateway.New(gatewayConfig(s, cfg, encryption, rules), servicesOf(runner, services)...)
+	g, err := gateway.New(gatewayConfig(s, cfg, encryption, rules, runner), servicesOf(runner, services)...)
 	if err != nil {
 		return nil, fmt.Errorf("edge: %w", err)
 	}

@@ -50,6 +50,9 @@ func WithExplain(ctx context.Context) context.Context {
 // and any other write fails. A retry must make the same write, with the same key and payload (but see TypedStep.Final).
 // Otherwise it fails with errcode.AlreadyExists and the detail errdetail.OriginalTxnID. Let a function generate keys,
 // secrets and times, and read them from its result.
+//
+// The retry of an end user reads and writes nothing new with rights that the user has lost. If its write has taken effect, it may
+// therefore fail with errcode.FailedPrecondition and errdetail.OutcomeKept.
 func WithIdempotency(ctx context.Context, key string, fingerprint []byte) (context.Context, error) {
 	switch {
 	case key == "":

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/rocketcycle/rocketcycle/internal/access"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
@@ -44,6 +45,8 @@ type Config struct {
 
 	// Server is the *edge.Server, which methods find in their context.
 	Server any
+	// Runner is the runner of the services, or nil.
+	Runner txn.Runner
 	// Rules holds the visibility rules of the application's Concerns.
 	Rules *access.Rules
 	// TLS enables TLS on both listeners if it is not nil.

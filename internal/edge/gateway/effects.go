@@ -12,6 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
@@ -21,6 +22,8 @@ type effects struct {
 	begun     atomic.Bool
 	committed atomic.Bool
 	unknown   atomic.Bool
+	// repeated is set if an earlier request has committed the write.
+	repeated atomic.Bool
 }
 
 // begin returns an error if step would be the request's second write. Otherwise the caller must call end.
@@ -71,11 +74,38 @@ func (e *effects) qualify(err error) error {
 	return err
 }
 
+// checkRefusal returns the error for a method that has failed with err. If the method refuses an end user's retry whose
+// write has taken effect, perhaps because that write has removed the caller, the error must say so.
+func (c *calls) checkRefusal(ctx context.Context, err error) error {
+	o, _ := ctx.Value(requestOptionsKey{}).(*requestOptions)
+	runner, ok := c.cfg.Runner.(clientRunner)
+	if !ok || o == nil || !txnctx.RequestOf(ctx).IsOfEndUser() || !txnclient.IsRefusal(TxnCode(StatusOf(err).Code())) {
+		return err
+	}
+	// The method has either seen its write fail, or has made it in this very attempt.
+	if o.effects.begun.Load() && !o.effects.repeated.Load() {
+		return err
+	}
+	client, failure := runner.Client()
+	var committed *txn.Error
+	if failure == nil {
+		committed, failure = client.LookUpWrite(ctx)
+	}
+	switch {
+	case committed != nil:
+		return committed
+	case failure == nil, txn.CodeOf(failure) == errcode.InvalidArgument: // the latter: the key belongs to another request
+		return err
+	}
+	return unfinishedError{err}
+}
+
 // unrecorded returns the error of a read without the transaction ID, by which a client would take it for the outcome
 // of its idempotency key. A retry may read other instances than the first attempt did, for example if its token names
 // another caller, and then fails before it meets the record of that attempt's write.
 func unrecorded(err error) error {
-	if !outcome.IsRecorded(StatusOf(err)) {
+	aboutWrite := errdetail.KeptEffects(txn.AsError(err).Details) // it is the key's outcome; see txnclient.LookUpWrite
+	if aboutWrite || !outcome.IsRecorded(StatusOf(err)) {
 		return err
 	}
 	e := txn.AsError(err).With(errdetail.TxnID, "") // a copy

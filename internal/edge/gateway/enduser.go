@@ -37,6 +37,15 @@ func (c *calls) mask(r *RequestCtx, resolve access.Resolver, response proto.Mess
 	return c.cfg.Rules.FilterResolving(r.client.caller, resolve, response)
 }
 
+// resolverOf returns the resolver for the response of r, which may be nil. A write has committed by then, so its response
+// waits for a membership as long as the client does.
+func (c *calls) resolverOf(ctx context.Context, r *RequestCtx) access.Resolver {
+	if r.method.readOnly {
+		return c.members.Resolver(ctx)
+	}
+	return c.members.PatientResolver(ctx)
+}
+
 // SetMembers sets the source of end users' roles, without which a rule that follows memberships hides every instance.
 // It must be called before Serve.
 func (s *Gateway) SetMembers(cache *members.Cache) { s.calls.members = cache }

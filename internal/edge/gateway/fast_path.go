@@ -2,13 +2,16 @@ package gateway
 
 import (
 	"context"
+	"errors"
 	"unicode/utf8"
 
 	"go.opentelemetry.io/otel/trace"
 	"google.golang.org/grpc/status"
 
+	"github.com/rocketcycle/rocketcycle/internal/access"
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/internal/edge/members"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient"
 	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
@@ -60,9 +63,6 @@ func (c *calls) fastPathOf(m *method) *fastPath {
 func (c *calls) startFastPath(r *RequestCtx) *txnclient.Client {
 	s := r.method.fastPath
 	if s == nil || r.Submitted != nil || r.hasOptions() {
-		return nil
-	}
-	if r.client.caller.EndUser && c.members != nil { // masking the response may have to wait for a membership
 		return nil
 	}
 	client, err := s.runner.Client()
@@ -193,31 +193,50 @@ type waiter RequestCtx
 func (w *waiter) Finished(result txn.Result, err error) {
 	r := (*RequestCtx)(w)
 	c := r.method.fastPath.calls
-	c.finish(r, c.respond(r, &result, err))
-}
-
-// respond turns the outcome of a call's transaction into its response.
-func (c *calls) respond(r *RequestCtx, result *txn.Result, err error) (st *status.Status) {
-	defer c.guard(r, &st)
 	if err == nil {
 		r.setHeader(TxnIDKey, result.ID.String())
 		if result.Repeated {
 			r.setHeader(ReplayedKey, "true")
 		}
-		if err = r.method.responseError(c.setResponse(r, result)); err == nil {
-			return nil
+	}
+	st, uncached := c.respond(r, c.members.CachedResolver(r.client.caller), &result, err)
+	if uncached { // Finished must not block
+		go c.respondAfterRead(r, result)
+		return
+	}
+	c.finish(r, st)
+}
+
+// respondAfterRead finishes a call whose response depends on a membership that has to be read first.
+func (c *calls) respondAfterRead(r *RequestCtx, result txn.Result) {
+	ctx, cancel := c.newContext(r)
+	defer cancel()
+	r.cancelWith(cancel)
+	st, _ := c.respond(r, c.resolverOf(ctx, r), &result, nil)
+	c.finish(r, st)
+}
+
+// respond turns the outcome of a call's transaction into its response. It does nothing if resolve fails with
+// members.ErrNotCached, and then reports that.
+func (c *calls) respond(r *RequestCtx, resolve access.Resolver, result *txn.Result, err error) (st *status.Status, uncached bool) {
+	defer c.guard(r, &st)
+	if err == nil {
+		err = c.setResponse(r, resolve, result)
+		if err == nil || errors.Is(err, members.ErrNotCached) {
+			return nil, err != nil
 		}
+		err = r.method.responseError(err)
 	} else {
 		var e effects
 		e.end(r.conn.ctx, txn.Step{Access: r.access}, err)
 		err = e.qualify(err)
 	}
-	return c.fail(txn.WithCaller(r.conn.ctx, r.client.caller), r, err)
+	return c.fail(txn.WithCaller(r.conn.ctx, r.client.caller), r, err), false
 }
 
 // setResponse sets the response and its ETag. The worker's bytes go to the client as they are, unless they must be
 // masked, converted to JSON, or hashed.
-func (c *calls) setResponse(r *RequestCtx, result *txn.Result) (err error) {
+func (c *calls) setResponse(r *RequestCtx, resolve access.Resolver, result *txn.Result) (err error) {
 	hashed := r.access == rkcyv1.Access_ACCESS_READ && result.Version > 0
 	if !r.client.caller.EndUser && r.conn.codec == frame.Proto && !hashed {
 		r.Response = result.Value
@@ -230,7 +249,10 @@ func (c *calls) setResponse(r *RequestCtx, result *txn.Result) (err error) {
 	if err := codec.UnmarshalUntrusted(result.Value, out); err != nil { // an older program may have stored it
 		return txn.Errorf(errcode.Internal, "the result is not a %s: %w", r.method.output.Descriptor().FullName(), err)
 	}
-	out, _ = c.mask(r, nil, out) // only a resolver can fail
+	out, err = c.mask(r, resolve, out)
+	if err != nil {
+		return err
+	}
 	r.Response, err = encodeBody(r.conn.codec, out, c.cfg.Logger)
 	if err != nil {
 		return err

@@ -95,12 +95,7 @@ func (c *calls) callHandler(r *RequestCtx) (st *status.Status) {
 	ctx, cancel := c.newContext(r)
 	defer cancel()
 	ctx = c.withLayers(ctx, r)
-	r.mu.Lock()
-	r.cancel = cancel
-	if r.canceled != nil {
-		cancel()
-	}
-	r.mu.Unlock()
+	r.cancelWith(cancel)
 	ctx = grpc.NewContextWithServerTransportStream(ctx, transportStream{r, c.memory.maxResponse})
 	ctx = metadata.NewIncomingContext(ctx, r.metadata())
 	if r.Submitted != nil {
@@ -122,16 +117,33 @@ func (c *calls) callHandler(r *RequestCtx) (st *status.Status) {
 	return nil
 }
 
+// cancelWith makes r call cancel when its caller stops waiting, or at once if it has.
+func (r *RequestCtx) cancelWith(cancel context.CancelFunc) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.cancel = cancel
+	if r.canceled != nil {
+		cancel()
+	}
+}
+
 // intercept calls a method within the application's interceptors. It applies the visibility rules outside them,
 // because they can replace the response.
-func (c *calls) intercept(ctx context.Context, r *RequestCtx, in any, info *grpc.UnaryServerInfo, end grpc.UnaryHandler) (any, error) {
+func (c *calls) intercept(ctx context.Context, r *RequestCtx, in any, info *grpc.UnaryServerInfo, call grpc.UnaryHandler) (any, error) {
+	end := func(ctx context.Context, in any) (any, error) {
+		out, err := call(ctx, in)
+		if err != nil {
+			return out, c.checkRefusal(ctx, err)
+		}
+		return out, nil
+	}
 	for _, i := range slices.Backward(c.cfg.Interceptors) {
 		next := end
 		end = func(ctx context.Context, in any) (any, error) { return i(ctx, in, info, next) }
 	}
 	out, err := end(ctx, in)
 	if response, ok := out.(proto.Message); ok && err == nil {
-		return c.mask(r, c.members.Resolver(ctx), response)
+		return c.mask(r, c.resolverOf(ctx, r), response)
 	}
 	return out, err
 }

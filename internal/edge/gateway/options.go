@@ -62,6 +62,9 @@ func (r Runner) Run(ctx context.Context, step txn.Step) (*txn.Result, error) {
 			setHeader(ctx, ReplayedKey, "true")
 		}
 	}
+	if isOnlyWrite {
+		o.effects.repeated.Store(result.Repeated)
+	}
 	if o != nil {
 		o.remember(step, result)
 	}

@@ -31,13 +31,21 @@ type Key struct {
 //
 // The key itself belongs to the one transaction that writes. Each read has a record too, so that a retry sees what
 // the original request saw, instead of that request's effect, and arrives at the same write.
+//
+// A stored result may be the one that authorized an end user, so such a request gets either outdated results or new
+// data, but never both. See docs/design/outcomes.md#retries-after-a-loss-of-rights.
 type Request struct {
-	key Key
+	key     Key
+	endUser bool
 
 	mu    sync.Mutex
 	reads map[uint64]int // the number of reads so far, by content hash
 	// write is the content hash of the transaction that writes, or nil if there has been none.
 	write *uint64
+	// readAnew is set once the request has been given data that no earlier attempt has stored.
+	readAnew bool
+	// outdated is set once it has been given a stored result that may no longer hold. It is the error of any new read.
+	outdated error
 }
 
 type requestKey struct{}
@@ -78,7 +86,8 @@ func NewKey(c Caller, key string, fingerprint []byte) Key {
 
 // WithKey returns a context for a request with an idempotency key of the Caller in ctx; see NewKey.
 func WithKey(ctx context.Context, key string, fingerprint []byte) context.Context {
-	r := &Request{key: NewKey(CallerOf(ctx), key, bytes.Clone(fingerprint)), reads: map[uint64]int{}}
+	caller := CallerOf(ctx)
+	r := &Request{key: NewKey(caller, key, bytes.Clone(fingerprint)), endUser: caller.EndUser, reads: map[uint64]int{}}
 	redrive, _ := ctx.Value(redriveKey{}).(*rkcyv1.RedriveAttempt)
 	r.key.redrive = redrive.CloneVT()
 	return context.WithValue(ctx, requestKey{}, r)
@@ -127,6 +136,7 @@ func (r *Request) Assign(t *rkcyv1.Transaction) (ok bool) {
 	content := contentOf(t)
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	t.Idempotency.RepeatOnly = r.outdated != nil
 	if t.GetCall().GetAccess() == rkcyv1.Access_ACCESS_READ {
 		r.reads[content]++
 		r.key.assign(t, "#r"+strconv.FormatUint(content, 16)+"."+strconv.Itoa(r.reads[content]))
@@ -139,6 +149,50 @@ func (r *Request) Assign(t *rkcyv1.Transaction) (ok bool) {
 	r.write = &content
 	r.key.AssignWrite(t)
 	return true
+}
+
+// AssignLookup is like Assign for a transaction that only asks for the record of the request's write.
+func (r *Request) AssignLookup(t *rkcyv1.Transaction) {
+	r.key.AssignWrite(t)
+	t.Idempotency.RepeatOnly = true
+	if r.key.fingerprint == nil { // the record has the fingerprint of the write, which is not known yet
+		t.Idempotency.Fingerprint = nil
+	}
+}
+
+// AssignReplacement is like Assign for a read that runs again, and replaces its record. key is what Assign gave it.
+func (r *Request) AssignReplacement(t *rkcyv1.Transaction, key string) {
+	r.key.assign(t, "")
+	t.Idempotency.Key = key
+	t.Idempotency.Replace = true
+}
+
+// IsOfEndUser reports whether the key belongs to an end user. r may be nil.
+func (r *Request) IsOfEndUser() bool { return r != nil && r.endUser }
+
+// ReadAnew must be called before the request is given data that does not come from its records. If it returns an error,
+// the request must get that instead. r may be nil.
+func (r *Request) ReadAnew() error {
+	if r == nil {
+		return nil
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.outdated == nil {
+		r.readAnew = true
+	}
+	return r.outdated
+}
+
+// Outdate must be called before the request is given a stored result that may no longer hold. From then on, its
+// transactions only repeat, and ReadAnew returns refusal. Outdate returns false if it is too late for that.
+func (r *Request) Outdate(refusal error) (ok bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !r.readAnew {
+		r.outdated = refusal
+	}
+	return !r.readAnew
 }
 
 // ForgetWrite lets another write have the key. The caller must know that the request's writes so far have had no effect,

@@ -15,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/budget"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
@@ -108,6 +109,10 @@ func (f *Database) concern(name string) *concernState {
 func (f *Database) Read(ctx context.Context, level storage.Consistency, fn func(postgres.Tx) error) error {
 	if f.Target == nil {
 		return ErrNoDatabase()
+	}
+	// A retry may have been authorized by a stored result that no longer holds.
+	if err := txnctx.RequestOf(ctx).ReadAnew(); err != nil {
+		return err
 	}
 	switch level {
 	case storage.Eventual:

@@ -348,6 +348,8 @@ func (m *Idempotency) CloneVT() *Idempotency {
 	r.Key = m.Key
 	r.Coordinator = m.Coordinator.CloneVT()
 	r.Redrive = m.Redrive.CloneVT()
+	r.RepeatOnly = m.RepeatOnly
+	r.Replace = m.Replace
 	if rhs := m.Fingerprint; rhs != nil {
 		tmpBytes := make([]byte, len(rhs))
 		copy(tmpBytes, rhs)
@@ -2415,6 +2417,12 @@ func (this *Idempotency) EqualVT(that *Idempotency) bool {
 		return false
 	}
 	if !this.Redrive.EqualVT(that.Redrive) {
+		return false
+	}
+	if this.RepeatOnly != that.RepeatOnly {
+		return false
+	}
+	if this.Replace != that.Replace {
 		return false
 	}
 	return string(this.unknownFields) == string(that.unknownFields)
@@ -5895,6 +5903,26 @@ func (m *Idempotency) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	if m.unknownFields != nil {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
+	}
+	if m.Replace {
+		i--
+		if m.Replace {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
+		i--
+		dAtA[i] = 0x60
+	}
+	if m.RepeatOnly {
+		i--
+		if m.RepeatOnly {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
+		i--
+		dAtA[i] = 0x58
 	}
 	if m.Redrive != nil {
 		size, err := m.Redrive.MarshalToSizedBufferVT(dAtA[:i])
@@ -10291,6 +10319,12 @@ func (m *Idempotency) SizeVT() (n int) {
 	if m.Redrive != nil {
 		l = m.Redrive.SizeVT()
 		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	if m.RepeatOnly {
+		n += 2
+	}
+	if m.Replace {
+		n += 2
 	}
 	n += len(m.unknownFields)
 	return n
@@ -14936,6 +14970,46 @@ func (m *Idempotency) UnmarshalVT(dAtA []byte) error {
 				return err
 			}
 			iNdEx = postIndex
+		case 11:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field RepeatOnly", wireType)
+			}
+			var v int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			m.RepeatOnly = bool(v != 0)
+		case 12:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Replace", wireType)
+			}
+			var v int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			m.Replace = bool(v != 0)
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
