@@ -9,6 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/access"
 	"github.com/rocketcycle/rocketcycle/internal/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -21,12 +22,12 @@ import (
 // step runs depends on where the instances are, and the result must not.
 func readRole(members *access.Memberships) func(*modelapi.Call, *modelapi.Effect) error {
 	return func(call *modelapi.Call, out *modelapi.Effect) error {
-		key, role := call.Step.GetKey(), ""
+		key := call.Step.GetKey()
+		out.Result = []byte{}
 		// RequireRole joins any two strings. A row with an empty user must not make all anonymous users members.
 		if key == members.Key(members.Tenant.In(key), call.Visit.GetTxn().GetCallerName()) {
-			role = cmp.Or(protocol.KeptRole(call.Visit, key), members.RoleIn(call.Instance.Committed))
+			out.Result = txnctx.RoleResult(members.RoleIn(call.Instance.Committed), protocol.KeptRole(call.Visit, key))
 		}
-		out.Result = []byte(role)
 		return nil
 	}
 }
@@ -72,7 +73,7 @@ func (s *Concern) callerAt(v *rkcyv1.Visit, step *rkcyv1.Step, instance proto.Me
 	if v.GetSteps()[i].GetResult() == nil {
 		return c, v.GetSteps()[i]
 	}
-	c.Role = string(v.GetSteps()[i].GetResult().GetValue())
+	c.Role, _ = txnctx.RolesIn(v.GetSteps()[i].GetResult().GetValue())
 	return c, nil
 }
 

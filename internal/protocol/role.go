@@ -3,6 +3,7 @@ package protocol
 import (
 	"slices"
 
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -10,17 +11,15 @@ import (
 // maxKeptRoles limits Transaction.kept_roles.
 const maxKeptRoles = 16
 
-// KeptRoles returns the roles of v's caller that a call keeps if v schedules it now: those that v's transaction has kept
-// itself, and then those that it has read. Only the latest read of a membership counts, so a saga cannot pass on a role
-// that it has seen removed.
-func KeptRoles(v *rkcyv1.Visit) []*rkcyv1.KeptRole {
-	kept, seen := slices.Clip(v.GetTxn().GetKeptRoles()), map[string]bool{}
-	for _, s := range slices.Concat(roleReads(v.GetSteps()), sagaRoleReads(v.GetSaga())) {
-		key, role := s.GetKey(), string(s.GetResult().GetValue())
-		if !seen[key] && role != "" && len(kept) < maxKeptRoles && findRole(kept, key) == "" {
-			kept = append(kept, &rkcyv1.KeptRole{Key: key, Role: role})
+// KeptRoles returns the roles of v's caller that a call keeps if v schedules it now: those in the memberships that v has
+// locked. A role that v has only kept itself, or that an earlier step of its saga has read, may have been removed since.
+// A call that schedules itself would otherwise have that role forever.
+func KeptRoles(v *rkcyv1.Visit) (kept []*rkcyv1.KeptRole) {
+	for _, s := range roleReads(v.GetSteps()) {
+		_, role := txnctx.RolesIn(s.GetResult().GetValue())
+		if role != "" && len(kept) < maxKeptRoles && findRole(kept, s.GetKey()) == "" {
+			kept = append(kept, &rkcyv1.KeptRole{Key: s.GetKey(), Role: role})
 		}
-		seen[key] = true
 	}
 	return kept
 }
@@ -32,8 +31,8 @@ func KeptRole(v *rkcyv1.Visit, key string) string {
 		return role
 	}
 	for _, s := range sagaRoleReads(v.GetSaga()) {
-		if role := s.GetResult().GetValue(); s.GetKey() == key && len(role) > 0 {
-			return string(role)
+		if role, _ := txnctx.RolesIn(s.GetResult().GetValue()); s.GetKey() == key && role != "" {
+			return role
 		}
 	}
 	return ""

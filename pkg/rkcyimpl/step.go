@@ -9,6 +9,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/indextree"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -31,18 +32,18 @@ func RequireRole[R any](tx txn.Tx, concern, key string, roles []R) error {
 	if !tx.Caller().EndUser {
 		return nil
 	}
-	var role []byte
+	var role string
 	if txnlimit.CheckKey(key) == nil {
-		var err error
-		role, err = tx.Call(txn.Step{Concern: concern, Key: key, Command: txn.CommandRole, Access: rkcyv1.Access_ACCESS_READ}).Get()
+		result, err := tx.Call(txn.Step{Concern: concern, Key: key, Command: txn.CommandRole, Access: rkcyv1.Access_ACCESS_READ}).Get()
 		if err != nil {
 			return err
 		}
+		role, _ = txnctx.RolesIn(result)
 	}
 	switch {
-	case len(role) == 0:
+	case role == "":
 		return txn.Errorf(errcode.PermissionDenied, "you are not a member of this tenant")
-	case len(roles) > 0 && !slices.ContainsFunc(roles, func(r R) bool { return fmt.Sprint(r) == string(role) }):
+	case len(roles) > 0 && !slices.ContainsFunc(roles, func(r R) bool { return fmt.Sprint(r) == role }):
 		return txn.Errorf(errcode.PermissionDenied, "this requires one of the roles %v, but yours is %s", roles, role)
 	}
 	return nil

@@ -210,8 +210,8 @@ func officeProbes(t *testing.T, w *world) []probe {
 // incidental matches transaction IDs, which differ between equal requests.
 var incidental = regexp.MustCompile(`[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}`)
 
-// outcome returns the messages, the status and the names of the headers of a gRPC call, without the key.
-func outcome(c *call, st *status.Status, key string) string {
+// summary returns the messages, the status and the names of the headers of a gRPC call, without the key.
+func summary(c *call, st *status.Status, key string) string {
 	text := fmt.Sprintf("%v %q %v %q", st.Code(), st.Message(), slices.Sorted(maps.Keys(c.header)), c.messages)
 	for _, detail := range st.Details() {
 		text += fmt.Sprint(" ", detail)
@@ -227,7 +227,7 @@ func invisibleLooksMissing(t *testing.T, w *world) {
 		t.Helper()
 		probe := func(key string) string {
 			c, st := w.grpc(t, who, path, in(key), headers...)
-			return outcome(c, st, key)
+			return summary(c, st, key)
 		}
 		got, want := probe(invisible), probe("key0")
 		// A subscription starts at the end of its partition, to which the outcomes of earlier probes are still being added.

@@ -1,17 +1,22 @@
 package access
 
 import (
+	"fmt"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
 	"testing/fstest"
 	"time"
 
+	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
@@ -41,13 +46,8 @@ func (docs) Quote(_ concern.Context, d *teamv1.Doc, _ *teamv1.Ref) (*teamv1.Doc,
 
 func (docs) Mail(_ concern.Call, _ *teamv1.Doc, in *teamv1.Ref) (*teamv1.Ref, error) { return in, nil }
 
-// team implements teamv1.TeamHandler. It never checks its caller.
+// team implements teamv1.TeamHandler. Gather and Follow never check their caller.
 type team struct{}
-
-func (team) Found(tx txn.Tx, in *teamv1.Ref) (*teamv1.Invoice, error) {
-	teamv1.Members(tx).Create(member(in.GetId(), tx.Caller().Name, teamv1.Role_ADMIN))
-	return teamv1.Invoices(tx).Create(&teamv1.Invoice{Id: in.GetId(), Org: in.GetId(), Text: "welcome"}).Get()
-}
 
 func (team) Gather(tx txn.Tx, in *teamv1.Ref) (*teamv1.Folder, error) {
 	doc, _ := teamv1.Docs(tx).Read(teamv1.DocKey{Org: in.GetId(), Name: "plan"}).Get()
@@ -78,9 +78,13 @@ func teamData() []proto.Message {
 
 func teamApplication() platform.Application {
 	app := platform.Application{
-		Name:     "team",
-		Concerns: []platform.Concern{teamv1.NewMember(nil), teamv1.NewDoc(docs{}), teamv1.NewTask(nil), teamv1.NewInvoice(nil)},
-		Services: []platform.Service{teamv1.NewTeam(team{})},
+		Name: "team",
+		Concerns: []platform.Concern{
+			teamv1.NewOrg(nil), teamv1.NewMember(nil), teamv1.NewInvitation(nil),
+			teamv1.NewDoc(docs{}), teamv1.NewTask(nil), teamv1.NewInvoice(nil),
+		},
+		Functions: []txn.Function{requireAdmin()},
+		Services:  []platform.Service{teamv1.NewTeam(team{})},
 	}
 	sql := "-- +goose Up\n"
 	for _, m := range app.Mappings() {
@@ -167,10 +171,7 @@ func teamProbes() []probe {
 			path:    teamv1.Team_CreateDoc_FullMethodName,
 			request: func() proto.Message { return &teamv1.Doc{Id: "acme/" + newKey()} }, others: denied,
 		},
-		{
-			path:    teamv1.Team_CreateMember_FullMethodName,
-			request: func() proto.Message { return member("acme", newKey(), teamv1.Role_VIEWER) }, others: denied,
-		},
+		{path: teamv1.Team_Invite_FullMethodName, request: fixed(&teamv1.Invitation{Org: "acme"}), others: denied},
 	}
 	for _, s := range []stored{
 		{concern: teamv1.DocConcern, key: "acme/plan", shows: []string{tenantMarker}},
@@ -197,12 +198,11 @@ func TestTeam(t *testing.T) {
 	})
 	t.Run("a list is confined to one tenant", func(t *testing.T) { listsAreConfined(t, w) })
 	t.Run("a founder sees the response", func(t *testing.T) {
-		id := newKey()
-		w.grpc(t, w.other, listMethod, listOf(teamv1.InvoiceConcern, `org = "`+id+`"`)) // the edge learns that it is no member
-		if c, st := w.grpc(t, w.other, teamv1.Team_Found_FullMethodName, &teamv1.Ref{Id: id}); !c.has("welcome") {
-			t.Errorf("%v, %v; want the invoice", c.messages, st.Err())
+		if c, st := w.grpc(t, w.other, teamv1.Team_Found_FullMethodName, &teamv1.Org{Name: "Globex"}); !c.has("Globex") {
+			t.Errorf("%v, %v; want the organization", c.messages, st.Err())
 		}
 	})
+	t.Run("old idempotency keys keep no rights", func(t *testing.T) { oldKeysKeepNoRights(t, w) })
 	t.Run("a removal ends all access", func(t *testing.T) {
 		who := w.join()
 		gathered, _ := w.grpc(t, who, teamv1.Team_Gather_FullMethodName, &teamv1.Ref{Id: "acme"}, "idempotency-key", "gather")
@@ -221,6 +221,7 @@ func TestTeam(t *testing.T) {
 		run(w, teamv1.MemberUpdate(member("acme", who.Name, teamv1.Role_VIEWER), "role"))
 		ended(codes.Unavailable)
 	})
+	t.Run("every write of a burst gets its response", func(t *testing.T) { burstIsAnswered(t, w) })
 }
 
 // The instances and the memberships are on different workers, and one of those is cut off while a user is removed.
@@ -293,6 +294,37 @@ func (w *world) wantShutOut(t *testing.T, who caller) {
 	alone.callers = []caller{who}
 	for _, p := range teamProbes() {
 		alone.try(t, method(p.path), p)
+	}
+}
+
+// burstIsAnswered sends all writes of 50 members at once, while the edge knows none of their memberships.
+func burstIsAnswered(t *testing.T, w *world) {
+	t.Helper()
+	const users, writes = 50, 76
+	var members []caller
+	for range users {
+		members = append(members, w.join())
+	}
+	var burst errgroup.Group
+	for _, who := range members {
+		ctx := metadata.AppendToOutgoingContext(t.Context(), "authorization", "Bearer "+who.token)
+		for i := range writes {
+			burst.Go(func() error {
+				in := &teamv1.Doc{Id: "acme/" + who.Name + strconv.Itoa(i)}
+				out, err := teamv1.NewTeamClient(w.Conn()).CreateDoc(ctx, in)
+				if err == nil && !proto.Equal(in, out) {
+					return fmt.Errorf("the response to %v is %v", in, out)
+				}
+				// A busy machine may shed a write, or abort it at its deadline.
+				if st := status.Convert(err); !outcome.LeavesDoubt(st) && (transient(st) || st.Code() == codes.ResourceExhausted) {
+					return nil
+				}
+				return err
+			})
+		}
+	}
+	if err := burst.Wait(); err != nil {
+		t.Error(err)
 	}
 }
 

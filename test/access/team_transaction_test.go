@@ -77,7 +77,7 @@ func TestStepsFollowMemberships(t *testing.T) {
 		},
 		"own membership": {
 			func(c txn.Caller) txn.Step { return teamv1.MemberUpsert(promote(c), "role").AsCaller().Step },
-			[4]errcode.Code{ok, denied, denied, denied},
+			[4]errcode.Code{denied, denied, denied, denied},
 		},
 		"precondition on a trusted step": {
 			fixed(teamv1.DocRead("acme/plan").Require(&txn.Precondition{Exists: true}).Step),
@@ -122,7 +122,8 @@ func wantText(t *testing.T, r *concerntest.Runner, key, want string) {
 	}
 }
 
-func TestScheduledCallsOutliveMembership(t *testing.T) {
+// ticker returns a function that writes the hour into the plan of acme as an editor, and schedules itself an hour later.
+func ticker() txn.Function {
 	var tick txn.Function
 	tick = script("tick", func(tx txn.Tx) error {
 		if err := teamv1.Members(tx).RequireRole("acme", teamv1.Role_EDITOR); err != nil {
@@ -132,6 +133,32 @@ func TestScheduledCallsOutliveMembership(t *testing.T) {
 		txn.Call(tx, txn.ScheduleCall(teamv1.DocConcern, "acme/plan", "tick", invoke(tick).At(tx.Now().Add(time.Hour))))
 		return nil
 	})
+	return tick
+}
+
+// The call that is pending when its caller loses a role still runs, but the next one does not.
+func TestScheduledCallDoesNotPassOnALostRole(t *testing.T) {
+	for name, lose := range map[string]txn.TypedStep[*teamv1.Member]{
+		"removal":  teamv1.MemberDelete("acme/eddie"),
+		"demotion": teamv1.MemberUpdate(member("acme", "eddie", teamv1.Role_VIEWER), "role"),
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := newTeam(t, ticker())
+			concerntest.StartAs(t, r, teamUser("eddie"), invoke(ticker())).Ok()
+			r.Advance(3 * time.Hour)
+			concerntest.Start(t, r, lose).Ok()
+			last := r.Now().Add(time.Hour)
+			r.Advance(5 * time.Hour)
+			wantText(t, r, "acme/plan", strconv.Itoa(last.Hour()))
+			if failed := r.FailedCalls(); len(failed) != 1 {
+				t.Errorf("the failed calls are %q; want the second one after the loss", failed)
+			}
+		})
+	}
+}
+
+func TestScheduledCallsOutliveMembership(t *testing.T) {
+	tick := ticker()
 	begin := script("begin", func(tx txn.Tx) error {
 		soon := tx.Now().Add(time.Hour)
 		txn.Call(tx, txn.ScheduleCall(teamv1.DocConcern, "acme/plan", "tick", invoke(tick).At(soon)))
@@ -142,7 +169,7 @@ func TestScheduledCallsOutliveMembership(t *testing.T) {
 	concerntest.StartAs(t, r, teamUser("eddie"), invoke(begin)).Ok()
 	delayed := concerntest.StartAs(t, r, teamUser("eddie"), edit("acme/plan", "delayed").At(r.Now().Add(time.Minute)))
 	concerntest.Start(t, r, teamv1.MemberDelete("acme/eddie")).Ok()
-	r.Advance(2 * time.Hour)
+	r.Advance(time.Hour)
 	wantText(t, r, "acme/plan", strconv.Itoa(r.Now().Hour()))
 	delayed.Rejected(errcode.NotFound) // it was never checked, so it has kept no role
 	wantText(t, r, "evil/plan", "")
@@ -205,7 +232,9 @@ func TestSagaCannotScheduleWithRemovedRole(t *testing.T) {
 			return nil, err
 		}
 		theft := edit("acme/plan", "stolen").At(s.Now().Add(time.Hour))
-		txn.Call(s, txn.ScheduleCall(teamv1.DocConcern, "acme/plan", "theft", theft).WithoutCompensation())
+		for _, holder := range []string{"evil/plan", "acme/plan"} { // only the second makes the saga read the membership again
+			txn.Call(s, txn.ScheduleCall(teamv1.DocConcern, holder, "theft", theft).WithoutCompensation())
+		}
 		return in, nil
 	})
 	r := newTeam(t, saga)
@@ -214,8 +243,8 @@ func TestSagaCannotScheduleWithRemovedRole(t *testing.T) {
 	r.Advance(3 * time.Hour)
 	running.Ok()
 	wantText(t, r, "acme/plan", tenantMarker)
-	if failed := r.FailedCalls(); len(failed) != 1 {
-		t.Errorf("the failed calls are %q; want the one that was scheduled after the removal", failed)
+	if failed := r.FailedCalls(); len(failed) != 2 {
+		t.Errorf("the failed calls are %q; want the two that were scheduled after the removal", failed)
 	}
 }
 

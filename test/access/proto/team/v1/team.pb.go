@@ -75,6 +75,58 @@ func (Role) EnumDescriptor() ([]byte, []int) {
 	return file_team_v1_team_proto_rawDescGZIP(), []int{0}
 }
 
+type Org struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Org) Reset() {
+	*x = Org{}
+	mi := &file_team_v1_team_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Org) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Org) ProtoMessage() {}
+
+func (x *Org) ProtoReflect() protoreflect.Message {
+	mi := &file_team_v1_team_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Org.ProtoReflect.Descriptor instead.
+func (*Org) Descriptor() ([]byte, []int) {
+	return file_team_v1_team_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *Org) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *Org) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
 type Member struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -85,7 +137,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_team_v1_team_proto_msgTypes[0]
+	mi := &file_team_v1_team_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -97,7 +149,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_team_v1_team_proto_msgTypes[0]
+	mi := &file_team_v1_team_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -110,7 +162,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_team_v1_team_proto_rawDescGZIP(), []int{0}
+	return file_team_v1_team_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *Member) GetId() string {
@@ -127,6 +179,74 @@ func (x *Member) GetRole() Role {
 	return Role_VIEWER
 }
 
+type Invitation struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Code          string                 `protobuf:"bytes,1,opt,name=code,proto3" json:"code,omitempty"`
+	Org           string                 `protobuf:"bytes,2,opt,name=org,proto3" json:"org,omitempty"`
+	Role          Role                   `protobuf:"varint,3,opt,name=role,proto3,enum=team.v1.Role" json:"role,omitempty"`
+	Inviter       string                 `protobuf:"bytes,4,opt,name=inviter,proto3" json:"inviter,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Invitation) Reset() {
+	*x = Invitation{}
+	mi := &file_team_v1_team_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Invitation) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Invitation) ProtoMessage() {}
+
+func (x *Invitation) ProtoReflect() protoreflect.Message {
+	mi := &file_team_v1_team_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Invitation.ProtoReflect.Descriptor instead.
+func (*Invitation) Descriptor() ([]byte, []int) {
+	return file_team_v1_team_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Invitation) GetCode() string {
+	if x != nil {
+		return x.Code
+	}
+	return ""
+}
+
+func (x *Invitation) GetOrg() string {
+	if x != nil {
+		return x.Org
+	}
+	return ""
+}
+
+func (x *Invitation) GetRole() Role {
+	if x != nil {
+		return x.Role
+	}
+	return Role_VIEWER
+}
+
+func (x *Invitation) GetInviter() string {
+	if x != nil {
+		return x.Inviter
+	}
+	return ""
+}
+
 // Doc has its tenant in its key. Viewers see no drafts.
 type Doc struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -139,7 +259,7 @@ type Doc struct {
 
 func (x *Doc) Reset() {
 	*x = Doc{}
-	mi := &file_team_v1_team_proto_msgTypes[1]
+	mi := &file_team_v1_team_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -151,7 +271,7 @@ func (x *Doc) String() string {
 func (*Doc) ProtoMessage() {}
 
 func (x *Doc) ProtoReflect() protoreflect.Message {
-	mi := &file_team_v1_team_proto_msgTypes[1]
+	mi := &file_team_v1_team_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -164,7 +284,7 @@ func (x *Doc) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Doc.ProtoReflect.Descriptor instead.
 func (*Doc) Descriptor() ([]byte, []int) {
-	return file_team_v1_team_proto_rawDescGZIP(), []int{1}
+	return file_team_v1_team_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Doc) GetId() string {
@@ -198,7 +318,7 @@ type Task struct {
 
 func (x *Task) Reset() {
 	*x = Task{}
-	mi := &file_team_v1_team_proto_msgTypes[2]
+	mi := &file_team_v1_team_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -210,7 +330,7 @@ func (x *Task) String() string {
 func (*Task) ProtoMessage() {}
 
 func (x *Task) ProtoReflect() protoreflect.Message {
-	mi := &file_team_v1_team_proto_msgTypes[2]
+	mi := &file_team_v1_team_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -223,7 +343,7 @@ func (x *Task) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Task.ProtoReflect.Descriptor instead.
 func (*Task) Descriptor() ([]byte, []int) {
-	return file_team_v1_team_proto_rawDescGZIP(), []int{2}
+	return file_team_v1_team_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Task) GetId() string {
@@ -245,7 +365,7 @@ type Invoice struct {
 
 func (x *Invoice) Reset() {
 	*x = Invoice{}
-	mi := &file_team_v1_team_proto_msgTypes[3]
+	mi := &file_team_v1_team_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -257,7 +377,7 @@ func (x *Invoice) String() string {
 func (*Invoice) ProtoMessage() {}
 
 func (x *Invoice) ProtoReflect() protoreflect.Message {
-	mi := &file_team_v1_team_proto_msgTypes[3]
+	mi := &file_team_v1_team_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -270,7 +390,7 @@ func (x *Invoice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Invoice.ProtoReflect.Descriptor instead.
 func (*Invoice) Descriptor() ([]byte, []int) {
-	return file_team_v1_team_proto_rawDescGZIP(), []int{3}
+	return file_team_v1_team_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Invoice) GetId() string {
@@ -303,7 +423,7 @@ type Ref struct {
 
 func (x *Ref) Reset() {
 	*x = Ref{}
-	mi := &file_team_v1_team_proto_msgTypes[4]
+	mi := &file_team_v1_team_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -315,7 +435,7 @@ func (x *Ref) String() string {
 func (*Ref) ProtoMessage() {}
 
 func (x *Ref) ProtoReflect() protoreflect.Message {
-	mi := &file_team_v1_team_proto_msgTypes[4]
+	mi := &file_team_v1_team_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -328,7 +448,7 @@ func (x *Ref) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ref.ProtoReflect.Descriptor instead.
 func (*Ref) Descriptor() ([]byte, []int) {
-	return file_team_v1_team_proto_rawDescGZIP(), []int{4}
+	return file_team_v1_team_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Ref) GetId() string {
@@ -348,7 +468,7 @@ type Folder struct {
 
 func (x *Folder) Reset() {
 	*x = Folder{}
-	mi := &file_team_v1_team_proto_msgTypes[5]
+	mi := &file_team_v1_team_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -360,7 +480,7 @@ func (x *Folder) String() string {
 func (*Folder) ProtoMessage() {}
 
 func (x *Folder) ProtoReflect() protoreflect.Message {
-	mi := &file_team_v1_team_proto_msgTypes[5]
+	mi := &file_team_v1_team_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -373,7 +493,7 @@ func (x *Folder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Folder.ProtoReflect.Descriptor instead.
 func (*Folder) Descriptor() ([]byte, []int) {
-	return file_team_v1_team_proto_rawDescGZIP(), []int{5}
+	return file_team_v1_team_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Folder) GetDoc() *Doc {
@@ -394,13 +514,24 @@ var File_team_v1_team_proto protoreflect.FileDescriptor
 
 const file_team_v1_team_proto_rawDesc = "" +
 	"\n" +
-	"\x12team/v1/team.proto\x12\ateam.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x1arkcy/edge/v1/options.proto\x1a\x15rkcy/v1/options.proto\"\x93\x01\n" +
+	"\x12team/v1/team.proto\x12\ateam.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x1arkcy/edge/v1/options.proto\x1a\x15rkcy/v1/options.proto\"@\n" +
+	"\x03Org\x12\x16\n" +
+	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name:\r\xa2\x86\x19\t\x82\x01\x06\b\x01\x1a\x02id\"\xb4\x01\n" +
 	"\x06Member\x121\n" +
 	"\x02id\x18\x01 \x01(\tB!\xaa\x86\x19\x1d\b\x01J\v\n" +
 	"\x03org\x12\x04textJ\f\n" +
 	"\x04user\x12\x04textR\x02id\x12!\n" +
-	"\x04role\x18\x02 \x01(\x0e2\r.team.v1.RoleR\x04role:3\xa2\x86\x19/J\x04user\x82\x01\x12\x1a\x03org2\x04roleJ\x05ADMIN\x92\x01\x11\n" +
-	"\x03org\x12\x04user\x1a\x04role\"\x84\x01\n" +
+	"\x04role\x18\x02 \x01(\x0e2\r.team.v1.RoleR\x04role:T\xa2\x86\x19PJ\x04userR\r\n" +
+	"\x06of_org\x12\x03orgR\x1b\n" +
+	"\x06admins\x12\x03org\"\frole = ADMIN\x82\x01\a\b\x01\x1a\x03org\x92\x01\x11\n" +
+	"\x03org\x12\x04user\x1a\x04role\"\x8e\x01\n" +
+	"\n" +
+	"Invitation\x12\x1a\n" +
+	"\x04code\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x04code\x12\x10\n" +
+	"\x03org\x18\x02 \x01(\tR\x03org\x12!\n" +
+	"\x04role\x18\x03 \x01(\x0e2\r.team.v1.RoleR\x04role\x12\x18\n" +
+	"\ainviter\x18\x04 \x01(\tR\ainviter:\x15\xa2\x86\x19\x11\x82\x01\x0e\x12\ainviter\x1a\x03org\"\x84\x01\n" +
 	"\x03Doc\x121\n" +
 	"\x02id\x18\x01 \x01(\tB!\xaa\x86\x19\x1d\b\x01J\v\n" +
 	"\x03org\x12\x04textJ\f\n" +
@@ -430,12 +561,18 @@ const file_team_v1_team_proto_rawDesc = "" +
 	"\vDocCommands\x12#\n" +
 	"\x05Quote\x12\f.team.v1.Ref\x1a\f.team.v1.Doc\x12,\n" +
 	"\x04Mail\x12\f.team.v1.Ref\x1a\f.team.v1.Ref\"\b\xba\x86\x19\x04\x18\x01\"\x00\x1a\t\xb2\x86\x19\x05\n" +
-	"\x03Doc2\xe1\x03\n" +
-	"\x04Team\x12R\n" +
-	"\fCreateMember\x12\x0f.team.v1.Member\x1a\x0f.team.v1.Member\" І\x19\x01\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x10:\x01*\"\v/v1/members\x12F\n" +
+	"\x03Doc2\xa1\a\n" +
+	"\x04Team\x12B\n" +
+	"\x05Found\x12\f.team.v1.Org\x1a\f.team.v1.Org\"\x1dʆ\x19\x00\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\r:\x01*\"\b/v1/orgs\x12X\n" +
+	"\x06Invite\x12\x13.team.v1.Invitation\x1a\x13.team.v1.Invitation\"$ʆ\x19\x00\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x14:\x01*\"\x0f/v1/invitations\x12I\n" +
+	"\x06Accept\x12\f.team.v1.Ref\x1a\x0f.team.v1.Member\" ʆ\x19\x00\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x10:\x01*\"\v/v1/members\x12U\n" +
+	"\aSetRole\x12\x0f.team.v1.Member\x1a\x0f.team.v1.Member\"(ʆ\x19\x00\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x18:\x01*\"\x13/v1/members:setRole\x12S\n" +
+	"\x06Remove\x12\x0f.team.v1.Member\x1a\x0f.team.v1.Member\"'ʆ\x19\x00\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x17:\x01*\"\x12/v1/members:remove\x12M\n" +
+	"\x05Leave\x12\f.team.v1.Ref\x1a\x0f.team.v1.Member\"%ʆ\x19\x00\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x15\"\x13/v1/orgs/{id}:leave\x12G\n" +
+	"\bDissolve\x12\f.team.v1.Ref\x1a\f.team.v1.Org\"\x1fʆ\x19\x00\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x0f*\r/v1/orgs/{id}\x12/\n" +
+	"\tImprovise\x12\f.team.v1.Ref\x1a\f.team.v1.Ref\"\x06\xf2\x86\x19\x020\x01\x12F\n" +
 	"\tCreateDoc\x12\f.team.v1.Doc\x1a\f.team.v1.Doc\"\x1dІ\x19\x01\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\r:\x01*\"\b/v1/docs\x12R\n" +
-	"\vReadInvoice\x12\f.team.v1.Ref\x1a\x10.team.v1.Invoice\"#І\x19\x02\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x13\x12\x11/v1/invoices/{id}\x12H\n" +
-	"\x05Found\x12\f.team.v1.Ref\x1a\x10.team.v1.Invoice\"\x1fʆ\x19\x00\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x0f\"\r/v1/orgs/{id}\x12K\n" +
+	"\vReadInvoice\x12\f.team.v1.Ref\x1a\x10.team.v1.Invoice\"#І\x19\x02\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x13\x12\x11/v1/invoices/{id}\x12K\n" +
 	"\x06Gather\x12\f.team.v1.Ref\x1a\x0f.team.v1.Folder\"\"ʆ\x19\x00\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x12\"\x10/v1/folders/{id}\x12R\n" +
 	"\x06Follow\x12\f.team.v1.Ref\x1a\x0f.team.v1.Folder\"'\xf2\x86\x19\x04\x10\x010\x01\x82\xd3\xe4\x93\x02\x19\x12\x17/v1/folders/{id}:follow0\x01BEZCgithub.com/rocketcycle/rocketcycle/test/access/proto/team/v1;teamv1b\x06proto3"
 
@@ -452,41 +589,56 @@ func file_team_v1_team_proto_rawDescGZIP() []byte {
 }
 
 var file_team_v1_team_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_team_v1_team_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_team_v1_team_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_team_v1_team_proto_goTypes = []any{
-	(Role)(0),       // 0: team.v1.Role
-	(*Member)(nil),  // 1: team.v1.Member
-	(*Doc)(nil),     // 2: team.v1.Doc
-	(*Task)(nil),    // 3: team.v1.Task
-	(*Invoice)(nil), // 4: team.v1.Invoice
-	(*Ref)(nil),     // 5: team.v1.Ref
-	(*Folder)(nil),  // 6: team.v1.Folder
+	(Role)(0),          // 0: team.v1.Role
+	(*Org)(nil),        // 1: team.v1.Org
+	(*Member)(nil),     // 2: team.v1.Member
+	(*Invitation)(nil), // 3: team.v1.Invitation
+	(*Doc)(nil),        // 4: team.v1.Doc
+	(*Task)(nil),       // 5: team.v1.Task
+	(*Invoice)(nil),    // 6: team.v1.Invoice
+	(*Ref)(nil),        // 7: team.v1.Ref
+	(*Folder)(nil),     // 8: team.v1.Folder
 }
 var file_team_v1_team_proto_depIdxs = []int32{
 	0,  // 0: team.v1.Member.role:type_name -> team.v1.Role
-	2,  // 1: team.v1.Folder.doc:type_name -> team.v1.Doc
-	4,  // 2: team.v1.Folder.invoice:type_name -> team.v1.Invoice
-	5,  // 3: team.v1.DocCommands.Quote:input_type -> team.v1.Ref
-	5,  // 4: team.v1.DocCommands.Mail:input_type -> team.v1.Ref
-	1,  // 5: team.v1.Team.CreateMember:input_type -> team.v1.Member
-	2,  // 6: team.v1.Team.CreateDoc:input_type -> team.v1.Doc
-	5,  // 7: team.v1.Team.ReadInvoice:input_type -> team.v1.Ref
-	5,  // 8: team.v1.Team.Found:input_type -> team.v1.Ref
-	5,  // 9: team.v1.Team.Gather:input_type -> team.v1.Ref
-	5,  // 10: team.v1.Team.Follow:input_type -> team.v1.Ref
-	2,  // 11: team.v1.DocCommands.Quote:output_type -> team.v1.Doc
-	5,  // 12: team.v1.DocCommands.Mail:output_type -> team.v1.Ref
-	1,  // 13: team.v1.Team.CreateMember:output_type -> team.v1.Member
-	2,  // 14: team.v1.Team.CreateDoc:output_type -> team.v1.Doc
-	4,  // 15: team.v1.Team.ReadInvoice:output_type -> team.v1.Invoice
-	4,  // 16: team.v1.Team.Found:output_type -> team.v1.Invoice
-	6,  // 17: team.v1.Team.Gather:output_type -> team.v1.Folder
-	6,  // 18: team.v1.Team.Follow:output_type -> team.v1.Folder
-	11, // [11:19] is the sub-list for method output_type
-	3,  // [3:11] is the sub-list for method input_type
-	3,  // [3:3] is the sub-list for extension type_name
-	3,  // [3:3] is the sub-list for extension extendee
-	0,  // [0:3] is the sub-list for field type_name
+	0,  // 1: team.v1.Invitation.role:type_name -> team.v1.Role
+	4,  // 2: team.v1.Folder.doc:type_name -> team.v1.Doc
+	6,  // 3: team.v1.Folder.invoice:type_name -> team.v1.Invoice
+	7,  // 4: team.v1.DocCommands.Quote:input_type -> team.v1.Ref
+	7,  // 5: team.v1.DocCommands.Mail:input_type -> team.v1.Ref
+	1,  // 6: team.v1.Team.Found:input_type -> team.v1.Org
+	3,  // 7: team.v1.Team.Invite:input_type -> team.v1.Invitation
+	7,  // 8: team.v1.Team.Accept:input_type -> team.v1.Ref
+	2,  // 9: team.v1.Team.SetRole:input_type -> team.v1.Member
+	2,  // 10: team.v1.Team.Remove:input_type -> team.v1.Member
+	7,  // 11: team.v1.Team.Leave:input_type -> team.v1.Ref
+	7,  // 12: team.v1.Team.Dissolve:input_type -> team.v1.Ref
+	7,  // 13: team.v1.Team.Improvise:input_type -> team.v1.Ref
+	4,  // 14: team.v1.Team.CreateDoc:input_type -> team.v1.Doc
+	7,  // 15: team.v1.Team.ReadInvoice:input_type -> team.v1.Ref
+	7,  // 16: team.v1.Team.Gather:input_type -> team.v1.Ref
+	7,  // 17: team.v1.Team.Follow:input_type -> team.v1.Ref
+	4,  // 18: team.v1.DocCommands.Quote:output_type -> team.v1.Doc
+	7,  // 19: team.v1.DocCommands.Mail:output_type -> team.v1.Ref
+	1,  // 20: team.v1.Team.Found:output_type -> team.v1.Org
+	3,  // 21: team.v1.Team.Invite:output_type -> team.v1.Invitation
+	2,  // 22: team.v1.Team.Accept:output_type -> team.v1.Member
+	2,  // 23: team.v1.Team.SetRole:output_type -> team.v1.Member
+	2,  // 24: team.v1.Team.Remove:output_type -> team.v1.Member
+	2,  // 25: team.v1.Team.Leave:output_type -> team.v1.Member
+	1,  // 26: team.v1.Team.Dissolve:output_type -> team.v1.Org
+	7,  // 27: team.v1.Team.Improvise:output_type -> team.v1.Ref
+	4,  // 28: team.v1.Team.CreateDoc:output_type -> team.v1.Doc
+	6,  // 29: team.v1.Team.ReadInvoice:output_type -> team.v1.Invoice
+	8,  // 30: team.v1.Team.Gather:output_type -> team.v1.Folder
+	8,  // 31: team.v1.Team.Follow:output_type -> team.v1.Folder
+	18, // [18:32] is the sub-list for method output_type
+	4,  // [4:18] is the sub-list for method input_type
+	4,  // [4:4] is the sub-list for extension type_name
+	4,  // [4:4] is the sub-list for extension extendee
+	0,  // [0:4] is the sub-list for field type_name
 }
 
 func init() { file_team_v1_team_proto_init() }
@@ -500,7 +652,7 @@ func file_team_v1_team_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_team_v1_team_proto_rawDesc), len(file_team_v1_team_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   6,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -17,6 +17,147 @@ import (
 	proto "google.golang.org/protobuf/proto"
 )
 
+// OrgConcern is the name of the Concern whose instances are of type Org.
+const OrgConcern = "org"
+
+// OrgCreate returns a step that creates in. Its result is the new instance.
+func OrgCreate(in *Org) txn.TypedStep[*Org] {
+	return txn.NewStep(OrgConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Org { return new(Org) })
+}
+
+// OrgRead returns a step that reads the Org with the given id.
+func OrgRead(id string) txn.TypedStep[*Org] {
+	return txn.NewStep(OrgConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Org { return new(Org) })
+}
+
+// OrgUpdate returns a step that copies the fields named by paths from in. At least one path is required;
+// txn.AllFields selects every field. The step's result is the updated Org.
+func OrgUpdate(in *Org, paths ...string) txn.TypedStep[*Org] {
+	return txn.NewStep(OrgConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Org { return new(Org) })
+}
+
+// OrgUpsert returns a step that creates in if it does not exist, and is otherwise like OrgUpdate.
+func OrgUpsert(in *Org, paths ...string) txn.TypedStep[*Org] {
+	return txn.NewStep(OrgConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Org { return new(Org) })
+}
+
+// OrgEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func OrgEnsure(in *Org) txn.TypedStep[*Org] {
+	return txn.NewStep(OrgConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Org { return new(Org) })
+}
+
+// OrgDelete returns a step that deletes the Org with the given id. Its result is the deleted instance.
+func OrgDelete(id string) txn.TypedStep[*Org] {
+	return txn.NewStep(OrgConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Org { return new(Org) })
+}
+
+// OrgCalls calls the commands of Org instances within a function.
+type OrgCalls struct{ tx txn.Tx }
+
+// Orgs returns the Org instances as a function sees them.
+func Orgs(tx txn.Tx) OrgCalls { return OrgCalls{tx} }
+
+// AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
+func (c OrgCalls) AsCaller() OrgCalls { return OrgCalls{rkcyimpl.AsCaller(c.tx)} }
+
+// Create calls the step OrgCreate.
+func (c OrgCalls) Create(in *Org) txn.Future[*Org] {
+	return txn.Call(c.tx, OrgCreate(in))
+}
+
+// Read calls the step OrgRead.
+func (c OrgCalls) Read(id string) txn.Future[*Org] {
+	return txn.Call(c.tx, OrgRead(id))
+}
+
+// Update calls the step OrgUpdate.
+func (c OrgCalls) Update(in *Org, paths ...string) txn.Future[*Org] {
+	return txn.Call(c.tx, OrgUpdate(in, paths...))
+}
+
+// Upsert calls the step OrgUpsert.
+func (c OrgCalls) Upsert(in *Org, paths ...string) txn.Future[*Org] {
+	return txn.Call(c.tx, OrgUpsert(in, paths...))
+}
+
+// Ensure calls the step OrgEnsure.
+func (c OrgCalls) Ensure(in *Org) txn.Future[*Org] {
+	return txn.Call(c.tx, OrgEnsure(in))
+}
+
+// Delete calls the step OrgDelete.
+func (c OrgCalls) Delete(id string) txn.Future[*Org] {
+	return txn.Call(c.tx, OrgDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Org; see txn.ScheduleCall.
+func (c OrgCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(OrgConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c OrgCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(OrgConcern, id, name))
+}
+
+// OrgHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
+//
+//	ValidateCreate(ctx concern.Context, in *Org) error
+//	ValidateUpdate(ctx concern.Context, before, after *Org) error
+//	ValidateDelete(ctx concern.Context, before *Org) error
+type OrgHandler interface {
+}
+
+// NewOrg returns the Concern's definition, with the default mapping and the methods of h.
+// It panics if a validation method has the wrong signature.
+func NewOrg(h OrgHandler) concern.Definition {
+	d := concern.Definition{
+		Name:    OrgConcern,
+		New:     func() proto.Message { return new(Org) },
+		KeyOf:   func(m proto.Message) string { return m.(*Org).GetId() },
+		Mapping: OrgMapping(),
+	}
+	if v, ok := rkcyimpl.Optional[interface {
+		ValidateCreate(concern.Context, *Org) error
+	}](h); ok {
+		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
+			return v.ValidateCreate(ctx, in.(*Org))
+		}
+	}
+	if v, ok := rkcyimpl.Optional[interface {
+		ValidateUpdate(concern.Context, *Org, *Org) error
+	}](h); ok {
+		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
+			return v.ValidateUpdate(ctx, before.(*Org), after.(*Org))
+		}
+	}
+	if v, ok := rkcyimpl.Optional[interface {
+		ValidateDelete(concern.Context, *Org) error
+	}](h); ok {
+		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
+			return v.ValidateDelete(ctx, before.(*Org))
+		}
+	}
+	return d
+}
+
+// OrgMapping returns the storage mapping between Org and table org.
+func OrgMapping() storage.Mapping {
+	newMessage := func() proto.Message { return new(Org) }
+	codec := column.NewCodec(newMessage, 1, 2)
+	return storage.Mapping{
+		Concern: OrgConcern,
+		Table:   "org",
+		Columns: []storage.Column{
+			{Name: "id", Type: column.Text, Key: true},
+			{Name: "name", Type: column.Text, NotNull: true},
+		},
+		New:    newMessage,
+		Encode: codec.Encode,
+		Decode: codec.Decode,
+	}
+}
+
 // MemberConcern is the name of the Concern whose instances are of type Member.
 const MemberConcern = "member"
 
@@ -135,6 +276,25 @@ func (c MemberCalls) CancelCall(id MemberKey, name string) txn.Future[*v1.Empty]
 	return txn.Call(c.tx, txn.CancelCall(MemberConcern, id.String(), name))
 }
 
+var index_member_of_org = column.NewIndex(new(Member), 0)
+
+// OfOrg returns the Member instances with the given org, ordered by key.
+func (c MemberCalls) OfOrg(org string) concern.Range[MemberKey, *Member, string] {
+	return concern.NewRange[string](c.tx, concern.Source[MemberKey, *Member]{
+		Concern: MemberConcern, Index: "member_of_org", Read: MemberRead, KeyOf: (*Member).GetId, Sorter: index_member_of_org, Parse: ParseMemberKey,
+	}, index_member_of_org.ValueOf(org))
+}
+
+var index_member_admins = column.NewIndex(new(Member), 1)
+
+// Admins returns the Member instances with the given org, ordered by key.
+// The index contains only the instances where role = ADMIN.
+func (c MemberCalls) Admins(org string) concern.Range[MemberKey, *Member, string] {
+	return concern.NewRange[string](c.tx, concern.Source[MemberKey, *Member]{
+		Concern: MemberConcern, Index: "member_admins", Read: MemberRead, KeyOf: (*Member).GetId, Sorter: index_member_admins, Parse: ParseMemberKey,
+	}, index_member_admins.ValueOf(org))
+}
+
 // MemberHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
 //
 //	ValidateCreate(ctx concern.Context, in *Member) error
@@ -151,7 +311,11 @@ func NewMember(h MemberHandler) concern.Definition {
 		New:     func() proto.Message { return new(Member) },
 		KeyOf:   func(m proto.Message) string { return m.(*Member).GetId() },
 		Mapping: MemberMapping(),
-		Fit:     column.Fit(new(Member)),
+		Indexes: []concern.Index{
+			{Name: "member_of_org", Value: index_member_of_org.Value, Order: index_member_of_org.Order, Layout: index_member_of_org.Layout(), Inputs: index_member_of_org.Inputs},
+			{Name: "member_admins", Value: index_member_admins.Value, Order: index_member_admins.Order, Layout: index_member_admins.Layout(), Inputs: index_member_admins.Inputs},
+		},
+		Fit: column.Fit(new(Member)),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
 		ValidateCreate(concern.Context, *Member) error
@@ -194,6 +358,154 @@ func MemberMapping() storage.Mapping {
 		},
 		Indexes: []string{
 			"\"user\" COLLATE \"C\", org COLLATE \"C\"",
+		},
+		New:    newMessage,
+		Encode: codec.Encode,
+		Decode: codec.Decode,
+	}
+}
+
+// InvitationConcern is the name of the Concern whose instances are of type Invitation.
+const InvitationConcern = "invitation"
+
+// InvitationCreate returns a step that creates in. Its result is the new instance.
+func InvitationCreate(in *Invitation) txn.TypedStep[*Invitation] {
+	return txn.NewStep(InvitationConcern, in.GetCode(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Invitation { return new(Invitation) })
+}
+
+// InvitationRead returns a step that reads the Invitation with the given code.
+func InvitationRead(id string) txn.TypedStep[*Invitation] {
+	return txn.NewStep(InvitationConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Invitation { return new(Invitation) })
+}
+
+// InvitationUpdate returns a step that copies the fields named by paths from in. At least one path is required;
+// txn.AllFields selects every field. The step's result is the updated Invitation.
+func InvitationUpdate(in *Invitation, paths ...string) txn.TypedStep[*Invitation] {
+	return txn.NewStep(InvitationConcern, in.GetCode(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Invitation { return new(Invitation) })
+}
+
+// InvitationUpsert returns a step that creates in if it does not exist, and is otherwise like InvitationUpdate.
+func InvitationUpsert(in *Invitation, paths ...string) txn.TypedStep[*Invitation] {
+	return txn.NewStep(InvitationConcern, in.GetCode(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Invitation { return new(Invitation) })
+}
+
+// InvitationEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func InvitationEnsure(in *Invitation) txn.TypedStep[*Invitation] {
+	return txn.NewStep(InvitationConcern, in.GetCode(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Invitation { return new(Invitation) })
+}
+
+// InvitationDelete returns a step that deletes the Invitation with the given code. Its result is the deleted instance.
+func InvitationDelete(id string) txn.TypedStep[*Invitation] {
+	return txn.NewStep(InvitationConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Invitation { return new(Invitation) })
+}
+
+// InvitationCalls calls the commands of Invitation instances within a function.
+type InvitationCalls struct{ tx txn.Tx }
+
+// Invitations returns the Invitation instances as a function sees them.
+func Invitations(tx txn.Tx) InvitationCalls { return InvitationCalls{tx} }
+
+// AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
+func (c InvitationCalls) AsCaller() InvitationCalls { return InvitationCalls{rkcyimpl.AsCaller(c.tx)} }
+
+// Create calls the step InvitationCreate.
+func (c InvitationCalls) Create(in *Invitation) txn.Future[*Invitation] {
+	return txn.Call(c.tx, InvitationCreate(in))
+}
+
+// Read calls the step InvitationRead.
+func (c InvitationCalls) Read(id string) txn.Future[*Invitation] {
+	return txn.Call(c.tx, InvitationRead(id))
+}
+
+// Update calls the step InvitationUpdate.
+func (c InvitationCalls) Update(in *Invitation, paths ...string) txn.Future[*Invitation] {
+	return txn.Call(c.tx, InvitationUpdate(in, paths...))
+}
+
+// Upsert calls the step InvitationUpsert.
+func (c InvitationCalls) Upsert(in *Invitation, paths ...string) txn.Future[*Invitation] {
+	return txn.Call(c.tx, InvitationUpsert(in, paths...))
+}
+
+// Ensure calls the step InvitationEnsure.
+func (c InvitationCalls) Ensure(in *Invitation) txn.Future[*Invitation] {
+	return txn.Call(c.tx, InvitationEnsure(in))
+}
+
+// Delete calls the step InvitationDelete.
+func (c InvitationCalls) Delete(id string) txn.Future[*Invitation] {
+	return txn.Call(c.tx, InvitationDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Invitation; see txn.ScheduleCall.
+func (c InvitationCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(InvitationConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c InvitationCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(InvitationConcern, id, name))
+}
+
+// InvitationHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
+//
+//	ValidateCreate(ctx concern.Context, in *Invitation) error
+//	ValidateUpdate(ctx concern.Context, before, after *Invitation) error
+//	ValidateDelete(ctx concern.Context, before *Invitation) error
+type InvitationHandler interface {
+}
+
+// NewInvitation returns the Concern's definition, with the default mapping and the methods of h.
+// It panics if a validation method has the wrong signature.
+func NewInvitation(h InvitationHandler) concern.Definition {
+	d := concern.Definition{
+		Name:    InvitationConcern,
+		New:     func() proto.Message { return new(Invitation) },
+		KeyOf:   func(m proto.Message) string { return m.(*Invitation).GetCode() },
+		Mapping: InvitationMapping(),
+		Fit:     column.Fit(new(Invitation)),
+	}
+	if v, ok := rkcyimpl.Optional[interface {
+		ValidateCreate(concern.Context, *Invitation) error
+	}](h); ok {
+		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
+			return v.ValidateCreate(ctx, in.(*Invitation))
+		}
+	}
+	if v, ok := rkcyimpl.Optional[interface {
+		ValidateUpdate(concern.Context, *Invitation, *Invitation) error
+	}](h); ok {
+		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
+			return v.ValidateUpdate(ctx, before.(*Invitation), after.(*Invitation))
+		}
+	}
+	if v, ok := rkcyimpl.Optional[interface {
+		ValidateDelete(concern.Context, *Invitation) error
+	}](h); ok {
+		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
+			return v.ValidateDelete(ctx, before.(*Invitation))
+		}
+	}
+	return d
+}
+
+// InvitationMapping returns the storage mapping between Invitation and table invitation.
+func InvitationMapping() storage.Mapping {
+	newMessage := func() proto.Message { return new(Invitation) }
+	codec := column.NewCodec(newMessage, 1, 2, 3, 4)
+	return storage.Mapping{
+		Concern: InvitationConcern,
+		Table:   "invitation",
+		Columns: []storage.Column{
+			{Name: "code", Type: column.Text, Key: true},
+			{Name: "org", Type: column.Text, NotNull: true},
+			{Name: "role", Type: column.Integer, NotNull: true},
+			{Name: "inviter", Type: column.Text, NotNull: true},
+		},
+		Indexes: []string{
+			"org COLLATE \"C\", code COLLATE \"C\"",
+			"inviter COLLATE \"C\", code COLLATE \"C\"",
 		},
 		New:    newMessage,
 		Encode: codec.Encode,
@@ -775,9 +1087,45 @@ func InvoiceMapping() storage.Mapping {
 
 // TeamFound returns a step that calls the function Found.
 //
-// Makes the caller the admin of a new tenant, and returns that tenant's first invoice.
-func TeamFound(in *Ref) txn.TypedStep[*Invoice] {
-	return txn.Invoke[*Invoice](txn.Function{Name: "team.v1.Team.Found"}, in)
+// Makes the caller the admin of a new organization.
+func TeamFound(in *Org) txn.TypedStep[*Org] {
+	return txn.Invoke[*Org](txn.Function{Name: "team.v1.Team.Found"}, in)
+}
+
+// TeamInvite returns a step that calls the function Invite.
+func TeamInvite(in *Invitation) txn.TypedStep[*Invitation] {
+	return txn.Invoke[*Invitation](txn.Function{Name: "team.v1.Team.Invite"}, in)
+}
+
+// TeamAccept returns a step that calls the function Accept.
+//
+// Makes the caller a member, given the code of an invitation.
+func TeamAccept(in *Ref) txn.TypedStep[*Member] {
+	return txn.Invoke[*Member](txn.Function{Name: "team.v1.Team.Accept"}, in)
+}
+
+// TeamSetRole returns a step that calls the function SetRole.
+func TeamSetRole(in *Member) txn.TypedStep[*Member] {
+	return txn.Invoke[*Member](txn.Function{Name: "team.v1.Team.SetRole"}, in)
+}
+
+// TeamRemove returns a step that calls the function Remove.
+func TeamRemove(in *Member) txn.TypedStep[*Member] {
+	return txn.Invoke[*Member](txn.Function{Name: "team.v1.Team.Remove"}, in)
+}
+
+// TeamLeave returns a step that calls the function Leave.
+//
+// Removes the caller from an organization.
+func TeamLeave(in *Ref) txn.TypedStep[*Member] {
+	return txn.Invoke[*Member](txn.Function{Name: "team.v1.Team.Leave"}, in)
+}
+
+// TeamDissolve returns a step that calls the function Dissolve.
+//
+// Deletes an organization whose only member is the caller.
+func TeamDissolve(in *Ref) txn.TypedStep[*Org] {
+	return txn.Invoke[*Org](txn.Function{Name: "team.v1.Team.Dissolve"}, in)
 }
 
 // TeamGather returns a step that calls the function Gather.
@@ -790,8 +1138,19 @@ func TeamGather(in *Ref) txn.TypedStep[*Folder] {
 // TeamHandler implements Team. Its methods are called concurrently. A method that takes
 // a txn.Tx or a txn.Saga runs in a processor and must be deterministic. Any other method runs in an edge.
 type TeamHandler interface {
-	// Makes the caller the admin of a new tenant, and returns that tenant's first invoice.
-	Found(tx txn.Tx, in *Ref) (*Invoice, error)
+	// Makes the caller the admin of a new organization.
+	Found(tx txn.Tx, in *Org) (*Org, error)
+	Invite(tx txn.Tx, in *Invitation) (*Invitation, error)
+	// Makes the caller a member, given the code of an invitation.
+	Accept(tx txn.Tx, in *Ref) (*Member, error)
+	SetRole(tx txn.Tx, in *Member) (*Member, error)
+	Remove(tx txn.Tx, in *Member) (*Member, error)
+	// Removes the caller from an organization.
+	Leave(tx txn.Tx, in *Ref) (*Member, error)
+	// Deletes an organization whose only member is the caller.
+	Dissolve(tx txn.Tx, in *Ref) (*Org, error)
+	// Runs a script of the test in the edge.
+	Improvise(ctx context.Context, runner txn.Runner, in *Ref) (*Ref, error)
 	// Returns a tenant's plan and invoice, without checking the caller.
 	Gather(tx txn.Tx, in *Ref) (*Folder, error)
 	// Sends the result of Gather.
@@ -818,6 +1177,12 @@ func NewTeam(h TeamHandler) service.Definition {
 	}
 	d.Functions = []txn.Function{
 		txn.NewFunction("team.v1.Team.Found", h.Found),
+		txn.NewFunction("team.v1.Team.Invite", h.Invite),
+		txn.NewFunction("team.v1.Team.Accept", h.Accept),
+		txn.NewFunction("team.v1.Team.SetRole", h.SetRole),
+		txn.NewFunction("team.v1.Team.Remove", h.Remove),
+		txn.NewFunction("team.v1.Team.Leave", h.Leave),
+		txn.NewFunction("team.v1.Team.Dissolve", h.Dissolve),
 		txn.NewFunction("team.v1.Team.Gather", h.Gather),
 	}
 	return d
@@ -830,15 +1195,64 @@ type teamEdge struct {
 	runner  txn.Runner
 }
 
-func (s *teamEdge) CreateMember(ctx context.Context, in *Member) (*Member, error) {
-	return rkcyimpl.Run(ctx, s.runner, s.stepCreateMember, in)
+func (s *teamEdge) Found(ctx context.Context, in *Org) (*Org, error) {
+	return rkcyimpl.Run(ctx, s.runner, s.stepFound, in)
 }
 
-func (*teamEdge) stepCreateMember(in *Member) (none txn.TypedStep[*Member], _ error) {
-	if err := service.Require("id", in.GetId()); err != nil {
-		return none, err
-	}
-	return MemberCreate(in).AsCaller(), nil
+func (*teamEdge) stepFound(in *Org) (none txn.TypedStep[*Org], _ error) {
+	return TeamFound(in), nil
+}
+
+func (s *teamEdge) Invite(ctx context.Context, in *Invitation) (*Invitation, error) {
+	return rkcyimpl.Run(ctx, s.runner, s.stepInvite, in)
+}
+
+func (*teamEdge) stepInvite(in *Invitation) (none txn.TypedStep[*Invitation], _ error) {
+	return TeamInvite(in), nil
+}
+
+func (s *teamEdge) Accept(ctx context.Context, in *Ref) (*Member, error) {
+	return rkcyimpl.Run(ctx, s.runner, s.stepAccept, in)
+}
+
+func (*teamEdge) stepAccept(in *Ref) (none txn.TypedStep[*Member], _ error) {
+	return TeamAccept(in), nil
+}
+
+func (s *teamEdge) SetRole(ctx context.Context, in *Member) (*Member, error) {
+	return rkcyimpl.Run(ctx, s.runner, s.stepSetRole, in)
+}
+
+func (*teamEdge) stepSetRole(in *Member) (none txn.TypedStep[*Member], _ error) {
+	return TeamSetRole(in), nil
+}
+
+func (s *teamEdge) Remove(ctx context.Context, in *Member) (*Member, error) {
+	return rkcyimpl.Run(ctx, s.runner, s.stepRemove, in)
+}
+
+func (*teamEdge) stepRemove(in *Member) (none txn.TypedStep[*Member], _ error) {
+	return TeamRemove(in), nil
+}
+
+func (s *teamEdge) Leave(ctx context.Context, in *Ref) (*Member, error) {
+	return rkcyimpl.Run(ctx, s.runner, s.stepLeave, in)
+}
+
+func (*teamEdge) stepLeave(in *Ref) (none txn.TypedStep[*Member], _ error) {
+	return TeamLeave(in), nil
+}
+
+func (s *teamEdge) Dissolve(ctx context.Context, in *Ref) (*Org, error) {
+	return rkcyimpl.Run(ctx, s.runner, s.stepDissolve, in)
+}
+
+func (*teamEdge) stepDissolve(in *Ref) (none txn.TypedStep[*Org], _ error) {
+	return TeamDissolve(in), nil
+}
+
+func (s *teamEdge) Improvise(ctx context.Context, in *Ref) (*Ref, error) {
+	return s.handler.Improvise(ctx, s.runner, in)
 }
 
 func (s *teamEdge) CreateDoc(ctx context.Context, in *Doc) (*Doc, error) {
@@ -863,14 +1277,6 @@ func (*teamEdge) stepReadInvoice(in *Ref) (none txn.TypedStep[*Invoice], _ error
 	return InvoiceRead(in.GetId()).AsCaller(), nil
 }
 
-func (s *teamEdge) Found(ctx context.Context, in *Ref) (*Invoice, error) {
-	return rkcyimpl.Run(ctx, s.runner, s.stepFound, in)
-}
-
-func (*teamEdge) stepFound(in *Ref) (none txn.TypedStep[*Invoice], _ error) {
-	return TeamFound(in), nil
-}
-
 func (s *teamEdge) Gather(ctx context.Context, in *Ref) (*Folder, error) {
 	return rkcyimpl.Run(ctx, s.runner, s.stepGather, in)
 }
@@ -886,10 +1292,15 @@ func (s *teamEdge) Follow(in *Ref, stream grpc.ServerStreamingServer[Folder]) er
 // RkcyMethods implements rkcyimpl.Service.
 func (s *teamEdge) RkcyMethods() (txn.Runner, map[string]rkcyimpl.Method) {
 	return s.runner, map[string]rkcyimpl.Method{
-		"CreateMember": rkcyimpl.NewMethod(s.stepCreateMember, false),
-		"CreateDoc":    rkcyimpl.NewMethod(s.stepCreateDoc, false),
-		"ReadInvoice":  rkcyimpl.NewMethod(s.stepReadInvoice, false),
-		"Found":        rkcyimpl.NewMethod(s.stepFound, true),
-		"Gather":       rkcyimpl.NewMethod(s.stepGather, true),
+		"Found":       rkcyimpl.NewMethod(s.stepFound, true),
+		"Invite":      rkcyimpl.NewMethod(s.stepInvite, true),
+		"Accept":      rkcyimpl.NewMethod(s.stepAccept, true),
+		"SetRole":     rkcyimpl.NewMethod(s.stepSetRole, true),
+		"Remove":      rkcyimpl.NewMethod(s.stepRemove, true),
+		"Leave":       rkcyimpl.NewMethod(s.stepLeave, true),
+		"Dissolve":    rkcyimpl.NewMethod(s.stepDissolve, true),
+		"CreateDoc":   rkcyimpl.NewMethod(s.stepCreateDoc, false),
+		"ReadInvoice": rkcyimpl.NewMethod(s.stepReadInvoice, false),
+		"Gather":      rkcyimpl.NewMethod(s.stepGather, true),
 	}
 }

@@ -163,23 +163,39 @@ var DocCommands_ServiceDesc = grpc.ServiceDesc{
 }
 
 const (
-	Team_CreateMember_FullMethodName = "/team.v1.Team/CreateMember"
-	Team_CreateDoc_FullMethodName    = "/team.v1.Team/CreateDoc"
-	Team_ReadInvoice_FullMethodName  = "/team.v1.Team/ReadInvoice"
-	Team_Found_FullMethodName        = "/team.v1.Team/Found"
-	Team_Gather_FullMethodName       = "/team.v1.Team/Gather"
-	Team_Follow_FullMethodName       = "/team.v1.Team/Follow"
+	Team_Found_FullMethodName       = "/team.v1.Team/Found"
+	Team_Invite_FullMethodName      = "/team.v1.Team/Invite"
+	Team_Accept_FullMethodName      = "/team.v1.Team/Accept"
+	Team_SetRole_FullMethodName     = "/team.v1.Team/SetRole"
+	Team_Remove_FullMethodName      = "/team.v1.Team/Remove"
+	Team_Leave_FullMethodName       = "/team.v1.Team/Leave"
+	Team_Dissolve_FullMethodName    = "/team.v1.Team/Dissolve"
+	Team_Improvise_FullMethodName   = "/team.v1.Team/Improvise"
+	Team_CreateDoc_FullMethodName   = "/team.v1.Team/CreateDoc"
+	Team_ReadInvoice_FullMethodName = "/team.v1.Team/ReadInvoice"
+	Team_Gather_FullMethodName      = "/team.v1.Team/Gather"
+	Team_Follow_FullMethodName      = "/team.v1.Team/Follow"
 )
 
 // TeamClient is the client API for Team service.
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type TeamClient interface {
-	CreateMember(ctx context.Context, in *Member, opts ...grpc.CallOption) (*Member, error)
+	// Makes the caller the admin of a new organization.
+	Found(ctx context.Context, in *Org, opts ...grpc.CallOption) (*Org, error)
+	Invite(ctx context.Context, in *Invitation, opts ...grpc.CallOption) (*Invitation, error)
+	// Makes the caller a member, given the code of an invitation.
+	Accept(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Member, error)
+	SetRole(ctx context.Context, in *Member, opts ...grpc.CallOption) (*Member, error)
+	Remove(ctx context.Context, in *Member, opts ...grpc.CallOption) (*Member, error)
+	// Removes the caller from an organization.
+	Leave(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Member, error)
+	// Deletes an organization whose only member is the caller.
+	Dissolve(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Org, error)
+	// Runs a script of the test in the edge.
+	Improvise(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Ref, error)
 	CreateDoc(ctx context.Context, in *Doc, opts ...grpc.CallOption) (*Doc, error)
 	ReadInvoice(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Invoice, error)
-	// Makes the caller the admin of a new tenant, and returns that tenant's first invoice.
-	Found(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Invoice, error)
 	// Returns a tenant's plan and invoice, without checking the caller.
 	Gather(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Folder, error)
 	// Sends the result of Gather.
@@ -194,10 +210,80 @@ func NewTeamClient(cc grpc.ClientConnInterface) TeamClient {
 	return &teamClient{cc}
 }
 
-func (c *teamClient) CreateMember(ctx context.Context, in *Member, opts ...grpc.CallOption) (*Member, error) {
+func (c *teamClient) Found(ctx context.Context, in *Org, opts ...grpc.CallOption) (*Org, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Org)
+	err := c.cc.Invoke(ctx, Team_Found_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *teamClient) Invite(ctx context.Context, in *Invitation, opts ...grpc.CallOption) (*Invitation, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Invitation)
+	err := c.cc.Invoke(ctx, Team_Invite_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *teamClient) Accept(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Member, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Member)
-	err := c.cc.Invoke(ctx, Team_CreateMember_FullMethodName, in, out, cOpts...)
+	err := c.cc.Invoke(ctx, Team_Accept_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *teamClient) SetRole(ctx context.Context, in *Member, opts ...grpc.CallOption) (*Member, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Member)
+	err := c.cc.Invoke(ctx, Team_SetRole_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *teamClient) Remove(ctx context.Context, in *Member, opts ...grpc.CallOption) (*Member, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Member)
+	err := c.cc.Invoke(ctx, Team_Remove_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *teamClient) Leave(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Member, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Member)
+	err := c.cc.Invoke(ctx, Team_Leave_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *teamClient) Dissolve(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Org, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Org)
+	err := c.cc.Invoke(ctx, Team_Dissolve_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *teamClient) Improvise(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Ref, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Ref)
+	err := c.cc.Invoke(ctx, Team_Improvise_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -218,16 +304,6 @@ func (c *teamClient) ReadInvoice(ctx context.Context, in *Ref, opts ...grpc.Call
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Invoice)
 	err := c.cc.Invoke(ctx, Team_ReadInvoice_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *teamClient) Found(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Invoice, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(Invoice)
-	err := c.cc.Invoke(ctx, Team_Found_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -267,11 +343,21 @@ type Team_FollowClient = grpc.ServerStreamingClient[Folder]
 // All implementations must embed UnimplementedTeamServer
 // for forward compatibility.
 type TeamServer interface {
-	CreateMember(context.Context, *Member) (*Member, error)
+	// Makes the caller the admin of a new organization.
+	Found(context.Context, *Org) (*Org, error)
+	Invite(context.Context, *Invitation) (*Invitation, error)
+	// Makes the caller a member, given the code of an invitation.
+	Accept(context.Context, *Ref) (*Member, error)
+	SetRole(context.Context, *Member) (*Member, error)
+	Remove(context.Context, *Member) (*Member, error)
+	// Removes the caller from an organization.
+	Leave(context.Context, *Ref) (*Member, error)
+	// Deletes an organization whose only member is the caller.
+	Dissolve(context.Context, *Ref) (*Org, error)
+	// Runs a script of the test in the edge.
+	Improvise(context.Context, *Ref) (*Ref, error)
 	CreateDoc(context.Context, *Doc) (*Doc, error)
 	ReadInvoice(context.Context, *Ref) (*Invoice, error)
-	// Makes the caller the admin of a new tenant, and returns that tenant's first invoice.
-	Found(context.Context, *Ref) (*Invoice, error)
 	// Returns a tenant's plan and invoice, without checking the caller.
 	Gather(context.Context, *Ref) (*Folder, error)
 	// Sends the result of Gather.
@@ -286,17 +372,35 @@ type TeamServer interface {
 // pointer dereference when methods are called.
 type UnimplementedTeamServer struct{}
 
-func (UnimplementedTeamServer) CreateMember(context.Context, *Member) (*Member, error) {
-	return nil, status.Error(codes.Unimplemented, "method CreateMember not implemented")
+func (UnimplementedTeamServer) Found(context.Context, *Org) (*Org, error) {
+	return nil, status.Error(codes.Unimplemented, "method Found not implemented")
+}
+func (UnimplementedTeamServer) Invite(context.Context, *Invitation) (*Invitation, error) {
+	return nil, status.Error(codes.Unimplemented, "method Invite not implemented")
+}
+func (UnimplementedTeamServer) Accept(context.Context, *Ref) (*Member, error) {
+	return nil, status.Error(codes.Unimplemented, "method Accept not implemented")
+}
+func (UnimplementedTeamServer) SetRole(context.Context, *Member) (*Member, error) {
+	return nil, status.Error(codes.Unimplemented, "method SetRole not implemented")
+}
+func (UnimplementedTeamServer) Remove(context.Context, *Member) (*Member, error) {
+	return nil, status.Error(codes.Unimplemented, "method Remove not implemented")
+}
+func (UnimplementedTeamServer) Leave(context.Context, *Ref) (*Member, error) {
+	return nil, status.Error(codes.Unimplemented, "method Leave not implemented")
+}
+func (UnimplementedTeamServer) Dissolve(context.Context, *Ref) (*Org, error) {
+	return nil, status.Error(codes.Unimplemented, "method Dissolve not implemented")
+}
+func (UnimplementedTeamServer) Improvise(context.Context, *Ref) (*Ref, error) {
+	return nil, status.Error(codes.Unimplemented, "method Improvise not implemented")
 }
 func (UnimplementedTeamServer) CreateDoc(context.Context, *Doc) (*Doc, error) {
 	return nil, status.Error(codes.Unimplemented, "method CreateDoc not implemented")
 }
 func (UnimplementedTeamServer) ReadInvoice(context.Context, *Ref) (*Invoice, error) {
 	return nil, status.Error(codes.Unimplemented, "method ReadInvoice not implemented")
-}
-func (UnimplementedTeamServer) Found(context.Context, *Ref) (*Invoice, error) {
-	return nil, status.Error(codes.Unimplemented, "method Found not implemented")
 }
 func (UnimplementedTeamServer) Gather(context.Context, *Ref) (*Folder, error) {
 	return nil, status.Error(codes.Unimplemented, "method Gather not implemented")
@@ -325,20 +429,146 @@ func RegisterTeamServer(s grpc.ServiceRegistrar, srv TeamServer) {
 	s.RegisterService(&Team_ServiceDesc, srv)
 }
 
-func _Team_CreateMember_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+func _Team_Found_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(Org)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TeamServer).Found(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Team_Found_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TeamServer).Found(ctx, req.(*Org))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Team_Invite_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(Invitation)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TeamServer).Invite(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Team_Invite_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TeamServer).Invite(ctx, req.(*Invitation))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Team_Accept_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(Ref)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TeamServer).Accept(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Team_Accept_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TeamServer).Accept(ctx, req.(*Ref))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Team_SetRole_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(Member)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(TeamServer).CreateMember(ctx, in)
+		return srv.(TeamServer).SetRole(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: Team_CreateMember_FullMethodName,
+		FullMethod: Team_SetRole_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(TeamServer).CreateMember(ctx, req.(*Member))
+		return srv.(TeamServer).SetRole(ctx, req.(*Member))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Team_Remove_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(Member)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TeamServer).Remove(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Team_Remove_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TeamServer).Remove(ctx, req.(*Member))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Team_Leave_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(Ref)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TeamServer).Leave(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Team_Leave_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TeamServer).Leave(ctx, req.(*Ref))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Team_Dissolve_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(Ref)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TeamServer).Dissolve(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Team_Dissolve_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TeamServer).Dissolve(ctx, req.(*Ref))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Team_Improvise_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(Ref)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TeamServer).Improvise(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Team_Improvise_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TeamServer).Improvise(ctx, req.(*Ref))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -375,24 +605,6 @@ func _Team_ReadInvoice_Handler(srv interface{}, ctx context.Context, dec func(in
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(TeamServer).ReadInvoice(ctx, req.(*Ref))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _Team_Found_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(Ref)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(TeamServer).Found(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Team_Found_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(TeamServer).Found(ctx, req.(*Ref))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -434,8 +646,36 @@ var Team_ServiceDesc = grpc.ServiceDesc{
 	HandlerType: (*TeamServer)(nil),
 	Methods: []grpc.MethodDesc{
 		{
-			MethodName: "CreateMember",
-			Handler:    _Team_CreateMember_Handler,
+			MethodName: "Found",
+			Handler:    _Team_Found_Handler,
+		},
+		{
+			MethodName: "Invite",
+			Handler:    _Team_Invite_Handler,
+		},
+		{
+			MethodName: "Accept",
+			Handler:    _Team_Accept_Handler,
+		},
+		{
+			MethodName: "SetRole",
+			Handler:    _Team_SetRole_Handler,
+		},
+		{
+			MethodName: "Remove",
+			Handler:    _Team_Remove_Handler,
+		},
+		{
+			MethodName: "Leave",
+			Handler:    _Team_Leave_Handler,
+		},
+		{
+			MethodName: "Dissolve",
+			Handler:    _Team_Dissolve_Handler,
+		},
+		{
+			MethodName: "Improvise",
+			Handler:    _Team_Improvise_Handler,
 		},
 		{
 			MethodName: "CreateDoc",
@@ -444,10 +684,6 @@ var Team_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ReadInvoice",
 			Handler:    _Team_ReadInvoice_Handler,
-		},
-		{
-			MethodName: "Found",
-			Handler:    _Team_Found_Handler,
 		},
 		{
 			MethodName: "Gather",

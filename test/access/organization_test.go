@@ -1,0 +1,196 @@
+package access
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	teamv1 "github.com/rocketcycle/rocketcycle/test/access/proto/team/v1"
+)
+
+// This file has the life cycle of an organization, as docs/guide/members.md shows it.
+
+func (team) Found(tx txn.Tx, in *teamv1.Org) (*teamv1.Org, error) {
+	founder := teamv1.MemberKey{Org: tx.NewKey(), User: tx.Caller().Name}
+	teamv1.Members(tx).Create(&teamv1.Member{Id: founder.String(), Role: teamv1.Role_ADMIN})
+	return teamv1.Orgs(tx).Create(&teamv1.Org{Id: founder.Org, Name: in.GetName()}).Get()
+}
+
+func (team) Invite(tx txn.Tx, in *teamv1.Invitation) (*teamv1.Invitation, error) {
+	if err := teamv1.Members(tx).RequireRole(in.GetOrg(), teamv1.Role_ADMIN); err != nil {
+		return nil, err
+	}
+	code := fmt.Sprintf("%016x%016x", tx.Rand().Uint64(), tx.Rand().Uint64())
+	invitations := teamv1.Invitations(tx)
+	invitations.ScheduleCall(code, "expire", teamv1.InvitationDelete(code).At(tx.Now().Add(7*24*time.Hour)))
+	return invitations.Create(&teamv1.Invitation{Code: code, Org: in.GetOrg(), Role: in.GetRole(), Inviter: tx.Caller().Name}).Get()
+}
+
+func (team) Accept(tx txn.Tx, in *teamv1.Ref) (*teamv1.Member, error) {
+	invitation, err := teamv1.Invitations(tx).Delete(in.GetId()).Get()
+	if err != nil {
+		return nil, err
+	}
+	teamv1.Invitations(tx).CancelCall(in.GetId(), "expire")
+	// Without this check, an admin could keep a code, and return after her removal.
+	inviter, err := teamv1.Members(tx).Read(teamv1.MemberKey{Org: invitation.GetOrg(), User: invitation.GetInviter()}).Get()
+	if err != nil || inviter.GetRole() != teamv1.Role_ADMIN {
+		return nil, txn.Errorf(errcode.NotFound, "the invitation is no longer valid")
+	}
+	key := teamv1.MemberKey{Org: invitation.GetOrg(), User: tx.Caller().Name}
+	return teamv1.Members(tx).Create(&teamv1.Member{Id: key.String(), Role: invitation.GetRole()}).Get()
+}
+
+func (team) SetRole(tx txn.Tx, in *teamv1.Member) (*teamv1.Member, error) {
+	if err := teamv1.Members(tx).RequireRole(in.Key().Org, teamv1.Role_ADMIN); err != nil {
+		return nil, err
+	}
+	return keepAnAdmin(tx, teamv1.Members(tx).Update(in, "role"))
+}
+
+func (team) Remove(tx txn.Tx, in *teamv1.Member) (*teamv1.Member, error) {
+	if err := teamv1.Members(tx).RequireRole(in.Key().Org, teamv1.Role_ADMIN); err != nil {
+		return nil, err
+	}
+	return keepAnAdmin(tx, teamv1.Members(tx).Delete(in.Key()))
+}
+
+func (team) Leave(tx txn.Tx, in *teamv1.Ref) (*teamv1.Member, error) {
+	return keepAnAdmin(tx, teamv1.Members(tx).Delete(teamv1.MemberKey{Org: in.GetId(), User: tx.Caller().Name}))
+}
+
+// keepAnAdmin returns the result of a change, or an error if it has left the organization without an admin.
+func keepAnAdmin(tx txn.Tx, change txn.Future[*teamv1.Member]) (*teamv1.Member, error) {
+	changed, err := change.Get()
+	if err != nil {
+		return nil, err
+	}
+	admins, err := teamv1.Members(tx).Admins(changed.Key().Org).Count().Get()
+	if err == nil && admins == 0 {
+		err = txn.Errorf(errcode.FailedPrecondition, "an organization needs an admin; appoint another one first")
+	}
+	return changed, err
+}
+
+func (team) Dissolve(tx txn.Tx, in *teamv1.Ref) (*teamv1.Org, error) {
+	if _, err := teamv1.Members(tx).Delete(teamv1.MemberKey{Org: in.GetId(), User: tx.Caller().Name}).Get(); err != nil {
+		return nil, err
+	}
+	others, err := teamv1.Members(tx).OfOrg(in.GetId()).Count().Get()
+	if err != nil {
+		return nil, err
+	}
+	if others > 0 {
+		return nil, txn.Errorf(errcode.FailedPrecondition, "only the last member can dissolve an organization")
+	}
+	return teamv1.Orgs(tx).Delete(in.GetId()).Get()
+}
+
+// resultOf returns the result of a transaction, which must have committed.
+func resultOf[R proto.Message](x *concerntest.Transaction[R]) R {
+	result, _ := x.Ok().Result()
+	return result
+}
+
+// organization is a new organization that ann has founded.
+type organization struct {
+	*concerntest.Runner
+	t  *testing.T
+	id string
+}
+
+func found(t *testing.T) *organization {
+	t.Helper()
+	o := &organization{Runner: newTeam(t, teamv1.NewTeam(team{}).Functions...), t: t}
+	o.id = resultOf(concerntest.StartAs(t, o.Runner, teamUser("ann"), teamv1.TeamFound(&teamv1.Org{Name: "Globex"}))).GetId()
+	return o
+}
+
+func (o *organization) as(user string, step txn.TypedStep[*teamv1.Member]) *concerntest.Transaction[*teamv1.Member] {
+	return concerntest.StartAs(o.t, o.Runner, teamUser(user), step)
+}
+
+func (o *organization) invite(inviter string, role teamv1.Role) *concerntest.Transaction[*teamv1.Invitation] {
+	return concerntest.StartAs(o.t, o.Runner, teamUser(inviter), teamv1.TeamInvite(&teamv1.Invitation{Org: o.id, Role: role}))
+}
+
+// acceptance returns the step that accepts a new invitation.
+func (o *organization) acceptance(inviter string, role teamv1.Role) txn.TypedStep[*teamv1.Member] {
+	return teamv1.TeamAccept(&teamv1.Ref{Id: resultOf(o.invite(inviter, role)).GetCode()})
+}
+
+func TestFounderCannotChooseTheKey(t *testing.T) {
+	o := found(t)
+	for _, id := range []string{o.id, "acme", "unused"} {
+		got := resultOf(concerntest.StartAs(t, o.Runner, teamUser("mallory"), teamv1.TeamFound(&teamv1.Org{Id: id})))
+		if got.GetId() == id {
+			t.Errorf("the founder has chosen the key %q", id)
+		}
+	}
+}
+
+func TestOnlyAnInvitationAddsAMember(t *testing.T) {
+	o := found(t)
+	victim := member(o.id, "bob", teamv1.Role_VIEWER)
+	o.as("ann", teamv1.MemberCreate(victim).AsCaller()).Rejected(errcode.PermissionDenied)
+	o.as("ann", teamv1.TeamSetRole(victim)).Rejected(errcode.NotFound)
+	o.invite("mallory", teamv1.Role_ADMIN).Rejected(errcode.PermissionDenied)
+	o.as("mallory", teamv1.TeamAccept(&teamv1.Ref{Id: "a guess"})).Rejected(errcode.NotFound)
+
+	once, late := o.acceptance("ann", teamv1.Role_EDITOR), o.acceptance("ann", teamv1.Role_EDITOR)
+	o.as("bob", once).Returns(member(o.id, "bob", teamv1.Role_EDITOR))
+	o.as("mallory", once).Rejected(errcode.NotFound)
+	o.invite("bob", teamv1.Role_VIEWER).Rejected(errcode.PermissionDenied)
+	o.as("bob", teamv1.TeamSetRole(member(o.id, "bob", teamv1.Role_ADMIN))).Rejected(errcode.PermissionDenied)
+	o.as("bob", teamv1.TeamRemove(member(o.id, "ann", 0))).Rejected(errcode.PermissionDenied)
+	o.Advance(8 * 24 * time.Hour)
+	o.as("mallory", late).Rejected(errcode.NotFound)
+}
+
+func TestRemovedAdminCannotReturnWithAnInvitation(t *testing.T) {
+	o := found(t)
+	o.as("mallory", o.acceptance("ann", teamv1.Role_ADMIN)).Ok()
+	others := resultOf(o.invite("ann", teamv1.Role_ADMIN)).GetCode()
+	concerntest.StartAs(t, o.Runner, teamUser("mallory"), teamv1.InvitationRead(others).AsCaller()).Rejected(errcode.NotFound)
+	kept := o.acceptance("mallory", teamv1.Role_ADMIN)
+	o.as("ann", teamv1.TeamSetRole(member(o.id, "mallory", teamv1.Role_VIEWER))).Ok()
+	o.as("accomplice", kept).Rejected(errcode.NotFound)
+	o.as("ann", teamv1.TeamRemove(member(o.id, "mallory", 0))).Ok()
+	o.as("mallory", kept).Rejected(errcode.NotFound)
+}
+
+func TestAnyoneButTheLastAdminCanLeave(t *testing.T) {
+	o := found(t)
+	leave := teamv1.TeamLeave(&teamv1.Ref{Id: o.id})
+	for _, user := range []string{"bob", "eddie"} {
+		o.as(user, o.acceptance("ann", teamv1.Role_VIEWER)).Ok()
+	}
+	o.as("bob", leave).Ok()
+	ann := member(o.id, "ann", teamv1.Role_EDITOR)
+	for _, step := range []txn.TypedStep[*teamv1.Member]{leave, teamv1.TeamRemove(ann), teamv1.TeamSetRole(ann)} {
+		o.as("ann", step).Rejected(errcode.FailedPrecondition, "needs an admin")
+	}
+	o.as("ann", teamv1.TeamSetRole(member(o.id, "eddie", teamv1.Role_ADMIN))).Ok()
+	o.as("ann", leave).Ok()
+}
+
+func TestDissolvedOrganizationLeavesNoAccess(t *testing.T) {
+	o := found(t)
+	dissolve := teamv1.TeamDissolve(&teamv1.Ref{Id: o.id})
+	pending := o.acceptance("ann", teamv1.Role_ADMIN)
+	o.as("bob", o.acceptance("ann", teamv1.Role_VIEWER)).Ok()
+	for user, want := range map[string]errcode.Code{
+		"ann": errcode.FailedPrecondition, "bob": errcode.FailedPrecondition, "mallory": errcode.NotFound,
+	} {
+		concerntest.StartAs(t, o.Runner, teamUser(user), dissolve).Rejected(want)
+	}
+	o.as("bob", teamv1.TeamLeave(&teamv1.Ref{Id: o.id})).Ok()
+	concerntest.StartAs(t, o.Runner, teamUser("ann"), dissolve).Ok()
+	o.invite("ann", teamv1.Role_ADMIN).Rejected(errcode.PermissionDenied)
+	o.as("ann", pending).Rejected(errcode.NotFound)
+}
