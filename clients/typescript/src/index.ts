@@ -5,6 +5,7 @@ export type { Config } from "./config.js";
 export { EdgeError, fromTxnError, isRecorded, type Reason, UnknownOutcomeError } from "./errors.js";
 export { type TransactionStatus, TransactionStatus_State } from "./gen/rkcy/admin/v1/admin_pb.js";
 export { Consistency } from "./gen/rkcy/edge/v1/read_pb.js";
+export { joinKey, splitKey } from "./key.js";
 export type { ListSnapshot, LiveList, LiveQuery, LiveState } from "./live-list.js";
 export type { Filter, OrderBy } from "./query.js";
 export type { Session } from "./session.js";

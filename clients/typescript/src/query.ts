@@ -3,6 +3,7 @@ import { isWrapperDesc, type Timestamp, TimestampSchema } from "@bufbuild/protob
 import { Code } from "@connectrpc/connect";
 import { concernName } from "./concern.js";
 import { localError } from "./errors.js";
+import { type KeyColumns, keyColumns } from "./key.js";
 
 /** Query selects and sorts the instances of a Concern. It names the fields as the generated type does. */
 export interface Query<Desc extends DescMessage> {
@@ -16,14 +17,14 @@ export interface Query<Desc extends DescMessage> {
  * Filter is a set of conditions that must all hold, such as `{ showId: id, "price <": 40 }`. The values may be
  * untrusted: they are quoted, and cannot choose the operator, which is part of the key.
  */
-export type Filter<Desc extends DescMessage> = Optional<Condition<Field<MessageShape<Desc>>>> & {
+export type Filter<Desc extends DescMessage> = Optional<Condition<Named<Desc>>> & {
   readonly $and?: readonly Filter<Desc>[];
   readonly $or?: readonly Filter<Desc>[];
   readonly $not?: Filter<Desc>;
 } & Partial<Unchecked>;
 
 /** OrderBy is a sort order, such as `"price"` or `["score desc", "name"]`. */
-export type OrderBy<Desc extends DescMessage> = Term<Field<MessageShape<Desc>>> | readonly Term<Field<MessageShape<Desc>>>[] | Unchecked;
+export type OrderBy<Desc extends DescMessage> = Term<Named<Desc>> | readonly Term<Named<Desc>>[] | Unchecked;
 
 interface Unchecked {
   /** Text in the syntax of rkcy.edge.v1.ListRequest. It is sent as it is, so it must not contain untrusted input. */
@@ -34,6 +35,9 @@ type Entry<Key extends string = string, Value = unknown> = { key: Key; value: Va
 
 /** Optional is the object type that may have any of the entries E. */
 type Optional<E> = { readonly [One in E as One extends Entry ? One["key"] : never]?: One extends Entry ? One["value"] : never };
+
+/** Named has an Entry for each field and each key column that a query can name. */
+type Named<Desc extends DescMessage> = Field<MessageShape<Desc>> | Field<KeyColumns<Desc>>;
 
 /** Field has an Entry with the path and the type of each field of a message, including nested ones. */
 type Field<T, Prefix extends string = ""> = {
@@ -144,11 +148,17 @@ function conditionText(schema: DescMessage, key: string, value: unknown): string
 function resolve(schema: DescMessage, text: string): [path: string, rest: string] {
   const [path = "", ...rest] = text.split(" ");
   let fields: DescField[] = schema.fields;
+  const columns = keyColumns(schema).filter((column) => !fields.some(({ localName }) => localName === column.localName));
+  const column = columns.find(({ localName }) => localName === path);
+  if (column) {
+    return [column.name, rest.join(" ")];
+  }
   let wrapped = false;
   const names = path.split(".").map((name) => {
     const field = fields.find(({ localName }) => localName === name);
     if (!field) {
-      throw invalid(`${schema.name} has no field "${path}"; available fields: ${fields.map((f) => f.localName).join(", ") || "none"}`);
+      const known = [...fields, ...(name === path ? columns : [])].map(({ localName }) => localName);
+      throw invalid(`${schema.name} has no field "${path}"; available fields: ${known.join(", ") || "none"}`);
     }
     fields = field.message?.fields ?? [];
     wrapped = field.message !== undefined && isWrapperDesc(field.message);

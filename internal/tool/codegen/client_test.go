@@ -62,9 +62,13 @@ func TestTypeScriptImportsResolve(t *testing.T) {
 	if err := errors.Join(noNode, noPlugin); err != nil {
 		t.Skipf("needs Node.js and npm ci in the repository's root: %v", err)
 	}
-	files, err := codegen.TypeScript(t.Context(), rpgProtos, root+"/does/not/exist")
+	files, err := codegen.TypeScript(t.Context(), root+"/test/access/proto", root+"/does/not/exist")
 	if err != nil {
 		t.Fatal(err)
+	}
+	const columns = `"team.v1.Member": { "org": string; "user": string };`
+	if !slices.ContainsFunc(files, func(f compile.File) bool { return strings.Contains(f.Content, columns) }) {
+		t.Errorf("no file declares %s", columns)
 	}
 	relative := 0
 	for _, f := range files {

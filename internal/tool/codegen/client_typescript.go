@@ -11,8 +11,15 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/types/descriptorpb"
+	"google.golang.org/protobuf/types/pluginpb"
+
 	"github.com/rocketcycle/rocketcycle/clients/typescript"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // typeScriptParameter makes protoc-gen-es write TypeScript whose imports resolve both in Node.js and in bundlers.
@@ -35,11 +42,79 @@ func TypeScript(ctx context.Context, protoDir, outDir string) ([]compile.File, e
 		return nil, err
 	}
 	files, err := compile.Program(plugin, typeScriptParameter)(ctx, request)
+	if err == nil {
+		err = DeclareKeyColumns(request, files)
+	}
 	files = append(files, client...)
 	for i := range files {
 		files[i].Content = clientHeader + files[i].Content
 	}
 	return files, err
+}
+
+// DeclareKeyColumns adds the columns of composite keys to the files that protoc-gen-es has written for a request. Its
+// types say nothing about options, so the compiler could not check a filter or a key that names a column.
+func DeclareKeyColumns(request *pluginpb.CodeGeneratorRequest, files []compile.File) error {
+	for _, source := range request.GetProtoFile() {
+		name := strings.TrimSuffix(source.GetName(), ".proto") + "_pb.ts"
+		i := slices.IndexFunc(files, func(f compile.File) bool { return f.Name == name })
+		if i < 0 {
+			continue
+		}
+		for _, message := range source.GetMessageType() {
+			columns, err := keyColumnTypes(message)
+			if err != nil {
+				return err
+			}
+			if columns != "" {
+				fullName := protoreflect.FullName(source.GetPackage()).Append(protoreflect.Name(message.GetName()))
+				files[i].Content += fmt.Sprintf(keyDeclaration, fullName, columns)
+			}
+		}
+	}
+	return nil
+}
+
+// keyDeclaration extends the interface in the client's key.ts. That is global, because projects import the client under
+// different names.
+const keyDeclaration = `declare global {
+  interface RocketcycleKeyColumns {
+    %q: { %s };
+  }
+}
+
+`
+
+// wordStart matches what the client's keyColumns replaces to spell a column in camel case.
+var wordStart = regexp.MustCompile(`_[a-z]`)
+
+// keyColumnTypes returns the TypeScript properties for the columns of a message's composite key, or "" if it has none.
+func keyColumnTypes(message *descriptorpb.DescriptorProto) (string, error) {
+	var properties []string
+	for _, field := range message.GetField() {
+		// The compiler has built the options from its own copy of their descriptors, so they need to be decoded again.
+		options := &descriptorpb.FieldOptions{}
+		raw, err := proto.Marshal(field.GetOptions())
+		if err == nil {
+			err = proto.Unmarshal(raw, options)
+		}
+		if err != nil {
+			return "", fmt.Errorf("the options of %s.%s: %w", message.GetName(), field.GetName(), err)
+		}
+		own, _ := proto.GetExtension(options, rkcyv1.E_Field).(*rkcyv1.FieldOptions)
+		if len(own.GetColumn()) < 2 {
+			continue
+		}
+		for _, column := range own.GetColumn() {
+			name := wordStart.ReplaceAllStringFunc(column.GetName(), func(s string) string { return strings.ToUpper(s[1:]) })
+			typ := "string"
+			if slices.Contains([]string{pgtype.Smallint, pgtype.Integer, pgtype.Bigint}, column.GetType()) {
+				typ = "bigint"
+			}
+			properties = append(properties, fmt.Sprintf("%q: %s", name, typ))
+		}
+	}
+	return strings.Join(properties, "; "), nil
 }
 
 // typesImport matches an import of generated types in the client's source.

@@ -16,6 +16,7 @@ import (
 	"os/signal"
 	"strings"
 
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
 )
 
@@ -69,6 +70,9 @@ func runPlugins(ctx context.Context, includes, plugins, files []string) error {
 		dir, parameter, _ := strings.Cut(rest, ":")
 		out, err := compile.Program(program, parameter)(ctx, request)
 		if err != nil {
+			return err
+		}
+		if err := codegen.DeclareKeyColumns(request, out); err != nil { // as "rkcy gen" does for TypeScript
 			return err
 		}
 		if err := compile.Write(dir, out); err != nil {
