@@ -58,8 +58,7 @@ func keyColumn(message protoreflect.MessageDescriptor, name string) (_ Column, f
 	if key == nil || field != nil && field != key {
 		return Column{}, false
 	}
-	options, _ := proto.GetExtension(key.Options(), rkcyv1.E_Field).(*rkcyv1.FieldOptions)
-	columns := options.GetColumn()
+	columns := columnsOf(key)
 	part := slices.IndexFunc(columns, func(c *rkcyv1.Column) bool { return c.GetName() == name })
 	if len(columns) < 2 || part < 0 {
 		return Column{}, false

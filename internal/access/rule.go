@@ -11,6 +11,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -53,6 +54,8 @@ type Rule struct {
 	roles, writeRoles []string
 	// key is the key field, or nil if the message does not mark one.
 	key protoreflect.FieldDescriptor
+	// keyColumns is the number of columns of a composite key. It is less than 2 for any other key.
+	keyColumns int
 	// newInstance returns an empty instance. It is nil in a Rule that has no Concern definition.
 	newInstance func() proto.Message
 }
@@ -83,6 +86,7 @@ func newRule(def concern.Definition, members *Memberships) (*Rule, error) {
 		return nil, fmt.Errorf("concern %q: the definition has a Level function, which would be ignored; set visibility.custom", def.Name)
 	}
 	r.predicate, r.newInstance = def.Level, def.New
+	r.keyColumns = len(columnsOf(keyOf(message)))
 	if members == nil || r.Tenant == nil {
 		return r, nil
 	}
@@ -150,6 +154,15 @@ func keyOf(message protoreflect.MessageDescriptor) protoreflect.FieldDescriptor 
 	return nil
 }
 
+// columnsOf returns the option column of a field, which may be nil.
+func columnsOf(fd protoreflect.FieldDescriptor) []*rkcyv1.Column {
+	if fd == nil {
+		return nil
+	}
+	options, _ := proto.GetExtension(fd.Options(), rkcyv1.E_Field).(*rkcyv1.FieldOptions)
+	return options.GetColumn()
+}
+
 // parser resolves the field names of a rule, and collects the errors.
 type parser struct {
 	message protoreflect.MessageDescriptor
@@ -215,6 +228,19 @@ func (p *parser) checkRoles(r *Rule) {
 
 // TenantIsInKey reports whether an instance's tenant follows from its key.
 func (r *Rule) TenantIsInKey() bool { return r.Tenant != nil && r.Tenant == r.key }
+
+// CheckKey returns an error if the Concern has a composite key, and key cannot be split into its columns. Call it before
+// applying the rule, which would find no tenant in such a key, and blame the caller's role or report a missing instance.
+func (r *Rule) CheckKey(key string) *txn.Error {
+	if r.keyColumns < 2 {
+		return nil
+	}
+	if _, err := txn.SplitKey(key, r.keyColumns); err != nil {
+		return txn.Errorf(errcode.InvalidArgument, "%q is not a key of a %s: %v; to escape the parts, "+
+			"use the generated key type in Go, or joinKey in TypeScript", key, r.newInstance().ProtoReflect().Descriptor().Name(), err)
+	}
+	return nil
+}
 
 // Declared reports whether the Concern has a rule. If not, end users see none of its instances.
 func (r *Rule) Declared() bool { return r.Public || len(r.Owner) > 0 || r.Tenant != nil || r.Custom }

@@ -19,6 +19,12 @@ import (
 // Execute implements modelapi.Command. It checks the caller's rights and the precondition, and then runs the command.
 func (c *Command) Execute(call *modelapi.Call, out *modelapi.Effect) (abort *txn.Error) {
 	s, v, step, w := c.concern, call.Visit, call.Step, call.Instance
+	if w.Current.GetVersion() == 0 { // the key of an existing instance has been checked already
+		if err := s.rule.CheckKey(step.GetKey()); err != nil {
+			*out = modelapi.Effect{Err: err}
+			return nil
+		}
+	}
 	if c.upserts {
 		return upsert(s, *call, out)
 	}

@@ -197,6 +197,7 @@ func TestTeam(t *testing.T) {
 		}
 	})
 	t.Run("a list is confined to one tenant", func(t *testing.T) { listsAreConfined(t, w) })
+	t.Run("a member's name has a URL", func(t *testing.T) { addMemberWithURL(t, w) })
 	t.Run("a founder sees the response", func(t *testing.T) {
 		if c, st := w.grpc(t, w.other, teamv1.Team_Found_FullMethodName, &teamv1.Org{Name: "Globex"}); !c.has("Globex") {
 			t.Errorf("%v, %v; want the organization", c.messages, st.Err())

@@ -53,6 +53,9 @@ func (s *Service) partition(h *hubs, in *edgev1.SubscribeRequest) (record.TopicP
 	if err := txnlimit.CheckKey(in.GetKey()); err != nil {
 		return record.TopicPartition{}, txn.Errorf(errcode.InvalidArgument, "%w", err)
 	}
+	if err := s.cfg.Rules.Concern(in.GetConcern()).CheckKey(in.GetKey()); err != nil {
+		return record.TopicPartition{}, err
+	}
 	return h.instances.log.Changes(in.GetConcern(), in.GetKey())
 }
 

@@ -160,6 +160,13 @@ func (s *Service) read(ctx context.Context, in *edgev1.ReadRequest, read tunnel.
 		}
 		s.readRemote(ctx, read, in.GetRedirect(), out)
 	}
+	rule := s.cfg.Rules.Concern(in.GetConcern())
+	for _, result := range out.GetResults() {
+		if err := rule.CheckKey(result.GetKey()); err != nil { // a direct read has only found nothing
+			result.ThroughLog = false
+			s.fill(result, in.GetConcern(), tunnel.Answer{Err: err})
+		}
+	}
 	return out, s.readThroughLog(ctx, in.GetConcern(), out)
 }
 

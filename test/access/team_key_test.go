@@ -1,0 +1,62 @@
+package access
+
+import (
+	"testing"
+
+	"google.golang.org/grpc/codes"
+
+	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+	teamv1 "github.com/rocketcycle/rocketcycle/test/access/proto/team/v1"
+)
+
+// By default, the name of a user begins with the URL of its issuer.
+const (
+	nameWithURL  = "https://id.example.com/|carol"
+	unescapedKey = "acme/" + nameWithURL
+	// clients/typescript/test/key.test.ts checks that joinKey returns this.
+	escapedKey = "acme/https:%2F%2Fid.example.com%2F|carol"
+)
+
+func TestMalformedKeyIsInvalidForEveryCommand(t *testing.T) {
+	for _, key := range []string{unescapedKey, "acme", "acme/100%"} {
+		m := &teamv1.Member{Id: key}
+		for _, step := range []txn.TypedStep[*teamv1.Member]{
+			teamv1.MemberCreate(m), teamv1.MemberUpsert(m, "role"), teamv1.MemberUpdate(m, "role"),
+			teamv1.MemberRead(key), teamv1.MemberDelete(key),
+		} {
+			r := newTeam(t)
+			concerntest.StartAs(t, r, teamUser("alice"), step.AsCaller()).Rejected(errcode.InvalidArgument)
+			concerntest.Start(t, r, step).Rejected(errcode.InvalidArgument)
+		}
+	}
+}
+
+func addMemberWithURL(t *testing.T, w *world) {
+	create := teamv1.Team_CreateMember_FullMethodName
+	if _, st := w.grpc(t, w.owner, create, &teamv1.Member{Id: unescapedKey}); st.Code() != codes.InvalidArgument {
+		t.Errorf("a member with an unescaped key: %v", st.Err())
+	}
+	watch := &edgev1.SubscribeRequest{Concern: teamv1.MemberConcern, Key: unescapedKey}
+	if _, st := w.grpc(t, w.owner, watchMethod, watch); st.Code() != codes.InvalidArgument {
+		t.Errorf("a subscription to an unescaped key: %v", st.Err())
+	}
+	for level := range edgev1.Consistency_name {
+		read := &edgev1.ReadRequest{Concern: teamv1.MemberConcern, Keys: []string{unescapedKey}, Consistency: edgev1.Consistency(level)}
+		if c, st := w.grpc(t, w.owner, edgev1.ReadService_Read_FullMethodName, read); !c.has("is not a key") {
+			t.Errorf("a read of an unescaped key with %v: %v, %v", read.GetConsistency(), c.messages, st.Err())
+		}
+	}
+
+	if _, st := w.grpc(t, w.owner, create, &teamv1.Member{Id: escapedKey}); st.Err() != nil {
+		t.Fatal(st.Err())
+	}
+	p := auth.Principal{Name: nameWithURL}
+	carol := caller{p, "the new member", w.Token(p), []string{tenantMarker}}
+	if c, st := w.grpc(t, carol, listMethod, listOf(teamv1.DocConcern, ofAcme)); !c.has(tenantMarker) {
+		t.Errorf("the new member's list: %v, %v", c.messages, st.Err())
+	}
+}
