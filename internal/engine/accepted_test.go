@@ -23,7 +23,7 @@ func (ch *simChecker) checkAccepted() (errs []error) {
 	for _, x := range ch.sim.edge.order {
 		failure := x.response.GetError()
 		switch code := failure.GetCode(); {
-		case !x.accepted && len(x.parts) == 0, failure.GetDetails()[errdetail.LimitBytes] != "":
+		case !x.accepted && len(x.parts) == 0:
 		case x.response.GetOriginalTxnId() != nil && errdetail.Final(failure.GetDetails()):
 			// This failure is allowed: the transaction is a retry of a saga that kept or undid some steps,
 			// so it must get that saga's response.

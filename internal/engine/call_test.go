@@ -182,7 +182,7 @@ func TestExternalResultIsTooLarge(t *testing.T) {
 	x.payment(c.Context, c.Context.IdempotencyKey()).paid = true
 	x.engines["beta"].engine.executor.finishCall(&driver.CallResult{Call: c.Call, Value: make([]byte, txnlimit.MaxRecordBytes)})
 	x.restAll()
-	wantSaga(t, s, errcode.ResourceExhausted, errdetail.SagaCompensated)
+	wantSaga(t, s, errcode.InvalidArgument, errdetail.SagaCompensated)
 	x.wantPaid(s, false)
 	for tp, records := range x.brokers.log {
 		for _, r := range records {

@@ -317,10 +317,10 @@ func TestBrokenFunctionHasNoEffect(t *testing.T) {
 			step := parseLine(tx.ID(), "beta/k0 Look")
 			step.Payload = &list{Value: make([]byte, defaultRecordBytes/3)}
 			return tied(step, step, step)(tx)
-		}, errcode.ResourceExhausted, "transaction has grown", 0},
+		}, errcode.InvalidArgument, "transaction has grown", 0},
 		"large response": {func(txn.Tx) (proto.Message, error) {
 			return &list{Value: make([]byte, defaultRecordBytes)}, nil
-		}, errcode.ResourceExhausted, "response has grown", 0},
+		}, errcode.InvalidArgument, "response has grown", 0},
 		"unknown command": {lines("beta/k0 Gone"), errcode.Unimplemented, "Gone", 0},
 	} {
 		for _, first := range []string{"alpha/k0", "beta/k1"} { // with and without a lock on another worker

@@ -183,7 +183,7 @@ func TestInstanceLimitIsExact(t *testing.T) {
 		if fits := n <= limit; fits != (failure == nil) || fits && len(after) != n {
 			t.Errorf("%d bytes: %d, %v", n, len(after), failure)
 		}
-		if failure != nil && (failure.Code != errcode.ResourceExhausted || failure.Details[errdetail.LimitBytes] != "1048576" ||
+		if failure != nil && (failure.Code != errcode.InvalidArgument || failure.Details[errdetail.LimitBytes] != "1048576" ||
 			!strings.Contains(failure.Message, "at most 1048576 are")) {
 			t.Errorf("%d bytes: %v", n, failure)
 		}
@@ -210,7 +210,7 @@ func TestLockBytesAreBounded(t *testing.T) {
 	for _, c := range []struct {
 		instances int
 		want      errcode.Code
-	}{{30, 0}, {35, errcode.ResourceExhausted}} {
+	}{{30, 0}, {35, errcode.InvalidArgument}} {
 		x := newTable(t)
 		x.served[processTopic("alpha")].Model = set
 		var steps []string

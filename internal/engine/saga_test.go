@@ -503,7 +503,7 @@ func TestLargeSagaIsUndone(t *testing.T) {
 	s := x.submitAs(request{saga: true}, "alpha/k0 Append", "alpha/k0 Large noundo", "alpha/k1 Append",
 		"alpha/k1 Large noundo", "beta/k0 Refuse <0")
 	x.restAll()
-	wantSaga(t, s, errcode.ResourceExhausted, errdetail.SagaStuck) // the last step's error does not fit
+	wantSaga(t, s, errcode.InvalidArgument, errdetail.SagaStuck) // the last step's error does not fit
 	x.abandon(s)
 	wantSaga(t, s, errcode.Cancelled, errdetail.SagaCompensated)
 	if step := s.response.GetError().GetDetails()[errdetail.Step]; step != "5" {

@@ -109,7 +109,7 @@ func (cfg *Config) checkLocks(heldBytes int, e *entry) *txn.Error {
 	if n <= limit {
 		return nil
 	}
-	return txn.Errorf(errcode.ResourceExhausted,
+	return txn.Errorf(errcode.InvalidArgument,
 		"the transaction's changes in one partition, with events and previous values, have grown to %d bytes; "+
 			"at most %d are allowed, so split the transaction", n, limit).
 		With(errdetail.LimitBytes, strconv.Itoa(limit))

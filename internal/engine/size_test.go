@@ -75,7 +75,7 @@ func (x *table) restWithTakeovers() {
 
 func wantTooLarge(t *testing.T, s *simTxn) {
 	t.Helper()
-	wantCode(t, s, errcode.ResourceExhausted)
+	wantCode(t, s, errcode.InvalidArgument)
 	if s.response.GetError().GetDetails()[errdetail.LimitBytes] == "" {
 		t.Errorf("the error names no limit: %v", s.response.GetError())
 	}

@@ -49,8 +49,9 @@ func EventsSize(events []*rkcyv1.Event) (n int) {
 	return n
 }
 
-// ErrTooLarge returns the error for something that has n bytes, and thus exceeds its limit.
+// ErrTooLarge returns the error for something that has n bytes, and thus exceeds its limit. Waiting cannot help, so
+// the code is not errcode.ResourceExhausted, which clients, proxies and our own retries take for overload.
 func ErrTooLarge(what string, n, limit int) *txn.Error {
-	return txn.Errorf(errcode.ResourceExhausted, "the %s has grown to %d bytes; at most %d are allowed", what, n, limit).
+	return txn.Errorf(errcode.InvalidArgument, "the %s has grown to %d bytes; at most %d are allowed", what, n, limit).
 		With(errdetail.LimitBytes, strconv.Itoa(limit))
 }

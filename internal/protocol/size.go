@@ -56,7 +56,9 @@ func CallsSize(v *rkcyv1.Visit) int {
 // CheckSize returns an error if a transaction of n bytes exceeds its size limit.
 func CheckSize(n, limit int) *txn.Error {
 	if n > limit {
-		return ErrTooLarge("transaction", n, limit)
+		err := ErrTooLarge("transaction", n, limit)
+		err.Message += "; the result of each call counts even if it is not read, so split the work into batches"
+		return err
 	}
 	return nil
 }

@@ -203,7 +203,7 @@ func (r Range[K, M, B]) Count() ScanFuture[int] {
 	}}
 }
 
-// Keys returns the keys of the instances, without reading them. It fails with errcode.ResourceExhausted if there are
+// Keys returns the keys of the instances, without reading them. It fails with errcode.InvalidArgument if there are
 // more than 16,384.
 func (r Range[K, M, B]) Keys() ScanFuture[[]K] {
 	get, index, parse := r.scan(r.limit), r.source.Index, r.source.Parse

@@ -200,7 +200,7 @@ func (s *sender) step(command string, instance, payload proto.Message) txn.Typed
 // checkRefusal requires an error that blames the request.
 func (s *sender) checkRefusal(what string, err error) {
 	codes := []errcode.Code{
-		errcode.InvalidArgument, errcode.AlreadyExists, errcode.NotFound, errcode.FailedPrecondition, errcode.ResourceExhausted,
+		errcode.InvalidArgument, errcode.AlreadyExists, errcode.NotFound, errcode.FailedPrecondition,
 	}
 	if !slices.Contains(codes, txn.CodeOf(err)) {
 		s.t.Errorf("%s, %s: %v: %.300s", s.def.Name, what, txn.CodeOf(err), err.Error())

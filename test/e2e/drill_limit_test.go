@@ -129,7 +129,7 @@ func TestDrillSmallMessageLimit(t *testing.T) {
 	pairs := make([]couriers, ledgerPlayers)
 	l.during(edge, func() {
 		excess(t, createLaden(t.Context(), c, "giver-0", 400_000), codes.InvalidArgument, smallRequestBytes)
-		item := 150_000 - excess(t, createLaden(t.Context(), c, "giver-0", 150_000), codes.ResourceExhausted, smallInstanceBytes)
+		item := 150_000 - excess(t, createLaden(t.Context(), c, "giver-0", 150_000), codes.InvalidArgument, smallInstanceBytes)
 		for i := range pairs {
 			pairs[i] = couriers{fmt.Sprint("giver-", i), fmt.Sprint("taker-", i)}
 			if err := createLaden(t.Context(), c, pairs[i][0], item); err != nil {
@@ -146,7 +146,7 @@ func TestDrillSmallMessageLimit(t *testing.T) {
 		// The edge accepts that request, but the transaction outgrows its own limit: it holds the padding
 		// twice, in the request and in the payload of the debit, and the item in the results.
 		for err := pairs[0].pass(t.Context(), c, padding); err != nil; err = pairs[0].pass(t.Context(), c, padding) {
-			padding -= excess(t, err, codes.ResourceExhausted, smallTransactionBytes)/2 + 1
+			padding -= excess(t, err, codes.InvalidArgument, smallTransactionBytes)/2 + 1
 		}
 		t.Logf("the largest trade has %d bytes of padding", padding)
 		const routing = 256 // for the list of participants, which depends on the owners of the characters

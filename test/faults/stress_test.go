@@ -81,7 +81,7 @@ func poison(t *testing.T) {
 			for _, f := range []struct {
 				command string
 				want    codes.Code
-			}{{commandPanic, codes.Internal}, {commandHuge, codes.ResourceExhausted}} {
+			}{{commandPanic, codes.Internal}, {commandHuge, codes.InvalidArgument}} {
 				// Add an earlier step, so that the transaction already holds a lock.
 				_, err := call(t.Context(), edge.connect(), []step{
 					{Concern: counter, Key: key(i), Command: commandLook}, {Concern: c, Key: key(i), Command: f.command},

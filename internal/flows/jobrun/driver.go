@@ -15,7 +15,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/txnclient"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	jobv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/job/v1"
 )
 
@@ -307,7 +306,7 @@ func (p *pass) step(ctx context.Context) error {
 
 // isTransient reports whether a batch has failed because of the platform, so that the job should wait.
 func isTransient(e *txn.Error) bool {
-	if e.Details[detailInstance] != "" || e.Details[errdetail.LimitBytes] != "" {
+	if e.Details[detailInstance] != "" {
 		return false
 	}
 	deploying := e.Code == errcode.Unimplemented || e.Details[detailSelection] != ""

@@ -49,8 +49,8 @@ func TestTransactionWithTooManyEventsIsRejected(t *testing.T) {
 		}))
 		return err
 	}
-	if err := pay(all); txn.CodeOf(err) != errcode.ResourceExhausted {
-		t.Errorf("got %v, want RESOURCE_EXHAUSTED", err)
+	if err := pay(all); txn.CodeOf(err) != errcode.InvalidArgument {
+		t.Errorf("got %v, want INVALID_ARGUMENT", err)
 	}
 	must(t, pay(legal))
 	// The commit markers are applied over several batches, and Sum would not wait for them. Read

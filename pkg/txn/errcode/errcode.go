@@ -20,7 +20,7 @@ const (
 	// FailedPrecondition means that the request violates a business rule, precondition, foreign key
 	// or check.
 	FailedPrecondition = rkcyv1.Code_CODE_FAILED_PRECONDITION
-	// ResourceExhausted means that a limit on concurrency, memory or size was reached.
+	// ResourceExhausted means that a limit on concurrency or memory was reached.
 	ResourceExhausted = rkcyv1.Code_CODE_RESOURCE_EXHAUSTED
 	// Unavailable means that a broker or database cannot be reached. A retry may succeed.
 	Unavailable = rkcyv1.Code_CODE_UNAVAILABLE
