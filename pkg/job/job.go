@@ -37,8 +37,8 @@ func New[M proto.Message](name string, do func(tx txn.Tx, instance M) error) Def
 // the matching rows. Otherwise it reads the whole table.
 //
 // A Timestamp field can be compared with the time of the run: `created < now-90d`, or `expires < now+1h30m`. The offset
-// is a number of days or a Go duration. An instance in which the field is unset meets no such comparison. The time of a
-// run is that of its start or, for a schedule's run, its planned time.
+// is a number of days or a Go duration, except for one such as 6m, which could be meant as months. The time of a run is
+// that of its start or, for a schedule's run, its planned time. An unset time is neither before nor after any other.
 func (d Definition) Where(filter string) Definition {
 	d.Filter = filter
 	return d

@@ -107,7 +107,7 @@ INSERT INTO account (id, balance, rkcy_version, rkcy_time) VALUES ('felled', 0, 
 INSERT INTO tree (id, planted, leaves, labels, by_number, by_bool, rkcy_version, rkcy_time)
 SELECT CASE i WHEN 0 THEN 'oak' ELSE 't' || i END, now() - (100 - i %% 2 * 50) * interval '1 day' - i * interval '1 ms',
 '[]', '{}', '{}', '{}', 1, now() FROM generate_series(0, %d) i;
-CREATE INDEX tree_planted ON tree ((COALESCE(planted, '-infinity')), id); -- as for the option list: "planted"
+CREATE INDEX tree_planted ON tree (planted NULLS FIRST, id); -- as for the option list: "planted"
 ANALYZE tree`, rows))
 
 	var edge atomic.Pointer[grpc.ClientConn]

@@ -46,6 +46,17 @@ func ParseDuration(s string) (time.Duration, error) {
 	return 0, fmt.Errorf("%q is not a duration; write it like 500ms, 30s, 24h, 7d or forever", s)
 }
 
+// CheckNotMonths returns an error if a duration has only the unit m, as in 6m. Call it where the duration decides what
+// is deleted: someone who means months would lose nearly everything.
+func CheckNotMonths(duration string) error {
+	number, inMinutes := strings.CutSuffix(strings.TrimLeft(duration, "+-"), "m")
+	n, err := strconv.ParseFloat(number, 64)
+	if inMinutes && err == nil && n != 0 {
+		return fmt.Errorf("%[1]sm is ambiguous; write %[2]gd for months, or 0h%[1]sm for minutes", number, 30*n)
+	}
+	return nil
+}
+
 // RetentionText formats a Kafka retention time in milliseconds as a platform-file duration. A
 // negative value becomes "forever".
 func RetentionText(ms int64) string {
@@ -57,6 +68,9 @@ func RetentionText(ms int64) string {
 		return strconv.FormatInt(int64(d/Day), 10) + "d"
 	}
 	s := d.String()
+	if d < time.Hour { // CheckNotMonths accepts 6m0s, but not 6m
+		return s
+	}
 	for _, zero := range []string{"m0s", "h0m"} {
 		if strings.HasSuffix(s, zero) {
 			s = s[:len(s)-2]

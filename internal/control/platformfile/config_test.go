@@ -23,7 +23,7 @@ const goodJSON = `{
 	"name": "rpg", "environment": "test", "replication_factor": 3, "min_insync_replicas": 2,
 	"kafka": {"bootstrap": "one:9092, two:9092", "extra": {"security.protocol": "SASL_SSL", "socket.keepalive.enable": true}},
 	"concerns": [
-		{"name": "player", "partitions": 8, "retention": {"process": "2d", "storage": "forever", "dead_letter": "90m"}},
+		{"name": "player", "partitions": 8, "retention": {"process": "2d", "storage": "forever", "dead_letter": "1h30m"}},
 		{"name": "character"}
 	],
 	"storage": {"targets": [
@@ -52,7 +52,7 @@ func TestParse(t *testing.T) {
 				Concerns: []*platformv1.Concern{
 					{
 						Name: new("player"), Partitions: new(int32(8)),
-						Retention: &platformv1.Retention{Process: new("2d"), Storage: new("forever"), DeadLetter: new("90m")},
+						Retention: &platformv1.Retention{Process: new("2d"), Storage: new("forever"), DeadLetter: new("1h30m")},
 					},
 					{Name: new("character")},
 				},
@@ -318,7 +318,7 @@ func TestQuantities(t *testing.T) {
 			t.Errorf("ParseSize(%q) = %v", text, s)
 		}
 	}
-	for _, text := range []string{"7d", "1h", "30m", "1h30m", "10s", "500ms"} {
+	for _, text := range []string{"7d", "1h", "30m0s", "1h30m", "10s", "500ms"} {
 		if d, err := quantity.ParseDuration(text); err != nil || quantity.RetentionText(d.Milliseconds()) != text {
 			t.Errorf("%q reads back as %q (%v)", text, quantity.RetentionText(d.Milliseconds()), err)
 		}
@@ -405,6 +405,21 @@ func TestRaisedBudgetCannotDropOtherLimits(t *testing.T) {
 			"edge: {callers: [{caller: 'user:*', "+settings+"}]}"), "platform.yaml")
 		if (err == nil) != valid {
 			t.Errorf("%s: got %v, want valid: %v", settings, err, valid)
+		}
+	}
+}
+
+func TestRetentionThatCouldMeanMonthsIsRefused(t *testing.T) {
+	for _, setting := range []string{
+		"concerns: [{name: a, retention: {dead_letter: %s}}]",
+		"concerns: [{name: a}]\nevents: {topics: [{name: sales, retention: %s}]}",
+	} {
+		for duration, refused := range map[string]bool{"6m": true, "0h6m": false, "180d": false} {
+			text := "name: shop\n" + strings.Replace(setting, "%s", duration, 1)
+			_, err := platformfile.Parse([]byte(text), "platform.yaml")
+			if (err != nil) != refused || refused && !strings.Contains(err.Error(), "write 180d for months, or 0h6m for minutes") {
+				t.Errorf("%s: %v", text, err)
+			}
 		}
 	}
 }

@@ -21,7 +21,7 @@ idempotency_window: 36h
 active_processors: all
 routing: log
 concerns:
-  - {name: stock, partitions: 8, retention: {process: 2d, storage: forever, dead_letter: 90m}}
+  - {name: stock, partitions: 8, retention: {process: 2d, storage: forever, dead_letter: 1h30m}}
   - {name: order, change_handlers: [{name: mail}, {name: index, from: beginning}]}
 storage:
   targets:

@@ -178,6 +178,8 @@ func (k *checker) value(path, text string, rule *platformv1.Rule) {
 			k.errorf(path, "%v", errors.Join(err, bad, worse))
 		} else if n < least || n > most {
 			k.errorf(path, "%s is out of range; expected %s", text, r.limits)
+		} else if err := quantity.CheckNotMonths(text); err != nil && high == "forever" { // such a setting is a retention
+			k.errorf(path, "%v", err)
 		}
 	}
 }

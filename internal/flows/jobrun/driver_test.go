@@ -424,6 +424,8 @@ func TestBindRejectsInvalidJobs(t *testing.T) {
 		"has the type text":    {valid.Where("id < now-90d")},
 		"the time now-1d":      {valid.Where(`id < "now-1d"`)},
 		"has the type bigint":  {valid.Where("balance < now")},
+		"6m is ambiguous":      {trees.Where("planted < now-6m")},
+		"the time now()":       {valid.Where(`id < "now()"`)},
 		`"now-3w" is not`:      {trees.Where("planted < now-3w")},
 		`"now-999999d" is not`: {trees.Where("planted < now-999999d")},
 	} {

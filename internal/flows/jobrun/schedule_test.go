@@ -62,13 +62,15 @@ func (b *bank) wantProblems(reasons ...string) {
 
 func TestRelativeTimeIsThatOfTheRun(t *testing.T) {
 	for filter, want := range map[string]string{
-		"planted < now-90d":      "89 90 future unset",
-		"planted <= now-2160h":   "89 future unset",
-		"NOT planted >= now-90d": "89 90 future unset",
-		"planted > now":          "89 90 91 unset",
-		"planted < now+1h30m":    "unset",
-		`planted < "now-90d"`:    "89 90 future unset",
-		"id = now":               "89 90 91 future unset",
+		"planted < now-90d":                "89 90 future unset",
+		"planted <= now-2160h":             "89 future unset",
+		"NOT planted >= now-90d":           "89 90 future unset",
+		"planted > now":                    "89 90 91 unset",
+		"planted < now+1h30m":              "unset",
+		`planted < "now-90d"`:              "89 90 future unset",
+		"planted < now-0h6m":               "future unset",
+		`planted < "2025-12-01T00:00:00Z"`: "future unset",
+		"id = now":                         "89 90 91 future unset",
 	} {
 		b := newBank(t, 0, job.New("fell", fell).Where(filter))
 		planned := b.Now().Truncate(time.Minute)

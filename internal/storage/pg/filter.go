@@ -153,7 +153,7 @@ func (f *filter) compare(at field, operator, text string) string {
 		}
 	}
 	sql := f.comparison(at.SQL, operator, text, typ)
-	if at.Unset && (operator == "!=" || operator[0] == '<') {
+	if at.Unset && operator == "!=" {
 		sql = fmt.Sprintf("(%s OR %s IS NULL)", sql, at.Bare)
 	}
 	return sql

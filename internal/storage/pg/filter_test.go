@@ -27,8 +27,9 @@ type modelColumn struct {
 	unset   string
 	compare func(a, b string) int
 	// fold is set if the column allows prefixes, and normalizes both the prefix and the value.
-	fold       func(string) string
-	unsortable bool
+	fold func(string) string
+	// noZero is set if NULL only sorts as unset, and is neither less nor greater than a literal.
+	noZero bool
 }
 
 func comparing[T cmp.Ordered](key func(string) T) func(a, b string) int {
@@ -76,19 +77,19 @@ func modelColumns() []modelColumn {
 		},
 		{
 			name: "owner", typ: "uuid null", stored: []string{uuid + "1", uuid + "a"},
-			literals: []string{"", uuid + "0"}, compare: strings.Compare, unsortable: true,
+			literals: []string{"", uuid + "0"}, compare: strings.Compare, noZero: true,
 		},
 		{
-			name: "mood", typ: "app.mood null", stored: []string{"low", "high"}, literals: []string{"", "mid"}, unsortable: true,
+			name: "mood", typ: "app.mood null", stored: []string{"low", "high"}, literals: []string{"", "mid"}, noZero: true,
 			compare: comparing(func(s string) int { return slices.Index([]string{"low", "mid", "high"}, s) }),
 		},
 		{
-			name: "due", typ: "date null", stored: []string{"2026-01-02", "2026-02-01", "2026-01-13"},
-			literals: []string{""}, compare: strings.Compare,
+			name: "due", typ: "date null", stored: []string{"2026-01-02", "2026-02-01", "2026-01-13", "-infinity"},
+			literals: []string{""}, compare: strings.Compare, noZero: true,
 		},
 		{
 			name: "alarm", typ: "time without time zone null", stored: []string{"09:00:00", "10:00:00.5"},
-			literals: []string{""}, compare: strings.Compare, unsortable: true,
+			literals: []string{""}, compare: strings.Compare, noZero: true,
 		},
 		{
 			name: "at", typ: "timestamp(0) with time zone",
@@ -100,6 +101,7 @@ func modelColumns() []modelColumn {
 			name: "done", typ: "timestamp without time zone null",
 			stored:   []string{"2026-11-01T05:59:59.9994", "2026-11-01T05:59:59.999401"},
 			literals: []string{"", "2026-11-01T05:59:59.9994Z", "2026-11-01T05:59:59.9994009"}, compare: comparing(nanoseconds),
+			noZero: true,
 		},
 		{
 			name: "score", typ: "double precision null",
@@ -133,13 +135,29 @@ func (c modelColumn) of(r modelRow) string {
 
 func pick[T any](rng *rand.Rand, from []T) T { return from[rng.IntN(len(from))] }
 
+// truth is a value of SQL's three-valued logic.
+type truth int
+
+const (
+	isFalse truth = iota - 1
+	isUnknown
+	isTrue
+)
+
+func truthOf(b bool) truth {
+	if b {
+		return isTrue
+	}
+	return isFalse
+}
+
 // randomFilter returns a filter, and a function that evaluates it.
-func randomFilter(rng *rand.Rand, columns []modelColumn, rows []modelRow, depth int) (string, func(modelRow) bool) {
+func randomFilter(rng *rand.Rand, columns []modelColumn, rows []modelRow, depth int) (string, func(modelRow) truth) {
 	if kind := rng.IntN(4); depth > 0 && kind < 3 {
 		a, x := randomFilter(rng, columns, rows, depth-1)
 		b, y := randomFilter(rng, columns, rows, depth-1)
 		return []string{"NOT " + a, "(" + a + " AND " + b + ")", "(" + a + " OR " + b + ")"}[kind],
-			func(r modelRow) bool { return []bool{!x(r), x(r) && y(r), x(r) || y(r)}[kind] }
+			func(r modelRow) truth { return []truth{-x(r), min(x(r), y(r)), max(x(r), y(r))}[kind] }
 	}
 	c := pick(rng, columns)
 	literal := pick(rng, slices.Concat(c.stored, c.literals))
@@ -147,21 +165,29 @@ func randomFilter(rng *rand.Rand, columns []modelColumn, rows []modelRow, depth 
 	switch kind := rng.IntN(20); {
 	case kind == 0:
 		key := pick(rng, rows).key()
-		return "key = " + key, func(r modelRow) bool { return r.key() == key }
+		return "key = " + key, func(r modelRow) truth { return truthOf(r.key() == key) }
 	case kind == 1:
 		tag := pick(rng, []string{"x", "y"})
-		return "tags:" + tag, func(r modelRow) bool { return strings.Contains(r["tags"], tag) }
+		return "tags:" + tag, func(r modelRow) truth { return truthOf(strings.Contains(r["tags"], tag)) }
 	case kind < 4 && strings.HasSuffix(c.typ, " null"):
-		return c.name + ":*", func(r modelRow) bool { _, set := r[c.name]; return set }
+		return c.name + ":*", func(r modelRow) truth { _, set := r[c.name]; return truthOf(set) }
 	case kind < 10 && c.fold != nil:
-		return c.name + ` = "` + escaped + `*"`, func(r modelRow) bool { return strings.HasPrefix(c.fold(c.of(r)), c.fold(literal)) }
+		return c.name + ` = "` + escaped + `*"`, func(r modelRow) truth {
+			return truthOf(strings.HasPrefix(c.fold(c.of(r)), c.fold(literal)))
+		}
 	}
 	operator := pick(rng, []string{"=", "!=", "<", "<=", ">", ">="})
-	return fmt.Sprintf(`%s %s "%s"`, c.name, operator, escaped), func(r modelRow) bool {
+	if c.noZero && literal == "" {
+		operator = pick(rng, []string{"=", "!="})
+	}
+	return fmt.Sprintf(`%s %s "%s"`, c.name, operator, escaped), func(r modelRow) truth {
+		if _, set := r[c.name]; !set && c.noZero && operator != "=" && operator != "!=" {
+			return isUnknown
+		}
 		order := c.compare(c.of(r), literal)
-		return map[string]bool{
+		return truthOf(map[string]bool{
 			"=": order == 0, "!=": order != 0, "<": order < 0, "<=": order <= 0, ">": order > 0, ">=": order >= 0,
-		}[operator]
+		}[operator])
 	}
 }
 
@@ -171,10 +197,8 @@ func randomOrder(rng *rand.Rand, columns []modelColumn) (string, func(a, b model
 	var by []modelColumn
 	var signs []int
 	for _, i := range rng.Perm(len(columns))[:rng.IntN(4)] {
-		if c := columns[i]; !c.unsortable {
-			sign := 1 - 2*rng.IntN(2)
-			terms, by, signs = append(terms, c.name+map[int]string{-1: " desc"}[sign]), append(by, c), append(signs, sign)
-		}
+		c, sign := columns[i], 1-2*rng.IntN(2)
+		terms, by, signs = append(terms, c.name+map[int]string{-1: " desc"}[sign]), append(by, c), append(signs, sign)
 	}
 	sign := 1
 	if rng.IntN(5) == 0 {
@@ -236,7 +260,7 @@ func TestListsMatchEvaluator(t *testing.T) {
 				order, compare := randomOrder(rng, columns)
 				var want, got []string
 				for _, r := range slices.SortedFunc(slices.Values(rows), compare) {
-					if matches(r) {
+					if matches(r) == isTrue {
 						want = append(want, r.key())
 					}
 				}

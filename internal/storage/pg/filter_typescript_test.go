@@ -67,7 +67,11 @@ func TestTypeScriptQueriesWorkInBothLists(t *testing.T) {
 		conditions, orderBy, _ := strings.Cut(strings.TrimSpace(line), ";")
 		for condition := range strings.SplitSeq(conditions, " AND ") {
 			matching, others := list(condition, orderBy), list("NOT "+condition, "")
-			if all := slices.Sorted(slices.Values(slices.Concat(matching, others))); strings.Join(all, "") != "abcdef" {
+			divided := "abcdef"
+			if strings.HasPrefix(condition, "time <") || strings.HasPrefix(condition, "time >") {
+				divided = "abc" // the others have no time
+			}
+			if all := slices.Sorted(slices.Values(slices.Concat(matching, others))); strings.Join(all, "") != divided {
 				t.Errorf("%s selects %q, and its negation %q", condition, matching, others)
 			}
 			excludesValue := strings.Contains(condition, " != ") || strings.Contains(condition, " < ") || strings.Contains(condition, " > ")

@@ -230,9 +230,9 @@ func (t *table) query(in ListRequest) (*listQuery, error) {
 		q.orderNewestFirst(in.size)
 	}
 	// The first page has only one subquery, but a list must not fail halfway.
-	if n := len(q.filter.named); n*len(q.orders) > maxRepeatedComparisons {
-		return nil, errFilter("it has %d comparisons; with an order of %d fields, including the key, at most %d are allowed",
-			n, len(q.orders), maxRepeatedComparisons/len(q.orders))
+	if n, limit := len(q.filter.named), maxRepeatedComparisons/q.maxRanges(); n > limit {
+		return nil, errFilter("it has %d comparisons; with this order of %d fields, including the key, at most %d are allowed",
+			n, len(q.orders), limit)
 	}
 	if in.Caller.EndUser {
 		allowed, err := q.restrict(in.Rules, in.Caller)
@@ -258,12 +258,12 @@ func (t *table) query(in ListRequest) (*listQuery, error) {
 }
 
 // selectPage returns the query for the first rows that meet a condition, and that follow the sort values in after unless
-// it is nil.
+// it is nil. A nil value stands for NULL.
 //
 // In the order "score desc, id", the rows after (7, "b") are two ranges of an index: those with score = 7 and id > "b",
 // and those with score < 7. The query merges one subquery for each range. With OR, PostgreSQL would start at the first
 // row that has the score 7. So it would with a row comparison, if the directions differ or the filter names the score.
-func (q *listQuery) selectPage(where string, after []string) string {
+func (q *listQuery) selectPage(where string, after []*string) string {
 	var columns, values, by []string
 	var terms []pgtype.Order
 	var bounds []string
@@ -275,9 +275,13 @@ func (q *listQuery) selectPage(where string, after []string) string {
 			continue // all rows tie, so the term needs no range
 		}
 		terms, by = append(terms, o), append(by, name+o.Direction())
-		if after != nil {
+		switch {
+		case after == nil:
+		case after[i] == nil:
+			bounds = append(bounds, null)
+		default:
 			// The subquery hides the value from the planner, which near the end of a range would rather sort all of it.
-			bounds = append(bounds, "(SELECT "+parameter(&q.args, after[i], o.Type)+")")
+			bounds = append(bounds, "(SELECT "+parameter(&q.args, *after[i], o.Type)+")")
 		}
 	}
 	first := func(from, limit string) string {
@@ -294,19 +298,50 @@ func (q *listQuery) selectPage(where string, after []string) string {
 	}
 	tied, limit := where, size
 	for i, bound := range bounds {
-		term, sign := q.collated(terms[i]), " > "
-		if terms[i].Desc {
-			sign = " < "
+		term := q.collated(terms[i])
+		for _, later := range following(terms[i], term, bound) {
+			ranges = append(ranges, subquery(and(tied, later), limit))
 		}
-		ranges = append(ranges, subquery(and(tied, term+sign+bound), limit))
-		// Told that the term is constant, the planner would drop it from the order, and could walk the primary key instead.
-		tied = and(where, fmt.Sprintf("%[1]s >= %[2]s AND %[1]s <= %[2]s", term, bound))
-		where = and(where, term+" = "+bound)
+		if bound == null {
+			where = and(where, term+" IS NULL")
+			tied = where
+		} else {
+			// Told that the term is constant, the planner would drop it from the order, and could walk the primary key instead.
+			tied = and(where, fmt.Sprintf("%[1]s >= %[2]s AND %[1]s <= %[2]s", term, bound))
+			where = and(where, term+" = "+bound)
+		}
 		// The planner takes a tie for a few rows, which it may as well sort. An unknown limit makes it read them in order.
 		limit = "(SELECT " + size + ")"
 	}
 	return first(fmt.Sprintf("SELECT %s, %s FROM (%s) AS t",
 		q.selected, strings.Join(values, ", "), strings.Join(ranges, " UNION ALL ")), size)
+}
+
+// null is the bound of a page that ends with an unset value.
+const null = "NULL"
+
+// following returns a condition for each range of an index in which the expression of a term follows a bound. NULL is the
+// lowest value, and no comparison finds it.
+func following(o pgtype.Order, term, bound string) []string {
+	switch {
+	case bound == null && o.Desc:
+		return []string{"false"} // a page needs at least one subquery
+	case bound == null:
+		return []string{term + " IS NOT NULL"}
+	case o.Desc && o.Unset:
+		return []string{term + " < " + bound, term + " IS NULL"}
+	case o.Desc:
+		return []string{term + " < " + bound}
+	}
+	return []string{term + " > " + bound}
+}
+
+// maxRanges returns the highest number of subqueries that a page can have.
+func (q *listQuery) maxRanges() (n int) {
+	for _, o := range q.orders {
+		n += len(following(o, o.SQL, "$1"))
+	}
+	return n
 }
 
 // collated returns the expression by which a term of the order sorts.
@@ -363,8 +398,9 @@ func errOrder(err error) error {
 
 // pageToken identifies the last row of a page.
 type pageToken struct {
-	State  string   `json:"s"`
-	Values []string `json:"v"`
+	State string `json:"s"`
+	// Values has nil for NULL.
+	Values []*string `json:"v"`
 }
 
 func errPageToken() error {
@@ -374,7 +410,7 @@ func errPageToken() error {
 }
 
 // parseToken returns the sort values in a page token, or nil if it is empty.
-func (q *listQuery) parseToken(text string) (values []string, _ error) {
+func (q *listQuery) parseToken(text string) (values []*string, _ error) {
 	if text == "" {
 		return values, nil
 	}
@@ -471,11 +507,14 @@ func (q *listQuery) collectPage(rows pgx.Rows, found map[string]*loaded) (items 
 func (q *listQuery) token(values []any) (string, error) {
 	at := pageToken{State: q.state}
 	for _, v := range values {
-		text, ok := v.(string)
-		if !ok {
+		switch v := v.(type) {
+		case nil:
+			at.Values = append(at.Values, nil)
+		case string:
+			at.Values = append(at.Values, &v)
+		default:
 			return "", fmt.Errorf("unexpected sort value of type %T", v)
 		}
-		at.Values = append(at.Values, text)
 	}
 	raw, err := json.Marshal(at)
 	return base64.RawURLEncoding.EncodeToString(raw), err

@@ -6,9 +6,11 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/nested"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -67,14 +69,16 @@ func TestLatePageReadsOnePageOfItsIndex(t *testing.T) {
 	}
 	columns := []string{
 		"id text key", "score integer", "level integer", "realm text", "best integer null", "guild text null", "new boolean",
+		"banned timestamp with time zone null",
 	}
 	player := existing(t, "player", columns...)
 	player.Indexes = []string{`(COALESCE(guild, '')) COLLATE "C", score DESC, id COLLATE "C"`}
 	target := withTables(t, devpostgres.Test(t).NewDatabase(t), fmt.Sprintf(`
 CREATE TABLE player (id text COLLATE "C" PRIMARY KEY, score integer NOT NULL, level integer NOT NULL,
-    realm text COLLATE "C" NOT NULL, best integer, guild text COLLATE "C", new boolean NOT NULL);
+    realm text COLLATE "C" NOT NULL, best integer, guild text COLLATE "C", new boolean NOT NULL, banned timestamptz);
 INSERT INTO player SELECT lpad(i::text, 6, '0'), greatest(0, i - %[1]d * 99 / 100), i %% 2, 'r' || i %% 3,
-    nullif(greatest(0, i - %[1]d * 99 / 100), 0), 'g' || nullif(i %% 3, 0), i > 9850 FROM generate_series(1, %[1]d) AS i;
+    nullif(greatest(0, i - %[1]d * 99 / 100), 0), 'g' || nullif(i %% 3, 0), i > 9850,
+    CASE WHEN i > %[1]d * 9 / 10 THEN to_timestamp(i) END FROM generate_series(1, %[1]d) AS i;
 CREATE TABLE member (realm text COLLATE "C", id text COLLATE "C", score integer NOT NULL,
     PRIMARY KEY (realm, id) WITH (fillfactor = 10));
 INSERT INTO member SELECT realm, id, score FROM player`, rows),
@@ -90,6 +94,10 @@ INSERT INTO member SELECT realm, id, score FROM player`, rows),
 		{"player", "score", "score = 0", "score", 1},
 		{"player", "new", "", "new", 1}, // a page begins just before the end of the first tie
 		{"player", "best desc", "", "best desc", 1},
+		{"player", "banned", "", "banned", 1},
+		{"player", "banned desc", "", "banned desc", 1},
+		{"player", "banned desc", `banned < "2026-01-01T00:00:00Z"`, "banned desc", 1},
+		{"player", "realm, banned desc", "realm = r1", "banned desc", 1},
 		{"player", "realm, score desc", "realm = r1", "score desc", 1},
 		{"player", "realm, score desc", "realm = r1", "realm, score desc", 1},
 		{"player", "guild, score desc", "guild = g1", "score desc", 1},
@@ -110,6 +118,18 @@ INSERT INTO member SELECT realm, id, score FROM player`, rows),
 		if want := 51*c.ranges + 1; entries < 51 || entries > want || blocks > want {
 			t.Errorf("%+v: a page reads %d entries and %d blocks, want at most %d", c, entries, blocks, want)
 		}
+	}
+}
+
+func TestListOptionOnTimeServesPlainSQL(t *testing.T) {
+	m := nested.TreeMapping()
+	order := must[[]pgtype.Order](t)(pgtype.OrderOf(m.New().ProtoReflect().Descriptor(), "planted", nil))
+	target, _ := plantTrees(t, 5000, 4)
+	execute(t, target.cfg.DSN, pgtype.CreateIndex("tree", pgtype.Index(order)))
+	const sql = "SELECT id FROM tree WHERE planted BETWEEN $1 AND $2"
+	end := time.Now().AddDate(0, 0, -200)
+	if plan, err := explain(t.Context(), target.pool, sql, []any{end.AddDate(0, 0, -7), end}); err != nil || !plan.searches() {
+		t.Errorf("the plan is %+v, want a search of the index: %v", plan, err)
 	}
 }
 

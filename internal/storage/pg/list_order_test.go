@@ -19,6 +19,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/indexed"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -92,10 +94,40 @@ INSERT INTO player VALUES ('ann', 100), ('bob', 100), ('cid', 100), ('Dan', 100)
 	}
 }
 
+func TestUnsetTimeSortsFirstButMeetsNoInequality(t *testing.T) {
+	target := withTables(t, devpostgres.Test(t).NewDatabase(t),
+		`CREATE TABLE ticket (id text PRIMARY KEY, closed timestamptz);
+INSERT INTO ticket VALUES ('a', NULL), ('b', NULL), ('c', NULL), ('old', '2026-01-01Z'), ('new', '2026-12-01Z')`,
+		existing(t, "ticket", "id text key", "closed timestamp with time zone null"))
+	const at = `"2026-10-05T00:00:00Z"`
+	for _, c := range []struct{ filter, order, want string }{
+		{"closed < " + at, "closed", "old"},
+		{"closed <= " + at, "closed desc", "old"},
+		{"closed > " + at, "closed", "new"},
+		{"closed >= -infinity", "closed", "old new"},
+		{"NOT closed >= " + at, "closed", "old"},
+		{"closed < " + at + " OR NOT closed:*", "closed", "a b c old"},
+		{"closed != " + at, "closed", "a b c old new"},
+		{"", "closed", "a b c old new"},
+		{"", "closed desc", "new old a b c"},
+		{"", "closed desc, id desc", "new old c b a"},
+	} {
+		in := ListRequest{Concern: "ticket", Filter: c.filter, OrderBy: c.order, PageSize: 1}
+		if got := strings.Join(wantOneOrder(t, target, in), " "); got != c.want {
+			t.Errorf("%s by %s: got %q, want %q", c.filter, c.order, got, c.want)
+		}
+	}
+	// A program that has no time at hand writes this.
+	_, err := target.List(t.Context(), ListRequest{Concern: "ticket", Filter: `closed <= ""`})
+	if txn.CodeOf(err) != errcode.InvalidArgument {
+		t.Errorf("a comparison with an empty time: %v", err)
+	}
+}
+
 // Each column has only a few values, so most rows tie with others.
 func TestIndexesAndListsAgreeOnRandomData(t *testing.T) {
-	// Live lists refuse citext.
-	columns := slices.DeleteFunc(modelColumns(), func(c modelColumn) bool { return c.unsortable || c.name == "nick" })
+	// Live lists refuse citext, and the database lacks the enum.
+	columns := slices.DeleteFunc(modelColumns(), func(c modelColumn) bool { return c.name == "nick" || c.name == "mood" })
 	columns[0] = modelColumn{name: "region", typ: "text key", stored: []string{"a", "a-b", "B", "é", "z"}}
 	for _, collation := range []string{"C", "en-US-x-icu"} {
 		var mapped, defined []string
@@ -143,12 +175,11 @@ func wantBoundLikeFilter(t *testing.T, rng *rand.Rand, target *Target, c modelCo
 		bound, _ = strconv.ParseFloat(literal, 64)
 	case "ratio":
 		bound, _ = strconv.ParseFloat(literal, 32)
-	case "due", "done":
+	case "due", "done", "alarm", "owner":
 		if literal == "" {
 			return
 		}
 		bound = strings.TrimSuffix(literal, "Z")
-		filter += " AND " + c.name + ":*" // no bound includes an unset time
 	}
 	in := ListRequest{Concern: "task", OrderBy: c.name + pick(rng, []string{"", " desc"})}
 	got := inIndex(t, target, in, operator, bound)
@@ -214,7 +245,7 @@ func TestTimestampFilterInMemory(t *testing.T) {
 	set, unset := (&indexed.Ticket{Due: &timestamppb.Timestamp{Nanos: 1000}}).ProtoReflect(), new(indexed.Ticket).ProtoReflect()
 	for text, want := range map[string][2]bool{
 		`due = "1970-01-01T01:00:00.000001+01:00"`: {true, false}, `due >= "1970-01-01T00:00:00.0000015Z"`: {false, false},
-		`due < infinity`: {true, true}, `due > -infinity`: {true, false},
+		`due < infinity`: {true, false}, `due >= -infinity`: {true, false},
 	} {
 		f, err := pgtype.NewFilter(set.Descriptor(), text)
 		if err != nil || [2]bool{f.Matches(set), f.Matches(unset)} != want {

@@ -29,9 +29,9 @@ SELECT lpad(i::text, %d, '0'), CASE i %% 10 WHEN 0 THEN NULL WHEN 1 THEN now() E
 func TestExtentUsesAnIndexThatServesTheFilter(t *testing.T) {
 	target, old := plantTrees(t, 1000, 4)
 	for columns, want := range map[string]pgtype.Extent{
-		"pear":                                 {Count: 1000, Last: "1000"},
-		"planted":                              {Indexed: true, Count: 800, Last: "1000"}, // sql_index
-		"(COALESCE(planted, '-infinity')), id": {Indexed: true, Count: 800, Last: "1000"}, // list
+		"pear":                    {Count: 1000, Last: "1000"},
+		"planted":                 {Indexed: true, Count: 800, Last: "1000"}, // sql_index
+		"planted NULLS FIRST, id": {Indexed: true, Count: 800, Last: "1000"}, // list
 	} {
 		execute(t, target.cfg.DSN, "DROP INDEX IF EXISTS x; CREATE INDEX x ON tree ("+columns+")")
 		if got, err := target.Extent(t.Context(), nested.TreeConcern, old); err != nil || got != want {

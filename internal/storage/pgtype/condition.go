@@ -157,7 +157,8 @@ func (f *filterParser) next(text string) bool {
 
 // expression parses factors joined by AND, and factor parses terms joined by OR, which binds more
 // tightly in AIP-160. If their argument is true, both return the negated condition. Negation is
-// pushed down to the comparisons, each of which says what it means for NULL.
+// pushed down to the comparisons, each of which says what it means for NULL. As in SQL, an unset time therefore
+// meets neither closed < t nor NOT closed < t, so that no way of asking for old rows selects it.
 func (f *filterParser) expression(not bool) (Condition, error) { return f.joined(And, not, f.factor) }
 func (f *filterParser) factor(not bool) (Condition, error)     { return f.joined(Or, not, f.term) }
 
@@ -248,12 +249,12 @@ func (p Path) constant(result bool) Condition {
 
 // compare returns a comparison.
 func (p Path) compare(operator, literal string) (Condition, error) {
-	if literal == "" && !p.IsText() && (p.Unset || p.Zero == "'-infinity'") {
-		// The empty string stands for an unset field, which precedes all values.
-		if operator == "<" || operator == ">=" {
-			return p.constant(operator == ">="), nil
+	if literal == "" && p.Unset { // the empty string stands for an unset field
+		if operator != "=" && operator != "!=" {
+			return Condition{}, fmt.Errorf(
+				"%[1]s: nothing is less or greater than an empty value; write %[1]s:* to test whether the field is set", p.Name)
 		}
-		return Condition{Operator: Null, Path: p, Not: operator == "!=" || operator == ">"}, nil
+		return Condition{Operator: Null, Path: p, Not: operator == "!="}, nil
 	}
 	value, err := p.Literal(literal)
 	if betweenMicroseconds(p.Type, literal) {

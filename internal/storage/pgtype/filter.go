@@ -114,7 +114,13 @@ func (f *Filter) compile(md protoreflect.MessageDescriptor, c Condition, require
 		"=": {false, true, false}, "!=": {true, false, true},
 		"<": {true, false, false}, "<=": {true, true, false}, ">": {false, false, true}, ">=": {false, true, true},
 	}[c.Operator]
-	return func(m protoreflect.Message) bool { return accepts[1+o.field.compare(o.Value(m), want)] }, nil
+	return func(m protoreflect.Message) bool {
+		v := o.Value(m)
+		if v == nil { // see Path.Unset
+			return c.Operator == "!="
+		}
+		return accepts[1+o.field.compare(v, want)]
+	}, nil
 }
 
 // Sorter compares instances in memory as a sort order does in SQL. It is safe for concurrent use.

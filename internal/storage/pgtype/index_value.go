@@ -172,7 +172,7 @@ func textOf(v any) string {
 	return fmt.Sprint(v)
 }
 
-// zeroValues holds the canonical values of the literals in zeros, except for times.
+// zeroValues holds the canonical values of the literals in zeros.
 var zeroValues = map[domain]any{
 	domainInteger: int64(0), domainUnsigned: uint64(0), domainFloat: 0.0, domainDecimal: decimalText("0"),
 	domainBoolean: false, domainBytes: []byte{}, domainText: "", domainPadded: "", domainCaseless: "",
@@ -181,11 +181,8 @@ var zeroValues = map[domain]any{
 // coalesce returns the value as which a canonical value compares, as Path.SQL does. An unset field, which is nil, counts
 // as the zero value. If its type has none, it stays nil.
 func (f IndexField) coalesce(v any) any {
-	switch {
-	case v == nil:
+	if v == nil {
 		return zeroValues[f.domain]
-	case f.Nullable && f.domain == domainTimeText && v == "-infinity": // SQL sorts an unset time as this one
-		return nil
 	}
 	return v
 }

@@ -165,7 +165,7 @@ func (o *Operand) search(md protoreflect.MessageDescriptor, text string) (predic
 func (o *Operand) parse(text string) (any, error) {
 	switch domain := o.field.domain; {
 	case domain == domainTimestamp && text == "-infinity":
-		return nil, nil //nolint:nilnil // an unset time compares as this one
+		return time.Date(-1, 1, 1, 0, 0, 0, 0, time.UTC), nil // earlier than every valid Timestamp
 	case domain == domainTimestamp && text == "infinity":
 		return time.Date(10000, 1, 1, 0, 0, 0, 0, time.UTC), nil // later than every valid Timestamp
 	case domain == domainTimestamp:
@@ -183,5 +183,5 @@ func (o *Operand) parse(text string) (any, error) {
 			return nil, err
 		}
 	}
-	return o.field.coalesce(o.field.exact(text)), nil
+	return o.field.exact(text), nil
 }

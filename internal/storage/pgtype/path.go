@@ -29,15 +29,15 @@ type Path struct {
 	// Zero is the literal that replaces NULL. It is empty if the value is never NULL or the type
 	// has no zero value.
 	Zero string
-	// Unset is true if SQL may evaluate to NULL.
+	// Unset is true if SQL may evaluate to NULL. Such a value sorts first, but is neither less nor greater than a literal.
 	Unset bool
 }
 
-// zeros holds the literal that replaces NULL for each column type.
+// zeros holds the literal that replaces NULL for each column type. Times have none: a ticket that has not been closed
+// was not closed long ago. Their indexes thus contain the plain column, and serve the application's SQL too.
 var zeros = map[string]string{
 	Text: "''", Boolean: "false", Smallint: "0", Integer: "0", Bigint: "0", Real: "0", Double: "0", "numeric": "0",
-	TimestampTZ: "'-infinity'", Timestamp: "'-infinity'", "date": "'-infinity'", "character varying": "''",
-	"character": "''", "public.citext": "''",
+	"character varying": "''", "character": "''", "public.citext": "''",
 }
 
 // ColumnPath returns the path of a plain column, without a Field.
@@ -182,10 +182,16 @@ type Order struct {
 	Desc bool
 }
 
-// Direction returns the term's suffix in ORDER BY or an index definition: " DESC" or "".
+// Direction returns the term's suffix in ORDER BY or an index definition, such as " DESC". NULL is the lowest value,
+// whereas PostgreSQL would take it for the highest.
 func (o Order) Direction() string {
-	if o.Desc {
+	switch {
+	case o.Desc && o.Unset:
+		return " DESC NULLS LAST"
+	case o.Desc:
 		return " DESC"
+	case o.Unset:
+		return " NULLS FIRST"
 	}
 	return ""
 }
@@ -213,8 +219,6 @@ func OrderOf(md protoreflect.MessageDescriptor, text string, key []*rkcyv1.Colum
 				return nil, err
 			case listed && len(paths) == 1:
 				return nil, fmt.Errorf("%s is listed twice", p.Name)
-			case p.Unset:
-				return nil, fmt.Errorf("%s may be NULL, so it cannot be used for sorting", p.Name)
 			case !listed:
 				out = append(out, Order{p, desc})
 			}

@@ -6,14 +6,15 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 )
 
 // relativeTime matches what is meant as a relative time, even if it is misspelled. Compared as text, it would follow
 // every date, so that a filter for old rows would match all of them.
-var relativeTime = regexp.MustCompile(`(?i)^now($|[+-])`)
+var relativeTime = regexp.MustCompile(`(?i)^now\s*($|[-+(])`)
 
-// compareRelative returns a comparison with a time such as now-90d. An unset field never meets it: elsewhere that
-// precedes all times, but a job for the orders that were closed long ago must not delete those that are still open.
+// compareRelative returns a comparison with a time such as now-90d.
 func (p Path) compareRelative(operator, literal string, now time.Time) (Condition, error) {
 	if typ := unlimited(p.Type); typ != TimestampTZ && typ != Timestamp {
 		return Condition{}, fmt.Errorf("%s has the type %s, so it cannot be compared with the time %s; use a Timestamp field",
@@ -23,19 +24,14 @@ func (p Path) compareRelative(operator, literal string, now time.Time) (Conditio
 	if !ok {
 		return Condition{}, fmt.Errorf("%s: %q is not a relative time, such as now, now-90d or now+1h30m", p.Name, literal)
 	}
+	if err := quantity.CheckNotMonths(literal[len("now"):]); err != nil {
+		return Condition{}, fmt.Errorf("%s: in %s, %w", p.Name, literal, err)
+	}
 	at, err := p.wallClock(now.Add(offset))
 	if err != nil {
 		return Condition{}, err
 	}
-	c, err := p.compare(operator, at.Format(time.RFC3339Nano))
-	if err != nil || p.SQL == p.Bare {
-		return c, err
-	}
-	isSet := Condition{Operator: ">", Path: p, Value: "-infinity"}
-	// The index of a list contains Path.SQL, and a plain SQL index contains the column. Either must be able to serve.
-	plain := c
-	plain.Path.SQL = p.Bare
-	return Condition{Operator: And, Terms: []Condition{isSet, c, plain}}, nil
+	return p.compare(operator, at.Format(time.RFC3339Nano))
 }
 
 // wallClock returns the value that stands for an instant in the path's column. A column with the option time_zone holds

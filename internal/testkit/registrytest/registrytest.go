@@ -32,7 +32,7 @@ kafka:
 concerns:
   - name: player
     partitions: 8
-    retention: {process: 2d, storage: forever, dead_letter: 90m}
+    retention: {process: 2d, storage: forever, dead_letter: 1h30m}
   - name: character
 storage:
   targets:

@@ -107,7 +107,7 @@ func TestConfiguration(t *testing.T) {
 		"| `concerns[].partitions` | number | `1` | 1 to 4096 | ",
 		"| `processor.cache_bytes` | size | `256MiB` | 1MiB to 1TiB | ",
 		"| `edge.default_timeout` | duration | `30s` | 1ms to 10m | ",
-		"| `concerns[].retention.dead_letter` | duration | `30d` | 1m to forever | ",
+		"| `concerns[].retention.dead_letter` | duration | `30d` | 60s to forever | ",
 		"| `storage.targets[].role` | text | `primary` | primary, secondary | ")
 	for _, line := range strings.Split(page, "\n") {
 		if strings.HasPrefix(line, "| `") && strings.HasSuffix(line, "|  |") && !strings.Contains(line, "name`") {

@@ -2193,11 +2193,11 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\tmax_calls\x18\x02 \x01(\x05:\x041000B\x11\xf2\x86\x19\r\x12\v1 to 100000R\bmaxCalls\"\xb0\x01\n" +
 	"\rChangeHandler\x12p\n" +
 	"\x04name\x18\x01 \x01(\tB\\\xf2\x86\x19X\b\x012\x14[a-z][a-z0-9-]{0,29}:>1 to 30 lower-case letters, digits and hyphens, a letter firstR\x04name\x12-\n" +
-	"\x04from\x18\x02 \x01(\t:\x03nowB\x14\xf2\x86\x19\x10*\x03now*\tbeginningR\x04from\"\xac\x01\n" +
+	"\x04from\x18\x02 \x01(\t:\x03nowB\x14\xf2\x86\x19\x10*\x03now*\tbeginningR\x04from\"\xad\x01\n" +
 	"\tRetention\x121\n" +
 	"\aprocess\x18\x01 \x01(\t:\x027dB\x13\xf2\x86\x19\x0f\x1a\r1h to foreverR\aprocess\x121\n" +
-	"\astorage\x18\x02 \x01(\t:\x027dB\x13\xf2\x86\x19\x0f\x1a\r1d to foreverR\astorage\x129\n" +
-	"\vdead_letter\x18\x03 \x01(\t:\x0330dB\x13\xf2\x86\x19\x0f\x1a\r1m to foreverR\n" +
+	"\astorage\x18\x02 \x01(\t:\x027dB\x13\xf2\x86\x19\x0f\x1a\r1d to foreverR\astorage\x12:\n" +
+	"\vdead_letter\x18\x03 \x01(\t:\x0330dB\x14\xf2\x86\x19\x10\x1a\x0e60s to foreverR\n" +
 	"deadLetter\"\xbb\x01\n" +
 	"\aStorage\x122\n" +
 	"\atargets\x18\x01 \x03(\v2\x18.rkcy.platform.v1.TargetR\atargets\x122\n" +
@@ -2289,14 +2289,14 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\x06Events\x122\n" +
 	"\x06format\x18\x01 \x01(\t:\x04jsonB\x14\xf2\x86\x19\x10*\x04json*\bprotobufR\x06format\x12'\n" +
 	"\x0fschema_registry\x18\x02 \x01(\tR\x0eschemaRegistry\x124\n" +
-	"\x06topics\x18\x03 \x03(\v2\x1c.rkcy.platform.v1.EventTopicR\x06topics\"\xe3\x01\n" +
+	"\x06topics\x18\x03 \x03(\v2\x1c.rkcy.platform.v1.EventTopicR\x06topics\"\xe4\x01\n" +
 	"\n" +
 	"EventTopic\x12j\n" +
 	"\x04name\x18\x01 \x01(\tBV\xf2\x86\x19R\b\x012\x15[a-zA-Z0-9._-]{1,249}:71 to 249 letters, digits, dots, hyphens and underscoresR\x04name\x122\n" +
 	"\n" +
 	"partitions\x18\x02 \x01(\x05:\x014B\x0f\xf2\x86\x19\v\x12\t1 to 4096R\n" +
-	"partitions\x125\n" +
-	"\tretention\x18\x03 \x01(\t:\x027dB\x13\xf2\x86\x19\x0f\x1a\r1m to foreverR\tretention\"\xe7\x02\n" +
+	"partitions\x126\n" +
+	"\tretention\x18\x03 \x01(\t:\x027dB\x14\xf2\x86\x19\x10\x1a\x0e60s to foreverR\tretention\"\xe7\x02\n" +
 	"\x06Source\x12p\n" +
 	"\x04name\x18\x01 \x01(\tB\\\xf2\x86\x19X\b\x012\x14[a-z][a-z0-9-]{0,62}:>1 to 63 lower-case letters, digits and hyphens, a letter firstR\x04name\x12H\n" +
 	"\x05topic\x18\x02 \x01(\tB2\xf2\x86\x19.\b\x012\x15[a-zA-Z0-9._-]{1,249}:\x13the name of a topicR\x05topic\x12?\n" +

@@ -352,7 +352,7 @@ func PaymentEventMapping() storage.Mapping {
 			{Name: "received", Type: column.TimestampTZ, Text: true},
 		},
 		Indexes: []string{
-			"(COALESCE(received, '-infinity')), id COLLATE \"C\"",
+			"received NULLS FIRST, id COLLATE \"C\"",
 		},
 		New:    newMessage,
 		Encode: codec.Encode,

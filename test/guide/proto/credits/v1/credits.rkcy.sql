@@ -21,4 +21,4 @@ CREATE TABLE payment_event (
     rkcy_version bigint                   NOT NULL,
     rkcy_time    timestamptz              NOT NULL
 );
-CREATE INDEX ON payment_event ((COALESCE(received, '-infinity')), id COLLATE "C");
+CREATE INDEX ON payment_event (received NULLS FIRST, id COLLATE "C");
