@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/emptypb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -28,14 +29,14 @@ import (
 	pb "github.com/rocketcycle/rocketcycle/test/guide/proto/credits/v1"
 )
 
-// This file is the application that the guides' recipes for webhooks and secrets are taken from.
+// This file is the application that the guides' recipes for webhooks, secrets and cascades are taken from.
 
 func creditsApplication(client *http.Client) platform.Application {
 	credits := pb.NewCreditsService(Credits{})
 	credits.Routes = []service.Route{{Pattern: "POST /webhooks/payments", Public: true, Handler: payments(providerSecret)}}
 	return platform.Application{
 		Name:     "credits",
-		Concerns: []platform.Concern{pb.NewAccount(Account{Client: client}), pb.NewPaymentEvent(nil)},
+		Concerns: []platform.Concern{pb.NewAccount(Account{Client: client}), pb.NewPaymentEvent(nil), pb.NewStatement(nil)},
 		Services: []platform.Service{credits},
 	}
 }
@@ -48,6 +49,11 @@ func payments(secret string) func(txn.Runner) http.Handler {
 			body, err := io.ReadAll(r.Body)
 			if err != nil || secret == "" || !hmac.Equal([]byte(r.Header.Get("X-Signature")), []byte(sign(secret, body))) {
 				http.Error(w, "invalid signature", http.StatusUnauthorized)
+				return
+			}
+			var header struct{ ID, Type string } // the other fields depend on the type
+			if json.Unmarshal(body, &header) == nil && header.Type != "payment.succeeded" {
+				slog.InfoContext(r.Context(), "ignoring a webhook", "event", header.ID, "type", header.Type)
 				return
 			}
 			event := &pb.PaymentEvent{}
@@ -78,13 +84,17 @@ func (Credits) Spend(tx txn.Tx, in *pb.SpendRequest) (*pb.Account, error) {
 
 func (Credits) RecordPayment(tx txn.Tx, event *pb.PaymentEvent) (*emptypb.Empty, error) {
 	event.Received = timestamppb.New(tx.Now())
+	event.NeedsReview = event.GetAccount() == ""
 	_, err := pb.PaymentEvents(tx).Create(event).Get()
 	if txn.CodeOf(err) == errcode.AlreadyExists { // the provider has sent it before
 		return &emptypb.Empty{}, nil
-	} else if err != nil {
-		return nil, err
+	} else if err != nil || event.GetNeedsReview() {
+		return &emptypb.Empty{}, err
 	}
 	_, err = pb.Accounts(tx).Add(event.GetAccount(), &pb.Amount{Value: event.GetAmount()}).Get()
+	if txn.CodeOf(err) == errcode.NotFound { // the customer has paid, and no retry would find the account
+		_, err = pb.PaymentEvents(tx).Update(&pb.PaymentEvent{Id: event.GetId(), NeedsReview: true}, "needs_review").Get()
+	}
 	return &emptypb.Empty{}, err
 }
 
@@ -93,6 +103,28 @@ func (Credits) CreateKey(tx txn.Tx, in *pb.CreateKeyRequest) (*pb.Secret, error)
 	hash := sha256.Sum256([]byte(key))
 	pb.Accounts(tx).Update(&pb.Account{Id: in.GetAccount(), KeyHash: hex.EncodeToString(hash[:])}, "key_hash")
 	return &pb.Secret{Key: key}, nil
+}
+
+func (Credits) DeleteAccount(tx txn.Tx, in *pb.DeleteAccountRequest) (*emptypb.Empty, error) {
+	accounts, statements, id := pb.Accounts(tx), pb.Statements(tx), in.GetAccount()
+	keys, err := statements.ByAccount(id).Limit(100).Keys().Get()
+	if err != nil {
+		return nil, err
+	}
+	if len(keys) == 0 {
+		accounts.CancelCall(id, "delete") // if a client has called again, a batch may still be scheduled
+		accounts.Delete(id)
+		return &emptypb.Empty{}, nil
+	}
+	for i, size := 0, 0; i < len(keys) && size < 1<<20; i++ {
+		deleted, err := statements.Delete(keys[i]).Get()
+		if err != nil {
+			return nil, err
+		}
+		size += proto.Size(deleted)
+	}
+	accounts.ScheduleCall(id, "delete", pb.CreditsServiceDeleteAccount(in))
+	return &emptypb.Empty{}, nil
 }
 
 // Account implements pb.AccountHandler.

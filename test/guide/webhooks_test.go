@@ -63,7 +63,7 @@ func newProvider(t *testing.T, cfg edge.Config) provider {
 }
 
 // payment has spaces and an unknown field, so its signature would not survive decoding.
-const payment = `{"id": "evt_1",  "amount": 5, "account": "acme", "livemode": true}`
+const payment = `{"id": "evt_1", "type": "payment.succeeded",  "amount": 5, "account": "acme", "livemode": true}`
 
 // post sends a body with a signature, and returns the status of the response.
 func (p provider) post(body io.Reader, signature string) int {
@@ -109,6 +109,28 @@ func TestSignedWebhookTakesEffectOnce(t *testing.T) {
 	admin := pb.NewCreditsServiceClient(p.edge.As(p.edge.Token(auth.Principal{Name: "eve", Role: auth.Admin})).GRPC())
 	if _, err := admin.RecordPayment(t.Context(), &pb.PaymentEvent{Id: "evt_3"}); status.Code(err) != codes.PermissionDenied {
 		t.Errorf("a direct call of the function: %v", err)
+	}
+}
+
+func TestWebhookThatNoRetryWouldHelpIsAccepted(t *testing.T) {
+	p := newProvider(t, edge.Config{})
+	for _, c := range []struct {
+		what, old, new string
+		stored         bool
+	}{
+		{"another type", "payment.succeeded", "payment.failed", false},
+		{"another type and shape", `"payment.succeeded",  "amount": 5`, `"plan.changed", "amount": {"due": 5}`, false},
+		{"an unknown account", "acme", "nobody", true},
+		{"no account", `"account": "acme", `, "", true},
+	} {
+		body := strings.NewReplacer("evt_1", c.what, c.old, c.new).Replace(payment)
+		for range 2 {
+			p.want(c.what, p.post(strings.NewReader(body), sign(providerSecret, []byte(body))), http.StatusOK, 0)
+		}
+		event, stored := p.runner.Instances(pb.PaymentEventConcern)[c.what].(*pb.PaymentEvent)
+		if stored != c.stored || stored && (!event.GetNeedsReview() || event.GetAmount() != 5) {
+			t.Errorf("%s: the stored event is %v", c.what, event)
+		}
 	}
 }
 

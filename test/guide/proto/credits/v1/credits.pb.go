@@ -4,7 +4,7 @@
 // 	protoc        (unknown)
 // source: credits/v1/credits.proto
 
-// Prepaid credits, for the guides' recipes about webhooks and secrets.
+// Prepaid credits, for the guides' recipes about webhooks, secrets and cascades.
 
 package creditsv1
 
@@ -153,6 +153,7 @@ type PaymentEvent struct {
 	Account       string                 `protobuf:"bytes,2,opt,name=account,proto3" json:"account,omitempty"`
 	Amount        int64                  `protobuf:"varint,3,opt,name=amount,proto3" json:"amount,omitempty"`
 	Received      *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=received,proto3" json:"received,omitempty"`
+	NeedsReview   bool                   `protobuf:"varint,5,opt,name=needs_review,json=needsReview,proto3" json:"needs_review,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -215,6 +216,117 @@ func (x *PaymentEvent) GetReceived() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *PaymentEvent) GetNeedsReview() bool {
+	if x != nil {
+		return x.NeedsReview
+	}
+	return false
+}
+
+type Statement struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Account       string                 `protobuf:"bytes,2,opt,name=account,proto3" json:"account,omitempty"`
+	Pdf           []byte                 `protobuf:"bytes,3,opt,name=pdf,proto3" json:"pdf,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Statement) Reset() {
+	*x = Statement{}
+	mi := &file_credits_v1_credits_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Statement) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Statement) ProtoMessage() {}
+
+func (x *Statement) ProtoReflect() protoreflect.Message {
+	mi := &file_credits_v1_credits_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Statement.ProtoReflect.Descriptor instead.
+func (*Statement) Descriptor() ([]byte, []int) {
+	return file_credits_v1_credits_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Statement) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *Statement) GetAccount() string {
+	if x != nil {
+		return x.Account
+	}
+	return ""
+}
+
+func (x *Statement) GetPdf() []byte {
+	if x != nil {
+		return x.Pdf
+	}
+	return nil
+}
+
+type DeleteAccountRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Account       string                 `protobuf:"bytes,1,opt,name=account,proto3" json:"account,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteAccountRequest) Reset() {
+	*x = DeleteAccountRequest{}
+	mi := &file_credits_v1_credits_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteAccountRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteAccountRequest) ProtoMessage() {}
+
+func (x *DeleteAccountRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_credits_v1_credits_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteAccountRequest.ProtoReflect.Descriptor instead.
+func (*DeleteAccountRequest) Descriptor() ([]byte, []int) {
+	return file_credits_v1_credits_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *DeleteAccountRequest) GetAccount() string {
+	if x != nil {
+		return x.Account
+	}
+	return ""
+}
+
 type SpendRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Account       string                 `protobuf:"bytes,1,opt,name=account,proto3" json:"account,omitempty"`
@@ -225,7 +337,7 @@ type SpendRequest struct {
 
 func (x *SpendRequest) Reset() {
 	*x = SpendRequest{}
-	mi := &file_credits_v1_credits_proto_msgTypes[3]
+	mi := &file_credits_v1_credits_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -237,7 +349,7 @@ func (x *SpendRequest) String() string {
 func (*SpendRequest) ProtoMessage() {}
 
 func (x *SpendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_credits_v1_credits_proto_msgTypes[3]
+	mi := &file_credits_v1_credits_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -250,7 +362,7 @@ func (x *SpendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SpendRequest.ProtoReflect.Descriptor instead.
 func (*SpendRequest) Descriptor() ([]byte, []int) {
-	return file_credits_v1_credits_proto_rawDescGZIP(), []int{3}
+	return file_credits_v1_credits_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *SpendRequest) GetAccount() string {
@@ -276,7 +388,7 @@ type CreateKeyRequest struct {
 
 func (x *CreateKeyRequest) Reset() {
 	*x = CreateKeyRequest{}
-	mi := &file_credits_v1_credits_proto_msgTypes[4]
+	mi := &file_credits_v1_credits_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -288,7 +400,7 @@ func (x *CreateKeyRequest) String() string {
 func (*CreateKeyRequest) ProtoMessage() {}
 
 func (x *CreateKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_credits_v1_credits_proto_msgTypes[4]
+	mi := &file_credits_v1_credits_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -301,7 +413,7 @@ func (x *CreateKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateKeyRequest.ProtoReflect.Descriptor instead.
 func (*CreateKeyRequest) Descriptor() ([]byte, []int) {
-	return file_credits_v1_credits_proto_rawDescGZIP(), []int{4}
+	return file_credits_v1_credits_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *CreateKeyRequest) GetAccount() string {
@@ -320,7 +432,7 @@ type Secret struct {
 
 func (x *Secret) Reset() {
 	*x = Secret{}
-	mi := &file_credits_v1_credits_proto_msgTypes[5]
+	mi := &file_credits_v1_credits_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -332,7 +444,7 @@ func (x *Secret) String() string {
 func (*Secret) ProtoMessage() {}
 
 func (x *Secret) ProtoReflect() protoreflect.Message {
-	mi := &file_credits_v1_credits_proto_msgTypes[5]
+	mi := &file_credits_v1_credits_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -345,7 +457,7 @@ func (x *Secret) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Secret.ProtoReflect.Descriptor instead.
 func (*Secret) Descriptor() ([]byte, []int) {
-	return file_credits_v1_credits_proto_rawDescGZIP(), []int{5}
+	return file_credits_v1_credits_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Secret) GetKey() string {
@@ -369,13 +481,19 @@ const file_credits_v1_credits_proto_rawDesc = "" +
 	"\x0ewebhook_secret\x18\x04 \x01(\tB\x06\xaa\x86\x19\x028\x01R\rwebhookSecret\x12\x19\n" +
 	"\bkey_hash\x18\x05 \x01(\tR\akeyHash:\x04\xa2\x86\x19\x00\"\x1e\n" +
 	"\x06Amount\x12\x14\n" +
-	"\x05value\x18\x01 \x01(\x03R\x05value\"\xa0\x01\n" +
+	"\x05value\x18\x01 \x01(\x03R\x05value\"\xd1\x01\n" +
 	"\fPaymentEvent\x12\x16\n" +
 	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12\x18\n" +
 	"\aaccount\x18\x02 \x01(\tR\aaccount\x12\x16\n" +
 	"\x06amount\x18\x03 \x01(\x03R\x06amount\x126\n" +
-	"\breceived\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\breceived:\x0e\xa2\x86\x19\n" +
-	"J\breceived\"@\n" +
+	"\breceived\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\breceived\x12!\n" +
+	"\fneeds_review\x18\x05 \x01(\bR\vneedsReview:\x1c\xa2\x86\x19\x18J\breceivedJ\fneeds_review\"d\n" +
+	"\tStatement\x12\x16\n" +
+	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12'\n" +
+	"\aaccount\x18\x02 \x01(\tB\r\xaa\x86\x19\t*\aAccountR\aaccount\x12\x10\n" +
+	"\x03pdf\x18\x03 \x01(\fR\x03pdf:\x04\xa2\x86\x19\x00\"0\n" +
+	"\x14DeleteAccountRequest\x12\x18\n" +
+	"\aaccount\x18\x01 \x01(\tR\aaccount\"@\n" +
 	"\fSpendRequest\x12\x18\n" +
 	"\aaccount\x18\x01 \x01(\tR\aaccount\x12\x16\n" +
 	"\x06amount\x18\x02 \x01(\x03R\x06amount\",\n" +
@@ -386,12 +504,13 @@ const file_credits_v1_credits_proto_rawDesc = "" +
 	"\x0fAccountCommands\x12.\n" +
 	"\x03Add\x12\x12.credits.v1.Amount\x1a\x13.credits.v1.Account\x12C\n" +
 	"\vPostBalance\x12\x12.credits.v1.Amount\x1a\x16.google.protobuf.Empty\"\b\xba\x86\x19\x04\"\x02\x18\x01\x1a\r\xb2\x86\x19\t\n" +
-	"\aAccount2\xe2\x01\n" +
+	"\aAccount2\xb3\x02\n" +
 	"\x0eCreditsService\x12M\n" +
 	"\rRecordPayment\x12\x18.credits.v1.PaymentEvent\x1a\x16.google.protobuf.Empty\"\n" +
 	"ʆ\x19\x00\xf2\x86\x19\x02\b\x01\x12<\n" +
 	"\x05Spend\x12\x18.credits.v1.SpendRequest\x1a\x13.credits.v1.Account\"\x04ʆ\x19\x00\x12C\n" +
-	"\tCreateKey\x12\x1c.credits.v1.CreateKeyRequest\x1a\x12.credits.v1.Secret\"\x04ʆ\x19\x00BJZHgithub.com/rocketcycle/rocketcycle/test/guide/proto/credits/v1;creditsv1b\x06proto3"
+	"\tCreateKey\x12\x1c.credits.v1.CreateKeyRequest\x1a\x12.credits.v1.Secret\"\x04ʆ\x19\x00\x12O\n" +
+	"\rDeleteAccount\x12 .credits.v1.DeleteAccountRequest\x1a\x16.google.protobuf.Empty\"\x04ʆ\x19\x00BJZHgithub.com/rocketcycle/rocketcycle/test/guide/proto/credits/v1;creditsv1b\x06proto3"
 
 var (
 	file_credits_v1_credits_proto_rawDescOnce sync.Once
@@ -405,31 +524,35 @@ func file_credits_v1_credits_proto_rawDescGZIP() []byte {
 	return file_credits_v1_credits_proto_rawDescData
 }
 
-var file_credits_v1_credits_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_credits_v1_credits_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_credits_v1_credits_proto_goTypes = []any{
 	(*Account)(nil),               // 0: credits.v1.Account
 	(*Amount)(nil),                // 1: credits.v1.Amount
 	(*PaymentEvent)(nil),          // 2: credits.v1.PaymentEvent
-	(*SpendRequest)(nil),          // 3: credits.v1.SpendRequest
-	(*CreateKeyRequest)(nil),      // 4: credits.v1.CreateKeyRequest
-	(*Secret)(nil),                // 5: credits.v1.Secret
-	(*timestamppb.Timestamp)(nil), // 6: google.protobuf.Timestamp
-	(*emptypb.Empty)(nil),         // 7: google.protobuf.Empty
+	(*Statement)(nil),             // 3: credits.v1.Statement
+	(*DeleteAccountRequest)(nil),  // 4: credits.v1.DeleteAccountRequest
+	(*SpendRequest)(nil),          // 5: credits.v1.SpendRequest
+	(*CreateKeyRequest)(nil),      // 6: credits.v1.CreateKeyRequest
+	(*Secret)(nil),                // 7: credits.v1.Secret
+	(*timestamppb.Timestamp)(nil), // 8: google.protobuf.Timestamp
+	(*emptypb.Empty)(nil),         // 9: google.protobuf.Empty
 }
 var file_credits_v1_credits_proto_depIdxs = []int32{
-	6, // 0: credits.v1.PaymentEvent.received:type_name -> google.protobuf.Timestamp
+	8, // 0: credits.v1.PaymentEvent.received:type_name -> google.protobuf.Timestamp
 	1, // 1: credits.v1.AccountCommands.Add:input_type -> credits.v1.Amount
 	1, // 2: credits.v1.AccountCommands.PostBalance:input_type -> credits.v1.Amount
 	2, // 3: credits.v1.CreditsService.RecordPayment:input_type -> credits.v1.PaymentEvent
-	3, // 4: credits.v1.CreditsService.Spend:input_type -> credits.v1.SpendRequest
-	4, // 5: credits.v1.CreditsService.CreateKey:input_type -> credits.v1.CreateKeyRequest
-	0, // 6: credits.v1.AccountCommands.Add:output_type -> credits.v1.Account
-	7, // 7: credits.v1.AccountCommands.PostBalance:output_type -> google.protobuf.Empty
-	7, // 8: credits.v1.CreditsService.RecordPayment:output_type -> google.protobuf.Empty
-	0, // 9: credits.v1.CreditsService.Spend:output_type -> credits.v1.Account
-	5, // 10: credits.v1.CreditsService.CreateKey:output_type -> credits.v1.Secret
-	6, // [6:11] is the sub-list for method output_type
-	1, // [1:6] is the sub-list for method input_type
+	5, // 4: credits.v1.CreditsService.Spend:input_type -> credits.v1.SpendRequest
+	6, // 5: credits.v1.CreditsService.CreateKey:input_type -> credits.v1.CreateKeyRequest
+	4, // 6: credits.v1.CreditsService.DeleteAccount:input_type -> credits.v1.DeleteAccountRequest
+	0, // 7: credits.v1.AccountCommands.Add:output_type -> credits.v1.Account
+	9, // 8: credits.v1.AccountCommands.PostBalance:output_type -> google.protobuf.Empty
+	9, // 9: credits.v1.CreditsService.RecordPayment:output_type -> google.protobuf.Empty
+	0, // 10: credits.v1.CreditsService.Spend:output_type -> credits.v1.Account
+	7, // 11: credits.v1.CreditsService.CreateKey:output_type -> credits.v1.Secret
+	9, // 12: credits.v1.CreditsService.DeleteAccount:output_type -> google.protobuf.Empty
+	7, // [7:13] is the sub-list for method output_type
+	1, // [1:7] is the sub-list for method input_type
 	1, // [1:1] is the sub-list for extension type_name
 	1, // [1:1] is the sub-list for extension extendee
 	0, // [0:1] is the sub-list for field type_name
@@ -446,7 +569,7 @@ func file_credits_v1_credits_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_credits_v1_credits_proto_rawDesc), len(file_credits_v1_credits_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   6,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

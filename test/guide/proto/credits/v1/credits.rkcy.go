@@ -341,7 +341,7 @@ func NewPaymentEvent(h PaymentEventHandler) concern.Definition {
 // PaymentEventMapping returns the storage mapping between PaymentEvent and table payment_event.
 func PaymentEventMapping() storage.Mapping {
 	newMessage := func() proto.Message { return new(PaymentEvent) }
-	codec := column.NewCodec(newMessage, 1, 2, 3, 4)
+	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5)
 	return storage.Mapping{
 		Concern: PaymentEventConcern,
 		Table:   "payment_event",
@@ -350,9 +350,167 @@ func PaymentEventMapping() storage.Mapping {
 			{Name: "account", Type: column.Text, NotNull: true},
 			{Name: "amount", Type: column.Bigint, NotNull: true},
 			{Name: "received", Type: column.TimestampTZ, Text: true},
+			{Name: "needs_review", Type: column.Boolean, NotNull: true},
 		},
 		Indexes: []string{
 			"received NULLS FIRST, id COLLATE \"C\"",
+			"needs_review, id COLLATE \"C\"",
+		},
+		New:    newMessage,
+		Encode: codec.Encode,
+		Decode: codec.Decode,
+	}
+}
+
+// StatementConcern is the name of the Concern whose instances are of type Statement.
+const StatementConcern = "statement"
+
+// StatementCreate returns a step that creates in. Its result is the new instance.
+func StatementCreate(in *Statement) txn.TypedStep[*Statement] {
+	return txn.NewStep(StatementConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Statement { return new(Statement) })
+}
+
+// StatementRead returns a step that reads the Statement with the given id.
+func StatementRead(id string) txn.TypedStep[*Statement] {
+	return txn.NewStep(StatementConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Statement { return new(Statement) })
+}
+
+// StatementUpdate returns a step that copies the fields named by paths from in. At least one path is required;
+// txn.AllFields selects every field. The step's result is the updated Statement.
+func StatementUpdate(in *Statement, paths ...string) txn.TypedStep[*Statement] {
+	return txn.NewStep(StatementConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Statement { return new(Statement) })
+}
+
+// StatementUpsert returns a step that creates in if it does not exist, and is otherwise like StatementUpdate.
+func StatementUpsert(in *Statement, paths ...string) txn.TypedStep[*Statement] {
+	return txn.NewStep(StatementConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Statement { return new(Statement) })
+}
+
+// StatementEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
+func StatementEnsure(in *Statement) txn.TypedStep[*Statement] {
+	return txn.NewStep(StatementConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Statement { return new(Statement) })
+}
+
+// StatementDelete returns a step that deletes the Statement with the given id. Its result is the deleted instance.
+func StatementDelete(id string) txn.TypedStep[*Statement] {
+	return txn.NewStep(StatementConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Statement { return new(Statement) })
+}
+
+// StatementCalls calls the commands of Statement instances within a function.
+type StatementCalls struct{ tx txn.Tx }
+
+// Statements returns the Statement instances as a function sees them.
+func Statements(tx txn.Tx) StatementCalls { return StatementCalls{tx} }
+
+// AsCaller returns the instances as the transaction's caller may see and change them; see txn.TypedStep.AsCaller.
+func (c StatementCalls) AsCaller() StatementCalls { return StatementCalls{rkcyimpl.AsCaller(c.tx)} }
+
+// Create calls the step StatementCreate.
+func (c StatementCalls) Create(in *Statement) txn.Future[*Statement] {
+	return txn.Call(c.tx, StatementCreate(in))
+}
+
+// Read calls the step StatementRead.
+func (c StatementCalls) Read(id string) txn.Future[*Statement] {
+	return txn.Call(c.tx, StatementRead(id))
+}
+
+// Update calls the step StatementUpdate.
+func (c StatementCalls) Update(in *Statement, paths ...string) txn.Future[*Statement] {
+	return txn.Call(c.tx, StatementUpdate(in, paths...))
+}
+
+// Upsert calls the step StatementUpsert.
+func (c StatementCalls) Upsert(in *Statement, paths ...string) txn.Future[*Statement] {
+	return txn.Call(c.tx, StatementUpsert(in, paths...))
+}
+
+// Ensure calls the step StatementEnsure.
+func (c StatementCalls) Ensure(in *Statement) txn.Future[*Statement] {
+	return txn.Call(c.tx, StatementEnsure(in))
+}
+
+// Delete calls the step StatementDelete.
+func (c StatementCalls) Delete(id string) txn.Future[*Statement] {
+	return txn.Call(c.tx, StatementDelete(id))
+}
+
+// ScheduleCall schedules a call, under a name that belongs to the given Statement; see txn.ScheduleCall.
+func (c StatementCalls) ScheduleCall(id string, name string, call txn.AnyStep) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.ScheduleCall(StatementConcern, id, name, call))
+}
+
+// CancelCall cancels the scheduled call with the given name; see txn.CancelCall.
+func (c StatementCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
+	return txn.Call(c.tx, txn.CancelCall(StatementConcern, id, name))
+}
+
+// ByAccount returns the Statement instances that refer to the given Account, ordered by key.
+func (c StatementCalls) ByAccount(parentKey string) concern.Range[string, *Statement, struct{}] {
+	return concern.NewRange[struct{}](c.tx, concern.Source[string, *Statement]{
+		Concern: StatementConcern, Index: "statement_by_account", Read: StatementRead, KeyOf: (*Statement).GetId,
+	}, parentKey)
+}
+
+// StatementHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
+//
+//	ValidateCreate(ctx concern.Context, in *Statement) error
+//	ValidateUpdate(ctx concern.Context, before, after *Statement) error
+//	ValidateDelete(ctx concern.Context, before *Statement) error
+type StatementHandler interface {
+}
+
+// NewStatement returns the Concern's definition, with the default mapping and the methods of h.
+// It panics if a validation method has the wrong signature.
+func NewStatement(h StatementHandler) concern.Definition {
+	d := concern.Definition{
+		Name:    StatementConcern,
+		New:     func() proto.Message { return new(Statement) },
+		KeyOf:   func(m proto.Message) string { return m.(*Statement).GetId() },
+		Mapping: StatementMapping(),
+		References: []concern.Reference{
+			{Concern: AccountConcern, Key: func(m proto.Message) string { return m.(*Statement).GetAccount() }, Index: "statement_by_account"},
+		},
+		Indexes: []concern.Index{
+			{Name: "statement_by_account", Value: func(m proto.Message) string { return m.(*Statement).GetAccount() }, Layout: "refers_to 2",
+				Inputs: rkcyimpl.ReferenceInputs("account")},
+		},
+	}
+	if v, ok := rkcyimpl.Optional[interface {
+		ValidateCreate(concern.Context, *Statement) error
+	}](h); ok {
+		d.ValidateCreate = func(ctx concern.Context, in proto.Message) error {
+			return v.ValidateCreate(ctx, in.(*Statement))
+		}
+	}
+	if v, ok := rkcyimpl.Optional[interface {
+		ValidateUpdate(concern.Context, *Statement, *Statement) error
+	}](h); ok {
+		d.ValidateUpdate = func(ctx concern.Context, before, after proto.Message) error {
+			return v.ValidateUpdate(ctx, before.(*Statement), after.(*Statement))
+		}
+	}
+	if v, ok := rkcyimpl.Optional[interface {
+		ValidateDelete(concern.Context, *Statement) error
+	}](h); ok {
+		d.ValidateDelete = func(ctx concern.Context, before proto.Message) error {
+			return v.ValidateDelete(ctx, before.(*Statement))
+		}
+	}
+	return d
+}
+
+// StatementMapping returns the storage mapping between Statement and table statement.
+func StatementMapping() storage.Mapping {
+	newMessage := func() proto.Message { return new(Statement) }
+	codec := column.NewCodec(newMessage, 1, 2, 3)
+	return storage.Mapping{
+		Concern: StatementConcern,
+		Table:   "statement",
+		Columns: []storage.Column{
+			{Name: "id", Type: column.Text, Key: true},
+			{Name: "account", Type: column.Text, NotNull: true},
+			{Name: "pdf", Type: column.Bytea, NotNull: true},
 		},
 		New:    newMessage,
 		Encode: codec.Encode,
@@ -375,12 +533,18 @@ func CreditsServiceCreateKey(in *CreateKeyRequest) txn.TypedStep[*Secret] {
 	return txn.Invoke[*Secret](txn.Function{Name: "credits.v1.CreditsService.CreateKey"}, in)
 }
 
+// CreditsServiceDeleteAccount returns a step that calls the function DeleteAccount.
+func CreditsServiceDeleteAccount(in *DeleteAccountRequest) txn.TypedStep[*emptypb.Empty] {
+	return txn.Invoke[*emptypb.Empty](txn.Function{Name: "credits.v1.CreditsService.DeleteAccount"}, in)
+}
+
 // CreditsServiceHandler implements CreditsService. Its methods are called concurrently. A method that takes
 // a txn.Tx or a txn.Saga runs in a processor and must be deterministic. Any other method runs in an edge.
 type CreditsServiceHandler interface {
 	RecordPayment(tx txn.Tx, in *PaymentEvent) (*emptypb.Empty, error)
 	Spend(tx txn.Tx, in *SpendRequest) (*Account, error)
 	CreateKey(tx txn.Tx, in *CreateKeyRequest) (*Secret, error)
+	DeleteAccount(tx txn.Tx, in *DeleteAccountRequest) (*emptypb.Empty, error)
 }
 
 // NewCreditsService returns the definition of CreditsService, for Application.Services.
@@ -399,6 +563,7 @@ func NewCreditsService(h CreditsServiceHandler) service.Definition {
 		txn.NewFunction("credits.v1.CreditsService.RecordPayment", h.RecordPayment),
 		txn.NewFunction("credits.v1.CreditsService.Spend", h.Spend),
 		txn.NewFunction("credits.v1.CreditsService.CreateKey", h.CreateKey),
+		txn.NewFunction("credits.v1.CreditsService.DeleteAccount", h.DeleteAccount),
 	}
 	return d
 }
@@ -426,10 +591,19 @@ func (*creditsServiceEdge) stepCreateKey(in *CreateKeyRequest) (none txn.TypedSt
 	return CreditsServiceCreateKey(in), nil
 }
 
+func (s *creditsServiceEdge) DeleteAccount(ctx context.Context, in *DeleteAccountRequest) (*emptypb.Empty, error) {
+	return rkcyimpl.Run(ctx, s.runner, s.stepDeleteAccount, in)
+}
+
+func (*creditsServiceEdge) stepDeleteAccount(in *DeleteAccountRequest) (none txn.TypedStep[*emptypb.Empty], _ error) {
+	return CreditsServiceDeleteAccount(in), nil
+}
+
 // RkcyMethods implements rkcyimpl.Service.
 func (s *creditsServiceEdge) RkcyMethods() (txn.Runner, map[string]rkcyimpl.Method) {
 	return s.runner, map[string]rkcyimpl.Method{
-		"Spend":     rkcyimpl.NewMethod(s.stepSpend, true),
-		"CreateKey": rkcyimpl.NewMethod(s.stepCreateKey, true),
+		"Spend":         rkcyimpl.NewMethod(s.stepSpend, true),
+		"CreateKey":     rkcyimpl.NewMethod(s.stepCreateKey, true),
+		"DeleteAccount": rkcyimpl.NewMethod(s.stepDeleteAccount, true),
 	}
 }

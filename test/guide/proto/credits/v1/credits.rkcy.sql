@@ -18,7 +18,26 @@ CREATE TABLE payment_event (
     account      text                     NOT NULL COLLATE "C",
     amount       bigint                   NOT NULL,
     received     timestamp with time zone,
+    needs_review boolean                  NOT NULL,
     rkcy_version bigint                   NOT NULL,
     rkcy_time    timestamptz              NOT NULL
 );
 CREATE INDEX ON payment_event (received NULLS FIRST, id COLLATE "C");
+CREATE INDEX ON payment_event (needs_review, id COLLATE "C");
+
+-- Statement: the instances of Concern statement.
+CREATE TABLE statement (
+    id           text        PRIMARY KEY COLLATE "C",
+    account      text        NOT NULL COLLATE "C",
+    pdf          bytea       NOT NULL,
+    rkcy_version bigint      NOT NULL,
+    rkcy_time    timestamptz NOT NULL
+);
+
+-- The lists of index by_account of Statement.
+CREATE TABLE statement_by_account (
+    value        text        PRIMARY KEY COLLATE "C",
+    entries      bytea       NOT NULL,
+    rkcy_version bigint      NOT NULL,
+    rkcy_time    timestamptz NOT NULL
+);

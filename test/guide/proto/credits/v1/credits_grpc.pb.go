@@ -4,7 +4,7 @@
 // - protoc             (unknown)
 // source: credits/v1/credits.proto
 
-// Prepaid credits, for the guides' recipes about webhooks and secrets.
+// Prepaid credits, for the guides' recipes about webhooks, secrets and cascades.
 
 package creditsv1
 
@@ -165,6 +165,7 @@ const (
 	CreditsService_RecordPayment_FullMethodName = "/credits.v1.CreditsService/RecordPayment"
 	CreditsService_Spend_FullMethodName         = "/credits.v1.CreditsService/Spend"
 	CreditsService_CreateKey_FullMethodName     = "/credits.v1.CreditsService/CreateKey"
+	CreditsService_DeleteAccount_FullMethodName = "/credits.v1.CreditsService/DeleteAccount"
 )
 
 // CreditsServiceClient is the client API for CreditsService service.
@@ -174,6 +175,7 @@ type CreditsServiceClient interface {
 	RecordPayment(ctx context.Context, in *PaymentEvent, opts ...grpc.CallOption) (*emptypb.Empty, error)
 	Spend(ctx context.Context, in *SpendRequest, opts ...grpc.CallOption) (*Account, error)
 	CreateKey(ctx context.Context, in *CreateKeyRequest, opts ...grpc.CallOption) (*Secret, error)
+	DeleteAccount(ctx context.Context, in *DeleteAccountRequest, opts ...grpc.CallOption) (*emptypb.Empty, error)
 }
 
 type creditsServiceClient struct {
@@ -214,6 +216,16 @@ func (c *creditsServiceClient) CreateKey(ctx context.Context, in *CreateKeyReque
 	return out, nil
 }
 
+func (c *creditsServiceClient) DeleteAccount(ctx context.Context, in *DeleteAccountRequest, opts ...grpc.CallOption) (*emptypb.Empty, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(emptypb.Empty)
+	err := c.cc.Invoke(ctx, CreditsService_DeleteAccount_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // CreditsServiceServer is the server API for CreditsService service.
 // All implementations must embed UnimplementedCreditsServiceServer
 // for forward compatibility.
@@ -221,6 +233,7 @@ type CreditsServiceServer interface {
 	RecordPayment(context.Context, *PaymentEvent) (*emptypb.Empty, error)
 	Spend(context.Context, *SpendRequest) (*Account, error)
 	CreateKey(context.Context, *CreateKeyRequest) (*Secret, error)
+	DeleteAccount(context.Context, *DeleteAccountRequest) (*emptypb.Empty, error)
 	mustEmbedUnimplementedCreditsServiceServer()
 }
 
@@ -239,6 +252,9 @@ func (UnimplementedCreditsServiceServer) Spend(context.Context, *SpendRequest) (
 }
 func (UnimplementedCreditsServiceServer) CreateKey(context.Context, *CreateKeyRequest) (*Secret, error) {
 	return nil, status.Error(codes.Unimplemented, "method CreateKey not implemented")
+}
+func (UnimplementedCreditsServiceServer) DeleteAccount(context.Context, *DeleteAccountRequest) (*emptypb.Empty, error) {
+	return nil, status.Error(codes.Unimplemented, "method DeleteAccount not implemented")
 }
 func (UnimplementedCreditsServiceServer) mustEmbedUnimplementedCreditsServiceServer() {}
 func (UnimplementedCreditsServiceServer) testEmbeddedByValue()                        {}
@@ -315,6 +331,24 @@ func _CreditsService_CreateKey_Handler(srv interface{}, ctx context.Context, dec
 	return interceptor(ctx, in, info, handler)
 }
 
+func _CreditsService_DeleteAccount_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DeleteAccountRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(CreditsServiceServer).DeleteAccount(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: CreditsService_DeleteAccount_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(CreditsServiceServer).DeleteAccount(ctx, req.(*DeleteAccountRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // CreditsService_ServiceDesc is the grpc.ServiceDesc for CreditsService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -333,6 +367,10 @@ var CreditsService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "CreateKey",
 			Handler:    _CreditsService_CreateKey_Handler,
+		},
+		{
+			MethodName: "DeleteAccount",
+			Handler:    _CreditsService_DeleteAccount_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},
