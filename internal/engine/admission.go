@@ -70,7 +70,7 @@ func (x *executor) admit(p *partition, v *rkcyv1.Visit) {
 	case mayWrite && tooManyOutcomes && yieldsToOutcomeLimit(p, v):
 		x.shed(p, v, "more than %d MiB of outcome records are waiting for the database, which is a partition's limit; try again later",
 			env.outcomeLimit(p)>>20)
-	case !kind.Isolated && env.exceedsTimerShare(v):
+	case !kind.Isolated && env.refusesSaga(p, v):
 		x.shedSaga(p, v)
 	default:
 		x.acquire(p, v, kind, write)

@@ -179,7 +179,7 @@ func TestSagasWithDeadDestinationLeaveRoomForOthers(t *testing.T) {
 	healthy := x.submitFunc(asSaga, tied(notifyStep("alpha", "k1", &list{})))
 	x.rest()
 	wantCode(t, healthy, 0)
-	if bytes := x.part("alpha").timers.Bytes(); bytes == 0 || bytes > limit/2 {
+	if bytes := x.part("alpha").timerBytes(); bytes == 0 || bytes > limit/2 {
 		t.Errorf("the sagas take %d bytes", bytes)
 	}
 }

@@ -6,7 +6,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -115,7 +114,7 @@ func TestWaitingSagasLimitOnlyTheirUser(t *testing.T) {
 		})
 	}
 	first := submit("mallory", false)
-	env.cfg.timerBytes = (x.part("alpha").timers.Bytes() - 1) * timers.UserShare
+	env.cfg.timerBytes = (x.part("alpha").timerBytes() - 1) * userTimerShare
 	wantSaga(t, submit("mallory", false), errcode.ResourceExhausted, "")
 	postponed, other := submit("mallory", true), submit("ann", false)
 	x.wantPaths(postponed, 0, "alpha/k0")

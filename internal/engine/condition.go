@@ -7,6 +7,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/engine/locktable"
+	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
 	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -63,14 +64,17 @@ func (e *Engine) Conditions() (out []Condition) {
 					"\"txn show %s\" shows the call, and \"txn cancel\" gives it up", t.ID()),
 			})
 		}
-		if c, ok := e.env.lateCalls(p); ok {
+		// Postponed sagas come first, because their holders can be the reason why there is no room for a page.
+		if c, ok := e.env.lateSagas(p); ok {
+			out = append(out, c)
+		} else if c, ok := e.env.lateCalls(p); ok {
 			out = append(out, c)
 		}
-		if limit := e.env.timerLimit(p); p.timers.Bytes() > limit/2 {
+		if limit := e.env.timerLimit(p); max(p.timers.Bytes(timers.Requested), p.timers.Bytes(timers.Scheduled)) > limit/2 {
 			out = append(out, Condition{
 				Partition: p.tp, Kind: health.TimersNearLimit, Grace: time.Second,
 				Cause: fmt.Sprintf("delayed transactions and waiting sagas take more than half of the partition's %d MiB, "+
-					"at which new ones are rejected", limit>>20),
+					"so new ones may soon be rejected or postponed", limit>>20),
 				Remedy: "\"txn list\" shows them; replace long waits with scheduled calls, which wait in the database",
 			})
 		}
@@ -94,6 +98,21 @@ func (e *Engine) Conditions() (out []Condition) {
 		}
 	}
 	return out
+}
+
+// lateSagas returns the condition of a partition whose scheduled sagas wait for memory.
+func (env *environment) lateSagas(p *partition) (Condition, bool) {
+	sinceMs := p.timers.PostponedSince()
+	if sinceMs > env.nowMs-quantity.CeilMs(lateGrace) { // a burst that drains sooner needs no operator
+		return Condition{}, false
+	}
+	return Condition{
+		Partition: p.tp, Kind: health.ScheduledCallsLate, Grace: time.Second,
+		Cause: fmt.Sprintf("scheduled sagas or best-effort calls of %s that have been due since %s run late, "+
+			"because earlier ones take the memory for them, or their end user's share of it",
+			p.concern.Name(), time.UnixMilli(sinceMs).UTC().Format(time.RFC3339)),
+		Remedy: "\"txn list\" shows the earlier ones; cancel those that should not wait, and replace long waits with scheduled calls",
+	}, true
 }
 
 // An instance is reported as contended once contendedWaiters transactions have waited for it for contendedAfter. A burst

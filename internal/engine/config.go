@@ -106,7 +106,7 @@ type Config struct {
 	// Only tests set the remaining fields.
 
 	limits sizeLimits
-	// waitingBytes bounds the waiters of a partition, and timerBytes its timers.
+	// waitingBytes bounds the waiters of a partition, and timerBytes each room of its timers.
 	waitingBytes, timerBytes int64
 	// A partition keeps the scheduled calls that are due within callWindowMs in memory, up to callBytes.
 	callWindowMs, callBytes int64

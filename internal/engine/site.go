@@ -71,11 +71,17 @@ func (s *site) CheckRoom(t *rkcyv1.Transaction) *txn.Error {
 
 func (s *site) Suspend(t *timers.Timer) { s.out.suspend(s.p, t) }
 
-func (s *site) MaxTimerBytes() (most int64) {
+func (s *site) MaxTimerBytes(in timers.Room) (most int64) {
 	for _, p := range s.env.sorted {
-		most = max(most, p.timers.Bytes()*s.env.shares(s.p)/s.env.shares(p)) // each relative to its own limit
+		most = max(most, p.timers.Bytes(in)*s.env.shares(s.p)/s.env.shares(p)) // each relative to its own limit
 	}
 	return most
+}
+
+func (s *site) HasRoomForSaga(v *rkcyv1.Visit) bool {
+	// The last quarter is for the sagas that have started to grow, because they would be shed at the limit.
+	limit := s.env.timerLimit(s.p) / 4 * 3
+	return s.MaxTimerBytes(timers.Scheduled) <= limit && !s.env.exceedsTimerShare(s.p, v, limit)
 }
 
 func (s *site) StartCall(c *driver.Call) bool {

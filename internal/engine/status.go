@@ -122,7 +122,7 @@ func (e *Engine) Status() Status {
 	s.Stats.Cache.Evictions = e.env.cache.Evictions()
 	for _, p := range e.env.sorted {
 		s.Instances += p.instances.Len()
-		own := TimerStatus{Calls: p.timers.Calls(), CallBytes: p.timers.CallBytes(), Bytes: p.timers.Bytes()}
+		own := TimerStatus{Calls: p.timers.Calls(), CallBytes: p.timers.CallBytes(), Bytes: p.timerBytes()}
 		if p.hasStoredCalls() { // the cursor is a lower bound for the calls that are only in the database
 			own.NextCallMs = p.timers.Cursor().DueMs
 		}

@@ -210,8 +210,8 @@ func TestFloodOfDueSagasStaysWithinMemoryLimit(t *testing.T) {
 		x.advance(time.Second)
 		x.flush()
 	}
-	if q := x.part("alpha").timers; q.Len() > sagas/2 || q.Bytes() > limit {
-		t.Errorf("%d timers are in memory, and the sagas take %d bytes", q.Len(), q.Bytes())
+	if q := x.part("alpha").timers; q.Len() > sagas/2 || q.Bytes(timers.Scheduled) > limit {
+		t.Errorf("%d timers are in memory, and the sagas take %d bytes", q.Len(), q.Bytes(timers.Scheduled))
 	}
 	x.restAll()
 	if ended != sagas {
@@ -466,7 +466,7 @@ func TestTimersCountTheirMemory(t *testing.T) {
 			log.Flush(discard)
 			log.Save(n, discard)
 		}
-		taken, counted := (heap()-before)/n, (q.Bytes()+q.CallBytes())/n
+		taken, counted := (heap()-before)/n, (q.Bytes(timers.Requested)+q.CallBytes())/n
 		t.Logf("a %s takes %d bytes, and counts as %d", name, taken, counted)
 		if taken > counted*5/4 || counted > taken*3/2 {
 			t.Errorf("the estimate for a %s is off", name)

@@ -17,8 +17,13 @@ const maxTimerLoads = 1000
 // timerSlice is the time after which a Tick fires no more timers, so that requests are served in between.
 const timerSlice = 10 * time.Millisecond
 
-// timerLimit returns the limit in bytes of a partition's timers, apart from its scheduled calls.
+// timerLimit returns the limit in bytes of each timers.Room of a partition.
 func (env *environment) timerLimit(p *partition) int64 { return env.cfg.timerBytes * env.shares(p) }
+
+// timerBytes returns the memory of the timers in all rooms of p.
+func (p *partition) timerBytes() int64 {
+	return p.timers.Bytes(timers.Requested) + p.timers.Bytes(timers.Scheduled)
+}
 
 func isDelayed(v *rkcyv1.Visit) bool { return v.GetTxn().GetNotBeforeMs() != 0 }
 
@@ -28,7 +33,7 @@ func (x *executor) delay(p *partition, v *rkcyv1.Visit) {
 	switch {
 	case p.site.Cancelled(v): // check now, because the cancel request may expire before the start time
 		x.reject(p, v, protocol.ErrCancelled(v))
-	case p.timers.Bytes() > env.timerLimit(p) && v.GetAttempt() == 1 && v.GetTxn().GetScheduled() == nil:
+	case p.timers.Bytes(timers.RoomOf(v)) > env.timerLimit(p) && v.GetAttempt() == 1 && v.GetTxn().GetScheduled() == nil:
 		// Only new transactions are refused. A retry or a scheduled call has been promised to run.
 		env.stats.Shed++
 		err := txn.Errorf(errcode.ResourceExhausted,
@@ -45,28 +50,46 @@ func (x *executor) delay(p *partition, v *rkcyv1.Visit) {
 	}
 }
 
-// exceedsTimerShare reports whether the saga of v is new, and its end user already has too many timers in this engine.
-// A saga can wait for days, so a budget that refills does not keep one user from filling the timers.
-func (env *environment) exceedsTimerShare(v *rkcyv1.Visit) bool {
-	// Only a saga that has not begun is refused. One that has would have to be undone.
-	if !v.GetTxn().GetEndUser() || protocol.Unit(v) != nil || isOwed(v) {
+const (
+	// An end user's timers in one room of all partitions may take Config.timerBytes/userTimerShare.
+	userTimerShare = 8
+	// A few accounts could fill a room that way. Once it is half full, a user therefore gets only a crowdedTimerShare of
+	// what is free, but at least smallTimerBytes. Fifty accounts then still leave room for the sagas of others.
+	crowdedTimerShare = 16
+	smallTimerBytes   = 16 << 10
+)
+
+// exceedsTimerShare reports whether the new saga of v belongs to an end user who has too many timers in this engine. limit
+// is that of its room in p. A saga can wait for days, so a budget that refills does not keep users from filling a room.
+func (env *environment) exceedsTimerShare(p *partition, v *rkcyv1.Visit, limit int64) bool {
+	if !v.GetTxn().GetEndUser() {
 		return false
 	}
-	user := protocol.Submitter(protocol.CallerOf(v.GetTxn()))
-	var bytes int64
-	for _, p := range env.sorted {
-		bytes += p.timers.UserBytes(user)
+	room, user := timers.RoomOf(v), protocol.Submitter(protocol.CallerOf(v.GetTxn()))
+	var has int64
+	for _, other := range env.sorted {
+		has += other.timers.UserBytes(room, user)
 	}
-	return bytes > env.cfg.timerBytes/timers.UserShare
+	if has > env.cfg.timerBytes/userTimerShare {
+		return true
+	}
+	free := limit - p.site.MaxTimerBytes(room) // the saga may wait in any partition
+	return free < limit/2 && has+timers.SizeOf(v) > max(free/crowdedTimerShare, smallTimerBytes)
 }
 
-// shedSaga sheds a saga for which exceedsTimerShare is true.
+// refusesSaga reports whether v is the request of an end user for a saga that exceeds its share.
+func (env *environment) refusesSaga(p *partition, v *rkcyv1.Visit) bool {
+	// Only a saga that has not begun is refused. One that has would have to be undone.
+	return protocol.Unit(v) == nil && !isOwed(v) && env.exceedsTimerShare(p, v, env.timerLimit(p))
+}
+
+// shedSaga sheds a saga for which refusesSaga is true.
 func (x *executor) shedSaga(p *partition, v *rkcyv1.Visit) {
 	if protocol.IsAccepted(v) { // it is only postponed, so the edge has to stop the supply
 		x.throttle(v, x.env.nowMs)
 	}
-	x.shed(p, v, "more than %d KiB of the caller's sagas are waiting, which is the limit of an end user; try again when some have ended",
-		x.env.cfg.timerBytes/timers.UserShare>>10)
+	x.shed(p, v, "the caller's sagas would exceed an end user's share of the memory for waiting sagas, which is at most %d KiB; "+
+		"try again when some have ended", x.env.cfg.timerBytes/userTimerShare>>10)
 }
 
 // fireTimers resumes the visits that are due, until the batch is full or timerSlice has passed. The partitions alternate,

@@ -107,7 +107,7 @@ func TestDelayedIsBounded(t *testing.T) {
 	x.now = later.notBefore
 	x.restAll()
 	wantCode(t, first, 0)
-	if n := x.part("alpha").timers.Bytes(); n != 0 {
+	if n := x.part("alpha").timerBytes(); n != 0 {
 		t.Errorf("%d bytes are left", n)
 	}
 	x.wantFree()

@@ -44,14 +44,14 @@ func (Driver) Begin(p driver.Partition, v *rkcyv1.Visit) driver.Next {
 	if unit == nil {
 		// The saga may later wait in any partition, and cannot be shed then. Only such sagas can take a partition
 		// this far beyond its limit.
-		if limit := 2 * env.TimerBytes; v.GetSaga() == nil && p.MaxTimerBytes() > limit {
+		if limit := 2 * env.TimerBytes; v.GetSaga() == nil && p.MaxTimerBytes(timers.RoomOf(v)) > limit {
 			return shed(v, limit)
 		}
 		return driver.Next{Do: driver.Replay, Visit: v}
 	}
 	wait := unit.GetWait()
 	if wait != nil && !protocol.IsWaiting(v) { // the wait begins, and makes the saga accepted work
-		if p.Timers().Bytes() > env.TimerBytes && protocol.CanShed(v) {
+		if p.Timers().Bytes(timers.RoomOf(v)) > env.TimerBytes && protocol.CanShed(v) {
 			return shed(v, env.TimerBytes)
 		}
 		wait.UntilMs = max(waitStartMs(v, env.NowMs)+wait.GetDurationMs(), 1)

@@ -36,7 +36,7 @@ func beginCalls(p driver.Partition, v *rkcyv1.Visit) driver.Next {
 	// Exempt a delayed transaction from the limit, because it was already counted against the limit
 	// when it was submitted.
 	admitted := tx.GetNotBeforeMs() != 0 && tx.GetEffectiveTimeMs() > tx.GetSubmitTimeMs()
-	if p.Timers().Bytes() > env.TimerBytes && protocol.CanShed(v) && !admitted {
+	if p.Timers().Bytes(timers.RoomOf(v)) > env.TimerBytes && protocol.CanShed(v) && !admitted {
 		return shed(v, env.TimerBytes)
 	}
 	// No call has been made yet, so the step can fail like any other. Past this point, it may need a compensation.
@@ -181,7 +181,8 @@ func failCall(p driver.Partition, t *timers.Timer, err *txn.Error) driver.Next {
 		return giveUp(p, t, errCallGivenUp(p, t))
 	case bestEffort && protocol.DeliveryOf(t.Visit.GetTxn()) != nil:
 		return endAttempt(p, t, dueMs)
-	case bestEffort && p.Timers().Bytes() > env.TimerBytes/2: // dead destinations must leave room for other sagas
+	case bestEffort && p.Timers().Bytes(timers.RoomOf(t.Visit)) > env.TimerBytes/2:
+		// Dead destinations must leave room for other sagas.
 		return giveUp(p, t, errCallFailed(t, "is not retried, because waiting sagas take half of their partition's memory"))
 	}
 	p.Timers().Schedule(t, dueMs)

@@ -92,9 +92,11 @@ type Partition interface {
 	// Timers returns the partition's timers. Add one with Suspend, which also makes its transaction pending.
 	Timers() *timers.Queue
 	Suspend(t *timers.Timer)
-	// MaxTimerBytes returns the largest value of Timers().Bytes() among the partitions of the engine, each scaled
+	// MaxTimerBytes returns the largest value of Timers().Bytes among the partitions of the engine, each scaled
 	// from its own limit to that of this partition.
-	MaxTimerBytes() int64
+	MaxTimerBytes(in timers.Room) int64
+	// HasRoomForSaga reports whether the scheduled call of a holder's visit may start its saga.
+	HasRoomForSaga(v *rkcyv1.Visit) bool
 
 	// StartCall has the worker make a call once the batch has committed, and sets Calling in its timer. After repeated
 	// crashes, it may reschedule the timer instead. It returns false if the call has crashed its process too often,
@@ -108,7 +110,7 @@ type Partition interface {
 type Env struct {
 	// NowMs is the time of the current Step, in Unix ms.
 	NowMs int64
-	// RecordBytes is the size limit of a record, and TimerBytes that of a partition's timers.
+	// RecordBytes is the size limit of a record, and TimerBytes that of each timers.Room of a partition.
 	RecordBytes int
 	TimerBytes  int64
 	// Strict is the value of engine.Config.StrictReplay, and Config that of engine.Input.Config.

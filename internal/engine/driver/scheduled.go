@@ -22,9 +22,9 @@ func (d Scheduled) Due(p Partition, t *timers.Timer) Next {
 	if !protocol.IsHolder(t.Visit) { // the pause before a retry of a call that has started
 		return d.Isolated.Due(p, t)
 	}
-	// A saga cannot be evicted like its holder. A flood of them waits here, and leaves room for the sagas of requests.
-	if env := p.Env(); t.Visit.GetTxn().GetScheduled().GetSaga() && p.MaxTimerBytes() > env.TimerBytes/4*3 {
-		p.Timers().Postpone(t, env.NowMs+RetryPauseMs)
+	// A saga cannot be evicted like its holder, so a flood of them waits here.
+	if t.Visit.GetTxn().GetScheduled().GetSaga() && !p.HasRoomForSaga(t.Visit) {
+		p.Timers().Postpone(t, p.Env().NowMs+RetryPauseMs)
 		return Next{}
 	}
 	return Next{Do: Admit, Visit: start(p, t)}

@@ -31,7 +31,9 @@ type holders struct {
 	agendas map[string]*agenda
 	// started maps the holders of running calls to the time at which Overdue first saw them, or to 0.
 	started map[*Timer]int64
-	usage   usage
+	// postponed is the set of due holders whose sagas wait for memory.
+	postponed map[*Timer]struct{}
+	usage     usage
 }
 
 // startedMs is the due time of a holder whose call has started.
@@ -97,6 +99,7 @@ func (q *Queue) removeHolder(t *Timer) {
 	delete(q.holders.byName, t.callName())
 	q.holders.usage.add(t.user, -t.bytes)
 	delete(q.holders.started, t)
+	delete(q.holders.postponed, t)
 	q.leaveAgenda(t)
 	q.stored.forget(t)
 }
@@ -123,6 +126,7 @@ func (q *Queue) Start(t *Timer) *rkcyv1.Visit {
 	t.DueMs = startedMs
 	q.joinAgenda(t)
 	q.holders.started[t] = 0
+	delete(q.holders.postponed, t)
 	q.stored.pin(t) // its claim must find it
 	q.Save(t)
 	q.pack(t)
@@ -132,7 +136,17 @@ func (q *Queue) Start(t *Timer) *rkcyv1.Visit {
 // Postpone makes an unpacked holder due again at a later time. It keeps its place in its agenda.
 func (q *Queue) Postpone(t *Timer, dueMs int64) {
 	q.Schedule(t, dueMs)
+	q.holders.postponed[t] = struct{}{}
 	t.Visit = nil
+}
+
+// PostponedSince returns the earliest time for which a postponed call was scheduled, in Unix ms, or math.MaxInt64.
+func (q *Queue) PostponedSince() int64 {
+	sinceMs := int64(math.MaxInt64)
+	for t := range q.holders.postponed {
+		sinceMs = min(sinceMs, t.holder.order.DueMs)
+	}
+	return sinceMs
 }
 
 // Started reports whether Queue.Start has been called for t.

@@ -22,8 +22,27 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// UserShare is the number of end users that it takes to reach the limit of a partition's timers.
-const UserShare = 8
+// Room is a part of a partition's memory for timers. Each has a limit of its own, so that requests cannot take what
+// scheduled calls need, and a flood of scheduled calls cannot get requests refused.
+type Room int
+
+// The rooms.
+const (
+	// Requested has the delayed transactions and the sagas of requests.
+	Requested Room = iota
+	// Scheduled has the sagas that scheduled calls have started, including deliveries.
+	Scheduled
+
+	rooms
+)
+
+// RoomOf returns the room for the timers of v's transaction. For a holder, it is that of the saga that it starts.
+func RoomOf(v *rkcyv1.Visit) Room {
+	if id, _ := protocol.IDFromBytes(v.GetTxn().GetId()); protocol.WasScheduled(id) {
+		return Scheduled
+	}
+	return Requested
+}
 
 // Timer is a suspended visit.
 type Timer struct {
@@ -64,6 +83,7 @@ type Timer struct {
 	holder *holder
 	// bytes is the timer's share of Queue.Bytes, or of Queue.CallBytes.
 	bytes int64
+	room  Room
 	// user identifies the end user toward whom bytes counts or, in a holder, the quota.
 	user string
 	// index is the position in the heap, or -1 if the timer is not scheduled.
@@ -99,7 +119,7 @@ type Queue struct {
 	awaiting  map[string][]*Timer
 	scheduled timerHeap[byDueTime]
 	// usage is the size of the timers in all.
-	usage usage
+	usage [rooms]usage
 }
 
 // usage is a size in bytes, and the part of it that each end user has.
@@ -123,21 +143,23 @@ func (u *usage) add(user string, bytes int64) {
 func New(partition record.TopicPartition, log *statelog.Log) *Queue {
 	return &Queue{
 		partition: partition, log: log, all: map[string]*Timer{}, awaiting: map[string][]*Timer{},
-		holders: holders{byName: map[callName]*Timer{}, agendas: map[string]*agenda{}, started: map[*Timer]int64{}},
-		stored:  newStored(),
+		holders: holders{
+			byName: map[callName]*Timer{}, agendas: map[string]*agenda{}, started: map[*Timer]int64{}, postponed: map[*Timer]struct{}{},
+		},
+		stored: newStored(),
 	}
 }
 
 // Len returns the number of timers.
 func (q *Queue) Len() int { return len(q.all) + len(q.holders.byName) }
 
-// Bytes returns the memory of the timers that count against the limit. Scheduled calls have their own. Retries of accepted
-// work are excluded: they cannot be rejected, and their buildup during an outage must not cause
-// other timers to be rejected.
-func (q *Queue) Bytes() int64 { return q.usage.bytes }
+// Bytes returns the memory of the timers that count against the limit of a room. Holders have their own. Retries of
+// accepted work are excluded: they cannot be rejected, and their buildup during an outage must not cause other timers
+// to be rejected.
+func (q *Queue) Bytes(in Room) int64 { return q.usage[in].bytes }
 
 // UserBytes returns the part of Bytes that belongs to an end user, as identified by protocol.Submitter.
-func (q *Queue) UserBytes(user []byte) int64 { return q.usage.byUser[string(user)] }
+func (q *Queue) UserBytes(in Room, user []byte) int64 { return q.usage[in].byUser[string(user)] }
 
 // All returns all timers but the holders, in any order.
 func (q *Queue) All() iter.Seq[*Timer] { return maps.Values(q.all) }
@@ -195,11 +217,12 @@ func (q *Queue) insert(t *Timer) {
 		return
 	}
 	t.user = protocol.SubmitterOf(t.Visit.GetTxn())
+	t.room = RoomOf(t.Visit)
 	if !t.Exempt {
-		t.bytes = sizeOf(t.Visit)
+		t.bytes = SizeOf(t.Visit)
 	}
 	q.all[t.stateKey()] = t
-	q.usage.add(t.user, t.bytes)
+	q.usage[t.room].add(t.user, t.bytes)
 	if !t.Stuck { // a stuck timer waits for an operator, however long that takes
 		heap.Push(&q.scheduled, t)
 	}
@@ -214,8 +237,8 @@ const (
 	stepOverhead  = 400
 )
 
-// sizeOf estimates the memory of a timer with the visit v.
-func sizeOf(v *rkcyv1.Visit) int64 {
+// SizeOf estimates the memory of a timer with the visit v.
+func SizeOf(v *rkcyv1.Visit) int64 {
 	return int64(codec.Size(v) + timerOverhead + stepOverhead*len(protocol.Calls(v)))
 }
 
@@ -243,7 +266,7 @@ func (q *Queue) Remove(t *Timer) {
 		q.removeHolder(t)
 	} else {
 		delete(q.all, key)
-		q.usage.add(t.user, -t.bytes)
+		q.usage[t.room].add(t.user, -t.bytes)
 	}
 	if t.Awaits {
 		q.awaiting[t.Key] = slices.DeleteFunc(q.awaiting[t.Key], func(o *Timer) bool { return o == t })

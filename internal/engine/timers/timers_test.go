@@ -47,12 +47,12 @@ func TestExemptTimerIsNotCounted(t *testing.T) {
 	retry.Exempt = true
 	q.Add(delayed)
 	q.Add(retry)
-	if want := int64(proto.Size(delayed.Visit) + timerOverhead); q.Bytes() != want {
-		t.Errorf("%d bytes, want %d", q.Bytes(), want)
+	if want := int64(proto.Size(delayed.Visit) + timerOverhead); q.Bytes(Requested) != want {
+		t.Errorf("%d bytes, want %d", q.Bytes(Requested), want)
 	}
 	q.Remove(delayed)
-	if q.Bytes() != 0 {
-		t.Errorf("%d bytes with only a retry", q.Bytes())
+	if q.Bytes(Requested) != 0 {
+		t.Errorf("%d bytes with only a retry", q.Bytes(Requested))
 	}
 }
 
