@@ -16,6 +16,9 @@ const (
 	// shortageDivisor divides the shares of end users while memory is short. The capacities together can exceed a small
 	// container, and the garbage collector would then take the CPU that is needed to reject further input.
 	shortageDivisor = 16
+	// staffShare is the part of an edge's requests that end users leave to other callers. Every account can have one
+	// request, so shares alone would let enough accounts lock out the operators and the backends.
+	staffShare = 32
 )
 
 // Reservation is what one piece of work has reserved for its caller. It is not safe for concurrent use, and must not be
@@ -176,7 +179,11 @@ func (r *Reservation) free(of Resource) int {
 }
 
 func (r *Reservation) fitsEdge(of Resource, d demand) bool {
-	largest := (r.free(of) + reservationShare - 1) / reservationShare // rounded up, so that the last unit can be used
+	free := r.free(of)
+	if of == Requests && r.who.isEndUser() {
+		free -= r.table.capacity[of] / staffShare
+	}
+	largest := (free + reservationShare - 1) / reservationShare // rounded up, so that the last unit can be used
 	return r.cost[of]+d.more[of] <= largest
 }
 

@@ -83,10 +83,20 @@ func TestShareIsPartOfWhatOthersLeaveFree(t *testing.T) {
 	if u := f.Usage(); u.Shed != 1 || u.Limited["*"] != 2 || u.Limited["key:ops"] != 0 {
 		t.Errorf("the refusals are counted as %+v", u)
 	}
-	release(ops[:1])
+	release(ops[:1+100/staffShare])
 	f.want("user:ann", 2, 1, edgeFull) // the first request needs no share
+	f.want("key:ops", 200, 100/staffShare, edgeFull)
 	release(first)
 	f.want("key:b", 200, 12, overShare)
+}
+
+func TestNoNumberOfAccountsLocksOutStaff(t *testing.T) {
+	f := newFixture(t, 4096)
+	for i := range 1000 {
+		f.fill(fmt.Sprint("user:", i), 500)
+	}
+	f.want("anonymous:192.0.2.1", 1, 0, edgeFull)
+	f.want("key:ops", 500, 128, edgeFull)
 }
 
 func TestSharesOfEndUsersShrinkWhileMemoryIsShort(t *testing.T) {
