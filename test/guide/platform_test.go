@@ -21,7 +21,10 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-func TestMain(m *testing.M) { os.Exit(devpostgres.Main(m)) }
+func TestMain(m *testing.M) {
+	os.Setenv("GOTOOLCHAIN", "local") // a new project would download the one that it asks for
+	os.Exit(devpostgres.Main(m))
+}
 
 // platformOf runs the game in this process, creates two characters, and returns a runner.
 func platformOf(t *testing.T) txn.Runner {

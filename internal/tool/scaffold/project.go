@@ -26,6 +26,8 @@ const (
 	modulePath = "github.com/rocketcycle/rocketcycle"
 	// goVersion is the minimum Go version that the platform requires.
 	goVersion = "1.26.0"
+	// toolchain is the oldest release of Go without the known vulnerabilities in test/cmd/vulndb. A test checks this.
+	toolchain = "go1.26.10"
 	// gatewayVersion and goGRPCVersion must match the generator versions pinned in tools/go.mod. A
 	// test checks this.
 	gatewayVersion = "v2.33.0"
@@ -41,8 +43,8 @@ type project struct {
 	// Version is the platform version that the project's go.mod requires. Replace, if set, is the
 	// path of a local checkout of the platform that go.mod uses instead.
 	Version, Replace string
-	// Go, Gateway and GoGRPC are the versions of Go and of the code generators.
-	Go, Gateway, GoGRPC string
+	// Go, Toolchain, Gateway and GoGRPC are the versions of Go and of the code generators.
+	Go, Toolchain, Gateway, GoGRPC string
 	// Tables describes the imported tables. If there are none, the project has the sample instead, unless it is Empty.
 	Tables []table
 	Empty  bool
@@ -84,7 +86,8 @@ func newProject(ctx context.Context, name, modulePath, dir, replace string) (*pr
 	}
 	p := &project{
 		Name: name, Module: modulePath, dir: dir, ProtoPackage: strings.ReplaceAll(name, "-", "_"),
-		GoPackage: strings.ReplaceAll(name, "-", "") + "v1", Go: goVersion, Gateway: gatewayVersion, GoGRPC: goGRPCVersion,
+		GoPackage: strings.ReplaceAll(name, "-", "") + "v1", Go: goVersion, Toolchain: toolchain,
+		Gateway: gatewayVersion, GoGRPC: goGRPCVersion,
 	}
 	// The templates use this name in the .proto file and in Go. That works because a Go name is its own Go name.
 	p.Service = codegen.GoName(p.ProtoPackage + "_service")
