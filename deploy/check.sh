@@ -19,7 +19,7 @@ go build -C deploy/check -o "$tools/kustomize" sigs.k8s.io/kustomize/kustomize/v
 out=$(mktemp -d)
 trap 'rm -rf "$out"' EXIT
 
-shellcheck deploy/check.sh deploy/kubernetes/peer-keys.sh
+shellcheck deploy/check.sh deploy/peer-keys.sh
 promtool check rules deploy/alerts.yaml
 promtool test rules deploy/alerts_test.yaml
 for folder in deploy/kubernetes/base deploy/kubernetes/overlays/*; do

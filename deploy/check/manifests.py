@@ -88,6 +88,7 @@ def check_manifests(path):
     services = [d for d in documents if d["kind"] == "Service"]
     configs = {d["metadata"]["name"] for d in documents if d["kind"] == "ConfigMap"}
     policies = [d["spec"] for d in documents if d["kind"] == "NetworkPolicy"]
+    has_proxy = any(d["kind"] == "Deployment" and d["metadata"]["name"] == "rpg-proxy" and d["spec"]["replicas"] for d in documents)
     seen = set()
     for where, d, template in pods(documents):
         spec = template["spec"]
@@ -100,6 +101,8 @@ def check_manifests(path):
                 fault(where, f"mounts the config map {name}, which is not rendered")
         if d["kind"] in JOBS:
             continue
+        if has_proxy and "--allow-unauthenticated" in spec["containers"][0].get("args", []):
+            fault(where, "is open to everyone who can reach the proxy")
         if spec["containers"][0]["image"].split(":")[0] == PROGRAM:
             check_peers(where, spec["containers"][0], labels, policies)
         seen.add(labels["app.kubernetes.io/component"])

@@ -23,7 +23,7 @@ const devKeyFile = "dev.key"
 // machines can reach it, directly or through a trusted proxy.
 func (f *runFlags) develop(cfg *platformfile.Config, dir string) {
 	e := cfg.GetEdge()
-	if cfg.Authenticates() || !onLoopback(e.GetHttp()) || !onLoopback(e.GetGrpc()) || len(e.GetTrustedProxies()) > 0 {
+	if cfg.Authenticates() || !node.OnLoopback(e.GetHttp()) || !node.OnLoopback(e.GetGrpc()) || len(e.GetTrustedProxies()) > 0 {
 		return
 	}
 	f.devKey = firstOf(f.devKey, filepath.Join(dir, devKeyFile))

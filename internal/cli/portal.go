@@ -38,13 +38,6 @@ func (f *portalFlags) config() node.PortalConfig {
 	return node.PortalConfig{HTTP: f.http, GRPC: f.grpc, TraceURL: f.traceURL, Hosts: f.hosts}
 }
 
-func (f *portalFlags) listeners() []listener {
-	if f.off() {
-		return nil
-	}
-	return []listener{{"the portal", f.http}, {"the portal's gRPC", f.grpc}}
-}
-
 // args returns the flags for a portal child process.
 func (f *portalFlags) args() []string {
 	var args []string

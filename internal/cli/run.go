@@ -42,7 +42,7 @@ type runFlags struct {
 	readyFile string
 	runner    string
 	session   time.Duration
-	insecure  bool
+	waivers   waivers
 	devKey    string
 	roles     roleFlags
 	portal    portalFlags
@@ -139,7 +139,7 @@ accepted and then exits. On the second, it exits immediately.`,
 	f.roles.add(cmd, app, &f.file)
 	f.portal.add(cmd)
 	f.dev.add(cmd)
-	f.addInsecure(cmd)
+	f.waivers.add(cmd)
 	f.cluster.add(cmd)
 	f.store.add(cmd)
 	flags.StringVar(&f.runner, "runner", runnerRoutine,
@@ -214,17 +214,7 @@ func run(ctx context.Context, app node.Application, f runFlags, roles node.Roles
 	} else if !f.roles.untilStdinEnds { // a child's parent has published or warned
 		warnUnpublished(cfg, logger)
 	}
-	// The metrics port is exempt: it serves no data of the application, and every deployment exposes it. If it needed
-	// --insecure, that flag would disable this check for the edge and the portal everywhere.
-	var listeners []listener
-	if roles.Edge {
-		listeners = append(listeners, listener{fromHTTP, cfg.GetEdge().GetHttp()}, listener{fromGRPC, cfg.GetEdge().GetGrpc()})
-	}
-	listeners = append(listeners, f.portal.listeners()...)
-	if f.embedded {
-		listeners = append(listeners, listener{"the broker", f.kafkaAddr})
-	}
-	if err := f.checkExposed(cfg, listeners...); err != nil {
+	if err := f.checkExposed(node.Config{Platform: cfg, Roles: roles, Portal: f.portal.config()}); err != nil {
 		return err
 	}
 	if f.roles.parentServers {

@@ -131,9 +131,7 @@ func childArgs(role string, s serveConfig) []string {
 	if s.flags.embedded {
 		args = append(args, "--parent-servers")
 	}
-	if s.flags.insecure {
-		args = append(args, "--"+insecureFlag)
-	}
+	args = append(args, s.flags.waivers.args()...)
 	for _, set := range s.flags.file.set {
 		args = append(args, "--set", set)
 	}

@@ -3,7 +3,6 @@ package cli
 import (
 	"errors"
 	"fmt"
-	"net"
 	"os"
 	"strings"
 
@@ -11,32 +10,9 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/reload"
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
-	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 )
-
-// protects reports whether a listener has both TLS and authentication.
-func protects(cfg platformfile.Config, l listener) bool {
-	switch l.from {
-	case fromHTTP, fromGRPC, fromPortal, fromPortalGRPC:
-		return cfg.Encrypts() && cfg.Authenticates()
-	}
-	return false
-}
-
-// missingProtection describes the protection that an exposed listener is missing.
-func missingProtection(cfg platformfile.Config) string {
-	switch {
-	case cfg.Encrypts() && cfg.Authenticates():
-		return "there is neither TLS nor authentication" // both are configured, but this listener supports neither
-	case cfg.Encrypts():
-		return "callers are not authenticated; see edge.auth in the platform file"
-	case cfg.Authenticates():
-		return "connections are not encrypted; see edge.tls in the platform file"
-	}
-	return "there is neither TLS nor authentication; see edge.tls and edge.auth in the platform file"
-}
 
 // newKey returns the command that creates an API key.
 func newKey(app node.Application) *cobra.Command {
@@ -124,53 +100,42 @@ func appendLine(path, line string) error {
 	return err
 }
 
-// insecureFlag allows non-loopback addresses without TLS and authentication.
-const insecureFlag = "insecure"
-
-func (f *runFlags) addInsecure(cmd *cobra.Command) {
-	cmd.Flags().BoolVar(&f.insecure, insecureFlag, false,
-		"allow listening on non-loopback addresses even if TLS or authentication is not configured")
-}
-
-// listener is an address that a command is about to listen on. Its from field describes the
-// address's purpose in error messages.
-type listener struct{ from, addr string }
-
-// Values of listener.from for the listeners that support TLS and authentication.
+// Each of these flags waives one protection, so that a proxy with TLS does not also turn off authentication.
 const (
-	fromHTTP       = "HTTP"
-	fromGRPC       = "gRPC"
-	fromPortal     = "the portal"
-	fromPortalGRPC = "the portal's gRPC"
+	plaintextFlag       = "allow-plaintext"
+	unauthenticatedFlag = "allow-unauthenticated"
 )
 
-// checkExposed returns a usage error if other machines could reach an unprotected listener, unless
-// --insecure is set.
-func (f *runFlags) checkExposed(cfg platformfile.Config, listeners ...listener) error {
-	if f.insecure {
-		return nil
-	}
-	var exposed []string
-	for _, l := range listeners {
-		if l.addr != "" && !onLoopback(l.addr) && !protects(cfg, l) {
-			exposed = append(exposed, l.from+" "+l.addr)
-		}
-	}
-	if len(exposed) == 0 {
-		return nil
-	}
-	return usagef("other machines can reach %s, and %s. Use a local address such as 127.0.0.1:0, "+
-		"if necessary behind a proxy with TLS and authentication, or add --%s",
-		strings.Join(exposed, " and "), missingProtection(cfg), insecureFlag)
+// waivers are the protections that an exposed listener may lack.
+type waivers struct{ plaintext, unauthenticated bool }
+
+func (w *waivers) add(cmd *cobra.Command) {
+	cmd.Flags().BoolVar(&w.plaintext, plaintextFlag, false,
+		"allow listening on non-loopback addresses without TLS, for example behind a proxy that provides it")
+	cmd.Flags().BoolVar(&w.unauthenticated, unauthenticatedFlag, false,
+		"allow listening on non-loopback addresses, or behind a proxy, without authentication;\n"+
+			"anyone who can connect may then read and change all data")
 }
 
-// onLoopback reports whether only this machine can reach addr. It returns true for a malformed
-// address, which is reported elsewhere.
-func onLoopback(addr string) bool {
-	host, _, err := net.SplitHostPort(addr)
-	if err != nil || host == "localhost" {
-		return true
+// args returns the flags for a child process.
+func (w waivers) args() []string {
+	return []string{fmt.Sprintf("--%s=%t", plaintextFlag, w.plaintext), fmt.Sprintf("--%s=%t", unauthenticatedFlag, w.unauthenticated)}
+}
+
+// checkExposed returns a usage error if other machines could reach a listener that lacks a protection, unless that is
+// waived. The metrics port is exempt: it serves no data of the application, and every deployment exposes it.
+func (f *runFlags) checkExposed(cfg node.Config) error {
+	if f.embedded && !node.OnLoopback(f.kafkaAddr) && f.waivers != (waivers{plaintext: true, unauthenticated: true}) {
+		return usagef("other machines can reach the broker %s, which has neither TLS nor authentication; "+
+			"use a local address such as 127.0.0.1:0, or add --%s and --%s", f.kafkaAddr, plaintextFlag, unauthenticatedFlag)
 	}
-	ip := net.ParseIP(host)
-	return ip != nil && ip.IsLoopback()
+	if open := cfg.Unauthenticated(); open != "" && !f.waivers.unauthenticated {
+		return usagef("%s; set edge.auth in the platform file, or add --%s to let anyone read and change all data",
+			open, unauthenticatedFlag)
+	}
+	if public := cfg.PublicListeners(); len(public) > 0 && !cfg.Platform.Encrypts() && !f.waivers.plaintext {
+		return usagef("other machines can reach %s, and connections are not encrypted; "+
+			"set edge.tls in the platform file, or add --%s if a proxy provides TLS", strings.Join(public, " and "), plaintextFlag)
+	}
+	return nil
 }

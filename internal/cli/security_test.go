@@ -12,7 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/testkit/devtls"
 )
 
-// A non-loopback address is rejected unless it has TLS and authentication, or --insecure is set.
+// A non-loopback address needs TLS and authentication, and one behind a proxy the latter. Each has its own waiver.
 func TestUnprotectedAddressIsRejected(t *testing.T) {
 	s := servers{kafka: "127.0.0.1:1", postgres: "postgres://u:p@127.0.0.1:1/x", file: filepath.Join(t.TempDir(), "platform.yaml")}
 	const concerns = "name: x\nkafka: {bootstrap: \"127.0.0.1:1\"}\nconcerns: [{name: player}, {name: character}]\n" +
@@ -39,9 +39,12 @@ func TestUnprotectedAddressIsRejected(t *testing.T) {
 		words []string
 		args  []string
 	}{
-		{2, []string{"HTTP 0.0.0.0:0", "neither TLS nor authentication", "--insecure"},
+		{2, []string{"HTTP 0.0.0.0:0", "callers are not authenticated", "--allow-unauthenticated"},
 			[]string{"run", "--role", "edge", "--set", "edge.http=0.0.0.0:0"}},
-		{2, []string{"gRPC :0", "neither"}, []string{"run", "--role", "edge", "--set", "edge.grpc=:0"}},
+		{2, []string{"gRPC :0", "not authenticated"}, []string{"run", "--role", "edge", "--set", "edge.grpc=:0", "--allow-plaintext"}},
+		{2, []string{"gRPC :0", "not encrypted"}, []string{"run", "--role", "edge", "--set", "edge.grpc=:0", "--allow-unauthenticated"}},
+		{2, []string{"edge through a proxy"}, []string{"run", "--role", "edge", "--set", "edge.trusted_proxies=[127.0.0.1]"}},
+		{2, []string{"portal through a proxy"}, []string{"run", "--role", "portal", "--portal-host", "ops.example"}},
 		{2, []string{"callers are not authenticated"},
 			append([]string{"run", "--role", "edge", "--set", "edge.http=0.0.0.0:0"}, encrypted...)},
 		{2, []string{"not encrypted"}, append([]string{"run", "--role", "edge", "--set", "edge.http=0.0.0.0:0"}, known...)},
@@ -53,8 +56,8 @@ func TestUnprotectedAddressIsRejected(t *testing.T) {
 		{2, []string{"every caller would be rejected"},
 			append(append([]string{"run", "--role", "portal", "--no-gossip", "--portal", "0.0.0.0:0"}, encrypted...), known...)},
 		{2, []string{"every caller would be rejected"},
-			append([]string{"run", "--role", "edge", "--no-gossip", "--set", "edge.http=0.0.0.0:0", "--insecure"}, known...)},
-		// The metrics endpoint passes the address check, so that --insecure is not needed for it.
+			append([]string{"run", "--role", "edge", "--no-gossip", "--set", "edge.http=0.0.0.0:0", "--allow-plaintext"}, known...)},
+		// The metrics endpoint passes the address check, so that it needs no waiver.
 		{2, []string{"every caller would be rejected"}, append(append([]string{
 			"run", "--role", "edge", "--no-gossip", "--metrics-listen", "0.0.0.0:0",
 		}, encrypted...), known...)},

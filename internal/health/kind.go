@@ -47,6 +47,7 @@ var (
 	DeleteDenied        = declare("delete_denied", Error)
 	CertificateExpiring = declare("certificate_expiring", Warning)
 	CertificateExpired  = declare("certificate_expired", Critical)
+	NoTunnel            = declare("no_tunnel", Warning)
 	TaskFailing         = declare("task_failing", Warning)
 	Paused              = declare("paused", Warning)
 	NoProgress          = declare("no_progress", Critical)
@@ -55,6 +56,7 @@ var (
 // Problems of requests.
 var (
 	RequestsFailing   = declare("requests_failing", Critical)
+	Unauthenticated   = declare("unauthenticated", Warning)
 	IssuerKeys        = declare("issuer_keys", Critical)
 	EdgeShedding      = declare("edge_shedding", Warning)
 	ProcessorShedding = declare("processor_shedding", Warning)

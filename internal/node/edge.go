@@ -145,6 +145,7 @@ func (e *edgeRole) run(ctx, core context.Context, router *topology.Router, c *co
 	select {
 	case err = <-served:
 	case <-e.member.Evicted():
+		e.server.SetServing(false) // it must not accept requests for the length of the drain delay
 		stop()
 		return errors.Join(e.member.Err(), <-served)
 	}

@@ -32,7 +32,7 @@ func (r Roles) names() (names []string) {
 // newMember creates the member.Member that represents this node in the platform topic. It follows that topic, and
 // passes new pauses and newly published platform versions to the node's components.
 func (n *Node) newMember(router *topology.Router) *member.Member {
-	self := &rkcyv1.Member{Id: n.id, Roles: n.cfg.Roles.names(), Gossip: n.peers.Addr()}
+	self := &rkcyv1.Member{Id: n.id, Roles: n.cfg.Roles.names(), Gossip: n.peers.Addr(), Tunnel: n.peers.TunnelAddr()}
 	if n.edge != nil {
 		self.Edge = n.edge.edgeID
 	}

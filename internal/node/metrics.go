@@ -35,10 +35,16 @@ func (n *Node) monitorConfig(router *topology.Router) monitor.Config {
 	return cfg
 }
 
-// otherProblems returns the problems of certificates, of sign-in, and of the sources that the node's edge reads.
+// otherProblems returns the problems of certificates, of authentication, and of the sources that the node's edge reads.
 func (n *Node) otherProblems() (problems []*rkcyv1.Problem) {
 	for _, c := range n.certificates {
 		problems = append(problems, c.problems(time.Now())...)
+	}
+	if open := n.cfg.Unauthenticated(); open != "" {
+		p := health.Unauthenticated.New(open+", so anyone who connects may read and change all data",
+			"set edge.auth in the platform file, and restart that process without --allow-unauthenticated")
+		p.SinceMs = quantity.FloorUnixMs(n.created)
+		problems = append(problems, p)
 	}
 	for _, f := range n.security.Failures() {
 		p := health.IssuerKeys.New(fmt.Sprintf("cannot fetch the keys of the issuer %s: %v", f.Issuer, f.Err),

@@ -26,6 +26,7 @@ type Node struct {
 	// security is shared by the edge and the portal.
 	security     Security
 	certificates []certificates
+	created      time.Time
 	ready        chan struct{}
 
 	edge       *edgeRole // nil without that role
@@ -44,7 +45,7 @@ func New(cfg Config) (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	n := &Node{process: p, certificates: cfg.watchCertificates(), ready: make(chan struct{})}
+	n := &Node{process: p, certificates: cfg.watchCertificates(), created: time.Now(), ready: make(chan struct{})}
 	api := &adminAPI{process: p, deferred: admin.Deferred{ErrStarting: submit.ErrStarting}}
 	n.processors = processorRole{
 		id: n.id, cfg: &n.cfg, targets: n.targets, versions: n.versions, guard: n.guard, peers: n.peers,

@@ -77,8 +77,7 @@ func (s Security) Edge(e *platformv1.Edge) edge.Config {
 		HTTPAddr: e.GetHttp(), GRPCAddr: e.GetGrpc(),
 		MaxRequestBytes: int(quantity.Size(e.GetMaxRequestBytes())), MaxInFlight: int(e.GetMaxInFlight()),
 		DefaultTimeout: quantity.Duration(e.GetDefaultTimeout()), AllowedOrigins: e.GetAllowedOrigins(),
-		TrustedProxies: e.GetTrustedProxies(),
-		AccessLog:      e.GetAccessLog(),
+		TrustedProxies: e.GetTrustedProxies(), AccessLog: e.GetAccessLog(), DrainDelay: drainDelay(e),
 		Keepalive: edge.KeepaliveConfig{
 			HTTPIdle: quantity.Duration(k.GetHttpIdle()), PingInterval: quantity.Duration(k.GetPing()),
 			PingTimeout: quantity.Duration(k.GetPingTimeout()), MinPing: quantity.Duration(k.GetMinPing()),

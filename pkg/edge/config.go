@@ -47,7 +47,8 @@ type Config struct {
 	// get. Default 30 s.
 	DefaultTimeout time.Duration
 	// DrainDelay is the time for which a stopping server keeps accepting requests while its health
-	// checks report not serving, so that load balancers can react. Default 0.
+	// checks report not serving, so that load balancers can react. It does not apply if they report
+	// that already. Default 0.
 	DrainDelay time.Duration
 	// DrainTimeout limits how long a stopping server waits for running requests once DrainDelay has
 	// passed. Default 10 s.
@@ -98,7 +99,8 @@ type Config struct {
 	StreamInterceptors []grpc.StreamServerInterceptor
 	// TrustedProxies lists the addresses or CIDR ranges, such as 10.0.0.0/8, whose X-Forwarded-For
 	// header is trusted. The header is ignored from all other peers. Never list a TCP load balancer, which passes
-	// on whatever a client has written. See ClientAddr.
+	// on whatever a client has written. See ClientAddr. If this and Hosts are empty, a server on loopback without
+	// an Authenticator refuses requests with that header, because a proxy would open it to everyone.
 	TrustedProxies []string
 	// TLS, if set, enables TLS on both addresses.
 	TLS TLSConfig

@@ -2,6 +2,7 @@ package edge_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -10,6 +11,7 @@ import (
 	"runtime"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/coder/websocket"
 	"google.golang.org/grpc"
@@ -38,9 +40,7 @@ func startNginx(t *testing.T, proxy childproc.Nginx) {
 
 // By default, nginx takes a server out of use for 10 s when it resets a stream, as gRPC does at a call's deadline.
 func TestClientCannotMakeShippedProxyAvoidEdges(t *testing.T) {
-	s := start(t, edge.Config{}, &fake{read: func(_ context.Context, in *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) {
-		return &rpgv1.Player{Id: in.GetId()}, nil
-	}})
+	s := start(t, edge.Config{TrustedProxies: []string{"127.0.0.1"}}, &fake{})
 	proxy := childproc.Nginx{
 		Dir: t.TempDir(), HTTPPort: childproc.ReservePort(t), GRPCPort: childproc.ReservePort(t),
 		EdgeHTTP: s.HTTPAddr(), EdgeGRPC: s.GRPCAddr(), Twice: true,
@@ -73,6 +73,41 @@ func TestClientCannotMakeShippedProxyAvoidEdges(t *testing.T) {
 	}
 	if err := read(); err != nil {
 		t.Errorf("another client's call: %v", err)
+	}
+}
+
+// An edge reserves a place for a request before it reads the body.
+func TestShippedProxyKeepsUnfinishedBodiesFromEdge(t *testing.T) {
+	s := start(t, edge.Config{MaxInFlight: 4, DefaultTimeout: time.Hour, TrustedProxies: []string{"127.0.0.1"}}, &fake{})
+	proxy := childproc.Nginx{
+		Dir: t.TempDir(), HTTPPort: childproc.ReservePort(t), GRPCPort: childproc.ReservePort(t),
+		EdgeHTTP: s.HTTPAddr(), EdgeGRPC: s.GRPCAddr(),
+	}
+	startNginx(t, proxy)
+	addr := fmt.Sprint("127.0.0.1:", proxy.HTTPPort)
+	read := func() error {
+		response, err := http.Get("http://" + addr + "/v1/players/p")
+		if err != nil {
+			return err
+		}
+		defer response.Body.Close()
+		if response.StatusCode != http.StatusOK {
+			return errors.New(response.Status)
+		}
+		return nil
+	}
+	testkit.Eventually(t, "nginx responds", read)
+	for i := range 20 {
+		conn, err := net.Dial("tcp", addr)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		rest := []string{"Content-Length: 100\r\n\r\n{", "Transfer-Encoding: chunked\r\n\r\n1\r\n{\r\n"}[i%2]
+		fmt.Fprint(conn, "POST /v1/players HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n", rest)
+		if err := read(); err != nil {
+			t.Fatalf("next to %d unfinished requests: %v", i+1, err)
+		}
 	}
 }
 

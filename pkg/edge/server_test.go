@@ -157,6 +157,20 @@ func TestDrainDelay(t *testing.T) {
 	}
 }
 
+func TestServerThatIsNotServingSkipsDrainDelay(t *testing.T) {
+	s := start(t, edge.Config{DrainDelay: time.Hour}, &fake{})
+	addr := s.HTTPAddr()
+	s.SetServing(false)
+	s.stop()
+	testkit.Until(t, "connections are refused", func() bool {
+		conn, err := net.Dial("tcp", addr)
+		if err == nil {
+			conn.Close()
+		}
+		return err != nil
+	})
+}
+
 func TestDrainTimeout(t *testing.T) {
 	b := newBlocker()
 	s := start(t, edge.Config{DrainTimeout: 50 * time.Millisecond}, &fake{read: b.read})

@@ -14,6 +14,7 @@ services:
   postgres: *postgres
   postgres-secondary: *postgres
   rpg: *cgroup
+  rpg-peers: *postgres
   rpg-update: *cgroup
   rpg-migrate: *cgroup
   rpg-process: *cgroup

@@ -49,7 +49,12 @@ inside() { compose exec -T "$1" rpg "${@:2}" --file /etc/rpg/platform.yaml; }
 sql() { psql --no-psqlrc --tuples-only --no-align "postgres://rpg:rpg@127.0.0.1:$1" --command "$2"; }
 status_of() { curl --silent --output /dev/null --write-out '%{http_code}' "http://127.0.0.1:$1"; }
 query() { curl --silent --fail http://127.0.0.1:9090/api/v1/query --data-urlencode "query=$1" | jq --raw-output ".data.result[] | $2"; }
-alerts() { curl --silent --fail http://127.0.0.1:9090/api/v1/alerts | jq --raw-output '.data.alerts[].labels.alertname'; }
+
+# alerts prints the names of the alerts, except for the warning that this stack authenticates nobody.
+alerts() {
+	curl --silent --fail http://127.0.0.1:9090/api/v1/alerts |
+		jq --raw-output '.data.alerts[].labels | select(.reason != "unauthenticated") | .alertname'
+}
 
 # trade N makes the Nth trade, in which Brock pays 5 gold. Repeating it has no effect.
 trade() { eventually rpg edge trade lhs=brock lhs.gold=5 rhs=thora rhs.faction_0=1 --idempotency-key "trade-$1"; }
@@ -77,10 +82,11 @@ expect_admin_api() {
 	prints 404 status_of 11370/v1/platform/status
 }
 
-# expect_monitoring N checks that Prometheus scrapes N processes, and that no alert is
+# expect_monitoring N checks that Prometheus scrapes N processes, and that no other alert is
 # firing or pending.
 expect_monitoring() {
 	eventually prints "$1" query 'count(rkcy_platform_version)' '.value[1]'
+	eventually prints 1 query 'max(rkcy_problems{reason="unauthenticated"})' '.value[1]'
 	eventually prints '' alerts
 }
 

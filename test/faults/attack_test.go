@@ -125,7 +125,7 @@ func besiege(t *testing.T, example string, env ...string) *besieged {
 		args := []string{"run", "--role", role, "--ready-file", filepath.Join(dir, role)}
 		if role == "edge" {
 			args = append(args, "--dev-key", keyFile, "--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0",
-				"--set", "edge.trusted_proxies=[127.0.0.1]")
+				"--set", "edge.trusted_proxies=[127.0.0.1]", "--allow-unauthenticated")
 		}
 		cmd := command(args...)
 		cmd.Env = append(cmd.Env, fmt.Sprintf("GOMEMLIMIT=%dMiB", mib*3/4))

@@ -229,11 +229,9 @@ func unreadJSON(ctx context.Context, a *attacker, s shot) error {
 	return a.post(ctx, s.method, body, len(body))
 }
 
-var incompleteBody = make([]byte, paddingBytes)
-
-// unfinishedUpload sends all of a large HTTP request but its last byte.
+// unfinishedUpload sends only the first byte of an HTTP request's body. A large one would only fill the proxy's disk.
 func unfinishedUpload(ctx context.Context, a *attacker, s shot) error {
-	return a.post(ctx, s.method, incompleteBody, len(incompleteBody)+1)
+	return a.post(ctx, s.method, []byte("{"), 100)
 }
 
 // endlessHeader has 8,000 lines, which take 1 MiB once they are parsed.

@@ -1,4 +1,5 @@
 # Edges serve HTTP, WebSocket and gRPC without TLS. Clients reach them through proxy.yaml.
+# They refuse to start until platform.yaml has edge.auth.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -28,6 +29,7 @@ spec:
       serviceAccountName: rpg
       automountServiceAccountToken: false
       enableServiceLinks: false
+      # After SIGTERM, an edge accepts requests for 5 s more, while the Service stops routing to it.
       terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
@@ -45,7 +47,7 @@ spec:
       containers:
         - name: edge
           image: rocketcycle/rpg
-          args: [run, --role, edge, --file, /etc/rpg/platform.yaml, --insecure, --metrics-listen, "0.0.0.0:11372", --store-dir, /var/lib/rpg]
+          args: [run, --role, edge, --file, /etc/rpg/platform.yaml, --allow-plaintext, --metrics-listen, "0.0.0.0:11372", --store-dir, /var/lib/rpg]
           envFrom:
             - secretRef:
                 name: rpg-servers

@@ -2,8 +2,8 @@ apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 
 # An overlay sets the namespace, the image and the secret rpg-servers with
-# RKCY_KAFKA_BOOTSTRAP and RKCY_POSTGRES_DSN. The secret rpg-peers comes from ../peer-keys.sh,
-# and rpg-tls has the certificate of the proxy.
+# RKCY_KAFKA_BOOTSTRAP and RKCY_POSTGRES_DSN. The secret rpg-peers comes from ../../peer-keys.sh,
+# rpg-tls has the certificate of the proxy, and the optional rpg-keys the file of API keys.
 resources:
   - account.yaml
   - update.yaml
@@ -19,6 +19,10 @@ resources:
 
 patches:
   - path: peers.yaml
+    target:
+      kind: Deployment
+      labelSelector: app.kubernetes.io/component!=proxy
+  - path: keys.yaml
     target:
       kind: Deployment
       labelSelector: app.kubernetes.io/component!=proxy

@@ -27,6 +27,10 @@ edge:
   grpc: 0.0.0.0:11371
   # The Pods of proxy.yaml, which network.yaml makes the only clients of the edges. Narrow this to your Pod network.
   trusted_proxies: [10.0.0.0/8, 100.64.0.0/10, 172.16.0.0/12, 192.168.0.0/16]
+  # The edges refuse to start without one of these; see docs/guide/security.md.
+  # auth:
+  #   keys: /etc/rpg-keys/keys.txt
+  #   issuers: [{url: "https://id.example", name: game}]
 
 processor:
   # Keep this well below the memory limit in process.yaml: librdkafka and in-flight

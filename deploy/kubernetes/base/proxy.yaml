@@ -37,6 +37,11 @@ spec:
               containerPort: 443
             - name: grpcs
               containerPort: 8443
+          # nginx stops listening at once, but the Service routes to it for a moment longer.
+          lifecycle:
+            preStop:
+              sleep:
+                seconds: 5
           readinessProbe:
             tcpSocket:
               port: https
@@ -73,10 +78,11 @@ spec:
                   name: rpg-proxy
               - secret:
                   name: rpg-tls
+        # For request bodies. When a volume in memory is full, writes fail; one on disk would get the Pod evicted.
         - name: cache
           emptyDir:
             medium: Memory
-            sizeLimit: 1Mi
+            sizeLimit: 512Mi
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -90,7 +96,7 @@ spec:
     matchLabels:
       app.kubernetes.io/component: proxy
 ---
-# Once the edges authenticate their callers, publish this Service with type: LoadBalancer and
+# Publish this Service with type: LoadBalancer and
 # externalTrafficPolicy: Local. Without the latter, all clients have the addresses of the nodes.
 apiVersion: v1
 kind: Service

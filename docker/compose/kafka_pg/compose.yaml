@@ -16,11 +16,12 @@
 # To monitor an rpg on the host, run it with
 # --metrics-listen 0.0.0.0:11372 --otlp-endpoint 127.0.0.1:4317.
 #
-# Passwords are for development only. Every port is bound to loopback.
+# This stack is for development only: its passwords are public, and the rpg authenticates
+# nobody. Every port is therefore bound to loopback.
 name: rkcy-kafka-pg
 
 x-postgres: &postgres
-  image: postgres:17.6-bookworm
+  image: &postgres-image postgres:17.6-bookworm
   # These are the defaults. Like the Kafka image, the servers must survive a power loss.
   command: [postgres, -c, fsync=on, -c, synchronous_commit=on, -c, full_page_writes=on]
   environment:
@@ -46,6 +47,7 @@ x-rpg: &rpg
   volumes:
     - ./platform.yaml:/etc/rpg/platform.yaml:ro
     - backups:/backups
+    - peers:/etc/rpg-peers:ro
   init: true
   read_only: true
   tmpfs: [/tmp]
@@ -56,7 +58,21 @@ x-rpg: &rpg
 x-role: &role
   <<: *rpg
   profiles: [roles]
+  # Connects the processes by gossip and the tunnel. A container learns its address only when it starts.
+  entrypoint:
+    - sh
+    - -c
+    - |
+      keys=/etc/rpg-peers/keys
+      if [ "$$1" = run ]; then
+        set -- "$$@" --gossip-listen "$$(hostname -I | cut -d ' ' -f 1):0" --gossip-key-file $$keys/gossip.keys \
+          --tunnel-cert $$keys/tls.crt --tunnel-key $$keys/tls.key --tunnel-ca $$keys/ca.crt
+      fi
+      exec rpg "$$@"
+    - sh
   depends_on:
+    rpg-peers:
+      condition: service_completed_successfully
     rpg-update:
       condition: service_completed_successfully
     rpg-migrate:
@@ -115,7 +131,7 @@ services:
       dockerfile: docker/images/rpg/Dockerfile
     profiles: [rpg]
     command: [run, --update, --file, /etc/rpg/platform.yaml, --set, "edge.http=0.0.0.0:11370", --set, "edge.grpc=0.0.0.0:11371",
-              --insecure, --metrics-listen, "0.0.0.0:11372", --otlp-endpoint, "otel-collector:4317",
+              --allow-plaintext, --allow-unauthenticated, --metrics-listen, "0.0.0.0:11372", --otlp-endpoint, "otel-collector:4317",
               --portal, "0.0.0.0:11373", --portal-grpc, "0.0.0.0:11374", --trace-url, "http://127.0.0.1:16686/trace/{trace_id}"]
     depends_on: &servers
       kafka:
@@ -148,7 +164,25 @@ services:
     healthcheck:
       disable: true
 
-  # One processor is active, and the other is a standby. They have no tunnel, so a failover waits for the session timeout.
+  # Creates the keys of gossip and the tunnel, once. Unlike ours, this image has OpenSSL.
+  rpg-peers:
+    image: *postgres-image
+    profiles: [roles]
+    entrypoint:
+      - sh
+      - -ec
+      - |
+        cd /peers
+        test ! -d keys || exit 0
+        rm -rf new
+        bash /peer-keys.sh rpg.dev new
+        chown -R 10001:10001 new
+        mv new keys
+    volumes:
+      - ../../../deploy/peer-keys.sh:/peer-keys.sh:ro
+      - peers:/peers
+
+  # One processor is active, and the other is a standby.
   rpg-process:
     <<: *role
     deploy:
@@ -166,7 +200,7 @@ services:
   rpg-edge:
     <<: *role
     command: [run, --role, edge, --file, /etc/rpg/platform.yaml, --set, "edge.http=0.0.0.0:11370", --set, "edge.grpc=0.0.0.0:11371",
-              --insecure, --metrics-listen, "0.0.0.0:11372", --otlp-endpoint, "otel-collector:4317"]
+              --allow-plaintext, --allow-unauthenticated, --metrics-listen, "0.0.0.0:11372", --otlp-endpoint, "otel-collector:4317"]
     healthcheck:
       test: ["CMD", "healthy", "127.0.0.1", "11370"]
     ports:
@@ -175,8 +209,8 @@ services:
 
   rpg-portal:
     <<: *role
-    command: [run, --role, portal, --file, /etc/rpg/platform.yaml, --insecure, --portal, "0.0.0.0:11373", --portal-grpc, "0.0.0.0:11374",
-              --trace-url, "http://127.0.0.1:16686/trace/{trace_id}"]
+    command: [run, --role, portal, --file, /etc/rpg/platform.yaml, --portal, "0.0.0.0:11373", --portal-grpc, "0.0.0.0:11374",
+              --allow-plaintext, --allow-unauthenticated, --trace-url, "http://127.0.0.1:16686/trace/{trace_id}"]
     healthcheck:
       test: ["CMD", "healthy", "127.0.0.1", "11373"]
     ports:
@@ -239,6 +273,7 @@ services:
 volumes:
   backups:
   kafka:
+  peers:
   postgres:
   postgres-secondary:
   prometheus:

@@ -40,5 +40,5 @@ EXPOSE 11370 11371
 HEALTHCHECK --interval=5s --timeout=3s --start-period=60s --retries=6 CMD ["healthy", "127.0.0.1", "11370"]
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["rpg"]
-# There is no TLS or authentication, so publish these ports only on loopback.
-CMD ["run", "--insecure", "--set", "edge.http=0.0.0.0:11370", "--set", "edge.grpc=0.0.0.0:11371"]
+# This refuses to start until edge.auth is set. Put a proxy with TLS in front of these ports.
+CMD ["run", "--allow-plaintext", "--set", "edge.http=0.0.0.0:11370", "--set", "edge.grpc=0.0.0.0:11371"]

@@ -96,8 +96,8 @@ func (o *origins) misdirected(r *http.Request) *status.Status {
 		return nil
 	}
 	o.warnUnknownHost.Do(func() {
-		o.logger.Warn("rejected a request for a non-local host; if it comes through a proxy, add its origin to the allowed origins",
-			"host", r.Host)
+		o.logger.Warn("rejected a request for a non-local host; if it comes through a proxy, configure authentication, "+
+			"because other clients can send a local name", "host", r.Host)
 	})
 	return newStatus(codes.PermissionDenied, errreason.Origin, nil,
 		"host %q is not allowed: an edge on loopback without authentication accepts only local names; "+

@@ -40,6 +40,9 @@ type calls struct {
 	observer      observer
 	access        *accessLog
 	failures      failures
+	// directOnly is set if only loopback protects the server, so that it must refuse what a proxy forwards. Gateway.Serve
+	// sets it before serving.
+	directOnly bool
 }
 
 // dispatchFrame starts the calls of a frame, and returns without waiting for anything. It does not keep d.
@@ -206,6 +209,9 @@ func (c *calls) authenticate(r *RequestCtx) (st *status.Status) {
 
 // admit checks the role and the limits of an authenticated call, and makes its reservation. A subscription makes its own.
 func (c *calls) admit(r *RequestCtx) (st *status.Status) {
+	if c.directOnly && len(r.conn.header[forwardedFor]) > 0 { // over HTTP, ServeHTTP has checked that
+		return unexpectedProxy()
+	}
 	if !r.conn.tunneled { // otherwise the application has chosen the method, after the other edge authorized its client
 		if st := c.identity.authorize(r.method, r.client); st != nil {
 			return st

@@ -208,6 +208,7 @@ func (s *Gateway) Serve(ctx context.Context, httpListener, grpcListener net.List
 	context.AfterFunc(work, s.abortSockets)
 	at, ok := httpListener.Addr().(*net.TCPAddr)
 	s.sockets.origins.local = ok && at.IP.IsLoopback() && s.calls.cfg.open()
+	s.calls.directOnly = s.sockets.origins.local && len(s.calls.proxies) == 0 && len(s.calls.cfg.Hosts) == 0
 	web := &http.Server{
 		Handler:           s,
 		ReadHeaderTimeout: headerTimeout,
@@ -262,6 +263,9 @@ func (s *Gateway) Close() {
 // DrainTimeout.
 func (s *Gateway) drain(web *http.Server, delay time.Duration, abort context.CancelFunc) error {
 	s.mu.Lock()
+	if !s.serving { // load balancers have been told already
+		delay = 0
+	}
 	s.serving, s.stopping = false, true
 	s.health.Shutdown()
 	s.mu.Unlock()

@@ -31,6 +31,10 @@ const writeGrace = 10 * time.Second
 
 // ServeHTTP implements http.Handler.
 func (g *httpHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if g.directOnly && r.Header.Get(forwardedFor) != "" {
+		fail(w, unexpectedProxy())
+		return
+	}
 	g.proxies.address(r)
 	start, out := time.Now(), &recorder{ResponseWriter: w, trace: traceparentOf(r.Header)}
 	if ctx := g.access.begin(r.Context()); ctx != r.Context() {

@@ -8,7 +8,11 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/status"
+
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 )
 
 // forwardedFor is the header to which each proxy appends the address of its client.
@@ -88,4 +92,12 @@ func (p proxies) peer(from *peer.Peer, hops []string) *peer.Peer {
 	client := *from
 	client.Addr = net.TCPAddrFromAddrPort(addr)
 	return &client
+}
+
+// unexpectedProxy refuses a forwarded request to a server that relies on loopback. A proxy that it was not told about
+// would otherwise open it to everyone.
+func unexpectedProxy() *status.Status {
+	return newStatus(codes.PermissionDenied, errreason.Origin, nil,
+		"the request has the header X-Forwarded-For, but a server without authentication accepts only local clients; "+
+			"set edge.auth, and list the proxy in edge.trusted_proxies")
 }

@@ -149,6 +149,14 @@ func (p *Peers) Addr() string {
 	return p.cluster.Self().Addr
 }
 
+// TunnelAddr returns the address at which the node accepts calls, or "" without a tunnel.
+func (p *Peers) TunnelAddr() string {
+	if p.server == nil {
+		return ""
+	}
+	return p.server.Addr()
+}
+
 // Nodes returns the live nodes, including this one. It returns nil without gossip.
 func (p *Peers) Nodes() []cluster.Node {
 	if p.cluster == nil {

@@ -68,6 +68,7 @@ func (j *judge) status() *adminv1.PlatformStatus {
 	j.checkDatabases(out)
 	j.checkReports()
 	j.checkSessions()
+	j.checkTunnels(j.state.Members())
 	j.checkSchedules()
 	j.checkMismatches()
 	j.checkOperations()

@@ -2,6 +2,7 @@ package checker
 
 import (
 	"fmt"
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -88,8 +89,14 @@ func (j *judge) describeReport(reporter *rkcyv1.Member, s *rkcyv1.Problem, parti
 	return out
 }
 
-// maxExpiredSessions limits the number of processes that checkSessions names.
-const maxExpiredSessions = 3
+// listProcesses joins the first few names of processes.
+func listProcesses(names []string) string {
+	const most = 3
+	if more := len(names) - most; more > 0 {
+		return fmt.Sprint(strings.Join(names[:most], ", "), ", and ", more, " more")
+	}
+	return strings.Join(names, ", ")
+}
 
 // checkSessions names the newest processes that have lost their session without leaving. The brokers cannot tell whether
 // one has crashed or is cut off from them, so that raises no alert.
@@ -109,12 +116,38 @@ func (j *judge) checkSessions() {
 			names = append(names, MemberName(m))
 		}
 	}
-	if more := len(names) - maxExpiredSessions; more > 0 {
-		names = append(names[:maxExpiredSessions], fmt.Sprint("and ", more, " more"))
+	if len(names) > 0 {
+		j.report(health.SessionExpired, "processes have crashed, or cannot reach the brokers: "+listProcesses(names),
+			"if one is running, check its network and its credentials; the others are forgotten when the next version is published")
+	}
+}
+
+// checkTunnels names the edges and processors that others of their kind cannot call. They work, only slowly, so nothing
+// else would show it.
+func (j *judge) checkTunnels(members []*rkcyv1.Member) {
+	var peers []*rkcyv1.Member
+	for _, m := range members {
+		needsTunnel := slices.Contains(m.GetRoles(), "edge") || slices.Contains(m.GetRoles(), registry.RoleProcess)
+		if j.alive[m.GetId()] && needsTunnel {
+			peers = append(peers, m)
+		}
+	}
+	if len(peers) < 2 {
+		return
+	}
+	severalHosts := slices.ContainsFunc(peers, func(m *rkcyv1.Member) bool { return m.GetHost() != peers[0].GetHost() })
+	var names []string
+	for _, m := range peers {
+		at, _ := netip.ParseAddrPort(m.GetTunnel())
+		if m.GetTunnel() == "" || severalHosts && at.Addr().IsLoopback() {
+			names = append(names, MemberName(m))
+		}
 	}
 	if len(names) > 0 {
-		j.report(health.SessionExpired, "processes have crashed, or cannot reach the brokers: "+strings.Join(names, ", "),
-			"if one is running, check its network and its credentials; the others are forgotten when the next version is published")
+		j.report(health.NoTunnel, "processes have no tunnel that the others can reach, "+
+			"so their requests and reads go through Kafka, and a failover waits for the session timeout: "+listProcesses(names),
+			"start them with --tunnel-cert, --tunnel-key and --tunnel-ca, and without --no-gossip; "+
+				"on several machines, also set --gossip-listen and --gossip-key-file")
 	}
 }
 

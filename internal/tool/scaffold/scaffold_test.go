@@ -5,10 +5,12 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"go/version"
 	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"runtime/debug"
 	"slices"
 	"strings"
@@ -25,7 +27,10 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
 )
 
-func TestMain(m *testing.M) { os.Exit(devpostgres.Main(m)) }
+func TestMain(m *testing.M) {
+	os.Setenv("GOTOOLCHAIN", "local") // a new project would download the one that it asks for
+	os.Exit(devpostgres.Main(m))
+}
 
 // root returns the repository's root directory.
 func root(t *testing.T) string {
@@ -270,6 +275,27 @@ func TestVersions(t *testing.T) {
 	}
 }
 
+func TestNewProjectAsksForToolchainWithoutKnownVulnerabilities(t *testing.T) {
+	p, err := newProject(t.Context(), "shop", "", filepath.Join(t.TempDir(), "shop"), root(t))
+	if err != nil {
+		t.Fatal(err)
+	}
+	files, err := p.files()
+	if err != nil {
+		t.Fatal(err)
+	}
+	at := slices.IndexFunc(files, func(f compile.File) bool { return f.Name == "go.mod" })
+	parsed, err := modfile.Parse("go.mod", []byte(files[at].Content), nil)
+	if err != nil || parsed.Toolchain == nil {
+		t.Fatalf("go.mod names no toolchain: %v", err)
+	}
+	for _, m := range regexp.MustCompile(`(?m)^(\S+) stdlib v(\S+)`).FindAllStringSubmatch(shipped(t, "test/cmd/vulndb/accepted.txt"), -1) {
+		if version.Compare(parsed.Toolchain.Name, "go"+m[2]) < 0 {
+			t.Errorf("%s has %s, which Go %s fixes", parsed.Toolchain.Name, m[1], m[2])
+		}
+	}
+}
+
 // A new project's page uses the npm packages with which the client is tested.
 func TestPageVersions(t *testing.T) {
 	var page struct{ Dependencies, DevDependencies map[string]string }
@@ -356,10 +382,11 @@ func TestNew(t *testing.T) {
 	if err := os.Rename(example, aside); err != nil {
 		t.Fatal(err)
 	}
-	inProject(t, dir, env, "go", "build", "./...")
+	inProject(t, dir, env, "go", "build", "-o", "build/b2b-shop", ".")
 	if err := os.Rename(aside, example); err != nil {
 		t.Fatal(err)
 	}
+	t.Run("deployments refuse to start", func(t *testing.T) { deploymentsRefuseToStart(t, dir) })
 	if testing.Short() {
 		return
 	}
@@ -369,22 +396,30 @@ func TestNew(t *testing.T) {
 	}
 	inProject(t, dir, env, "make", "build")
 
-	at := append(env, "B2B_SHOP_EDGE="+runProject(t, dir, env, "b2b-shop").GRPC)
+	servers := runProject(t, dir, env, "b2b-shop")
+	at := append(env, "B2B_SHOP_EDGE="+servers.GRPC)
 	inProject(t, dir, at, "build/b2b-shop", "edge", "create", "account", "id=alice", "balance=100")
 	inProject(t, dir, at, "build/b2b-shop", "edge", "create", "account", "id=bob")
 	if got := inProject(t, dir, at, "build/b2b-shop", "edge", "transfer", "from=alice", "to=bob",
 		"amount=30"); !strings.Contains(got, "balance: 30") {
 		t.Errorf("transfer: %s", got)
 	}
+	t.Run("deployments are closed", func(t *testing.T) { deploymentsAreClosed(t, dir, servers) })
 }
 
 // runProject runs the same command as "make run", on free ports, until the end of the test. It returns once the
 // program is ready.
-func runProject(t *testing.T, dir string, env []string, name string) (at cli.Addresses) {
+func runProject(t *testing.T, dir string, env []string, name string) cli.Addresses {
 	t.Helper()
-	ready := filepath.Join(dir, "ready.json")
-	cmd := exec.Command("build/"+name, "run", "--embedded", "--set", "edge.http=127.0.0.1:0",
-		"--set", "edge.grpc=127.0.0.1:0", "--ready-file", ready)
+	return startProject(t, dir, env, "build/"+name, "run", "--embedded")
+}
+
+// startProject is like runProject for any command line of "run".
+func startProject(t *testing.T, dir string, env []string, program string, args ...string) (at cli.Addresses) {
+	t.Helper()
+	ready := filepath.Join(t.TempDir(), "ready.json")
+	free := []string{"--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0", "--ready-file", ready}
+	cmd := exec.Command(program, slices.Concat(args, free)...)
 	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = dir, append(os.Environ(), env...), t.Output(), t.Output()
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)

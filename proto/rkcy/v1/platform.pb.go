@@ -1561,8 +1561,10 @@ type Member struct {
 	// For a processor, the Concerns that its program defines, but that it was told not to serve. It owns the partitions
 	// of all other published Concerns, if only to end their transactions.
 	ExcludedConcerns []string `protobuf:"bytes,20,rep,name=excluded_concerns,json=excludedConcerns,proto3" json:"excluded_concerns,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// The address of the process's tunnel, as host:port; empty if it has none.
+	Tunnel        string `protobuf:"bytes,14,opt,name=tunnel,proto3" json:"tunnel,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Member) Reset() {
@@ -1691,6 +1693,13 @@ func (x *Member) GetExcludedConcerns() []string {
 		return x.ExcludedConcerns
 	}
 	return nil
+}
+
+func (x *Member) GetTunnel() string {
+	if x != nil {
+		return x.Tunnel
+	}
+	return ""
 }
 
 // Problem is something that an operator should know or fix. Status, the alerts and the portal show the same ones.
@@ -2677,7 +2686,7 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\bcalendar\x18\x04 \x01(\tR\bcalendar\x12\x1d\n" +
 	"\n" +
 	"started_ms\x18\x05 \x01(\x03R\tstartedMs\x12!\n" +
-	"\fattempted_ms\x18\x06 \x01(\x03R\vattemptedMs\"\x94\x03\n" +
+	"\fattempted_ms\x18\x06 \x01(\x03R\vattemptedMs\"\xac\x03\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05roles\x18\x02 \x03(\tR\x05roles\x12\x12\n" +
@@ -2694,7 +2703,8 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\bconcerns\x18\v \x03(\tR\bconcerns\x12\x18\n" +
 	"\aindexes\x18\f \x03(\tR\aindexes\x12%\n" +
 	"\x0ebuilds_indexes\x18\r \x01(\bR\rbuildsIndexes\x12+\n" +
-	"\x11excluded_concerns\x18\x14 \x03(\tR\x10excludedConcerns\"\xf0\x01\n" +
+	"\x11excluded_concerns\x18\x14 \x03(\tR\x10excludedConcerns\x12\x16\n" +
+	"\x06tunnel\x18\x0e \x01(\tR\x06tunnel\"\xf0\x01\n" +
 	"\aProblem\x12\x16\n" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\x12\x1a\n" +
 	"\bseverity\x18\t \x01(\tR\bseverity\x12\x14\n" +

@@ -41,6 +41,12 @@ replicas:
     count: 0
 
 patches:
+  # Only a port-forward reaches the edge, because there is no proxy. Never copy this into another overlay.
+  - target:
+      kind: Deployment
+      name: rpg-edge
+    patch: |
+      - {op: add, path: /spec/template/spec/containers/0/args/-, value: --allow-unauthenticated}
   # Fit on a small machine.
   - target:
       kind: Deployment

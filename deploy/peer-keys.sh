@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Creates the files of the secret rpg-peers in a new directory: a gossip key, and a certificate
+# Creates the files that connect the processes, in a new directory: a gossip key, and a certificate
 # for the tunnel that is valid for ten years. The CA's key is discarded, so it signs nothing else.
 set -euo pipefail
 usage="usage: peer-keys.sh PLATFORM.ENVIRONMENT DIRECTORY"

@@ -1,0 +1,66 @@
+package node
+
+import (
+	"net"
+	"strings"
+	"time"
+
+	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
+)
+
+// OnLoopback reports whether only this machine can reach addr. It returns true for an empty address, whose default is
+// on loopback, and for a malformed one, which is reported elsewhere.
+func OnLoopback(addr string) bool {
+	host, _, err := net.SplitHostPort(addr)
+	if err != nil || host == "localhost" {
+		return true
+	}
+	ip := net.ParseIP(host)
+	return ip != nil && ip.IsLoopback()
+}
+
+// PublicListeners describes the addresses of the node's edge and portal to which other machines can connect.
+func (c Config) PublicListeners() (public []string) {
+	add := func(name, addr string) {
+		if !OnLoopback(addr) {
+			public = append(public, name+" "+addr)
+		}
+	}
+	if c.Roles.Edge {
+		add("HTTP", c.Platform.GetEdge().GetHttp())
+		add("gRPC", c.Platform.GetEdge().GetGrpc())
+	}
+	if c.Roles.Portal {
+		add("the portal", c.Portal.HTTP)
+		add("the portal's gRPC", c.Portal.GRPC)
+	}
+	return public
+}
+
+// Unauthenticated says how other machines can call the node without credentials. It returns "" if they cannot.
+func (c Config) Unauthenticated() string {
+	if c.Platform.Authenticates() {
+		return ""
+	}
+	exposed := c.PublicListeners()
+	// Loopback protects nothing behind a proxy. Neither does the check of the Host header, which a client chooses.
+	if c.Roles.Edge && len(c.Platform.GetEdge().GetTrustedProxies()) > 0 {
+		exposed = append(exposed, "the edge through a proxy (edge.trusted_proxies)")
+	}
+	if c.Roles.Portal && len(c.Portal.Hosts) > 0 {
+		exposed = append(exposed, "the portal through a proxy (--portal-host)")
+	}
+	if len(exposed) == 0 {
+		return ""
+	}
+	return "other machines can reach " + strings.Join(exposed, " and ") + ", and callers are not authenticated"
+}
+
+// drainDelay returns the time for which a stopping edge keeps accepting requests. A load balancer, such as a Service of
+// Kubernetes, routes to it for a moment longer. A proxy on the same machine tries the next edge by itself.
+func drainDelay(e *platformv1.Edge) time.Duration {
+	if OnLoopback(e.GetHttp()) && OnLoopback(e.GetGrpc()) {
+		return 0
+	}
+	return 5 * time.Second
+}
