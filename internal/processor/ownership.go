@@ -181,7 +181,6 @@ func (w *worker) release(tps []record.TopicPartition) (reported bool) {
 func (w *worker) restore(tp record.TopicPartition) {
 	w.p.views.close(tp)
 	w.calls.reset(tp)
-	w.restorer.cancel(tp)
 	w.restorer.start(tp)
 }
 
@@ -209,10 +208,13 @@ func (w *worker) adopt() {
 		w.restart()
 		return
 	}
-	for _, claim := range w.claimEpochs(ready, position) {
-		tp := claim.Partition
-		w.restorer.cancel(tp)
-		err := claim.Err
+	for i, claim := range w.claimEpochs(ready, position) {
+		tp, err := claim.Partition, claim.Err
+		// After a failure, the next restore inherits the standby's copy, unless the claim has added state records that
+		// the copy's position does not cover.
+		if err == nil || ready[i].restorer.StateOffset() != claim.ReadOffset {
+			w.restorer.cancel(tp)
+		}
 		if err == nil && !w.mayStart(tp) {
 			// Its epoch claim names no journal, and was reported as a release. That is all that a paused or stopped
 			// partition needs.
@@ -241,7 +243,7 @@ func (w *worker) adopt() {
 
 // claimEpochs tries to become the owner of each restored partition by placing an epoch claim: it appends a checkpoint with the
 // partition's next epoch, which wins if it is the first of that epoch. It reports the partitions that it has won
-// to the cut topic, and returns the claims with their outcomes.
+// to the cut topic, and returns the claims with their outcomes, in the order of ready.
 func (w *worker) claimEpochs(ready []restoredPartition, position engine.JournalPosition) []*engine.EpochClaim {
 	claims := make([]*engine.EpochClaim, len(ready))
 	offsets := map[record.TopicPartition]kafka.Position{}

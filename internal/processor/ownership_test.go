@@ -35,7 +35,9 @@ func TestFailedJournalAcquisitionRestartsAllRestores(t *testing.T) {
 	w.member.add([]record.TopicPartition{restored, reading})
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	w.restorer.running[reading] = cancel
+	ended := make(chan *engine.WarmCopy)
+	close(ended)
+	w.restorer.running[reading] = runningRestore{cancel, ended}
 	w.restorer.results <- restoredPartition{
 		ctx: t.Context(), partition: restored, restorer: engine.NewRestorer(restored, w.p.served[topic]),
 	}
@@ -57,7 +59,7 @@ func TestViolationAfterRevocationDoesNotStopNextAssignment(t *testing.T) {
 		t.Errorf("stalls of a partition that the worker does not own: %v", w.stalls.current)
 	}
 	w.onAssigned([]record.TopicPartition{tp})
-	if w.restorer.running[tp] == nil {
+	if _, restoring := w.restorer.running[tp]; !restoring {
 		t.Error("the partition is not restored")
 	}
 }

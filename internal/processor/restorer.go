@@ -28,15 +28,22 @@ type restorer struct {
 	// stalls receives the reasons for which restores fail.
 	stalls *stallSet
 
-	// running maps each partition that is being restored or awaits adoption to the function that
-	// cancels its restore. It belongs to the worker goroutine.
-	running map[record.TopicPartition]context.CancelFunc
+	// running maps each partition that is being restored or awaits adoption to its restore. It belongs to
+	// the worker goroutine.
+	running map[record.TopicPartition]runningRestore
 	// assigned is when the worker last received partitions. It belongs to the worker goroutine.
 	assigned time.Time
 	// results carries restored partitions to the worker goroutine.
 	results chan restoredPartition
 	// tails is shared by the restore goroutines.
 	tails tailCache
+}
+
+// runningRestore is the worker's handle on the goroutine of a restore.
+type runningRestore struct {
+	cancel context.CancelFunc
+	// ended receives the standby's copy that the goroutine has used, or nil, when the goroutine ends.
+	ended chan *engine.WarmCopy
 }
 
 // restoredPartition is the result of a successful restore. The worker does not own the partition yet: worker.adopt
@@ -49,27 +56,38 @@ type restoredPartition struct {
 	checkpoint engine.Checkpoint
 }
 
-// cancel stops the restore of tp, if any, and invalidates a result that awaits adoption. It must be
-// called on the worker goroutine.
+// cancel stops the restore of tp, if any, invalidates a result that awaits adoption, and forgets the standby's copy.
+// It must be called on the worker goroutine.
 func (rs *restorer) cancel(tp record.TopicPartition) {
-	if cancel := rs.running[tp]; cancel != nil {
-		cancel()
+	if r, ok := rs.running[tp]; ok {
+		r.cancel()
 		delete(rs.running, tp)
 	}
 }
 
-// start restores tp in the background, and retries until it succeeds or is canceled. It must be
-// called on the worker goroutine, and no restore of tp may be running.
+// start restores tp in the background, and retries until it succeeds or is canceled. It replaces any
+// earlier restore of tp. It must be called on the worker goroutine.
 func (rs *restorer) start(tp record.TopicPartition) {
+	earlier, replaces := rs.running[tp]
+	rs.cancel(tp)
 	ctx, cancel := context.WithCancel(rs.member.base)
-	rs.running[tp] = cancel
+	ended := make(chan *engine.WarmCopy, 1)
+	rs.running[tp] = runningRestore{cancel, ended}
 	assigned := rs.assigned
 	rs.member.wg.Add(1)
 	go func() {
 		defer rs.member.wg.Done()
-		defer rs.stalls.clear(tp, health.RestoreFailing, health.DataLoss)
 		began := time.Now()
-		warm := rs.member.p.standby.take(tp)
+		// The last steps of a takeover fail whenever the group rebalances at that moment. That must not cost the cache,
+		// so a restore inherits the copy of the one that it replaces.
+		var warm *engine.WarmCopy
+		if replaces {
+			warm = <-earlier.ended
+		} else {
+			warm = rs.member.p.standby.take(tp)
+		}
+		defer func() { ended <- warm }()
+		defer rs.stalls.clear(tp, health.RestoreFailing, health.DataLoss)
 		backoff := supervise.Backoff{Min: 100 * time.Millisecond, Max: 5 * time.Second}
 		for {
 			r, c, err := rs.takeOver(ctx, tp, warm)

@@ -3,13 +3,17 @@ package processor
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
@@ -125,8 +129,9 @@ func (db *memoryDatabase) apply(r *rig, changes uint64) {
 // standbyRig is a rig with one slot, a database, and processors whose connections a test can cut.
 type standbyRig struct {
 	*rig
-	db    *memoryDatabase
-	links *devbroker.Links
+	db     *memoryDatabase
+	links  *devbroker.Links
+	broker *devbroker.Embedded
 }
 
 func newStandbyRig(t *testing.T, partitions int32) *standbyRig {
@@ -139,7 +144,7 @@ func newStandbyRig(t *testing.T, partitions int32) *standbyRig {
 		t.Fatal(err)
 	}
 	t.Cleanup(broker.Close)
-	r := &standbyRig{newRigOn(t, kafka.Config{Bootstrap: broker.Bootstrap()}, partitions), newMemoryDatabase(), links}
+	r := &standbyRig{newRigOn(t, kafka.Config{Bootstrap: broker.Bootstrap()}, partitions), newMemoryDatabase(), links, broker}
 	r.setSlots(1)
 	return r
 }
@@ -270,6 +275,52 @@ func TestStandbyTakesOverWithoutDatabase(t *testing.T) {
 			}
 		})
 	}
+}
+
+// While another member joins the group, the brokers refuse the commits with which a takeover confirms its membership.
+func TestTakeoverKeepsCopyDuringRebalance(t *testing.T) {
+	t.Parallel()
+	r := newStandbyRig(t, 4)
+	_, stop := r.join("active", nil)
+	// The rebalance begins once a partition is restored, and lasts until that has made the worker start over.
+	var begun, failed atomic.Bool
+	deny := sync.OnceValue(func() func() { return r.broker.Deny(kmsg.OffsetCommit, kerr.RebalanceInProgress) })
+	rebalance := messageHook(func(message string) {
+		switch {
+		case message == "partition restored":
+			deny()
+			begun.Store(true)
+		case begun.Load() && strings.Contains(message, "again") && !failed.Swap(true):
+			deny()()
+		}
+	})
+	standby, _ := r.join("standby", func(cfg *Config) { cfg.Logger = slog.New(rebalance) })
+	testkit.Until(t, "the standby follows", func() bool { return standby.Status().Standby.Partitions == 4 })
+	keys := numberedKeys("k", 8)
+	r.must(txn.CommandCreate, keys...)
+	r.must("Append", keys...)
+	r.db.apply(r.rig, 16)
+	r.awaitFlushed(standby, 8)
+
+	r.db.down.Store(true)
+	stop()
+	testkit.Until(t, "the standby is active", func() bool { return len(standby.ReadsDirectly()) == 4 })
+	if !failed.Load() {
+		t.Error("the takeover has not met the rebalance")
+	}
+	r.wantAppends(1, keys...)
+}
+
+// messageHook is a slog.Handler that passes each message to a function.
+type messageHook func(message string)
+
+func (h messageHook) Enabled(context.Context, slog.Level) bool { return true }
+func (h messageHook) WithAttrs([]slog.Attr) slog.Handler       { return h }
+func (h messageHook) WithGroup(string) slog.Handler            { return h }
+
+func (h messageHook) Handle(_ context.Context, r slog.Record) error {
+	h(r.Message)
+	return nil
 }
 
 // A standby keeps reading even if every request for the applied offsets takes longer than the interval between them.

@@ -123,7 +123,7 @@ func newWorker(p *Processor) *worker {
 	}
 	w.restorer = &restorer{
 		member: m, pipeline: w.pipeline, stalls: &w.stalls,
-		running: map[record.TopicPartition]context.CancelFunc{}, results: make(chan restoredPartition, 1024),
+		running: map[record.TopicPartition]runningRestore{}, results: make(chan restoredPartition, 1024),
 	}
 	w.engine = w.newEngine()
 	return w
