@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"slices"
 	"sync"
@@ -18,7 +19,7 @@ import (
 // it was alive, and a faulty network must not keep moving partitions.
 const removalHoldoff = 10 * time.Minute
 
-// removeCrashedProcessors removes processors from their consumer group when their tunnel closes, until ctx is done.
+// removeCrashedProcessors removes processors from their consumer groups when their tunnel closes, until ctx is done.
 func (p *process) removeCrashedProcessors(ctx context.Context) error {
 	admin, err := kafka.SharedAdmin(p.cfg.log())
 	if err != nil {
@@ -55,7 +56,34 @@ func (p *process) removeProcessor(ctx context.Context, admin *kafka.Admin, id st
 		return err
 	}
 	p.cfg.Logger.WarnContext(ctx, "removed a processor whose tunnel has closed from the group", "node", id, "client", member.ClientID)
-	return nil
+	// Only now, because writes wait for the processors' group, and another group may have a slow coordinator.
+	return p.removeReaders(ctx, admin, id)
+}
+
+// removeReaders removes a crashed process from the groups of its other roles. Lists wait for its storage worker.
+func (p *process) removeReaders(ctx context.Context, admin *kafka.Admin, id string) error {
+	names, config := p.cfg.Platform.Names(), p.published()
+	var all []string
+	for _, target := range config.GetStorageTargets() {
+		all = append(all, names.TargetGroup(target))
+	}
+	for _, c := range config.GetConcerns() {
+		for _, h := range c.GetChangeHandlers() {
+			all = append(all, names.HandlerGroup(c.GetName(), h.GetName()))
+		}
+	}
+	for _, s := range config.GetSources() {
+		all = append(all, names.SourceGroup(s.GetName()))
+	}
+	groups, err := admin.DescribeGroups(ctx, all)
+	for _, group := range all {
+		for _, m := range groups[group].Members {
+			if m.Process == id {
+				err = errors.Join(err, kafka.RemoveMember(ctx, p.cfg.log(), group, m.ID))
+			}
+		}
+	}
+	return err
 }
 
 // removable returns the group member of the process crashed, and whether the process self should remove it. If only

@@ -105,7 +105,7 @@ func (s *storageRole) start(ctx context.Context, router *topology.Router, c *com
 // one Concern.
 func (s *storageRole) runWriter(ctx context.Context, target string, readers []*storageReader) error {
 	w, err := writer.New(writer.Config{
-		State:  s.member.State,
+		State: s.member.State, Process: s.id,
 		Stream: s.cfg.log(), Published: s.published, Target: s.targets[target], TargetName: target, SessionTimeout: s.cfg.SessionTimeout,
 		Logger: s.cfg.Logger.With("target", target), TracerProvider: s.cfg.TracerProvider, MeterProvider: s.cfg.MeterProvider,
 		FlowControl: target == s.cfg.Platform.Primary().GetName() && s.cfg.Platform.GetStorage().GetFlowControl(),
@@ -158,7 +158,7 @@ func (p *process) changeHandlerConfig(c *rkcyv1.ConcernConfig, name, topic strin
 			Log: p.cfg.log(), Names: names, State: p.member.State, Reader: &rkcyv1.PauseScope{Target: name}, Group: group,
 		},
 		Since: time.UnixMilli(published.GetSinceMs()), All: published.GetAll(),
-		SessionTimeout: p.cfg.SessionTimeout, Logger: p.cfg.Logger.With("change_handler", name),
+		Process: p.id, SessionTimeout: p.cfg.SessionTimeout, Logger: p.cfg.Logger.With("change_handler", name),
 	}
 }
 

@@ -1,6 +1,17 @@
 package e2e
 
-import "testing"
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+)
 
 // trades returns the number of trades that a test should run: the given number, or at most 300
 // with -short.
@@ -44,4 +55,66 @@ func killUnderLoad(t *testing.T, s *system) {
 	}
 	w.verify(s, n/2, again.client())
 	again.stop()
+}
+
+// Lists do not wait for the session of a storage worker whose process was killed.
+func TestListShowsWriteSoonAfterKill(t *testing.T) {
+	longDrill(t)
+	// With such a session, the test can tell a removal from an expiry even on a busy machine.
+	const session = 60 * time.Second
+	s := newServers(t)
+	active := s.start("--session-timeout", session.String())
+	for round := range 3 {
+		standby := s.start("--session-timeout", session.String())
+		writeAndList := func(id string) {
+			t.Helper()
+			if _, err := audit.Call(t.Context(), standby.client().CreatePlayer,
+				&rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: id, Username: id}}); err != nil {
+				t.Fatal(err)
+			}
+			list, err := edgev1.NewReadServiceClient(standby.conn).List(t.Context(), &edgev1.ListRequest{
+				Concern: "player", Filter: fmt.Sprintf("id = %q", id), Consistency: edgev1.Consistency_CONSISTENCY_LINEARIZABLE,
+			})
+			if err != nil || len(list.GetInstances()) != 1 {
+				t.Fatalf("the list after the write of %s: %v, %v", id, list, err)
+			}
+		}
+		var writer string
+		testkit.Until(t, "both storage workers have joined", func() bool {
+			writer = s.activeWriter(2)
+			return writer != ""
+		})
+		writeAndList(fmt.Sprint("before", round))
+		// The group's assignor does not keep the writer where it was, so the test stops whichever process has it.
+		if strings.HasSuffix(writer, fmt.Sprint(":", standby.at.PID)) {
+			active, standby = standby, active
+		}
+		killed := time.Now()
+		active.kill()
+		writeAndList(fmt.Sprint("after", round))
+		took := time.Since(killed)
+		t.Logf("measured: a list showed a new write %.2f s after the kill", took.Seconds())
+		if took > session/3 {
+			t.Errorf("the list took %v, so it has waited for the session to expire", took)
+		}
+		active = standby
+	}
+	active.stop()
+}
+
+// activeWriter returns the client ID of the primary's active storage worker, or "" unless its group has n members.
+func (s *system) activeWriter(n int) string {
+	admin, err := kafka.NewAdmin(s.stream())
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	defer admin.Close()
+	name := s.names().TargetGroup("main")
+	groups, _ := admin.DescribeGroups(s.t.Context(), []string{name})
+	for _, m := range groups[name].Members {
+		if len(m.Partitions) > 0 && len(groups[name].Members) == n {
+			return m.ClientID
+		}
+	}
+	return ""
 }

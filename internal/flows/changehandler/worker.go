@@ -25,7 +25,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Config configures a Worker or a Publisher. All fields except All and Partitions are required.
+// Config configures a Worker or a Publisher. All fields except All, Partitions and Process are required.
 type Config struct {
 	Log kafka.Config
 	// Group is the consumer group that holds the handler's offsets.
@@ -48,7 +48,9 @@ type Config struct {
 	// after an error, and may be called again after a success.
 	Do func(context.Context, *rkcyv1.Change) error
 	// Skip reports whether an operator has asked to skip the failing change with this ID.
-	Skip           func(id string) bool
+	Skip func(id string) bool
+	// Process is kafka.GroupConfig.Process.
+	Process        string
 	SessionTimeout time.Duration
 	Logger         *slog.Logger
 	// Guard detects that the committed offsets of Group were lost, or were reset by a tool. A partition whose
@@ -60,7 +62,7 @@ type Config struct {
 func (c *Config) groupConfig() kafka.GroupConfig {
 	return kafka.GroupConfig{
 		Group: c.Group, Topics: []string{c.Topic}, Partitions: map[string]int32{c.Topic: c.Partitions},
-		SessionTimeout: c.SessionTimeout,
+		SessionTimeout: c.SessionTimeout, Process: c.Process,
 	}
 }
 

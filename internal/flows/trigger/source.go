@@ -143,7 +143,7 @@ func (r *Runner) runSource(ctx context.Context, names topology.Names, c *platfor
 	defer s.admin.Close()
 	s.group, err = kafka.NewGroup(r.Log, kafka.GroupConfig{
 		Group: names.SourceGroup(c.GetName()), Topics: []string{c.GetTopic(), names.SourceTopic()},
-		Partitions: map[string]int32{names.SourceTopic(): 1}, SessionTimeout: r.SessionTimeout, Foreign: true,
+		Partitions: map[string]int32{names.SourceTopic(): 1}, SessionTimeout: r.SessionTimeout, Process: r.Member, Foreign: true,
 	}, s)
 	if err != nil {
 		return err

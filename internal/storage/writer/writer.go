@@ -61,7 +61,9 @@ type Config struct {
 	RetryMax time.Duration
 	// SessionTimeout is the consumer group's session timeout. Default 6 s.
 	SessionTimeout time.Duration
-	Logger         *slog.Logger
+	// Process is kafka.GroupConfig.Process. With it, others can remove the writer from its group after a crash.
+	Process string
+	Logger  *slog.Logger
 }
 
 // WithDefaults returns a copy of c with zero fields set to their defaults.
@@ -106,6 +108,9 @@ func (c Config) Validate() error {
 }
 
 const (
+	// heartbeatInterval is the time between heartbeats. A writer that stands by learns from one that the active writer is
+	// gone, and lists wait meanwhile.
+	heartbeatInterval = 250 * time.Millisecond
 	// positionInterval is how often an idle writer reads the target's position, to notice a restore.
 	positionInterval = time.Second
 	// checkInterval is how often a writer repeats Check, to notice a log that was truncated.
@@ -184,6 +189,7 @@ func (w *Writer) Run(ctx context.Context) (err error) {
 	w.group, err = kafka.NewGroup(w.cfg.Stream, kafka.GroupConfig{
 		Group: w.names.TargetGroup(w.cfg.TargetName), Topics: []string{w.cutTopic.Topic},
 		Partitions: map[string]int32{w.cutTopic.Topic: 1}, SessionTimeout: w.cfg.SessionTimeout,
+		Process: w.cfg.Process, HeartbeatInterval: heartbeatInterval,
 	}, w)
 	if err != nil {
 		return fmt.Errorf("storage writer: %w", err)
