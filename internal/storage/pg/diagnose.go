@@ -63,7 +63,7 @@ func CheckReads(ctx context.Context, t *Target) error {
 			_, _, err := t.read(ctx, t.releases.own, t.releases.own.tables[concern], nil, nil)
 			return err
 		})
-		if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == "42501" { // insufficient_privilege
+		if pgclient.HasCode(err, pgclient.InsufficientPrivilege) {
 			continue
 		}
 		if err != nil && !NeedsIndex(err) {
@@ -83,7 +83,12 @@ func Diagnose(err error) (cause, remedy string) {
 	case !ok:
 	case pgclient.Classify(err) == pgclient.ClassSchema:
 		return e.Message, `the tables do not match the program: run "db migrate", or replace the processes with the ` +
-			`release that the tables were migrated for`
+			`release that the tables were migrated for; but if the database replaces a lost one, run "db restore"`
+	case e.Code == pgclient.InsufficientPrivilege:
+		return e.Message, `grant the privilege to the role of that process; "db grants --apply" does so for the platform's roles`
+	case e.Code == pgclient.ReadOnly:
+		return "it is read-only", "check its disk, and reset default_transaction_read_only; " +
+			"then make its connection pooler reconnect, if it has one"
 	case e.Code == "53100":
 		return "its disk is full", "free or add disk space on the database server"
 	}

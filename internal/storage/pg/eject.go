@@ -90,7 +90,8 @@ func Eject(ctx context.Context, t *Target, beforeCommit func() error) (dropped [
 				return txn.Errorf(errcode.FailedPrecondition, "postgres: eject: "+u.problem, n)
 			}
 		}
-		functions, err := queryNames(ctx, tx, readOwnFunctions, []string{guardFunction, ownGuard, insertedFunction, scheduledFunction})
+		functions, err := queryNames(ctx, tx, readOwnFunctions,
+			[]string{guardFunction, ownGuard, stateGuard, insertedFunction, scheduledFunction})
 		if err != nil {
 			return err
 		}

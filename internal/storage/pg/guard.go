@@ -16,6 +16,8 @@ const (
 	// tables that were created for the platform. Imported tables, which predate the platform, use guardFunction
 	// instead.
 	ownGuard = "rkcy_write_guard"
+	// stateGuard is the trigger function that protects some of the platform's own tables. A migration installs it.
+	stateGuard = "rkcy_state_guard"
 	// passGuard lets the rest of a transaction write to guarded tables.
 	passGuard = "SELECT set_config('" + guardSetting + "', 'on', true)"
 	// guardLock is the advisory lock that serializes the installation of guards.

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"testing/fstest"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -101,4 +102,16 @@ CREATE TABLE early PARTITION OF thing FOR VALUES IN ('b')`)
 	wantUnguarded(t, target, 1)
 	installGuards(t, target)
 	wantGuarded(t, target, "TRUNCATE late", true)
+}
+
+func TestRowsWithoutAnotherCopyAreGuarded(t *testing.T) {
+	target := ready(t, nil)
+	for table, column := range map[string]string{scheduledTable: "txn", pendingTable: "visit", rejectedTable: "change"} {
+		for _, sql := range []string{"DELETE FROM " + table, "TRUNCATE " + table, "UPDATE " + table + " SET " + column + " = ''"} {
+			if _, err := target.pool.Exec(t.Context(), sql); !pgclient.HasCode(err, pgclient.InsufficientPrivilege) {
+				t.Errorf("%s: %v, want a refusal", sql, err)
+			}
+			execute(t, target.cfg.DSN, "SET LOCAL rkcy.writer = 'on'; "+sql)
+		}
+	}
 }

@@ -184,6 +184,9 @@ func listError(in ListRequest, err error) error {
 		}
 		return txn.Errorf(errcode.InvalidArgument, "filter: %s", e.Message).With(errdetail.Field, "filter")
 	}
+	if cause, _ := Diagnose(err); cause != "" { // such as a missing table during a restore, after which a retry succeeds
+		return txn.Errorf(errcode.Unavailable, "the database cannot be read; try again later: %w", pgclient.Describe(err))
+	}
 	return loadError(in.Concern, err)
 }
 

@@ -32,7 +32,7 @@ func TestMigrate(t *testing.T) {
 	all := []string{
 		"00001_applied_offset.sql", "00002_rejected.sql", "00003_instance.sql", "00004_inserted.sql", "00005_outcome.sql",
 		"00006_position.sql", "00007_pending.sql", "00008_platform.sql", "00009_model.sql", "00010_scheduled.sql",
-		"00001_a.sql", "00002_b.sql",
+		"00011_state_guard.sql", "00001_a.sql", "00002_b.sql",
 	}
 	check := func(what string, want []string, do func() ([]string, error)) {
 		t.Helper()
@@ -358,3 +358,13 @@ func TestCheckSchema(t *testing.T) {
 }
 
 var _ sink.Target = (*Target)(nil)
+
+// Debezium creates such a publication. PostgreSQL then refuses to delete from a table without a replica identity.
+func TestTablesCanBePublished(t *testing.T) {
+	target := ready(t, uniqueUsers(storagetest.NewKind()))
+	execute(t, target.cfg.DSN, "CREATE PUBLICATION everything FOR ALL TABLES")
+	execute(t, target.cfg.DSN, passGuard+`; DO $$ DECLARE name text; BEGIN
+		FOR name IN SELECT tablename FROM pg_publication_tables LOOP EXECUTE format('DELETE FROM %I', name); END LOOP;
+		ASSERT FOUND;
+	END $$`)
+}

@@ -51,23 +51,23 @@ func openPools(cfg Config) (p pools, err error) {
 		}
 		return p.checkTimeline(ctx, conn)
 	}
-	open := func(conns int32, statements int) (*pgxpool.Pool, error) {
+	sized := func(conns int32, statements int) *pgxpool.Config {
 		c := base.Copy()
 		c.MaxConns = conns
 		c.ConnConfig.StatementCacheCapacity = min(c.ConnConfig.StatementCacheCapacity, statements)
 		c.ConnConfig.DescriptionCacheCapacity = statements
-		return pgxpool.NewWithConfig(context.Background(), c) // fails only for an invalid size
+		return c
 	}
-	p.pool, err = open(cfg.MaxConns, pgclient.StatementCacheSize)
+	p.pool, err = pgclient.NewWritePool(sized(cfg.MaxConns, pgclient.StatementCacheSize)) // fails only for an invalid size
 	if err != nil {
 		return p, err
 	}
 	base.ConnConfig.Tracer = meter{} // callers pay only for the remaining pools
-	p.queries, err = open(queryConns, queryStatements)
+	p.queries, err = pgxpool.NewWithConfig(context.Background(), sized(queryConns, queryStatements))
 	if err != nil {
 		return p, err
 	}
-	p.history, err = open(historyConns, queryStatements)
+	p.history, err = pgxpool.NewWithConfig(context.Background(), sized(historyConns, queryStatements))
 	p.disconnect = p.reconnect
 	return p, err
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
@@ -113,5 +114,39 @@ func TestListTimeoutCoversPreparingTheStatement(t *testing.T) {
 	})
 	if txn.CodeOf(err) != errcode.DeadlineExceeded || !strings.Contains(err.Error(), "50ms") {
 		t.Errorf("got %v, want the timeout of lists", err)
+	}
+}
+
+// A session keeps its settings, so the retries after a spell of either one need new connections.
+func TestWritesResumeAfterSettingIsReset(t *testing.T) {
+	for _, setting := range []string{"default_transaction_read_only = on", "statement_timeout = 500"} {
+		t.Run(setting, func(t *testing.T) {
+			t.Parallel()
+			k := storagetest.NewKind()
+			target := ready(t, storagetest.Mappings(k))
+			alter := func(action string) {
+				execute(t, target.cfg.DSN, "BEGIN READ WRITE; SET statement_timeout = 0; DO $$ BEGIN "+
+					"EXECUTE format('ALTER DATABASE %I "+action+"', current_database()); END $$; COMMIT")
+			}
+			execute(t, target.cfg.DSN, `CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(0.6); RETURN NULL; END';
+				CREATE TRIGGER slow AFTER INSERT ON rkcy_position EXECUTE FUNCTION slow()`)
+			alter("SET " + setting)
+			// Fill the pool with sessions that have the setting.
+			var conns []*pgxpool.Conn
+			for range 3 {
+				conns = append(conns, must[*pgxpool.Conn](t)(target.pool.Acquire(t.Context())))
+			}
+			for _, conn := range conns {
+				conn.Release()
+			}
+			alter("RESET ALL")
+			u := update(0, storagetest.First, storagetest.Put(k.Thing("a", nil), 1))
+			if err := target.Apply(t.Context(), u); !pgclient.HasCode(err, pgclient.ReadOnly, pgclient.QueryCanceled) {
+				t.Fatalf("the first attempt: %v, want the error of the setting", err)
+			}
+			if err := target.Apply(t.Context(), u); err != nil {
+				t.Errorf("the retry: %v", err)
+			}
+		})
 	}
 }

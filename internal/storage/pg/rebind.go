@@ -156,6 +156,7 @@ func (t *Target) dryRun(ctx context.Context, fn func(pgx.Tx) error) error {
 // forgetLog resets everything that refers to the records of the old log.
 func (t *Target) forgetLog(ctx context.Context, tx pgx.Tx, discardPending bool) error {
 	work := &pgx.Batch{}
+	work.Queue(passGuard)
 	queueResetMarks(work, t.cfg.Mappings)
 	work.Queue(resetAppliedOffsets)
 	work.Queue(resetKeys)

@@ -148,7 +148,8 @@ func sharedDatabase(t *testing.T) func(t *testing.T, script string, mappings ...
 	return func(t *testing.T, script string, mappings ...storage.Mapping) *Target {
 		t.Helper()
 		execute(t, dsn, "DROP SCHEMA app CASCADE; CREATE SCHEMA app; "+
-			"DELETE FROM rkcy_rejected; DELETE FROM rkcy_instance; DELETE FROM rkcy_model; "+script)
+			"SET rkcy.writer = 'on'; DELETE FROM rkcy_rejected; RESET rkcy.writer; "+
+			"DELETE FROM rkcy_instance; DELETE FROM rkcy_model; "+script)
 		return open(t, Config{DSN: dsn, Mappings: mappings})
 	}
 }

@@ -36,6 +36,7 @@ func TestReplacingCallsReadsOnlyTheirRows(t *testing.T) {
 			work.Queue(`SELECT sum(seq_tup_read + idx_tup_fetch)::int FROM pg_stat_xact_user_tables WHERE relname LIKE 'rkcy_scheduled%'`).
 				QueryRow(func(row pgx.Row) error { return row.Scan(into) })
 		}
+		work.Queue(passGuard)
 		count(&before)
 		if err := queueScheduled(work, batch(concern, changes...)); err != nil {
 			t.Fatal(err)

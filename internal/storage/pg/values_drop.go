@@ -45,6 +45,7 @@ func (t *Target) DropIndex(ctx context.Context, index string, dryRun bool) (foun
 			return err
 		}
 		work := &pgx.Batch{}
+		work.Queue(passGuard)
 		work.Queue("DELETE FROM "+rejectedTable+" WHERE concern = $1", index)
 		work.Queue(deleteMark, index)
 		work.Queue(deleteEntries, index)

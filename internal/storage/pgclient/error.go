@@ -33,8 +33,16 @@ const (
 	ExclusionViolation  = "23P01"
 )
 
-// QueryCanceled is the SQLSTATE of a statement that has timed out, or that an operator has canceled.
-const QueryCanceled = "57014"
+// Other SQLSTATEs.
+const (
+	// QueryCanceled means that a statement has timed out, or that an operator has canceled it.
+	QueryCanceled = "57014"
+	// LockNotAvailable means that the wait for a lock has timed out.
+	LockNotAvailable = "55P03"
+	// ReadOnly means that a read-only transaction has tried to write.
+	ReadOnly              = "25006"
+	InsufficientPrivilege = "42501"
+)
 
 // Classify categorizes an error by its SQLSTATE. An error that did not come from the server means
 // that the server is unreachable.
@@ -44,8 +52,7 @@ func Classify(err error) Class {
 		return ClassUnavailable
 	}
 	switch e.Code {
-	case QueryCanceled,
-		"55P03", // lock not available
+	case QueryCanceled, LockNotAvailable,
 		"0A000": // the cached plan no longer fits, after a migration
 		return ClassRetry
 	case "42P01", "42703", "42804", "42P10", "3F000", "42883", "42846":
@@ -54,7 +61,7 @@ func Classify(err error) Class {
 	switch e.Code[:min(2, len(e.Code))] {
 	case "08", "57", "58", "53", "28", "3D": // connection, shutdown, system, resources, authorization, no such database
 		return ClassUnavailable
-	case "40", "25", "XX": // serialization and deadlock, a read-only standby, internal
+	case "40", "25", "XX": // serialization and deadlock, a read-only session, internal
 		return ClassRetry
 	case "22", "23", "27", "44", "54", "P0": // data, constraints, triggers, views with a check, limits of an index
 		return ClassRow

@@ -531,9 +531,10 @@ CREATE TABLE user_email (user_id integer, address text); CREATE TABLE rkcy_notes
 	}
 	up, _, _ := strings.Cut(draft, "-- +goose Down")
 	d.exec(t, up+strings.Join(pg.Guards([]storage.Mapping{concerns[0].Mapping}, ""), ";")+"; CREATE SCHEMA app")
+	const giveUp = "SET LOCAL rkcy.writer = 'on'; DELETE FROM "
 	for _, c := range []struct{ do, undo, refused string }{
-		{"INSERT INTO rkcy_rejected VALUES ('user', '7', 1, 0, '', 'no')", "DELETE FROM rkcy_rejected", "1 rows were rejected"},
-		{"INSERT INTO rkcy_pending VALUES (gen_random_uuid(), '')", "DELETE FROM rkcy_pending", "1 sagas or delayed transactions"},
+		{"INSERT INTO rkcy_rejected VALUES ('user', '7', 1, 0, '', 'no')", giveUp + "rkcy_rejected", "1 rows were rejected"},
+		{"INSERT INTO rkcy_pending VALUES (gen_random_uuid(), '')", giveUp + "rkcy_pending", "1 sagas or delayed transactions"},
 		{"CREATE VIEW answers AS SELECT * FROM rkcy_outcome", "DROP VIEW answers", "other objects depend"},
 		{"ALTER TABLE rkcy_rejected RENAME TO away", "ALTER TABLE away RENAME TO rkcy_rejected", "cannot read the platform's tables"},
 	} {

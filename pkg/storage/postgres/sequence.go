@@ -42,9 +42,9 @@ func OpenSequence(dsn, name string) (*Sequence, error) {
 	if err != nil {
 		return nil, txn.Errorf(errcode.InvalidArgument, "postgres: sequence %s: %w", name, err)
 	}
-	cfg.MaxConns, cfg.MinConns, cfg.MinIdleConns = 1, 0, 0
+	cfg.MaxConns = 1
 	cfg.ConnConfig.ConnectTimeout = cmp.Or(cfg.ConnConfig.ConnectTimeout, 5*time.Second)
-	pool, err := pgxpool.NewWithConfig(context.Background(), cfg)
+	pool, err := pgclient.NewWritePool(cfg)
 	if err != nil {
 		return nil, fmt.Errorf("postgres: sequence %s: %w", name, err)
 	}

@@ -33,6 +33,8 @@ CREATE TABLE rkcy_index_entry (
     key      text    COLLATE "C" NOT NULL
 );
 CREATE INDEX ON rkcy_index_entry (name, missing, value);
+-- The table has no primary key. Without this, a publication FOR ALL TABLES would make PostgreSQL reject every deletion.
+ALTER TABLE rkcy_index_entry REPLICA IDENTITY FULL;
 
 -- Write guards call this function when they allow such a write. It runs with its owner's privileges, not the caller's.
 -- +goose StatementBegin
