@@ -52,11 +52,10 @@ func TestOperatorActionsAreAudited(t *testing.T) {
 
 	s.want(t, 0, []string{"Concern character", "bad release"}, "platform", "pause", "character", "--reason", "bad release")
 	s.want(t, 0, []string{"partition 1 of Concern player"}, "platform", "pause", "player", "1", "--reason", "hot")
-	s.shows(t, "bad release", "status") // poll, because storage workers join only after the node is ready
-	s.want(t, 0, []string{"Concern character", "bad release"}, "status")
-	s.want(t, 0, []string{"warning: Concern character was paused"}, "status", "--deep")
+	s.want(t, 1, []string{"error: Concern character was paused", "bad release", "[requests_paused]"}, "status")
 	s.want(t, 0, []string{"partition 1 of Concern player"}, "platform", "resume", "character", "--reason", "fixed")
 	s.want(t, 0, []string{"nothing is paused"}, "platform", "resume", "player", "1", "--reason", "cold")
+	s.shows(t, "", "status") // poll, because storage workers join only after the node is ready
 
 	// A published Concern can never be removed, so an update that adds a Concern unknown to the
 	// program is rejected.

@@ -44,6 +44,7 @@ func newBuildIndex(app node.Application) *cobra.Command {
 
 The platform builds indexes by itself, and "status" shows the progress. --rate and --pause
 apply to the running build, or else to the next one. Without them, it runs at full speed.
+The rebuild of an active index never starts paused, because requests fail until it ends.
 
 Use --again if "db verify" reports that an index differs from its rows. It needs a database
 role that can write. Until the index has been compared and corrected, it cannot be read, and
@@ -55,6 +56,8 @@ the writes that it has to check fail with UNAVAILABLE.`,
 			switch {
 			case len(args) != 1:
 				return usagef(`name one index; "status" names those that are being built`)
+			case f.again && f.pace.GetPaused():
+				return usagef("--pause: a rebuild cannot start paused, because requests fail until it ends; use --rate")
 			case len(f.reason) > admin.MaxReason:
 				return usagef("--reason: the reason has %d bytes; the limit is %d", len(f.reason), admin.MaxReason)
 			}
@@ -95,6 +98,9 @@ func (f *buildIndexFlags) run(ctx context.Context, out io.Writer, l *platformAcc
 		outcome = fmt.Sprintf("corrects at most %d entries per second", f.pace.GetRate())
 	}
 	outcome = "the current or next build of " + index + " " + outcome
+	if f.pace.GetPaused() {
+		outcome += ", unless it is a rebuild that has yet to begin"
+	}
 	auditor := admin.New(admin.Config{Log: l.log, Router: l.router, Author: func(context.Context) string { return author() }})
 	op, err := auditor.Begin(ctx, f.reason, "build index", index, nil)
 	if err != nil {

@@ -92,6 +92,84 @@ func TestAcceptedWorkOutlastsOutage(t *testing.T) {
 	}
 }
 
+// A load can fail in a way that no retry cures until an operator acts. Accepted work waits for that, and is reported.
+func TestAcceptedWorkWaitsForUnreadableRow(t *testing.T) {
+	for _, kind := range []string{"asynchronous", "saga", "scheduled"} {
+		t.Run(kind, func(t *testing.T) {
+			x := newTable(t)
+			x.database.unreadable, x.database.cause = "beta", txn.Errorf(errcode.Internal, "the row cannot be read")
+			reported := func() bool {
+				return slices.ContainsFunc(x.engines["beta"].engine.Conditions(), func(c Condition) bool {
+					return c.Kind == health.LoadsFailing && strings.Contains(c.Cause, "the row cannot be read")
+				})
+			}
+			awaited := x.send(time.Hour, "beta/k0 Append")
+			x.rest()
+			wantCode(t, awaited, errcode.Internal)
+			if reported() {
+				t.Error("a request whose caller has the error is reported as waiting")
+			}
+			var s *simTxn
+			if kind == "scheduled" {
+				s = x.scheduleAppend(time.Minute)
+			} else {
+				s = x.submitAs(request{accepted: true, saga: kind == "saga"}, "alpha/k0 Append", "beta/k0 Append <0")
+			}
+			x.outage(s, func(*Config) {})
+			x.rest()
+			x.rest()
+			if !reported() {
+				t.Error("the wait is not reported")
+			}
+			x.database.unreadable = ""
+			x.restAll()
+			x.wantPaths(s, 1, "beta/k0")
+			x.wantDispositions("alpha")
+			x.wantDispositions("beta")
+			if reported() {
+				t.Error("the wait is still reported after the work has run")
+			}
+		})
+	}
+}
+
+func TestAcceptedWorkLeavesDeadLetterIfPlatformFailsIt(t *testing.T) {
+	fillTimers := func(c *Config) { c.timerBytes = -1 }
+	// The request is within the limit, but not together with the results of its calls.
+	shrink := func(c *Config) { c.limits.record = 600 }
+	many := strings.Repeat("Append ", 20)
+	for name, c := range map[string]struct {
+		request   request
+		commands  string
+		configure func(*Config)
+		letters   int
+	}{
+		"timers are full":        {request{notBefore: time.Now().AddDate(100, 0, 0)}, "Append", fillTimers, 1},
+		"too large":              {request{accepted: true}, many, shrink, 1},
+		"too large, with caller": {request{}, many, shrink, 0},
+		"too large, saga":        {request{accepted: true, saga: true}, many, shrink, 1},
+		"panic":                  {request{accepted: true}, "Panic", func(*Config) {}, 1},
+		"panic, saga":            {request{accepted: true, saga: true}, "Panic", func(*Config) {}, 1},
+		"refused":                {request{accepted: true}, "Refuse", func(*Config) {}, 0},
+		"refused, saga":          {request{accepted: true, saga: true}, "Refuse", func(*Config) {}, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			x := newTable(t)
+			c.configure(&x.engines["alpha"].engine.env.cfg)
+			var lines []string
+			for _, command := range strings.Fields(c.commands) {
+				lines = append(lines, "alpha/k0 "+command)
+			}
+			s := x.submitAs(c.request, append(lines, "beta/k0 Append")...)
+			x.rest()
+			letters := x.deadLetters("alpha")
+			if s.response.GetError() == nil || len(letters) != c.letters {
+				t.Fatalf("got the response %v and the dead letters %v, want an error and %d", s.response, letters, c.letters)
+			}
+		})
+	}
+}
+
 func TestAcceptedWorkOutlastsStoppedProcessors(t *testing.T) {
 	for _, saga := range []bool{false, true} {
 		for visits := range 2 { // number of visits before the processors stop

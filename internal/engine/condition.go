@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
+	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
 	"github.com/rocketcycle/rocketcycle/internal/health"
@@ -70,6 +71,9 @@ func (e *Engine) Conditions() (out []Condition) {
 		} else if c, ok := e.env.lateCalls(p); ok {
 			out = append(out, c)
 		}
+		if c, ok := e.env.failingLoads(p); ok {
+			out = append(out, c)
+		}
 		if limit := e.env.timerLimit(p); max(p.timers.Bytes(timers.Requested), p.timers.Bytes(timers.Scheduled)) > limit/2 {
 			out = append(out, Condition{
 				Partition: p.tp, Kind: health.TimersNearLimit, Grace: time.Second,
@@ -112,6 +116,23 @@ func (env *environment) lateSagas(p *partition) (Condition, bool) {
 			"because earlier ones take the memory for them, or their end user's share of it",
 			p.concern.Name(), time.UnixMilli(sinceMs).UTC().Format(time.RFC3339)),
 		Remedy: "\"txn list\" shows the earlier ones; cancel those that should not wait, and replace long waits with scheduled calls",
+	}, true
+}
+
+// loadFailureLifeMs is how long a failed load is reported. Work that still waits has failed again by then.
+const loadFailureLifeMs = driver.MaxRetryPauseMs + 10_000
+
+// failingLoads returns the condition of a partition whose accepted work waits for a load that fails. No request fails
+// meanwhile, and a missing privilege or an unreadable row need not show in any other check.
+func (env *environment) failingLoads(p *partition) (Condition, bool) {
+	f := p.loads.failure
+	if f.err == nil || env.nowMs-f.timeMs > loadFailureLifeMs || p.instances.Has(f.key) { // it may have been preloaded since
+		return Condition{}, false
+	}
+	return Condition{
+		Partition: p.tp, Kind: health.LoadsFailing, Grace: databaseGrace,
+		Cause:  "accepted work waits for the primary database: " + f.err.Message,
+		Remedy: "fix the error in the log of that processor, and the work continues within 30 s",
 	}, true
 }
 

@@ -16,10 +16,10 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// dispositionOf returns the disposition for the dead letter of a rejected message. It tells
+// dispositionOf returns the disposition for the dead letter of a rejected message, given its visit. It tells
 // operators what happened to the transaction.
-func dispositionOf(m *message) rkcyv1.Disposition {
-	switch v := m.visit; {
+func dispositionOf(v *rkcyv1.Visit) rkcyv1.Disposition {
+	switch {
 	case v == nil: // the record is not a visit, or not one that this program may interpret
 		return rkcyv1.Disposition_DISPOSITION_UNREADABLE
 	case protocol.HasEffects(v) && protocol.CheckVisit(v) != nil: // it is too damaged to run its compensations
@@ -41,13 +41,36 @@ func (o *output) deadLetterRecord(p *partition, r *record.Record, disposition rk
 	})
 }
 
-// deadLetterStep dead-letters a step whose handler or function has panicked, crashed or timed out, or
-// whose function is not deterministic. The dead
-// letter includes the transaction if it is safe to redrive. The caller must then reject the visit.
+// deadLetterVisitRecord dead-letters the input record of a visit. If the visit has waited since, it builds the record again.
+func (o *output) deadLetterVisitRecord(p *partition, v *rkcyv1.Visit, key, reason string) {
+	if m := o.env.current; m != nil && m.visit == v {
+		o.deadLetterRecord(p, m.encoded(), dispositionOf(v), reason)
+		return
+	}
+	o.deadLetterRecord(p, &record.Record{
+		Topic: p.tp.Topic, Partition: p.tp.Partition, Offset: o.origin.Offset, Time: o.origin.Time, Key: []byte(key),
+		Value: marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}}),
+	}, dispositionOf(v), reason)
+}
+
+// attemptID identifies an attempt of a transaction.
+type attemptID struct {
+	txn    txn.ID
+	number uint32
+}
+
+func attemptOf(v *rkcyv1.Visit) attemptID {
+	return attemptID{txn.ID(v.GetTxn().GetId()), v.GetAttempt()}
+}
+
+// deadLetterStep dead-letters a step whose handler or function has panicked, crashed or timed out, or accepted work that
+// the platform gives up. The dead letter includes the transaction if it is safe to redrive. The caller must then reject
+// the visit.
 func (o *output) deadLetterStep(p *partition, v *rkcyv1.Visit, s *rkcyv1.Step, reason string) {
 	if v.GetTxn().GetScheduled() != nil { // its driver writes the dead letter once the call is known not to be cancelled
 		return
 	}
+	o.deadLettered = attemptOf(v)
 	_, key := protocol.Instance(v)
 	key = cmp.Or(s.GetKey(), key) // a function has no key of its own
 	letter := &rkcyv1.DeadLetter{

@@ -221,7 +221,7 @@ func (d *dispatcher) apply(m *message) (done bool) {
 	p, x := m.part, d.executor
 	switch {
 	case m.err != nil:
-		d.out.deadLetterRecord(p, m.encoded(), dispositionOf(m), m.err.Error())
+		d.out.deadLetterRecord(p, m.encoded(), dispositionOf(m.visit), m.err.Error())
 		if m.visit != nil { // its transaction may hold locks elsewhere, and have a caller who waits
 			x.rejectInvalid(p, m.visit, m.err)
 		}

@@ -356,7 +356,7 @@ func TestInvalidRestoredWaiterIsRejected(t *testing.T) {
 				x := newTable(t)
 				x.send(time.Hour, "alpha/k0 Append", "beta/k0 Append")
 				x.work("alpha")
-				s := x.send(time.Minute, "alpha/k0 Append")
+				s := x.submitAs(request{timeout: time.Minute, accepted: !late && name != "command"}, "alpha/k0 Append")
 				x.work("alpha")
 				state := x.brokers.log[record.TopicPartition{Topic: "state.alpha"}]
 				for i := range state {
@@ -387,6 +387,9 @@ func TestInvalidRestoredWaiterIsRejected(t *testing.T) {
 				x.rest()
 				wantCode(t, s, c.want)
 				x.wantFree()
+				if name != "command" { // it was accepted work
+					x.wantDispositions("alpha", rkcyv1.Disposition_DISPOSITION_ABORTED)
+				}
 			})
 		}
 	}

@@ -13,7 +13,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/engine/timers"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -125,7 +124,14 @@ func (k *keyCoordinator) check(p *partition, v *rkcyv1.Visit) (first *rkcyv1.Vis
 		return nil
 	}
 	p.touched = true
+	lookup := k.loader.lookups[instanceRef{p, want.GetKey()}]
+	if err == nil {
+		p.loads.forgetFailure(want.GetKey())
+	}
 	switch {
+	case err != nil && lookup != nil && lookup.Err != nil && protocol.IsAccepted(v): // whatever is wrong with the database
+		p.loads.failure = loadFailure{key: want.GetKey(), err: err, timeMs: k.env.nowMs}
+		k.checkLater(p, v)
 	case err != nil:
 		k.reject(p, v, err)
 	case rec == nil && want.GetRepeatOnly():
@@ -246,27 +252,14 @@ func (k *keyCoordinator) respondError(p *partition, v *rkcyv1.Visit, err *txn.Er
 // (accepted work), it schedules a retry instead, or writes a dead letter if the error is permanent.
 func (k *keyCoordinator) reject(p *partition, v *rkcyv1.Visit, err *txn.Error) {
 	if protocol.IsAccepted(v) {
-		if protocol.MayRunAgain(protocol.ErrorToProto(err)) { // the cause is transient, such as a database that is down
+		if protocol.MayRunAgain(protocol.ErrorToProto(err)) { // the cause is transient, such as a memory limit
 			k.checkLater(p, v)
 			return
 		}
 		// Nobody may be waiting for the response, so the work would otherwise vanish unnoticed.
-		k.out.deadLetterRecord(p, k.recordOf(p, v), rkcyv1.Disposition_DISPOSITION_ABORTED, err.Message)
+		k.out.deadLetterVisitRecord(p, v, protocol.CoordinatorKey(v.GetTxn().GetIdempotency().GetKey()), err.Message)
 	}
 	k.respondError(p, v, err)
-}
-
-// recordOf returns the input record of a visit that checks an idempotency key. If the visit has waited for a lookup,
-// recordOf builds the record again.
-func (k *keyCoordinator) recordOf(p *partition, v *rkcyv1.Visit) *record.Record {
-	if m := k.env.current; m != nil && m.visit == v {
-		return m.encoded()
-	}
-	return &record.Record{
-		Topic: p.tp.Topic, Partition: p.tp.Partition, Offset: k.out.origin.Offset, Time: k.out.origin.Time,
-		Key:   []byte(protocol.CoordinatorKey(v.GetTxn().GetIdempotency().GetKey())),
-		Value: marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}}),
-	}
 }
 
 // checkLater makes accepted work check its key again after a pause.

@@ -66,6 +66,22 @@ type partitionLoads struct {
 	dropped bool
 	// deleted is the result of the scan that has built the partition's filter. It covers the keys that the filter lacks.
 	deleted record.DeletedVersions
+	// failure is the last failed fetch after which accepted work has to be retried.
+	failure loadFailure
+}
+
+// loadFailure is the failed fetch of an instance or an idempotency key. The zero value means that there is none.
+type loadFailure struct {
+	key    string
+	err    *txn.Error
+	timeMs int64
+}
+
+// forgetFailure notes that a key no longer holds up accepted work.
+func (l *partitionLoads) forgetFailure(key string) {
+	if l.failure.key == key {
+		l.failure = loadFailure{}
+	}
 }
 
 func newPartitionLoads() partitionLoads {

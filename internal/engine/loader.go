@@ -244,6 +244,7 @@ func (l *loader) apply(f *fetch, load *Load) {
 		return
 	}
 	l.env.stats.Cache.Loads++
+	p.loads.forgetFailure(f.key)
 	if p.instances.Has(f.key) { // it got into memory during the load, so the row may be out of date
 		return
 	}

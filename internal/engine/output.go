@@ -43,6 +43,9 @@ type output struct {
 		raw      []byte
 	}
 
+	// deadLettered is the attempt for which deadLetterStep has last written a dead letter.
+	deadLettered attemptID
+
 	// localEdge is the id of the edge that has handed over requests, or 0.
 	localEdge uint64
 

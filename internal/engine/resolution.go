@@ -186,6 +186,14 @@ func (x *executor) rejectInvalid(p *partition, v *rkcyv1.Visit, cause error) {
 		}
 		return
 	}
+	// An invalid message has been dead-lettered on arrival, but not a visit that was restored from the state log.
+	if m := x.env.current; protocol.IsAccepted(v) && (m == nil || m.visit != v) {
+		call := v
+		if v.GetTxn().GetScheduled() != nil { // a redrive could not claim its name
+			call = protocol.Unscheduled(v)
+		}
+		x.out.deadLetterVisitRecord(p, call, v.GetTarget().GetKey(), cause.Error())
+	}
 	// Drop the invalid addresses. A committed record that cannot be delivered would stop this worker and its
 	// successors.
 	v.Participants = slices.DeleteFunc(v.GetParticipants(), func(at *rkcyv1.Participant) bool {

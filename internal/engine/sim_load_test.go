@@ -65,6 +65,8 @@ type testDatabase struct {
 	// If down is true, all loads fail. Otherwise only those of the unreadable Concern do.
 	down       bool
 	unreadable string
+	// cause, if not nil, is the error for the instances of the unreadable Concern.
+	cause error
 	// lookUp is needed only if transactions have idempotency keys.
 	lookUp func(keys []string) KeyLookup
 }
@@ -72,8 +74,11 @@ type testDatabase struct {
 func errDatabaseDown() error { return txn.Errorf(errcode.Unavailable, "the database is unavailable") }
 
 func (d testDatabase) Load(concern string, keys []string) Rows {
-	if d.down || concern == d.unreadable {
+	switch {
+	case d.down:
 		return Rows{Err: errDatabaseDown()}
+	case concern == d.unreadable:
+		return Rows{Err: cmp.Or(d.cause, errDatabaseDown())}
 	}
 	found := map[string]*rkcyv1.Instance{}
 	for _, key := range keys {
@@ -143,7 +148,7 @@ func (cl *simCluster) read(w *simWorker, inputs []*message, calm bool) {
 	cl.evictKeys(e)
 	db := testDatabase{rows: s.database.rows, down: !calm && s.rng.IntN(50) == 0, unreadable: s.database.unreadable}
 	db.lookUp = func(keys []string) KeyLookup { return cl.lookUpKeys(keys, calm) }
-	db.calls = &s.database.calls
+	db.calls, db.cause = &s.database.calls, s.database.cause
 	if s.scheduled != nil && !calm {
 		db.pageCalls = s.rng.IntN(6)
 	}

@@ -229,6 +229,8 @@ type simDatabase struct {
 	callWindowMs, callBytes int64
 	// unreadable is a Concern whose instances cannot be loaded.
 	unreadable string
+	// cause is testDatabase.cause.
+	cause error
 	// If held is true, no load starts or ends.
 	held bool
 	// If late is true, a load that a run of a table requests ends in the next batch, instead of at once.
@@ -826,7 +828,7 @@ func (cl *simCluster) batch(w *simWorker, calm bool) bool {
 		cl.recordAttempts(e)
 		if db := cl.sim.database; cl.sim.table && !db.held && !db.late {
 			lookUp := func(keys []string) KeyLookup { return cl.lookUpKeys(keys, calm) }
-			for e.runLoads(testDatabase{rows: db.rows, calls: &db.calls, unreadable: db.unreadable, lookUp: lookUp}) {
+			for e.runLoads(testDatabase{rows: db.rows, calls: &db.calls, unreadable: db.unreadable, cause: db.cause, lookUp: lookUp}) {
 				e.executor.drain()
 				cl.recordAttempts(e)
 			}

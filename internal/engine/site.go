@@ -41,6 +41,14 @@ func (s *site) LoadFailed(key string) bool {
 func (s *site) Missing(v *rkcyv1.Visit) *txn.Error {
 	_, key := protocol.Instance(v)
 	if err := s.loader.errOf(s.p, key); err != nil {
+		// Even an unreadable row can be corrected. A caller is told that a retry is futile until then, but accepted work
+		// has nobody to run it again, and so waits as in any outage.
+		if protocol.IsAccepted(v) {
+			s.p.loads.failure = loadFailure{key: key, err: txn.AsError(err), timeMs: s.env.nowMs}
+			outage := *txn.AsError(err)
+			outage.Code = errcode.Unavailable
+			err = &outage
+		}
 		return errNotLoaded(v, err)
 	}
 	// Admission makes a visit wait until its instance is loaded or the load has failed, so no other case should exist.
@@ -53,6 +61,9 @@ func (s *site) Cancelled(v *rkcyv1.Visit) bool {
 }
 
 func (s *site) DeadLetter(v *rkcyv1.Visit, reason string) {
+	if s.out.deadLettered == attemptOf(v) { // a handler or function has just panicked or timed out
+		return
+	}
 	s.out.deadLetterStep(s.p, v, v.GetTxn().GetCall(), reason)
 }
 

@@ -88,8 +88,10 @@ func (x *executor) shedSaga(p *partition, v *rkcyv1.Visit) {
 	if protocol.IsAccepted(v) { // it is only postponed, so the edge has to stop the supply
 		x.throttle(v, x.env.nowMs)
 	}
-	x.shed(p, v, "the caller's sagas would exceed an end user's share of the memory for waiting sagas, which is at most %d KiB; "+
-		"try again when some have ended", x.env.cfg.timerBytes/userTimerShare>>10)
+	// The cause is not Shed, because one user who exceeds a limit must not make status report that the processor is full.
+	x.fail(p, v, driver.Transient, txn.Errorf(errcode.ResourceExhausted,
+		"the caller's sagas would exceed an end user's share of the memory for waiting sagas, which is at most %d KiB; "+
+			"try again when some have ended", x.env.cfg.timerBytes/userTimerShare>>10))
 }
 
 // fireTimers resumes the visits that are due, until the batch is full or timerSlice has passed. The partitions alternate,

@@ -4,7 +4,8 @@ package health
 const (
 	// Critical means that work has stopped, or that data is at risk. It pages, and status fails.
 	Critical = "critical"
-	// Error needs an operator, but can wait for working hours. It opens a ticket, and status fails.
+	// Error needs an operator, but can wait for working hours. It opens a ticket, and status fails. Whatever makes valid
+	// requests fail although they are within their limits has at least this severity.
 	Error = "error"
 	// Warning is something that the platform copes with. It opens a ticket.
 	Warning = "warning"
@@ -58,8 +59,9 @@ var (
 	RequestsFailing   = declare("requests_failing", Critical)
 	Unauthenticated   = declare("unauthenticated", Warning)
 	IssuerKeys        = declare("issuer_keys", Critical)
-	EdgeShedding      = declare("edge_shedding", Warning)
-	ProcessorShedding = declare("processor_shedding", Warning)
+	EdgeShedding      = declare("edge_shedding", Error)
+	ProcessorShedding = declare("processor_shedding", Error)
+	RequestsPaused    = declare("requests_paused", Error)
 	CallersLimited    = declare("callers_limited", Info)
 	Advice            = declare("advice", Info)
 )
@@ -83,7 +85,7 @@ var (
 	SagaStuck            = declare("saga_stuck", Critical)
 	CompensationFailing  = declare("compensation_failing", Error)
 	CallQueueFull        = declare("call_queue_full", Critical)
-	FunctionMismatches   = declare("function_mismatches", Warning)
+	FunctionMismatches   = declare("function_mismatches", Error)
 	DeadLetters          = declare("dead_letters", Warning)
 )
 
@@ -95,6 +97,7 @@ var (
 	DatabaseMismatch     = declare("database_mismatch", Critical)
 	DatabaseBehind       = declare("database_behind", Critical)
 	DatabaseOverloaded   = declare("database_overloaded", Warning)
+	LoadsFailing         = declare("loads_failing", Critical)
 	TableLocked          = declare("table_locked", Critical)
 	RowsRejected         = declare("rows_rejected", Critical)
 	ReaderStopped        = declare("reader_stopped", Critical)
@@ -102,6 +105,7 @@ var (
 	InstancesDiffer      = declare("instances_differ", Error)
 	Obligation           = declare("obligation", Error)
 	IndexFailed          = declare("index_failed", Error)
+	IndexUnavailable     = declare("index_unavailable", Error)
 	IndexPending         = declare("index_pending", Info)
 )
 
@@ -111,7 +115,7 @@ var (
 	ScheduleFailed   = declare("schedule_failed", Error)
 	OffsetLost       = declare("offset_lost", Critical)
 	UndecodableBatch = declare("undecodable_batch", Critical)
-	TriggerRetrying  = declare("trigger_retrying", Warning)
+	TriggerRetrying  = declare("trigger_retrying", Error)
 	SourceCompacted  = declare("source_compacted", Warning)
 	JobFailed        = declare("job_failed", Error)
 	JobStopped       = declare("job_stopped", Warning)

@@ -221,6 +221,13 @@ func loadError(logger *slog.Logger, concern string, instances int, err error) er
 		err = txn.Errorf(errcode.Unavailable, "the database is unavailable: %w", err)
 	}
 	redacted, id := protocol.Redact(err)
+	// A missing table, column or privilege is an outage too, as during a restore. With any other code, the error would be
+	// stored with the request's idempotency key, and its retries would get it after the database is back.
+	if keyOf(err) == "" && redacted.Code != errcode.Unavailable {
+		outage := *redacted
+		outage.Code = errcode.Unavailable
+		redacted = &outage
+	}
 	if id == "" { // nothing was redacted, so there is no ID yet
 		id = txn.NewID().String()
 		redacted = redacted.With(errdetail.ErrorID, id)

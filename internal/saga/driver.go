@@ -27,7 +27,12 @@ func modelOf(p driver.Partition) *model.Concern {
 
 func forward(v *rkcyv1.Visit) driver.Next { return driver.Next{Do: driver.Forward, Visit: v} }
 
+// stop fails a saga for a reason of its own, and reject for one of the platform's.
 func stop(v *rkcyv1.Visit, err *txn.Error) driver.Next {
+	return driver.Failure(v, driver.Stopped, err)
+}
+
+func reject(v *rkcyv1.Visit, err *txn.Error) driver.Next {
 	return driver.Failure(v, driver.Rejected, err)
 }
 
@@ -97,7 +102,7 @@ func (d Driver) Replayed(p driver.Partition, v *rkcyv1.Visit, out function.Outco
 	case function.Returned:
 		var last driver.Isolated // the function's result ends the saga as it would end a transaction
 		if err := last.CheckResult(v, out.Result, p.Env().RecordBytes); err != nil {
-			return stop(v, err)
+			return reject(v, err)
 		}
 		return last.Committed(p, v, out.Result, nil)
 	case function.Suspended:
@@ -116,7 +121,7 @@ func (d Driver) queue(p driver.Partition, v *rkcyv1.Visit, calls []*rkcyv1.Step)
 		n += protocol.StepSize(s)
 	}
 	if err := protocol.CheckSize(n, d.SizeLimit(v, p.Env().RecordBytes)); err != nil {
-		return stop(v, err)
+		return reject(v, err)
 	}
 	appendSteps(v, calls)
 	if v.GetTxn().GetExplain() {

@@ -73,9 +73,10 @@ func tryCall(p driver.Partition, t *timers.Timer) driver.Next {
 	v, s := t.Visit, protocol.Unit(t.Visit)
 	command := modelOf(p).External(v)
 	if command == nil { // the visit was suspended by a program version in which the command was external
-		return abandonCalls(p, t, protocol.StepError(txn.Errorf(errcode.Unimplemented,
+		endUncertain(p, t, nil)
+		return reject(v, protocol.StepError(txn.Errorf(errcode.Unimplemented,
 			"%s is no longer an external command in this version of the program, so its pending call cannot be made",
-			s.GetCommand()), s), nil)
+			s.GetCommand()), s))
 	}
 	instance := p.Peek(t.Key)
 	if instance == nil {

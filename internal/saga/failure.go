@@ -27,16 +27,18 @@ func (Driver) Failed(p driver.Partition, v *rkcyv1.Visit, cause driver.Cause, er
 	if cause == driver.Outdated && !protocol.HasEffects(v) {
 		cause, err = driver.AwaitUpgrade(p, v, cause, err)
 	}
+	final := cause == driver.Rejected || cause == driver.Stopped || cause == driver.Fatal
 	switch {
 	case cause == driver.Refused: // the function may handle the error
 		return afterStep(p, v, &rkcyv1.StepResult{Error: protocol.ErrorToProto(err)})
 	case cause == driver.Transient && driver.MayRetry(v, err):
 		return repeatStep(p, v, err)
-	case cause == driver.Diverged, cause != driver.Rejected && cause != driver.Fatal && protocol.HasEffects(v):
+	case cause == driver.Diverged, !final && protocol.HasEffects(v):
 		return retry(p, v, err)
 	case protocol.IsIrreversible(v):
 		return halt(p, v, err)
 	default:
+		driver.GiveUp(p, v, cause, err)
 		return rollBack(v, err)
 	}
 }

@@ -4,7 +4,9 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
+	"log/slog"
 	"maps"
+	"math/rand/v2"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -14,14 +16,19 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"google.golang.org/grpc/metadata"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient"
 )
 
 // backup runs "db backup", requires success, and returns the directory.
@@ -48,6 +55,35 @@ func (s *system) restore(args ...string) {
 func (s *system) loseDatabase() {
 	s.t.Helper()
 	s.dsn = devpostgres.Test(s.t).NewDatabase(s.t)
+}
+
+// submitter returns a client that submits transactions through the log, until the test ends.
+func (s *system) submitter() *txnclient.Client {
+	s.t.Helper()
+	version, err := registry.Current(s.t.Context(), s.stream(), s.names())
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	router := topology.NewRouter(version.GetConfig())
+	session, err := submit.Open(submit.Config{
+		Log: s.stream(), ResponseTopic: router.Names().ResponseTopic(), ResponsePartitions: router.Config().GetResponsePartitions(),
+		Client: txnclient.Config{Router: router, EdgeID: rand.Uint64()}, Logger: slog.New(slog.DiscardHandler),
+	})
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	ended := make(chan error, 1)
+	go func() { ended <- session.Run(s.t.Context()) }()
+	select {
+	case <-session.Ready():
+	case err := <-ended:
+		s.t.Fatal(err)
+	}
+	s.t.Cleanup(func() {
+		<-ended
+		session.Close()
+	})
+	return session.Client()
 }
 
 // wantEmpty requires that the primary database has no tables.
@@ -208,7 +244,11 @@ func TestDrillPrimaryLost(t *testing.T) {
 	p = d.ledger.resume(d.system)
 	d.ledger.check(d.system, p)
 
-	// The same works while the process keeps running.
+	// The same works while the process keeps running. Its cache is cold, so the work that it accepts needs the database.
+	p.stop()
+	d.disablePreload()
+	p = d.start()
+	client := d.submitter()
 	conn, err := pgx.ParseConfig(d.dsn)
 	if err != nil {
 		t.Fatal(err)
@@ -216,7 +256,31 @@ func TestDrillPrimaryLost(t *testing.T) {
 	server, name := &system{t: t, dsn: devpostgres.Test(t).DSN()}, pgx.Identifier{conn.Database}.Sanitize()
 	server.execute("DROP DATABASE " + name + " WITH (FORCE)")
 	server.execute("CREATE DATABASE " + name)
+	for i, own := range d.ledger.pairs {
+		request := trade{lhs: own.payer, rhs: own.payee, gold: 1}.request()
+		async := metadata.AppendToOutgoingContext(t.Context(), "prefer", "respond-async")
+		switch i % 3 {
+		case 0:
+			_, err = p.client().Trade(async, request)
+		case 1:
+			_, err = p.client().Trade(metadata.AppendToOutgoingContext(async, "idempotency-key", "async "+own.payer), request)
+		case 2:
+			_, err = client.Submit(t.Context(), rpgv1.RpgServiceTrade(request).At(time.Now().Add(time.Second)).Step)
+		}
+		if err != nil {
+			t.Fatalf("the trade of %s was not accepted: %v", own.payer, err)
+		}
+		own.trades++
+	}
+	testkit.Eventually(t, "status says why the work waits", func() error {
+		if r := d.command("status"); r.code == 0 || !strings.Contains(r.stdout, "[loads_failing]") {
+			return fmt.Errorf("exit code %d: %s%s", r.code, r.stdout, r.stderr)
+		}
+		return nil
+	})
+	d.wantRed("db restore")
 	d.restore(dir)
+	d.ledger.check(d.system, p)
 	d.ledger.trade(p)
 	d.ledger.check(d.system, p)
 	p.stop()

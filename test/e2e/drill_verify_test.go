@@ -43,6 +43,9 @@ func (s *system) awaitIndexes(concerns ...string) {
 		if err == nil && n > 0 {
 			return fmt.Errorf("%d are not", n)
 		}
+		if r := s.command("status"); strings.Contains(r.stdout, "[index_unavailable]") { // the rebuild has yet to end
+			return fmt.Errorf("status shows:\n%s", r.stdout)
+		}
 		return err
 	})
 }
@@ -137,6 +140,7 @@ func TestDrillRowUpdatedByHand(t *testing.T) {
 		d.command("instance", "repair", "character", id, "--from", "log", "--dry-run").want(t, 0, "write:", "nothing was done")
 		d.wantRed("instance repair character")
 		d.repair("character", id, "log").want(t, 0, "done, transaction")
+		d.awaitIndexes("character")
 		d.command("status").want(t, 0)
 		d.command("platform", "audit").want(t, 0, "repair", "edited by hand", "written by transaction")
 		d.command("instance", "show", "character", id).want(t, 0, "up to date")

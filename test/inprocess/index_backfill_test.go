@@ -4,6 +4,7 @@ import (
 	"log/slog"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -91,15 +92,18 @@ type process struct {
 	txn.Runner // nil without the edge role
 	stop       func()
 	node       *node.Node
+	// ahead is the time.Duration by which its clock is ahead.
+	ahead atomic.Int64
 }
 
 // try starts a node, and waits until it is ready.
 func (w *depot) try(app platform.Application, roles node.Roles, concerns ...string) (*process, error) {
-	p, ahead := &process{}, w.ahead
+	p := &process{}
+	p.ahead.Store(int64(w.ahead))
 	app.Services = []node.Service{{Register: func(_ grpc.ServiceRegistrar, r txn.Runner) { p.Runner = r }}}
 	n, stop, _, err := launchNode(w.t, node.Config{
 		Application: node.Application(app), Platform: node.Application(app).Complete(w.file), Roles: roles, Concerns: concerns,
-		Now:    func() time.Time { return time.Now().Add(ahead) },
+		Now:    func() time.Time { return time.Now().Add(time.Duration(p.ahead.Load())) },
 		Logger: slog.New(slog.NewTextHandler(w.t.Output(), &slog.HandlerOptions{Level: slog.LevelWarn})),
 	})
 	p.node, p.stop = n, stop

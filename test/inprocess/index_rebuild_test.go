@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+
 	"github.com/rocketcycle/rocketcycle/internal/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
@@ -131,6 +133,30 @@ func TestRebuildFailsUntilDuplicateIsChanged(t *testing.T) {
 	v.must(v.put("b", item{title: "new"}))
 	v.awaitComplete()
 	v.must(v.check())
+}
+
+// Writes fail during a rebuild, so status fails too, and a pause from an earlier day does not keep it from ending.
+func TestRebuildIsAnErrorAndIgnoresEarlierPause(t *testing.T) {
+	v := newVenue(t, 0)
+	v.must(v.put("a", item{title: "old"}))
+	v.awaitComplete()
+	v.exec("CREATE PUBLICATION everything FOR ALL TABLES") // which must not hinder a build either
+	v.command(v.app(), "platform", "build-index", "ticket_type", "--pause")
+	// The lock holds up the rebuild, but is too weak to be a problem of its own.
+	conn, err := pgx.Connect(t.Context(), v.dsn)
+	v.must(err)
+	defer conn.Close(t.Context())
+	_, err = conn.Exec(t.Context(), `SELECT pg_advisory_lock(1);
+		CREATE FUNCTION hold() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_advisory_xact_lock(1); RETURN NULL; END';
+		CREATE TRIGGER hold BEFORE INSERT ON rkcy_index_entry EXECUTE FUNCTION hold()`)
+	v.must(err)
+	v.exec("UPDATE ticket SET score = score")
+	v.awaitIndex("ticket_type", inPhase(rkcyv1.IndexState_PHASE_REBUILDING))
+	v.wantOutput(v.app(), "status", true, "error: index ticket_type is being built", "[index_unavailable]")
+	_, err = conn.Exec(t.Context(), "SELECT pg_advisory_unlock(1)")
+	v.must(err)
+	v.awaitComplete()
+	v.must(v.put("b", item{title: "new"}))
 }
 
 // preloadEdit starts a standby that has preloaded a row that was edited by hand.

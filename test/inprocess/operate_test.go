@@ -103,7 +103,7 @@ func TestPausedConcernSurvivesRestart(t *testing.T) {
 	}
 	testkit.Until(t, "the status shows no problems", func() bool { // storage workers join after the node is ready
 		s, err := o.GetStatus(ctx, &adminv1.GetStatusRequest{})
-		return err == nil && len(health.Failures(s.GetProblems())) == 0
+		return err == nil && len(health.Failures(s.GetProblems())) == 1 && slices.ContainsFunc(s.GetProblems(), health.RequestsPaused.Is)
 	})
 	// A request that is accepted during the pause blocks until the Concern is resumed.
 	done := make(chan error, 1)

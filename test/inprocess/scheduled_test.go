@@ -1,11 +1,15 @@
 package inprocess
 
 import (
+	"fmt"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"testing"
 	"testing/fstest"
 	"time"
+
+	"github.com/google/uuid"
 
 	"github.com/rocketcycle/rocketcycle/internal/admin"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
@@ -151,6 +155,55 @@ func TestScheduledCallsAreInBackups(t *testing.T) {
 	w.command(app, "db", "backup", t.TempDir()) // waits until the database has every transaction
 	w.exec("DO $$ BEGIN ASSERT NOT EXISTS (SELECT FROM rkcy_pending UNION ALL SELECT FROM rkcy_scheduled); END $$")
 	awaitTotal(t, p, want)
+}
+
+// Whatever the database lacks, due calls wait for it, and status says why.
+func TestAcceptedWorkWaitsForSchema(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits until a problem is reported")
+	}
+	t.Parallel()
+	for name, sql := range map[string][2]string{
+		"table":  {"ALTER TABLE account RENAME TO away", "ALTER TABLE away RENAME TO account"},
+		"column": {"ALTER TABLE account RENAME balance TO away", "ALTER TABLE account RENAME away TO balance"},
+		"privilege": { // a view has its owner's privileges, even if a superuser reads it
+			`ALTER TABLE account RENAME TO away; CREATE VIEW account AS TABLE away; ALTER VIEW account OWNER TO pg_monitor`,
+			`DROP VIEW account; ALTER TABLE away RENAME TO account`,
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			app, uncached := holdApplication(), partitioned("account", 1)
+			uncached.Preload = new(false)
+			w := newDepot(t, app, uncached)
+			p := w.start(app, node.AllRoles())
+			promise(t, p, holds/2, 1)
+			w.command(app, "db", "backup", t.TempDir()) // waits until the database has every transaction
+			p.stop()
+
+			p = w.start(app, node.AllRoles())
+			w.exec(sql[0])
+			credit := account.AccountCredit("total", &account.Amount{Value: 100})
+			ctx, err := txn.WithIdempotency(t.Context(), uuid.NewString(), []byte("credit"))
+			w.must(err)
+			if _, err := txn.Do(ctx, p, credit); txn.CodeOf(err) != errcode.Unavailable {
+				t.Errorf("a request got %v, want UNAVAILABLE", err)
+			}
+			p.ahead.Store(int64(month + time.Hour))
+			testkit.Eventually(t, "status says why the calls wait", func() error {
+				var out strings.Builder
+				if err := w.commandTo(&out, app, "status"); err == nil || !strings.Contains(out.String(), "[loads_failing]") {
+					return fmt.Errorf("status shows:\n%s", &out)
+				}
+				return nil
+			})
+			w.exec(sql[1])
+			awaitTotal(t, p, 2)
+			_, err = txn.Do(ctx, p, credit) // the failure has not been stored with the key
+			w.must(err)
+			awaitTotal(t, p, 102)
+		})
+	}
 }
 
 // Calls that are due in a month are only in the database, but operators see them like any other.

@@ -70,6 +70,10 @@ func (s *State) applyIndex(x *rkcyv1.IndexState) bool {
 	case x.GetPhase() == rkcyv1.IndexState_PHASE_ACTIVE && old.GetPhase() != x.GetPhase():
 		// The build is over, and so are its limits and the differences that a verification has found.
 		s.Mismatches = slices.DeleteFunc(slices.Clone(s.Mismatches), func(m *rkcyv1.Mismatch) bool { return m.GetIndex() == x.GetName() })
+	case x.GetPhase() == rkcyv1.IndexState_PHASE_REBUILDING && old.GetPhase() == rkcyv1.IndexState_PHASE_ACTIVE:
+		// Requests fail until the rebuild ends, and an edit of one row can start it. A pause that was set while the index
+		// was active has been forgotten by then.
+		x.Pace = &rkcyv1.IndexState_Pace{Rate: old.GetPace().GetRate()}
 	default:
 		x.Pace = old.GetPace()
 	}

@@ -5,6 +5,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -30,6 +31,23 @@ func RetryTime(nowMs int64, n uint32) int64 {
 // MayRetry reports whether v is retried after a Transient failure with the given error.
 func MayRetry(v *rkcyv1.Visit, err *txn.Error) bool {
 	return protocol.IsAccepted(v) && protocol.MayRunAgain(protocol.ErrorToProto(err))
+}
+
+// GiveUp must be called before a failure ends or undoes the transaction of v. If that is accepted work, and the failure is
+// the platform's, GiveUp writes a dead letter, because nobody may ever ask for the outcome.
+func GiveUp(p Partition, v *rkcyv1.Visit, cause Cause, err *txn.Error) {
+	if !protocol.IsAccepted(v) || cause == Refused || cause == Stopped { // the latter are the application's decisions
+		return
+	}
+	switch err.Code {
+	case errcode.Unavailable, errcode.ResourceExhausted, errcode.DeadlineExceeded, errcode.Aborted,
+		errcode.Unimplemented, errcode.Internal, errcode.DataLoss:
+		p.DeadLetter(v, err.Message)
+	default: // it was cancelled, or the request is invalid or not allowed
+		if err.Details[errdetail.LimitBytes] != "" { // but its client could not know how large it would grow
+			p.DeadLetter(v, err.Message)
+		}
+	}
 }
 
 // StartAt makes the attempt of v start at the Unix time ms, which turns its transaction into accepted work. The

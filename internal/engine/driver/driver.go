@@ -86,7 +86,7 @@ type Partition interface {
 	Missing(v *rkcyv1.Visit) *txn.Error
 	// Cancelled reports whether an earlier cancel request stops v.
 	Cancelled(v *rkcyv1.Visit) bool
-	// DeadLetter writes a dead letter for the call of v's transaction.
+	// DeadLetter writes a dead letter for the call of v's transaction, unless the failure of this attempt has one already.
 	DeadLetter(v *rkcyv1.Visit, reason string)
 
 	// Timers returns the partition's timers. Add one with Suspend, which also makes its transaction pending.

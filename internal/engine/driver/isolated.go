@@ -26,6 +26,7 @@ func (Isolated) Failed(p Partition, v *rkcyv1.Visit, cause Cause, err *txn.Error
 	}
 	// A caller who waits decides about a retry. Only accepted work is retried here, and only if the cause can pass.
 	if cause != Transient || !MayRetry(v, err) {
+		GiveUp(p, v, cause, err)
 		return Next{Do: Abort, Visit: v, Response: protocol.Failure(v, err)}
 	}
 	next, nowMs := protocol.Restart(v), p.Env().NowMs

@@ -53,13 +53,15 @@ type Cause int
 const (
 	// Rejected means that the transaction must stop, for example because it is cancelled or exceeds a limit.
 	Rejected Cause = iota
+	// Stopped is like Rejected, but is never the platform's fault: a saga's function or one of its external calls has failed.
+	Stopped
 	// Refused means that the unit's command or function has returned an error.
 	Refused
 	// Transient means that the database is down, memory is full, or the deadline has passed.
 	Transient
 	// Shed is like Transient, and counts the visit in engine.Stats.Shed. Driver.Failed sees it as Transient.
 	Shed
-	// Persistent is a failure of the platform that is unlikely to end soon, such as an unreadable row.
+	// Persistent is a failure of the platform that is unlikely to end soon, such as a stored value that is invalid.
 	Persistent
 	// Unroutable means that the router has no partition for the visit.
 	Unroutable

@@ -21,11 +21,18 @@ func (j *judge) checkIndexes() {
 	}
 	for _, x := range j.state.Indexes() {
 		warn := func(state, remedy string) {
-			effect := ", so it cannot be read"
-			if registry.IsEnforced(x) {
+			// No valid request uses a new index before it is active. Any other has requests that depend on it.
+			kind, effect := health.IndexPending, ", so it cannot be read"
+			switch {
+			case registry.IsEnforced(x):
+				kind = health.IndexUnavailable
 				effect += ", and writes that need it fail"
+			case x.GetPhase() == rkcyv1.IndexState_PHASE_CLOSING:
+				kind = health.IndexUnavailable
+			case x.GetUnique():
+				effect += ", and does not prevent duplicates yet"
 			}
-			j.report(health.IndexPending, "index "+x.GetName()+" "+state+effect, remedy)
+			j.report(kind, "index "+x.GetName()+" "+state+effect, remedy)
 		}
 		older := slices.IndexFunc(live, func(m *rkcyv1.Member) bool { return registry.Lacks(m, x) })
 		mark := marks[x.GetName()]

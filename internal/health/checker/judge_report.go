@@ -185,7 +185,12 @@ func (j *judge) checkOperations() {
 	for _, o := range j.state.Pauses {
 		cause := fmt.Sprintf("%s was paused by %s at %s: %s",
 			registry.ScopeText(o.GetScope()), o.GetAuthor(), timeText(o.GetTimeMs()), o.GetReason())
-		j.report(health.Paused, cause, "when that is over, run "+j.cfg.command("platform resume")).Target = o.GetScope().GetTarget()
+		// Requests need their partitions, and the lists that follow a write need the primary database.
+		kind, target := health.Paused, o.GetScope().GetTarget()
+		if o.GetScope().GetConcern() != "" || target != "" && target == j.cfg.Primary {
+			kind = health.RequestsPaused
+		}
+		j.report(kind, cause, "when that is over, run "+j.cfg.command("platform resume")).Target = target
 	}
 	for _, o := range j.state.Obligations {
 		settle := j.cfg.command("log recover --settle " + o.GetId() + " --reason TEXT")

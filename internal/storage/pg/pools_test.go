@@ -128,7 +128,8 @@ func TestWritesResumeAfterSettingIsReset(t *testing.T) {
 				execute(t, target.cfg.DSN, "BEGIN READ WRITE; SET statement_timeout = 0; DO $$ BEGIN "+
 					"EXECUTE format('ALTER DATABASE %I "+action+"', current_database()); END $$; COMMIT")
 			}
-			execute(t, target.cfg.DSN, `CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(0.6); RETURN NULL; END';
+			execute(t, target.cfg.DSN, `CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql
+				AS 'BEGIN PERFORM pg_sleep(0.6); RETURN NULL; END';
 				CREATE TRIGGER slow AFTER INSERT ON rkcy_position EXECUTE FUNCTION slow()`)
 			alter("SET " + setting)
 			// Fill the pool with sessions that have the setting.
