@@ -96,7 +96,7 @@ var (
 	DatabaseNotAdvancing = declare("database_not_advancing", Critical)
 	DatabaseMismatch     = declare("database_mismatch", Critical)
 	DatabaseBehind       = declare("database_behind", Critical)
-	DatabaseOverloaded   = declare("database_overloaded", Warning)
+	DatabaseOverloaded   = declare("database_overloaded", Error)
 	LoadsFailing         = declare("loads_failing", Critical)
 	TableLocked          = declare("table_locked", Critical)
 	RowsRejected         = declare("rows_rejected", Critical)
