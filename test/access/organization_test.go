@@ -47,17 +47,25 @@ func (team) Accept(tx txn.Tx, in *teamv1.Ref) (*teamv1.Member, error) {
 }
 
 func (team) SetRole(tx txn.Tx, in *teamv1.Member) (*teamv1.Member, error) {
-	if err := teamv1.Members(tx).RequireRole(in.Key().Org, teamv1.Role_ADMIN); err != nil {
+	key, err := teamv1.ParseMemberKey(in.GetId())
+	if err != nil {
+		return nil, err
+	}
+	if err := teamv1.Members(tx).RequireRole(key.Org, teamv1.Role_ADMIN); err != nil {
 		return nil, err
 	}
 	return keepAnAdmin(tx, teamv1.Members(tx).Update(in, "role"))
 }
 
 func (team) Remove(tx txn.Tx, in *teamv1.Member) (*teamv1.Member, error) {
-	if err := teamv1.Members(tx).RequireRole(in.Key().Org, teamv1.Role_ADMIN); err != nil {
+	key, err := teamv1.ParseMemberKey(in.GetId())
+	if err != nil {
 		return nil, err
 	}
-	return keepAnAdmin(tx, teamv1.Members(tx).Delete(in.Key()))
+	if err := teamv1.Members(tx).RequireRole(key.Org, teamv1.Role_ADMIN); err != nil {
+		return nil, err
+	}
+	return keepAnAdmin(tx, teamv1.Members(tx).Delete(key))
 }
 
 func (team) Leave(tx txn.Tx, in *teamv1.Ref) (*teamv1.Member, error) {

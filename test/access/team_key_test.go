@@ -36,9 +36,11 @@ func TestMalformedKeyIsInvalidForEveryCommand(t *testing.T) {
 }
 
 func addMemberWithURL(t *testing.T, w *world) {
-	create := teamv1.Team_CreateMember_FullMethodName
-	if _, st := w.grpc(t, w.owner, create, &teamv1.Member{Id: unescapedKey}); st.Code() != codes.InvalidArgument {
-		t.Errorf("a member with an unescaped key: %v", st.Err())
+	setRole := teamv1.Team_SetRole_FullMethodName
+	for _, method := range []string{setRole, teamv1.Team_Remove_FullMethodName} {
+		if _, st := w.grpc(t, w.owner, method, &teamv1.Member{Id: unescapedKey}); st.Code() != codes.InvalidArgument {
+			t.Errorf("%s with an unescaped key: %v", method, st.Err())
+		}
 	}
 	watch := &edgev1.SubscribeRequest{Concern: teamv1.MemberConcern, Key: unescapedKey}
 	if _, st := w.grpc(t, w.owner, watchMethod, watch); st.Code() != codes.InvalidArgument {
@@ -51,12 +53,13 @@ func addMemberWithURL(t *testing.T, w *world) {
 		}
 	}
 
-	if _, st := w.grpc(t, w.owner, create, &teamv1.Member{Id: escapedKey}); st.Err() != nil {
+	run(w, teamv1.MemberCreate(member("acme", nameWithURL, teamv1.Role_VIEWER)))
+	if _, st := w.grpc(t, w.owner, setRole, &teamv1.Member{Id: escapedKey, Role: teamv1.Role_EDITOR}); st.Err() != nil {
 		t.Fatal(st.Err())
 	}
 	p := auth.Principal{Name: nameWithURL}
-	carol := caller{p, "the new member", w.Token(p), []string{tenantMarker}}
-	if c, st := w.grpc(t, carol, listMethod, listOf(teamv1.DocConcern, ofAcme)); !c.has(tenantMarker) {
+	carol := caller{p, "the new member", w.Token(p), []string{ownerMarker, tenantMarker}}
+	if c, st := w.grpc(t, carol, listMethod, listOf(teamv1.DocConcern, ofAcme)); !c.has(ownerMarker) { // editors see drafts
 		t.Errorf("the new member's list: %v, %v", c.messages, st.Err())
 	}
 }
