@@ -32,12 +32,8 @@ const (
 	MaxReason = 1000
 )
 
-// recordKinds lists the kinds of topics that can be watched, and purgeKinds the kinds that can be
-// purged.
-var (
-	recordKinds = []string{"process", "state", "storage", "dead-letter", "response"}
-	purgeKinds  = []string{"process", "dead-letter", "response"}
-)
+// recordKinds lists the kinds of topics that can be watched.
+var recordKinds = []string{"process", "state", "storage", "dead-letter", "response"}
 
 // Values returns the allowed values of a request field, or nil if the field is not restricted to a
 // fixed set.
@@ -54,10 +50,6 @@ func Values(in proto.Message, field string) []string {
 	case *adminv1.WatchRecordsRequest:
 		if field == "kinds" {
 			return recordKinds
-		}
-	case *adminv1.PurgeRequest:
-		if field == "kinds" {
-			return purgeKinds
 		}
 	}
 	return nil
@@ -106,9 +98,6 @@ func Check(in proto.Message) error {
 		return transactionID("id", cmp.Or(in.GetId(), "none"))
 	case *adminv1.GetDeadLetterRequest:
 		return notNegative("offset", in.GetOffset())
-	case *adminv1.PurgeRequest:
-		return firstError(oneOf("kinds", in.GetKinds(), purgeKinds...),
-			notNegative("older_than_ms", in.GetOlderThanMs()), requireReason(in))
 	case *adminv1.ResolveTransactionRequest:
 		if in.GetCommit() && in.GetAbort() {
 			return invalid("abort", "choose either commit or abort")

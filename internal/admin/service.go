@@ -38,7 +38,7 @@ type Config struct {
 	// there is no row. The default is proto.Equal.
 	Matches func(concern, key string, committed, row *rkcyv1.Instance) bool
 	// Read parses a platform file and checks it against the application. It is required for
-	// UpdatePlatform and for comparing a file in DiffVersions.
+	// UpdatePlatform.
 	Read func(file string) (platformfile.Config, error)
 	// Repartition applies an update that changes partition counts. If it is nil, such updates are
 	// rejected.

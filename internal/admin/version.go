@@ -64,58 +64,6 @@ func (s *versionAPI) ListVersions(ctx context.Context, in *adminv1.ListVersionsR
 	return out, err
 }
 
-// DiffVersions implements adminv1.PlatformServiceServer.
-func (s *versionAPI) DiffVersions(ctx context.Context, in *adminv1.DiffVersionsRequest) (*adminv1.DiffVersionsResponse, error) {
-	state, err := s.state(ctx)
-	if err != nil {
-		return nil, err
-	}
-	out := &adminv1.DiffVersionsResponse{From: in.GetFrom(), To: in.GetTo()}
-	if in.GetFile() != "" {
-		return s.diffFile(ctx, state, in)
-	}
-	if out.To == 0 {
-		out.To = state.Current.GetVersion()
-	}
-	if out.From == 0 {
-		out.From = out.To - 1
-	}
-	to, err := versionOf(state, out.GetTo())
-	if err != nil {
-		return nil, err
-	}
-	var from *rkcyv1.PlatformVersion
-	if out.From > 0 {
-		if from, err = versionOf(state, out.GetFrom()); err != nil {
-			return nil, err
-		}
-	}
-	out.Changes = rollout.Changes(from.GetConfig(), to.GetConfig())
-	return out, nil
-}
-
-// diffFile compares a platform file, as it would be published, with a version.
-func (s *versionAPI) diffFile(
-	ctx context.Context, state *registry.State, in *adminv1.DiffVersionsRequest,
-) (*adminv1.DiffVersionsResponse, error) {
-	from := state.Current
-	if in.GetFrom() > 0 {
-		var err error
-		if from, err = versionOf(state, in.GetFrom()); err != nil {
-			return nil, err
-		}
-	}
-	cfg, err := s.Read(in.GetFile())
-	if err != nil {
-		return nil, err
-	}
-	u, err := rollout.PrepareUpdate(ctx, s.Log, cfg)
-	if err != nil {
-		return nil, err
-	}
-	return &adminv1.DiffVersionsResponse{From: from.GetVersion(), Changes: rollout.Changes(from.GetConfig(), u.Wanted)}, nil
-}
-
 // UpdatePlatform implements adminv1.PlatformServiceServer.
 func (s *versionAPI) UpdatePlatform(ctx context.Context, in *adminv1.UpdatePlatformRequest) (*adminv1.UpdatePlatformResponse, error) {
 	cfg, err := s.Read(in.GetFile())

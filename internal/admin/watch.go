@@ -26,7 +26,7 @@ import (
 // errEnough stops a read early, once enough records have been found.
 var errEnough = errors.New("enough records have been read")
 
-// topicAPI reads, follows and purges the records of the platform's topics.
+// topicAPI reads and follows the records of the platform's topics.
 type topicAPI struct {
 	*Config
 	catalog catalog

@@ -15,9 +15,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
@@ -360,13 +358,7 @@ func TestACLs(t *testing.T) {
 	if refused, _ = g.denied(log); len(refused) == 0 {
 		t.Error("the broker logged no denials, so its log proves nothing")
 	}
-	purge := &adminv1.PurgeRequest{Concern: "character", Kinds: []string{"dead-letter"}, OlderThanMs: 1, Reason: "tidy"}
-	if _, err := operator.Purge(t.Context(), purge); status.Code(err) != codes.PermissionDenied ||
-		!strings.Contains(err.Error(), "platform acls") {
-		t.Errorf("purge through an edge: %v", err)
-	}
 	g.as("admin")
-	g.want(t, 0, nil, "log", "purge", "--concern", "character", "--kind", "dead-letter", "--older-than", "1ms", "--reason", "tidy")
 
 	// A client certificate also identifies a principal.
 	g.mutualTLS()

@@ -38,6 +38,15 @@ func adminCommands() []adminCommand {
 			databases: true, watch: true, text: printerFor(printStatus), failure: statusFailure,
 		},
 		{
+			use: "status", mode: "nodes", method: "ClusterService.ListNodes", examples: []string{"", "--replica-set edge/default --watch"},
+			edge: true, watch: true, text: printerFor(printNodes),
+		},
+		{
+			use: "status", mode: "callers", method: "ClusterService.ListCallers", examples: []string{""}, edge: true,
+			watch: true, table: columns("CALLER: caller, REQUESTS/MIN: requests, REJECTED/MIN: rejected, " +
+				"IN FLIGHT: in_flight, BUDGET USED %: budget_used, LIMIT: limit, EDGE: edge"), empty: "no recent callers",
+		},
+		{
 			use: "watch", method: "PlatformService.WatchRecords",
 			examples: []string{"", "--details --concern {c} --key ID --since 10m", "--since 1h --once --json"},
 			reveals:  true, note: routingNote, text: printerFor(printRecord),
@@ -51,6 +60,7 @@ func adminCommands() []adminCommand {
 			use: "platform pause [CONCERN [PARTITION]]", method: "PlatformService.Pause",
 			examples: []string{
 				`{c} --reason "bad release"`, `{c} 2 --reason "hot partition"`, "--target main --reason maintenance",
+				"--schedule nightly-report --reason maintenance",
 			},
 			timeout: short, table: columns(pauseTable), empty: "nothing is paused",
 		},
@@ -71,22 +81,6 @@ func adminCommands() []adminCommand {
 			use: "schedule run SCHEDULE", method: "PlatformService.RunSchedule",
 			examples: []string{`nightly-report --reason "the prices were wrong"`}, timeout: short,
 			table: columns(scheduleTable),
-		},
-		{
-			use: "schedule pause SCHEDULE", method: "PlatformService.Pause",
-			examples: []string{"nightly-report --reason maintenance"}, without: "concern partition target",
-			timeout: short, table: columns(pauseTable),
-		},
-		{
-			use: "schedule resume SCHEDULE", method: "PlatformService.Resume",
-			examples: []string{"nightly-report --reason fixed"}, without: "concern partition target", timeout: short,
-			table: columns(pauseTable), empty: "nothing is paused",
-		},
-		{
-			use: "log purge", method: "PlatformService.Purge",
-			examples: []string{"--dry-run", `--kind dead-letter --older-than 24h --reason "reviewed"`},
-			timeout:  time.Minute, table: columns("TOPIC: topic, PARTITION: partition, FROM: from, TO: to, KEPT: kept"),
-			empty: "no records are old enough",
 		},
 		{
 			use: "platform audit", method: "PlatformService.ListAudit",
@@ -127,14 +121,10 @@ func adminCommands() []adminCommand {
 			timeout: long, reveals: true, databases: true, text: printerFor(printInstance),
 		},
 		{
-			use: "instance history CONCERN KEY", method: "PlatformService.InstanceHistory", examples: []string{"{c} ID"},
+			use: "instance show CONCERN KEY", mode: "history", method: "PlatformService.InstanceHistory", examples: []string{"{c} ID"},
 			timeout: long, reveals: true, table: columns("TIME: time_ms, GENERATION: generation, " +
 				"OFFSET: offset, VERSION: version, TRANSACTION: txn_id, CHANGES: changes|instance"),
 			empty: "the change feed has no changes of this instance",
-		},
-		{
-			use: "instance locks CONCERN KEY", method: "PlatformService.ListTransactions", examples: []string{"{c} ID"},
-			timeout: long, reveals: true, databases: true, table: columns(waitingTable), empty: "the instance has no locks or waiters",
 		},
 		{
 			use: "txn list", method: "PlatformService.ListTransactions",
@@ -174,9 +164,21 @@ func adminCommands() []adminCommand {
 			edge:     true, text: printFields, failure: cancelFailure,
 		},
 		{
+			use: "txn cancel", method: "PlatformService.CancelTransactions",
+			examples: []string{
+				"--concern {c} --older-than 10m --dry-run", `--concern {c} --older-than 10m --reason "bad release"`,
+			},
+			timeout: 5 * time.Minute, databases: true, table: columns(bulkTable), empty: "no transaction matches",
+		},
+		{
 			use: "txn retry ID", method: "TransactionService.RetryTransaction",
 			examples: []string{exampleID + ` --reason "the price list is back"`}, edge: true, text: printFields,
 			failure: stuckTransaction,
+		},
+		{
+			use: "txn retry", method: "PlatformService.RetryTransactions",
+			examples: []string{`--all --reason "the price list is back"`}, timeout: 5 * time.Minute,
+			table: columns(bulkTable), empty: "no transaction matches",
 		},
 		{
 			use: "txn resolve ID", method: "PlatformService.ResolveTransaction", examples: []string{
@@ -184,31 +186,11 @@ func adminCommands() []adminCommand {
 			}, timeout: 10 * time.Minute, databases: true, text: printerFor(printResolution),
 		},
 		{
-			use: "txn cancel-all", method: "PlatformService.CancelTransactions",
-			examples: []string{
-				"--concern {c} --older-than 10m --dry-run", `--concern {c} --older-than 10m --reason "bad release"`,
-			},
-			timeout: 5 * time.Minute, databases: true, table: columns(bulkTable), empty: "no transaction matches",
-		},
-		{
-			use: "txn retry-all", method: "PlatformService.RetryTransactions",
-			examples: []string{`--all --reason "the price list is back"`}, timeout: 5 * time.Minute,
-			table: columns(bulkTable), empty: "no transaction matches",
-		},
-	}
-}
-
-// platformCommands returns the commands that manage the published configuration. The rkcy tool
-// has them as well.
-func platformCommands() []adminCommand {
-	const short = 15 * time.Second
-	return []adminCommand{
-		{
 			use: "platform show", method: "PlatformService.GetPlatform", examples: []string{"", "--version 2"},
 			timeout: short, text: printerFor(printPlatform),
 		},
 		{
-			use: "platform history", method: "PlatformService.ListVersions", examples: []string{""}, timeout: short,
+			use: "platform show", mode: "history", method: "PlatformService.ListVersions", examples: []string{""}, timeout: short,
 			table: columns("VERSION: version.version, TIME: version.time_ms, AUTHOR: version.author, REASON: " +
 				"version.reason, ROLLBACK TO: version.rollback_to?, CHANGES: changes"), empty: "nothing was published",
 		},
@@ -223,38 +205,12 @@ func platformCommands() []adminCommand {
 			examples: []string{"3 --dry-run", `3 --reason "too few replicas"`}, timeout: 2 * time.Minute,
 			text: printerFor(printUpdate), failure: updateFailure,
 		},
-		{
-			use: "platform diff [FROM [TO]]", method: "PlatformService.DiffVersions",
-			examples: []string{"-f platform.yaml", "2", "2 4"}, timeout: short, text: printerFor(printDiff), prepare: withFile,
-		},
 	}
 }
 
-// clusterCommands returns the commands that show an edge's view of the cluster.
-func clusterCommands() []adminCommand {
-	return []adminCommand{
-		{
-			use: "edge nodes", method: "ClusterService.ListNodes", examples: []string{"", "--replica-set edge/default --watch"},
-			edge: true, watch: true, text: printerFor(printNodes),
-		},
-		{
-			use: "edge callers", method: "ClusterService.ListCallers", examples: []string{"", "--watch"}, edge: true,
-			watch: true, table: columns("CALLER: caller, REQUESTS/MIN: requests, REJECTED/MIN: rejected, " +
-				"IN FLIGHT: in_flight, BUDGET USED %: budget_used, LIMIT: limit, EDGE: edge"), empty: "no recent callers",
-		},
-		{
-			use: "edge owners CONCERN", method: "ClusterService.ListOwners",
-			examples: []string{"{c}", "{c} --watch --json"}, edge: true, watch: true, text: printerFor(printOwners),
-		},
-	}
-}
-
-// withFile sets the request's file field to the platform file, unless the request compares published versions. It
-// applies only the overrides that get published, since the others may hold secrets.
+// withFile sets the request's file field to the platform file. It applies only the overrides that get published, since
+// the others may hold secrets.
 func withFile(app node.Application, f *platformFlags, in proto.Message) error {
-	if from, ok := in.(interface{ GetFrom() uint64 }); ok && from.GetFrom() != 0 {
-		return nil
-	}
 	text := app.PlatformFile
 	if f.file.file != "" {
 		var err error

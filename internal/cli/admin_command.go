@@ -29,7 +29,8 @@ import (
 type adminCommand struct {
 	// use is the command's path and arguments, such as "dead-letters show CONCERN OFFSET".
 	use string
-	// mode, if not empty, is the flag that selects this adminCommand instead of the previous one with the same use.
+	// mode is the flag that selects this adminCommand instead of the first one with the same path. Without one, it is
+	// selected by the absence of arguments.
 	mode string
 	// method is the method's name, as Service.Method.
 	method string
@@ -63,6 +64,15 @@ type adminCommand struct {
 	failure func(out proto.Message) error
 }
 
+// path returns the words of use that name the command.
+func (o *adminCommand) path() []string {
+	words := strings.Fields(o.use)
+	if i := slices.IndexFunc(words, func(w string) bool { return w != strings.ToLower(w) }); i >= 0 {
+		return words[:i]
+	}
+	return words
+}
+
 // descriptor returns the descriptor of the command's method.
 func (o *adminCommand) descriptor() protoreflect.MethodDescriptor {
 	service, method, _ := strings.Cut(o.method, ".")
@@ -86,14 +96,11 @@ func (o adminCommand) command(app node.Application, comments edgecmd.Comments) *
 	m := o.descriptor()
 	f := platformFlags{publishes: o.publishes, databases: o.databases}
 	summary, more := comments.Method(m)
-	path := strings.Fields(o.use)
-	words := slices.IndexFunc(path, func(w string) bool { return w != strings.ToLower(w) })
-	if words < 0 {
-		words = len(path)
-	}
+	path := o.path()
 	cmd := &cobra.Command{
-		Use: strings.Join(path[words-1:], " "), Short: strings.TrimSuffix(strings.Join(strings.Fields(summary), " "), "."),
-		Long: strings.TrimSpace(summary + "\n\n" + more), Args: cobra.ArbitraryArgs,
+		Use:   strings.Join(strings.Fields(o.use)[len(path)-1:], " "),
+		Short: strings.TrimSuffix(strings.Join(strings.Fields(summary), " "), "."),
+		Long:  strings.TrimSpace(summary + "\n\n" + more), Args: cobra.ArbitraryArgs,
 		Annotations: map[string]string{responseAnnotation: "message `" + string(m.Output().FullName()) + "`"},
 	}
 	if o.edge && o.mode != "" {
@@ -107,13 +114,17 @@ func (o adminCommand) command(app node.Application, comments edgecmd.Comments) *
 			e = "--" + o.mode + " " + e
 		}
 		cmd.Example += strings.TrimRight(fmt.Sprintf("\n  %s %s %s",
-			app.Name, strings.Join(path[:words], " "), strings.ReplaceAll(e, "{c}", firstConcern(app))), " ")
+			app.Name, strings.Join(path, " "), strings.ReplaceAll(e, "{c}", firstConcern(app))), " ")
 	}
 	cmd.Example = strings.TrimPrefix(cmd.Example, "\n")
-	if !o.edge {
+	switch {
+	case !o.edge:
 		f.add(cmd, app, o.timeout)
 		f.addEdge(cmd)
 		hideInherited(cmd)
+	case len(path) == 1, o.mode == "": // it has no group to inherit these flags from, or a later mode would hide them
+		edgecmd.AddFlags(cmd, edgeConfig(app))
+		cmd.Flags().AddFlagSet(cmd.PersistentFlags())
 	}
 	if o.reveals {
 		f.addReveal(cmd)
@@ -140,9 +151,6 @@ func (o adminCommand) command(app node.Application, comments edgecmd.Comments) *
 		return admin.Values(request, field)
 	})
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if flag := cmd.InheritedFlags().Lookup("idempotency-key"); flag != nil && flag.Changed {
-			return usagef("--idempotency-key applies only to requests, not to %s; see %s --help", cmd.CommandPath(), cmd.CommandPath())
-		}
 		in, err := fields.Request(args)
 		if err != nil {
 			return err
@@ -372,25 +380,24 @@ var adminComments = sync.OnceValue(func() edgecmd.Comments {
 	return edgecmd.ReadComments(adminv1.OpenAPI, adminv1.PlatformOpenAPI, adminv1.ClusterOpenAPI)
 })
 
-// addAdminCommands adds each command to root, or to the command group named by the first word of
-// adminCommand.use. An existing command with the same name takes precedence.
-func addAdminCommands(root *cobra.Command, app node.Application, list []adminCommand) {
-	for len(list) > 0 {
-		o := list[0]
+// addAdminCommands adds each of the adminCommands to root, or to the command group that its path names. more has
+// further modes, by path.
+func addAdminCommands(root *cobra.Command, app node.Application, more map[string][]mode) {
+	for list := adminCommands(); len(list) > 0; {
+		path := list[0].path()
 		var modes []mode
-		for ; len(list) > 0 && list[0].use == o.use; list = list[1:] {
+		for ; len(list) > 0 && slices.Equal(list[0].path(), path); list = list[1:] {
 			modes = append(modes, mode{list[0].mode, list[0].command(app, adminComments())})
 		}
+		modes = append(modes, more[strings.Join(path, " ")]...)
 		cmd, parent := modes[0].cmd, root
 		if len(modes) > 1 {
-			cmd = mergeModes(modes)
+			cmd = mergeModes(modes...)
 		}
-		if group, rest, _ := strings.Cut(o.use, " "); strings.HasPrefix(rest, cmd.Name()) {
-			parent = subcommand(root, group)
+		if len(path) > 1 {
+			parent = subcommand(root, path[0])
 		}
-		if parent != nil && subcommand(parent, cmd.Name()) == nil {
-			parent.AddCommand(cmd)
-		}
+		parent.AddCommand(cmd)
 	}
 }
 

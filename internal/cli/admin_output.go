@@ -29,15 +29,6 @@ func printerFor[M proto.Message](show func(io.Writer, M)) func(io.Writer, proto.
 // printFields prints every field of a response.
 func printFields(w io.Writer, out proto.Message) { _ = edgecmd.WriteText(w, out) }
 
-func printDiff(w io.Writer, d *adminv1.DiffVersionsResponse) {
-	if len(d.GetChanges()) == 0 {
-		_, _ = terminal.Fprintf(w, "no difference\n")
-	}
-	for _, c := range d.GetChanges() {
-		_, _ = terminal.Fprintf(w, "%s\n", c)
-	}
-}
-
 // printUpdate prints the actions and the result of publishing a version.
 func printUpdate(w io.Writer, u *adminv1.UpdatePlatformResponse) {
 	p := func(format string, args ...any) { _, _ = terminal.Fprintf(w, format+"\n", args...) }
@@ -389,15 +380,6 @@ func printNodes(w io.Writer, out *adminv1.ListNodesResponse) {
 		}
 		_, _ = terminal.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", n.GetId(), strings.Join(n.GetRoles(), ","),
 			firstOf(n.GetGrpc(), "-"), firstOf(n.GetHttp(), "-"), firstOf(n.GetTunnel(), "-"), firstOf(n.GetGossip(), "-"), self)
-	}
-}
-
-func printOwners(w io.Writer, out *adminv1.ListOwnersResponse) {
-	_, _ = terminal.Fprintf(w, "PARTITION\tOWNER\tTUNNEL\tGRPC\tEPOCH\n")
-	for _, p := range out.GetPartitions() {
-		owner := p.GetOwner()
-		_, _ = terminal.Fprintf(w, "%s[%d]\t%s\t%s\t%s\t%d\n", out.GetConcern(), p.GetPartition(),
-			firstOf(owner.GetId(), "none"), firstOf(owner.GetTunnel(), "-"), firstOf(owner.GetGrpc(), "-"), p.GetEpoch())
 	}
 }
 

@@ -27,22 +27,20 @@ func TestOperatorActionsAreAudited(t *testing.T) {
 		{[]string{`did you mean "character"`}, []string{"platform", "pause", "charakter", "--reason", "x"}},
 		{[]string{"its partitions are 0 to 1"}, []string{"platform", "pause", "character", "7", "--reason", "x"}},
 		{[]string{`no storage target or change handler "mein"`}, []string{"platform", "pause", "--target", "mein", "--reason", "x"}},
-		{[]string{"--all: specify a filter"}, []string{"txn", "cancel-all", "--reason", "x"}},
-		{[]string{"--reason"}, []string{"txn", "cancel-all", "--all"}},
-		{[]string{`did you mean "player"`}, []string{"txn", "retry-all", "--concern", "plaier", "--dry-run"}},
-		{[]string{"use 1 to 10000"}, []string{"txn", "cancel-all", "--all", "--dry-run", "--limit", "-2"}},
-		{[]string{`"storage" is not allowed`}, []string{"log", "purge", "--kind", "storage", "--dry-run"}},
+		{[]string{"--all: specify a filter"}, []string{"txn", "cancel", "--reason", "x"}},
+		{[]string{"--reason"}, []string{"txn", "cancel", "--all"}},
+		{[]string{`did you mean "player"`}, []string{"txn", "retry", "--concern", "plaier", "--dry-run"}},
+		{[]string{"use 1 to 10000"}, []string{"txn", "cancel", "--all", "--dry-run", "--limit", "-2"}},
 		{[]string{`VERSION: "zero" is not a whole number`}, []string{"platform", "rollback", "zero"}},
 		{[]string{"whole number between 0"}, []string{"platform", "update", "--expected-version", "-7"}},
 		{[]string{"is negative"}, []string{"platform", "update", "--ack-timeout", "-1s"}},
 		{[]string{"takes VERSION"}, []string{"platform", "rollback"}},
 		{[]string{"--since"}, []string{"platform", "audit", "--since", "yesterday"}},
-		{[]string{"out of range; use 1 to"}, []string{"instance", "history", "character", "c1", "--limit", "-1"}},
+		{[]string{"out of range; use 1 to"}, []string{"instance", "show", "--history", "character", "c1", "--limit", "-1"}},
 	} {
 		s.wantArgs(t, 2, c.words, c.args)
 	}
 	s.want(t, 3, []string{"is not paused; currently paused: nothing"}, "platform", "resume", "player", "--reason", "x")
-	s.want(t, 3, []string{"has a retention of"}, "log", "purge", "--kind", "process", "--older-than", "1m", "--dry-run")
 	s.want(t, 3, []string{"version 1 is already the published version"}, "platform", "rollback", "1")
 	s.want(t, 3, []string{"version 7 is expected, but version 1 is published"}, "platform", "update", "--expected-version", "7")
 	s.want(t, 0, []string{"update"}, "platform", "audit") // the rejected requests are not in the audit log
@@ -72,27 +70,23 @@ func TestOperatorActionsAreAudited(t *testing.T) {
 
 	// Change the configuration, and roll it back.
 	longer := s.rewrite(t, "partitions: 2}", "partitions: 2, retention: {dead_letter: 60d}}")
-	diff := longer.want(t, 0, []string{"retention.dead_letter: 60d instead of 30d"}, "platform", "diff").out
-	if !strings.Contains(diff, "concerns[") {
-		t.Errorf("diff: %s", diff)
-	}
-	longer.want(t, 0, []string{"dry run", "change topic"}, "platform", "update", "--dry-run")
+	longer.want(t, 0, []string{"dry run", "change topic", "concerns[", "retention.dead_letter: 60d instead of 30d"},
+		"platform", "update", "--dry-run")
 	if out := longer.want(t, 0, nil, "status", "--deep").out; strings.Count(out, "not published") != 1 {
 		t.Errorf("status reports a change more than once:\n%s", out)
 	}
 	longer.want(t, 0, []string{"done: version 2", "acknowledged by 1 member"}, "platform", "update",
 		"--reason", "more time", "--ack-timeout", "1m")
-	s.want(t, 0, []string{"retention.dead_letter: 60d instead of 30d"}, "platform", "diff", "1", "2")
+	s.want(t, 0, []string{"retention.dead_letter: 60d instead of 30d"}, "platform", "show", "--history")
 	s.want(t, 0, []string{"done: version 3", "acknowledged by 1 member"}, "platform", "rollback", "1",
 		"--reason", "too long", "--ack-timeout", "1m")
-	s.want(t, 3, []string{"version 9 not found; the available versions are 1 to 3"}, "platform", "diff", "9")
-	s.want(t, 0, []string{"ROLLBACK TO", "too long", "more time"}, "platform", "history")
+	s.want(t, 3, []string{"version 9 not found; the available versions are 1 to 3"}, "platform", "show", "--version", "9")
+	s.want(t, 0, []string{"ROLLBACK TO", "too long", "more time"}, "platform", "show", "--history")
 	s.want(t, 0, []string{"rollback", "version 3, back to 1", "pause", "Concern character", "bad release", "hot"},
 		"platform", "audit", "--since", "1h")
-	s.want(t, 0, []string{"no transaction matches"}, "txn", "cancel-all", "--all", "--reason", "none")
-	s.want(t, 0, []string{"dry run"}, "txn", "retry-all", "--all", "--dry-run")
-	s.want(t, 0, []string{"dry run"}, "log", "purge", "--dry-run")
-	s.want(t, 0, []string{"the change feed has no changes"}, "instance", "history", "character", "c1")
+	s.want(t, 0, []string{"no transaction matches"}, "txn", "cancel", "--all", "--reason", "none")
+	s.want(t, 0, []string{"dry run"}, "txn", "retry", "--all", "--dry-run")
+	s.want(t, 0, []string{"the change feed has no changes"}, "instance", "show", "--history", "character", "c1")
 	audit := decodeJSON[struct {
 		Entries []struct{ Action, Author, Reason string }
 	}](t, s.want(t, 0, nil, "platform", "audit", "--json").out)
@@ -116,10 +110,10 @@ concerns:`)
 	paid.want(t, 0, []string{"salary", "waiting", "@daily: UTC"}, "schedule", "list")
 	paid.want(t, 2, []string{`did you mean "salary"`}, "schedule", "run", "salery", "--reason", "x")
 	paid.want(t, 2, []string{"--reason"}, "schedule", "run", "salary")
-	paid.want(t, 0, []string{"schedule salary", "no money"}, "schedule", "pause", "salary", "--reason", "no money")
+	paid.want(t, 0, []string{"schedule salary", "no money"}, "platform", "pause", "--schedule", "salary", "--reason", "no money")
 	paid.want(t, 0, []string{"paused"}, "schedule", "list")
 	paid.want(t, 0, []string{"salary"}, "schedule", "run", "salary", "--reason", "money")
-	paid.want(t, 0, []string{"nothing is paused"}, "schedule", "resume", "salary", "--reason", "money")
+	paid.want(t, 0, []string{"nothing is paused"}, "platform", "resume", "--schedule", "salary", "--reason", "money")
 	paid.want(t, 0, []string{"run", "schedule salary"}, "platform", "audit")
 }
 

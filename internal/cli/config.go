@@ -32,7 +32,7 @@ func newConfig(app node.Application) *cobra.Command {
 		Args:  cobra.ArbitraryArgs,
 		RunE:  edgecmd.Group,
 	}
-	cmd.AddCommand(newConfigReplace(app), newConfigShow(app), newConfigHistory(app))
+	cmd.AddCommand(newConfigReplace(app), newConfigShow(app))
 	return cmd
 }
 
@@ -268,46 +268,4 @@ func printSets(out io.Writer, sets []configSet) error {
 		}
 	}
 	return nil
-}
-
-// configVersion is a published version in the output of "config history --json".
-type configVersion struct {
-	Concern   string    `json:"concern"`
-	Version   uint64    `json:"version"`
-	Time      time.Time `json:"time"`
-	Author    string    `json:"author"`
-	Instances int       `json:"instances"`
-}
-
-func newConfigHistory(app node.Application) *cobra.Command {
-	var at configFlags
-	var asJSON bool
-	cmd := &cobra.Command{
-		Use:   "history",
-		Short: "List all published versions of the config Concerns",
-		Args:  noArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			return at.with(cmd, app, func(ctx context.Context, log kafka.Config, names topology.Names) error {
-				versions := []configVersion{}
-				if err := configset.Read(ctx, log, names, func(v *rkcyv1.ConfigVersion) {
-					versions = append(versions, configVersion{v.GetConcern(), v.GetVersion(),
-						time.UnixMilli(v.GetTimeMs()).UTC(), v.GetAuthor(), len(v.GetInstances())})
-				}); err != nil {
-					return err
-				}
-				return write(cmd.OutOrStdout(), asJSON, versions, func(w io.Writer) {
-					for _, v := range versions {
-						_, _ = terminal.Fprintf(w, "version %d of %s, %d instances, published %s by %s\n",
-							v.Version, v.Concern, v.Instances, v.Time.Format(time.RFC3339), v.Author)
-					}
-					if len(versions) == 0 {
-						_, _ = terminal.Fprintf(w, "nothing was published\n")
-					}
-				})
-			})
-		},
-	}
-	at.add(cmd, app)
-	cmd.Flags().BoolVar(&asJSON, "json", false, "print the result as JSON")
-	return cmd
 }

@@ -29,8 +29,8 @@ func newDatabase(app node.Application) *cobra.Command {
 		Args:  cobra.ArbitraryArgs,
 		RunE:  edgecmd.Group,
 	}
-	cmd.AddCommand(newMigrate(app), newDatabaseStatus(app), newDraft(app), newGrants(app), newDatabaseResume(app),
-		newDatabaseRestore(app), newSQL(app), newEject(app))
+	cmd.AddCommand(mergeModes(mode{"", newMigrate(app)}, mode{"check", newSchemaCheck(app)}),
+		newDraft(app), newGrants(app), newDatabaseRestore(app), newSQL(app), newEject(app))
 	return cmd
 }
 
@@ -108,7 +108,8 @@ func (t targetSession) warnings(ctx context.Context) []string {
 	return warnings
 }
 
-func newDatabaseResume(app node.Application) *cobra.Command {
+// newRetryRejected returns the mode "platform resume --rejected-rows".
+func newRetryRejected(app node.Application) *cobra.Command {
 	cmd := targetCommand(app, "resume", "Retry the rows that a database has rejected", true,
 		func(ctx context.Context, t targetSession) error {
 			before, err := t.RejectedRows(ctx)
@@ -135,7 +136,7 @@ worker then saves the row and the error in a separate table, and continues with 
 Transactions still see the committed state of the affected instance.
 
 The "status" command reports rejected rows. Storage workers retry them every
-minute; this command retries them immediately.`
+minute; this flag retries them immediately.`
 	return cmd
 }
 
@@ -157,10 +158,12 @@ type tablesStatus struct {
 	Warnings []string `json:"warnings,omitempty"`
 }
 
-func newDatabaseStatus(app node.Application) *cobra.Command {
+// newSchemaCheck returns the mode "db migrate --check".
+func newSchemaCheck(app node.Application) *cobra.Command {
 	all := []tablesStatus{}
 	var asJSON bool
-	cmd := targetCommand(app, "status", "Check the schema of every storage target", true, func(ctx context.Context, t targetSession) error {
+	const short = "Change nothing, and fail if a storage target needs a migration"
+	cmd := targetCommand(app, "migrate", short, true, func(ctx context.Context, t targetSession) error {
 		s := tablesStatus{Target: t.name, State: tablesOK}
 		err := pg.CheckCurrent(ctx, t.Target, app.Migrations)
 		switch {

@@ -102,30 +102,30 @@ func TestCommandsAgreeOnSchema(t *testing.T) {
 			}
 		}
 	}
-	run(true, "up to date", "db migrate", "db status", "db draft")
+	run(true, "up to date", "db migrate", "db migrate --check", "db draft")
 
 	add("00101_check.sql", "ALTER TABLE player ADD CHECK (id <> '')")
-	run(false, "00101_check.sql", "db status", "db draft", "status --deep")
-	run(true, "up to date", "db migrate", "db status")
+	run(false, "00101_check.sql", "db migrate --check", "db draft", "status --deep")
+	run(true, "up to date", "db migrate", "db migrate --check")
 
 	add("00102_guard.sql", "ALTER TABLE player DISABLE TRIGGER USER")
 	if _, err := pgmigrate.Up(t.Context(), s.postgres, files, nil); err != nil {
 		t.Fatal(err)
 	}
-	run(false, "write guard is missing", "db status", "db draft", "status --deep")
-	run(true, "up to date", "db migrate", "db status")
+	run(false, "write guard is missing", "db migrate --check", "db draft", "status --deep")
+	run(true, "up to date", "db migrate", "db migrate --check")
 
 	// An index on text can reject a long value, but must keep nothing from running.
 	add("00103_index.sql", "CREATE INDEX by_limits ON player (limits_id, username)")
-	run(true, "size_limit", "db migrate", "db status")
+	run(true, "size_limit", "db migrate", "db migrate --check")
 	run(false, "size_limit", "status --deep") // it fails because no process is running
 	run(true, "up to date", "db draft")
 
 	add("00104_by_hand.sql", "ALTER TABLE player ADD level int; CREATE UNIQUE INDEX ON player (level)")
-	run(true, "up to date", "db migrate", "db status", "db draft")
+	run(true, "up to date", "db migrate", "db migrate --check", "db draft")
 
 	a.Concerns[0].Mapping.Indexes = append(a.Concerns[0].Mapping.Indexes, "active, id")
-	run(true, "warning: the SQL indexes differ", "db migrate", "db status")
+	run(true, "warning: the SQL indexes differ", "db migrate", "db migrate --check")
 
 	// An editor's lock is no migration that the program lacks.
 	dir := t.TempDir()
@@ -135,14 +135,16 @@ func TestCommandsAgreeOnSchema(t *testing.T) {
 	run(true, "00105_draft_indexes.sql", "db draft --dir "+dir)
 
 	add("00101_check.sql", "ALTER TABLE player ADD CHECK (id <> 'x')")
-	run(false, "are not those that were applied", "db migrate", "db status", "db draft", "status --deep")
+	run(false, "are not those that were applied", "db migrate", "db migrate --check", "db draft", "status --deep")
 }
 
 func TestUnreachableDatabaseExitsAsUnavailable(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
 	s.want(t, 0, nil, "platform", "update")
-	for _, command := range []string{"db eject", "db resume", "db status", "db migrate", "instance erase player p1 --dry-run"} {
+	for _, command := range []string{
+		"db eject", "platform resume --rejected-rows", "db migrate --check", "db migrate", "instance erase player p1 --dry-run",
+	} {
 		args := append(strings.Fields(command), "--set", "storage.targets.main.dsn=postgres://x@127.0.0.1:1/y")
 		if r := s.want(t, 4, []string{"127.0.0.1:1"}, args...); strings.Contains(r.err, "--force") {
 			t.Errorf("%s suggests --force, which skips only the checks of the log: %s", command, r.err)
@@ -154,7 +156,8 @@ func TestUnreachableDatabaseExitsAsUnavailable(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer silent.Close()
-	s.want(t, 4, nil, "db", "resume", "--timeout", "100ms", "--set", "storage.targets.main.dsn=postgres://x@"+silent.Addr().String()+"/y")
+	s.want(t, 4, nil, "platform", "resume", "--rejected-rows", "--timeout", "100ms",
+		"--set", "storage.targets.main.dsn=postgres://x@"+silent.Addr().String()+"/y")
 }
 
 // A published Concern cannot be removed, so a run that fails to create the tables must publish nothing.

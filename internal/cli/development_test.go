@@ -77,8 +77,8 @@ func TestEdgeServesAdminAPIAndTokensOnlyOnRequest(t *testing.T) {
 	}
 	run("not found (it may have expired)", "txn", "show", "--status", id, "--edge", public.at.GRPC)
 	run("Give the portal's gRPC address", "txn", "cancel", id, "--edge", public.at.GRPC)
-	run("Give the portal's gRPC address", "edge", "nodes", "--edge", public.at.GRPC)
-	run("ROLES", "edge", "nodes", "--edge", portal.at.PortalGRPC)
+	run("Give the portal's gRPC address", "status", "--nodes", "--edge", public.at.GRPC)
+	run("ROLES", "status", "--nodes", "--edge", portal.at.PortalGRPC)
 	requests := filepath.Join(dir, "requests.jsonl")
 	const line = `{"method": "CreatePlayer", "idempotency_key": "k", "body": {"player": {"id": "p1", "username": "anna"}}}`
 	if err := os.WriteFile(requests, []byte(line), 0o600); err != nil {
@@ -100,7 +100,7 @@ func TestEdgeServesAdminAPIAndTokensOnlyOnRequest(t *testing.T) {
 	if err := os.WriteFile(token, []byte(run("ey", "platform", "token", "alice", "--dev-key", key)), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	run("jwt:alice has no staff role", "edge", "nodes", "--edge", dev.at.GRPC, "--token-file", token)
+	run("jwt:alice has no staff role", "status", "--nodes", "--edge", dev.at.GRPC, "--token-file", token)
 	run("run --embedded", "platform", "token", "alice", "--dev-key", key+".missing")
 	run("cannot be combined with authentication",
 		append([]string{"run", "--role", "edge", "--dev-key", key, "--set", "edge.auth.keys=" + token}, free...)...)

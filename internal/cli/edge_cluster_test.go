@@ -22,7 +22,7 @@ type nodesShown struct {
 
 // nodes lists the nodes that the game's edge knows.
 func (g *game) nodes() (out nodesShown, err error) {
-	raw, err := command(g.t, "edge", "nodes", "--json", "--edge", g.at.GRPC).Output()
+	raw, err := command(g.t, "status", "--nodes", "--json", "--edge", g.at.GRPC).Output()
 	if err != nil {
 		return out, err
 	}
@@ -59,21 +59,14 @@ func TestEdgeCluster(t *testing.T) {
 			return nil
 		})
 	}
-	testkit.Eventually(t, "owners", func() error {
-		out, err := command(t, "edge", "owners", "character", "--edge", two.at.GRPC).Output()
-		if err == nil && strings.Count(string(out), all.at.GRPC) != 2 {
-			err = fmt.Errorf("%s", out)
-		}
-		return err
-	})
 	testkit.Eventually(t, "callers", func() error {
-		out, err := command(t, "edge", "callers", "--edge", two.at.GRPC).Output()
+		out, err := command(t, "status", "--callers", "--edge", two.at.GRPC).Output()
 		if err == nil && strings.Count(string(out), "\naddress:127.0.0.1 ") != 3 {
 			err = fmt.Errorf("%s", out)
 		}
 		return err
 	})
-	if out, err := command(t, "edge", "nodes", "--replica-set", "edge/none", "--edge", two.at.GRPC).Output(); err != nil ||
+	if out, err := command(t, "status", "--nodes", "--replica-set", "edge/none", "--edge", two.at.GRPC).Output(); err != nil ||
 		!strings.HasPrefix(string(out), "no node is in that replica set") {
 		t.Errorf("an empty replica set: %s, %v", out, err)
 	}

@@ -46,7 +46,7 @@ func (f *clusterFlags) add(cmd *cobra.Command) {
 	flags.StringVar(&f.tunnel.Key, "tunnel-key", "", "PEM file with the private key of --tunnel-cert")
 	flags.StringVar(&f.tunnel.CA, "tunnel-ca", "", "PEM file with the CA certificates used to verify the --tunnel-cert of other processes")
 	flags.StringVar(&f.replicaSet, "replica-set", "default", "name of the group of interchangeable processes that "+
-		"this process belongs to; \"edge nodes\" shows it after the role, such as edge/NAME or process/NAME")
+		"this process belongs to; \"status --nodes\" shows it after the role, such as edge/NAME or process/NAME")
 }
 
 // config returns the cluster configuration, with the gossip keys loaded.

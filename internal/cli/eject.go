@@ -75,12 +75,7 @@ delayed transactions.`,
 			})
 		},
 	}
-	if len(app.Concerns) > 0 {
-		servers.add(cmd, app)
-	} else { // rkcy has no embedded servers
-		servers.file.add(cmd, app)
-		servers.logs.add(cmd, "error")
-	}
+	servers.add(cmd, app)
 	cmd.Flags().BoolVar(&force, "force", false, "do not read the log; acknowledged changes that the database lacks are lost")
 	return cmd
 }

@@ -18,13 +18,13 @@ func TestEjectWaitsForAcknowledgedChanges(t *testing.T) {
 	s.want(t, 3, []string{"nothing was dropped", "the application is running"}, "db", "eject")
 	stop()
 	s.want(t, 3, []string{"nothing was dropped", "acknowledged changes"}, "db", "eject")
-	s.want(t, 0, nil, "db", "status")
+	s.want(t, 0, nil, "db", "migrate", "--check")
 
 	_, stop = s.node(t, node.Roles{Storage: true})
 	s.shows(t, "anna", "db", "sql", "SELECT username FROM player")
 	stop()
 	s.want(t, 0, []string{"public.rkcy_position"}, "db", "eject")
-	s.want(t, 3, []string{"lacks migrations", "00006_position.sql"}, "db", "status")
+	s.want(t, 3, []string{"lacks migrations", "00006_position.sql"}, "db", "migrate", "--check")
 
 	// A replay would overwrite the changes that other programs have made since.
 	conn, err := pgx.Connect(t.Context(), s.postgres)

@@ -8,7 +8,6 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -69,8 +68,8 @@ func TestOutputCannotBeForged(t *testing.T) {
 	shows := map[string]func(io.Writer, string){
 		"config show": func(w io.Writer, s string) { _ = printSets(w, filled[[]configSet](s)) },
 	}
-	for _, o := range slices.Concat(platformCommands(), adminCommands(), clusterCommands()) {
-		shows[o.use] = func(w io.Writer, s string) {
+	for _, o := range adminCommands() {
+		shows[o.use+" "+o.mode] = func(w io.Writer, s string) {
 			m := edgecmd.NewMessage(o.descriptor().Output())
 			fill(reflect.ValueOf(m).Elem(), s, 0)
 			if o.text != nil {

@@ -90,7 +90,7 @@ func TestGrants(t *testing.T) {
 	s.want(t, 0, []string{"granted the privileges"}, "db", "grants", "--apply")
 	as("read")
 	s.want(t, 3, []string{"permission denied", "owns the tables"}, "db", "grants", "--apply")
-	s.want(t, 0, []string{"the schema is up to date"}, "db", "status")
+	s.want(t, 0, []string{"the schema is up to date"}, "db", "migrate", "--check")
 	s.want(t, 2, []string{"must name three different roles"}, "db", "grants", "--storage-role", "x", "--read-role", "x")
 
 	s.want(t, 0, nil, "platform", "update")
@@ -156,7 +156,9 @@ func TestGrants(t *testing.T) {
 	} {
 		at("read", c.more)
 		as("read")
-		for _, args := range [][]string{{"db", "migrate"}, {"db", "status"}, {"db", "grants", "--apply"}, {"db", "draft"}, {"status"}} {
+		for _, args := range [][]string{
+			{"db", "migrate"}, {"db", "migrate", "--check"}, {"db", "grants", "--apply"}, {"db", "draft"}, {"status"},
+		} {
 			s, code := s, 3
 			if args[0] == "status" { // it shows the address, which has no password here
 				s.postgres, code = secret, 1
@@ -172,7 +174,7 @@ func TestGrants(t *testing.T) {
 	}
 	address["read"] = trusted
 	as("read")
-	s.want(t, 0, []string{"the schema is up to date"}, "db", "status")
+	s.want(t, 0, []string{"the schema is up to date"}, "db", "migrate", "--check")
 }
 
 // useDatabase changes the database address in the platform file.

@@ -392,11 +392,10 @@ func TestInspectionCommands(t *testing.T) {
 		"--limit", "1"); strings.Contains(r.out, holder) || strings.Contains(r.out, waiter) {
 		t.Errorf("more than one: %s", r.out)
 	}
-	if r := s.want(t, 0, []string{holder, waiter}, "instance", "locks", "player",
-		"p1"); strings.Index(r.out, holder) > strings.Index(r.out, waiter) {
+	if r := s.want(t, 0, []string{holder, waiter}, "txn", "list", "--concern", "player",
+		"--key", "p1"); strings.Index(r.out, holder) > strings.Index(r.out, waiter) {
 		t.Errorf("the holder is not first: %s", r.out)
 	}
-	s.want(t, 0, []string{"no locks or waiters"}, "instance", "locks", "player", "nobody")
 	s.want(t, 0, []string{
 		"lock: exclusive, held by " + holder, "waiter 1: " + waiter, "database main: up to date", `"username":"anna"`,
 	}, "instance", "show", "player", "p1")

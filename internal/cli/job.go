@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -28,7 +27,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// jobCommand is one of the "instance job" commands. They need access to the brokers: edges have no API for jobs.
+// jobCommand is a command that shows or controls a job. It needs access to the brokers: edges have no API for jobs.
 type jobCommand struct {
 	platformFlags
 	app     node.Application
@@ -37,30 +36,49 @@ type jobCommand struct {
 	reason  string
 	// follows is true if the command can wait for the end of the job.
 	follows, detach, dryRun bool
+	// failed turns a start into a retry.
+	failed bool
 }
 
 func newJob(app node.Application) *cobra.Command {
-	names := app.JobNames()
-	parent := group("job", "Start, pause and inspect backfills and other bulk jobs")
+	parent := group("job", "Start, cancel and inspect backfills and other bulk jobs")
+	parent.Long = parent.Short + `. To pause one, use "platform pause --job NAME".`
 	for _, sub := range [][2]string{
-		{"list", "Show the progress of all jobs"},
+		{"list [NAME]", "Show the progress of all jobs, or that of one job and the instances for which it has failed"},
 		{"start NAME", "Start a job, unless it is running, and wait for its end"},
-		{"pause NAME", "Stop a job until it is resumed"},
-		{"resume NAME", "Continue a job or change its rate, and wait for its end"},
 		{"cancel NAME", "End a job's run and keep what it has done, or accept the failures of a finished one"},
-		{"failures NAME", "List the instances for which a job has failed"},
-		{"retry NAME", "Run a finished job again for the instances that have failed, and wait for its end"},
 	} {
-		cmd := &cobra.Command{
-			Use: sub[0], Short: sub[1], Args: cobra.ArbitraryArgs, ValidArgs: names,
-			Annotations: map[string]string{responseAnnotation: "message `rkcy.job.v1.Job`"},
+		c := newJobCommand(app, sub[0], sub[1])
+		c.cmd.Args, c.cmd.ValidArgs = cobra.ArbitraryArgs, app.JobNames()
+		c.cmd.RunE = func(cmd *cobra.Command, args []string) error {
+			if len(args) > 1 || len(args) == 0 && cmd.Name() != "list" {
+				return usagef("%[1]s takes the name of one job, but got %[2]d; see %[1]s --help", cmd.CommandPath(), len(args))
+			}
+			return c.run(args)
 		}
-		c := &jobCommand{app: app, cmd: cmd, follows: slices.Contains([]string{"start", "resume", "retry"}, cmd.Name())}
-		c.addFlags()
-		cmd.RunE = func(_ *cobra.Command, args []string) error { return c.run(args, names) }
-		parent.AddCommand(cmd)
+		parent.AddCommand(c.cmd)
 	}
 	return parent
+}
+
+// newJobMode returns the mode --job of "platform pause" or "platform resume".
+func newJobMode(app node.Application, action, short string) mode {
+	c := newJobCommand(app, action, short)
+	name := c.cmd.Flags().String("job", "", "select a job instead of a Concern")
+	_ = c.cmd.RegisterFlagCompletionFunc("job", cobra.FixedCompletions(app.JobNames(), cobra.ShellCompDirectiveNoFileComp))
+	c.cmd.Args = noArgs
+	c.cmd.RunE = func(merged *cobra.Command, _ []string) error {
+		c.cmd = merged // it has the context and the output
+		return c.run([]string{*name})
+	}
+	return mode{"job", c.cmd}
+}
+
+func newJobCommand(app node.Application, use, short string) *jobCommand {
+	cmd := &cobra.Command{Use: use, Short: short, Annotations: map[string]string{responseAnnotation: "message `rkcy.job.v1.Job`"}}
+	c := &jobCommand{app: app, cmd: cmd, follows: cmd.Name() == "start" || cmd.Name() == "resume"}
+	c.addFlags()
+	return c
 }
 
 func (c *jobCommand) addFlags() {
@@ -69,15 +87,13 @@ func (c *jobCommand) addFlags() {
 	c.request.Action = c.cmd.Name()
 	switch c.cmd.Name() {
 	case "list":
-		c.cmd.Annotations[responseAnnotation] += ", one per line"
-		return
-	case "failures":
-		c.cmd.Annotations[responseAnnotation] = "message `rkcy.job.v1.Failure`, one per line"
+		c.cmd.Annotations[responseAnnotation] += ", one per line; with NAME, then message `rkcy.job.v1.Failure`, one per line"
 		return
 	case "start":
 		flags.Uint32Var(&c.request.Run, "run", 1,
 			"number of the run; give the next one to run a finished or cancelled job again, for all instances")
 		flags.BoolVar(&c.dryRun, "dry-run", false, "run the job from this command, roll back every batch, and show the failures")
+		flags.BoolVar(&c.failed, "failed", false, "run a finished job again, but only for the instances that have failed")
 	}
 	flags.StringVar(&c.reason, "reason", "", "reason to record in the audit log")
 	if c.follows {
@@ -88,16 +104,20 @@ func (c *jobCommand) addFlags() {
 	}
 }
 
-func (c *jobCommand) run(args, names []string) error {
-	switch want := strings.Count(c.cmd.Use, " "); {
-	case len(args) != want:
-		return usagef("%[1]s takes %[2]s, but got %[3]d; see %[1]s --help", c.cmd.CommandPath(), plural(want, "argument"), len(args))
+// run runs the command for the job that args names, or for all jobs if it is empty.
+func (c *jobCommand) run(args []string) error {
+	if c.failed {
+		c.request.Action = "retry"
+	}
+	switch {
+	case c.failed && (c.dryRun || c.cmd.Flags().Changed("run")):
+		return usagef("--failed cannot be combined with --dry-run or --run")
 	case c.request.GetBatch() > jobrun.MaxBatch:
 		return usagef("--batch: %d is too large; the limit is %d", c.request.GetBatch(), jobrun.MaxBatch)
 	case len(c.reason) > admin.MaxReason:
 		return usagef("--reason: the reason has %d bytes; the limit is %d", len(c.reason), admin.MaxReason)
 	}
-	names, err := choose("job", args, names)
+	names, err := choose("job", args, c.app.JobNames())
 	if err := cmp.Or(err, c.app.Validate()); err != nil {
 		return err
 	}
@@ -110,9 +130,7 @@ func (c *jobCommand) run(args, names []string) error {
 			return l.withClient(ctx, func(client *txnclient.Client) error {
 				switch {
 				case c.cmd.Name() == "list":
-					return c.list(ctx, client, jobs)
-				case c.cmd.Name() == "failures":
-					return c.failures(ctx, client, jobs[0])
+					return c.list(ctx, client, jobs, len(args) > 0)
 				case c.dryRun:
 					return c.runDry(ctx, l, client, jobs[0])
 				}
@@ -122,23 +140,18 @@ func (c *jobCommand) run(args, names []string) error {
 	})
 }
 
-func (c *jobCommand) list(ctx context.Context, client *txnclient.Client, jobs []*jobrun.Job) error {
+func (c *jobCommand) list(ctx context.Context, client *txnclient.Client, jobs []*jobrun.Job, withFailures bool) error {
 	for _, j := range jobs {
 		s, err := jobrun.Read(ctx, client, j.Name)
 		if err != nil {
 			return err
 		}
 		c.print(c.cmd.OutOrStdout(), s, jobText(s))
+		if withFailures {
+			return jobrun.Failures(ctx, client, s, func(f *jobv1.Failure) { c.print(c.cmd.OutOrStdout(), f, failureText(f)) })
+		}
 	}
 	return nil
-}
-
-func (c *jobCommand) failures(ctx context.Context, client *txnclient.Client, j *jobrun.Job) error {
-	s, err := jobrun.Read(ctx, client, j.Name)
-	if err != nil {
-		return err
-	}
-	return jobrun.Failures(ctx, client, s, func(f *jobv1.Failure) { c.print(c.cmd.OutOrStdout(), f, failureText(f)) })
 }
 
 // control sends the request, records it in the audit log, and follows the job.
@@ -165,7 +178,7 @@ func (c *jobCommand) control(ctx context.Context, l *platformAccess, client *txn
 			progress(s)
 			if supervise.Sleep(ctx, 250*time.Millisecond) != nil {
 				return nil, txn.Errorf(errcode.Cancelled,
-					"stopped waiting, but the job continues; to stop it, run \"%s instance job pause %s\"", c.app.Name, j.Name)
+					"stopped waiting, but the job continues; to stop it, run \"%s platform pause --job %s\"", c.app.Name, j.Name)
 			}
 			if now, err := jobrun.Read(ctx, client, j.Name); err == nil {
 				s = now
@@ -223,7 +236,7 @@ func (c *jobCommand) withProgress(run func(progress func(*jobv1.Job)) (*jobv1.Jo
 	case s.GetFailed() > 0 && c.dryRun:
 		return txn.Errorf(errcode.FailedPrecondition, "the job would fail for %s", plural(int(s.GetFailed()), "instance"))
 	case s.GetFailed() > 0:
-		return txn.Errorf(errcode.FailedPrecondition, "the job has failed for %s; run \"%s instance job failures %s\"",
+		return txn.Errorf(errcode.FailedPrecondition, "the job has failed for %s; run \"%s instance job list %s\"",
 			plural(int(s.GetFailed()), "instance"), c.app.Name, s.GetName())
 	case s.GetState() != jobv1.Job_STATE_DONE:
 		return txn.Errorf(errcode.FailedPrecondition, "the job was %s", jobrun.StateText(s))

@@ -7,7 +7,6 @@ import (
 	"io"
 	"os"
 	"os/signal"
-	"slices"
 	"strings"
 	"syscall"
 
@@ -29,22 +28,17 @@ import (
 func Main(app node.Application) int { return execute(app.Name, New(app)) }
 
 // Tool runs the command line of rkcy, which is not tied to an application, and returns its exit
-// code. The given commands are added to the built-in ones.
+// code.
 func Tool(commands ...*cobra.Command) int { return execute("rkcy", NewTool(commands...)) }
 
 // NewTool returns the command line of rkcy.
 func NewTool(commands ...*cobra.Command) *cobra.Command {
-	root := newRoot("rkcy", "Create Rocketcycle projects and manage their platforms",
-		`Create Rocketcycle projects and manage their platforms.
+	root := newRoot("rkcy", "Create and develop Rocketcycle projects",
+		`Create and develop Rocketcycle projects. A project's own program manages its platform.
 
-  rkcy new NAME                  create a project
-  rkcy dev                       run it, and restart it after each change
-  rkcy gen                       regenerate its code after changing a .proto file
-  rkcy platform update -f FILE   create topics, publish the configuration
-  rkcy platform show -f FILE     show the published configuration`)
-	tool := node.Application{Name: "rkcy"}
-	root.AddCommand(newPlatform(tool), newEject(tool))
-	addAdminCommands(root, tool, platformCommands())
+  rkcy new NAME   create a project
+  rkcy dev        run it, and restart it after each change
+  rkcy gen        regenerate its code after changing a .proto file`)
 	root.AddCommand(commands...)
 	return root
 }
@@ -100,21 +94,24 @@ func New(app node.Application) *cobra.Command {
 	root := newRoot(app.Name, app.Name+", an application on Rocketcycle", longHelp(app.Name))
 	root.CompletionOptions.HiddenDefaultCmd = true // longHelp mentions it
 	platform, db, instance := newPlatform(app), newDatabase(app), group("instance", "Inspect, repair and erase instances")
-	log := group("log", "Decode and purge Kafka records, or recover from the loss of the log")
-	platform.Short = "Publish the configuration, pause work, create credentials, read the audit log"
+	log := group("log", "Decode Kafka records, or recover from the loss of the log")
 	db.AddCommand(newBackup(app), newVerify(app))
 	instance.AddCommand(newRepair(app), newErase(app))
 	log.AddCommand(newRecover(app))
 	root.AddCommand(newRun(app), platform, db, newTransactions(app), instance, log,
-		group("dead-letters", "List, redrive and discard dead letters"), group("schedule", "List, run and pause schedules"))
-	addAdminCommands(root, app, slices.Concat(platformCommands(), adminCommands()))
+		group("dead-letters", "List, redrive and discard dead letters"), group("schedule", "List and run schedules"))
+	modes := map[string][]mode{"platform resume": {{"rejected-rows", newRetryRejected(app)}}}
 	if len(app.ConfigConcerns) > 0 {
 		root.AddCommand(newConfig(app))
 	}
 	if len(app.Jobs) > 0 {
 		instance.Short = "Inspect, repair and erase instances, and run bulk jobs"
 		instance.AddCommand(newJob(app))
+		modes["platform pause"] = []mode{newJobMode(app, "pause", "Stop a job until it is resumed")}
+		modes["platform resume"] = append(modes["platform resume"],
+			newJobMode(app, "resume", "Continue a job or change its rate, and wait for its end"))
 	}
+	addAdminCommands(root, app, modes)
 	if len(app.Services) > 0 {
 		platform.AddCommand(newToken(app))
 	}
@@ -122,7 +119,6 @@ func New(app node.Application) *cobra.Command {
 		cfg := edgeConfig(app)
 		cfg.Service, cfg.OpenAPI, cfg.Examples = s.Descriptor, s.OpenAPI, app.Examples
 		root.AddCommand(edgecmd.New(cfg))
-		addAdminCommands(root, app, clusterCommands())
 	}
 	groupByTask(root)
 	root.AddCommand(app.Commands...)

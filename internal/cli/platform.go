@@ -22,11 +22,8 @@ import (
 )
 
 func newPlatform(app node.Application) *cobra.Command {
-	cmd := group("platform", "Publish and inspect the platform's configuration")
-	cmd.AddCommand(newKey(app), newACLs(app))
-	if len(app.Concerns) > 0 { // a program without Concerns cannot know which tables "replace" must empty
-		cmd.AddCommand(newPlatformReplace(app), newBuildIndex(app), newDeleteIndex(app))
-	}
+	cmd := group("platform", "Publish the configuration, pause work, create credentials, read the audit log")
+	cmd.AddCommand(newKey(app), newACLs(app), newPlatformReplace(app), newBuildIndex(app), newDeleteIndex(app))
 	return cmd
 }
 

@@ -193,9 +193,6 @@ func (l *platformAccess) admin() (s *admin.Service, done func(), err error) {
 // checkFile implements admin.Config.CheckFile.
 func (l *platformAccess) checkFile(ctx context.Context) (found []*rkcyv1.Problem) {
 	update := fmt.Sprintf("run \"%s platform update\"", l.app.Name)
-	if len(l.app.Concerns) == 0 { // the generic program rkcy cannot complete a file
-		return nil
-	}
 	if err := node.Fits(l.app, l.version.GetConfig()); err != nil {
 		found = append(found, health.PlatformFile.New(err.Error(), "use the program that the platform was published for, or "+update))
 	}

@@ -56,12 +56,12 @@ func TestPlatformCommandsPrintJSON(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
 	type tables struct{ Target, State, Error string }
-	if got := decodeJSON[[]tables](t, s.want(t, 3, []string{"db migrate"}, "db", "status", "--json").out); len(got) != 1 ||
+	if got := decodeJSON[[]tables](t, s.want(t, 3, []string{"db migrate"}, "db", "migrate", "--check", "--json").out); len(got) != 1 ||
 		got[0].Target != "main" || got[0].State != "different" || !strings.Contains(got[0].Error, "player") {
 		t.Errorf("tables that are missing: %+v", got)
 	}
 	s.want(t, 0, nil, "db", "migrate")
-	if got := decodeJSON[[]tables](t, s.want(t, 0, nil, "db", "status", "--json").out); len(got) != 1 ||
+	if got := decodeJSON[[]tables](t, s.want(t, 0, nil, "db", "migrate", "--check", "--json").out); len(got) != 1 ||
 		got[0] != (tables{"main", "ok", ""}) {
 		t.Errorf("tables: %+v", got)
 	}
@@ -107,7 +107,7 @@ func TestPlatformCommandsPrintJSON(t *testing.T) {
 			}
 			Changes []string
 		}
-	}](t, s.want(t, 0, nil, "platform", "history", "--json").out).Versions
+	}](t, s.want(t, 0, nil, "platform", "show", "--history", "--json").out).Versions
 	if len(history) != 3 || history[0].Version.RollbackTo != "1" || len(history[2].Changes) == 0 {
 		t.Errorf("history: %+v", history)
 	}

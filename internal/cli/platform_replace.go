@@ -81,7 +81,6 @@ prompt. If you use --json, you must also pass --yes.`,
 			if removal, err = rollout.PrepareRemoval(ctx, brokers, cfg.Names()); err != nil { // a process may have started
 				return err
 			}
-			cfg.Version = nil // it refers to the old platform, and would make the update fail after the deletion
 			if err := checkReplacement(ctx, brokers, cfg, removal); err != nil {
 				return err
 			}

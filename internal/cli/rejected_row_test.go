@@ -16,7 +16,7 @@ import (
 )
 
 // A row that the database rejects after the response was sent does not block other rows. Every
-// status command reports it, and "db resume" writes it once the cause is fixed.
+// status command reports it, and "platform resume --rejected-rows" writes it once the cause is fixed.
 func TestRejectedRowIsReportedAndRetried(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
@@ -76,10 +76,10 @@ func TestRejectedRowIsReportedAndRetried(t *testing.T) {
 		}
 		return nil
 	})
-	s.want(t, 1, []string{`character "bad"`, "decent", "game db resume"}, "status")
-	s.want(t, 3, []string{"still rejected", `character "bad"`, "decent"}, "db", "resume")
+	s.want(t, 1, []string{`character "bad"`, "decent", "game platform resume --rejected-rows"}, "status")
+	s.want(t, 3, []string{"still rejected", `character "bad"`, "decent"}, "platform", "resume", "--rejected-rows")
 	exec(`ALTER TABLE character DROP CONSTRAINT decent`)
-	s.want(t, 0, []string{"main: "}, "db", "resume")
+	s.want(t, 0, []string{"main: "}, "platform", "resume", "--rejected-rows")
 	if err := there("bad"); err != nil {
 		t.Error(err)
 	}

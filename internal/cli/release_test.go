@@ -101,14 +101,14 @@ func TestReleaseMustFitPendingCalls(t *testing.T) {
 	retyped.Migrations = files
 	must(run(retyped, dryRun, false, "function pay has 2 pending calls", "number 1 had the type int64"))
 	must(run(retyped, "db migrate", false, "function pay has 2 pending calls"))
-	must(run(retyped, "db status", false, "lacks migrations: 00101_more.sql"))
+	must(run(retyped, "db migrate --check", false, "lacks migrations: 00101_more.sql"))
 	must(run(retyped, start, false, "has changed the messages of function pay"))
 
 	// Nothing needs these two functions, so one may change and the other may go.
 	free := release(pay, noOp[*rpgv1.Owner]("idle"), step, undo, nap)
 	must(run(free, dryRun, true))
-	must(run(free, "db status", false, `function idle; run "db migrate"`))
+	must(run(free, "db migrate --check", false, `function idle; run "db migrate"`))
 	must(run(free, "db migrate", true))
-	must(run(free, "db status", true))
-	must(run(first, "db status", true)) // it can still restart
+	must(run(free, "db migrate --check", true))
+	must(run(first, "db migrate --check", true)) // it can still restart
 }

@@ -170,7 +170,7 @@ func (env *environment) contention(p *partition, c locktable.Contention, earlier
 	case len(causes) == 0: // the queue has not moved for a while
 		causes = append(causes, "a transaction that is held up")
 		remedies = append(remedies, "check the database, fix any other problem and resume paused partitions; "+
-			"\"instance locks\" shows the holder")
+			"\"instance show\" shows the holder")
 	}
 	return Condition{
 		Partition: p.tp, Kind: health.Contention, Grace: time.Second,

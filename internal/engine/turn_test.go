@@ -98,7 +98,7 @@ func TestContentionNamesInstanceAndCause(t *testing.T) {
 	}
 	x.sendHinted(0, "beta/k1", "alpha/k2") // its hop is not to blame
 	x.advance(contendedAfter)
-	want("a transaction that is held up", "instance locks")
+	want("a transaction that is held up", "instance show")
 
 	x.show(holder)
 	x.work("alpha")

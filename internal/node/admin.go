@@ -86,11 +86,11 @@ func (a Application) Admin(
 			ctx context.Context, in *adminv1.ListInstancesRequest, each func(string, *rkcyv1.Instance),
 		) (*adminv1.ListInstancesResponse, error) {
 			options := pg.ListRequest{NewestFirst: in.GetNewestFirst(), Count: in.GetDescribe()}
-			page, err := listInstances(ctx, db, platform, in, options, each)
+			page, err := listInstances(ctx, db, in, options, each)
 			if err != nil {
 				return nil, err
 			}
-			out := &adminv1.ListInstancesResponse{NextPageToken: page.Next, MissingSqlIndex: page.MissingSQLIndex}
+			out := &adminv1.ListInstancesResponse{NextPageToken: page.Next}
 			if in.GetDescribe() {
 				out.Table = &adminv1.InstanceTable{Rows: page.Size.Rows, Estimated: page.Size.Estimated, ByTime: page.ByTime}
 			}
@@ -106,9 +106,7 @@ func (a Application) readPlatform(file string) (platformfile.Config, error) {
 	if err != nil {
 		return cfg, txn.Errorf(errcode.InvalidArgument, "%w", err)
 	}
-	if cfg = a.Complete(cfg); len(a.Concerns) == 0 { // the generic program rkcy accepts any platform
-		return cfg, nil
-	}
+	cfg = a.Complete(cfg)
 	if err := errors.Join(cfg.CheckConcerns(a.Name, a.ConcernNames()), cfg.CheckCalls(gateway.CheckCall, a.JobNames())); err != nil {
 		return cfg, txn.Errorf(errcode.InvalidArgument, "%w", err)
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -29,7 +30,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
-	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -149,6 +149,9 @@ func (a Application) changeHandlers() []ChangeHandler {
 	return out
 }
 
+// handlerName matches the names of change handlers, which become part of the names of consumer groups.
+var handlerName = regexp.MustCompile(`^[a-z][a-z0-9-]{0,29}$`)
+
 // concernOf returns the name of the Concern whose changes c receives, or "" if there is none.
 func (a Application) concernOf(c ChangeHandler) string {
 	for _, k := range a.Concerns {
@@ -205,6 +208,9 @@ func (a Application) Validate() error {
 				"application: the change handler name %q is reserved for publishing events; choose another name", c.Name))
 		case c.Name == "" || c.Do == nil:
 			errs = append(errs, errors.New("application: a change handler needs a name and a function"))
+		case !handlerName.MatchString(c.Name):
+			errs = append(errs, fmt.Errorf("application: the change handler name %q is not valid; "+
+				"use 1 to 30 lower-case letters, digits and hyphens, a letter first", c.Name))
 		case a.concernOf(c) == "":
 			errs = append(errs,
 				fmt.Errorf("application: change handler %q handles changes to %s, which is not the type of any Concern",
@@ -268,6 +274,7 @@ func (a Application) Signatures() []pg.Signature {
 // event topics, partition keys, visibility rules, and the index Concerns. An index Concern gets the settings of the
 // Concern that it indexes. Call Complete on every platform file before publishing it.
 func (a Application) Complete(cfg platformfile.Config) platformfile.Config {
+	cfg = cfg.Clone()
 	for _, c := range a.Concerns {
 		cfg = cfg.WithConcern(c.Name)
 	}
@@ -288,11 +295,7 @@ func (a Application) Complete(cfg platformfile.Config) platformfile.Config {
 		cfg = cfg.WithEventTopic(topic)
 	}
 	for _, c := range a.changeHandlers() {
-		more := &platformv1.ChangeHandler{Name: &c.Name}
-		if c.All {
-			more.From = new(platformfile.FromBeginning)
-		}
-		cfg = cfg.WithChangeHandler(a.concernOf(c), more)
+		cfg = cfg.WithChangeHandler(a.concernOf(c), c.Name, c.All)
 	}
 	return cfg
 }

@@ -85,7 +85,7 @@ func (c *databaseCheck) run(ctx context.Context, log kafka.Config, published *rk
 	}
 	if len(rows) > 0 {
 		c.problems = append(c.problems, health.RowsRejected.New(RejectedRowsText(c.name, rows),
-			fmt.Sprintf("fix the cause, then run \"%s db resume\" to write them", c.app.Name)))
+			fmt.Sprintf("fix the cause, then run \"%s platform resume --rejected-rows\" to write them", c.app.Name)))
 	}
 	limited, cancel = context.WithTimeout(ctx, 2*databaseTimeout)
 	defer cancel()

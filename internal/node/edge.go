@@ -11,7 +11,6 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/edgeparts"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
@@ -101,7 +100,7 @@ func (e *edgeRole) openSession(router *topology.Router) (*submit.Session, error)
 	cfg.Client.Router = &submit.PauseGate{
 		Router: router, Pause: e.member.Pause, InFlight: e.runner.InFlight, MaxInFlight: int(limits.GetMaxInFlight()),
 	}
-	cfg.Client.Capacity, cfg.Client.DefaultTimeout = int(limits.GetMaxInFlight()), quantity.Duration(limits.GetDefaultTimeout())
+	cfg.Client.Capacity = int(limits.GetMaxInFlight())
 	cfg.Client.OnThrottle = e.gateway.Admission().Throttle
 	return submit.Open(cfg)
 }

@@ -252,7 +252,6 @@ func (r *processorRole) config(m *member.Member, v *rkcyv1.PlatformVersion) proc
 		LogRouting:     func() bool { return m.State().Current.GetConfig().GetLogRouting() },
 		Workers:        int(limits.GetWorkers()),
 		CacheBytes:     quantity.Size(limits.GetCacheBytes()),
-		BatchMax:       int(limits.GetBatchMax()),
 		HandlerTimeout: quantity.Duration(limits.GetHandlerTimeout()),
 		SessionTimeout: r.cfg.SessionTimeout,
 		Lease:          r.cfg.Lease,
@@ -272,10 +271,9 @@ func (r *processorRole) config(m *member.Member, v *rkcyv1.PlatformVersion) proc
 			}
 			return topology.IdempotencyWindow(v.GetConfig())
 		},
-		IdempotencyFilterBytes: quantity.Size(limits.GetIdempotencyFilterBytes()),
-		Pauses:                 r.pauses.Load,
-		Logger:                 r.cfg.Logger,
-		TracerProvider:         r.cfg.TracerProvider, MeterProvider: r.cfg.MeterProvider,
+		Pauses:         r.pauses.Load,
+		Logger:         r.cfg.Logger,
+		TracerProvider: r.cfg.TracerProvider, MeterProvider: r.cfg.MeterProvider,
 	}
 	cfg.Stream.MaxMessageBytes = topology.MessageBytes(v.GetConfig())
 	for _, c := range v.GetConfig().GetConcerns() {

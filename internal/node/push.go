@@ -16,7 +16,7 @@ import (
 func (e *edgeRole) newPush() *push.Service {
 	types, db := e.cfg.Application.Types(), e.database
 	lists := live.Config{
-		Database: query.Live{Target: db.Target, Slow: e.cfg.Platform.GetEdge().GetSlowLists() == "report"},
+		Database: query.Live{Target: db.Target},
 		Storage: func(concern string) (*rkcyv1.ConcernConfig, string, error) {
 			return topology.StorageOf(e.published(), concern)
 		},

@@ -4,7 +4,6 @@ import (
 	"context"
 
 	"github.com/rocketcycle/rocketcycle/internal/access"
-	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/edge/reads"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
@@ -25,7 +24,7 @@ func (e *edgeRole) newReads() *reads.Service {
 	}
 	return reads.New(reads.Config{
 		Types: types, Rules: e.rules, MaxKeys: processor.MaxReadKeys, MaxAfter: cache.MaxSession,
-		Runner: &e.runner, Peers: e.peers, Database: listDatabase{e.database, e.cfg.Platform, e.rules}, Logger: e.cfg.Logger,
+		Runner: &e.runner, Peers: e.peers, Database: listDatabase{e.database, e.rules}, Logger: e.cfg.Logger,
 		Local: func(ctx context.Context, r tunnel.Read) ([]tunnel.Answer, error) {
 			if p := e.processors.current.Load(); p == nil || !p.Serves(r.Concern) {
 				return nil, nil
@@ -44,9 +43,8 @@ func (e *edgeRole) newReads() *reads.Service {
 
 // listDatabase adapts the primary database to reads.Database.
 type listDatabase struct {
-	db       *query.Database
-	platform platformfile.Config
-	rules    *access.Rules
+	db    *query.Database
+	rules *access.Rules
 }
 
 // Await implements reads.Database.
@@ -60,15 +58,15 @@ func (d listDatabase) Await(ctx context.Context, concern string, after []string)
 // List implements reads.Database.
 func (d listDatabase) List(
 	ctx context.Context, in *edgev1.ListRequest, each func(string, *rkcyv1.Instance),
-) (next, missingIndex string, err error) {
+) (next string, err error) {
 	if d.db.Target == nil {
-		return "", "", query.ErrNoDatabase()
+		return "", query.ErrNoDatabase()
 	}
-	page, err := listInstances(ctx, d.db.Target, d.platform, in, pg.ListRequest{Rules: d.rules}, each)
+	page, err := listInstances(ctx, d.db.Target, in, pg.ListRequest{Rules: d.rules}, each)
 	if err != nil {
-		return "", "", err
+		return "", err
 	}
-	return page.Next, page.MissingSQLIndex, nil
+	return page.Next, nil
 }
 
 // listRequest is a list request of the edge API or of the admin API.
@@ -81,11 +79,10 @@ type listRequest interface {
 }
 
 func listInstances(
-	ctx context.Context, db query.Target, p platformfile.Config, in listRequest, list pg.ListRequest, each func(string, *rkcyv1.Instance),
+	ctx context.Context, db query.Target, in listRequest, list pg.ListRequest, each func(string, *rkcyv1.Instance),
 ) (*pg.Page, error) {
 	list.Concern, list.Filter, list.OrderBy = in.GetConcern(), in.GetFilter(), in.GetOrderBy()
 	list.PageSize, list.PageToken = int(in.GetPageSize()), in.GetPageToken()
-	list.Slow = p.GetEdge().GetSlowLists() == "report"
 	list.Caller = access.CallerFrom(ctx)
 	page, err := db.List(ctx, list)
 	if err != nil {

@@ -72,17 +72,11 @@ func (s Security) Close() {
 
 // Edge returns the configuration of the server of the edge role.
 func (s Security) Edge(e *platformv1.Edge) edge.Config {
-	k := e.GetKeepalive()
 	c := edge.Config{
 		HTTPAddr: e.GetHttp(), GRPCAddr: e.GetGrpc(),
 		MaxRequestBytes: int(quantity.Size(e.GetMaxRequestBytes())), MaxInFlight: int(e.GetMaxInFlight()),
-		DefaultTimeout: quantity.Duration(e.GetDefaultTimeout()), AllowedOrigins: e.GetAllowedOrigins(),
-		TrustedProxies: e.GetTrustedProxies(), AccessLog: e.GetAccessLog(), DrainDelay: drainDelay(e),
-		Keepalive: edge.KeepaliveConfig{
-			HTTPIdle: quantity.Duration(k.GetHttpIdle()), PingInterval: quantity.Duration(k.GetPing()),
-			PingTimeout: quantity.Duration(k.GetPingTimeout()), MinPing: quantity.Duration(k.GetMinPing()),
-			MaxAge: quantity.Duration(k.GetMaxAge()),
-		},
+		AllowedOrigins: e.GetAllowedOrigins(), TrustedProxies: e.GetTrustedProxies(),
+		AccessLog: e.GetAccessLog(), DrainDelay: drainDelay(e),
 	}
 	if s.dev != nil {
 		c.Authenticator = s.dev

@@ -154,9 +154,6 @@ type Config struct {
 	// still running or that the database has not stored yet. Beyond it, new keys are rejected.
 	// Default 64 MiB.
 	IdempotencyBytes int64
-	// IdempotencyFilterBytes is the size of each partition's Bloom filter, which avoids database
-	// lookups for new idempotency keys that are not UUIDv7s. Default 4 MiB.
-	IdempotencyFilterBytes int64
 	// ConfigSet returns the current instances of config Concerns. It is called before each step of
 	// an engine. Default: none.
 	ConfigSet func() *concern.ConfigSet
@@ -261,7 +258,7 @@ func (c Config) Validate() error {
 		errs = append(errs, errors.New("at least one Concern is required in Config.Concerns"))
 	}
 	if c.Workers < 0 || c.HandlerTimeout < 0 || c.BatchMax < 0 || c.CacheBytes < 0 || c.UnflushedBytes < 0 || c.StateRecords < 0 ||
-		c.IdempotencyFilterBytes < 0 || c.IdempotencyBytes < 0 {
+		c.IdempotencyBytes < 0 {
 		errs = append(errs, errors.New("the worker count, handler timeout and size limits must not be negative"))
 	}
 	seen := map[string]bool{}

@@ -141,7 +141,7 @@ func (w *worker) newEngine() *engine.Engine {
 		StateRecords:     w.cfg.StateRecords,
 		RecordBytes:      txnlimit.RecordBytes(w.cfg.Stream.MaxMessageBytes),
 		IdempotencyBytes: w.cfg.IdempotencyBytes, IdempotencyWindow: w.cfg.IdempotencyWindow, MinShares: minShares,
-		IdempotencyFilterBytes: w.cfg.IdempotencyFilterBytes, Watchdog: &w.watchdog, Observer: w.recorder.observer(),
+		Watchdog: &w.watchdog, Observer: w.recorder.observer(),
 		OnMiss: w.p.telemetry.onMiss(), Logger: w.cfg.Logger,
 	})
 }

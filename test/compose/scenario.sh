@@ -78,7 +78,7 @@ expect_trades() {
 # expect_admin_api checks that the portal serves the admin API, and that the edge does not.
 expect_admin_api() {
 	eventually prints 200 status_of 11373/v1/platform/status
-	eventually rpg edge nodes --edge 127.0.0.1:11374
+	eventually rpg status --nodes --edge 127.0.0.1:11374
 	prints 404 status_of 11370/v1/platform/status
 }
 

@@ -49,8 +49,8 @@ func TestDrillPoolerServesEveryFeature(t *testing.T) {
 	payer := d.ledger.pairs[0].payer
 	d.ledger.during(p, func() {
 		d.command("db", "migrate").want(t, 0, "up to date")
-		d.command("db", "status").want(t, 0, "up to date")
-		d.command("db", "resume").want(t, 0)
+		d.command("db", "migrate", "--check").want(t, 0, "up to date")
+		d.command("platform", "resume", "--rejected-rows").want(t, 0)
 		d.command("instance", "list", "character", "--filter", `player_id = "owner0"`).want(t, 0, payer)
 		d.command("db", "sql", `SELECT sum((currency->>'gold')::bigint) FROM "character"`).want(t, 0,
 			fmt.Sprint(len(d.ledger.pairs)*2*fortune))

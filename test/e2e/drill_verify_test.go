@@ -240,7 +240,7 @@ func TestDrillVerifyUnderLoad(t *testing.T) {
 		}
 	})
 	d.command("db", "sql", "--write", `ALTER TABLE "character" DROP CONSTRAINT decent`).want(t, 0)
-	d.command("db", "resume").want(t, 0)
+	d.command("platform", "resume", "--rejected-rows").want(t, 0)
 	d.ledger.trade(p)
 	d.ledger.check(d.system, p)
 	p.stop()

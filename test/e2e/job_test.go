@@ -131,6 +131,8 @@ UNION ALL SELECT 'frozen', 0, 1, now()`, accounts)); err != nil {
 			fmt.Sprintf("%d applied, 1 failed", accounts), `"frozen": FAILED_PRECONDITION`)
 		run("instance", "job", "start", "check").want(t, 3, "0 applied, 1 failed")
 		run("instance", "job", "list").want(t, 0, "bonus: not started", "check: done")
+		run("platform", "pause", "--job", "check").want(t, 3, "cannot pause job check, because it is done")
+		run("platform", "resume", "--job", "bonus", "--rate", "5").want(t, 3, "cannot resume job bonus, because it is not started")
 	}
 
 	ctx, stop := context.WithCancel(t.Context())
@@ -186,12 +188,12 @@ UNION ALL SELECT 'frozen', 0, 1, now()`, accounts)); err != nil {
 
 	run("instance", "job", "list").want(t, 0, fmt.Sprintf("bonus: done, %[1]d of %[1]d scanned, %[2]d applied, 1 failed",
 		accounts+1, accounts))
-	run("instance", "job", "failures", "bonus", "--json").want(t, 0, `"key":"frozen"`, "the account is frozen")
+	run("instance", "job", "list", "bonus", "--json").want(t, 0, `"key":"frozen"`, "the account is frozen")
 	run("instance", "job", "start", "bonus").want(t, 3, "--run 2")
 	if err := pay(t.Context(), "a1", "frozen"); err != nil {
 		t.Fatal(err)
 	}
-	run("instance", "job", "retry", "bonus", "--reason", "thawed").want(t, 0, fmt.Sprintf("%d applied, 0 failed", accounts+1))
+	run("instance", "job", "start", "--failed", "bonus", "--reason", "thawed").want(t, 0, fmt.Sprintf("%d applied, 0 failed", accounts+1))
 	run("platform", "audit").want(t, 0, "retry job", "thawed")
 	testkit.Eventually(t, "each account has one bonus", func() error {
 		var once, sum int

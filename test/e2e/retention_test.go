@@ -151,7 +151,7 @@ ANALYZE tree`, rows))
 	}
 	p = serve()
 	before := answered.Load()
-	run("instance", "job", "resume", "fell", "--rate", fmt.Sprint(rows/10), "--detach").want(t, 0)
+	run("platform", "resume", "--job", "fell", "--rate", fmt.Sprint(rows/10), "--detach").want(t, 0)
 	db.awaitRun(2)
 	stop()
 	traffic.Wait()

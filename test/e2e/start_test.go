@@ -40,7 +40,7 @@ func TestBrokerDownAtStart(t *testing.T) {
 	rpg(t, s.env(), "platform", "update", "-f", s.file, "--timeout", "2s").want(t, 4, "UNAVAILABLE", s.kafka)
 	rpg(t, s.env(), "platform", "show", "-f", s.file, "--timeout", "2s").want(t, 4, "UNAVAILABLE", s.kafka)
 	rpg(t, s.env(), "db", "migrate", "-f", s.file).want(t, 4, "UNAVAILABLE")
-	rpg(t, s.env(), "db", "status", "-f", s.file).want(t, 4, "UNAVAILABLE")
+	rpg(t, s.env(), "db", "migrate", "--check", "-f", s.file).want(t, 4, "UNAVAILABLE")
 }
 
 func TestServersNeverPublished(t *testing.T) {
@@ -57,7 +57,7 @@ func TestServersTablesMissing(t *testing.T) {
 	s.dsn = devpostgres.Test(t).NewDatabase(t)
 	rpg(t, s.env(), "platform", "update", "-f", s.file).want(t, 0)
 	s.refusedStart(3, "player", "character", "db migrate")
-	rpg(t, s.env(), "db", "status", "-f", s.file).want(t, 3, "player", "character", "db migrate")
+	rpg(t, s.env(), "db", "migrate", "--check", "-f", s.file).want(t, 3, "player", "character", "db migrate")
 	// The example's script creates the tables, and is idempotent.
 	script := filepath.Join("..", "..", "examples", "rpg", "db", "init.sh")
 	for range 2 {
@@ -67,7 +67,7 @@ func TestServersTablesMissing(t *testing.T) {
 			t.Fatalf("%v: %s", err, out)
 		}
 	}
-	rpg(t, s.env(), "db", "status", "-f", s.file).want(t, 0, "the schema is up to date")
+	rpg(t, s.env(), "db", "migrate", "--check", "-f", s.file).want(t, 0, "the schema is up to date")
 	s.start().stop()
 }
 
@@ -95,13 +95,13 @@ concerns:
 storage:
   targets:
     - name: main
-      type: oracle
+      role: oracle
 processor:
   workers: 1000
 `)
 	words := []string{"Bad Name", "colour", "partitions", "player", "oracle", "1000", s.file + ":"}
 	s.refusedStart(2, words...)
-	for _, command := range [][]string{{"platform", "update"}, {"platform", "show"}, {"db", "migrate"}, {"db", "status"}} {
+	for _, command := range [][]string{{"platform", "update"}, {"platform", "show"}, {"db", "migrate"}, {"db", "migrate", "--check"}} {
 		rpg(t, s.env(), append(command, "-f", s.file)...).want(t, 2, words...)
 	}
 	rpg(t, s.env(), "run", "-f", filepath.Join(t.TempDir(), "nowhere.yaml")).want(t, 2, "nowhere.yaml", "does not exist")

@@ -190,24 +190,6 @@ func TestBrowserPages(t *testing.T) {
 		p.await("it is loaded", "!document.querySelector('[aria-busy]') && document.querySelector('.card')")
 		p.accessible("dark " + hash)
 	}
-
-	// A purge shows a preview, and then deletes the old records.
-	p.scheme("light")
-	p.visit("#/platform")
-	p.button("main", "Purge")
-	p.await("nothing is old yet", "document.querySelector('dialog .callout')?.innerText.includes('No records are old enough')")
-	p.inspect("platform-purge")
-	eval[string](p, "(() => { const s = document.querySelector('dialog select'); s.add(new Option('1 ms', '1')); "+
-		"s.value = '1'; s.dispatchEvent(new Event('change')); })(); ''")
-	p.await("the dialog previews the deletion", "document.querySelector('dialog .callout.warn')?.innerText.includes('dead-letter')")
-	eval[string](p, "document.querySelector('dialog #reason').focus(); ''")
-	p.press("they were looked at")
-	p.press(kb.Enter)
-	p.await("it is deleted", "!document.querySelector('dialog') && document.getElementById('toasts').innerText.includes('purged')")
-	p.visit("#/dead-letters")
-	p.shows("No dead letters")
-	p.visit("#/platform/audit")
-	p.shows("purge", "they were looked at")
 }
 
 // The list has pages, and a filter applies to all transactions, not only to the listed ones.
@@ -370,7 +352,7 @@ func TestBrowserRoles(t *testing.T) {
 		"/v1/platform:pause":               `{"scope":{"concern":"character"},"reason":"why not"}`,
 		"/v1/platform:rollback":            `{"version":"1","reason":"why not"}`,
 		"/v1/platform/transactions:cancel": `{"filter":{},"reason":"why not"}`, "/v1/platform/dead-letters:redrive": `{"reason":"why not"}`,
-		"/v1/platform/transactions:retry": `{"filter":{},"reason":"why not"}`, "/v1/platform:purge": `{"reason":"why not"}`,
+		"/v1/platform/transactions:retry": `{"filter":{},"reason":"why not"}`,
 	} {
 		if code := ask(path, body); code != http.StatusForbidden {
 			t.Errorf("%s by a viewer: %d", path, code)

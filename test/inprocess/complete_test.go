@@ -74,6 +74,7 @@ func TestValidateRelations(t *testing.T) {
 		want      string
 	}{
 		{[]node.ChangeHandler{mails, {Name: "mails", Message: "rpg.v1.Character", Do: do}}, ""},
+		{[]node.ChangeHandler{{Name: "Mails.1", Message: "rpg.v1.Player", Do: do}}, `name "Mails.1" is not valid`},
 		{[]node.ChangeHandler{mails, mails}, `change handler "mails" of rpg.v1.Player is listed twice`},
 		{[]node.ChangeHandler{{Name: "mails", Message: "rpg.v1.Item", Do: do}},
 			`change handler "mails" handles changes to rpg.v1.Item, which is not the type of any Concern`},

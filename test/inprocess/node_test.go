@@ -183,7 +183,7 @@ func TestRunReportsWhyStartFailed(t *testing.T) {
 		"port in use": {func(c *node.Config) { c.Platform.Edge.Http = &taken }, errcode.FailedPrecondition, []string{taken}},
 		"not an address": {func(c *node.Config) {
 			c.Platform.Storage.Targets = []*platformv1.Target{
-				{Name: new("main"), Type: new("postgres"), Role: new("primary"), Dsn: new("postgres://nobody@host:port/name")},
+				{Name: new("main"), Role: new("primary"), Dsn: new("postgres://nobody@host:port/name")},
 			}
 		}, errcode.InvalidArgument, []string{"storage.targets[0].dsn"}},
 	} {

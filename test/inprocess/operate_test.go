@@ -363,7 +363,7 @@ func TestBulkCancel(t *testing.T) {
 	for path, want := range map[string]int{
 		"/v1/platform": 200, "/v1/platform/status": 200, "/v1/platform/transactions?states=delayed": 200,
 		"/v1/platform/transactions?states=lost": 400, "/v1/platform/dead-letters": 200,
-		"/v1/platform/dead-letters/character/7": 404, "/v1/platform/versions:diff": 200, "/v1/platform?version=9": 404,
+		"/v1/platform/dead-letters/character/7": 404, "/v1/platform?version=9": 404,
 		"/v1/platform/instances/character/c1": 200, "/v1/platform/instances/character/nobody": 404, "/v1/platform/audit?page_size=-1": 400,
 		"/v1/platform/instances/character/c1/history": 200,
 	} {
@@ -515,9 +515,7 @@ func TestPausedConcernInFunctions(t *testing.T) {
 	}
 }
 
-// Dead letters can be listed, read, and purged before they expire. Records of other topics cannot
-// be purged early.
-func TestPurgeDeletesDeadLetters(t *testing.T) {
+func TestUnreadableRecordIsListedAsDeadLetter(t *testing.T) {
 	t.Parallel()
 	w := newScene(t)
 	p := w.start(node.AllRoles())
@@ -545,24 +543,6 @@ func TestPurgeDeletesDeadLetters(t *testing.T) {
 	if err != nil || one.GetRecord() == nil {
 		t.Errorf("%v %v", one, err)
 	}
-	_, err = o.Purge(ctx, &adminv1.PurgeRequest{Kinds: []string{"process"}, OlderThanMs: 1, Reason: "x"})
-	wantCode(t, err, codes.FailedPrecondition)
-	_, err = o.Purge(ctx, &adminv1.PurgeRequest{Kinds: []string{"state"}, Reason: "x"})
-	wantCode(t, err, codes.InvalidArgument)
-	_, err = o.Purge(ctx, &adminv1.PurgeRequest{Kinds: []string{"dead-letter"}, OlderThanMs: 1})
-	wantCode(t, err, codes.InvalidArgument)
-	dry, err := o.Purge(ctx, &adminv1.PurgeRequest{Kinds: []string{"dead-letter"}, OlderThanMs: 1, DryRun: true})
-	if err != nil || len(dry.GetPartitions()) != 1 {
-		t.Fatalf("dry run: %v %v", dry, err)
-	}
-	if _, err := o.GetDeadLetter(ctx, &adminv1.GetDeadLetterRequest{Concern: "player", Offset: e.GetOffset()}); err != nil {
-		t.Errorf("after a dry run: %v", err)
-	}
-	if _, err := o.Purge(ctx, &adminv1.PurgeRequest{Kinds: []string{"dead-letter"}, OlderThanMs: 1, Reason: "looked at"}); err != nil {
-		t.Fatal(err)
-	}
-	_, err = o.GetDeadLetter(ctx, &adminv1.GetDeadLetterRequest{Concern: "player", Offset: e.GetOffset()})
-	wantCode(t, err, codes.NotFound)
 	w.wantGold(p, 100, 100)
 }
 

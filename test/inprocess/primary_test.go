@@ -29,7 +29,7 @@ func TestLoadsFailUntilNewPrimaryHasRetiredGeneration(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, allActive)
 	w.cfg.Storage.Targets = append(w.cfg.GetStorage().GetTargets(), &platformv1.Target{
-		Name: new("copy"), Type: new("postgres"), Role: new("secondary"), Dsn: new(devpostgres.Test(t).NewDatabase(t)),
+		Name: new("copy"), Role: new("secondary"), Dsn: new(devpostgres.Test(t).NewDatabase(t)),
 	})
 	dsn := w.cfg.GetStorage().GetTargets()[1].GetDsn()
 	if _, err := pgmigrate.Up(t.Context(), dsn, db.Migrations(), nil); err != nil {

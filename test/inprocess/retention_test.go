@@ -103,7 +103,7 @@ func TestRetentionKeepsOnlyNeededRecords(t *testing.T) {
 		c.Retention = &platformv1.Retention{Process: new("1h"), Storage: new("1d"), DeadLetter: new("1h")}
 	})
 	w.cfg.Storage.Targets = append(w.cfg.GetStorage().GetTargets(), &platformv1.Target{
-		Name: new("copy"), Type: new("postgres"), Role: new("secondary"), Dsn: new(devpostgres.Test(t).NewDatabase(t)),
+		Name: new("copy"), Role: new("secondary"), Dsn: new(devpostgres.Test(t).NewDatabase(t)),
 	})
 	for i, target := range w.cfg.GetStorage().GetTargets() {
 		if _, err := pgmigrate.Up(t.Context(), target.GetDsn(), db.Migrations(), nil); err != nil && i > 0 {
@@ -279,12 +279,6 @@ func TestRetentionKeepsOnlyNeededRecords(t *testing.T) {
 		return n >= waiting
 	})
 	trim()
-	purged, err := w.admin(router.Config()).Purge(t.Context(),
-		&adminv1.PurgeRequest{OlderThanMs: time.Hour.Milliseconds(), Reason: "to see what stays"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Logf("purged: %+v", purged.GetPartitions())
 	if answered.Load() != 0 {
 		t.Error("somebody serves")
 	}

@@ -259,15 +259,15 @@ func TestStoredCallsAreListedShownAndCancelled(t *testing.T) {
 	if len(ids) != holds {
 		t.Fatalf("the list has %d calls, want %d", len(ids), holds)
 	}
-	w.wantOutput(app, "instance locks account 1", false, ids["1"], "hold")
+	w.wantOutput(app, "txn list --concern account --key 1", false, ids["1"], "hold")
 	w.wantOutput(app, "txn show "+ids["1"], false, "delayed", "Credit")
 	w.wantOutput(app, "status", false, "open transactions: 40 scheduled calls")
-	w.wantOutput(app, "txn cancel-all --dry-run", false, "left 40 scheduled calls alone")
+	w.wantOutput(app, "txn cancel --dry-run", false, "left 40 scheduled calls alone")
 	if _, err := blind.TraceTransaction(ctx, &adminv1.TraceTransactionRequest{Id: ids["1"]}); txn.CodeOf(err) != errcode.Unavailable {
 		t.Errorf("without a database, got %v, want UNAVAILABLE", err)
 	}
 
-	w.wantOutput(app, "txn cancel-all --scheduled-call hold --concern account --key 1 --reason test", false, ids["1"], "aborted")
+	w.wantOutput(app, "txn cancel --scheduled-call hold --concern account --key 1 --reason test", false, ids["1"], "aborted")
 	awaitCount(holds - 1)
 	// The database keeps the rows of the calls that are cancelled next.
 	w.command(app, "platform", "pause", "--target", cfg.Primary, "--reason", "test")

@@ -66,7 +66,7 @@ func TestTargetOutageDoesNotBlockOtherTarget(t *testing.T) {
 			role = "primary"
 		}
 		w.cfg.Storage.Targets = append(w.cfg.GetStorage().GetTargets(),
-			&platformv1.Target{Name: new(name), Type: new("postgres"), Role: new(role), Dsn: new(dsn[name])})
+			&platformv1.Target{Name: new(name), Role: new(role), Dsn: new(dsn[name])})
 		// Insert a row into the primary only. It is not in the log, so reading it proves that cache
 		// misses are loaded from the primary.
 		conn, err := pgx.Connect(t.Context(), dsn[name])

@@ -119,7 +119,7 @@ func (v *venue) close() {
 func (v *venue) deploy(release int) error {
 	v.t.Helper()
 	// The first migration has created the tables of all releases, but has guarded only those of the first.
-	if _, err := v.output(v.program(release), "db", "status"); err != nil && !errors.Is(err, pg.ErrUnguarded) {
+	if _, err := v.output(v.program(release), "db", "migrate", "--check"); err != nil && !errors.Is(err, pg.ErrUnguarded) {
 		return err
 	}
 	if err := v.publish(v.program(release)); err != nil {

@@ -175,10 +175,6 @@ func showList(cmd *cobra.Command, out *edgev1.ListResponse, opts *options) error
 	if len(out.GetInstances()) == 0 {
 		_, _ = terminal.Fprintf(cmd.ErrOrStderr(), "nothing was found\n")
 	}
-	if out.GetMissingSqlIndex() != "" {
-		_, _ = terminal.Fprintf(cmd.ErrOrStderr(), "this list reads most of a large table; it needs an index: %s\n",
-			out.GetMissingSqlIndex())
-	}
 	if out.GetNextPageToken() != "" {
 		_, _ = terminal.Fprintf(cmd.ErrOrStderr(), "there are more: --page-token %s\n", out.GetNextPageToken())
 	}

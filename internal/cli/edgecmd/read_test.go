@@ -30,7 +30,7 @@ func (r *reader) List(_ context.Context, in *edgev1.ListRequest) (*edgev1.ListRe
 	if in.GetFilter() == "" {
 		return &edgev1.ListResponse{}, nil
 	}
-	out := &edgev1.ListResponse{NextPageToken: "more", MissingSqlIndex: "CREATE INDEX"}
+	out := &edgev1.ListResponse{NextPageToken: "more"}
 	for _, name := range []string{"Brock", "Thora"} {
 		character, err := anypb.New(&rpgv1.Character{Id: "c1", Fullname: name})
 		if err != nil {
@@ -82,7 +82,7 @@ func TestList(t *testing.T) {
 	got := run("list", "character", "--filter", "active = true", "--order-by", "id desc", "--page-size", "2",
 		"--page-token", "x", "--after", "one", "--consistency", "session")
 	if got.code != 0 || !strings.HasPrefix(got.out, "- id:        c1\n  player_id:") || strings.Count(got.out, "\n- ") != 1 ||
-		!strings.Contains(got.out, "--page-token more") || !strings.Contains(got.out, "CREATE INDEX") {
+		!strings.Contains(got.out, "--page-token more") {
 		t.Errorf("%+v", got)
 	}
 	want := &edgev1.ListRequest{

@@ -32,11 +32,21 @@ type Config struct {
 	published []Override      // see PublishedOverrides
 	// visibility holds the terms of each Concern's visibility rule. Copies share it, so it is never modified.
 	visibility map[string][]string
+	// definitions holds the rest of what the application says about each Concern. It too is never modified.
+	definitions map[string]definition
 	// models maps each Concern that WithConcernLike has added to the one that it has copied. It too is never modified.
 	models map[string]string
 	// token is the application's source of tokens for the brokers, and tokens holds the current one. Both may be nil.
 	token  kafka.TokenFunc
 	tokens *kafka.TokenCache
+}
+
+// definition is the part of a Concern's published configuration that comes from the application, not from the file.
+type definition struct {
+	indexOf, indexLayout string
+	// partitionKey is nil if the application has not stated it.
+	partitionKey   *int32
+	changeHandlers []*rkcyv1.ChangeHandlerConfig
 }
 
 // Load reads a platform file and passes it to Parse.
@@ -58,7 +68,7 @@ func Parse(data []byte, file string, overrides ...Override) (Config, error) {
 	}
 	c := Config{source: source, tokens: &kafka.TokenCache{}, File: &platformv1.File{
 		Kafka: &platformv1.Kafka{Security: &platformv1.Security{}}, Storage: &platformv1.Storage{}, Processor: &platformv1.Processor{},
-		Edge: &platformv1.Edge{Keepalive: &platformv1.Keepalive{}, Tls: &platformv1.Tls{}, Auth: &platformv1.Auth{}},
+		Edge: &platformv1.Edge{Tls: &platformv1.Tls{}, Auth: &platformv1.Auth{}},
 	}}
 	source.Message(c.File)
 	for _, o := range overrides {
@@ -107,7 +117,7 @@ func (c Config) WithConcernLike(name, other string) Config {
 	}
 	c = c.Clone()
 	more := proto.CloneOf(c.concern(other))
-	more.Name, more.ChangeHandlers, more.PartitionKey = &name, nil, nil
+	more.Name = &name
 	c.Concerns = append(c.Concerns, more)
 	models := map[string]string{name: other}
 	maps.Copy(models, c.models)
@@ -118,26 +128,32 @@ func (c Config) WithConcernLike(name, other string) Config {
 // WithIndex returns c with an index Concern of the Concern named by of. If c does not list the index, WithIndex adds it
 // as WithConcernLike does.
 func (c Config) WithIndex(name, of, layout string) Config {
-	c = c.WithConcernLike(name, of).Clone()
-	for _, k := range c.GetConcerns() {
-		if k.GetName() == name {
-			k.IndexOf, k.IndexLayout = &of, nil
-			if layout != "" {
-				k.IndexLayout = &layout
-			}
-		}
-	}
-	return c
+	d := c.definitions[name]
+	d.indexOf = of
+	d.indexLayout = layout
+	return c.WithConcernLike(name, of).withDefinition(name, d)
 }
 
 // WithPartitionKey returns c with the partition key of a Concern replaced; see concern.Definition.PartitionKey.
 func (c Config) WithPartitionKey(concern string, part int32) Config {
-	for i, k := range c.GetConcerns() {
-		if k.GetName() == concern && (k.PartitionKey == nil || k.GetPartitionKey() != part) {
-			c = c.Clone()
-			c.Concerns[i].PartitionKey = &part
-		}
+	d := c.definitions[concern]
+	d.partitionKey = &part
+	return c.withDefinition(concern, d)
+}
+
+// PartitionKey returns the value that WithPartitionKey has set for a Concern, and whether it has set one.
+func (c Config) PartitionKey(concern string) (part int32, stated bool) {
+	if key := c.definitions[concern].partitionKey; key != nil {
+		return *key, true
 	}
+	return 0, false
+}
+
+func (c Config) withDefinition(concern string, d definition) Config {
+	definitions := map[string]definition{}
+	maps.Copy(definitions, c.definitions)
+	definitions[concern] = d
+	c.definitions = definitions
 	return c
 }
 
@@ -161,22 +177,17 @@ func (c Config) Preloads(concern string) bool {
 	return c.concern(concern).GetPreload()
 }
 
-// FromBeginning is the value of a change handler's "from" field that selects all changes in the
-// log.
-const FromBeginning = "beginning"
-
-// WithChangeHandler returns c with an additional change handler for a Concern. It returns c
-// unchanged if the handler already exists or the Concern does not.
-func (c Config) WithChangeHandler(concern string, more *platformv1.ChangeHandler) Config {
-	for i, k := range c.GetConcerns() {
-		if k.GetName() == concern && !slices.ContainsFunc(k.GetChangeHandlers(), func(own *platformv1.ChangeHandler) bool {
-			return own.GetName() == more.GetName()
-		}) {
-			c = c.Clone()
-			c.Concerns[i].ChangeHandlers = append(c.Concerns[i].ChangeHandlers, more)
-		}
+// WithChangeHandler returns c with an additional change handler for a Concern, unless the handler already exists. If
+// all is true, a new handler starts with the oldest change in the log.
+func (c Config) WithChangeHandler(concern, name string, all bool) Config {
+	d := c.definitions[concern]
+	at, exists := slices.BinarySearchFunc(d.changeHandlers, name, func(h *rkcyv1.ChangeHandlerConfig, name string) int {
+		return strings.Compare(h.GetName(), name)
+	})
+	if !exists {
+		d.changeHandlers = slices.Insert(slices.Clone(d.changeHandlers), at, &rkcyv1.ChangeHandlerConfig{Name: name, All: all})
 	}
-	return c
+	return c.withDefinition(concern, d)
 }
 
 // WithEventTopic returns c with an additional event topic, unless the topic already exists.
@@ -249,21 +260,17 @@ func (c Config) Proto() *rkcyv1.PlatformConfig {
 		p.SegmentMs = quantity.RetentionMs(age)
 	}
 	for _, k := range c.GetConcerns() {
-		r := k.GetRetention()
+		r, d := k.GetRetention(), c.definitions[k.GetName()]
+		partitionKey, _ := c.PartitionKey(k.GetName())
 		published := &rkcyv1.ConcernConfig{
 			Name: k.GetName(), Partitions: k.GetPartitions(), Generation: topology.FirstGeneration,
-			IndexOf: k.GetIndexOf(), IndexLayout: k.GetIndexLayout(),
-			PartitionKey: k.GetPartitionKey(), Visibility: c.visibility[k.GetName()],
+			IndexOf: d.indexOf, IndexLayout: d.indexLayout, PartitionKey: partitionKey, Visibility: c.visibility[k.GetName()],
 			ProcessRetentionMs: quantity.RetentionMs(r.GetProcess()), StorageRetentionMs: quantity.RetentionMs(r.GetStorage()),
 			DeadLetterRetentionMs: quantity.RetentionMs(r.GetDeadLetter()),
 		}
-		for _, own := range k.GetChangeHandlers() {
-			published.ChangeHandlers = append(published.ChangeHandlers,
-				&rkcyv1.ChangeHandlerConfig{Name: own.GetName(), All: own.GetFrom() == FromBeginning})
+		for _, h := range d.changeHandlers {
+			published.ChangeHandlers = append(published.ChangeHandlers, proto.CloneOf(h))
 		}
-		slices.SortFunc(published.GetChangeHandlers(), func(a, b *rkcyv1.ChangeHandlerConfig) int {
-			return strings.Compare(a.GetName(), b.GetName())
-		})
 		p.Concerns = append(p.Concerns, published)
 	}
 	for _, t := range c.GetStorage().GetTargets() {

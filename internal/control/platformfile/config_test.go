@@ -28,13 +28,13 @@ const goodJSON = `{
 	],
 	"storage": {"targets": [
 		{"name": "main", "dsn": "postgres:\/\/rpg:secret@db:5432\/rpg"},
-		{"name": "report", "type": "postgres", "role": "secondary", "dsn": "host=other dbname=rpg"}
+		{"name": "report", "role": "secondary", "dsn": "host=other dbname=rpg"}
 	]},
 	"edge": {"response_partitions": 4, "http": ":8080", "grpc": "0.0.0.0:9090",
-		"max_request_bytes": 524288, "max_in_flight": 100, "default_timeout": "2s",
+		"max_request_bytes": 524288, "max_in_flight": 100,
 		"allowed_origins": ["https://game.example"], "access_log": "1/100",
-		"keepalive": {"http_idle": "1m", "max_age": "1h"}, "trusted_proxies": ["10.0.0.0/8", "::1"]},
-	"processor": {"cache_bytes": "1GiB", "workers": 4, "batch_max": 500}
+		"trusted_proxies": ["10.0.0.0/8", "::1"]},
+	"processor": {"cache_bytes": "1GiB", "workers": 4}
 }`
 
 func TestParse(t *testing.T) {
@@ -58,16 +58,16 @@ func TestParse(t *testing.T) {
 				},
 				Storage: &platformv1.Storage{Targets: []*platformv1.Target{
 					{Name: new("main"), Dsn: new("postgres://rpg:secret@db:5432/rpg")},
-					{Name: new("report"), Type: new("postgres"), Role: new("secondary"), Dsn: new("host=other dbname=rpg")},
+					{Name: new("report"), Role: new("secondary"), Dsn: new("host=other dbname=rpg")},
 				}},
 				Edge: &platformv1.Edge{
 					ResponsePartitions: new(int32(4)), Http: new(":8080"), Grpc: new("0.0.0.0:9090"),
 					MaxRequestBytes: new("524288"), MaxInFlight: new(int32(100)),
-					DefaultTimeout: new("2s"), AllowedOrigins: []string{"https://game.example"}, AccessLog: new("1/100"),
-					Keepalive: &platformv1.Keepalive{HttpIdle: new("1m"), MaxAge: new("1h")}, TrustedProxies: []string{"10.0.0.0/8", "::1"},
-					Tls: &platformv1.Tls{}, Auth: &platformv1.Auth{},
+					AllowedOrigins: []string{"https://game.example"}, AccessLog: new("1/100"),
+					TrustedProxies: []string{"10.0.0.0/8", "::1"},
+					Tls:            &platformv1.Tls{}, Auth: &platformv1.Auth{},
 				},
-				Processor: &platformv1.Processor{CacheBytes: new("1GiB"), Workers: new(int32(4)), BatchMax: new(int32(500))},
+				Processor: &platformv1.Processor{CacheBytes: new("1GiB"), Workers: new(int32(4))},
 			}
 			if !proto.Equal(c.File, want) {
 				t.Errorf("got  %v\nwant %v", c.File, want)
@@ -120,11 +120,9 @@ concerns:
       storage: soon
   - partitions: 1.5
   - name: platform
-    change_handlers: [{name: b}, {name: mails, from: later}, {name: mails}]
 storage:
   targets:
     - name: a
-      type: mysql
       role: primary
       dsn: mysql://u:verysecret@h/db
     - name: b
@@ -136,10 +134,8 @@ edge:
   http: here
   max_request_bytes: 3MiB
   max_in_flight: -1
-  default_timeout: 1h
   allowed_origins: ["game.example"]
   access_log: some
-  keepalive: {ping: 48h}
   trusted_proxies: [10.0.0.1, "10.0.0.0/99"]
   callers:
     - {caller: everybody, rate: 0}
@@ -169,37 +165,31 @@ processor: 7
 		`:19: concerns[2].partitions: 1.5 is not a whole number`,
 		`:19: concerns[2].name: is missing`,
 		`:20: concerns[3].name: "platform" is reserved`,
-		`:21: concerns[3].change_handlers[0].name: b is the name of a storage target`,
-		`:21: concerns[3].change_handlers[1].from: "later" is not valid; expected one of now, beginning`,
-		`:21: concerns[3].change_handlers[2].name: "mails" is already the name of concerns[3].change_handlers[1]`,
-		`:25: storage.targets[0].type: "mysql" is not valid; expected one of postgres`,
-		`:27: storage.targets[0].dsn: has the scheme "mysql"`,
-		`:29: storage.targets[1].role: "boss" is not valid; expected one of primary, secondary`,
-		`:30: storage.targets[1].dsn: is not a connection string`,
-		`:31: storage.targets[2].name: "a" is already the name of storage.targets[0]`,
-		`:31: storage.targets[2].role: is a second primary`,
-		`:33: edge.response_partitions: 549755813887 is not a whole number of type int32`,
-		`:34: edge.http: "here" is not an address`,
-		`:35: edge.max_request_bytes: 3MiB is out of range; expected 1KiB to 2MiB`,
-		`:36: edge.max_in_flight: -1 is out of range`,
-		`:37: edge.default_timeout: 1h is out of range`,
-		`:38: edge.allowed_origins[0]: "game.example" is not an origin; expected scheme://host[:port]`,
-		`:39: edge.access_log: "some" is not a valid mode; use off, failed, all`,
-		`:40: edge.keepalive.ping: `,
-		`:41: edge.trusted_proxies[1]: "10.0.0.0/99" is not an IP address or a range`,
-		`:43: edge.callers[0].caller: "everybody" is not valid; expected "*", or a user, anonymous, tenant, jwt, key`,
-		`:43: edge.callers[0].rate: 0 is out of range`,
-		`:44: edge.callers[1].caller: "2001:db8::1" is not an IPv4 address or an IPv6 /64 network such as 2001:db8::/64`,
-		`:44: edge.callers[1].share: 101 is out of range; expected 1 to 100`,
-		`:45: edge.callers[2].burst: requires a rate; set rate in the same entry, or remove burst`,
-		`:46: edge.callers[3].caller: "address:2001:db8::/64" already has an entry`,
-		`:47: processor: found a number, expected the fields cache_bytes, workers, batch_max, idempotency_filter_bytes, handler_timeout`,
+		`:25: storage.targets[0].dsn: has the scheme "mysql"`,
+		`:27: storage.targets[1].role: "boss" is not valid; expected one of primary, secondary`,
+		`:28: storage.targets[1].dsn: is not a connection string`,
+		`:29: storage.targets[2].name: "a" is already the name of storage.targets[0]`,
+		`:29: storage.targets[2].role: is a second primary`,
+		`:31: edge.response_partitions: 549755813887 is not a whole number of type int32`,
+		`:32: edge.http: "here" is not an address`,
+		`:33: edge.max_request_bytes: 3MiB is out of range; expected 1KiB to 2MiB`,
+		`:34: edge.max_in_flight: -1 is out of range`,
+		`:35: edge.allowed_origins[0]: "game.example" is not an origin; expected scheme://host[:port]`,
+		`:36: edge.access_log: "some" is not a valid mode; use off, failed, all`,
+		`:37: edge.trusted_proxies[1]: "10.0.0.0/99" is not an IP address or a range`,
+		`:39: edge.callers[0].caller: "everybody" is not valid; expected "*", or a user, anonymous, tenant, jwt, key`,
+		`:39: edge.callers[0].rate: 0 is out of range`,
+		`:40: edge.callers[1].caller: "2001:db8::1" is not an IPv4 address or an IPv6 /64 network such as 2001:db8::/64`,
+		`:40: edge.callers[1].share: 101 is out of range; expected 1 to 100`,
+		`:41: edge.callers[2].burst: requires a rate; set rate in the same entry, or remove burst`,
+		`:42: edge.callers[3].caller: "address:2001:db8::/64" already has an entry`,
+		`:43: processor: found a number, expected the fields cache_bytes, workers, handler_timeout`,
 	} {
 		if !strings.Contains(err.Error(), want) {
 			t.Errorf("not reported: %s", want)
 		}
 	}
-	if len(faults) != 40 {
+	if len(faults) != 34 {
 		t.Errorf("%d faults", len(faults))
 	}
 	if strings.Contains(err.Error(), "secret") {

@@ -30,8 +30,6 @@ const (
 	EnvPostgresDSN = "RKCY_POSTGRES_DSN"
 	// EnvKafkaPassword holds the SASL password, which has no key in the file.
 	EnvKafkaPassword = "RKCY_KAFKA_PASSWORD" //nolint:gosec // a variable name, not a credential
-	// envVersion is not an override, because deployments commonly keep the version of their software in it.
-	envVersion = "RKCY_VERSION"
 )
 
 // Override replaces the value of one key, as an edit of the file would.
@@ -56,7 +54,7 @@ func FromEnvironment(environ []string) []Override {
 	for _, entry := range environ {
 		name, value, _ := strings.Cut(entry, "=")
 		key, ours := strings.CutPrefix(name, envPrefix)
-		if !ours || value == "" || name == envVersion {
+		if !ours || value == "" {
 			continue
 		}
 		o := Override{Origin: name, Key: strings.ToLower(key), Value: value}

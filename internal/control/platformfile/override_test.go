@@ -32,7 +32,7 @@ concerns: [{name: player}, {name: player_name, partitions: 7}]
 storage: {targets: [{name: eu-west, dsn: "postgres://a:b=c@d/e"}]}
 edge:
   allowed_origins: ["https://b.example"]
-  keepalive: {ping_timeout: 5s}
+  max_in_flight: 5
   auth: {issuers: [{url: "https://id.example", role_claim: r, roles: {a.b: viewer}}]}
 `), "want.yaml")
 	if err != nil {
@@ -40,11 +40,11 @@ edge:
 	}
 	for _, settings := range [][]string{{
 		"concerns.player_name.partitions=7", "storage.targets.eu-west.dsn=postgres://a:b=c@d/e",
-		`edge.allowed_origins=["https://b.example"]`, "edge.keepalive.ping_timeout=5s",
+		`edge.allowed_origins=["https://b.example"]`, "edge.max_in_flight=5",
 		"edge.auth.issuers[0].url=https://id.example", "edge.auth.issuers.0.role_claim=r", "edge.auth.issuers.0.roles.a.b=viewer",
 	}, {
 		"RKCY_CONCERNS_PLAYER_NAME_PARTITIONS=7", "RKCY_STORAGE_TARGETS_EU_WEST_DSN=postgres://a:b=c@d/e",
-		`RKCY_EDGE_ALLOWED_ORIGINS=["https://b.example"]`, "RKCY_EDGE_KEEPALIVE_PING_TIMEOUT=5s",
+		`RKCY_EDGE_ALLOWED_ORIGINS=["https://b.example"]`, "RKCY_EDGE_MAX_IN_FLIGHT=5",
 		"RKCY_EDGE_AUTH_ISSUERS_0_ROLE_CLAIM=r", `RKCY_EDGE_AUTH_ISSUERS=[{url: "https://id.example", roles: {a.b: viewer}}]`,
 		"RKCY_EDGE_HTTP=", "RKCY_VERSION=1.2", "RKCY_GOSSIP_KEYS=x", "RKCY_POSTGRES_BIN=x", "RKCY_TEST_KAFKA=x",
 	}} {

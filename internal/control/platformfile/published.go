@@ -5,6 +5,7 @@ import (
 	"strconv"
 
 	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
@@ -12,8 +13,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Export converts a published configuration to a platform file in JSON. It is the inverse of
-// Config.Proto, so the file has no addresses, credentials or per-process settings. The role of a target
+// Export converts a published configuration to a platform file in JSON. It is the inverse of Config.Proto, so the file
+// has no addresses, credentials or per-process settings, and nothing that the application adds. The role of a target
 // is not published, so the caller names the primary.
 func Export(p *rkcyv1.PlatformConfig, primary string) ([]byte, error) {
 	duration := func(ms int64) *string { return new(quantity.RetentionText(ms)) }
@@ -37,28 +38,19 @@ func Export(p *rkcyv1.PlatformConfig, primary string) ([]byte, error) {
 	if len(p.GetEventTopics()) > 0 {
 		f.Events = &platformv1.Events{Topics: p.GetEventTopics()}
 	}
-	for _, c := range p.GetConcerns() {
-		own := &platformv1.Concern{Name: new(c.GetName()), Partitions: new(c.GetPartitions()), Retention: &platformv1.Retention{
+	entry := func(name string, c *rkcyv1.ConcernConfig) *platformv1.Concern {
+		return &platformv1.Concern{Name: &name, Partitions: new(c.GetPartitions()), Retention: &platformv1.Retention{
 			Process: duration(c.GetProcessRetentionMs()), Storage: duration(c.GetStorageRetentionMs()),
 			DeadLetter: duration(c.GetDeadLetterRetentionMs()),
 		}}
-		if c.GetIndexOf() != "" {
-			own.IndexOf = new(c.GetIndexOf())
+	}
+	for _, c := range p.GetConcerns() {
+		own := entry(c.GetName(), c)
+		// The application adds its indexes with the settings of their Concerns. An index that it has dropped would
+		// come back as an ordinary Concern if the file listed it.
+		if of, err := topology.ConcernOf(p, c.GetIndexOf()); err != nil || !proto.Equal(own, entry(c.GetName(), of)) {
+			f.Concerns = append(f.Concerns, own)
 		}
-		if c.GetIndexLayout() != "" {
-			own.IndexLayout = new(c.GetIndexLayout())
-		}
-		if c.GetPartitionKey() != 0 {
-			own.PartitionKey = new(c.GetPartitionKey())
-		}
-		for _, h := range c.GetChangeHandlers() {
-			handler := &platformv1.ChangeHandler{Name: new(h.GetName())}
-			if h.GetAll() {
-				handler.From = new(FromBeginning)
-			}
-			own.ChangeHandlers = append(own.ChangeHandlers, handler)
-		}
-		f.Concerns = append(f.Concerns, own)
 	}
 	for _, name := range p.GetStorageTargets() {
 		role := "secondary"
@@ -90,6 +82,7 @@ func (c Config) WithPublishedCounts(p *rkcyv1.PlatformConfig) Config {
 	var count func(name string) int32
 	count = func(name string) int32 {
 		k, model, have := c.concern(name), c.models[name], published(name)
+		partitionKey, _ := c.PartitionKey(name)
 		switch {
 		case model != "" && have > published(model): // it once had an entry with a number of its own
 			return max(have, count(model))
@@ -97,7 +90,7 @@ func (c Config) WithPublishedCounts(p *rkcyv1.PlatformConfig) Config {
 			return k.GetPartitions()
 		case model != "":
 			return count(model)
-		case have == 0 && k.GetPartitionKey() != 0: // no other number would colocate it with the published Concerns
+		case have == 0 && partitionKey != 0: // no other number would colocate it with the published Concerns
 			return count(p.GetIdempotencyCoordinator())
 		}
 		return cmp.Or(have, platformv1.Default_Concern_Partitions)

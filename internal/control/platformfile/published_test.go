@@ -22,7 +22,8 @@ active_processors: all
 routing: log
 concerns:
   - {name: stock, partitions: 8, retention: {process: 2d, storage: forever, dead_letter: 1h30m}}
-  - {name: order, change_handlers: [{name: mail}, {name: index, from: beginning}]}
+  - {name: order}
+  - {name: stock_by_size, partitions: 2}
 storage:
   targets:
     - {name: main, dsn: "postgres://shop:secret@db/shop"}
@@ -35,7 +36,12 @@ events: {topics: [{name: orders}]}
 	if err != nil {
 		t.Fatal(err)
 	}
-	text, err := platformfile.Export(original.Proto(), "main")
+	complete := func(c platformfile.Config) platformfile.Config {
+		return c.WithIndex("stock_by_size", "stock", "x").WithIndex("stock_name", "stock", "").
+			WithChangeHandler("order", "mail", false).WithChangeHandler("order", "index", true)
+	}
+	original = complete(original)
+	text, err := platformfile.Export(original.WithIndex("dropped", "order", "").Proto(), "main")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -43,12 +49,24 @@ events: {topics: [{name: orders}]}
 	if err != nil {
 		t.Fatalf("%v\n%s", err, text)
 	}
+	exported = complete(exported)
 	if err := exported.CheckWorkers(nil); err != nil {
 		t.Errorf("the exported file cannot be published: %v", err)
 	}
 	if !proto.Equal(exported.Proto(), original.Proto()) || exported.Primary().GetName() != "main" ||
 		strings.Contains(string(text), "secret") {
 		t.Errorf("the exported file publishes\n%v\nwant\n%v\n%s", exported.Proto(), original.Proto(), text)
+	}
+}
+
+func TestTargetNeedsAnotherNameThanChangeHandler(t *testing.T) {
+	c, err := platformfile.Parse([]byte("name: x\nconcerns: [{name: a}]\nstorage: {targets: [{name: mail}]}"), "x.yaml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	err = c.WithChangeHandler("a", "mail", false).Validate()
+	if err == nil || !strings.Contains(err.Error(), "storage.targets[0].name: mail is also the name of a change handler") {
+		t.Errorf("got %v", err)
 	}
 }
 

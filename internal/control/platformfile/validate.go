@@ -287,19 +287,19 @@ func (k *checker) concerns(concerns []*platformv1.Concern) {
 	k.unique("concerns", names)
 }
 
-// changeHandlers checks the names of change handlers. They share a namespace with storage targets,
-// because pauses and metrics identify both by name.
+// changeHandlers checks that no storage target has the name of a change handler, because pauses and metrics identify
+// both by name.
 func (k *checker) changeHandlers(c Config) {
-	for i, concern := range c.GetConcerns() {
-		var names []string
-		for j, own := range concern.GetChangeHandlers() {
-			names = append(names, own.GetName())
-			if slices.ContainsFunc(c.GetStorage().GetTargets(), func(t *platformv1.Target) bool { return t.GetName() == own.GetName() }) {
-				k.errorf(fmt.Sprintf("concerns[%d].change_handlers[%d].name", i, j),
-					"%s is the name of a storage target; choose another", own.GetName())
-			}
+	handlers := map[string]bool{}
+	for _, d := range c.definitions {
+		for _, h := range d.changeHandlers {
+			handlers[h.GetName()] = true
 		}
-		k.unique(fmt.Sprintf("concerns[%d].change_handlers", i), names)
+	}
+	for i, t := range c.GetStorage().GetTargets() {
+		if handlers[t.GetName()] {
+			k.errorf(fmt.Sprintf("storage.targets[%d].name", i), "%s is also the name of a change handler; rename one of them", t.GetName())
+		}
 	}
 }
 

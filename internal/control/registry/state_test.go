@@ -93,21 +93,17 @@ func TestConcurrentPublishersHaveOneWinner(t *testing.T) {
 	}
 }
 
-// An update is rejected if the file or the operator expects a different version.
+// An update is rejected if the operator expects a different version.
 func TestExpectedVersion(t *testing.T) {
 	log := registrytest.Broker(t, 1)
 	registrytest.Update(t, log, registrytest.Small)
 	registrytest.Update(t, log, registrytest.Small+"  - {name: guild}\n")
-	older := "version: 1\n" + registrytest.Small + "  - {name: guild}\n  - {name: late}\n"
-	if _, err := rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t, older)); txn.CodeOf(err) != errcode.Aborted ||
-		!strings.Contains(err.Error(), "version 1 is expected, but version 2 is published, by tester") {
-		t.Errorf("an older file: %v", err)
-	}
-	u, err := rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t, strings.Replace(older, "version: 1", "version: 2", 1)))
+	u, err := rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t, registrytest.Small+"  - {name: guild}\n  - {name: late}\n"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := u.Expect(1); txn.CodeOf(err) != errcode.Aborted {
+	if err := u.Expect(1); txn.CodeOf(err) != errcode.Aborted ||
+		!strings.Contains(err.Error(), "version 1 is expected, but version 2 is published, by tester") {
 		t.Errorf("expected 1: %v", err)
 	}
 	if err := u.Expect(2); err != nil {

@@ -17,7 +17,8 @@ import (
 // file that the application has not completed. current may be nil.
 func inheritPartitionKeys(cfg platformfile.Config, current *rkcyv1.PlatformConfig) platformfile.Config {
 	for _, c := range cfg.GetConcerns() {
-		if have, err := topology.ConcernOf(current, c.GetName()); err == nil && c.PartitionKey == nil {
+		_, stated := cfg.PartitionKey(c.GetName())
+		if have, err := topology.ConcernOf(current, c.GetName()); err == nil && !stated {
 			cfg = cfg.WithPartitionKey(c.GetName(), have.GetPartitionKey())
 		}
 	}

@@ -48,18 +48,12 @@ type Update struct {
 
 // PrepareUpdate compares cfg with the state of the brokers and plans the update, without changing
 // anything. The error's code is Unavailable if the brokers do not respond before ctx is done,
-// FailedPrecondition if a change is not allowed, and Aborted if cfg is based on a version other
-// than the published one.
+// and FailedPrecondition if a change is not allowed.
 func PrepareUpdate(ctx context.Context, log kafka.Config, cfg platformfile.Config) (*Update, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, txn.Errorf(errcode.InvalidArgument, "%w", err)
 	}
 	return prepare(ctx, log, cfg.Names(), func(s *registry.State) (*rkcyv1.PlatformConfig, error) {
-		if cfg.GetVersion() != 0 {
-			if err := expect(s, uint64(cfg.GetVersion())); err != nil { //nolint:gosec // the version was validated and is not negative
-				return nil, err
-			}
-		}
 		current := s.Current.GetConfig()
 		wanted := inheritPartitionKeys(cfg, current).WithPublishedCounts(current)
 		// This precedes the plan, whose remedy for too few partitions would make things worse without a partition key.
@@ -126,17 +120,13 @@ func PrepareRollback(ctx context.Context, log kafka.Config, names topology.Names
 // Expect returns an Aborted error unless the given version is the published one. Version 0 means
 // that nothing is published.
 func (u *Update) Expect(version uint64) error {
-	return expect(&registry.State{Current: u.Current}, version)
-}
-
-func expect(s *registry.State, version uint64) error {
-	if have := s.Current.GetVersion(); have != version {
+	if have := u.Current.GetVersion(); have != version {
 		by := ""
-		if a := s.Current.GetAuthor(); a != "" {
+		if a := u.Current.GetAuthor(); a != "" {
 			by = ", by " + a
 		}
 		return txn.Errorf(errcode.Aborted,
-			"version %d is expected, but version %d is published%s; review the changes with \"platform diff\" first",
+			"version %d is expected, but version %d is published%s; review the changes with \"platform show --history\" first",
 			version, have, by)
 	}
 	return nil

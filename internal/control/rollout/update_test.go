@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
@@ -175,8 +176,9 @@ func TestUpdateRejectsIrreversibleChanges(t *testing.T) {
 func TestUpdateRefusesWorkersWithoutPartitionKeys(t *testing.T) {
 	log := registrytest.Broker(t, 1)
 	const file = "name: rpg\nactive_processors: 2\nconcerns:\n  - {name: player, partitions: 2}\n"
-	registrytest.Update(t, log, file+"  - {name: guild, partitions: 2, partition_key: 1}\n  - {name: item}\n  - {name: rkcy_job}\n"+
+	all := registrytest.Parse(t, file+"  - {name: guild, partitions: 2}\n  - {name: item}\n  - {name: rkcy_job}\n"+
 		"without_partition_key: [player, item]\n")
+	registrytest.Apply(t, log, all.WithPartitionKey("guild", 1))
 	_, err := rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t, file))
 	if txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), "no partition key: player, item.") {
 		t.Errorf("got %v", err)
@@ -207,19 +209,22 @@ func TestRollbackRefusesWorkersForNewConcernWithoutPartitionKey(t *testing.T) {
 
 func TestUpdateKeepsPartitionKeys(t *testing.T) {
 	log := registrytest.Broker(t, 1)
-	file := func(player, guild string) string {
-		return "name: rpg\nconcerns:\n  - {name: player, " + player + "}\n  - {name: guild, " + guild + "}\n"
+	file := func(player, guild int) platformfile.Config {
+		const text = "name: rpg\nconcerns: [{name: player, partitions: %d}, {name: guild, partitions: %d}]"
+		return registrytest.Parse(t, fmt.Sprintf(text, player, guild))
 	}
-	registrytest.Update(t, log, file("partitions: 2", "partitions: 2, partition_key: 1"))
-	for _, c := range []struct{ player, guild, want string }{
-		{"partitions: 2", "partitions: 2", ""},
-		{"partitions: 3", "partitions: 3", ""},
-		{"partitions: 2", "partitions: 2, partition_key: 0", "the partition key of guild cannot be changed from part 1 of the key to none"},
-		{"partitions: 2, partition_key: -1", "partitions: 2", "the partition key of player cannot be changed from none to the whole key"},
-		{"partitions: 2", "partitions: 3",
-			"guild has a partition key and 3 partitions, but player, which stores the idempotency records, has 2"},
+	registrytest.Apply(t, log, file(2, 2).WithPartitionKey("guild", 1))
+	for _, c := range []struct {
+		file platformfile.Config
+		want string
+	}{
+		{file(2, 2), ""},
+		{file(3, 3), ""},
+		{file(2, 2).WithPartitionKey("guild", 0), "the partition key of guild cannot be changed from part 1 of the key to none"},
+		{file(2, 2).WithPartitionKey("player", -1), "the partition key of player cannot be changed from none to the whole key"},
+		{file(2, 3), "guild has a partition key and 3 partitions, but player, which stores the idempotency records, has 2"},
 	} {
-		u, err := rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t, file(c.player, c.guild)))
+		u, err := rollout.PrepareUpdate(t.Context(), log, c.file)
 		switch {
 		case c.want == "" && (err != nil || u.Wanted.GetConcerns()[1].GetPartitionKey() != 1):
 			t.Errorf("%+v: the update does not keep the partition key: %v", c, err)
@@ -231,15 +236,17 @@ func TestUpdateKeepsPartitionKeys(t *testing.T) {
 
 func TestUndividedConcernGainsPartitionKey(t *testing.T) {
 	log := registrytest.Broker(t, 1)
-	file := func(settings string) string { return "name: rpg\nconcerns: [{name: guild, " + settings + "}]\n" }
-	registrytest.Update(t, log, file("partitions: 1"))
+	file := func(settings string, partitionKey int32) platformfile.Config {
+		return registrytest.Parse(t, "name: rpg\nconcerns: [{name: guild"+settings+"}]\n").WithPartitionKey("guild", partitionKey)
+	}
+	registrytest.Apply(t, log, file(", partitions: 1", 0))
 
-	u := must[*rollout.Update](t)(rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t, file("partitions: 4, partition_key: 2"))))
+	u := must[*rollout.Update](t)(rollout.PrepareUpdate(t.Context(), log, file(", partitions: 4", 2)))
 	if r := u.Repartitions(); len(r) != 1 || r[0].Partitioner != 2 {
 		t.Errorf("an update that declares the key and adds partitions moves the instances by %+v", r)
 	}
 
-	u, v := registrytest.Update(t, log, file("partition_key: 1"))
+	u, v := registrytest.Apply(t, log, file("", 1))
 	guild := v.GetConfig().GetConcerns()[0]
 	if len(u.Repartitions()) > 0 || guild.GetPartitionKey() != 1 {
 		t.Errorf("%v has published %v", u.Actions, guild)
@@ -247,7 +254,7 @@ func TestUndividedConcernGainsPartitionKey(t *testing.T) {
 	if err := topology.CheckPartitionKey(guild, 0); err != nil {
 		t.Errorf("the program without the key: %v", err)
 	}
-	_, err := rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t, file("partitions: 4, partition_key: 0")))
+	_, err := rollout.PrepareUpdate(t.Context(), log, file(", partitions: 4", 0))
 	if txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), "to none while it gets more partitions") {
 		t.Errorf("the program without the key divides the Concern: %v", err)
 	}

@@ -22,7 +22,7 @@ func TestPlatformMethodsDeclareRoles(t *testing.T) {
 		"CancelTransaction": auth.Operator, "RetryTransaction": auth.Operator,
 		"UpdatePlatform": auth.Admin, "RollbackPlatform": auth.Admin, "ResolveTransaction": auth.Admin,
 		"CancelTransactions": auth.Operator, "RetryTransactions": auth.Operator, "Pause": auth.Operator,
-		"Resume": auth.Operator, "Purge": auth.Operator, "Redrive": auth.Operator, "Discard": auth.Operator,
+		"Resume": auth.Operator, "Redrive": auth.Operator, "Discard": auth.Operator,
 	}
 	for _, service := range []string{
 		adminv1.TransactionService_ServiceDesc.ServiceName, adminv1.PlatformService_ServiceDesc.ServiceName,

@@ -18,12 +18,11 @@ type Database interface {
 	// Await waits until the database has applied the changes that the listed transactions made to a
 	// Concern. If the list is empty, it waits for all acknowledged transactions.
 	Await(ctx context.Context, concern string, after []string) error
-	// List calls the callback for every instance of a page. If the query scanned most of a large
-	// table, missingIndex describes the index that would avoid the scan; otherwise it is empty. If
-	// the caller in ctx is an end user, the page holds only the instances and fields that it may see.
+	// List calls the callback for every instance of a page. If the caller in ctx is an end user, the page holds only the
+	// instances and fields that it may see.
 	List(
 		ctx context.Context, in *edgev1.ListRequest, each func(key string, instance *rkcyv1.Instance),
-	) (nextPageToken, missingIndex string, err error)
+	) (nextPageToken string, err error)
 }
 
 // List implements edgev1.ReadServiceServer.
@@ -46,9 +45,6 @@ func (s *Service) List(ctx context.Context, in *edgev1.ListRequest) (*edgev1.Lis
 		return nil, err
 	} else if now != member {
 		return nil, txn.Errorf(errcode.Unavailable, "the caller's role has changed during the list; try again")
-	}
-	if caller.EndUser {
-		out.MissingSqlIndex = ""
 	}
 	return out, gateway.Reserve(ctx, codec.Size(out))
 }
@@ -83,18 +79,13 @@ func (s *Service) list(ctx context.Context, in *edgev1.ListRequest) (*edgev1.Lis
 		return nil, err
 	}
 	defer done()
-	out.NextPageToken, out.MissingSqlIndex, err = s.cfg.Database.List(ctx, in, func(key string, instance *rkcyv1.Instance) {
+	out.NextPageToken, err = s.cfg.Database.List(ctx, in, func(key string, instance *rkcyv1.Instance) {
 		out.Instances = append(out.Instances, &edgev1.ReadResult{
 			Key: key, Version: instance.GetVersion(), Instance: s.toAny(in.GetConcern(), instance),
 		})
 	})
 	if err != nil {
 		return nil, err
-	}
-	if out.GetMissingSqlIndex() != "" {
-		s.cfg.Logger.Warn("a list reads most of a large table",
-			"concern", in.GetConcern(), "filter", in.GetFilter(), "order_by", in.GetOrderBy(),
-			"missing_sql_index", out.GetMissingSqlIndex())
 	}
 	return out, nil
 }

@@ -203,7 +203,7 @@ func (j *judge) checkSchedules() {
 	for _, c := range j.state.Current.GetConfig().GetSchedules() {
 		if c.GetJob() != "" && j.state.Overruns(c, j.cfg.Now()) {
 			j.report(health.JobBehind, fmt.Sprintf("the next run of schedule %s is due, but job %s has not ended", c.GetName(), c.GetJob()),
-				"raise its rate with "+j.cfg.command("instance job resume "+c.GetJob()+" --rate N")+", or declare a list for its filter")
+				"raise its rate with "+j.cfg.command("platform resume --job "+c.GetJob()+" --rate N")+", or declare a list for its filter")
 		}
 	}
 	for _, x := range Schedules(j.state, j.cfg.Now()) {

@@ -186,7 +186,7 @@ func (s *symptoms) checkReader(r ReaderStatus) {
 	}
 	if r.Rejected > 0 {
 		note(readerGrace, health.RowsRejected.New("the database has rejected rows",
-			`"db resume" shows why, and writes them once that is fixed`))
+			`"platform resume --rejected-rows" shows why, and writes them once that is fixed`))
 	}
 	if r.WriteDelay > 0 {
 		s.delayedAt = s.now
@@ -230,7 +230,7 @@ func (s *symptoms) checkEdge(e gateway.Status, callers func(int) []admission.Cal
 	}
 	if len(s.callers) > 0 {
 		s.note(0, health.CallersLimited.New(fmt.Sprintf("callers have exceeded their rate, share or budget, above all %q", s.callers),
-			`"edge callers" shows their use; if it is legitimate, raise their limit in edge.callers`))
+			`"status --callers" shows their use; if it is legitimate, raise their limit in edge.callers`))
 	}
 }
 

@@ -101,7 +101,8 @@ func (p *platform) checkDeleted(ctx context.Context, r Request) error {
 		if rejected, err := t.RejectedRows(ctx); err != nil {
 			return err
 		} else if len(rejected) > 0 {
-			return obstacle(`it has rejected rows, so its tables may hold deleted data; fix the cause, then run "db resume"`)
+			return obstacle(`it has rejected rows, so its tables may hold deleted data; ` +
+				`fix the cause, then run "platform resume --rejected-rows"`)
 		}
 		found, err := t.Load(ctx, r.Concern, r.Keys)
 		if err != nil {

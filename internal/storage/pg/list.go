@@ -85,9 +85,8 @@ func (l *lister) List(ctx context.Context, in ListRequest) (*Page, error) {
 		return nil, err
 	}
 	var page *Page
-	var missing string
 	read := func(ctx context.Context, db querier) error {
-		if missing, err = l.checkPlan(ctx, db, q, in); err != nil {
+		if err = l.checkPlan(ctx, db, q, in); err != nil {
 			return err
 		}
 		if page, err = q.read(ctx, db, l.preamble(q, in)); err == nil && in.Caller.EndUser {
@@ -109,7 +108,6 @@ func (l *lister) List(ctx context.Context, in ListRequest) (*Page, error) {
 	if err != nil {
 		return nil, listError(in, err)
 	}
-	page.MissingSQLIndex = missing
 	page.Size = in.size
 	page.ByTime = q.byTime
 	page.Next, err = sealToken(l.binding.log.Load(), in.Caller, page.Next)
@@ -141,14 +139,16 @@ func (l *lister) withTimeout(ctx context.Context, fn func(context.Context, *pgxp
 	})
 }
 
-// checkPlan rejects a list that needs an index, unless in.Slow is set. In that case, missing is the
-// statement that creates the index.
-func (l *lister) checkPlan(ctx context.Context, db querier, q *listQuery, in ListRequest) (missing string, err error) {
-	missing, err = l.scans.missing(ctx, db, q)
-	if missing != "" && !in.Slow {
-		return "", errScan(in.Concern, missing)
+// checkPlan rejects a list that needs an index, unless in.Slow is set.
+func (l *lister) checkPlan(ctx context.Context, db querier, q *listQuery, in ListRequest) error {
+	if in.Slow {
+		return nil
 	}
-	return missing, err
+	missing, err := l.scans.missing(ctx, db, q)
+	if missing != "" {
+		return errScan(in.Concern, missing)
+	}
+	return err
 }
 
 // preamble returns the settings and checks that must precede the query in its transaction.

@@ -64,7 +64,7 @@ func (l *lister) Scan(
 	if err != nil {
 		return at, err
 	}
-	if _, err := l.checkPlan(ctx, l.db, q, in); err != nil {
+	if err := l.checkPlan(ctx, l.db, q, in); err != nil {
 		return at, listError(in, err)
 	}
 	var rejected map[string]*rkcyv1.Instance

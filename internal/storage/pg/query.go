@@ -42,10 +42,7 @@ type Page struct {
 	Instances []PageItem
 	// Next is the token for the next page, or "" if this is the last one.
 	Next string
-	// MissingSQLIndex is set if the list scanned most of a large table. It is the statement that
-	// creates the index that the list needs.
-	MissingSQLIndex string
-	Size            Size
+	Size Size
 	// ByTime is set if NewestFirst has sorted by the time of the last change. That column has no index, which would slow
 	// down every write, so a large table is sorted by descending key instead. Generated keys grow with time.
 	ByTime bool

@@ -15,8 +15,6 @@ import (
 type Live struct {
 	// Target is nil if this process has no address for the database. Selection, which precedes all other calls, then fails.
 	Target
-	// Slow is the value of pg.ListRequest.Slow.
-	Slow bool
 }
 
 // Selection calls pg.Target.Selection.
@@ -33,7 +31,7 @@ func (l Live) Scan(
 	each func(string, *rkcyv1.Instance, bool) bool,
 ) (sink.Position, error) {
 	in := pg.ListRequest{
-		Concern: s.Concern, Filter: s.Where, OrderBy: s.OrderBy, PageSize: pageSize, Slow: l.Slow, Caller: caller, Rules: rules,
+		Concern: s.Concern, Filter: s.Where, OrderBy: s.OrderBy, PageSize: pageSize, Caller: caller, Rules: rules,
 	}
 	return l.Target.Scan(ctx, in, s, each)
 }

@@ -126,7 +126,8 @@ func (r *Repair) inspect(ctx context.Context, target string) (o *observation, er
 func (r *Repair) errChanged() error {
 	return txn.Errorf(errcode.Aborted,
 		"a transaction has changed %s %q during the repair, and that change will overwrite its rows; nothing was done. "+
-			"Check with \"instance history\" that the transaction did not read a wrong value, and run the command again", r.concern, r.key)
+			"Check with \"instance show --history\" that the transaction did not read a wrong value, and run the command again",
+		r.concern, r.key)
 }
 
 // Apply records the repair in the audit log, runs its transaction, and waits until all storage targets

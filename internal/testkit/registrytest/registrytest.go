@@ -38,22 +38,19 @@ storage:
   targets:
     - name: main
       dsn: postgres://rpg:secret@db:5432/rpg
-    - {name: report, type: postgres, role: secondary, dsn: "host=other dbname=rpg"}
+    - {name: report, role: secondary, dsn: "host=other dbname=rpg"}
 edge:
   response_partitions: 4
   http: :8080
   grpc: 0.0.0.0:9090
   max_request_bytes: 524288
   max_in_flight: 100
-  default_timeout: 2s
   allowed_origins: ["https://game.example"]
   access_log: 1/100
-  keepalive: {http_idle: 1m, max_age: 1h}
   trusted_proxies: [10.0.0.0/8, "::1"]
 processor:
   cache_bytes: 1GiB
   workers: 4
-  batch_max: 500
 `
 
 // Broker starts an in-process cluster of n brokers, which is closed when the test ends.
@@ -86,9 +83,15 @@ const Small = "name: rpg\nedge: {response_partitions: 3}\nconcerns:\n  - {name: 
 // Update applies a platform file.
 func Update(t *testing.T, log kafka.Config, text string) (*rollout.Update, *rkcyv1.PlatformVersion) {
 	t.Helper()
+	return Apply(t, log, Parse(t, text))
+}
+
+// Apply is like Update for a parsed file.
+func Apply(t *testing.T, log kafka.Config, cfg platformfile.Config) (*rollout.Update, *rkcyv1.PlatformVersion) {
+	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
-	u, err := rollout.PrepareUpdate(ctx, log, Parse(t, text))
+	u, err := rollout.PrepareUpdate(ctx, log, cfg)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -28,11 +28,12 @@ func TestEveryCommandIsInAHelpGroup(t *testing.T) {
 
 var (
 	// invocation matches the arguments that follow a program's name, up to the end of the command.
-	invocation = regexp.MustCompile(`(?:^\s*(?:\$ )?(?:[A-Z_]+=\S+ )*|bin/|build/|\$\()(rpg|shop|ledger|tpcc|%\[1\]s) ([a-z][^#|&;)]*)`)
-	codeSpan   = regexp.MustCompile("`([^`]+)`")
-	quotation  = regexp.MustCompile(`(?:^|[ (])"(?:%s |%\[1\]s )?([a-z][^"]*)"`)
-	remedy     = regexp.MustCompile(`\b[Rr]un "(?:%s |%\[1\]s )?([a-z][^"]*)"`)
-	word       = regexp.MustCompile(`^[a-z][a-z-]*$`)
+	invocation  = regexp.MustCompile(`(?:^\s*(?:\$ )?(?:[A-Z_]+=\S+ )*|bin/|build/|\$\()(rpg|shop|ledger|tpcc|%\[1\]s) ([a-z][^#|&;)]*)`)
+	codeSpan    = regexp.MustCompile("`([^`]+)`")
+	quotation   = regexp.MustCompile(`(?:^|[ (])"(?:%s |%\[1\]s )?([a-z][^"]*)"`)
+	remedy      = regexp.MustCompile(`\b[Rr]un "(?:%s |%\[1\]s )?([a-z][^"]*)"`)
+	hasRemedies = regexp.MustCompile(`internal/.*\b(admin|health)/`)
+	word        = regexp.MustCompile(`^[a-z][a-z-]*$`)
 )
 
 // TestQuotedCommandsExist checks the command lines in the documentation, the deployment files and the messages.
@@ -52,7 +53,8 @@ func TestQuotedCommandsExist(t *testing.T) {
 		if d.IsDir() && path != root && (d.Name()[0] == '.' || slices.Contains([]string{"node_modules", "build", "testdata"}, d.Name())) {
 			return fs.SkipDir
 		}
-		if d.IsDir() || strings.HasSuffix(path, "_test.go") || !slices.Contains([]string{".md", ".go", ".service"}, filepath.Ext(path)) {
+		kinds := []string{".md", ".go", ".service", ".proto", ".js", ".yaml", ".yml"}
+		if d.IsDir() || strings.HasSuffix(path, "_test.go") || !slices.Contains(kinds, filepath.Ext(path)) {
 			return nil
 		}
 		text, err := os.ReadFile(path)
@@ -93,6 +95,9 @@ func quotedCommands(program *cobra.Command, path string, text []byte, found func
 				fenced = !fenced
 			} else if fenced {
 				invoked(line)
+				if filepath.Ext(path) != ".md" {
+					quoted(quotation, line) // a comment, an alert, or a text of the portal
+				}
 			} else {
 				quoted(codeSpan, line)
 			}
@@ -106,7 +111,7 @@ func quotedCommands(program *cobra.Command, path string, text []byte, found func
 		switch value, _ := strconv.Unquote(literal); {
 		case kind == token.EOF:
 			return
-		case kind == token.STRING && call == "command" && strings.Contains(filepath.ToSlash(path), "internal/admin/"):
+		case kind == token.STRING && call == "command" && hasRemedies.MatchString(filepath.ToSlash(path)):
 			found(value, false) // a remedy of "status"
 		case kind == token.STRING:
 			for line := range strings.SplitSeq(value, "\n") {
@@ -115,7 +120,7 @@ func quotedCommands(program *cobra.Command, path string, text []byte, found func
 				}
 				quoted(quotation, line)
 				for _, m := range remedy.FindAllStringSubmatch(line, -1) {
-					if first := strings.Fields(m[1])[0]; !slices.Contains([]string{"go", "make", "rkcy", "npm", "eject", "tpcc"}, first) {
+					if first := strings.Fields(m[1])[0]; !slices.Contains([]string{"go", "make", "rkcy", "npm", "tpcc"}, first) {
 						found(m[1], false)
 					}
 				}

@@ -34,8 +34,8 @@ const (
 // commands that declare their output message in a "response" annotation.
 func jsonCommands() map[string]printed {
 	return map[string]printed{
-		"config history": {aList, "cli.configVersion"}, "config show": {aList, "cli.configSet"},
-		"db status": {aList, "cli.tablesStatus"}, "platform acls": {aList, "kafka.ACL"},
+		"config show": {aList, "cli.configSet"},
+		"db migrate":  {"with --check: " + aList, "cli.tablesStatus"}, "platform acls": {aList, "kafka.ACL"},
 		"platform replace":     {once, "cli.replaceResult"},
 		"platform build-index": {once, "cli.buildIndexResult"},
 		"log recover":          {once, "cli.recoverResult"},

@@ -89,9 +89,9 @@ func TestJSON(t *testing.T) {
 	upToDate(t, "json.md", page,
 		"| `platform update` | message `rkcy.admin.v1.UpdatePlatformResponse` |",
 		"| `watch` | message `rkcy.admin.v1.WatchedRecord`, one per line |",
-		"| `db status` | list of [TablesStatus](#tablesstatus) |", "| `status` | message `rkcy.admin.v1.PlatformStatus` |")
-	if _, err := JSON(cli.NewTool(scaffold.Commands()...), folders...); err == nil || !strings.Contains(err.Error(), "db status") {
-		t.Errorf("got %v, want an error that names the missing command db status", err)
+		"| `db migrate` | with --check: list of [TablesStatus](#tablesstatus) |", "| `status` | message `rkcy.admin.v1.PlatformStatus`;")
+	if _, err := JSON(cli.NewTool(scaffold.Commands()...), folders...); err == nil || !strings.Contains(err.Error(), "db migrate") {
+		t.Errorf("got %v, want an error that names the missing command db migrate", err)
 	}
 	if _, err := JSON(rpg(t), "nowhere"); err == nil {
 		t.Error("JSON succeeded without source files")
@@ -106,7 +106,7 @@ func TestConfiguration(t *testing.T) {
 	upToDate(t, "configuration.md", page,
 		"| `concerns[].partitions` | number | `1` | 1 to 4096 | ",
 		"| `processor.cache_bytes` | size | `256MiB` | 1MiB to 1TiB | ",
-		"| `edge.default_timeout` | duration | `30s` | 1ms to 10m | ",
+		"| `processor.handler_timeout` | duration | `30s` | 1s to 4m | ",
 		"| `concerns[].retention.dead_letter` | duration | `30d` | 60s to forever | ",
 		"| `storage.targets[].role` | text | `primary` | primary, secondary | ")
 	for _, line := range strings.Split(page, "\n") {

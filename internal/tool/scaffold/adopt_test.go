@@ -100,7 +100,7 @@ func TestNewFromDatabase(t *testing.T) {
 		}
 	}
 	// Other commands find the run, whether or not the environment names its database.
-	inProject(t, dir, env, "build/bench", "db", "status")
+	inProject(t, dir, env, "build/bench", "db", "migrate", "--check")
 	if out := inProject(t, dir, append(env, "RKCY_POSTGRES_DSN="+dsn), "build/bench", "db",
 		"verify"); strings.Contains(out, "pgbench_history") {
 		t.Errorf("verify claims to have checked a table without a key:\n%s", out)

@@ -13,7 +13,7 @@
 //
 //	viewer     read
 //	submitter  run transactions
-//	operator   cancel, retry, pause, redrive and purge
+//	operator   cancel, retry, pause and redrive
 //	admin      change the platform
 //
 // These are the roles of staff. A valid JWT without any of them identifies an end user.

@@ -232,130 +232,6 @@ func (x *VersionEntry) GetChanges() []string {
 	return nil
 }
 
-type DiffVersionsRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The old version. Defaults to the predecessor of the new version or, if a file is given, to the
-	// published version.
-	From uint64 `protobuf:"varint,1,opt,name=from,proto3" json:"from,omitempty"`
-	// The new version. Defaults to the published version.
-	To uint64 `protobuf:"varint,2,opt,name=to,proto3" json:"to,omitempty"`
-	// Contents of a platform file, in YAML or JSON, to use as the new version.
-	File          string `protobuf:"bytes,3,opt,name=file,proto3" json:"file,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *DiffVersionsRequest) Reset() {
-	*x = DiffVersionsRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[4]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *DiffVersionsRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*DiffVersionsRequest) ProtoMessage() {}
-
-func (x *DiffVersionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[4]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use DiffVersionsRequest.ProtoReflect.Descriptor instead.
-func (*DiffVersionsRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{4}
-}
-
-func (x *DiffVersionsRequest) GetFrom() uint64 {
-	if x != nil {
-		return x.From
-	}
-	return 0
-}
-
-func (x *DiffVersionsRequest) GetTo() uint64 {
-	if x != nil {
-		return x.To
-	}
-	return 0
-}
-
-func (x *DiffVersionsRequest) GetFile() string {
-	if x != nil {
-		return x.File
-	}
-	return ""
-}
-
-type DiffVersionsResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	From          uint64                 `protobuf:"varint,1,opt,name=from,proto3" json:"from,omitempty"`
-	To            uint64                 `protobuf:"varint,2,opt,name=to,proto3" json:"to,omitempty"`
-	Changes       []string               `protobuf:"bytes,3,rep,name=changes,proto3" json:"changes,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *DiffVersionsResponse) Reset() {
-	*x = DiffVersionsResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[5]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *DiffVersionsResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*DiffVersionsResponse) ProtoMessage() {}
-
-func (x *DiffVersionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[5]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use DiffVersionsResponse.ProtoReflect.Descriptor instead.
-func (*DiffVersionsResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{5}
-}
-
-func (x *DiffVersionsResponse) GetFrom() uint64 {
-	if x != nil {
-		return x.From
-	}
-	return 0
-}
-
-func (x *DiffVersionsResponse) GetTo() uint64 {
-	if x != nil {
-		return x.To
-	}
-	return 0
-}
-
-func (x *DiffVersionsResponse) GetChanges() []string {
-	if x != nil {
-		return x.Changes
-	}
-	return nil
-}
-
 type UpdatePlatformRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Contents of the platform file, in YAML or JSON.
@@ -375,7 +251,7 @@ type UpdatePlatformRequest struct {
 
 func (x *UpdatePlatformRequest) Reset() {
 	*x = UpdatePlatformRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[6]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -387,7 +263,7 @@ func (x *UpdatePlatformRequest) String() string {
 func (*UpdatePlatformRequest) ProtoMessage() {}
 
 func (x *UpdatePlatformRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[6]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -400,7 +276,7 @@ func (x *UpdatePlatformRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdatePlatformRequest.ProtoReflect.Descriptor instead.
 func (*UpdatePlatformRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{6}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *UpdatePlatformRequest) GetFile() string {
@@ -457,7 +333,7 @@ type RollbackPlatformRequest struct {
 
 func (x *RollbackPlatformRequest) Reset() {
 	*x = RollbackPlatformRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[7]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -469,7 +345,7 @@ func (x *RollbackPlatformRequest) String() string {
 func (*RollbackPlatformRequest) ProtoMessage() {}
 
 func (x *RollbackPlatformRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[7]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -482,7 +358,7 @@ func (x *RollbackPlatformRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackPlatformRequest.ProtoReflect.Descriptor instead.
 func (*RollbackPlatformRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{7}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *RollbackPlatformRequest) GetVersion() uint64 {
@@ -547,7 +423,7 @@ type UpdatePlatformResponse struct {
 
 func (x *UpdatePlatformResponse) Reset() {
 	*x = UpdatePlatformResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[8]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -559,7 +435,7 @@ func (x *UpdatePlatformResponse) String() string {
 func (*UpdatePlatformResponse) ProtoMessage() {}
 
 func (x *UpdatePlatformResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[8]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -572,7 +448,7 @@ func (x *UpdatePlatformResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdatePlatformResponse.ProtoReflect.Descriptor instead.
 func (*UpdatePlatformResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{8}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *UpdatePlatformResponse) GetPlatform() string {
@@ -664,7 +540,7 @@ type ReleaseCheck struct {
 
 func (x *ReleaseCheck) Reset() {
 	*x = ReleaseCheck{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[9]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -676,7 +552,7 @@ func (x *ReleaseCheck) String() string {
 func (*ReleaseCheck) ProtoMessage() {}
 
 func (x *ReleaseCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[9]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -689,7 +565,7 @@ func (x *ReleaseCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseCheck.ProtoReflect.Descriptor instead.
 func (*ReleaseCheck) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{9}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ReleaseCheck) GetConflicts() []string {
@@ -750,7 +626,7 @@ type PlatformAction struct {
 
 func (x *PlatformAction) Reset() {
 	*x = PlatformAction{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[10]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -762,7 +638,7 @@ func (x *PlatformAction) String() string {
 func (*PlatformAction) ProtoMessage() {}
 
 func (x *PlatformAction) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[10]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -775,7 +651,7 @@ func (x *PlatformAction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlatformAction.ProtoReflect.Descriptor instead.
 func (*PlatformAction) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{10}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *PlatformAction) GetKind() string {
@@ -840,7 +716,7 @@ type Repartition struct {
 
 func (x *Repartition) Reset() {
 	*x = Repartition{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[11]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -852,7 +728,7 @@ func (x *Repartition) String() string {
 func (*Repartition) ProtoMessage() {}
 
 func (x *Repartition) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[11]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -865,7 +741,7 @@ func (x *Repartition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Repartition.ProtoReflect.Descriptor instead.
 func (*Repartition) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{11}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Repartition) GetPauseMs() int64 {
@@ -892,7 +768,7 @@ type GetStatusRequest struct {
 
 func (x *GetStatusRequest) Reset() {
 	*x = GetStatusRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[12]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -904,7 +780,7 @@ func (x *GetStatusRequest) String() string {
 func (*GetStatusRequest) ProtoMessage() {}
 
 func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[12]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -917,7 +793,7 @@ func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetStatusRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{12}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *GetStatusRequest) GetDeep() bool {
@@ -958,7 +834,7 @@ type PlatformStatus struct {
 
 func (x *PlatformStatus) Reset() {
 	*x = PlatformStatus{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[13]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -970,7 +846,7 @@ func (x *PlatformStatus) String() string {
 func (*PlatformStatus) ProtoMessage() {}
 
 func (x *PlatformStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[13]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -983,7 +859,7 @@ func (x *PlatformStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlatformStatus.ProtoReflect.Descriptor instead.
 func (*PlatformStatus) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{13}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *PlatformStatus) GetPlatform() string {
@@ -1122,7 +998,7 @@ type SourceStatus struct {
 
 func (x *SourceStatus) Reset() {
 	*x = SourceStatus{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[14]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1134,7 +1010,7 @@ func (x *SourceStatus) String() string {
 func (*SourceStatus) ProtoMessage() {}
 
 func (x *SourceStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[14]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1147,7 +1023,7 @@ func (x *SourceStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SourceStatus.ProtoReflect.Descriptor instead.
 func (*SourceStatus) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{14}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *SourceStatus) GetName() string {
@@ -1208,7 +1084,7 @@ type DatabaseStatus struct {
 
 func (x *DatabaseStatus) Reset() {
 	*x = DatabaseStatus{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[15]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1220,7 +1096,7 @@ func (x *DatabaseStatus) String() string {
 func (*DatabaseStatus) ProtoMessage() {}
 
 func (x *DatabaseStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[15]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1233,7 +1109,7 @@ func (x *DatabaseStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DatabaseStatus.ProtoReflect.Descriptor instead.
 func (*DatabaseStatus) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{15}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *DatabaseStatus) GetTarget() string {
@@ -1280,7 +1156,7 @@ type Worker struct {
 
 func (x *Worker) Reset() {
 	*x = Worker{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[16]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1292,7 +1168,7 @@ func (x *Worker) String() string {
 func (*Worker) ProtoMessage() {}
 
 func (x *Worker) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[16]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1305,7 +1181,7 @@ func (x *Worker) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Worker.ProtoReflect.Descriptor instead.
 func (*Worker) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{16}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Worker) GetClient() string {
@@ -1372,7 +1248,7 @@ type WorkerLoad struct {
 
 func (x *WorkerLoad) Reset() {
 	*x = WorkerLoad{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[17]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1384,7 +1260,7 @@ func (x *WorkerLoad) String() string {
 func (*WorkerLoad) ProtoMessage() {}
 
 func (x *WorkerLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[17]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1397,7 +1273,7 @@ func (x *WorkerLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkerLoad.ProtoReflect.Descriptor instead.
 func (*WorkerLoad) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{17}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *WorkerLoad) GetTimeMs() int64 {
@@ -1491,7 +1367,7 @@ type HotInstance struct {
 
 func (x *HotInstance) Reset() {
 	*x = HotInstance{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[18]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1503,7 +1379,7 @@ func (x *HotInstance) String() string {
 func (*HotInstance) ProtoMessage() {}
 
 func (x *HotInstance) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[18]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1516,7 +1392,7 @@ func (x *HotInstance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotInstance.ProtoReflect.Descriptor instead.
 func (*HotInstance) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{18}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *HotInstance) GetConcern() string {
@@ -1551,7 +1427,7 @@ type ConcernStatus struct {
 
 func (x *ConcernStatus) Reset() {
 	*x = ConcernStatus{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[19]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1563,7 +1439,7 @@ func (x *ConcernStatus) String() string {
 func (*ConcernStatus) ProtoMessage() {}
 
 func (x *ConcernStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[19]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1576,7 +1452,7 @@ func (x *ConcernStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConcernStatus.ProtoReflect.Descriptor instead.
 func (*ConcernStatus) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{19}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ConcernStatus) GetName() string {
@@ -1620,7 +1496,7 @@ type PartitionStatus struct {
 
 func (x *PartitionStatus) Reset() {
 	*x = PartitionStatus{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[20]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1632,7 +1508,7 @@ func (x *PartitionStatus) String() string {
 func (*PartitionStatus) ProtoMessage() {}
 
 func (x *PartitionStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[20]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1645,7 +1521,7 @@ func (x *PartitionStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartitionStatus.ProtoReflect.Descriptor instead.
 func (*PartitionStatus) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{20}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PartitionStatus) GetPartition() int32 {
@@ -1714,7 +1590,7 @@ type StorageStatus struct {
 
 func (x *StorageStatus) Reset() {
 	*x = StorageStatus{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[21]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1726,7 +1602,7 @@ func (x *StorageStatus) String() string {
 func (*StorageStatus) ProtoMessage() {}
 
 func (x *StorageStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[21]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1739,7 +1615,7 @@ func (x *StorageStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StorageStatus.ProtoReflect.Descriptor instead.
 func (*StorageStatus) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{21}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *StorageStatus) GetConcern() string {
@@ -1814,7 +1690,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[22]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1826,7 +1702,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[22]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1839,7 +1715,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{22}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Member) GetId() string {
@@ -1922,7 +1798,7 @@ type ResolveTransactionRequest struct {
 
 func (x *ResolveTransactionRequest) Reset() {
 	*x = ResolveTransactionRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[23]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1934,7 +1810,7 @@ func (x *ResolveTransactionRequest) String() string {
 func (*ResolveTransactionRequest) ProtoMessage() {}
 
 func (x *ResolveTransactionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[23]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1947,7 +1823,7 @@ func (x *ResolveTransactionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveTransactionRequest.ProtoReflect.Descriptor instead.
 func (*ResolveTransactionRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{23}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ResolveTransactionRequest) GetId() string {
@@ -2001,7 +1877,7 @@ type ResolveTransactionResponse struct {
 
 func (x *ResolveTransactionResponse) Reset() {
 	*x = ResolveTransactionResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[24]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2013,7 +1889,7 @@ func (x *ResolveTransactionResponse) String() string {
 func (*ResolveTransactionResponse) ProtoMessage() {}
 
 func (x *ResolveTransactionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[24]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2026,7 +1902,7 @@ func (x *ResolveTransactionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveTransactionResponse.ProtoReflect.Descriptor instead.
 func (*ResolveTransactionResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{24}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ResolveTransactionResponse) GetResult() string {
@@ -2075,7 +1951,7 @@ type ListTransactionsRequest struct {
 
 func (x *ListTransactionsRequest) Reset() {
 	*x = ListTransactionsRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[25]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2087,7 +1963,7 @@ func (x *ListTransactionsRequest) String() string {
 func (*ListTransactionsRequest) ProtoMessage() {}
 
 func (x *ListTransactionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[25]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2100,7 +1976,7 @@ func (x *ListTransactionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransactionsRequest.ProtoReflect.Descriptor instead.
 func (*ListTransactionsRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{25}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ListTransactionsRequest) GetStates() []string {
@@ -2182,7 +2058,7 @@ type ListTransactionsResponse struct {
 
 func (x *ListTransactionsResponse) Reset() {
 	*x = ListTransactionsResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[26]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2194,7 +2070,7 @@ func (x *ListTransactionsResponse) String() string {
 func (*ListTransactionsResponse) ProtoMessage() {}
 
 func (x *ListTransactionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[26]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2207,7 +2083,7 @@ func (x *ListTransactionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransactionsResponse.ProtoReflect.Descriptor instead.
 func (*ListTransactionsResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{26}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ListTransactionsResponse) GetTransactions() []*WaitingTransaction {
@@ -2276,7 +2152,7 @@ type SearchTransactionsRequest struct {
 
 func (x *SearchTransactionsRequest) Reset() {
 	*x = SearchTransactionsRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[27]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2288,7 +2164,7 @@ func (x *SearchTransactionsRequest) String() string {
 func (*SearchTransactionsRequest) ProtoMessage() {}
 
 func (x *SearchTransactionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[27]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2301,7 +2177,7 @@ func (x *SearchTransactionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SearchTransactionsRequest.ProtoReflect.Descriptor instead.
 func (*SearchTransactionsRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{27}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SearchTransactionsRequest) GetKey() string {
@@ -2414,7 +2290,7 @@ type SearchTransactionsResponse struct {
 
 func (x *SearchTransactionsResponse) Reset() {
 	*x = SearchTransactionsResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[28]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2426,7 +2302,7 @@ func (x *SearchTransactionsResponse) String() string {
 func (*SearchTransactionsResponse) ProtoMessage() {}
 
 func (x *SearchTransactionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[28]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2439,7 +2315,7 @@ func (x *SearchTransactionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SearchTransactionsResponse.ProtoReflect.Descriptor instead.
 func (*SearchTransactionsResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{28}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SearchTransactionsResponse) GetTransactions() []*Activity {
@@ -2473,7 +2349,7 @@ type InstanceName struct {
 
 func (x *InstanceName) Reset() {
 	*x = InstanceName{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[29]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2485,7 +2361,7 @@ func (x *InstanceName) String() string {
 func (*InstanceName) ProtoMessage() {}
 
 func (x *InstanceName) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[29]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2498,7 +2374,7 @@ func (x *InstanceName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceName.ProtoReflect.Descriptor instead.
 func (*InstanceName) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{29}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *InstanceName) GetConcern() string {
@@ -2547,7 +2423,7 @@ type Activity struct {
 
 func (x *Activity) Reset() {
 	*x = Activity{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[30]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2559,7 +2435,7 @@ func (x *Activity) String() string {
 func (*Activity) ProtoMessage() {}
 
 func (x *Activity) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[30]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2572,7 +2448,7 @@ func (x *Activity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Activity.ProtoReflect.Descriptor instead.
 func (*Activity) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{30}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Activity) GetTxnId() string {
@@ -2684,7 +2560,7 @@ type ActivityStep struct {
 
 func (x *ActivityStep) Reset() {
 	*x = ActivityStep{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[31]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2696,7 +2572,7 @@ func (x *ActivityStep) String() string {
 func (*ActivityStep) ProtoMessage() {}
 
 func (x *ActivityStep) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[31]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2709,7 +2585,7 @@ func (x *ActivityStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivityStep.ProtoReflect.Descriptor instead.
 func (*ActivityStep) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{31}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ActivityStep) GetConcern() string {
@@ -2753,7 +2629,7 @@ type FollowTransactionsRequest struct {
 
 func (x *FollowTransactionsRequest) Reset() {
 	*x = FollowTransactionsRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[32]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2765,7 +2641,7 @@ func (x *FollowTransactionsRequest) String() string {
 func (*FollowTransactionsRequest) ProtoMessage() {}
 
 func (x *FollowTransactionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[32]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2778,7 +2654,7 @@ func (x *FollowTransactionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowTransactionsRequest.ProtoReflect.Descriptor instead.
 func (*FollowTransactionsRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{32}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *FollowTransactionsRequest) GetStates() []string {
@@ -2832,7 +2708,7 @@ type TraceTransactionRequest struct {
 
 func (x *TraceTransactionRequest) Reset() {
 	*x = TraceTransactionRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[33]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2844,7 +2720,7 @@ func (x *TraceTransactionRequest) String() string {
 func (*TraceTransactionRequest) ProtoMessage() {}
 
 func (x *TraceTransactionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[33]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2857,7 +2733,7 @@ func (x *TraceTransactionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TraceTransactionRequest.ProtoReflect.Descriptor instead.
 func (*TraceTransactionRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{33}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *TraceTransactionRequest) GetId() string {
@@ -2913,7 +2789,7 @@ type TransactionTrace struct {
 
 func (x *TransactionTrace) Reset() {
 	*x = TransactionTrace{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[34]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2925,7 +2801,7 @@ func (x *TransactionTrace) String() string {
 func (*TransactionTrace) ProtoMessage() {}
 
 func (x *TransactionTrace) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[34]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2938,7 +2814,7 @@ func (x *TransactionTrace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransactionTrace.ProtoReflect.Descriptor instead.
 func (*TransactionTrace) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{34}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *TransactionTrace) GetTxnId() string {
@@ -3145,7 +3021,7 @@ type TracedStep struct {
 
 func (x *TracedStep) Reset() {
 	*x = TracedStep{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[35]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3157,7 +3033,7 @@ func (x *TracedStep) String() string {
 func (*TracedStep) ProtoMessage() {}
 
 func (x *TracedStep) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[35]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3170,7 +3046,7 @@ func (x *TracedStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TracedStep.ProtoReflect.Descriptor instead.
 func (*TracedStep) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{35}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *TracedStep) GetConcern() string {
@@ -3345,7 +3221,7 @@ type BulkRequest struct {
 
 func (x *BulkRequest) Reset() {
 	*x = BulkRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[36]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3357,7 +3233,7 @@ func (x *BulkRequest) String() string {
 func (*BulkRequest) ProtoMessage() {}
 
 func (x *BulkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[36]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3370,7 +3246,7 @@ func (x *BulkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BulkRequest.ProtoReflect.Descriptor instead.
 func (*BulkRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{36}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *BulkRequest) GetFilter() *ListTransactionsRequest {
@@ -3426,7 +3302,7 @@ type BulkResponse struct {
 
 func (x *BulkResponse) Reset() {
 	*x = BulkResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[37]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3438,7 +3314,7 @@ func (x *BulkResponse) String() string {
 func (*BulkResponse) ProtoMessage() {}
 
 func (x *BulkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[37]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3451,7 +3327,7 @@ func (x *BulkResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BulkResponse.ProtoReflect.Descriptor instead.
 func (*BulkResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{37}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *BulkResponse) GetItems() []*BulkItem {
@@ -3501,7 +3377,7 @@ type BulkItem struct {
 
 func (x *BulkItem) Reset() {
 	*x = BulkItem{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[38]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3513,7 +3389,7 @@ func (x *BulkItem) String() string {
 func (*BulkItem) ProtoMessage() {}
 
 func (x *BulkItem) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[38]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3526,7 +3402,7 @@ func (x *BulkItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BulkItem.ProtoReflect.Descriptor instead.
 func (*BulkItem) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{38}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *BulkItem) GetTxnId() string {
@@ -3567,7 +3443,7 @@ type ListDeadLettersRequest struct {
 
 func (x *ListDeadLettersRequest) Reset() {
 	*x = ListDeadLettersRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[39]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3579,7 +3455,7 @@ func (x *ListDeadLettersRequest) String() string {
 func (*ListDeadLettersRequest) ProtoMessage() {}
 
 func (x *ListDeadLettersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[39]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3592,7 +3468,7 @@ func (x *ListDeadLettersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDeadLettersRequest.ProtoReflect.Descriptor instead.
 func (*ListDeadLettersRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{39}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ListDeadLettersRequest) GetConcern() string {
@@ -3640,7 +3516,7 @@ type ListDeadLettersResponse struct {
 
 func (x *ListDeadLettersResponse) Reset() {
 	*x = ListDeadLettersResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[40]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3652,7 +3528,7 @@ func (x *ListDeadLettersResponse) String() string {
 func (*ListDeadLettersResponse) ProtoMessage() {}
 
 func (x *ListDeadLettersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[40]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3665,7 +3541,7 @@ func (x *ListDeadLettersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDeadLettersResponse.ProtoReflect.Descriptor instead.
 func (*ListDeadLettersResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{40}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ListDeadLettersResponse) GetDeadLetters() []*DeadLetter {
@@ -3711,7 +3587,7 @@ type DeadLetter struct {
 
 func (x *DeadLetter) Reset() {
 	*x = DeadLetter{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[41]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3723,7 +3599,7 @@ func (x *DeadLetter) String() string {
 func (*DeadLetter) ProtoMessage() {}
 
 func (x *DeadLetter) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[41]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3736,7 +3612,7 @@ func (x *DeadLetter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadLetter.ProtoReflect.Descriptor instead.
 func (*DeadLetter) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{41}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *DeadLetter) GetConcern() string {
@@ -3841,7 +3717,7 @@ type GetDeadLetterRequest struct {
 
 func (x *GetDeadLetterRequest) Reset() {
 	*x = GetDeadLetterRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[42]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3853,7 +3729,7 @@ func (x *GetDeadLetterRequest) String() string {
 func (*GetDeadLetterRequest) ProtoMessage() {}
 
 func (x *GetDeadLetterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[42]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3866,7 +3742,7 @@ func (x *GetDeadLetterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetDeadLetterRequest.ProtoReflect.Descriptor instead.
 func (*GetDeadLetterRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{42}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *GetDeadLetterRequest) GetConcern() string {
@@ -3921,7 +3797,7 @@ type RedriveRequest struct {
 
 func (x *RedriveRequest) Reset() {
 	*x = RedriveRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[43]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3933,7 +3809,7 @@ func (x *RedriveRequest) String() string {
 func (*RedriveRequest) ProtoMessage() {}
 
 func (x *RedriveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[43]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3946,7 +3822,7 @@ func (x *RedriveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveRequest.ProtoReflect.Descriptor instead.
 func (*RedriveRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{43}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RedriveRequest) GetConcern() string {
@@ -4060,7 +3936,7 @@ type RedriveResponse struct {
 
 func (x *RedriveResponse) Reset() {
 	*x = RedriveResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[44]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4072,7 +3948,7 @@ func (x *RedriveResponse) String() string {
 func (*RedriveResponse) ProtoMessage() {}
 
 func (x *RedriveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[44]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4085,7 +3961,7 @@ func (x *RedriveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveResponse.ProtoReflect.Descriptor instead.
 func (*RedriveResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{44}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *RedriveResponse) GetItems() []*RedriveItem {
@@ -4128,7 +4004,7 @@ type RedriveItem struct {
 
 func (x *RedriveItem) Reset() {
 	*x = RedriveItem{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[45]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4140,7 +4016,7 @@ func (x *RedriveItem) String() string {
 func (*RedriveItem) ProtoMessage() {}
 
 func (x *RedriveItem) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[45]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4153,7 +4029,7 @@ func (x *RedriveItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveItem.ProtoReflect.Descriptor instead.
 func (*RedriveItem) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{45}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *RedriveItem) GetConcern() string {
@@ -4206,7 +4082,7 @@ type ListSchedulesRequest struct {
 
 func (x *ListSchedulesRequest) Reset() {
 	*x = ListSchedulesRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[46]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4218,7 +4094,7 @@ func (x *ListSchedulesRequest) String() string {
 func (*ListSchedulesRequest) ProtoMessage() {}
 
 func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[46]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4231,7 +4107,7 @@ func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesRequest.ProtoReflect.Descriptor instead.
 func (*ListSchedulesRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{46}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{44}
 }
 
 type ListSchedulesResponse struct {
@@ -4243,7 +4119,7 @@ type ListSchedulesResponse struct {
 
 func (x *ListSchedulesResponse) Reset() {
 	*x = ListSchedulesResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[47]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4255,7 +4131,7 @@ func (x *ListSchedulesResponse) String() string {
 func (*ListSchedulesResponse) ProtoMessage() {}
 
 func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[47]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4268,7 +4144,7 @@ func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesResponse.ProtoReflect.Descriptor instead.
 func (*ListSchedulesResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{47}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ListSchedulesResponse) GetSchedules() []*ScheduleStatus {
@@ -4289,7 +4165,7 @@ type RunScheduleRequest struct {
 
 func (x *RunScheduleRequest) Reset() {
 	*x = RunScheduleRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[48]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4301,7 +4177,7 @@ func (x *RunScheduleRequest) String() string {
 func (*RunScheduleRequest) ProtoMessage() {}
 
 func (x *RunScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[48]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4314,7 +4190,7 @@ func (x *RunScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunScheduleRequest.ProtoReflect.Descriptor instead.
 func (*RunScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{48}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *RunScheduleRequest) GetSchedule() string {
@@ -4354,7 +4230,7 @@ type ScheduleStatus struct {
 
 func (x *ScheduleStatus) Reset() {
 	*x = ScheduleStatus{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[49]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4366,7 +4242,7 @@ func (x *ScheduleStatus) String() string {
 func (*ScheduleStatus) ProtoMessage() {}
 
 func (x *ScheduleStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[49]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4379,7 +4255,7 @@ func (x *ScheduleStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleStatus.ProtoReflect.Descriptor instead.
 func (*ScheduleStatus) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{49}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ScheduleStatus) GetName() string {
@@ -4463,7 +4339,7 @@ type Scope struct {
 
 func (x *Scope) Reset() {
 	*x = Scope{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[50]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4475,7 +4351,7 @@ func (x *Scope) String() string {
 func (*Scope) ProtoMessage() {}
 
 func (x *Scope) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[50]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4488,7 +4364,7 @@ func (x *Scope) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Scope.ProtoReflect.Descriptor instead.
 func (*Scope) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{50}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Scope) GetConcern() string {
@@ -4537,7 +4413,7 @@ type PauseRequest struct {
 
 func (x *PauseRequest) Reset() {
 	*x = PauseRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[51]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4549,7 +4425,7 @@ func (x *PauseRequest) String() string {
 func (*PauseRequest) ProtoMessage() {}
 
 func (x *PauseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[51]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4562,7 +4438,7 @@ func (x *PauseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRequest.ProtoReflect.Descriptor instead.
 func (*PauseRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{51}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *PauseRequest) GetScope() *Scope {
@@ -4591,7 +4467,7 @@ type PauseResponse struct {
 
 func (x *PauseResponse) Reset() {
 	*x = PauseResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[52]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4603,7 +4479,7 @@ func (x *PauseResponse) String() string {
 func (*PauseResponse) ProtoMessage() {}
 
 func (x *PauseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[52]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4616,7 +4492,7 @@ func (x *PauseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseResponse.ProtoReflect.Descriptor instead.
 func (*PauseResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{52}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *PauseResponse) GetPauses() []*PauseState {
@@ -4645,7 +4521,7 @@ type PauseState struct {
 
 func (x *PauseState) Reset() {
 	*x = PauseState{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[53]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4657,7 +4533,7 @@ func (x *PauseState) String() string {
 func (*PauseState) ProtoMessage() {}
 
 func (x *PauseState) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[53]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4670,7 +4546,7 @@ func (x *PauseState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseState.ProtoReflect.Descriptor instead.
 func (*PauseState) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{53}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *PauseState) GetScope() *Scope {
@@ -4714,7 +4590,7 @@ type SkipRequest struct {
 
 func (x *SkipRequest) Reset() {
 	*x = SkipRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[54]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4726,7 +4602,7 @@ func (x *SkipRequest) String() string {
 func (*SkipRequest) ProtoMessage() {}
 
 func (x *SkipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[54]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4739,7 +4615,7 @@ func (x *SkipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SkipRequest.ProtoReflect.Descriptor instead.
 func (*SkipRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{54}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *SkipRequest) GetChangeHandler() string {
@@ -4773,7 +4649,7 @@ type SkipResponse struct {
 
 func (x *SkipResponse) Reset() {
 	*x = SkipResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[55]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4785,7 +4661,7 @@ func (x *SkipResponse) String() string {
 func (*SkipResponse) ProtoMessage() {}
 
 func (x *SkipResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[55]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4798,7 +4674,7 @@ func (x *SkipResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SkipResponse.ProtoReflect.Descriptor instead.
 func (*SkipResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{55}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *SkipResponse) GetFailing() []*SkippableChange {
@@ -4820,7 +4696,7 @@ type SkippableChange struct {
 
 func (x *SkippableChange) Reset() {
 	*x = SkippableChange{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[56]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4832,7 +4708,7 @@ func (x *SkippableChange) String() string {
 func (*SkippableChange) ProtoMessage() {}
 
 func (x *SkippableChange) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[56]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4845,7 +4721,7 @@ func (x *SkippableChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SkippableChange.ProtoReflect.Descriptor instead.
 func (*SkippableChange) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{56}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *SkippableChange) GetConcern() string {
@@ -4876,219 +4752,6 @@ func (x *SkippableChange) GetError() string {
 	return ""
 }
 
-type PurgeRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Purge only the topics of this Concern.
-	Concern string `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
-	// Purge only these kinds of topics: process, dead-letter, response.
-	Kinds []string `protobuf:"bytes,2,rep,name=kinds,proto3" json:"kinds,omitempty"`
-	// Minimum age of the records to delete, in ms (default: the retention); only dead letters can be
-	// deleted earlier.
-	OlderThanMs int64 `protobuf:"varint,3,opt,name=older_than_ms,json=olderThanMs,proto3" json:"older_than_ms,omitempty"`
-	// Show what would be deleted without deleting it.
-	DryRun bool `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
-	// Reason to record in the audit log (required except in a dry run).
-	Reason        string `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *PurgeRequest) Reset() {
-	*x = PurgeRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[57]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *PurgeRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*PurgeRequest) ProtoMessage() {}
-
-func (x *PurgeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[57]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use PurgeRequest.ProtoReflect.Descriptor instead.
-func (*PurgeRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{57}
-}
-
-func (x *PurgeRequest) GetConcern() string {
-	if x != nil {
-		return x.Concern
-	}
-	return ""
-}
-
-func (x *PurgeRequest) GetKinds() []string {
-	if x != nil {
-		return x.Kinds
-	}
-	return nil
-}
-
-func (x *PurgeRequest) GetOlderThanMs() int64 {
-	if x != nil {
-		return x.OlderThanMs
-	}
-	return 0
-}
-
-func (x *PurgeRequest) GetDryRun() bool {
-	if x != nil {
-		return x.DryRun
-	}
-	return false
-}
-
-func (x *PurgeRequest) GetReason() string {
-	if x != nil {
-		return x.Reason
-	}
-	return ""
-}
-
-type PurgeResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Partitions    []*PurgedPartition     `protobuf:"bytes,1,rep,name=partitions,proto3" json:"partitions,omitempty"`
-	AuditId       string                 `protobuf:"bytes,2,opt,name=audit_id,json=auditId,proto3" json:"audit_id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *PurgeResponse) Reset() {
-	*x = PurgeResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[58]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *PurgeResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*PurgeResponse) ProtoMessage() {}
-
-func (x *PurgeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[58]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use PurgeResponse.ProtoReflect.Descriptor instead.
-func (*PurgeResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{58}
-}
-
-func (x *PurgeResponse) GetPartitions() []*PurgedPartition {
-	if x != nil {
-		return x.Partitions
-	}
-	return nil
-}
-
-func (x *PurgeResponse) GetAuditId() string {
-	if x != nil {
-		return x.AuditId
-	}
-	return ""
-}
-
-type PurgedPartition struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	Topic     string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
-	Partition int32                  `protobuf:"varint,2,opt,name=partition,proto3" json:"partition,omitempty"`
-	// The start offset before the purge.
-	From int64 `protobuf:"varint,3,opt,name=from,proto3" json:"from,omitempty"`
-	// The start offset after the purge.
-	To int64 `protobuf:"varint,4,opt,name=to,proto3" json:"to,omitempty"`
-	// Why the remaining records were kept.
-	Kept          string `protobuf:"bytes,5,opt,name=kept,proto3" json:"kept,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *PurgedPartition) Reset() {
-	*x = PurgedPartition{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[59]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *PurgedPartition) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*PurgedPartition) ProtoMessage() {}
-
-func (x *PurgedPartition) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[59]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use PurgedPartition.ProtoReflect.Descriptor instead.
-func (*PurgedPartition) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{59}
-}
-
-func (x *PurgedPartition) GetTopic() string {
-	if x != nil {
-		return x.Topic
-	}
-	return ""
-}
-
-func (x *PurgedPartition) GetPartition() int32 {
-	if x != nil {
-		return x.Partition
-	}
-	return 0
-}
-
-func (x *PurgedPartition) GetFrom() int64 {
-	if x != nil {
-		return x.From
-	}
-	return 0
-}
-
-func (x *PurgedPartition) GetTo() int64 {
-	if x != nil {
-		return x.To
-	}
-	return 0
-}
-
-func (x *PurgedPartition) GetKept() string {
-	if x != nil {
-		return x.Kept
-	}
-	return ""
-}
-
 type ListAuditRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Show only entries written after this time.
@@ -5102,7 +4765,7 @@ type ListAuditRequest struct {
 
 func (x *ListAuditRequest) Reset() {
 	*x = ListAuditRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[60]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5114,7 +4777,7 @@ func (x *ListAuditRequest) String() string {
 func (*ListAuditRequest) ProtoMessage() {}
 
 func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[60]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5127,7 +4790,7 @@ func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{60}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ListAuditRequest) GetSinceMs() int64 {
@@ -5161,7 +4824,7 @@ type ListAuditResponse struct {
 
 func (x *ListAuditResponse) Reset() {
 	*x = ListAuditResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[61]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5173,7 +4836,7 @@ func (x *ListAuditResponse) String() string {
 func (*ListAuditResponse) ProtoMessage() {}
 
 func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[61]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5186,7 +4849,7 @@ func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditResponse.ProtoReflect.Descriptor instead.
 func (*ListAuditResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{61}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ListAuditResponse) GetEntries() []*AuditEntry {
@@ -5208,7 +4871,7 @@ type AuditEntry struct {
 	Id     string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	TimeMs int64                  `protobuf:"varint,2,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	Author string                 `protobuf:"bytes,3,opt,name=author,proto3" json:"author,omitempty"`
-	// The kind of action, such as update, rollback, pause, resume, cancel, retry, redrive, purge or
+	// The kind of action, such as update, rollback, pause, resume, cancel, retry, redrive or
 	// fence.
 	Action string `protobuf:"bytes,4,opt,name=action,proto3" json:"action,omitempty"`
 	// Human-readable description of the action's target.
@@ -5222,7 +4885,7 @@ type AuditEntry struct {
 
 func (x *AuditEntry) Reset() {
 	*x = AuditEntry{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[62]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5234,7 +4897,7 @@ func (x *AuditEntry) String() string {
 func (*AuditEntry) ProtoMessage() {}
 
 func (x *AuditEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[62]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5247,7 +4910,7 @@ func (x *AuditEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditEntry.ProtoReflect.Descriptor instead.
 func (*AuditEntry) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{62}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *AuditEntry) GetId() string {
@@ -5320,7 +4983,7 @@ type ListInstancesRequest struct {
 
 func (x *ListInstancesRequest) Reset() {
 	*x = ListInstancesRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[63]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5332,7 +4995,7 @@ func (x *ListInstancesRequest) String() string {
 func (*ListInstancesRequest) ProtoMessage() {}
 
 func (x *ListInstancesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[63]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5345,7 +5008,7 @@ func (x *ListInstancesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListInstancesRequest.ProtoReflect.Descriptor instead.
 func (*ListInstancesRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{63}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ListInstancesRequest) GetConcern() string {
@@ -5402,9 +5065,6 @@ type ListInstancesResponse struct {
 	Instances []*ListedInstance      `protobuf:"bytes,1,rep,name=instances,proto3" json:"instances,omitempty"`
 	// Empty on the last page.
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
-	// If the query needs an index to stay fast on a large table and that index is missing, the SQL
-	// statement that creates it.
-	MissingSqlIndex string `protobuf:"bytes,3,opt,name=missing_sql_index,json=missingSqlIndex,proto3" json:"missing_sql_index,omitempty"`
 	// Set if the request has asked for it.
 	Table         *InstanceTable `protobuf:"bytes,4,opt,name=table,proto3" json:"table,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -5413,7 +5073,7 @@ type ListInstancesResponse struct {
 
 func (x *ListInstancesResponse) Reset() {
 	*x = ListInstancesResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[64]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5425,7 +5085,7 @@ func (x *ListInstancesResponse) String() string {
 func (*ListInstancesResponse) ProtoMessage() {}
 
 func (x *ListInstancesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[64]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5438,7 +5098,7 @@ func (x *ListInstancesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListInstancesResponse.ProtoReflect.Descriptor instead.
 func (*ListInstancesResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{64}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ListInstancesResponse) GetInstances() []*ListedInstance {
@@ -5451,13 +5111,6 @@ func (x *ListInstancesResponse) GetInstances() []*ListedInstance {
 func (x *ListInstancesResponse) GetNextPageToken() string {
 	if x != nil {
 		return x.NextPageToken
-	}
-	return ""
-}
-
-func (x *ListInstancesResponse) GetMissingSqlIndex() string {
-	if x != nil {
-		return x.MissingSqlIndex
 	}
 	return ""
 }
@@ -5487,7 +5140,7 @@ type InstanceTable struct {
 
 func (x *InstanceTable) Reset() {
 	*x = InstanceTable{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[65]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5499,7 +5152,7 @@ func (x *InstanceTable) String() string {
 func (*InstanceTable) ProtoMessage() {}
 
 func (x *InstanceTable) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[65]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5512,7 +5165,7 @@ func (x *InstanceTable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceTable.ProtoReflect.Descriptor instead.
 func (*InstanceTable) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{65}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *InstanceTable) GetFields() []*InstanceField {
@@ -5555,7 +5208,7 @@ type InstanceField struct {
 
 func (x *InstanceField) Reset() {
 	*x = InstanceField{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[66]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5567,7 +5220,7 @@ func (x *InstanceField) String() string {
 func (*InstanceField) ProtoMessage() {}
 
 func (x *InstanceField) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[66]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5580,7 +5233,7 @@ func (x *InstanceField) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceField.ProtoReflect.Descriptor instead.
 func (*InstanceField) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{66}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *InstanceField) GetPath() string {
@@ -5608,7 +5261,7 @@ type ListedInstance struct {
 
 func (x *ListedInstance) Reset() {
 	*x = ListedInstance{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[67]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5620,7 +5273,7 @@ func (x *ListedInstance) String() string {
 func (*ListedInstance) ProtoMessage() {}
 
 func (x *ListedInstance) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[67]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5633,7 +5286,7 @@ func (x *ListedInstance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListedInstance.ProtoReflect.Descriptor instead.
 func (*ListedInstance) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{67}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ListedInstance) GetKey() string {
@@ -5667,7 +5320,7 @@ type ShowInstanceRequest struct {
 
 func (x *ShowInstanceRequest) Reset() {
 	*x = ShowInstanceRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[68]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5679,7 +5332,7 @@ func (x *ShowInstanceRequest) String() string {
 func (*ShowInstanceRequest) ProtoMessage() {}
 
 func (x *ShowInstanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[68]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5692,7 +5345,7 @@ func (x *ShowInstanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShowInstanceRequest.ProtoReflect.Descriptor instead.
 func (*ShowInstanceRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{68}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ShowInstanceRequest) GetConcern() string {
@@ -5731,7 +5384,7 @@ type InstanceView struct {
 
 func (x *InstanceView) Reset() {
 	*x = InstanceView{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[69]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5743,7 +5396,7 @@ func (x *InstanceView) String() string {
 func (*InstanceView) ProtoMessage() {}
 
 func (x *InstanceView) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[69]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5756,7 +5409,7 @@ func (x *InstanceView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceView.ProtoReflect.Descriptor instead.
 func (*InstanceView) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{69}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *InstanceView) GetConcern() string {
@@ -5852,7 +5505,7 @@ type DatabaseRow struct {
 
 func (x *DatabaseRow) Reset() {
 	*x = DatabaseRow{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[70]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5864,7 +5517,7 @@ func (x *DatabaseRow) String() string {
 func (*DatabaseRow) ProtoMessage() {}
 
 func (x *DatabaseRow) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[70]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5877,7 +5530,7 @@ func (x *DatabaseRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DatabaseRow.ProtoReflect.Descriptor instead.
 func (*DatabaseRow) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{70}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *DatabaseRow) GetTarget() string {
@@ -5928,7 +5581,7 @@ type InstanceHistoryRequest struct {
 
 func (x *InstanceHistoryRequest) Reset() {
 	*x = InstanceHistoryRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[71]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5940,7 +5593,7 @@ func (x *InstanceHistoryRequest) String() string {
 func (*InstanceHistoryRequest) ProtoMessage() {}
 
 func (x *InstanceHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[71]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5953,7 +5606,7 @@ func (x *InstanceHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceHistoryRequest.ProtoReflect.Descriptor instead.
 func (*InstanceHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{71}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *InstanceHistoryRequest) GetConcern() string {
@@ -5996,7 +5649,7 @@ type InstanceHistoryResponse struct {
 
 func (x *InstanceHistoryResponse) Reset() {
 	*x = InstanceHistoryResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[72]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6008,7 +5661,7 @@ func (x *InstanceHistoryResponse) String() string {
 func (*InstanceHistoryResponse) ProtoMessage() {}
 
 func (x *InstanceHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[72]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6021,7 +5674,7 @@ func (x *InstanceHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceHistoryResponse.ProtoReflect.Descriptor instead.
 func (*InstanceHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{72}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *InstanceHistoryResponse) GetChanges() []*InstanceChange {
@@ -6064,7 +5717,7 @@ type InstanceChange struct {
 
 func (x *InstanceChange) Reset() {
 	*x = InstanceChange{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[73]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6076,7 +5729,7 @@ func (x *InstanceChange) String() string {
 func (*InstanceChange) ProtoMessage() {}
 
 func (x *InstanceChange) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[73]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6089,7 +5742,7 @@ func (x *InstanceChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceChange.ProtoReflect.Descriptor instead.
 func (*InstanceChange) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{73}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *InstanceChange) GetOffset() int64 {
@@ -6163,7 +5816,7 @@ type ReadRecordsRequest struct {
 
 func (x *ReadRecordsRequest) Reset() {
 	*x = ReadRecordsRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[74]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6175,7 +5828,7 @@ func (x *ReadRecordsRequest) String() string {
 func (*ReadRecordsRequest) ProtoMessage() {}
 
 func (x *ReadRecordsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[74]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6188,7 +5841,7 @@ func (x *ReadRecordsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadRecordsRequest.ProtoReflect.Descriptor instead.
 func (*ReadRecordsRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{74}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ReadRecordsRequest) GetTopic() string {
@@ -6228,7 +5881,7 @@ type ReadRecordsResponse struct {
 
 func (x *ReadRecordsResponse) Reset() {
 	*x = ReadRecordsResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[75]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6240,7 +5893,7 @@ func (x *ReadRecordsResponse) String() string {
 func (*ReadRecordsResponse) ProtoMessage() {}
 
 func (x *ReadRecordsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[75]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6253,7 +5906,7 @@ func (x *ReadRecordsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadRecordsResponse.ProtoReflect.Descriptor instead.
 func (*ReadRecordsResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{75}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ReadRecordsResponse) GetRecords() []*WatchedRecord {
@@ -6287,7 +5940,7 @@ type WatchRecordsRequest struct {
 
 func (x *WatchRecordsRequest) Reset() {
 	*x = WatchRecordsRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[76]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6299,7 +5952,7 @@ func (x *WatchRecordsRequest) String() string {
 func (*WatchRecordsRequest) ProtoMessage() {}
 
 func (x *WatchRecordsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[76]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6312,7 +5965,7 @@ func (x *WatchRecordsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRecordsRequest.ProtoReflect.Descriptor instead.
 func (*WatchRecordsRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{76}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *WatchRecordsRequest) GetConcern() string {
@@ -6391,7 +6044,7 @@ type WatchedRecord struct {
 
 func (x *WatchedRecord) Reset() {
 	*x = WatchedRecord{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[77]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6403,7 +6056,7 @@ func (x *WatchedRecord) String() string {
 func (*WatchedRecord) ProtoMessage() {}
 
 func (x *WatchedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[77]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6416,7 +6069,7 @@ func (x *WatchedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchedRecord.ProtoReflect.Descriptor instead.
 func (*WatchedRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{77}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *WatchedRecord) GetTimeMs() int64 {
@@ -6512,15 +6165,7 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\\\n" +
 	"\fVersionEntry\x122\n" +
 	"\aversion\x18\x01 \x01(\v2\x18.rkcy.v1.PlatformVersionR\aversion\x12\x18\n" +
-	"\achanges\x18\x02 \x03(\tR\achanges\"M\n" +
-	"\x13DiffVersionsRequest\x12\x12\n" +
-	"\x04from\x18\x01 \x01(\x04R\x04from\x12\x0e\n" +
-	"\x02to\x18\x02 \x01(\x04R\x02to\x12\x12\n" +
-	"\x04file\x18\x03 \x01(\tR\x04file\"T\n" +
-	"\x14DiffVersionsResponse\x12\x12\n" +
-	"\x04from\x18\x01 \x01(\x04R\x04from\x12\x0e\n" +
-	"\x02to\x18\x02 \x01(\x04R\x02to\x12\x18\n" +
-	"\achanges\x18\x03 \x03(\tR\achanges\"\xdf\x01\n" +
+	"\achanges\x18\x02 \x03(\tR\achanges\"\xdf\x01\n" +
 	"\x15UpdatePlatformRequest\x12\x12\n" +
 	"\x04file\x18\x01 \x01(\tR\x04file\x12.\n" +
 	"\x10expected_version\x18\x02 \x01(\x04H\x00R\x0fexpectedVersion\x88\x01\x01\x12\x17\n" +
@@ -6924,24 +6569,7 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x0e\n" +
 	"\x02id\x18\x03 \x01(\tR\x02id\x12\x14\n" +
-	"\x05error\x18\x04 \x01(\tR\x05error\"\x93\x01\n" +
-	"\fPurgeRequest\x12\x18\n" +
-	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x14\n" +
-	"\x05kinds\x18\x02 \x03(\tR\x05kinds\x12\"\n" +
-	"\rolder_than_ms\x18\x03 \x01(\x03R\volderThanMs\x12\x17\n" +
-	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12\x16\n" +
-	"\x06reason\x18\x05 \x01(\tR\x06reason\"j\n" +
-	"\rPurgeResponse\x12>\n" +
-	"\n" +
-	"partitions\x18\x01 \x03(\v2\x1e.rkcy.admin.v1.PurgedPartitionR\n" +
-	"partitions\x12\x19\n" +
-	"\baudit_id\x18\x02 \x01(\tR\aauditId\"}\n" +
-	"\x0fPurgedPartition\x12\x14\n" +
-	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
-	"\tpartition\x18\x02 \x01(\x05R\tpartition\x12\x12\n" +
-	"\x04from\x18\x03 \x01(\x03R\x04from\x12\x0e\n" +
-	"\x02to\x18\x04 \x01(\x03R\x02to\x12\x12\n" +
-	"\x04kept\x18\x05 \x01(\tR\x04kept\"i\n" +
+	"\x05error\x18\x04 \x01(\tR\x05error\"i\n" +
 	"\x10ListAuditRequest\x12\x19\n" +
 	"\bsince_ms\x18\x01 \x01(\x03R\asinceMs\x12\x1b\n" +
 	"\tpage_size\x18\x02 \x01(\x05R\bpageSize\x12\x1d\n" +
@@ -6967,11 +6595,10 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\n" +
 	"page_token\x18\x05 \x01(\tR\tpageToken\x12!\n" +
 	"\fnewest_first\x18\x06 \x01(\bR\vnewestFirst\x12\x1a\n" +
-	"\bdescribe\x18\a \x01(\bR\bdescribe\"\xdc\x01\n" +
+	"\bdescribe\x18\a \x01(\bR\bdescribe\"\xb0\x01\n" +
 	"\x15ListInstancesResponse\x12;\n" +
 	"\tinstances\x18\x01 \x03(\v2\x1d.rkcy.admin.v1.ListedInstanceR\tinstances\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\x12*\n" +
-	"\x11missing_sql_index\x18\x03 \x01(\tR\x0fmissingSqlIndex\x122\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\x122\n" +
 	"\x05table\x18\x04 \x01(\v2\x1c.rkcy.admin.v1.InstanceTableR\x05table\"\x90\x01\n" +
 	"\rInstanceTable\x124\n" +
 	"\x06fields\x18\x01 \x03(\v2\x1c.rkcy.admin.v1.InstanceFieldR\x06fields\x12\x12\n" +
@@ -7058,11 +6685,10 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\x03key\x18\t \x01(\tR\x03key\x12\x12\n" +
 	"\x04text\x18\n" +
 	" \x01(\tR\x04text\x12.\n" +
-	"\x06record\x18\v \x01(\v2\x16.google.protobuf.ValueR\x06record2\xe7\x1c\n" +
+	"\x06record\x18\v \x01(\v2\x16.google.protobuf.ValueR\x06record2\x81\x1b\n" +
 	"\x0fPlatformService\x12`\n" +
 	"\vGetPlatform\x12!.rkcy.admin.v1.GetPlatformRequest\x1a\x18.rkcy.v1.PlatformVersion\"\x14\x82\xd3\xe4\x93\x02\x0e\x12\f/v1/platform\x12v\n" +
-	"\fListVersions\x12\".rkcy.admin.v1.ListVersionsRequest\x1a#.rkcy.admin.v1.ListVersionsResponse\"\x1d\x82\xd3\xe4\x93\x02\x17\x12\x15/v1/platform/versions\x12{\n" +
-	"\fDiffVersions\x12\".rkcy.admin.v1.DiffVersionsRequest\x1a#.rkcy.admin.v1.DiffVersionsResponse\"\"\x82\xd3\xe4\x93\x02\x1c\x12\x1a/v1/platform/versions:diff\x12\x83\x01\n" +
+	"\fListVersions\x12\".rkcy.admin.v1.ListVersionsRequest\x1a#.rkcy.admin.v1.ListVersionsResponse\"\x1d\x82\xd3\xe4\x93\x02\x17\x12\x15/v1/platform/versions\x12\x83\x01\n" +
 	"\x0eUpdatePlatform\x12$.rkcy.admin.v1.UpdatePlatformRequest\x1a%.rkcy.admin.v1.UpdatePlatformResponse\"$\xf2\x86\x19\x02\x18\x04\x82\xd3\xe4\x93\x02\x18:\x01*\"\x13/v1/platform:update\x12\x89\x01\n" +
 	"\x10RollbackPlatform\x12&.rkcy.admin.v1.RollbackPlatformRequest\x1a%.rkcy.admin.v1.UpdatePlatformResponse\"&\xf2\x86\x19\x02\x18\x04\x82\xd3\xe4\x93\x02\x1a:\x01*\"\x15/v1/platform:rollback\x12h\n" +
 	"\tGetStatus\x12\x1f.rkcy.admin.v1.GetStatusRequest\x1a\x1d.rkcy.admin.v1.PlatformStatus\"\x1b\x82\xd3\xe4\x93\x02\x15\x12\x13/v1/platform/status\x12\x86\x01\n" +
@@ -7081,8 +6707,7 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\vRunSchedule\x12!.rkcy.admin.v1.RunScheduleRequest\x1a$.rkcy.admin.v1.ListSchedulesResponse\"+\xf2\x86\x19\x02\x18\x03\x82\xd3\xe4\x93\x02\x1f:\x01*\"\x1a/v1/platform/schedules:run\x12g\n" +
 	"\x05Pause\x12\x1b.rkcy.admin.v1.PauseRequest\x1a\x1c.rkcy.admin.v1.PauseResponse\"#\xf2\x86\x19\x02\x18\x03\x82\xd3\xe4\x93\x02\x17:\x01*\"\x12/v1/platform:pause\x12i\n" +
 	"\x06Resume\x12\x1b.rkcy.admin.v1.PauseRequest\x1a\x1c.rkcy.admin.v1.PauseResponse\"$\xf2\x86\x19\x02\x18\x03\x82\xd3\xe4\x93\x02\x18:\x01*\"\x13/v1/platform:resume\x12c\n" +
-	"\x04Skip\x12\x1a.rkcy.admin.v1.SkipRequest\x1a\x1b.rkcy.admin.v1.SkipResponse\"\"\xf2\x86\x19\x02\x18\x03\x82\xd3\xe4\x93\x02\x16:\x01*\"\x11/v1/platform:skip\x12g\n" +
-	"\x05Purge\x12\x1b.rkcy.admin.v1.PurgeRequest\x1a\x1c.rkcy.admin.v1.PurgeResponse\"#\xf2\x86\x19\x02\x18\x03\x82\xd3\xe4\x93\x02\x17:\x01*\"\x12/v1/platform:purge\x12j\n" +
+	"\x04Skip\x12\x1a.rkcy.admin.v1.SkipRequest\x1a\x1b.rkcy.admin.v1.SkipResponse\"\"\xf2\x86\x19\x02\x18\x03\x82\xd3\xe4\x93\x02\x16:\x01*\"\x11/v1/platform:skip\x12j\n" +
 	"\tListAudit\x12\x1f.rkcy.admin.v1.ListAuditRequest\x1a .rkcy.admin.v1.ListAuditResponse\"\x1a\x82\xd3\xe4\x93\x02\x14\x12\x12/v1/platform/audit\x12\x84\x01\n" +
 	"\rListInstances\x12#.rkcy.admin.v1.ListInstancesRequest\x1a$.rkcy.admin.v1.ListInstancesResponse\"(\x82\xd3\xe4\x93\x02\"\x12 /v1/platform/instances/{concern}\x12\x7f\n" +
 	"\fShowInstance\x12\".rkcy.admin.v1.ShowInstanceRequest\x1a\x1b.rkcy.admin.v1.InstanceView\".\x82\xd3\xe4\x93\x02(\x12&/v1/platform/instances/{concern}/{key}\x12\x98\x01\n" +
@@ -7102,231 +6727,221 @@ func file_rkcy_admin_v1_platform_proto_rawDescGZIP() []byte {
 	return file_rkcy_admin_v1_platform_proto_rawDescData
 }
 
-var file_rkcy_admin_v1_platform_proto_msgTypes = make([]protoimpl.MessageInfo, 81)
+var file_rkcy_admin_v1_platform_proto_msgTypes = make([]protoimpl.MessageInfo, 76)
 var file_rkcy_admin_v1_platform_proto_goTypes = []any{
 	(*GetPlatformRequest)(nil),         // 0: rkcy.admin.v1.GetPlatformRequest
 	(*ListVersionsRequest)(nil),        // 1: rkcy.admin.v1.ListVersionsRequest
 	(*ListVersionsResponse)(nil),       // 2: rkcy.admin.v1.ListVersionsResponse
 	(*VersionEntry)(nil),               // 3: rkcy.admin.v1.VersionEntry
-	(*DiffVersionsRequest)(nil),        // 4: rkcy.admin.v1.DiffVersionsRequest
-	(*DiffVersionsResponse)(nil),       // 5: rkcy.admin.v1.DiffVersionsResponse
-	(*UpdatePlatformRequest)(nil),      // 6: rkcy.admin.v1.UpdatePlatformRequest
-	(*RollbackPlatformRequest)(nil),    // 7: rkcy.admin.v1.RollbackPlatformRequest
-	(*UpdatePlatformResponse)(nil),     // 8: rkcy.admin.v1.UpdatePlatformResponse
-	(*ReleaseCheck)(nil),               // 9: rkcy.admin.v1.ReleaseCheck
-	(*PlatformAction)(nil),             // 10: rkcy.admin.v1.PlatformAction
-	(*Repartition)(nil),                // 11: rkcy.admin.v1.Repartition
-	(*GetStatusRequest)(nil),           // 12: rkcy.admin.v1.GetStatusRequest
-	(*PlatformStatus)(nil),             // 13: rkcy.admin.v1.PlatformStatus
-	(*SourceStatus)(nil),               // 14: rkcy.admin.v1.SourceStatus
-	(*DatabaseStatus)(nil),             // 15: rkcy.admin.v1.DatabaseStatus
-	(*Worker)(nil),                     // 16: rkcy.admin.v1.Worker
-	(*WorkerLoad)(nil),                 // 17: rkcy.admin.v1.WorkerLoad
-	(*HotInstance)(nil),                // 18: rkcy.admin.v1.HotInstance
-	(*ConcernStatus)(nil),              // 19: rkcy.admin.v1.ConcernStatus
-	(*PartitionStatus)(nil),            // 20: rkcy.admin.v1.PartitionStatus
-	(*StorageStatus)(nil),              // 21: rkcy.admin.v1.StorageStatus
-	(*Member)(nil),                     // 22: rkcy.admin.v1.Member
-	(*ResolveTransactionRequest)(nil),  // 23: rkcy.admin.v1.ResolveTransactionRequest
-	(*ResolveTransactionResponse)(nil), // 24: rkcy.admin.v1.ResolveTransactionResponse
-	(*ListTransactionsRequest)(nil),    // 25: rkcy.admin.v1.ListTransactionsRequest
-	(*ListTransactionsResponse)(nil),   // 26: rkcy.admin.v1.ListTransactionsResponse
-	(*SearchTransactionsRequest)(nil),  // 27: rkcy.admin.v1.SearchTransactionsRequest
-	(*SearchTransactionsResponse)(nil), // 28: rkcy.admin.v1.SearchTransactionsResponse
-	(*InstanceName)(nil),               // 29: rkcy.admin.v1.InstanceName
-	(*Activity)(nil),                   // 30: rkcy.admin.v1.Activity
-	(*ActivityStep)(nil),               // 31: rkcy.admin.v1.ActivityStep
-	(*FollowTransactionsRequest)(nil),  // 32: rkcy.admin.v1.FollowTransactionsRequest
-	(*TraceTransactionRequest)(nil),    // 33: rkcy.admin.v1.TraceTransactionRequest
-	(*TransactionTrace)(nil),           // 34: rkcy.admin.v1.TransactionTrace
-	(*TracedStep)(nil),                 // 35: rkcy.admin.v1.TracedStep
-	(*BulkRequest)(nil),                // 36: rkcy.admin.v1.BulkRequest
-	(*BulkResponse)(nil),               // 37: rkcy.admin.v1.BulkResponse
-	(*BulkItem)(nil),                   // 38: rkcy.admin.v1.BulkItem
-	(*ListDeadLettersRequest)(nil),     // 39: rkcy.admin.v1.ListDeadLettersRequest
-	(*ListDeadLettersResponse)(nil),    // 40: rkcy.admin.v1.ListDeadLettersResponse
-	(*DeadLetter)(nil),                 // 41: rkcy.admin.v1.DeadLetter
-	(*GetDeadLetterRequest)(nil),       // 42: rkcy.admin.v1.GetDeadLetterRequest
-	(*RedriveRequest)(nil),             // 43: rkcy.admin.v1.RedriveRequest
-	(*RedriveResponse)(nil),            // 44: rkcy.admin.v1.RedriveResponse
-	(*RedriveItem)(nil),                // 45: rkcy.admin.v1.RedriveItem
-	(*ListSchedulesRequest)(nil),       // 46: rkcy.admin.v1.ListSchedulesRequest
-	(*ListSchedulesResponse)(nil),      // 47: rkcy.admin.v1.ListSchedulesResponse
-	(*RunScheduleRequest)(nil),         // 48: rkcy.admin.v1.RunScheduleRequest
-	(*ScheduleStatus)(nil),             // 49: rkcy.admin.v1.ScheduleStatus
-	(*Scope)(nil),                      // 50: rkcy.admin.v1.Scope
-	(*PauseRequest)(nil),               // 51: rkcy.admin.v1.PauseRequest
-	(*PauseResponse)(nil),              // 52: rkcy.admin.v1.PauseResponse
-	(*PauseState)(nil),                 // 53: rkcy.admin.v1.PauseState
-	(*SkipRequest)(nil),                // 54: rkcy.admin.v1.SkipRequest
-	(*SkipResponse)(nil),               // 55: rkcy.admin.v1.SkipResponse
-	(*SkippableChange)(nil),            // 56: rkcy.admin.v1.SkippableChange
-	(*PurgeRequest)(nil),               // 57: rkcy.admin.v1.PurgeRequest
-	(*PurgeResponse)(nil),              // 58: rkcy.admin.v1.PurgeResponse
-	(*PurgedPartition)(nil),            // 59: rkcy.admin.v1.PurgedPartition
-	(*ListAuditRequest)(nil),           // 60: rkcy.admin.v1.ListAuditRequest
-	(*ListAuditResponse)(nil),          // 61: rkcy.admin.v1.ListAuditResponse
-	(*AuditEntry)(nil),                 // 62: rkcy.admin.v1.AuditEntry
-	(*ListInstancesRequest)(nil),       // 63: rkcy.admin.v1.ListInstancesRequest
-	(*ListInstancesResponse)(nil),      // 64: rkcy.admin.v1.ListInstancesResponse
-	(*InstanceTable)(nil),              // 65: rkcy.admin.v1.InstanceTable
-	(*InstanceField)(nil),              // 66: rkcy.admin.v1.InstanceField
-	(*ListedInstance)(nil),             // 67: rkcy.admin.v1.ListedInstance
-	(*ShowInstanceRequest)(nil),        // 68: rkcy.admin.v1.ShowInstanceRequest
-	(*InstanceView)(nil),               // 69: rkcy.admin.v1.InstanceView
-	(*DatabaseRow)(nil),                // 70: rkcy.admin.v1.DatabaseRow
-	(*InstanceHistoryRequest)(nil),     // 71: rkcy.admin.v1.InstanceHistoryRequest
-	(*InstanceHistoryResponse)(nil),    // 72: rkcy.admin.v1.InstanceHistoryResponse
-	(*InstanceChange)(nil),             // 73: rkcy.admin.v1.InstanceChange
-	(*ReadRecordsRequest)(nil),         // 74: rkcy.admin.v1.ReadRecordsRequest
-	(*ReadRecordsResponse)(nil),        // 75: rkcy.admin.v1.ReadRecordsResponse
-	(*WatchRecordsRequest)(nil),        // 76: rkcy.admin.v1.WatchRecordsRequest
-	(*WatchedRecord)(nil),              // 77: rkcy.admin.v1.WatchedRecord
-	nil,                                // 78: rkcy.admin.v1.PlatformAction.SettingsEntry
-	nil,                                // 79: rkcy.admin.v1.PlatformStatus.WaitingEntry
-	nil,                                // 80: rkcy.admin.v1.WorkerLoad.WaitingEntry
-	(*v1.PlatformVersion)(nil),         // 81: rkcy.v1.PlatformVersion
-	(*WaitingTransaction)(nil),         // 82: rkcy.admin.v1.WaitingTransaction
-	(*v1.Problem)(nil),                 // 83: rkcy.v1.Problem
-	(*v1.Error)(nil),                   // 84: rkcy.v1.Error
-	(*structpb.Value)(nil),             // 85: google.protobuf.Value
-	(TransactionStatus_State)(0),       // 86: rkcy.admin.v1.TransactionStatus.State
-	(*v1.ScheduleRun)(nil),             // 87: rkcy.v1.ScheduleRun
+	(*UpdatePlatformRequest)(nil),      // 4: rkcy.admin.v1.UpdatePlatformRequest
+	(*RollbackPlatformRequest)(nil),    // 5: rkcy.admin.v1.RollbackPlatformRequest
+	(*UpdatePlatformResponse)(nil),     // 6: rkcy.admin.v1.UpdatePlatformResponse
+	(*ReleaseCheck)(nil),               // 7: rkcy.admin.v1.ReleaseCheck
+	(*PlatformAction)(nil),             // 8: rkcy.admin.v1.PlatformAction
+	(*Repartition)(nil),                // 9: rkcy.admin.v1.Repartition
+	(*GetStatusRequest)(nil),           // 10: rkcy.admin.v1.GetStatusRequest
+	(*PlatformStatus)(nil),             // 11: rkcy.admin.v1.PlatformStatus
+	(*SourceStatus)(nil),               // 12: rkcy.admin.v1.SourceStatus
+	(*DatabaseStatus)(nil),             // 13: rkcy.admin.v1.DatabaseStatus
+	(*Worker)(nil),                     // 14: rkcy.admin.v1.Worker
+	(*WorkerLoad)(nil),                 // 15: rkcy.admin.v1.WorkerLoad
+	(*HotInstance)(nil),                // 16: rkcy.admin.v1.HotInstance
+	(*ConcernStatus)(nil),              // 17: rkcy.admin.v1.ConcernStatus
+	(*PartitionStatus)(nil),            // 18: rkcy.admin.v1.PartitionStatus
+	(*StorageStatus)(nil),              // 19: rkcy.admin.v1.StorageStatus
+	(*Member)(nil),                     // 20: rkcy.admin.v1.Member
+	(*ResolveTransactionRequest)(nil),  // 21: rkcy.admin.v1.ResolveTransactionRequest
+	(*ResolveTransactionResponse)(nil), // 22: rkcy.admin.v1.ResolveTransactionResponse
+	(*ListTransactionsRequest)(nil),    // 23: rkcy.admin.v1.ListTransactionsRequest
+	(*ListTransactionsResponse)(nil),   // 24: rkcy.admin.v1.ListTransactionsResponse
+	(*SearchTransactionsRequest)(nil),  // 25: rkcy.admin.v1.SearchTransactionsRequest
+	(*SearchTransactionsResponse)(nil), // 26: rkcy.admin.v1.SearchTransactionsResponse
+	(*InstanceName)(nil),               // 27: rkcy.admin.v1.InstanceName
+	(*Activity)(nil),                   // 28: rkcy.admin.v1.Activity
+	(*ActivityStep)(nil),               // 29: rkcy.admin.v1.ActivityStep
+	(*FollowTransactionsRequest)(nil),  // 30: rkcy.admin.v1.FollowTransactionsRequest
+	(*TraceTransactionRequest)(nil),    // 31: rkcy.admin.v1.TraceTransactionRequest
+	(*TransactionTrace)(nil),           // 32: rkcy.admin.v1.TransactionTrace
+	(*TracedStep)(nil),                 // 33: rkcy.admin.v1.TracedStep
+	(*BulkRequest)(nil),                // 34: rkcy.admin.v1.BulkRequest
+	(*BulkResponse)(nil),               // 35: rkcy.admin.v1.BulkResponse
+	(*BulkItem)(nil),                   // 36: rkcy.admin.v1.BulkItem
+	(*ListDeadLettersRequest)(nil),     // 37: rkcy.admin.v1.ListDeadLettersRequest
+	(*ListDeadLettersResponse)(nil),    // 38: rkcy.admin.v1.ListDeadLettersResponse
+	(*DeadLetter)(nil),                 // 39: rkcy.admin.v1.DeadLetter
+	(*GetDeadLetterRequest)(nil),       // 40: rkcy.admin.v1.GetDeadLetterRequest
+	(*RedriveRequest)(nil),             // 41: rkcy.admin.v1.RedriveRequest
+	(*RedriveResponse)(nil),            // 42: rkcy.admin.v1.RedriveResponse
+	(*RedriveItem)(nil),                // 43: rkcy.admin.v1.RedriveItem
+	(*ListSchedulesRequest)(nil),       // 44: rkcy.admin.v1.ListSchedulesRequest
+	(*ListSchedulesResponse)(nil),      // 45: rkcy.admin.v1.ListSchedulesResponse
+	(*RunScheduleRequest)(nil),         // 46: rkcy.admin.v1.RunScheduleRequest
+	(*ScheduleStatus)(nil),             // 47: rkcy.admin.v1.ScheduleStatus
+	(*Scope)(nil),                      // 48: rkcy.admin.v1.Scope
+	(*PauseRequest)(nil),               // 49: rkcy.admin.v1.PauseRequest
+	(*PauseResponse)(nil),              // 50: rkcy.admin.v1.PauseResponse
+	(*PauseState)(nil),                 // 51: rkcy.admin.v1.PauseState
+	(*SkipRequest)(nil),                // 52: rkcy.admin.v1.SkipRequest
+	(*SkipResponse)(nil),               // 53: rkcy.admin.v1.SkipResponse
+	(*SkippableChange)(nil),            // 54: rkcy.admin.v1.SkippableChange
+	(*ListAuditRequest)(nil),           // 55: rkcy.admin.v1.ListAuditRequest
+	(*ListAuditResponse)(nil),          // 56: rkcy.admin.v1.ListAuditResponse
+	(*AuditEntry)(nil),                 // 57: rkcy.admin.v1.AuditEntry
+	(*ListInstancesRequest)(nil),       // 58: rkcy.admin.v1.ListInstancesRequest
+	(*ListInstancesResponse)(nil),      // 59: rkcy.admin.v1.ListInstancesResponse
+	(*InstanceTable)(nil),              // 60: rkcy.admin.v1.InstanceTable
+	(*InstanceField)(nil),              // 61: rkcy.admin.v1.InstanceField
+	(*ListedInstance)(nil),             // 62: rkcy.admin.v1.ListedInstance
+	(*ShowInstanceRequest)(nil),        // 63: rkcy.admin.v1.ShowInstanceRequest
+	(*InstanceView)(nil),               // 64: rkcy.admin.v1.InstanceView
+	(*DatabaseRow)(nil),                // 65: rkcy.admin.v1.DatabaseRow
+	(*InstanceHistoryRequest)(nil),     // 66: rkcy.admin.v1.InstanceHistoryRequest
+	(*InstanceHistoryResponse)(nil),    // 67: rkcy.admin.v1.InstanceHistoryResponse
+	(*InstanceChange)(nil),             // 68: rkcy.admin.v1.InstanceChange
+	(*ReadRecordsRequest)(nil),         // 69: rkcy.admin.v1.ReadRecordsRequest
+	(*ReadRecordsResponse)(nil),        // 70: rkcy.admin.v1.ReadRecordsResponse
+	(*WatchRecordsRequest)(nil),        // 71: rkcy.admin.v1.WatchRecordsRequest
+	(*WatchedRecord)(nil),              // 72: rkcy.admin.v1.WatchedRecord
+	nil,                                // 73: rkcy.admin.v1.PlatformAction.SettingsEntry
+	nil,                                // 74: rkcy.admin.v1.PlatformStatus.WaitingEntry
+	nil,                                // 75: rkcy.admin.v1.WorkerLoad.WaitingEntry
+	(*v1.PlatformVersion)(nil),         // 76: rkcy.v1.PlatformVersion
+	(*WaitingTransaction)(nil),         // 77: rkcy.admin.v1.WaitingTransaction
+	(*v1.Problem)(nil),                 // 78: rkcy.v1.Problem
+	(*v1.Error)(nil),                   // 79: rkcy.v1.Error
+	(*structpb.Value)(nil),             // 80: google.protobuf.Value
+	(TransactionStatus_State)(0),       // 81: rkcy.admin.v1.TransactionStatus.State
+	(*v1.ScheduleRun)(nil),             // 82: rkcy.v1.ScheduleRun
 }
 var file_rkcy_admin_v1_platform_proto_depIdxs = []int32{
 	3,  // 0: rkcy.admin.v1.ListVersionsResponse.versions:type_name -> rkcy.admin.v1.VersionEntry
-	81, // 1: rkcy.admin.v1.VersionEntry.version:type_name -> rkcy.v1.PlatformVersion
-	10, // 2: rkcy.admin.v1.UpdatePlatformResponse.actions:type_name -> rkcy.admin.v1.PlatformAction
-	22, // 3: rkcy.admin.v1.UpdatePlatformResponse.acknowledged:type_name -> rkcy.admin.v1.Member
-	22, // 4: rkcy.admin.v1.UpdatePlatformResponse.missing:type_name -> rkcy.admin.v1.Member
-	22, // 5: rkcy.admin.v1.UpdatePlatformResponse.fenced:type_name -> rkcy.admin.v1.Member
-	11, // 6: rkcy.admin.v1.UpdatePlatformResponse.repartition:type_name -> rkcy.admin.v1.Repartition
-	9,  // 7: rkcy.admin.v1.UpdatePlatformResponse.check:type_name -> rkcy.admin.v1.ReleaseCheck
-	78, // 8: rkcy.admin.v1.PlatformAction.settings:type_name -> rkcy.admin.v1.PlatformAction.SettingsEntry
-	16, // 9: rkcy.admin.v1.PlatformStatus.workers:type_name -> rkcy.admin.v1.Worker
-	19, // 10: rkcy.admin.v1.PlatformStatus.concerns:type_name -> rkcy.admin.v1.ConcernStatus
-	21, // 11: rkcy.admin.v1.PlatformStatus.storage:type_name -> rkcy.admin.v1.StorageStatus
-	22, // 12: rkcy.admin.v1.PlatformStatus.members:type_name -> rkcy.admin.v1.Member
-	53, // 13: rkcy.admin.v1.PlatformStatus.pauses:type_name -> rkcy.admin.v1.PauseState
-	82, // 14: rkcy.admin.v1.PlatformStatus.oldest_open:type_name -> rkcy.admin.v1.WaitingTransaction
-	83, // 15: rkcy.admin.v1.PlatformStatus.problems:type_name -> rkcy.v1.Problem
-	79, // 16: rkcy.admin.v1.PlatformStatus.waiting:type_name -> rkcy.admin.v1.PlatformStatus.WaitingEntry
-	15, // 17: rkcy.admin.v1.PlatformStatus.databases:type_name -> rkcy.admin.v1.DatabaseStatus
-	14, // 18: rkcy.admin.v1.PlatformStatus.sources:type_name -> rkcy.admin.v1.SourceStatus
-	17, // 19: rkcy.admin.v1.Worker.loads:type_name -> rkcy.admin.v1.WorkerLoad
-	18, // 20: rkcy.admin.v1.WorkerLoad.hottest:type_name -> rkcy.admin.v1.HotInstance
-	80, // 21: rkcy.admin.v1.WorkerLoad.waiting:type_name -> rkcy.admin.v1.WorkerLoad.WaitingEntry
-	82, // 22: rkcy.admin.v1.WorkerLoad.oldest_open:type_name -> rkcy.admin.v1.WaitingTransaction
-	20, // 23: rkcy.admin.v1.ConcernStatus.partitions:type_name -> rkcy.admin.v1.PartitionStatus
-	82, // 24: rkcy.admin.v1.ResolveTransactionResponse.at:type_name -> rkcy.admin.v1.WaitingTransaction
-	82, // 25: rkcy.admin.v1.ListTransactionsResponse.transactions:type_name -> rkcy.admin.v1.WaitingTransaction
-	30, // 26: rkcy.admin.v1.SearchTransactionsResponse.transactions:type_name -> rkcy.admin.v1.Activity
-	29, // 27: rkcy.admin.v1.SearchTransactionsResponse.instances:type_name -> rkcy.admin.v1.InstanceName
-	31, // 28: rkcy.admin.v1.Activity.steps:type_name -> rkcy.admin.v1.ActivityStep
-	84, // 29: rkcy.admin.v1.Activity.error:type_name -> rkcy.v1.Error
-	84, // 30: rkcy.admin.v1.TransactionTrace.error:type_name -> rkcy.v1.Error
-	35, // 31: rkcy.admin.v1.TransactionTrace.steps:type_name -> rkcy.admin.v1.TracedStep
-	77, // 32: rkcy.admin.v1.TransactionTrace.records:type_name -> rkcy.admin.v1.WatchedRecord
-	85, // 33: rkcy.admin.v1.TransactionTrace.payload:type_name -> google.protobuf.Value
-	85, // 34: rkcy.admin.v1.TransactionTrace.response:type_name -> google.protobuf.Value
-	84, // 35: rkcy.admin.v1.TracedStep.error:type_name -> rkcy.v1.Error
-	85, // 36: rkcy.admin.v1.TracedStep.payload:type_name -> google.protobuf.Value
-	85, // 37: rkcy.admin.v1.TracedStep.result:type_name -> google.protobuf.Value
-	85, // 38: rkcy.admin.v1.TracedStep.before:type_name -> google.protobuf.Value
-	85, // 39: rkcy.admin.v1.TracedStep.after:type_name -> google.protobuf.Value
-	35, // 40: rkcy.admin.v1.TracedStep.calls:type_name -> rkcy.admin.v1.TracedStep
-	25, // 41: rkcy.admin.v1.BulkRequest.filter:type_name -> rkcy.admin.v1.ListTransactionsRequest
-	38, // 42: rkcy.admin.v1.BulkResponse.items:type_name -> rkcy.admin.v1.BulkItem
-	86, // 43: rkcy.admin.v1.BulkItem.state:type_name -> rkcy.admin.v1.TransactionStatus.State
-	84, // 44: rkcy.admin.v1.BulkItem.error:type_name -> rkcy.v1.Error
-	41, // 45: rkcy.admin.v1.ListDeadLettersResponse.dead_letters:type_name -> rkcy.admin.v1.DeadLetter
-	85, // 46: rkcy.admin.v1.DeadLetter.record:type_name -> google.protobuf.Value
-	45, // 47: rkcy.admin.v1.RedriveResponse.items:type_name -> rkcy.admin.v1.RedriveItem
-	86, // 48: rkcy.admin.v1.RedriveItem.state:type_name -> rkcy.admin.v1.TransactionStatus.State
-	49, // 49: rkcy.admin.v1.ListSchedulesResponse.schedules:type_name -> rkcy.admin.v1.ScheduleStatus
-	87, // 50: rkcy.admin.v1.ScheduleStatus.runs:type_name -> rkcy.v1.ScheduleRun
-	50, // 51: rkcy.admin.v1.PauseRequest.scope:type_name -> rkcy.admin.v1.Scope
-	53, // 52: rkcy.admin.v1.PauseResponse.pauses:type_name -> rkcy.admin.v1.PauseState
-	50, // 53: rkcy.admin.v1.PauseState.scope:type_name -> rkcy.admin.v1.Scope
-	56, // 54: rkcy.admin.v1.SkipResponse.failing:type_name -> rkcy.admin.v1.SkippableChange
-	59, // 55: rkcy.admin.v1.PurgeResponse.partitions:type_name -> rkcy.admin.v1.PurgedPartition
-	62, // 56: rkcy.admin.v1.ListAuditResponse.entries:type_name -> rkcy.admin.v1.AuditEntry
-	67, // 57: rkcy.admin.v1.ListInstancesResponse.instances:type_name -> rkcy.admin.v1.ListedInstance
-	65, // 58: rkcy.admin.v1.ListInstancesResponse.table:type_name -> rkcy.admin.v1.InstanceTable
-	66, // 59: rkcy.admin.v1.InstanceTable.fields:type_name -> rkcy.admin.v1.InstanceField
-	85, // 60: rkcy.admin.v1.ListedInstance.instance:type_name -> google.protobuf.Value
-	85, // 61: rkcy.admin.v1.InstanceView.committed:type_name -> google.protobuf.Value
-	82, // 62: rkcy.admin.v1.InstanceView.holders:type_name -> rkcy.admin.v1.WaitingTransaction
-	82, // 63: rkcy.admin.v1.InstanceView.queue:type_name -> rkcy.admin.v1.WaitingTransaction
-	70, // 64: rkcy.admin.v1.InstanceView.databases:type_name -> rkcy.admin.v1.DatabaseRow
-	85, // 65: rkcy.admin.v1.DatabaseRow.row:type_name -> google.protobuf.Value
-	73, // 66: rkcy.admin.v1.InstanceHistoryResponse.changes:type_name -> rkcy.admin.v1.InstanceChange
-	85, // 67: rkcy.admin.v1.InstanceChange.instance:type_name -> google.protobuf.Value
-	77, // 68: rkcy.admin.v1.ReadRecordsResponse.records:type_name -> rkcy.admin.v1.WatchedRecord
-	85, // 69: rkcy.admin.v1.WatchedRecord.record:type_name -> google.protobuf.Value
-	0,  // 70: rkcy.admin.v1.PlatformService.GetPlatform:input_type -> rkcy.admin.v1.GetPlatformRequest
-	1,  // 71: rkcy.admin.v1.PlatformService.ListVersions:input_type -> rkcy.admin.v1.ListVersionsRequest
-	4,  // 72: rkcy.admin.v1.PlatformService.DiffVersions:input_type -> rkcy.admin.v1.DiffVersionsRequest
-	6,  // 73: rkcy.admin.v1.PlatformService.UpdatePlatform:input_type -> rkcy.admin.v1.UpdatePlatformRequest
-	7,  // 74: rkcy.admin.v1.PlatformService.RollbackPlatform:input_type -> rkcy.admin.v1.RollbackPlatformRequest
-	12, // 75: rkcy.admin.v1.PlatformService.GetStatus:input_type -> rkcy.admin.v1.GetStatusRequest
-	25, // 76: rkcy.admin.v1.PlatformService.ListTransactions:input_type -> rkcy.admin.v1.ListTransactionsRequest
-	27, // 77: rkcy.admin.v1.PlatformService.SearchTransactions:input_type -> rkcy.admin.v1.SearchTransactionsRequest
-	32, // 78: rkcy.admin.v1.PlatformService.FollowTransactions:input_type -> rkcy.admin.v1.FollowTransactionsRequest
-	33, // 79: rkcy.admin.v1.PlatformService.TraceTransaction:input_type -> rkcy.admin.v1.TraceTransactionRequest
-	36, // 80: rkcy.admin.v1.PlatformService.CancelTransactions:input_type -> rkcy.admin.v1.BulkRequest
-	36, // 81: rkcy.admin.v1.PlatformService.RetryTransactions:input_type -> rkcy.admin.v1.BulkRequest
-	23, // 82: rkcy.admin.v1.PlatformService.ResolveTransaction:input_type -> rkcy.admin.v1.ResolveTransactionRequest
-	39, // 83: rkcy.admin.v1.PlatformService.ListDeadLetters:input_type -> rkcy.admin.v1.ListDeadLettersRequest
-	42, // 84: rkcy.admin.v1.PlatformService.GetDeadLetter:input_type -> rkcy.admin.v1.GetDeadLetterRequest
-	43, // 85: rkcy.admin.v1.PlatformService.Redrive:input_type -> rkcy.admin.v1.RedriveRequest
-	43, // 86: rkcy.admin.v1.PlatformService.Discard:input_type -> rkcy.admin.v1.RedriveRequest
-	46, // 87: rkcy.admin.v1.PlatformService.ListSchedules:input_type -> rkcy.admin.v1.ListSchedulesRequest
-	48, // 88: rkcy.admin.v1.PlatformService.RunSchedule:input_type -> rkcy.admin.v1.RunScheduleRequest
-	51, // 89: rkcy.admin.v1.PlatformService.Pause:input_type -> rkcy.admin.v1.PauseRequest
-	51, // 90: rkcy.admin.v1.PlatformService.Resume:input_type -> rkcy.admin.v1.PauseRequest
-	54, // 91: rkcy.admin.v1.PlatformService.Skip:input_type -> rkcy.admin.v1.SkipRequest
-	57, // 92: rkcy.admin.v1.PlatformService.Purge:input_type -> rkcy.admin.v1.PurgeRequest
-	60, // 93: rkcy.admin.v1.PlatformService.ListAudit:input_type -> rkcy.admin.v1.ListAuditRequest
-	63, // 94: rkcy.admin.v1.PlatformService.ListInstances:input_type -> rkcy.admin.v1.ListInstancesRequest
-	68, // 95: rkcy.admin.v1.PlatformService.ShowInstance:input_type -> rkcy.admin.v1.ShowInstanceRequest
-	71, // 96: rkcy.admin.v1.PlatformService.InstanceHistory:input_type -> rkcy.admin.v1.InstanceHistoryRequest
-	74, // 97: rkcy.admin.v1.PlatformService.ReadRecords:input_type -> rkcy.admin.v1.ReadRecordsRequest
-	76, // 98: rkcy.admin.v1.PlatformService.WatchRecords:input_type -> rkcy.admin.v1.WatchRecordsRequest
-	81, // 99: rkcy.admin.v1.PlatformService.GetPlatform:output_type -> rkcy.v1.PlatformVersion
-	2,  // 100: rkcy.admin.v1.PlatformService.ListVersions:output_type -> rkcy.admin.v1.ListVersionsResponse
-	5,  // 101: rkcy.admin.v1.PlatformService.DiffVersions:output_type -> rkcy.admin.v1.DiffVersionsResponse
-	8,  // 102: rkcy.admin.v1.PlatformService.UpdatePlatform:output_type -> rkcy.admin.v1.UpdatePlatformResponse
-	8,  // 103: rkcy.admin.v1.PlatformService.RollbackPlatform:output_type -> rkcy.admin.v1.UpdatePlatformResponse
-	13, // 104: rkcy.admin.v1.PlatformService.GetStatus:output_type -> rkcy.admin.v1.PlatformStatus
-	26, // 105: rkcy.admin.v1.PlatformService.ListTransactions:output_type -> rkcy.admin.v1.ListTransactionsResponse
-	28, // 106: rkcy.admin.v1.PlatformService.SearchTransactions:output_type -> rkcy.admin.v1.SearchTransactionsResponse
-	30, // 107: rkcy.admin.v1.PlatformService.FollowTransactions:output_type -> rkcy.admin.v1.Activity
-	34, // 108: rkcy.admin.v1.PlatformService.TraceTransaction:output_type -> rkcy.admin.v1.TransactionTrace
-	37, // 109: rkcy.admin.v1.PlatformService.CancelTransactions:output_type -> rkcy.admin.v1.BulkResponse
-	37, // 110: rkcy.admin.v1.PlatformService.RetryTransactions:output_type -> rkcy.admin.v1.BulkResponse
-	24, // 111: rkcy.admin.v1.PlatformService.ResolveTransaction:output_type -> rkcy.admin.v1.ResolveTransactionResponse
-	40, // 112: rkcy.admin.v1.PlatformService.ListDeadLetters:output_type -> rkcy.admin.v1.ListDeadLettersResponse
-	41, // 113: rkcy.admin.v1.PlatformService.GetDeadLetter:output_type -> rkcy.admin.v1.DeadLetter
-	44, // 114: rkcy.admin.v1.PlatformService.Redrive:output_type -> rkcy.admin.v1.RedriveResponse
-	44, // 115: rkcy.admin.v1.PlatformService.Discard:output_type -> rkcy.admin.v1.RedriveResponse
-	47, // 116: rkcy.admin.v1.PlatformService.ListSchedules:output_type -> rkcy.admin.v1.ListSchedulesResponse
-	47, // 117: rkcy.admin.v1.PlatformService.RunSchedule:output_type -> rkcy.admin.v1.ListSchedulesResponse
-	52, // 118: rkcy.admin.v1.PlatformService.Pause:output_type -> rkcy.admin.v1.PauseResponse
-	52, // 119: rkcy.admin.v1.PlatformService.Resume:output_type -> rkcy.admin.v1.PauseResponse
-	55, // 120: rkcy.admin.v1.PlatformService.Skip:output_type -> rkcy.admin.v1.SkipResponse
-	58, // 121: rkcy.admin.v1.PlatformService.Purge:output_type -> rkcy.admin.v1.PurgeResponse
-	61, // 122: rkcy.admin.v1.PlatformService.ListAudit:output_type -> rkcy.admin.v1.ListAuditResponse
-	64, // 123: rkcy.admin.v1.PlatformService.ListInstances:output_type -> rkcy.admin.v1.ListInstancesResponse
-	69, // 124: rkcy.admin.v1.PlatformService.ShowInstance:output_type -> rkcy.admin.v1.InstanceView
-	72, // 125: rkcy.admin.v1.PlatformService.InstanceHistory:output_type -> rkcy.admin.v1.InstanceHistoryResponse
-	75, // 126: rkcy.admin.v1.PlatformService.ReadRecords:output_type -> rkcy.admin.v1.ReadRecordsResponse
-	77, // 127: rkcy.admin.v1.PlatformService.WatchRecords:output_type -> rkcy.admin.v1.WatchedRecord
-	99, // [99:128] is the sub-list for method output_type
-	70, // [70:99] is the sub-list for method input_type
-	70, // [70:70] is the sub-list for extension type_name
-	70, // [70:70] is the sub-list for extension extendee
-	0,  // [0:70] is the sub-list for field type_name
+	76, // 1: rkcy.admin.v1.VersionEntry.version:type_name -> rkcy.v1.PlatformVersion
+	8,  // 2: rkcy.admin.v1.UpdatePlatformResponse.actions:type_name -> rkcy.admin.v1.PlatformAction
+	20, // 3: rkcy.admin.v1.UpdatePlatformResponse.acknowledged:type_name -> rkcy.admin.v1.Member
+	20, // 4: rkcy.admin.v1.UpdatePlatformResponse.missing:type_name -> rkcy.admin.v1.Member
+	20, // 5: rkcy.admin.v1.UpdatePlatformResponse.fenced:type_name -> rkcy.admin.v1.Member
+	9,  // 6: rkcy.admin.v1.UpdatePlatformResponse.repartition:type_name -> rkcy.admin.v1.Repartition
+	7,  // 7: rkcy.admin.v1.UpdatePlatformResponse.check:type_name -> rkcy.admin.v1.ReleaseCheck
+	73, // 8: rkcy.admin.v1.PlatformAction.settings:type_name -> rkcy.admin.v1.PlatformAction.SettingsEntry
+	14, // 9: rkcy.admin.v1.PlatformStatus.workers:type_name -> rkcy.admin.v1.Worker
+	17, // 10: rkcy.admin.v1.PlatformStatus.concerns:type_name -> rkcy.admin.v1.ConcernStatus
+	19, // 11: rkcy.admin.v1.PlatformStatus.storage:type_name -> rkcy.admin.v1.StorageStatus
+	20, // 12: rkcy.admin.v1.PlatformStatus.members:type_name -> rkcy.admin.v1.Member
+	51, // 13: rkcy.admin.v1.PlatformStatus.pauses:type_name -> rkcy.admin.v1.PauseState
+	77, // 14: rkcy.admin.v1.PlatformStatus.oldest_open:type_name -> rkcy.admin.v1.WaitingTransaction
+	78, // 15: rkcy.admin.v1.PlatformStatus.problems:type_name -> rkcy.v1.Problem
+	74, // 16: rkcy.admin.v1.PlatformStatus.waiting:type_name -> rkcy.admin.v1.PlatformStatus.WaitingEntry
+	13, // 17: rkcy.admin.v1.PlatformStatus.databases:type_name -> rkcy.admin.v1.DatabaseStatus
+	12, // 18: rkcy.admin.v1.PlatformStatus.sources:type_name -> rkcy.admin.v1.SourceStatus
+	15, // 19: rkcy.admin.v1.Worker.loads:type_name -> rkcy.admin.v1.WorkerLoad
+	16, // 20: rkcy.admin.v1.WorkerLoad.hottest:type_name -> rkcy.admin.v1.HotInstance
+	75, // 21: rkcy.admin.v1.WorkerLoad.waiting:type_name -> rkcy.admin.v1.WorkerLoad.WaitingEntry
+	77, // 22: rkcy.admin.v1.WorkerLoad.oldest_open:type_name -> rkcy.admin.v1.WaitingTransaction
+	18, // 23: rkcy.admin.v1.ConcernStatus.partitions:type_name -> rkcy.admin.v1.PartitionStatus
+	77, // 24: rkcy.admin.v1.ResolveTransactionResponse.at:type_name -> rkcy.admin.v1.WaitingTransaction
+	77, // 25: rkcy.admin.v1.ListTransactionsResponse.transactions:type_name -> rkcy.admin.v1.WaitingTransaction
+	28, // 26: rkcy.admin.v1.SearchTransactionsResponse.transactions:type_name -> rkcy.admin.v1.Activity
+	27, // 27: rkcy.admin.v1.SearchTransactionsResponse.instances:type_name -> rkcy.admin.v1.InstanceName
+	29, // 28: rkcy.admin.v1.Activity.steps:type_name -> rkcy.admin.v1.ActivityStep
+	79, // 29: rkcy.admin.v1.Activity.error:type_name -> rkcy.v1.Error
+	79, // 30: rkcy.admin.v1.TransactionTrace.error:type_name -> rkcy.v1.Error
+	33, // 31: rkcy.admin.v1.TransactionTrace.steps:type_name -> rkcy.admin.v1.TracedStep
+	72, // 32: rkcy.admin.v1.TransactionTrace.records:type_name -> rkcy.admin.v1.WatchedRecord
+	80, // 33: rkcy.admin.v1.TransactionTrace.payload:type_name -> google.protobuf.Value
+	80, // 34: rkcy.admin.v1.TransactionTrace.response:type_name -> google.protobuf.Value
+	79, // 35: rkcy.admin.v1.TracedStep.error:type_name -> rkcy.v1.Error
+	80, // 36: rkcy.admin.v1.TracedStep.payload:type_name -> google.protobuf.Value
+	80, // 37: rkcy.admin.v1.TracedStep.result:type_name -> google.protobuf.Value
+	80, // 38: rkcy.admin.v1.TracedStep.before:type_name -> google.protobuf.Value
+	80, // 39: rkcy.admin.v1.TracedStep.after:type_name -> google.protobuf.Value
+	33, // 40: rkcy.admin.v1.TracedStep.calls:type_name -> rkcy.admin.v1.TracedStep
+	23, // 41: rkcy.admin.v1.BulkRequest.filter:type_name -> rkcy.admin.v1.ListTransactionsRequest
+	36, // 42: rkcy.admin.v1.BulkResponse.items:type_name -> rkcy.admin.v1.BulkItem
+	81, // 43: rkcy.admin.v1.BulkItem.state:type_name -> rkcy.admin.v1.TransactionStatus.State
+	79, // 44: rkcy.admin.v1.BulkItem.error:type_name -> rkcy.v1.Error
+	39, // 45: rkcy.admin.v1.ListDeadLettersResponse.dead_letters:type_name -> rkcy.admin.v1.DeadLetter
+	80, // 46: rkcy.admin.v1.DeadLetter.record:type_name -> google.protobuf.Value
+	43, // 47: rkcy.admin.v1.RedriveResponse.items:type_name -> rkcy.admin.v1.RedriveItem
+	81, // 48: rkcy.admin.v1.RedriveItem.state:type_name -> rkcy.admin.v1.TransactionStatus.State
+	47, // 49: rkcy.admin.v1.ListSchedulesResponse.schedules:type_name -> rkcy.admin.v1.ScheduleStatus
+	82, // 50: rkcy.admin.v1.ScheduleStatus.runs:type_name -> rkcy.v1.ScheduleRun
+	48, // 51: rkcy.admin.v1.PauseRequest.scope:type_name -> rkcy.admin.v1.Scope
+	51, // 52: rkcy.admin.v1.PauseResponse.pauses:type_name -> rkcy.admin.v1.PauseState
+	48, // 53: rkcy.admin.v1.PauseState.scope:type_name -> rkcy.admin.v1.Scope
+	54, // 54: rkcy.admin.v1.SkipResponse.failing:type_name -> rkcy.admin.v1.SkippableChange
+	57, // 55: rkcy.admin.v1.ListAuditResponse.entries:type_name -> rkcy.admin.v1.AuditEntry
+	62, // 56: rkcy.admin.v1.ListInstancesResponse.instances:type_name -> rkcy.admin.v1.ListedInstance
+	60, // 57: rkcy.admin.v1.ListInstancesResponse.table:type_name -> rkcy.admin.v1.InstanceTable
+	61, // 58: rkcy.admin.v1.InstanceTable.fields:type_name -> rkcy.admin.v1.InstanceField
+	80, // 59: rkcy.admin.v1.ListedInstance.instance:type_name -> google.protobuf.Value
+	80, // 60: rkcy.admin.v1.InstanceView.committed:type_name -> google.protobuf.Value
+	77, // 61: rkcy.admin.v1.InstanceView.holders:type_name -> rkcy.admin.v1.WaitingTransaction
+	77, // 62: rkcy.admin.v1.InstanceView.queue:type_name -> rkcy.admin.v1.WaitingTransaction
+	65, // 63: rkcy.admin.v1.InstanceView.databases:type_name -> rkcy.admin.v1.DatabaseRow
+	80, // 64: rkcy.admin.v1.DatabaseRow.row:type_name -> google.protobuf.Value
+	68, // 65: rkcy.admin.v1.InstanceHistoryResponse.changes:type_name -> rkcy.admin.v1.InstanceChange
+	80, // 66: rkcy.admin.v1.InstanceChange.instance:type_name -> google.protobuf.Value
+	72, // 67: rkcy.admin.v1.ReadRecordsResponse.records:type_name -> rkcy.admin.v1.WatchedRecord
+	80, // 68: rkcy.admin.v1.WatchedRecord.record:type_name -> google.protobuf.Value
+	0,  // 69: rkcy.admin.v1.PlatformService.GetPlatform:input_type -> rkcy.admin.v1.GetPlatformRequest
+	1,  // 70: rkcy.admin.v1.PlatformService.ListVersions:input_type -> rkcy.admin.v1.ListVersionsRequest
+	4,  // 71: rkcy.admin.v1.PlatformService.UpdatePlatform:input_type -> rkcy.admin.v1.UpdatePlatformRequest
+	5,  // 72: rkcy.admin.v1.PlatformService.RollbackPlatform:input_type -> rkcy.admin.v1.RollbackPlatformRequest
+	10, // 73: rkcy.admin.v1.PlatformService.GetStatus:input_type -> rkcy.admin.v1.GetStatusRequest
+	23, // 74: rkcy.admin.v1.PlatformService.ListTransactions:input_type -> rkcy.admin.v1.ListTransactionsRequest
+	25, // 75: rkcy.admin.v1.PlatformService.SearchTransactions:input_type -> rkcy.admin.v1.SearchTransactionsRequest
+	30, // 76: rkcy.admin.v1.PlatformService.FollowTransactions:input_type -> rkcy.admin.v1.FollowTransactionsRequest
+	31, // 77: rkcy.admin.v1.PlatformService.TraceTransaction:input_type -> rkcy.admin.v1.TraceTransactionRequest
+	34, // 78: rkcy.admin.v1.PlatformService.CancelTransactions:input_type -> rkcy.admin.v1.BulkRequest
+	34, // 79: rkcy.admin.v1.PlatformService.RetryTransactions:input_type -> rkcy.admin.v1.BulkRequest
+	21, // 80: rkcy.admin.v1.PlatformService.ResolveTransaction:input_type -> rkcy.admin.v1.ResolveTransactionRequest
+	37, // 81: rkcy.admin.v1.PlatformService.ListDeadLetters:input_type -> rkcy.admin.v1.ListDeadLettersRequest
+	40, // 82: rkcy.admin.v1.PlatformService.GetDeadLetter:input_type -> rkcy.admin.v1.GetDeadLetterRequest
+	41, // 83: rkcy.admin.v1.PlatformService.Redrive:input_type -> rkcy.admin.v1.RedriveRequest
+	41, // 84: rkcy.admin.v1.PlatformService.Discard:input_type -> rkcy.admin.v1.RedriveRequest
+	44, // 85: rkcy.admin.v1.PlatformService.ListSchedules:input_type -> rkcy.admin.v1.ListSchedulesRequest
+	46, // 86: rkcy.admin.v1.PlatformService.RunSchedule:input_type -> rkcy.admin.v1.RunScheduleRequest
+	49, // 87: rkcy.admin.v1.PlatformService.Pause:input_type -> rkcy.admin.v1.PauseRequest
+	49, // 88: rkcy.admin.v1.PlatformService.Resume:input_type -> rkcy.admin.v1.PauseRequest
+	52, // 89: rkcy.admin.v1.PlatformService.Skip:input_type -> rkcy.admin.v1.SkipRequest
+	55, // 90: rkcy.admin.v1.PlatformService.ListAudit:input_type -> rkcy.admin.v1.ListAuditRequest
+	58, // 91: rkcy.admin.v1.PlatformService.ListInstances:input_type -> rkcy.admin.v1.ListInstancesRequest
+	63, // 92: rkcy.admin.v1.PlatformService.ShowInstance:input_type -> rkcy.admin.v1.ShowInstanceRequest
+	66, // 93: rkcy.admin.v1.PlatformService.InstanceHistory:input_type -> rkcy.admin.v1.InstanceHistoryRequest
+	69, // 94: rkcy.admin.v1.PlatformService.ReadRecords:input_type -> rkcy.admin.v1.ReadRecordsRequest
+	71, // 95: rkcy.admin.v1.PlatformService.WatchRecords:input_type -> rkcy.admin.v1.WatchRecordsRequest
+	76, // 96: rkcy.admin.v1.PlatformService.GetPlatform:output_type -> rkcy.v1.PlatformVersion
+	2,  // 97: rkcy.admin.v1.PlatformService.ListVersions:output_type -> rkcy.admin.v1.ListVersionsResponse
+	6,  // 98: rkcy.admin.v1.PlatformService.UpdatePlatform:output_type -> rkcy.admin.v1.UpdatePlatformResponse
+	6,  // 99: rkcy.admin.v1.PlatformService.RollbackPlatform:output_type -> rkcy.admin.v1.UpdatePlatformResponse
+	11, // 100: rkcy.admin.v1.PlatformService.GetStatus:output_type -> rkcy.admin.v1.PlatformStatus
+	24, // 101: rkcy.admin.v1.PlatformService.ListTransactions:output_type -> rkcy.admin.v1.ListTransactionsResponse
+	26, // 102: rkcy.admin.v1.PlatformService.SearchTransactions:output_type -> rkcy.admin.v1.SearchTransactionsResponse
+	28, // 103: rkcy.admin.v1.PlatformService.FollowTransactions:output_type -> rkcy.admin.v1.Activity
+	32, // 104: rkcy.admin.v1.PlatformService.TraceTransaction:output_type -> rkcy.admin.v1.TransactionTrace
+	35, // 105: rkcy.admin.v1.PlatformService.CancelTransactions:output_type -> rkcy.admin.v1.BulkResponse
+	35, // 106: rkcy.admin.v1.PlatformService.RetryTransactions:output_type -> rkcy.admin.v1.BulkResponse
+	22, // 107: rkcy.admin.v1.PlatformService.ResolveTransaction:output_type -> rkcy.admin.v1.ResolveTransactionResponse
+	38, // 108: rkcy.admin.v1.PlatformService.ListDeadLetters:output_type -> rkcy.admin.v1.ListDeadLettersResponse
+	39, // 109: rkcy.admin.v1.PlatformService.GetDeadLetter:output_type -> rkcy.admin.v1.DeadLetter
+	42, // 110: rkcy.admin.v1.PlatformService.Redrive:output_type -> rkcy.admin.v1.RedriveResponse
+	42, // 111: rkcy.admin.v1.PlatformService.Discard:output_type -> rkcy.admin.v1.RedriveResponse
+	45, // 112: rkcy.admin.v1.PlatformService.ListSchedules:output_type -> rkcy.admin.v1.ListSchedulesResponse
+	45, // 113: rkcy.admin.v1.PlatformService.RunSchedule:output_type -> rkcy.admin.v1.ListSchedulesResponse
+	50, // 114: rkcy.admin.v1.PlatformService.Pause:output_type -> rkcy.admin.v1.PauseResponse
+	50, // 115: rkcy.admin.v1.PlatformService.Resume:output_type -> rkcy.admin.v1.PauseResponse
+	53, // 116: rkcy.admin.v1.PlatformService.Skip:output_type -> rkcy.admin.v1.SkipResponse
+	56, // 117: rkcy.admin.v1.PlatformService.ListAudit:output_type -> rkcy.admin.v1.ListAuditResponse
+	59, // 118: rkcy.admin.v1.PlatformService.ListInstances:output_type -> rkcy.admin.v1.ListInstancesResponse
+	64, // 119: rkcy.admin.v1.PlatformService.ShowInstance:output_type -> rkcy.admin.v1.InstanceView
+	67, // 120: rkcy.admin.v1.PlatformService.InstanceHistory:output_type -> rkcy.admin.v1.InstanceHistoryResponse
+	70, // 121: rkcy.admin.v1.PlatformService.ReadRecords:output_type -> rkcy.admin.v1.ReadRecordsResponse
+	72, // 122: rkcy.admin.v1.PlatformService.WatchRecords:output_type -> rkcy.admin.v1.WatchedRecord
+	96, // [96:123] is the sub-list for method output_type
+	69, // [69:96] is the sub-list for method input_type
+	69, // [69:69] is the sub-list for extension type_name
+	69, // [69:69] is the sub-list for extension extendee
+	0,  // [0:69] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_admin_v1_platform_proto_init() }
@@ -7335,16 +6950,16 @@ func file_rkcy_admin_v1_platform_proto_init() {
 		return
 	}
 	file_rkcy_admin_v1_admin_proto_init()
-	file_rkcy_admin_v1_platform_proto_msgTypes[6].OneofWrappers = []any{}
-	file_rkcy_admin_v1_platform_proto_msgTypes[7].OneofWrappers = []any{}
-	file_rkcy_admin_v1_platform_proto_msgTypes[50].OneofWrappers = []any{}
+	file_rkcy_admin_v1_platform_proto_msgTypes[4].OneofWrappers = []any{}
+	file_rkcy_admin_v1_platform_proto_msgTypes[5].OneofWrappers = []any{}
+	file_rkcy_admin_v1_platform_proto_msgTypes[48].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_admin_v1_platform_proto_rawDesc), len(file_rkcy_admin_v1_platform_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   81,
+			NumMessages:   76,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

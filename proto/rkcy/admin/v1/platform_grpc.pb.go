@@ -24,7 +24,6 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	PlatformService_GetPlatform_FullMethodName        = "/rkcy.admin.v1.PlatformService/GetPlatform"
 	PlatformService_ListVersions_FullMethodName       = "/rkcy.admin.v1.PlatformService/ListVersions"
-	PlatformService_DiffVersions_FullMethodName       = "/rkcy.admin.v1.PlatformService/DiffVersions"
 	PlatformService_UpdatePlatform_FullMethodName     = "/rkcy.admin.v1.PlatformService/UpdatePlatform"
 	PlatformService_RollbackPlatform_FullMethodName   = "/rkcy.admin.v1.PlatformService/RollbackPlatform"
 	PlatformService_GetStatus_FullMethodName          = "/rkcy.admin.v1.PlatformService/GetStatus"
@@ -44,7 +43,6 @@ const (
 	PlatformService_Pause_FullMethodName              = "/rkcy.admin.v1.PlatformService/Pause"
 	PlatformService_Resume_FullMethodName             = "/rkcy.admin.v1.PlatformService/Resume"
 	PlatformService_Skip_FullMethodName               = "/rkcy.admin.v1.PlatformService/Skip"
-	PlatformService_Purge_FullMethodName              = "/rkcy.admin.v1.PlatformService/Purge"
 	PlatformService_ListAudit_FullMethodName          = "/rkcy.admin.v1.PlatformService/ListAudit"
 	PlatformService_ListInstances_FullMethodName      = "/rkcy.admin.v1.PlatformService/ListInstances"
 	PlatformService_ShowInstance_FullMethodName       = "/rkcy.admin.v1.PlatformService/ShowInstance"
@@ -65,8 +63,6 @@ type PlatformServiceClient interface {
 	GetPlatform(ctx context.Context, in *GetPlatformRequest, opts ...grpc.CallOption) (*v1.PlatformVersion, error)
 	// List the published versions and their changes, newest first.
 	ListVersions(ctx context.Context, in *ListVersionsRequest, opts ...grpc.CallOption) (*ListVersionsResponse, error)
-	// Compare two versions, or a platform file with the published version.
-	DiffVersions(ctx context.Context, in *DiffVersionsRequest, opts ...grpc.CallOption) (*DiffVersionsResponse, error)
 	// Create missing topics and publish a platform file as the next version.
 	//
 	// If any part of the change is not allowed, nothing is changed. Repeating an update has
@@ -195,12 +191,6 @@ type PlatformServiceClient interface {
 	// The platform status shows the ID of the change. The handler is not called with it
 	// again, and continues with the instance's next change within a minute.
 	Skip(ctx context.Context, in *SkipRequest, opts ...grpc.CallOption) (*SkipResponse, error)
-	// Delete expired records now.
-	//
-	// Dead letters can also be deleted before they expire. Unprocessed records are never
-	// deleted, regardless of their age. State and storage topics cannot be purged; the
-	// platform trims them automatically.
-	Purge(ctx context.Context, in *PurgeRequest, opts ...grpc.CallOption) (*PurgeResponse, error)
 	// List the audit log, newest first.
 	//
 	// The log keeps the latest 5,000 entries for up to 90 days. An entry is written before
@@ -254,16 +244,6 @@ func (c *platformServiceClient) ListVersions(ctx context.Context, in *ListVersio
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ListVersionsResponse)
 	err := c.cc.Invoke(ctx, PlatformService_ListVersions_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *platformServiceClient) DiffVersions(ctx context.Context, in *DiffVersionsRequest, opts ...grpc.CallOption) (*DiffVersionsResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(DiffVersionsResponse)
-	err := c.cc.Invoke(ctx, PlatformService_DiffVersions_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -469,16 +449,6 @@ func (c *platformServiceClient) Skip(ctx context.Context, in *SkipRequest, opts 
 	return out, nil
 }
 
-func (c *platformServiceClient) Purge(ctx context.Context, in *PurgeRequest, opts ...grpc.CallOption) (*PurgeResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(PurgeResponse)
-	err := c.cc.Invoke(ctx, PlatformService_Purge_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
 func (c *platformServiceClient) ListAudit(ctx context.Context, in *ListAuditRequest, opts ...grpc.CallOption) (*ListAuditResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ListAuditResponse)
@@ -560,8 +530,6 @@ type PlatformServiceServer interface {
 	GetPlatform(context.Context, *GetPlatformRequest) (*v1.PlatformVersion, error)
 	// List the published versions and their changes, newest first.
 	ListVersions(context.Context, *ListVersionsRequest) (*ListVersionsResponse, error)
-	// Compare two versions, or a platform file with the published version.
-	DiffVersions(context.Context, *DiffVersionsRequest) (*DiffVersionsResponse, error)
 	// Create missing topics and publish a platform file as the next version.
 	//
 	// If any part of the change is not allowed, nothing is changed. Repeating an update has
@@ -690,12 +658,6 @@ type PlatformServiceServer interface {
 	// The platform status shows the ID of the change. The handler is not called with it
 	// again, and continues with the instance's next change within a minute.
 	Skip(context.Context, *SkipRequest) (*SkipResponse, error)
-	// Delete expired records now.
-	//
-	// Dead letters can also be deleted before they expire. Unprocessed records are never
-	// deleted, regardless of their age. State and storage topics cannot be purged; the
-	// platform trims them automatically.
-	Purge(context.Context, *PurgeRequest) (*PurgeResponse, error)
 	// List the audit log, newest first.
 	//
 	// The log keeps the latest 5,000 entries for up to 90 days. An entry is written before
@@ -740,9 +702,6 @@ func (UnimplementedPlatformServiceServer) GetPlatform(context.Context, *GetPlatf
 }
 func (UnimplementedPlatformServiceServer) ListVersions(context.Context, *ListVersionsRequest) (*ListVersionsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListVersions not implemented")
-}
-func (UnimplementedPlatformServiceServer) DiffVersions(context.Context, *DiffVersionsRequest) (*DiffVersionsResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method DiffVersions not implemented")
 }
 func (UnimplementedPlatformServiceServer) UpdatePlatform(context.Context, *UpdatePlatformRequest) (*UpdatePlatformResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method UpdatePlatform not implemented")
@@ -800,9 +759,6 @@ func (UnimplementedPlatformServiceServer) Resume(context.Context, *PauseRequest)
 }
 func (UnimplementedPlatformServiceServer) Skip(context.Context, *SkipRequest) (*SkipResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Skip not implemented")
-}
-func (UnimplementedPlatformServiceServer) Purge(context.Context, *PurgeRequest) (*PurgeResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method Purge not implemented")
 }
 func (UnimplementedPlatformServiceServer) ListAudit(context.Context, *ListAuditRequest) (*ListAuditResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListAudit not implemented")
@@ -875,24 +831,6 @@ func _PlatformService_ListVersions_Handler(srv interface{}, ctx context.Context,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(PlatformServiceServer).ListVersions(ctx, req.(*ListVersionsRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _PlatformService_DiffVersions_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(DiffVersionsRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(PlatformServiceServer).DiffVersions(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: PlatformService_DiffVersions_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(PlatformServiceServer).DiffVersions(ctx, req.(*DiffVersionsRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1232,24 +1170,6 @@ func _PlatformService_Skip_Handler(srv interface{}, ctx context.Context, dec fun
 	return interceptor(ctx, in, info, handler)
 }
 
-func _PlatformService_Purge_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(PurgeRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(PlatformServiceServer).Purge(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: PlatformService_Purge_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(PlatformServiceServer).Purge(ctx, req.(*PurgeRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
 func _PlatformService_ListAudit_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ListAuditRequest)
 	if err := dec(in); err != nil {
@@ -1367,10 +1287,6 @@ var PlatformService_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _PlatformService_ListVersions_Handler,
 		},
 		{
-			MethodName: "DiffVersions",
-			Handler:    _PlatformService_DiffVersions_Handler,
-		},
-		{
 			MethodName: "UpdatePlatform",
 			Handler:    _PlatformService_UpdatePlatform_Handler,
 		},
@@ -1441,10 +1357,6 @@ var PlatformService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Skip",
 			Handler:    _PlatformService_Skip_Handler,
-		},
-		{
-			MethodName: "Purge",
-			Handler:    _PlatformService_Purge_Handler,
 		},
 		{
 			MethodName: "ListAudit",

@@ -33,7 +33,7 @@ const (
 	Role_ROLE_VIEWER Role = 1
 	// May run transactions.
 	Role_ROLE_SUBMITTER Role = 2
-	// May cancel, retry, pause, redrive and purge.
+	// May cancel, retry, pause and redrive.
 	Role_ROLE_OPERATOR Role = 3
 	// May change the platform.
 	Role_ROLE_ADMIN Role = 4

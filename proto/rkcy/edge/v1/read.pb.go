@@ -412,11 +412,8 @@ type ListResponse struct {
 	Instances []*ReadResult `protobuf:"bytes,1,rep,name=instances,proto3" json:"instances,omitempty"`
 	// Token for the next page; empty on the last page.
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
-	// If the query needs an index to stay fast on a large table and that index is missing, the SQL
-	// statement that creates it. Never set for an end user.
-	MissingSqlIndex string `protobuf:"bytes,3,opt,name=missing_sql_index,json=missingSqlIndex,proto3" json:"missing_sql_index,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListResponse) Reset() {
@@ -463,13 +460,6 @@ func (x *ListResponse) GetNextPageToken() string {
 	return ""
 }
 
-func (x *ListResponse) GetMissingSqlIndex() string {
-	if x != nil {
-		return x.MissingSqlIndex
-	}
-	return ""
-}
-
 var File_rkcy_edge_v1_read_proto protoreflect.FileDescriptor
 
 const file_rkcy_edge_v1_read_proto_rawDesc = "" +
@@ -500,11 +490,10 @@ const file_rkcy_edge_v1_read_proto_rawDesc = "" +
 	"\n" +
 	"page_token\x18\x05 \x01(\tR\tpageToken\x12;\n" +
 	"\vconsistency\x18\x06 \x01(\x0e2\x19.rkcy.edge.v1.ConsistencyR\vconsistency\x12\x14\n" +
-	"\x05after\x18\a \x03(\tR\x05after\"\x9a\x01\n" +
+	"\x05after\x18\a \x03(\tR\x05after\"n\n" +
 	"\fListResponse\x126\n" +
 	"\tinstances\x18\x01 \x03(\v2\x18.rkcy.edge.v1.ReadResultR\tinstances\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\x12*\n" +
-	"\x11missing_sql_index\x18\x03 \x01(\tR\x0fmissingSqlIndex*{\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken*{\n" +
 	"\vConsistency\x12\x1b\n" +
 	"\x17CONSISTENCY_UNSPECIFIED\x10\x00\x12\x1c\n" +
 	"\x18CONSISTENCY_LINEARIZABLE\x10\x01\x12\x17\n" +

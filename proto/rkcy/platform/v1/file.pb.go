@@ -145,13 +145,10 @@ type File struct {
 	Edge      *Edge      `protobuf:"bytes,8,opt,name=edge" json:"edge,omitempty"`
 	Processor *Processor `protobuf:"bytes,9,opt,name=processor" json:"processor,omitempty"`
 	// Allows `platform replace` to delete the platform and all its data.
-	Development *bool `protobuf:"varint,10,opt,name=development" json:"development,omitempty"`
-	// The published version on which the file is based. If set, the file is rejected while a
-	// different version is published, so that a stale file cannot overwrite a newer one.
-	Version   *int32      `protobuf:"varint,11,opt,name=version" json:"version,omitempty"`
-	Schedules []*Schedule `protobuf:"bytes,12,rep,name=schedules" json:"schedules,omitempty"`
-	Sources   []*Source   `protobuf:"bytes,13,rep,name=sources" json:"sources,omitempty"`
-	Events    *Events     `protobuf:"bytes,15,opt,name=events" json:"events,omitempty"`
+	Development *bool       `protobuf:"varint,10,opt,name=development" json:"development,omitempty"`
+	Schedules   []*Schedule `protobuf:"bytes,12,rep,name=schedules" json:"schedules,omitempty"`
+	Sources     []*Source   `protobuf:"bytes,13,rep,name=sources" json:"sources,omitempty"`
+	Events      *Events     `protobuf:"bytes,15,opt,name=events" json:"events,omitempty"`
 	// How long a retry with the same idempotency key gets the original response.
 	IdempotencyWindow *string `protobuf:"bytes,17,opt,name=idempotency_window,json=idempotencyWindow,def=24h" json:"idempotency_window,omitempty"`
 	// Number of processors that own partitions, or "all". The other processors are standbys. A
@@ -277,13 +274,6 @@ func (x *File) GetDevelopment() bool {
 		return *x.Development
 	}
 	return false
-}
-
-func (x *File) GetVersion() int32 {
-	if x != nil && x.Version != nil {
-		return *x.Version
-	}
-	return 0
 }
 
 func (x *File) GetSchedules() []*Schedule {
@@ -573,21 +563,10 @@ type Concern struct {
 	// share its load. If it is omitted, a published Concern keeps its number.
 	Partitions *int32     `protobuf:"varint,2,opt,name=partitions,def=1" json:"partitions,omitempty"`
 	Retention  *Retention `protobuf:"bytes,3,opt,name=retention" json:"retention,omitempty"`
-	// The Concern's change handlers. A change is retained until every handler has processed it.
-	// Handlers that the application defines are added to this list automatically.
-	ChangeHandlers []*ChangeHandler `protobuf:"bytes,4,rep,name=change_handlers,json=changeHandlers" json:"change_handlers,omitempty"`
-	// For the index Concern of a unique field or a secondary index, the name of the indexed Concern.
-	// The application sets it automatically.
-	IndexOf *string `protobuf:"bytes,5,opt,name=index_of,json=indexOf" json:"index_of,omitempty"`
-	// For a secondary index, a hash of its definition. The application sets it automatically.
-	IndexLayout *string `protobuf:"bytes,6,opt,name=index_layout,json=indexLayout" json:"index_layout,omitempty"`
 	// Fills the cache with the Concern's instances in the background, until it reaches
 	// `processor.cache_bytes`. Turn it off for a large table whose old rows are rarely used. Applies to
 	// active processors and standbys, and to the Concern's indexes unless they are listed separately.
 	Preload *bool `protobuf:"varint,8,opt,name=preload,def=1" json:"preload,omitempty"`
-	// The part of a key that is the partition key, counted from 1, or -1 for the whole key. The
-	// application sets it automatically.
-	PartitionKey *int32 `protobuf:"varint,7,opt,name=partition_key,json=partitionKey" json:"partition_key,omitempty"`
 	// Limits for those of the Concern's external commands that the default does not suit.
 	ExternalCommands []*ExternalCommand `protobuf:"bytes,9,rep,name=external_commands,json=externalCommands" json:"external_commands,omitempty"`
 	unknownFields    protoimpl.UnknownFields
@@ -651,39 +630,11 @@ func (x *Concern) GetRetention() *Retention {
 	return nil
 }
 
-func (x *Concern) GetChangeHandlers() []*ChangeHandler {
-	if x != nil {
-		return x.ChangeHandlers
-	}
-	return nil
-}
-
-func (x *Concern) GetIndexOf() string {
-	if x != nil && x.IndexOf != nil {
-		return *x.IndexOf
-	}
-	return ""
-}
-
-func (x *Concern) GetIndexLayout() string {
-	if x != nil && x.IndexLayout != nil {
-		return *x.IndexLayout
-	}
-	return ""
-}
-
 func (x *Concern) GetPreload() bool {
 	if x != nil && x.Preload != nil {
 		return *x.Preload
 	}
 	return Default_Concern_Preload
-}
-
-func (x *Concern) GetPartitionKey() int32 {
-	if x != nil && x.PartitionKey != nil {
-		return *x.PartitionKey
-	}
-	return 0
 }
 
 func (x *Concern) GetExternalCommands() []*ExternalCommand {
@@ -754,66 +705,6 @@ func (x *ExternalCommand) GetMaxCalls() int32 {
 	return Default_ExternalCommand_MaxCalls
 }
 
-// ChangeHandler registers code that is called for every change of a Concern.
-type ChangeHandler struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
-	// Where a new handler starts: "now" for future changes only, or "beginning" for all changes that
-	// are still in the log.
-	From          *string `protobuf:"bytes,2,opt,name=from,def=now" json:"from,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-// Default values for ChangeHandler fields.
-const (
-	Default_ChangeHandler_From = string("now")
-)
-
-func (x *ChangeHandler) Reset() {
-	*x = ChangeHandler{}
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ChangeHandler) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ChangeHandler) ProtoMessage() {}
-
-func (x *ChangeHandler) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ChangeHandler.ProtoReflect.Descriptor instead.
-func (*ChangeHandler) Descriptor() ([]byte, []int) {
-	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *ChangeHandler) GetName() string {
-	if x != nil && x.Name != nil {
-		return *x.Name
-	}
-	return ""
-}
-
-func (x *ChangeHandler) GetFrom() string {
-	if x != nil && x.From != nil {
-		return *x.From
-	}
-	return Default_ChangeHandler_From
-}
-
 // Retention sets the retention periods of a Concern's topics.
 type Retention struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -837,7 +728,7 @@ const (
 
 func (x *Retention) Reset() {
 	*x = Retention{}
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[7]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -849,7 +740,7 @@ func (x *Retention) String() string {
 func (*Retention) ProtoMessage() {}
 
 func (x *Retention) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[7]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -862,7 +753,7 @@ func (x *Retention) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Retention.ProtoReflect.Descriptor instead.
 func (*Retention) Descriptor() ([]byte, []int) {
-	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{7}
+	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Retention) GetProcess() string {
@@ -912,7 +803,7 @@ const (
 
 func (x *Storage) Reset() {
 	*x = Storage{}
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[8]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -924,7 +815,7 @@ func (x *Storage) String() string {
 func (*Storage) ProtoMessage() {}
 
 func (x *Storage) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[8]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -937,7 +828,7 @@ func (x *Storage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Storage.ProtoReflect.Descriptor instead.
 func (*Storage) Descriptor() ([]byte, []int) {
-	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{8}
+	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Storage) GetTargets() []*Target {
@@ -972,8 +863,6 @@ func (x *Storage) GetFlowControl() bool {
 type Target struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
-	// The type of database.
-	Type *string `protobuf:"bytes,2,opt,name=type,def=postgres" json:"type,omitempty"`
 	// Connection string: postgres://user:password@host:port/database, or host=… port=… user=…
 	// dbname=…. May be omitted if an environment variable, a flag or the embedded database supplies
 	// it.
@@ -986,13 +875,12 @@ type Target struct {
 
 // Default values for Target fields.
 const (
-	Default_Target_Type = string("postgres")
 	Default_Target_Role = string("primary")
 )
 
 func (x *Target) Reset() {
 	*x = Target{}
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[9]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1004,7 +892,7 @@ func (x *Target) String() string {
 func (*Target) ProtoMessage() {}
 
 func (x *Target) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[9]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1017,7 +905,7 @@ func (x *Target) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Target.ProtoReflect.Descriptor instead.
 func (*Target) Descriptor() ([]byte, []int) {
-	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{9}
+	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Target) GetName() string {
@@ -1025,13 +913,6 @@ func (x *Target) GetName() string {
 		return *x.Name
 	}
 	return ""
-}
-
-func (x *Target) GetType() string {
-	if x != nil && x.Type != nil {
-		return *x.Type
-	}
-	return Default_Target_Type
 }
 
 func (x *Target) GetDsn() string {
@@ -1062,8 +943,6 @@ type Edge struct {
 	MaxRequestBytes *string `protobuf:"bytes,4,opt,name=max_request_bytes,json=maxRequestBytes,def=1MiB" json:"max_request_bytes,omitempty"`
 	// Maximum number of concurrent requests per edge. Further requests are rejected.
 	MaxInFlight *int32 `protobuf:"varint,5,opt,name=max_in_flight,json=maxInFlight,def=4096" json:"max_in_flight,omitempty"`
-	// Timeout for requests that have no deadline, and the maximum timeout for end users.
-	DefaultTimeout *string `protobuf:"bytes,6,opt,name=default_timeout,json=defaultTimeout,def=30s" json:"default_timeout,omitempty"`
 	// Origins from which browsers may make cross-origin requests, as scheme://host[:port], or "*" for
 	// any. If the edge listens on loopback without authentication, a request's Host header must also
 	// name one of these hosts or the local machine.
@@ -1073,16 +952,12 @@ type Edge struct {
 	TrustedProxies []string `protobuf:"bytes,8,rep,name=trusted_proxies,json=trustedProxies" json:"trusted_proxies,omitempty"`
 	// Which requests to log at level Info: off, failed, all, or 1/N for all failures and one in N
 	// successes. Default: all requests, at level Debug.
-	AccessLog *string    `protobuf:"bytes,9,opt,name=access_log,json=accessLog" json:"access_log,omitempty"`
-	Keepalive *Keepalive `protobuf:"bytes,10,opt,name=keepalive" json:"keepalive,omitempty"`
+	AccessLog *string `protobuf:"bytes,9,opt,name=access_log,json=accessLog" json:"access_log,omitempty"`
 	// Enables TLS for the edge and the portal.
 	Tls *Tls `protobuf:"bytes,11,opt,name=tls" json:"tls,omitempty"`
 	// Authenticates the callers of the edge and the portal. Without `keys` or `issuers`, every caller
 	// has full access.
 	Auth *Auth `protobuf:"bytes,12,opt,name=auth" json:"auth,omitempty"`
-	// How to handle a list query that would scan most of a table of 100,000 rows or more. "reject"
-	// fails the query. "report" runs it, and names the missing index in the log and the response.
-	SlowLists *string `protobuf:"bytes,13,opt,name=slow_lists,json=slowLists,def=reject" json:"slow_lists,omitempty"`
 	// Per-caller limits. Edges use the published values, not their local file.
 	Callers []*CallerLimit `protobuf:"bytes,14,rep,name=callers" json:"callers,omitempty"`
 	// Serve the admin API on the edge's addresses too. By default only the portal serves it, so that
@@ -1099,13 +974,11 @@ const (
 	Default_Edge_Grpc               = string("127.0.0.1:11371")
 	Default_Edge_MaxRequestBytes    = string("1MiB")
 	Default_Edge_MaxInFlight        = int32(4096)
-	Default_Edge_DefaultTimeout     = string("30s")
-	Default_Edge_SlowLists          = string("reject")
 )
 
 func (x *Edge) Reset() {
 	*x = Edge{}
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[10]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1117,7 +990,7 @@ func (x *Edge) String() string {
 func (*Edge) ProtoMessage() {}
 
 func (x *Edge) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[10]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1130,7 +1003,7 @@ func (x *Edge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Edge.ProtoReflect.Descriptor instead.
 func (*Edge) Descriptor() ([]byte, []int) {
-	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{10}
+	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Edge) GetResponsePartitions() int32 {
@@ -1168,13 +1041,6 @@ func (x *Edge) GetMaxInFlight() int32 {
 	return Default_Edge_MaxInFlight
 }
 
-func (x *Edge) GetDefaultTimeout() string {
-	if x != nil && x.DefaultTimeout != nil {
-		return *x.DefaultTimeout
-	}
-	return Default_Edge_DefaultTimeout
-}
-
 func (x *Edge) GetAllowedOrigins() []string {
 	if x != nil {
 		return x.AllowedOrigins
@@ -1196,13 +1062,6 @@ func (x *Edge) GetAccessLog() string {
 	return ""
 }
 
-func (x *Edge) GetKeepalive() *Keepalive {
-	if x != nil {
-		return x.Keepalive
-	}
-	return nil
-}
-
 func (x *Edge) GetTls() *Tls {
 	if x != nil {
 		return x.Tls
@@ -1215,13 +1074,6 @@ func (x *Edge) GetAuth() *Auth {
 		return x.Auth
 	}
 	return nil
-}
-
-func (x *Edge) GetSlowLists() string {
-	if x != nil && x.SlowLists != nil {
-		return *x.SlowLists
-	}
-	return Default_Edge_SlowLists
 }
 
 func (x *Edge) GetCallers() []*CallerLimit {
@@ -1270,7 +1122,7 @@ const (
 
 func (x *CallerLimit) Reset() {
 	*x = CallerLimit{}
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[11]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1282,7 +1134,7 @@ func (x *CallerLimit) String() string {
 func (*CallerLimit) ProtoMessage() {}
 
 func (x *CallerLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[11]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1295,7 +1147,7 @@ func (x *CallerLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallerLimit.ProtoReflect.Descriptor instead.
 func (*CallerLimit) Descriptor() ([]byte, []int) {
-	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{11}
+	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *CallerLimit) GetCaller() string {
@@ -1340,88 +1192,6 @@ func (x *CallerLimit) GetBudgetMs() int32 {
 	return Default_CallerLimit_BudgetMs
 }
 
-// Keepalive configures the timeouts of connections to an edge.
-type Keepalive struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Time after which an idle HTTP connection is closed. Default: 2m.
-	HttpIdle *string `protobuf:"bytes,1,opt,name=http_idle,json=httpIdle" json:"http_idle,omitempty"`
-	// Idle time after which the edge pings a gRPC client. Default: 1m.
-	Ping *string `protobuf:"bytes,2,opt,name=ping" json:"ping,omitempty"`
-	// Time to wait for the client's reply to a ping. Default: 20s.
-	PingTimeout *string `protobuf:"bytes,3,opt,name=ping_timeout,json=pingTimeout" json:"ping_timeout,omitempty"`
-	// Minimum interval between pings from a gRPC client. Default: 10s.
-	MinPing *string `protobuf:"bytes,4,opt,name=min_ping,json=minPing" json:"min_ping,omitempty"`
-	// Maximum age of a gRPC connection. Default: unlimited.
-	MaxAge        *string `protobuf:"bytes,5,opt,name=max_age,json=maxAge" json:"max_age,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Keepalive) Reset() {
-	*x = Keepalive{}
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[12]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Keepalive) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Keepalive) ProtoMessage() {}
-
-func (x *Keepalive) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[12]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Keepalive.ProtoReflect.Descriptor instead.
-func (*Keepalive) Descriptor() ([]byte, []int) {
-	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{12}
-}
-
-func (x *Keepalive) GetHttpIdle() string {
-	if x != nil && x.HttpIdle != nil {
-		return *x.HttpIdle
-	}
-	return ""
-}
-
-func (x *Keepalive) GetPing() string {
-	if x != nil && x.Ping != nil {
-		return *x.Ping
-	}
-	return ""
-}
-
-func (x *Keepalive) GetPingTimeout() string {
-	if x != nil && x.PingTimeout != nil {
-		return *x.PingTimeout
-	}
-	return ""
-}
-
-func (x *Keepalive) GetMinPing() string {
-	if x != nil && x.MinPing != nil {
-		return *x.MinPing
-	}
-	return ""
-}
-
-func (x *Keepalive) GetMaxAge() string {
-	if x != nil && x.MaxAge != nil {
-		return *x.MaxAge
-	}
-	return ""
-}
-
 // Tls names PEM files, which are reloaded when they change.
 type Tls struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1437,7 +1207,7 @@ type Tls struct {
 
 func (x *Tls) Reset() {
 	*x = Tls{}
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[13]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1449,7 +1219,7 @@ func (x *Tls) String() string {
 func (*Tls) ProtoMessage() {}
 
 func (x *Tls) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[13]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1462,7 +1232,7 @@ func (x *Tls) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tls.ProtoReflect.Descriptor instead.
 func (*Tls) Descriptor() ([]byte, []int) {
-	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{13}
+	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Tls) GetCert() string {
@@ -1499,7 +1269,7 @@ type Auth struct {
 
 func (x *Auth) Reset() {
 	*x = Auth{}
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[14]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1511,7 +1281,7 @@ func (x *Auth) String() string {
 func (*Auth) ProtoMessage() {}
 
 func (x *Auth) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[14]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1524,7 +1294,7 @@ func (x *Auth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Auth.ProtoReflect.Descriptor instead.
 func (*Auth) Descriptor() ([]byte, []int) {
-	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{14}
+	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Auth) GetKeys() string {
@@ -1569,7 +1339,7 @@ type Issuer struct {
 
 func (x *Issuer) Reset() {
 	*x = Issuer{}
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[15]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1581,7 +1351,7 @@ func (x *Issuer) String() string {
 func (*Issuer) ProtoMessage() {}
 
 func (x *Issuer) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[15]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1594,7 +1364,7 @@ func (x *Issuer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Issuer.ProtoReflect.Descriptor instead.
 func (*Issuer) Descriptor() ([]byte, []int) {
-	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{15}
+	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Issuer) GetUrl() string {
@@ -1655,13 +1425,6 @@ type Processor struct {
 	// transaction within one worker needs no locks and no messages, so use more than one only if
 	// a single worker cannot use all cores.
 	Workers *int32 `protobuf:"varint,2,opt,name=workers,def=1" json:"workers,omitempty"`
-	// Maximum number of input records per commit.
-	BatchMax *int32 `protobuf:"varint,3,opt,name=batch_max,json=batchMax,def=1000" json:"batch_max,omitempty"`
-	// Size per partition of the Bloom filter that recognizes new idempotency keys without a database
-	// lookup. UUIDv7 keys normally do not need it. Allow 3 bytes for each key used within
-	// `idempotency_window`; a smaller filter causes more lookups. A single partition gets four times this
-	// size, and two or three get twice this size.
-	IdempotencyFilterBytes *string `protobuf:"bytes,7,opt,name=idempotency_filter_bytes,json=idempotencyFilterBytes,def=4MiB" json:"idempotency_filter_bytes,omitempty"`
 	// Maximum time that a command handler may run, and a function with all its calls. Both block all
 	// partitions of their worker. A transaction that times out is dead-lettered.
 	HandlerTimeout *string `protobuf:"bytes,14,opt,name=handler_timeout,json=handlerTimeout,def=30s" json:"handler_timeout,omitempty"`
@@ -1671,16 +1434,14 @@ type Processor struct {
 
 // Default values for Processor fields.
 const (
-	Default_Processor_CacheBytes             = string("256MiB")
-	Default_Processor_Workers                = int32(1)
-	Default_Processor_BatchMax               = int32(1000)
-	Default_Processor_IdempotencyFilterBytes = string("4MiB")
-	Default_Processor_HandlerTimeout         = string("30s")
+	Default_Processor_CacheBytes     = string("256MiB")
+	Default_Processor_Workers        = int32(1)
+	Default_Processor_HandlerTimeout = string("30s")
 )
 
 func (x *Processor) Reset() {
 	*x = Processor{}
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[16]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1692,7 +1453,7 @@ func (x *Processor) String() string {
 func (*Processor) ProtoMessage() {}
 
 func (x *Processor) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[16]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1705,7 +1466,7 @@ func (x *Processor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Processor.ProtoReflect.Descriptor instead.
 func (*Processor) Descriptor() ([]byte, []int) {
-	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{16}
+	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Processor) GetCacheBytes() string {
@@ -1720,20 +1481,6 @@ func (x *Processor) GetWorkers() int32 {
 		return *x.Workers
 	}
 	return Default_Processor_Workers
-}
-
-func (x *Processor) GetBatchMax() int32 {
-	if x != nil && x.BatchMax != nil {
-		return *x.BatchMax
-	}
-	return Default_Processor_BatchMax
-}
-
-func (x *Processor) GetIdempotencyFilterBytes() string {
-	if x != nil && x.IdempotencyFilterBytes != nil {
-		return *x.IdempotencyFilterBytes
-	}
-	return Default_Processor_IdempotencyFilterBytes
 }
 
 func (x *Processor) GetHandlerTimeout() string {
@@ -1778,7 +1525,7 @@ const (
 
 func (x *Schedule) Reset() {
 	*x = Schedule{}
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[17]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1790,7 +1537,7 @@ func (x *Schedule) String() string {
 func (*Schedule) ProtoMessage() {}
 
 func (x *Schedule) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[17]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1803,7 +1550,7 @@ func (x *Schedule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Schedule.ProtoReflect.Descriptor instead.
 func (*Schedule) Descriptor() ([]byte, []int) {
-	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{17}
+	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Schedule) GetName() string {
@@ -1884,7 +1631,7 @@ const (
 
 func (x *Events) Reset() {
 	*x = Events{}
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[18]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1896,7 +1643,7 @@ func (x *Events) String() string {
 func (*Events) ProtoMessage() {}
 
 func (x *Events) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[18]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1909,7 +1656,7 @@ func (x *Events) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Events.ProtoReflect.Descriptor instead.
 func (*Events) Descriptor() ([]byte, []int) {
-	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{18}
+	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Events) GetFormat() string {
@@ -1953,7 +1700,7 @@ const (
 
 func (x *EventTopic) Reset() {
 	*x = EventTopic{}
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[19]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1965,7 +1712,7 @@ func (x *EventTopic) String() string {
 func (*EventTopic) ProtoMessage() {}
 
 func (x *EventTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[19]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1978,7 +1725,7 @@ func (x *EventTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EventTopic.ProtoReflect.Descriptor instead.
 func (*EventTopic) Descriptor() ([]byte, []int) {
-	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{19}
+	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *EventTopic) GetName() string {
@@ -2028,7 +1775,7 @@ const (
 
 func (x *Source) Reset() {
 	*x = Source{}
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[20]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2040,7 +1787,7 @@ func (x *Source) String() string {
 func (*Source) ProtoMessage() {}
 
 func (x *Source) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_platform_v1_file_proto_msgTypes[20]
+	mi := &file_rkcy_platform_v1_file_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2053,7 +1800,7 @@ func (x *Source) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Source.ProtoReflect.Descriptor instead.
 func (*Source) Descriptor() ([]byte, []int) {
-	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{20}
+	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Source) GetName() string {
@@ -2120,7 +1867,7 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\x04size\x18\x04 \x01(\tR\x04size\x12\x15\n" +
 	"\x06one_of\x18\x05 \x03(\tR\x05oneOf\x12\x18\n" +
 	"\apattern\x18\x06 \x01(\tR\apattern\x12\x12\n" +
-	"\x04form\x18\a \x01(\tR\x04form\"\xa5\t\n" +
+	"\x04form\x18\a \x01(\tR\x04form\"\xf4\b\n" +
 	"\x04File\x12p\n" +
 	"\x04name\x18\x01 \x01(\tB\\\xf2\x86\x19X\b\x012\x14[a-z][a-z0-9-]{0,29}:>1 to 30 lower-case letters, digits and hyphens, a letter firstR\x04name\x12\x83\x01\n" +
 	"\venvironment\x18\x02 \x01(\t:\x03devB\\\xf2\x86\x19X\b\x012\x14[a-z][a-z0-9-]{0,29}:>1 to 30 lower-case letters, digits and hyphens, a letter firstR\venvironment\x12=\n" +
@@ -2134,8 +1881,7 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\x04edge\x18\b \x01(\v2\x16.rkcy.platform.v1.EdgeR\x04edge\x129\n" +
 	"\tprocessor\x18\t \x01(\v2\x1b.rkcy.platform.v1.ProcessorR\tprocessor\x12 \n" +
 	"\vdevelopment\x18\n" +
-	" \x01(\bR\vdevelopment\x12/\n" +
-	"\aversion\x18\v \x01(\x05B\x15\xf2\x86\x19\x11\x12\x0f0 to 2147483647R\aversion\x128\n" +
+	" \x01(\bR\vdevelopment\x128\n" +
 	"\tschedules\x18\f \x03(\v2\x1a.rkcy.platform.v1.ScheduleR\tschedules\x122\n" +
 	"\asources\x18\r \x03(\v2\x18.rkcy.platform.v1.SourceR\asources\x120\n" +
 	"\x06events\x18\x0f \x01(\v2\x18.rkcy.platform.v1.EventsR\x06events\x12D\n" +
@@ -2174,26 +1920,18 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a=\n" +
 	"\x0fExtensionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9d\x04\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xde\x02\n" +
 	"\aConcern\x12t\n" +
 	"\x04name\x18\x01 \x01(\tB`\xf2\x86\x19\\\b\x012\x14[a-z][a-z0-9_]{0,62}:B1 to 63 lower-case letters, digits and underscores, a letter firstR\x04name\x122\n" +
 	"\n" +
 	"partitions\x18\x02 \x01(\x05:\x011B\x0f\xf2\x86\x19\v\x12\t1 to 4096R\n" +
 	"partitions\x129\n" +
-	"\tretention\x18\x03 \x01(\v2\x1b.rkcy.platform.v1.RetentionR\tretention\x12H\n" +
-	"\x0fchange_handlers\x18\x04 \x03(\v2\x1f.rkcy.platform.v1.ChangeHandlerR\x0echangeHandlers\x12\x19\n" +
-	"\bindex_of\x18\x05 \x01(\tR\aindexOf\x12!\n" +
-	"\findex_layout\x18\x06 \x01(\tR\vindexLayout\x12\x1e\n" +
-	"\apreload\x18\b \x01(\b:\x04trueR\apreload\x125\n" +
-	"\rpartition_key\x18\a \x01(\x05B\x10\xf2\x86\x19\f\x12\n" +
-	"-1 to 1000R\fpartitionKey\x12N\n" +
+	"\tretention\x18\x03 \x01(\v2\x1b.rkcy.platform.v1.RetentionR\tretention\x12\x1e\n" +
+	"\apreload\x18\b \x01(\b:\x04trueR\apreload\x12N\n" +
 	"\x11external_commands\x18\t \x03(\v2!.rkcy.platform.v1.ExternalCommandR\x10externalCommands\"c\n" +
 	"\x0fExternalCommand\x12\x1a\n" +
 	"\x04name\x18\x01 \x01(\tB\x06\xf2\x86\x19\x02\b\x01R\x04name\x124\n" +
-	"\tmax_calls\x18\x02 \x01(\x05:\x041000B\x11\xf2\x86\x19\r\x12\v1 to 100000R\bmaxCalls\"\xb0\x01\n" +
-	"\rChangeHandler\x12p\n" +
-	"\x04name\x18\x01 \x01(\tB\\\xf2\x86\x19X\b\x012\x14[a-z][a-z0-9-]{0,29}:>1 to 30 lower-case letters, digits and hyphens, a letter firstR\x04name\x12-\n" +
-	"\x04from\x18\x02 \x01(\t:\x03nowB\x14\xf2\x86\x19\x10*\x03now*\tbeginningR\x04from\"\xad\x01\n" +
+	"\tmax_calls\x18\x02 \x01(\x05:\x041000B\x11\xf2\x86\x19\r\x12\v1 to 100000R\bmaxCalls\"\xad\x01\n" +
 	"\tRetention\x121\n" +
 	"\aprocess\x18\x01 \x01(\t:\x027dB\x13\xf2\x86\x19\x0f\x1a\r1h to foreverR\aprocess\x121\n" +
 	"\astorage\x18\x02 \x01(\t:\x027dB\x13\xf2\x86\x19\x0f\x1a\r1d to foreverR\astorage\x12:\n" +
@@ -2204,31 +1942,23 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\ahistory\x18\x02 \x01(\t:\x0330dB\x13\xf2\x86\x19\x0f\x1a\r0s to foreverR\ahistory\x12\x1f\n" +
 	"\vtrace_calls\x18\x03 \x01(\bR\n" +
 	"traceCalls\x12'\n" +
-	"\fflow_control\x18\x04 \x01(\b:\x04trueR\vflowControl\"\xf1\x01\n" +
+	"\fflow_control\x18\x04 \x01(\b:\x04trueR\vflowControl\"\xc3\x01\n" +
 	"\x06Target\x12p\n" +
-	"\x04name\x18\x01 \x01(\tB\\\xf2\x86\x19X\b\x012\x14[a-z][a-z0-9-]{0,29}:>1 to 30 lower-case letters, digits and hyphens, a letter firstR\x04name\x12,\n" +
-	"\x04type\x18\x02 \x01(\t:\bpostgresB\x0e\xf2\x86\x19\n" +
-	"*\bpostgresR\x04type\x12\x10\n" +
+	"\x04name\x18\x01 \x01(\tB\\\xf2\x86\x19X\b\x012\x14[a-z][a-z0-9-]{0,29}:>1 to 30 lower-case letters, digits and hyphens, a letter firstR\x04name\x12\x10\n" +
 	"\x03dsn\x18\x03 \x01(\tR\x03dsn\x125\n" +
-	"\x04role\x18\x04 \x01(\t:\aprimaryB\x18\xf2\x86\x19\x14*\aprimary*\tsecondaryR\x04role\"\xed\x05\n" +
+	"\x04role\x18\x04 \x01(\t:\aprimaryB\x18\xf2\x86\x19\x14*\aprimary*\tsecondaryR\x04role\"\xb5\x04\n" +
 	"\x04Edge\x12C\n" +
 	"\x13response_partitions\x18\x01 \x01(\x05:\x011B\x0f\xf2\x86\x19\v\x12\t1 to 4096R\x12responsePartitions\x12#\n" +
 	"\x04http\x18\x02 \x01(\t:\x0f127.0.0.1:11370R\x04http\x12#\n" +
 	"\x04grpc\x18\x03 \x01(\t:\x0f127.0.0.1:11371R\x04grpc\x12D\n" +
 	"\x11max_request_bytes\x18\x04 \x01(\t:\x041MiBB\x12\xf2\x86\x19\x0e\"\f1KiB to 2MiBR\x0fmaxRequestBytes\x12<\n" +
-	"\rmax_in_flight\x18\x05 \x01(\x05:\x044096B\x12\xf2\x86\x19\x0e\x12\f1 to 1000000R\vmaxInFlight\x12>\n" +
-	"\x0fdefault_timeout\x18\x06 \x01(\t:\x0330sB\x10\xf2\x86\x19\f\x1a\n" +
-	"1ms to 10mR\x0edefaultTimeout\x12'\n" +
+	"\rmax_in_flight\x18\x05 \x01(\x05:\x044096B\x12\xf2\x86\x19\x0e\x12\f1 to 1000000R\vmaxInFlight\x12'\n" +
 	"\x0fallowed_origins\x18\a \x03(\tR\x0eallowedOrigins\x12'\n" +
 	"\x0ftrusted_proxies\x18\b \x03(\tR\x0etrustedProxies\x12\x1d\n" +
 	"\n" +
-	"access_log\x18\t \x01(\tR\taccessLog\x129\n" +
-	"\tkeepalive\x18\n" +
-	" \x01(\v2\x1b.rkcy.platform.v1.KeepaliveR\tkeepalive\x12'\n" +
+	"access_log\x18\t \x01(\tR\taccessLog\x12'\n" +
 	"\x03tls\x18\v \x01(\v2\x15.rkcy.platform.v1.TlsR\x03tls\x12*\n" +
-	"\x04auth\x18\f \x01(\v2\x16.rkcy.platform.v1.AuthR\x04auth\x12;\n" +
-	"\n" +
-	"slow_lists\x18\r \x01(\t:\x06rejectB\x14\xf2\x86\x19\x10*\x06reject*\x06reportR\tslowLists\x127\n" +
+	"\x04auth\x18\f \x01(\v2\x16.rkcy.platform.v1.AuthR\x04auth\x127\n" +
 	"\acallers\x18\x0e \x03(\v2\x1d.rkcy.platform.v1.CallerLimitR\acallers\x12\x1b\n" +
 	"\tadmin_api\x18\x0f \x01(\bR\badminApi\"\xdb\x03\n" +
 	"\vCallerLimit\x12\xe9\x01\n" +
@@ -2240,13 +1970,7 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\n" +
 	"concurrent\x18\x05 \x01(\x05B\x12\xf2\x86\x19\x0e\x12\f1 to 1000000R\n" +
 	"concurrent\x124\n" +
-	"\tbudget_ms\x18\x06 \x01(\x05:\x03100B\x12\xf2\x86\x19\x0e\x12\f0 to 1000000R\bbudgetMs\"\xe8\x01\n" +
-	"\tKeepalive\x12,\n" +
-	"\thttp_idle\x18\x01 \x01(\tB\x0f\xf2\x86\x19\v\x1a\t1ms to 1dR\bhttpIdle\x12#\n" +
-	"\x04ping\x18\x02 \x01(\tB\x0f\xf2\x86\x19\v\x1a\t1ms to 1dR\x04ping\x122\n" +
-	"\fping_timeout\x18\x03 \x01(\tB\x0f\xf2\x86\x19\v\x1a\t1ms to 1dR\vpingTimeout\x12*\n" +
-	"\bmin_ping\x18\x04 \x01(\tB\x0f\xf2\x86\x19\v\x1a\t1ms to 1dR\aminPing\x12(\n" +
-	"\amax_age\x18\x05 \x01(\tB\x0f\xf2\x86\x19\v\x1a\t1ms to 1dR\x06maxAge\"H\n" +
+	"\tbudget_ms\x18\x06 \x01(\x05:\x03100B\x12\xf2\x86\x19\x0e\x12\f0 to 1000000R\bbudgetMs\"H\n" +
 	"\x03Tls\x12\x12\n" +
 	"\x04cert\x18\x01 \x01(\tR\x04cert\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x1b\n" +
@@ -2266,14 +1990,12 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\n" +
 	"RolesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xbe\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb3\x01\n" +
 	"\tProcessor\x12;\n" +
 	"\vcache_bytes\x18\x01 \x01(\t:\x06256MiBB\x12\xf2\x86\x19\x0e\"\f1MiB to 1TiBR\n" +
 	"cacheBytes\x12+\n" +
 	"\aworkers\x18\x02 \x01(\x05:\x011B\x0e\xf2\x86\x19\n" +
-	"\x12\b1 to 256R\aworkers\x124\n" +
-	"\tbatch_max\x18\x03 \x01(\x05:\x041000B\x11\xf2\x86\x19\r\x12\v1 to 100000R\bbatchMax\x12S\n" +
-	"\x18idempotency_filter_bytes\x18\a \x01(\t:\x044MiBB\x13\xf2\x86\x19\x0f\"\r1KiB to 16GiBR\x16idempotencyFilterBytes\x12<\n" +
+	"\x12\b1 to 256R\aworkers\x12<\n" +
 	"\x0fhandler_timeout\x18\x0e \x01(\t:\x0330sB\x0e\xf2\x86\x19\n" +
 	"\x1a\b1s to 4mR\x0ehandlerTimeout\"\xb2\x03\n" +
 	"\bSchedule\x12p\n" +
@@ -2317,7 +2039,7 @@ func file_rkcy_platform_v1_file_proto_rawDescGZIP() []byte {
 	return file_rkcy_platform_v1_file_proto_rawDescData
 }
 
-var file_rkcy_platform_v1_file_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
+var file_rkcy_platform_v1_file_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
 var file_rkcy_platform_v1_file_proto_goTypes = []any{
 	(*Rule)(nil),                      // 0: rkcy.platform.v1.Rule
 	(*File)(nil),                      // 1: rkcy.platform.v1.File
@@ -2325,60 +2047,56 @@ var file_rkcy_platform_v1_file_proto_goTypes = []any{
 	(*Security)(nil),                  // 3: rkcy.platform.v1.Security
 	(*Concern)(nil),                   // 4: rkcy.platform.v1.Concern
 	(*ExternalCommand)(nil),           // 5: rkcy.platform.v1.ExternalCommand
-	(*ChangeHandler)(nil),             // 6: rkcy.platform.v1.ChangeHandler
-	(*Retention)(nil),                 // 7: rkcy.platform.v1.Retention
-	(*Storage)(nil),                   // 8: rkcy.platform.v1.Storage
-	(*Target)(nil),                    // 9: rkcy.platform.v1.Target
-	(*Edge)(nil),                      // 10: rkcy.platform.v1.Edge
-	(*CallerLimit)(nil),               // 11: rkcy.platform.v1.CallerLimit
-	(*Keepalive)(nil),                 // 12: rkcy.platform.v1.Keepalive
-	(*Tls)(nil),                       // 13: rkcy.platform.v1.Tls
-	(*Auth)(nil),                      // 14: rkcy.platform.v1.Auth
-	(*Issuer)(nil),                    // 15: rkcy.platform.v1.Issuer
-	(*Processor)(nil),                 // 16: rkcy.platform.v1.Processor
-	(*Schedule)(nil),                  // 17: rkcy.platform.v1.Schedule
-	(*Events)(nil),                    // 18: rkcy.platform.v1.Events
-	(*EventTopic)(nil),                // 19: rkcy.platform.v1.EventTopic
-	(*Source)(nil),                    // 20: rkcy.platform.v1.Source
-	nil,                               // 21: rkcy.platform.v1.Kafka.ExtraEntry
-	nil,                               // 22: rkcy.platform.v1.Security.TokenParametersEntry
-	nil,                               // 23: rkcy.platform.v1.Security.ExtensionsEntry
-	nil,                               // 24: rkcy.platform.v1.Issuer.RolesEntry
-	(*structpb.Struct)(nil),           // 25: google.protobuf.Struct
-	(*descriptorpb.FieldOptions)(nil), // 26: google.protobuf.FieldOptions
+	(*Retention)(nil),                 // 6: rkcy.platform.v1.Retention
+	(*Storage)(nil),                   // 7: rkcy.platform.v1.Storage
+	(*Target)(nil),                    // 8: rkcy.platform.v1.Target
+	(*Edge)(nil),                      // 9: rkcy.platform.v1.Edge
+	(*CallerLimit)(nil),               // 10: rkcy.platform.v1.CallerLimit
+	(*Tls)(nil),                       // 11: rkcy.platform.v1.Tls
+	(*Auth)(nil),                      // 12: rkcy.platform.v1.Auth
+	(*Issuer)(nil),                    // 13: rkcy.platform.v1.Issuer
+	(*Processor)(nil),                 // 14: rkcy.platform.v1.Processor
+	(*Schedule)(nil),                  // 15: rkcy.platform.v1.Schedule
+	(*Events)(nil),                    // 16: rkcy.platform.v1.Events
+	(*EventTopic)(nil),                // 17: rkcy.platform.v1.EventTopic
+	(*Source)(nil),                    // 18: rkcy.platform.v1.Source
+	nil,                               // 19: rkcy.platform.v1.Kafka.ExtraEntry
+	nil,                               // 20: rkcy.platform.v1.Security.TokenParametersEntry
+	nil,                               // 21: rkcy.platform.v1.Security.ExtensionsEntry
+	nil,                               // 22: rkcy.platform.v1.Issuer.RolesEntry
+	(*structpb.Struct)(nil),           // 23: google.protobuf.Struct
+	(*descriptorpb.FieldOptions)(nil), // 24: google.protobuf.FieldOptions
 }
 var file_rkcy_platform_v1_file_proto_depIdxs = []int32{
 	2,  // 0: rkcy.platform.v1.File.kafka:type_name -> rkcy.platform.v1.Kafka
 	4,  // 1: rkcy.platform.v1.File.concerns:type_name -> rkcy.platform.v1.Concern
-	8,  // 2: rkcy.platform.v1.File.storage:type_name -> rkcy.platform.v1.Storage
-	10, // 3: rkcy.platform.v1.File.edge:type_name -> rkcy.platform.v1.Edge
-	16, // 4: rkcy.platform.v1.File.processor:type_name -> rkcy.platform.v1.Processor
-	17, // 5: rkcy.platform.v1.File.schedules:type_name -> rkcy.platform.v1.Schedule
-	20, // 6: rkcy.platform.v1.File.sources:type_name -> rkcy.platform.v1.Source
-	18, // 7: rkcy.platform.v1.File.events:type_name -> rkcy.platform.v1.Events
+	7,  // 2: rkcy.platform.v1.File.storage:type_name -> rkcy.platform.v1.Storage
+	9,  // 3: rkcy.platform.v1.File.edge:type_name -> rkcy.platform.v1.Edge
+	14, // 4: rkcy.platform.v1.File.processor:type_name -> rkcy.platform.v1.Processor
+	15, // 5: rkcy.platform.v1.File.schedules:type_name -> rkcy.platform.v1.Schedule
+	18, // 6: rkcy.platform.v1.File.sources:type_name -> rkcy.platform.v1.Source
+	16, // 7: rkcy.platform.v1.File.events:type_name -> rkcy.platform.v1.Events
 	3,  // 8: rkcy.platform.v1.Kafka.security:type_name -> rkcy.platform.v1.Security
-	21, // 9: rkcy.platform.v1.Kafka.extra:type_name -> rkcy.platform.v1.Kafka.ExtraEntry
-	22, // 10: rkcy.platform.v1.Security.token_parameters:type_name -> rkcy.platform.v1.Security.TokenParametersEntry
-	23, // 11: rkcy.platform.v1.Security.extensions:type_name -> rkcy.platform.v1.Security.ExtensionsEntry
-	7,  // 12: rkcy.platform.v1.Concern.retention:type_name -> rkcy.platform.v1.Retention
-	6,  // 13: rkcy.platform.v1.Concern.change_handlers:type_name -> rkcy.platform.v1.ChangeHandler
-	5,  // 14: rkcy.platform.v1.Concern.external_commands:type_name -> rkcy.platform.v1.ExternalCommand
-	9,  // 15: rkcy.platform.v1.Storage.targets:type_name -> rkcy.platform.v1.Target
-	12, // 16: rkcy.platform.v1.Edge.keepalive:type_name -> rkcy.platform.v1.Keepalive
-	13, // 17: rkcy.platform.v1.Edge.tls:type_name -> rkcy.platform.v1.Tls
-	14, // 18: rkcy.platform.v1.Edge.auth:type_name -> rkcy.platform.v1.Auth
-	11, // 19: rkcy.platform.v1.Edge.callers:type_name -> rkcy.platform.v1.CallerLimit
-	15, // 20: rkcy.platform.v1.Auth.issuers:type_name -> rkcy.platform.v1.Issuer
-	24, // 21: rkcy.platform.v1.Issuer.roles:type_name -> rkcy.platform.v1.Issuer.RolesEntry
-	25, // 22: rkcy.platform.v1.Schedule.request:type_name -> google.protobuf.Struct
-	19, // 23: rkcy.platform.v1.Events.topics:type_name -> rkcy.platform.v1.EventTopic
-	26, // 24: rkcy.platform.v1.rule:extendee -> google.protobuf.FieldOptions
-	0,  // 25: rkcy.platform.v1.rule:type_name -> rkcy.platform.v1.Rule
-	26, // [26:26] is the sub-list for method output_type
-	26, // [26:26] is the sub-list for method input_type
-	25, // [25:26] is the sub-list for extension type_name
-	24, // [24:25] is the sub-list for extension extendee
-	0,  // [0:24] is the sub-list for field type_name
+	19, // 9: rkcy.platform.v1.Kafka.extra:type_name -> rkcy.platform.v1.Kafka.ExtraEntry
+	20, // 10: rkcy.platform.v1.Security.token_parameters:type_name -> rkcy.platform.v1.Security.TokenParametersEntry
+	21, // 11: rkcy.platform.v1.Security.extensions:type_name -> rkcy.platform.v1.Security.ExtensionsEntry
+	6,  // 12: rkcy.platform.v1.Concern.retention:type_name -> rkcy.platform.v1.Retention
+	5,  // 13: rkcy.platform.v1.Concern.external_commands:type_name -> rkcy.platform.v1.ExternalCommand
+	8,  // 14: rkcy.platform.v1.Storage.targets:type_name -> rkcy.platform.v1.Target
+	11, // 15: rkcy.platform.v1.Edge.tls:type_name -> rkcy.platform.v1.Tls
+	12, // 16: rkcy.platform.v1.Edge.auth:type_name -> rkcy.platform.v1.Auth
+	10, // 17: rkcy.platform.v1.Edge.callers:type_name -> rkcy.platform.v1.CallerLimit
+	13, // 18: rkcy.platform.v1.Auth.issuers:type_name -> rkcy.platform.v1.Issuer
+	22, // 19: rkcy.platform.v1.Issuer.roles:type_name -> rkcy.platform.v1.Issuer.RolesEntry
+	23, // 20: rkcy.platform.v1.Schedule.request:type_name -> google.protobuf.Struct
+	17, // 21: rkcy.platform.v1.Events.topics:type_name -> rkcy.platform.v1.EventTopic
+	24, // 22: rkcy.platform.v1.rule:extendee -> google.protobuf.FieldOptions
+	0,  // 23: rkcy.platform.v1.rule:type_name -> rkcy.platform.v1.Rule
+	24, // [24:24] is the sub-list for method output_type
+	24, // [24:24] is the sub-list for method input_type
+	23, // [23:24] is the sub-list for extension type_name
+	22, // [22:23] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_platform_v1_file_proto_init() }
@@ -2392,7 +2110,7 @@ func file_rkcy_platform_v1_file_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_platform_v1_file_proto_rawDesc), len(file_rkcy_platform_v1_file_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   25,
+			NumMessages:   23,
 			NumExtensions: 1,
 			NumServices:   0,
 		},

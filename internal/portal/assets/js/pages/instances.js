@@ -45,9 +45,8 @@ function list(r) {
     filter, order_by: order, newest_first: newestFirst, describe: true, page_token: token,
   }, { signal });
 
-  function draw({ instances: found, missing_sql_index: missingIndex, table: described }) {
-    const warning = missingIndex ? callout('warn', 'This list scans most of a large table, and needs an index', h('code', null, missingIndex)) : null;
-    if (!found.length) return [warning, empty('instances', filter ? `No ${concern} matches the filter` : `There is no ${concern} yet`)];
+  function draw({ instances: found, table: described }) {
+    if (!found.length) return empty('instances', filter ? `No ${concern} matches the filter` : `There is no ${concern} yet`);
     const values = found.map((i) => scalars(i.instance));
     const fields = [...new Set(values.flatMap(Object.keys))];
     const keyField = fields.find((path) => values.every((v, n) => v[path] === found[n].key));
@@ -65,8 +64,8 @@ function list(r) {
     const byKey = h('a', { href: href('instances', { concern, filter, by: 'key' }), title: 'Sort by key' }, 'Key', !order && !newestFirst && ' ↑');
     const sorted = newestFirst ? h('span', { class: 'muted small' }, described.by_time ? 'Last changed first' : 'Highest key first')
       : h('a', { class: 'small', href: href('instances', { concern, filter }) }, 'Newest first');
-    return [warning, card(rowCount(described) + (filter ? ' before the filter' : ''), { flush: true, actions: sorted },
-      table(`Instances of ${concern}`, [byKey, ...paths.map(heading)], rows))];
+    return card(rowCount(described) + (filter ? ' before the filter' : ''), { flush: true, actions: sorted },
+      table(`Instances of ${concern}`, [byKey, ...paths.map(heading)], rows));
   }
   return [pageHead('Instances', 'From the primary database, which can be a moment behind.'),
     tabs('Concerns', portal.concerns.map((c) => [c, c]), concern, (c) => href('instances', { concern: c })),
@@ -105,7 +104,7 @@ function state(v) {
 
 function history(hist) {
   if (!hist.changes.length) return empty('clock', 'No changes in the change feed', 'The instance has never changed, or its changes have expired.');
-  return h('div', null, hist.incomplete ? callout('', 'Older changes are not shown', 'Only the newest part of the feed was read. The command "instance history" reads all of it.') : null,
+  return h('div', null, hist.incomplete ? callout('', 'Older changes are not shown', 'Only the newest part of the feed was read. The command "instance show --history" reads all of it.') : null,
     h('ol', { class: 'changes' }, hist.changes.map((c, i) => {
       const before = hist.changes[i + 1];
       const made = !before || before.deleted;

@@ -2,7 +2,7 @@
 import { h, put } from '../dom.js';
 import { get, post } from '../api.js';
 import { duration, num, plural } from '../format.js';
-import { badge, callout, card, chip, copyButton, diff, empty, facts, failure, field, loading, pageHead, select, table, tabs, tree, when } from '../ui.js';
+import { badge, callout, card, chip, copyButton, diff, empty, facts, failure, loading, pageHead, select, table, tabs, tree, when } from '../ui.js';
 import { confirm } from '../dialog.js';
 import { once, section } from '../poll.js';
 import { act } from '../session.js';
@@ -25,37 +25,9 @@ export function platform(r) {
 function configuration(v) {
   const c = v.config;
   return h('div', null, facts(['Version', badge(v.version, 'info')], ['Published', when(v.time_ms)], ['By', v.author], v.reason ? ['Reason', v.reason] : null, ['Environment', c.environment], ['Response partitions', num(c.response_partitions)], ['Replication', `${c.replication_factor}, ${c.min_insync_replicas} in sync`], ['Storage targets', c.storage_targets.map((t) => chip(t))]),
-    card('Concerns', { flush: true, actions: act('Purge…', 'operator', purge, { small: true }) }, table('Concerns', ['Concern', 'Partitions', 'Generation', 'Process retention', 'Storage retention', 'Dead-letter retention'],
+    card('Concerns', { flush: true }, table('Concerns', ['Concern', 'Partitions', 'Generation', 'Process retention', 'Storage retention', 'Dead-letter retention'],
       c.concerns.map((k) => h('tr', null, h('td', null, h('b', null, k.name), k.name === c.idempotency_coordinator ? [' ', chip('idempotency keys', 'Its partitions store the idempotency records')] : null), h('td', { class: 'num mono' }, k.partitions), h('td', { class: 'num mono' }, k.generation), h('td', null, keep(k.process_retention_ms)), h('td', null, keep(k.storage_retention_ms)), h('td', null, keep(k.dead_letter_retention_ms)))))),
     card('As published', { actions: copyButton(JSON.stringify(v, null, 2), 'Copy as JSON') }, tree(c)));
-}
-
-const older = [['0', 'the published retention'], ['604800000', 'a week, dead letters'], ['86400000', 'a day, dead letters'], ['3600000', 'an hour, dead letters']];
-
-// purge previews and then deletes expired records.
-function purge() {
-  const plan = h('div');
-  let age = '0', asked = 0;
-  // Only dead letters can be deleted before they expire.
-  const what = () => ({ older_than_ms: age, kinds: age === '0' ? [] : ['dead-letter'] });
-  const records = (p) => Number(p.to) - Number(p.from);
-  const look = async () => {
-    const own = ++asked;
-    put(plan, 'Running a preview…');
-    try {
-      const res = await post('/v1/platform:purge', { ...what(), dry_run: true });
-      const list = res.partitions.filter((p) => records(p) > 0);
-      if (own !== asked) return;
-      put(plan, list.length ? callout('warn', `Records of ${plural(list.length, 'partition')}`, h('ul', { class: 'ids mono' }, list.slice(0, 12).map((p) => h('li', null, `${p.topic}[${p.partition}] up to offset ${p.to}: at most ${num(records(p))}`)), list.length > 12 ? h('li', null, `and ${list.length - 12} more`) : null))
-        : callout('', 'No records are old enough'));
-    } catch (err) { if (own === asked) put(plan, callout('bad', 'The preview failed', err.message)); }
-  };
-  confirm({
-    title: 'Purge old records?', action: 'Purge', tone: 'danger', text: 'Older process records, responses and dead letters are deleted now. Unprocessed records are kept.',
-    body: [field('Older than', select('Older than', older, age, (v) => { age = v; look(); })), plan],
-    run: async (reason) => { const res = await post('/v1/platform:purge', { ...what(), reason }); return `${plural(res.partitions.filter((p) => records(p) > 0).length, 'partition')} purged`; },
-  });
-  look();
 }
 
 function history(res) {
@@ -68,8 +40,8 @@ function history(res) {
   const compare = async () => {
     put(result, loading(2));
     try {
-      const [d, a, b] = await Promise.all([get('/v1/platform/versions:diff', { from, to }), get('/v1/platform', { version: from }), get('/v1/platform', { version: to })]);
-      put(result, d.changes.length ? h('ul', { class: 'plain' }, d.changes.map((c) => h('li', null, c))) : h('p', { class: 'muted' }, 'They do not differ.'), diff(named(a.config), named(b.config), { labels: [`version ${from}`, `version ${to}`], quiet: true }));
+      const [a, b] = await Promise.all([get('/v1/platform', { version: from }), get('/v1/platform', { version: to })]);
+      put(result, diff(named(a.config), named(b.config), { labels: [`version ${from}`, `version ${to}`], quiet: true }) ?? h('p', { class: 'muted' }, 'They do not differ.'));
     } catch (err) { put(result, failure(err, compare)); }
   };
   if (versions.length > 1) compare();
@@ -121,6 +93,6 @@ function change(current) {
 
 function audit(res) {
   return h('div', null, res.entries.length ? card(null, { flush: true }, table('Audit log', ['When', 'Who', 'Action', 'On', 'Reason', 'Outcome'],
-    res.entries.map((e) => h('tr', null, h('td', { class: 'nowrap muted' }, when(e.time_ms)), h('td', { class: 'mono' }, e.author), h('td', null, badge(e.action, ['pause', 'fence', 'purge', 'cancel', 'rollback'].includes(e.action) ? 'warn' : 'info')), h('td', null, e.subject), h('td', { class: 'reason' }, e.reason || '—'), h('td', { class: 'muted small wide-only' }, e.outcome || '—')))))
+    res.entries.map((e) => h('tr', null, h('td', { class: 'nowrap muted' }, when(e.time_ms)), h('td', { class: 'mono' }, e.author), h('td', null, badge(e.action, ['pause', 'fence', 'cancel', 'rollback'].includes(e.action) ? 'warn' : 'info')), h('td', null, e.subject), h('td', { class: 'reason' }, e.reason || '—'), h('td', { class: 'muted small wide-only' }, e.outcome || '—')))))
     : empty('inbox', 'The audit log is empty'));
 }
