@@ -83,6 +83,7 @@ func (c *calls) startFastPath(r *RequestCtx) *txnclient.Client {
 		return client
 	}
 	r.mu.Lock()
+	// A cancellation that has arrived during Start found no transaction to abandon, so it is applied here.
 	r.started = true
 	canceled := r.canceled
 	r.mu.Unlock()

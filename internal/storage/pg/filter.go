@@ -99,6 +99,7 @@ func (f *filter) compile(c pgtype.Condition) string {
 		sql = f.compare(at, c.Operator, c.Value)
 	}
 	if c.Not {
+		// These conditions can be NULL instead of false, which NOT would leave NULL.
 		return "(" + sql + ") IS NOT TRUE"
 	}
 	return sql
@@ -148,11 +149,13 @@ func (f *filter) compare(at field, operator, text string) string {
 		f.others = append(f.others, at)
 	} else {
 		f.equal = append(f.equal, at)
+		// An unset field equals the zero value too, so that comparison needs the COALESCE below.
 		if !at.isZero(text) {
 			return f.equals(at, text, typ)
 		}
 	}
 	sql := f.comparison(at.SQL, operator, text, typ)
+	// An unset time differs from every literal, whereas SQL's != would yield NULL.
 	if at.Unset && operator == "!=" {
 		sql = fmt.Sprintf("(%s OR %s IS NULL)", sql, at.Bare)
 	}

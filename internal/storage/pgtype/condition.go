@@ -111,6 +111,8 @@ func filterTokens(s string) (out []filterToken, err error) {
 			var b strings.Builder
 			i, prefix := 1, false
 			for ; i < len(s) && s[i] != c; i++ {
+				// Only a last asterisk that is not escaped makes a prefix, so this is decided before the escape is
+				// skipped.
 				if prefix = s[i] == '*'; s[i] == '\\' && i+1 < len(s) {
 					i++
 				}
@@ -244,6 +246,7 @@ func (f *filterParser) restriction(not bool) (none Condition, _ error) {
 
 // constant returns a condition on the path that has the same result for all instances.
 func (p Path) constant(result bool) Condition {
+	// Without terms, And is true and Or is false. The path stays, so that the checks of the filter's fields see it.
 	return Condition{Operator: negated(Or, result), Path: p}
 }
 
@@ -257,6 +260,7 @@ func (p Path) compare(operator, literal string) (Condition, error) {
 		return Condition{Operator: Null, Path: p, Not: operator == "!="}, nil
 	}
 	value, err := p.Literal(literal)
+	// No stored time equals the literal. Literal has rounded it down, so that t < literal has become t <= value.
 	if betweenMicroseconds(p.Type, literal) {
 		if operator == "=" || operator == "!=" {
 			return p.constant(operator == "!="), err
@@ -273,6 +277,7 @@ func betweenMicroseconds(typ, literal string) bool {
 
 // compareKey returns a comparison with a whole composite key.
 func compareKey(parts []Path, operator string, value filterToken) (Condition, error) {
+	// Keys are equal if all parts are, and differ if any part does.
 	name, c := parts[0].Field.Name(), Condition{Operator: negated(And, operator == "!=")}
 	if operator != "=" && operator != "!=" || value.prefix {
 		return c, fmt.Errorf("%s has several parts, so it allows only = and != with a whole key; compare a part instead, such as %s",

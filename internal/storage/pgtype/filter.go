@@ -81,6 +81,7 @@ func (f *Filter) compile(md protoreflect.MessageDescriptor, c Condition, require
 			}
 		}
 		return func(m protoreflect.Message) bool {
+			// One true term decides an Or, and one false term an And.
 			return slices.ContainsFunc(terms, func(term predicate) bool { return term(m) == or }) == or
 		}, nil
 	}

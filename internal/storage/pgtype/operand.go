@@ -137,6 +137,7 @@ func (o *Operand) search(md protoreflect.MessageDescriptor, text string) (predic
 	typ, isArray := strings.CutSuffix(o.Type, "[]")
 	if !isArray {
 		typ = scalarType(o.Field)
+		// SQL searches the column's JSON, and finds nothing if it holds the wire format. read must then agree.
 		if o.Whole() {
 			o.json = columnCodec(md, o.Field)
 		}

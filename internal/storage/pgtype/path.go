@@ -121,6 +121,7 @@ func PathOf(md protoreflect.MessageDescriptor, path string) (Path, error) {
 		if p.Type != JSONB {
 			return p, fmt.Errorf("%s is not stored as jsonb, so its fields cannot be queried", names[0])
 		}
+		// JSON omits a field that has its zero value, so any nested field can be NULL in SQL.
 		p.Type, nullable = Type(p.Field), true
 		p.Bare = extract(p.Bare, names[1:], p.Field)
 	}
