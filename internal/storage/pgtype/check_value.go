@@ -271,6 +271,9 @@ func logical(operator string, a, b check) check {
 
 // matching implements ~ and !~.
 func matching(operator string, a, b check) (check, error) {
+	if a.typ == "character" { // we hold the value without its padding
+		return check{}, errors.New("a regular expression on a character(n) column is not supported, because it also sees the padding")
+	}
 	pattern, known := "", false
 	if b.constant && kindOf(b.typ) == Text { // a pattern from a column could not be examined in advance
 		pattern, known = b.eval(nil).(string)
