@@ -82,7 +82,9 @@ func ExplainedBy(ctx context.Context, err error) error {
 	e.Lock()
 	defer e.Unlock()
 	rejection, ok := errors.AsType[*txn.Error](err)
-	if len(e.Plans) == 0 || err != nil && !ok || ok && rejection.Details[errdetail.Plan] != "" {
+	unexpected := err != nil && !ok // no plan explains an error that is not a rejection
+	alreadyExplained := ok && rejection.Details[errdetail.Plan] != ""
+	if len(e.Plans) == 0 || unexpected || alreadyExplained {
 		return err
 	}
 	if ok {
