@@ -106,7 +106,7 @@ func TestReleaseMustFitPendingCalls(t *testing.T) {
 
 	// Nothing needs these two functions, so one may change and the other may go.
 	free := release(pay, noOp[*rpgv1.Owner]("idle"), step, undo, nap)
-	must(run(free, dryRun, true))
+	must(run(free, dryRun, true, "no way back", "function idle changes incompatibly"))
 	must(run(free, "db migrate --check", false, `function idle; run "db migrate"`))
 	must(run(free, "db migrate", true))
 	must(run(free, "db migrate --check", true))

@@ -38,6 +38,18 @@ func KeptRole(v *rkcyv1.Visit, key string) string {
 	return ""
 }
 
+// StoredRoles returns all roles that KeptRole can return for v, now or during its compensations.
+func StoredRoles(v *rkcyv1.Visit) (roles []string) {
+	for _, kept := range v.GetTxn().GetKeptRoles() {
+		roles = append(roles, kept.GetRole())
+	}
+	for _, s := range roleReads(v.GetSaga().GetSteps()) {
+		role, _ := txnctx.RolesIn(s.GetResult().GetValue())
+		roles = append(roles, role)
+	}
+	return roles
+}
+
 // sagaRoleReads is like roleReads for a saga, but the steps after its position come last. A role can change between two
 // steps, and a compensation needs the one with which its own step has run.
 func sagaRoleReads(s *rkcyv1.Saga) []*rkcyv1.Step {

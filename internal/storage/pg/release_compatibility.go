@@ -53,16 +53,15 @@ func RecordModels(ctx context.Context, t *Target) ([]string, error) {
 var ErrMisread = errors.New("this program would change the meaning of stored data")
 
 // CheckStored returns an error if the program would misread the instances, or the pending calls, that other releases
-// have stored. It needs no migration, so it can refuse a release before anything has changed.
+// have stored. It needs none of the application's migrations, so it can refuse a release before anything has
+// changed.
 func CheckStored(ctx context.Context, t *Target) error {
 	found, err := t.readModels(ctx)
 	if err != nil {
 		return pgclient.SchemaError(err)
 	}
-	if found.number == 0 { // this is the first release
-		return nil
-	}
-	problems, err := misreadCalls(ctx, t)
+	// Calls may be pending although no model is recorded, because a manual conversion deletes the models.
+	problems, err := misreadCalls(ctx, t, found)
 	if err != nil {
 		return pgclient.SchemaError(err)
 	}

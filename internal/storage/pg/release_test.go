@@ -7,6 +7,10 @@ import (
 	"testing"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protodesc"
+	"google.golang.org/protobuf/reflect/protoregistry"
+	"google.golang.org/protobuf/types/descriptorpb"
+	"google.golang.org/protobuf/types/dynamicpb"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
@@ -277,9 +281,9 @@ func TestSignaturesProtectWhatIsStored(t *testing.T) {
 		{fields, "string id = 1; string cents = 2;", "config Concern prices: Hero.cents", "", true},
 	} {
 		next := d.signed(m, c.request, c.config)
-		conflicts, notes, err := pg.CheckCalls(t.Context(), next)
+		check, err := pg.CheckCalls(t.Context(), next)
 		d.must(err)
-		for _, pair := range [][2]string{{strings.Join(conflicts, "\n"), c.conflict}, {strings.Join(notes, "\n"), c.note}} {
+		for _, pair := range [][2]string{{strings.Join(check.Conflicts, "\n"), c.conflict}, {strings.Join(check.Notes, "\n"), c.note}} {
 			if got, want := pair[0], pair[1]; !strings.Contains(got, want) || (got == "") != (want == "") {
 				t.Errorf("%s: got %q, want %q", c.request, got, want)
 			}
@@ -290,8 +294,17 @@ func TestSignaturesProtectWhatIsStored(t *testing.T) {
 	}
 
 	// A rollback must not make the database forget a field that pending calls may have.
-	d.wantReasons(d.signed(m, fields+"int64 tip = 3;", fields))
+	d.wantReasons(d.signed(m, fields+"int64 tip = 3;", fields+"int64 tip = 3;"))
 	d.wantReasons(first)
+	if check, err := pg.CheckCalls(t.Context(), first); err != nil || len(check.Conflicts) > 0 {
+		t.Errorf("after a rollback, the dry run of the running release gave %q, %v", check.Conflicts, err)
+	}
+	// Nor must it miss a field that a hotfix adds, even once a manual conversion has deleted the models.
+	d.wantReasons(d.signed(m, fields+"int64 fee = 4;", fields))
+	d.exec("DELETE FROM rkcy_model")
+	if err := pg.CheckStored(t.Context(), d.signed(m, fields+"string fee = 4;", fields)); !errors.Is(err, pg.ErrMisread) {
+		t.Errorf("another type for the field of a hotfix gave %v", err)
+	}
 	reused := d.signed(m, fields+"string memo = 3;", fields)
 	if _, err := pg.RecordModels(t.Context(), reused); !errors.Is(err, pg.ErrMisread) {
 		t.Errorf("the reuse of a number gave %v", err)
@@ -303,6 +316,64 @@ func TestSignaturesProtectWhatIsStored(t *testing.T) {
 	}
 	d.wantReasons(reused)
 	d.must(pg.CheckSignatures(t.Context(), reused))
+}
+
+// asMembership returns m with the option membership, which the files of these tests cannot import.
+func asMembership(t *testing.T, m storage.Mapping) storage.Mapping {
+	file := protodesc.ToFileDescriptorProto(m.New().ProtoReflect().Descriptor().ParentFile())
+	options := &descriptorpb.MessageOptions{}
+	proto.SetExtension(options, rkcyv1.E_Concern, &rkcyv1.ConcernOptions{Membership: &rkcyv1.Membership{Role: "role"}})
+	file.MessageType[0].Options = options
+	built, err := protodesc.NewFile(file, protoregistry.GlobalFiles)
+	if err != nil {
+		t.Fatal(err)
+	}
+	encode, empty := m.Encode, m.New()
+	m.Encode = func(proto.Message) ([]any, error) { return encode(empty) } // only a draft needs it, for the defaults
+	m.New = func() proto.Message { return dynamicpb.NewMessage(built.Messages().Get(0)) }
+	return m
+}
+
+func TestNamesInPendingCallsKeepTheirMeaning(t *testing.T) {
+	release := func(fields, roles string) storage.Mapping {
+		m, _ := hero(t, "string id = 1; Role role = 2; enum Role { VIEWER = 0; "+roles+"}"+fields)
+		return asMembership(t, m)
+	}
+	const note, admin = "string long_note = 3;", "ADMIN = 1;"
+	d := newSharedDatabase(t, release(note, admin))
+	payload, err := proto.Marshal(&rkcyv1.UpdatePayload{Paths: []string{"longNote"}})
+	d.must(err)
+	call := storagetest.NewCall("hero", "h", "edit", protocol.CallOrder{DueMs: 1})
+	call.Call = &rkcyv1.Step{Concern: "hero", Key: "h", Command: txn.CommandUpdate, Payload: payload}
+	call.KeptRoles = []*rkcyv1.KeptRole{{Key: "acme/ann", Role: "ADMIN"}}
+	d.must(storagetest.WriteAll(t.Context(), d.first, batchOf("hero", storagetest.Schedule(call))))
+	want := func(m storage.Mapping, conflict string, refused bool) {
+		t.Helper()
+		next := openOne(t, d.dsn, m)
+		check, err := pg.CheckCalls(t.Context(), next)
+		d.must(err)
+		if got := strings.Join(check.Conflicts, "\n"); !strings.Contains(got, conflict) || (got == "") != (conflict == "") {
+			t.Errorf("got %q, want %q", got, conflict)
+		}
+		if err := pg.CheckStored(t.Context(), next); errors.Is(err, pg.ErrMisread) != refused {
+			t.Errorf("%s: got %v, want refused = %v", conflict, err, refused)
+		}
+	}
+	want(release(note+"int64 level = 4;", admin+"OWNER = 2;"), "", false)
+	want(release("string memo = 3;", admin), "lacks field hero.longNote, which has 1 pending call", false)
+	want(release(note, `OWNER = 1; reserved "ADMIN";`), "lacks role ADMIN, which has 1 pending call", false)
+
+	// The value of the update has only the old number, so the update would clear the new field.
+	d.wantReasons(openOne(t, d.dsn, release("reserved 3;", admin)))
+	reused := release("reserved 3; string long_note = 4;", admin)
+	want(reused, "field hero.longNote has another number now", true)
+
+	// Once the name has its new meaning, neither that release nor the next one is refused for its own updates.
+	d.must(storagetest.WriteAll(t.Context(), d.first, batchOf("hero", storagetest.Unschedule(call))))
+	target := d.release(reused)
+	d.must(storagetest.WriteAll(t.Context(), target, batchOf("hero", storagetest.Schedule(call))))
+	want(reused, "", false)
+	want(release("reserved 3; string long_note = 4; int64 level = 5;", admin), "", false)
 }
 
 // The older program works until the newer one writes. It then stops rather than drop the field.

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/compat"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
@@ -22,8 +23,8 @@ import (
 )
 
 // A call can wait for months, so its messages are stored data too. Unlike a row it ends, and the messages may then
-// change freely. The database therefore keeps one definition of them, and "db migrate" replaces it with an incompatible
-// one only while no call is pending. See docs/design/releases.md#compatible-changes.
+// change freely. The database therefore keeps their latest definition, and "db migrate" replaces it with an
+// incompatible one only while no call is pending. See docs/design/releases.md#compatible-changes.
 
 const (
 	signatureTable = "rkcy_signature"
@@ -74,7 +75,7 @@ func commandName(concern, command string) string { return "command " + concern +
 
 // signatureRow is a row of the table of signatures.
 type signatureRow struct {
-	// messages holds encoded models, which have only a type.
+	// messages holds encoded models, which have only a type. After a rollback, it has several definitions in a row.
 	messages [][]byte
 	// accepted holds the hashes of all definitions with which a program may start.
 	accepted [][]byte
@@ -88,6 +89,8 @@ type signatureDiff struct {
 	hash     []byte
 	// misread and unreserved hold the two kinds of compat.Change.
 	misread, unreserved []string
+	// kept holds the recorded definitions that know a number which the program does not.
+	kept [][]byte
 }
 
 func (d *signatureDiff) isAccepted() bool {
@@ -127,31 +130,52 @@ func diffSignatures(ctx context.Context, db *pgxpool.Pool, own []Signature) (dif
 func diffSignature(s Signature, recorded signatureRow) (*signatureDiff, error) {
 	d := &signatureDiff{Signature: s, recorded: recorded}
 	hash := sha256.New()
-	for i, newMessage := range s.messages {
+	var descriptors []protoreflect.MessageDescriptor
+	for _, newMessage := range s.messages {
 		desc := newMessage().ProtoReflect().Descriptor()
 		raw, err := model{Message: desc.FullName(), desc: desc}.encode()
 		if err != nil {
 			return nil, err
 		}
+		descriptors = append(descriptors, desc)
 		d.encoded = append(d.encoded, raw)
 		hash.Write(raw)
-		if i >= len(recorded.messages) || bytes.Equal(raw, recorded.messages[i]) {
+	}
+	d.hash = hash.Sum(nil)
+	for definition := range slices.Chunk(recorded.messages, len(s.messages)) {
+		if slices.EqualFunc(definition, d.encoded, bytes.Equal) {
 			continue
 		}
-		old, err := decodeModel(recorded.messages[i])
-		if err != nil {
+		if err := d.compare(definition, descriptors); err != nil {
 			return nil, err
 		}
-		for _, change := range compat.Compare(old.desc, desc) {
+	}
+	return d, nil
+}
+
+// compare adds the changes between one recorded definition and the program's messages.
+func (d *signatureDiff) compare(definition [][]byte, now []protoreflect.MessageDescriptor) error {
+	hasMore := false
+	for i, raw := range definition {
+		old, err := decodeModel(raw)
+		if err != nil {
+			return err
+		}
+		for _, change := range compat.Compare(old.desc, now[i]) {
+			list := &d.misread
 			if change.Unreserved {
-				d.unreserved = append(d.unreserved, change.String())
-			} else {
-				d.misread = append(d.misread, change.String())
+				list = &d.unreserved
+				hasMore = true
+			}
+			if !slices.Contains(*list, change.String()) {
+				*list = append(*list, change.String())
 			}
 		}
 	}
-	d.hash = hash.Sum(nil)
-	return d, nil
+	if hasMore {
+		d.kept = append(d.kept, definition...)
+	}
+	return nil
 }
 
 // recordSignatures records the signatures of a program. It leaves out an incompatible one that has never been accepted,
@@ -170,9 +194,10 @@ func recordSignatures(ctx context.Context, db *pgxpool.Pool, own []Signature, ac
 	for _, d := range diffs {
 		switch {
 		case len(d.misread) > 0 && !accept && !d.isAccepted():
-		case len(d.misread) == 0 && len(d.unreserved) > 0:
-			// After a rollback, pending calls may still have the newer fields, so their definition must stay.
-			work.Queue(upsertSignature, d.name, d.recorded.messages, d.hash)
+		case len(d.misread) == 0:
+			// After a rollback, pending calls may still have the newer fields, so their definition must stay. A hotfix
+			// may add fields of its own, so its definition is needed too.
+			work.Queue(upsertSignature, d.name, slices.Concat(d.kept, d.encoded), d.hash)
 		default:
 			work.Queue(upsertSignature, d.name, d.encoded, d.hash)
 		}

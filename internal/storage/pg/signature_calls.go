@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/reflect/protoreflect"
 
@@ -17,43 +18,74 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// CheckCalls compares the program with the scheduled calls, delayed transactions and running sagas in the database. The
-// conflicts are those that it could not run, or would misread. The notes are those of which it would ignore a part.
-func CheckCalls(ctx context.Context, t *Target) (conflicts, notes []string, err error) {
+// CallCheck is the result of CheckCalls.
+type CallCheck struct {
+	// Conflicts describes the calls that the program could not run, or would misread.
+	Conflicts []string
+	// Notes describes those of which it would ignore a part.
+	Notes []string
+	// Irreversible describes the calls that it could make, and that the previous release would misread.
+	Irreversible []string
+}
+
+// CheckCalls compares the program with the scheduled calls, delayed transactions and running sagas in the database.
+func CheckCalls(ctx context.Context, t *Target) (out CallCheck, err error) {
 	diffs, lacking, err := diffSignatures(ctx, t.pool, t.cfg.Signatures)
 	if err != nil {
-		return nil, nil, pgclient.SchemaError(err)
+		return out, pgclient.SchemaError(err)
 	}
+	models, err := t.readModels(ctx)
+	if err != nil {
+		return out, pgclient.SchemaError(err)
+	}
+	lackingNames, moved := models.changedNames(t.cfg.Mappings)
+	lacking = append(lacking, lackingNames...)
 	// No call can be pending of something that is new.
 	diffs = slices.DeleteFunc(diffs, func(d *signatureDiff) bool { return d.recorded.messages == nil })
-	if len(diffs)+len(lacking) == 0 {
-		return nil, nil, nil
+	if len(diffs)+len(lacking)+len(moved) == 0 {
+		return out, nil
 	}
 	calls, err := countCalls(ctx, t, diffs)
 	if err != nil {
-		return nil, nil, err
+		return out, err
 	}
 	for _, name := range lacking {
 		if n := calls.all[name]; n > 0 {
-			conflicts = append(conflicts, fmt.Sprintf("this program lacks %s, which has %s; %s", name, pendingText(n), untilEnded))
+			out.Conflicts = append(out.Conflicts, fmt.Sprintf("this program lacks %s, which has %s; %s", name, pendingText(n), untilEnded))
 		}
 	}
+	out.Conflicts = append(out.Conflicts, calls.explainMoved(moved)...)
 	for _, d := range diffs {
-		conflicts = append(conflicts, calls.explain(d, slices.Concat(d.misread, d.unreserved))...)
-		if n := calls.withUnknown[d.name]; n > 0 && len(d.misread)+len(d.unreserved) == 0 {
-			notes = append(notes, fmt.Sprintf("%s has %s with a removed field, which this program ignores", d.name, pendingText(n)))
+		changes := d.misread
+		// After a rollback, the running release and its hotfixes cannot be expected to reserve the next one's numbers.
+		if !d.isAccepted() {
+			changes = slices.Concat(changes, d.unreserved)
+		}
+		conflicts := calls.explain(d, changes)
+		switch n := calls.withUnknown[d.name]; {
+		case len(conflicts) > 0:
+			out.Conflicts = append(out.Conflicts, conflicts...)
+		case len(d.misread) > 0:
+			out.Irreversible = append(out.Irreversible,
+				d.name+" changes incompatibly; once a call of it is pending, the previous program would misread that call")
+		case n > 0:
+			out.Notes = append(out.Notes, fmt.Sprintf("%s has %s with a removed field, which this program ignores", d.name, pendingText(n)))
 		}
 	}
-	return conflicts, notes, nil
+	return out, nil
 }
 
-// misreadCalls returns the incompatible changes of the signatures that are in use. It leaves out what a rollback also
-// does, which is to lack a function, a command or a field.
-func misreadCalls(ctx context.Context, t *Target) (problems []string, err error) {
+// misreadCalls returns the incompatible changes of the signatures and names that are in use. It leaves out what a
+// rollback also does, which is to lack a function, a command, a field or a role.
+func misreadCalls(ctx context.Context, t *Target, models *recordedModels) (problems []string, err error) {
 	diffs, _, err := diffSignatures(ctx, t.pool, t.cfg.Signatures)
-	diffs = slices.DeleteFunc(diffs, func(d *signatureDiff) bool { return len(d.misread) == 0 })
-	if err != nil || len(diffs) == 0 {
+	if err != nil {
 		return nil, err
+	}
+	diffs = slices.DeleteFunc(diffs, func(d *signatureDiff) bool { return len(d.misread) == 0 })
+	_, moved := models.changedNames(t.cfg.Mappings)
+	if len(diffs)+len(moved) == 0 {
+		return nil, nil
 	}
 	calls, err := countCalls(ctx, t, nil)
 	if err != nil {
@@ -62,7 +94,7 @@ func misreadCalls(ctx context.Context, t *Target) (problems []string, err error)
 	for _, d := range diffs {
 		problems = append(problems, calls.explain(d, d.misread)...)
 	}
-	return problems, nil
+	return append(problems, calls.explainMoved(moved)...), nil
 }
 
 const untilEnded = `keep the old definition as long as "txn list" shows such a call, or end them with "txn cancel"`
@@ -74,7 +106,7 @@ func pendingText(n int) string {
 	return fmt.Sprintf("%d pending calls", n)
 }
 
-// callCounts holds numbers of pending transactions, by the names of the signatures that they need.
+// callCounts holds numbers of pending transactions, by the names of the signatures, fields and roles that they need.
 type callCounts struct {
 	all map[string]int
 	// withUnknown counts those in which a request has a field that the program does not define.
@@ -88,6 +120,17 @@ func (c callCounts) explain(d *signatureDiff, changes []string) (problems []stri
 			problems = append(problems, d.name+": "+change)
 		} else if n := c.all[d.name]; n > 0 {
 			problems = append(problems, fmt.Sprintf("%s has %s: %s; or %s", d.name, pendingText(n), change, untilEnded))
+		}
+	}
+	return problems
+}
+
+// explainMoved returns a problem for each of the moved names that the mask of a pending update has.
+func (c callCounts) explainMoved(moved []string) (problems []string) {
+	for _, name := range moved {
+		if n := c.all[name]; n > 0 {
+			problems = append(problems, fmt.Sprintf(
+				"%s has another number now, so the update mask of %s would overwrite the wrong field; %s", name, pendingText(n), untilEnded))
 		}
 	}
 	return problems
@@ -136,12 +179,15 @@ func (s Signature) hasUnknown(request []byte) bool {
 		!protowalk.EachMessage(m.ProtoReflect(), func(m protoreflect.Message) bool { return len(m.GetUnknown()) == 0 })
 }
 
-// eachNeed calls need for each function and command that a pending transaction names. A saga needs its completed steps
-// too, because it replays them, and their compensations.
+// eachNeed calls need for each function, command, field and role that a pending transaction names. A saga needs its
+// completed steps too, because it replays them, and their compensations.
 func eachNeed(v *rkcyv1.Visit, need func(name string, request []byte)) {
 	stepNeeds(v.GetTxn().GetCall(), protocol.IsSaga(v.GetTxn()) || v.GetTxn().GetScheduled().GetSaga(), 0, need)
 	for _, s := range v.GetSaga().GetSteps() {
 		stepNeeds(s, false, 0, need)
+	}
+	for _, role := range protocol.StoredRoles(v) {
+		need(roleName(role), nil)
 	}
 }
 
@@ -158,7 +204,7 @@ func stepNeeds(s *rkcyv1.Step, saga bool, depth int, need func(name string, requ
 	if s.GetCompensation() != "" {
 		need(nameOf(s.GetCompensation()), nil)
 	}
-	// Some built-in calls carry others. One that cannot be decoded will fail with any program, so the error is ignored.
+	// Some built-in calls carry more names. One that cannot be decoded will fail with any program, so the error is ignored.
 	switch {
 	case function.IsList(s.GetFunction()):
 		list := &rkcyv1.StepList{}
@@ -174,5 +220,12 @@ func stepNeeds(s *rkcyv1.Step, saga bool, depth int, need func(name string, requ
 		scheduled := &rkcyv1.SchedulePayload{}
 		_ = codec.UnmarshalUntrusted(s.GetPayload(), scheduled)
 		stepNeeds(scheduled.GetCall(), scheduled.GetSaga(), depth+1, need)
+	case s.GetCommand() == txn.CommandUpdate, s.GetCommand() == txn.CommandUpsert:
+		update := &rkcyv1.UpdatePayload{}
+		_ = codec.UnmarshalUntrusted(s.GetPayload(), update)
+		for _, path := range update.GetPaths() {
+			name, _, _ := strings.Cut(path, ".") // a nested field cannot be renamed
+			need(fieldName(s.GetConcern(), name), nil)
+		}
 	}
 }

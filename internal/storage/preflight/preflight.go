@@ -68,12 +68,13 @@ func Check(ctx context.Context, concerns []concern.Definition, s *registry.State
 		ctx, cancel = context.WithTimeout(ctx, time.Until(deadline)*9/10)
 		defer cancel()
 	}
-	conflicts, notes, err := pg.CheckCalls(ctx, db)
+	calls, err := pg.CheckCalls(ctx, db)
 	if err != nil {
 		out.Unchecked = append(out.Unchecked, "the pending calls: "+pgclient.Redact(txn.AsError(err).Message))
 	}
-	out.Conflicts = append(out.Conflicts, conflicts...)
-	out.Notes = append(out.Notes, notes...)
+	out.Conflicts = append(out.Conflicts, calls.Conflicts...)
+	out.Notes = append(out.Notes, calls.Notes...)
+	out.Irreversible = append(out.Irreversible, calls.Irreversible...)
 	for _, c := range concerns {
 		if c.Mapping.Index != nil || c.Mapping.InsertOnly || c.Fit == nil && len(inactive[c.Name]) == 0 {
 			continue
