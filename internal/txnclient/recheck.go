@@ -56,11 +56,10 @@ func (c *Client) recheck(ctx context.Context, b *blockedCall, s txn.Step, got ou
 		return readAnew(keyed, got)
 	case s.ReadOnly():
 		return c.recheckRead(ctx, s, b.key, got)
-	case got.err != nil: // even an error can show that the caller was authorized, and the method may go on after it
-		keyed.Outdate(got.err)
-		return nil, got.err
-	case s.Final: // the method only returns the result
-		return got.result, nil
+	case s.Final: // the method only returns the outcome
+		return got.result, got.err
+	case got.err != nil:
+		return nil, c.recheckFailure(ctx, s, got.err)
 	}
 	return c.recheckWrite(ctx, s, got.result)
 }
@@ -100,24 +99,61 @@ func (c *Client) recheckRead(ctx context.Context, s txn.Step, key string, stored
 	if IsRefusal(txn.CodeOf(now.err)) {
 		return nil, committed
 	}
-	if keyed.Outdate(committed) {
-		return stored.result, stored.err
+	// The current result is no substitute: the method could take its own write for a reason to refuse the request.
+	if ok := keyed.Outdate(committed); !ok {
+		return nil, committed
 	}
-	return readAnew(keyed, now)
+	return stored.result, stored.err
+}
+
+// tryAgain makes a dry run of a write, which must not be a saga: that would stop before its first step, and so prove nothing.
+func (c *Client) tryAgain(ctx context.Context, s txn.Step) (now outcome) {
+	s.NotBefore = time.Time{}
+	now.result, now.err = c.DryRun(ctx, s)
+	return now
+}
+
+// errUnconfirmed returns the error for a dry run that has failed with the transient error err. The dry run has had no
+// effect, but the transaction with the given id may have had one.
+func errUnconfirmed(err error, id string) error {
+	return txn.AsError(err).With(errdetail.Outcome, errdetail.OutcomeUnknown).With(errdetail.TxnID, id)
+}
+
+// recheckFailure is like recheckWrite for a write that has failed. Even an error, such as ALREADY_EXISTS, can show that the
+// caller was authorized, and the method may go on after it.
+func (c *Client) recheckFailure(ctx context.Context, s txn.Step, stored error) error {
+	if !s.Saga {
+		id := txn.AsError(stored).Details[errdetail.TxnID]
+		switch now := c.tryAgain(ctx, s); {
+		case now.err == nil, now.equals(outcome{err: stored}):
+			return stored
+		case now.isTransient():
+			return errUnconfirmed(now.err, id)
+		case IsRefusal(txn.CodeOf(now.err)):
+			committed, err := c.LookUpWrite(ctx)
+			if err != nil {
+				return err
+			}
+			if committed != nil { // stored only says that the first attempt made another write, or that its response is lost
+				return committed
+			}
+			return txn.AsError(now.err).With(errdetail.TxnID, id)
+		}
+	}
+	// The method usually returns the error. If it responds with new data instead, txnctx.Request.CheckResponse stops that.
+	txnctx.RequestOf(ctx).Outdate(stored)
+	return stored
 }
 
 // recheckWrite finds out whether the caller could still make a write that has committed, because the method may rely on
 // the write to check its caller.
 func (c *Client) recheckWrite(ctx context.Context, s txn.Step, stored *txn.Result) (*txn.Result, error) {
-	if !s.Saga { // a dry run would stop before the first step, and so prove nothing
-		s.NotBefore = time.Time{}
-		var now outcome
-		now.result, now.err = c.DryRun(ctx, s)
-		switch {
+	if !s.Saga {
+		switch now := c.tryAgain(ctx, s); {
 		case now.err == nil:
 			return stored, nil
-		case now.isTransient(): // the dry run has had no effect, but the request has
-			return nil, txn.AsError(now.err).With(errdetail.Outcome, errdetail.OutcomeUnknown).With(errdetail.TxnID, stored.ID.String())
+		case now.isTransient():
+			return nil, errUnconfirmed(now.err, stored.ID.String())
 		case IsRefusal(txn.CodeOf(now.err)):
 			return nil, errCommitted(stored.ID)
 		}

@@ -31,6 +31,20 @@ func requireAdmin() txn.Function {
 	return f
 }
 
+func createDoc() txn.Function {
+	return txn.NewSaga("createDoc", func(s txn.Saga, in *teamv1.Doc) (*teamv1.Doc, error) {
+		return txn.Call(s, teamv1.DocCreate(in).AsCaller().WithoutCompensation()).Get()
+	})
+}
+
+// ensure runs a step that creates a Doc, and accepts that it exists. Only a caller who may create it learns that.
+func ensure(ctx context.Context, runner txn.Runner, create txn.TypedStep[*teamv1.Doc]) error {
+	if _, err := txn.Do(ctx, runner, create); txn.CodeOf(err) != errcode.AlreadyExists {
+		return err
+	}
+	return nil
+}
+
 // Improvise performs the actions that the request lists, and returns what they have read.
 func (team) Improvise(ctx context.Context, runner txn.Runner, in *teamv1.Ref) (*teamv1.Ref, error) {
 	out := &teamv1.Ref{}
@@ -70,6 +84,21 @@ func perform(ctx context.Context, runner txn.Runner, action string) (text string
 		if err = query(`SELECT count(*)::text FROM member WHERE "user" = $1`); text == "0" {
 			err = status.Error(codes.PermissionDenied, "only for members")
 		}
+	case "checkUnedited":
+		var doc *teamv1.Doc
+		if doc, err = txn.Do(ctx, runner, teamv1.DocRead(own)); doc.GetText() == "edited" {
+			err = txn.Errorf(errcode.AlreadyExists, "it has been edited already")
+		}
+	case "ensureDoc":
+		err = ensure(ctx, runner, teamv1.DocCreate(&teamv1.Doc{Id: own}).AsCaller())
+	case "ensureDocBySaga":
+		err = ensure(ctx, runner, txn.Invoke[*teamv1.Doc](createDoc(), &teamv1.Doc{Id: own}))
+	case "editOrHide":
+		if _, err = txn.Do(ctx, runner, edit(own, "edited")); err != nil {
+			err = txn.Errorf(errcode.NotFound, "there is no such document")
+		}
+	case "ownIO":
+		text = "a signed link"
 	case "io":
 		if len(metadata.ValueFromIncomingContext(ctx, cutHeader)) > 0 {
 			err = txn.Errorf(errcode.DeadlineExceeded, "cut short")
@@ -127,7 +156,16 @@ func oldKeysKeepNoRights(t *testing.T, w *world) {
 		{"checkRole io promote", remove, denied, ""},
 		{"checkByHand io promote", demote, denied, ""},
 		{"checkRole readInvoice io promote", keep, ok, "later"},
+		// The write has failed, but in a way that has shown the caller's right.
+		{"sql ensureDoc", remove, denied, ""},
+		{"sql ensureDoc sql", remove, denied, ""},
+		{"ensureDoc ownIO", remove, denied, ""},
+		{"ensureDoc sql", keep, ok, "later"},
+		{"ensureDocBySaga sql", remove, codes.AlreadyExists, ""},
+		{"sql ensureDocBySaga", remove, codes.AlreadyExists, ""},
 		// The write has taken effect.
+		{"sql checkUnedited edit", keep, committed, ""},
+		{"editOrHide", remove, committed, ""},
 		{"checkRole trustedEdit sql", remove, committed, ""},
 		{"checkByHand trustedEdit sql", demote, committed, ""},
 		{"checkByHand trustedEdit io readInvoice", demote, committed, ""},

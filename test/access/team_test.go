@@ -83,7 +83,7 @@ func teamApplication() platform.Application {
 			teamv1.NewOrg(nil), teamv1.NewMember(nil), teamv1.NewInvitation(nil),
 			teamv1.NewDoc(docs{}), teamv1.NewTask(nil), teamv1.NewInvoice(nil),
 		},
-		Functions: []txn.Function{requireAdmin()},
+		Functions: []txn.Function{requireAdmin(), createDoc()},
 		Services:  []platform.Service{teamv1.NewTeam(team{})},
 	}
 	sql := "-- +goose Up\n"

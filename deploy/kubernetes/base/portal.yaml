@@ -1,4 +1,4 @@
-# The portal and its admin API have no authentication here, so they listen only on the
+# The portal and its admin API have no TLS here, so they listen only on the
 # pod's loopback. Reach them with "kubectl port-forward deployment/rpg-portal 11380 11381".
 apiVersion: apps/v1
 kind: Deployment

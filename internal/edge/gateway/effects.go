@@ -22,8 +22,8 @@ type effects struct {
 	begun     atomic.Bool
 	committed atomic.Bool
 	unknown   atomic.Bool
-	// repeated is set if an earlier request has committed the write.
-	repeated atomic.Bool
+	// original is set if this request, and not an earlier one with its key, has committed the write.
+	original atomic.Bool
 }
 
 // begin returns an error if step would be the request's second write. Otherwise the caller must call end.
@@ -82,8 +82,9 @@ func (c *calls) checkRefusal(ctx context.Context, err error) error {
 	if !ok || o == nil || !txnctx.RequestOf(ctx).IsOfEndUser() || !txnclient.IsRefusal(TxnCode(StatusOf(err).Code())) {
 		return err
 	}
-	// The method has either seen its write fail, or has made it in this very attempt.
-	if o.effects.begun.Load() && !o.effects.repeated.Load() {
+	// A method may refuse on purpose after its own write, for example one that counts a wrong password.
+	writeFailed := o.effects.begun.Load() && !o.effects.committed.Load()
+	if writeFailed || o.effects.original.Load() {
 		return err
 	}
 	client, failure := runner.Client()

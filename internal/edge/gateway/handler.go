@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient"
 )
 
@@ -134,6 +135,9 @@ func (c *calls) intercept(ctx context.Context, r *RequestCtx, in any, info *grpc
 		out, err := call(ctx, in)
 		if err != nil {
 			return out, c.checkRefusal(ctx, err)
+		}
+		if err := txnctx.RequestOf(ctx).CheckResponse(); err != nil {
+			return nil, err
 		}
 		return out, nil
 	}

@@ -63,7 +63,7 @@ func (r Runner) Run(ctx context.Context, step txn.Step) (*txn.Result, error) {
 		}
 	}
 	if isOnlyWrite {
-		o.effects.repeated.Store(result.Repeated)
+		o.effects.original.Store(!result.Repeated)
 	}
 	if o != nil {
 		o.remember(step, result)

@@ -185,14 +185,26 @@ func (r *Request) ReadAnew() error {
 }
 
 // Outdate must be called before the request is given a stored result that may no longer hold. From then on, its
-// transactions only repeat, and ReadAnew returns refusal. Outdate returns false if it is too late for that.
+// transactions only repeat, and ReadAnew returns refusal. Outdate returns false if the request has new data already.
 func (r *Request) Outdate(refusal error) (ok bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !r.readAnew {
-		r.outdated = refusal
-	}
+	r.outdated = refusal
 	return !r.readAnew
+}
+
+// CheckResponse returns the error that must replace the response of a request that has both new data and an outdated
+// result. r may be nil.
+func (r *Request) CheckResponse() error {
+	if r == nil {
+		return nil
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !r.readAnew {
+		return nil
+	}
+	return r.outdated
 }
 
 // ForgetWrite lets another write have the key. The caller must know that the request's writes so far have had no effect,
