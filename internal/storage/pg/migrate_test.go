@@ -237,8 +237,8 @@ func TestConcurrentMigrate(t *testing.T) {
 	if err := g.Wait(); err != nil {
 		t.Fatal(err)
 	}
-	if got := slices.Concat(ran...); len(got) != 12 {
-		t.Errorf("ran %q, want each of the 12 migrations once", ran)
+	if got := slices.Concat(ran...); len(got) != 13 {
+		t.Errorf("ran %q, want each of the 13 migrations once", ran)
 	}
 }
 
