@@ -54,6 +54,11 @@ func (x *table) outage(s *simTxn, configure func(*Config)) {
 	}
 }
 
+// reportsFailingLoads reports whether the engine of a Concern has the condition health.LoadsFailing.
+func (x *table) reportsFailingLoads(concern string) bool {
+	return slices.ContainsFunc(x.engines[concern].engine.Conditions(), func(c Condition) bool { return c.Kind == health.LoadsFailing })
+}
+
 func TestAcceptedWorkOutlastsOutage(t *testing.T) {
 	for name, c := range map[string]struct {
 		unreadable string

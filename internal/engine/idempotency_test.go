@@ -441,6 +441,11 @@ func TestWaitingRetriesAreBounded(t *testing.T) {
 		wantRepeat(t, s, first)
 	}
 	wantCode(t, all[maxWaitingRetries], errcode.ResourceExhausted)
+	for _, c := range simConcerns {
+		if x.stats(c).Shed > 0 {
+			t.Errorf("%s counts one client's excess as an overload, which makes status fail", c)
+		}
+	}
 }
 
 // A read with an idempotency key must not overtake a marker when it passes in memory from the

@@ -233,7 +233,7 @@ func (k *keyCoordinator) repeat(p *partition, v *rkcyv1.Visit, rec *rkcyv1.Idemp
 		// must not fail for that reason.
 		k.checkLater(p, v)
 	case len(rec.GetWaiters()) >= maxWaitingRetries: // each one enlarges the record, which is written again in full
-		k.env.stats.Shed++
+		// This is not counted as shed. One client can cause it at will, and must not make status report a full processor.
 		k.respondError(p, v, txn.Errorf(errcode.ResourceExhausted,
 			"%d retries of the request are already waiting for its outcome; try again later", maxWaitingRetries))
 	default:

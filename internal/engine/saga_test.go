@@ -249,7 +249,7 @@ func TestSagaEndsWhileWaitingForLock(t *testing.T) {
 	}
 }
 
-// An unavailable database does not use up the tries of a compensation.
+// An unavailable database does not use up the tries of a compensation. The saga is never stuck, so its wait is reported.
 func TestOutageDoesNotUseCompensationTries(t *testing.T) {
 	x := newTable(t)
 	x.database.unreadable = "beta" // only the compensation needs it
@@ -259,6 +259,10 @@ func TestOutageDoesNotUseCompensationTries(t *testing.T) {
 	for range 3 * saga.MaxTries {
 		x.advance(time.Minute)
 		wantRunning(t, s)
+	}
+	x.rest()
+	if !x.reportsFailingLoads("beta") {
+		t.Error("the wait is not reported")
 	}
 	x.database.unreadable = ""
 	x.restAll()
