@@ -9,7 +9,9 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // This file lets a standby take over from a crashed processor without waiting for the session timeout. A wrong suspicion
@@ -57,30 +59,43 @@ func (p *process) removeProcessor(ctx context.Context, admin *kafka.Admin, id st
 	}
 	p.cfg.Logger.WarnContext(ctx, "removed a processor whose tunnel has closed from the group", "node", id, "client", member.ClientID)
 	// Only now, because writes wait for the processors' group, and another group may have a slow coordinator.
-	return p.removeReaders(ctx, admin, id)
-}
-
-// removeReaders removes a crashed process from the groups of its other roles. Lists wait for its storage worker.
-func (p *process) removeReaders(ctx context.Context, admin *kafka.Admin, id string) error {
-	names, config := p.cfg.Platform.Names(), p.published()
-	var all []string
-	for _, target := range config.GetStorageTargets() {
-		all = append(all, names.TargetGroup(target))
-	}
-	for _, c := range config.GetConcerns() {
-		for _, h := range c.GetChangeHandlers() {
-			all = append(all, names.HandlerGroup(c.GetName(), h.GetName()))
+	for _, group := range readerGroups(p.cfg.Platform.Names(), p.published(), p.member.State().Member(id).GetRoles()) {
+		if err := p.removeReader(ctx, admin, group, id); err != nil { // it must not keep the process in the other groups
+			p.cfg.Logger.WarnContext(ctx, "cannot remove a crashed process from a group; its session must expire instead",
+				"node", id, "group", group, "error", err)
 		}
 	}
-	for _, s := range config.GetSources() {
-		all = append(all, names.SourceGroup(s.GetName()))
-	}
-	groups, err := admin.DescribeGroups(ctx, all)
-	for _, group := range all {
-		for _, m := range groups[group].Members {
-			if m.Process == id {
-				err = errors.Join(err, kafka.RemoveMember(ctx, p.cfg.log(), group, m.ID))
+	return nil
+}
+
+// readerGroups returns the groups that a process with the given roles may have joined, apart from that of the processors.
+// Those of the storage workers come first, because lists wait for them. A processor with a principal of its own may not
+// even describe the groups of some other roles.
+func readerGroups(names topology.Names, config *rkcyv1.PlatformConfig, roles []string) (groups []string) {
+	if slices.Contains(roles, "storage") {
+		for _, target := range config.GetStorageTargets() {
+			groups = append(groups, names.TargetGroup(target))
+		}
+		for _, c := range config.GetConcerns() {
+			for _, h := range c.GetChangeHandlers() {
+				groups = append(groups, names.HandlerGroup(c.GetName(), h.GetName()))
 			}
+		}
+	}
+	if slices.Contains(roles, "edge") {
+		for _, s := range config.GetSources() {
+			groups = append(groups, names.SourceGroup(s.GetName()))
+		}
+	}
+	return groups
+}
+
+// removeReader removes the members of a crashed process from a group.
+func (p *process) removeReader(ctx context.Context, admin *kafka.Admin, group, id string) error {
+	groups, err := admin.DescribeGroups(ctx, []string{group})
+	for _, m := range groups[group].Members {
+		if m.Process == id {
+			err = errors.Join(err, kafka.RemoveMember(ctx, p.cfg.log(), group, m.ID))
 		}
 	}
 	return err

@@ -1,11 +1,15 @@
 package node
 
 import (
+	"slices"
 	"testing"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 func TestWhoMayRemoveWhom(t *testing.T) {
@@ -23,6 +27,25 @@ func TestWhoMayRemoveWhom(t *testing.T) {
 	} {
 		if m, ok := removable(members, c.self, c.crashed); ok != c.want || ok && m.Process != c.crashed {
 			t.Errorf("%s suspects %s: got %v, %v", c.self, c.crashed, m, ok)
+		}
+	}
+}
+
+// With separate principals, the brokers deny a processor's request for the group of a source.
+func TestCrashedProcessIsSoughtOnlyInGroupsOfItsRoles(t *testing.T) {
+	config := &rkcyv1.PlatformConfig{StorageTargets: []string{"main"}, Sources: []*platformv1.Source{{Name: new("orders")}}}
+	names := topology.NewNames(config)
+	target, source := names.TargetGroup("main"), names.SourceGroup("orders")
+	for _, c := range []struct {
+		roles Roles
+		want  []string
+	}{
+		{Roles{Processor: true}, nil},
+		{Roles{Processor: true, Storage: true}, []string{target}},
+		{AllRoles(), []string{target, source}},
+	} {
+		if got := readerGroups(names, config, c.roles.names()); !slices.Equal(got, c.want) {
+			t.Errorf("%v: got %v, want %v", c.roles.names(), got, c.want)
 		}
 	}
 }
