@@ -71,10 +71,11 @@ func (b *flowBoard) setPosition(applied map[sink.Partition]sink.AppliedOffset) {
 	}
 }
 
-// beginUpdate records the start of an update with the given number of changes.
-func (b *flowBoard) beginUpdate(changes uint64) {
+// beginUpdate records the start of an update with the given number of changes. fixedCost is updateSizer.fixedCost.
+func (b *flowBoard) beginUpdate(changes uint64, fixedCost time.Duration) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	b.next.fixedCost = fixedCost
 	if !b.failing {
 		b.next.inProgress, b.began = changes, time.Now()
 	}
@@ -98,7 +99,7 @@ func (b *flowBoard) endUpdate(u *sink.Update, changes uint64, err error) {
 func (b *flowBoard) take() (s flowSample, began time.Time) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	s, b.next = b.next, flowSample{inProgress: b.next.inProgress}
+	s, b.next = b.next, flowSample{inProgress: b.next.inProgress, fixedCost: b.next.fixedCost}
 	for p, reported := range b.reported {
 		s.unapplied += reported - min(reported, b.written[p])
 	}

@@ -19,6 +19,9 @@ type updateSizer struct {
 	limit uint64
 	// doublings is the number of times that the timeout has been doubled since the last successful update.
 	doublings int
+	// fixedCost is the part of an update's time that smaller updates have failed to save, as with a distant synchronous
+	// standby or a slow statement trigger. It is usually zero. Only the time beyond it decides the size.
+	fixedCost time.Duration
 	// slowChanges and slowTime describe the last update if it has lowered the limit, and are otherwise zero.
 	slowChanges uint64
 	slowTime    time.Duration
@@ -26,14 +29,18 @@ type updateSizer struct {
 
 // succeeded adapts the limit to the time that an update has taken.
 func (z *updateSizer) succeeded(changes uint64, took time.Duration) {
+	next := updateSizer{limit: z.limit, fixedCost: min(z.fixedCost, took)}
+	took -= next.fixedCost
 	fitting := func(d time.Duration) uint64 {
 		return uint64(float64(changes) * d.Seconds() / max(took.Seconds(), 1e-6))
 	}
-	next := updateSizer{limit: z.limit}
+	savedNothing := took > z.slowTime*4/5 && took < z.slowTime*5/4
 	switch {
-	case took > z.slowTime*4/5 && took < z.slowTime*5/4:
-		// A lower limit has saved no time, so the cost is per update, as with a distant synchronous standby. Lowering it
-		// further would only reduce the throughput.
+	case savedNothing && changes <= z.slowChanges*2/3:
+		// The cost is per update, so small updates only reduce the throughput. The cost per change is still unknown.
+		next.fixedCost += min(took, z.slowTime)
+		next.limit = max(2*z.slowChanges, firstUpdateChanges)
+	case savedNothing: // the update could not become smaller, so only a larger one can show where the time goes
 		next.limit = 2 * z.slowChanges
 	case took > slowUpdateTime:
 		next.limit = fitting(shortUpdateTime)

@@ -431,7 +431,7 @@ func (w *Writer) apply(ctx context.Context, u *sink.Update) error {
 		}
 	})()
 	changes, began := w.session.covered(u), time.Now()
-	w.flow.beginUpdate(changes)
+	w.flow.beginUpdate(changes, w.size.fixedCost)
 	stop := w.session.readAhead()
 	err := w.cfg.Target.Apply(applyCtx, *u)
 	took, timedOut := time.Since(began), applyCtx.Err() != nil
