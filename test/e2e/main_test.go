@@ -17,6 +17,7 @@ func TestMain(m *testing.M) {
 	if dir := os.Getenv(envOrchardMigrations); dir != "" {
 		os.Exit(orchardMain(dir))
 	}
+	os.Setenv("GOTOOLCHAIN", "local") // a new project would download the one that it asks for
 	os.Exit(devpostgres.Main(m))
 }
 
