@@ -56,7 +56,14 @@ func (c *Client) recheck(ctx context.Context, b *blockedCall, s txn.Step, got ou
 		return readAnew(keyed, got)
 	case s.ReadOnly():
 		return c.recheckRead(ctx, s, b.key, got)
-	case s.Final: // the method only returns the outcome
+	case s.Final && !keyed.HasReadAnew():
+		// The method has promised only to return the outcome, so the write needs no dry run. If it breaks that promise, it
+		// must not get new data.
+		refusal := got.err
+		if refusal == nil {
+			refusal = errCommitted(got.result.ID)
+		}
+		keyed.Outdate(refusal)
 		return got.result, got.err
 	case got.err != nil:
 		return nil, c.recheckFailure(ctx, s, got.err)

@@ -115,6 +115,10 @@ func perform(ctx context.Context, runner txn.Runner, action string) (text string
 		text = doc.GetText()
 	case "edit":
 		_, err = txn.Do(ctx, runner, edit(own, "edited"))
+	case "editFinally":
+		_, err = txn.Do(ctx, runner, edit(own, "edited").Final())
+	case "ensureDocFinally":
+		err = ensure(ctx, runner, teamv1.DocCreate(&teamv1.Doc{Id: own}).AsCaller().Final())
 	case "trustedEdit":
 		_, err = txn.Do(ctx, runner, teamv1.DocUpdate(&teamv1.Doc{Id: own, Text: "edited"}, "text"))
 	case "promote":
@@ -174,6 +178,14 @@ func oldKeysKeepNoRights(t *testing.T, w *world) {
 		{"sql edit", remove, committed, ""},
 		{"edit sql", keep, ok, "later"},
 		{"readDoc edit readInvoice", keep, ok, "originalearlier"},
+		// The method relies on a write that is marked Final to check its caller.
+		{"editFinally sql", remove, committed, ""},
+		{"editFinally io readInvoice", remove, committed, ""},
+		{"sql editFinally", remove, committed, ""},
+		{"sql editFinally", keep, ok, "later"},
+		{"ensureDocFinally sql", remove, codes.AlreadyExists, ""},
+		{"sql ensureDocFinally", remove, denied, ""},
+		{"readDoc editFinally", keep, ok, "original"},
 		// The write has removed its own caller.
 		{"checkRole leave", keep, committed, ""},
 		{"checkBySQL leave", keep, committed, ""},

@@ -184,6 +184,13 @@ func (r *Request) ReadAnew() error {
 	return r.outdated
 }
 
+// HasReadAnew reports whether a call of ReadAnew has succeeded.
+func (r *Request) HasReadAnew() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.readAnew
+}
+
 // Outdate must be called before the request is given a stored result that may no longer hold. From then on, its
 // transactions only repeat, and ReadAnew returns refusal. Outdate returns false if the request has new data already.
 func (r *Request) Outdate(refusal error) (ok bool) {
