@@ -47,7 +47,8 @@ func shuttingDown(id txn.ID) error {
 // errcode.Internal because the application is at fault, and because clients must not conclude that nothing took effect.
 func ErrSecondWrite(s txn.Step) error {
 	return txn.Errorf(errcode.Internal, "%s was not submitted: a request can run only one transaction that writes; "+
-		"make the changes in one transaction function, or use a saga", s.String())
+		"make the changes in one transaction function, or use a saga; "+
+		"a function counts as a write unless it has the option (rkcy.v1.function).read_only", s.String())
 }
 
 // errDiverged returns the error for a retry that runs a different transaction than the original request did.

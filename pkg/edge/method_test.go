@@ -145,6 +145,9 @@ func TestSecondWriteOfMethodIsRefused(t *testing.T) {
 			if status.Code(err) != codes.Internal || !strings.Contains(err.Error(), "use a saga") || h.count() != 1 {
 				t.Errorf("%s, headers %v: the method ran %d transactions: %v", name, headers, h.count(), err)
 			}
+			if !strings.Contains(status.Convert(err).Message(), "(rkcy.v1.function).read_only") {
+				t.Errorf("%s, headers %v: the error lacks the remedy for a function that only reads: %v", name, headers, err)
+			}
 		}
 	}
 }

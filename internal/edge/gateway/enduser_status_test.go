@@ -1,11 +1,19 @@
 package gateway
 
 import (
+	"log/slog"
+	"strings"
 	"testing"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 func TestEndUserReadsOnlyTheApplicationsUnavailable(t *testing.T) {
@@ -17,6 +25,26 @@ func TestEndUserReadsOnlyTheApplicationsUnavailable(t *testing.T) {
 	} {
 		if got := (errorMapper{}).endUserStatus(ctx, StatusOf(err)).Message(); got != want {
 			t.Errorf("%v is shown as %q, want %q", err, got, want)
+		}
+	}
+}
+
+func TestEveryInternalErrorIsLoggedUnderItsID(t *testing.T) {
+	ctx := txn.WithCaller(t.Context(), txn.Caller{ID: "jwt:ann", Name: "ann", EndUser: true})
+	for _, c := range []struct {
+		err error
+		// want is the ID, unless any will do.
+		want string
+	}{
+		{err: txnclient.ErrSecondWrite(txn.Step{Function: "f"})},
+		{err: status.Error(codes.DataLoss, "gone")},
+		{err: txn.Errorf(errcode.Internal, "no").With(errdetail.ErrorID, "of-a-processor"), want: "of-a-processor"},
+	} {
+		var log strings.Builder
+		st := errorMapper{logger: slog.New(slog.NewTextHandler(&log, nil))}.clientStatus(ctx, "/a/B", c.err)
+		id := outcome.Info(st).GetMetadata()[errdetail.ErrorID]
+		if id == "" || c.want != "" && id != c.want || !strings.Contains(log.String(), "error_id="+id) {
+			t.Errorf("%v: the client gets the ID %q, and the log has %s", c.err, id, log.String())
 		}
 	}
 }

@@ -210,7 +210,11 @@ func (f errorMapper) clientStatus(ctx context.Context, method string, err error)
 			st = StatusOf(public)
 		}
 	}
-	if id != "" || st.Code() == codes.Internal || st.Code() == codes.DataLoss {
+	// End users get no message with these codes, so the ID is all that leads from their error to the log.
+	if id == "" && (st.Code() == codes.Internal || st.Code() == codes.DataLoss) {
+		st, id = withErrorID(st)
+	}
+	if id != "" {
 		level := slog.LevelError
 		if errors.Is(ctx.Err(), context.Canceled) && errors.Is(err, context.Canceled) {
 			level = slog.LevelDebug // the client has disconnected; nothing is wrong with the server
@@ -224,6 +228,27 @@ func (f errorMapper) clientStatus(ctx context.Context, method string, err error)
 		return f.endUserStatus(ctx, st)
 	}
 	return st
+}
+
+// withErrorID returns st with an error ID, and that ID. It keeps one under which another process has logged the cause.
+func withErrorID(st *status.Status) (_ *status.Status, id string) {
+	if id = outcome.Info(st).GetMetadata()[errdetail.ErrorID]; id != "" {
+		return st, id
+	}
+	id = txn.NewID().String()
+	p := st.Proto()
+	for _, detail := range p.GetDetails() {
+		var info errdetails.ErrorInfo
+		if detail.UnmarshalTo(&info) != nil {
+			continue // it has another type
+		}
+		details := map[string]string{}
+		maps.Copy(details, info.GetMetadata())
+		details[errdetail.ErrorID] = id
+		info.Metadata = details
+		_ = detail.MarshalFrom(&info) // cannot fail: its strings have been decoded, so they are valid
+	}
+	return status.FromProto(p), id
 }
 
 type grpcStatus interface {
