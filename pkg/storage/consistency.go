@@ -10,7 +10,7 @@ const (
 	// Acknowledged includes every transaction that was acknowledged, to any client, before the
 	// query began.
 	Acknowledged
-	// Snapshot is like Acknowledged, but fails with errcode.FailedPrecondition while the database has a
+	// Snapshot is like Acknowledged, but fails with errcode.Unavailable while the database has a
 	// rejected row: a committed change that could not be written to its table, for example because it
 	// violates a constraint. The tables may then contain only part of a transaction.
 	Snapshot

@@ -59,6 +59,9 @@ func (b *binding) queueCheck(work *pgx.Batch, set *tableSet) {
 	})
 }
 
+// ErrRejectedRows is in the error of a read that needs complete tables, while they lack a committed change.
+var ErrRejectedRows = errors.New("the database has rejected the rows")
+
 // inSnapshot calls fn with a read-only transaction that sees one state of the database, which has passed queueCheck. If
 // complete is true, it fails with errcode.FailedPrecondition if that state has rejected rows.
 func (b *binding) inSnapshot(ctx context.Context, db *pgxpool.Pool, set *tableSet, complete bool, fn func(pgx.Tx) error) error {
@@ -75,8 +78,8 @@ func (b *binding) inSnapshot(ctx context.Context, db *pgxpool.Pool, set *tableSe
 				return err
 			}
 			return txn.Errorf(errcode.FailedPrecondition,
-				"the database has rejected the rows of %d instances, so its tables may contain parts of transactions; "+
-					"the command \"status\" lists those rows", n)
+				"%w of %d instances, so its tables may contain parts of transactions; the command \"status\" lists those rows",
+				ErrRejectedRows, n)
 		})
 	}
 	if err = tx.SendBatch(ctx, work).Close(); err != nil {

@@ -49,7 +49,7 @@ func TestCompleteReadFailsWhileRowIsRejected(t *testing.T) {
 		return called, err
 	}
 	bisect(t, target, batch(storagetest.First, named(k, "a", "rude")))
-	if called, err := read(true); called || txn.CodeOf(err) != errcode.FailedPrecondition {
+	if called, err := read(true); called || txn.CodeOf(err) != errcode.FailedPrecondition || !errors.Is(err, ErrRejectedRows) {
 		t.Errorf("a complete read ran: %v, and returned %v; want FailedPrecondition", called, err)
 	}
 	if called, err := read(false); !called || err != nil {

@@ -4,6 +4,7 @@ package query
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"sync"
@@ -133,7 +134,12 @@ func (f *Database) Read(ctx context.Context, level storage.Consistency, fn func(
 		return err
 	}
 	defer done()
-	return f.Target.Read(ctx, level == storage.Snapshot, fn)
+	err = f.Target.Read(ctx, level == storage.Snapshot, fn)
+	if errors.Is(err, pg.ErrRejectedRows) {
+		// The client is not at fault, and the message is for operators. With this code, an edge withholds it from end users.
+		return txn.Errorf(errcode.Unavailable, "%s", txn.AsError(err).Message)
+	}
+	return err
 }
 
 // ErrNoDatabase returns the error for a query when there is no Target.

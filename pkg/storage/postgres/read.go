@@ -20,7 +20,7 @@ type Reader interface {
 	// Read calls fn with a read-only transaction whose queries all see the same snapshot.
 	// consistency specifies how fresh the snapshot must be. Errors from fn are returned unchanged.
 	// Other errors are of type *txn.Error, with errcode.Unavailable if the database is unavailable or
-	// lags too far, and errcode.FailedPrecondition if storage.Snapshot finds rejected rows.
+	// lags too far, or if storage.Snapshot finds rejected rows.
 	Read(ctx context.Context, consistency storage.Consistency, fn func(Tx) error) error
 }
 
