@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
@@ -188,7 +187,7 @@ func (m *Memberships) Key(tenant, user string) string {
 }
 
 // RoleIn returns the role in a stored membership: a string, or the name of an enum's value. It returns "", which grants
-// nothing, if the membership does not exist or has no role.
+// nothing, if the membership does not exist, has no role, or has a number that the enum lacks.
 func (m *Memberships) RoleIn(stored *rkcyv1.Instance) string {
 	instance := m.newInstance()
 	if stored.GetVersion() == 0 || codec.UnmarshalNew(stored.GetValue(), instance) != nil {
@@ -202,11 +201,23 @@ func (m *Memberships) RoleIn(stored *rkcyv1.Instance) string {
 		if known := m.Role.Enum().Values().ByNumber(value.Enum()); known != nil {
 			return string(known.Name())
 		}
-		return strconv.Itoa(int(value.Enum())) // a newer program has defined it
+		return "" // a newer program may have defined it, and only that program knows what it allows
 	case txnlimit.CheckKey(value.String()) != nil: // transactions carry roles, so their size must be bounded
 		return ""
 	}
 	return value.String()
+}
+
+// UndefinedRole returns the number of a membership's role if the enum lacks it, and otherwise 0. instance may be nil.
+func (m *Memberships) UndefinedRole(instance proto.Message) protoreflect.EnumNumber {
+	if instance == nil || m.Role.Enum() == nil {
+		return 0
+	}
+	number := instance.ProtoReflect().Get(m.Role).Enum()
+	if m.Role.Enum().Values().ByNumber(number) != nil {
+		return 0
+	}
+	return number
 }
 
 // checkRoles returns an error if one of the roles that a rule names cannot exist.

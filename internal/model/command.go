@@ -58,6 +58,8 @@ type Concern struct {
 	rule    *access.Rule
 	// indexedRule is the rule of Definition.IndexOf.
 	indexedRule *access.Rule
+	// members is nil unless the instances are memberships.
+	members *access.Memberships
 	// undefined is set in a Placeholder. It is the error for a command.
 	undefined *txn.Error
 }
@@ -120,6 +122,7 @@ func New(def concern.Definition) (*Concern, error) {
 		return nil, err
 	}
 	if members != nil {
+		s.members = members
 		s.byName[txn.CommandRole] = &Command{Name: txn.CommandRole, readOnly: true, raw: readRole(members)}
 	}
 	if def.Taken != nil {

@@ -183,6 +183,9 @@ func (c *Command) encodeResult(call *modelapi.Call, result proto.Message) ([]byt
 // store validates the instance that a handler has produced, and returns its encoding, or nil if it is deleted.
 func (s *Concern) store(call *modelapi.Call, instance proto.Message) (value []byte, err error) {
 	w, key := call.Instance, call.Step.GetKey()
+	if err := s.checkRole(call, instance); err != nil {
+		return nil, err
+	}
 	value, unknown, err := s.encode(call, instance)
 	// Compensations may introduce unknown fields, because they restore what their saga has removed.
 	if unknown && !protocol.Undoing(call.Visit) {

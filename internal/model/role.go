@@ -32,6 +32,25 @@ func readRole(members *access.Memberships) func(*modelapi.Call, *modelapi.Effect
 	}
 }
 
+// checkRole returns an error if a call would give a member a role that the enum lacks. That role grants nothing now, but
+// a later release could define its number.
+func (s *Concern) checkRole(call *modelapi.Call, after proto.Message) error {
+	// A compensation or a repair must be able to write back what a newer program has stored.
+	if s.members == nil || protocol.Undoing(call.Visit) || isRepair(call.Visit, call.Step) {
+		return nil
+	}
+	role := s.members.UndefinedRole(after)
+	if role == 0 {
+		return nil
+	}
+	key := call.Step.GetKey()
+	if before, _ := s.decode(call.Instance.Committed, key); s.members.UndefinedRole(before) == role {
+		return nil // a newer program has set it, and this call changes another field
+	}
+	return txn.Errorf(errcode.InvalidArgument, "%s %q cannot have the role %d, which is not a value of the enum %s; "+
+		"if a newer release defines it, run that release", s.Definition.Name, key, role, s.members.Role.Enum().FullName())
+}
+
 // followsMembers reports whether what the caller of v sees of the Concern depends on its memberships.
 func (s *Concern) followsMembers(v *rkcyv1.Visit) bool {
 	return v.GetTxn().GetEndUser() && cmp.Or(s.indexedRule, s.rule).Members != nil

@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -25,10 +26,16 @@ func (team) Invite(tx txn.Tx, in *teamv1.Invitation) (*teamv1.Invitation, error)
 	if err := teamv1.Members(tx).RequireRole(in.GetOrg(), teamv1.Role_ADMIN); err != nil {
 		return nil, err
 	}
+	inviter, err := teamv1.Members(tx).Read(teamv1.MemberKey{Org: in.GetOrg(), User: tx.Caller().Name}).Get()
+	if err != nil {
+		return nil, err
+	}
 	code := fmt.Sprintf("%016x%016x", tx.Rand().Uint64(), tx.Rand().Uint64())
 	invitations := teamv1.Invitations(tx)
 	invitations.ScheduleCall(code, "expire", teamv1.InvitationDelete(code).At(tx.Now().Add(7*24*time.Hour)))
-	return invitations.Create(&teamv1.Invitation{Code: code, Org: in.GetOrg(), Role: in.GetRole(), Inviter: tx.Caller().Name}).Get()
+	return invitations.Create(&teamv1.Invitation{
+		Code: code, Org: in.GetOrg(), Role: in.GetRole(), Inviter: tx.Caller().Name, InviterRevision: inviter.GetRevision(),
+	}).Get()
 }
 
 func (team) Accept(tx txn.Tx, in *teamv1.Ref) (*teamv1.Member, error) {
@@ -39,11 +46,24 @@ func (team) Accept(tx txn.Tx, in *teamv1.Ref) (*teamv1.Member, error) {
 	teamv1.Invitations(tx).CancelCall(in.GetId(), "expire")
 	// Without this check, an admin could keep a code, and return after her removal.
 	inviter, err := teamv1.Members(tx).Read(teamv1.MemberKey{Org: invitation.GetOrg(), User: invitation.GetInviter()}).Get()
-	if err != nil || inviter.GetRole() != teamv1.Role_ADMIN {
+	if err != nil || inviter.GetRevision() != invitation.GetInviterRevision() {
 		return nil, txn.Errorf(errcode.NotFound, "the invitation is no longer valid")
 	}
 	key := teamv1.MemberKey{Org: invitation.GetOrg(), User: tx.Caller().Name}
 	return teamv1.Members(tx).Create(&teamv1.Member{Id: key.String(), Role: invitation.GetRole()}).Get()
+}
+
+// members implements teamv1.MemberHandler.
+type members struct{}
+
+func (members) ValidateCreate(ctx concern.Context, m *teamv1.Member) error {
+	m.Revision = ctx.TxnID().String()
+	return nil
+}
+
+func (members) ValidateUpdate(ctx concern.Context, _, after *teamv1.Member) error {
+	after.Revision = ctx.TxnID().String()
+	return nil
 }
 
 func (team) SetRole(tx txn.Tx, in *teamv1.Member) (*teamv1.Member, error) {
@@ -99,6 +119,24 @@ func (team) Dissolve(tx txn.Tx, in *teamv1.Ref) (*teamv1.Org, error) {
 	return teamv1.Orgs(tx).Delete(in.GetId()).Get()
 }
 
+func (t team) DeleteTasks(tx txn.Tx, in *teamv1.Ref) (*teamv1.Ref, error) {
+	if err := teamv1.Members(tx).RequireRole(in.GetId(), teamv1.Role_ADMIN); err != nil {
+		return nil, err
+	}
+	return t.DeleteTaskBatch(tx, in)
+}
+
+// DeleteTaskBatch has batches of one task, so that a test needs few.
+func (team) DeleteTaskBatch(tx txn.Tx, in *teamv1.Ref) (*teamv1.Ref, error) {
+	keys, err := teamv1.Tasks(tx).OfOrg(in.GetId()).Limit(1).Keys().Get()
+	if err != nil || len(keys) == 0 {
+		return in, err
+	}
+	teamv1.Tasks(tx).Delete(keys[0])
+	teamv1.Orgs(tx).ScheduleCall(in.GetId(), "delete", teamv1.TeamDeleteTaskBatch(in).At(tx.Now().Add(time.Second)))
+	return in, nil
+}
+
 // resultOf returns the result of a transaction, which must have committed.
 func resultOf[R proto.Message](x *concerntest.Transaction[R]) R {
 	result, _ := x.Ok().Result()
@@ -151,7 +189,9 @@ func TestOnlyAnInvitationAddsAMember(t *testing.T) {
 	o.as("mallory", teamv1.TeamAccept(&teamv1.Ref{Id: "a guess"})).Rejected(errcode.NotFound)
 
 	once, late := o.acceptance("ann", teamv1.Role_EDITOR), o.acceptance("ann", teamv1.Role_EDITOR)
-	o.as("bob", once).Returns(member(o.id, "bob", teamv1.Role_EDITOR))
+	if got := resultOf(o.as("bob", once)); got.Key().User != "bob" || got.GetRole() != teamv1.Role_EDITOR {
+		t.Errorf("the new member is %v, want bob as an editor", got)
+	}
 	o.as("mallory", once).Rejected(errcode.NotFound)
 	o.invite("bob", teamv1.Role_VIEWER).Rejected(errcode.PermissionDenied)
 	o.as("bob", teamv1.TeamSetRole(member(o.id, "bob", teamv1.Role_ADMIN))).Rejected(errcode.PermissionDenied)
@@ -170,6 +210,64 @@ func TestRemovedAdminCannotReturnWithAnInvitation(t *testing.T) {
 	o.as("accomplice", kept).Rejected(errcode.NotFound)
 	o.as("ann", teamv1.TeamRemove(member(o.id, "mallory", 0))).Ok()
 	o.as("mallory", kept).Rejected(errcode.NotFound)
+}
+
+func TestInvitationDoesNotRevive(t *testing.T) {
+	o := found(t)
+	admin, viewer := member(o.id, "mallory", teamv1.Role_ADMIN), member(o.id, "mallory", teamv1.Role_VIEWER)
+	o.as("mallory", o.acceptance("ann", teamv1.Role_ADMIN)).Ok()
+	for _, change := range []func(){
+		func() { o.as("ann", teamv1.TeamSetRole(admin)).Ok() },
+		func() {
+			o.as("ann", teamv1.TeamRemove(admin)).Ok()
+			o.as("mallory", o.acceptance("ann", teamv1.Role_ADMIN)).Ok()
+		},
+		func() { // staff bypass the functions
+			concerntest.Start(t, o.Runner, teamv1.MemberUpdate(viewer, "role")).Ok()
+			concerntest.Start(t, o.Runner, teamv1.MemberUpsert(admin, "role")).Ok()
+		},
+	} {
+		kept := o.acceptance("mallory", teamv1.Role_ADMIN)
+		change()
+		o.as("accomplice", kept).Rejected(errcode.NotFound, "no longer valid")
+	}
+	o.as("bob", o.acceptance("mallory", teamv1.Role_VIEWER)).Ok()
+}
+
+func TestStaffGetNoUselessInvitation(t *testing.T) {
+	o := found(t)
+	staff := txn.Caller{ID: "jwt:sam", Name: "sam"}
+	concerntest.StartAs(t, o.Runner, staff, teamv1.TeamInvite(&teamv1.Invitation{Org: o.id})).Rejected(errcode.NotFound)
+}
+
+func TestUndefinedRoleIsRefusedAndGrantsNothing(t *testing.T) {
+	const undefined = teamv1.Role(99)
+	o := found(t)
+	o.as("bob", o.acceptance("ann", undefined)).Rejected(errcode.InvalidArgument, "role 99")
+	o.as("bob", o.acceptance("ann", teamv1.Role_VIEWER)).Ok()
+	o.as("ann", teamv1.TeamSetRole(member(o.id, "bob", undefined))).Rejected(errcode.InvalidArgument, "role 99")
+
+	newer := member("acme", "nina", undefined) // as a newer release would store it
+	o.Put(newer)
+	concerntest.StartAs(t, o.Runner, teamUser("nina"), teamv1.DocRead("acme/plan").AsCaller()).Rejected(errcode.NotFound)
+	concerntest.Start(t, o.Runner, teamv1.MemberUpdate(newer, "revision")).Ok()
+	o.as("alice", teamv1.TeamSetRole(member("acme", "nina", teamv1.Role_VIEWER))).Ok()
+	concerntest.StartAs(t, o.Runner, teamUser("nina"), teamv1.DocRead("acme/plan").AsCaller()).Ok()
+}
+
+func TestCascadeOutlastsTheAdminWhoStartedIt(t *testing.T) {
+	r := newTeam(t, teamv1.NewTeam(team{}).Functions...)
+	for i := range 5 {
+		r.Put(&teamv1.Task{Id: fmt.Sprintf("%d/acme", i)})
+	}
+	start := teamv1.TeamDeleteTasks(&teamv1.Ref{Id: "acme"})
+	concerntest.StartAs(t, r, teamUser("bob"), start).Rejected(errcode.PermissionDenied)
+	concerntest.StartAs(t, r, teamUser("alice"), start).Ok()
+	concerntest.Start(t, r, teamv1.MemberDelete("acme/alice")).Ok()
+	r.Advance(time.Minute)
+	if left, failed := r.Instances(teamv1.TaskConcern), r.FailedCalls(); len(left) > 0 || len(failed) > 0 {
+		t.Errorf("%d tasks are left, and the failed calls are %q", len(left), failed)
+	}
 }
 
 func TestAnyoneButTheLastAdminCanLeave(t *testing.T) {

@@ -80,7 +80,7 @@ func teamApplication() platform.Application {
 	app := platform.Application{
 		Name: "team",
 		Concerns: []platform.Concern{
-			teamv1.NewOrg(nil), teamv1.NewMember(nil), teamv1.NewInvitation(nil),
+			teamv1.NewOrg(nil), teamv1.NewMember(members{}), teamv1.NewInvitation(nil),
 			teamv1.NewDoc(docs{}), teamv1.NewTask(nil), teamv1.NewInvoice(nil),
 		},
 		Functions: []txn.Function{requireAdmin(), createDoc()},
@@ -302,12 +302,12 @@ func (w *world) wantShutOut(t *testing.T, who caller) {
 func burstIsAnswered(t *testing.T, w *world) {
 	t.Helper()
 	const users, writes = 50, 76
-	var members []caller
+	var joined []caller
 	for range users {
-		members = append(members, w.join())
+		joined = append(joined, w.join())
 	}
 	var burst errgroup.Group
-	for _, who := range members {
+	for _, who := range joined {
 		ctx := metadata.AppendToOutgoingContext(t.Context(), "authorization", "Bearer "+who.token)
 		for i := range writes {
 			burst.Go(func() error {

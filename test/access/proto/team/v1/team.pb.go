@@ -131,6 +131,7 @@ type Member struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	Role          Role                   `protobuf:"varint,2,opt,name=role,proto3,enum=team.v1.Role" json:"role,omitempty"`
+	Revision      string                 `protobuf:"bytes,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -179,14 +180,22 @@ func (x *Member) GetRole() Role {
 	return Role_VIEWER
 }
 
+func (x *Member) GetRevision() string {
+	if x != nil {
+		return x.Revision
+	}
+	return ""
+}
+
 type Invitation struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Code          string                 `protobuf:"bytes,1,opt,name=code,proto3" json:"code,omitempty"`
-	Org           string                 `protobuf:"bytes,2,opt,name=org,proto3" json:"org,omitempty"`
-	Role          Role                   `protobuf:"varint,3,opt,name=role,proto3,enum=team.v1.Role" json:"role,omitempty"`
-	Inviter       string                 `protobuf:"bytes,4,opt,name=inviter,proto3" json:"inviter,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	Code            string                 `protobuf:"bytes,1,opt,name=code,proto3" json:"code,omitempty"`
+	Org             string                 `protobuf:"bytes,2,opt,name=org,proto3" json:"org,omitempty"`
+	Role            Role                   `protobuf:"varint,3,opt,name=role,proto3,enum=team.v1.Role" json:"role,omitempty"`
+	Inviter         string                 `protobuf:"bytes,4,opt,name=inviter,proto3" json:"inviter,omitempty"`
+	InviterRevision string                 `protobuf:"bytes,5,opt,name=inviter_revision,json=inviterRevision,proto3" json:"inviter_revision,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Invitation) Reset() {
@@ -243,6 +252,13 @@ func (x *Invitation) GetRole() Role {
 func (x *Invitation) GetInviter() string {
 	if x != nil {
 		return x.Inviter
+	}
+	return ""
+}
+
+func (x *Invitation) GetInviterRevision() string {
+	if x != nil {
+		return x.InviterRevision
 	}
 	return ""
 }
@@ -517,21 +533,23 @@ const file_team_v1_team_proto_rawDesc = "" +
 	"\x12team/v1/team.proto\x12\ateam.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x1arkcy/edge/v1/options.proto\x1a\x15rkcy/v1/options.proto\"@\n" +
 	"\x03Org\x12\x16\n" +
 	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name:\r\xa2\x86\x19\t\x82\x01\x06\b\x01\x1a\x02id\"\xb4\x01\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name:\r\xa2\x86\x19\t\x82\x01\x06\b\x01\x1a\x02id\"\xd0\x01\n" +
 	"\x06Member\x121\n" +
 	"\x02id\x18\x01 \x01(\tB!\xaa\x86\x19\x1d\b\x01J\v\n" +
 	"\x03org\x12\x04textJ\f\n" +
 	"\x04user\x12\x04textR\x02id\x12!\n" +
-	"\x04role\x18\x02 \x01(\x0e2\r.team.v1.RoleR\x04role:T\xa2\x86\x19PJ\x04userR\r\n" +
+	"\x04role\x18\x02 \x01(\x0e2\r.team.v1.RoleR\x04role\x12\x1a\n" +
+	"\brevision\x18\x03 \x01(\tR\brevision:T\xa2\x86\x19PJ\x04userR\r\n" +
 	"\x06of_org\x12\x03orgR\x1b\n" +
 	"\x06admins\x12\x03org\"\frole = ADMIN\x82\x01\a\b\x01\x1a\x03org\x92\x01\x11\n" +
-	"\x03org\x12\x04user\x1a\x04role\"\x8e\x01\n" +
+	"\x03org\x12\x04user\x1a\x04role\"\xb9\x01\n" +
 	"\n" +
 	"Invitation\x12\x1a\n" +
 	"\x04code\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x04code\x12\x10\n" +
 	"\x03org\x18\x02 \x01(\tR\x03org\x12!\n" +
 	"\x04role\x18\x03 \x01(\x0e2\r.team.v1.RoleR\x04role\x12\x18\n" +
-	"\ainviter\x18\x04 \x01(\tR\ainviter:\x15\xa2\x86\x19\x11\x82\x01\x0e\x12\ainviter\x1a\x03org\"\x84\x01\n" +
+	"\ainviter\x18\x04 \x01(\tR\ainviter\x12)\n" +
+	"\x10inviter_revision\x18\x05 \x01(\tR\x0finviterRevision:\x15\xa2\x86\x19\x11\x82\x01\x0e\x12\ainviter\x1a\x03org\"\x84\x01\n" +
 	"\x03Doc\x121\n" +
 	"\x02id\x18\x01 \x01(\tB!\xaa\x86\x19\x1d\b\x01J\v\n" +
 	"\x03org\x12\x04textJ\f\n" +
@@ -561,7 +579,7 @@ const file_team_v1_team_proto_rawDesc = "" +
 	"\vDocCommands\x12#\n" +
 	"\x05Quote\x12\f.team.v1.Ref\x1a\f.team.v1.Doc\x12,\n" +
 	"\x04Mail\x12\f.team.v1.Ref\x1a\f.team.v1.Ref\"\b\xba\x86\x19\x04\x18\x01\"\x00\x1a\t\xb2\x86\x19\x05\n" +
-	"\x03Doc2\xa1\a\n" +
+	"\x03Doc2\x93\b\n" +
 	"\x04Team\x12B\n" +
 	"\x05Found\x12\f.team.v1.Org\x1a\f.team.v1.Org\"\x1dʆ\x19\x00\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\r:\x01*\"\b/v1/orgs\x12X\n" +
 	"\x06Invite\x12\x13.team.v1.Invitation\x1a\x13.team.v1.Invitation\"$ʆ\x19\x00\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x14:\x01*\"\x0f/v1/invitations\x12I\n" +
@@ -569,7 +587,11 @@ const file_team_v1_team_proto_rawDesc = "" +
 	"\aSetRole\x12\x0f.team.v1.Member\x1a\x0f.team.v1.Member\"(ʆ\x19\x00\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x18:\x01*\"\x13/v1/members:setRole\x12S\n" +
 	"\x06Remove\x12\x0f.team.v1.Member\x1a\x0f.team.v1.Member\"'ʆ\x19\x00\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x17:\x01*\"\x12/v1/members:remove\x12M\n" +
 	"\x05Leave\x12\f.team.v1.Ref\x1a\x0f.team.v1.Member\"%ʆ\x19\x00\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x15\"\x13/v1/orgs/{id}:leave\x12G\n" +
-	"\bDissolve\x12\f.team.v1.Ref\x1a\f.team.v1.Org\"\x1fʆ\x19\x00\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x0f*\r/v1/orgs/{id}\x12/\n" +
+	"\bDissolve\x12\f.team.v1.Ref\x1a\f.team.v1.Org\"\x1fʆ\x19\x00\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x0f*\r/v1/orgs/{id}\x125\n" +
+	"\vDeleteTasks\x12\f.team.v1.Ref\x1a\f.team.v1.Ref\"\n" +
+	"ʆ\x19\x00\xf2\x86\x19\x020\x01\x129\n" +
+	"\x0fDeleteTaskBatch\x12\f.team.v1.Ref\x1a\f.team.v1.Ref\"\n" +
+	"ʆ\x19\x00\xf2\x86\x19\x02\b\x01\x12/\n" +
 	"\tImprovise\x12\f.team.v1.Ref\x1a\f.team.v1.Ref\"\x06\xf2\x86\x19\x020\x01\x12F\n" +
 	"\tCreateDoc\x12\f.team.v1.Doc\x1a\f.team.v1.Doc\"\x1dІ\x19\x01\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\r:\x01*\"\b/v1/docs\x12R\n" +
 	"\vReadInvoice\x12\f.team.v1.Ref\x1a\x10.team.v1.Invoice\"#І\x19\x02\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x13\x12\x11/v1/invoices/{id}\x12K\n" +
@@ -615,27 +637,31 @@ var file_team_v1_team_proto_depIdxs = []int32{
 	2,  // 10: team.v1.Team.Remove:input_type -> team.v1.Member
 	7,  // 11: team.v1.Team.Leave:input_type -> team.v1.Ref
 	7,  // 12: team.v1.Team.Dissolve:input_type -> team.v1.Ref
-	7,  // 13: team.v1.Team.Improvise:input_type -> team.v1.Ref
-	4,  // 14: team.v1.Team.CreateDoc:input_type -> team.v1.Doc
-	7,  // 15: team.v1.Team.ReadInvoice:input_type -> team.v1.Ref
-	7,  // 16: team.v1.Team.Gather:input_type -> team.v1.Ref
-	7,  // 17: team.v1.Team.Follow:input_type -> team.v1.Ref
-	4,  // 18: team.v1.DocCommands.Quote:output_type -> team.v1.Doc
-	7,  // 19: team.v1.DocCommands.Mail:output_type -> team.v1.Ref
-	1,  // 20: team.v1.Team.Found:output_type -> team.v1.Org
-	3,  // 21: team.v1.Team.Invite:output_type -> team.v1.Invitation
-	2,  // 22: team.v1.Team.Accept:output_type -> team.v1.Member
-	2,  // 23: team.v1.Team.SetRole:output_type -> team.v1.Member
-	2,  // 24: team.v1.Team.Remove:output_type -> team.v1.Member
-	2,  // 25: team.v1.Team.Leave:output_type -> team.v1.Member
-	1,  // 26: team.v1.Team.Dissolve:output_type -> team.v1.Org
-	7,  // 27: team.v1.Team.Improvise:output_type -> team.v1.Ref
-	4,  // 28: team.v1.Team.CreateDoc:output_type -> team.v1.Doc
-	6,  // 29: team.v1.Team.ReadInvoice:output_type -> team.v1.Invoice
-	8,  // 30: team.v1.Team.Gather:output_type -> team.v1.Folder
-	8,  // 31: team.v1.Team.Follow:output_type -> team.v1.Folder
-	18, // [18:32] is the sub-list for method output_type
-	4,  // [4:18] is the sub-list for method input_type
+	7,  // 13: team.v1.Team.DeleteTasks:input_type -> team.v1.Ref
+	7,  // 14: team.v1.Team.DeleteTaskBatch:input_type -> team.v1.Ref
+	7,  // 15: team.v1.Team.Improvise:input_type -> team.v1.Ref
+	4,  // 16: team.v1.Team.CreateDoc:input_type -> team.v1.Doc
+	7,  // 17: team.v1.Team.ReadInvoice:input_type -> team.v1.Ref
+	7,  // 18: team.v1.Team.Gather:input_type -> team.v1.Ref
+	7,  // 19: team.v1.Team.Follow:input_type -> team.v1.Ref
+	4,  // 20: team.v1.DocCommands.Quote:output_type -> team.v1.Doc
+	7,  // 21: team.v1.DocCommands.Mail:output_type -> team.v1.Ref
+	1,  // 22: team.v1.Team.Found:output_type -> team.v1.Org
+	3,  // 23: team.v1.Team.Invite:output_type -> team.v1.Invitation
+	2,  // 24: team.v1.Team.Accept:output_type -> team.v1.Member
+	2,  // 25: team.v1.Team.SetRole:output_type -> team.v1.Member
+	2,  // 26: team.v1.Team.Remove:output_type -> team.v1.Member
+	2,  // 27: team.v1.Team.Leave:output_type -> team.v1.Member
+	1,  // 28: team.v1.Team.Dissolve:output_type -> team.v1.Org
+	7,  // 29: team.v1.Team.DeleteTasks:output_type -> team.v1.Ref
+	7,  // 30: team.v1.Team.DeleteTaskBatch:output_type -> team.v1.Ref
+	7,  // 31: team.v1.Team.Improvise:output_type -> team.v1.Ref
+	4,  // 32: team.v1.Team.CreateDoc:output_type -> team.v1.Doc
+	6,  // 33: team.v1.Team.ReadInvoice:output_type -> team.v1.Invoice
+	8,  // 34: team.v1.Team.Gather:output_type -> team.v1.Folder
+	8,  // 35: team.v1.Team.Follow:output_type -> team.v1.Folder
+	20, // [20:36] is the sub-list for method output_type
+	4,  // [4:20] is the sub-list for method input_type
 	4,  // [4:4] is the sub-list for extension type_name
 	4,  // [4:4] is the sub-list for extension extendee
 	0,  // [0:4] is the sub-list for field type_name

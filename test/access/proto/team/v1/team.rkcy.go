@@ -347,7 +347,7 @@ func NewMember(h MemberHandler) concern.Definition {
 // MemberMapping returns the storage mapping between Member and table member.
 func MemberMapping() storage.Mapping {
 	newMessage := func() proto.Message { return new(Member) }
-	codec := column.NewCodec(newMessage, 1, 2)
+	codec := column.NewCodec(newMessage, 1, 2, 3)
 	return storage.Mapping{
 		Concern: MemberConcern,
 		Table:   "member",
@@ -355,6 +355,7 @@ func MemberMapping() storage.Mapping {
 			{Name: "org", Type: column.Text, Key: true, Text: true},
 			{Name: "user", Type: column.Text, Key: true, Text: true},
 			{Name: "role", Type: column.Integer, NotNull: true},
+			{Name: "revision", Type: column.Text, NotNull: true},
 		},
 		Indexes: []string{
 			"\"user\" COLLATE \"C\", org COLLATE \"C\"",
@@ -493,7 +494,7 @@ func NewInvitation(h InvitationHandler) concern.Definition {
 // InvitationMapping returns the storage mapping between Invitation and table invitation.
 func InvitationMapping() storage.Mapping {
 	newMessage := func() proto.Message { return new(Invitation) }
-	codec := column.NewCodec(newMessage, 1, 2, 3, 4)
+	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5)
 	return storage.Mapping{
 		Concern: InvitationConcern,
 		Table:   "invitation",
@@ -502,6 +503,7 @@ func InvitationMapping() storage.Mapping {
 			{Name: "org", Type: column.Text, NotNull: true},
 			{Name: "role", Type: column.Integer, NotNull: true},
 			{Name: "inviter", Type: column.Text, NotNull: true},
+			{Name: "inviter_revision", Type: column.Text, NotNull: true},
 		},
 		Indexes: []string{
 			"org COLLATE \"C\", code COLLATE \"C\"",
@@ -1128,6 +1130,18 @@ func TeamDissolve(in *Ref) txn.TypedStep[*Org] {
 	return txn.Invoke[*Org](txn.Function{Name: "team.v1.Team.Dissolve"}, in)
 }
 
+// TeamDeleteTasks returns a step that calls the function DeleteTasks.
+//
+// Deletes all tasks of an organization.
+func TeamDeleteTasks(in *Ref) txn.TypedStep[*Ref] {
+	return txn.Invoke[*Ref](txn.Function{Name: "team.v1.Team.DeleteTasks"}, in)
+}
+
+// TeamDeleteTaskBatch returns a step that calls the function DeleteTaskBatch.
+func TeamDeleteTaskBatch(in *Ref) txn.TypedStep[*Ref] {
+	return txn.Invoke[*Ref](txn.Function{Name: "team.v1.Team.DeleteTaskBatch"}, in)
+}
+
 // TeamGather returns a step that calls the function Gather.
 //
 // Returns a tenant's plan and invoice, without checking the caller.
@@ -1149,6 +1163,9 @@ type TeamHandler interface {
 	Leave(tx txn.Tx, in *Ref) (*Member, error)
 	// Deletes an organization whose only member is the caller.
 	Dissolve(tx txn.Tx, in *Ref) (*Org, error)
+	// Deletes all tasks of an organization.
+	DeleteTasks(tx txn.Tx, in *Ref) (*Ref, error)
+	DeleteTaskBatch(tx txn.Tx, in *Ref) (*Ref, error)
 	// Runs a script of the test in the edge.
 	Improvise(ctx context.Context, runner txn.Runner, in *Ref) (*Ref, error)
 	// Returns a tenant's plan and invoice, without checking the caller.
@@ -1183,6 +1200,8 @@ func NewTeam(h TeamHandler) service.Definition {
 		txn.NewFunction("team.v1.Team.Remove", h.Remove),
 		txn.NewFunction("team.v1.Team.Leave", h.Leave),
 		txn.NewFunction("team.v1.Team.Dissolve", h.Dissolve),
+		txn.NewFunction("team.v1.Team.DeleteTasks", h.DeleteTasks),
+		txn.NewFunction("team.v1.Team.DeleteTaskBatch", h.DeleteTaskBatch),
 		txn.NewFunction("team.v1.Team.Gather", h.Gather),
 	}
 	return d
@@ -1251,6 +1270,14 @@ func (*teamEdge) stepDissolve(in *Ref) (none txn.TypedStep[*Org], _ error) {
 	return TeamDissolve(in), nil
 }
 
+func (s *teamEdge) DeleteTasks(ctx context.Context, in *Ref) (*Ref, error) {
+	return rkcyimpl.Run(ctx, s.runner, s.stepDeleteTasks, in)
+}
+
+func (*teamEdge) stepDeleteTasks(in *Ref) (none txn.TypedStep[*Ref], _ error) {
+	return TeamDeleteTasks(in), nil
+}
+
 func (s *teamEdge) Improvise(ctx context.Context, in *Ref) (*Ref, error) {
 	return s.handler.Improvise(ctx, s.runner, in)
 }
@@ -1299,6 +1326,7 @@ func (s *teamEdge) RkcyMethods() (txn.Runner, map[string]rkcyimpl.Method) {
 		"Remove":      rkcyimpl.NewMethod(s.stepRemove, true),
 		"Leave":       rkcyimpl.NewMethod(s.stepLeave, true),
 		"Dissolve":    rkcyimpl.NewMethod(s.stepDissolve, true),
+		"DeleteTasks": rkcyimpl.NewMethod(s.stepDeleteTasks, true),
 		"CreateDoc":   rkcyimpl.NewMethod(s.stepCreateDoc, false),
 		"ReadInvoice": rkcyimpl.NewMethod(s.stepReadInvoice, false),
 		"Gather":      rkcyimpl.NewMethod(s.stepGather, true),

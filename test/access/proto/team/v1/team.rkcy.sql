@@ -14,6 +14,7 @@ CREATE TABLE member (
     org          text        NOT NULL COLLATE "C",
     "user"       text        NOT NULL COLLATE "C",
     role         integer     NOT NULL,
+    revision     text        NOT NULL COLLATE "C",
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL,
     PRIMARY KEY (org, "user")
@@ -38,12 +39,13 @@ CREATE TABLE member_admins (
 
 -- Invitation: the instances of Concern invitation.
 CREATE TABLE invitation (
-    code         text        PRIMARY KEY COLLATE "C",
-    org          text        NOT NULL COLLATE "C",
-    role         integer     NOT NULL,
-    inviter      text        NOT NULL COLLATE "C",
-    rkcy_version bigint      NOT NULL,
-    rkcy_time    timestamptz NOT NULL
+    code             text        PRIMARY KEY COLLATE "C",
+    org              text        NOT NULL COLLATE "C",
+    role             integer     NOT NULL,
+    inviter          text        NOT NULL COLLATE "C",
+    inviter_revision text        NOT NULL COLLATE "C",
+    rkcy_version     bigint      NOT NULL,
+    rkcy_time        timestamptz NOT NULL
 );
 CREATE INDEX ON invitation (org COLLATE "C", code COLLATE "C");
 CREATE INDEX ON invitation (inviter COLLATE "C", code COLLATE "C");

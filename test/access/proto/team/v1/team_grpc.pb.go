@@ -163,18 +163,20 @@ var DocCommands_ServiceDesc = grpc.ServiceDesc{
 }
 
 const (
-	Team_Found_FullMethodName       = "/team.v1.Team/Found"
-	Team_Invite_FullMethodName      = "/team.v1.Team/Invite"
-	Team_Accept_FullMethodName      = "/team.v1.Team/Accept"
-	Team_SetRole_FullMethodName     = "/team.v1.Team/SetRole"
-	Team_Remove_FullMethodName      = "/team.v1.Team/Remove"
-	Team_Leave_FullMethodName       = "/team.v1.Team/Leave"
-	Team_Dissolve_FullMethodName    = "/team.v1.Team/Dissolve"
-	Team_Improvise_FullMethodName   = "/team.v1.Team/Improvise"
-	Team_CreateDoc_FullMethodName   = "/team.v1.Team/CreateDoc"
-	Team_ReadInvoice_FullMethodName = "/team.v1.Team/ReadInvoice"
-	Team_Gather_FullMethodName      = "/team.v1.Team/Gather"
-	Team_Follow_FullMethodName      = "/team.v1.Team/Follow"
+	Team_Found_FullMethodName           = "/team.v1.Team/Found"
+	Team_Invite_FullMethodName          = "/team.v1.Team/Invite"
+	Team_Accept_FullMethodName          = "/team.v1.Team/Accept"
+	Team_SetRole_FullMethodName         = "/team.v1.Team/SetRole"
+	Team_Remove_FullMethodName          = "/team.v1.Team/Remove"
+	Team_Leave_FullMethodName           = "/team.v1.Team/Leave"
+	Team_Dissolve_FullMethodName        = "/team.v1.Team/Dissolve"
+	Team_DeleteTasks_FullMethodName     = "/team.v1.Team/DeleteTasks"
+	Team_DeleteTaskBatch_FullMethodName = "/team.v1.Team/DeleteTaskBatch"
+	Team_Improvise_FullMethodName       = "/team.v1.Team/Improvise"
+	Team_CreateDoc_FullMethodName       = "/team.v1.Team/CreateDoc"
+	Team_ReadInvoice_FullMethodName     = "/team.v1.Team/ReadInvoice"
+	Team_Gather_FullMethodName          = "/team.v1.Team/Gather"
+	Team_Follow_FullMethodName          = "/team.v1.Team/Follow"
 )
 
 // TeamClient is the client API for Team service.
@@ -192,6 +194,9 @@ type TeamClient interface {
 	Leave(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Member, error)
 	// Deletes an organization whose only member is the caller.
 	Dissolve(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Org, error)
+	// Deletes all tasks of an organization.
+	DeleteTasks(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Ref, error)
+	DeleteTaskBatch(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Ref, error)
 	// Runs a script of the test in the edge.
 	Improvise(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Ref, error)
 	CreateDoc(ctx context.Context, in *Doc, opts ...grpc.CallOption) (*Doc, error)
@@ -280,6 +285,26 @@ func (c *teamClient) Dissolve(ctx context.Context, in *Ref, opts ...grpc.CallOpt
 	return out, nil
 }
 
+func (c *teamClient) DeleteTasks(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Ref, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Ref)
+	err := c.cc.Invoke(ctx, Team_DeleteTasks_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *teamClient) DeleteTaskBatch(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Ref, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Ref)
+	err := c.cc.Invoke(ctx, Team_DeleteTaskBatch_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *teamClient) Improvise(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Ref, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Ref)
@@ -354,6 +379,9 @@ type TeamServer interface {
 	Leave(context.Context, *Ref) (*Member, error)
 	// Deletes an organization whose only member is the caller.
 	Dissolve(context.Context, *Ref) (*Org, error)
+	// Deletes all tasks of an organization.
+	DeleteTasks(context.Context, *Ref) (*Ref, error)
+	DeleteTaskBatch(context.Context, *Ref) (*Ref, error)
 	// Runs a script of the test in the edge.
 	Improvise(context.Context, *Ref) (*Ref, error)
 	CreateDoc(context.Context, *Doc) (*Doc, error)
@@ -392,6 +420,12 @@ func (UnimplementedTeamServer) Leave(context.Context, *Ref) (*Member, error) {
 }
 func (UnimplementedTeamServer) Dissolve(context.Context, *Ref) (*Org, error) {
 	return nil, status.Error(codes.Unimplemented, "method Dissolve not implemented")
+}
+func (UnimplementedTeamServer) DeleteTasks(context.Context, *Ref) (*Ref, error) {
+	return nil, status.Error(codes.Unimplemented, "method DeleteTasks not implemented")
+}
+func (UnimplementedTeamServer) DeleteTaskBatch(context.Context, *Ref) (*Ref, error) {
+	return nil, status.Error(codes.Unimplemented, "method DeleteTaskBatch not implemented")
 }
 func (UnimplementedTeamServer) Improvise(context.Context, *Ref) (*Ref, error) {
 	return nil, status.Error(codes.Unimplemented, "method Improvise not implemented")
@@ -555,6 +589,42 @@ func _Team_Dissolve_Handler(srv interface{}, ctx context.Context, dec func(inter
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Team_DeleteTasks_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(Ref)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TeamServer).DeleteTasks(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Team_DeleteTasks_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TeamServer).DeleteTasks(ctx, req.(*Ref))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Team_DeleteTaskBatch_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(Ref)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TeamServer).DeleteTaskBatch(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Team_DeleteTaskBatch_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TeamServer).DeleteTaskBatch(ctx, req.(*Ref))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Team_Improvise_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(Ref)
 	if err := dec(in); err != nil {
@@ -672,6 +742,14 @@ var Team_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Dissolve",
 			Handler:    _Team_Dissolve_Handler,
+		},
+		{
+			MethodName: "DeleteTasks",
+			Handler:    _Team_DeleteTasks_Handler,
+		},
+		{
+			MethodName: "DeleteTaskBatch",
+			Handler:    _Team_DeleteTaskBatch_Handler,
 		},
 		{
 			MethodName: "Improvise",
