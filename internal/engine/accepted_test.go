@@ -7,8 +7,11 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/rocketcycle/rocketcycle/internal/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/health"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -172,6 +175,40 @@ func TestAcceptedWorkLeavesDeadLetterIfPlatformFailsIt(t *testing.T) {
 				t.Fatalf("got the response %v and the dead letters %v, want an error and %d", s.response, letters, c.letters)
 			}
 		})
+	}
+}
+
+func TestAcceptedWorkThatExceedsLimitLeavesDeadLetter(t *testing.T) {
+	for name, repeat := range map[string]func(txn.Tx) error{
+		"calls": func(tx txn.Tx) error { callLine(tx, "alpha/k0 read"); return nil },
+		"keys":  func(tx txn.Tx) error { tx.NewKey(); return nil },
+		// Like a scan of too many keys, this fails only the call.
+		"instance": func(tx txn.Tx) error {
+			step := parseLine(tx.ID(), "alpha/big Append")
+			step.Command = txn.CommandCreate
+			step.Payload = &list{Value: []byte("big"), Paths: []string{strings.Repeat("x", txnlimit.InstanceBytes(defaultRecordBytes))}}
+			_, err := txn.Call(tx, step).Get()
+			return err
+		},
+	} {
+		for _, saga := range []bool{false, true} {
+			x := newTable(t)
+			s := x.submitFunc(request{accepted: true, saga: saga}, func(tx txn.Tx) (proto.Message, error) {
+				if _, err := callLine(tx, "alpha/k0 read").Get(); err != nil {
+					return nil, err
+				}
+				for {
+					if err := repeat(tx); err != nil {
+						return nil, err
+					}
+				}
+			})
+			x.rest()
+			wantCode(t, s, errcode.InvalidArgument)
+			if letters := slices.Concat(x.deadLetters("alpha"), x.deadLetters("beta")); len(letters) != 1 {
+				t.Errorf("%s, saga %v: got %d dead letters, want 1: %v", name, saga, len(letters), s.response.GetError())
+			}
+		}
 	}
 }
 

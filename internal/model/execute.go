@@ -22,7 +22,7 @@ func (c *Command) Execute(call *modelapi.Call, out *modelapi.Effect) (abort *txn
 	if w.Current.GetVersion() == 0 { // the key of an existing instance has been checked already
 		if err := s.rule.CheckKey(step.GetKey()); err != nil {
 			*out = modelapi.Effect{Err: err}
-			return nil
+			return nil //nolint:nilerr // only the call fails, and its function may handle that; the result would abort the transaction
 		}
 	}
 	if c.upserts {

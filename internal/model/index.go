@@ -227,7 +227,7 @@ func (s *Concern) scanList(call *modelapi.Call) (*rkcyv1.IndexKeys, error) {
 	out := &rkcyv1.IndexKeys{Count: to - from - in.GetSkip()}
 	n, first := min(out.GetCount(), uint64(in.GetLimit())), from+in.GetSkip()
 	if n > txnlimit.MaxSteps {
-		return nil, txn.Errorf(errcode.InvalidArgument,
+		return nil, protocol.ErrTooMany(txnlimit.MaxSteps,
 			"a scan of index %s would return %d keys; at most %d are allowed, so set a limit", s.Definition.Name, n, txnlimit.MaxSteps)
 	}
 	if in.GetDescending() {

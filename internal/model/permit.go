@@ -182,6 +182,11 @@ func (s *Concern) conceal(v *rkcyv1.Visit, step *rkcyv1.Step, stored *rkcyv1.Ins
 	case stored.GetVersion() == 0, step.GetCommand() == txn.CommandCreate: // the handler has seen no stored value
 	case !s.rule.SeesAll(s.levelOf(v, step, stored)):
 		concealed := errConcealed(e.Code, step, e.Message)
+		for _, limit := range []string{errdetail.LimitBytes, errdetail.LimitCount} {
+			if value := e.Details[limit]; value != "" { // without it, accepted work would leave no dead letter
+				concealed = concealed.With(limit, value)
+			}
+		}
 		if e.Details[errdetail.NoRetry] != "" { // the code alone would invite a retry
 			return protocol.ApplicationError(concealed)
 		}

@@ -49,6 +49,11 @@ func EventsSize(events []*rkcyv1.Event) (n int) {
 	return n
 }
 
+// ErrTooMany returns the error for a number of calls or keys that exceeds its limit.
+func ErrTooMany(limit int, format string, args ...any) *txn.Error {
+	return txn.Errorf(errcode.InvalidArgument, format, args...).With(errdetail.LimitCount, strconv.Itoa(limit))
+}
+
 // ErrTooLarge returns the error for something that has n bytes, and thus exceeds its limit. Waiting cannot help, so
 // the code is not errcode.ResourceExhausted, which clients, proxies and our own retries take for overload.
 func ErrTooLarge(what string, n, limit int) *txn.Error {

@@ -36,17 +36,26 @@ func MayRetry(v *rkcyv1.Visit, err *txn.Error) bool {
 // GiveUp must be called before a failure ends or undoes the transaction of v. If that is accepted work, and the failure is
 // the platform's, GiveUp writes a dead letter, because nobody may ever ask for the outcome.
 func GiveUp(p Partition, v *rkcyv1.Visit, cause Cause, err *txn.Error) {
-	if !protocol.IsAccepted(v) || cause == Refused || cause == Stopped { // the latter are the application's decisions
-		return
+	if protocol.IsAccepted(v) && isPlatformFailure(cause, err) {
+		p.DeadLetter(v, err.Message)
+	}
+}
+
+func isPlatformFailure(cause Cause, err *txn.Error) bool {
+	// The client could not know how large its transaction would grow. The cause does not matter, because some limits
+	// fail only a call, whose error the function then passes on.
+	if err.Details[errdetail.LimitBytes] != "" || err.Details[errdetail.LimitCount] != "" {
+		return true
+	}
+	if cause == Refused || cause == Stopped { // the application has decided
+		return false
 	}
 	switch err.Code {
 	case errcode.Unavailable, errcode.ResourceExhausted, errcode.DeadlineExceeded, errcode.Aborted,
 		errcode.Unimplemented, errcode.Internal, errcode.DataLoss:
-		p.DeadLetter(v, err.Message)
+		return true
 	default: // it was cancelled, or the request is invalid or not allowed
-		if err.Details[errdetail.LimitBytes] != "" { // but its client could not know how large it would grow
-			p.DeadLetter(v, err.Message)
-		}
+		return false
 	}
 }
 

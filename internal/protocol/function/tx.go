@@ -5,7 +5,6 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"maps"
 	"math/rand/v2"
 	"slices"
@@ -148,7 +147,8 @@ func (t *tx) NewKey() string {
 	}
 	t.source.keys++
 	if t.source.keys > maxKeys {
-		t.invalid(fmt.Sprintf("it generates more than %d keys, which is the limit; fix its loop", maxKeys))
+		t.stop(Invalid, protocol.ErrTooMany(maxKeys,
+			"function %s: it generates more than %d keys, which is the limit; fix its loop", t.call.GetFunction(), maxKeys))
 		panic(t.stopped)
 	}
 	id, seed := t.ID(), t.seed(t.source.keys)
@@ -225,7 +225,7 @@ func (t *tx) count() bool {
 	}
 	t.operations++
 	if t.operations > limit {
-		t.stop(Invalid, txn.Errorf(errcode.InvalidArgument,
+		t.stop(Invalid, protocol.ErrTooMany(limit,
 			"function %s makes more than %d calls, which is the limit; split the work, or fix its loop",
 			t.call.GetFunction(), limit))
 	}

@@ -31,6 +31,8 @@ const (
 	// LimitBytes is the size limit that was exceeded, in bytes. If it accompanies
 	// errcode.ResourceExhausted, a retry will fail too.
 	LimitBytes = "limit_bytes"
+	// LimitCount is the limit on a number of calls or keys that was exceeded.
+	LimitCount = "limit_count"
 	// ErrorID is the id under which the cause of the error was logged. Clients do not see the cause itself.
 	ErrorID = "error_id"
 	// Constraint is the name of the violated constraint.
