@@ -61,7 +61,13 @@ func payments(secret string) func(txn.Runner) http.Handler {
 				http.Error(w, "invalid event", http.StatusBadRequest)
 				return
 			}
-			if _, err := txn.Do(r.Context(), runner, pb.CreditsServiceRecordPayment(event)); err != nil {
+			_, err = txn.Do(r.Context(), runner, pb.CreditsServiceRecordPayment(event))
+			if txn.CodeOf(err) == errcode.InvalidArgument { // such as an account that is too long for a key, or has a NUL
+				event.Account = fmt.Sprintf("%.100q", event.GetAccount()) // shortened and escaped, it can be stored
+				event.NeedsReview = true
+				_, err = txn.Do(r.Context(), runner, pb.CreditsServiceRecordPayment(event))
+			}
+			if err != nil {
 				slog.ErrorContext(r.Context(), "cannot record a payment", "event", event.GetId(), "error", err)
 				http.Error(w, "try again", http.StatusServiceUnavailable)
 			}
@@ -84,7 +90,7 @@ func (Credits) Spend(tx txn.Tx, in *pb.SpendRequest) (*pb.Account, error) {
 
 func (Credits) RecordPayment(tx txn.Tx, event *pb.PaymentEvent) (*emptypb.Empty, error) {
 	event.Received = timestamppb.New(tx.Now())
-	event.NeedsReview = event.GetAccount() == ""
+	event.NeedsReview = event.GetNeedsReview() || event.GetAccount() == ""
 	_, err := pb.PaymentEvents(tx).Create(event).Get()
 	if txn.CodeOf(err) == errcode.AlreadyExists { // the provider has sent it before
 		return &emptypb.Empty{}, nil

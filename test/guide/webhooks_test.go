@@ -121,6 +121,8 @@ func TestWebhookThatNoRetryWouldHelpIsAccepted(t *testing.T) {
 		{"another type", "payment.succeeded", "payment.failed", false},
 		{"another type and shape", `"payment.succeeded",  "amount": 5`, `"plan.changed", "amount": {"due": 5}`, false},
 		{"an unknown account", "acme", "nobody", true},
+		{"an account that is too long", "acme", strings.Repeat("a", 5000), true},
+		{"an account with a NUL", "acme", `ac\u0000me`, true},
 		{"no account", `"account": "acme", `, "", true},
 	} {
 		body := strings.NewReplacer("evt_1", c.what, c.old, c.new).Replace(payment)
