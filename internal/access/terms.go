@@ -61,13 +61,17 @@ func Looser(terms, than []string, message protoreflect.MessageDescriptor) (by []
 		}
 	}
 	for _, term := range than {
-		kind, field, _ := strings.Cut(term, ":")
+		_, field, _ := strings.Cut(term, ":")
 		number, _ := strconv.ParseInt(field, 10, 32)
-		absent := message != nil && (kind == "-private" || kind == "-writable") &&
-			message.Fields().ByNumber(protoreflect.FieldNumber(number)) == nil
+		absent := message != nil && WithholdsField(term) && message.Fields().ByNumber(protoreflect.FieldNumber(number)) == nil
 		if strings.HasPrefix(term, "-") && !slices.Contains(terms, term) && !absent {
 			by = append(by, term)
 		}
 	}
 	return by
+}
+
+// WithholdsField reports whether a term keeps end users from seeing or from writing one field.
+func WithholdsField(term string) bool {
+	return strings.HasPrefix(term, "-private:") || strings.HasPrefix(term, "-writable:")
 }

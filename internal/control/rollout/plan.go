@@ -291,9 +291,17 @@ func visibilityChange(have, want *rkcyv1.ConcernConfig) string {
 	if by := access.Looser(after, before, nil); by != nil {
 		text += fmt.Sprintf(", allowing end users more (%s)", strings.Join(by, " "))
 	}
-	if by := access.Looser(before, after, nil); by != nil {
+	// The terms do not tell whether a field is new. If it is, the running release lacks it, and so cannot expose it.
+	less := access.Looser(before, after, nil)
+	onlyFields := !slices.ContainsFunc(less, func(term string) bool { return !access.WithholdsField(term) })
+	switch {
+	case less == nil:
+	case onlyFields:
+		text += fmt.Sprintf(", withholding fields from end users (%s); an older release still starts if those fields are new, "+
+			"but not if it has one of them", strings.Join(less, " "))
+	default:
 		text += fmt.Sprintf(", allowing end users less (%s), so a release that would allow them that no longer starts",
-			strings.Join(by, " "))
+			strings.Join(less, " "))
 	}
 	return text
 }
