@@ -425,6 +425,8 @@ func TestBindRejectsInvalidJobs(t *testing.T) {
 		"the time now-1d":      {valid.Where(`id < "now-1d"`)},
 		"has the type bigint":  {valid.Where("balance < now")},
 		"6m is ambiguous":      {trees.Where("planted < now-6m")},
+		"180d for six months":  {trees.Where("planted < now-6mo")},
+		"365d for a year":      {trees.Where("planted < now-1y")},
 		"the time now()":       {valid.Where(`id < "now()"`)},
 		`"now-3w" is not`:      {trees.Where("planted < now-3w")},
 		`"now-999999d" is not`: {trees.Where("planted < now-999999d")},

@@ -22,7 +22,8 @@ func (p Path) compareRelative(operator, literal string, now time.Time) (Conditio
 	}
 	offset, ok := parseOffset(literal[len("now"):])
 	if !ok {
-		return Condition{}, fmt.Errorf("%s: %q is not a relative time, such as now, now-90d or now+1h30m", p.Name, literal)
+		return Condition{}, fmt.Errorf("%s: %q is not a relative time, such as now, now-90d or now+1h30m; "+
+			"weeks, months and years are not supported, so write days: 180d for six months, or 365d for a year", p.Name, literal)
 	}
 	if err := quantity.CheckNotMonths(literal[len("now"):]); err != nil {
 		return Condition{}, fmt.Errorf("%s: in %s, %w", p.Name, literal, err)
