@@ -45,6 +45,8 @@ type Config struct {
 	Repartition func(ctx context.Context, u *rollout.Update, author string) (*rkcyv1.PlatformVersion, *adminv1.Repartition, error)
 	// CheckRelease, if set, compares the program with the running one and with the data, for a dry run of an update.
 	CheckRelease func(context.Context, *registry.State) *adminv1.ReleaseCheck
+	// CallWarnings, if set, describes the pending calls that the program cannot run, for an update that is no dry run.
+	CallWarnings func(context.Context) []string
 	// CheckFile, if set, compares the platform file and the program with the published version, for a deep status.
 	CheckFile func(context.Context) []*rkcyv1.Problem
 	// Author returns the caller's name for the audit log. The default returns Log.ClientID.

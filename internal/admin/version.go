@@ -64,6 +64,9 @@ func (s *versionAPI) ListVersions(ctx context.Context, in *adminv1.ListVersionsR
 	return out, err
 }
 
+// callWarningsTimeout keeps a slow or absent database from holding up an update, which does not need it.
+const callWarningsTimeout = 10 * time.Second
+
 // UpdatePlatform implements adminv1.PlatformServiceServer.
 func (s *versionAPI) UpdatePlatform(ctx context.Context, in *adminv1.UpdatePlatformRequest) (*adminv1.UpdatePlatformResponse, error) {
 	cfg, err := s.Read(in.GetFile())
@@ -80,8 +83,16 @@ func (s *versionAPI) UpdatePlatform(ctx context.Context, in *adminv1.UpdatePlatf
 		return nil, err
 	}
 	out, err := s.publish(ctx, u, in, in.ExpectedVersion, in.AckTimeoutMs)
-	if err != nil || !in.GetDryRun() || u.Current == nil || s.CheckRelease == nil {
+	if err != nil || u.Current == nil {
 		return out, err
+	}
+	if !in.GetDryRun() && s.CallWarnings != nil {
+		limited, cancel := context.WithTimeout(ctx, callWarningsTimeout)
+		defer cancel()
+		out.Warnings = s.CallWarnings(limited)
+	}
+	if !in.GetDryRun() || s.CheckRelease == nil {
+		return out, nil
 	}
 	state, err := s.state(ctx)
 	if err != nil {

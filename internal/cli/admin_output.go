@@ -50,6 +50,9 @@ func printUpdate(w io.Writer, u *adminv1.UpdatePlatformResponse) {
 		each("conflict", c.GetConflicts())
 		each("violation", c.GetViolations())
 	}
+	for _, warning := range u.GetWarnings() {
+		p("warning: %s", warning)
+	}
 	switch u.GetResult() {
 	case "nothing_to_do":
 		p("nothing to do: version %d of %s in %s is published and every topic exists", u.GetVersion(), u.GetPlatform(), u.GetEnvironment())

@@ -98,14 +98,14 @@ func (t targetSession) migrate(ctx context.Context, app node.Application) error 
 	return nil
 }
 
-// warnings returns those of pg.Warnings, and one if "db draft" would add or drop an SQL index. The program runs either
-// way, so a failure to find out, as for a role that may not create temporary tables, is no error either.
+// warnings returns those of pg.Warnings and pg.CallWarnings, and one if "db draft" would add or drop an SQL index. The
+// program runs either way, so a failure to find out, as for a role that may not create temporary tables, is no error either.
 func (t targetSession) warnings(ctx context.Context) []string {
 	warnings, _ := pg.Warnings(ctx, t.Target)
 	if draft, _ := t.DraftIndexes(ctx); draft != "" {
 		warnings = append(warnings, `the SQL indexes differ from those that the program needs; run "db draft"`)
 	}
-	return warnings
+	return append(warnings, pg.CallWarnings(ctx, t.Target)...)
 }
 
 // newRetryRejected returns the mode "platform resume --rejected-rows".

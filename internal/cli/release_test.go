@@ -10,6 +10,7 @@ import (
 	"testing/fstest"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"google.golang.org/protobuf/proto"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
@@ -89,7 +90,10 @@ func TestReleaseMustFitPendingCalls(t *testing.T) {
 			"lacks command character.Fund, which has 1 pending call")
 	})
 	stop()
-	must(run(renamed, "db migrate", true)) // a rollback lacks functions too
+	// A rollback lacks functions too, so these only warn.
+	const warning = "warning: this program lacks function pay, which has 2 pending calls"
+	must(run(renamed, "db migrate", true, warning))
+	must(run(renamed, "platform update", true, warning))
 
 	retyped := release(noOp[*rpgv1.Owner]("pay"), idle, step, undo, nap, plan)
 	files := fstest.MapFS{"00101_more.sql": {Data: []byte("-- +goose Up\nCREATE TABLE more (n int);\n")}}
@@ -111,4 +115,15 @@ func TestReleaseMustFitPendingCalls(t *testing.T) {
 	must(run(free, "db migrate", true))
 	must(run(free, "db migrate --check", true))
 	must(run(first, "db migrate --check", true)) // it can still restart
+
+	// To "db migrate", a restored backup whose calls have since ended looks the same. The way out that it names must work.
+	const forget = "DELETE FROM rkcy_signature WHERE name IN ('function pay')"
+	must(run(retyped, "db migrate", false, forget))
+	db, err := pgx.Connect(t.Context(), s.postgres)
+	must(err)
+	defer db.Close(t.Context())
+	_, err = db.Exec(t.Context(), forget)
+	must(err)
+	must(run(retyped, "db migrate", true))
+	must(run(retyped, "db migrate --check", true))
 }

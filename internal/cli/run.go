@@ -351,6 +351,9 @@ func prepare(
 			for _, warning := range warnings {
 				logger.Warn("the database may reject a row", "target", t.GetName(), "reason", warning)
 			}
+			for _, warning := range pg.CallWarnings(ctx, target) {
+				logger.Warn("pending calls may not run", "target", t.GetName(), "reason", warning)
+			}
 		}
 		target.Close()
 		if err != nil {

@@ -77,6 +77,9 @@ func (a Application) Admin(
 		c.CheckRelease = func(ctx context.Context, s *registry.State) *adminv1.ReleaseCheck {
 			return preflight.Check(ctx, a.AllConcerns(), s, db)
 		}
+		if db != nil {
+			c.CallWarnings = func(ctx context.Context) []string { return pg.CallWarnings(ctx, db) }
+		}
 	}
 	c.Primary, c.HistoryOff = primary.GetName(), quantity.Duration(platform.GetStorage().GetHistory()) == 0
 	if db := targets[primary.GetName()]; db != nil {

@@ -220,7 +220,7 @@ func (c *Client) Read(ctx context.Context, id string, r Read) ([]Answer, error) 
 			return nil, c.outcome(id, err)
 		}
 		size += codec.Size(out)
-		if size > c.cfg.MaxAnswerBytes {
+		if size > c.cfg.MaxAnswerBytes { // no client sees this error: the edge falls back to reading each key through the log
 			return nil, txn.Errorf(errcode.ResourceExhausted, "the instances exceed %d bytes in total; read fewer at once",
 				c.cfg.MaxAnswerBytes)
 		}

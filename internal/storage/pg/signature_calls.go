@@ -75,6 +75,16 @@ func CheckCalls(ctx context.Context, t *Target) (out CallCheck, err error) {
 	return out, nil
 }
 
+// CallWarnings returns the conflicts of CheckCalls, for the commands that must not refuse them because a rollback has
+// them too.
+func CallWarnings(ctx context.Context, t *Target) []string {
+	check, err := CheckCalls(ctx, t)
+	if err != nil {
+		return []string{"the pending calls could not be checked: " + pgclient.Redact(txn.AsError(err).Message)}
+	}
+	return check.Conflicts
+}
+
 // misreadCalls returns the incompatible changes of the signatures and names that are in use. It leaves out what a
 // rollback also does, which is to lack a function, a command, a field or a role.
 func misreadCalls(ctx context.Context, t *Target, models *recordedModels) (problems []string, err error) {
@@ -91,11 +101,23 @@ func misreadCalls(ctx context.Context, t *Target, models *recordedModels) (probl
 	if err != nil {
 		return nil, err
 	}
+	var blocked []string
 	for _, d := range diffs {
 		problems = append(problems, calls.explain(d, d.misread)...)
+		if calls.all[d.name] > 0 {
+			blocked = append(blocked, "'"+strings.ReplaceAll(d.name, "'", "''")+"'")
+		}
 	}
-	return append(problems, calls.explainMoved(moved)...), nil
+	problems = append(problems, calls.explainMoved(moved)...)
+	if len(blocked) > 0 {
+		problems = append(problems, fmt.Sprintf(afterRestore, strings.Join(blocked, ", ")))
+	}
+	return problems, nil
 }
+
+// afterRestore names the way out of a deadlock: only a running program can apply the log that ends the calls of a backup.
+const afterRestore = `Only if "db restore" has just restored a backup from before "db migrate" accepted this change, ` +
+	`the calls have ended since. In that case, run this SQL and try again: DELETE FROM ` + signatureTable + ` WHERE name IN (%s)`
 
 const untilEnded = `keep the old definition as long as "txn list" shows such a call, or end them with "txn cancel"`
 
@@ -130,7 +152,8 @@ func (c callCounts) explainMoved(moved []string) (problems []string) {
 	for _, name := range moved {
 		if n := c.all[name]; n > 0 {
 			problems = append(problems, fmt.Sprintf(
-				"%s has another number now, so the update mask of %s would overwrite the wrong field; %s", name, pendingText(n), untilEnded))
+				"%s has another number now, so the update mask of %s would overwrite the wrong field; %s",
+				name, pendingText(n), untilEnded))
 		}
 	}
 	return problems

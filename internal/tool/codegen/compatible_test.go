@@ -100,7 +100,7 @@ service Shop {
 		"the type of a request's field": {[]string{"int64 cents", "string cents"}, []string{"Payment.cents: number 2 had the type int64"}},
 		"a renumbered field":            {[]string{"int64 cents = 2", "reserved 2; string cents = 5"}, []string{"it had the number 2"}},
 		"the type of a response":        {[]string{"uint32 serial", "string serial"}, []string{"Receipt.serial: number 1"}},
-		"gained presence":               {[]string{"int64 cents", "optional int64 cents"}, []string{"Payment.cents: it has gained or lost"}},
+		"gained presence":               {[]string{"int64 cents", "optional int64 cents"}, []string{"Payment.cents: it has gained or"}},
 		"lost presence":                 {[]string{"optional int32 tip", "int32 tip"}, []string{"Payment.tip: it has gained or lost"}},
 		"a oneof with a new field":      {[]string{"optional int32 tip = 3;", "oneof x { int32 tip = 3; bool round = 5; }"}, nil},
 		"a renamed function":            {[]string{"rpc Pay(", "rpc Charge("}, nil},

@@ -416,7 +416,9 @@ type UpdatePlatformResponse struct {
 	// Set if a partition count was changed.
 	Repartition *Repartition `protobuf:"bytes,9,opt,name=repartition,proto3" json:"repartition,omitempty"`
 	// Set in a dry run of UpdatePlatform, if the platform exists and the program has Concerns.
-	Check         *ReleaseCheck `protobuf:"bytes,10,opt,name=check,proto3" json:"check,omitempty"`
+	Check *ReleaseCheck `protobuf:"bytes,10,opt,name=check,proto3" json:"check,omitempty"`
+	// Outside a dry run, the pending calls that the program cannot run. They do not prevent the update.
+	Warnings      []string `protobuf:"bytes,11,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -517,6 +519,13 @@ func (x *UpdatePlatformResponse) GetRepartition() *Repartition {
 func (x *UpdatePlatformResponse) GetCheck() *ReleaseCheck {
 	if x != nil {
 		return x.Check
+	}
+	return nil
+}
+
+func (x *UpdatePlatformResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
 	}
 	return nil
 }
@@ -6181,7 +6190,7 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\x12)\n" +
 	"\x0eack_timeout_ms\x18\x05 \x01(\x03H\x01R\fackTimeoutMs\x88\x01\x01B\x13\n" +
 	"\x11_expected_versionB\x11\n" +
-	"\x0f_ack_timeout_ms\"\xcd\x03\n" +
+	"\x0f_ack_timeout_ms\"\xe9\x03\n" +
 	"\x16UpdatePlatformResponse\x12\x1a\n" +
 	"\bplatform\x18\x01 \x01(\tR\bplatform\x12 \n" +
 	"\venvironment\x18\x02 \x01(\tR\venvironment\x12\x16\n" +
@@ -6193,7 +6202,8 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\x06fenced\x18\b \x03(\v2\x15.rkcy.admin.v1.MemberR\x06fenced\x12<\n" +
 	"\vrepartition\x18\t \x01(\v2\x1a.rkcy.admin.v1.RepartitionR\vrepartition\x121\n" +
 	"\x05check\x18\n" +
-	" \x01(\v2\x1b.rkcy.admin.v1.ReleaseCheckR\x05check\"\xa4\x01\n" +
+	" \x01(\v2\x1b.rkcy.admin.v1.ReleaseCheckR\x05check\x12\x1a\n" +
+	"\bwarnings\x18\v \x03(\tR\bwarnings\"\xa4\x01\n" +
 	"\fReleaseCheck\x12\x1c\n" +
 	"\tconflicts\x18\x01 \x03(\tR\tconflicts\x12\"\n" +
 	"\firreversible\x18\x02 \x03(\tR\firreversible\x12\x1e\n" +
