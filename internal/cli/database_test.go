@@ -66,7 +66,7 @@ func TestDBCommandsStartStoppedEmbeddedDatabase(t *testing.T) {
 	a.Migrations = all
 	run(0, []string{"up to date"}, "migrate")
 	run(0, []string{"the schema is up to date"}, "draft")
-	run(0, []string{"the schema is up to date"}, "status")
+	run(0, []string{"the schema is up to date"}, "migrate", "--check")
 	run(0, []string{"n  note\n0  NULL\n"}, "sql", "SELECT count(*) AS n, NULL AS note FROM player")
 	run(0, []string{"one  two\n1    2\n", "three\na\\nb\n"}, "sql", "SELECT 1 AS one,\n 2 AS two;\nSELECT 'a\nb' AS three")
 	run(3, []string{"read-only"}, "sql", "DELETE FROM player")
