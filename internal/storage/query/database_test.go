@@ -2,8 +2,12 @@ package query
 
 import (
 	"context"
+	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -17,4 +21,26 @@ func TestSharedCallerGivesUp(t *testing.T) {
 	if got, err := s.do(ctx, nil); got != 0 || txn.CodeOf(err) != errcode.Unavailable {
 		t.Errorf("got %d, %v; want 0 and UNAVAILABLE", got, err)
 	}
+}
+
+// emptyTarget is a database that has applied nothing.
+type emptyTarget struct{ Target }
+
+func (emptyTarget) Position(context.Context) (sink.Position, error) { return sink.Position{}, nil }
+
+// At its deadline, a client reports only that, so the cause has to reach it earlier.
+func TestAwaitNamesTheLagBeforeTheDeadline(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		asked := &sharedCall[positions]{done: make(chan struct{}), value: positions{{Concern: "player"}: 3}}
+		close(asked.done)
+		d := &Database{Target: emptyTarget{}}
+		d.concern("player").positions.next = asked
+		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+		defer cancel()
+		err := d.Await(ctx, "player", nil)
+		deadline, _ := ctx.Deadline()
+		if err == nil || !strings.Contains(err.Error(), "not yet applied 3") || time.Until(deadline) <= 0 {
+			t.Errorf("got %v with %v left, want the lag before the deadline", err, time.Until(deadline))
+		}
+	})
 }
