@@ -217,3 +217,17 @@ func TestUpdatesGrowWhileTheDatabaseLags(t *testing.T) {
 		t.Errorf("the longest update took %v, want about %v", r.maxUpdate, updateTime)
 	}
 }
+
+// A database that slows down just as the updates shrink seems to have a cost per update.
+func TestNoiseIsNotTakenForACostPerUpdate(t *testing.T) {
+	z := updateSizer{limit: 6000}
+	z.succeeded(z.limit, 3*time.Second)
+	var took time.Duration
+	for range 10 {
+		took = time.Duration(z.limit) * time.Millisecond //nolint:gosec // the limit is small
+		z.succeeded(z.limit, took)
+	}
+	if took > slowUpdateTime {
+		t.Errorf("updates take %v, of which %v counts as fixed", took, z.fixedCost)
+	}
+}
