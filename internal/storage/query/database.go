@@ -175,11 +175,14 @@ func (f *Database) Await(ctx context.Context, name string, after []string) error
 
 // reach waits until the database has applied a Concern's changes up to the given positions.
 func (f *Database) reach(ctx context.Context, name string, want positions) error {
+	var missing uint64 // as of the last read that has succeeded, because the deadline usually interrupts one
 	for {
 		have, err := f.applied.do(ctx, f.Target.Position)
-		missing := uint64(0)
-		for p, number := range want {
-			missing += number - min(number, have.Applied[p].Number)
+		if err == nil {
+			missing = 0
+			for p, number := range want {
+				missing += number - min(number, have.Applied[p].Number)
+			}
 		}
 		if err == nil && missing == 0 {
 			f.Target.Require(have.CutNumber) // later reads may skip this wait; make them fail if an older backup is restored
