@@ -67,7 +67,7 @@ linters:
       - text: '\b(Now\(\)|now)\.Unix(Milli)?`'
         linters: [forbidigo]
       # pgtype truncates values as their columns do. The examples cannot import internal packages.
-      - path: ^(internal/base/quantity|internal/storage/pgtype|examples|test)/
+      - path: ^(internal/base/quantity|internal/core/pgtype|examples|test)/
         linters: [forbidigo]
 formatters:
   enable: [gofmt]

@@ -69,7 +69,7 @@ drill: ## lose Kafka, restore a database and roll back releases under load, and 
 
 .PHONY: simulate
 simulate: ## run the deterministic simulation with 10,000 seeds
-	$(GO) test ./internal/engine -run 'TestSimulation(Programs)?$$' -sim.seeds=10000 -v -timeout 30m
+	$(GO) test ./internal/core/engine -run 'TestSimulation(Programs)?$$' -sim.seeds=10000 -v -timeout 30m
 
 DURATION ?= 5m
 SEED ?=

@@ -9,7 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/health"
+	"github.com/rocketcycle/rocketcycle/internal/core/health"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"

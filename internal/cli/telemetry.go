@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/telemetry/provider"
+	"github.com/rocketcycle/rocketcycle/internal/ops/provider"
 )
 
 // telemetryFlags configure the export of metrics and traces.

@@ -4,9 +4,9 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
+	"github.com/rocketcycle/rocketcycle/internal/core/record"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/tool/devbroker"
 )
 
 // Every component uses this function to find the partition of a key.

@@ -8,9 +8,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/record"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
-	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 func (b *fixture) acquire(ctx context.Context, t testing.TB) *journal.Journal {

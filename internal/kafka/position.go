@@ -3,7 +3,7 @@ package kafka
 import (
 	"fmt"
 
-	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/record"
 )
 
 // IsGenuine reports whether the position was committed by a member of the group, rather than set by

@@ -9,7 +9,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
-	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/record"
 )
 
 // Transactor writes records to the topics of other applications and commits a group's input

@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/core/health"
 	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
-	"github.com/rocketcycle/rocketcycle/internal/health"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/devtls"
 )
 

@@ -10,7 +10,7 @@
 //
 //	every role   control/member, edge/peers
 //	processor    processor, control/generation.Tracker
-//	storage      storage/writer, flows/changehandler, flows/jobrun, txnlog/history
+//	storage      storage/writer, flows/changehandler, flows/jobrun, storage/history
 //	edge         the edge server, edge/submit, edge/reads, edge/push, flows/trigger, admin
 //	portal       portal, admin
 //	admin        control/maintenance, which the processor and storage roles run too

@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
-	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
+	"github.com/rocketcycle/rocketcycle/internal/storage/history"
 )
 
 // history returns the retention time of the transaction history, or 0 if it is disabled.

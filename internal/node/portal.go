@@ -17,7 +17,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/flows/jobrun"
-	"github.com/rocketcycle/rocketcycle/internal/portal"
+	"github.com/rocketcycle/rocketcycle/internal/ops/portal"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/service"

@@ -4,10 +4,10 @@ import (
 	"context"
 	"testing"
 
-	"github.com/rocketcycle/rocketcycle/internal/engine"
-	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
+	"github.com/rocketcycle/rocketcycle/internal/core/engine"
+	"github.com/rocketcycle/rocketcycle/internal/core/engine/invariant"
+	"github.com/rocketcycle/rocketcycle/internal/core/record"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // newRestoringWorker returns a worker that has a journal and can start restores. Its background work is

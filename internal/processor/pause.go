@@ -3,7 +3,7 @@ package processor
 import (
 	"maps"
 
-	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/record"
 )
 
 // PauseSet lists the paused partitions, and the fenced edges whose requests must be rejected. It is

@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
-	"github.com/rocketcycle/rocketcycle/internal/engine"
-	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
-	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/engine"
+	"github.com/rocketcycle/rocketcycle/internal/core/engine/cache"
+	"github.com/rocketcycle/rocketcycle/internal/core/record"
 )
 
 const (

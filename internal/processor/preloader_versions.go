@@ -5,7 +5,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/record"
 )
 
 // supervise preloads until ctx ends, and drops the unused rows of each table whose version changes. Another program may have

@@ -5,10 +5,10 @@ import (
 	"maps"
 	"sync"
 
-	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/core/engine"
+	"github.com/rocketcycle/rocketcycle/internal/core/record"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
-	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // tailCache holds the recovered journal tails of previous owners. A tail is the commits after a

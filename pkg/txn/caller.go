@@ -3,7 +3,7 @@ package txn
 import (
 	"context"
 
-	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 )
 
 // Caller is the authenticated client on whose behalf a transaction runs. It stays the same for the whole

@@ -11,7 +11,7 @@ import (
 func TestConcerntestBuildsWithoutCgo(t *testing.T) {
 	touch(t)
 	cmd := exec.CommandContext(t.Context(), "go", "build", module+"pkg/concern/concerntest", module+"pkg/storage/column",
-		module+"internal/engine/...")
+		module+"internal/core/engine/...")
 	cmd.Dir = root
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := cmd.CombinedOutput(); err != nil {

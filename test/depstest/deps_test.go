@@ -20,33 +20,33 @@ var layers = [][]component{
 	{{"internal/cli"}},
 	{{"internal/node"}},
 	// Each of these depends on several components of the next layer.
-	{{"internal/health/monitor"}, {"internal/control/repartition"}, {"internal/dev"}},
+	{{"internal/ops/monitor"}, {"internal/ops/repartition"}, {"internal/dev"}},
 	{
-		{"internal/admin", "internal/portal", "internal/health/checker"},
+		{"internal/ops/admin", "internal/ops/portal", "internal/ops/checker"},
 		{"internal/flows"},
 		{"internal/edge", "pkg/edge"},
 		{"internal/processor"},
 		{"internal/storage", "pkg/storage/postgres"},
 	},
-	{{"internal/control"}, {"internal/txnlog"}},
-	{{"internal/frontier"}, {"internal/inmemory"}},
-	{{"internal/saga"}},
-	{{"internal/model"}},
-	{{"internal/engine"}, {"internal/kafka"}, {"internal/telemetry"}},
-	{{"internal/access"}, {"internal/txnclient"}, {"internal/health"}},
+	{{"internal/control"}, {"internal/core/txnlog"}},
+	{{"internal/core/frontier"}, {"internal/core/inmemory"}},
+	{{"internal/core/saga"}},
+	{{"internal/core/model"}},
+	{{"internal/core/engine"}, {"internal/kafka"}, {"internal/base/telemetry"}},
+	{{"internal/core/access"}, {"internal/core/txnclient"}, {"internal/core/health"}},
 	// The data model. Generated code imports it, so it must not need a server or cgo.
 	{{"pkg/concern"}, {"pkg/service"}, {"pkg/job"}, {"pkg/rkcyimpl"}},
-	{{"pkg/storage", "internal/storage/pgtype", "internal/storage/sink"}},
-	{{"pkg/txn", "internal/protocol", "internal/budget", "internal/indextree"}},
-	{{"internal/record"}},
+	{{"pkg/storage", "internal/core/pgtype", "internal/core/sink"}},
+	{{"pkg/txn", "internal/core/protocol", "internal/core/budget", "internal/core/indextree"}},
+	{{"internal/core/record"}},
 	{{"proto"}, {"internal/base"}, {"clients"}},
 }
 
 // peers lists the permitted imports between components of the same layer.
 var peers = map[[2]string]bool{
-	{"internal/flows", "internal/edge"}:     true, // schedules and sources are clients of the edge
-	{"internal/admin", "internal/flows"}:    true, // operators inspect and steer change handlers
-	{"internal/txnlog", "internal/control"}: true, // the topology names the topics to read
+	{"internal/flows", "internal/edge"}:          true, // schedules and sources are clients of the edge
+	{"internal/ops/admin", "internal/flows"}:     true, // operators inspect and steer change handlers
+	{"internal/core/txnlog", "internal/control"}: true, // the topology names the topics to read
 }
 
 // place returns the layer and the component of a package. ok is false if layers does not list it.
@@ -70,7 +70,7 @@ func isTestSupport(name string) bool {
 }
 
 // isKernel reports whether p is the engine or one of its parts.
-func isKernel(p pkg) bool { return within(p.name(), "internal/engine") }
+func isKernel(p pkg) bool { return within(p.name(), "internal/core/engine") }
 
 // filter returns the names for which keep is true.
 func filter(names []string, keep func(string) bool) []string {
@@ -116,10 +116,10 @@ var rules = []struct {
 			violator("internal/control/registry", module+"pkg/edge"),
 			violator("pkg/edge", module+"internal/processor"),
 			violator("internal/edge/push", module+"internal/flows/trigger"),
-			violator("internal/engine/cache", module+"internal/kafka"),
+			violator("internal/core/engine/cache", module+"internal/kafka"),
 			violator("pkg/storage/column", module+"internal/storage/pg"),
 			violator("pkg/txn", module+"internal/kafka"),
-			violator("internal/record", module+"pkg/txn"),
+			violator("internal/core/record", module+"pkg/txn"),
 			violator("proto/rkcy/v1", module+"internal/base/defaults"),
 			violator("internal/base/heap", module+"proto/rkcy/v1"),
 			violator("pkg/concern", module+"examples/rpg/logic"),
@@ -132,28 +132,29 @@ var rules = []struct {
 				return nil
 			}
 			return filter(local(p.Deps), func(name string) bool {
-				return name != "internal/health" && !within(name,
-					"internal/engine", "internal/protocol", "internal/budget", "internal/indextree", "internal/record", "internal/base",
+				return name != "internal/core/health" && !within(name,
+					"internal/core/engine", "internal/core/protocol", "internal/core/budget", "internal/core/indextree",
+					"internal/core/record", "internal/base",
 					"pkg/txn", "proto")
 			})
 		},
 		[]pkg{
-			violator("internal/engine", module+"internal/model"),
-			violator("internal/engine", module+"internal/saga"),
-			violator("internal/engine/driver", module+"pkg/concern"),
-			violator("internal/engine/modelapi", module+"internal/access"),
-			violator("internal/engine/cache", module+"pkg/storage"),
-			violator("internal/engine", module+"internal/storage/pgtype"),
+			violator("internal/core/engine", module+"internal/core/model"),
+			violator("internal/core/engine", module+"internal/core/saga"),
+			violator("internal/core/engine/driver", module+"pkg/concern"),
+			violator("internal/core/engine/modelapi", module+"internal/core/access"),
+			violator("internal/core/engine/cache", module+"pkg/storage"),
+			violator("internal/core/engine", module+"internal/core/pgtype"),
 		},
 	},
 	{
 		"the engine has no I/O, and only its cache has a mutex",
 		func(p pkg) []string {
 			return filter(p.Imports, func(path string) bool {
-				return isKernel(p) && (within(path, "os", "net") || path == "sync" && p.name() != "internal/engine/cache")
+				return isKernel(p) && (within(path, "os", "net") || path == "sync" && p.name() != "internal/core/engine/cache")
 			})
 		},
-		[]pkg{violator("internal/engine", "sync"), violator("internal/engine/cache", "os")},
+		[]pkg{violator("internal/core/engine", "sync"), violator("internal/core/engine/cache", "os")},
 	},
 	{
 		"only tests import test support",
@@ -171,7 +172,7 @@ var rules = []struct {
 		},
 		[]pkg{
 			violator("cmd/rkcy", module+"internal/testkit/apachekafka"),
-			violator("internal/dev/devpostgres", module+"internal/testkit"),
+			violator("internal/tool/devpostgres", module+"internal/testkit"),
 			violator("pkg/platform/platformtest", module+"internal/testkit/storagetest"),
 		},
 	},
@@ -220,16 +221,16 @@ var rules = []struct {
 		func(p pkg) []string {
 			return filter(local(p.Imports), func(name string) bool { return within(p.name(), "examples") && within(name, "internal") })
 		},
-		[]pkg{violator("examples/rpg", module+"internal/dev/devpostgres")},
+		[]pkg{violator("examples/rpg", module+"internal/tool/devpostgres")},
 	},
 	{
 		"development servers are linked only on request",
 		func(p pkg) []string {
 			return filter(local(p.Deps), func(name string) bool {
-				return p.name() == "pkg/platform" && within(name, "internal/dev/devbroker", "internal/dev/devpostgres")
+				return p.name() == "pkg/platform" && within(name, "internal/tool/devbroker", "internal/tool/devpostgres")
 			})
 		},
-		[]pkg{violator("pkg/platform", module+"internal/dev/devbroker")},
+		[]pkg{violator("pkg/platform", module+"internal/tool/devbroker")},
 	},
 }
 

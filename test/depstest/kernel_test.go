@@ -15,7 +15,7 @@ var sagaState = regexp.MustCompile(`protocol\.(IsSaga|Undoing|SagaStep|IsWaiting
 func TestEngineLeavesSagasToTheirDriver(t *testing.T) {
 	inDriver := false
 	for _, p := range list(t, root) {
-		if !isKernel(p) && p.name() != "internal/saga" {
+		if !isKernel(p) && p.name() != "internal/core/saga" {
 			continue
 		}
 		for _, name := range p.GoFiles {

@@ -5,9 +5,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/pgbouncer"
+	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 )
 
 // pooledDrill is a drill in which rpg reaches the database only through PgBouncer. The test's own

@@ -16,12 +16,12 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
-	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
-	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
-	"github.com/rocketcycle/rocketcycle/internal/indextree"
+	"github.com/rocketcycle/rocketcycle/internal/core/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
+	"github.com/rocketcycle/rocketcycle/internal/tool/devbroker"
+	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 )
 
 // exitRefused is the exit code for FAILED_PRECONDITION.

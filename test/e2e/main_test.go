@@ -6,8 +6,8 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/childproc"
+	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 )
 
 func TestMain(m *testing.M) {

@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/apachekafka"
+	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 )
 
 // ownBrokers starts three brokers for one scenario. They keep their data in dir, or in a temporary

@@ -9,9 +9,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
-	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/apachekafka"
+	"github.com/rocketcycle/rocketcycle/internal/tool/devbroker"
+	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 )
 
 // EnvChaos is the environment variable that enables the scenarios. With the value "embedded", they

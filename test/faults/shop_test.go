@@ -22,9 +22,9 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/examples/shop/partner"
 	shopv1 "github.com/rocketcycle/rocketcycle/examples/shop/proto/shop/v1"
-	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/childproc"
+	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 	"github.com/rocketcycle/rocketcycle/test/internal/oncall"
 )

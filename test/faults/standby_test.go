@@ -4,8 +4,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/pgstandby"
+	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 )
 
 // failOver is the scenario that kills the primary database server during writes and promotes its

@@ -14,9 +14,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
-	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/childproc"
+	"github.com/rocketcycle/rocketcycle/internal/tool/devbroker"
+	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 

@@ -19,11 +19,11 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/base/telemetry"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
-	"github.com/rocketcycle/rocketcycle/internal/telemetry"
-	"github.com/rocketcycle/rocketcycle/internal/telemetry/provider"
+	"github.com/rocketcycle/rocketcycle/internal/ops/provider"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 )
 

@@ -5,12 +5,12 @@ import (
 	"os"
 	"testing"
 
-	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/record"
 )
 
 // FuzzChain checks that any record is either accepted as the next version or skipped.
 func FuzzChain(f *testing.F) {
-	raw, err := os.ReadFile("../../../internal/engine/testdata/wire/config.pb")
+	raw, err := os.ReadFile("../../../internal/core/engine/testdata/wire/config.pb")
 	if err != nil {
 		f.Fatal(err)
 	}

@@ -8,13 +8,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/record"
 )
 
 // FuzzStateBuilder applies two arbitrary records. Invalid records must be ignored, and a snapshot
 // of the result must be applicable as well.
 func FuzzStateBuilder(f *testing.F) {
-	files, err := filepath.Glob("../../../internal/engine/testdata/wire/*.pb")
+	files, err := filepath.Glob("../../../internal/core/engine/testdata/wire/*.pb")
 	if err != nil || len(files) == 0 {
 		f.Fatalf("no recordings: %v", err)
 	}

@@ -6,7 +6,7 @@ import (
 
 	"google.golang.org/grpc/status"
 
-	"github.com/rocketcycle/rocketcycle/internal/budget"
+	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 )
 
 const (

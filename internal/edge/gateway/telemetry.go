@@ -14,9 +14,9 @@ import (
 	rpccode "google.golang.org/genproto/googleapis/rpc/code"
 	"google.golang.org/grpc/codes"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/telemetry"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
-	"github.com/rocketcycle/rocketcycle/internal/telemetry"
 )
 
 // observer traces and measures calls, following OpenTelemetry's conventions for RPC servers.

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
+	"github.com/rocketcycle/rocketcycle/internal/core/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 )
 

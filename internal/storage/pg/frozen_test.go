@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
-	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
-	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/sink"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
+	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 )
 
 // A writer frozen in mid-transaction delays a takeover by only a few seconds, and writes nothing

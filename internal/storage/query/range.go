@@ -3,8 +3,8 @@ package query
 import (
 	"context"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
-	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 )
 
 // Extent returns the size of a job's run; see pg.Target.Extent. Like Matches and Range, it fails while the database has

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
-	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/sink"
 )
 
 // Status is a snapshot of a writer's progress and failures, as they affect one Concern.

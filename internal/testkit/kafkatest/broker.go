@@ -13,9 +13,9 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kfake"
 
-	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/apachekafka"
+	"github.com/rocketcycle/rocketcycle/internal/tool/devbroker"
 )
 
 // EnvKafka is the environment variable with the host:port of a running broker. If it is set, tests

@@ -4,8 +4,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/record"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // ResetOffset sets an offset of a group that has no members, and removes its metadata, as

@@ -4,8 +4,8 @@ import (
 	"context"
 	"testing"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/record"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // CreateTopic creates a topic with one partition.

@@ -4,7 +4,7 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/rocketcycle/rocketcycle/internal/storage/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/sink"
 )
 
 // Write applies batches to a target as the next cut number of the log that the target is bound to.

@@ -3,8 +3,8 @@ package importer
 import (
 	"slices"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/catalog"
-	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 )
 
 // insertOnly adds the key field for a table that has no key.

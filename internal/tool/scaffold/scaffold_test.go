@@ -22,9 +22,9 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/cli"
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
-	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
+	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 )
 
 func TestMain(m *testing.M) {

@@ -6,8 +6,8 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/flows/jobrun"
-	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	jobv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/job/v1"
 )

@@ -3,8 +3,8 @@ package concerntest
 import (
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/indextree"
-	"github.com/rocketcycle/rocketcycle/internal/model"
+	"github.com/rocketcycle/rocketcycle/internal/core/indextree"
+	"github.com/rocketcycle/rocketcycle/internal/core/model"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )

@@ -7,7 +7,7 @@ import (
 	"net"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
 )
 
 // Config configures a Client. Fields that are left zero take their default values.

@@ -4,8 +4,8 @@ import (
 	"context"
 	"log/slog"
 
-	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
-	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/tool/devbroker"
+	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 )
 
 // Servers is the value for Application.Embedded. The command line calls its methods.

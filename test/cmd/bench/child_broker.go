@@ -4,7 +4,7 @@ import (
 	"context"
 	"os"
 
-	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
+	"github.com/rocketcycle/rocketcycle/internal/tool/devbroker"
 )
 
 type brokerConfig struct {

@@ -7,7 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
+	"github.com/rocketcycle/rocketcycle/internal/core/engine/cache"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	bankv1 "github.com/rocketcycle/rocketcycle/test/cmd/bench/proto/bank/v1"
 )

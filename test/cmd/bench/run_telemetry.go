@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/telemetry/provider"
+	"github.com/rocketcycle/rocketcycle/internal/ops/provider"
 )
 
 // variant is a telemetry configuration.

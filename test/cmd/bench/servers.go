@@ -12,8 +12,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/apachekafka"
+	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 )
 
 // startPostgres starts PostgreSQL with its default durability settings.

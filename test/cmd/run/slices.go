@@ -53,17 +53,17 @@ var push = slice{"push", "the quick tests", once(
 	short("internal/storage/pg").skip(serverTests),
 	short("internal/cli").skip(processTests),
 	short("internal/storage/..."),
-	short("internal/engine/...").skip(variantTests),
+	short("internal/core/engine/...").skip(variantTests),
 	short("internal/control/..."),
 	short("examples/rpg/..."),
 	short("pkg/platform/...", "pkg/storage/..."),
 	short("pkg/edge/..."),
-	short("internal/processor", "internal/kafka/...", "internal/admin"),
+	short("internal/processor", "internal/kafka/...", "internal/ops/admin"),
 	short("examples/shop/...", "examples/exchange/..."),
 	short("test/guide").skip(consoleTests),
 	short("internal/tool/scaffold").skip(projectTests),
-	short("internal/tool/...", "internal/dev/...").without(testTools...),
-	short("internal/edge/...", "internal/flows/...", "internal/txnlog/..."),
+	short("internal/tool/...").without(testTools...),
+	short("internal/edge/...", "internal/flows/...", "internal/core/txnlog"),
 	short("test/...").without(checkedSuites...).without(testTools...),
 	short("internal/...").without(testTools...),
 	short("..."),
@@ -76,7 +76,7 @@ var check = slice{"check", "programs, browsers, long procedures, random workload
 	short("test/inprocess").only(procedureTests),
 	short(checkedSuites...).without("test/e2e"),
 	shortRace("internal/processor"),
-	short("internal/engine").only(variantTests),
+	short("internal/core/engine").only(variantTests),
 	short("internal/storage/pg").only(serverTests),
 	short("internal/cli").only(processTests),
 	short("test/inprocess").only(browserTests),
@@ -88,7 +88,7 @@ var check = slice{"check", "programs, browsers, long procedures, random workload
 	short("test/e2e").only("^TestServersCommandLine$").onKafka(),
 	// These packages have goroutines, and their tests need no servers, so they are fast even with the race detector.
 	shortRace("pkg/edge/client", "internal/edge/gateway", "internal/edge/cluster", "internal/edge/push", "internal/edge/tunnel",
-		"internal/txnclient", "internal/protocol/txnlimit"),
+		"internal/core/txnclient", "internal/core/txnlimit"),
 }}
 
 // checkedSuites lists the packages that push leaves to check. They run other programs, or random
@@ -179,8 +179,10 @@ var scenarios = slice{"scenarios", "1,000 simulated seeds; faults, a restore and
 // sequential lists the packages of the main module that the full suite tests without the race detector. Their code
 // starts no goroutines and shares no state between them, or else runs under the detector in other packages' tests.
 var sequential = []string{
-	"internal/engine/...", "internal/model", "internal/record/...", "internal/saga", "internal/tool/...",
-	"internal/storage/pg", "internal/storage/pgtype", "pkg/concern/...", "pkg/storage", "pkg/storage/column",
+	"internal/core/engine/...", "internal/core/model", "internal/core/record/...", "internal/core/saga",
+	"internal/tool/codegen/...", "internal/tool/importer", "internal/tool/protogen",
+	"internal/tool/reference", "internal/tool/scaffold",
+	"internal/storage/pg", "internal/core/pgtype", "pkg/concern/...", "pkg/storage", "pkg/storage/column",
 	"examples/...",
 }
 
@@ -265,7 +267,7 @@ func raced(packages ...string) call { return call{packages: packages, flags: []s
 // collections save a quarter of their time.
 func simulation(tests string, seeds int) call {
 	return call{
-		packages: []string{"internal/engine"}, env: []string{"GOGC=1600"}, flags: []string{fmt.Sprint("-sim.seeds=", seeds)},
+		packages: []string{"internal/core/engine"}, env: []string{"GOGC=1600"}, flags: []string{fmt.Sprint("-sim.seeds=", seeds)},
 	}.only(tests)
 }
 

@@ -11,8 +11,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/apachekafka"
+	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 )
 
 // versions names the releases of the servers that a call must run on. The zero value selects the defaults.
@@ -41,7 +41,8 @@ func (v versions) kafkaCalls() []call {
 // postgresCalls returns the tests whose results depend on the version of PostgreSQL, or of both servers.
 func (v versions) postgresCalls() []call {
 	return v.require(
-		short("internal/storage/...", "pkg/storage/...", "internal/tool/importer").skip(dumpTests).onKafka(),
+		short("internal/storage/...", "internal/core/pgtype", "internal/core/sink", "pkg/storage/...", "internal/tool/importer").
+			without("internal/storage/history").skip(dumpTests).onKafka(),
 		plain("test/e2e").only("^TestServers(CommandLine|KillUnderLoad|DatabaseKill|Zombie)$").onKafka(),
 	)
 }

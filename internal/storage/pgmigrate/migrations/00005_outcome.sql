@@ -1,7 +1,7 @@
 -- +goose Up
 -- The outcome records of ended transactions, many per row: one row each would cost the database more than the
 -- transaction itself. Retries find them by idempotency key, and the history by search terms.
--- internal/txnlog/history defines the format.
+-- internal/storage/history defines the format.
 CREATE TABLE rkcy_outcome (
     id         bigint      GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
     written    timestamptz NOT NULL DEFAULT now(), -- the idempotency window starts here

@@ -1,0 +1,29 @@
+package access
+
+import (
+	"bytes"
+	"context"
+
+	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// CallerFrom returns the caller of a request, or the zero Caller if the request is not authenticated.
+// auth.WithPrincipal sets the caller, so it cannot differ from the request's principal.
+func CallerFrom(ctx context.Context) txn.Caller { return txn.Caller(txnctx.CallerOf(ctx)) }
+
+// IsAnonymous reports whether c is an end user who has not signed in.
+func IsAnonymous(c txn.Caller) bool { return c.ID == txnctx.AnonymousID }
+
+// SeesTransaction reports whether c may learn about t, which may be nil. An end user sees only the transactions
+// that it has submitted.
+func SeesTransaction(c txn.Caller, t *rkcyv1.Transaction) bool {
+	return !c.EndUser || c.ID != "" && protocol.CallerOf(t) == c
+}
+
+// SeesResponse is like SeesTransaction for the transaction that r responds to.
+func SeesResponse(c txn.Caller, r *rkcyv1.Response) bool {
+	return !c.EndUser || c.ID != "" && bytes.Equal(r.GetSubmitter(), protocol.Submitter(c))
+}

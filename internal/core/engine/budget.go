@@ -1,0 +1,90 @@
+package engine
+
+import (
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
+	"github.com/rocketcycle/rocketcycle/internal/core/engine/driver"
+	"github.com/rocketcycle/rocketcycle/internal/core/engine/timers"
+	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Budgets charges end users for the time of the worker. Like the Watchdog, it has a clock, and its answers are input
+// to the engine. See docs/design/limits.md#budgets.
+type Budgets interface {
+	// BeginRun returns the current time and, if t should not run, the time for which its caller stays over budget.
+	BeginRun(t *rkcyv1.Transaction) (now time.Time, wait time.Duration)
+	// EndRun charges the caller for the time since began, and for the bytes that t has added to the batch.
+	EndRun(t *rkcyv1.Transaction, began time.Time, bytes int)
+}
+
+// charge measures the work for one visit or call result of an end user. Charges do not nest, because the visits that
+// follow from that work are queued.
+type charge struct {
+	// txn is nil if the work is free.
+	txn   *rkcyv1.Transaction
+	began time.Time
+	// batchBytes is the size that the batch had then.
+	batchBytes int
+	// throttleTime is the time for which the caller stays over budget.
+	throttleTime time.Duration
+}
+
+func (x *executor) beginCharge(v *rkcyv1.Visit) charge {
+	budgets, t := x.env.cfg.Budgets, v.GetTxn()
+	if budgets == nil || !t.GetEndUser() { // staff and services have no budget
+		return charge{}
+	}
+	began, wait := budgets.BeginRun(t)
+	return charge{txn: t, began: began, batchBytes: x.out.bytes, throttleTime: wait}
+}
+
+func (x *executor) endCharge(c charge) {
+	if c.txn != nil {
+		x.env.cfg.Budgets.EndRun(c.txn, c.began, x.out.bytes-c.batchBytes)
+	}
+}
+
+// chargeRetry charges for a transient failure of v. Accepted work is then written again for its next try, as a timer
+// and as a Pending record.
+func (x *executor) chargeRetry(v *rkcyv1.Visit) {
+	if protocol.IsAccepted(v) && !isOwed(v) {
+		cost := x.beginCharge(v)
+		cost.batchBytes -= 2 * protocol.StepSize(v.GetTxn().GetCall())
+		x.endCharge(cost)
+	}
+}
+
+// postponeOverBudget moves a timer that is due to a later time if its visit would only be refused, and reports whether
+// it has. A refusal would write the whole request again. The new time is not saved either: a successor checks anew.
+func (x *executor) postponeOverBudget(p *partition, t *timers.Timer) bool {
+	if t.Call != nil || isOwed(t.Visit) {
+		return false
+	}
+	wait := x.beginCharge(t.Visit).throttleTime
+	if wait <= 0 {
+		return false
+	}
+	untilMs := x.env.nowMs + quantity.CeilMs(wait)
+	x.throttle(t.Visit, untilMs)
+	p.timers.Schedule(t, driver.RetryTime(untilMs, t.Visit.GetAttempt()))
+	return true
+}
+
+// isOwed reports whether v must run regardless of its caller's limits: it is a scheduled call, which has no submitter,
+// or a saga that has begun. Otherwise a user could keep a hold from expiring by staying over budget.
+func isOwed(v *rkcyv1.Visit) bool { return v.GetTxn().GetReplyTo() == nil || protocol.HasEffects(v) }
+
+// throttle asks the edge of v, which is about to fail or be postponed, to reject that end user's requests until a Unix
+// time. It uses a separate reply, because nobody there may be waiting for the transaction.
+func (x *executor) throttle(v *rkcyv1.Visit, untilMs int64) {
+	t := v.GetTxn()
+	throttle := &rkcyv1.Throttle{CallerName: t.GetCallerName(), CallerTenant: t.GetCallerTenant(), UntilMs: untilMs}
+	if protocol.IsAccepted(v) {
+		// The edge must accept no more until this one has had its next try, or the backlog would grow without limit.
+		throttle.UntilMs = driver.RetryTime(throttle.GetUntilMs(), v.GetAttempt())
+	}
+	x.out.reply(t.GetReplyTo(), &rkcyv1.Response{TxnId: make([]byte, len(txn.ID{})), Throttle: throttle}, nil)
+}

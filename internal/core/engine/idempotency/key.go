@@ -1,0 +1,91 @@
+package idempotency
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"math"
+
+	"github.com/google/uuid"
+
+	"github.com/rocketcycle/rocketcycle/internal/core/record"
+)
+
+// A Digest identifies a key. It is a cryptographic hash, so a caller cannot
+// choose a key that displaces the record of another caller.
+type Digest [digestSize]byte
+
+const digestSize = 16
+
+// DigestOf returns the digest of key.
+func DigestOf(key string) Digest {
+	var buf [128]byte
+	sum := sha256.Sum256(append(buf[:0], key...))
+	return Digest(sum[:digestSize])
+}
+
+// Hash returns 63 bits of the digest. The result is negative, which
+// distinguishes it from the index term of a timestamp.
+func (d Digest) Hash() int64 {
+	return int64(binary.LittleEndian.Uint64(d[:])) | math.MinInt64 //nolint:gosec // the conversion only reinterprets the bits
+}
+
+// Timestamp returns the time in a key, as Unix time in milliseconds, if the
+// client's part of the key is a UUIDv7. The edge's prefix "LENGTH:PRINCIPAL:",
+// a tag in braces and a suffix that begins with "#" are ignored.
+//
+// A key that merely contains a UUIDv7, such as "ship-" followed by an order id,
+// has no timestamp: the id may be much older than the request.
+func Timestamp(key string) (ms int64, ok bool) {
+	const size = 36
+	if len(key) < size { // too short with or without a prefix, which saves splitting it
+		return 0, false
+	}
+	_, key = record.SplitIdempotencyKey(key)
+	if len(key) < size {
+		return 0, false
+	}
+	continues := len(key) > size && key[size] != '#' // it merely begins with something like a UUID
+	if continues || key[14] != '7' {                 // the version digit
+		return 0, false
+	}
+	id, err := uuid.Parse(key[:size])
+	ms = int64(binary.BigEndian.Uint64(id[:]) >> 16) //nolint:gosec // the value fits in 48 bits
+	return ms, err == nil && ms > 0 && id.Variant() == uuid.RFC4122
+}
+
+// lastKey remembers one result of Timestamp. A request asks several times between its arrival and its outcome.
+type lastKey struct {
+	key   string
+	ms    int64
+	dated bool
+}
+
+func (l *lastKey) timestamp(key string) (ms int64, ok bool) {
+	if key != l.key {
+		l.key = key
+		l.ms, l.dated = Timestamp(key)
+	}
+	return l.ms, l.dated
+}
+
+// timeTerm returns the index term for a key with the timestamp ms. An index term is a value under
+// which the database indexes a row. All keys in a 32 ms interval share one term, so the index needs
+// no entry per key.
+func timeTerm(ms int64) int64 { return ms >> termShift }
+
+// termShift is the base-2 logarithm of the length, in ms, of the time interval whose keys share one index
+// term.
+const termShift = 5
+
+// Probe returns the index terms and key hashes with which to query the database for keys. A row can
+// contain one of the keys only if it matches at least one term and at least one hash.
+func Probe(keys []string) (terms, hashes []int64) {
+	for _, key := range keys {
+		hash := DigestOf(key).Hash()
+		terms, hashes = append(terms, hash), append(hashes, hash)
+		if ms, ok := Timestamp(key); ok {
+			terms = append(terms, timeTerm(ms))
+		}
+	}
+	return terms, hashes
+}

@@ -1,0 +1,61 @@
+// Package origin tracks which record caused a piece of work, for metrics and traces.
+package origin
+
+import (
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Origin identifies the input record that the engine is working on, and the trace that the
+// resulting records belong to. The zero value means that no record caused the work. Origins are not
+// persisted.
+type Origin struct {
+	// Offset and Time are the record's offset and timestamp.
+	Offset int64
+	Time   time.Time
+	// Waited is set if the work has waited for a lock, a load or a timer.
+	Waited bool
+
+	// traceparent and tracestate are the W3C trace context, or empty if the trace is not sampled.
+	traceparent, tracestate string
+}
+
+// Of returns the origin of the work for a record.
+func Of(r *record.Record) Origin {
+	o := Origin{Offset: r.Offset, Time: r.Time}
+	if len(r.Headers) == 0 {
+		return o
+	}
+	if parent := r.Header(txnctx.HeaderTraceparent); txnctx.Sampled(parent) {
+		o.traceparent, o.tracestate = parent, r.Header(txnctx.HeaderTracestate)
+	}
+	return o
+}
+
+// Suspended returns the origin to store with a visit that has to wait.
+func (o *Origin) Suspended() Origin {
+	suspended := *o
+	suspended.Waited = true
+	return suspended
+}
+
+// Follow sets o's trace context to that of the visit's transaction.
+func (o *Origin) Follow(v *rkcyv1.Visit) {
+	h := v.GetTxn().GetHeaders()
+	o.traceparent, o.tracestate = h[txnctx.HeaderTraceparent], h[txnctx.HeaderTracestate]
+}
+
+// Headers returns the trace headers for a resulting record, or nil if there is no trace.
+func (o *Origin) Headers() []record.Header {
+	if o.traceparent == "" {
+		return nil
+	}
+	out := []record.Header{{Key: txnctx.HeaderTraceparent, Value: []byte(o.traceparent)}}
+	if o.tracestate != "" {
+		out = append(out, record.Header{Key: txnctx.HeaderTracestate, Value: []byte(o.tracestate)})
+	}
+	return out
+}

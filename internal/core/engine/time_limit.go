@@ -1,0 +1,77 @@
+package engine
+
+import (
+	"fmt"
+
+	"github.com/rocketcycle/rocketcycle/internal/core/engine/driver"
+	"github.com/rocketcycle/rocketcycle/internal/core/function"
+	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// The engine does nothing else while it runs a function, and its own time stands still. It therefore asks the Watchdog
+// between the calls of a function, and between the units of a transaction. See docs/design/transactions.md#time-limits.
+
+// maxStayMs is the duration of a Step after which transactions of several units continue through the log.
+const maxStayMs = 1000
+
+// interruption is the reason why a run was stopped between two calls. It is 0 if the run was not stopped.
+type interruption int
+
+const (
+	// missedDeadline means that the deadline of the transaction has passed.
+	missedDeadline interruption = iota + 1
+	// timedOut means that the run has exceeded the time limit of the Watchdog.
+	timedOut
+)
+
+// runWatched is run.run under the time limit of the Watchdog.
+func (r *run) runWatched() function.Outcome {
+	if d := r.x.env.cfg.Watchdog; d != nil && r.unit.GetFunction() != "" {
+		defer d.EndRun(d.BeginRun(txn.ID(r.v.GetTxn().GetId()), r.unit.GetFunction()))
+	}
+	return r.run()
+}
+
+// checkTime returns an error, and sets r.interrupted, if the run has no time left for the call s. A run always makes its
+// first call, and the steps that the engine adds to a call.
+func (r *run) checkTime(s *rkcyv1.Step) *txn.Error {
+	env := r.x.env
+	d := env.cfg.Watchdog
+	// A single command has no second call before which it could be stopped. The watchdog abandons it if it hangs.
+	if d == nil || r.unit.GetFunction() == "" || len(r.entries) == 0 || s.GetOwner() != "" {
+		return nil
+	}
+	switch nowMs := d.Now().UnixMilli(); {
+	case d.TimedOut():
+		r.interrupted = timedOut
+	case nowMs > protocol.DeadlineMs(r.v):
+		r.interrupted, r.v.Target = missedDeadline, protocol.Hint(s) // the error names the target
+		env.nowMs = max(env.nowMs, nowMs)                            // a retry is scheduled from this time
+	default:
+		return nil
+	}
+	return txn.Errorf(errcode.DeadlineExceeded, "the function has run out of time")
+}
+
+// rejectInterrupted ends a run that checkTime has stopped.
+func (x *executor) rejectInterrupted(r *run) {
+	p, v := r.p, r.v
+	// A retry may meet a later deadline, whereas a function that exceeds the limit would block the worker again.
+	if r.interrupted == missedDeadline {
+		x.fail(p, v, driver.Transient, protocol.ErrDeadline(v))
+		return
+	}
+	name := r.unit.GetFunction()
+	x.env.cfg.Logger.Error("a function timed out; the visit is dead-lettered", "txn_id", txn.ID(v.GetTxn().GetId()).String(),
+		"function", name, "calls", len(v.GetSteps()))
+	deadLetterVisit(x, p, v, fmt.Sprintf("function %s ran for longer than processor.handler_timeout", name))
+}
+
+// mustYield reports whether v has to let other work run before the next of its units.
+func (env *environment) mustYield(v *rkcyv1.Visit) bool {
+	d := env.cfg.Watchdog
+	return d != nil && !protocol.IsIsolated(v.GetTxn()) && d.Now().UnixMilli()-env.nowMs > maxStayMs
+}

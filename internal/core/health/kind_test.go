@@ -1,0 +1,27 @@
+package health
+
+import (
+	"os"
+	"regexp"
+	"testing"
+)
+
+func TestRunbooksListEveryKindWithItsSeverity(t *testing.T) {
+	text, err := os.ReadFile("../../../docs/runbooks/README.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	listed := map[string]string{}
+	for _, row := range regexp.MustCompile("(?m)^\\| \\[?`(\\w+)`\\S* \\| (\\w+) \\|").FindAllStringSubmatch(string(text), -1) {
+		listed[row[1]] = row[2]
+	}
+	for _, k := range kinds {
+		if listed[k.Name] != k.Severity {
+			t.Errorf("%s has the severity %q, but is listed with %q", k.Name, k.Severity, listed[k.Name])
+		}
+		delete(listed, k.Name)
+	}
+	for name := range listed {
+		t.Errorf("%s is listed, but not declared", name)
+	}
+}

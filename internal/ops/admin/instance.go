@@ -1,0 +1,283 @@
+package admin
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/jsonfield"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/sensitive"
+	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// instanceAPI shows instances as the databases and the change feed have them. It changes nothing.
+type instanceAPI struct {
+	*Config
+	catalog catalog
+	feed    changeFeed
+	// transactions provides the locks and waiters of an instance.
+	transactions *transactionAPI
+}
+
+// ListInstances implements adminv1.PlatformServiceServer.
+func (s *instanceAPI) ListInstances(ctx context.Context, in *adminv1.ListInstancesRequest) (*adminv1.ListInstancesResponse, error) {
+	if _, err := s.catalog.concern(in.GetConcern()); err != nil {
+		return nil, err
+	}
+	if s.List == nil {
+		return nil, txn.Errorf(errcode.FailedPrecondition,
+			"listing instances requires the primary database, whose address is not configured in this process")
+	}
+	if err := s.Types.searchable(in.GetConcern(), in.GetFilter()+" "+in.GetOrderBy()); err != nil {
+		return nil, err
+	}
+	var instances []*adminv1.ListedInstance
+	zeros := s.Types.zeroValues(in.GetConcern())
+	out, err := s.List(ctx, in, func(key string, i *rkcyv1.Instance) {
+		value := s.Types.Value(in.GetConcern(), i)
+		if m, ok := value.(map[string]any); ok && m["value"] != nil { // omit the version
+			value = m["value"]
+		}
+		if fields, ok := value.(map[string]any); ok && fields["undecodable"] == nil {
+			all := maps.Clone(zeros)
+			maps.Copy(all, fields)
+			value = all
+		}
+		instances = append(instances, &adminv1.ListedInstance{Key: key, Version: i.GetVersion(), Instance: Tree(value)})
+	})
+	if err != nil {
+		return nil, err
+	}
+	out.Instances = instances
+	if empty := s.Types.instance(in.GetConcern()); out.GetTable() != nil && empty != nil {
+		out.Table.Fields = declaredFields(empty.ProtoReflect().Descriptor(), "")
+	}
+	return out, nil
+}
+
+// declaredFields returns the value of InstanceTable.fields. prefix is empty, except for the fields of a nested message.
+func declaredFields(d protoreflect.MessageDescriptor, prefix string) (out []*adminv1.InstanceField) {
+	for i := range d.Fields().Len() {
+		f := d.Fields().Get(i)
+		path := prefix + string(f.Name())
+		out = append(out, &adminv1.InstanceField{Path: path, Numeric: isNumeric(f)})
+		if prefix == "" && f.Message() != nil && f.Cardinality() != protoreflect.Repeated {
+			out = append(out, declaredFields(f.Message(), path+".")...)
+		}
+	}
+	return out
+}
+
+func isNumeric(f protoreflect.FieldDescriptor) bool {
+	if f.IsMap() {
+		f = f.MapValue()
+	}
+	switch f.Kind() {
+	case protoreflect.BoolKind, protoreflect.EnumKind, protoreflect.StringKind, protoreflect.BytesKind,
+		protoreflect.MessageKind, protoreflect.GroupKind:
+		return false
+	default:
+		return true
+	}
+}
+
+// zeroValues returns the fields of an empty instance. Without them, a table would show nothing for false, 0 or the
+// first value of an enum.
+func (t Types) zeroValues(concern string) map[string]any {
+	zeros := map[string]any{}
+	raw, _ := protojson.MarshalOptions{UseProtoNames: true, EmitDefaultValues: true, AllowPartial: true}.Marshal(t.instance(concern))
+	_ = json.Unmarshal(raw, &zeros) // an empty message always converts
+	return zeros
+}
+
+// fieldPaths matches the field paths in a filter. It also matches quoted strings, so that their
+// contents are not mistaken for field paths.
+var fieldPaths = regexp.MustCompile(`"(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*'|[A-Za-z_][\w.]*`)
+
+// searchable returns an error if text names a masked field, because the results of filtering or
+// sorting by it would reveal its value.
+func (t Types) searchable(concern, text string) error {
+	if t.revealed || t.Concerns[concern].Instance == nil {
+		return nil
+	}
+	for _, path := range fieldPaths.FindAllString(text, -1) {
+		d := t.Concerns[concern].Instance().ProtoReflect().Descriptor()
+		for name := range strings.SplitSeq(path, ".") {
+			if d == nil {
+				break
+			}
+			f := jsonfield.Of(d, name)
+			if f == nil {
+				break
+			}
+			if sensitive.Field(f) {
+				return txn.Errorf(errcode.PermissionDenied,
+					"field %s is sensitive and cannot be used to filter or sort; if it is meant as a value, put it in quotes",
+					path)
+			}
+			d = f.Message()
+		}
+	}
+	return nil
+}
+
+// ShowInstance implements adminv1.PlatformServiceServer.
+func (s *instanceAPI) ShowInstance(ctx context.Context, in *adminv1.ShowInstanceRequest) (*adminv1.InstanceView, error) {
+	concern, key := in.GetConcern(), in.GetKey()
+	if err := s.catalog.checkInstance(concern, key); err != nil {
+		return nil, err
+	}
+	// Read the applied offset first, then the database rows, and then the storage topic from that
+	// offset. This order guarantees that no change is missed: each one is either in the row or in
+	// the part of the topic that is read.
+	from, err := s.feed.appliedOffset(ctx, concern, key)
+	if err != nil {
+		return nil, err
+	}
+	out := &adminv1.InstanceView{Concern: concern, Key: key}
+	var primary *rkcyv1.Instance
+	known, rows := false, make([]*rkcyv1.Instance, len(s.Databases))
+	for i, d := range s.Databases {
+		own := &adminv1.DatabaseRow{Target: d.Target}
+		found, err := d.Load(ctx, concern, key)
+		if err != nil {
+			own.Error = err.Error()
+		} else {
+			rows[i] = found
+			own.Version, own.Row = found.GetVersion(), Tree(s.Types.Value(concern, found))
+			if d.Primary {
+				primary, known = found, true
+			}
+		}
+		out.Databases = append(out.Databases, own)
+	}
+	if !known {
+		from = kafka.OffsetBeginning
+	}
+	change, err := s.feed.lastChange(ctx, concern, key, from)
+	if err == nil && change.offset < 0 && from != kafka.OffsetBeginning {
+		// There is no change after the applied offset, so the database has applied the last one. Search
+		// the recent changes for it anyway, because another program may have edited the row since.
+		change, err = s.feed.recent().lastChange(ctx, concern, key, kafka.OffsetBeginning)
+	}
+	if err != nil {
+		return nil, err
+	}
+	out.Partition, out.Offset, out.TxnId = change.partition, change.offset, change.txnID
+	committed := primary
+	switch {
+	case change.offset >= 0:
+		committed, out.Source = change.instance, "feed"
+	case committed != nil:
+		out.Source = "database"
+	}
+	value := s.Types.Value(concern, committed)
+	out.Committed, out.Version = Tree(value), committed.GetVersion()
+	for i, d := range out.GetDatabases() {
+		if d.GetError() == "" && !s.Matches(concern, key, committed, rows[i]) {
+			d.Differs = differences(value, s.Types.Value(concern, rows[i]))
+		}
+	}
+	waiting, err := s.transactions.withCalls(ctx, &adminv1.ListTransactionsRequest{Concern: concern, Key: key}, DefaultPage, false)
+	if err != nil && !errors.Is(err, errNoCalls) { // out.Databases shows that the database cannot be read
+		return nil, err
+	}
+	for _, w := range waiting {
+		if w.GetState() == txnlog.StatePrepared {
+			out.Holders = append(out.Holders, w)
+		} else {
+			out.Queue = append(out.Queue, w)
+		}
+	}
+	switch nothing := committed == nil && len(waiting) == 0 && change.offset < 0; {
+	case nothing && !known:
+		return nil, txn.Errorf(errcode.Unavailable,
+			"%s %q was not found in the recent changes, and the primary database is unavailable to this process", concern, key)
+	case nothing:
+		return nil, txn.Errorf(errcode.NotFound, "%s %q does not exist", concern, key)
+	}
+	return out, nil
+}
+
+// differences describes how the database row b differs from the committed state a.
+func differences(a, b any) []string {
+	switch {
+	case a == nil && b == nil:
+		return []string{}
+	case b == nil:
+		return []string{"the database has no row"}
+	case a == nil:
+		return []string{"the database has a row, but the instance does not exist"}
+	}
+	return diffTrees(a, b, func(path, a, b string) string { return fmt.Sprintf("%s: %s committed, %s in the database", path, a, b) })
+}
+
+// Changes describes the differences between two states of an instance, given as results of
+// Types.Value.
+func Changes(before, after any) []string {
+	return diffTrees(before, after, func(path, a, b string) string { return fmt.Sprintf("%s: %s instead of %s", path, b, a) })
+}
+
+// diffTrees calls describe for each path at which two JSON trees differ, and returns the results.
+func diffTrees(a, b any, describe func(path, a, b string) string) []string {
+	out := []string{}
+	var compare func(path string, a, b any)
+	compare = func(path string, a, b any) {
+		x, okX := a.(map[string]any)
+		y, okY := b.(map[string]any)
+		if !okX || !okY {
+			// All masked values have the same JSON text, so masksDiffer must compare them
+			// separately.
+			if s, t := canonical(a), canonical(b); s != t || masksDiffer(a, b) {
+				out = append(out, describe(path, s, t))
+			}
+			return
+		}
+		names := map[string]bool{}
+		for n := range x {
+			names[n] = true
+		}
+		for n := range y {
+			names[n] = true
+		}
+		for _, n := range slices.Sorted(maps.Keys(names)) {
+			at := n
+			if path != "" {
+				at = path + "." + n
+			}
+			compare(at, x[n], y[n])
+		}
+	}
+	compare("", a, b)
+	return out
+}
+
+func masksDiffer(a, b any) bool {
+	one, ok := a.(sensitive.Mask)
+	other, too := b.(sensitive.Mask)
+	return ok && too && one != other
+}
+
+func canonical(v any) string {
+	if v == nil {
+		return "nothing"
+	}
+	raw, err := json.Marshal(v)
+	if err != nil {
+		return err.Error()
+	}
+	return string(raw)
+}

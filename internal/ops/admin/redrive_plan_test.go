@@ -1,0 +1,552 @@
+package admin
+
+import (
+	"bytes"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+func testConfig() *rkcyv1.PlatformConfig {
+	return &rkcyv1.PlatformConfig{Name: "game", Environment: "test", IdempotencyCoordinator: "beta", Concerns: []*rkcyv1.ConcernConfig{
+		{Name: "alpha", Partitions: 4, Generation: 2}, {Name: "beta", Partitions: 3, Generation: 1},
+	}}
+}
+
+var deadLetterTime = time.UnixMilli(1_800_000_000_000)
+
+func testPlan() redrivePlanner {
+	return redrivePlanner{router: topology.NewRouter(testConfig()), now: deadLetterTime.Add(time.Hour), timeout: time.Minute}
+}
+
+// transaction returns a transaction whose function calls the given instances, each written as "concern/key".
+// The first argument delays its submit time by that many milliseconds.
+func transaction(after int64, on ...string) *rkcyv1.Transaction {
+	id := txn.NewID()
+	t := &rkcyv1.Transaction{
+		Id: id[:], SubmitTimeMs: 1000 + after, DeadlineMs: 2000, EffectiveTimeMs: 1000, NotBeforeMs: 1500,
+		ReplyTo: &rkcyv1.ReplyTo{Partition: 2, Edge: 7}, Headers: map[string]string{"traceparent": "x"},
+		Call: &rkcyv1.Step{Function: "Append", Payload: []byte(strings.Join(on, ","))},
+	}
+	return t
+}
+
+// callsOf returns the calls that the function of a result of transaction makes.
+func callsOf(t *rkcyv1.Transaction) (calls []*rkcyv1.Step) {
+	if t.GetCall().GetFunction() == "" {
+		return nil
+	}
+	for at := range strings.SplitSeq(string(t.GetCall().GetPayload()), ",") {
+		concern, key, _ := strings.Cut(at, "/")
+		calls = append(calls, &rkcyv1.Step{Concern: concern, Key: key, Command: "Append"})
+	}
+	return calls
+}
+
+func marshal(t testing.TB, m proto.Message) []byte {
+	t.Helper()
+	raw, err := proto.Marshal(m)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return raw
+}
+
+// visitRecord gives v the hints of its function, and returns its record.
+func visitRecord(t *testing.T, v *rkcyv1.Visit) []byte {
+	v.Hints = callsOf(v.GetTxn())
+	return marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})
+}
+
+func abortedLetter(t *rkcyv1.Transaction) *rkcyv1.DeadLetter {
+	return &rkcyv1.DeadLetter{
+		Disposition: rkcyv1.Disposition_DISPOSITION_ABORTED, Txn: t, TxnId: t.GetId(),
+		TimeMs: deadLetterTime.UnixMilli(), Reason: "handler panicked", Calls: callsOf(t),
+	}
+}
+
+func unreadableLetter(key string, value []byte) *rkcyv1.DeadLetter {
+	return &rkcyv1.DeadLetter{
+		Disposition: rkcyv1.Disposition_DISPOSITION_UNREADABLE, Key: []byte(key), Value: value,
+		TimeMs: deadLetterTime.UnixMilli(), Reason: "not a process record",
+		Topic: "rkcy.game.test.alpha.process.0002", Partition: 3,
+	}
+}
+
+func TestRedrivenIDDependsOnLocation(t *testing.T) {
+	id := RedrivenID("errors", 7, deadLetterTime.UnixMilli())
+	if again := RedrivenID("errors", 7, deadLetterTime.UnixMilli()); again != id {
+		t.Errorf("%v, then %v", id, again)
+	}
+	if !id.Time().Equal(deadLetterTime) || id.String()[14] != '7' || !strings.ContainsAny(id.String()[19:20], "89ab") {
+		t.Errorf("%v of %v is not a UUIDv7", id, id.Time())
+	}
+	for _, other := range []txn.ID{
+		RedrivenID("errors", 8, deadLetterTime.UnixMilli()), RedrivenID("error", 7, deadLetterTime.UnixMilli()),
+	} {
+		if other == id {
+			t.Error("two locations have the same ID")
+		}
+	}
+}
+
+func TestAbortedTransactionRestartsWithNewID(t *testing.T) {
+	p := testPlan()
+	was := transaction(5, "alpha/a", "beta/b")
+	caller := txn.Caller{ID: "jwt:alice", Name: "alice", Tenant: "north", EndUser: true}
+	protocol.SetCaller(was, caller)
+	before := proto.Clone(was)
+	for name, q := range map[string]*rkcyv1.DeadLetter{
+		"a step that panicked": abortedLetter(was),
+		"a visit that could not be run": {
+			Disposition: rkcyv1.Disposition_DISPOSITION_ABORTED, TimeMs: deadLetterTime.UnixMilli(),
+			Value: visitRecord(t, &rkcyv1.Visit{
+				Txn: was, Attempt: 3, Visit: 1, Participants: []*rkcyv1.Participant{{Topic: "x"}},
+			}),
+		},
+	} {
+		r := newDeadLetter("beta", 9, q)
+		s, err := p.prepare(r)
+		if err != nil {
+			t.Fatalf("%s: %v", name, err)
+		}
+		want := RedrivenID("rkcy.game.test.beta.dead-letter.0001", 9, deadLetterTime.UnixMilli())
+		if !s.isNew || s.id != want || len(s.records) != 1 {
+			t.Fatalf("%s: %+v", name, s)
+		}
+		topic, partition, _ := p.router.Route(p.router.IdempotencyCoordinator(), want.String())
+		if at := s.records[0]; at.Topic != topic || at.Partition != partition || string(at.Key) != want.String() {
+			t.Errorf("%s: goes to %+v", name, at)
+		}
+		pr := &rkcyv1.ProcessRecord{}
+		if err := proto.Unmarshal(s.records[0].Value, pr); err != nil {
+			t.Fatal(err)
+		}
+		v := pr.GetVisit()
+		if err := protocol.CheckVisit(v); err != nil {
+			t.Errorf("%s: %v", name, err)
+		}
+		got := v.GetTxn()
+		if protocol.CallerOf(got) != caller || got.GetWire() != was.GetWire() {
+			t.Errorf("%s: the transaction has lost its end user: %v", name, got)
+		}
+		if v.GetAttempt() != 1 || v.GetVisit() != 0 || len(v.GetParticipants()) > 0 || txn.ID(got.GetId()) != want ||
+			got.GetSubmitTimeMs() != was.GetSubmitTimeMs() ||
+			got.GetDeadlineMs() != p.now.Add(time.Minute).UnixMilli() || got.GetEffectiveTimeMs() != p.now.UnixMilli() ||
+			got.GetNotBeforeMs() != 0 || !got.GetAccepted() ||
+			got.GetIdempotency() != nil || !proto.Equal(got.GetCall(), was.GetCall()) || got.GetReplyTo().GetEdge() != 0 {
+			t.Errorf("%s: %v", name, v)
+		}
+	}
+	if !proto.Equal(was, before) {
+		t.Error("the record itself was changed")
+	}
+}
+
+// A redrive keeps its key, and is refused if the record of a successful retry may have expired.
+func TestKeyedTransactionRestartsAtCoordinator(t *testing.T) {
+	p := testPlan()
+	restart := func(q *rkcyv1.DeadLetter) *rkcyv1.Transaction {
+		t.Helper()
+		s, why := p.prepare(newDeadLetter("alpha", 9, q))
+		if why != nil {
+			t.Fatal(why)
+		}
+		pr := &rkcyv1.ProcessRecord{}
+		if err := proto.Unmarshal(s.records[0].Value, pr); err != nil {
+			t.Fatal(err)
+		}
+		topic, partition, _ := p.router.Route("beta", protocol.CoordinatorKey("k"))
+		key := pr.GetVisit().GetTxn().GetIdempotency()
+		if at := s.records[0]; at.Topic != topic || at.Partition != partition || !pr.GetVisit().GetCheckIdempotency() ||
+			key.GetKey() != "k" || key.GetCoordinator().GetTopic() != topic {
+			t.Fatalf("%v goes to %s[%d]", pr, at.Topic, at.Partition)
+		}
+		return pr.GetVisit().GetTxn()
+	}
+	original := transaction(0, "alpha/a")
+	original.Idempotency = &rkcyv1.Idempotency{Key: "k", Fingerprint: []byte("f")}
+	first := restart(abortedLetter(original))
+	second := restart(abortedLetter(first))
+	if got := second.GetIdempotency().GetRedrive(); got.GetNumber() != 2 || got.GetSinceMs() != deadLetterTime.UnixMilli() {
+		t.Errorf("the second redrive is %v", got)
+	}
+	if a, b, c := protocol.RequestKey(original), protocol.RequestKey(first), protocol.RequestKey(second); a != b || b != c {
+		t.Errorf("the runs have different keys for their external calls: %s, %s, %s", a, b, c)
+	}
+
+	p.now = deadLetterTime.Add(23 * time.Hour)
+	neverRan := &rkcyv1.DeadLetter{
+		Disposition: rkcyv1.Disposition_DISPOSITION_ABORTED, TimeMs: p.now.UnixMilli(),
+		Value: visitRecord(t, &rkcyv1.Visit{Txn: original, Attempt: 1, CheckIdempotency: true}),
+	}
+	for _, q := range []*rkcyv1.DeadLetter{abortedLetter(original), neverRan} {
+		p.checked = false
+		if _, why := p.prepare(newDeadLetter("alpha", 9, q)); why == nil || !strings.Contains(why.Message, "--checked") {
+			t.Errorf("got %v, want a refusal that names --checked", why)
+		}
+		p.checked = true
+		if got := restart(q).GetIdempotency().GetRedrive(); got.GetSinceMs() != p.now.UnixMilli() {
+			t.Errorf("the checked redrive is %v", got)
+		}
+	}
+}
+
+// A request whose key was never checked may itself be a retry, of a request whose record has expired since.
+func TestRedriveOfLateRetryRequiresCheck(t *testing.T) {
+	p := testPlan()
+	dated := func(age time.Duration) string { return RedrivenID("key", 0, p.now.Add(-age).UnixMilli()).String() }
+	for name, c := range map[string]struct {
+		key     string
+		age     time.Duration
+		refused bool
+	}{
+		"an expired UUIDv7":    {dated(25 * time.Hour), time.Minute, true},
+		"a recent UUIDv7":      {dated(13 * time.Hour), 13 * time.Hour, false},
+		"a late undated key":   {"k", 13 * time.Hour, true},
+		"a recent undated key": {"k", time.Minute, false},
+	} {
+		retry := transaction(0, "alpha/a")
+		retry.SubmitTimeMs, retry.Idempotency = p.now.Add(-c.age).UnixMilli(), &rkcyv1.Idempotency{Key: c.key}
+		_, why := p.prepare(newDeadLetter("beta", 9, &rkcyv1.DeadLetter{
+			Disposition: rkcyv1.Disposition_DISPOSITION_ABORTED, TimeMs: p.now.UnixMilli(),
+			Value: visitRecord(t, &rkcyv1.Visit{Txn: retry, Attempt: 1, CheckIdempotency: true}),
+		}))
+		if (why != nil) != c.refused || why != nil && !strings.Contains(why.Message, "--checked") {
+			t.Errorf("%s: got %v, want a refusal: %v", name, why, c.refused)
+		}
+	}
+}
+
+func TestPrepareRejectsUnsafeDeadLetters(t *testing.T) {
+	p := testPlan()
+	gone := abortedLetter(transaction(0, "alpha/a", "gamma/g"))
+	broken := abortedLetter(transaction(0, "alpha/a"))
+	broken.Txn.Call = nil
+	next := transaction(0, "alpha/a")
+	next.Wire = protocol.WireVersion + 1
+	for name, c := range map[string]struct {
+		q    *rkcyv1.DeadLetter
+		want string
+	}{
+		"of the next version": {abortedLetter(next), fmt.Sprintf("needs version %d of the protocol", protocol.WireVersion+1)},
+		"undone":              {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_UNDOING}, "undone"},
+		"compensating":        {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_UNFINISHED}, "txn retry"},
+		"partially undone":    {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE}, "would repeat them"},
+		"of a newer program":  {&rkcyv1.DeadLetter{Disposition: 100}, "unknown disposition"},
+		"without a kind":      {unreadableLetter("a", marshal(t, &rkcyv1.ProcessRecord{})), "unknown kind of record"},
+		"garbage":             {unreadableLetter("a", []byte("\xff")), "still cannot be read"},
+		"a short marker": {unreadableLetter("a", marshal(t, &rkcyv1.ProcessRecord{
+			Kind: &rkcyv1.ProcessRecord_Marker{Marker: &rkcyv1.Marker{TxnId: []byte("x")}},
+		})), "cannot be read"},
+		"no transaction": {&rkcyv1.DeadLetter{
+			Disposition: rkcyv1.Disposition_DISPOSITION_ABORTED,
+			Value:       marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Outcome{Outcome: &rkcyv1.Outcome{}}}),
+		}, "no transaction"},
+		"a Concern gone":   {gone, "gamma"},
+		"a broken plan":    {broken, "cannot be read"},
+		"an invalid visit": {unreadableLetter("a", visitRecord(t, &rkcyv1.Visit{Txn: transaction(0, "alpha/a")})), "attempt is 0"},
+	} {
+		if s, err := p.prepare(newDeadLetter("alpha", 0, c.q)); err == nil || !strings.Contains(err.Error(), c.want) {
+			t.Errorf("%s: %v, %v; want %q", name, s, err, c.want)
+		}
+	}
+	r := newDeadLetter("alpha", 0, abortedLetter(transaction(0, "alpha/a")))
+	r.decision = &rkcyv1.Redrive{Author: "ann", Reason: "fixed", Sent: true}
+	if _, err := p.prepare(r); err == nil || err.Code != errcode.FailedPrecondition ||
+		!strings.Contains(err.Error(), "redriven by ann: fixed") {
+		t.Error(err)
+	}
+	r.decision.Discarded = true
+	if _, err := p.prepare(r); err == nil || !strings.Contains(err.Error(), "discarded by ann") {
+		t.Error(err)
+	}
+}
+
+func TestUnreadableRecordIsResentUnchanged(t *testing.T) {
+	p := testPlan()
+	own := transaction(0, "alpha/a", "beta/b")
+	own.Idempotency = &rkcyv1.Idempotency{Key: "k"}
+	id := txn.NewID()
+	one := func(concern, key string) []record.TopicPartition {
+		topic, partition, err := p.router.Route(concern, key)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return []record.TopicPartition{{Topic: topic, Partition: partition}}
+	}
+	marker := marshal(t, &rkcyv1.ProcessRecord{
+		Kind: &rkcyv1.ProcessRecord_Marker{Marker: &rkcyv1.Marker{TxnId: id[:], Attempt: 1, Commit: true}},
+	})
+	moved := unreadableLetter("m", marker)
+	moved.Topic = "rkcy.game.test.alpha.process.0001"
+	var all []record.TopicPartition
+	for n := range int32(4) {
+		all = append(all, record.TopicPartition{Topic: "rkcy.game.test.alpha.process.0002", Partition: n})
+	}
+	for name, c := range map[string]struct {
+		q    *rkcyv1.DeadLetter
+		want []record.TopicPartition
+		id   txn.ID
+	}{
+		"a visit": {unreadableLetter("x", visitRecord(t, &rkcyv1.Visit{
+			Txn: own, Attempt: 2, Visit: 1, Steps: callsOf(own), Target: callsOf(own)[1],
+		})), one("beta", "b"), txn.ID(own.GetId())},
+		"an idempotency check": {unreadableLetter("x", visitRecord(t, &rkcyv1.Visit{Txn: own, Attempt: 1, CheckIdempotency: true})),
+			one("beta", protocol.CoordinatorKey("k")), txn.ID(own.GetId())},
+		"a marker": {unreadableLetter("m", marker),
+			[]record.TopicPartition{{Topic: "rkcy.game.test.alpha.process.0002", Partition: 3}}, txn.ID{}},
+		"a marker to a former generation": {moved, all, txn.ID{}},
+		"an outcome": {unreadableLetter("o", marshal(t,
+			&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Outcome{Outcome: &rkcyv1.Outcome{Key: "k"}}})),
+			one("alpha", protocol.CoordinatorKey("k")), txn.ID{}},
+	} {
+		s, err := p.prepare(newDeadLetter("alpha", 0, c.q))
+		if err != nil {
+			t.Errorf("%s: %v", name, err)
+			continue
+		}
+		var at []record.TopicPartition
+		for _, r := range s.records {
+			at = append(at, record.TopicPartition{Topic: r.Topic, Partition: r.Partition})
+			if !bytes.Equal(r.Value, c.q.GetValue()) || !bytes.Equal(r.Key, c.q.GetKey()) {
+				t.Errorf("%s: the record was modified", name)
+			}
+		}
+		if !slices.Equal(at, c.want) || s.id != c.id || s.isNew {
+			t.Errorf("%s: %+v, want %v of %v", name, s, c.want, c.id)
+		}
+	}
+}
+
+func TestOlderDeadLettersOfAnInstanceGoFirst(t *testing.T) {
+	p := testPlan()
+	young := newDeadLetter("alpha", 0, abortedLetter(transaction(9, "alpha/a", "beta/b")))
+	old := newDeadLetter("beta", 5, abortedLetter(transaction(1, "beta/b")))
+	other := newDeadLetter("beta", 1, abortedLetter(transaction(0, "alpha/z")))
+	cut := newDeadLetter("alpha", 2, &rkcyv1.DeadLetter{
+		Disposition: rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE,
+		Value:       visitRecord(t, &rkcyv1.Visit{Txn: transaction(0, "alpha/a"), Attempt: 1}),
+	})
+	all := []*deadLetter{young, old, other, cut}
+	if _, postponed := p.predecessors(all, young); postponed == nil ||
+		!strings.Contains(postponed.Error(), `older dead letter beta 5 also involves beta "b"`) {
+		t.Error(postponed)
+	}
+	if after, postponed := p.predecessors(all, old); postponed != nil || len(after) > 0 {
+		t.Error("the oldest dead letter was postponed", after, postponed)
+	}
+	old.decision = &rkcyv1.Redrive{TxnId: bytes.Repeat([]byte{1}, 16), Sent: true}
+	if after, postponed := p.predecessors(all, young); postponed != nil || !slices.Equal(after, []*deadLetter{old}) {
+		t.Errorf("after %v, held %v", after, postponed)
+	}
+	if id, ok := old.redrivenTransaction(); !ok || id != txn.ID(old.decision.GetTxnId()) {
+		t.Errorf("it became %v, %v", id, ok)
+	}
+	old.decision.Discarded = true
+	if after, postponed := p.predecessors(all, young); postponed != nil || len(after) > 0 {
+		t.Error("postponed by a discarded dead letter", after, postponed)
+	}
+	// An unreadable record is ordered by its key and its timestamp.
+	garbage := newDeadLetter("alpha", 7, unreadableLetter("a", []byte("\xff")))
+	later := abortedLetter(transaction(0, "alpha/a"))
+	later.Txn.SubmitTimeMs = deadLetterTime.UnixMilli() + 1
+	if _, postponed := p.predecessors([]*deadLetter{garbage}, newDeadLetter("alpha", 8, later)); postponed == nil ||
+		!strings.Contains(postponed.Error(), "alpha 7") {
+		t.Error("not postponed by an older unreadable record", postponed)
+	}
+	came := unreadableLetter("a", []byte("\xff"))
+	came.RecordTimeMs = later.Txn.SubmitTimeMs + 1 // the record's own timestamp takes precedence
+	if _, postponed := p.predecessors([]*deadLetter{newDeadLetter("alpha", 7, came)}, newDeadLetter("alpha", 8, later)); postponed != nil {
+		t.Error("postponed by a younger record", postponed)
+	}
+	if _, postponed := p.predecessors([]*deadLetter{garbage}, young); postponed != nil {
+		t.Error("postponed by a younger unreadable record", postponed)
+	}
+	// A transaction that becomes a dead letter again keeps its age.
+	again := newDeadLetter("beta", 11, abortedLetter(old.message.GetTxn()))
+	if _, postponed := p.predecessors(append(all, again), young); postponed == nil || !strings.Contains(postponed.Error(), "beta 11") {
+		t.Error(postponed)
+	}
+}
+
+// A duplicated dead letter is redriven once, whichever offset the request names.
+func TestDuplicateDeadLetterIsRedrivenOnce(t *testing.T) {
+	l := newDeadLetterLog(testConfig())
+	topic := "rkcy.game.test.alpha.dead-letter.0001"
+	put := func(offset int64, writer, number uint64, value []byte) {
+		l.add(record.Record{Topic: topic, Offset: offset, Value: value, Writer: writer, Sequence: number})
+	}
+	one, two := marshal(t, abortedLetter(transaction(0, "alpha/a"))), marshal(t, abortedLetter(transaction(1, "alpha/a")))
+	put(0, 7, 1, one)
+	put(1, 7, 2, two)
+	put(2, 7, 1, one)
+	put(3, 8, 1, two)
+	note, err := testPlan().noteRecord(l.byOffset["alpha"][2], &rkcyv1.Redrive{Author: "ann"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	put(4, 0, 0, note.Value)
+	if len(l.all) != 3 || l.all[0].decision == nil || l.all[1].decision != nil || l.all[2].decision != nil ||
+		l.byOffset["alpha"][2] != l.all[0] ||
+		!slices.Equal(l.originalOffsets("alpha", []int64{2, 3, 9}), []int64{0, 3, 9}) {
+		t.Errorf("%+v", l)
+	}
+}
+
+func TestFirstRedriveNoteDecides(t *testing.T) {
+	l := newDeadLetterLog(testConfig())
+	topic := "rkcy.game.test.alpha.dead-letter.0001"
+	put := func(offset int64, value []byte) { l.add(record.Record{Topic: topic, Offset: offset, Value: value}) }
+	put(0, marshal(t, abortedLetter(transaction(0, "alpha/a"))))
+	put(1, []byte("\xff\xff"))
+	put(2, marshal(t, abortedLetter(transaction(1, "alpha/a"))))
+	p := testPlan()
+	note := func(offset int64, n *rkcyv1.Redrive) {
+		t.Helper()
+		r, err := p.noteRecord(l.all[0], n)
+		if err != nil || r.Topic != topic {
+			t.Fatal(r, err)
+		}
+		put(offset, r.Value)
+	}
+	want := func(author string, begun bool) {
+		t.Helper()
+		if r := l.all[0]; r.decision.GetAuthor() != author || r.decision.GetDiscarded() || r.unconfirmed() != begun ||
+			r.decisionOffset != 3 {
+			t.Errorf("%+v", r)
+		}
+	}
+	note(3, &rkcyv1.Redrive{Author: "ann"})
+	note(4, &rkcyv1.Redrive{Author: "bob", Discarded: true})
+	note(5, &rkcyv1.Redrive{Author: "bob"})
+	want("ann", true)
+	note(6, &rkcyv1.Redrive{Author: "bob", Sent: true}) // any author can confirm the send
+	note(7, &rkcyv1.Redrive{Author: "bob", Discarded: true})
+	want("ann", false)
+	note(8, &rkcyv1.Redrive{Offset: 77, Author: "bob", Discarded: true})
+	if len(l.all) != 2 || l.all[1].decision != nil || l.next[topic] != 9 {
+		t.Errorf("%+v", l)
+	}
+	selected := func(r *adminv1.RedriveRequest) (out []int64) {
+		t.Helper()
+		qs, err := selectDeadLetters(r, l.all)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, q := range qs {
+			out = append(out, q.offset)
+		}
+		return out
+	}
+	for _, c := range []struct {
+		r    *adminv1.RedriveRequest
+		want []int64
+	}{
+		{&adminv1.RedriveRequest{}, []int64{2}},
+		{&adminv1.RedriveRequest{Concern: "alpha", Offsets: []int64{2, 0}}, []int64{0, 2}},
+		{&adminv1.RedriveRequest{Concern: "beta"}, nil},
+		{&adminv1.RedriveRequest{Error: "HANDLER"}, []int64{2}},
+		{&adminv1.RedriveRequest{Error: "other"}, nil},
+		{&adminv1.RedriveRequest{SinceMs: deadLetterTime.UnixMilli() + 1}, nil},
+		{&adminv1.RedriveRequest{UntilMs: deadLetterTime.UnixMilli() - 1}, nil},
+		{&adminv1.RedriveRequest{SinceMs: deadLetterTime.UnixMilli(), UntilMs: deadLetterTime.UnixMilli()}, []int64{2}},
+		{&adminv1.RedriveRequest{Key: "b"}, nil},
+	} {
+		if got := selected(c.r); !slices.Equal(got, c.want) {
+			t.Errorf("%+v names %v, want %v", c.r, got, c.want)
+		}
+	}
+	if _, err := selectDeadLetters(&adminv1.RedriveRequest{Concern: "alpha", Offsets: []int64{0, 1}}, l.all); err == nil ||
+		!strings.Contains(err.Error(), "at offset 1") {
+		t.Error(err)
+	}
+}
+
+// Repeating an unconfirmed redrive uses the same transaction ID and sequence number.
+func TestUnconfirmedRedriveIsRepeatedIdentically(t *testing.T) {
+	p := testPlan()
+	id := txn.NewID()
+	marker := marshal(t, &rkcyv1.ProcessRecord{
+		Kind: &rkcyv1.ProcessRecord_Marker{Marker: &rkcyv1.Marker{TxnId: id[:], Attempt: 1, Commit: true}},
+	})
+	for name, c := range map[string]struct {
+		q          *rkcyv1.DeadLetter
+		idempotent bool
+	}{
+		"a transaction": {abortedLetter(transaction(0, "alpha/a")), false},
+		"a visit":       {unreadableLetter("a", visitRecord(t, &rkcyv1.Visit{Txn: transaction(0, "alpha/a"), Attempt: 1})), false},
+		"a marker":      {unreadableLetter("m", marker), true},
+	} {
+		r := newDeadLetter("alpha", 4, c.q)
+		r.applyNote(&rkcyv1.Redrive{Author: "ann"}, 5, p.now.UnixMilli())
+		at := func(after time.Duration) (*delivery, *txn.Error) {
+			later := p
+			later.now = p.now.Add(after)
+			return later.prepare(r)
+		}
+		first, err := at(0)
+		if err != nil {
+			t.Fatalf("%s: %v", name, err)
+		}
+		again, err := at(365 * 24 * time.Hour)
+		if err != nil {
+			t.Fatalf("%s, a year later: %v", name, err)
+		}
+		if a, b := first.records[0], again.records[0]; again.id != first.id || a.Writer != b.Writer ||
+			a.Sequence != b.Sequence || (a.Sequence == 0) != c.idempotent {
+			t.Errorf("%s: %+v, then %+v", name, first, again)
+		}
+		young := newDeadLetter("alpha", 6, abortedLetter(transaction(deadLetterTime.UnixMilli(), "alpha/a")))
+		young.instances = r.instances
+		if _, postponed := p.predecessors([]*deadLetter{r, young}, young); postponed == nil ||
+			!strings.Contains(postponed.Error(), "its redrive is not confirmed") {
+			t.Errorf("%s is overtaken: %v", name, postponed)
+		}
+	}
+}
+
+func TestRedriveRejectsRecordAboveMessageLimit(t *testing.T) {
+	large := transaction(0, "alpha/a")
+	r := &deadLetter{concern: "alpha", message: abortedLetter(large), visit: &rkcyv1.Visit{Txn: large}}
+	large.Call.Payload = make([]byte, 1<<20)
+	plan, config := testPlan(), testConfig()
+	if _, err := plan.prepare(r); err != nil {
+		t.Fatal(err)
+	}
+	config.MaxMessageBytes = 1 << 20
+	plan.router.Update(config)
+	if _, err := plan.prepare(r); err == nil || !strings.Contains(err.Message, "kafka.max_message_bytes") {
+		t.Errorf("got %v, want an error that names the setting", err)
+	}
+}
+
+func visitIn(t *testing.T, r record.Record) *rkcyv1.Visit {
+	t.Helper()
+	m := &rkcyv1.ProcessRecord{}
+	if err := proto.Unmarshal(r.Value, m); err != nil {
+		t.Fatal(err)
+	}
+	return m.GetVisit()
+}
+
+func TestRedriveOrdersByCallsOfFunction(t *testing.T) {
+	letter := abortedLetter(transaction(0, "alpha/a"))
+	letter.Calls = []*rkcyv1.Step{{Concern: "beta", Key: "b", Command: "Append"}}
+	older, newer := newDeadLetter("alpha", 1, letter), newDeadLetter("beta", 1, abortedLetter(transaction(1, "beta/b")))
+	if _, postponed := testPlan().predecessors([]*deadLetter{older, newer}, newer); postponed == nil {
+		t.Error("the newer dead letter is not postponed")
+	}
+}

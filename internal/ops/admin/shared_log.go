@@ -1,0 +1,163 @@
+package admin
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/semaphore"
+	"github.com/rocketcycle/rocketcycle/internal/core/access"
+	"github.com/rocketcycle/rocketcycle/internal/core/budget"
+	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+)
+
+const (
+	// maxStaffReads and maxEndUserReads limit the concurrent reads of the shared log. Each takes a thread, or a Kafka
+	// consumer that can hold about 10 MiB outside the Go heap. The limits are separate, so that end users cannot keep
+	// an operator from cancelling a transaction.
+	maxStaffReads, maxEndUserReads = 32, 4
+	// maxReadsPerUser keeps one end user from holding all the permits of end users.
+	maxReadsPerUser = 1
+	// requestPrice and consumerPrice are what an end user pays for a request to the brokers, and for starting a read.
+	requestPrice, consumerPrice = 500 * time.Microsecond, 5 * time.Millisecond
+)
+
+// sharedLog is the log in which calls look up single transactions. Any client can make such calls, and they can wait
+// for long, so they share one connection and a limited number of reads. The first call opens the connection, and the
+// last closes it. The zero value is ready to use, and safe for concurrent use.
+type sharedLog struct {
+	permits readPermits
+	// waits keeps only the locations of the state records, because clients determine their sizes.
+	waits waitCache[struct{}]
+
+	mu    sync.Mutex
+	users int
+	log   *platformLog // nil without users
+}
+
+// acquire returns the log. If it succeeds, the caller must call release instead of closing the log.
+func (s *sharedLog) acquire(cfg *Config) (log *platformLog, release func(), err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.users == 0 {
+		s.log, err = cfg.openLog()
+		if err != nil {
+			return nil, nil, err
+		}
+		opened := s.log
+		opened.reader.Log = limitedLog{opened.topics, &s.permits}
+		opened.reader.FindWaits = func(ctx context.Context, id txn.ID) ([]*txnlog.Wait, error) {
+			view := s.waits.view(cfg, func(*txnlog.Wait) *struct{} { return &struct{}{} })
+			return view.WaitsOf(ctx, opened.reader, opened.topics, id)
+		}
+	}
+	s.users++
+	return s.log, s.release, nil
+}
+
+func (s *sharedLog) release() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.users--
+	if s.users == 0 {
+		s.log.close()
+		s.log = nil
+	}
+}
+
+// limitedLog holds a permit during each request that a lookup makes to the brokers.
+type limitedLog struct {
+	txnlog.Log
+	permits *readPermits
+}
+
+// Applied implements txnlog.Log.
+func (l limitedLog) Applied(ctx context.Context) (txnlog.Offsets, error) {
+	leave, err := l.permits.enter(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer leave()
+	return l.Log.Applied(ctx)
+}
+
+// End implements txnlog.Log.
+func (l limitedLog) End(ctx context.Context, tps []record.TopicPartition) (txnlog.Offsets, error) {
+	leave, err := l.permits.enter(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer leave()
+	return l.Log.End(ctx, tps)
+}
+
+// Since implements txnlog.Log.
+func (l limitedLog) Since(ctx context.Context, tps []record.TopicPartition, at time.Time) (txnlog.Offsets, error) {
+	leave, err := l.permits.enter(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer leave()
+	return l.Log.Since(ctx, tps, at)
+}
+
+// Read implements txnlog.Log.
+func (l limitedLog) Read(ctx context.Context, from, until txnlog.Offsets, fn func([]record.Record) error) error {
+	leave, err := l.permits.enter(ctx)
+	if err != nil {
+		return err
+	}
+	defer leave()
+	cost := consumerPrice
+	defer func() { budget.From(ctx).ForLookups().Charge(cost) }()
+	return l.Log.Read(ctx, from, until, func(batch []record.Record) error {
+		began := time.Now()
+		err := fn(batch)
+		cost += time.Since(began)
+		return err
+	})
+}
+
+// readPermits is a semaphore for staff, one for all end users, and one for each of them.
+// The zero value is ready to use.
+type readPermits struct {
+	once            sync.Once
+	staff, endUsers chan struct{}
+	users           semaphore.Keyed[txn.Caller]
+}
+
+// enter waits for a permit for the caller in ctx. If it succeeds, the caller must call leave.
+func (p *readPermits) enter(ctx context.Context) (leave func(), err error) {
+	p.once.Do(func() {
+		p.staff, p.endUsers = make(chan struct{}, maxStaffReads), make(chan struct{}, maxEndUserReads)
+		p.users.Permits = maxReadsPerUser
+	})
+	held, release := p.staff, func() {}
+	if caller := access.CallerFrom(ctx); caller.EndUser {
+		held = p.endUsers
+		release, err = p.users.Acquire(ctx, caller)
+		if err != nil {
+			return nil, errNoPermit()
+		}
+	}
+	// A user who has spent its budget waits here, where it holds nothing that others need.
+	if budget.From(ctx).ForLookups().Spend(ctx, requestPrice) == nil {
+		select {
+		case held <- struct{}{}:
+			return func() {
+				<-held
+				release()
+			}, nil
+		case <-ctx.Done():
+		}
+	}
+	release()
+	return nil, errNoPermit()
+}
+
+func errNoPermit() error {
+	return txn.Errorf(errcode.Unavailable, "the request ended while it was waiting to read the log; try again later")
+}

@@ -1,0 +1,198 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/rocketcycle/rocketcycle/internal/core/access"
+	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// transactionAPI finds, traces, cancels, retries and resolves transactions. It owns the connection and the read permits
+// that the lookups of single transactions share.
+type transactionAPI struct {
+	*Config
+	catalog catalog
+	audit   *AuditLog
+	shared  sharedLog
+	waits   waitCache[queuedWait]
+}
+
+// TransactionService implements adminv1.TransactionServiceServer. It is safe for concurrent use.
+type TransactionService struct {
+	adminv1.UnimplementedTransactionServiceServer
+	// Platform provides the configuration and the audit log.
+	Platform *Service
+	// Rules decides what end users see of a response.
+	Rules *access.Rules
+	// Resolver, if not nil, returns the Resolver for the caller of a request, or nil.
+	Resolver func(context.Context) access.Resolver
+}
+
+// GetTransaction implements adminv1.TransactionServiceServer.
+func (s *TransactionService) GetTransaction(ctx context.Context, in *adminv1.GetTransactionRequest) (*adminv1.TransactionStatus, error) {
+	return s.serve(ctx, in.GetId(), throughStuckRepeat(func(id txn.ID) (*txnlog.Transaction, error) {
+		return s.Platform.withLog(ctx, id, (*platformLog).find)
+	}))
+}
+
+// throughStuckRepeat makes find return the original saga for a repeat whose response says that the saga is stuck. The
+// repeat gets no further response when an operator lets the saga continue.
+func throughStuckRepeat(find func(txn.ID) (*txnlog.Transaction, error)) func(txn.ID) (*txnlog.Transaction, error) {
+	return func(id txn.ID) (*txnlog.Transaction, error) {
+		t, err := find(id)
+		if err != nil || t.Outcome.Rank() != txnlog.RankStuck || len(t.Outcome.Response.GetOriginalTxnId()) != len(id) {
+			return t, err
+		}
+		return find(txn.ID(t.Outcome.Response.GetOriginalTxnId()))
+	}
+}
+
+// WaitTransaction implements adminv1.TransactionServiceServer.
+func (s *TransactionService) WaitTransaction(ctx context.Context, in *adminv1.WaitTransactionRequest) (*adminv1.TransactionStatus, error) {
+	out, err := s.serve(ctx, in.GetId(), throughStuckRepeat(func(id txn.ID) (*txnlog.Transaction, error) {
+		return s.Platform.withLog(ctx, id, (*platformLog).await)
+	}))
+	// Clients repeat the call while the transaction is unknown, so tell them when to stop.
+	if id, _ := txn.ParseID(in.GetId()); out.GetState() == adminv1.TransactionStatus_STATE_UNKNOWN && mayHaveExpired(id) {
+		return nil, txn.Errorf(errcode.NotFound, "transaction %s was not found, and its ID is more than %v old: its outcome has expired, "+
+			"it has not started yet, or it was never submitted; read its instances to see whether it took effect",
+			id, txnlog.OutcomeRetention)
+	}
+	return out, err
+}
+
+// CancelTransaction implements adminv1.TransactionServiceServer.
+func (s *TransactionService) CancelTransaction(
+	ctx context.Context, in *adminv1.CancelTransactionRequest,
+) (*adminv1.TransactionStatus, error) {
+	return s.serve(ctx, in.GetId(), func(id txn.ID) (*txnlog.Transaction, error) {
+		if in.GetForce() {
+			return s.audited(ctx, id, in, "abandon", (*platformLog).abandon)
+		}
+		return s.audited(ctx, id, in, "cancel", (*platformLog).cancel)
+	})
+}
+
+// RetryTransaction implements adminv1.TransactionServiceServer.
+func (s *TransactionService) RetryTransaction(
+	ctx context.Context, in *adminv1.RetryTransactionRequest,
+) (*adminv1.TransactionStatus, error) {
+	return s.serve(ctx, in.GetId(), func(id txn.ID) (*txnlog.Transaction, error) {
+		return s.audited(ctx, id, in, "retry", (*platformLog).retry)
+	})
+}
+
+// serve calls find with the request's transaction ID, and converts the result to a status.
+func (s *TransactionService) serve(
+	ctx context.Context, rawID string, find func(txn.ID) (*txnlog.Transaction, error),
+) (*adminv1.TransactionStatus, error) {
+	id, err := txn.ParseID(rawID)
+	if err != nil {
+		return nil, err
+	}
+	t, err := find(id)
+	if err != nil {
+		return nil, err
+	}
+	if access.CallerFrom(ctx).EndUser {
+		return s.endUserStatus(ctx, id, t)
+	}
+	response := t.Outcome.Response
+	out := &adminv1.TransactionStatus{
+		Id: id.String(), State: statusState(t.State()), Error: protocol.StaffError(response), Attempts: response.GetAttempts(),
+		At: s.Platform.Types.describeWaits(slices.Collect(maps.Values(t.Waits))),
+	}
+	out.Function, out.OriginalTxnId = response.GetFunction(), originalOf(response)
+	for _, w := range t.Waits {
+		out.Function = cmp.Or(out.GetFunction(), w.Record.GetSuspendedVisit().GetVisit().GetTxn().GetCall().GetFunction())
+	}
+	for _, at := range out.GetAt() {
+		out.Attempts = max(out.GetAttempts(), at.GetAttempt())
+	}
+	switch out.GetState() {
+	case adminv1.TransactionStatus_STATE_COMMITTED:
+		out.Response, out.Version = txnlog.Typed(s.Platform.Types.ResultName(txnlog.CallOf(response)), response.GetValue()),
+			response.GetVersion()
+	case adminv1.TransactionStatus_STATE_RUNNING, adminv1.TransactionStatus_STATE_DELAYED,
+		adminv1.TransactionStatus_STATE_SLEEPING, adminv1.TransactionStatus_STATE_AWAITING:
+		out.Error = nil // the saga was stuck, but has continued
+	default:
+	}
+	return out, nil
+}
+
+// originalOf returns the ID of the transaction whose idempotency key the transaction of r has repeated, or "".
+func originalOf(r *rkcyv1.Response) string {
+	if id, err := protocol.IDFromBytes(r.GetOriginalTxnId()); err == nil {
+		return id.String()
+	}
+	return ""
+}
+
+// transactionFunc looks up or acts on a transaction, and returns its state afterwards.
+type transactionFunc func(*platformLog, context.Context, txn.ID) (*txnlog.Transaction, error)
+
+// withLog calls fn with the shared log.
+func (s *transactionAPI) withLog(ctx context.Context, id txn.ID, fn transactionFunc) (*txnlog.Transaction, error) {
+	log, release, err := s.shared.acquire(s.Config)
+	if err != nil {
+		return nil, err
+	}
+	defer release()
+	return fn(log, ctx, id)
+}
+
+// audited runs fn and records it in the audit log.
+func (s *TransactionService) audited(
+	ctx context.Context, id txn.ID, in interface{ GetReason() string }, action string, fn transactionFunc,
+) (*txnlog.Transaction, error) {
+	if err := checkReasonLength(in); err != nil {
+		return nil, err
+	}
+	op, err := s.Platform.Begin(ctx, in.GetReason(), action, "transaction "+id.String(), nil)
+	if err != nil {
+		return nil, err
+	}
+	t, err := s.Platform.withLog(ctx, id, fn)
+	if err != nil {
+		_ = s.Platform.End(ctx, op, err.Error()) // return the original error, even if End fails too
+		return nil, err
+	}
+	return t, s.Platform.End(ctx, op, "it is "+StateText(statusState(t.State())))
+}
+
+// statusState converts the state of a transaction or a wait to the coarser states of a
+// TransactionStatus.
+func statusState(state string) adminv1.TransactionStatus_State {
+	switch state {
+	case txnlog.StateUnknown:
+		return adminv1.TransactionStatus_STATE_UNKNOWN
+	case txnlog.StateDelayed:
+		return adminv1.TransactionStatus_STATE_DELAYED
+	case txnlog.StateSleeping:
+		return adminv1.TransactionStatus_STATE_SLEEPING
+	case txnlog.StateAwaiting:
+		return adminv1.TransactionStatus_STATE_AWAITING
+	case txnlog.StateStuck:
+		return adminv1.TransactionStatus_STATE_STUCK
+	case txnlog.StateCommitted:
+		return adminv1.TransactionStatus_STATE_COMMITTED
+	case txnlog.StateAborted:
+		return adminv1.TransactionStatus_STATE_ABORTED
+	}
+	return adminv1.TransactionStatus_STATE_RUNNING
+}
+
+// StateText returns the name of a state in lower case, without its prefix.
+func StateText(s adminv1.TransactionStatus_State) string {
+	return strings.ToLower(strings.TrimPrefix(s.String(), "STATE_"))
+}

@@ -1,0 +1,228 @@
+// Package kafkalog implements txnlog.Log on a platform's Kafka topics.
+package kafkalog
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/core/access"
+	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Config configures a Log.
+type Config struct {
+	Kafka kafka.Config
+	// Router provides the published configuration. Its owner keeps it up to date.
+	Router *topology.Router
+	// Primary is the name of the primary storage target. If it is empty, Applied reports that nothing has been applied.
+	Primary string
+	// Batch makes Follow collect records for a moment before it delivers them, which saves CPU time
+	// at the cost of latency.
+	Batch bool
+}
+
+// Log implements txnlog.Log. Each read uses a consumer of its own. Errors have the code Unavailable,
+// unless the brokers deny access.
+type Log struct {
+	cfg   Config
+	admin *kafka.Admin
+
+	mu sync.Mutex
+	// layout caches the result of Layout, and l.published is the configuration that it was computed from. Both are
+	// replaced when the router's configuration changes.
+	layout    *txnlog.Layout
+	published *rkcyv1.PlatformConfig
+}
+
+var _ txnlog.Log = (*Log)(nil)
+
+// Open returns a Log. The brokers need not be reachable yet. The caller must call Close.
+func Open(cfg Config) (*Log, error) {
+	admin, err := kafka.SharedAdmin(cfg.Kafka)
+	if err != nil {
+		return nil, err
+	}
+	return &Log{cfg: cfg, admin: admin}, nil
+}
+
+// Close closes the admin client. No other method may be running.
+func (l *Log) Close() { l.admin.Close() }
+
+// Admin returns the Log's admin client, which is valid until Close.
+func (l *Log) Admin() *kafka.Admin { return l.admin }
+
+// Layout implements txnlog.Log.
+func (l *Log) Layout() *txnlog.Layout {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if p := l.cfg.Router.Config(); p != l.published {
+		l.published, l.layout = p, LayoutOf(p)
+	}
+	return l.layout
+}
+
+// LayoutOf returns the layout of a published configuration.
+func LayoutOf(p *rkcyv1.PlatformConfig) *txnlog.Layout {
+	names := topology.NewNames(p)
+	var topics []txnlog.Topic
+	var retired []txnlog.Retired
+	for _, c := range p.GetConcerns() {
+		name, n, by := c.GetName(), c.GetPartitions(), topology.PartitionerOf(c)
+		topics = append(topics,
+			txnlog.Topic{Name: names.ProcessTopic(name), Kind: txnlog.KindProcess, Concern: name, Partitions: n, Partitioner: by},
+			txnlog.Topic{Name: names.StateTopic(name), Kind: txnlog.KindState, Concern: name, Partitions: n, Partitioner: by},
+			txnlog.Topic{Name: names.StorageTopic(name), Kind: txnlog.KindStorage, Concern: name, Partitions: n, Partitioner: by},
+			txnlog.Topic{Name: names.DeadLetterTopic(name), Kind: txnlog.KindDeadLetter, Concern: name, Partitions: 1})
+	}
+	for _, c := range topology.WithDeleted(p) {
+		for _, r := range c.GetRetired() {
+			topic := names.Of(c.GetName(), topology.KindStorage, r.GetGeneration())
+			retired = append(retired, txnlog.Retired{Name: topic, Partitions: r.GetPartitions(), Until: time.UnixMilli(r.GetTimeMs())})
+		}
+	}
+	layout := txnlog.NewLayout(append(topics, txnlog.Topic{
+		Name: names.ResponseTopic(), Kind: txnlog.KindResponse, Partitions: p.GetResponsePartitions(),
+	})...)
+	layout.Retired, layout.CutTopic = retired, names.CutTopic()
+	return layout
+}
+
+// Applied implements txnlog.Log.
+func (l *Log) Applied(ctx context.Context) (txnlog.Offsets, error) {
+	layout := l.Layout()
+	tps := layout.Partitions(txnlog.KindStorage)
+	if len(layout.Retired) > 0 {
+		existing, err := l.admin.Topics(ctx)
+		if err != nil {
+			return nil, Unavailable(err)
+		}
+		for _, r := range layout.Retired {
+			if existing[r.Name] > 0 {
+				tps = append(tps, record.Partitions(r.Name, r.Partitions)...)
+			}
+		}
+	}
+	positions, err := l.admin.GroupPositions(ctx, l.cfg.Router.Names().TargetGroup(l.cfg.Primary), tps)
+	applied := txnlog.Offsets{}
+	for _, tp := range tps {
+		applied[tp] = positions[tp].Done()
+	}
+	return applied, Unavailable(err)
+}
+
+// Changes returns the storage partition that contains an instance's changes. It returns a txn.Error
+// if the Concern does not exist.
+func (l *Log) Changes(concern, key string) (record.TopicPartition, error) {
+	p := l.cfg.Router.Config()
+	c, err := topology.ConcernOf(p, concern)
+	if err != nil {
+		return record.TopicPartition{}, err
+	}
+	return record.TopicPartition{
+		Topic: topology.NewNames(p).StorageTopic(concern), Partition: topology.PartitionerOf(c).Partition(key, c.GetPartitions()),
+	}, nil
+}
+
+// Topics returns the partition count of each topic that exists.
+func (l *Log) Topics(ctx context.Context) (map[string]int, error) {
+	topics, err := l.admin.Topics(ctx)
+	return topics, Unavailable(err)
+}
+
+// Start implements txnlog.Log.
+func (l *Log) Start(ctx context.Context, tps []record.TopicPartition) (txnlog.Offsets, error) {
+	offsets, err := l.admin.LowWatermarks(ctx, tps)
+	return offsets, Unavailable(err)
+}
+
+// End implements txnlog.Log.
+func (l *Log) End(ctx context.Context, tps []record.TopicPartition) (txnlog.Offsets, error) {
+	offsets, err := l.admin.EndOffsets(ctx, tps)
+	return offsets, Unavailable(err)
+}
+
+// Since implements txnlog.Log.
+func (l *Log) Since(ctx context.Context, tps []record.TopicPartition, at time.Time) (txnlog.Offsets, error) {
+	offsets, err := l.admin.OffsetsSince(ctx, tps, at)
+	return offsets, Unavailable(err)
+}
+
+// These limit each fetch of a search, which is decompressed outside the Go heap. They are lower than the default,
+// because many searches can run at once, and end users can keep theirs running.
+const searchFetchBytes, endUserFetchBytes = 256 << 10, 16 << 10
+
+// Read implements txnlog.Log.
+func (l *Log) Read(ctx context.Context, from, until txnlog.Offsets, fn func([]record.Record) error) error {
+	var callbackErr error
+	deliver := func(batch []record.Record) error {
+		callbackErr = fn(batch)
+		return callbackErr
+	}
+	client := l.cfg.Kafka
+	switch {
+	case until == nil: // a follower gets the records as they are written
+	case access.CallerFrom(ctx).EndUser:
+		client.FetchBytes = endUserFetchBytes
+	default:
+		client.FetchBytes = searchFetchBytes
+	}
+	var err error
+	if l.cfg.Batch {
+		err = readBatched(ctx, client, from, until, deliver)
+	} else {
+		err = client.Live(ctx, from, until, deliver)
+	}
+	if callbackErr != nil {
+		return callbackErr
+	}
+	return Unavailable(err)
+}
+
+func readBatched(ctx context.Context, client kafka.Config, from, until txnlog.Offsets, fn func([]record.Record) error) error {
+	reader, err := kafka.NewReader(client)
+	if err != nil {
+		return err
+	}
+	defer reader.Close()
+	return reader.FollowMany(ctx, from, until, fn)
+}
+
+// layoutInterval is the interval at which Follow checks for a new layout.
+const layoutInterval = 200 * time.Millisecond
+
+// Follow implements txnlog.Log.
+func (l *Log) Follow(ctx context.Context, layout *txnlog.Layout, from txnlog.Offsets, fn func([]record.Record) error) error {
+	ctx, cancel := context.WithCancel(ctx)
+	var watcher sync.WaitGroup
+	defer watcher.Wait()
+	defer cancel()
+	watcher.Go(func() {
+		defer cancel()
+		tick := time.NewTicker(layoutInterval)
+		defer tick.Stop()
+		for l.Layout() == layout {
+			select {
+			case <-ctx.Done():
+				return
+			case <-tick.C:
+			}
+		}
+	})
+	return l.Read(ctx, from, nil, fn)
+}
+
+// Unavailable wraps an error from the Kafka client in a txn.Error with the code Unavailable. It
+// returns nil for nil, and leaves authorization errors unchanged, since a retry would not fix them.
+func Unavailable(err error) error {
+	if err == nil || kafka.IsDenied(err) {
+		return err
+	}
+	return txn.Errorf(errcode.Unavailable, "%w", err)
+}
