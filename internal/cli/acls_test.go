@@ -22,7 +22,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
@@ -409,8 +409,8 @@ func (g *guardedKafka) lengthenPlatform(n int) (beginsAt func() (int64, error)) 
 	}
 	g.t.Cleanup(admin.Close)
 	return func() (int64, error) {
-		tp := record.TopicPartition{Topic: topic}
-		low, err := admin.LowWatermarks(g.t.Context(), []record.TopicPartition{tp})
+		tp := logrecord.TopicPartition{Topic: topic}
+		low, err := admin.LowWatermarks(g.t.Context(), []logrecord.TopicPartition{tp})
 		return low[tp], err
 	}
 }

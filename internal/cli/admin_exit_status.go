@@ -9,7 +9,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -31,7 +31,7 @@ func unknownTransaction(out proto.Message) error {
 	id := ""
 	switch t := out.(type) {
 	case *adminv1.TransactionTrace:
-		if len(t.GetRecords()) == 0 && t.GetState() == txnlog.StateUnknown {
+		if len(t.GetRecords()) == 0 && t.GetState() == logreader.StateUnknown {
 			id = t.GetTxnId()
 		}
 	case *adminv1.TransactionStatus:

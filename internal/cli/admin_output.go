@@ -15,7 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
-	"github.com/rocketcycle/rocketcycle/internal/ops/checker"
+	"github.com/rocketcycle/rocketcycle/internal/ops/healthcheck"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -97,7 +97,7 @@ func printStatus(w io.Writer, s *adminv1.PlatformStatus) {
 	p("")
 	writeRows(w, columns("PROCESSOR: client, FROM: host, PARTITIONS: partitions, STANDBY: standby"), messages(s.GetWorkers()))
 	p("")
-	printLoad(w, checker.Loads(s))
+	printLoad(w, healthcheck.Loads(s))
 	p("PARTITION\tOWNER\tLAG")
 	for _, c := range s.GetConcerns() {
 		for _, part := range c.GetPartitions() {

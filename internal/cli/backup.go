@@ -18,7 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
@@ -193,7 +193,7 @@ func connectClient(
 	router := topology.NewRouter(published)
 	session, err := submit.Open(submit.Config{
 		Log: log, ResponseTopic: router.Names().ResponseTopic(), ResponsePartitions: published.GetResponsePartitions(), Logger: log.Logger,
-		Client: txnclient.Config{Router: router, EdgeID: rand.Uint64(), DefaultTimeout: timeout}, //nolint:gosec // the ID is not a secret
+		Client: txnsubmit.Config{Router: router, EdgeID: rand.Uint64(), DefaultTimeout: timeout}, //nolint:gosec // the ID is not a secret
 	})
 	if err != nil {
 		return nil, nil, err

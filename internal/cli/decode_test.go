@@ -6,7 +6,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -26,7 +26,7 @@ func TestDecodeAggregatedRecord(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer producer.Close()
-	var records []record.Record
+	var records []logrecord.Record
 	var ids []string
 	for range 3 {
 		id := txn.NewID()
@@ -35,9 +35,11 @@ func TestDecodeAggregatedRecord(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		records = append(records, record.Record{Topic: cfg.Names().ResponseTopic(), Key: id[:], Value: value, Aggregatable: len(ids) < 3})
+		records = append(records, logrecord.Record{
+			Topic: cfg.Names().ResponseTopic(), Key: id[:], Value: value, Aggregatable: len(ids) < 3,
+		})
 	}
-	if _, err := producer.Deliver(t.Context(), record.Aggregate(records)).Wait(t.Context()); err != nil {
+	if _, err := producer.Deliver(t.Context(), logrecord.Aggregate(records)).Wait(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	s.want(t, 0, ids[:2], "log", "decode", "response", "0", "0")

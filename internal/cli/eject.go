@@ -12,7 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
@@ -97,7 +97,7 @@ func forbidReplay(ctx context.Context, log kafka.Config, published *rkcyv1.Platf
 
 // checkDrained returns an error unless the platform has stopped and a database at the given position has all
 // its changes. It also returns the published version.
-func checkDrained(ctx context.Context, cfg platformfile.Config, log kafka.Config, at sink.Position) (*rkcyv1.PlatformVersion, error) {
+func checkDrained(ctx context.Context, cfg platformfile.Config, log kafka.Config, at storageapi.Position) (*rkcyv1.PlatformVersion, error) {
 	state, err := registry.Read(ctx, log, cfg.Names())
 	if err != nil {
 		return nil, err

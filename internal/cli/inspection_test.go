@@ -23,8 +23,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
@@ -151,7 +151,7 @@ func (s servers) submit(t *testing.T, wait time.Duration, step txn.Step) string 
 		t.Fatal(err)
 	}
 	defer producer.Close()
-	client, err := txnclient.New(txnclient.Config{Router: topology.NewRouter(version.GetConfig()), Sender: producer})
+	client, err := txnsubmit.New(txnsubmit.Config{Router: topology.NewRouter(version.GetConfig()), Sender: producer})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -369,7 +369,7 @@ func TestInspectionCommands(t *testing.T) {
 	stopCharacters()
 	s.want(t, 1, []string{"no processor owns partitions [0 1] of character"}, "status")
 	create := func(id string) txn.Step {
-		return function.List(rpgv1.PlayerUpdate(&rpgv1.Player{Id: "p1", Active: true}, "active").Step,
+		return txnfunc.List(rpgv1.PlayerUpdate(&rpgv1.Player{Id: "p1", Active: true}, "active").Step,
 			rpgv1.CharacterCreate(&rpgv1.Character{Id: id, PlayerId: "p1", Fullname: id}).Step).Step
 	}
 	s.shows(t, "no transaction holds", "txn", "list")

@@ -15,8 +15,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/flows/jobrun"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/ops/admin"
@@ -127,7 +127,7 @@ func (c *jobCommand) run(args []string) error {
 			return txn.Errorf(errcode.FailedPrecondition, "the published platform has no jobs yet; run \"%s platform update\"", c.app.Name)
 		}
 		return l.withLiveRouter(ctx, func(ctx context.Context) error {
-			return l.withClient(ctx, func(client *txnclient.Client) error {
+			return l.withClient(ctx, func(client *txnsubmit.Client) error {
 				switch {
 				case c.cmd.Name() == "list":
 					return c.list(ctx, client, jobs, len(args) > 0)
@@ -140,7 +140,7 @@ func (c *jobCommand) run(args []string) error {
 	})
 }
 
-func (c *jobCommand) list(ctx context.Context, client *txnclient.Client, jobs []*jobrun.Job, withFailures bool) error {
+func (c *jobCommand) list(ctx context.Context, client *txnsubmit.Client, jobs []*jobrun.Job, withFailures bool) error {
 	for _, j := range jobs {
 		s, err := jobrun.Read(ctx, client, j.Name)
 		if err != nil {
@@ -155,7 +155,7 @@ func (c *jobCommand) list(ctx context.Context, client *txnclient.Client, jobs []
 }
 
 // control sends the request, records it in the audit log, and follows the job.
-func (c *jobCommand) control(ctx context.Context, l *platformAccess, client *txnclient.Client, j *jobrun.Job) error {
+func (c *jobCommand) control(ctx context.Context, l *platformAccess, client *txnsubmit.Client, j *jobrun.Job) error {
 	auditor := admin.New(admin.Config{Log: l.log, Router: l.router, Author: func(context.Context) string { return author() }})
 	op, err := auditor.Begin(ctx, c.reason, c.request.GetAction()+" job", j.Name, nil)
 	if err != nil {
@@ -182,7 +182,7 @@ func (c *jobCommand) control(ctx context.Context, l *platformAccess, client *txn
 			}
 			if now, err := jobrun.Read(ctx, client, j.Name); err == nil {
 				s = now
-			} else if !protocol.MayRunAgain(protocol.ErrorToProto(txn.AsError(err))) {
+			} else if !txnstate.MayRunAgain(txnstate.ErrorToProto(txn.AsError(err))) {
 				return nil, err
 			}
 		}
@@ -191,7 +191,7 @@ func (c *jobCommand) control(ctx context.Context, l *platformAccess, client *txn
 }
 
 // runDry makes a dry run.
-func (c *jobCommand) runDry(ctx context.Context, l *platformAccess, client *txnclient.Client, j *jobrun.Job) error {
+func (c *jobCommand) runDry(ctx context.Context, l *platformAccess, client *txnsubmit.Client, j *jobrun.Job) error {
 	if l.cfg.Primary().GetDsn() == "" {
 		return usagef("--dry-run reads the primary database; set its dsn in the platform file, or override it with --set")
 	}
@@ -200,7 +200,7 @@ func (c *jobCommand) runDry(ctx context.Context, l *platformAccess, client *txnc
 		return err
 	}
 	defer target.Close()
-	connect := func() (*txnclient.Client, error) { return client, nil }
+	connect := func() (*txnsubmit.Client, error) { return client, nil }
 	database := &query.Database{
 		Target: target, Client: connect,
 		Published: func() (*rkcyv1.PlatformConfig, <-chan struct{}) { return l.router.Config(), nil },

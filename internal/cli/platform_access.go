@@ -16,7 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/ops/admin"
@@ -127,7 +127,7 @@ func checkNeverPublished(ctx context.Context, app node.Application, cfg platform
 		if at.Log.Platform == cfg.GetName() && at.Log.Environment == cfg.GetEnvironment() {
 			return txn.Errorf(errcode.FailedPrecondition, "storage target %s was written by platform %s, but the brokers do not "+
 				"have it: they were wiped, or are the wrong cluster; correct their address, or %s",
-				t.GetName(), cfg.GetName(), sink.RecoverRemedy)
+				t.GetName(), cfg.GetName(), storageapi.RecoverRemedy)
 		}
 	}
 	return nil

@@ -15,7 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/ops/admin"
@@ -139,7 +139,7 @@ func markStale(ctx context.Context, l *platformAccess, index string) error {
 
 // awaitRebuilds returns the indexes that have become stale since the marks before, which may be nil. It gives a running
 // platform a few seconds to stop using them. One that is stopped learns of it when it loads an entry.
-func awaitRebuilds(ctx context.Context, target *pg.Target, before map[string]sink.IndexMark) (stale []string, _ error) {
+func awaitRebuilds(ctx context.Context, target *pg.Target, before map[string]storageapi.IndexMark) (stale []string, _ error) {
 	for end := time.Now().Add(3 * time.Second); ; {
 		at, err := target.Position(ctx)
 		if err != nil {

@@ -12,7 +12,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
@@ -87,7 +87,7 @@ func TestStatusReportsFailingRestoreAndStorageGap(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer producer.Close()
-	if _, err := producer.Deliver(t.Context(), []record.Record{
+	if _, err := producer.Deliver(t.Context(), []logrecord.Record{
 		{Topic: names.StateTopic("player"), Partition: 1, Key: []byte("h"), Value: []byte{0xff}, Sequence: 1 << 60},
 		{Topic: names.StorageTopic("character"), Partition: 0, Key: []byte("c"), Value: []byte{}, Sequence: 7},
 	}).Wait(t.Context()); err != nil {
@@ -100,7 +100,7 @@ func TestStatusReportsFailingRestoreAndStorageGap(t *testing.T) {
 	}
 	defer reader.Close()
 	var owner *rkcyv1.PartitionReport
-	_, err = reader.ReadTo(t.Context(), record.TopicPartition{Topic: names.CutTopic()}, 0, func(r record.Record) error {
+	_, err = reader.ReadTo(t.Context(), logrecord.TopicPartition{Topic: names.CutTopic()}, 0, func(r logrecord.Record) error {
 		report := &rkcyv1.CutReport{}
 		err := proto.Unmarshal(r.Value, report)
 		for _, p := range report.GetPartitions() {

@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/ops/provider"
+	"github.com/rocketcycle/rocketcycle/internal/ops/otelexport"
 )
 
 // telemetryFlags configure the export of metrics and traces.
@@ -34,8 +34,8 @@ func (f *telemetryFlags) add(cmd *cobra.Command, byDefault string) {
 		"if a request's trace context already says whether to sample it, that decision is used instead")
 }
 
-func (f *telemetryFlags) config(service string) provider.Config {
-	cfg := provider.Config{Service: service, MetricsListen: f.metrics, OTLPEndpoint: f.otlp, TraceRatio: f.ratio}
+func (f *telemetryFlags) config(service string) otelexport.Config {
+	cfg := otelexport.Config{Service: service, MetricsListen: f.metrics, OTLPEndpoint: f.otlp, TraceRatio: f.ratio}
 	if cfg.MetricsListen == metricsOff {
 		cfg.MetricsListen = ""
 	}
@@ -50,7 +50,7 @@ func (f *telemetryFlags) check() error {
 }
 
 // start starts the exporters, and sets the providers in the node configuration of s.
-func (f *telemetryFlags) start(ctx context.Context, s *serveConfig) (*provider.Provider, error) {
+func (f *telemetryFlags) start(ctx context.Context, s *serveConfig) (*otelexport.Provider, error) {
 	if err := f.check(); err != nil {
 		return nil, err
 	}
@@ -61,7 +61,7 @@ func (f *telemetryFlags) start(ctx context.Context, s *serveConfig) (*provider.P
 	cfg := f.config(name)
 	cfg.Logger = s.node.Logger
 	cfg.RequireAdmin = func(r *http.Request) error { return node.RequireAdmin(s.node.Platform.File, r, s.node.Logger) }
-	p, err := provider.Start(ctx, cfg)
+	p, err := otelexport.Start(ctx, cfg)
 	if err != nil {
 		return nil, err
 	}

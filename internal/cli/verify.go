@@ -19,7 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/ops/admin"
@@ -332,7 +332,7 @@ func (f *platformFlags) withVerifier(
 				return usagef("storage target %s has no address; set its dsn in the platform file, or override it with --set", name)
 			}
 		}
-		return l.withClient(ctx, func(client *txnclient.Client) error {
+		return l.withClient(ctx, func(client *txnsubmit.Client) error {
 			c.Client = client
 			v, err := verify.New(c)
 			if err != nil {
@@ -345,11 +345,11 @@ func (f *platformFlags) withVerifier(
 }
 
 // withClient runs the callback with a client that submits transactions through the log.
-func (l *platformAccess) withClient(ctx context.Context, do func(*txnclient.Client) error) error {
+func (l *platformAccess) withClient(ctx context.Context, do func(*txnsubmit.Client) error) error {
 	session, err := submit.Open(submit.Config{
 		Log: l.log, ResponseTopic: l.router.Names().ResponseTopic(),
 		ResponsePartitions: l.router.Config().GetResponsePartitions(), Logger: l.log.Logger,
-		Client: txnclient.Config{Router: l.router, EdgeID: rand.Uint64()}, //nolint:gosec // the ID is not a secret
+		Client: txnsubmit.Config{Router: l.router, EdgeID: rand.Uint64()}, //nolint:gosec // the ID is not a secret
 	})
 	if err != nil {
 		return err

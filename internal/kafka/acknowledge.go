@@ -8,7 +8,7 @@ import (
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
 // librdkafka can report a record as delivered although no broker wrote it (confluent-kafka-go#921).
@@ -62,7 +62,7 @@ type firstRecord struct {
 	err  error         // the outcome; valid once done is closed
 }
 
-func (f *firstRecord) report(tp record.TopicPartition, offset int64, err error) {
+func (f *firstRecord) report(tp logrecord.TopicPartition, offset int64, err error) {
 	if err != nil {
 		f.producer.firstMu.Lock()
 		delete(f.producer.first, tp) // the partition's next record becomes its first record
@@ -118,7 +118,7 @@ func (i *idempotent) produce(ctx context.Context, m *kafka.Message, sender repor
 // a firstRecord. If an earlier record is already in flight or acknowledged there, produceFirst returns that
 // record's firstRecord and does not queue m.
 func (i *idempotent) produceFirst(m *kafka.Message, sender reporter) (earlier *firstRecord, err error) {
-	tp := record.TopicPartition{Topic: *m.TopicPartition.Topic, Partition: m.TopicPartition.Partition}
+	tp := logrecord.TopicPartition{Topic: *m.TopicPartition.Topic, Partition: m.TopicPartition.Partition}
 	i.firstMu.Lock()
 	defer i.firstMu.Unlock()
 	if f := i.first[tp]; f != nil {
@@ -133,7 +133,7 @@ func (i *idempotent) produceFirst(m *kafka.Message, sender reporter) (earlier *f
 }
 
 // isNew reports whether the producer has no record in flight or acknowledged for a partition.
-func (i *idempotent) isNew(tp record.TopicPartition) bool {
+func (i *idempotent) isNew(tp logrecord.TopicPartition) bool {
 	i.firstMu.Lock()
 	defer i.firstMu.Unlock()
 	return i.first[tp] == nil

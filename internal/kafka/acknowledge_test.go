@@ -15,7 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
@@ -153,10 +153,10 @@ func TestRejectedFirstRecordIsRetriedInOrder(t *testing.T) {
 	b, cluster := newScriptedFixture(t)
 	ctx := within(t, time.Minute)
 	rejected := cluster.rejectFirstProduce(within(t, time.Second)) // use a timeout, since the producer should send no second request
-	first := b.p.Deliver(ctx, []record.Record{b.record(0, "first")})
+	first := b.p.Deliver(ctx, []logrecord.Record{b.record(0, "first")})
 	<-rejected
 	b.write(ctx, t, b.record(0, "second"))
-	must[map[record.TopicPartition]int64](t)(first.Wait(ctx))
+	must[map[logrecord.TopicPartition]int64](t)(first.Wait(ctx))
 	b.wantValues(ctx, t, "old", "first", "second")
 }
 
@@ -186,7 +186,7 @@ func TestImplicitAckIsAnUnknownOutcome(t *testing.T) {
 	t.Run("Deliver", func(t *testing.T) {
 		disable(t, failpoint.FirstRecord)
 		err := lose(t, func(ctx context.Context, b *fixture) error {
-			_, err := b.p.Deliver(ctx, []record.Record{b.record(0, "first")}).Wait(ctx)
+			_, err := b.p.Deliver(ctx, []logrecord.Record{b.record(0, "first")}).Wait(ctx)
 			return err
 		})
 		if !errors.Is(err, kafka.ErrNoOffset) {
@@ -212,13 +212,13 @@ func TestImplicitAckAbortsTheTransaction(t *testing.T) {
 	tx := must[*kafka.Transactor](t)(kafka.NewTransactor(ctx, b.cfg, "publisher"))
 	defer tx.Close()
 	cluster.rejectFirstProduce(ctx)
-	err := tx.Commit(ctx, []record.Record{b.record(0, "first"), b.record(0, "second")}, m.Group,
-		map[record.TopicPartition]kafka.Position{b.tp(0): {Offset: 7}})
+	err := tx.Commit(ctx, []logrecord.Record{b.record(0, "first"), b.record(0, "second")}, m.Group,
+		map[logrecord.TopicPartition]kafka.Position{b.tp(0): {Offset: 7}})
 	if !errors.Is(err, kafka.ErrNoOffset) {
 		t.Errorf("got %v, want %v", err, kafka.ErrNoOffset)
 	}
-	if at := must[map[record.TopicPartition]kafka.Position](t)(m.Committed(ctx,
-		[]record.TopicPartition{b.tp(0)})); at[b.tp(0)].Offset >= 0 {
+	if at := must[map[logrecord.TopicPartition]kafka.Position](t)(m.Committed(ctx,
+		[]logrecord.TopicPartition{b.tp(0)})); at[b.tp(0)].Offset >= 0 {
 		t.Errorf("the position %v was committed without the first record", at)
 	}
 }
@@ -250,7 +250,7 @@ func TestInvalidFirstRecordDoesNotFailTheNext(t *testing.T) {
 	cluster.ControlKey(kmsg.Produce.Int16(), func(r kmsg.Request) (kmsg.Response, error, bool) {
 		return rejection(r, kerr.MessageTooLarge), nil, true
 	})
-	first := b.p.Deliver(ctx, []record.Record{b.record(0, "too large")})
+	first := b.p.Deliver(ctx, []logrecord.Record{b.record(0, "too large")})
 	b.write(ctx, t, b.record(0, "second"))
 	if _, err := first.Wait(ctx); err == nil {
 		t.Error("the rejected record was acknowledged")

@@ -15,7 +15,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
 // Admin manages topics, groups and ACLs, and queries offsets. It is safe for concurrent use.
@@ -206,7 +206,7 @@ func (a *Admin) Brokers(ctx context.Context) (int, error) {
 
 // DeleteRecordsBefore truncates each partition, deleting the records below the given offset. If the
 // brokers do not allow that, the error wraps ErrDeleteDenied.
-func (a *Admin) DeleteRecordsBefore(ctx context.Context, before map[record.TopicPartition]int64) error {
+func (a *Admin) DeleteRecordsBefore(ctx context.Context, before map[logrecord.TopicPartition]int64) error {
 	err := a.askLeaders(ctx, slices.Collect(maps.Keys(before)), func(ctx context.Context) error {
 		return a.deleteRecordsOnce(ctx, before)
 	})
@@ -216,7 +216,7 @@ func (a *Admin) DeleteRecordsBefore(ctx context.Context, before map[record.Topic
 	return nil
 }
 
-func (a *Admin) deleteRecordsOnce(ctx context.Context, before map[record.TopicPartition]int64) error {
+func (a *Admin) deleteRecordsOnce(ctx context.Context, before map[logrecord.TopicPartition]int64) error {
 	tps := make([]kafka.TopicPartition, 0, len(before))
 	for tp, offset := range before {
 		tps = append(tps, kafka.TopicPartition{Topic: &tp.Topic, Partition: tp.Partition, Offset: kafka.Offset(offset)})
@@ -233,7 +233,7 @@ func (a *Admin) deleteRecordsOnce(ctx context.Context, before map[record.TopicPa
 		}
 		// Unlike Kafka, the embedded broker rejects an offset below the start of the log.
 		if e, ok := errors.AsType[kafka.Error](tp.Error); ok && e.Code() == kafka.ErrOffsetOutOfRange &&
-			before[record.TopicPartition{Topic: *tp.Topic, Partition: tp.Partition}] == 0 {
+			before[logrecord.TopicPartition{Topic: *tp.Topic, Partition: tp.Partition}] == 0 {
 			continue
 		}
 		err := fmt.Errorf("kafka: delete records of %s[%d]: %w", *tp.Topic, tp.Partition, denied(tp.Error))
@@ -246,18 +246,18 @@ func (a *Admin) deleteRecordsOnce(ctx context.Context, before map[record.TopicPa
 }
 
 // EndOffsets returns the high watermarks.
-func (a *Admin) EndOffsets(ctx context.Context, tps []record.TopicPartition) (map[record.TopicPartition]int64, error) {
+func (a *Admin) EndOffsets(ctx context.Context, tps []logrecord.TopicPartition) (map[logrecord.TopicPartition]int64, error) {
 	return a.offsets(ctx, tps, kafka.LatestOffsetSpec)
 }
 
 // StableOffsets returns the last stable offsets: the first offset of the oldest open transaction, or
 // the high watermark if there is none.
-func (a *Admin) StableOffsets(ctx context.Context, tps []record.TopicPartition) (map[record.TopicPartition]int64, error) {
+func (a *Admin) StableOffsets(ctx context.Context, tps []logrecord.TopicPartition) (map[logrecord.TopicPartition]int64, error) {
 	return a.offsets(ctx, tps, kafka.LatestOffsetSpec, kafka.SetAdminIsolationLevel(kafka.IsolationLevelReadCommitted))
 }
 
 // LowWatermarks returns the offset of the oldest retained record in each partition.
-func (a *Admin) LowWatermarks(ctx context.Context, tps []record.TopicPartition) (map[record.TopicPartition]int64, error) {
+func (a *Admin) LowWatermarks(ctx context.Context, tps []logrecord.TopicPartition) (map[logrecord.TopicPartition]int64, error) {
 	return a.offsets(ctx, tps, kafka.EarliestOffsetSpec)
 }
 
@@ -271,7 +271,7 @@ const leaderTimeout = 30 * time.Second
 // locate makes the library look up the partition leaders of each topic, unless it has already done
 // so. An admin request would trigger the lookup by itself, but a new client can miss the response
 // and then stalls until a 3 s timer fires.
-func (a *Admin) locate(ctx context.Context, tps []record.TopicPartition) error {
+func (a *Admin) locate(ctx context.Context, tps []logrecord.TopicPartition) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout(ctx))
 	defer cancel()
 	for _, tp := range tps {
@@ -300,7 +300,7 @@ func (a *Admin) locate(ctx context.Context, tps []record.TopicPartition) error {
 
 // forgetLeaders makes the next call of locate refresh the leaders of these partitions. After a failed
 // admin request, the library would keep using the old leader until its next periodic refresh.
-func (a *Admin) forgetLeaders(tps []record.TopicPartition) {
+func (a *Admin) forgetLeaders(tps []logrecord.TopicPartition) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, tp := range tps {
@@ -309,8 +309,8 @@ func (a *Admin) forgetLeaders(tps []record.TopicPartition) {
 }
 
 func (a *Admin) offsets(
-	ctx context.Context, tps []record.TopicPartition, spec kafka.OffsetSpec, options ...kafka.ListOffsetsAdminOption,
-) (out map[record.TopicPartition]int64, err error) {
+	ctx context.Context, tps []logrecord.TopicPartition, spec kafka.OffsetSpec, options ...kafka.ListOffsetsAdminOption,
+) (out map[logrecord.TopicPartition]int64, err error) {
 	err = a.askLeaders(ctx, tps, func(ctx context.Context) (err error) {
 		if out, err = a.offsetsOnce(ctx, tps, spec, options...); err != nil {
 			return fmt.Errorf("kafka: offsets at %s: %w", a.cfg.Bootstrap, err)
@@ -321,8 +321,8 @@ func (a *Admin) offsets(
 }
 
 func (a *Admin) offsetsOnce(
-	ctx context.Context, tps []record.TopicPartition, spec kafka.OffsetSpec, options ...kafka.ListOffsetsAdminOption,
-) (map[record.TopicPartition]int64, error) {
+	ctx context.Context, tps []logrecord.TopicPartition, spec kafka.OffsetSpec, options ...kafka.ListOffsetsAdminOption,
+) (map[logrecord.TopicPartition]int64, error) {
 	request := map[kafka.TopicPartition]kafka.OffsetSpec{}
 	for _, tp := range toKafkaPartitions(tps) {
 		request[tp] = spec
@@ -331,7 +331,7 @@ func (a *Admin) offsetsOnce(
 	if err != nil {
 		return nil, err
 	}
-	out := map[record.TopicPartition]int64{}
+	out := map[logrecord.TopicPartition]int64{}
 	for tp, info := range results.ResultInfos {
 		if info.Error.Code() != kafka.ErrNoError {
 			return nil, fmt.Errorf("%s[%d]: %w", *tp.Topic, tp.Partition, info.Error)
@@ -343,7 +343,7 @@ func (a *Admin) offsetsOnce(
 			return nil, fmt.Errorf("%s[%d]: %w", *tp.Topic, tp.Partition,
 				kafka.NewError(kafka.ErrOffsetNotAvailable, "the leader returned no offset", false))
 		}
-		out[record.TopicPartition{Topic: *tp.Topic, Partition: tp.Partition}] = int64(info.Offset)
+		out[logrecord.TopicPartition{Topic: *tp.Topic, Partition: tp.Partition}] = int64(info.Offset)
 	}
 	return out, nil
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -37,7 +37,7 @@ func TestDeleteRecordsReportsDenials(t *testing.T) {
 			cluster.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.DeleteRecords}, Err: c.response, Count: -1})
 			admin := must[*kafka.Admin](t)(kafka.NewAdmin(kafka.Config{Bootstrap: cluster.ListenAddrs()[0]}))
 			defer admin.Close()
-			err := admin.DeleteRecordsBefore(t.Context(), map[record.TopicPartition]int64{{Topic: "t"}: 1})
+			err := admin.DeleteRecordsBefore(t.Context(), map[logrecord.TopicPartition]int64{{Topic: "t"}: 1})
 			if denied := errors.Is(err, kafka.ErrDeleteDenied); err == nil || denied != (c.code != 0) ||
 				denied && txn.CodeOf(err) != c.code {
 				t.Errorf("the error is %v, want a denial with code %v", err, c.code)
@@ -52,7 +52,8 @@ func TestClientsDoNotCreateTopics(t *testing.T) {
 	cluster := kafkatest.Cluster(t, kfake.NumBrokers(1), kfake.AllowAutoTopicCreation())
 	admin := must[*kafka.Admin](t)(kafka.NewAdmin(kafka.Config{Bootstrap: cluster.ListenAddrs()[0]}))
 	defer admin.Close()
-	if _, err := admin.EndOffsets(t.Context(), []record.TopicPartition{{Topic: "gone"}}); err == nil || cluster.TopicInfo("gone") != nil {
+	if _, err := admin.EndOffsets(t.Context(), []logrecord.TopicPartition{{Topic: "gone"}}); err == nil ||
+		cluster.TopicInfo("gone") != nil {
 		t.Errorf("asking for a missing topic has created it (error %v)", err)
 	}
 }

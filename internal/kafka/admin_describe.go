@@ -11,7 +11,7 @@ import (
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
 // GroupMember is one member of a consumer group.
@@ -21,7 +21,7 @@ type GroupMember struct {
 	// Process is the member's GroupConfig.Process.
 	Process string
 	// Partitions is the member's assignment.
-	Partitions []record.TopicPartition
+	Partitions []logrecord.TopicPartition
 }
 
 // GroupInfo describes a consumer group. A group that does not exist has no members.
@@ -78,9 +78,9 @@ func groupInfo(d kafka.ConsumerGroupDescription) GroupInfo {
 		member := GroupMember{ID: m.ConsumerID, Host: m.Host}
 		member.ClientID, member.Process, _ = strings.Cut(m.ClientID, processMark)
 		for _, tp := range m.Assignment.TopicPartitions {
-			member.Partitions = append(member.Partitions, record.TopicPartition{Topic: *tp.Topic, Partition: tp.Partition})
+			member.Partitions = append(member.Partitions, logrecord.TopicPartition{Topic: *tp.Topic, Partition: tp.Partition})
 		}
-		slices.SortFunc(member.Partitions, func(a, b record.TopicPartition) int {
+		slices.SortFunc(member.Partitions, func(a, b logrecord.TopicPartition) int {
 			return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 		})
 		info.Members = append(info.Members, member)
@@ -145,7 +145,9 @@ func (a *Admin) TopicConfigs(ctx context.Context, topics []string) (map[string]m
 // OffsetsSince returns, for each partition, the offset of the first record whose timestamp is not
 // before the given time, or the high watermark if there is no such record. Timestamps come from the
 // producers' clocks.
-func (a *Admin) OffsetsSince(ctx context.Context, tps []record.TopicPartition, at time.Time) (map[record.TopicPartition]int64, error) {
+func (a *Admin) OffsetsSince(
+	ctx context.Context, tps []logrecord.TopicPartition, at time.Time,
+) (map[logrecord.TopicPartition]int64, error) {
 	// Fetch the end offsets first, so that a record appended between the two requests is not
 	// skipped.
 	ends, err := a.EndOffsets(ctx, tps)

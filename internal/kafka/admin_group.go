@@ -11,7 +11,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
 // groupView reads the committed offsets of a group without joining it.
@@ -37,7 +37,7 @@ func newGroupView(cfg Config, group string) (*groupView, error) {
 
 // positions returns the group's committed positions in the given partitions. It retries until the coordinator
 // responds or ctx is done.
-func (g *groupView) positions(ctx context.Context, tps []record.TopicPartition) (map[record.TopicPartition]Position, error) {
+func (g *groupView) positions(ctx context.Context, tps []logrecord.TopicPartition) (map[logrecord.TopicPartition]Position, error) {
 	for {
 		got, err := g.c.Committed(toKafkaPartitions(tps), int(quantity.CeilMs(min(timeout(ctx), 2*time.Second))))
 		g.drain()
@@ -75,12 +75,14 @@ func (g *groupView) drain() {
 func (g *groupView) close() { g.cfg.closeConsumer(g.c) }
 
 // GroupOffsets is like GroupPositions but returns only the offsets.
-func (a *Admin) GroupOffsets(ctx context.Context, group string, tps []record.TopicPartition) (map[record.TopicPartition]int64, error) {
+func (a *Admin) GroupOffsets(
+	ctx context.Context, group string, tps []logrecord.TopicPartition,
+) (map[logrecord.TopicPartition]int64, error) {
 	at, err := a.GroupPositions(ctx, group, tps)
 	if err != nil {
 		return nil, err
 	}
-	out := map[record.TopicPartition]int64{}
+	out := map[logrecord.TopicPartition]int64{}
 	for tp, p := range at {
 		out[tp] = p.Offset
 	}
@@ -90,9 +92,11 @@ func (a *Admin) GroupOffsets(ctx context.Context, group string, tps []record.Top
 // GroupPositions returns the committed positions of a group, with offset -1 for a partition that
 // has none. It retries until the coordinator responds or ctx is done. It keeps a connection for
 // each group until Close, and must not be called concurrently with Close.
-func (a *Admin) GroupPositions(ctx context.Context, group string, tps []record.TopicPartition) (map[record.TopicPartition]Position, error) {
+func (a *Admin) GroupPositions(
+	ctx context.Context, group string, tps []logrecord.TopicPartition,
+) (map[logrecord.TopicPartition]Position, error) {
 	if len(tps) == 0 {
-		return map[record.TopicPartition]Position{}, nil
+		return map[logrecord.TopicPartition]Position{}, nil
 	}
 	a.mu.Lock()
 	g, ok := a.groups[group]

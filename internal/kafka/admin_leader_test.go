@@ -14,7 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
@@ -26,15 +26,15 @@ func TestOffsetsNearDeadline(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t, 1)
 	ctx := within(t, time.Minute)
-	tps := []record.TopicPartition{b.tp(0)}
-	must[map[record.TopicPartition]int64](t)(b.admin.EndOffsets(ctx, tps))
+	tps := []logrecord.TopicPartition{b.tp(0)}
+	must[map[logrecord.TopicPartition]int64](t)(b.admin.EndOffsets(ctx, tps))
 	var wg sync.WaitGroup
 	for range 8 {
 		wg.Go(func() {
 			for i := range 50 {
 				short, cancel := context.WithTimeout(ctx, time.Duration(i%5)*time.Millisecond/2)
 				_, ends := b.admin.EndOffsets(short, tps)
-				deletes := b.admin.DeleteRecordsBefore(short, map[record.TopicPartition]int64{tps[0]: 0})
+				deletes := b.admin.DeleteRecordsBefore(short, map[logrecord.TopicPartition]int64{tps[0]: 0})
 				cancel()
 				for _, err := range []error{ends, deletes} {
 					if err != nil && !errors.Is(err, context.DeadlineExceeded) {
@@ -45,7 +45,7 @@ func TestOffsetsNearDeadline(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	must[map[record.TopicPartition]int64](t)(b.admin.EndOffsets(ctx, tps))
+	must[map[logrecord.TopicPartition]int64](t)(b.admin.EndOffsets(ctx, tps))
 }
 
 func TestOffsetsFollowALeaderMove(t *testing.T) {
@@ -59,7 +59,8 @@ func TestOffsetsFollowALeaderMove(t *testing.T) {
 	b.write(ctx, t, b.record(0, "v"))
 	for _, leader := range []int32{0, 1, 0} {
 		noError(t, cluster.MoveTopicPartition(b.topic, 0, leader))
-		if ends := must[map[record.TopicPartition]int64](t)(b.admin.EndOffsets(ctx, []record.TopicPartition{b.tp(0)})); ends[b.tp(0)] != 1 {
+		if ends := must[map[logrecord.TopicPartition]int64](t)(b.admin.EndOffsets(ctx,
+			[]logrecord.TopicPartition{b.tp(0)})); ends[b.tp(0)] != 1 {
 			t.Errorf("leader %d: end offsets %v, want 1", leader, ends)
 		}
 	}
@@ -70,11 +71,11 @@ func TestOffsetsFollowALeaderMove(t *testing.T) {
 func TestRequestsOutliveABroker(t *testing.T) {
 	t.Parallel()
 	endOffsets := func(ctx context.Context, b *fixture) error {
-		_, err := b.admin.EndOffsets(ctx, []record.TopicPartition{b.tp(0)})
+		_, err := b.admin.EndOffsets(ctx, []logrecord.TopicPartition{b.tp(0)})
 		return err
 	}
 	deleteRecords := func(ctx context.Context, b *fixture) error {
-		return b.admin.DeleteRecordsBefore(ctx, map[record.TopicPartition]int64{b.tp(0): 0})
+		return b.admin.DeleteRecordsBefore(ctx, map[logrecord.TopicPartition]int64{b.tp(0): 0})
 	}
 	describeGroups := func(ctx context.Context, b *fixture) error {
 		_, err := b.admin.DescribeGroups(ctx, []string{"g"})
@@ -156,12 +157,12 @@ func TestOffsetsWithoutAResponseAreRequestedAgain(t *testing.T) {
 		"connection closed": func(kmsg.Request) (kmsg.Response, error, bool) { return nil, errors.New("on purpose"), true },
 	} {
 		cluster.ControlKey(kmsg.ListOffsets.Int16(), respond) // handles one request
-		if ends, err := b.admin.EndOffsets(ctx, []record.TopicPartition{b.tp(0)}); err != nil || ends[b.tp(0)] != 1 {
+		if ends, err := b.admin.EndOffsets(ctx, []logrecord.TopicPartition{b.tp(0)}); err != nil || ends[b.tp(0)] != 1 {
 			t.Errorf("%s: end offsets %v, error %v; want 1", name, ends, err)
 		}
 	}
 	// A search by timestamp returns -1 if all records are older. That is an answer.
-	if since, err := b.admin.OffsetsSince(ctx, []record.TopicPartition{b.tp(0)}, time.Now().Add(time.Hour)); err != nil ||
+	if since, err := b.admin.OffsetsSince(ctx, []logrecord.TopicPartition{b.tp(0)}, time.Now().Add(time.Hour)); err != nil ||
 		since[b.tp(0)] != 1 {
 		t.Errorf("offsets after the last record: %v, error %v; want 1", since, err)
 	}
@@ -199,12 +200,12 @@ func TestOffsetsOfMissingTopicFail(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t, 1)
 	ctx := within(t, time.Minute)
-	must[map[record.TopicPartition]int64](t)(b.admin.EndOffsets(ctx, []record.TopicPartition{b.tp(0)}))
+	must[map[logrecord.TopicPartition]int64](t)(b.admin.EndOffsets(ctx, []logrecord.TopicPartition{b.tp(0)}))
 	noError(t, b.admin.DeleteTopics(ctx, []string{b.topic}))
-	for _, tp := range []record.TopicPartition{b.tp(0), {Topic: kafkatest.Name(t, "nowhere")}} {
+	for _, tp := range []logrecord.TopicPartition{b.tp(0), {Topic: kafkatest.Name(t, "nowhere")}} {
 		var err error
 		testkit.Until(t, "an error", func() bool { // the deletion takes a moment to reach the broker
-			_, err = b.admin.EndOffsets(ctx, []record.TopicPartition{tp})
+			_, err = b.admin.EndOffsets(ctx, []logrecord.TopicPartition{tp})
 			return err != nil
 		})
 		if e, ok := errors.AsType[confluent.Error](err); !ok || e.Code() != confluent.ErrUnknownTopicOrPart ||
@@ -227,7 +228,7 @@ func TestGroupRequestsFollowACoordinatorMove(t *testing.T) {
 	}
 	remove := func() error { return b.admin.DeleteGroups(ctx, groups) }
 	offsets := func() error {
-		_, err := b.admin.GroupOffsets(ctx, groups[0], record.Partitions(b.topic, 1))
+		_, err := b.admin.GroupOffsets(ctx, groups[0], logrecord.Partitions(b.topic, 1))
 		return err
 	}
 	noError(t, describe())
@@ -302,5 +303,5 @@ func TestRequestsWaitForSlowMetadata(t *testing.T) {
 	})
 	ctx := within(t, time.Minute)
 	must[int](t)(b.admin.Brokers(ctx))
-	must[map[record.TopicPartition]int64](t)(b.admin.EndOffsets(ctx, []record.TopicPartition{b.tp(0)}))
+	must[map[logrecord.TopicPartition]int64](t)(b.admin.EndOffsets(ctx, []logrecord.TopicPartition{b.tp(0)}))
 }

@@ -14,7 +14,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
 const (
@@ -66,7 +66,7 @@ func isUnanswered(err error) bool {
 }
 
 // askLeaders retries a request to the leaders of the given partitions.
-func (a *Admin) askLeaders(ctx context.Context, tps []record.TopicPartition, request func(context.Context) error) error {
+func (a *Admin) askLeaders(ctx context.Context, tps []logrecord.TopicPartition, request func(context.Context) error) error {
 	if err := a.locate(ctx, tps); err != nil {
 		return err
 	}

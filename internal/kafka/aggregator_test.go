@@ -8,10 +8,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/record/writerid"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord/writerid"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
@@ -20,18 +20,18 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
-// These tests run a txnclient.Aggregator on a Producer.
+// These tests run a txnsubmit.Aggregator on a Producer.
 
-func newAggregator(t *testing.T, cfg kafka.Config, owner txnclient.Owner) *txnclient.Aggregator {
+func newAggregator(t *testing.T, cfg kafka.Config, owner txnsubmit.Owner) *txnsubmit.Aggregator {
 	t.Helper()
-	return txnclient.NewAggregator(must[*kafka.Producer](t)(kafka.NewProducer(cfg)), owner)
+	return txnsubmit.NewAggregator(must[*kafka.Producer](t)(kafka.NewProducer(cfg)), owner)
 }
 
-func requestOf(topic string, partition int32, value []byte) *protocol.Request {
-	return &protocol.Request{Topic: topic, Partition: partition, Key: "k", Value: value, Size: len(value)}
+func requestOf(topic string, partition int32, value []byte) *txnstate.Request {
+	return &txnstate.Request{Topic: topic, Partition: partition, Key: "k", Value: value, Size: len(value)}
 }
 
-func send(ctx context.Context, a *txnclient.Aggregator, topic string, partition int32, value []byte) error {
+func send(ctx context.Context, a *txnsubmit.Aggregator, topic string, partition int32, value []byte) error {
 	sent := make(chan error, 1)
 	a.Add(ctx, requestOf(topic, partition, value), receiptFunc(func(err error) { sent <- err }))
 	a.Flush()
@@ -41,12 +41,12 @@ func send(ctx context.Context, a *txnclient.Aggregator, topic string, partition 
 func TestAggregatorBatchesFitIntoRecords(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t, 1)
-	const requests = 2 * record.MaxAggregateRecords
+	const requests = 2 * logrecord.MaxAggregateRecords
 	for _, size := range []int{1, 2 << 10} {
 		offered := 0
-		aggregator := newAggregator(t, b.cfg, func(batches []protocol.Requests, done func(int, error)) {
+		aggregator := newAggregator(t, b.cfg, func(batches []txnstate.Requests, done func(int, error)) {
 			for i, batch := range batches {
-				if n := len(batch.Record().Value); len(batch) > record.MaxAggregateRecords || n > record.MaxAggregateBytes {
+				if n := len(batch.Record().Value); len(batch) > logrecord.MaxAggregateRecords || n > logrecord.MaxAggregateBytes {
 					t.Errorf("a batch has %d requests and %d bytes", len(batch), n)
 				}
 				offered += len(batch)
@@ -84,7 +84,7 @@ func TestAggregatorCombinesConcurrentSends(t *testing.T) {
 	sending.Wait()
 	aggregator.Close()
 
-	ends := must[map[record.TopicPartition]int64](t)(b.admin.EndOffsets(ctx, []record.TopicPartition{b.tp(0), b.tp(1)}))
+	ends := must[map[logrecord.TopicPartition]int64](t)(b.admin.EndOffsets(ctx, []logrecord.TopicPartition{b.tp(0), b.tp(1)}))
 	if in := ends[b.tp(0)] + ends[b.tp(1)]; in >= senders {
 		t.Errorf("%d sends were not aggregated: the log has %d records", senders, in)
 	}
@@ -94,7 +94,7 @@ func TestAggregatorCombinesConcurrentSends(t *testing.T) {
 	for p := range int32(2) {
 		var next int64
 		var number uint64
-		must[int64](t)(reader.ReadTo(ctx, b.tp(p), 0, func(r record.Record) error {
+		must[int64](t)(reader.ReadTo(ctx, b.tp(p), 0, func(r logrecord.Record) error {
 			if r.Offset != next {
 				t.Errorf("got offset %d, want %d", r.Offset, next)
 			}
@@ -112,12 +112,13 @@ func TestAggregatorCombinesConcurrentSends(t *testing.T) {
 	for _, r := range m.got() {
 		seen[string(r.Value)]++
 	}
-	noError(t, reader.FollowMany(ctx, map[record.TopicPartition]int64{b.tp(0): 0, b.tp(1): 0}, ends, func(batch []record.Record) error {
-		for _, r := range batch {
-			seen[string(r.Value)]++
-		}
-		return nil
-	}))
+	noError(t, reader.FollowMany(ctx, map[logrecord.TopicPartition]int64{b.tp(0): 0, b.tp(1): 0}, ends,
+		func(batch []logrecord.Record) error {
+			for _, r := range batch {
+				seen[string(r.Value)]++
+			}
+			return nil
+		}))
 	for i := range senders {
 		if n := seen[fmt.Sprint(i)]; n != 3 {
 			t.Errorf("three readers have seen record %d %d times", i, n)
@@ -144,9 +145,9 @@ func TestAggregatorErrors(t *testing.T) {
 func TestAggregatorOutcomeIsUnknownAfterOwnerTimeout(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t, 1)
-	for ownerErr, unknown := range map[error]bool{protocol.ErrNotTaken: false, errors.New("no response"): true} {
+	for ownerErr, unknown := range map[error]bool{txnstate.ErrNotTaken: false, errors.New("no response"): true} {
 		aggregator := newAggregator(t, b.cfg,
-			func(_ []protocol.Requests, done func(int, error)) { done(0, ownerErr) })
+			func(_ []txnstate.Requests, done func(int, error)) { done(0, ownerErr) })
 		aggregator.Close() // every write to the log now fails without effect
 		err := send(t.Context(), aggregator, b.topic, 0, []byte("x"))
 		if err == nil || (txn.AsError(err).Details[errdetail.Outcome] == errdetail.OutcomeUnknown) != unknown {
@@ -166,12 +167,12 @@ func TestAggregatorOffersFramesAndFallsBackWithSameNumbers(t *testing.T) {
 	t.Parallel()
 	b, ctx := newFixture(t, 2), within(t, time.Minute)
 	type offer struct {
-		records []protocol.Requests
+		records []txnstate.Requests
 		done    func(int, error)
 	}
 	offers, sent := make(chan offer, 100), make(chan error, 1000)
 	aggregator := newAggregator(t, b.cfg,
-		func(records []protocol.Requests, done func(int, error)) { offers <- offer{records, done} })
+		func(records []txnstate.Requests, done func(int, error)) { offers <- offer{records, done} })
 	const frames, perFrame = 20, 6
 	for i := range frames * perFrame {
 		aggregator.Add(ctx, requestOf(b.topic, int32(i%2), []byte{byte(i)}), receiptFunc(func(err error) { sent <- err }))
@@ -190,7 +191,7 @@ func TestAggregatorOffersFramesAndFallsBackWithSameNumbers(t *testing.T) {
 				t.Errorf("the first frame has %d records, want 2", len(o.records))
 			}
 			for i, r := range o.records {
-				err := []error{nil, protocol.ErrNotTaken, nil, nil, errors.New("no response")}[n%5]
+				err := []error{nil, txnstate.ErrNotTaken, nil, nil, errors.New("no response")}[n%5]
 				for _, inner := range r {
 					numbers[inner.Value[0]], confirmed[inner.Value[0]] = inner.Sequence, err == nil
 				}
@@ -208,7 +209,7 @@ func TestAggregatorOffersFramesAndFallsBackWithSameNumbers(t *testing.T) {
 	reader := must[*kafka.Reader](t)(kafka.NewReader(b.cfg))
 	defer reader.Close()
 	for p := range int32(2) {
-		must[int64](t)(reader.ReadTo(ctx, b.tp(p), 0, func(r record.Record) error {
+		must[int64](t)(reader.ReadTo(ctx, b.tp(p), 0, func(r logrecord.Record) error {
 			if confirmed[r.Value[0]] {
 				t.Errorf("request %d is in the log although it was confirmed", r.Value[0])
 			}
@@ -231,7 +232,7 @@ func TestAggregatorBoundsQueueOfStuckPartition(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t, 2)
 	var results []func()
-	aggregator := newAggregator(t, b.cfg, func(records []protocol.Requests, done func(int, error)) {
+	aggregator := newAggregator(t, b.cfg, func(records []txnstate.Requests, done func(int, error)) {
 		for i := range records {
 			results = append(results, func() { done(i, nil) })
 		}

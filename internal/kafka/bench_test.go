@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
@@ -16,7 +16,7 @@ func (b *fixture) fill(tb testing.TB, n int) {
 	tb.Helper()
 	value := string(make([]byte, 200))
 	for n > 0 {
-		records := make([]record.Record, min(n, 5000))
+		records := make([]logrecord.Record, min(n, 5000))
 		for i := range records {
 			records[i] = b.record(0, value)
 		}
@@ -35,13 +35,13 @@ func BenchmarkPoll(b *testing.B) {
 	defer func() { noError(b, g.Close()) }()
 	ctx := within(b, 5*time.Minute)
 	for len(m.owned) == 0 {
-		must[[]record.Record](b)(g.Poll(ctx, 1, 50*time.Millisecond))
+		must[[]logrecord.Record](b)(g.Poll(ctx, 1, 50*time.Millisecond))
 	}
 	noError(b, g.Start(fixture.tp(0), 0))
 	b.ReportAllocs()
 	b.ResetTimer()
 	for n := 0; n < b.N; {
-		records := must[[]record.Record](b)(g.Poll(ctx, 1000, time.Second))
+		records := must[[]logrecord.Record](b)(g.Poll(ctx, 1000, time.Second))
 		n += len(records)
 	}
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
 // Delivery tracks a batch of records until the brokers acknowledge them.
@@ -23,13 +23,13 @@ type Delivery struct {
 	mu   sync.Mutex
 	left int
 	err  error
-	last map[record.TopicPartition]int64
+	last map[logrecord.TopicPartition]int64
 }
 
 func newDelivery(records int) *Delivery {
 	// Count one extra record, so that the Delivery cannot finish early. The sender releases that
 	// count once it has queued all records.
-	return &Delivery{done: make(chan struct{}), left: records + 1, last: map[record.TopicPartition]int64{}}
+	return &Delivery{done: make(chan struct{}), left: records + 1, last: map[logrecord.TopicPartition]int64{}}
 }
 
 // Deliver sends records, preserving their order within each partition. It blocks only while the
@@ -37,14 +37,14 @@ func newDelivery(records int) *Delivery {
 // does not retry. If a record cannot be written, the Delivery fails, but later records may still be
 // written, so readers must check sequence numbers. The caller must not modify the records until the
 // Delivery has finished.
-func (p *Producer) Deliver(ctx context.Context, lists ...[]record.Record) *Delivery {
+func (p *Producer) Deliver(ctx context.Context, lists ...[]logrecord.Record) *Delivery {
 	cur, err := p.current()
 	if err != nil {
 		d := newDelivery(0)
 		d.finish(1, err)
 		return d
 	}
-	records := cur.sendOrder(record.ByPartition(lists))
+	records := cur.sendOrder(logrecord.ByPartition(lists))
 	d := newDelivery(len(records))
 	defer d.finish(1, nil)
 	for i, r := range records {
@@ -74,8 +74,8 @@ const pacedBytes = 2 << 20
 // DeliverPaced is like Deliver followed by Wait, but for any amount of data. Config.SendTimeout starts when a record is
 // queued, so a backlog that is queued at once fails on every attempt if the brokers need longer than that for all of it.
 // It returns no offsets if it fails.
-func (p *Producer) DeliverPaced(ctx context.Context, records []record.Record) (map[record.TopicPartition]int64, error) {
-	last := map[record.TopicPartition]int64{}
+func (p *Producer) DeliverPaced(ctx context.Context, records []logrecord.Record) (map[logrecord.TopicPartition]int64, error) {
+	last := map[logrecord.TopicPartition]int64{}
 	for len(records) > 0 {
 		n := 0
 		for size := 0; n < len(records) && size < pacedBytes; n++ {
@@ -95,10 +95,10 @@ func (p *Producer) DeliverPaced(ctx context.Context, records []record.Record) (m
 // the producer writes to a partition for the first time, later records must wait until the first is
 // acknowledged (see firstRecord). Those later records go to the end of the result, so that the first records
 // of all such partitions are in flight together.
-func (i *idempotent) sendOrder(groups [][]*record.Record) []*record.Record {
-	var waiting [][]*record.Record
+func (i *idempotent) sendOrder(groups [][]*logrecord.Record) []*logrecord.Record {
+	var waiting [][]*logrecord.Record
 	for n, g := range groups {
-		if i.isNew(record.TopicPartition{Topic: g[0].Topic, Partition: g[0].Partition}) {
+		if i.isNew(logrecord.TopicPartition{Topic: g[0].Topic, Partition: g[0].Partition}) {
 			groups[n], waiting = g[:1], append(waiting, g[1:])
 		}
 	}
@@ -119,7 +119,7 @@ func (i *idempotent) queue(ctx context.Context, m *kafka.Message, sender reporte
 	}
 }
 
-func (d *Delivery) report(tp record.TopicPartition, offset int64, err error) {
+func (d *Delivery) report(tp logrecord.TopicPartition, offset int64, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if err == nil {
@@ -148,7 +148,7 @@ func (d *Delivery) finish(n int, err error) {
 
 // Wait blocks until all in-sync replicas have all records, and returns the offset of the last
 // record in each partition. After an error, any subset of the records may have been written.
-func (d *Delivery) Wait(ctx context.Context) (map[record.TopicPartition]int64, error) {
+func (d *Delivery) Wait(ctx context.Context) (map[logrecord.TopicPartition]int64, error) {
 	select {
 	case <-d.done:
 	case <-ctx.Done():

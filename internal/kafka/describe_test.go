@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 )
@@ -66,7 +66,7 @@ func TestFollowMany(t *testing.T) {
 		send(0, fmt.Sprint("a", i))
 		send(1, fmt.Sprint("b", i))
 	}
-	tps := []record.TopicPartition{{Topic: topic}, {Topic: topic, Partition: 1}, {Topic: topic, Partition: 2}}
+	tps := []logrecord.TopicPartition{{Topic: topic}, {Topic: topic, Partition: 1}, {Topic: topic, Partition: 2}}
 	ends, err := admin.EndOffsets(t.Context(), tps)
 	if err != nil {
 		t.Fatal(err)
@@ -77,13 +77,13 @@ func TestFollowMany(t *testing.T) {
 	}
 	defer reader.Close()
 	got := map[int32][]string{}
-	take := func(batch []record.Record) error {
+	take := func(batch []logrecord.Record) error {
 		for _, r := range batch {
 			got[r.Partition] = append(got[r.Partition], string(r.Value))
 		}
 		return nil
 	}
-	from := map[record.TopicPartition]int64{tps[0]: 7, tps[1]: 0, tps[2]: 0}
+	from := map[logrecord.TopicPartition]int64{tps[0]: 7, tps[1]: 0, tps[2]: 0}
 	if err := reader.FollowMany(t.Context(), from, ends, take); err != nil {
 		t.Fatal(err)
 	}
@@ -93,14 +93,14 @@ func TestFollowMany(t *testing.T) {
 	// Without end offsets, it continues until the context is done or the callback fails.
 	ctx, cancel := context.WithCancel(t.Context())
 	send(2, "late")
-	if err := reader.FollowMany(ctx, map[record.TopicPartition]int64{tps[2]: 0}, nil, func(batch []record.Record) error {
+	if err := reader.FollowMany(ctx, map[logrecord.TopicPartition]int64{tps[2]: 0}, nil, func(batch []logrecord.Record) error {
 		cancel()
 		return take(batch)
 	}); err != nil || len(got[2]) != 1 {
 		t.Errorf("%v, %v", got[2], err)
 	}
 	enough := errors.New("enough")
-	if err := reader.FollowMany(t.Context(), from, nil, func([]record.Record) error { return enough }); !errors.Is(err, enough) {
+	if err := reader.FollowMany(t.Context(), from, nil, func([]logrecord.Record) error { return enough }); !errors.Is(err, enough) {
 		t.Errorf("%v, want %v", err, enough)
 	}
 }

@@ -11,7 +11,7 @@
 //	// The batch is committed. Send its effects; a crash causes a resend.
 //	delivery := producer.Deliver(ctx, output)
 //
-// Records that may be sent more than once carry sequence numbers, by which a record.Sequence drops
+// Records that may be sent more than once carry sequence numbers, by which a logrecord.Sequence drops
 // the duplicates.
 //
 // The package imports pkg/txn only for its error type. It must not depend on the contents of

@@ -13,7 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/apachekafka"
@@ -79,7 +79,7 @@ func TestOneReplicaOfTwoAcknowledgesNothing(t *testing.T) {
 	loose.Extra = unsafeAcks()
 	off := must[*kafka.Producer](t)(kafka.NewProducer(loose))
 	defer off.Close()
-	journal := must[*journal.Journal](t)(journal.Acquire(within(t, time.Minute), cfg, p, record.TopicPartition{Topic: topic}))
+	journal := must[*journal.Journal](t)(journal.Acquire(within(t, time.Minute), cfg, p, logrecord.TopicPartition{Topic: topic}))
 	// acknowledged returns the number of partitions that acknowledge a record.
 	acknowledged := func(p *kafka.Producer, timeout time.Duration) (n int64) {
 		var g sync.WaitGroup

@@ -4,7 +4,7 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devbroker"
 )
@@ -12,7 +12,7 @@ import (
 // Every component uses this function to find the partition of a key.
 func ExamplePartitionFor() {
 	for _, key := range []string{"alice", "bob", "carol"} {
-		fmt.Println(key, record.PartitionFor([]byte(key), 4))
+		fmt.Println(key, logrecord.PartitionFor([]byte(key), 4))
 	}
 	// Output:
 	// alice 1
@@ -55,7 +55,7 @@ func ExampleReader() {
 		return
 	}
 	defer reader.Close()
-	end, err := reader.ReadTo(ctx, record.TopicPartition{Topic: "orders"}, kafka.OffsetBeginning, func(r record.Record) error {
+	end, err := reader.ReadTo(ctx, logrecord.TopicPartition{Topic: "orders"}, kafka.OffsetBeginning, func(r logrecord.Record) error {
 		fmt.Printf("%s: %s\n", r.Key, r.Value)
 		return nil
 	})

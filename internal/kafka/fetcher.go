@@ -7,7 +7,7 @@ import (
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
 // Fetcher reads a changing set of partitions without joining a consumer group, so that a rebalance
@@ -16,7 +16,7 @@ type Fetcher struct {
 	// unsubscribed is a Group that subscribes to nothing, and therefore never joins.
 	unsubscribed *Group
 	// started is the set of partitions that are being read.
-	started map[record.TopicPartition]bool
+	started map[logrecord.TopicPartition]bool
 }
 
 // NewFetcher returns a Fetcher without partitions. It succeeds even if no broker is reachable.
@@ -32,7 +32,7 @@ func NewFetcher(cfg Config) (*Fetcher, error) {
 		return nil, fmt.Errorf("kafka: fetcher: %w", err)
 	}
 	return &Fetcher{
-		unsubscribed: &Group{cfg: cfg, c: c, group: GroupConfig{Group: readerGroup}}, started: map[record.TopicPartition]bool{},
+		unsubscribed: &Group{cfg: cfg, c: c, group: GroupConfig{Group: readerGroup}}, started: map[logrecord.TopicPartition]bool{},
 	}, nil
 }
 
@@ -47,7 +47,7 @@ func (f *Fetcher) Prepare(ctx context.Context, topics []string) {
 }
 
 // Start reads a partition from the given offset.
-func (f *Fetcher) Start(tp record.TopicPartition, offset int64) error {
+func (f *Fetcher) Start(tp logrecord.TopicPartition, offset int64) error {
 	if err := f.Stop(tp); err != nil {
 		return err
 	}
@@ -61,12 +61,12 @@ func (f *Fetcher) Start(tp record.TopicPartition, offset int64) error {
 
 // Stop stops reading partitions, and discards their prefetched records. A concurrent Poll may still
 // return some. Stop ignores partitions that are not being read.
-func (f *Fetcher) Stop(tps ...record.TopicPartition) error {
+func (f *Fetcher) Stop(tps ...logrecord.TopicPartition) error {
 	for _, tp := range tps {
 		if !f.started[tp] {
 			continue
 		}
-		if err := f.unsubscribed.c.IncrementalUnassign(toKafkaPartitions([]record.TopicPartition{tp})); err != nil {
+		if err := f.unsubscribed.c.IncrementalUnassign(toKafkaPartitions([]logrecord.TopicPartition{tp})); err != nil {
 			return fmt.Errorf("kafka: stop reading %s[%d]: %w", tp.Topic, tp.Partition, err)
 		}
 		delete(f.started, tp)
@@ -75,7 +75,7 @@ func (f *Fetcher) Stop(tps ...record.TopicPartition) error {
 }
 
 // Poll is like Group.Poll.
-func (f *Fetcher) Poll(ctx context.Context, maximum int, wait time.Duration) ([]record.Record, error) {
+func (f *Fetcher) Poll(ctx context.Context, maximum int, wait time.Duration) ([]logrecord.Record, error) {
 	return f.unsubscribed.Poll(ctx, maximum, wait)
 }
 

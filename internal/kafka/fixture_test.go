@@ -10,7 +10,7 @@ import (
 
 	"go.uber.org/goleak"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 )
@@ -67,18 +67,18 @@ func newFixtureOn(t testing.TB, cfg kafka.Config, partitions int) *fixture {
 	return b
 }
 
-func (b *fixture) tp(partition int32) record.TopicPartition {
-	return record.TopicPartition{Topic: b.topic, Partition: partition}
+func (b *fixture) tp(partition int32) logrecord.TopicPartition {
+	return logrecord.TopicPartition{Topic: b.topic, Partition: partition}
 }
 
-func (b *fixture) record(partition int32, value string) record.Record {
-	return record.Record{Topic: b.topic, Partition: partition, Key: []byte("k"), Value: []byte(value)}
+func (b *fixture) record(partition int32, value string) logrecord.Record {
+	return logrecord.Record{Topic: b.topic, Partition: partition, Key: []byte("k"), Value: []byte(value)}
 }
 
 // write appends records and waits for their acknowledgement.
-func (b *fixture) write(ctx context.Context, t testing.TB, records ...record.Record) {
+func (b *fixture) write(ctx context.Context, t testing.TB, records ...logrecord.Record) {
 	t.Helper()
-	must[map[record.TopicPartition]int64](t)(b.p.Deliver(ctx, records).Wait(ctx))
+	must[map[logrecord.TopicPartition]int64](t)(b.p.Deliver(ctx, records).Wait(ctx))
 }
 
 // values reads partition 0 from an offset to its end, and returns the values
@@ -88,7 +88,7 @@ func (b *fixture) values(ctx context.Context, t testing.TB, from int64) ([]strin
 	r := must[*kafka.Reader](t)(kafka.NewReader(b.cfg))
 	defer r.Close()
 	var out []string
-	next := must[int64](t)(r.ReadTo(ctx, b.tp(0), from, func(rec record.Record) error {
+	next := must[int64](t)(r.ReadTo(ctx, b.tp(0), from, func(rec logrecord.Record) error {
 		out = append(out, string(rec.Value))
 		return nil
 	}))
@@ -109,46 +109,46 @@ type member struct {
 	manual bool
 
 	mu      sync.Mutex
-	owned   []record.TopicPartition
-	fresh   []record.TopicPartition // owned partitions that have not been started
-	taken   []record.TopicPartition // every partition that was ever revoked
-	records []record.Record
+	owned   []logrecord.TopicPartition
+	fresh   []logrecord.TopicPartition // owned partitions that have not been started
+	taken   []logrecord.TopicPartition // every partition that was ever revoked
+	records []logrecord.Record
 	lost    bool
 	busy    time.Duration // how long the next revocation callback blocks
 
 	stop func()
 }
 
-func (m *member) Assigned(tps []record.TopicPartition) {
+func (m *member) Assigned(tps []logrecord.TopicPartition) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.owned, m.fresh = append(m.owned, tps...), append(m.fresh, tps...)
 }
 
-func (m *member) Revoked(tps []record.TopicPartition, lost bool) {
+func (m *member) Revoked(tps []logrecord.TopicPartition, lost bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	time.Sleep(m.busy)
 	m.busy = 0
-	isTaken := func(tp record.TopicPartition) bool { return slices.Contains(tps, tp) }
+	isTaken := func(tp logrecord.TopicPartition) bool { return slices.Contains(tps, tp) }
 	m.owned, m.fresh = slices.DeleteFunc(m.owned, isTaken), slices.DeleteFunc(m.fresh, isTaken)
 	m.taken = append(m.taken, tps...)
 	m.lost = m.lost || lost
 }
 
-func (m *member) owns() []record.TopicPartition {
+func (m *member) owns() []logrecord.TopicPartition {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return slices.Clone(m.owned)
 }
 
-func (m *member) lostOnce(tp record.TopicPartition) bool {
+func (m *member) lostOnce(tp logrecord.TopicPartition) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return slices.Contains(m.taken, tp)
 }
 
-func (m *member) got() []record.Record {
+func (m *member) got() []logrecord.Record {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return slices.Clone(m.records)

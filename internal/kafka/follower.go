@@ -8,7 +8,7 @@ import (
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
 // Follower reads a changing set of partitions without joining a consumer group. It is not safe for
@@ -16,7 +16,7 @@ import (
 type Follower struct {
 	cfg     Config
 	c       *consumer
-	started map[record.TopicPartition]bool
+	started map[logrecord.TopicPartition]bool
 }
 
 // NewFollower returns a Follower that reads no partition yet. It succeeds even if no broker is
@@ -47,15 +47,15 @@ func newFollower(cfg Config, settings kafka.ConfigMap) (*Follower, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Follower{cfg: r.cfg, c: c, started: map[record.TopicPartition]bool{}}, nil
+	return &Follower{cfg: r.cfg, c: c, started: map[logrecord.TopicPartition]bool{}}, nil
 }
 
 // Started reports whether a partition is being read.
-func (f *Follower) Started(tp record.TopicPartition) bool { return f.started[tp] }
+func (f *Follower) Started(tp logrecord.TopicPartition) bool { return f.started[tp] }
 
 // Start starts to read partitions at the given offsets. The Follower must not already be reading any of them.
 // If an offset is not in the log, reading starts at the oldest retained record.
-func (f *Follower) Start(from map[record.TopicPartition]int64) error {
+func (f *Follower) Start(from map[logrecord.TopicPartition]int64) error {
 	var tps []kafka.TopicPartition
 	for tp, offset := range from {
 		tps, f.started[tp] = append(tps, kafka.TopicPartition{
@@ -69,12 +69,12 @@ func (f *Follower) Start(from map[record.TopicPartition]int64) error {
 }
 
 // Stop stops reading a partition, if it is started, and discards its prefetched records.
-func (f *Follower) Stop(tp record.TopicPartition) error {
+func (f *Follower) Stop(tp logrecord.TopicPartition) error {
 	if !f.started[tp] {
 		return nil
 	}
 	delete(f.started, tp)
-	if err := f.c.IncrementalUnassign(toKafkaPartitions([]record.TopicPartition{tp})); err != nil {
+	if err := f.c.IncrementalUnassign(toKafkaPartitions([]logrecord.TopicPartition{tp})); err != nil {
 		return fmt.Errorf("kafka: unassign %s[%d]: %w", tp.Topic, tp.Partition, err)
 	}
 	return nil
@@ -82,7 +82,7 @@ func (f *Follower) Stop(tp record.TopicPartition) error {
 
 // Poll waits up to the given duration for a Kafka record, and appends its inner records to a slice.
 // It appends nothing if there is none. Any error is fatal for the Follower.
-func (f *Follower) Poll(to []record.Record, wait time.Duration) ([]record.Record, error) {
+func (f *Follower) Poll(to []logrecord.Record, wait time.Duration) ([]logrecord.Record, error) {
 	switch e := f.c.poll(context.Background(), wait).(type) {
 	case *kafka.Message:
 		return recordOf(e).SplitTo(to), nil

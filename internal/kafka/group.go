@@ -15,7 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -25,10 +25,10 @@ import (
 type Listener interface {
 	// Assigned reports new partitions, which start paused. Call Group.Start for each when it is
 	// ready to be read. tps may be empty if the group has more members than partitions.
-	Assigned(tps []record.TopicPartition)
+	Assigned(tps []logrecord.TopicPartition)
 	// Revoked reports partitions that the member no longer owns. If lost is true, other members may
 	// own them already. That flag can be wrong in either direction, so rely on fencing instead.
-	Revoked(tps []record.TopicPartition, lost bool)
+	Revoked(tps []logrecord.TopicPartition, lost bool)
 }
 
 // processMark separates the configured client ID from GroupConfig.Process in the client ID that the brokers see.
@@ -79,15 +79,15 @@ type Group struct {
 	listener Listener
 	owned    []kafka.TopicPartition
 	// revoked lists the partitions revoked during the current Poll.
-	revoked []record.TopicPartition
+	revoked []logrecord.TopicPartition
 	// assigned is set if the current Poll has received an assignment.
 	assigned bool
 	// stranded is set if the library may never rejoin the group; see Subscribe.
 	stranded bool
 	closing  bool
-	polled   []record.Record // the result of the last Poll; the next call reuses it
+	polled   []logrecord.Record // the result of the last Poll; the next call reuses it
 	// ends is the result of Ends.
-	ends map[record.TopicPartition]int64
+	ends map[logrecord.TopicPartition]int64
 	// resumed is set by Resume, so that the next Poll wakes the library's fetchers.
 	resumed atomic.Bool
 	// mismatchSince is the time when the group first rejected this member's assignment strategy, or
@@ -175,7 +175,7 @@ func NewGroup(cfg Config, g GroupConfig, listener Listener) (*Group, error) {
 	if err != nil {
 		return nil, fmt.Errorf("kafka: group %s: %w", g.Group, err)
 	}
-	group := &Group{cfg: cfg, c: c, settings: settings, group: g, listener: listener, ends: map[record.TopicPartition]int64{}}
+	group := &Group{cfg: cfg, c: c, settings: settings, group: g, listener: listener, ends: map[logrecord.TopicPartition]int64{}}
 	if err := group.Subscribe(g.Topics); err != nil {
 		return nil, errors.Join(err, group.Close())
 	}
@@ -227,7 +227,8 @@ func (g *Group) rebalance(_ *kafka.Consumer, event kafka.Event) error {
 		if len(g.owned) > 0 && len(tps) > 0 {
 			lost := g.c.AssignmentLost()
 			g.stranded = g.stranded ||
-				lost && slices.ContainsFunc(tps, func(tp record.TopicPartition) bool { return !slices.Contains(g.group.Topics, tp.Topic) })
+				lost &&
+					slices.ContainsFunc(tps, func(tp logrecord.TopicPartition) bool { return !slices.Contains(g.group.Topics, tp.Topic) })
 			g.listener.Revoked(tps, lost)
 		}
 		g.revoked = append(g.revoked, tps...)
@@ -294,15 +295,15 @@ func (g *Group) unassign(tps []kafka.TopicPartition) error {
 	return g.c.Unassign()
 }
 
-func fromKafkaPartitions(in []kafka.TopicPartition) []record.TopicPartition {
-	out := make([]record.TopicPartition, len(in))
+func fromKafkaPartitions(in []kafka.TopicPartition) []logrecord.TopicPartition {
+	out := make([]logrecord.TopicPartition, len(in))
 	for i, tp := range in {
-		out[i] = record.TopicPartition{Topic: *tp.Topic, Partition: tp.Partition}
+		out[i] = logrecord.TopicPartition{Topic: *tp.Topic, Partition: tp.Partition}
 	}
 	return out
 }
 
-func toKafkaPartitions(in []record.TopicPartition) []kafka.TopicPartition {
+func toKafkaPartitions(in []logrecord.TopicPartition) []kafka.TopicPartition {
 	out := make([]kafka.TopicPartition, len(in))
 	for i := range in {
 		out[i] = kafka.TopicPartition{Topic: &in[i].Topic, Partition: in[i].Partition}
@@ -320,7 +321,7 @@ const pollBytes = 16 << 20
 //
 // Any error except ErrUndecodable is fatal for the member. The next call overwrites the returned slice,
 // but not the keys and values of its records.
-func (g *Group) Poll(ctx context.Context, maximum int, wait time.Duration) ([]record.Record, error) {
+func (g *Group) Poll(ctx context.Context, maximum int, wait time.Duration) ([]logrecord.Record, error) {
 	clear(g.polled)
 	clear(g.ends)
 	records := g.polled[:0]
@@ -350,8 +351,8 @@ func (g *Group) Poll(ctx context.Context, maximum int, wait time.Duration) ([]re
 		}
 		// The rebalance callback runs inside the poll, so records of these partitions may have been collected already.
 		if g.revoked != nil {
-			records = slices.DeleteFunc(records, func(r record.Record) bool {
-				return slices.Contains(g.revoked, record.TopicPartition{Topic: r.Topic, Partition: r.Partition})
+			records = slices.DeleteFunc(records, func(r logrecord.Record) bool {
+				return slices.Contains(g.revoked, logrecord.TopicPartition{Topic: r.Topic, Partition: r.Partition})
 			})
 			for _, tp := range g.revoked {
 				delete(g.ends, tp)
@@ -372,7 +373,7 @@ func (g *Group) Poll(ctx context.Context, maximum int, wait time.Duration) ([]re
 			}
 			size += len(e.Key) + len(e.Value)
 		case kafka.PartitionEOF:
-			g.ends[record.TopicPartition{Topic: *e.Topic, Partition: e.Partition}] = int64(e.Offset)
+			g.ends[logrecord.TopicPartition{Topic: *e.Topic, Partition: e.Partition}] = int64(e.Offset)
 		case kafka.Error:
 			if err := g.check(e); err != nil {
 				return records, err
@@ -408,7 +409,7 @@ var ErrUndecodable = errors.New("kafka: a batch of records cannot be decoded")
 // Ends returns the end offsets of the partitions that the last Poll read to their end. Poll has returned all
 // records before these offsets; any remaining offsets hold transaction markers or aborted records. Ends requires
 // GroupConfig.Foreign, and its result is valid until the next Poll.
-func (g *Group) Ends() map[record.TopicPartition]int64 { return g.ends }
+func (g *Group) Ends() map[logrecord.TopicPartition]int64 { return g.ends }
 
 // Position is a group's committed offset in a partition, with its metadata.
 type Position struct {
@@ -417,7 +418,7 @@ type Position struct {
 }
 
 // Committed returns the committed positions. It retries until ctx is done.
-func (g *Group) Committed(ctx context.Context, tps []record.TopicPartition) (map[record.TopicPartition]Position, error) {
+func (g *Group) Committed(ctx context.Context, tps []logrecord.TopicPartition) (map[logrecord.TopicPartition]Position, error) {
 	for {
 		if err := g.enter(); err != nil {
 			return nil, fmt.Errorf("kafka: committed offsets: %w", err)
@@ -438,8 +439,8 @@ func (g *Group) Committed(ctx context.Context, tps []record.TopicPartition) (map
 }
 
 // Start seeks an assigned partition to offset and resumes it.
-func (g *Group) Start(tp record.TopicPartition, offset int64) error {
-	at := toKafkaPartitions([]record.TopicPartition{tp})
+func (g *Group) Start(tp logrecord.TopicPartition, offset int64) error {
+	at := toKafkaPartitions([]logrecord.TopicPartition{tp})
 	at[0].Offset = kafka.Offset(offset)
 	for deadline := time.Now().Add(5 * time.Second); ; {
 		results, err := g.c.SeekPartitions(at)
@@ -460,7 +461,7 @@ func (g *Group) Start(tp record.TopicPartition, offset int64) error {
 }
 
 // Pause stops reading the given partitions and discards their prefetched records.
-func (g *Group) Pause(tps ...record.TopicPartition) error {
+func (g *Group) Pause(tps ...logrecord.TopicPartition) error {
 	if len(tps) == 0 {
 		return nil
 	}
@@ -471,7 +472,7 @@ func (g *Group) Pause(tps ...record.TopicPartition) error {
 }
 
 // Resume continues reading the given partitions.
-func (g *Group) Resume(tps ...record.TopicPartition) error {
+func (g *Group) Resume(tps ...logrecord.TopicPartition) error {
 	if len(tps) == 0 {
 		return nil
 	}
@@ -491,8 +492,8 @@ func (g *Group) wake() {
 	_ = g.c.SetSaslCredentials(user, password) // a failure only delays the fetch
 }
 
-func positions(requested []record.TopicPartition, got []kafka.TopicPartition) map[record.TopicPartition]Position {
-	out := map[record.TopicPartition]Position{}
+func positions(requested []logrecord.TopicPartition, got []kafka.TopicPartition) map[logrecord.TopicPartition]Position {
+	out := map[logrecord.TopicPartition]Position{}
 	for _, tp := range requested {
 		out[tp] = Position{Offset: -1}
 	}
@@ -504,7 +505,7 @@ func positions(requested []record.TopicPartition, got []kafka.TopicPartition) ma
 		if tp.Metadata != nil {
 			at.Metadata = *tp.Metadata
 		}
-		out[record.TopicPartition{Topic: *tp.Topic, Partition: tp.Partition}] = at
+		out[logrecord.TopicPartition{Topic: *tp.Topic, Partition: tp.Partition}] = at
 	}
 	return out
 }
@@ -512,7 +513,7 @@ func positions(requested []record.TopicPartition, got []kafka.TopicPartition) ma
 // Commit commits positions. It fails if the member has been removed from the group. It also fails
 // if the coordinator does not respond within the session timeout, in which case the commit may
 // still take effect.
-func (g *Group) Commit(at map[record.TopicPartition]Position) error {
+func (g *Group) Commit(at map[logrecord.TopicPartition]Position) error {
 	if len(at) == 0 {
 		return nil
 	}
@@ -539,7 +540,7 @@ func (g *Group) Commit(at map[record.TopicPartition]Position) error {
 	return nil
 }
 
-func offsetsOf(at map[record.TopicPartition]Position) []kafka.TopicPartition {
+func offsetsOf(at map[logrecord.TopicPartition]Position) []kafka.TopicPartition {
 	tps := make([]kafka.TopicPartition, 0, len(at))
 	for tp, p := range at {
 		tps = append(tps, kafka.TopicPartition{
@@ -564,8 +565,8 @@ func (g *Group) commit(tps []kafka.TopicPartition) error {
 }
 
 // CommitOffsets is like Commit, with empty metadata.
-func (g *Group) CommitOffsets(offsets map[record.TopicPartition]int64) error {
-	at := map[record.TopicPartition]Position{}
+func (g *Group) CommitOffsets(offsets map[logrecord.TopicPartition]int64) error {
+	at := map[logrecord.TopicPartition]Position{}
 	for tp, offset := range offsets {
 		at[tp] = Position{Offset: offset}
 	}

@@ -14,7 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
@@ -35,7 +35,7 @@ func TestMemberNamesItsProcessDespiteCustomClientID(t *testing.T) {
 	m.Group = must[*kafka.Group](t)(kafka.NewGroup(cfg, kafka.GroupConfig{Group: group, Topics: []string{b.topic}, Process: "p"}, m))
 	defer func() { noError(t, m.Close()) }()
 	for len(m.owned) == 0 && ctx.Err() == nil {
-		must[[]record.Record](t)(m.Poll(ctx, 1, 50*time.Millisecond))
+		must[[]logrecord.Record](t)(m.Poll(ctx, 1, 50*time.Millisecond))
 	}
 	members := must[map[string]kafka.GroupInfo](t)(b.admin.DescribeGroups(ctx, []string{group}))[group].Members
 	if len(members) != 1 || members[0].ClientID != "custom" || members[0].Process != "p" {
@@ -54,8 +54,8 @@ func TestGroupStartsPaused(t *testing.T) {
 	m := &member{}
 	m.Group = must[*kafka.Group](t)(kafka.NewGroup(b.cfg, kafka.GroupConfig{Group: kafkatest.Name(t, "g"), Topics: []string{b.topic}}, m))
 	defer func() { noError(t, m.Close()) }()
-	poll := func() []record.Record {
-		return must[[]record.Record](t)(m.Poll(ctx, 100, 50*time.Millisecond))
+	poll := func() []logrecord.Record {
+		return must[[]logrecord.Record](t)(m.Poll(ctx, 100, 50*time.Millisecond))
 	}
 	for len(m.owned) == 0 {
 		if got := poll(); len(got) > 0 {
@@ -106,7 +106,7 @@ func TestForeignGroupIsAssignedWithinLog(t *testing.T) {
 	}
 	admin := must[*kafka.Admin](t)(kafka.NewAdmin(b.cfg))
 	defer admin.Close()
-	want := map[record.TopicPartition]int64{b.tp(0): 3}
+	want := map[logrecord.TopicPartition]int64{b.tp(0): 3}
 	noError(t, admin.DeleteRecordsBefore(ctx, want))
 	m := &member{}
 	m.Group = must[*kafka.Group](t)(kafka.NewGroup(b.cfg,
@@ -114,7 +114,7 @@ func TestForeignGroupIsAssignedWithinLog(t *testing.T) {
 	defer func() { noError(t, m.Close()) }()
 	for len(m.owns()) == 0 {
 		noError(t, ctx.Err())
-		must[[]record.Record](t)(m.Poll(ctx, 100, 50*time.Millisecond))
+		must[[]logrecord.Record](t)(m.Poll(ctx, 100, 50*time.Millisecond))
 	}
 	for _, tp := range must[[]confluent.TopicPartition](t)(m.Assignment()) {
 		if first := want[b.tp(tp.Partition)]; int64(tp.Offset) != first {
@@ -122,10 +122,10 @@ func TestForeignGroupIsAssignedWithinLog(t *testing.T) {
 		}
 	}
 	noError(t, m.Start(b.tp(0), 4))
-	var got []record.Record
+	var got []logrecord.Record
 	for len(got) == 0 {
 		noError(t, ctx.Err())
-		got = must[[]record.Record](t)(m.Poll(ctx, 100, 50*time.Millisecond))
+		got = must[[]logrecord.Record](t)(m.Poll(ctx, 100, 50*time.Millisecond))
 	}
 	if got[0].Offset != 4 {
 		t.Errorf("the first record has offset %d, want 4", got[0].Offset)
@@ -161,7 +161,7 @@ func TestGroupIgnoresAddedPartitions(t *testing.T) {
 				noError(t, ctx.Err())
 				var all []int32
 				for _, m := range members {
-					must[[]record.Record](t)(m.Poll(ctx, 1, 20*time.Millisecond))
+					must[[]logrecord.Record](t)(m.Poll(ctx, 1, 20*time.Millisecond))
 					for _, tp := range m.owns() {
 						all = append(all, tp.Partition)
 					}
@@ -199,7 +199,7 @@ func groupTakeover(t *testing.T, cooperative bool) {
 	testkit.Until(t, "they share", func() bool { return len(first.owns()) == 2 && len(second.owns()) == 2 })
 	want := numbered(perPartition)
 	for _, v := range want {
-		var batch []record.Record
+		var batch []logrecord.Record
 		for p := range int32(partitions) {
 			batch = append(batch, b.record(p, v))
 		}
@@ -353,9 +353,9 @@ func TestCooperativeMemberKeepsPartitions(t *testing.T) {
 	group := kafkatest.Name(t, "g")
 	first := b.join(t, group, true)
 	testkit.Until(t, "the first owns all", func() bool { return len(first.owns()) == partitions })
-	commit := func(tp record.TopicPartition, offset int64) {
+	commit := func(tp logrecord.TopicPartition, offset int64) {
 		t.Helper()
-		noError(t, first.CommitOffsets(map[record.TopicPartition]int64{tp: offset}))
+		noError(t, first.CommitOffsets(map[logrecord.TopicPartition]int64{tp: offset}))
 	}
 	commit(b.tp(0), 1)
 	second := b.join(t, group, true)
@@ -371,7 +371,7 @@ func TestCooperativeMemberKeepsPartitions(t *testing.T) {
 			t.Errorf("partition %d was revoked although the member kept it", tp.Partition)
 		}
 	}
-	if got := must[map[record.TopicPartition]kafka.Position](t)(first.Committed(ctx, kept)); got[kept[0]].Offset != 2 ||
+	if got := must[map[logrecord.TopicPartition]kafka.Position](t)(first.Committed(ctx, kept)); got[kept[0]].Offset != 2 ||
 		got[kept[1]].Offset != 3 {
 		t.Errorf("committed %v", got)
 	}
@@ -392,8 +392,8 @@ func TestFollowerRejoinsWithItsNewTopic(t *testing.T) {
 	follower.stop()
 	noError(t, follower.Subscribe([]string{next.topic}))
 	testkit.Until(t, "the follower has moved", func() bool {
-		must[[]record.Record](t)(follower.Poll(ctx, 1, 0))
-		return slices.Equal(follower.owns(), []record.TopicPartition{next.tp(0)}) && len(leader.owns()) == 2
+		must[[]logrecord.Record](t)(follower.Poll(ctx, 1, 0))
+		return slices.Equal(follower.owns(), []logrecord.TopicPartition{next.tp(0)}) && len(leader.owns()) == 2
 	})
 	if follower.lost {
 		t.Error("the follower has lost its partition, instead of handing it over")
@@ -433,20 +433,23 @@ func TestPositions(t *testing.T) {
 	m := b.join(t, group, true)
 	testkit.Until(t, "assigned", func() bool { return len(m.owns()) == 3 })
 	noError(t, m.Commit(nil))
-	noError(t, m.Commit(map[record.TopicPartition]kafka.Position{
+	noError(t, m.Commit(map[logrecord.TopicPartition]kafka.Position{
 		b.tp(0): {Offset: 3, Metadata: "first"}, b.tp(1): {Offset: 4, Metadata: strings.Repeat("é", 1000)},
 	}))
-	noError(t, m.CommitOffsets(map[record.TopicPartition]int64{b.tp(1): 5}))
-	noError(t, m.Commit(map[record.TopicPartition]kafka.Position{b.tp(0): {Offset: 3, Metadata: "second"}}))
-	tps := []record.TopicPartition{b.tp(0), b.tp(1), b.tp(2)}
-	want := map[record.TopicPartition]kafka.Position{b.tp(0): {Offset: 3, Metadata: "second"}, b.tp(1): {Offset: 5}, b.tp(2): {Offset: -1}}
-	if got := must[map[record.TopicPartition]kafka.Position](t)(m.Committed(ctx, tps)); !maps.Equal(got, want) {
+	noError(t, m.CommitOffsets(map[logrecord.TopicPartition]int64{b.tp(1): 5}))
+	noError(t, m.Commit(map[logrecord.TopicPartition]kafka.Position{b.tp(0): {Offset: 3, Metadata: "second"}}))
+	tps := []logrecord.TopicPartition{b.tp(0), b.tp(1), b.tp(2)}
+	want := map[logrecord.TopicPartition]kafka.Position{
+		b.tp(0): {Offset: 3, Metadata: "second"}, b.tp(1): {Offset: 5}, b.tp(2): {Offset: -1},
+	}
+	if got := must[map[logrecord.TopicPartition]kafka.Position](t)(m.Committed(ctx, tps)); !maps.Equal(got, want) {
 		t.Errorf("the member sees %v, want %v", got, want)
 	}
-	if got := must[map[record.TopicPartition]kafka.Position](t)(b.admin.GroupPositions(ctx, group, tps)); !maps.Equal(got, want) {
+	if got := must[map[logrecord.TopicPartition]kafka.Position](t)(b.admin.GroupPositions(ctx, group, tps)); !maps.Equal(got, want) {
 		t.Errorf("others see %v, want %v", got, want)
 	}
-	if got := must[map[record.TopicPartition]int64](t)(b.admin.GroupOffsets(ctx, kafkatest.Name(t, "none"), tps[:1])); got[b.tp(0)] != -1 {
+	if got := must[map[logrecord.TopicPartition]int64](t)(b.admin.GroupOffsets(ctx, kafkatest.Name(t, "none"),
+		tps[:1])); got[b.tp(0)] != -1 {
 		t.Errorf("offset %v of a group that does not exist", got)
 	}
 }
@@ -467,8 +470,8 @@ func commitByFormerOwnerIsRejected(t *testing.T, cooperative bool) {
 	short.cfg.Extra = map[string]string{"max.poll.interval.ms": "2000"}
 	first := short.join(t, group, true)
 	testkit.Until(t, "the first member owns the partition", func() bool { return len(first.owns()) == 1 })
-	at := func(offset int64, metadata string) map[record.TopicPartition]kafka.Position {
-		return map[record.TopicPartition]kafka.Position{b.tp(0): {Offset: offset, Metadata: metadata}}
+	at := func(offset int64, metadata string) map[logrecord.TopicPartition]kafka.Position {
+		return map[logrecord.TopicPartition]kafka.Position{b.tp(0): {Offset: offset, Metadata: metadata}}
 	}
 	noError(t, first.Commit(at(5, "first")))
 	first.stop() // stops polling, so it does not learn that it lost the partition
@@ -477,8 +480,8 @@ func commitByFormerOwnerIsRejected(t *testing.T, cooperative bool) {
 	if err := first.Commit(at(6, "zombie")); err == nil {
 		t.Error("a member that lost its partition has changed its position")
 	}
-	if got := must[map[record.TopicPartition]kafka.Position](t)(second.Committed(ctx,
-		[]record.TopicPartition{b.tp(0)})); !maps.Equal(got, at(5, "first")) {
+	if got := must[map[logrecord.TopicPartition]kafka.Position](t)(second.Committed(ctx,
+		[]logrecord.TopicPartition{b.tp(0)})); !maps.Equal(got, at(5, "first")) {
 		t.Errorf("committed %v, want the owner's position", got)
 	}
 	noError(t, second.Commit(at(7, "second")))
@@ -488,8 +491,8 @@ func commitByFormerOwnerIsRejected(t *testing.T, cooperative bool) {
 	if err := first.Commit(at(8, "zombie")); err == nil {
 		t.Error("a member that lost its partition has changed its position once the group was empty")
 	}
-	if got := must[map[record.TopicPartition]kafka.Position](t)(b.admin.GroupPositions(ctx, group,
-		[]record.TopicPartition{b.tp(0)})); !maps.Equal(got, at(7, "second")) {
+	if got := must[map[logrecord.TopicPartition]kafka.Position](t)(b.admin.GroupPositions(ctx, group,
+		[]logrecord.TopicPartition{b.tp(0)})); !maps.Equal(got, at(7, "second")) {
 		t.Errorf("committed %v, want the last owner's position", got)
 	}
 }
@@ -508,7 +511,7 @@ func TestCommitWithoutBrokers(t *testing.T) {
 	admin.Close()
 	m := b.join(t, "g", true)
 	testkit.Until(t, "assigned", func() bool { return len(m.owns()) == 1 })
-	commit := func(offset int64) error { return m.CommitOffsets(map[record.TopicPartition]int64{b.tp(0): offset}) }
+	commit := func(offset int64) error { return m.CommitOffsets(map[logrecord.TopicPartition]int64{b.tp(0): offset}) }
 	noError(t, commit(1))
 	links.Hold("")
 	if err := commit(2); err == nil {
@@ -521,7 +524,7 @@ func TestCommitWithoutBrokers(t *testing.T) {
 	if err := commit(4); err == nil {
 		t.Error("committed after Close")
 	}
-	if _, err := m.Committed(ctx, []record.TopicPartition{b.tp(0)}); err == nil || ctx.Err() != nil {
+	if _, err := m.Committed(ctx, []logrecord.TopicPartition{b.tp(0)}); err == nil || ctx.Err() != nil {
 		t.Errorf("Committed after Close: %v", err)
 	}
 }
@@ -545,8 +548,8 @@ func TestAdmin(t *testing.T) {
 		t.Error("a topic with more replicas than brokers was created")
 	}
 	b.write(ctx, t, b.record(0, "v"))
-	if end := must[map[record.TopicPartition]int64](t)(b.admin.EndOffsets(ctx,
-		[]record.TopicPartition{b.tp(0), b.tp(1)})); end[b.tp(0)] != 1 || end[b.tp(1)] != 0 {
+	if end := must[map[logrecord.TopicPartition]int64](t)(b.admin.EndOffsets(ctx,
+		[]logrecord.TopicPartition{b.tp(0), b.tp(1)})); end[b.tp(0)] != 1 || end[b.tp(1)] != 0 {
 		t.Errorf("ends %v", end)
 	}
 }
@@ -605,7 +608,7 @@ func TestPartitionFor(t *testing.T) {
 		"a-little-bit-longer-string": -1486304829, "lkjh234lh9fiuh90y23oiuhsafujhadof229phr9h19h89h8": -58897971, "abc": 479470107,
 	} {
 		for _, n := range []int32{1, 2, 3, 7, 16, 1000} {
-			if got := record.PartitionFor([]byte(key), n); got != (want&0x7fffffff)%n {
+			if got := logrecord.PartitionFor([]byte(key), n); got != (want&0x7fffffff)%n {
 				t.Errorf("%q of %d: %d, want %d", key, n, got, (want&0x7fffffff)%n)
 			}
 		}

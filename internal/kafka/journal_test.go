@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
 )
@@ -96,7 +96,7 @@ func TestAppendFailsAfterFenceIsDeleted(t *testing.T) {
 	} {
 		frozen := b.acquire(ctx, t)
 		must[int64](t)(frozen.Append(ctx, []byte("frozen")))
-		noError(t, admin.DeleteRecordsBefore(ctx, map[record.TopicPartition]int64{b.tp(0): end(frozen)}))
+		noError(t, admin.DeleteRecordsBefore(ctx, map[logrecord.TopicPartition]int64{b.tp(0): end(frozen)}))
 		wantLost(t, frozen, "late")
 	}
 }

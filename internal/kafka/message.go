@@ -6,7 +6,7 @@ import (
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
 // headerSequence is the header that holds Record.Sequence as a varint, followed by Record.Writer as
@@ -14,7 +14,7 @@ import (
 const headerSequence = "n"
 
 // message converts r to the library's type. The result points to r.Topic.
-func message(r *record.Record) *kafka.Message {
+func message(r *logrecord.Record) *kafka.Message {
 	m := &kafka.Message{TopicPartition: kafka.TopicPartition{Topic: &r.Topic, Partition: r.Partition}, Key: r.Key, Value: r.Value}
 	if r.CreateTimeMs != 0 {
 		m.Timestamp = time.UnixMilli(r.CreateTimeMs)
@@ -32,8 +32,8 @@ func message(r *record.Record) *kafka.Message {
 	return m
 }
 
-func recordOf(m *kafka.Message) record.Record {
-	r := record.Record{
+func recordOf(m *kafka.Message) logrecord.Record {
+	r := logrecord.Record{
 		Topic: *m.TopicPartition.Topic, Partition: m.TopicPartition.Partition, Offset: int64(m.TopicPartition.Offset),
 		Key: m.Key, Value: m.Value, Time: m.Timestamp,
 	}
@@ -48,7 +48,7 @@ func recordOf(m *kafka.Message) record.Record {
 			}
 			continue
 		}
-		r.Headers = append(r.Headers, record.Header{Key: h.Key, Value: h.Value})
+		r.Headers = append(r.Headers, logrecord.Header{Key: h.Key, Value: h.Value})
 	}
 	return r
 }

@@ -12,7 +12,7 @@ import (
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
 // MinMessageBytes is the lowest message limit that a platform supports. It is also the producers' batch.size,
@@ -22,7 +22,7 @@ const MinMessageBytes = 1_000_000
 // SettingMessageBytes is the topic setting that limits the size of a message.
 const SettingMessageBytes = "max.message.bytes"
 
-// PayloadBytes returns the largest record.Record.Size that fits in a message of the given size. The rest
+// PayloadBytes returns the largest logrecord.Record.Size that fits in a message of the given size. The rest
 // is for the framing of the record, its batch and its request.
 func PayloadBytes(messageBytes int) int { return messageBytes - 1024 }
 
@@ -120,7 +120,7 @@ func (a *Admin) writeProbe(ctx context.Context, topic string, messageBytes int) 
 	defer p.abandon()
 	value := incompressible(PayloadBytes(messageBytes)) // the limit applies after compression
 	d := newDelivery(1)
-	if err := p.enqueue(message(&record.Record{Topic: topic, Value: value}), d); err != nil {
+	if err := p.enqueue(message(&logrecord.Record{Topic: topic, Value: value}), d); err != nil {
 		return err
 	}
 	d.finish(1, nil)

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
@@ -42,9 +42,9 @@ func randomValue(n int) []byte {
 func TestBatchesFitLowestMessageLimit(t *testing.T) {
 	t.Parallel()
 	b, ctx := newLimitedFixture(t), within(t, time.Minute)
-	var records []record.Record
+	var records []logrecord.Record
 	for _, n := range []int{40, 9_990, 333_300, 499_980, kafka.PayloadBytes(kafka.MinMessageBytes) - 1} {
-		records = append(records, slices.Repeat([]record.Record{b.record(0, string(randomValue(n)))}, min(3_000_000/n, 30_000))...)
+		records = append(records, slices.Repeat([]logrecord.Record{b.record(0, string(randomValue(n)))}, min(3_000_000/n, 30_000))...)
 	}
 	b.write(ctx, t, records...)
 	if r := b.cfg.Rejections.Latest(); r != nil {
@@ -128,7 +128,7 @@ func TestJournalCommitsFragmentsWithManifest(t *testing.T) {
 				if kind != text[:1] {
 					writer++
 				}
-				b.write(ctx, t, record.Record{
+				b.write(ctx, t, logrecord.Record{
 					Topic: b.topic, Key: binary.BigEndian.AppendUint64([]byte(kind), writer), Value: []byte(text[1:]),
 				})
 			}

@@ -11,7 +11,7 @@ import (
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
 // Pool lets the components of a process share the clients that are idle most of the time; see Config.Pool. Each client
@@ -84,7 +84,7 @@ func (p *Pool) acquireFeed(r *Reader) (*feed, error) {
 			return nil, err
 		}
 		ctx, stop := context.WithCancel(context.Background())
-		f := &feed{cfg: r.cfg, c: c, stop: stop, partitions: map[record.TopicPartition]*feedPartition{}}
+		f := &feed{cfg: r.cfg, c: c, stop: stop, partitions: map[logrecord.TopicPartition]*feedPartition{}}
 		f.wg.Go(func() { f.run(ctx) })
 		p.feed = f
 	}
@@ -106,7 +106,9 @@ func (p *Pool) releaseFeed() {
 
 // follow passes the messages of a partition to fn, starting at the given offset. It returns when ctx is done or the
 // feed cannot serve the caller, with the offset at which to continue.
-func (p *Pool) follow(ctx context.Context, r *Reader, tp record.TopicPartition, from int64, started func(), fn func(*kafka.Message)) int64 {
+func (p *Pool) follow(
+	ctx context.Context, r *Reader, tp logrecord.TopicPartition, from int64, started func(), fn func(*kafka.Message),
+) int64 {
 	f, err := p.acquireFeed(r)
 	if err != nil {
 		return from
@@ -147,7 +149,7 @@ type feed struct {
 	// mu guards partitions. It is held from taking a message to passing it on, so that no message crosses a change of
 	// its partition's position.
 	mu         sync.Mutex
-	partitions map[record.TopicPartition]*feedPartition
+	partitions map[logrecord.TopicPartition]*feedPartition
 }
 
 // feedPartition is a partition that a feed reads.
@@ -165,7 +167,7 @@ type subscriber struct {
 	messages chan *kafka.Message
 }
 
-func (f *feed) subscribe(tp record.TopicPartition, from int64) *subscriber {
+func (f *feed) subscribe(tp logrecord.TopicPartition, from int64) *subscriber {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	s := &subscriber{from: from, messages: make(chan *kafka.Message, feedBacklog)}
@@ -180,7 +182,7 @@ func (f *feed) subscribe(tp record.TopicPartition, from int64) *subscriber {
 	}
 	// The partition is new, or the client has passed from and must go back. deliver then skips the records that the
 	// other subscribers have.
-	at := toKafkaPartitions([]record.TopicPartition{tp})
+	at := toKafkaPartitions([]logrecord.TopicPartition{tp})
 	if assigned {
 		_ = f.c.IncrementalUnassign(at) // if this fails, so does the next call
 	}
@@ -191,14 +193,14 @@ func (f *feed) subscribe(tp record.TopicPartition, from int64) *subscriber {
 	return s
 }
 
-func (f *feed) unsubscribe(tp record.TopicPartition, s *subscriber) {
+func (f *feed) unsubscribe(tp logrecord.TopicPartition, s *subscriber) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.drop(tp, s)
 }
 
 // drop removes a subscriber, unless it is gone already. The caller holds f.mu.
-func (f *feed) drop(tp record.TopicPartition, s *subscriber) {
+func (f *feed) drop(tp logrecord.TopicPartition, s *subscriber) {
 	p := f.partitions[tp]
 	if p == nil || !p.subscribers[s] {
 		return
@@ -207,7 +209,7 @@ func (f *feed) drop(tp record.TopicPartition, s *subscriber) {
 	delete(p.subscribers, s)
 	if len(p.subscribers) == 0 {
 		delete(f.partitions, tp)
-		_ = f.c.IncrementalUnassign(toKafkaPartitions([]record.TopicPartition{tp})) // fails only if the partition was not assigned
+		_ = f.c.IncrementalUnassign(toKafkaPartitions([]logrecord.TopicPartition{tp})) // fails only if the partition was not assigned
 	}
 }
 
@@ -255,7 +257,8 @@ func (f *feed) noteBrokers() {
 }
 
 func (f *feed) deliver(m *kafka.Message) {
-	tp, at := record.TopicPartition{Topic: *m.TopicPartition.Topic, Partition: m.TopicPartition.Partition}, int64(m.TopicPartition.Offset)
+	tp, at := logrecord.TopicPartition{Topic: *m.TopicPartition.Topic, Partition: m.TopicPartition.Partition},
+		int64(m.TopicPartition.Offset)
 	p := f.partitions[tp]
 	if p == nil {
 		return

@@ -11,7 +11,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devbroker"
 )
@@ -49,7 +49,7 @@ func (b pooledFixture) follow(t *testing.T, partition int32, from int64) <-chan 
 	r := must[*kafka.Reader](t)(kafka.NewReader(b.pooled))
 	wg.Go(func() {
 		defer r.Close()
-		err := r.Follow(t.Context(), b.tp(partition), from, func() { close(started) }, func(r record.Record) {
+		err := r.Follow(t.Context(), b.tp(partition), from, func() { close(started) }, func(r logrecord.Record) {
 			select {
 			case values <- string(r.Value):
 			case <-t.Context().Done():
@@ -100,7 +100,7 @@ func TestBlockedFollowerDelaysNoOtherAndMissesNothing(t *testing.T) {
 	b, ctx := newPooledFixture(t), within(t, time.Minute)
 	blocked, other := b.follow(t, 0, 0), b.follow(t, 1, 0)
 	values := numbered(1000)
-	var records []record.Record
+	var records []logrecord.Record
 	for _, v := range values {
 		records = append(records, b.record(0, v))
 	}
@@ -121,7 +121,7 @@ func TestSharedAdminLastsUntilItsLastUserCloses(t *testing.T) {
 			t.Error("the users have different clients")
 		}
 		first.Close()
-		must[map[record.TopicPartition]int64](t)(second.EndOffsets(ctx, []record.TopicPartition{b.tp(0)}))
+		must[map[logrecord.TopicPartition]int64](t)(second.EndOffsets(ctx, []logrecord.TopicPartition{b.tp(0)}))
 		second.Close()
 		for b.connections(kmsg.ListOffsets) > 0 {
 			noError(t, ctx.Err())
@@ -138,12 +138,12 @@ func TestRecordOrCancellationEndsLongPoll(t *testing.T) {
 	defer func() { noError(t, f.Close()) }()
 	noError(t, f.Start(b.tp(0), 0))
 	for _, v := range numbered(3) {
-		b.p.Deliver(ctx, []record.Record{b.record(0, v)})
-		if got := must[[]record.Record](t)(f.Poll(ctx, 1, time.Hour)); len(got) != 1 || ctx.Err() != nil {
+		b.p.Deliver(ctx, []logrecord.Record{b.record(0, v)})
+		if got := must[[]logrecord.Record](t)(f.Poll(ctx, 1, time.Hour)); len(got) != 1 || ctx.Err() != nil {
 			t.Fatalf("polled %v: %v", got, ctx.Err())
 		}
 	}
-	must[[]record.Record](t)(f.Poll(within(t, 50*time.Millisecond), 1, time.Hour))
+	must[[]logrecord.Record](t)(f.Poll(within(t, 50*time.Millisecond), 1, time.Hour))
 }
 
 // forward returns another address of a broker, and a function that makes it refuse new connections.
@@ -176,7 +176,7 @@ func TestLateClientsOutliveBootstrapBroker(t *testing.T) {
 	producer := must[*kafka.Producer](t)(kafka.NewLazyProducer(b.pooled))
 	defer producer.Close()
 	values := numbered(1000)
-	var records []record.Record
+	var records []logrecord.Record
 	for _, v := range values {
 		records = append(records, b.record(0, v))
 	}

@@ -3,7 +3,7 @@ package kafka
 import (
 	"fmt"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
 // IsGenuine reports whether the position was committed by a member of the group, rather than set by
@@ -22,13 +22,13 @@ func (at Position) Done() int64 {
 
 // AppliedPosition encodes a database's applied offset, and the cut number that the database had reached at
 // that offset, as a Position. Storage workers commit it to their consumer group to publish their progress.
-func AppliedPosition(a record.AppliedOffset, cutNumber uint64) Position {
+func AppliedPosition(a logrecord.AppliedOffset, cutNumber uint64) Position {
 	return Position{Offset: a.Next, Metadata: fmt.Sprint(a.Number, " ", cutNumber)}
 }
 
 // AppliedOffset returns the applied offset that was passed to AppliedPosition. It returns the zero
 // value if the offset is missing or was reset.
-func (at Position) AppliedOffset() record.AppliedOffset {
+func (at Position) AppliedOffset() logrecord.AppliedOffset {
 	a, _ := at.applied()
 	return a
 }
@@ -40,9 +40,9 @@ func (at Position) CutNumber() uint64 {
 	return cutNumber
 }
 
-func (at Position) applied() (a record.AppliedOffset, cutNumber uint64) {
+func (at Position) applied() (a logrecord.AppliedOffset, cutNumber uint64) {
 	if _, err := fmt.Sscan(at.Metadata, &a.Number, &cutNumber); err != nil || !at.IsGenuine() {
-		return record.AppliedOffset{}, 0
+		return logrecord.AppliedOffset{}, 0
 	}
 	a.Next = at.Offset
 	return a, cutNumber

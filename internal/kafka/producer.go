@@ -10,7 +10,7 @@ import (
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -40,7 +40,7 @@ type idempotent struct {
 	closed bool // set by close; enqueue then fails
 
 	firstMu sync.Mutex
-	first   map[record.TopicPartition]*firstRecord // in flight or acknowledged
+	first   map[logrecord.TopicPartition]*firstRecord // in flight or acknowledged
 
 	stopRenewing func()
 }
@@ -81,7 +81,7 @@ func newIdempotent(cfg Config, more kafka.ConfigMap) (*idempotent, error) {
 	if err != nil {
 		return nil, fmt.Errorf("kafka: producer: %w", err)
 	}
-	i := &idempotent{cfg: cfg, p: p, done: make(chan struct{}), first: map[record.TopicPartition]*firstRecord{}}
+	i := &idempotent{cfg: cfg, p: p, done: make(chan struct{}), first: map[logrecord.TopicPartition]*firstRecord{}}
 	i.stopRenewing = cfg.renewCredentials(p)
 	i.wg.Go(i.events)
 	i.wg.Go(func() { connect(p) })
@@ -104,13 +104,13 @@ func connect(p metadataClient) {
 
 // reporter receives the outcome of a record. The offset is valid only if err is nil.
 type reporter interface {
-	report(tp record.TopicPartition, offset int64, err error)
+	report(tp logrecord.TopicPartition, offset int64, err error)
 }
 
 // sendReport receives the outcome of a single record.
 type sendReport chan error
 
-func (r sendReport) report(_ record.TopicPartition, _ int64, err error) { r <- err }
+func (r sendReport) report(_ logrecord.TopicPartition, _ int64, err error) { r <- err }
 
 // events passes each delivery report to the record's reporter.
 func (i *idempotent) events() {
@@ -126,7 +126,7 @@ func (i *idempotent) events() {
 					i.cfg.Rejections.add(*tp.Topic)
 				}
 				if r, ok := e.Opaque.(reporter); ok {
-					r.report(record.TopicPartition{Topic: *tp.Topic, Partition: tp.Partition}, int64(tp.Offset), err)
+					r.report(logrecord.TopicPartition{Topic: *tp.Topic, Partition: tp.Partition}, int64(tp.Offset), err)
 				}
 			case kafka.Error:
 				i.cfg.Security.Tokens.observe(e)
@@ -213,15 +213,15 @@ func (p *Producer) replace(broken *idempotent) (*idempotent, error) {
 }
 
 // Send appends one record and waits until every in-sync replica has it, ctx is done, SendTimeout
-// expires, or the producer is closed. It implements txnclient.Sender: an error without
+// expires, or the producer is closed. It implements txnsubmit.Sender: an error without
 // errdetail.OutcomeUnknown means that the record was not written.
 func (p *Producer) Send(ctx context.Context, topic string, partition int32, key, value []byte) error {
 	headers := txnctx.RecordHeaders(txnctx.TraceHeaders(ctx))
-	return p.SendRecord(ctx, record.Record{Topic: topic, Partition: partition, Key: key, Value: value, Headers: headers})
+	return p.SendRecord(ctx, logrecord.Record{Topic: topic, Partition: partition, Key: key, Value: value, Headers: headers})
 }
 
 // SendRecord is like Send for a complete record.
-func (p *Producer) SendRecord(ctx context.Context, r record.Record) error {
+func (p *Producer) SendRecord(ctx context.Context, r logrecord.Record) error {
 	cur, err := p.current()
 	if err != nil {
 		return err

@@ -10,7 +10,7 @@ import (
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
 // Special offsets to read from.
@@ -72,8 +72,8 @@ func (r *Reader) open() error {
 // OffsetLister is the part of an Admin that lists topics and the offsets of their partitions.
 type OffsetLister interface {
 	Topics(ctx context.Context) (map[string]int, error)
-	LowWatermarks(ctx context.Context, tps []record.TopicPartition) (map[record.TopicPartition]int64, error)
-	EndOffsets(ctx context.Context, tps []record.TopicPartition) (map[record.TopicPartition]int64, error)
+	LowWatermarks(ctx context.Context, tps []logrecord.TopicPartition) (map[logrecord.TopicPartition]int64, error)
+	EndOffsets(ctx context.Context, tps []logrecord.TopicPartition) (map[logrecord.TopicPartition]int64, error)
 }
 
 // Admin returns an OffsetLister that shares the reader's connections. It is valid until Follow or Close is called.
@@ -97,12 +97,12 @@ func (r *Reader) openFollower() (_ *consumer, err error) {
 }
 
 // end returns the high watermark of a partition.
-func (r *Reader) end(ctx context.Context, tp record.TopicPartition) (int64, error) {
+func (r *Reader) end(ctx context.Context, tp logrecord.TopicPartition) (int64, error) {
 	admin, err := r.Admin()
 	if err != nil {
 		return 0, err
 	}
-	ends, err := admin.EndOffsets(ctx, []record.TopicPartition{tp})
+	ends, err := admin.EndOffsets(ctx, []logrecord.TopicPartition{tp})
 	return ends[tp], err
 }
 
@@ -122,13 +122,15 @@ func (r *Reader) consumer(more kafka.ConfigMap) (*consumer, error) {
 // A deposed leader can report a stale high watermark. A caller that must not miss a record should
 // first write one, which only the current leader can acknowledge, or get the end offset from the
 // writer. It can then use ReadPast.
-func (r *Reader) ReadTo(ctx context.Context, tp record.TopicPartition, from int64, fn func(record.Record) error) (int64, error) {
+func (r *Reader) ReadTo(ctx context.Context, tp logrecord.TopicPartition, from int64, fn func(logrecord.Record) error) (int64, error) {
 	return r.ReadPast(ctx, tp, from, 0, fn)
 }
 
 // ReadPast is like ReadTo, but takes a minimum end offset. It reads up to that offset or the high
 // watermark, whichever is greater.
-func (r *Reader) ReadPast(ctx context.Context, tp record.TopicPartition, from, least int64, fn func(record.Record) error) (int64, error) {
+func (r *Reader) ReadPast(
+	ctx context.Context, tp logrecord.TopicPartition, from, least int64, fn func(logrecord.Record) error,
+) (int64, error) {
 	end, err := r.end(ctx, tp)
 	if err != nil {
 		return 0, err
@@ -137,7 +139,9 @@ func (r *Reader) ReadPast(ctx context.Context, tp record.TopicPartition, from, l
 }
 
 // ReadUntil is like ReadTo, but reads up to the given end offset, exclusive.
-func (r *Reader) ReadUntil(ctx context.Context, tp record.TopicPartition, from, end int64, fn func(record.Record) error) (int64, error) {
+func (r *Reader) ReadUntil(
+	ctx context.Context, tp logrecord.TopicPartition, from, end int64, fn func(logrecord.Record) error,
+) (int64, error) {
 	if end == 0 || from >= end {
 		return end, nil
 	}
@@ -148,7 +152,7 @@ func (r *Reader) ReadUntil(ctx context.Context, tp record.TopicPartition, from, 
 		return 0, err
 	}
 	if from == OffsetBeginning { // see firstOffset
-		if err := r.admin.locate(ctx, []record.TopicPartition{tp}); err != nil {
+		if err := r.admin.locate(ctx, []logrecord.TopicPartition{tp}); err != nil {
 			return 0, err
 		}
 	}
@@ -156,8 +160,8 @@ func (r *Reader) ReadUntil(ctx context.Context, tp record.TopicPartition, from, 
 		return 0, err
 	}
 	defer func() { _ = r.c.Unassign() }()
-	var records []record.Record // the inner records of one message; usually just one
-	var lastErr error           // more informative than the context's error
+	var records []logrecord.Record // the inner records of one message; usually just one
+	var lastErr error              // more informative than the context's error
 	for {
 		if err := ctx.Err(); err != nil {
 			return 0, fmt.Errorf("kafka: read %s[%d] to %d at %s: %w",
@@ -205,8 +209,8 @@ func firstOffset(from int64) int64 {
 	return from
 }
 
-func assign(c *consumer, tp record.TopicPartition, from int64) error {
-	at := toKafkaPartitions([]record.TopicPartition{tp})
+func assign(c *consumer, tp logrecord.TopicPartition, from int64) error {
+	at := toKafkaPartitions([]logrecord.TopicPartition{tp})
 	at[0].Offset = kafka.Offset(from)
 	if err := c.Assign(at); err != nil {
 		return fmt.Errorf("kafka: assign %s[%d]: %w", tp.Topic, tp.Partition, err)
@@ -227,7 +231,7 @@ func lookUpLeaders(c *consumer, topic string, wait time.Duration) {
 // The started callback, if not nil, is called once the start position is fixed; every record
 // written after that is delivered. With Config.Pool, the first records can take 100 ms, because they wait for the
 // shared client's fetch in progress. fn must not modify the key or value of a record.
-func (r *Reader) Follow(ctx context.Context, tp record.TopicPartition, from int64, started func(), fn func(record.Record)) error {
+func (r *Reader) Follow(ctx context.Context, tp logrecord.TopicPartition, from int64, started func(), fn func(logrecord.Record)) error {
 	if from == OffsetEnd {
 		end, err := r.end(ctx, tp)
 		if err != nil {
@@ -240,7 +244,7 @@ func (r *Reader) Follow(ctx context.Context, tp record.TopicPartition, from int6
 	if started != nil {
 		start = sync.OnceFunc(started)
 	}
-	var records []record.Record
+	var records []logrecord.Record
 	deliver := func(m *kafka.Message) {
 		records = recordOf(m).SplitTo(records[:0])
 		for _, rec := range records {

@@ -8,7 +8,7 @@ import (
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
 const (
@@ -24,7 +24,7 @@ const (
 //
 // Live returns when ctx is done or, if the "until" map is not nil, when every partition in that map
 // has reached its end offset. It keeps one connection to each broker while it runs.
-func (c Config) Live(ctx context.Context, from, until map[record.TopicPartition]int64, fn func([]record.Record) error) error {
+func (c Config) Live(ctx context.Context, from, until map[logrecord.TopicPartition]int64, fn func([]logrecord.Record) error) error {
 	r, err := NewReader(c)
 	if err != nil {
 		return err
@@ -36,7 +36,7 @@ func (c Config) Live(ctx context.Context, from, until map[record.TopicPartition]
 // FollowMany calls fn with batches of records from several partitions, using the clients of r. The "from" and
 // "until" maps give the start and end offsets, as for Config.Live. If the "until" map is nil, FollowMany reads
 // until ctx is done, and collects records for up to 100 ms before each call of fn.
-func (r *Reader) FollowMany(ctx context.Context, from, until map[record.TopicPartition]int64, fn func([]record.Record) error) error {
+func (r *Reader) FollowMany(ctx context.Context, from, until map[logrecord.TopicPartition]int64, fn func([]logrecord.Record) error) error {
 	if until != nil {
 		return r.readMany(ctx, from, until, 0, fn)
 	}
@@ -48,11 +48,11 @@ type multiRead struct {
 	r *Reader
 	c *consumer
 	// left holds the end offsets not yet reached. It is nil for an unbounded read.
-	left map[record.TopicPartition]int64
+	left map[logrecord.TopicPartition]int64
 }
 
 func (r *Reader) readMany(
-	ctx context.Context, from, until map[record.TopicPartition]int64, gather time.Duration, fn func([]record.Record) error,
+	ctx context.Context, from, until map[logrecord.TopicPartition]int64, gather time.Duration, fn func([]logrecord.Record) error,
 ) error {
 	g := &multiRead{r: r, left: maps.Clone(until)}
 	for tp, offset := range from {
@@ -95,7 +95,7 @@ func (r *Reader) readMany(
 	return nil
 }
 
-func (g *multiRead) reached(tp record.TopicPartition, position int64) {
+func (g *multiRead) reached(tp logrecord.TopicPartition, position int64) {
 	if end, ok := g.left[tp]; ok && position >= end {
 		delete(g.left, tp)
 	}
@@ -104,21 +104,21 @@ func (g *multiRead) reached(tp record.TopicPartition, position int64) {
 func (g *multiRead) done() bool { return g.left != nil && len(g.left) == 0 }
 
 // batch waits for a record, and returns it with all others that arrive within the given duration.
-func (g *multiRead) batch(ctx context.Context, gather time.Duration) (batch []record.Record, err error) {
+func (g *multiRead) batch(ctx context.Context, gather time.Duration) (batch []logrecord.Record, err error) {
 	wait, deadline := idleWait, time.Time{}
 	for size := 0; len(batch) < liveRecords && size < liveBytes && !g.done(); {
 		switch e := g.c.poll(ctx, wait).(type) {
 		case *kafka.Message:
 			batch = recordOf(e).SplitTo(batch)
 			size += len(e.Value)
-			g.reached(record.TopicPartition{Topic: *e.TopicPartition.Topic, Partition: e.TopicPartition.Partition},
+			g.reached(logrecord.TopicPartition{Topic: *e.TopicPartition.Topic, Partition: e.TopicPartition.Partition},
 				int64(e.TopicPartition.Offset)+1)
 			if deadline.IsZero() {
 				deadline = time.Now().Add(gather)
 			}
 			wait = max(time.Until(deadline), 0)
 		case kafka.PartitionEOF:
-			g.reached(record.TopicPartition{Topic: *e.Topic, Partition: e.Partition}, int64(e.Offset))
+			g.reached(logrecord.TopicPartition{Topic: *e.Topic, Partition: e.Partition}, int64(e.Offset))
 		case kafka.Error:
 			if e.IsFatal() || IsDenied(e) {
 				return batch, fmt.Errorf("kafka: follow: %w", denied(e))

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
@@ -34,7 +34,7 @@ func TestReadToEnds(t *testing.T) {
 	r := must[*kafka.Reader](t)(kafka.NewReader(b.cfg))
 	defer r.Close()
 	var got []string
-	take := func(rec record.Record) error { got = append(got, string(rec.Value)); return nil }
+	take := func(rec logrecord.Record) error { got = append(got, string(rec.Value)); return nil }
 	if next := must[int64](t)(r.ReadUntil(ctx, b.tp(0), 1, 2, take)); next != 2 || !slices.Equal(got, []string{"b"}) {
 		t.Errorf("from 1 until 2: %q to %d", got, next)
 	}
@@ -51,11 +51,12 @@ func TestReadToEnds(t *testing.T) {
 		t.Errorf("past 4: %q", got)
 	}
 	// Delete all records.
-	noError(t, b.admin.DeleteRecordsBefore(ctx, map[record.TopicPartition]int64{b.tp(0): 4}))
+	noError(t, b.admin.DeleteRecordsBefore(ctx, map[logrecord.TopicPartition]int64{b.tp(0): 4}))
 	if got, next := b.values(ctx, t, 2); got != nil || next != 4 {
 		t.Errorf("all records deleted: %q to %d", got, next)
 	}
-	if low := must[map[record.TopicPartition]int64](t)(b.admin.LowWatermarks(ctx, []record.TopicPartition{b.tp(0)})); low[b.tp(0)] != 4 {
+	if low := must[map[logrecord.TopicPartition]int64](t)(b.admin.LowWatermarks(ctx,
+		[]logrecord.TopicPartition{b.tp(0)})); low[b.tp(0)] != 4 {
 		t.Errorf("low watermark %d", low[b.tp(0)])
 	}
 }
@@ -72,9 +73,9 @@ func TestLiveReadsLargeRecordsInSmallBatches(t *testing.T) {
 	}
 	cfg, read := b.cfg, 0
 	cfg.FetchBytes = 16 << 10
-	from := map[record.TopicPartition]int64{b.tp(0): 0, b.tp(1): 0}
-	until := map[record.TopicPartition]int64{b.tp(0): records, b.tp(1): records}
-	noError(t, cfg.Live(ctx, from, until, func(batch []record.Record) error {
+	from := map[logrecord.TopicPartition]int64{b.tp(0): 0, b.tp(1): 0}
+	until := map[logrecord.TopicPartition]int64{b.tp(0): records, b.tp(1): records}
+	noError(t, cfg.Live(ctx, from, until, func(batch []logrecord.Record) error {
 		read += len(batch)
 		if len(batch) > 2 {
 			t.Errorf("a batch has %d records of %d bytes, want at most 2", len(batch), size)
@@ -101,12 +102,12 @@ func TestBacklogOfPaddingIsDecompressedInParts(t *testing.T) {
 	b, ctx := newFixture(t, 1), within(t, 2*time.Minute)
 	padded := b.record(0, strings.Repeat(" ", 900_000))
 	for range 60 {
-		b.write(ctx, t, slices.Repeat([]record.Record{padded}, 10)...)
+		b.write(ctx, t, slices.Repeat([]logrecord.Record{padded}, 10)...)
 	}
 	r := must[*kafka.Reader](t)(kafka.NewReader(b.cfg))
 	defer r.Close()
 	before, growth := residentMiB(), 0
-	_, err := r.ReadTo(ctx, b.tp(0), 0, func(record.Record) error {
+	_, err := r.ReadTo(ctx, b.tp(0), 0, func(logrecord.Record) error {
 		growth = residentMiB() - before
 		return context.Canceled
 	})
@@ -126,14 +127,14 @@ func TestReadToReturnsErrors(t *testing.T) {
 	n := 0
 	//nolint:errorlint // the test requires this exact error, not a wrapped one
 	if _, err := r.ReadTo(ctx, b.tp(0), 0,
-		func(record.Record) error { n++; return context.Canceled }); err != context.Canceled || n != 1 {
+		func(logrecord.Record) error { n++; return context.Canceled }); err != context.Canceled || n != 1 {
 		t.Errorf("got %v after %d records", err, n)
 	}
-	if _, err := r.ReadTo(within(t, 5*time.Second), record.TopicPartition{Topic: kafkatest.Name(t, "none")}, 0, nil); err == nil {
+	if _, err := r.ReadTo(within(t, 5*time.Second), logrecord.TopicPartition{Topic: kafkatest.Name(t, "none")}, 0, nil); err == nil {
 		t.Error("a topic that does not exist was read")
 	}
 	// The reader is still usable.
-	if _, err := r.ReadTo(ctx, b.tp(0), 1, func(record.Record) error { n++; return nil }); err != nil || n != 3 {
+	if _, err := r.ReadTo(ctx, b.tp(0), 1, func(logrecord.Record) error { n++; return nil }); err != nil || n != 3 {
 		t.Errorf("got %v and %d records", err, n)
 	}
 }
@@ -149,7 +150,7 @@ func TestFollow(t *testing.T) {
 		follow, stop := context.WithCancel(ctx)
 		started, seen, done := make(chan struct{}), make(chan string, 10), make(chan error, 1)
 		go func() {
-			done <- r.Follow(follow, b.tp(0), from, func() { close(started) }, func(rec record.Record) { seen <- string(rec.Value) })
+			done <- r.Follow(follow, b.tp(0), from, func() { close(started) }, func(rec logrecord.Record) { seen <- string(rec.Value) })
 		}()
 		<-started
 		if from == 0 {

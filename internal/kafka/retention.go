@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
 // Retention deletes the old records of a topic once consumer groups have processed them.
@@ -29,9 +29,9 @@ func (r Retention) Apply(ctx context.Context, admin *Admin, before time.Time) er
 	if len(r.Groups) == 0 && !r.NoReaders {
 		return nil
 	}
-	tps := make([]record.TopicPartition, r.Partitions)
+	tps := make([]logrecord.TopicPartition, r.Partitions)
 	for i := range tps {
-		tps[i] = record.TopicPartition{Topic: r.Topic, Partition: int32(i)} //nolint:gosec // the value is below Partitions
+		tps[i] = logrecord.TopicPartition{Topic: r.Topic, Partition: int32(i)} //nolint:gosec // the value is below Partitions
 	}
 	ends, err := admin.OffsetsSince(ctx, tps, before)
 	if err != nil {

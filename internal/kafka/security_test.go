@@ -18,7 +18,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/devtls"
@@ -99,7 +99,7 @@ func brokerWithTokens(t *testing.T, key *atomic.Int32) kafka.Config {
 
 func TestEveryClientGetsNewTokenAfterRejection(t *testing.T) {
 	t.Parallel()
-	tp := record.TopicPartition{Topic: "t"}
+	tp := logrecord.TopicPartition{Topic: "t"}
 	send := func(ctx context.Context, t *testing.T, cfg kafka.Config) {
 		p := must[*kafka.Producer](t)(kafka.NewProducer(cfg))
 		defer p.Close()
@@ -112,13 +112,13 @@ func TestEveryClientGetsNewTokenAfterRejection(t *testing.T) {
 			defer r.Close()
 			following, stop := context.WithCancel(ctx)
 			defer stop()
-			noError(t, r.Follow(following, tp, 0, nil, func(record.Record) { stop() }))
+			noError(t, r.Follow(following, tp, 0, nil, func(logrecord.Record) { stop() }))
 			noError(t, ctx.Err())
 		},
 		"admin that reads no events": func(ctx context.Context, t *testing.T, cfg kafka.Config) {
 			a := must[*kafka.Admin](t)(kafka.SharedAdmin(cfg))
 			defer a.Close()
-			must[map[record.TopicPartition]int64](t)(a.EndOffsets(ctx, []record.TopicPartition{tp}))
+			must[map[logrecord.TopicPartition]int64](t)(a.EndOffsets(ctx, []logrecord.TopicPartition{tp}))
 		},
 		"franz-go": func(ctx context.Context, t *testing.T, cfg kafka.Config) {
 			time.Sleep(2 * time.Second) // it does not wait for the pause between two requests for a token

@@ -9,7 +9,7 @@ import (
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
 const (
@@ -40,13 +40,13 @@ type SharedReader struct {
 	c *consumer
 
 	// running maps each assigned partition to its read.
-	running map[record.TopicPartition]*sharedRead
+	running map[logrecord.TopicPartition]*sharedRead
 	// waiting lists the reads that have not started. A partition has one read at a time.
 	waiting []*sharedRead
 	// located is the set of topics that were passed to lookUpLeaders.
 	located map[string]bool
 	// records is a buffer for the inner records of one message.
-	records []record.Record
+	records []logrecord.Record
 	// lastErr is the last error that the client has reported during the running reads, or nil.
 	lastErr error
 }
@@ -54,9 +54,9 @@ type SharedReader struct {
 // sharedRead is one call of Reader.ReadUntil.
 type sharedRead struct {
 	ctx       context.Context //nolint:containedctx // the read runs on another goroutine than its caller
-	tp        record.TopicPartition
+	tp        logrecord.TopicPartition
 	from, end int64
-	fn        func(record.Record) error
+	fn        func(logrecord.Record) error
 
 	// reached and err are the result. They are valid once done is closed.
 	reached int64
@@ -74,7 +74,7 @@ func NewSharedReader(cfg Config, admin *Admin) (*SharedReader, error) {
 	}
 	s := &SharedReader{
 		cfg: r.cfg, admin: admin, requests: make(chan *sharedRead), closed: make(chan struct{}),
-		running: map[record.TopicPartition]*sharedRead{},
+		running: map[logrecord.TopicPartition]*sharedRead{},
 	}
 	s.wg.Go(s.run)
 	return s, nil
@@ -107,7 +107,7 @@ func (s *SharedReader) open() (err error) {
 
 // readUntil implements Reader.ReadUntil. It calls fn on another goroutine, but not after it has returned.
 func (s *SharedReader) readUntil(
-	ctx context.Context, tp record.TopicPartition, from, end int64, fn func(record.Record) error,
+	ctx context.Context, tp logrecord.TopicPartition, from, end int64, fn func(logrecord.Record) error,
 ) (int64, error) {
 	r := &sharedRead{ctx: ctx, tp: tp, from: from, end: end, fn: fn, done: make(chan struct{})}
 	select {
@@ -208,11 +208,11 @@ func (s *SharedReader) poll() {
 func (s *SharedReader) handle(event kafka.Event) {
 	switch e := event.(type) {
 	case *kafka.Message:
-		if r := s.running[record.TopicPartition{Topic: *e.TopicPartition.Topic, Partition: e.TopicPartition.Partition}]; r != nil {
+		if r := s.running[logrecord.TopicPartition{Topic: *e.TopicPartition.Topic, Partition: e.TopicPartition.Partition}]; r != nil {
 			s.deliver(r, e)
 		}
 	case kafka.PartitionEOF:
-		if r := s.running[record.TopicPartition{Topic: *e.Topic, Partition: e.Partition}]; r != nil && int64(e.Offset) >= r.end {
+		if r := s.running[logrecord.TopicPartition{Topic: *e.Topic, Partition: e.Partition}]; r != nil && int64(e.Offset) >= r.end {
 			s.finish(r, int64(e.Offset), nil)
 		}
 	case kafka.Error:
@@ -248,7 +248,7 @@ func (s *SharedReader) deliver(r *sharedRead, m *kafka.Message) {
 func (s *SharedReader) finish(r *sharedRead, reached int64, err error) {
 	if s.running[r.tp] == r {
 		delete(s.running, r.tp)
-		_ = s.c.IncrementalUnassign(toKafkaPartitions([]record.TopicPartition{r.tp})) // fails only if the partition was not assigned
+		_ = s.c.IncrementalUnassign(toKafkaPartitions([]logrecord.TopicPartition{r.tp})) // fails only if the partition was not assigned
 	}
 	r.reached, r.err = reached, err
 	close(r.done)

@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 )
 
@@ -25,7 +25,7 @@ func TestSharedReaderServesConcurrentReads(t *testing.T) {
 			b.write(ctx, t, b.record(p, v))
 		}
 	}
-	noError(t, b.admin.DeleteRecordsBefore(ctx, map[record.TopicPartition]int64{b.tp(1): 3, b.tp(2): 8}))
+	noError(t, b.admin.DeleteRecordsBefore(ctx, map[logrecord.TopicPartition]int64{b.tp(1): 3, b.tp(2): 8}))
 	cfg := b.cfg
 	cfg.Shared = must[*kafka.SharedReader](t)(kafka.NewSharedReader(cfg, b.admin))
 	defer cfg.Shared.Close()
@@ -33,13 +33,13 @@ func TestSharedReaderServesConcurrentReads(t *testing.T) {
 	defer r.Close()
 
 	failure := errors.New("on purpose")
-	if _, err := r.ReadTo(ctx, b.tp(0), 0, func(record.Record) error { return failure }); !errors.Is(err, failure) {
+	if _, err := r.ReadTo(ctx, b.tp(0), 0, func(logrecord.Record) error { return failure }); !errors.Is(err, failure) {
 		t.Errorf("a read whose callback fails: %v", err)
 	}
 	canceled, cancel := context.WithCancel(ctx)
 	defer cancel()
 	if _, err := r.ReadUntil(canceled, b.tp(0), 7, 100,
-		func(record.Record) error { cancel(); return nil }); !errors.Is(err, context.Canceled) {
+		func(logrecord.Record) error { cancel(); return nil }); !errors.Is(err, context.Canceled) {
 		t.Errorf("a canceled read: %v", err)
 	}
 	var g errgroup.Group
@@ -48,7 +48,7 @@ func TestSharedReaderServesConcurrentReads(t *testing.T) {
 			g.Go(func() error {
 				var got []string
 				//nolint:gosec // too small to overflow
-				_, err := r.ReadUntil(ctx, b.tp(int32(p)), span[0], span[1], func(rec record.Record) error {
+				_, err := r.ReadUntil(ctx, b.tp(int32(p)), span[0], span[1], func(rec logrecord.Record) error {
 					got = append(got, string(rec.Value))
 					return nil
 				})

@@ -9,7 +9,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
 // Transactor writes records to the topics of other applications and commits a group's input
@@ -52,7 +52,7 @@ func NewTransactor(ctx context.Context, cfg Config, name string) (*Transactor, e
 
 // Commit atomically writes records, partitioned by key, and commits the given positions for the
 // group member g.
-func (t *Transactor) Commit(ctx context.Context, records []record.Record, g *Group, at map[record.TopicPartition]Position) error {
+func (t *Transactor) Commit(ctx context.Context, records []logrecord.Record, g *Group, at map[logrecord.TopicPartition]Position) error {
 	if err := t.p.BeginTransaction(); err != nil {
 		return fmt.Errorf("kafka: transaction: %w", err)
 	}
@@ -63,7 +63,7 @@ func (t *Transactor) Commit(ctx context.Context, records []record.Record, g *Gro
 	return nil
 }
 
-func (t *Transactor) commit(ctx context.Context, records []record.Record, g *Group, at map[record.TopicPartition]Position) error {
+func (t *Transactor) commit(ctx context.Context, records []logrecord.Record, g *Group, at map[logrecord.TopicPartition]Position) error {
 	d := newDelivery(len(records))
 	for i := range records {
 		m := message(&records[i])

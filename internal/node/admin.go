@@ -13,14 +13,14 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/model"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/members"
 	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/ops/admin"
-	"github.com/rocketcycle/rocketcycle/internal/ops/checker"
+	"github.com/rocketcycle/rocketcycle/internal/ops/healthcheck"
 	"github.com/rocketcycle/rocketcycle/internal/storage/history"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
@@ -47,7 +47,7 @@ func (a Application) Admin(
 	for _, t := range platform.GetStorage().GetTargets() {
 		db := targets[t.GetName()]
 		d := admin.Database{
-			Database: checker.Database{Target: t.GetName(), Address: pgclient.Redact(t.GetDsn())},
+			Database: healthcheck.Database{Target: t.GetName(), Address: pgclient.Redact(t.GetDsn())},
 			Primary:  t == primary,
 			Load: func(ctx context.Context, concern, key string) (*rkcyv1.Instance, error) {
 				if db == nil {
@@ -64,7 +64,9 @@ func (a Application) Admin(
 			d.Written = func(ctx context.Context, brokers *kafka.Admin) (uint64, error) {
 				return writer.FollowWriters(ctx, brokers, router.Names(), t.GetName(), db)
 			}
-			d.Check = func(ctx context.Context, published *rkcyv1.PlatformConfig, deep bool) (sink.Position, []*rkcyv1.Problem, error) {
+			d.Check = func(
+				ctx context.Context, published *rkcyv1.PlatformConfig, deep bool,
+			) (storageapi.Position, []*rkcyv1.Problem, error) {
 				check := databaseCheck{app: a, name: t.GetName(), db: db, primary: t == primary, deep: deep}
 				at, err := check.run(ctx, log, published)
 				return at, check.problems, err
@@ -121,7 +123,7 @@ func (a Application) Types() admin.Types {
 	types := admin.Types{Concerns: map[string]admin.Messages{}, Functions: a.FunctionSet()}
 	for _, c := range a.AllConcerns() {
 		m := admin.Messages{Instance: c.New, Payload: map[string]func() proto.Message{}, Result: map[string]func() proto.Message{}}
-		for _, command := range slices.Concat(c.Commands, model.IndexCommands(c)) {
+		for _, command := range slices.Concat(c.Commands, datamodel.IndexCommands(c)) {
 			m.Payload[command.Name], m.Result[command.Name] = command.NewPayload, command.NewResult
 		}
 		types.Concerns[c.Name] = m

@@ -19,9 +19,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
-	"github.com/rocketcycle/rocketcycle/internal/core/model"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/internal/flows/jobrun"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -94,8 +94,8 @@ func (a Application) MainService() Service {
 }
 
 // FunctionSet returns the functions of a valid application.
-func (a Application) FunctionSet() function.Set {
-	set, _ := function.NewSet(a.AllFunctions()...) // Validate reports the error
+func (a Application) FunctionSet() txnfunc.Set {
+	set, _ := txnfunc.NewSet(a.AllFunctions()...) // Validate reports the error
 	return set
 }
 
@@ -119,7 +119,7 @@ func (a Application) eventTopics() (topics []string) {
 		}
 		seen[f.Path()] = true
 		for i := range f.Messages().Len() {
-			if topic := model.EventTopic(f.Messages().Get(i)); topic != "" && !slices.Contains(topics, topic) {
+			if topic := datamodel.EventTopic(f.Messages().Get(i)); topic != "" && !slices.Contains(topics, topic) {
 				topics = append(topics, topic)
 			}
 		}
@@ -168,7 +168,7 @@ func (a Application) Validate() error {
 	if a.Name == "" || len(a.Concerns) == 0 {
 		errs = append(errs, errors.New("application: Name and at least one Concern are required"))
 	}
-	_, err := function.NewSet(a.AllFunctions()...)
+	_, err := txnfunc.NewSet(a.AllFunctions()...)
 	_, jobErr := jobrun.Bind(a.Jobs, a.Concerns)
 	_, ruleErr := access.NewRules(a.Concerns...)
 	errs = append(errs, err, jobErr, ruleErr)
@@ -227,17 +227,17 @@ func (a Application) AllConcerns() []Concern {
 	var out []Concern
 	topics := append([]string{}, a.eventTopics()...)
 	for _, c := range a.Concerns {
-		c = model.WithReferrers(c, a.Concerns)
+		c = datamodel.WithReferrers(c, a.Concerns)
 		c.Topics = topics
 		c.Before = slices.ContainsFunc(a.ChangeHandlers, func(o ChangeHandler) bool { return a.concernOf(o) == c.Name })
 		out = append(out, c)
 		for _, u := range c.Unique {
-			out = append(out, model.UniqueConcern(u).WithMapping(sink.UniqueMapping(u.Index, &storage.IndexSource{
+			out = append(out, datamodel.UniqueConcern(u).WithMapping(storageapi.UniqueMapping(u.Index, &storage.IndexSource{
 				Of: c.Mapping, Field: u.Field, Value: u.Value,
 			})))
 		}
 		for _, x := range c.Indexes {
-			out = append(out, model.IndexConcern(x, c).WithMapping(sink.ListMapping(x.Name, &storage.IndexSource{
+			out = append(out, datamodel.IndexConcern(x, c).WithMapping(storageapi.ListMapping(x.Name, &storage.IndexSource{
 				Of: c.Mapping, Value: x.Value, Order: x.Order, Layout: x.Layout,
 			})))
 		}
@@ -288,7 +288,7 @@ func (a Application) Complete(cfg platformfile.Config) platformfile.Config {
 	}
 	terms := map[string][]string{}
 	for _, c := range a.Concerns {
-		terms[c.Name] = visibilityOf(model.WithReferrers(c, a.Concerns))
+		terms[c.Name] = visibilityOf(datamodel.WithReferrers(c, a.Concerns))
 	}
 	cfg = cfg.WithVisibility(terms).WithKafkaToken(a.KafkaToken)
 	for _, topic := range a.eventTopics() {

@@ -15,7 +15,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
 	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -182,7 +182,7 @@ type Target interface {
 	// Load is LoadWithDeleted without the deleted versions.
 	Load(ctx context.Context, concern string, keys []string) (map[string]*rkcyv1.Instance, error)
 	// Bind makes reads fail if the database belongs to another log, or has diverged from this one.
-	Bind(log sink.Log)
+	Bind(log storageapi.Log)
 	// CheckSchema returns an error if the tables do not match the mappings. The code is
 	// errcode.Unavailable if the database is unreachable.
 	CheckSchema(ctx context.Context) error

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
@@ -27,7 +27,7 @@ const (
 
 // RejectedRowsText describes the first few rows that a storage target has rejected. It returns ""
 // if there are none.
-func RejectedRowsText(target string, rows []sink.RejectedRow) string {
+func RejectedRowsText(target string, rows []storageapi.RejectedRow) string {
 	if len(rows) == 0 {
 		return ""
 	}
@@ -63,14 +63,14 @@ func (c *databaseCheck) reportError(kind health.Kind, err error) {
 }
 
 // run returns the position of the database. If it fails although the database is running, the problems say why.
-func (c *databaseCheck) run(ctx context.Context, log kafka.Config, published *rkcyv1.PlatformConfig) (at sink.Position, err error) {
+func (c *databaseCheck) run(ctx context.Context, log kafka.Config, published *rkcyv1.PlatformConfig) (at storageapi.Position, err error) {
 	limited, cancel := context.WithTimeout(ctx, databaseTimeout)
 	defer cancel()
 	locked, err := c.db.LockedTables(limited)
 	for _, text := range locked {
 		c.report(health.TableLocked, text, pg.LockRemedy)
 	}
-	var rows []sink.RejectedRow
+	var rows []storageapi.RejectedRow
 	if err == nil {
 		rows, err = c.db.RejectedRows(limited)
 	}

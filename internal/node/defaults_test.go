@@ -6,7 +6,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
@@ -27,7 +27,7 @@ func TestDefaultsAgree(t *testing.T) {
 		"max_message_bytes":  {int(quantity.Size(file.GetKafka().GetMaxMessageBytes())), defaults.MessageBytes},
 		"max_in_flight":      {int(file.GetEdge().GetMaxInFlight()), server.MaxInFlight},
 		"request timeout": {server.DefaultTimeout,
-			txnclient.Config{}.WithDefaults().DefaultTimeout, client.Config{}.WithDefaults().Timeout},
+			txnsubmit.Config{}.WithDefaults().DefaultTimeout, client.Config{}.WithDefaults().Timeout},
 		"session timeout":     {node.Config{}.WithDefaults().SessionTimeout, processor.SessionTimeout},
 		"load timeout":        {processor.LoadTimeout, pg.Config{}.WithDefaults().LoadTimeout},
 		"HTTP address":        {file.GetEdge().GetHttp(), defaults.HTTPAddr},

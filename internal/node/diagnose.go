@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/ops/monitor"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -46,7 +46,7 @@ func (e *edgeRole) diagnoseTables(ctx context.Context) (none monitor.Diagnosis) 
 	if cause, remedy := pg.Diagnose(err); cause != "" {
 		return monitor.Diagnosis{Cause: unreadable + cause, Remedy: remedy}
 	}
-	public, _ := protocol.Redact(err)
+	public, _ := txnstate.Redact(err)
 	return monitor.Diagnosis{
 		Cause: unreadable + public.Message, Remedy: "check that the database is running; the log of that process has the error",
 	}

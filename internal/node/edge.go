@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/edgeparts"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/push"
@@ -84,7 +84,7 @@ func (p *process) sessionConfig(router *topology.Router) submit.Config {
 	return submit.Config{
 		Log: p.cfg.log(), ResponseTopic: router.Names().ResponseTopic(),
 		ResponsePartitions: router.Config().GetResponsePartitions(), Logger: p.cfg.Logger,
-		Client: txnclient.Config{
+		Client: txnsubmit.Config{
 			Router: router, Describe: types.Describe,
 			RecordBytes: router.RecordBytes, Now: p.cfg.Now,
 		},

@@ -6,14 +6,14 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 func TestWhoMayRemoveWhom(t *testing.T) {
-	slot := []record.TopicPartition{{Topic: "slots"}}
+	slot := []logrecord.TopicPartition{{Topic: "slots"}}
 	members := []kafka.GroupMember{
 		{ID: "1", Process: "owner", Partitions: slot}, {ID: "2", Process: "other owner", Partitions: slot},
 		{ID: "3", Process: "standby"}, {ID: "4", Process: "other standby"},

@@ -11,7 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/ops/checker"
+	"github.com/rocketcycle/rocketcycle/internal/ops/healthcheck"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -93,7 +93,7 @@ func (p *process) cutOffPeers() (names []string) {
 	for _, id := range p.peers.CutOff() {
 		name := id
 		if state := p.member.State(); state.Has(id) { // a snapshot drops a process without a session, unless it is an edge
-			name = checker.MemberName(state.Member(id))
+			name = healthcheck.MemberName(state.Member(id))
 		}
 		names = append(names, name)
 	}

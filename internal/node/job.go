@@ -9,7 +9,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/telemetry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/flows/jobrun"
 	"github.com/rocketcycle/rocketcycle/internal/storage/query"
 )
@@ -39,8 +39,8 @@ func (a Application) jobsByName() map[string]*jobrun.Job {
 // startJobs starts a driver for each job. They share a client, which is opened when a job first runs.
 func (s *storageRole) startJobs(ctx context.Context, router *topology.Router, c *components) {
 	var mu sync.Mutex
-	var client *txnclient.Client
-	connect := func() (_ *txnclient.Client, err error) {
+	var client *txnsubmit.Client
+	connect := func() (_ *txnsubmit.Client, err error) {
 		mu.Lock()
 		defer mu.Unlock()
 		if client == nil {

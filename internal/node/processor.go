@@ -16,12 +16,12 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
+	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
-	"github.com/rocketcycle/rocketcycle/internal/core/model"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
@@ -131,7 +131,7 @@ func (r *processorRole) read(ctx context.Context, in tunnel.Read) ([]tunnel.Answ
 
 // submit passes first visits or relayed messages to the processor. Without a processor, it rejects every record.
 func (r *processorRole) submit(
-	ctx context.Context, edge uint64, records ...record.Record,
+	ctx context.Context, edge uint64, records ...logrecord.Record,
 ) (responses [][]byte, rejected []bool, err error) {
 	if p := r.current.Load(); p != nil {
 		return p.Submit(ctx, edge, records...)
@@ -141,7 +141,7 @@ func (r *processorRole) submit(
 
 // submitLocal implements submit.Processor.
 func (r *processorRole) submitLocal(
-	edge uint64, batches []protocol.Requests, timeout time.Duration, done func(int, []protocol.Reply, error),
+	edge uint64, batches []txnstate.Requests, timeout time.Duration, done func(int, []txnstate.Reply, error),
 ) (foreign []int) {
 	if p := r.current.Load(); p != nil {
 		return p.SubmitLocal(edge, batches, timeout, done)
@@ -230,7 +230,7 @@ func (r *processorRole) config(m *member.Member, v *rkcyv1.PlatformVersion) proc
 	fence := &registry.RepartitionFence{Log: r.cfg.log(), Names: names, State: m.State}
 	cfg := processor.Config{
 		Functions:      r.cfg.Application.FunctionSet(),
-		EdgeWaiters:    txnclient.InstanceShare(int(r.cfg.Platform.GetEdge().GetMaxInFlight())),
+		EdgeWaiters:    txnsubmit.InstanceShare(int(r.cfg.Platform.GetEdge().GetMaxInFlight())),
 		Budgets:        r.budgets,
 		Stream:         r.cfg.log(),
 		Group:          names.ProcessGroup(),
@@ -279,7 +279,7 @@ func (r *processorRole) config(m *member.Member, v *rkcyv1.PlatformVersion) proc
 	for _, c := range v.GetConfig().GetConcerns() {
 		cfg.ProcessTopics = append(cfg.ProcessTopics, names.ProcessTopic(c.GetName()))
 	}
-	serve := func(c Concern, placeholder *model.Concern) {
+	serve := func(c Concern, placeholder *datamodel.Concern) {
 		name := c.Name
 		cfg.Concerns = append(cfg.Concerns, processor.Served{
 			Definition: c, Placeholder: placeholder,
@@ -302,7 +302,7 @@ func (r *processorRole) config(m *member.Member, v *rkcyv1.PlatformVersion) proc
 	defined := r.cfg.Application.AllConcerns()
 	for _, c := range v.GetConfig().GetConcerns() {
 		if name := c.GetName(); !slices.ContainsFunc(defined, func(d Concern) bool { return d.Name == name }) {
-			serve(Concern{Name: name}, model.Placeholder(name, c.GetIndexOf() != ""))
+			serve(Concern{Name: name}, datamodel.Placeholder(name, c.GetIndexOf() != ""))
 		}
 	}
 	return cfg

@@ -11,7 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/generation"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
 	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
 	"github.com/rocketcycle/rocketcycle/internal/flows/jobrun"
@@ -26,7 +26,7 @@ import (
 type storageRole struct {
 	*process
 	// edgeClient returns the client of the node's edge. It is nil without that role.
-	edgeClient func() (*txnclient.Client, error)
+	edgeClient func() (*txnsubmit.Client, error)
 
 	mu      sync.Mutex
 	readers []*storageReader
@@ -176,7 +176,7 @@ func (c Config) eventEncoder(concern string) changehandler.Encoder {
 // storageClient returns the client through which jobs and index builds submit transactions. On a node with the
 // edge role, this is the edge's client. Otherwise storageClient opens a session that lasts until ctx
 // is done.
-func (s *storageRole) storageClient(ctx context.Context, router *topology.Router, c *components) (*txnclient.Client, error) {
+func (s *storageRole) storageClient(ctx context.Context, router *topology.Router, c *components) (*txnsubmit.Client, error) {
 	if s.edgeClient != nil {
 		return s.edgeClient()
 	}

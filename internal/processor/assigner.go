@@ -14,7 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 )
 
@@ -58,7 +58,7 @@ type assigner struct {
 	// new member lacks the slots that others must release first, so the member is not ready until then.
 	complete bool
 	// slots maps each assigned slot to whether it may be used; see verify.
-	slots map[record.TopicPartition]bool
+	slots map[logrecord.TopicPartition]bool
 	// listed is the value of existing that the last distribution used.
 	listed *map[string]int
 	// placement maps each partition number to the index of the worker that owns it in all Concerns.
@@ -72,7 +72,7 @@ func (a *assigner) open() (err error) {
 	if err != nil {
 		return err
 	}
-	a.topics, a.slots = a.subscription(), map[record.TopicPartition]bool{}
+	a.topics, a.slots = a.subscription(), map[logrecord.TopicPartition]bool{}
 	a.group, err = kafka.NewGroup(cfg.Stream, kafka.GroupConfig{
 		Group: cfg.Group, Topics: a.topics, Process: cfg.Process, Cooperative: true,
 		SessionTimeout: cfg.SessionTimeout, HeartbeatInterval: heartbeatInterval,
@@ -146,7 +146,7 @@ func (a *assigner) pollWait() time.Duration {
 }
 
 // covers reports whether slots contain every current partition of the processor's Concerns.
-func (a *assigner) covers(slots []record.TopicPartition) bool {
+func (a *assigner) covers(slots []logrecord.TopicPartition) bool {
 	return !slices.ContainsFunc(a.p.cfg.Concerns, func(c Served) bool {
 		return len(topology.SlotPartitions(slots, c.Topics.Process, c.Partitions)) < int(c.Partitions)
 	})
@@ -158,7 +158,7 @@ func (a *assigner) allOwned(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
 	defer cancel()
 	groups, err := a.admin.DescribeGroups(ctx, []string{a.p.cfg.Group})
-	var slots []record.TopicPartition
+	var slots []logrecord.TopicPartition
 	id, received := a.group.MemberID(), false
 	for _, m := range groups[a.p.cfg.Group].Members {
 		slots = append(slots, m.Partitions...)
@@ -181,7 +181,7 @@ func (a *assigner) close() error {
 }
 
 // Assigned implements kafka.Listener. It is called after every rebalance, even without new slots.
-func (a *assigner) Assigned(slots []record.TopicPartition) {
+func (a *assigner) Assigned(slots []logrecord.TopicPartition) {
 	for _, slot := range slots {
 		a.slots[slot] = false // not usable until verify has ruled out an overlap
 	}
@@ -193,7 +193,7 @@ func (a *assigner) Assigned(slots []record.TopicPartition) {
 }
 
 // Revoked implements kafka.Listener.
-func (a *assigner) Revoked(slots []record.TopicPartition, lost bool) {
+func (a *assigner) Revoked(slots []logrecord.TopicPartition, lost bool) {
 	for _, slot := range slots {
 		delete(a.slots, slot)
 	}
@@ -285,8 +285,8 @@ func CheckExclusive(ctx context.Context, admin *kafka.Admin, group, topic string
 }
 
 // partitions returns the existing process partitions of the usable slots, in a fixed order.
-func (a *assigner) partitions() (tps []record.TopicPartition) {
-	var usable []record.TopicPartition
+func (a *assigner) partitions() (tps []logrecord.TopicPartition) {
+	var usable []logrecord.TopicPartition
 	for slot, ok := range a.slots {
 		if ok {
 			usable = append(usable, slot)
@@ -300,15 +300,15 @@ func (a *assigner) partitions() (tps []record.TopicPartition) {
 		}
 		tps = append(tps, topology.SlotPartitions(usable, topic, n)...)
 	}
-	slices.SortFunc(tps, func(a, b record.TopicPartition) int {
+	slices.SortFunc(tps, func(a, b logrecord.TopicPartition) int {
 		return cmp.Or(cmp.Compare(a.Partition, b.Partition), cmp.Compare(a.Topic, b.Topic))
 	})
 	return tps
 }
 
 // shares divides partitions among the workers according to a.placement.
-func (a *assigner) shares(tps []record.TopicPartition) [][]record.TopicPartition {
-	shares := make([][]record.TopicPartition, len(a.workers))
+func (a *assigner) shares(tps []logrecord.TopicPartition) [][]logrecord.TopicPartition {
+	shares := make([][]logrecord.TopicPartition, len(a.workers))
 	for _, tp := range tps {
 		i := a.placement[tp.Partition]
 		shares[i] = append(shares[i], tp)
@@ -317,7 +317,7 @@ func (a *assigner) shares(tps []record.TopicPartition) [][]record.TopicPartition
 }
 
 // revoke makes each worker release the partitions that are not in its share.
-func (a *assigner) revoke(shares [][]record.TopicPartition, lost bool) {
+func (a *assigner) revoke(shares [][]logrecord.TopicPartition, lost bool) {
 	a.onWorkers(func(i int, w *worker) func() {
 		removed := without(w.member.ownedPartitions(), shares[i])
 		if len(removed) == 0 {
@@ -359,7 +359,7 @@ func (a *assigner) listTopics(ctx context.Context) {
 
 // place assigns the numbers of the given partitions to workers. The workers' counts differ by at most
 // one, and as few numbers as possible move from their worker in the previous placement.
-func place(previous map[int32]int, tps []record.TopicPartition, workers int) map[int32]int {
+func place(previous map[int32]int, tps []logrecord.TopicPartition, workers int) map[int32]int {
 	numbers, next := make([][]int32, workers), map[int32]int{}
 	var added []int32
 	for _, tp := range tps {
@@ -398,10 +398,10 @@ func place(previous map[int32]int, tps []record.TopicPartition, workers int) map
 }
 
 // without returns the elements of all that are not in excluded.
-func without(all, excluded []record.TopicPartition) []record.TopicPartition {
-	set := map[record.TopicPartition]bool{}
+func without(all, excluded []logrecord.TopicPartition) []logrecord.TopicPartition {
+	set := map[logrecord.TopicPartition]bool{}
 	for _, tp := range excluded {
 		set[tp] = true
 	}
-	return slices.DeleteFunc(slices.Clone(all), func(tp record.TopicPartition) bool { return set[tp] })
+	return slices.DeleteFunc(slices.Clone(all), func(tp logrecord.TopicPartition) bool { return set[tp] })
 }

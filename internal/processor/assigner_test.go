@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -150,8 +150,8 @@ func TestOffsetsOfIdleAndPausedPartitionsAreRenewed(t *testing.T) {
 	}
 	defer admin.Close()
 	const wrong = 99
-	tps := record.Partitions(cfg.Concerns[0].Topics.Process, 2)
-	if err := p.assigner.group.CommitOffsets(map[record.TopicPartition]int64{tps[0]: wrong, tps[1]: wrong}); err != nil {
+	tps := logrecord.Partitions(cfg.Concerns[0].Topics.Process, 2)
+	if err := p.assigner.group.CommitOffsets(map[logrecord.TopicPartition]int64{tps[0]: wrong, tps[1]: wrong}); err != nil {
 		t.Fatal(err)
 	}
 	ahead.Store(int64(offsetRenewal))
@@ -170,9 +170,9 @@ func TestPlaceBalancesWithFewMoves(t *testing.T) {
 		"uneven": {map[int32]int{0: 0, 1: 1, 2: 0, 3: 1}, map[int32]int{0: 1, 2: 0}},
 		"kept":   {map[int32]int{0: 0, 1: 1, 2: 0, 3: 1}, map[int32]int{1: 1, 2: 0, 3: 1}},
 	} {
-		var tps []record.TopicPartition
+		var tps []logrecord.TopicPartition
 		for _, n := range slices.Sorted(maps.Keys(c.want)) {
-			tps = append(tps, record.TopicPartition{Topic: "a", Partition: n}, record.TopicPartition{Topic: "b", Partition: n})
+			tps = append(tps, logrecord.TopicPartition{Topic: "a", Partition: n}, logrecord.TopicPartition{Topic: "b", Partition: n})
 		}
 		if got := place(c.previous, tps, 2); !maps.Equal(got, c.want) {
 			t.Errorf("%s: got %v, want %v", name, got, c.want)

@@ -5,8 +5,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
-	"github.com/rocketcycle/rocketcycle/internal/core/model"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -37,7 +37,7 @@ type queuedCall struct {
 	since time.Time
 }
 
-func newCallQueue(concern string, c *model.Command, limit int) *callQueue {
+func newCallQueue(concern string, c *datamodel.Command, limit int) *callQueue {
 	q := &callQueue{concern: concern, command: c.Name, limit: limit}
 	if c.External.BestEffort {
 		q.destinations = newDestinations(q)

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/driver"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/saga"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -26,7 +26,7 @@ type callRunner struct {
 	// pending holds the results to pass to the engine's next Step.
 	pending []*driver.CallResult
 	// scopes maps each partition to the context of its calls.
-	scopes map[record.TopicPartition]callScope
+	scopes map[logrecord.TopicPartition]callScope
 }
 
 // callScope is the context of a partition's calls. It is canceled when the worker releases or
@@ -74,12 +74,12 @@ func (cr *callRunner) turnAway(ctx context.Context, c *saga.Call) {
 
 // stop cancels the calls of a partition, including queued calls and any call started before the
 // next reset. The next owner of the partition repeats them.
-func (cr *callRunner) stop(tp record.TopicPartition) {
+func (cr *callRunner) stop(tp logrecord.TopicPartition) {
 	cr.scopeOf(tp).cancel()
 }
 
 // reset cancels the calls of a partition and allows new ones.
-func (cr *callRunner) reset(tp record.TopicPartition) {
+func (cr *callRunner) reset(tp logrecord.TopicPartition) {
 	cr.stop(tp)
 	delete(cr.scopes, tp)
 }
@@ -98,7 +98,7 @@ func (cr *callRunner) take() (results []*driver.CallResult) {
 	return results
 }
 
-func (cr *callRunner) scopeOf(tp record.TopicPartition) callScope {
+func (cr *callRunner) scopeOf(tp logrecord.TopicPartition) callScope {
 	scope, ok := cr.scopes[tp]
 	if !ok {
 		scope.ctx, scope.cancel = context.WithCancel(cr.member.base)

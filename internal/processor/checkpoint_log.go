@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 )
 
@@ -20,7 +20,7 @@ import (
 // checkpoint of a failed claim may still have become the partition's current one, but the caller must not use its
 // epoch.
 func placeClaims(ctx context.Context, stream kafka.Config, p *kafka.Producer, claims []*engine.EpochClaim) {
-	records := make([]record.Record, len(claims))
+	records := make([]logrecord.Record, len(claims))
 	for i, claim := range claims {
 		records[i] = claim.First.Record(claim.State)
 	}
@@ -37,7 +37,7 @@ func placeClaims(ctx context.Context, stream kafka.Config, p *kafka.Producer, cl
 			continue
 		}
 		g.Go(func() error {
-			claim.Err = claim.Decide(func(from, end int64, fn func(record.Record) error) error {
+			claim.Err = claim.Decide(func(from, end int64, fn func(logrecord.Record) error) error {
 				reader, err := kafka.NewReader(stream)
 				if err != nil {
 					return err
@@ -57,18 +57,18 @@ func placeClaims(ctx context.Context, stream kafka.Config, p *kafka.Producer, cl
 // Checkpoints tracks the current checkpoints of state partitions, to decide how far journals can be
 // trimmed. The zero value is ready to use. It is not safe for concurrent use.
 type Checkpoints struct {
-	current map[record.TopicPartition]engine.Checkpoint
-	read    map[record.TopicPartition]int64 // offset of the next record to read
+	current map[logrecord.TopicPartition]engine.Checkpoint
+	read    map[logrecord.TopicPartition]int64 // offset of the next record to read
 }
 
 // Update reads the records that were appended to the state partitions since the last call, and drops
 // all other partitions. After an error the checkpoints may be out of date.
-func (c *Checkpoints) Update(ctx context.Context, stream kafka.Config, admin *kafka.Admin, states []record.TopicPartition) error {
+func (c *Checkpoints) Update(ctx context.Context, stream kafka.Config, admin *kafka.Admin, states []logrecord.TopicPartition) error {
 	ends, err := admin.EndOffsets(ctx, states)
 	if err != nil {
 		return err
 	}
-	current, read := map[record.TopicPartition]engine.Checkpoint{}, map[record.TopicPartition]int64{}
+	current, read := map[logrecord.TopicPartition]engine.Checkpoint{}, map[logrecord.TopicPartition]int64{}
 	for _, tp := range states {
 		current[tp], read[tp] = c.current[tp], c.read[tp]
 		if ends[tp] < read[tp] { // the topic was recreated, or a former leader returned a stale offset
@@ -79,9 +79,9 @@ func (c *Checkpoints) Update(ctx context.Context, stream kafka.Config, admin *ka
 		}
 	}
 	c.current, c.read = current, read
-	err = stream.Live(ctx, maps.Clone(read), ends, func(records []record.Record) error {
+	err = stream.Live(ctx, maps.Clone(read), ends, func(records []logrecord.Record) error {
 		for _, r := range records {
-			tp := record.TopicPartition{Topic: r.Topic, Partition: r.Partition}
+			tp := logrecord.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 			at := current[tp]
 			if err := at.Read(r); err != nil {
 				return err
@@ -95,7 +95,7 @@ func (c *Checkpoints) Update(ctx context.Context, stream kafka.Config, admin *ka
 	}
 	// If the read stopped short, the partition was truncated in the meantime. Its current
 	// checkpoint then lies beyond the end offset that was fetched above.
-	if i := slices.IndexFunc(states, func(tp record.TopicPartition) bool { return read[tp] < ends[tp] }); i >= 0 {
+	if i := slices.IndexFunc(states, func(tp logrecord.TopicPartition) bool { return read[tp] < ends[tp] }); i >= 0 {
 		return fmt.Errorf("%s[%d] was truncated before its checkpoint could be read", states[i].Topic, states[i].Partition)
 	}
 	return nil
@@ -103,8 +103,8 @@ func (c *Checkpoints) Update(ctx context.Context, stream kafka.Config, admin *ka
 
 // JournalStarts returns, for each journal partition, the lowest offset that any checkpoint still
 // needs. It omits journals that no checkpoint refers to.
-func (c *Checkpoints) JournalStarts() map[record.TopicPartition]int64 {
-	starts := map[record.TopicPartition]int64{}
+func (c *Checkpoints) JournalStarts() map[logrecord.TopicPartition]int64 {
+	starts := map[logrecord.TopicPartition]int64{}
 	for _, at := range c.current {
 		if at.Writer == 0 { // the partition was released in order, and needs no journal
 			continue

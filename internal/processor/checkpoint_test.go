@@ -14,8 +14,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/kafkalog"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
@@ -102,14 +102,14 @@ func (r *rig) run(cfg Config) (stop func()) {
 	})
 }
 
-func (r *rig) partitionsOf(kind string) (tps []record.TopicPartition) {
+func (r *rig) partitionsOf(kind string) (tps []logrecord.TopicPartition) {
 	for i := range r.partitions {
-		tps = append(tps, record.TopicPartition{Topic: r.prefix + ".list." + kind, Partition: i})
+		tps = append(tps, logrecord.TopicPartition{Topic: r.prefix + ".list." + kind, Partition: i})
 	}
 	return tps
 }
 
-func (r *crashRig) ends(kind string) map[record.TopicPartition]int64 {
+func (r *crashRig) ends(kind string) map[logrecord.TopicPartition]int64 {
 	ends, err := r.admin.EndOffsets(r.t.Context(), r.partitionsOf(kind))
 	if err != nil {
 		r.t.Fatal(err)
@@ -118,7 +118,7 @@ func (r *crashRig) ends(kind string) map[record.TopicPartition]int64 {
 }
 
 // resetOffsets does what kafka-consumer-groups --reset-offsets does, once the group is empty.
-func (r *crashRig) resetOffsets(group string, offsets map[record.TopicPartition]int64) {
+func (r *crashRig) resetOffsets(group string, offsets map[logrecord.TopicPartition]int64) {
 	c, err := kgo.NewClient(kgo.SeedBrokers(r.cfg.Bootstrap))
 	if err != nil {
 		r.t.Fatal(err)
@@ -236,7 +236,7 @@ func TestTakeoverFailsOnDeletedRecords(t *testing.T) {
 			var log lockedBuffer
 			cfg := r.config(0)
 			cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
-			cfg.Position = func() *sink.Position { return &sink.Position{} } // the database is reachable, and empty
+			cfg.Position = func() *storageapi.Position { return &storageapi.Position{} } // the database is reachable, and empty
 			defer r.run(cfg)()
 			testkit.Until(t, "the restore fails", func() bool { return strings.Contains(log.String(), want) })
 			if !strings.Contains(log.String(), errcode.Name(errcode.DataLoss)) || strings.Contains(log.String(), "partition restored") {
@@ -261,13 +261,13 @@ func TestWorkerNoticesDeletedProcessRecords(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := w.checkFetched([]record.Record{{Topic: tp.Topic}, {Topic: tp.Topic, Offset: 2}}); err != nil {
+	if err := w.checkFetched([]logrecord.Record{{Topic: tp.Topic}, {Topic: tp.Topic, Offset: 2}}); err != nil {
 		t.Errorf("a gap without a deletion: %v", err)
 	}
-	if err := w.member.admin.DeleteRecordsBefore(t.Context(), map[record.TopicPartition]int64{tp: 5}); err != nil {
+	if err := w.member.admin.DeleteRecordsBefore(t.Context(), map[logrecord.TopicPartition]int64{tp: 5}); err != nil {
 		t.Fatal(err)
 	}
-	if err := w.checkFetched([]record.Record{{Topic: tp.Topic, Offset: 5}}); err == nil ||
+	if err := w.checkFetched([]logrecord.Record{{Topic: tp.Topic, Offset: 5}}); err == nil ||
 		!strings.Contains(err.Error(), "offsets 3 to 4") {
 		t.Errorf("got %v, want an error about offsets 3 to 4", err)
 	}

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 )
 
@@ -41,7 +41,7 @@ type checkpointer struct {
 	// write has failed.
 	dirty bool
 	// pending maps process partitions to the checkpoints that are queued for the next write.
-	pending map[record.TopicPartition]engine.Checkpoint
+	pending map[logrecord.TopicPartition]engine.Checkpoint
 	// running is the write in progress, or nil.
 	running *checkpointWrite
 	// lastRenewal is when the group offsets of all partitions were last requested to be committed.
@@ -54,10 +54,10 @@ type checkpointer struct {
 
 // checkpointWrite is a set of checkpoints, by process partition, that is being written.
 type checkpointWrite struct {
-	checkpoints map[record.TopicPartition]engine.Checkpoint
+	checkpoints map[logrecord.TopicPartition]engine.Checkpoint
 	// offsets maps state partitions to the offsets of their acknowledged checkpoints. It is valid
 	// once the done channel is closed.
-	offsets map[record.TopicPartition]int64
+	offsets map[logrecord.TopicPartition]int64
 	// failed is true if a checkpoint or a group offset may not have been written. It is valid once
 	// the done channel is closed.
 	failed bool
@@ -65,8 +65,8 @@ type checkpointWrite struct {
 }
 
 // stateOf returns the state partition that belongs to a process partition.
-func (p *Processor) stateOf(tp record.TopicPartition) record.TopicPartition {
-	return record.TopicPartition{Topic: p.served[tp.Topic].Topics.State, Partition: tp.Partition}
+func (p *Processor) stateOf(tp logrecord.TopicPartition) logrecord.TopicPartition {
+	return logrecord.TopicPartition{Topic: p.served[tp.Topic].Topics.State, Partition: tp.Partition}
 }
 
 // renewOffsets makes the worker commit the group offsets of all its partitions, once per offsetRenewal.
@@ -91,8 +91,8 @@ func (w *worker) renewOffsets() {
 }
 
 // storageOf returns the storage partition that belongs to a process partition.
-func (p *Processor) storageOf(tp record.TopicPartition) record.TopicPartition {
-	return record.TopicPartition{Topic: p.served[tp.Topic].Topics.Storage, Partition: tp.Partition}
+func (p *Processor) storageOf(tp logrecord.TopicPartition) logrecord.TopicPartition {
+	return logrecord.TopicPartition{Topic: p.served[tp.Topic].Topics.Storage, Partition: tp.Partition}
 }
 
 // due reports whether the interval has passed since the last checkpoint batch, and c has
@@ -136,7 +136,7 @@ func (cp *checkpointer) startWrite(e *engine.Engine) {
 	}
 	write := &checkpointWrite{checkpoints: cp.pending, done: make(chan struct{})}
 	cp.written = len(cp.pending)
-	cp.pending, cp.running = map[record.TopicPartition]engine.Checkpoint{}, write
+	cp.pending, cp.running = map[logrecord.TopicPartition]engine.Checkpoint{}, write
 	cp.member.wg.Go(func() {
 		defer close(write.done)
 		write.offsets, write.failed = cp.write(write.checkpoints)
@@ -147,9 +147,9 @@ func (cp *checkpointer) startWrite(e *engine.Engine) {
 // checkpoint, and returns their offsets. It may run on any goroutine. A failure is harmless, because
 // the previous checkpoint stays valid.
 func (cp *checkpointer) write(
-	checkpoints map[record.TopicPartition]engine.Checkpoint,
-) (offsets map[record.TopicPartition]int64, failed bool) {
-	records := make([]record.Record, 0, len(checkpoints))
+	checkpoints map[logrecord.TopicPartition]engine.Checkpoint,
+) (offsets map[logrecord.TopicPartition]int64, failed bool) {
+	records := make([]logrecord.Record, 0, len(checkpoints))
 	for tp, c := range checkpoints {
 		records = append(records, c.Record(cp.member.p.stateOf(tp)))
 	}
@@ -160,7 +160,7 @@ func (cp *checkpointer) write(
 		cp.member.cfg.Logger.Warn("cannot write checkpoints; retrying. "+
 			"No commit is lost, but a takeover would replay more of the journal", "error", err)
 	}
-	positions := map[record.TopicPartition]kafka.Position{}
+	positions := map[logrecord.TopicPartition]kafka.Position{}
 	for tp, c := range checkpoints {
 		// Retention follows the group offset. If it were ahead of the checkpoint, input could be deleted that the next
 		// owner needs.
@@ -201,7 +201,7 @@ func (cp *checkpointer) wait(e *engine.Engine) {
 // checkpoints to record that it is about to run a handler, so that the next crash can be attributed to one
 // visit. After a failure, save skips all writes for the duration of sendTimeout. Handlers then run without
 // their attempts being recorded, instead of each waiting for a timeout.
-func (cp *checkpointer) save(tp record.TopicPartition, c engine.Checkpoint) (offset int64, ok bool) {
+func (cp *checkpointer) save(tp logrecord.TopicPartition, c engine.Checkpoint) (offset int64, ok bool) {
 	if time.Since(cp.lastSaveFailure) < sendTimeout {
 		return 0, false
 	}
@@ -209,7 +209,7 @@ func (cp *checkpointer) save(tp record.TopicPartition, c engine.Checkpoint) (off
 	defer cancel()
 	state := cp.member.p.stateOf(tp)
 	// The engine is halted meanwhile, so the record must not queue behind a flush.
-	offsets, err := cp.member.fast.Deliver(ctx, []record.Record{c.Record(state)}).Wait(ctx)
+	offsets, err := cp.member.fast.Deliver(ctx, []logrecord.Record{c.Record(state)}).Wait(ctx)
 	if err != nil {
 		cp.lastSaveFailure = time.Now()
 		cp.member.cfg.Logger.Warn("cannot record a handler attempt in a checkpoint", "topic", tp.Topic,
@@ -221,8 +221,8 @@ func (cp *checkpointer) save(tp record.TopicPartition, c engine.Checkpoint) (off
 
 // truncate deletes, in the background, the state records that a snapshot has replaced. The argument
 // maps each state partition to the first offset to keep.
-func (cp *checkpointer) truncate(before map[record.TopicPartition]int64) {
-	maps.DeleteFunc(before, func(_ record.TopicPartition, offset int64) bool { return offset <= 0 })
+func (cp *checkpointer) truncate(before map[logrecord.TopicPartition]int64) {
+	maps.DeleteFunc(before, func(_ logrecord.TopicPartition, offset int64) bool { return offset <= 0 })
 	if len(before) == 0 {
 		return
 	}

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
 )
 
@@ -115,7 +115,7 @@ func (pl *commitPipeline) acquire(ctx context.Context) error {
 	}
 	first := owned[0]
 	// Retired partitions go away with their topics, and the worker's journal should not depend on one of them.
-	isCurrent := func(tp record.TopicPartition) bool { return pl.member.p.served[tp.Topic].Retired == nil }
+	isCurrent := func(tp logrecord.TopicPartition) bool { return pl.member.p.served[tp.Topic].Retired == nil }
 	if i := slices.IndexFunc(owned, isCurrent); i >= 0 {
 		first = owned[i]
 	}
@@ -142,6 +142,6 @@ func (pl *commitPipeline) release() {
 }
 
 // journalOf returns the partition of the journal topic that the owner of a process partition may use.
-func (p *Processor) journalOf(tp record.TopicPartition) record.TopicPartition {
+func (p *Processor) journalOf(tp logrecord.TopicPartition) logrecord.TopicPartition {
 	return p.cfg.Journal(p.served[tp.Topic].Name(), tp.Partition)
 }

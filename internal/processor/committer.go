@@ -13,7 +13,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
@@ -133,7 +133,7 @@ type committedBatch struct {
 	copyResponses bool
 	// last maps each partition to the offset of the last record that the flush wrote there. It is
 	// set only for the final batch of a flush.
-	last map[record.TopicPartition]int64
+	last map[logrecord.TopicPartition]int64
 }
 
 func newCommitter(
@@ -270,7 +270,7 @@ func (c *committer) respond(s *committedBatch) error {
 	switch complete, certain := completeSubmissions(b); {
 	case !complete: // some edge has no call waiting here, and reads the response topic
 		setTimestamps(b.Responses)
-		s.responses = c.fast.Deliver(c.ctx, record.Aggregate(b.Responses))
+		s.responses = c.fast.Deliver(c.ctx, logrecord.Aggregate(b.Responses))
 	case !certain: // they have probably arrived, so their copies need not hurry
 		setTimestamps(b.Responses)
 		s.copyResponses = true
@@ -290,7 +290,7 @@ func (c *committer) respond(s *committedBatch) error {
 
 // setTimestamps stamps records with the current time. Otherwise they would be stamped when flushed,
 // and the wait for the flush would distort the times of changes.
-func setTimestamps(lists ...[]record.Record) {
+func setTimestamps(lists ...[]logrecord.Record) {
 	now := time.Now()
 	for _, list := range lists {
 		for i := range list {
@@ -411,14 +411,14 @@ func (c *committer) flushLoop() {
 
 // flush sends the remaining effects of batches and waits until they and all released responses are
 // acknowledged. It returns the last offset that it has written to each partition.
-func (c *committer) flush(batches []*committedBatch) (map[record.TopicPartition]int64, error) {
-	changes := make([][]record.Record, 0, len(batches))
-	var copies []record.Record
+func (c *committer) flush(batches []*committedBatch) (map[logrecord.TopicPartition]int64, error) {
+	changes := make([][]logrecord.Record, 0, len(batches))
+	var copies []logrecord.Record
 	size := 0 // exceeds that of the aggregated changes
 	for _, s := range batches {
 		changes, size = append(changes, s.batch.Changes), size+int(s.bytes)
 		if s.copyResponses {
-			copies = append(copies, record.Aggregate(s.batch.Responses)...)
+			copies = append(copies, logrecord.Aggregate(s.batch.Responses)...)
 		}
 	}
 	tooLarge := cap(c.flushBuffer) > max(16*size, minFlushBytes) // a burst must not pin its memory
@@ -427,7 +427,7 @@ func (c *committer) flush(batches []*committedBatch) (map[record.TopicPartition]
 	}
 	// Send the records grouped by partition, so that each gets one burst. A consumer refetches
 	// all its partitions for as long as records keep trickling in.
-	last, err := c.bulk.Deliver(c.ctx, record.AggregateChangesIn(c.flushBuffer, changes...), copies).Wait(c.ctx)
+	last, err := c.bulk.Deliver(c.ctx, logrecord.AggregateChangesIn(c.flushBuffer, changes...), copies).Wait(c.ctx)
 	if err != nil {
 		return nil, err
 	}

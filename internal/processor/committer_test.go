@@ -14,8 +14,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
@@ -53,7 +53,7 @@ func newCommittingWorker(t *testing.T) (*worker, *committer) {
 		t.Fatal(err)
 	}
 	t.Cleanup(producer.Close)
-	journal, err := journal.Acquire(t.Context(), r.cfg, producer, record.TopicPartition{Topic: r.prefix + ".list.journal"})
+	journal, err := journal.Acquire(t.Context(), r.cfg, producer, logrecord.TopicPartition{Topic: r.prefix + ".list.journal"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -81,7 +81,7 @@ func TestDrainReturnsWhenCommitterHasFailed(t *testing.T) {
 }
 
 // cancelRecords returns one record for tp, which cancels the transaction id until expires.
-func cancelRecords(t *testing.T, tp record.TopicPartition, id txn.ID, expires time.Time) []record.Record {
+func cancelRecords(t *testing.T, tp logrecord.TopicPartition, id txn.ID, expires time.Time) []logrecord.Record {
 	t.Helper()
 	cancel, err := proto.Marshal(&rkcyv1.ProcessRecord{
 		Kind: &rkcyv1.ProcessRecord_Cancel{Cancel: &rkcyv1.Cancel{TxnId: id[:], ExpiresMs: expires.UnixMilli()}},
@@ -89,7 +89,7 @@ func cancelRecords(t *testing.T, tp record.TopicPartition, id txn.ID, expires ti
 	if err != nil {
 		t.Fatal(err)
 	}
-	return []record.Record{{Topic: tp.Topic, Value: cancel}}
+	return []logrecord.Record{{Topic: tp.Topic, Value: cancel}}
 }
 
 // stepCancel puts a record in the open batch of a worker that has no partitions yet.
@@ -148,7 +148,7 @@ func TestCancelledAppendReportsFailedSend(t *testing.T) {
 func TestDrainSavesStateChangedByTimers(t *testing.T) {
 	w, _ := newCommittingWorker(t)
 	tp, id, now := adoptEmpty(w), txn.NewID(), time.Now()
-	for _, records := range [][]record.Record{cancelRecords(t, tp, id, now), nil} {
+	for _, records := range [][]logrecord.Record{cancelRecords(t, tp, id, now), nil} {
 		w.engine.Step(engine.Input{Now: func() time.Time { return now }, Records: records})
 		w.engine.Tick()
 		w.checkpointer.dirty = false // the last batch was a checkpoint
@@ -163,7 +163,7 @@ func TestDrainSavesStateChangedByTimers(t *testing.T) {
 	}
 	defer reader.Close()
 	var live []bool
-	_, err = reader.ReadTo(t.Context(), w.p.stateOf(tp), 0, func(r record.Record) error {
+	_, err = reader.ReadTo(t.Context(), w.p.stateOf(tp), 0, func(r logrecord.Record) error {
 		if bytes.HasSuffix(r.Key, id[:]) {
 			live = append(live, len(r.Value) > 0)
 		}
@@ -262,7 +262,7 @@ func TestSlowFlushesCatchUp(t *testing.T) {
 	defer reader.Close()
 	testkit.Until(t, "two flushes deliver all changes", func() bool {
 		changes := 0
-		_, err := reader.ReadTo(t.Context(), r.partitionsOf("storage")[0], 0, func(r record.Record) error {
+		_, err := reader.ReadTo(t.Context(), r.partitionsOf("storage")[0], 0, func(r logrecord.Record) error {
 			if r.Key[0] != 0 { // not an outcome record
 				changes++
 			}
@@ -302,11 +302,11 @@ func TestFlushesPreserveOrder(t *testing.T) {
 	responses := topics.DeadLetter // the rig's client reads the real response topic and cannot parse these values
 	const batches, checkpoints = 600, 50
 	for i := range batches {
-		to := func(topic string) []record.Record {
-			return []record.Record{{Topic: topic, Key: []byte("k"), Value: []byte(strconv.Itoa(i))}}
+		to := func(topic string) []logrecord.Record {
+			return []logrecord.Record{{Topic: topic, Key: []byte("k"), Value: []byte(strconv.Itoa(i))}}
 		}
 		b := &engine.Batch{
-			Effects: engine.Effects{Changes: to(topics.Storage), Responses: to(responses), Replies: []protocol.Reply{{Edge: 1}}},
+			Effects: engine.Effects{Changes: to(topics.Storage), Responses: to(responses), Replies: []txnstate.Reply{{Edge: 1}}},
 		}
 		if i%7 != 0 {
 			b.Submissions = []*engine.Submission{
@@ -329,7 +329,7 @@ func TestFlushesPreserveOrder(t *testing.T) {
 		t.Fatalf("only %d batches were delivered: %v", len(delivered), c.failure())
 	}
 	for i := 0; i < batches; i += checkpoints {
-		if at, ok := delivered[i].last[record.TopicPartition{Topic: topics.State}]; !ok || at != int64(i/checkpoints) {
+		if at, ok := delivered[i].last[logrecord.TopicPartition{Topic: topics.State}]; !ok || at != int64(i/checkpoints) {
 			t.Errorf("the checkpoint of batch %d has the offsets %v", i, delivered[i].last)
 		}
 	}
@@ -340,7 +340,7 @@ func TestFlushesPreserveOrder(t *testing.T) {
 	defer reader.Close()
 	for _, topic := range []string{topics.Storage, responses} {
 		count, last := 0, map[bool]int{false: -1, true: -1}
-		_, err := reader.ReadTo(t.Context(), record.TopicPartition{Topic: topic}, 0, func(r record.Record) error {
+		_, err := reader.ReadTo(t.Context(), logrecord.TopicPartition{Topic: topic}, 0, func(r logrecord.Record) error {
 			i, err := strconv.Atoi(string(r.Value))
 			immediate := topic == responses && i%7 == 0
 			if i <= last[immediate] || r.Time.After(committed) {
@@ -357,8 +357,8 @@ func TestFlushesPreserveOrder(t *testing.T) {
 }
 
 // adoptEmpty gives the worker's engine partition 0 of its Concern, without a restore.
-func adoptEmpty(w *worker) record.TopicPartition {
-	tp := record.TopicPartition{Topic: w.cfg.Concerns[0].Topics.Process}
+func adoptEmpty(w *worker) logrecord.TopicPartition {
+	tp := logrecord.TopicPartition{Topic: w.cfg.Concerns[0].Topics.Process}
 	w.engine.Adopt(engine.NewRestorer(tp, w.p.served[tp.Topic]).EpochClaim(engine.Checkpoint{Epoch: 1}))
 	return tp
 }

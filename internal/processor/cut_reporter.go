@@ -9,7 +9,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -116,8 +116,8 @@ func WriteReport(ctx context.Context, p *kafka.Producer, topic string, report *r
 	if err != nil {
 		return 0, err
 	}
-	offsets, err := p.Deliver(ctx, []record.Record{{Topic: topic, Value: value}}).Wait(ctx)
-	return offsets[record.TopicPartition{Topic: topic}], err
+	offsets, err := p.Deliver(ctx, []logrecord.Record{{Topic: topic, Value: value}}).Wait(ctx)
+	return offsets[logrecord.TopicPartition{Topic: topic}], err
 }
 
 func (r *cutReporter) observe(offset int64, report *rkcyv1.CutReport) {
@@ -131,7 +131,7 @@ func (r *cutReporter) follow(ctx context.Context, from int64) {
 	for {
 		reader, err := kafka.NewReader(r.member.cfg.Stream)
 		if err == nil {
-			err = reader.Follow(ctx, record.TopicPartition{Topic: r.member.cfg.CutTopic}, from, nil, func(rec record.Record) {
+			err = reader.Follow(ctx, logrecord.TopicPartition{Topic: r.member.cfg.CutTopic}, from, nil, func(rec logrecord.Record) {
 				report := &rkcyv1.CutReport{}
 				from = rec.Offset + 1                          // where a retry resumes
 				if proto.Unmarshal(rec.Value, report) == nil { // any other record only takes up its offset

@@ -11,8 +11,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -32,9 +32,9 @@ type KeyLoader interface {
 // CallLoader reads scheduled calls from a database. It must be safe for concurrent use.
 type CallLoader interface {
 	// LoadCalls returns the calls that q selects. It fails under the same conditions as Loader.LoadWithDeleted.
-	LoadCalls(ctx context.Context, q protocol.CallQuery) ([]protocol.StoredCall, error)
+	LoadCalls(ctx context.Context, q txnstate.CallQuery) ([]txnstate.StoredCall, error)
 	// CallTotals summarizes the calls by Concern. It is called once a second.
-	CallTotals(ctx context.Context) (map[string]protocol.CallTotals, error)
+	CallTotals(ctx context.Context) (map[string]txnstate.CallTotals, error)
 }
 
 // TableScanner reads the data for the filters of existing keys, with which a key that does not exist needs no load,
@@ -72,7 +72,7 @@ type database struct {
 	mu sync.Mutex
 	// applied maps each process partition to the sequence number of the last change that the
 	// database has applied.
-	applied map[record.TopicPartition]uint64
+	applied map[logrecord.TopicPartition]uint64
 	// endedLoads and endedScans list the reads that have ended.
 	endedLoads []*engine.Load
 	endedScans []*engine.KeyScan
@@ -102,7 +102,7 @@ func (d *database) fill(in *engine.Input) {
 func (d *database) Load(concern string, keys []string) engine.Rows {
 	ctx, cancel := context.WithTimeout(d.member.base, d.member.cfg.LoadTimeout)
 	defer cancel()
-	return d.member.p.load(ctx, concern, keys, record.DeletedVersions{})
+	return d.member.p.load(ctx, concern, keys, logrecord.DeletedVersions{})
 }
 
 // LoadKeys implements engine.Database.
@@ -117,7 +117,7 @@ func (d *database) LoadKeys(keys []string, window time.Duration) engine.KeyLooku
 }
 
 // LoadCalls implements engine.Database.
-func (d *database) LoadCalls(q protocol.CallQuery) ([]protocol.StoredCall, error) {
+func (d *database) LoadCalls(q txnstate.CallQuery) ([]txnstate.StoredCall, error) {
 	ctx, cancel := context.WithTimeout(d.member.base, d.member.cfg.LoadTimeout)
 	defer cancel()
 	calls, err := d.member.cfg.Loader.LoadCalls(ctx, q)
@@ -245,10 +245,10 @@ func (d *database) pollAppliedOffsets(ctx context.Context) {
 			return
 		case <-tick.C:
 		}
-		processOf := map[record.TopicPartition]record.TopicPartition{}
+		processOf := map[logrecord.TopicPartition]logrecord.TopicPartition{}
 		for _, tp := range d.member.ownedPartitions() {
 			if c := d.member.p.served[tp.Topic]; c.Retired == nil { // a retired partition has no changes to evict
-				processOf[record.TopicPartition{Topic: c.Topics.Storage, Partition: tp.Partition}] = tp
+				processOf[logrecord.TopicPartition{Topic: c.Topics.Storage, Partition: tp.Partition}] = tp
 			}
 		}
 		positions, err := d.member.admin.GroupPositions(ctx, d.member.cfg.TargetGroup, slices.Collect(maps.Keys(processOf)))
@@ -258,7 +258,7 @@ func (d *database) pollAppliedOffsets(ctx context.Context) {
 			}
 			continue
 		}
-		applied := map[record.TopicPartition]uint64{}
+		applied := map[logrecord.TopicPartition]uint64{}
 		for tp, at := range positions {
 			// Call Require before the engine learns the applied offset. The engine may then evict the instances whose
 			// changes were applied, so later loads must fail on a database that lacks those changes.

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -27,7 +27,7 @@ type damagedDatabase struct {
 }
 
 func (d damagedDatabase) LoadWithDeleted(
-	_ context.Context, _ string, keys []string, _ record.DeletedVersions,
+	_ context.Context, _ string, keys []string, _ logrecord.DeletedVersions,
 ) (map[string]*rkcyv1.Instance, error) {
 	var errs []error
 	for _, key := range keys {
@@ -94,7 +94,7 @@ type blockingDatabase struct {
 }
 
 func (d blockingDatabase) LoadWithDeleted(
-	ctx context.Context, _ string, keys []string, _ record.DeletedVersions,
+	ctx context.Context, _ string, keys []string, _ logrecord.DeletedVersions,
 ) (map[string]*rkcyv1.Instance, error) {
 	if slices.Contains(keys, "slow") {
 		d.blocked.Store(true)

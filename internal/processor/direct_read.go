@@ -13,9 +13,9 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/cache"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -54,7 +54,7 @@ type Found struct {
 // submissions. It is safe for concurrent use.
 type viewSet struct {
 	mu          sync.RWMutex
-	byPartition map[record.TopicPartition]*servedView
+	byPartition map[logrecord.TopicPartition]*servedView
 }
 
 // servedView is the committed view of a running partition, with the worker that owns it.
@@ -63,22 +63,22 @@ type servedView struct {
 	worker *worker
 }
 
-func (m *viewSet) get(tp record.TopicPartition) *servedView {
+func (m *viewSet) get(tp logrecord.TopicPartition) *servedView {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	return m.byPartition[tp]
 }
 
-func (m *viewSet) open(tp record.TopicPartition, s *servedView) {
+func (m *viewSet) open(tp logrecord.TopicPartition, s *servedView) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.byPartition == nil {
-		m.byPartition = map[record.TopicPartition]*servedView{}
+		m.byPartition = map[logrecord.TopicPartition]*servedView{}
 	}
 	m.byPartition[tp] = s
 }
 
-func (m *viewSet) close(tps ...record.TopicPartition) {
+func (m *viewSet) close(tps ...logrecord.TopicPartition) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, tp := range tps {
@@ -116,7 +116,7 @@ func (p *Processor) Read(ctx context.Context, r Read) ([]Found, error) {
 		if err != nil {
 			return nil, err
 		}
-		at := p.views.get(record.TopicPartition{Topic: topic, Partition: partition})
+		at := p.views.get(logrecord.TopicPartition{Topic: topic, Partition: partition})
 		if at == nil { // another processor has it, or it is still being restored
 			found[i].Err = errNotOwner(r.Concern, key)
 			continue
@@ -148,7 +148,7 @@ func (p *Processor) Read(ctx context.Context, r Read) ([]Found, error) {
 
 // ReadsDirectly returns the process partitions that currently serve direct reads. The set can
 // change at any time.
-func (p *Processor) ReadsDirectly() []record.TopicPartition {
+func (p *Processor) ReadsDirectly() []logrecord.TopicPartition {
 	p.views.mu.RLock()
 	defer p.views.mu.RUnlock()
 	return slices.Collect(maps.Keys(p.views.byPartition))
@@ -220,7 +220,7 @@ func loadError(logger *slog.Logger, concern string, instances int, err error) er
 	if _, ok := errors.AsType[*txn.Error](err); !ok { // an error without a code comes from the driver or the network
 		err = txn.Errorf(errcode.Unavailable, "the database is unavailable: %w", err)
 	}
-	redacted, id := protocol.Redact(err)
+	redacted, id := txnstate.Redact(err)
 	// A missing table, column or privilege is an outage too, as during a restore. With any other code, the error would be
 	// stored with the request's idempotency key, and its retries would get it after the database is back.
 	if keyOf(err) == "" && redacted.Code != errcode.Unavailable {
@@ -238,7 +238,7 @@ func loadError(logger *slog.Logger, concern string, instances int, err error) er
 
 // load reads instances with the Loader. It logs errors, and replaces them with redacted errors that
 // are safe to show to clients.
-func (p *Processor) load(ctx context.Context, concern string, keys []string, deleted record.DeletedVersions) engine.Rows {
+func (p *Processor) load(ctx context.Context, concern string, keys []string, deleted logrecord.DeletedVersions) engine.Rows {
 	found, err := p.cfg.Loader.LoadWithDeleted(ctx, concern, keys, deleted)
 	if err == nil {
 		return engine.Rows{Instances: found, Deleted: deleted}
@@ -310,7 +310,7 @@ func errNotOwner(concern, key string) *txn.Error {
 }
 
 // serveDirect opens a partition that the worker has just taken over to direct reads and direct submissions.
-func (w *worker) serveDirect(tp record.TopicPartition) {
+func (w *worker) serveDirect(tp logrecord.TopicPartition) {
 	if view := w.engine.View(tp); view != nil {
 		w.p.views.open(tp, &servedView{view: view, worker: w})
 		signal(w.p.preloader.wake) // the partition may have a new cache to fill

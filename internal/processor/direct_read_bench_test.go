@@ -7,7 +7,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/cache"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -17,7 +17,7 @@ func BenchmarkDirectRead(b *testing.B) {
 	router := &rig{partitions: 1}
 	cfg := Config{
 		Group: "g", TargetGroup: "t", ResponseTopic: "r", CutTopic: "e", Router: router, Loader: emptyDatabase{},
-		Journal: func(string, int32) record.TopicPartition { return record.TopicPartition{Topic: "j"} },
+		Journal: func(string, int32) logrecord.TopicPartition { return logrecord.TopicPartition{Topic: "j"} },
 		Concerns: []Served{
 			{
 				Definition: enginetest.ListDefinition("list"), Partitions: 1,
@@ -35,13 +35,13 @@ func BenchmarkDirectRead(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	m := cache.NewTable(record.TopicPartition{})
+	m := cache.NewTable(logrecord.TopicPartition{})
 	keys := make([]string, 1000)
 	for i := range keys {
 		keys[i] = fmt.Sprint("key-", i)
 		m.Load(keys[i], &rkcyv1.Instance{Value: make([]byte, 200), Version: 1})
 	}
-	p.views.open(record.TopicPartition{Topic: topic, Partition: n}, &servedView{view: m.View(), worker: w})
+	p.views.open(logrecord.TopicPartition{Topic: topic, Partition: n}, &servedView{view: m.View(), worker: w})
 	for _, size := range []int{1, 100} {
 		for _, session := range []bool{false, true} {
 			b.Run(fmt.Sprintf("keys=%d/session=%t", size, session), func(b *testing.B) {

@@ -15,7 +15,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/cache"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -131,7 +131,7 @@ func TestDirectReadErrors(t *testing.T) {
 	}
 	// A session read waits for a transaction that has locked the instance, until the caller's
 	// context ends.
-	tp := record.TopicPartition{Topic: r.prefix + ".list.process"}
+	tp := logrecord.TopicPartition{Topic: r.prefix + ".list.process"}
 	locked := cache.NewTable(tp)
 	p.views.open(tp, &servedView{view: locked.View(), worker: p.views.get(tp).worker})
 	id := txn.NewID()
@@ -164,7 +164,7 @@ func TestDirectReadErrors(t *testing.T) {
 func TestDirectReadNeedsALease(t *testing.T) {
 	value := &rkcyv1.Instance{Value: []byte("v"), Version: 3}
 	w := &worker{member: &member{lease: newLease()}}
-	s := &servedView{view: cache.NewTable(record.TopicPartition{}).View(), worker: w}
+	s := &servedView{view: cache.NewTable(logrecord.TopicPartition{}).View(), worker: w}
 	rejected := func() bool {
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel() // nobody renews this lease
@@ -201,7 +201,7 @@ func TestDirectReadNeedsALease(t *testing.T) {
 func TestDirectReadWaitsForRenewal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLease()
-		s := &servedView{view: cache.NewTable(record.TopicPartition{}).View(), worker: &worker{member: &member{lease: l}}}
+		s := &servedView{view: cache.NewTable(logrecord.TopicPartition{}).View(), worker: &worker{member: &member{lease: l}}}
 		if l.inUse() {
 			t.Error("the lease is in use before any read")
 		}
@@ -227,7 +227,7 @@ func TestDirectReadWaitsForRenewal(t *testing.T) {
 func TestOnlyFirstReadsWaitForUnresponsiveCoordinator(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLease()
-		s := &servedView{view: cache.NewTable(record.TopicPartition{}).View(), worker: &worker{member: &member{lease: l}}}
+		s := &servedView{view: cache.NewTable(logrecord.TopicPartition{}).View(), worker: &worker{member: &member{lease: l}}}
 		for outage := range 2 {
 			began := time.Now()
 			for range 10 {
@@ -250,12 +250,12 @@ func TestLeaseIgnoresRetiredPartitions(t *testing.T) {
 	p := &Processor{served: map[string]*engine.Concern{
 		"process.1": {Retired: &engine.Retirement{}}, "process.2": {Topics: engine.Topics{State: "state.2"}},
 	}}
-	before, now := record.TopicPartition{Topic: "process.1", Partition: 1}, record.TopicPartition{Topic: "process.2", Partition: 2}
-	if at, owned := p.leasePartition([]record.TopicPartition{before, now}); !owned ||
-		at != (record.TopicPartition{Topic: "state.2", Partition: 2}) {
+	before, now := logrecord.TopicPartition{Topic: "process.1", Partition: 1}, logrecord.TopicPartition{Topic: "process.2", Partition: 2}
+	if at, owned := p.leasePartition([]logrecord.TopicPartition{before, now}); !owned ||
+		at != (logrecord.TopicPartition{Topic: "state.2", Partition: 2}) {
 		t.Errorf("%v, %v", at, owned)
 	}
-	if at, owned := p.leasePartition([]record.TopicPartition{before}); owned {
+	if at, owned := p.leasePartition([]logrecord.TopicPartition{before}); owned {
 		t.Errorf("got lease partition %v for a retired partition, want none", at)
 	}
 }
@@ -276,7 +276,7 @@ func (d *sharedDatabase) insert(key string, m proto.Message) error {
 }
 
 func (d *sharedDatabase) LoadWithDeleted(
-	_ context.Context, _ string, keys []string, _ record.DeletedVersions,
+	_ context.Context, _ string, keys []string, _ logrecord.DeletedVersions,
 ) (map[string]*rkcyv1.Instance, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -7,7 +7,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
 const (
@@ -105,13 +105,13 @@ func (l *lease) inUse() bool {
 // leasePartition returns the state partition on which confirmMembership commits an offset. It
 // returns false if none of the owned partitions belongs to the current generation; retired
 // partitions need no lease.
-func (p *Processor) leasePartition(owned []record.TopicPartition) (record.TopicPartition, bool) {
+func (p *Processor) leasePartition(owned []logrecord.TopicPartition) (logrecord.TopicPartition, bool) {
 	for _, tp := range owned {
 		if c := p.served[tp.Topic]; c.Retired == nil {
-			return record.TopicPartition{Topic: c.Topics.State, Partition: tp.Partition}, true
+			return logrecord.TopicPartition{Topic: c.Topics.State, Partition: tp.Partition}, true
 		}
 	}
-	return record.TopicPartition{}, false
+	return logrecord.TopicPartition{}, false
 }
 
 // keepLease renews the worker's lease until ctx ends. It keeps the lease from expiring only while that is in use,

@@ -9,7 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/sketch"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/timers"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -83,19 +83,19 @@ func clipKey(key string) string { return strings.ToValidUTF8(key[:min(len(key), 
 
 // reportWaits adds the unfinished transactions of an engine to a load, so that "status" need not read the state topics.
 func reportWaits(load *adminv1.WorkerLoad, e *engine.Engine, w engine.Waiting) {
-	load.Waiting = map[string]int64{txnlog.StatePrepared: int64(w.Locks), txnlog.StateWaiting: int64(w.Waiters)}
+	load.Waiting = map[string]int64{logreader.StatePrepared: int64(w.Locks), logreader.StateWaiting: int64(w.Waiters)}
 	maps.DeleteFunc(load.GetWaiting(), func(_ string, n int64) bool { return n == 0 })
 	e.EachTimer(func(t *timers.Timer) {
-		load.Waiting[txnlog.SuspendedState(&rkcyv1.SuspendedVisit{Visit: t.Visit, DueMs: t.DueMs, Stuck: t.Stuck, Call: t.Call})]++
+		load.Waiting[logreader.SuspendedState(&rkcyv1.SuspendedVisit{Visit: t.Visit, DueMs: t.DueMs, Stuck: t.Stuck, Call: t.Call})]++
 	})
 	if w.OldestMs == 0 {
 		return
 	}
 	load.OldestOpen = &adminv1.WaitingTransaction{
-		TxnId: w.Oldest.ID.String(), State: txnlog.StateWaiting, SubmittedMs: w.OldestMs,
+		TxnId: w.Oldest.ID.String(), State: logreader.StateWaiting, SubmittedMs: w.OldestMs,
 		Concern: w.Oldest.Concern, Partition: w.Oldest.Partition, Key: clipKey(w.Oldest.Key),
 	}
 	if w.Oldest.IsLock {
-		load.OldestOpen.State = txnlog.StatePrepared
+		load.OldestOpen.State = logreader.StatePrepared
 	}
 }

@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
@@ -39,7 +39,7 @@ type member struct {
 	mu sync.Mutex
 	// owned lists the assigned process partitions, including paused ones and those being restored.
 	// Only the worker goroutine changes it.
-	owned []record.TopicPartition
+	owned []logrecord.TopicPartition
 
 	// wake is signaled when background work has a result that the worker should not leave until its next tick.
 	wake chan struct{}
@@ -51,22 +51,22 @@ type member struct {
 }
 
 // add records that tps have been assigned to the worker.
-func (m *member) add(tps []record.TopicPartition) {
+func (m *member) add(tps []logrecord.TopicPartition) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.owned = append(m.owned, tps...)
 }
 
 // remove records that tps have been revoked, and returns the number of remaining partitions.
-func (m *member) remove(tps []record.TopicPartition) int {
+func (m *member) remove(tps []logrecord.TopicPartition) int {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.owned = slices.DeleteFunc(m.owned, func(tp record.TopicPartition) bool { return slices.Contains(tps, tp) })
+	m.owned = slices.DeleteFunc(m.owned, func(tp logrecord.TopicPartition) bool { return slices.Contains(tps, tp) })
 	return len(m.owned)
 }
 
 // ownedPartitions returns a copy of the assigned partitions.
-func (m *member) ownedPartitions() []record.TopicPartition {
+func (m *member) ownedPartitions() []logrecord.TopicPartition {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return slices.Clone(m.owned)
@@ -82,5 +82,5 @@ func (m *member) confirmMembership() error {
 	if !owned {
 		return nil
 	}
-	return m.group.Commit(map[record.TopicPartition]kafka.Position{at: {Metadata: registry.EncodeLoad(m.load.Load())}})
+	return m.group.Commit(map[logrecord.TopicPartition]kafka.Position{at: {Metadata: registry.EncodeLoad(m.load.Load())}})
 }

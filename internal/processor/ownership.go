@@ -12,7 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -67,7 +67,7 @@ func (w *worker) restart() {
 
 // stopFetching stops reading partitions. A failure only wastes work, because the engine drops records of
 // partitions that it does not own.
-func (w *worker) stopFetching(tps ...record.TopicPartition) {
+func (w *worker) stopFetching(tps ...logrecord.TopicPartition) {
 	if err := w.member.input.Stop(tps...); err != nil {
 		w.cfg.Logger.Warn("cannot stop reading partitions", "error", err)
 	}
@@ -83,7 +83,7 @@ func (w *worker) releaseJournal() {
 }
 
 // onAssigned starts to restore newly assigned partitions. None of them is read until worker.adopt has started it.
-func (w *worker) onAssigned(tps []record.TopicPartition) {
+func (w *worker) onAssigned(tps []logrecord.TopicPartition) {
 	w.cfg.Logger.Info("partitions assigned", "partitions", len(tps))
 	w.member.add(tps)
 	w.restorer.assigned = time.Now()
@@ -96,7 +96,7 @@ func (w *worker) onAssigned(tps []record.TopicPartition) {
 
 // onRevoked releases revoked partitions. It first tries to commit the input that the engine has
 // already processed. lost is set if the group may already have reassigned the partitions.
-func (w *worker) onRevoked(tps []record.TopicPartition, lost bool) {
+func (w *worker) onRevoked(tps []logrecord.TopicPartition, lost bool) {
 	w.cfg.Logger.Info("partitions revoked", "partitions", len(tps), "lost", lost)
 	// Direct reads stop first. Once this function returns, another processor can own the partitions and change them.
 	w.member.lease.end()
@@ -116,7 +116,7 @@ func (w *worker) onRevoked(tps []record.TopicPartition, lost bool) {
 	case remaining == 0:
 		// No checkpoint refers to the journal any more, so maintenance may trim it.
 		w.releaseJournal()
-	case slices.ContainsFunc(tps, func(tp record.TopicPartition) bool { return w.p.journalOf(tp) == c.journal.Partition() }):
+	case slices.ContainsFunc(tps, func(tp logrecord.TopicPartition) bool { return w.p.journalOf(tp) == c.journal.Partition() }):
 		w.changeJournal() // the next owner may choose the same partition of the journal topic
 	}
 }
@@ -150,7 +150,7 @@ func (w *worker) changeJournal() {
 // checkpoints, so that the next owner need not replay the journal. It also reports the release to the cut
 // topic, so that storage workers can apply later cut numbers without waiting for a report from the next owner.
 // It returns true if that report was written.
-func (w *worker) release(tps []record.TopicPartition) (reported bool) {
+func (w *worker) release(tps []logrecord.TopicPartition) (reported bool) {
 	for _, tp := range tps {
 		w.calls.stop(tp)
 	}
@@ -178,14 +178,14 @@ func (w *worker) release(tps []record.TopicPartition) (reported bool) {
 // A paused or stopped partition is taken over as well, but then released instead of started. Its last owner
 // may have died without reporting a release to the cut topic, and storage workers cannot apply later cut
 // numbers until some worker reports on the partition.
-func (w *worker) restore(tp record.TopicPartition) {
+func (w *worker) restore(tp logrecord.TopicPartition) {
 	w.p.views.close(tp)
 	w.calls.reset(tp)
 	w.restorer.start(tp)
 }
 
 // mayStart reports whether a partition is neither paused nor stopped.
-func (w *worker) mayStart(tp record.TopicPartition) bool { return !w.isPaused(tp) && !w.stopped[tp] }
+func (w *worker) mayStart(tp logrecord.TopicPartition) bool { return !w.isPaused(tp) && !w.stopped[tp] }
 
 // adopt claims each restored partition by appending a checkpoint with the next epoch (see engine.EpochClaim), and
 // starts the partitions whose claim wins. No commit may be in flight.
@@ -246,7 +246,7 @@ func (w *worker) adopt() {
 // to the cut topic, and returns the claims with their outcomes, in the order of ready.
 func (w *worker) claimEpochs(ready []restoredPartition, position engine.JournalPosition) []*engine.EpochClaim {
 	claims := make([]*engine.EpochClaim, len(ready))
-	offsets := map[record.TopicPartition]kafka.Position{}
+	offsets := map[logrecord.TopicPartition]kafka.Position{}
 	for i, r := range ready {
 		// A checkpoint that names a journal was not final. Unless that journal is our own, its writer has died.
 		last := r.checkpoint.Writer
@@ -297,10 +297,10 @@ func (w *worker) syncIndexes(report int64) error {
 	}
 	ctx, cancel := context.WithTimeout(w.member.base, sendTimeout)
 	defer cancel()
-	tp := record.TopicPartition{Topic: w.cfg.PlatformTopic}
+	tp := logrecord.TopicPartition{Topic: w.cfg.PlatformTopic}
 	// Cannot fail: it has no text.
 	value, _ := proto.Marshal(&rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Takeover{Takeover: report}})
-	offsets, err := w.member.fast.Deliver(ctx, []record.Record{{Topic: tp.Topic, Key: []byte("takeover"), Value: value}}).Wait(ctx)
+	offsets, err := w.member.fast.Deliver(ctx, []logrecord.Record{{Topic: tp.Topic, Key: []byte("takeover"), Value: value}}).Wait(ctx)
 	if err == nil {
 		err = w.cfg.AwaitPlatform(ctx, offsets[tp])
 	}
@@ -325,7 +325,7 @@ func (w *worker) retainedPosition() (engine.JournalPosition, error) {
 // checkFetched returns an error if the consumer has skipped process records because they were
 // deleted, which the client library does silently. The subsequent restore then reports the data
 // loss.
-func (w *worker) checkFetched(records []record.Record) error {
+func (w *worker) checkFetched(records []logrecord.Record) error {
 	for len(records) > 0 {
 		// Find the first run of records of one partition without a gap. Those of an aggregated record share an offset.
 		first, n := &records[0], 1
@@ -336,12 +336,12 @@ func (w *worker) checkFetched(records []record.Record) error {
 		for n < len(records) && continues(n) {
 			n++
 		}
-		tp := record.TopicPartition{Topic: first.Topic, Partition: first.Partition}
+		tp := logrecord.TopicPartition{Topic: first.Topic, Partition: first.Partition}
 		// A gap in the offsets does not prove data loss, because the control records of another
 		// program's Kafka transactions also leave gaps. Check the partition's start offset.
 		if want := w.fetched[tp]; first.Offset > want && w.engine.View(tp) != nil {
 			ctx, cancel := context.WithTimeout(w.member.base, sendTimeout)
-			lows, err := w.member.admin.LowWatermarks(ctx, []record.TopicPartition{tp})
+			lows, err := w.member.admin.LowWatermarks(ctx, []logrecord.TopicPartition{tp})
 			cancel()
 			if err != nil {
 				return err

@@ -6,7 +6,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/invariant"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 )
 
@@ -31,8 +31,8 @@ func newRestoringWorker(t *testing.T) *worker {
 func TestFailedJournalAcquisitionRestartsAllRestores(t *testing.T) {
 	w := newRestoringWorker(t)
 	topic := w.cfg.Concerns[0].Topics.Process
-	restored, reading := record.TopicPartition{Topic: topic}, record.TopicPartition{Topic: topic, Partition: 1}
-	w.member.add([]record.TopicPartition{restored, reading})
+	restored, reading := logrecord.TopicPartition{Topic: topic}, logrecord.TopicPartition{Topic: topic, Partition: 1}
+	w.member.add([]logrecord.TopicPartition{restored, reading})
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	ended := make(chan *engine.WarmCopy)
@@ -53,12 +53,12 @@ func TestFailedJournalAcquisitionRestartsAllRestores(t *testing.T) {
 // The engine reports a violation only with its next batch, when the partition may already be revoked.
 func TestViolationAfterRevocationDoesNotStopNextAssignment(t *testing.T) {
 	w := newRestoringWorker(t)
-	tp := record.TopicPartition{Topic: w.cfg.Concerns[0].Topics.Process}
+	tp := logrecord.TopicPartition{Topic: w.cfg.Concerns[0].Topics.Process}
 	w.stopPartition(invariant.Catch(func() { invariant.Fail(tp, "on purpose") }))
 	if len(w.stalls.current) > 0 {
 		t.Errorf("stalls of a partition that the worker does not own: %v", w.stalls.current)
 	}
-	w.onAssigned([]record.TopicPartition{tp})
+	w.onAssigned([]logrecord.TopicPartition{tp})
 	if _, restoring := w.restorer.running[tp]; !restoring {
 		t.Error("the partition is not restored")
 	}

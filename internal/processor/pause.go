@@ -3,7 +3,7 @@ package processor
 import (
 	"maps"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
 // PauseSet lists the paused partitions, and the fenced edges whose requests must be rejected. It is
@@ -62,7 +62,7 @@ func (s *PauseSet) Has(concern string, partition int32) bool {
 	return s != nil && (s.concerns[concern] || s.partitions[pausedPartition{concern, partition}])
 }
 
-func (w *worker) isPaused(tp record.TopicPartition) bool {
+func (w *worker) isPaused(tp logrecord.TopicPartition) bool {
 	return w.paused.Has(w.p.served[tp.Topic].Name(), tp.Partition)
 }
 
@@ -82,7 +82,7 @@ func (w *worker) applyPauses() {
 		case is && !was:
 			w.stopFetching(tp)
 			w.restorer.cancel(tp)
-			reported := w.release([]record.TopicPartition{tp})
+			reported := w.release([]logrecord.TopicPartition{tp})
 			if !reported { // the databases wait for some report on the partition, and a takeover writes one
 				w.restore(tp)
 			}

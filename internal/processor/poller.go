@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
 // poller fetches the process records of a worker on a separate goroutine, because a poll
@@ -46,7 +46,7 @@ type pollRequest struct {
 
 // pollResult is the outcome of one poll.
 type pollResult struct {
-	records []record.Record
+	records []logrecord.Record
 	// more is set if the poll returned as many records as requested.
 	more bool
 	err  error
@@ -90,7 +90,7 @@ func (p *poller) interrupt() {
 }
 
 // take completes a request and returns its records, or none if they are stale.
-func (p *poller) take(got pollResult) ([]record.Record, error) {
+func (p *poller) take(got pollResult) ([]logrecord.Record, error) {
 	p.interrupt() // releases the context of a long poll
 	p.busy, p.lagging = false, got.more
 	if p.stale { // they were fetched for the previous engine; its successor fetches them again from its checkpoint

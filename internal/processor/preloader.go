@@ -10,7 +10,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/cache"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
 const (
@@ -43,7 +43,7 @@ type preloader struct {
 	// The remaining fields belong to the goroutine that calls run.
 
 	// open maps each partition that the running scan still fills to the view of its cache.
-	open map[record.TopicPartition]*cache.View
+	open map[logrecord.TopicPartition]*cache.View
 	// rows is the number of rows to read with the next query.
 	rows int
 	// share is the number of bytes that the running scan may still load.
@@ -126,13 +126,13 @@ func (pl *preloader) pending() (n int) {
 }
 
 // needed returns the views of the partitions of c that have a cache and are to be preloaded.
-func (pl *preloader) needed(c Served) map[record.TopicPartition]*cache.View {
+func (pl *preloader) needed(c Served) map[logrecord.TopicPartition]*cache.View {
 	if !c.Preload {
 		return nil
 	}
-	views := map[record.TopicPartition]*cache.View{}
+	views := map[logrecord.TopicPartition]*cache.View{}
 	for i := range c.Partitions {
-		tp := record.TopicPartition{Topic: c.Topics.Process, Partition: i}
+		tp := logrecord.TopicPartition{Topic: c.Topics.Process, Partition: i}
 		var view *cache.View
 		if at := pl.p.views.get(tp); at != nil { // the processor owns it; otherwise it may have a standby's copy
 			view = at.view
@@ -196,11 +196,11 @@ func (pl *preloader) preload(ctx context.Context, c Served, share int64) error {
 // load reads the uncached instances among keys, and offers them to their caches. It returns the keys of the rows
 // that were rejected, because they may have become stale during the read.
 func (pl *preloader) load(ctx context.Context, concern string, keys []string) (rejected []string, _ error) {
-	offers := map[record.TopicPartition][]engine.Offer{}
+	offers := map[logrecord.TopicPartition][]engine.Offer{}
 	var missing []string
 	for _, key := range keys {
 		topic, partition, err := pl.p.cfg.Router.Route(concern, key)
-		tp := record.TopicPartition{Topic: topic, Partition: partition}
+		tp := logrecord.TopicPartition{Topic: topic, Partition: partition}
 		view := pl.open[tp]
 		if err != nil || view == nil { // another processor's key, or one of a cache that is full
 			continue
@@ -260,7 +260,7 @@ func (pl *preloader) load(ctx context.Context, concern string, keys []string) (r
 // offer passes rows to the cache of an open partition, and reports whether the scan should continue to fill it. A
 // full cache counts as preloaded. A cache that is not found is either gone, or is being taken over and needs
 // another scan.
-func (pl *preloader) offer(tp record.TopicPartition, offers []engine.Offer) bool {
+func (pl *preloader) offer(tp logrecord.TopicPartition, offers []engine.Offer) bool {
 	view := pl.open[tp]
 	found, full := pl.p.standby.preload(tp, view, offers)
 	// The standby's copy keeps its view when it is taken over, so the rows are still valid for the worker that has it now.

@@ -11,7 +11,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/cache"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
@@ -59,8 +59,8 @@ func TestPreloadCompletesSmallTables(t *testing.T) {
 	copies := map[string]*engine.WarmCopy{}
 	p.standby.mu.Lock()
 	for _, c := range cfg.Concerns {
-		tp := record.TopicPartition{Topic: c.Topics.Process}
-		p.standby.copies[tp] = engine.NewWarmCopy(tp, p.served[tp.Topic], record.AppliedOffset{})
+		tp := logrecord.TopicPartition{Topic: c.Topics.Process}
+		p.standby.copies[tp] = engine.NewWarmCopy(tp, p.served[tp.Topic], logrecord.AppliedOffset{})
 		copies[c.Definition.Name] = p.standby.copies[tp]
 	}
 	p.standby.mu.Unlock()
@@ -81,13 +81,13 @@ func TestPreloadCompletesSmallTables(t *testing.T) {
 	for i, key := range keys[5000 : 5000+changed] {
 		value, err := proto.Marshal(&rkcyv1.Change{Key: key, After: db.rows[key]})
 		if err == nil {
-			err = copies["small"].AddChange(record.Record{Key: []byte(key), Value: value, Offset: int64(i), Sequence: uint64(i + 1)})
+			err = copies["small"].AddChange(logrecord.Record{Key: []byte(key), Value: value, Offset: int64(i), Sequence: uint64(i + 1)})
 		}
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := copies["small"].Advance(record.AppliedOffset{Next: changed, Number: changed}); err != nil {
+	if err := copies["small"].Advance(logrecord.AppliedOffset{Next: changed, Number: changed}); err != nil {
 		t.Fatal(err)
 	}
 	p.standby.trim()
@@ -100,7 +100,7 @@ func TestPreloadCompletesSmallTables(t *testing.T) {
 type slowRows struct{ *memoryDatabase }
 
 func (d slowRows) LoadWithDeleted(
-	ctx context.Context, concern string, keys []string, deleted record.DeletedVersions,
+	ctx context.Context, concern string, keys []string, deleted logrecord.DeletedVersions,
 ) (map[string]*rkcyv1.Instance, error) {
 	time.Sleep(time.Duration(len(keys)) * 10 * time.Millisecond)
 	if ctx.Err() != nil {
@@ -120,8 +120,8 @@ func TestPreloadKeepsQueriesShortOnSlowDatabase(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	tp := record.TopicPartition{Topic: cfg.Concerns[0].Topics.Process}
-	p.standby.copies[tp] = engine.NewWarmCopy(tp, p.served[tp.Topic], record.AppliedOffset{})
+	tp := logrecord.TopicPartition{Topic: cfg.Concerns[0].Topics.Process}
+	p.standby.copies[tp] = engine.NewWarmCopy(tp, p.served[tp.Topic], logrecord.AppliedOffset{})
 	synctest.Test(t, func(t *testing.T) {
 		err := p.preloader.preload(t.Context(), cfg.Concerns[0], cfg.CacheBytes)
 		if n := p.standby.status().Instances; err != nil || n != len(keys) {
@@ -151,8 +151,8 @@ func TestPreloadGivesUpWhileEveryRowIsRejected(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	tp := record.TopicPartition{Topic: cfg.Concerns[0].Topics.Process}
-	warm = engine.NewWarmCopy(tp, p.served[tp.Topic], record.AppliedOffset{})
+	tp := logrecord.TopicPartition{Topic: cfg.Concerns[0].Topics.Process}
+	warm = engine.NewWarmCopy(tp, p.served[tp.Topic], logrecord.AppliedOffset{})
 	p.standby.copies[tp] = warm
 	synctest.Test(t, func(t *testing.T) {
 		if err := p.preloader.preload(t.Context(), cfg.Concerns[0], cfg.CacheBytes); err != nil {

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
 // supervise preloads until ctx ends, and drops the unused rows of each table whose version changes. Another program may have
@@ -18,7 +18,7 @@ func (pl *preloader) supervise(ctx context.Context) {
 	defer preloading.Wait()
 	var last map[string]string
 	// outdated holds the partitions whose rows have yet to be dropped. One that is being taken over stays until it is found.
-	outdated := map[record.TopicPartition]bool{}
+	outdated := map[logrecord.TopicPartition]bool{}
 	for started := false; ; {
 		select {
 		case <-pl.p.tableVersions.attempted:
@@ -32,7 +32,7 @@ func (pl *preloader) supervise(ctx context.Context) {
 		}
 		for _, c := range pl.p.cfg.Concerns {
 			if name := c.Definition.Name; c.Preload && tableVersions[name] != last[name] {
-				for _, tp := range record.Partitions(c.Topics.Process, c.Partitions) {
+				for _, tp := range logrecord.Partitions(c.Topics.Process, c.Partitions) {
 					outdated[tp] = true
 				}
 			}
@@ -48,7 +48,7 @@ func (pl *preloader) supervise(ctx context.Context) {
 }
 
 // drop drops the preloaded rows of a partition, and reports whether it has found its cache.
-func (pl *preloader) drop(tp record.TopicPartition) (found bool) {
+func (pl *preloader) drop(tp logrecord.TopicPartition) (found bool) {
 	if pl.p.standby.dropPreloaded(tp) {
 		return true
 	}
@@ -59,7 +59,7 @@ func (pl *preloader) drop(tp record.TopicPartition) (found bool) {
 }
 
 // dropPreloaded is like preloader.drop for the standby's copies. It is safe for concurrent use.
-func (s *standby) dropPreloaded(tp record.TopicPartition) (found bool) {
+func (s *standby) dropPreloaded(tp logrecord.TopicPartition) (found bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	c := s.copies[tp]

@@ -16,13 +16,13 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
+	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
-	"github.com/rocketcycle/rocketcycle/internal/core/model"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -42,9 +42,10 @@ type Loader interface {
 	//
 	// If only some rows are unreadable, it returns the other instances and the errors.Join of one
 	// *txn.Error per row, each with the detail errdetail.Key.
-	LoadWithDeleted(ctx context.Context, concern string, keys []string, deleted record.DeletedVersions) (map[string]*rkcyv1.Instance, error)
+	LoadWithDeleted(ctx context.Context, concern string, keys []string,
+		deleted logrecord.DeletedVersions) (map[string]*rkcyv1.Instance, error)
 	// LoadDeleted returns all the deleted versions of a Concern. It reports errors as LoadWithDeleted does.
-	LoadDeleted(ctx context.Context, concern string) (record.DeletedVersions, error)
+	LoadDeleted(ctx context.Context, concern string) (logrecord.DeletedVersions, error)
 }
 
 // Served is a Concern that a processor serves.
@@ -52,7 +53,7 @@ type Served struct {
 	// Definition describes the Concern's name and commands.
 	Definition concern.Definition
 	// Placeholder is set instead if the program does not define the Concern. Only Definition.Name is then used.
-	Placeholder *model.Concern
+	Placeholder *datamodel.Concern
 	// Topics are the Concern's current topics.
 	Topics engine.Topics
 	// Generation identifies the set of topics in Topics. Each repartitioning of the Concern creates a new
@@ -61,7 +62,7 @@ type Served struct {
 	// Partitions is the number of partitions of Topics.
 	Partitions int32
 	// Partitioner maps keys to partitions, in agreement with Config.Router.
-	Partitioner record.Partitioner
+	Partitioner logrecord.Partitioner
 	// Preload makes the processor fill its caches with the Concern's instances in the background. It requires
 	// Config.Tables.
 	Preload bool
@@ -88,14 +89,14 @@ type Config struct {
 	// Concerns lists the Concerns to serve. At least one is required.
 	Concerns []Served
 	// Functions holds the application's functions.
-	Functions function.Set
+	Functions txnfunc.Set
 	// EdgeWaiters is engine.Config.EdgeWaiters.
 	EdgeWaiters int
 	// Budgets is engine.Config.Budgets. All workers share it.
 	Budgets engine.Budgets
 	// Journal returns the partition of the journal topic that the owner of a Concern's partition may commit to. It
 	// is required. Workers that get the same result are safe, but slower.
-	Journal func(concern string, partition int32) record.TopicPartition
+	Journal func(concern string, partition int32) logrecord.TopicPartition
 	// ResponseTopic is the topic to which responses are written.
 	ResponseTopic string
 	// CutTopic is the topic to which cut reports are written. It has one partition.
@@ -105,11 +106,11 @@ type Config struct {
 	TargetGroup string
 	// Position returns the position that the primary target had when it was last reached, or nil if
 	// it never was. It must not block. Default: nil.
-	Position func() *sink.Position
+	Position func() *storageapi.Position
 	// History and TraceCalls determine the details in outcome records; see engine.Config.
 	History, TraceCalls bool
 	// Router maps instances to process partitions. It is required.
-	Router protocol.Router
+	Router txnstate.Router
 	// ProcessTopics lists the topics that Router can return, including those that only other processors serve.
 	ProcessTopics []string
 	// Loader reads instances that are not cached. It is required.
@@ -118,7 +119,7 @@ type Config struct {
 	Tables TableScanner
 	// Relay submits messages to the processes that own their partitions, and reports for each record whether its
 	// commit was confirmed. It must return when ctx ends. Default: messages for other processes go through the log.
-	Relay func(ctx context.Context, records []record.Record) (committed []bool)
+	Relay func(ctx context.Context, records []logrecord.Record) (committed []bool)
 	// LogRouting reports whether transactions must travel through the process topics; see engine.Input.LogRouting. It is
 	// called before each step of an engine. Default: false.
 	LogRouting func() bool
@@ -207,7 +208,7 @@ func (c Config) WithDefaults() Config {
 		c.Outdated = func(context.Context, int64) (bool, error) { return false, nil }
 	}
 	if c.Position == nil {
-		c.Position = func() *sink.Position { return nil }
+		c.Position = func() *storageapi.Position { return nil }
 	}
 	if c.LogRouting == nil {
 		c.LogRouting = func() bool { return false }
@@ -288,7 +289,7 @@ type Processor struct {
 	served    map[string]*engine.Concern
 	telemetry *processorTelemetry
 	// queues maps each external command to its call queue.
-	queues map[*model.Command]*callQueue
+	queues map[*datamodel.Command]*callQueue
 
 	assigner assigner
 
@@ -304,7 +305,7 @@ type Processor struct {
 	preloader *preloader
 	// table versions and callTotals hold the results of TableScanner.TableVersions and CallLoader.CallTotals.
 	tableVersions polled[map[string]string]
-	callTotals    polled[map[string]protocol.CallTotals]
+	callTotals    polled[map[string]txnstate.CallTotals]
 	// attempts is held by the worker that records the attempts of its handlers after repeated crashes,
 	// so that the next crash of the process can be attributed to a single visit.
 	attempts sync.Mutex
@@ -316,12 +317,12 @@ func New(cfg Config) (*Processor, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("processor: %w", err)
 	}
-	p := &Processor{cfg: cfg, served: map[string]*engine.Concern{}, queues: map[*model.Command]*callQueue{}}
+	p := &Processor{cfg: cfg, served: map[string]*engine.Concern{}, queues: map[*datamodel.Command]*callQueue{}}
 	for _, s := range cfg.Concerns {
 		set := s.Placeholder
 		if set == nil {
 			var err error
-			if set, err = model.New(s.Definition); err != nil {
+			if set, err = datamodel.New(s.Definition); err != nil {
 				return nil, fmt.Errorf("processor: %w", err)
 			}
 		}
@@ -335,7 +336,7 @@ func New(cfg Config) (*Processor, error) {
 		}
 		p.addRetired(s, set)
 	}
-	p.standby = &standby{p: p, copies: map[record.TopicPartition]*engine.WarmCopy{}}
+	p.standby = &standby{p: p, copies: map[logrecord.TopicPartition]*engine.WarmCopy{}}
 	p.preloader = &preloader{p: p, wake: make(chan struct{}, 1)}
 	p.tableVersions.attempted = make(chan struct{}, 1) // for the preloader
 	var err error
@@ -411,7 +412,7 @@ type Retired struct {
 }
 
 // addRetired registers the retired topics of s.
-func (p *Processor) addRetired(s Served, set *model.Concern) {
+func (p *Processor) addRetired(s Served, set *datamodel.Concern) {
 	for _, r := range s.Retired {
 		p.served[r.Process] = &engine.Concern{
 			Model: set, Topics: engine.Topics{Process: r.Process, State: r.State}, Partitioner: s.Partitioner,

@@ -17,10 +17,10 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
@@ -38,25 +38,25 @@ type rig struct {
 	cfg        kafka.Config
 	prefix     string
 	partitions int32
-	client     *txnclient.Client
+	client     *txnsubmit.Client
 	slots      atomic.Int32 // one per partition, unless a test calls setSlots
 	pauses     atomic.Pointer[PauseSet]
 	processors sync.Map // the keys are all started *Processor values
 	submitted  atomic.Int64
 	relayed    atomic.Int64
-	owner      atomic.Pointer[func(protocol.Requests) error] // if set, it replaces the submit method
+	owner      atomic.Pointer[func(txnstate.Requests) error] // if set, it replaces the submit method
 	// functions is shared by the client and the processors. Add to it before a processor starts.
-	functions function.Set
+	functions txnfunc.Set
 	external  []concern.Command // commands in addition to those of enginetest.ListDefinition
 }
 
-// submit implements txnclient.Owner. It declines a quarter of the records and submits the rest. For a
+// submit implements txnsubmit.Owner. It declines a quarter of the records and submits the rest. For a
 // third of the submitted records, it simulates a lost response.
-func (r *rig) submit(ctx context.Context, requests protocol.Requests) error {
+func (r *rig) submit(ctx context.Context, requests txnstate.Requests) error {
 	if owner := r.owner.Load(); owner != nil {
 		return (*owner)(requests)
 	}
-	n, err := r.submitted.Add(1), protocol.ErrNotTaken
+	n, err := r.submitted.Add(1), txnstate.ErrNotTaken
 	if n%4 == 0 {
 		return err
 	}
@@ -79,7 +79,7 @@ func (r *rig) submit(ctx context.Context, requests protocol.Requests) error {
 const rigEdge = 7
 
 func (r *rig) Route(concern, key string) (string, int32, error) {
-	return r.prefix + "." + concern + ".process", record.PartitionFor([]byte(key), r.partitions), nil
+	return r.prefix + "." + concern + ".process", logrecord.PartitionFor([]byte(key), r.partitions), nil
 }
 
 func (r *rig) IdempotencyCoordinator() string { return "list" }
@@ -89,20 +89,20 @@ type emptyDatabase struct{}
 
 func (emptyDatabase) Require(uint64) {}
 
-func (emptyDatabase) LoadDeleted(context.Context, string) (record.DeletedVersions, error) {
-	return record.DeletedVersions{}, nil
+func (emptyDatabase) LoadDeleted(context.Context, string) (logrecord.DeletedVersions, error) {
+	return logrecord.DeletedVersions{}, nil
 }
 
-func (emptyDatabase) LoadWithDeleted(context.Context, string, []string, record.DeletedVersions) (map[string]*rkcyv1.Instance, error) {
+func (emptyDatabase) LoadWithDeleted(context.Context, string, []string, logrecord.DeletedVersions) (map[string]*rkcyv1.Instance, error) {
 	return nil, nil
 }
 
-func (emptyDatabase) LoadCalls(context.Context, protocol.CallQuery) ([]protocol.StoredCall, error) {
+func (emptyDatabase) LoadCalls(context.Context, txnstate.CallQuery) ([]txnstate.StoredCall, error) {
 	return nil, nil
 }
 
-func (emptyDatabase) CallTotals(context.Context) (map[string]protocol.CallTotals, error) {
-	return map[string]protocol.CallTotals{}, nil
+func (emptyDatabase) CallTotals(context.Context) (map[string]txnstate.CallTotals, error) {
+	return map[string]txnstate.CallTotals{}, nil
 }
 
 func (emptyDatabase) LoadKeys(context.Context, []string, time.Duration) (map[string]*rkcyv1.IdempotencyRecord, time.Time, error) {
@@ -120,7 +120,7 @@ func newRig(t *testing.T, partitions int32) *rig {
 
 func newRigOn(t *testing.T, cfg kafka.Config, partitions int32) *rig {
 	t.Helper()
-	r := &rig{t: t, cfg: cfg, prefix: kafkatest.Name(t, "rig"), partitions: partitions, functions: function.Set{}}
+	r := &rig{t: t, cfg: cfg, prefix: kafkatest.Name(t, "rig"), partitions: partitions, functions: txnfunc.Set{}}
 	admin, err := kafka.NewAdmin(r.cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -141,13 +141,13 @@ func newRigOn(t *testing.T, cfg kafka.Config, partitions int32) *rig {
 	if err != nil {
 		t.Fatal(err)
 	}
-	aggregator := txnclient.NewAggregator(producer, func(batches []protocol.Requests, done func(int, error)) {
+	aggregator := txnsubmit.NewAggregator(producer, func(batches []txnstate.Requests, done func(int, error)) {
 		for i, one := range batches {
 			go func() { done(i, r.submit(context.Background(), one)) }()
 		}
 	})
 	t.Cleanup(aggregator.Close)
-	r.client, err = txnclient.New(txnclient.Config{Router: r, Queue: aggregator, EdgeID: rigEdge})
+	r.client, err = txnsubmit.New(txnsubmit.Config{Router: r, Queue: aggregator, EdgeID: rigEdge})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -159,8 +159,8 @@ func newRigOn(t *testing.T, cfg kafka.Config, partitions int32) *rig {
 	started := make(chan struct{})
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		err := reader.Follow(ctx, record.TopicPartition{Topic: r.prefix + ".response"}, kafka.OffsetEnd,
-			func() { close(started) }, func(rec record.Record) {
+		err := reader.Follow(ctx, logrecord.TopicPartition{Topic: r.prefix + ".response"}, kafka.OffsetEnd,
+			func() { close(started) }, func(rec logrecord.Record) {
 				if err := r.client.Deliver(rec.Value); err != nil {
 					t.Error(err)
 				}
@@ -203,7 +203,7 @@ func (r *rig) config(session time.Duration) Config {
 		ResponseTopic: r.prefix + ".response", CutTopic: r.prefix + ".cut", Router: r, Functions: r.functions,
 		Loader: emptyDatabase{}, SessionTimeout: session, Logger: r.cfg.Logger, Pauses: r.pauses.Load, Relay: r.relay,
 		SlotTopic: func() string { return r.slotTopic(r.slots.Load()) },
-		Journal:   func(_ string, partition int32) record.TopicPartition { return r.partitionsOf("journal")[partition] },
+		Journal:   func(_ string, partition int32) logrecord.TopicPartition { return r.partitionsOf("journal")[partition] },
 		Concerns: []Served{{
 			Definition: lists, Partitions: r.partitions,
 			Topics: engine.Topics{
@@ -250,7 +250,7 @@ func listSteps(command string, keys ...string) txn.Step {
 	for _, key := range keys {
 		steps = append(steps, listStep(command, key).Step)
 	}
-	return function.List(steps...).Step
+	return txnfunc.List(steps...).Step
 }
 
 // listsOf decodes the results of a transaction from listSteps.
@@ -325,7 +325,9 @@ func TestProcessorRunsTransactions(t *testing.T) {
 // unavailableDatabase fails like the PostgreSQL client when it cannot connect.
 type unavailableDatabase struct{ emptyDatabase }
 
-func (unavailableDatabase) LoadWithDeleted(context.Context, string, []string, record.DeletedVersions) (map[string]*rkcyv1.Instance, error) {
+func (unavailableDatabase) LoadWithDeleted(
+	context.Context, string, []string, logrecord.DeletedVersions,
+) (map[string]*rkcyv1.Instance, error) {
 	return nil, txn.Errorf(errcode.Unavailable, "the database is unavailable; try again later: %w",
 		errors.New("failed to connect to `user=app`: 10.0.0.1:5432"))
 }

@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
 const (
@@ -41,12 +41,12 @@ type relayCall struct {
 
 // destination lists the messages that take the same route, and their indexes in the batch.
 type destination struct {
-	records []record.Record
+	records []logrecord.Record
 	indexes []int
 }
 
 // start submits messages in the background. It returns nil if all of them have to go through the log.
-func (r *relay) start(ctx context.Context, messages []record.Record) *relayCall {
+func (r *relay) start(ctx context.Context, messages []logrecord.Record) *relayCall {
 	if len(messages) == 0 || r.isPaused() {
 		return nil
 	}
@@ -54,7 +54,7 @@ func (r *relay) start(ctx context.Context, messages []record.Record) *relayCall 
 	var local, remote destination
 	for i, m := range messages {
 		to := &local
-		at := p.views.get(record.TopicPartition{Topic: m.Topic, Partition: m.Partition})
+		at := p.views.get(logrecord.TopicPartition{Topic: m.Topic, Partition: m.Partition})
 		switch {
 		case p.served[m.Topic] == nil, !isMessage(&m):
 			// A dead letter, a forwarded request, or a message for a Concern that this processor does not serve.
@@ -102,7 +102,7 @@ func (r *relay) start(ctx context.Context, messages []record.Record) *relayCall 
 
 // wait returns the messages that their receivers have not committed, in their original order. call is the result of
 // start for those messages.
-func (r *relay) wait(call *relayCall, messages []record.Record) (rest []record.Record) {
+func (r *relay) wait(call *relayCall, messages []logrecord.Record) (rest []logrecord.Record) {
 	if call == nil {
 		return messages
 	}

@@ -9,12 +9,12 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
 // relay implements Config.Relay. It drops some calls, loses the results of others, and lets one hang.
-func (r *rig) relay(ctx context.Context, records []record.Record) []bool {
+func (r *rig) relay(ctx context.Context, records []logrecord.Record) []bool {
 	committed := make([]bool, len(records))
 	n := r.relayed.Add(1)
 	if n%7 == 0 {

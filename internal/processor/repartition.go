@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 )
 
@@ -17,14 +17,14 @@ import (
 // repartitioning has succeeded or failed.
 func Recover(
 	ctx context.Context, stream kafka.Config, admin *kafka.Admin, group *kafka.Group, topics map[string]engine.Topics,
-	partitions []record.TopicPartition,
+	partitions []logrecord.TopicPartition,
 	announcement int64,
-) (map[record.TopicPartition]engine.Settled, error) {
+) (map[logrecord.TopicPartition]engine.Settled, error) {
 	assigned := time.Now() // or earlier
-	states, storages := make([]record.TopicPartition, len(partitions)), make([]record.TopicPartition, len(partitions))
+	states, storages := make([]logrecord.TopicPartition, len(partitions)), make([]logrecord.TopicPartition, len(partitions))
 	for i, tp := range partitions {
-		states[i] = record.TopicPartition{Topic: topics[tp.Topic].State, Partition: tp.Partition}
-		storages[i] = record.TopicPartition{Topic: topics[tp.Topic].Storage, Partition: tp.Partition}
+		states[i] = logrecord.TopicPartition{Topic: topics[tp.Topic].State, Partition: tp.Partition}
+		storages[i] = logrecord.TopicPartition{Topic: topics[tp.Topic].Storage, Partition: tp.Partition}
 	}
 	var checkpoints Checkpoints
 	if err := checkpoints.Update(ctx, stream, admin, states); err != nil {
@@ -44,7 +44,7 @@ func Recover(
 		return nil, err
 	}
 	tails, claims, offsets := map[engine.JournalPosition]*recoveredTail{}, make([]*engine.EpochClaim, len(partitions)),
-		map[record.TopicPartition]kafka.Position{}
+		map[logrecord.TopicPartition]kafka.Position{}
 	for i, tp := range partitions {
 		c, read := checkpoints.current[states[i]], checkpoints.read[states[i]]
 		if c.Writer != 0 { // its owner has not released it in order, so its journal may have later commits
@@ -82,7 +82,7 @@ func Recover(
 		return nil, err
 	}
 	placeClaims(ctx, stream, producer, claims)
-	out := map[record.TopicPartition]engine.Settled{}
+	out := map[logrecord.TopicPartition]engine.Settled{}
 	for i, b := range claims {
 		if b.Err != nil {
 			return nil, b.Err

@@ -12,8 +12,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -30,7 +30,7 @@ type restorer struct {
 
 	// running maps each partition that is being restored or awaits adoption to its restore. It belongs to
 	// the worker goroutine.
-	running map[record.TopicPartition]runningRestore
+	running map[logrecord.TopicPartition]runningRestore
 	// assigned is when the worker last received partitions. It belongs to the worker goroutine.
 	assigned time.Time
 	// results carries restored partitions to the worker goroutine.
@@ -50,7 +50,7 @@ type runningRestore struct {
 // must first append the checkpoint that begins the partition's next epoch.
 type restoredPartition struct {
 	ctx       context.Context //nolint:containedctx // shows whether the restore was canceled
-	partition record.TopicPartition
+	partition logrecord.TopicPartition
 	restorer  *engine.Restorer
 	// checkpoint is the previous owner's checkpoint, advanced to the end of its journal.
 	checkpoint engine.Checkpoint
@@ -58,7 +58,7 @@ type restoredPartition struct {
 
 // cancel stops the restore of tp, if any, invalidates a result that awaits adoption, and forgets the standby's copy.
 // It must be called on the worker goroutine.
-func (rs *restorer) cancel(tp record.TopicPartition) {
+func (rs *restorer) cancel(tp logrecord.TopicPartition) {
 	if r, ok := rs.running[tp]; ok {
 		r.cancel()
 		delete(rs.running, tp)
@@ -67,7 +67,7 @@ func (rs *restorer) cancel(tp record.TopicPartition) {
 
 // start restores tp in the background, and retries until it succeeds or is canceled. It replaces any
 // earlier restore of tp. It must be called on the worker goroutine.
-func (rs *restorer) start(tp record.TopicPartition) {
+func (rs *restorer) start(tp logrecord.TopicPartition) {
 	earlier, replaces := rs.running[tp]
 	rs.cancel(tp)
 	ctx, cancel := context.WithCancel(rs.member.base)
@@ -153,7 +153,7 @@ func (rs *restorer) awaitClosedIndexes(ctx context.Context, began time.Time) {
 // checkpoint, advanced to the end of its journal. If warm is not nil, takeOver reads only the records that this
 // copy lacks.
 func (rs *restorer) takeOver(
-	ctx context.Context, tp record.TopicPartition, warm *engine.WarmCopy,
+	ctx context.Context, tp logrecord.TopicPartition, warm *engine.WarmCopy,
 ) (*engine.Restorer, engine.Checkpoint, error) {
 	began := time.Now()
 	served := rs.member.p.served[tp.Topic]
@@ -167,11 +167,11 @@ func (rs *restorer) takeOver(
 		return nil, engine.Checkpoint{}, err
 	}
 	defer rs.member.wg.Go(reader.Close) // closing a client can take 100 ms
-	logs := []record.TopicPartition{tp, state}
+	logs := []logrecord.TopicPartition{tp, state}
 	if served.Retired == nil { // a retired partition only forwards its input, so it needs neither its changes nor its state
 		logs = append(logs, changes)
 	}
-	var ends map[record.TopicPartition]int64
+	var ends map[logrecord.TopicPartition]int64
 	readState := func() (err error) {
 		if ends, err = rs.member.admin.EndOffsets(ctx, logs); err != nil {
 			return err
@@ -210,7 +210,7 @@ func (rs *restorer) takeOver(
 	if r.Checkpoint().Epoch != c.Epoch {
 		return nil, c, fmt.Errorf("another worker has taken over the partition and begun epoch %d", r.Checkpoint().Epoch)
 	}
-	lows, err := rs.member.admin.LowWatermarks(ctx, []record.TopicPartition{tp})
+	lows, err := rs.member.admin.LowWatermarks(ctx, []logrecord.TopicPartition{tp})
 	if err == nil {
 		err = c.CheckRetained(tp, lows[tp], ends[tp], ends[state]+ends[changes] > 0)
 	}
@@ -248,8 +248,10 @@ func (rs *restorer) takeOver(
 // committed by the target's consumer group. They may lag behind the database, which only means that
 // more changes are read from the log. If one has expired or was reset, the position stored in the database is
 // used instead. If that is unknown too, the partition is omitted.
-func (m *member) appliedOffsets(ctx context.Context, tps []record.TopicPartition) (map[record.TopicPartition]record.AppliedOffset, error) {
-	logs := make([]record.TopicPartition, len(tps))
+func (m *member) appliedOffsets(
+	ctx context.Context, tps []logrecord.TopicPartition,
+) (map[logrecord.TopicPartition]logrecord.AppliedOffset, error) {
+	logs := make([]logrecord.TopicPartition, len(tps))
 	for i, tp := range tps {
 		logs[i] = m.p.storageOf(tp)
 	}
@@ -257,8 +259,8 @@ func (m *member) appliedOffsets(ctx context.Context, tps []record.TopicPartition
 	if err != nil {
 		return nil, err
 	}
-	applied, position := map[record.TopicPartition]record.AppliedOffset{}, m.cfg.Position()
-	var unknown []record.TopicPartition
+	applied, position := map[logrecord.TopicPartition]logrecord.AppliedOffset{}, m.cfg.Position()
+	var unknown []logrecord.TopicPartition
 	for i, tp := range tps {
 		switch at := positions[logs[i]]; {
 		case at.IsGenuine(): // not set by a tool, which could have moved it past changes that the database lacks
@@ -266,7 +268,7 @@ func (m *member) appliedOffsets(ctx context.Context, tps []record.TopicPartition
 			applied[tp] = at.AppliedOffset()
 		case position != nil:
 			m.cfg.Loader.Require(position.CutNumber)
-			applied[tp] = record.AppliedOffset(position.Applied[m.p.storagePartition(tp)])
+			applied[tp] = logrecord.AppliedOffset(position.Applied[m.p.storagePartition(tp)])
 		default:
 			unknown = append(unknown, logs[i])
 		}
@@ -277,33 +279,33 @@ func (m *member) appliedOffsets(ctx context.Context, tps []record.TopicPartition
 	lows, err := m.admin.LowWatermarks(ctx, unknown)
 	for i, tp := range tps {
 		if low, asked := lows[logs[i]]; asked && low == 0 { // all changes are still in the log
-			applied[tp] = record.AppliedOffset{}
+			applied[tp] = logrecord.AppliedOffset{}
 		}
 	}
 	return applied, err
 }
 
 // appliedOffset is like member.appliedOffsets for one partition. An unknown offset is an error.
-func (rs *restorer) appliedOffset(ctx context.Context, tp, changes record.TopicPartition) (record.AppliedOffset, error) {
-	applied, err := rs.member.appliedOffsets(ctx, []record.TopicPartition{tp})
+func (rs *restorer) appliedOffset(ctx context.Context, tp, changes logrecord.TopicPartition) (logrecord.AppliedOffset, error) {
+	applied, err := rs.member.appliedOffsets(ctx, []logrecord.TopicPartition{tp})
 	if at, known := applied[tp]; known || err != nil {
 		return at, err
 	}
-	return record.AppliedOffset{}, txn.Errorf(errcode.Unavailable,
+	return logrecord.AppliedOffset{}, txn.Errorf(errcode.Unavailable,
 		"the offset of group %s in %s[%d] has expired or was reset; the partition waits for the primary database",
 		rs.member.cfg.TargetGroup, changes.Topic, changes.Partition)
 }
 
 // storagePartition returns the name by which a storage target knows a process partition.
-func (p *Processor) storagePartition(tp record.TopicPartition) sink.Partition {
+func (p *Processor) storagePartition(tp logrecord.TopicPartition) storageapi.Partition {
 	c := p.served[tp.Topic]
-	return sink.Partition{Concern: c.Name(), Generation: c.Generation, Partition: tp.Partition}
+	return storageapi.Partition{Concern: c.Name(), Generation: c.Generation, Partition: tp.Partition}
 }
 
 // checkNotBehind returns a DATA_LOSS error if the storage partition or the database has changes that
 // the checkpoint and the journal lack. Serving the partition would give their numbers to other
 // changes. readState must read the new records of the state partition into r.
-func (rs *restorer) checkNotBehind(r *engine.Restorer, c engine.Checkpoint, tp record.TopicPartition, readState func() error) error {
+func (rs *restorer) checkNotBehind(r *engine.Restorer, c engine.Checkpoint, tp logrecord.TopicPartition, readState func() error) error {
 	known := r.Changes()
 	if position := rs.member.cfg.Position(); position != nil {
 		known = max(known, position.Applied[rs.member.p.storagePartition(tp)].Number)
@@ -328,16 +330,16 @@ func (rs *restorer) checkNotBehind(r *engine.Restorer, c engine.Checkpoint, tp r
 // the given end offset.
 func (rs *restorer) readChanges(
 	ctx context.Context, reader *kafka.Reader, r *engine.Restorer, c engine.Checkpoint,
-	tp, feed record.TopicPartition, end int64,
+	tp, feed logrecord.TopicPartition, end int64,
 ) (err error) {
-	var applied record.AppliedOffset
+	var applied logrecord.AppliedOffset
 	if end > 0 { // an empty partition has no applied offset to wait for
 		if applied, err = rs.appliedOffset(ctx, tp, feed); err != nil {
 			return fmt.Errorf("read the applied offset: %w", err)
 		}
 	}
 	r.SetApplied(applied.Number)
-	change := func(rec record.Record) error {
+	change := func(rec logrecord.Record) error {
 		if rec.Sequence%64 == 0 {
 			runtime.Gosched() // yield, or each restore would delay other requests by whole 10 ms time slices
 		}
@@ -359,8 +361,8 @@ func (rs *restorer) readChanges(
 }
 
 // rangeReader returns a function that reads from a partition with reader.
-func rangeReader(ctx context.Context, reader *kafka.Reader, tp record.TopicPartition) engine.ReadRange {
-	return func(from, end int64, fn func(record.Record) error) error {
+func rangeReader(ctx context.Context, reader *kafka.Reader, tp logrecord.TopicPartition) engine.ReadRange {
+	return func(from, end int64, fn func(logrecord.Record) error) error {
 		_, err := reader.ReadUntil(ctx, tp, from, end, fn)
 		return err
 	}
@@ -374,7 +376,7 @@ var errFarBehind = errors.New("the copy is far behind the primary database")
 
 // catchUp passes to a standby's copy the changes that it lacks, reading up to the given end offset.
 func (rs *restorer) catchUp(
-	ctx context.Context, reader *kafka.Reader, warm *engine.WarmCopy, c engine.Checkpoint, tp record.TopicPartition, end int64,
+	ctx context.Context, reader *kafka.Reader, warm *engine.WarmCopy, c engine.Checkpoint, tp logrecord.TopicPartition, end int64,
 ) error {
 	changes := rs.member.p.storageOf(tp)
 	// A copy that is far behind the log is still the best start, unless the database is far ahead of it too.

@@ -8,7 +8,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -22,7 +22,7 @@ func TestWorkersShareJournalPartition(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	cfg, shared := r.config(0), r.partitionsOf("journal")[0]
-	cfg.Workers, cfg.Journal = 2, func(string, int32) record.TopicPartition { return shared }
+	cfg.Workers, cfg.Journal = 2, func(string, int32) logrecord.TopicPartition { return shared }
 	p, stop := r.startConfig(cfg)
 	defer stop()
 	const keys, rounds = 8, 5
@@ -56,7 +56,7 @@ func TestWorkersShareJournalPartition(t *testing.T) {
 	var checkpoints Checkpoints
 	testkit.Until(t, "all checkpoints refer to the end of the journal", func() bool {
 		time.Sleep(time.Second)
-		ends, err := admin.EndOffsets(ctx, []record.TopicPartition{shared})
+		ends, err := admin.EndOffsets(ctx, []logrecord.TopicPartition{shared})
 		return err == nil && checkpoints.Update(ctx, r.cfg, admin, r.partitionsOf("state")) == nil &&
 			checkpoints.JournalStarts()[shared] == ends[shared]
 	})

@@ -10,7 +10,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -32,7 +32,7 @@ type Stall struct {
 const stallGrace = 10 * time.Second
 
 // restoreCondition describes a restore that failed with err.
-func restoreCondition(tp record.TopicPartition, err error) engine.Condition {
+func restoreCondition(tp logrecord.TopicPartition, err error) engine.Condition {
 	if txn.CodeOf(err) == errcode.DataLoss {
 		return engine.Condition{
 			Partition: tp, Kind: health.DataLoss, Cause: "the partition is not served because data is missing: " + err.Error(),
@@ -55,7 +55,7 @@ type stallSet struct {
 }
 
 type stallKey struct {
-	tp   record.TopicPartition
+	tp   logrecord.TopicPartition
 	kind health.Kind
 }
 
@@ -86,7 +86,7 @@ func (s *stallSet) put(c engine.Condition, now time.Time, derived bool) {
 }
 
 // clear ends the conditions of a partition that are of the given kinds.
-func (s *stallSet) clear(tp record.TopicPartition, kinds ...health.Kind) {
+func (s *stallSet) clear(tp logrecord.TopicPartition, kinds ...health.Kind) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, kind := range kinds {
@@ -142,7 +142,7 @@ func (f *commitFailures) add(err error, now time.Time) {
 }
 
 // conditions returns a condition for each owned partition while commits keep failing.
-func (f *commitFailures) conditions(owned []record.TopicPartition, restoring bool, now time.Time) (out []engine.Condition) {
+func (f *commitFailures) conditions(owned []logrecord.TopicPartition, restoring bool, now time.Time) (out []engine.Condition) {
 	// Each failure is followed by a restore, so only the time after the restores shows that commits work again.
 	if restoring {
 		f.restoring = now

@@ -10,14 +10,14 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
 func TestConditionIsReportedAfterItsGracePeriod(t *testing.T) {
 	var s stallSet
-	tp, start := record.TopicPartition{Topic: "t"}, time.Unix(1000, 0)
+	tp, start := logrecord.TopicPartition{Topic: "t"}, time.Unix(1000, 0)
 	derived := []engine.Condition{{Partition: tp, Kind: health.DatabaseBehind, Grace: stallGrace}}
 	s.set(restoreCondition(tp, errors.New("first")), start)
 	s.setDerived(derived, start)
@@ -43,7 +43,7 @@ func TestConditionIsReportedAfterItsGracePeriod(t *testing.T) {
 
 func TestOnlyRepeatedCommitFailuresAreReported(t *testing.T) {
 	var f commitFailures
-	owned, now := []record.TopicPartition{{Topic: "t"}}, time.Unix(1000, 0)
+	owned, now := []logrecord.TopicPartition{{Topic: "t"}}, time.Unix(1000, 0)
 	for i := 1; i <= failedCommitsLimit; i++ {
 		f.add(errors.New("rejected"), now)
 		now = now.Add(time.Minute) // a slow restore does not reset the count of failed commits
@@ -71,7 +71,7 @@ func TestFailedCheckpointOfIdlePartitionIsRepeated(t *testing.T) {
 	for _, failed := range []bool{false, true, false} {
 		w.checkpointer.dirty = false
 		w.checkpointer.running = &checkpointWrite{
-			checkpoints: map[record.TopicPartition]engine.Checkpoint{tp: {}}, failed: failed, done: make(chan struct{}),
+			checkpoints: map[logrecord.TopicPartition]engine.Checkpoint{tp: {}}, failed: failed, done: make(chan struct{}),
 		}
 		close(w.checkpointer.running.done)
 		w.checkpointer.wait(w.engine)
@@ -88,7 +88,7 @@ type violatingRouter struct{ *rig }
 func (r violatingRouter) Route(concern, key string) (string, int32, error) {
 	topic, partition, err := r.rig.Route(concern, key)
 	if key == "violate" {
-		invariant.Fail(record.TopicPartition{Topic: topic, Partition: partition}, "on purpose")
+		invariant.Fail(logrecord.TopicPartition{Topic: topic, Partition: partition}, "on purpose")
 	}
 	return topic, partition, err
 }
@@ -97,7 +97,7 @@ func TestViolatedInvariantStopsOnlyItsPartition(t *testing.T) {
 	r := newRig(t, 2)
 	_, partition, _ := r.Route("list", "violate")
 	other := "k"
-	for record.PartitionFor([]byte(other), 2) == partition {
+	for logrecord.PartitionFor([]byte(other), 2) == partition {
 		other += "k"
 	}
 	p, _ := r.startWith(func(c *Config) { c.Router = violatingRouter{r} })

@@ -13,7 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/cache"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 )
 
@@ -58,28 +58,28 @@ type standby struct {
 	// mu guards copies and their contents.
 	mu sync.Mutex
 	// copies maps each followed process partition to its copy.
-	copies map[record.TopicPartition]*engine.WarmCopy
+	copies map[logrecord.TopicPartition]*engine.WarmCopy
 
 	// The remaining fields belong to the goroutine that calls run.
 
 	// follower reads the logs of the copies. It is nil while there are none.
 	follower *kafka.Follower
 	// logs maps each partition that the follower reads to its use.
-	logs map[record.TopicPartition]followedLog
+	logs map[logrecord.TopicPartition]followedLog
 	// lastStandby is when the processor was last seen to own no partition.
 	lastStandby time.Time
 }
 
 // followedLog is a state or storage partition that feeds a copy.
 type followedLog struct {
-	process record.TopicPartition
+	process logrecord.TopicPartition
 	copy    *engine.WarmCopy
 	// add applies a record to the copy.
-	add func(record.Record) error
+	add func(logrecord.Record) error
 }
 
 // take stops following a partition and returns its copy, or nil if there is none. It is safe for concurrent use.
-func (s *standby) take(tp record.TopicPartition) *engine.WarmCopy {
+func (s *standby) take(tp logrecord.TopicPartition) *engine.WarmCopy {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	c := s.copies[tp]
@@ -88,7 +88,7 @@ func (s *standby) take(tp record.TopicPartition) *engine.WarmCopy {
 }
 
 // view returns the view of a partition's copy, or nil if there is no copy. It is safe for concurrent use.
-func (s *standby) view(tp record.TopicPartition) *cache.View {
+func (s *standby) view(tp logrecord.TopicPartition) *cache.View {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if c := s.copies[tp]; c != nil {
@@ -99,7 +99,7 @@ func (s *standby) view(tp record.TopicPartition) *cache.View {
 
 // preload offers rows to the copy of a partition. It reports whether the copy with the given view still exists, and
 // whether a row did not fit in Config.CacheBytes. It is safe for concurrent use.
-func (s *standby) preload(tp record.TopicPartition, view *cache.View, offers []engine.Offer) (found, full bool) {
+func (s *standby) preload(tp logrecord.TopicPartition, view *cache.View, offers []engine.Offer) (found, full bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	c := s.copies[tp]
@@ -111,7 +111,7 @@ func (s *standby) preload(tp record.TopicPartition, view *cache.View, offers []e
 }
 
 // discard counts and logs the loss of a copy. It is safe for concurrent use.
-func (s *standby) discard(tp record.TopicPartition, reason error) {
+func (s *standby) discard(tp logrecord.TopicPartition, reason error) {
 	s.discarded.Add(1)
 	s.p.cfg.Logger.Warn("discarding the standby's copy of a partition", "topic", tp.Topic, "partition", tp.Partition, "reason", reason)
 }
@@ -169,7 +169,7 @@ func (s *standby) review(ctx context.Context, m *member) error {
 		}
 	}
 	s.trim()
-	var obsolete []record.TopicPartition
+	var obsolete []logrecord.TopicPartition
 	for tp, l := range s.logs {
 		if s.copies[l.process] != l.copy { // its copy was taken over or discarded
 			obsolete = append(obsolete, tp)
@@ -189,13 +189,13 @@ func (s *standby) review(ctx context.Context, m *member) error {
 }
 
 // appliedOffsets returns the primary target's applied offsets by process partition. It omits those that are unknown.
-func (s *standby) appliedOffsets(ctx context.Context, m *member) map[record.TopicPartition]record.AppliedOffset {
+func (s *standby) appliedOffsets(ctx context.Context, m *member) map[logrecord.TopicPartition]logrecord.AppliedOffset {
 	ctx, cancel := context.WithTimeout(ctx, standbyTimeout)
 	defer cancel()
-	var tps []record.TopicPartition
+	var tps []logrecord.TopicPartition
 	for _, c := range s.p.cfg.Concerns {
 		for i := range c.Partitions {
-			tps = append(tps, record.TopicPartition{Topic: c.Topics.Process, Partition: i})
+			tps = append(tps, logrecord.TopicPartition{Topic: c.Topics.Process, Partition: i})
 		}
 	}
 	applied, err := m.appliedOffsets(ctx, tps)
@@ -206,15 +206,15 @@ func (s *standby) appliedOffsets(ctx context.Context, m *member) map[record.Topi
 }
 
 // start creates the missing copies of the partitions whose applied offsets are given.
-func (s *standby) start(applied map[record.TopicPartition]record.AppliedOffset) (err error) {
+func (s *standby) start(applied map[logrecord.TopicPartition]logrecord.AppliedOffset) (err error) {
 	if s.follower == nil {
 		s.follower, err = kafka.NewBulkFollower(s.p.cfg.Stream, standbyFetchWait)
 		if err != nil {
 			return err
 		}
-		s.logs = map[record.TopicPartition]followedLog{}
+		s.logs = map[logrecord.TopicPartition]followedLog{}
 	}
-	from := map[record.TopicPartition]int64{}
+	from := map[logrecord.TopicPartition]int64{}
 	s.mu.Lock()
 	for tp, at := range applied {
 		state, changes := s.p.stateOf(tp), s.p.storageOf(tp)
@@ -239,7 +239,7 @@ func (s *standby) isFull() bool { return s.status().UnflushedBytes > s.p.cfg.Cac
 
 // read applies new records to the copies until the given time.
 func (s *standby) read(ctx context.Context, until time.Time) (err error) {
-	var records []record.Record
+	var records []logrecord.Record
 	for s.follower != nil && !s.isFull() && ctx.Err() == nil && time.Now().Before(until) {
 		clear(records)
 		records = records[:0]
@@ -266,7 +266,7 @@ func (s *standby) read(ctx context.Context, until time.Time) (err error) {
 }
 
 // apply passes records to their copies. It ignores the records of copies that were taken or discarded.
-func (s *standby) apply(records []record.Record) {
+func (s *standby) apply(records []logrecord.Record) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for len(records) > 0 {
@@ -274,7 +274,7 @@ func (s *standby) apply(records []record.Record) {
 		for n < len(records) && records[n].Partition == first.Partition && records[n].Topic == first.Topic {
 			n++
 		}
-		l, followed := s.logs[record.TopicPartition{Topic: first.Topic, Partition: first.Partition}]
+		l, followed := s.logs[logrecord.TopicPartition{Topic: first.Topic, Partition: first.Partition}]
 		if followed && s.copies[l.process] == l.copy {
 			for _, rec := range records[:n] {
 				if err := l.add(rec); err != nil {

@@ -18,8 +18,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/idempotency"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devbroker"
@@ -31,7 +31,7 @@ import (
 // memoryDatabase is a primary target that applies the changes only when a test calls apply.
 type memoryDatabase struct {
 	emptyDatabase
-	position atomic.Pointer[sink.Position]
+	position atomic.Pointer[storageapi.Position]
 	// down makes loads and scans fail.
 	down atomic.Bool
 
@@ -42,7 +42,7 @@ type memoryDatabase struct {
 func newMemoryDatabase() *memoryDatabase { return &memoryDatabase{rows: map[string]*rkcyv1.Instance{}} }
 
 func (db *memoryDatabase) LoadWithDeleted(
-	_ context.Context, _ string, keys []string, _ record.DeletedVersions,
+	_ context.Context, _ string, keys []string, _ logrecord.DeletedVersions,
 ) (map[string]*rkcyv1.Instance, error) {
 	if db.down.Load() {
 		return nil, txn.Errorf(errcode.Unavailable, "the database is down")
@@ -90,14 +90,14 @@ func (db *memoryDatabase) insert(t *testing.T, keys ...string) {
 // apply waits until the storage topic has the given number of changes and the outcomes of their transactions, and applies them.
 func (db *memoryDatabase) apply(r *rig, changes uint64) {
 	r.t.Helper()
-	position := &sink.Position{Applied: map[sink.Partition]sink.AppliedOffset{}}
+	position := &storageapi.Position{Applied: map[storageapi.Partition]storageapi.AppliedOffset{}}
 	rows := map[string]*rkcyv1.Instance{}
 	testkit.Until(r.t, "the storage topic has all changes", func() bool {
 		var total uint64
 		wrote, ended := map[txn.ID]bool{}, map[txn.ID]bool{}
 		for _, tp := range r.partitionsOf("storage") {
-			var at sink.AppliedOffset
-			r.read(tp, func(rec record.Record) error {
+			var at storageapi.AppliedOffset
+			r.read(tp, func(rec logrecord.Record) error {
 				at.Next = rec.Offset + 1
 				if rec.Sequence != at.Number+1 {
 					return nil
@@ -115,7 +115,7 @@ func (db *memoryDatabase) apply(r *rig, changes uint64) {
 				}
 				return err
 			})
-			position.Applied[sink.Partition{Concern: "list", Partition: tp.Partition}] = at
+			position.Applied[storageapi.Partition{Concern: "list", Partition: tp.Partition}] = at
 		}
 		maps.DeleteFunc(wrote, func(id txn.ID, _ bool) bool { return ended[id] })
 		return total == changes && len(wrote) == 0
@@ -358,8 +358,8 @@ func TestStandbyDiscardsCopyAfterGap(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer admin.Close()
-	end := r.db.position.Load().Applied[sink.Partition{Concern: "list"}].Next
-	if err := admin.DeleteRecordsBefore(t.Context(), map[record.TopicPartition]int64{r.partitionsOf("storage")[0]: end}); err != nil {
+	end := r.db.position.Load().Applied[storageapi.Partition{Concern: "list"}].Next
+	if err := admin.DeleteRecordsBefore(t.Context(), map[logrecord.TopicPartition]int64{r.partitionsOf("storage")[0]: end}); err != nil {
 		t.Fatal(err)
 	}
 	standby.standby.mu.Lock()
@@ -423,7 +423,7 @@ type slowLoader struct {
 }
 
 func (l slowLoader) LoadWithDeleted(
-	ctx context.Context, concern string, keys []string, _ record.DeletedVersions,
+	ctx context.Context, concern string, keys []string, _ logrecord.DeletedVersions,
 ) (map[string]*rkcyv1.Instance, error) {
 	defer l.meanwhile()
 	return l.memoryDatabase.LoadWithDeleted(ctx, concern, keys, nil)

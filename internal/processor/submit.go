@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/record/writerid"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord/writerid"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -33,42 +33,42 @@ type submission struct {
 //nolint:forcetypeassert // Submit sets Tag to a *submission
 func submissionOf(s *engine.Submission) *submission { return s.Tag.(*submission) }
 
-// decline finishes submissions with protocol.ErrNotTaken, which makes their senders send the records
+// decline finishes submissions with txnstate.ErrNotTaken, which makes their senders send the records
 // through the log.
 func decline(submissions []*engine.Submission) {
 	for _, s := range submissions {
-		submissionOf(s).finish(nil, protocol.ErrNotTaken)
+		submissionOf(s).finish(nil, txnstate.ErrNotTaken)
 	}
 }
 
 // submissionResult is the outcome of a submission.
 type submissionResult struct {
-	replies []protocol.Reply
+	replies []txnstate.Reply
 	err     error
 }
 
 // finish passes the result to the sender, and reports whether the sender's edge is certain to receive it. A result that
 // crosses the network can be lost without the worker knowing.
-func (s *submission) finish(replies []protocol.Reply, err error) (certain bool) {
+func (s *submission) finish(replies []txnstate.Reply, err error) (certain bool) {
 	// The result is sent first, so a sender that loses the race for settled always finds it; see wait.
 	s.done <- submissionResult{replies, err}
 	return s.settled.CompareAndSwap(false, true) && s.local
 }
 
 // isMessage reports whether r is a numbered message from a worker, as opposed to a request.
-func isMessage(r *record.Record) bool {
+func isMessage(r *logrecord.Record) bool {
 	return r.Writer != 0 && r.Sequence != 0 && !writerid.SendsRequests(r.Writer)
 }
 
 // Submit passes records directly to the workers that own their partitions, bypassing the log. They
-// are first visits with sequence numbers from a txnclient.Aggregator, or the committed messages of another
+// are first visits with sequence numbers from a txnsubmit.Aggregator, or the committed messages of another
 // worker, in which case edge is 0.
 //
 // If err is nil, record i was committed unless declined[i] is true, and the caller must send the
 // declined records through the log. Submit also returns the edge's responses that were ready at the
 // time of the commit. After an error, the caller must send all records through the log. It must
 // keep their sequence numbers, because some of them may have been committed.
-func (p *Processor) Submit(ctx context.Context, edge uint64, records ...record.Record) (responses [][]byte, declined []bool, err error) {
+func (p *Processor) Submit(ctx context.Context, edge uint64, records ...logrecord.Record) (responses [][]byte, declined []bool, err error) {
 	all := make([]submission, len(records))
 	for i, r := range records {
 		all[i].Record = r
@@ -82,11 +82,11 @@ func (p *Processor) Submit(ctx context.Context, edge uint64, records ...record.R
 	}
 	declined = make([]bool, len(records))
 	for i := range all {
-		out := submissionResult{err: protocol.ErrNotTaken}
+		out := submissionResult{err: txnstate.ErrNotTaken}
 		if byQueue[all[i].queue] != nil {
 			out = all[i].wait(ctx)
 		}
-		declined[i] = errors.Is(out.err, protocol.ErrNotTaken)
+		declined[i] = errors.Is(out.err, txnstate.ErrNotTaken)
 		if out.err != nil && !declined[i] { // the record may have been committed, which declined cannot express
 			return nil, nil, out.err
 		}
@@ -99,12 +99,12 @@ func (p *Processor) Submit(ctx context.Context, edge uint64, records ...record.R
 
 // SubmitLocal is like Submit for an edge in this process, but encodes nothing and does not block. It returns the indexes
 // of the batches that no worker of this processor owns. For each other batch, it calls done with the result that a
-// txnclient.Owner reports. It gives up on a worker that serves no request within the timeout. It waits for each worker on a
+// txnsubmit.Owner reports. It gives up on a worker that serves no request within the timeout. It waits for each worker on a
 // separate goroutine, so that one delays no other.
 //
 // The caller must deliver the responses that done receives, because they are not written to the response topic.
 func (p *Processor) SubmitLocal(
-	edge uint64, batches []protocol.Requests, timeout time.Duration, done func(i int, replies []protocol.Reply, err error),
+	edge uint64, batches []txnstate.Requests, timeout time.Duration, done func(i int, replies []txnstate.Reply, err error),
 ) (foreign []int) {
 	all := make([]submission, len(batches))
 	for i, requests := range batches {
@@ -138,7 +138,7 @@ func (p *Processor) SubmitLocal(
 				if all[i].queue != queue {
 					continue
 				}
-				out := submissionResult{err: protocol.ErrNotTaken}
+				out := submissionResult{err: txnstate.ErrNotTaken}
 				if taken {
 					out = all[i].wait(ctx)
 				}
@@ -187,7 +187,7 @@ func (p *Processor) route(edge uint64, all []submission) map[chan []*engine.Subm
 	byQueue := map[chan []*engine.Submission][]*engine.Submission{}
 	for i := range all {
 		s, r := &all[i], &all[i].Record
-		at := p.views.get(record.TopicPartition{Topic: r.Topic, Partition: r.Partition})
+		at := p.views.get(logrecord.TopicPartition{Topic: r.Topic, Partition: r.Partition})
 		// Without a number, the copy that the sender may append to the log would run again. A retired partition only
 		// forwards.
 		if at == nil || r.Sequence == 0 || p.served[r.Topic].Retired != nil {
@@ -264,9 +264,9 @@ func completeSubmissions(b *engine.Batch) (all, certain bool) {
 	if len(b.Submissions) == 0 {
 		return len(b.Replies) == 0, true
 	}
-	responses, certain := map[uint64][]protocol.Reply{}, true
+	responses, certain := map[uint64][]txnstate.Reply{}, true
 	if len(b.Replies) > 0 { // usually one edge gets them all
-		responses[b.Replies[0].Edge] = make([]protocol.Reply, 0, len(b.Replies))
+		responses[b.Replies[0].Edge] = make([]txnstate.Reply, 0, len(b.Replies))
 	}
 	for _, r := range b.Replies {
 		responses[r.Edge] = append(responses[r.Edge], r)

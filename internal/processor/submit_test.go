@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
@@ -23,15 +23,15 @@ func TestReplyToLocalEdgeNeedsLogOnlyIfEdgeStoppedWaiting(t *testing.T) {
 	}
 	var patient atomic.Bool
 	var direct, abandoned int
-	r.owner.Store(new(func(first protocol.Requests) error {
+	r.owner.Store(new(func(first txnstate.Requests) error {
 		timeout := time.Minute
 		if !patient.Load() {
 			timeout = 50 * time.Microsecond
 		}
 		result := make(chan submissionResult, 1)
-		done := func(_ int, responses []protocol.Reply, err error) { result <- submissionResult{responses, err} }
-		if len(p.SubmitLocal(rigEdge, []protocol.Requests{first}, timeout, done)) > 0 {
-			done(0, nil, protocol.ErrNotTaken)
+		done := func(_ int, responses []txnstate.Reply, err error) { result <- submissionResult{responses, err} }
+		if len(p.SubmitLocal(rigEdge, []txnstate.Requests{first}, timeout, done)) > 0 {
+			done(0, nil, txnstate.ErrNotTaken)
 		}
 		out := <-result
 		responses, err := out.replies, out.err
@@ -39,7 +39,7 @@ func TestReplyToLocalEdgeNeedsLogOnlyIfEdgeStoppedWaiting(t *testing.T) {
 			direct++
 		} else {
 			abandoned++
-			err = protocol.ErrNotTaken // the same as a failure, but the edge keeps trying the direct route
+			err = txnstate.ErrNotTaken // the same as a failure, but the edge keeps trying the direct route
 		}
 		for _, response := range responses {
 			err = errors.Join(err, r.client.DeliverReply(response))
@@ -60,7 +60,7 @@ func TestReplyToLocalEdgeNeedsLogOnlyIfEdgeStoppedWaiting(t *testing.T) {
 	}
 	stop()
 	logged := 0
-	r.read(record.TopicPartition{Topic: r.prefix + ".response"}, func(record.Record) error {
+	r.read(logrecord.TopicPartition{Topic: r.prefix + ".response"}, func(logrecord.Record) error {
 		logged++
 		return nil
 	})
@@ -75,7 +75,7 @@ func TestOnlyAwaitedLocalResultIsCertain(t *testing.T) {
 		s.Tag = s
 		s.settled.Store(c.abandoned)
 		b := &engine.Batch{
-			Submissions: []*engine.Submission{&s.Submission}, Effects: engine.Effects{Replies: []protocol.Reply{{Edge: rigEdge}}},
+			Submissions: []*engine.Submission{&s.Submission}, Effects: engine.Effects{Replies: []txnstate.Reply{{Edge: rigEdge}}},
 		}
 		if all, certain := completeSubmissions(b); !all || certain != c.want {
 			t.Errorf("%+v: completeSubmissions = %t, %t", c, all, certain)

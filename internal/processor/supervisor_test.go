@@ -15,8 +15,8 @@ import (
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -71,7 +71,7 @@ func TestHungHandlerIsDeadLettered(t *testing.T) {
 		}
 	}
 	run := func(k int, second string) error {
-		_, err := txn.Do(ctx, r.client, function.List(listStep("Append", key(k)).Step, listStep(second, key(k+1)).Step))
+		_, err := txn.Do(ctx, r.client, txnfunc.List(listStep("Append", key(k)).Step, listStep(second, key(k+1)).Step))
 		return err
 	}
 	var others errgroup.Group

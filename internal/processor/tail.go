@@ -6,7 +6,7 @@ import (
 	"sync"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
 )
@@ -31,7 +31,7 @@ func (t *tailCache) forget() {
 type recoveredTail struct {
 	tail *engine.Tail
 	// last maps each partition to the offset of the last record that was resent to it.
-	last map[record.TopicPartition]int64
+	last map[logrecord.TopicPartition]int64
 	err  error
 	done chan struct{}
 }
@@ -72,7 +72,7 @@ func (t *tailCache) read(ctx context.Context, rs *restorer, c engine.Checkpoint)
 // recoverJournal reads into t the commits that the previous owner made after the checkpoint c, and sends their
 // effects again; see replayJournal. Because this seals the previous owner's journal, it first confirms that the
 // worker is still a member of the consumer group.
-func (rs *restorer) recoverJournal(t *engine.Tail, c engine.Checkpoint) (map[record.TopicPartition]int64, error) {
+func (rs *restorer) recoverJournal(t *engine.Tail, c engine.Checkpoint) (map[logrecord.TopicPartition]int64, error) {
 	if err := rs.member.confirmMembership(); err != nil {
 		return nil, err
 	}
@@ -86,7 +86,7 @@ func (rs *restorer) recoverJournal(t *engine.Tail, c engine.Checkpoint) (map[rec
 // effects again. It returns the offset of the last record in each partition.
 func replayJournal(
 	ctx context.Context, t *engine.Tail, stream kafka.Config, p *kafka.Producer, c engine.Checkpoint,
-) (map[record.TopicPartition]int64, error) {
+) (map[logrecord.TopicPartition]int64, error) {
 	if err := journal.Read(ctx, stream, p, c.Journal, c.Writer, c.From, t.Add); err != nil {
 		return nil, err
 	}
@@ -95,9 +95,9 @@ func replayJournal(
 
 // resend sends the effects of a tail, each kind once the previous one is acknowledged. As in the committer, outcome
 // records, which are changes, wait for the commit markers, which are messages, and state records wait for the changes.
-func resend(ctx context.Context, p *kafka.Producer, t *engine.Tail) (map[record.TopicPartition]int64, error) {
-	last := map[record.TopicPartition]int64{}
-	for _, records := range [][]record.Record{t.Messages, record.AggregateChanges(t.Changes), t.State, t.Responses} {
+func resend(ctx context.Context, p *kafka.Producer, t *engine.Tail) (map[logrecord.TopicPartition]int64, error) {
+	last := map[logrecord.TopicPartition]int64{}
+	for _, records := range [][]logrecord.Record{t.Messages, logrecord.AggregateChanges(t.Changes), t.State, t.Responses} {
 		offsets, err := p.DeliverPaced(ctx, records)
 		if err != nil {
 			return nil, err

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 )
 
@@ -26,8 +26,8 @@ func TestReplayWritesEffectsInOrder(t *testing.T) {
 			}
 			defer producer.Close()
 			// The failing record goes to a partition that does not exist.
-			for i, effects := range []*[]record.Record{&tail.Messages, &tail.Changes, &tail.State} {
-				*effects = []record.Record{{Topic: r.partitionsOf(kinds[i])[0].Topic, Key: []byte("saga")}}
+			for i, effects := range []*[]logrecord.Record{&tail.Messages, &tail.Changes, &tail.State} {
+				*effects = []logrecord.Record{{Topic: r.partitionsOf(kinds[i])[0].Topic, Key: []byte("saga")}}
 				if i == failing {
 					(*effects)[0].Partition = 1
 				}
@@ -39,7 +39,7 @@ func TestReplayWritesEffectsInOrder(t *testing.T) {
 			}
 			for _, later := range kinds[failing+1:] {
 				tp := r.partitionsOf(later)[0]
-				last, err := producer.Deliver(t.Context(), []record.Record{{Topic: tp.Topic, Key: []byte("next")}}).Wait(t.Context())
+				last, err := producer.Deliver(t.Context(), []logrecord.Record{{Topic: tp.Topic, Key: []byte("next")}}).Wait(t.Context())
 				if err != nil || last[tp] != 0 {
 					t.Errorf("%d records were written to the %s topic (%v)", last[tp], later, err)
 				}

@@ -11,8 +11,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -33,7 +33,7 @@ func TestTakeoverRejectsOutdatedProcessor(t *testing.T) {
 	}
 	defer producer.Close()
 	settled := engine.Checkpoint{Epoch: 1, Announcement: announcement}.Record(r.partitionsOf("state")[0])
-	if _, err := producer.Deliver(ctx, []record.Record{settled}).Wait(ctx); err != nil {
+	if _, err := producer.Deliver(ctx, []logrecord.Record{settled}).Wait(ctx); err != nil {
 		t.Fatal(err)
 	}
 	stop := r.run(r.config(0))
@@ -86,9 +86,9 @@ func TestResumeAfterJournalWasTrimmed(t *testing.T) {
 	})
 	// A former owner's late record extends the journal, and maintenance deletes all of it.
 	journal := r.partitionsOf("journal")[0]
-	last, err := producer.Deliver(ctx, []record.Record{{Topic: journal.Topic}}).Wait(ctx)
+	last, err := producer.Deliver(ctx, []logrecord.Record{{Topic: journal.Topic}}).Wait(ctx)
 	if err == nil {
-		err = admin.DeleteRecordsBefore(ctx, map[record.TopicPartition]int64{journal: last[journal] + 1})
+		err = admin.DeleteRecordsBefore(ctx, map[logrecord.TopicPartition]int64{journal: last[journal] + 1})
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -100,7 +100,7 @@ func TestResumeAfterJournalWasTrimmed(t *testing.T) {
 }
 
 // read calls fn for each record of a partition.
-func (r *rig) read(tp record.TopicPartition, fn func(record.Record) error) {
+func (r *rig) read(tp logrecord.TopicPartition, fn func(logrecord.Record) error) {
 	r.t.Helper()
 	reader, err := kafka.NewReader(r.cfg)
 	if err != nil {
@@ -115,7 +115,7 @@ func (r *rig) read(tp record.TopicPartition, fn func(record.Record) error) {
 // lastChange returns the highest sequence number in a storage partition.
 func (r *rig) lastChange(partition int32) (number uint64) {
 	r.t.Helper()
-	r.read(r.partitionsOf("storage")[partition], func(rec record.Record) error {
+	r.read(r.partitionsOf("storage")[partition], func(rec logrecord.Record) error {
 		number = max(number, rec.Sequence)
 		return nil
 	})
@@ -125,7 +125,7 @@ func (r *rig) lastChange(partition int32) (number uint64) {
 // lastReport returns the last report of a partition's latest owner, or nil if there is none.
 func (r *rig) lastReport(partition int32) (last *rkcyv1.PartitionReport) {
 	r.t.Helper()
-	r.read(record.TopicPartition{Topic: r.prefix + ".cut"}, func(rec record.Record) error {
+	r.read(logrecord.TopicPartition{Topic: r.prefix + ".cut"}, func(rec logrecord.Record) error {
 		report := &rkcyv1.CutReport{}
 		err := proto.Unmarshal(rec.Value, report)
 		for _, p := range report.GetPartitions() {
@@ -191,14 +191,17 @@ func TestTakeoverRejectsJournalThatIsBehind(t *testing.T) {
 			if err != nil {
 				r.t.Fatal(err)
 			}
-			change := record.Record{Topic: r.partitionsOf("storage")[0].Topic, Key: []byte("k"), Value: value, Sequence: number}
-			if _, err := producer.Deliver(r.t.Context(), record.AggregateChanges([]record.Record{change})).Wait(r.t.Context()); err != nil {
+			change := logrecord.Record{Topic: r.partitionsOf("storage")[0].Topic, Key: []byte("k"), Value: value, Sequence: number}
+			if _, err := producer.Deliver(r.t.Context(),
+				logrecord.AggregateChanges([]logrecord.Record{change})).Wait(r.t.Context()); err != nil {
 				r.t.Fatal(err)
 			}
 		},
 		"the database": func(_ *rig, cfg *Config, number uint64) {
-			position := &sink.Position{Applied: map[sink.Partition]sink.AppliedOffset{{Concern: "list"}: {Next: 1, Number: number}}}
-			cfg.Position = func() *sink.Position { return position }
+			position := &storageapi.Position{Applied: map[storageapi.Partition]storageapi.AppliedOffset{{Concern: "list"}: {
+				Next: 1, Number: number,
+			}}}
+			cfg.Position = func() *storageapi.Position { return position }
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -13,12 +13,12 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/telemetry"
+	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
-	"github.com/rocketcycle/rocketcycle/internal/core/model"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -63,14 +63,14 @@ func newProcessorTelemetry(cfg Config, served map[string]*engine.Concern) (*proc
 	for _, s := range served {
 		name := s.Name()
 		byConcern := recordOption(attribute.String(telemetry.LabelConcern, name))
-		for c := range s.Model.(*model.Concern).All() {
+		for c := range s.Model.(*datamodel.Concern).All() {
 			t.commands[c] = &commandTelemetry{
 				concern: name, command: c.Name, byConcern: byConcern,
 				byCommand: recordOption(attribute.String(telemetry.LabelConcern, name), attribute.String(telemetry.LabelCommand, c.Name)),
 			}
 		}
 	}
-	builtIn := []string{function.ListName, function.SagaListName, protocol.DeliveryFunction}
+	builtIn := []string{txnfunc.ListName, txnfunc.SagaListName, txnstate.DeliveryFunction}
 	for _, name := range slices.AppendSeq(builtIn, maps.Keys(cfg.Functions)) {
 		t.functions[name] = recordOption(attribute.String(telemetry.LabelFunction, name))
 	}

@@ -16,11 +16,11 @@ import (
 	"go.opentelemetry.io/otel/sdk/trace/tracetest"
 	"go.opentelemetry.io/otel/trace"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
-	"github.com/rocketcycle/rocketcycle/internal/core/model"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -29,7 +29,7 @@ import (
 
 func testRecorder(t testing.TB, tracer trace.TracerProvider) (*stepRecorder, engine.Execution) {
 	t.Helper()
-	set, err := model.New(enginetest.ListDefinition("list"))
+	set, err := datamodel.New(enginetest.ListDefinition("list"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -43,7 +43,7 @@ func testRecorder(t testing.TB, tracer trace.TracerProvider) (*stepRecorder, eng
 	}
 	id := txn.NewID()
 	return newStepRecorder(telemetry), engine.Execution{
-		Partition: record.TopicPartition{Topic: "topic", Partition: 3}, Command: slices.Collect(set.All())[0],
+		Partition: logrecord.TopicPartition{Topic: "topic", Partition: 3}, Command: slices.Collect(set.All())[0],
 		Visit: &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Id: id[:]}, Attempt: 1}, Offset: 9, Time: time.Now(),
 		Config: &concern.ConfigSet{Version: 4},
 	}
@@ -115,7 +115,7 @@ func TestCommitSpanLinksAllTracesOfBatch(t *testing.T) {
 func TestSpansOfSuspendedFunction(t *testing.T) {
 	spans := tracetest.NewInMemoryExporter()
 	r, command := testRecorder(t, sdktrace.NewTracerProvider(sdktrace.WithSyncer(spans)))
-	command.Visit.Txn.Call = &rkcyv1.Step{Function: function.ListName}
+	command.Visit.Txn.Call = &rkcyv1.Step{Function: txnfunc.ListName}
 	command.Visit.Txn.Headers = map[string]string{txnctx.HeaderTraceparent: "00-01000000000000000000000000000000-0200000000000000-01"}
 	r.Started(nil)
 	r.Finished(command)
@@ -127,12 +127,12 @@ func TestSpansOfSuspendedFunction(t *testing.T) {
 	r.Finished(engine.Execution{Visit: command.Visit, Step: &rkcyv1.Step{Function: "unknown"}})
 	r.finish(r.take(), time.Now(), time.Now(), nil)
 	got, request := spans.GetSpans(), trace.SpanID{2}
-	if len(got) != 4 || got[1].Name != function.ListName || !slices.Contains(got[1].Attributes, attribute.Bool("rkcy.suspended", true)) {
+	if len(got) != 4 || got[1].Name != txnfunc.ListName || !slices.Contains(got[1].Attributes, attribute.Bool("rkcy.suspended", true)) {
 		t.Fatalf("got %v", got)
 	}
 	for i, want := range []trace.SpanID{request, request, got[1].SpanContext.SpanID()} {
 		if parent := got[i].Parent.SpanID(); parent != want ||
-			!slices.Contains(got[i].Attributes, attribute.String("rkcy.function", function.ListName)) {
+			!slices.Contains(got[i].Attributes, attribute.String("rkcy.function", txnfunc.ListName)) {
 			t.Errorf("span %d has parent %v, want %v; attributes %v", i, parent, want, got[i].Attributes)
 		}
 	}
@@ -173,7 +173,7 @@ func TestProcessorTracesAndMeasuresSteps(t *testing.T) {
 		switch s.Name {
 		case "commit":
 			commits++
-		case function.ListName: // its span is emitted before those of its calls
+		case txnfunc.ListName: // its span is emitted before those of its calls
 			if run.IsValid() || s.Parent.SpanID() != request.SpanContext().SpanID() ||
 				has["rkcy.suspended"] != "false" || has["txn.id"] != result.ID.String() {
 				t.Errorf("a run of the function with parent %v and attributes %v", s.Parent, has)
@@ -183,7 +183,7 @@ func TestProcessorTracesAndMeasuresSteps(t *testing.T) {
 			steps++
 			for name, want := range map[string]string{
 				"txn.id": result.ID.String(), "rkcy.attempt": "1", "rkcy.config_version": "17", "messaging.system": "kafka",
-				"messaging.destination.name": r.prefix + ".list.process", "rkcy.function": function.ListName,
+				"messaging.destination.name": r.prefix + ".list.process", "rkcy.function": txnfunc.ListName,
 			} {
 				if has[name] != want {
 					t.Errorf("%s is %q, want %q", name, has[name], want)
@@ -211,7 +211,7 @@ func TestProcessorTracesAndMeasuresSteps(t *testing.T) {
 	for _, m := range got.ScopeMetrics[0].Metrics {
 		for _, point := range m.Data.(metricdata.Histogram[float64]).DataPoints {
 			counts[m.Name] += point.Count
-			if v, _ := point.Attributes.Value("function"); (v.AsString() == function.ListName) != (m.Name == "rkcy.function.duration") {
+			if v, _ := point.Attributes.Value("function"); (v.AsString() == txnfunc.ListName) != (m.Name == "rkcy.function.duration") {
 				t.Errorf("%s has the function %q", m.Name, v.AsString())
 			}
 			if v, ok := point.Attributes.Value(attribute.Key("command")); ok &&
@@ -302,7 +302,7 @@ func (r *rig) startWith(change func(*Config)) (*Processor, func()) {
 
 func TestLargeBatchesAreSampled(t *testing.T) {
 	r, command := testRecorder(t, nil)
-	run := engine.Execution{Visit: command.Visit, Step: &rkcyv1.Step{Function: function.ListName}}
+	run := engine.Execution{Visit: command.Visit, Step: &rkcyv1.Step{Function: txnfunc.ListName}}
 	batch := func(runs int) (measured int) {
 		for range runs {
 			r.Started(run.Visit)

@@ -12,10 +12,10 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/telemetry"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/saga"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -35,7 +35,7 @@ type tracedStep struct {
 	// suspended is set if the run of a function has ended because a result was missing.
 	suspended      bool
 	id             txn.ID
-	partition      record.TopicPartition
+	partition      logrecord.TopicPartition
 	offset         int64
 	waited         bool
 	attempt, visit uint32
@@ -49,7 +49,7 @@ func traceStep(s engine.Execution) *tracedStep {
 		parent: txnctx.Trace(h[txnctx.HeaderTraceparent], h[txnctx.HeaderTracestate]), id: txn.ID(s.Visit.GetTxn().GetId()),
 		partition: s.Partition, offset: s.Offset, waited: s.Waited,
 		attempt: s.Visit.GetAttempt(), visit: s.Visit.GetVisit(), suspended: s.Suspended,
-		function: cmp.Or(s.Step.GetFunction(), protocol.Unit(s.Visit).GetFunction(), s.Visit.GetTxn().GetCall().GetFunction()),
+		function: cmp.Or(s.Step.GetFunction(), txnstate.Unit(s.Visit).GetFunction(), s.Visit.GetTxn().GetCall().GetFunction()),
 	}
 	if set, _ := s.Config.(*concern.ConfigSet); set != nil {
 		t.config = set.Version

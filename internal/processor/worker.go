@@ -11,7 +11,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/driver"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/saga"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -79,9 +79,9 @@ type worker struct {
 	// paused is the set of pauses that the worker has applied.
 	paused *PauseSet
 	// stopped is the set of partitions in which an invariant of the engine was violated.
-	stopped map[record.TopicPartition]bool
+	stopped map[logrecord.TopicPartition]bool
 	// fetched maps each process partition to the offset after the last record polled from it.
-	fetched map[record.TopicPartition]int64
+	fetched map[logrecord.TopicPartition]int64
 	// lastEvent is when the worker last had input, or a result of background work.
 	lastEvent time.Time
 	// failures tracks failed commits in order to report a stall.
@@ -104,8 +104,8 @@ func newWorker(p *Processor) *worker {
 	m := &member{p: p, cfg: p.cfg, wake: make(chan struct{}, 1), lease: newLease()}
 	w := &worker{
 		p: p, cfg: p.cfg, member: m,
-		checkpointer: &checkpointer{member: m, pending: map[record.TopicPartition]engine.Checkpoint{}},
-		calls:        &callRunner{member: m, results: make(chan *driver.CallResult, 256), scopes: map[record.TopicPartition]callScope{}},
+		checkpointer: &checkpointer{member: m, pending: map[logrecord.TopicPartition]engine.Checkpoint{}},
+		calls:        &callRunner{member: m, results: make(chan *driver.CallResult, 256), scopes: map[logrecord.TopicPartition]callScope{}},
 		database:     newDatabase(m),
 		reporter:     &cutReporter{member: m, wake: make(chan struct{}, 1)},
 		recorder:     newStepRecorder(p.telemetry),
@@ -113,8 +113,8 @@ func newWorker(p *Processor) *worker {
 		intake:       intake{submissions: make(chan []*engine.Submission, 256), relayed: make(chan []*engine.Submission, 256)},
 		callbacks:    make(chan func()),
 		released:     make(chan struct{}),
-		stopped:      map[record.TopicPartition]bool{},
-		fetched:      map[record.TopicPartition]int64{},
+		stopped:      map[logrecord.TopicPartition]bool{},
+		fetched:      map[logrecord.TopicPartition]int64{},
 	}
 	w.poller = newPoller(m)
 	w.pipeline = &commitPipeline{
@@ -123,7 +123,7 @@ func newWorker(p *Processor) *worker {
 	}
 	w.restorer = &restorer{
 		member: m, pipeline: w.pipeline, stalls: &w.stalls,
-		running: map[record.TopicPartition]runningRestore{}, results: make(chan restoredPartition, 1024),
+		running: map[logrecord.TopicPartition]runningRestore{}, results: make(chan restoredPartition, 1024),
 	}
 	w.engine = w.newEngine()
 	return w
@@ -372,7 +372,7 @@ func (w *worker) isIdle() bool {
 }
 
 // process runs one step of the engine, and starts the reads of the database that it needs.
-func (w *worker) process(records []record.Record, direct []*engine.Submission) {
+func (w *worker) process(records []logrecord.Record, direct []*engine.Submission) {
 	w.step(records, direct)
 	w.startReads()
 }
@@ -383,7 +383,7 @@ func (w *worker) startReads() {
 }
 
 // step runs one step of the engine with records, submissions, and the results of background work.
-func (w *worker) step(records []record.Record, direct []*engine.Submission) {
+func (w *worker) step(records []logrecord.Record, direct []*engine.Submission) {
 	began := time.Now()
 	in := engine.Input{
 		Now: w.cfg.Now, Config: w.cfg.ConfigSet(), Fenced: w.paused.fencedEdges(), CutLog: w.reporter.permit(),

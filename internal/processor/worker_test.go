@@ -7,15 +7,15 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
 // A batch of duplicates has nothing to commit. It must not block further input until the next
 // checkpoint.
 func TestDuplicatesDoNotStayInBatch(t *testing.T) {
 	w, _ := newCommittingWorker(t)
-	stale := record.Record{Topic: adoptEmpty(w).Topic, Offset: -1}
-	w.engine.Step(engine.Input{Now: time.Now, Records: slices.Repeat([]record.Record{stale}, w.cfg.BatchMax)})
+	stale := logrecord.Record{Topic: adoptEmpty(w).Topic, Offset: -1}
+	w.engine.Step(engine.Input{Now: time.Now, Records: slices.Repeat([]logrecord.Record{stale}, w.cfg.BatchMax)})
 	if w.engine.Room() > 0 {
 		t.Fatal("the batch is not full")
 	}
@@ -33,7 +33,7 @@ func TestLogBacklogTakesPriorityOverSubmissions(t *testing.T) {
 	for range waiting {
 		w.submissions <- []*engine.Submission{
 			{
-				Record: record.Record{Value: make([]byte, maxSubmissionBytes/2)},
+				Record: logrecord.Record{Value: make([]byte, maxSubmissionBytes/2)},
 				Tag:    &submission{done: make(chan submissionResult, 1)},
 			},
 		}

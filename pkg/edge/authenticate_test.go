@@ -21,8 +21,8 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
@@ -360,7 +360,7 @@ func TestIdempotencyKeyIsScopedToPrincipal(t *testing.T) {
 		seen = append(seen, record.GetVisit().GetTxn().GetIdempotency().GetKey())
 		return errors.New("enough")
 	})
-	client, err := txnclient.New(txnclient.Config{Router: oneRouter{}, Sender: log})
+	client, err := txnsubmit.New(txnsubmit.Config{Router: oneRouter{}, Sender: log})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -15,7 +15,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/base/weborigin"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
@@ -177,7 +177,7 @@ func (c Config) WithDefaults() Config {
 		c.Clock = time.Now
 	}
 	if c.DefaultTimeout == 0 {
-		c.DefaultTimeout = protocol.DefaultTimeout
+		c.DefaultTimeout = txnstate.DefaultTimeout
 	}
 	if c.DrainTimeout == 0 {
 		c.DrainTimeout = 10 * time.Second

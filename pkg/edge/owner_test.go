@@ -8,9 +8,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -19,7 +19,7 @@ import (
 // owner is a fake processor that stores players and runs transactions on them. Its client submits
 // the transactions.
 type owner struct {
-	*txnclient.Client
+	*txnsubmit.Client
 	t testing.TB
 
 	mu       sync.Mutex
@@ -42,18 +42,18 @@ func newOwner(t testing.TB) *owner {
 		view: map[string]*rpgv1.CharacterSummary{}, done: map[string]*rkcyv1.Response{},
 	}
 	var err error
-	o.Client, err = txnclient.New(txnclient.Config{Router: o, Sender: o})
+	o.Client, err = txnsubmit.New(txnsubmit.Config{Router: o, Sender: o})
 	if err != nil {
 		t.Fatal(err)
 	}
 	return o
 }
 
-// Route and IdempotencyCoordinator implement protocol.Router.
+// Route and IdempotencyCoordinator implement txnstate.Router.
 func (o *owner) Route(string, string) (string, int32, error) { return "topic", 0, nil }
 func (o *owner) IdempotencyCoordinator() string              { return rpgv1.PlayerConcern }
 
-// Send implements txnclient.Sender. It runs the transaction immediately.
+// Send implements txnsubmit.Sender. It runs the transaction immediately.
 func (o *owner) Send(_ context.Context, _ string, _ int32, _, value []byte) error {
 	r := &rkcyv1.ProcessRecord{}
 	if err := proto.Unmarshal(value, r); err != nil {
@@ -77,12 +77,12 @@ func (o *owner) Send(_ context.Context, _ string, _ int32, _, value []byte) erro
 	}
 	var result *rkcyv1.StepResult
 	if call := r.GetVisit().GetTxn().GetCall(); call.GetFunction() != "" {
-		run := function.Set(nil).Run(r.GetVisit(), o)
+		run := txnfunc.Set(nil).Run(r.GetVisit(), o)
 		if result = run.Result; run.Err != nil {
-			out.Error = protocol.ErrorToProto(run.Err)
+			out.Error = txnstate.ErrorToProto(run.Err)
 		}
 	} else if err := o.Call(call); err != nil {
-		out.Error = protocol.ErrorToProto(txn.AsError(err))
+		out.Error = txnstate.ErrorToProto(txn.AsError(err))
 	} else {
 		result = call.GetResult()
 	}
@@ -99,9 +99,9 @@ func (o *owner) Send(_ context.Context, _ string, _ int32, _, value []byte) erro
 	return o.Deliver(raw)
 }
 
-// Call implements function.Host. The caller holds o.mu.
+// Call implements txnfunc.Host. The caller holds o.mu.
 func (o *owner) Call(s *rkcyv1.Step) (err error) {
-	if e := protocol.CheckPrecondition(s, o.versions[s.GetKey()]); e != nil {
+	if e := txnstate.CheckPrecondition(s, o.versions[s.GetKey()]); e != nil {
 		return e
 	}
 	s.Result, err = o.step(s)
@@ -194,7 +194,7 @@ func (s *owned) UpdatePlayer(ctx context.Context, in *rpgv1.UpdatePlayerRequest)
 
 // Trade implements rpgv1.RpgServiceServer. It involves two instances.
 func (s *owned) Trade(ctx context.Context, _ *rpgv1.TradeRequest) (*rpgv1.TradeResponse, error) {
-	_, err := txn.Do(ctx, s.runner, function.List(
+	_, err := txn.Do(ctx, s.runner, txnfunc.List(
 		rpgv1.PlayerUpdate(&rpgv1.Player{Id: "a"}, txn.AllFields).Step, rpgv1.PlayerUpdate(&rpgv1.Player{Id: "b"}, txn.AllFields).Step))
 	return &rpgv1.TradeResponse{}, err
 }

@@ -22,7 +22,7 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
@@ -490,7 +490,7 @@ func TestAccepted(t *testing.T) {
 	submitted, release := make(chan txn.ID, 1), make(chan struct{})
 	s := start(t, edge.Config{}, &fake{create: func(ctx context.Context, in *rpgv1.CreatePlayerRequest) (*rpgv1.Player, error) {
 		log := senderFunc(func() error { return nil })
-		client, err := txnclient.New(txnclient.Config{Router: anywhere{}, Sender: log, EdgeID: 1})
+		client, err := txnsubmit.New(txnsubmit.Config{Router: anywhere{}, Sender: log, EdgeID: 1})
 		if err != nil {
 			return nil, err
 		}

@@ -9,7 +9,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -79,7 +79,7 @@ func OnChange[M proto.Message](name string, do func(context.Context, Change[M]) 
 		return m.(M), err //nolint:forcetypeassert // created from the type of M
 	}
 	return ChangeHandler{Name: name, Message: message.Descriptor().FullName(), Do: func(ctx context.Context, c *rkcyv1.Change) (err error) {
-		id, err := protocol.IDFromBytes(c.GetTxnId())
+		id, err := txnstate.IDFromBytes(c.GetTxnId())
 		if err != nil {
 			return err
 		}

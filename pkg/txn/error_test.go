@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -44,7 +44,7 @@ func TestErrorChain(t *testing.T) {
 	if txn.CodeOf(io.EOF) != errcode.Internal || txn.AsError(io.EOF).Code != errcode.Internal || !errors.Is(txn.AsError(io.EOF), io.EOF) {
 		t.Error("a plain error must be wrapped as INTERNAL")
 	}
-	if txn.CodeOf(nil) != 0 || txn.AsError(nil) != nil || protocol.ErrorFromProto(nil) != nil {
+	if txn.CodeOf(nil) != 0 || txn.AsError(nil) != nil || txnstate.ErrorFromProto(nil) != nil {
 		t.Error("a nil error must stay nil")
 	}
 	// A handler may return a nil *Error by mistake, intending success.

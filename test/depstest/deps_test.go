@@ -22,31 +22,31 @@ var layers = [][]component{
 	// Each of these depends on several components of the next layer.
 	{{"internal/ops/monitor"}, {"internal/ops/repartition"}, {"internal/dev"}},
 	{
-		{"internal/ops/admin", "internal/ops/portal", "internal/ops/checker"},
+		{"internal/ops/admin", "internal/ops/portal", "internal/ops/healthcheck"},
 		{"internal/flows"},
 		{"internal/edge", "pkg/edge"},
 		{"internal/processor"},
 		{"internal/storage", "pkg/storage/postgres"},
 	},
-	{{"internal/control"}, {"internal/core/txnlog"}},
-	{{"internal/core/frontier"}, {"internal/core/inmemory"}},
+	{{"internal/control"}, {"internal/core/logreader"}},
+	{{"internal/core/consistentcut"}, {"internal/core/memrunner"}},
 	{{"internal/core/saga"}},
-	{{"internal/core/model"}},
+	{{"internal/core/datamodel"}},
 	{{"internal/core/engine"}, {"internal/kafka"}, {"internal/base/telemetry"}},
-	{{"internal/core/access"}, {"internal/core/txnclient"}, {"internal/core/health"}},
+	{{"internal/core/access"}, {"internal/core/txnsubmit"}, {"internal/core/health"}},
 	// The data model. Generated code imports it, so it must not need a server or cgo.
 	{{"pkg/concern"}, {"pkg/service"}, {"pkg/job"}, {"pkg/rkcyimpl"}},
-	{{"pkg/storage", "internal/core/pgtype", "internal/core/sink"}},
-	{{"pkg/txn", "internal/core/protocol", "internal/core/budget", "internal/core/indextree"}},
-	{{"internal/core/record"}},
+	{{"pkg/storage", "internal/core/pgtype", "internal/core/storageapi"}},
+	{{"pkg/txn", "internal/core/txnstate", "internal/core/budget", "internal/core/indextree"}},
+	{{"internal/core/logrecord"}},
 	{{"proto"}, {"internal/base"}, {"clients"}},
 }
 
 // peers lists the permitted imports between components of the same layer.
 var peers = map[[2]string]bool{
-	{"internal/flows", "internal/edge"}:          true, // schedules and sources are clients of the edge
-	{"internal/ops/admin", "internal/flows"}:     true, // operators inspect and steer change handlers
-	{"internal/core/txnlog", "internal/control"}: true, // the topology names the topics to read
+	{"internal/flows", "internal/edge"}:             true, // schedules and sources are clients of the edge
+	{"internal/ops/admin", "internal/flows"}:        true, // operators inspect and steer change handlers
+	{"internal/core/logreader", "internal/control"}: true, // the topology names the topics to read
 }
 
 // place returns the layer and the component of a package. ok is false if layers does not list it.
@@ -119,7 +119,7 @@ var rules = []struct {
 			violator("internal/core/engine/cache", module+"internal/kafka"),
 			violator("pkg/storage/column", module+"internal/storage/pg"),
 			violator("pkg/txn", module+"internal/kafka"),
-			violator("internal/core/record", module+"pkg/txn"),
+			violator("internal/core/logrecord", module+"pkg/txn"),
 			violator("proto/rkcy/v1", module+"internal/base/defaults"),
 			violator("internal/base/heap", module+"proto/rkcy/v1"),
 			violator("pkg/concern", module+"examples/rpg/logic"),
@@ -133,13 +133,13 @@ var rules = []struct {
 			}
 			return filter(local(p.Deps), func(name string) bool {
 				return name != "internal/core/health" && !within(name,
-					"internal/core/engine", "internal/core/protocol", "internal/core/budget", "internal/core/indextree",
-					"internal/core/record", "internal/base",
+					"internal/core/engine", "internal/core/txnstate", "internal/core/budget", "internal/core/indextree",
+					"internal/core/logrecord", "internal/base",
 					"pkg/txn", "proto")
 			})
 		},
 		[]pkg{
-			violator("internal/core/engine", module+"internal/core/model"),
+			violator("internal/core/engine", module+"internal/core/datamodel"),
 			violator("internal/core/engine", module+"internal/core/saga"),
 			violator("internal/core/engine/driver", module+"pkg/concern"),
 			violator("internal/core/engine/modelapi", module+"internal/core/access"),

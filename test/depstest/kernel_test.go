@@ -7,9 +7,9 @@ import (
 	"testing"
 )
 
-// sagaState matches the expressions that look into the progress of a saga. Package protocol offers them to the tools
+// sagaState matches the expressions that look into the progress of a saga. Package txnstate offers them to the tools
 // that display sagas, so no import rule can keep them out of the engine.
-var sagaState = regexp.MustCompile(`protocol\.(IsSaga|Undoing|SagaStep|IsWaiting|IsHalted|IsIrreversible|NeedsUndo|Compensates)\b|` +
+var sagaState = regexp.MustCompile(`txnstate\.(IsSaga|Undoing|SagaStep|IsWaiting|IsHalted|IsIrreversible|NeedsUndo|Compensates)\b|` +
 	`(\bv|[vV]isit|Visit\(\))\.(Get)?Saga\b|MODE_SAGA|errdetail\.Saga`)
 
 func TestEngineLeavesSagasToTheirDriver(t *testing.T) {

@@ -22,8 +22,8 @@ func TestKeysAreRoutedByPartitioners(t *testing.T) {
 				t.Fatal(err)
 			}
 			files++
-			if bytes.Contains(text, []byte("record.PartitionFor")) {
-				t.Errorf("%s/%s uses record.PartitionFor; use the Concern's record.Partitioner, or a topology.Router", p.name(), name)
+			if bytes.Contains(text, []byte("logrecord.PartitionFor")) {
+				t.Errorf("%s/%s uses logrecord.PartitionFor; use the Concern's logrecord.Partitioner, or a topology.Router", p.name(), name)
 			}
 		}
 	}

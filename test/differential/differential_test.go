@@ -27,7 +27,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/tool/importer"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -289,10 +289,10 @@ func (w *world) apply(p *platformtest.Platform, tr *trial, ops []operation) erro
 	for _, op := range ops {
 		steps, statements = append(steps, op.step(tr.concerns[op.table.name])), append(statements, op.sql(twin))
 	}
-	_, byPlatform := p.Run(ctx, function.List(steps...).Step)
+	_, byPlatform := p.Run(ctx, txnfunc.List(steps...).Step)
 	for txn.CodeOf(byPlatform) == errcode.Unavailable && ctx.Err() == nil { // a load timed out
 		time.Sleep(100 * time.Millisecond)
-		_, byPlatform = p.Run(ctx, function.List(steps...).Step)
+		_, byPlatform = p.Run(ctx, txnfunc.List(steps...).Step)
 	}
 	switch code := txn.CodeOf(byPlatform); {
 	case byPlatform == nil:

@@ -21,8 +21,8 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
@@ -58,7 +58,7 @@ func (s *system) loseDatabase() {
 }
 
 // submitter returns a client that submits transactions through the log, until the test ends.
-func (s *system) submitter() *txnclient.Client {
+func (s *system) submitter() *txnsubmit.Client {
 	s.t.Helper()
 	version, err := registry.Current(s.t.Context(), s.stream(), s.names())
 	if err != nil {
@@ -67,7 +67,7 @@ func (s *system) submitter() *txnclient.Client {
 	router := topology.NewRouter(version.GetConfig())
 	session, err := submit.Open(submit.Config{
 		Log: s.stream(), ResponseTopic: router.Names().ResponseTopic(), ResponsePartitions: router.Config().GetResponsePartitions(),
-		Client: txnclient.Config{Router: router, EdgeID: rand.Uint64()}, Logger: slog.New(slog.DiscardHandler),
+		Client: txnsubmit.Config{Router: router, EdgeID: rand.Uint64()}, Logger: slog.New(slog.DiscardHandler),
 	})
 	if err != nil {
 		s.t.Fatal(err)
@@ -479,7 +479,7 @@ func TestDrillSagaResumesFromBackup(t *testing.T) {
 	longDrill(t)
 	d, p := newDrill(t, "")
 	before := d.backup()
-	partitionOf := func(id string) int32 { return record.PartitionFor([]byte(id), partitions) }
+	partitionOf := func(id string) int32 { return logrecord.PartitionFor([]byte(id), partitions) }
 	own := d.ledger.pairs[slices.IndexFunc(d.ledger.pairs, func(p *pair) bool { return partitionOf(p.payer) != partitionOf(p.payee) })]
 	// The payee returns one gold piece. The saga begins with the left-hand side, and then waits for the
 	// payer's partition.
@@ -519,9 +519,9 @@ func TestDrillSagaResumesFromBackup(t *testing.T) {
 // trimStorage deletes all records of the characters' storage topic, as retention would.
 func (d *drill) trimStorage() {
 	d.t.Helper()
-	var tps []record.TopicPartition
+	var tps []logrecord.TopicPartition
 	for i := range int32(partitions) {
-		tps = append(tps, record.TopicPartition{Topic: d.names().StorageTopic("character"), Partition: i})
+		tps = append(tps, logrecord.TopicPartition{Topic: d.names().StorageTopic("character"), Partition: i})
 	}
 	admin := d.admin()
 	ends, err := admin.EndOffsets(d.t.Context(), tps)

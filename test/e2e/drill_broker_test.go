@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 )
@@ -68,11 +68,11 @@ func (s *system) topicOf(kind topology.Kind) (string, int) {
 }
 
 // endOffsets returns the end offsets of the partitions of a topic in [from, to).
-func (s *system) endOffsets(admin *kafka.Admin, topic string, from, to int) map[record.TopicPartition]int64 {
+func (s *system) endOffsets(admin *kafka.Admin, topic string, from, to int) map[logrecord.TopicPartition]int64 {
 	s.t.Helper()
-	var tps []record.TopicPartition
+	var tps []logrecord.TopicPartition
 	for i := from; i < to; i++ {
-		tps = append(tps, record.TopicPartition{Topic: topic, Partition: int32(i)})
+		tps = append(tps, logrecord.TopicPartition{Topic: topic, Partition: int32(i)})
 	}
 	ends, err := admin.EndOffsets(s.t.Context(), tps)
 	s.require(err)
@@ -369,9 +369,9 @@ func (s *system) checkCompacted(topic string) error {
 		return err
 	}
 	defer reader.Close()
-	for _, tp := range record.Partitions(topic, int32(s.topics()[topic])) {
+	for _, tp := range logrecord.Partitions(topic, int32(s.topics()[topic])) {
 		last, gap := int64(-1), false
-		if _, err := reader.ReadTo(s.t.Context(), tp, kafka.OffsetBeginning, func(r record.Record) error {
+		if _, err := reader.ReadTo(s.t.Context(), tp, kafka.OffsetBeginning, func(r logrecord.Record) error {
 			gap = gap || last >= 0 && r.Offset > last+1
 			last = r.Offset
 			return nil

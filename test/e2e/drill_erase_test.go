@@ -29,7 +29,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
@@ -73,10 +73,10 @@ func hasPersonal(raw []byte) bool {
 // topicsWithPersonal returns the topics that contain the text, as "concern.kind".
 func (d *drill) topicsWithPersonal(admin *kafka.Admin) []string {
 	d.t.Helper()
-	var tps []record.TopicPartition
+	var tps []logrecord.TopicPartition
 	for topic, n := range d.topics() {
 		for i := range int32(n) { //nolint:gosec // a partition count fits in an int32
-			tps = append(tps, record.TopicPartition{Topic: topic, Partition: i})
+			tps = append(tps, logrecord.TopicPartition{Topic: topic, Partition: i})
 		}
 	}
 	from, err := admin.LowWatermarks(d.t.Context(), tps)
@@ -88,10 +88,10 @@ func (d *drill) topicsWithPersonal(admin *kafka.Admin) []string {
 		d.t.Fatal(err)
 	}
 	found := map[string]bool{}
-	err = d.stream().Live(d.t.Context(), from, until, func(records []record.Record) error {
+	err = d.stream().Live(d.t.Context(), from, until, func(records []logrecord.Record) error {
 		for _, r := range records { // the reader has split aggregated records
 			if hasPersonal(r.Key) || hasPersonal(r.Value) ||
-				slices.ContainsFunc(r.Headers, func(h record.Header) bool { return hasPersonal(h.Value) }) {
+				slices.ContainsFunc(r.Headers, func(h logrecord.Header) bool { return hasPersonal(h.Value) }) {
 				_, _, concern, kind, _, _ := topology.ParseTopic(r.Topic)
 				found[concern+"."+string(kind)] = true
 			}

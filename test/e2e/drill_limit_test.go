@@ -21,7 +21,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
@@ -196,8 +196,8 @@ func (s *system) countManifests() (n int) {
 			continue
 		}
 		for i := range int32(count) {
-			if _, err := reader.ReadTo(s.t.Context(), record.TopicPartition{Topic: topic, Partition: i},
-				kafka.OffsetBeginning, func(r record.Record) error {
+			if _, err := reader.ReadTo(s.t.Context(), logrecord.TopicPartition{Topic: topic, Partition: i},
+				kafka.OffsetBeginning, func(r logrecord.Record) error {
 					if r.Key[0] == 'm' {
 						n++
 					}

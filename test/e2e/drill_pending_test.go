@@ -9,7 +9,7 @@ import (
 
 	"google.golang.org/grpc/metadata"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 )
 
@@ -18,7 +18,7 @@ import (
 func TestDrillSagaResumesAfterKafkaIsLost(t *testing.T) {
 	longDrill(t)
 	d, p := newDrill(t, "")
-	partitionOf := func(id string) int32 { return record.PartitionFor([]byte(id), partitions) }
+	partitionOf := func(id string) int32 { return logrecord.PartitionFor([]byte(id), partitions) }
 	own := d.ledger.pairs[slices.IndexFunc(d.ledger.pairs, func(p *pair) bool { return partitionOf(p.payer) != partitionOf(p.payee) })]
 	// The payee returns one gold piece. The saga begins with the debit of the left-hand side.
 	request := trade{lhs: own.payee, rhs: own.payer, gold: 1}.request()

@@ -16,7 +16,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/verify"
@@ -295,14 +295,14 @@ func (d *drill) expireChanges(concern string) {
 		t.Fatal(err)
 	}
 	defer admin.Close()
-	applied := map[record.TopicPartition]int64{}
+	applied := map[logrecord.TopicPartition]int64{}
 	for i := range int32(partitions) {
 		next, err := value[int64](d.system,
 			"SELECT coalesce(max(next_offset), 0) FROM rkcy_applied_offset WHERE concern = $1 AND partition = $2", concern, i)
 		if err != nil {
 			t.Fatal(err)
 		}
-		applied[record.TopicPartition{Topic: d.names().StorageTopic(concern), Partition: i}] = next
+		applied[logrecord.TopicPartition{Topic: d.names().StorageTopic(concern), Partition: i}] = next
 	}
 	if err := admin.DeleteRecordsBefore(t.Context(), applied); err != nil {
 		t.Fatal(err)
@@ -368,15 +368,15 @@ func TestDrillManyEditsExpire(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer admin.Close()
-	var tps []record.TopicPartition
+	var tps []logrecord.TopicPartition
 	for i := range int32(partitions) {
-		tps = append(tps, record.TopicPartition{Topic: d.names().ProcessTopic("player"), Partition: i})
+		tps = append(tps, logrecord.TopicPartition{Topic: d.names().ProcessTopic("player"), Partition: i})
 	}
 	from, fromErr := admin.EndOffsets(t.Context(), tps)
 	d.wantDifferences()
 	until, untilErr := admin.EndOffsets(t.Context(), tps)
-	if err := errors.Join(fromErr, untilErr, d.stream().Live(t.Context(), from, until, func(records []record.Record) error {
-		if slices.ContainsFunc(records, func(r record.Record) bool { return hasPersonal(r.Value) }) {
+	if err := errors.Join(fromErr, untilErr, d.stream().Live(t.Context(), from, until, func(records []logrecord.Record) error {
+		if slices.ContainsFunc(records, func(r logrecord.Record) bool { return hasPersonal(r.Value) }) {
 			t.Error("verify has sent the key of a deleted instance")
 		}
 		return nil

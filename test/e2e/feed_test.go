@@ -8,7 +8,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/storage/kafkalog"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
@@ -36,7 +36,7 @@ func readFeed(s *system) *feed {
 	s.t.Helper()
 	f := &feed{byTxn: map[txn.ID][]change{}, last: map[string]change{}}
 	topic := s.names().StorageTopic("character")
-	s.readAll(topic, func(r record.Record) error {
+	s.readAll(topic, func(r logrecord.Record) error {
 		c := &rkcyv1.Change{}
 		if err := proto.Unmarshal(r.Value, c); err != nil || c.GetOutcomes() != nil {
 			return err
@@ -45,7 +45,7 @@ func readFeed(s *system) *feed {
 		switch {
 		case string(r.Key) != c.GetKey():
 			s.t.Errorf("%s: the record's key is %q", at, r.Key)
-		case record.PartitionFor(r.Key, partitions) != r.Partition:
+		case logrecord.PartitionFor(r.Key, partitions) != r.Partition:
 			s.t.Errorf("%s: is in the wrong partition", at)
 		}
 		before := f.last[c.GetKey()]
@@ -70,7 +70,7 @@ func readFeed(s *system) *feed {
 }
 
 // readAll reads every committed record of a topic, partition by partition.
-func (s *system) readAll(topic string, fn func(record.Record) error) {
+func (s *system) readAll(topic string, fn func(logrecord.Record) error) {
 	s.t.Helper()
 	if err := audit.ReadAll(s.t.Context(), s.stream(), topic, partitions, fn); err != nil {
 		s.t.Fatal(err)
@@ -110,7 +110,7 @@ func awaitIdle(s *system) {
 	}()
 	for _, topic := range s.topicsOf(topology.KindProcess) {
 		testkit.Eventually(s.t, "the probes are written", func() error {
-			return kafkalog.Probe(s.t.Context(), s.stream(), record.Partitions(topic, partitions))
+			return kafkalog.Probe(s.t.Context(), s.stream(), logrecord.Partitions(topic, partitions))
 		})
 	}
 	testkit.Eventually(s.t, "every lock is released", func() error {
@@ -154,7 +154,7 @@ func (s *system) topicsOf(kind topology.Kind) (out []string) {
 func deadLettersOf(s *system, concern string) []*rkcyv1.DeadLetter {
 	s.t.Helper()
 	var out []*rkcyv1.DeadLetter
-	err := audit.ReadAll(s.t.Context(), s.stream(), s.names().DeadLetterTopic(concern), 1, func(r record.Record) error {
+	err := audit.ReadAll(s.t.Context(), s.stream(), s.names().DeadLetterTopic(concern), 1, func(r logrecord.Record) error {
 		q := &rkcyv1.DeadLetter{}
 		if err := proto.Unmarshal(r.Value, q); err != nil {
 			return err

@@ -6,7 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -37,7 +37,7 @@ func TestServersUndecodableRecord(t *testing.T) {
 	}
 	bad := [][]byte{{0xff, 0xff, 0xff}, empty, stepless, marker, nil}
 	const key = "p1"
-	at := record.PartitionFor([]byte(key), partitions)
+	at := logrecord.PartitionFor([]byte(key), partitions)
 	put := func(value []byte) {
 		t.Helper()
 		if err := producer.Send(t.Context(), s.names().ProcessTopic("player"), at, []byte(key), value); err != nil {

@@ -17,7 +17,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
@@ -291,9 +291,9 @@ func (s *system) ends(topic string) (int, error) {
 		return 0, err
 	}
 	defer admin.Close()
-	var tps []record.TopicPartition
+	var tps []logrecord.TopicPartition
 	for p := range int32(partitions) {
-		tps = append(tps, record.TopicPartition{Topic: topic, Partition: p})
+		tps = append(tps, logrecord.TopicPartition{Topic: topic, Partition: p})
 	}
 	offsets, err := admin.EndOffsets(s.t.Context(), tps)
 	n := 0

@@ -17,7 +17,7 @@ import (
 	"google.golang.org/protobuf/types/descriptorpb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
@@ -218,7 +218,7 @@ func listOf(steps []step) txn.TypedStep[*rkcyv1.ResultList] {
 	for i, s := range steps {
 		calls[i] = s.typed().Step
 	}
-	return function.List(calls...)
+	return txnfunc.List(calls...)
 }
 
 // transfer calls the function for a transfer, and returns its receipt.

@@ -23,7 +23,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
 	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/ops/provider"
+	"github.com/rocketcycle/rocketcycle/internal/ops/otelexport"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/childproc"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devbroker"
@@ -176,7 +176,7 @@ func child(s site) error {
 	if err != nil {
 		return err
 	}
-	signals, err := provider.Start(ctx, provider.Config{MetricsListen: "127.0.0.1:0"})
+	signals, err := otelexport.Start(ctx, otelexport.Config{MetricsListen: "127.0.0.1:0"})
 	if err != nil {
 		return err
 	}

@@ -13,7 +13,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
@@ -181,7 +181,7 @@ func (l *load) submitDelayed(a *arena, after time.Duration) (ran func() error) {
 		l.t.Fatal(err)
 	}
 	defer producer.Close()
-	client, err := txnclient.New(txnclient.Config{Router: topology.NewRouter(version.GetConfig()), Sender: producer})
+	client, err := txnsubmit.New(txnsubmit.Config{Router: topology.NewRouter(version.GetConfig()), Sender: producer})
 	if err != nil {
 		l.t.Fatal(err)
 	}

@@ -6,7 +6,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/test/isolation"
 )
 
@@ -83,7 +83,7 @@ func TestLedgerDetectsLateChange(t *testing.T) {
 	g.open["r1-"], g.open["r10-"] = first, second
 	add := func(key, entries string, version uint64) {
 		t.Helper()
-		if err := g.add(record.Record{}, isolation.Object{Concern: list, Key: key}, row{entries, version}); err != nil {
+		if err := g.add(logrecord.Record{}, isolation.Object{Concern: list, Key: key}, row{entries, version}); err != nil {
 			t.Fatal(err)
 		}
 	}

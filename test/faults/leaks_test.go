@@ -20,7 +20,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -274,7 +274,7 @@ func (a *arena) checkMoves(ok, unknown int64) {
 	versions, sum := map[string]int64{}, int64(0)
 	for _, c := range []string{left, right} {
 		last := map[string]*rkcyv1.Change{}
-		if err := audit.ReadAll(t.Context(), a.stream(), names.StorageTopic(c), partitions, func(r record.Record) error {
+		if err := audit.ReadAll(t.Context(), a.stream(), names.StorageTopic(c), partitions, func(r logrecord.Record) error {
 			change := &rkcyv1.Change{}
 			if err := proto.Unmarshal(r.Value, change); err != nil || change.GetOutcomes() != nil {
 				return err

@@ -4,7 +4,7 @@ import (
 	"maps"
 	"strings"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/test/isolation"
 )
@@ -24,7 +24,7 @@ type ledger struct {
 func newLedger() *ledger { return &ledger{open: map[string]*feed{}, closed: newFeed()} }
 
 // add adds a change to the feed of its load.
-func (g *ledger) add(r record.Record, o isolation.Object, now row) error {
+func (g *ledger) add(r logrecord.Record, o isolation.Object, now row) error {
 	for prefix, f := range g.open {
 		if strings.HasPrefix(o.Key, prefix) {
 			return f.add(r, o, now)

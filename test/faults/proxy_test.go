@@ -9,7 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devbroker"
 )
@@ -116,8 +116,8 @@ func TestKafkaProxyKeepsClients(t *testing.T) {
 	}
 	defer reader.Close()
 	n := 0
-	if _, err := reader.ReadTo(t.Context(), record.TopicPartition{Topic: "t"}, kafka.OffsetBeginning,
-		func(record.Record) error { n++; return nil }); err != nil || n != 1 {
+	if _, err := reader.ReadTo(t.Context(), logrecord.TopicPartition{Topic: "t"}, kafka.OffsetBeginning,
+		func(logrecord.Record) error { n++; return nil }); err != nil || n != 1 {
 		t.Fatalf("%d records, %v", n, err)
 	}
 	found := map[kmsg.Key]bool{}
@@ -164,8 +164,8 @@ func TestKafkaProxyDeliversLate(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer admin.Close()
-	at := record.TopicPartition{Topic: "t"}
-	if ends, err := admin.EndOffsets(t.Context(), []record.TopicPartition{at}); err != nil || ends[at] != 1 {
+	at := logrecord.TopicPartition{Topic: "t"}
+	if ends, err := admin.EndOffsets(t.Context(), []logrecord.TopicPartition{at}); err != nil || ends[at] != 1 {
 		t.Errorf("the topic ends at %d, %v", ends[at], err)
 	}
 }

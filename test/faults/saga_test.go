@@ -30,7 +30,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/examples/shop/partner"
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
 	"github.com/rocketcycle/rocketcycle/internal/ops/admin"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
@@ -465,7 +465,7 @@ func (m *market) audit() (n tally, err error) {
 	if err != nil {
 		return n, err
 	}
-	list, err := m.admin.ListTransactions(ctx, &adminv1.ListTransactionsRequest{States: []string{txnlog.StateStuck}})
+	list, err := m.admin.ListTransactions(ctx, &adminv1.ListTransactionsRequest{States: []string{logreader.StateStuck}})
 	if err != nil {
 		return n, err
 	}
@@ -491,7 +491,7 @@ func (m *market) audit() (n tally, err error) {
 	problems, waiting := health.Failures(report.GetProblems()), report.GetWaiting()
 	// Each processor reports its own sagas.
 	reported := len(problems) > 0 && !slices.ContainsFunc(problems, func(p string) bool { return !strings.Contains(p, "saga_stuck") })
-	if !reported || len(waiting) != 1 || waiting[txnlog.StateStuck] != int64(n.stuck) {
+	if !reported || len(waiting) != 1 || waiting[logreader.StateStuck] != int64(n.stuck) {
 		errs = append(errs, fmt.Errorf("the status has the problems %q and the waiting transactions %v; want only %d stuck sagas",
 			problems, waiting, n.stuck))
 	}

@@ -17,7 +17,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
@@ -105,7 +105,7 @@ func poison(t *testing.T) {
 		clear(reasons)
 		n := 0
 		for _, c := range concerns {
-			if err := audit.ReadAll(t.Context(), a.stream(), names.DeadLetterTopic(c), 1, func(r record.Record) error {
+			if err := audit.ReadAll(t.Context(), a.stream(), names.DeadLetterTopic(c), 1, func(r logrecord.Record) error {
 				q := &rkcyv1.DeadLetter{}
 				n++
 				if err := proto.Unmarshal(r.Value, q); err != nil {

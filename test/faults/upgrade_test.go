@@ -14,7 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/ops/admin"
@@ -145,11 +145,11 @@ func (l *load) nextVersion(a *arena, upgrade func()) {
 	})
 	pending := l.recorder.Begin(clients+1, recorded(o)...)
 	id := txn.NewID()
-	made, err := protocol.NewTransaction(id, listOf(o.steps).Step, time.Now(), time.Now().Add(time.Minute))
+	made, err := txnstate.NewTransaction(id, listOf(o.steps).Step, time.Now(), time.Now().Add(time.Minute))
 	must(err)
-	made.ReplyTo, made.Wire = &rkcyv1.ReplyTo{}, protocol.WireVersion+1
+	made.ReplyTo, made.Wire = &rkcyv1.ReplyTo{}, txnstate.WireVersion+1
 	value, err := proto.Marshal(&rkcyv1.ProcessRecord{
-		Kind: &rkcyv1.ProcessRecord_Visit{Visit: &rkcyv1.Visit{Txn: made, Attempt: 1, Target: protocol.Place(left, key(0))}},
+		Kind: &rkcyv1.ProcessRecord_Visit{Visit: &rkcyv1.Visit{Txn: made, Attempt: 1, Target: txnstate.Place(left, key(0))}},
 	})
 	must(err)
 	topic, partition, err := router.Route(left, key(0))

@@ -13,7 +13,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/kafkalog"
@@ -48,7 +48,7 @@ func newFeed() *feed {
 
 // add adds a change of o, which the record r contains. It checks that the versions of each instance
 // are consecutive from 1, and that each version appends exactly one entry.
-func (f *feed) add(r record.Record, o isolation.Object, now row) error {
+func (f *feed) add(r logrecord.Record, o isolation.Object, now row) error {
 	before := f.last[o]
 	f.last[o] = now
 	if now.version != before.version+1 {
@@ -81,11 +81,11 @@ func (f *feed) add(r record.Record, o isolation.Object, now row) error {
 // feedReader reads the storage topics incrementally. The zero value starts at their beginning.
 type feedReader struct {
 	next      [len(concerns)][partitions]int64
-	sequences [len(concerns)][partitions]record.Sequence
+	sequences [len(concerns)][partitions]logrecord.Sequence
 }
 
 // read calls add for each change that was written since the previous call.
-func (fr *feedReader) read(ctx context.Context, cfg kafka.Config, s site, add func(record.Record, isolation.Object, row) error) error {
+func (fr *feedReader) read(ctx context.Context, cfg kafka.Config, s site, add func(logrecord.Record, isolation.Object, row) error) error {
 	reader, err := kafka.NewReader(cfg)
 	if err != nil {
 		return err
@@ -94,11 +94,11 @@ func (fr *feedReader) read(ctx context.Context, cfg kafka.Config, s site, add fu
 	names := s.platform().Names()
 	for i, c := range concerns {
 		for p := range int32(partitions) {
-			tp, sequence := record.TopicPartition{Topic: names.StorageTopic(c), Partition: p}, &fr.sequences[i][p]
-			if *sequence == (record.Sequence{}) {
+			tp, sequence := logrecord.TopicPartition{Topic: names.StorageTopic(c), Partition: p}, &fr.sequences[i][p]
+			if *sequence == (logrecord.Sequence{}) {
 				sequence.Begin(0)
 			}
-			next, err := reader.ReadTo(ctx, tp, fr.next[i][p], func(r record.Record) error {
+			next, err := reader.ReadTo(ctx, tp, fr.next[i][p], func(r logrecord.Record) error {
 				if !sequence.Take(&r) {
 					return nil
 				}
@@ -194,7 +194,7 @@ func settle(a *arena) {
 	names := a.site.platform().Names()
 	for _, c := range concerns {
 		testkit.Eventually(a.t, "the probes are written", func() error {
-			return kafkalog.Probe(a.t.Context(), a.stream(), record.Partitions(names.ProcessTopic(c), partitions))
+			return kafkalog.Probe(a.t.Context(), a.stream(), logrecord.Partitions(names.ProcessTopic(c), partitions))
 		})
 	}
 	testkit.Eventually(a.t, "all locks are released", func() error {

@@ -5,7 +5,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -23,16 +23,16 @@ func TestBrowserMessagesThatShareAnOffset(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer producer.Close()
-	var records []record.Record
+	var records []logrecord.Record
 	for range 3 {
 		id := txn.NewID()
 		value, err := proto.Marshal(&rkcyv1.Response{TxnId: id[:]})
 		if err != nil {
 			t.Fatal(err)
 		}
-		records = append(records, record.Record{Topic: w.cfg.Names().ResponseTopic(), Key: id[:], Value: value, Aggregatable: true})
+		records = append(records, logrecord.Record{Topic: w.cfg.Names().ResponseTopic(), Key: id[:], Value: value, Aggregatable: true})
 	}
-	if _, err := producer.Deliver(t.Context(), record.Aggregate(records)).Wait(t.Context()); err != nil {
+	if _, err := producer.Deliver(t.Context(), logrecord.Aggregate(records)).Wait(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	p := w.open(t)

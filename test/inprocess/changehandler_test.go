@@ -14,7 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
@@ -202,7 +202,7 @@ func TestIdleChangeHandlerGetsOffsets(t *testing.T) {
 	}
 	defer admin.Close()
 	names, router := topology.NewNames(version.GetConfig()), topology.NewRouter(version.GetConfig())
-	tps := []record.TopicPartition{{Topic: names.StorageTopic("player")}, {Topic: names.StorageTopic("player"), Partition: 1}}
+	tps := []logrecord.TopicPartition{{Topic: names.StorageTopic("player")}, {Topic: names.StorageTopic("player"), Partition: 1}}
 	worker := n.Probe().Maintenance(admin, router)
 	testkit.Until(t, "the change handler has committed offsets", func() bool {
 		worker.Round(t.Context(), 1)

@@ -14,7 +14,7 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
@@ -56,15 +56,15 @@ func (w *scene) subscribe() string {
 	for i := range 6 {
 		id[5-i] = byte(then.UnixMilli() >> (8 * i))
 	}
-	t, err := protocol.NewTransaction(id, txn.Invoke[*rpgv1.Funds](w.subscription(),
+	t, err := txnstate.NewTransaction(id, txn.Invoke[*rpgv1.Funds](w.subscription(),
 		&rpgv1.Funds{Currency: &rpgv1.Currency{Gold: 5}}).Step, then, then.Add(time.Hour))
 	if err != nil {
 		w.t.Fatal(err)
 	}
 	router := topology.NewRouter(w.published)
 	t.Accepted, t.ReplyTo = true, &rkcyv1.ReplyTo{}
-	v := protocol.FirstVisit(t, "", router)
-	topic, partition, _ := router.Route(protocol.Instance(v))
+	v := txnstate.FirstVisit(t, "", router)
+	topic, partition, _ := router.Route(txnstate.Instance(v))
 	value, _ := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})
 	producer, err := kafka.NewProducer(w.stream)
 	if err != nil {

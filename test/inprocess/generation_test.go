@@ -8,7 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
@@ -79,9 +79,9 @@ func TestRetiredTopicsAreDeletedAfterOffsetsExpire(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		var tps []record.TopicPartition
+		var tps []logrecord.TopicPartition
 		for i := range c.GetRetired()[0].GetPartitions() {
-			tps = append(tps, record.TopicPartition{Topic: feed(concern), Partition: i})
+			tps = append(tps, logrecord.TopicPartition{Topic: feed(concern), Partition: i})
 		}
 		at, err := admin.GroupOffsets(t.Context(), names.TargetGroup("main"), tps)
 		if err != nil {

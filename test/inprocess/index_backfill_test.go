@@ -14,8 +14,8 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
-	"github.com/rocketcycle/rocketcycle/internal/core/model"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
@@ -230,7 +230,7 @@ func TestPublishedIndexCannotBeChanged(t *testing.T) {
 // A program that lacks an active unique field is refused before it serves anything, and the remedy works.
 func TestPublishedUniqueFieldCannotBeRemoved(t *testing.T) {
 	unique := func(field string, value func(*indexed.Ticket) string) platform.Application {
-		app := depotApplication(pg.Schema(sink.UniqueMapping("ticket_type", nil)))
+		app := depotApplication(pg.Schema(storageapi.UniqueMapping("ticket_type", nil)))
 		app.Concerns[1].Unique = []concern.Unique{{Field: field, Index: "ticket_" + field, Value: func(m proto.Message) string {
 			return value(m.(*indexed.Ticket))
 		}}}
@@ -253,7 +253,7 @@ func TestPublishedUniqueFieldCannotBeRemoved(t *testing.T) {
 	// This program satisfies the published platform with an ordinary Concern that has the name of the index.
 	disguised := depotApplication()
 	disguised.Concerns = append(disguised.Concerns,
-		model.UniqueConcern(app.Concerns[1].Unique[0]).WithMapping(sink.UniqueMapping("ticket_type", nil)))
+		datamodel.UniqueConcern(app.Concerns[1].Unique[0]).WithMapping(storageapi.UniqueMapping("ticket_type", nil)))
 	w.wantError(w.publish(depotApplication()), remedy)
 	w.wantError(w.publish(exchanged), remedy)
 	for _, other := range []platform.Application{depotApplication(), exchanged, disguised} {

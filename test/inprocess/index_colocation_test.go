@@ -14,7 +14,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
@@ -105,7 +105,7 @@ func (w *depot) footprintOf(id txn.ID) (f footprint) {
 	reader, err := kafka.NewReader(w.log)
 	w.must(err)
 	defer reader.Close()
-	count := func(r record.Record) error {
+	count := func(r logrecord.Record) error {
 		c := &rkcyv1.Commit{}
 		if !bytes.Contains(r.Value, id[:]) {
 			return nil
@@ -128,7 +128,7 @@ func (w *depot) footprintOf(id txn.ID) (f footprint) {
 		return nil
 	}
 	config := state.Current.GetConfig()
-	for _, tp := range record.Partitions(topology.NewNames(config).JournalTopic(), topology.JournalCount(config)) {
+	for _, tp := range logrecord.Partitions(topology.NewNames(config).JournalTopic(), topology.JournalCount(config)) {
 		_, err := reader.ReadTo(w.t.Context(), tp, 0, count)
 		w.must(err)
 	}

@@ -17,7 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/indextree"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
@@ -258,7 +258,8 @@ func TestInterruptedBuildIsCompleted(t *testing.T) {
 // withTicketIndexes returns a release in which the type of a ticket is unique, its tag orders an index, and its owner is
 // the key of another ticket, together with the release before it.
 func withTicketIndexes(statements ...string) (older, newer platform.Application) {
-	statements = append(statements, pg.Schema(sink.UniqueMapping("ticket_type", nil)), pg.Schema(sink.ListMapping("ticket_by_tag", nil)))
+	statements = append(statements, pg.Schema(storageapi.UniqueMapping("ticket_type", nil)),
+		pg.Schema(storageapi.ListMapping("ticket_by_tag", nil)))
 	older, newer = depotApplication(statements...), depotApplication(statements...)
 	older.Concerns[1].Indexes = nil
 	ticket := func(m proto.Message) *indexed.Ticket { return m.(*indexed.Ticket) }

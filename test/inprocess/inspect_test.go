@@ -14,8 +14,8 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/cli"
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
@@ -75,7 +75,7 @@ func TestDelayedStart(t *testing.T) {
 	w.ahead.Store(int64(4 * time.Minute))
 	code, answer = two.ask(t, "GET", "/v1/transactions/"+soon+":wait")
 	if response, _ := answer["response"].(map[string]any); code != 200 || answer["state"] != "STATE_COMMITTED" ||
-		answer["function"] != function.ListName || response["results"] == nil {
+		answer["function"] != txnfunc.ListName || response["results"] == nil {
 		t.Errorf("wait: %d %v", code, answer)
 	}
 	w.wantGold(two, 98, 102)
@@ -107,8 +107,8 @@ func TestOutcomeIsAvailableAfterCallerGivesUp(t *testing.T) {
 	defer admin.Close()
 	topic := w.cfg.Names().ProcessTopic("player")
 	testkit.Until(t, "it is submitted", func() bool {
-		ends, err := admin.EndOffsets(t.Context(), []record.TopicPartition{{Topic: topic}, {Topic: topic, Partition: 1}})
-		return err == nil && ends[record.TopicPartition{Topic: topic}]+ends[record.TopicPartition{Topic: topic, Partition: 1}] > 0
+		ends, err := admin.EndOffsets(t.Context(), []logrecord.TopicPartition{{Topic: topic}, {Topic: topic, Partition: 1}})
+		return err == nil && ends[logrecord.TopicPartition{Topic: topic}]+ends[logrecord.TopicPartition{Topic: topic, Partition: 1}] > 0
 	})
 	stop()
 	e := txn.AsError(<-done)

@@ -12,8 +12,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -90,13 +90,13 @@ func TestHandlerPanicAbortsOnlyItsTransaction(t *testing.T) {
 	}
 	defer reader.Close()
 	reasons := map[string]string{}
-	at := record.TopicPartition{Topic: w.cfg.Names().DeadLetterTopic("character")}
-	_, err = reader.ReadTo(t.Context(), at, kafka.OffsetBeginning, func(r record.Record) error {
+	at := logrecord.TopicPartition{Topic: w.cfg.Names().DeadLetterTopic("character")}
+	_, err = reader.ReadTo(t.Context(), at, kafka.OffsetBeginning, func(r logrecord.Record) error {
 		q, step := &rkcyv1.DeadLetter{}, &rkcyv1.Step{}
 		if err := proto.Unmarshal(r.Value, q); err != nil {
 			return err
 		}
-		if _, err := protocol.IDFromBytes(q.GetTxnId()); err != nil {
+		if _, err := txnstate.IDFromBytes(q.GetTxnId()); err != nil {
 			t.Errorf("the record has no transaction: %v", q)
 		}
 		if err := proto.Unmarshal(q.GetValue(), step); err != nil {

@@ -18,7 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
@@ -214,7 +214,7 @@ func TestAcknowledgementsAndFence(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer producer.Close()
-		client, err := txnclient.New(txnclient.Config{Router: topology.NewRouter(s.Current.GetConfig()), Sender: producer, EdgeID: asleep})
+		client, err := txnsubmit.New(txnsubmit.Config{Router: topology.NewRouter(s.Current.GetConfig()), Sender: producer, EdgeID: asleep})
 		if err != nil {
 			t.Fatal(err)
 		}

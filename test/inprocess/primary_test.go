@@ -9,7 +9,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/examples/rpg/db"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
@@ -47,7 +47,7 @@ func TestLoadsFailUntilNewPrimaryHasRetiredGeneration(t *testing.T) {
 	}
 	defer admin.Close()
 	names := w.cfg.Names()
-	changes := []record.TopicPartition{{Topic: names.StorageTopic("character")}, {Topic: names.StorageTopic("character"), Partition: 1}}
+	changes := []logrecord.TopicPartition{{Topic: names.StorageTopic("character")}, {Topic: names.StorageTopic("character"), Partition: 1}}
 	testkit.Until(t, "no change is left for the repartition to copy", func() bool {
 		ends, err := admin.EndOffsets(t.Context(), changes)
 		if err != nil {

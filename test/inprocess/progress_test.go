@@ -6,7 +6,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/ops/monitor"
@@ -75,9 +75,9 @@ func TestProgressWatchReportsOnlyUnmovedBacklogs(t *testing.T) {
 	// A partition whose offset has advanced is not reported as stalled, even if it has a new
 	// backlog.
 	_, stop := w.start(t, node.Roles{Processor: true})
-	tp := record.TopicPartition{Topic: names.ProcessTopic("character"), Partition: 1}
+	tp := logrecord.TopicPartition{Topic: names.ProcessTopic("character"), Partition: 1}
 	testkit.Until(t, "the record is processed", func() bool {
-		at, err := admin.GroupOffsets(t.Context(), names.ProcessGroup(), []record.TopicPartition{tp})
+		at, err := admin.GroupOffsets(t.Context(), names.ProcessGroup(), []logrecord.TopicPartition{tp})
 		return err == nil && at[tp] > 0
 	})
 	stop()

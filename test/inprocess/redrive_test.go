@@ -21,9 +21,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/ops/admin"
@@ -37,7 +37,7 @@ import (
 // transfer returns a transaction that moves gold from one character to another.
 func transfer(from, to string, gold int64) txn.TypedStep[*rkcyv1.ResultList] {
 	funds := &rpgv1.Funds{Currency: &rpgv1.Currency{Gold: gold}}
-	return function.List(rpgv1.CharacterDebitFunds(from, funds).Step, rpgv1.CharacterCreditFunds(to, funds).Step)
+	return txnfunc.List(rpgv1.CharacterDebitFunds(from, funds).Step, rpgv1.CharacterCreditFunds(to, funds).Step)
 }
 
 // redriven formats the offset and outcome of each item.
@@ -162,7 +162,7 @@ func TestRedriveRejectsInvalidRequests(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer producer.Close()
-	at := record.PartitionFor([]byte("c1"), 3)
+	at := logrecord.PartitionFor([]byte("c1"), 3)
 	if err := producer.Send(ctx, w.cfg.Names().ProcessTopic("character"), at, []byte("c1"), []byte("\xff\xffrubbish")); err != nil {
 		t.Fatal(err)
 	}
@@ -332,23 +332,23 @@ func TestRedrivenMarkerReleasesLock(t *testing.T) {
 	names := w.cfg.Names()
 	// The transaction locks the character and then stalls, because no processor is serving the
 	// player Concern. A client would start it there, so the test sends the first visit itself.
-	b := function.List(
+	b := txnfunc.List(
 		rpgv1.CharacterFund("c1", &rpgv1.Funds{Currency: &rpgv1.Currency{Gold: 10}}).Step,
 		rpgv1.PlayerUpdate(&rpgv1.Player{Id: "p", Active: true}, "active").Step).Step
 	id := txn.NewID()
-	started, err := protocol.NewTransaction(id, b, time.Now(), time.Now().Add(5*time.Minute))
+	started, err := txnstate.NewTransaction(id, b, time.Now(), time.Now().Add(5*time.Minute))
 	if err != nil {
 		t.Fatal(err)
 	}
 	first, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{
-		Visit: &rkcyv1.Visit{Txn: started, Attempt: 1, Target: protocol.Place("character", "c1")},
+		Visit: &rkcyv1.Visit{Txn: started, Attempt: 1, Target: txnstate.Place("character", "c1")},
 	}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	producer, err := kafka.NewProducer(w.stream)
 	if err == nil {
-		err = producer.Send(ctx, names.ProcessTopic("character"), record.PartitionFor([]byte("c1"), 3), []byte("c1"), first)
+		err = producer.Send(ctx, names.ProcessTopic("character"), logrecord.PartitionFor([]byte("c1"), 3), []byte("c1"), first)
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -358,10 +358,10 @@ func TestRedrivenMarkerReleasesLock(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer reader.Close()
-	at := record.TopicPartition{Topic: names.StateTopic("character"), Partition: record.PartitionFor([]byte("c1"), 3)}
+	at := logrecord.TopicPartition{Topic: names.StateTopic("character"), Partition: logrecord.PartitionFor([]byte("c1"), 3)}
 	testkit.Until(t, "held", func() bool {
 		held := false
-		if _, err := reader.ReadTo(ctx, at, kafka.OffsetBeginning, func(r record.Record) error {
+		if _, err := reader.ReadTo(ctx, at, kafka.OffsetBeginning, func(r logrecord.Record) error {
 			s := &rkcyv1.StateRecord{}
 			held = held || proto.Unmarshal(r.Value, s) == nil && bytes.Equal(s.GetLock().GetTxnId(), id[:])
 			return nil
@@ -377,14 +377,14 @@ func TestRedrivenMarkerReleasesLock(t *testing.T) {
 		t.Fatal(s, err)
 	}
 	// Act as the older processor, which dead-letters the marker.
-	process := record.TopicPartition{Topic: names.ProcessTopic("character"), Partition: at.Partition}
+	process := logrecord.TopicPartition{Topic: names.ProcessTopic("character"), Partition: at.Partition}
 	input, err := kafka.NewFetcher(w.stream)
 	if err != nil {
 		t.Fatal(err)
 	}
 	deadLettered := false
 	var checkpoint *rkcyv1.Checkpoint
-	if _, err := reader.ReadTo(ctx, at, kafka.OffsetBeginning, func(r record.Record) error {
+	if _, err := reader.ReadTo(ctx, at, kafka.OffsetBeginning, func(r logrecord.Record) error {
 		if s := (&rkcyv1.StateRecord{}); proto.Unmarshal(r.Value, s) == nil && s.GetCheckpoint() != nil {
 			checkpoint = s.GetCheckpoint()
 		}

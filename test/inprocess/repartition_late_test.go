@@ -13,8 +13,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/ops/repartition"
@@ -27,7 +27,7 @@ import (
 
 // lateEdge returns a transaction client that keeps routing by the given platform version, like an
 // edge that has missed later updates.
-func (w *world) lateEdge(t *testing.T, version *rkcyv1.PlatformVersion) *txnclient.Client {
+func (w *world) lateEdge(t *testing.T, version *rkcyv1.PlatformVersion) *txnsubmit.Client {
 	t.Helper()
 	router := topology.NewRouter(version.GetConfig())
 	producer, err := kafka.NewProducer(w.stream)
@@ -35,7 +35,7 @@ func (w *world) lateEdge(t *testing.T, version *rkcyv1.PlatformVersion) *txnclie
 		t.Fatal(err)
 	}
 	t.Cleanup(producer.Close)
-	c, err := txnclient.New(txnclient.Config{
+	c, err := txnsubmit.New(txnsubmit.Config{
 		Router: router, Sender: producer, EdgeID: 4711, DefaultTimeout: 30 * time.Second,
 	})
 	if err != nil {
@@ -49,8 +49,8 @@ func (w *world) lateEdge(t *testing.T, version *rkcyv1.PlatformVersion) *txnclie
 	following, done := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(done)
-		at := record.TopicPartition{Topic: router.Names().ResponseTopic()}
-		err := reader.Follow(ctx, at, 0, func() { close(following) }, func(r record.Record) { _ = c.Deliver(r.Value) })
+		at := logrecord.TopicPartition{Topic: router.Names().ResponseTopic()}
+		err := reader.Follow(ctx, at, 0, func() { close(following) }, func(r logrecord.Record) { _ = c.Deliver(r.Value) })
 		if err != nil && !errors.Is(err, context.Canceled) {
 			t.Errorf("follow: %v", err)
 		}
@@ -246,7 +246,7 @@ func TestRepartitionIgnoresLateVersion(t *testing.T) {
 // firstAnnouncement returns the offset of the first announcement of a repartitioning.
 func (w *world) firstAnnouncement(t *testing.T) (offset int64) {
 	t.Helper()
-	err := audit.ReadAll(t.Context(), w.stream, w.cfg.Names().PlatformTopic(), 1, func(r record.Record) error {
+	err := audit.ReadAll(t.Context(), w.stream, w.cfg.Names().PlatformTopic(), 1, func(r logrecord.Record) error {
 		m := &rkcyv1.PlatformRecord{}
 		if offset == 0 && proto.Unmarshal(r.Value, m) == nil && m.GetOperation().GetAction() == registry.ActionRepartition {
 			offset = r.Offset

@@ -12,12 +12,12 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/ops/admin"
-	"github.com/rocketcycle/rocketcycle/internal/ops/checker"
+	"github.com/rocketcycle/rocketcycle/internal/ops/healthcheck"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
@@ -74,10 +74,10 @@ func TestOperatorSeesRetiredTopics(t *testing.T) {
 	retired := names.Of("character", topology.KindStorage, 1)
 
 	restored := admin.New(operators.Config)
-	empty := func(context.Context, *rkcyv1.PlatformConfig, bool) (sink.Position, []*rkcyv1.Problem, error) {
-		return sink.Position{Log: topology.LogOf(config)}, nil, nil
+	empty := func(context.Context, *rkcyv1.PlatformConfig, bool) (storageapi.Position, []*rkcyv1.Problem, error) {
+		return storageapi.Position{Log: topology.LogOf(config)}, nil, nil
 	}
-	restored.Databases = []admin.Database{{Database: checker.Database{Target: "main", Check: empty}}}
+	restored.Databases = []admin.Database{{Database: healthcheck.Database{Target: "main", Check: empty}}}
 	if lag, _ := characterLag(t, restored, "main"); lag < 2 {
 		t.Errorf("a database from before the first character has a lag of %d", lag)
 	}
@@ -127,7 +127,7 @@ func TestOperatorSeesRetiredTopics(t *testing.T) {
 		s, err := operators.GetStatus(t.Context(), &adminv1.GetStatusRequest{})
 		return err == nil && len(s.GetStorage()[len(s.GetStorage())-1].GetMembers()) == 0
 	})
-	group, tp := names.HandlerGroup("character", "mails"), record.TopicPartition{Topic: retired, Partition: first.GetPartition()}
+	group, tp := names.HandlerGroup("character", "mails"), logrecord.TopicPartition{Topic: retired, Partition: first.GetPartition()}
 	kafkatest.ResetOffset(t, w.stream, group, tp, 0)
 	_, err = operators.Resume(t.Context(), pause)
 	if txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), retired) {

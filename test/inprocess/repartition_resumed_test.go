@@ -9,7 +9,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/ops/repartition"
@@ -40,9 +40,9 @@ func TestRepartitionWaitsForProcessorsToResume(t *testing.T) {
 			t.Fatal(err)
 		}
 		names := topology.NewNames(p)
-		var tps []record.TopicPartition
+		var tps []logrecord.TopicPartition
 		for i := range c.GetPartitions() {
-			tps = append(tps, record.TopicPartition{Topic: names.ProcessTopic(name), Partition: i})
+			tps = append(tps, logrecord.TopicPartition{Topic: names.ProcessTopic(name), Partition: i})
 		}
 		at, err := admin.GroupOffsets(t.Context(), names.ProcessGroup(), tps)
 		if err != nil {

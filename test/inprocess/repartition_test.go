@@ -20,7 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/ops/repartition"
@@ -303,7 +303,7 @@ func TestRepartitionUnderLoadLosesNothing(t *testing.T) {
 			r.TimeMs += week.Milliseconds()
 		}
 	}
-	first := []record.TopicPartition{{Topic: "rkcy." + w.cfg.GetName() + ".test.character.storage.0001"}}
+	first := []logrecord.TopicPartition{{Topic: "rkcy." + w.cfg.GetName() + ".test.character.storage.0001"}}
 	kept := func() int64 {
 		t.Helper()
 		lows, lowErr := admin.LowWatermarks(t.Context(), first)

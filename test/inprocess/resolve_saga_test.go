@@ -10,8 +10,8 @@ import (
 	"google.golang.org/protobuf/types/known/structpb"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -66,7 +66,7 @@ func (w *lossyWorld) submitSaga(amounts ...any) {
 		w.t.Fatal(err)
 	}
 	defer producer.Close()
-	client, err := txnclient.New(txnclient.Config{Router: w.operator.Router, Sender: producer})
+	client, err := txnsubmit.New(txnsubmit.Config{Router: w.operator.Router, Sender: producer})
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -98,7 +98,8 @@ func TestResolveFollowsEachStepOfSaga(t *testing.T) {
 		w.resolve(id, c.opposite, "has a recorded outcome that contradicts")
 		if len(c.amounts) == 1 {
 			w.resolve(id, "", c.result)
-		} else if err := w.operator.ResolveLocks(t.Context(), record.Partitions(w.cfg.Names().ProcessTopic("character"), 2)); err != nil {
+		} else if err := w.operator.ResolveLocks(t.Context(), logrecord.Partitions(w.cfg.Names().ProcessTopic("character"),
+			2)); err != nil {
 			t.Fatal(err)
 		}
 		paid += c.paid

@@ -19,8 +19,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/ops/admin"
@@ -97,7 +97,7 @@ func (w *lossyWorld) createCharacter(id string) {
 
 func keyInPartition(prefix string, partition int32) string {
 	for i := 0; ; i++ {
-		if key := fmt.Sprint(prefix, i); record.PartitionFor([]byte(key), 2) == partition {
+		if key := fmt.Sprint(prefix, i); logrecord.PartitionFor([]byte(key), 2) == partition {
 			return key
 		}
 	}
@@ -130,7 +130,7 @@ func (w *lossyWorld) lose(concern string, match func(*rkcyv1.ProcessRecord) bool
 
 func (w *lossyWorld) lockHolders() (ids []string) {
 	w.t.Helper()
-	list, err := w.operator.ListTransactions(w.t.Context(), &adminv1.ListTransactionsRequest{States: []string{txnlog.StatePrepared}})
+	list, err := w.operator.ListTransactions(w.t.Context(), &adminv1.ListTransactionsRequest{States: []string{logreader.StatePrepared}})
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -212,9 +212,9 @@ func (w *lossyWorld) resolve(id, choice, want string) {
 // deleteAll deletes the records of a topic.
 func (w *lossyWorld) deleteAll(topic string, partitions int32) {
 	w.t.Helper()
-	var tps []record.TopicPartition
+	var tps []logrecord.TopicPartition
 	for p := range partitions {
-		tps = append(tps, record.TopicPartition{Topic: topic, Partition: p})
+		tps = append(tps, logrecord.TopicPartition{Topic: topic, Partition: p})
 	}
 	ends, err := w.kafka.EndOffsets(w.t.Context(), tps)
 	if err == nil {

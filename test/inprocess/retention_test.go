@@ -20,7 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/ops/admin"
@@ -152,21 +152,21 @@ func TestRetentionKeepsOnlyNeededRecords(t *testing.T) {
 	trim := func() {
 		janitor.Probe().Maintenance(admin, router).TrimTopics(t.Context(), time.Now().Add(48*time.Hour))
 	}
-	at := func(kind func(string) string) record.TopicPartition {
-		return record.TopicPartition{Topic: kind("character")}
+	at := func(kind func(string) string) logrecord.TopicPartition {
+		return logrecord.TopicPartition{Topic: kind("character")}
 	}
 	process, state, changes := at(names.ProcessTopic), at(names.StateTopic), at(names.StorageTopic)
-	lows := func() map[record.TopicPartition]int64 {
+	lows := func() map[logrecord.TopicPartition]int64 {
 		t.Helper()
-		out, err := admin.LowWatermarks(t.Context(), []record.TopicPartition{process, state, changes})
+		out, err := admin.LowWatermarks(t.Context(), []logrecord.TopicPartition{process, state, changes})
 		if err != nil {
 			t.Fatal(err)
 		}
 		return out
 	}
-	ends := func() map[record.TopicPartition]int64 {
+	ends := func() map[logrecord.TopicPartition]int64 {
 		t.Helper()
-		out, err := admin.EndOffsets(t.Context(), []record.TopicPartition{process, state, changes})
+		out, err := admin.EndOffsets(t.Context(), []logrecord.TopicPartition{process, state, changes})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -200,7 +200,7 @@ func TestRetentionKeepsOnlyNeededRecords(t *testing.T) {
 	stopCopy()
 	copyAt := func() int64 {
 		t.Helper()
-		out, err := admin.GroupOffsets(t.Context(), names.TargetGroup("copy"), []record.TopicPartition{changes})
+		out, err := admin.GroupOffsets(t.Context(), names.TargetGroup("copy"), []logrecord.TopicPartition{changes})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -264,7 +264,7 @@ func TestRetentionKeepsOnlyNeededRecords(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer reader.Close()
-	both := []record.TopicPartition{process, {Topic: process.Topic, Partition: 1}}
+	both := []logrecord.TopicPartition{process, {Topic: process.Topic, Partition: 1}}
 	done, err := admin.GroupOffsets(t.Context(), names.ProcessGroup(), both)
 	if err != nil {
 		t.Fatal(err)
@@ -272,7 +272,7 @@ func TestRetentionKeepsOnlyNeededRecords(t *testing.T) {
 	testkit.Until(t, "the requests are in the log", func() bool {
 		n := 0 // counts records, several of which may share an offset
 		for _, tp := range both {
-			if _, err := reader.ReadTo(t.Context(), tp, max(done[tp], 0), func(record.Record) error { n++; return nil }); err != nil {
+			if _, err := reader.ReadTo(t.Context(), tp, max(done[tp], 0), func(logrecord.Record) error { n++; return nil }); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -397,7 +397,7 @@ func TestGroupOffsetsExpire(t *testing.T) {
 	defer admin.Close()
 	changes := names.StorageTopic("character")
 	applied, err := admin.GroupOffsets(t.Context(), names.TargetGroup("main"),
-		[]record.TopicPartition{{Topic: changes}, {Topic: changes, Partition: 1}})
+		[]logrecord.TopicPartition{{Topic: changes}, {Topic: changes, Partition: 1}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -434,7 +434,7 @@ func TestJournalsAreTrimmedToCheckpoints(t *testing.T) {
 		t.Fatal(err)
 	}
 	router := topology.NewRouter(current.GetConfig())
-	journals := record.Partitions(router.Names().JournalTopic(), topology.JournalCount(router.Config()))
+	journals := logrecord.Partitions(router.Names().JournalTopic(), topology.JournalCount(router.Config()))
 	load, stop := context.WithCancel(t.Context())
 	defer stop()
 	b.run(load, t, 2)

@@ -9,8 +9,8 @@ import (
 	"google.golang.org/grpc/codes"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -55,7 +55,7 @@ func TestStuckSagaIsRetried(t *testing.T) {
 	w.cast(p)
 	w.closed.Store(true)
 	funds := &rpgv1.Funds{Currency: &rpgv1.Currency{Gold: 40}}
-	b := function.SagaList(rpgv1.CharacterDebitFunds("c1", funds).CompensatedBy("CreditFunds").Step,
+	b := txnfunc.SagaList(rpgv1.CharacterDebitFunds("c1", funds).CompensatedBy("CreditFunds").Step,
 		rpgv1.CharacterCreditFunds("c2", funds).Step).Step
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()

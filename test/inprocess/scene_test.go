@@ -23,7 +23,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
@@ -45,7 +45,7 @@ type scene struct {
 	// published is the configuration that cfg was published as.
 	published *rkcyv1.PlatformConfig
 	// client submits transactions that the game's edge does not offer.
-	client *txnclient.Client
+	client *txnsubmit.Client
 	// While closed is true, CreditFunds fails, and each failure advances the clock by 10 s to skip
 	// the backoff between compensation attempts. While broken is true, CreditFunds and Fund panic.
 	closed, broken atomic.Bool
@@ -100,7 +100,7 @@ func newScene(t testing.TB, options ...fileOption) *scene {
 	producer, err := kafka.NewProducer(w.stream)
 	if err == nil {
 		t.Cleanup(func() { producer.Close() })
-		w.client, err = txnclient.New(txnclient.Config{Router: topology.NewRouter(w.published), Sender: producer})
+		w.client, err = txnsubmit.New(txnsubmit.Config{Router: topology.NewRouter(w.published), Sender: producer})
 	}
 	if err != nil {
 		t.Fatal(err)

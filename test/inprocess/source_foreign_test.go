@@ -17,7 +17,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
@@ -66,7 +66,7 @@ func TestSourceFollowsForeignTopic(t *testing.T) {
 	w.reaches(w.tp, 6) // each transaction has a record and a marker
 	w.wantGold(w.game, 101, 100)
 
-	added := record.TopicPartition{Topic: w.tp.Topic, Partition: 1}
+	added := logrecord.TopicPartition{Topic: w.tp.Topic, Partition: 1}
 	w.whilePaused(func() {
 		w.deleteBefore(6) // no record is lost, so the source must not stall
 		request := kmsg.NewPtrCreatePartitionsRequest()
@@ -85,8 +85,8 @@ func TestSourceFollowsForeignTopic(t *testing.T) {
 
 	// The second event fails, and must be unwrapped again when it is redriven.
 	for _, request := range []string{payment, `{"id": "nobody"}`} {
-		w.deliver(record.Record{
-			Topic: w.tp.Topic, Headers: []record.Header{{Key: "content-type", Value: []byte("application/cloudevents+json")}},
+		w.deliver(logrecord.Record{
+			Topic: w.tp.Topic, Headers: []logrecord.Header{{Key: "content-type", Value: []byte("application/cloudevents+json")}},
 			Value: fmt.Appendf(nil, `{"specversion": "1.0", "data_base64": %q}`, base64.StdEncoding.EncodeToString([]byte(request))),
 		})
 	}
@@ -94,7 +94,7 @@ func TestSourceFollowsForeignTopic(t *testing.T) {
 	w.wantGold(w.game, 112, 100)
 	_, err := w.operator.Redrive(t.Context(), &adminv1.RedriveRequest{All: true, Reason: "test"})
 	w.require(err)
-	w.reaches(record.TopicPartition{Topic: w.cfg.Names().SourceTopic()}, 1)
+	w.reaches(logrecord.TopicPartition{Topic: w.cfg.Names().SourceTopic()}, 1)
 	list, err := w.operator.ListDeadLetters(t.Context(), &adminv1.ListDeadLettersRequest{})
 	w.require(err)
 	if len(list.GetDeadLetters()) == 0 {
@@ -192,7 +192,7 @@ func TestSourceStallsAtUndecodableBatch(t *testing.T) {
 		// One inner record, whose value is a payment.
 		inner := protowire.AppendString(protowire.AppendTag(nil, 2, protowire.BytesType), payment)
 		aggregate := protowire.AppendBytes(protowire.AppendTag(nil, 15, protowire.BytesType), inner)
-		lookalike := record.Record{Key: []byte("\x00pack"), Value: aggregate}
+		lookalike := logrecord.Record{Key: []byte("\x00pack"), Value: aggregate}
 		if got := lookalike.SplitTo(nil); len(got) != 1 || string(got[0].Value) != payment {
 			t.Fatalf("the record does not look like an aggregated one: %v", got)
 		}

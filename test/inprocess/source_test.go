@@ -14,7 +14,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
@@ -188,9 +188,9 @@ func TestSourceIsTakenOver(t *testing.T) {
 	// await waits until the source's position satisfies done.
 	await := func(what string, done func(kafka.Position) bool) {
 		t.Helper()
-		tp := record.TopicPartition{Topic: topic}
+		tp := logrecord.TopicPartition{Topic: topic}
 		for deadline := time.Now().Add(2 * time.Minute); ; time.Sleep(50 * time.Millisecond) {
-			at, err := admin.GroupPositions(t.Context(), group, []record.TopicPartition{tp})
+			at, err := admin.GroupPositions(t.Context(), group, []logrecord.TopicPartition{tp})
 			if err == nil && done(at[tp]) {
 				return
 			}
@@ -267,7 +267,7 @@ type sourceWorld struct {
 	admin    *kafka.Admin
 	producer *kafka.Producer
 	game     *peer
-	tp       record.TopicPartition
+	tp       logrecord.TopicPartition
 	group    string
 }
 
@@ -315,10 +315,10 @@ const payment = `{"id": "c1", "currency": {"gold": 1}}`
 
 func (w *sourceWorld) pay(times int) {
 	w.t.Helper()
-	w.deliver(slices.Repeat([]record.Record{{Topic: w.tp.Topic, Key: []byte("c1"), Value: []byte(payment)}}, times)...)
+	w.deliver(slices.Repeat([]logrecord.Record{{Topic: w.tp.Topic, Key: []byte("c1"), Value: []byte(payment)}}, times)...)
 }
 
-func (w *sourceWorld) deliver(records ...record.Record) {
+func (w *sourceWorld) deliver(records ...logrecord.Record) {
 	w.t.Helper()
 	if _, err := w.producer.Deliver(w.t.Context(), records).Wait(w.t.Context()); err != nil {
 		w.t.Fatal(err)
@@ -326,15 +326,15 @@ func (w *sourceWorld) deliver(records ...record.Record) {
 }
 
 // position returns the source's committed position, or the zero value if it cannot be read.
-func (w *sourceWorld) position(tp record.TopicPartition) kafka.Position {
-	at, err := w.admin.GroupPositions(w.t.Context(), w.group, []record.TopicPartition{tp})
+func (w *sourceWorld) position(tp logrecord.TopicPartition) kafka.Position {
+	at, err := w.admin.GroupPositions(w.t.Context(), w.group, []logrecord.TopicPartition{tp})
 	if err != nil {
 		return kafka.Position{}
 	}
 	return at[tp]
 }
 
-func (w *sourceWorld) reaches(tp record.TopicPartition, offset int64) {
+func (w *sourceWorld) reaches(tp logrecord.TopicPartition, offset int64) {
 	w.t.Helper()
 	testkit.Until(w.t, fmt.Sprint("the source is at offset ", offset), func() bool {
 		at := w.position(tp)
@@ -381,7 +381,7 @@ func (w *sourceWorld) reports(text string) bool {
 
 func (w *sourceWorld) deleteBefore(offset int64) {
 	w.t.Helper()
-	if err := w.admin.DeleteRecordsBefore(w.t.Context(), map[record.TopicPartition]int64{w.tp: offset}); err != nil {
+	if err := w.admin.DeleteRecordsBefore(w.t.Context(), map[logrecord.TopicPartition]int64{w.tp: offset}); err != nil {
 		w.t.Fatal(err)
 	}
 }
@@ -450,7 +450,7 @@ func TestRunningSourceStallsAtDeletedRecords(t *testing.T) {
 func TestRedrivenSourceRecordTakesEffectOnce(t *testing.T) {
 	t.Parallel()
 	w := newSourceWorld(t)
-	redrives := record.TopicPartition{Topic: w.cfg.Names().SourceTopic()}
+	redrives := logrecord.TopicPartition{Topic: w.cfg.Names().SourceTopic()}
 	redriveAll := func(want int) {
 		t.Helper()
 		out, err := w.operator.Redrive(t.Context(), &adminv1.RedriveRequest{All: true, Reason: "fixed", Wait: true, Rate: 1000})

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
@@ -21,9 +21,9 @@ func TestStatusGivesAgeOfOldestUnappliedChange(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer producer.Close()
-	changes := make([]record.Record, 500)
+	changes := make([]logrecord.Record, 500)
 	for i := range changes {
-		changes[i] = record.Record{Topic: topology.NewNames(config).StorageTopic("character"), Partition: 1, Sequence: uint64(i + 1)}
+		changes[i] = logrecord.Record{Topic: topology.NewNames(config).StorageTopic("character"), Partition: 1, Sequence: uint64(i + 1)}
 	}
 	changes[0].Date(time.Now().Add(-time.Hour))
 	if _, err := producer.Deliver(t.Context(), changes).Wait(t.Context()); err != nil {

@@ -23,7 +23,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/ops/provider"
+	"github.com/rocketcycle/rocketcycle/internal/ops/otelexport"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 )
 
@@ -52,7 +52,7 @@ func scrape(t *testing.T, addr string) map[string]*dto.MetricFamily {
 func measured(t *testing.T) (addr string, spans *tracetest.InMemoryExporter, request trace.TraceID, answer metadata.MD) {
 	t.Helper()
 	w := newScene(t)
-	p, err := provider.Start(t.Context(), provider.Config{MetricsListen: "127.0.0.1:0"})
+	p, err := otelexport.Start(t.Context(), otelexport.Config{MetricsListen: "127.0.0.1:0"})
 	if err != nil {
 		t.Fatal(err)
 	}

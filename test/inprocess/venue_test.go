@@ -18,7 +18,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/indextree"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
@@ -65,10 +65,10 @@ type venue struct {
 // newVenue returns a venue that runs the given release.
 func newVenue(t *testing.T, release int) *venue {
 	t.Helper()
-	sql := "-- +goose Up\n" + pg.Schema(indexed.TicketMapping()) + pg.Schema(sink.UniqueMapping("ticket_type", nil)) +
-		pg.Schema(sink.ListMapping("ticket_by_owner", nil))
+	sql := "-- +goose Up\n" + pg.Schema(indexed.TicketMapping()) + pg.Schema(storageapi.UniqueMapping("ticket_type", nil)) +
+		pg.Schema(storageapi.ListMapping("ticket_by_owner", nil))
 	for version := range priceIndexes {
-		sql += pg.Schema(sink.ListMapping(priceIndex(version+1), nil))
+		sql += pg.Schema(storageapi.ListMapping(priceIndex(version+1), nil))
 	}
 	v := &venue{migrations: fstest.MapFS{"00001_tables.sql": {Data: []byte(sql)}}, release: release, model: catalog{}}
 	v.depot = newDepot(t, v.app(), partitioned("ticket", 1))

@@ -17,7 +17,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -88,7 +88,7 @@ func (r *registers) write(ctx context.Context, client int, keys ...isolation.Obj
 		calls = append(calls, rpgv1.CharacterRead(k.Key).Step, rename(k.Key, value).Step)
 	}
 	op := r.recorder.Begin(client, steps...)
-	list := function.List(calls...)
+	list := txnfunc.List(calls...)
 	result, err := r.Run(ctx, list.Step)
 	if err != nil {
 		return "", err

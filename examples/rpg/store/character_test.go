@@ -12,7 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/rpg/db"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
@@ -96,8 +96,8 @@ func TestItems(t *testing.T) {
 			}
 			change.After = &rkcyv1.Instance{Value: value, Version: uint64(at + 1)} //nolint:gosec // small
 		}
-		err := storagetest.WriteAll(t.Context(), target, sink.Batch{
-			Partition: sink.Partition{Concern: rpgv1.CharacterConcern, Generation: 1}, Changes: []*rkcyv1.Change{change},
+		err := storagetest.WriteAll(t.Context(), target, storageapi.Batch{
+			Partition: storageapi.Partition{Concern: rpgv1.CharacterConcern, Generation: 1}, Changes: []*rkcyv1.Change{change},
 		})
 		if err != nil {
 			t.Fatal(err)

@@ -14,7 +14,7 @@ const (
 // MessageBytes is the size of the largest message that the brokers accept.
 const MessageBytes = 10 << 20
 
-// Request limits of an edge. The default request timeout is protocol.DefaultTimeout.
+// Request limits of an edge. The default request timeout is txnstate.DefaultTimeout.
 const (
 	// RequestBytes is the maximum size of a request.
 	RequestBytes = 1 << 20

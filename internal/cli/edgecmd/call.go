@@ -15,7 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 )
@@ -117,7 +117,7 @@ func Ask(cmd *cobra.Command, cfg Config, f func(ctx context.Context, conn grpc.C
 		return err
 	}
 	if flags.Lookup("timeout") == nil {
-		opts.timeout = protocol.DefaultTimeout // streaming commands have no --timeout flag
+		opts.timeout = txnstate.DefaultTimeout // streaming commands have no --timeout flag
 	} else {
 		opts.timeout, err = flags.GetDuration("timeout")
 		if err != nil {

@@ -20,7 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
@@ -104,7 +104,7 @@ func (o *options) add(cmd *cobra.Command, cfg Config) *secure {
 		"address of the edge, as host:port; separate several addresses with commas (default: $%s if set, else %s%s)",
 		cfg.env(), cfg.nearby(), cfg.DefaultAddr))
 	flags.BoolVar(&o.json, "json", false, "print the response or error as JSON")
-	flags.DurationVar(&o.timeout, "timeout", protocol.DefaultTimeout, "how long to wait for the response")
+	flags.DurationVar(&o.timeout, "timeout", txnstate.DefaultTimeout, "how long to wait for the response")
 	s.add(cmd, cfg)
 	return s
 }

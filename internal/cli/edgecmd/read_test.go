@@ -12,7 +12,7 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -46,7 +46,7 @@ func (r *reader) Read(_ context.Context, in *edgev1.ReadRequest) (*edgev1.ReadRe
 	a := &edgev1.ReadResult{Key: in.GetKeys()[0]}
 	switch a.GetKey() {
 	case "late":
-		a.Error = protocol.ErrorToProto(txn.Errorf(errcode.DeadlineExceeded, "not applied in time"))
+		a.Error = txnstate.ErrorToProto(txn.Errorf(errcode.DeadlineExceeded, "not applied in time"))
 	case "c1":
 		var err error
 		a.Instance, err = anypb.New(&rpgv1.Character{Id: "c1", Fullname: "Brock"})

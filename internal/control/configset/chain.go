@@ -9,7 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -25,7 +25,7 @@ type chain struct {
 
 // next returns the version in r, or nil if r is malformed or its version number does not follow the
 // previous one.
-func (c *chain) next(r record.Record) *rkcyv1.ConfigVersion {
+func (c *chain) next(r logrecord.Record) *rkcyv1.ConfigVersion {
 	v := &rkcyv1.ConfigVersion{}
 	if err := proto.Unmarshal(r.Value, v); err != nil {
 		c.logger.Warn("ignoring a malformed record on the config topic", "topic", r.Topic, "offset", r.Offset, "error", err)
@@ -71,7 +71,7 @@ func readAll(
 	ctx context.Context, log kafka.Config, reader *kafka.Reader, names topology.Names, fn func(*rkcyv1.ConfigVersion),
 ) (at position, err error) {
 	at.chain.logger = log.Logger
-	at.offset, err = reader.ReadTo(ctx, topic(names), kafka.OffsetBeginning, func(r record.Record) error {
+	at.offset, err = reader.ReadTo(ctx, topic(names), kafka.OffsetBeginning, func(r logrecord.Record) error {
 		if v := at.chain.next(r); v != nil {
 			fn(v)
 		}
@@ -88,8 +88,8 @@ type position struct {
 	offset int64
 }
 
-func topic(names topology.Names) record.TopicPartition {
-	return record.TopicPartition{Topic: names.ConfigTopic()}
+func topic(names topology.Names) logrecord.TopicPartition {
+	return logrecord.TopicPartition{Topic: names.ConfigTopic()}
 }
 
 // State is a snapshot of the instances of all config Concerns. Neither it nor its instances may be
@@ -180,7 +180,7 @@ func Follow(ctx context.Context, log kafka.Config, names topology.Names, definit
 	at, err := readAll(ctx, log, reader, names, func(v *rkcyv1.ConfigVersion) { take(v) })
 	if err == nil {
 		fn(state)
-		err = reader.Follow(ctx, topic(names), at.offset, nil, func(r record.Record) {
+		err = reader.Follow(ctx, topic(names), at.offset, nil, func(r logrecord.Record) {
 			if v := at.chain.next(r); v != nil && take(v) {
 				fn(state)
 			}

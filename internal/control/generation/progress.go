@@ -6,7 +6,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -69,7 +69,7 @@ func (p *Progress) Passed(ctx context.Context, c *rkcyv1.ConcernConfig, r *rkcyv
 
 // Unfinished returns the storage partitions of c that a reader has yet to finish, oldest generation first: those of
 // retired generations that have changes which it has not applied, and all of the current generation.
-func (p *Progress) Unfinished(ctx context.Context, c *rkcyv1.ConcernConfig, reader string) (tps []record.TopicPartition, err error) {
+func (p *Progress) Unfinished(ctx context.Context, c *rkcyv1.ConcernConfig, reader string) (tps []logrecord.TopicPartition, err error) {
 	for _, r := range c.GetRetired() {
 		own, err := p.unfinishedIn(ctx, c, r, reader)
 		if err != nil {
@@ -77,13 +77,13 @@ func (p *Progress) Unfinished(ctx context.Context, c *rkcyv1.ConcernConfig, read
 		}
 		tps = append(tps, own...)
 	}
-	return append(tps, record.Partitions(p.names.StorageTopic(c.GetName()), c.GetPartitions())...), nil
+	return append(tps, logrecord.Partitions(p.names.StorageTopic(c.GetName()), c.GetPartitions())...), nil
 }
 
 // unfinishedIn returns the storage partitions of a retired generation that have changes which a reader has not applied.
 func (p *Progress) unfinishedIn(
 	ctx context.Context, c *rkcyv1.ConcernConfig, r *rkcyv1.RetiredGeneration, reader string,
-) (unfinished []record.TopicPartition, err error) {
+) (unfinished []logrecord.TopicPartition, err error) {
 	topic := p.names.Of(c.GetName(), topology.KindStorage, r.GetGeneration())
 	if !p.Exists(topic) {
 		return nil, nil
@@ -93,7 +93,7 @@ func (p *Progress) unfinishedIn(
 			return nil, err
 		}
 	}
-	tps := record.Partitions(topic, r.GetPartitions())
+	tps := logrecord.Partitions(topic, r.GetPartitions())
 	positions, err := p.admin.GroupPositions(ctx, p.names.ReaderGroup(c, reader), tps)
 	if err != nil {
 		return nil, err
@@ -117,10 +117,11 @@ func (p *Progress) startedAfter(
 	if !handler.GetAll() && handler.GetSinceMs() > r.GetTimeMs() {
 		return true, nil
 	}
-	later := record.Partitions(p.names.Of(c.GetName(), topology.KindStorage, c.GetGeneration()), c.GetPartitions())
+	later := logrecord.Partitions(p.names.Of(c.GetName(), topology.KindStorage, c.GetGeneration()), c.GetPartitions())
 	for _, l := range c.GetRetired() {
 		if l.GetGeneration() > r.GetGeneration() {
-			later = append(later, record.Partitions(p.names.Of(c.GetName(), topology.KindStorage, l.GetGeneration()), l.GetPartitions())...)
+			later = append(later, logrecord.Partitions(p.names.Of(c.GetName(), topology.KindStorage, l.GetGeneration()),
+				l.GetPartitions())...)
 		}
 	}
 	group := p.names.HandlerGroup(c.GetName(), handler.GetName())
@@ -129,7 +130,9 @@ func (p *Progress) startedAfter(
 		return false, err
 	}
 	return slices.ContainsFunc(later,
-		func(tp record.TopicPartition) bool { return positions[tp].IsGenuine() || p.state.HasStarted(group, tp) }), nil
+		func(tp logrecord.TopicPartition) bool {
+			return positions[tp].IsGenuine() || p.state.HasStarted(group, tp)
+		}), nil
 }
 
 // IgnoredReset returns a retired storage topic of c that a change handler has passed, although its offsets there have
@@ -139,7 +142,7 @@ func IgnoredReset(
 ) (topic string, err error) {
 	err = withProgress(ctx, log, config, state, func(p *Progress) error {
 		for _, r := range c.GetRetired() {
-			tps := record.Partitions(p.names.Of(c.GetName(), topology.KindStorage, r.GetGeneration()), r.GetPartitions())
+			tps := logrecord.Partitions(p.names.Of(c.GetName(), topology.KindStorage, r.GetGeneration()), r.GetPartitions())
 			passed, err := p.Passed(ctx, c, r, handler)
 			if err != nil || !passed {
 				return err
@@ -170,7 +173,7 @@ func (p *Progress) Forwarded(ctx context.Context, c *rkcyv1.ConcernConfig, r *rk
 	if !p.Exists(topic) || c.GetPartitions() == 0 {
 		return true, nil
 	}
-	tps := record.Partitions(topic, int32(len(r.GetProcessEnds())))
+	tps := logrecord.Partitions(topic, int32(len(r.GetProcessEnds())))
 	committed, err := p.admin.GroupOffsets(ctx, p.names.ProcessGroup(), tps)
 	if err != nil {
 		return false, err

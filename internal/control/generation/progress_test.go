@@ -5,7 +5,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -52,7 +52,7 @@ func TestResetOffsetDoesNotPassRetiredGeneration(t *testing.T) {
 		return ok
 	}
 
-	kafkatest.ResetOffset(t, log, group, record.TopicPartition{Topic: current}, 0)
+	kafkatest.ResetOffset(t, log, group, logrecord.TopicPartition{Topic: current}, 0)
 	if passed() {
 		t.Error("the handler has passed the retired generation, although it has never started the current one")
 	}

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
@@ -90,9 +90,9 @@ func (w *Worker) probe(ctx context.Context, topics []string) error {
 	if len(topics) == 0 {
 		return nil
 	}
-	before := map[record.TopicPartition]int64{}
+	before := map[logrecord.TopicPartition]int64{}
 	for _, topic := range topics {
-		before[record.TopicPartition{Topic: topic}] = 0
+		before[logrecord.TopicPartition{Topic: topic}] = 0
 	}
 	return w.admin.DeleteRecordsBefore(ctx, before)
 }

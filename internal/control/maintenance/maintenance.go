@@ -20,7 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -72,7 +72,7 @@ type Operator interface {
 	End(ctx context.Context, op *rkcyv1.Operation, outcome string) error
 	// ResolveLocks releases the locks in the given process partitions that belong to transactions with a recorded
 	// outcome.
-	ResolveLocks(ctx context.Context, partitions []record.TopicPartition) error
+	ResolveLocks(ctx context.Context, partitions []logrecord.TopicPartition) error
 }
 
 // Worker runs the maintenance tasks. It is not safe for concurrent use.
@@ -87,7 +87,7 @@ type Worker struct {
 	// renewals holds the time of the last renewal for each idle change handler, by consumer group.
 	renewals map[string]time.Time
 	// journalEnds are the end offsets of the journals in the previous round.
-	journalEnds map[record.TopicPartition]int64
+	journalEnds map[logrecord.TopicPartition]int64
 	// denied is the stall that checkDeletion has reported, or nil.
 	denied *rkcyv1.Problem
 	// deniedAsLeader is true if the brokers denied DeleteRecords in the last conclusive check of the topics
@@ -177,14 +177,14 @@ func (w *Worker) compactPlatformTopic(ctx context.Context) error {
 
 // resolveLocks releases overdue locks whose transactions have a recorded outcome.
 func (w *Worker) resolveLocks(ctx context.Context) error {
-	var overdue []record.TopicPartition
+	var overdue []logrecord.TopicPartition
 	for _, m := range w.cfg.State().Members() {
 		for _, s := range m.GetProblems() {
 			if !health.LockOverdue.Is(s) {
 				continue
 			}
 			for _, p := range s.GetPartitions() {
-				if tp := (record.TopicPartition{
+				if tp := (logrecord.TopicPartition{
 					Topic: w.cfg.Router.Names().ProcessTopic(s.GetConcern()), Partition: p,
 				}); !slices.Contains(overdue, tp) {
 					overdue = append(overdue, tp)

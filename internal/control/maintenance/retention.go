@@ -12,7 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/generation"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -33,9 +33,9 @@ const (
 // Checkpoints follows the checkpoints in state partitions; see processor.Checkpoints.
 type Checkpoints interface {
 	// Update reads the new checkpoints in the given state partitions.
-	Update(ctx context.Context, log kafka.Config, admin *kafka.Admin, states []record.TopicPartition) error
+	Update(ctx context.Context, log kafka.Config, admin *kafka.Admin, states []logrecord.TopicPartition) error
 	// JournalStarts returns, for each journal, the earliest offset that any checkpoint refers to.
-	JournalStarts() map[record.TopicPartition]int64
+	JournalStarts() map[logrecord.TopicPartition]int64
 }
 
 // TrimTopics deletes the records of process, storage, epoch and response topics that are past their
@@ -100,7 +100,7 @@ func (w *Worker) TrimJournals(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	limits := map[record.TopicPartition]int64{}
+	limits := map[logrecord.TopicPartition]int64{}
 	for _, tp := range journals {
 		limit := ends[tp]
 		if offset, ok := needed[tp]; ok {
@@ -119,7 +119,7 @@ func (w *Worker) TrimJournals(ctx context.Context) error {
 // journalPartitions returns the partitions of the journal topic, and all state partitions whose checkpoints can
 // refer to them. It lists the brokers' topics, because processors may already use a Concern or a generation that
 // this process has not heard of.
-func (w *Worker) journalPartitions(ctx context.Context) (journals, states []record.TopicPartition, err error) {
+func (w *Worker) journalPartitions(ctx context.Context) (journals, states []logrecord.TopicPartition, err error) {
 	topics, err := w.admin.Topics(ctx)
 	if err != nil {
 		return nil, nil, err
@@ -139,9 +139,9 @@ func (w *Worker) journalPartitions(ctx context.Context) (journals, states []reco
 		if topics[topic] == 0 {
 			return nil, nil, fmt.Errorf("topic %s is missing or has a partition without a leader, so its checkpoints are unknown", topic)
 		}
-		states = append(states, record.Partitions(topic, int32(topics[topic]))...) //nolint:gosec // a partition count
+		states = append(states, logrecord.Partitions(topic, int32(topics[topic]))...) //nolint:gosec // a partition count
 	}
-	return record.Partitions(names.JournalTopic(), int32(topics[names.JournalTopic()])), states, nil //nolint:gosec // a partition count
+	return logrecord.Partitions(names.JournalTopic(), int32(topics[names.JournalTopic()])), states, nil //nolint:gosec // a partition count
 }
 
 // DeleteRetired deletes the topics of the retired generations that are no longer needed: all targets
@@ -220,10 +220,10 @@ func (w *Worker) DeleteAbandoned(ctx context.Context, now time.Time) error {
 	if err != nil {
 		return err
 	}
-	var tps []record.TopicPartition
+	var tps []logrecord.TopicPartition
 	for topic, n := range topics {
 		if isUnpublished(w.cfg.Router.Config(), topic) {
-			tps = append(tps, record.Partitions(topic, int32(n))...) //nolint:gosec // a partition count
+			tps = append(tps, logrecord.Partitions(topic, int32(n))...) //nolint:gosec // a partition count
 		}
 	}
 	if len(tps) == 0 {
@@ -234,7 +234,7 @@ func (w *Worker) DeleteAbandoned(ctx context.Context, now time.Time) error {
 		return err
 	}
 	lows, err := w.admin.LowWatermarks(ctx, tps)
-	maps.DeleteFunc(ends, func(tp record.TopicPartition, end int64) bool { return end <= lows[tp] })
+	maps.DeleteFunc(ends, func(tp logrecord.TopicPartition, end int64) bool { return end <= lows[tp] })
 	if err != nil || len(ends) == 0 {
 		return err
 	}
@@ -243,7 +243,7 @@ func (w *Worker) DeleteAbandoned(ctx context.Context, now time.Time) error {
 	if err != nil || state == nil {
 		return err
 	}
-	trimmed, deleted := map[record.TopicPartition]int64{}, map[string]bool{}
+	trimmed, deleted := map[logrecord.TopicPartition]int64{}, map[string]bool{}
 	for tp, end := range ends {
 		switch _, _, _, kind, _, _ := topology.ParseTopic(tp.Topic); {
 		case !isUnpublished(state.Current.GetConfig(), tp.Topic): // this process had not seen the version yet

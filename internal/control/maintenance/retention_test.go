@@ -9,7 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/registrytest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -30,7 +30,7 @@ func TestJournalTrimmingReadsEveryStateTopic(t *testing.T) {
 	router := topology.NewRouter(old.GetConfig())
 	w, names := New(Config{Router: router}, admin), router.Names()
 	journals, states, err := w.journalPartitions(t.Context())
-	added := record.TopicPartition{Topic: names.StateTopic("guild"), Partition: 2}
+	added := logrecord.TopicPartition{Topic: names.StateTopic("guild"), Partition: 2}
 	if err != nil || len(journals) != 3 || len(states) != 5 || !slices.Contains(states, added) {
 		t.Errorf("journals %v, states %v, error %v; want 3 and 5 partitions", journals, states, err)
 	}
@@ -64,7 +64,7 @@ func newAttempt(
 		t.Fatal(err)
 	}
 	defer producer.Close()
-	tps := map[topology.Kind]record.TopicPartition{}
+	tps := map[topology.Kind]logrecord.TopicPartition{}
 	for _, kind := range []topology.Kind{topology.KindProcess, topology.KindState, topology.KindStorage} {
 		topic := cfg.Names().Of("player", kind, u.Repartitions()[0].Generation)
 		if _, err := admin.EnsureTopics(t.Context(), []kafka.TopicSpec{{Name: topic, Partitions: 5, Replication: 1}}); err != nil {
@@ -73,7 +73,7 @@ func newAttempt(
 		if err := producer.Send(t.Context(), topic, 1, []byte("key"), []byte("secret")); err != nil {
 			t.Fatal(err)
 		}
-		tps[kind] = record.TopicPartition{Topic: topic, Partition: 1}
+		tps[kind] = logrecord.TopicPartition{Topic: topic, Partition: 1}
 	}
 	version := &rkcyv1.PlatformVersion{Version: u.Current.GetVersion() + 1, Config: u.Wanted, Announcement: announcement}
 	return version, func() map[topology.Kind]int64 {
@@ -85,7 +85,7 @@ func newAttempt(
 		counts := map[topology.Kind]int64{}
 		for kind, tp := range tps {
 			if _, exists := topics[tp.Topic]; exists {
-				lows, err := admin.LowWatermarks(t.Context(), []record.TopicPartition{tp})
+				lows, err := admin.LowWatermarks(t.Context(), []logrecord.TopicPartition{tp})
 				if err != nil {
 					t.Fatal(err)
 				}

@@ -6,7 +6,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -75,7 +75,7 @@ func (m *Member) withAdmin(ctx context.Context, watch func(context.Context, *kaf
 
 func (m *Member) watchLag(ctx context.Context, admin *kafka.Admin) {
 	detector := lagDetector{limit: max(3*m.cfg.SessionTimeout, minLagLimit)}
-	topic := record.TopicPartition{Topic: m.cfg.Names.PlatformTopic()}
+	topic := logrecord.TopicPartition{Topic: m.cfg.Names.PlatformTopic()}
 	tick := time.NewTicker(m.cfg.SessionTimeout / 2)
 	defer tick.Stop()
 	for {
@@ -85,7 +85,7 @@ func (m *Member) watchLag(ctx context.Context, admin *kafka.Admin) {
 		case <-tick.C:
 		}
 		lookup, cancel := context.WithTimeout(ctx, m.cfg.SessionTimeout)
-		ends, err := admin.EndOffsets(lookup, []record.TopicPartition{topic})
+		ends, err := admin.EndOffsets(lookup, []logrecord.TopicPartition{topic})
 		cancel()
 		if err != nil {
 			m.failedLookups.Add(1)

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -113,7 +113,7 @@ func FollowRepartitions(ctx context.Context, log kafka.Config, names topology.Na
 		return err
 	}
 	defer reader.Close()
-	take := func(r record.Record) *rkcyv1.Operation {
+	take := func(r logrecord.Record) *rkcyv1.Operation {
 		m := &rkcyv1.PlatformRecord{}
 		if string(r.Key) == platformKey || proto.Unmarshal(r.Value, m) != nil || m.GetOperation() == nil {
 			return nil
@@ -124,8 +124,8 @@ func FollowRepartitions(ctx context.Context, log kafka.Config, names topology.Na
 		}
 		return nil
 	}
-	at := record.TopicPartition{Topic: names.PlatformTopic()}
-	next, err := reader.ReadTo(ctx, at, kafka.OffsetBeginning, func(r record.Record) error {
+	at := logrecord.TopicPartition{Topic: names.PlatformTopic()}
+	next, err := reader.ReadTo(ctx, at, kafka.OffsetBeginning, func(r logrecord.Record) error {
 		if op := take(r); op != nil && time.Since(time.UnixMilli(op.GetTimeMs())) < RepartitionLease {
 			fn(op)
 		}
@@ -134,7 +134,7 @@ func FollowRepartitions(ctx context.Context, log kafka.Config, names topology.Na
 	if err != nil {
 		return Unavailable(err)
 	}
-	return reader.Follow(ctx, at, next, started, func(r record.Record) {
+	return reader.Follow(ctx, at, next, started, func(r logrecord.Record) {
 		if op := take(r); op != nil {
 			fn(op)
 		}

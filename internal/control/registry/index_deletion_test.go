@@ -6,7 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -23,7 +23,7 @@ func TestDeletionIsIgnoredOnceIndexIsInUse(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		b.add(record.Record{Key: []byte(platformKey), Value: value})
+		b.add(logrecord.Record{Key: []byte(platformKey), Value: value})
 		if deleted, resumed := b.state.Index("x") == nil, len(b.state.Pauses) == 0; deleted != want || resumed != want {
 			t.Errorf("%v: deleted: %t, pause ended: %t; want %t", phase, deleted, resumed, want)
 		}

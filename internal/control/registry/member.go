@@ -12,8 +12,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -45,7 +45,7 @@ type Membership struct {
 func NewMembership(log kafka.Config, names topology.Names, member *rkcyv1.Member, session time.Duration) *Membership {
 	log = log.WithDefaults()
 	m := proto.CloneOf(member)
-	m.Client, m.WireVersion, m.StartedMs = log.ClientID, protocol.WireVersion, time.Now().UnixMilli()
+	m.Client, m.WireVersion, m.StartedMs = log.ClientID, txnstate.WireVersion, time.Now().UnixMilli()
 	return &Membership{log: log, names: names, member: m, session: session, joined: make(chan struct{})}
 }
 
@@ -129,10 +129,10 @@ func (m *Membership) append(ctx context.Context, key string, r *rkcyv1.PlatformR
 type joiner struct{ joined bool }
 
 // Assigned implements kafka.Listener.
-func (j *joiner) Assigned([]record.TopicPartition) { j.joined = true }
+func (j *joiner) Assigned([]logrecord.TopicPartition) { j.joined = true }
 
 // Revoked implements kafka.Listener.
-func (j *joiner) Revoked([]record.TopicPartition, bool) {}
+func (j *joiner) Revoked([]logrecord.TopicPartition, bool) {}
 
 // Roles of members.
 const (

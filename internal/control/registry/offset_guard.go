@@ -9,7 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -37,10 +37,10 @@ type OffsetGuard struct {
 
 // Check returns an error for each partition in which the reader must not start at the committed position.
 func (g *OffsetGuard) Check(
-	ctx context.Context, committed map[record.TopicPartition]kafka.Position,
-) (map[record.TopicPartition]error, error) {
+	ctx context.Context, committed map[logrecord.TopicPartition]kafka.Position,
+) (map[logrecord.TopicPartition]error, error) {
 	unverified := maps.Clone(committed)
-	maps.DeleteFunc(unverified, func(_ record.TopicPartition, at kafka.Position) bool { return at.IsGenuine() })
+	maps.DeleteFunc(unverified, func(_ logrecord.TopicPartition, at kafka.Position) bool { return at.IsGenuine() })
 	// A lagging state can lack a start, but cannot invent one. It is therefore good enough to refuse, but not to
 	// accept.
 	if refusals := g.refusals(g.State(), unverified); len(refusals) == len(unverified) {
@@ -56,8 +56,8 @@ func (g *OffsetGuard) Check(
 // refusals takes positions that are missing or were reset, and returns an error for each partition
 // that the reader has started before. A reset position is accepted if an operator has since resumed
 // the reader.
-func (g *OffsetGuard) refusals(s *State, positions map[record.TopicPartition]kafka.Position) map[record.TopicPartition]error {
-	out := map[record.TopicPartition]error{}
+func (g *OffsetGuard) refusals(s *State, positions map[logrecord.TopicPartition]kafka.Position) map[logrecord.TopicPartition]error {
+	out := map[logrecord.TopicPartition]error{}
 	for tp, at := range positions {
 		switch started, resumed := s.started(g.Group, tp); {
 		case !started:
@@ -87,7 +87,7 @@ func (g *OffsetGuard) RecordStart(ctx context.Context, topic string, partitions 
 	s := g.State()
 	start := &rkcyv1.ReaderStart{Reader: g.Reader, Group: g.Group, Topic: topic}
 	for _, p := range partitions {
-		if started, resumed := s.started(g.Group, record.TopicPartition{Topic: topic, Partition: p}); !started || resumed {
+		if started, resumed := s.started(g.Group, logrecord.TopicPartition{Topic: topic, Partition: p}); !started || resumed {
 			start.Partitions = append(start.Partitions, p)
 		}
 	}
@@ -132,14 +132,14 @@ func (s *State) firstOffsets(group, topic string) []int64 {
 }
 
 // HasStarted reports whether a group's start in a partition is recorded. s may be nil.
-func (s *State) HasStarted(group string, tp record.TopicPartition) bool {
+func (s *State) HasStarted(group string, tp logrecord.TopicPartition) bool {
 	started, _ := s.started(group, tp)
 	return started
 }
 
 // started reports whether a group has ever started a partition, and whether an operator has resumed
 // its reader since the last start. s may be nil.
-func (s *State) started(group string, tp record.TopicPartition) (started, resumed bool) {
+func (s *State) started(group string, tp logrecord.TopicPartition) (started, resumed bool) {
 	if s == nil {
 		return false, false
 	}

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/registrytest"
@@ -20,7 +20,7 @@ func TestStartLastsAsLongAsItsReader(t *testing.T) {
 	registrytest.Update(t, log, text)
 	names := registrytest.Parse(t, text).Names()
 	config := state(t, log, names).Current.GetConfig()
-	tp := record.TopicPartition{Topic: names.StorageTopic("player")}
+	tp := logrecord.TopicPartition{Topic: names.StorageTopic("player")}
 	guard := &registry.OffsetGuard{
 		Log: log, Names: names, State: func() *registry.State { return nil },
 		Reader: &rkcyv1.PauseScope{Target: "mails"}, Group: names.HandlerGroup("player", "mails"),
@@ -38,7 +38,7 @@ func TestStartLastsAsLongAsItsReader(t *testing.T) {
 		if err := registry.Publish(t.Context(), log, &rkcyv1.PlatformVersion{Version: version, Config: config}); err != nil {
 			t.Fatal(err)
 		}
-		refusals, err := guard.Check(t.Context(), map[record.TopicPartition]kafka.Position{tp: {Offset: -1}})
+		refusals, err := guard.Check(t.Context(), map[logrecord.TopicPartition]kafka.Position{tp: {Offset: -1}})
 		if err != nil || len(refusals) != len(handlers) {
 			t.Errorf("with handlers %v, a missing offset gives %v, %v", handlers, refusals, err)
 		}

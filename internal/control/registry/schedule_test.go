@@ -8,7 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -30,7 +30,7 @@ func TestScheduleRecords(t *testing.T) {
 			t.Fatal(err)
 		}
 		offset++
-		return j.add(record.Record{Offset: offset - 1, Key: []byte(key), Value: value})
+		return j.add(logrecord.Record{Offset: offset - 1, Key: []byte(key), Value: value})
 	}
 	nightly := &platformv1.Schedule{Name: new("nightly"), Cron: new("0 3 * * *"), Method: new("shop.Shop/Report")}
 	publish := func(when string, all ...*platformv1.Schedule) {

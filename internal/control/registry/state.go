@@ -13,7 +13,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -169,7 +169,7 @@ func newStateBuilder(logger *slog.Logger) *stateBuilder {
 }
 
 // add applies a record. It returns false if the record was ignored.
-func (b *stateBuilder) add(r record.Record) bool {
+func (b *stateBuilder) add(r logrecord.Record) bool {
 	s := b.state
 	s.Next = r.Offset + 1
 	s.records++
@@ -210,7 +210,7 @@ func (b *stateBuilder) add(r record.Record) bool {
 	return b.record(r, m)
 }
 
-func (b *stateBuilder) record(r record.Record, m *rkcyv1.PlatformRecord) bool {
+func (b *stateBuilder) record(r logrecord.Record, m *rkcyv1.PlatformRecord) bool {
 	s := b.state
 	switch k := m.GetKind().(type) {
 	case *rkcyv1.PlatformRecord_Member:
@@ -453,8 +453,8 @@ func Compact(ctx context.Context, log kafka.Config, names topology.Names, record
 	if after.base != snapshot.GetOffset() {
 		return false, nil
 	}
-	tp := record.TopicPartition{Topic: names.PlatformTopic()}
-	if err := admin.DeleteRecordsBefore(ctx, map[record.TopicPartition]int64{tp: snapshot.GetOffset()}); err != nil {
+	tp := logrecord.TopicPartition{Topic: names.PlatformTopic()}
+	if err := admin.DeleteRecordsBefore(ctx, map[logrecord.TopicPartition]int64{tp: snapshot.GetOffset()}); err != nil {
 		return false, Unavailable(err)
 	}
 	return true, nil

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
 // FuzzStateBuilder applies two arbitrary records. Invalid records must be ignored, and a snapshot
@@ -36,8 +36,8 @@ func FuzzStateBuilder(f *testing.F) {
 		if version {
 			key = []byte(platformKey)
 		}
-		j.add(record.Record{Offset: 0, Key: key, Value: first})
-		j.add(record.Record{Offset: 1, Key: []byte(keySnapshot), Value: second})
+		j.add(logrecord.Record{Offset: 0, Key: key, Value: first})
+		j.add(logrecord.Record{Offset: 1, Key: []byte(keySnapshot), Value: second})
 		s := j.state
 		if len(s.Versions) > maxVersions || len(s.Operations) > maxOperations {
 			t.Errorf("%d versions, %d operations", len(s.Versions), len(s.Operations))

@@ -13,7 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/registrytest"
@@ -200,8 +200,8 @@ func TestCompact(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer admin.Close()
-	tp := record.TopicPartition{Topic: names.PlatformTopic()}
-	low, err := admin.LowWatermarks(t.Context(), []record.TopicPartition{tp})
+	tp := logrecord.TopicPartition{Topic: names.PlatformTopic()}
+	low, err := admin.LowWatermarks(t.Context(), []logrecord.TopicPartition{tp})
 	if err != nil || low[tp] < 30 {
 		t.Errorf("the log begins at %d: %v", low[tp], err)
 	}

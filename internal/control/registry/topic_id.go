@@ -8,7 +8,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -67,7 +67,7 @@ func CheckTopics(ctx context.Context, admin *kafka.Admin, version *rkcyv1.Platfo
 	}
 	return txn.Errorf(errcode.FailedPrecondition,
 		"topic %s was deleted and created again, so it lacks records that the other topics depend on; %s",
-		topics[0], sink.RecoverRemedy)
+		topics[0], storageapi.RecoverRemedy)
 }
 
 // RecreatedTopics returns the sorted names of the irreplaceable topics (see topology.IsIrreplaceable) that

@@ -9,7 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -87,8 +87,8 @@ func readState(ctx context.Context, log kafka.Config, names topology.Names, leas
 // read applies all records up to the end of the topic. Any deleted records are covered by a
 // snapshot.
 func (b *stateBuilder) read(ctx context.Context, reader *kafka.Reader, names topology.Names, least int64) error {
-	next, err := reader.ReadPast(ctx, record.TopicPartition{Topic: names.PlatformTopic()}, kafka.OffsetBeginning, least,
-		func(r record.Record) error { b.add(r); return nil })
+	next, err := reader.ReadPast(ctx, logrecord.TopicPartition{Topic: names.PlatformTopic()}, kafka.OffsetBeginning, least,
+		func(r logrecord.Record) error { b.add(r); return nil })
 	if err != nil {
 		return Unavailable(err)
 	}
@@ -113,7 +113,7 @@ func Follow(ctx context.Context, log kafka.Config, names topology.Names, fn func
 		return err
 	}
 	fn(b.state.clone())
-	return reader.Follow(ctx, record.TopicPartition{Topic: names.PlatformTopic()}, b.state.Next, nil, func(r record.Record) {
+	return reader.Follow(ctx, logrecord.TopicPartition{Topic: names.PlatformTopic()}, b.state.Next, nil, func(r logrecord.Record) {
 		b.add(r)
 		fn(b.state.clone()) // even an ignored record advances State.Next
 	})
@@ -184,8 +184,8 @@ func appendValue(ctx context.Context, log kafka.Config, names topology.Names, ke
 		return 0, err
 	}
 	defer producer.Close()
-	tp := record.TopicPartition{Topic: names.PlatformTopic()}
-	last, err := producer.Deliver(ctx, []record.Record{{Topic: tp.Topic, Key: []byte(key), Value: value}}).Wait(ctx)
+	tp := logrecord.TopicPartition{Topic: names.PlatformTopic()}
+	last, err := producer.Deliver(ctx, []logrecord.Record{{Topic: tp.Topic, Key: []byte(key), Value: value}}).Wait(ctx)
 	if err != nil {
 		return 0, Unavailable(err)
 	}

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/registrytest"
@@ -50,8 +50,8 @@ func TestFollowersReachTheEnd(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer admin.Close()
-	topic := record.TopicPartition{Topic: names.PlatformTopic()}
-	if ends, err := admin.EndOffsets(t.Context(), []record.TopicPartition{topic}); err != nil || ends[topic] != live.Next {
+	topic := logrecord.TopicPartition{Topic: names.PlatformTopic()}
+	if ends, err := admin.EndOffsets(t.Context(), []logrecord.TopicPartition{topic}); err != nil || ends[topic] != live.Next {
 		t.Errorf("the topic ends at %d, the follower is at %d: %v", ends[topic], live.Next, err)
 	}
 }

@@ -7,7 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -21,7 +21,7 @@ type Repartition struct {
 	Partitions     int32
 	FromGeneration uint32
 	Generation     uint32
-	Partitioner    record.Partitioner
+	Partitioner    logrecord.Partitioner
 }
 
 // String describes the change.

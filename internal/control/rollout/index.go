@@ -11,7 +11,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -105,7 +105,7 @@ func checkUnused(ctx context.Context, log kafka.Config, names topology.Names, s 
 			return refuse("process " + m.GetClient() + " runs a release that has it; replace that process first")
 		}
 	}
-	letters := record.Partitions(names.DeadLetterTopic(index), 1)
+	letters := logrecord.Partitions(names.DeadLetterTopic(index), 1)
 	lows, err := admin.LowWatermarks(ctx, letters)
 	if err != nil {
 		return registry.Unavailable(err)

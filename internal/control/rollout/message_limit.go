@@ -14,9 +14,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/statelog"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -123,9 +123,9 @@ func (u *Update) prepareMessageLimit(
 // function, recheck, repeats that check. It also returns an Aborted error if the platform topic has grown
 // since the first check, because a process may then have started and stopped in between.
 func checkStopped(ctx context.Context, admin *kafka.Admin, names topology.Names) (recheck func() error, err error) {
-	platform := record.TopicPartition{Topic: names.PlatformTopic()}
+	platform := logrecord.TopicPartition{Topic: names.PlatformTopic()}
 	check := func() (end int64, err error) {
-		ends, err := admin.EndOffsets(ctx, []record.TopicPartition{platform})
+		ends, err := admin.EndOffsets(ctx, []logrecord.TopicPartition{platform})
 		if err != nil {
 			return 0, registry.Unavailable(err)
 		}
@@ -213,14 +213,14 @@ func (s *sizeScan) partition(ctx context.Context, c *rkcyv1.ConcernConfig, retir
 	if retired != nil {
 		generation = retired.GetGeneration()
 	}
-	of := func(kind topology.Kind) record.TopicPartition {
-		return record.TopicPartition{Topic: s.names.Of(c.GetName(), kind, generation), Partition: partition}
+	of := func(kind topology.Kind) logrecord.TopicPartition {
+		return logrecord.TopicPartition{Topic: s.names.Of(c.GetName(), kind, generation), Partition: partition}
 	}
 	process, state := of(topology.KindProcess), of(topology.KindState)
 	var checkpoint engine.Checkpoint
 	live := statelog.New(process)
 	states := statelog.NewReader(live)
-	apply := func(r record.Record) error {
+	apply := func(r logrecord.Record) error {
 		if string(r.Key) == engine.CheckpointKey {
 			return checkpoint.Read(r)
 		}
@@ -262,7 +262,7 @@ func (s *sizeScan) partition(ctx context.Context, c *rkcyv1.ConcernConfig, retir
 	if ends := retired.GetProcessEnds(); int(partition) < len(ends) {
 		next = max(next, ends[partition])
 	}
-	_, err = s.reader.ReadTo(ctx, process, next, func(r record.Record) error {
+	_, err = s.reader.ReadTo(ctx, process, next, func(r logrecord.Record) error {
 		if v := visitOf(r); v != nil && !isRequest(v) {
 			if err := s.checkVisit(process, v, false); err != nil {
 				return err
@@ -301,7 +301,7 @@ func (s *sizeScan) tail(ctx context.Context, at engine.JournalPosition) (*engine
 			}
 		}
 	}
-	for _, list := range [][]record.Record{t.State, t.Changes, t.Messages, t.Responses} {
+	for _, list := range [][]logrecord.Record{t.State, t.Changes, t.Messages, t.Responses} {
 		for _, r := range list {
 			if err := s.checkRecord(at.Journal, len(r.Key)+len(r.Value)); err != nil {
 				return nil, err
@@ -314,11 +314,11 @@ func (s *sizeScan) tail(ctx context.Context, at engine.JournalPosition) (*engine
 
 // checkVisit returns an error if a visit found in tp is too large to continue under the new message limit, or
 // belongs to a running saga. The parameter named called is true if the visit may have made an external call.
-func (s *sizeScan) checkVisit(tp record.TopicPartition, v *rkcyv1.Visit, called bool) error {
+func (s *sizeScan) checkVisit(tp logrecord.TopicPartition, v *rkcyv1.Visit, called bool) error {
 	// Reject a running saga whatever its size. It may already have written an instance that is too large for
 	// the new limit, and its compensation could then not write that instance again.
-	if protocol.IsSaga(v.GetTxn()) && (called || protocol.HasEffects(v)) {
-		id, _ := protocol.IDFromBytes(v.GetTxn().GetId()) // only for the message
+	if txnstate.IsSaga(v.GetTxn()) && (called || txnstate.HasEffects(v)) {
+		id, _ := txnstate.IDFromBytes(v.GetTxn().GetId()) // only for the message
 		return txn.Errorf(errcode.FailedPrecondition,
 			"kafka.max_message_bytes cannot be lowered while sagas are running: %s[%d] has saga %s, "+
 				"which could then be impossible to undo; "+
@@ -329,11 +329,11 @@ func (s *sizeScan) checkVisit(tp record.TopicPartition, v *rkcyv1.Visit, called 
 }
 
 // checkRecord returns an error if a record in tp is too large to be written again.
-func (s *sizeScan) checkRecord(tp record.TopicPartition, size int) error {
+func (s *sizeScan) checkRecord(tp logrecord.TopicPartition, size int) error {
 	return s.check(tp, size, txnlimit.InputBytes(s.messageBytes))
 }
 
-func (s *sizeScan) check(tp record.TopicPartition, size, limit int) error {
+func (s *sizeScan) check(tp logrecord.TopicPartition, size, limit int) error {
 	if size <= limit {
 		return nil
 	}
@@ -345,7 +345,7 @@ func (s *sizeScan) check(tp record.TopicPartition, size, limit int) error {
 }
 
 // visitOf returns the visit in a process record, or nil if it has none.
-func visitOf(r record.Record) *rkcyv1.Visit {
+func visitOf(r logrecord.Record) *rkcyv1.Visit {
 	m := &rkcyv1.ProcessRecord{}
 	if proto.Unmarshal(r.Value, m) != nil {
 		return nil
@@ -357,6 +357,6 @@ func visitOf(r record.Record) *rkcyv1.Visit {
 // transaction has no calls, locks or effects yet, and is not asynchronous, delayed or redriven, so a
 // caller is waiting and can retry it.
 func isRequest(v *rkcyv1.Visit) bool {
-	return len(v.GetSteps())+len(v.GetParticipants()) == 0 && !protocol.HasEffects(v) && !v.GetTxn().GetAccepted() &&
+	return len(v.GetSteps())+len(v.GetParticipants()) == 0 && !txnstate.HasEffects(v) && !v.GetTxn().GetAccepted() &&
 		v.GetTxn().GetNotBeforeMs() == 0
 }

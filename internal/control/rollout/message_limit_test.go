@@ -18,7 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
@@ -212,50 +212,50 @@ func TestLoweringMessageLimitRequiresStoppedProcesses(t *testing.T) {
 func TestLoweringMessageLimitChecksUnfinishedWork(t *testing.T) {
 	names, large := registrytest.Parse(t, limited).Names(), make([]byte, 900_000)
 	encode := func(m proto.Message) []byte { return must[[]byte](t)(proto.Marshal(m)) }
-	visit := func(v *rkcyv1.Visit) record.Record {
+	visit := func(v *rkcyv1.Visit) logrecord.Record {
 		if v.Txn == nil {
 			v.Txn = &rkcyv1.Transaction{Call: &rkcyv1.Step{Payload: large}}
 		}
-		return record.Record{
+		return logrecord.Record{
 			Topic: names.ProcessTopic("player"), Partition: 1,
 			Value: encode(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}}),
 		}
 	}
 	request, continued := visit(&rkcyv1.Visit{}),
 		visit(&rkcyv1.Visit{Visit: 1, Steps: []*rkcyv1.Step{{Result: &rkcyv1.StepResult{Version: 1}}}})
-	state := record.Record{Topic: names.StateTopic("player"), Partition: 1, Key: []byte("q"), Sequence: 1, Value: encode(
+	state := logrecord.Record{Topic: names.StateTopic("player"), Partition: 1, Key: []byte("q"), Sequence: 1, Value: encode(
 		&rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Deferred{Deferred: &rkcyv1.Deferred{Value: large}}})}
-	tombstone := record.Record{Topic: state.Topic, Partition: 1, Key: state.Key, Sequence: 2}
-	suspended := func(v *rkcyv1.SuspendedVisit) []record.Record {
+	tombstone := logrecord.Record{Topic: state.Topic, Partition: 1, Key: state.Key, Sequence: 2}
+	suspended := func(v *rkcyv1.SuspendedVisit) []logrecord.Record {
 		value := encode(&rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: v}})
-		return []record.Record{{Topic: state.Topic, Partition: 1, Key: state.Key, Sequence: 1, Value: value}}
+		return []logrecord.Record{{Topic: state.Topic, Partition: 1, Key: state.Key, Sequence: 1, Value: value}}
 	}
 	delayed := &rkcyv1.Visit{Txn: &rkcyv1.Transaction{NotBeforeMs: 1, Call: &rkcyv1.Step{Payload: large[:500_000]}}}
 	newSaga := &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Mode: rkcyv1.Mode_MODE_SAGA}}
 	saga := &rkcyv1.Visit{Txn: newSaga.GetTxn(), Visit: 1, Saga: &rkcyv1.Saga{Position: 1}}
 	const running = "sagas are running"
 	for name, c := range map[string]struct {
-		records []record.Record
-		next    int64           // the checkpoint's offset in the process topic
-		changes []record.Record // the effects of a commit after the checkpoint
-		unsent  []record.Record // the messages of that commit
+		records []logrecord.Record
+		next    int64              // the checkpoint's offset in the process topic
+		changes []logrecord.Record // the effects of a commit after the checkpoint
+		unsent  []logrecord.Record // the messages of that commit
 		blocker string
 	}{
-		"request":         {records: []record.Record{request}},
-		"later visit":     {records: []record.Record{continued}, blocker: continued.Topic + "[1]"},
-		"processed visit": {records: []record.Record{continued}, next: 1},
-		"live state":      {records: []record.Record{state}, blocker: state.Topic + "[1]"},
-		"deleted state":   {records: []record.Record{tombstone, state}},
+		"request":         {records: []logrecord.Record{request}},
+		"later visit":     {records: []logrecord.Record{continued}, blocker: continued.Topic + "[1]"},
+		"processed visit": {records: []logrecord.Record{continued}, next: 1},
+		"live state":      {records: []logrecord.Record{state}, blocker: state.Topic + "[1]"},
+		"deleted state":   {records: []logrecord.Record{tombstone, state}},
 		"timer":           {records: suspended(&rkcyv1.SuspendedVisit{Visit: delayed, DueMs: 1}), blocker: "at most 419430"},
-		"accepted work":   {records: []record.Record{visit(delayed)}, blocker: "at most 419430"},
+		"accepted work":   {records: []logrecord.Record{visit(delayed)}, blocker: "at most 419430"},
 		"delayed saga":    {records: suspended(&rkcyv1.SuspendedVisit{Visit: newSaga, DueMs: 1})},
 		"calling saga": {
 			records: suspended(&rkcyv1.SuspendedVisit{Visit: newSaga, Call: &rkcyv1.CallState{SinceMs: 1}}), blocker: running,
 		},
-		"running saga": {records: []record.Record{visit(saga)}, blocker: running},
-		"unsent saga":  {unsent: []record.Record{visit(saga)}, blocker: running},
+		"running saga": {records: []logrecord.Record{visit(saga)}, blocker: running},
+		"unsent saga":  {unsent: []logrecord.Record{visit(saga)}, blocker: running},
 		"unsent change": {
-			changes: []record.Record{{Topic: names.StorageTopic("player"), Value: large}}, blocker: names.JournalTopic() + "[0]",
+			changes: []logrecord.Record{{Topic: names.StorageTopic("player"), Value: large}}, blocker: names.JournalTopic() + "[0]",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -263,13 +263,13 @@ func TestLoweringMessageLimitChecksUnfinishedWork(t *testing.T) {
 			registrytest.Update(t, log, registrytest.Small)
 			p := must[*kafka.Producer](t)(kafka.NewProducer(log))
 			defer p.Close()
-			j := must[*journal.Journal](t)(journal.Acquire(t.Context(), log, p, record.TopicPartition{Topic: names.JournalTopic()}))
+			j := must[*journal.Journal](t)(journal.Acquire(t.Context(), log, p, logrecord.TopicPartition{Topic: names.JournalTopic()}))
 			checkpoint := engine.Checkpoint{Epoch: 1, Next: c.next, Writer: j.Writer(), Journal: j.Partition(), From: j.Next()}
 			batch := &engine.Batch{Effects: engine.Effects{Changes: c.changes, Messages: c.unsent}, Offset: j.Next()}
 			must[int64](t)(j.Append(t.Context(), batch.Marshal(nil)))
 			written := p.Deliver(t.Context(), c.records,
-				[]record.Record{checkpoint.Record(record.TopicPartition{Topic: state.Topic, Partition: 1})})
-			must[map[record.TopicPartition]int64](t)(written.Wait(t.Context()))
+				[]logrecord.Record{checkpoint.Record(logrecord.TopicPartition{Topic: state.Topic, Partition: 1})})
+			must[map[logrecord.TopicPartition]int64](t)(written.Wait(t.Context()))
 			if c.blocker != "" {
 				wantRejected(t, log, limited, c.blocker)
 				wantLimit(t, log, 10<<20)

@@ -7,7 +7,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -30,7 +30,7 @@ func checkKeyChange(have, want *rkcyv1.ConcernConfig) error {
 	// An older program still runs on an undivided Concern. If it made this update, its key would become permanent, and the
 	// current release could never start again.
 	from, to := topology.PartitionerOf(have), topology.PartitionerOf(want)
-	if topology.IsUndivided(have) && want.GetPartitions() > 1 && from != record.NoPartitionKey && from != to {
+	if topology.IsUndivided(have) && want.GetPartitions() > 1 && from != logrecord.NoPartitionKey && from != to {
 		return fmt.Errorf("the partition key of %s cannot be changed from %v to %v while it gets more partitions; "+
 			"use the release with the published definition, or two updates", have.GetName(), from, to)
 	}
@@ -77,7 +77,7 @@ func forfeitedKeys(current, wanted *rkcyv1.PlatformConfig) []string {
 // checkColocation returns an error if equal partition keys could select different partition numbers. The Concerns
 // that have a partition key, and the idempotency coordinator, need the same partition count.
 func checkColocation(p *rkcyv1.PlatformConfig) error {
-	hasKey := func(c *rkcyv1.ConcernConfig) bool { return topology.PartitionerOf(c) != record.NoPartitionKey }
+	hasKey := func(c *rkcyv1.ConcernConfig) bool { return topology.PartitionerOf(c) != logrecord.NoPartitionKey }
 	i := slices.IndexFunc(p.GetConcerns(), hasKey)
 	if i < 0 {
 		return nil

@@ -19,7 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -97,7 +97,7 @@ func Plan(current *rkcyv1.PlatformVersion, wanted *rkcyv1.PlatformConfig, topics
 		switch {
 		case !exists && have[spec.Name].Name != "" && topology.IsIrreplaceable(spec.Name):
 			errs = append(errs, fmt.Errorf("topic %s has been deleted, and an empty one cannot replace it; %s",
-				spec.Name, sink.RecoverRemedy))
+				spec.Name, storageapi.RecoverRemedy))
 		case !exists:
 			actions = append(actions, Action{
 				Kind: ActionCreateTopic, Topic: spec, Retention: quantity.RetentionText(topology.RetentionMs(wanted, spec.Name)),
@@ -128,7 +128,7 @@ func Plan(current *rkcyv1.PlatformVersion, wanted *rkcyv1.PlatformConfig, topics
 func partitionsRemedy(want kafka.TopicSpec, n int, published bool) string {
 	switch {
 	case published && topology.IsIrreplaceable(want.Name):
-		return sink.RecoverRemedy
+		return storageapi.RecoverRemedy
 	case n < want.Partitions:
 		return "add the missing partitions with kafka-topics --alter"
 	}

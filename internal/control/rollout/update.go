@@ -20,8 +20,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -202,18 +202,18 @@ func (u *Update) checkPolicy(ctx context.Context, admin *kafka.Admin) error {
 // platform topic was lost after the platform had run. Publishing a new version would hide that loss.
 // current is nil if nothing is published.
 func checkLog(ctx context.Context, admin *kafka.Admin, names topology.Names, current *rkcyv1.PlatformVersion, topics map[string]int) error {
-	cutTopic := record.TopicPartition{Topic: names.CutTopic()}
+	cutTopic := logrecord.TopicPartition{Topic: names.CutTopic()}
 	if current != nil || topics[cutTopic.Topic] == 0 {
 		return registry.CheckTopics(ctx, admin, current)
 	}
-	ends, err := admin.EndOffsets(ctx, []record.TopicPartition{cutTopic})
+	ends, err := admin.EndOffsets(ctx, []logrecord.TopicPartition{cutTopic})
 	if err != nil {
 		return registry.Unavailable(err)
 	}
 	if ends[cutTopic] > 0 {
 		return txn.Errorf(errcode.FailedPrecondition,
 			"the platform has run on these brokers, but topic %s or its records have been deleted; %s",
-			names.PlatformTopic(), sink.RecoverRemedy)
+			names.PlatformTopic(), storageapi.RecoverRemedy)
 	}
 	return nil
 }

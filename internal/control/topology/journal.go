@@ -1,7 +1,7 @@
 package topology
 
 import (
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -23,7 +23,7 @@ func JournalCount(p *rkcyv1.PlatformConfig) int32 {
 
 // Journal returns the partition of the journal topic that the owner of a process partition may use. Workers with
 // different partitions normally get different results. Only their speed depends on that.
-func (r *Router) Journal(concern string, partition int32) record.TopicPartition {
+func (r *Router) Journal(concern string, partition int32) logrecord.TopicPartition {
 	t := r.table.Load()
 	if t.config.GetActiveProcessors() == AllProcessors {
 		for _, c := range t.config.GetConcerns() {
@@ -34,5 +34,5 @@ func (r *Router) Journal(concern string, partition int32) record.TopicPartition 
 		}
 	}
 	// A retired generation can have more partitions than the current one.
-	return record.TopicPartition{Topic: t.names.JournalTopic(), Partition: partition % JournalCount(t.config)}
+	return logrecord.TopicPartition{Topic: t.names.JournalTopic(), Partition: partition % JournalCount(t.config)}
 }

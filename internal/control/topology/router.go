@@ -8,12 +8,12 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Router maps instances to process topics and partitions. It implements protocol.Router. All
+// Router maps instances to process topics and partitions. It implements txnstate.Router. All
 // methods, including Update, are safe for concurrent use.
 type Router struct {
 	table atomic.Pointer[table]
@@ -28,7 +28,7 @@ type table struct {
 type route struct {
 	topic       string
 	partitions  int32
-	partitioner record.Partitioner
+	partitioner logrecord.Partitioner
 }
 
 // NewRouter returns a router for a published configuration. The caller must not modify p
@@ -70,7 +70,7 @@ func (r *Router) IdempotencyCoordinator() string {
 func (r *Router) Partitions(concern string) int32 { return r.table.Load().concerns[concern].partitions }
 
 // Partitioner returns the function that maps a Concern's keys to partitions, in every generation.
-func (r *Router) Partitioner(concern string) record.Partitioner {
+func (r *Router) Partitioner(concern string) logrecord.Partitioner {
 	return r.table.Load().concerns[concern].partitioner
 }
 
@@ -84,15 +84,15 @@ func (r *Router) Names() Names { return r.table.Load().names }
 func (r *Router) Config() *rkcyv1.PlatformConfig { return r.table.Load().config }
 
 // PartitionerOf returns the function that maps a published Concern's keys to partitions, in every generation.
-func PartitionerOf(c *rkcyv1.ConcernConfig) record.Partitioner {
-	return record.Partitioner(c.GetPartitionKey())
+func PartitionerOf(c *rkcyv1.ConcernConfig) logrecord.Partitioner {
+	return logrecord.Partitioner(c.GetPartitionKey())
 }
 
 // WithoutPartitionKey returns the names of the application's Concerns and indexes that have no partition key. p may be nil.
 func WithoutPartitionKey(p *rkcyv1.PlatformConfig) (names []string) {
 	for _, c := range p.GetConcerns() {
 		builtIn := strings.HasPrefix(c.GetName(), "rkcy_") // such as the state of jobs, which the application cannot change
-		if PartitionerOf(c) == record.NoPartitionKey && !builtIn {
+		if PartitionerOf(c) == logrecord.NoPartitionKey && !builtIn {
 			names = append(names, c.GetName())
 		}
 	}
@@ -112,7 +112,7 @@ func CheckPartitionKey(c *rkcyv1.ConcernConfig, part int32) error {
 	}
 	return fmt.Errorf("the partition key of %s cannot be changed from %v to %v, because its log has been divided into partitions; "+
 		"use the release with the published definition, or start a new log with the command \"log recover\"",
-		c.GetName(), PartitionerOf(c), record.Partitioner(part))
+		c.GetName(), PartitionerOf(c), logrecord.Partitioner(part))
 }
 
 // IdempotencyWindow returns how long the platform keeps idempotency records.

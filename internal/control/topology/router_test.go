@@ -10,7 +10,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/registrytest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -58,7 +58,7 @@ func TestNames(t *testing.T) {
 }
 
 func TestRouter(t *testing.T) {
-	var r protocol.Router = topology.NewRouter(example(t))
+	var r txnstate.Router = topology.NewRouter(example(t))
 	used := map[int32]bool{}
 	for i := range 1000 {
 		topic, p, err := r.Route("player", fmt.Sprint("key", i))

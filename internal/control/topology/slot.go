@@ -5,7 +5,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -73,12 +73,12 @@ func slotsOf(topic string) int32 {
 
 // SlotPartitions returns the partitions of a process topic with n partitions that belong to the given
 // slots. A slot is a partition of a slot topic, or a process partition that stands only for itself.
-func SlotPartitions(slots []record.TopicPartition, topic string, n int32) (tps []record.TopicPartition) {
+func SlotPartitions(slots []logrecord.TopicPartition, topic string, n int32) (tps []logrecord.TopicPartition) {
 	for _, slot := range slots {
 		switch count := slotsOf(slot.Topic); {
 		case slot.Partition < count:
 			for p := slot.Partition; p < n; p += count {
-				tps = append(tps, record.TopicPartition{Topic: topic, Partition: p})
+				tps = append(tps, logrecord.TopicPartition{Topic: topic, Partition: p})
 			}
 		case slot.Topic == topic && slot.Partition < n:
 			tps = append(tps, slot)

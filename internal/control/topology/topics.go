@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -164,8 +164,8 @@ func (n Names) ReaderGroup(c *rkcyv1.ConcernConfig, reader string) string {
 func (n Names) SourceGroup(source string) string { return n.Prefix() + ".source." + source }
 
 // LogOf returns the identity of a published platform's log.
-func LogOf(p *rkcyv1.PlatformConfig) sink.Log {
-	return sink.Log{Platform: p.GetName(), Environment: p.GetEnvironment(), ID: p.GetLogId()}
+func LogOf(p *rkcyv1.PlatformConfig) storageapi.Log {
+	return storageapi.Log{Platform: p.GetName(), Environment: p.GetEnvironment(), ID: p.GetLogId()}
 }
 
 // ConcernOf returns the published configuration of a Concern. For an unknown Concern, it returns an

@@ -9,7 +9,7 @@ import (
 	"google.golang.org/protobuf/types/known/anypb"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/guarded"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -131,11 +131,11 @@ func TestFilterFindsInstancesAtAnyDepth(t *testing.T) {
 
 func TestOnlyTheSubmitterSeesATransaction(t *testing.T) {
 	alice, submitted := user("alice", "north"), &rkcyv1.Transaction{}
-	protocol.SetCaller(submitted, alice)
+	txnstate.SetCaller(submitted, alice)
 	if submitted.GetWire() < 2 {
 		t.Errorf("protocol version %d lets an older processor ignore the caller", submitted.GetWire())
 	}
-	response := protocol.Success(&rkcyv1.Response{}, &rkcyv1.Visit{Txn: submitted}, nil)
+	response := txnstate.Success(&rkcyv1.Response{}, &rkcyv1.Visit{Txn: submitted}, nil)
 	for c, want := range map[txn.Caller]bool{
 		alice: true, {}: true, user("bob", "north"): false, user("alice", "south"): false, user("alicen", "orth"): false,
 		{EndUser: true}: false,

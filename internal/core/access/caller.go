@@ -4,8 +4,8 @@ import (
 	"bytes"
 	"context"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -20,10 +20,10 @@ func IsAnonymous(c txn.Caller) bool { return c.ID == txnctx.AnonymousID }
 // SeesTransaction reports whether c may learn about t, which may be nil. An end user sees only the transactions
 // that it has submitted.
 func SeesTransaction(c txn.Caller, t *rkcyv1.Transaction) bool {
-	return !c.EndUser || c.ID != "" && protocol.CallerOf(t) == c
+	return !c.EndUser || c.ID != "" && txnstate.CallerOf(t) == c
 }
 
 // SeesResponse is like SeesTransaction for the transaction that r responds to.
 func SeesResponse(c txn.Caller, r *rkcyv1.Response) bool {
-	return !c.EndUser || c.ID != "" && bytes.Equal(r.GetSubmitter(), protocol.Submitter(c))
+	return !c.EndUser || c.ID != "" && bytes.Equal(r.GetSubmitter(), txnstate.Submitter(c))
 }

@@ -11,7 +11,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -280,7 +280,7 @@ func TestAcceptedWorkReachesCoordinatorLate(t *testing.T) {
 			x.now = x.now.Add(c.late)
 			x.restAll()
 			wantCode(t, s, c.want)
-			letters := x.brokers.read(record.TopicPartition{Topic: "error.alpha"}, 0)
+			letters := x.brokers.read(logrecord.TopicPartition{Topic: "error.alpha"}, 0)
 			if (len(letters) == 1) != (c.want != 0) {
 				t.Errorf("%d dead letters", len(letters))
 			}

@@ -5,7 +5,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/locktable"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -24,7 +24,7 @@ func (x *executor) arrive(p *partition, v *rkcyv1.Visit) {
 	// but a visit forwarded in memory can arrive before the abort marker. In a transaction of several
 	// units, an earlier attempt may have committed, so the visit waits for the marker instead.
 	for _, l := range p.locks.Of(txn.ID(v.GetTxn().GetId())) {
-		if l.Age.Attempt < v.GetAttempt() && protocol.IsIsolated(v.GetTxn()) {
+		if l.Age.Attempt < v.GetAttempt() && txnstate.IsIsolated(v.GetTxn()) {
 			x.resolveLocks(p, &rkcyv1.Marker{TxnId: v.GetTxn().GetId(), Attempt: l.Age.Attempt})
 			break
 		}
@@ -44,11 +44,11 @@ func (x *executor) admit(p *partition, v *rkcyv1.Visit) {
 	env := x.env
 	// Nobody would retry accepted work, so the time that it has lost to an outage or a late timer must not count. Its
 	// timeout starts now.
-	overdue := protocol.IsAccepted(v) && protocol.DeadlineMs(v) < env.nowMs
+	overdue := txnstate.IsAccepted(v) && txnstate.DeadlineMs(v) < env.nowMs
 	if v.GetVisit() == 0 && (isDelayed(v) || overdue) {
 		driver.StartAt(v, env.nowMs)
 	}
-	kind := protocol.KindOf(v)
+	kind := txnstate.KindOf(v)
 	write, err := p.concern.writes(v, kind)
 	// A function can write any instance, whatever it does to this one, unless it is declared read-only.
 	writesElsewhere := !kind.Command && v.GetTxn().GetCall().GetAccess() != rkcyv1.Access_ACCESS_READ
@@ -61,10 +61,10 @@ func (x *executor) admit(p *partition, v *rkcyv1.Visit) {
 	case err != nil: // this program lacks one of the commands
 		x.rejectUnlessOutdated(p, v, txn.AsError(err))
 	case p.site.Cancelled(v): // the cancellation has reached this partition before the visit
-		x.reject(p, v, protocol.ErrCancelled(v))
-	case protocol.WaitLimitMs(v) < env.nowMs:
-		x.fail(p, v, driver.Transient, protocol.ErrDeadline(v))
-	case mayWrite && tooManyChanges && protocol.CanShed(v) && !deletesUnflushed(p, v):
+		x.reject(p, v, txnstate.ErrCancelled(v))
+	case txnstate.WaitLimitMs(v) < env.nowMs:
+		x.fail(p, v, driver.Transient, txnstate.ErrDeadline(v))
+	case mayWrite && tooManyChanges && txnstate.CanShed(v) && !deletesUnflushed(p, v):
 		x.shed(p, v, "more than %d MiB of changes are waiting for the database, which is this processor's limit; try again later",
 			env.cfg.UnflushedBytes>>20)
 	case mayWrite && tooManyOutcomes && yieldsToOutcomeLimit(p, v):
@@ -79,7 +79,7 @@ func (x *executor) admit(p *partition, v *rkcyv1.Visit) {
 
 // acquire gets an admitted visit its instance. The load precedes the lock, so that the instance is not locked while
 // the database is read.
-func (x *executor) acquire(p *partition, v *rkcyv1.Visit, kind protocol.Kind, write bool) {
+func (x *executor) acquire(p *partition, v *rkcyv1.Visit, kind txnstate.Kind, write bool) {
 	fetches, needed := x.loads.request(p, v, kind)
 	switch {
 	case len(fetches) > 0:
@@ -113,7 +113,7 @@ func (x *executor) awaitLoads(p *partition, v *rkcyv1.Visit, fetches []*fetch, n
 		f.forVisit = true
 	}
 	switch limit := x.env.waitingLimit(p); {
-	case p.loads.bytes <= limit || !protocol.CanShed(v):
+	case p.loads.bytes <= limit || !txnstate.CanShed(v):
 		// A transaction with locks or effects may exceed the limit. Shedding it would waste the work that it has done.
 		x.loads.add(p, v, fetches, needed)
 	case v.GetCheckIdempotency():
@@ -147,7 +147,7 @@ func (x *executor) resumeLoaded(w *loadWaiter) {
 // rejectOverdue fails a visit whose deadline has passed while it waited for the database.
 func (x *executor) rejectOverdue(p *partition, v *rkcyv1.Visit) {
 	if !v.GetCheckIdempotency() {
-		x.fail(p, v, driver.Transient, protocol.ErrDeadline(v))
+		x.fail(p, v, driver.Transient, txnstate.ErrDeadline(v))
 		return
 	}
 	// This may be the retry of a request that has committed, so the error must not say that nothing took effect.
@@ -160,18 +160,18 @@ func (x *executor) rejectOverdue(p *partition, v *rkcyv1.Visit) {
 // it, because the record goes to the last partition of a transaction, and the first one may have none. A deletion that has
 // begun continues; see deletesUnflushed.
 func yieldsToOutcomeLimit(p *partition, v *rkcyv1.Visit) bool {
-	if protocol.CanShed(v) {
+	if txnstate.CanShed(v) {
 		return !deletesUnflushed(p, v)
 	}
 	// The deletion may be the one that unblocks the database. Only its first partition can tell, and has admitted it.
-	return !protocol.HasEffects(v) && v.GetTxn().GetCall().GetCommand() != txn.CommandDelete
+	return !txnstate.HasEffects(v) && v.GetTxn().GetCall().GetCommand() != txn.CommandDelete
 }
 
 // deletesUnflushed reports whether v deletes an instance that is waiting for the database. That pins no further
 // instance, and ends the wait if the database is stalled because it rejects the instance's row.
 func deletesUnflushed(p *partition, v *rkcyv1.Visit) bool {
-	s := protocol.Target(v)
-	return protocol.IsCommand(v) && s.GetCommand() == txn.CommandDelete && p.instances.IsUnflushed(s.GetKey())
+	s := txnstate.Target(v)
+	return txnstate.IsCommand(v) && s.GetCommand() == txn.CommandDelete && p.instances.IsUnflushed(s.GetKey())
 }
 
 // shed rejects a visit because a memory limit is reached.
@@ -189,7 +189,7 @@ func (x *executor) requestLock(p *partition, v *rkcyv1.Visit, target *rkcyv1.Ste
 	case write && x.env.fillsEdge(p, v, key):
 		// This precedes Die, because a restart placeholder occupies its edge just as a waiter does.
 		x.env.stats.Shed++
-		x.reject(p, v, protocol.StepError(txn.Errorf(errcode.ResourceExhausted,
+		x.reject(p, v, txnstate.StepError(txn.Errorf(errcode.ResourceExhausted,
 			"%d transactions of this edge are waiting to write %s %q, which is the limit for one instance; try again later",
 			x.env.cfg.EdgeWaiters, p.concern.Name(), key), target))
 	case decision == locktable.Die:
@@ -198,7 +198,7 @@ func (x *executor) requestLock(p *partition, v *rkcyv1.Visit, target *rkcyv1.Ste
 		// It has died while upgrading a shared lock. The next attempt takes the exclusive lock with its first read, or
 		// it would die here again.
 		if write && hasRead(v, target) {
-			hint := protocol.Hint(target)
+			hint := txnstate.Hint(target)
 			hint.Access = rkcyv1.Access_ACCESS_WRITE
 			v.Upgrades = append(v.Upgrades, hint)
 		}
@@ -211,7 +211,7 @@ func (x *executor) requestLock(p *partition, v *rkcyv1.Visit, target *rkcyv1.Ste
 // awaitLock queues a visit for a lock, or sheds it if too many are waiting.
 func (x *executor) awaitLock(p *partition, v *rkcyv1.Visit, key string, write bool) {
 	// A transaction with locks or effects may exceed the limits. Shedding it would waste the work that it has done.
-	if protocol.CanShed(v) {
+	if txnstate.CanShed(v) {
 		if err := x.env.checkRoomToWait(p, key); err != nil {
 			x.fail(p, v, driver.Shed, err)
 			return
@@ -231,7 +231,7 @@ func (x *executor) awaitLock(p *partition, v *rkcyv1.Visit, key string, write bo
 func (x *executor) restartInTurn(p *partition, v *rkcyv1.Visit, key string, write bool) {
 	// The transaction keeps the turns that it has. The placeholders behind it would only follow it here, at the price
 	// of an attempt each.
-	next := protocol.Restart(v)
+	next := txnstate.Restart(v)
 	next.Turns, v.Turns = v.Turns, nil
 	x.release(v, false)
 	// Its turn may come at once, if only the locks that it has just released were in the way.
@@ -258,19 +258,19 @@ func (env *environment) checkRoomToWait(p *partition, key string) *txn.Error {
 func (env *environment) fillsEdge(p *partition, v *rkcyv1.Visit, key string) bool {
 	limit, edge := env.cfg.EdgeWaiters, v.GetTxn().GetReplyTo().GetEdge()
 	// No caller would retry accepted work, and a saga with effects would have to be undone.
-	if limit <= 0 || protocol.IsAccepted(v) || protocol.HasEffects(v) {
+	if limit <= 0 || txnstate.IsAccepted(v) || txnstate.HasEffects(v) {
 		return false
 	}
 	return p.locks.HasWaiters(key, limit, func(w *locktable.Waiter) bool {
-		return w.Write && w.Visit.GetTxn().GetReplyTo().GetEdge() == edge && !protocol.IsAccepted(w.Visit)
+		return w.Write && w.Visit.GetTxn().GetReplyTo().GetEdge() == edge && !txnstate.IsAccepted(w.Visit)
 	})
 }
 
 // hasRead reports whether a call on the instance of target has already run without a hint that the transaction writes
 // that instance. It returns false if v has no room for another upgrade.
 func hasRead(v *rkcyv1.Visit, target *rkcyv1.Step) bool {
-	return !protocol.ExpectsWrite(v, target) && len(v.GetUpgrades()) < maxUpgrades &&
-		slices.ContainsFunc(v.GetSteps(), func(s *rkcyv1.Step) bool { return s.GetResult() != nil && protocol.SameInstance(s, target) })
+	return !txnstate.ExpectsWrite(v, target) && len(v.GetUpgrades()) < maxUpgrades &&
+		slices.ContainsFunc(v.GetSteps(), func(s *rkcyv1.Step) bool { return s.GetResult() != nil && txnstate.SameInstance(s, target) })
 }
 
 func (x *executor) enqueue(p *partition, w *locktable.Waiter) *locktable.Entry {
@@ -311,9 +311,9 @@ func (x *executor) wake(p *partition, s *locktable.Entry) {
 			x.rejectInvalid(p, v, w.Err)
 		case w.Placeholder:
 			x.beginTurn(p, v)
-		case protocol.WaitLimitMs(v) < x.env.nowMs:
+		case txnstate.WaitLimitMs(v) < x.env.nowMs:
 			// Waiters expire only on a tick. One that started this late would take locks, and then miss its deadline.
-			x.fail(p, v, driver.Transient, protocol.ErrDeadline(v))
+			x.fail(p, v, driver.Transient, txnstate.ErrDeadline(v))
 		case accessChanged(p, w):
 			x.admit(p, v)
 		default:
@@ -329,7 +329,7 @@ func (x *executor) beginTurn(p *partition, v *rkcyv1.Visit) {
 		p.locks.EndTurns(txn.ID(v.GetTxn().GetId()), v.GetAttempt(), func(*locktable.Entry) {})
 	}
 	// The attempt may take no lock in p. The visit notes the turn, so that p gets a marker nevertheless.
-	protocol.AddTurn(v, p.self)
+	txnstate.AddTurn(v, p.self)
 	x.start(p, v)
 }
 
@@ -337,7 +337,7 @@ func (x *executor) beginTurn(p *partition, v *rkcyv1.Visit) {
 // happens if the waiter was saved by one version of the application and restored by another, in which one of
 // the visit's commands has become read-only or has stopped being read-only.
 func accessChanged(p *partition, w *locktable.Waiter) bool {
-	write, err := p.concern.writes(w.Visit, protocol.KindOf(w.Visit))
+	write, err := p.concern.writes(w.Visit, txnstate.KindOf(w.Visit))
 	return err == nil && write != w.Write // if the command is gone, the run reports that
 }
 
@@ -350,7 +350,7 @@ func (x *executor) expireWaiters(p *partition) {
 		if w.Err != nil {
 			x.rejectInvalid(p, w.Visit, w.Err)
 		} else {
-			x.fail(p, w.Visit, driver.Transient, protocol.ErrDeadline(w.Visit))
+			x.fail(p, w.Visit, driver.Transient, txnstate.ErrDeadline(w.Visit))
 		}
 		x.env.stats.Expired++
 		x.scheduleWake(p, s) // an expired writer may have held up readers behind it

@@ -4,8 +4,8 @@ import (
 	"slices"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/driver"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -26,10 +26,10 @@ type Batch struct {
 	Report *rkcyv1.CutReport
 
 	// StateRecords go to the state topics. Only a checkpoint batch has any.
-	StateRecords []record.Record
+	StateRecords []logrecord.Record
 	// Obsolete maps each state partition for which the batch contains a snapshot to an offset. Once
 	// the batch is delivered, the records before that offset can be deleted.
-	Obsolete map[record.TopicPartition]int64
+	Obsolete map[logrecord.TopicPartition]int64
 	// Checkpoint is true for a checkpoint batch: once it has been sent, Engine.Delivered may return
 	// checkpoints to write.
 	Checkpoint bool
@@ -38,7 +38,7 @@ type Batch struct {
 	parts []position
 	// state lists the state records that changed in the batch. They are written only to the
 	// journal.
-	state []record.Record
+	state []logrecord.Record
 	// positions lists the positions of all partitions. It is set only in a checkpoint batch.
 	positions []position
 }
@@ -46,16 +46,16 @@ type Batch struct {
 // Effects are the records to send once a batch is committed.
 type Effects struct {
 	// Changes go to storage topics.
-	Changes []record.Record
+	Changes []logrecord.Record
 	// Messages go to process and dead-letter topics.
-	Messages []record.Record
+	Messages []logrecord.Record
 	// Responses go to the response topic. They must not be sent before the Messages of this and all
 	// earlier batches are delivered: a client's next request must not overtake a marker. They are not
 	// aggregated yet, because most are never sent.
-	Responses []record.Record
+	Responses []logrecord.Record
 	// Replies contains the same responses, for direct delivery to edges that are waiting on a
 	// Submission. Like Responses, they must not be sent before the Messages are delivered.
-	Replies []protocol.Reply
+	Replies []txnstate.Reply
 
 	calls []*driver.Call
 	// values holds the keys and values of Changes.
@@ -129,7 +129,7 @@ func (b *Batch) IsEmpty() bool { return len(b.parts) == 0 }
 
 // position records how far a partition's input and output had advanced at the end of a batch.
 type position struct {
-	tp record.TopicPartition
+	tp logrecord.TopicPartition
 	// next is the offset of the next process record.
 	next  int64
 	epoch uint64

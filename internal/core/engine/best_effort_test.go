@@ -8,7 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -151,7 +151,7 @@ func TestDeadDestinationDoesNotFailTransactionsOfEndUser(t *testing.T) {
 	x := newTable(t)
 	x.deadDestination()
 	alice := request{caller: txn.Caller{ID: "jwt:alice", Name: "alice", EndUser: true}}
-	for range protocol.UserCallBytes/size + 10 {
+	for range txnstate.UserCallBytes/size + 10 {
 		s := x.scheduleMany(alice, 1, notifyStep("alpha", "k0", &list{Value: make([]byte, size)}))
 		x.rest()
 		if err := s.response.GetError(); s.response == nil || err != nil {
@@ -159,7 +159,7 @@ func TestDeadDestinationDoesNotFailTransactionsOfEndUser(t *testing.T) {
 		}
 	}
 	retries := x.part("alpha").timers
-	if retries.CallBytes() < protocol.UserCallBytes/2 || retries.CallBytes() > protocol.UserCallBytes || retries.Len() > retries.Calls() {
+	if retries.CallBytes() < txnstate.UserCallBytes/2 || retries.CallBytes() > txnstate.UserCallBytes || retries.Len() > retries.Calls() {
 		t.Errorf("%d retries take %d bytes, among %d timers", retries.Calls(), retries.CallBytes(), retries.Len())
 	}
 	x.wantDispositions("alpha")

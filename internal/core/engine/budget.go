@@ -6,7 +6,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/timers"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -50,9 +50,9 @@ func (x *executor) endCharge(c charge) {
 // chargeRetry charges for a transient failure of v. Accepted work is then written again for its next try, as a timer
 // and as a Pending record.
 func (x *executor) chargeRetry(v *rkcyv1.Visit) {
-	if protocol.IsAccepted(v) && !isOwed(v) {
+	if txnstate.IsAccepted(v) && !isOwed(v) {
 		cost := x.beginCharge(v)
-		cost.batchBytes -= 2 * protocol.StepSize(v.GetTxn().GetCall())
+		cost.batchBytes -= 2 * txnstate.StepSize(v.GetTxn().GetCall())
 		x.endCharge(cost)
 	}
 }
@@ -75,14 +75,14 @@ func (x *executor) postponeOverBudget(p *partition, t *timers.Timer) bool {
 
 // isOwed reports whether v must run regardless of its caller's limits: it is a scheduled call, which has no submitter,
 // or a saga that has begun. Otherwise a user could keep a hold from expiring by staying over budget.
-func isOwed(v *rkcyv1.Visit) bool { return v.GetTxn().GetReplyTo() == nil || protocol.HasEffects(v) }
+func isOwed(v *rkcyv1.Visit) bool { return v.GetTxn().GetReplyTo() == nil || txnstate.HasEffects(v) }
 
 // throttle asks the edge of v, which is about to fail or be postponed, to reject that end user's requests until a Unix
 // time. It uses a separate reply, because nobody there may be waiting for the transaction.
 func (x *executor) throttle(v *rkcyv1.Visit, untilMs int64) {
 	t := v.GetTxn()
 	throttle := &rkcyv1.Throttle{CallerName: t.GetCallerName(), CallerTenant: t.GetCallerTenant(), UntilMs: untilMs}
-	if protocol.IsAccepted(v) {
+	if txnstate.IsAccepted(v) {
 		// The edge must accept no more until this one has had its next try, or the backlog would grow without limit.
 		throttle.UntilMs = driver.RetryTime(throttle.GetUntilMs(), v.GetAttempt())
 	}

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/driver"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -316,7 +316,7 @@ func TestOnlyStaffSeeWhyExternalCallOfEndUserFailed(t *testing.T) {
 		})
 		x.restAll()
 		wantCode(t, s, code)
-		own, staff := s.response.GetError().String(), protocol.StaffError(s.response).GetMessage()
+		own, staff := s.response.GetError().String(), txnstate.StaffError(s.response).GetMessage()
 		if strings.Contains(own, "secret") || !strings.Contains(staff, "the secret cause") {
 			t.Errorf("the end user sees %q, and staff see %q", own, staff)
 		}

@@ -6,7 +6,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/statelog"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -63,7 +63,7 @@ func (s *cancelSet) dropOldest(beforeMs int64) bool {
 // deadline, however, so a request to cancel such work applies for as long as the request is in the set.
 func (s *cancelSet) applies(v *rkcyv1.Visit, nowMs int64) bool {
 	expiresMs, ok := s.expiresMs[txn.ID(v.GetTxn().GetId())]
-	return ok && (expiresMs >= nowMs || protocol.IsAccepted(v))
+	return ok && (expiresMs >= nowMs || txnstate.IsAccepted(v))
 }
 
 // cancel rejects a transaction if it is waiting in p, and records the request in case the
@@ -74,10 +74,10 @@ func (x *executor) cancel(p *partition, c *rkcyv1.Cancel) {
 		return txn.ID(w.Visit.GetTxn().GetId()) == id && x.env.cfg.driverOf(w.Visit).Cancellable(w.Visit, false)
 	}
 	p.locks.Cancel(matches, func(w *locktable.Waiter, s *locktable.Entry) {
-		x.reject(p, w.Visit, protocol.ErrCancelled(w.Visit))
+		x.reject(p, w.Visit, txnstate.ErrCancelled(w.Visit))
 		x.scheduleWake(p, s) // the waiter may have held up others behind it
 	})
-	x.loads.cancel(p, id, func(v *rkcyv1.Visit) { x.reject(p, v, protocol.ErrCancelled(v)) })
+	x.loads.cancel(p, id, func(v *rkcyv1.Visit) { x.reject(p, v, txnstate.ErrCancelled(v)) })
 	found := x.cancelTimers(p, id)
 	if !found { // it may be a scheduled call that is only in the database
 		p.cancelStored(id)

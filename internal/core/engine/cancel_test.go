@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -188,7 +188,7 @@ func TestCancelsAreBounded(t *testing.T) {
 	x.cancel(s)
 	for n := range maxCancels {
 		id := txn.ID{0: 1, 14: byte(n >> 8), 15: byte(n)}
-		x.brokers.append([]record.Record{{
+		x.brokers.append([]logrecord.Record{{
 			Topic: processTopic("alpha"), Value: x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Cancel{
 				Cancel: &rkcyv1.Cancel{TxnId: id[:], ExpiresMs: x.now.Add(2 * time.Hour).UnixMilli()},
 			}}),

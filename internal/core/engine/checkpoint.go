@@ -10,7 +10,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/invariant"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -29,7 +29,7 @@ type Checkpoint struct {
 	StorageEnd      int64
 	Announcement    int64
 	Writer          uint64
-	Journal         record.TopicPartition
+	Journal         logrecord.TopicPartition
 	From            int64
 	Crashes         uint32
 	candidates      []poisonCandidate
@@ -38,12 +38,12 @@ type Checkpoint struct {
 // JournalPosition is an offset in the journal of a writer. The zero value means that no journal is needed.
 type JournalPosition struct {
 	Writer  uint64
-	Journal record.TopicPartition
+	Journal logrecord.TopicPartition
 	From    int64
 }
 
 // Record returns the checkpoint as a record of a state partition.
-func (c Checkpoint) Record(state record.TopicPartition) record.Record {
+func (c Checkpoint) Record(state logrecord.TopicPartition) logrecord.Record {
 	candidates := make([]*rkcyv1.PoisonCandidate, len(c.candidates))
 	for i, s := range c.candidates {
 		candidates[i] = &rkcyv1.PoisonCandidate{TxnId: s.txn[:], Visit: s.visit, Attempts: s.attempts, LastMs: s.lastMs}
@@ -53,13 +53,13 @@ func (c Checkpoint) Record(state record.TopicPartition) record.Record {
 		Writer: c.Writer, JournalTopic: c.Journal.Topic, JournalPartition: c.Journal.Partition, JournalOffset: c.From,
 		Crashes: c.Crashes, PoisonCandidates: candidates,
 	}}}))
-	return record.Record{Topic: state.Topic, Partition: state.Partition, Key: []byte(CheckpointKey), Value: value}
+	return logrecord.Record{Topic: state.Topic, Partition: state.Partition, Key: []byte(CheckpointKey), Value: value}
 }
 
 // Read updates c with the next record of a state partition. The checkpoint with the highest (epoch,
 // sequence) is current. On a tie the first one wins, which decides the race between two workers for
 // an epoch.
-func (c *Checkpoint) Read(r record.Record) error {
+func (c *Checkpoint) Read(r logrecord.Record) error {
 	if string(r.Key) != CheckpointKey {
 		return nil
 	}
@@ -73,7 +73,7 @@ func (c *Checkpoint) Read(r record.Record) error {
 	if cmp.Or(cmp.Compare(m.GetEpoch(), c.Epoch), cmp.Compare(m.GetSequence(), c.Sequence)) > 0 {
 		*c = Checkpoint{
 			Epoch: m.GetEpoch(), Sequence: m.GetSequence(), Next: m.GetNext(), Changes: m.GetChanges(), StorageEnd: m.GetStorageEnd(),
-			Writer: m.GetWriter(), Journal: record.TopicPartition{Topic: m.GetJournalTopic(), Partition: m.GetJournalPartition()},
+			Writer: m.GetWriter(), Journal: logrecord.TopicPartition{Topic: m.GetJournalTopic(), Partition: m.GetJournalPartition()},
 			From: m.GetJournalOffset(), Crashes: m.GetCrashes(), Announcement: m.GetAnnouncement(),
 		}
 		for _, s := range m.GetPoisonCandidates() {
@@ -92,7 +92,7 @@ func (c Checkpoint) TailStart() JournalPosition { return JournalPosition{c.Write
 // Follow returns the checkpoint advanced past the commits in t, the tail of its writer's journal.
 // The caller must have resent the effects of t. The map gives the offset of the last resent record
 // in each partition.
-func (c Checkpoint) Follow(tp, storage record.TopicPartition, t *Tail, last map[record.TopicPartition]int64) Checkpoint {
+func (c Checkpoint) Follow(tp, storage logrecord.TopicPartition, t *Tail, last map[logrecord.TopicPartition]int64) Checkpoint {
 	if p, touched := t.parts[tp]; touched { // otherwise no commit since the checkpoint has changed this partition
 		c.Next, c.Changes = max(c.Next, p.next), max(c.Changes, p.changes)
 	}
@@ -115,8 +115,8 @@ func (c Checkpoint) Successor(j JournalPosition) Checkpoint {
 // epoch in the log.
 type EpochClaim struct {
 	// Partition is the process partition, and State its state partition.
-	Partition record.TopicPartition
-	State     record.TopicPartition
+	Partition logrecord.TopicPartition
+	State     logrecord.TopicPartition
 	// First is the checkpoint that begins the epoch.
 	First Checkpoint
 	// ReadOffset is the offset up to which the claimant has read the state partition.
@@ -134,12 +134,12 @@ type EpochClaim struct {
 
 // Decide returns nil if the claim, which was acknowledged at its Offset, has won. scan reads a range of
 // the state partition; it is called only if other records precede the claim.
-func (claim *EpochClaim) Decide(scan func(from, end int64, fn func(record.Record) error) error) error {
+func (claim *EpochClaim) Decide(scan func(from, end int64, fn func(logrecord.Record) error) error) error {
 	next := claim.ReadOffset
 	// If nothing lies between the records that were read and our own checkpoint, nobody can have been earlier.
 	if next < claim.Offset {
 		var rival Checkpoint
-		err := scan(next, claim.Offset, func(r record.Record) error {
+		err := scan(next, claim.Offset, func(r logrecord.Record) error {
 			if r.Offset == next { // next stops at the first deleted record, which the check below reports
 				next++
 			}
@@ -215,9 +215,9 @@ func (p *partition) nextCheckpoint(at position, j JournalPosition) Checkpoint {
 
 // recordStorageEnds updates each partition's storageEnd, given the offset of the last acknowledged
 // record in each storage partition.
-func (env *environment) recordStorageEnds(last map[record.TopicPartition]int64) {
+func (env *environment) recordStorageEnds(last map[logrecord.TopicPartition]int64) {
 	for _, p := range env.sorted {
-		if at, ok := last[record.TopicPartition{Topic: p.concern.Topics.Storage, Partition: p.tp.Partition}]; ok {
+		if at, ok := last[logrecord.TopicPartition{Topic: p.concern.Topics.Storage, Partition: p.tp.Partition}]; ok {
 			p.checkpoints.storageEnd = at + 1
 		}
 	}
@@ -259,8 +259,8 @@ func (env *environment) overdueSnapshot() *partition {
 
 // checkpoints returns the checkpoints to write, by process partition, once b and all earlier
 // batches have been delivered. j is the position of the journal after b.
-func (e *Engine) checkpoints(b *Batch, j JournalPosition) map[record.TopicPartition]Checkpoint {
-	out := map[record.TopicPartition]Checkpoint{}
+func (e *Engine) checkpoints(b *Batch, j JournalPosition) map[logrecord.TopicPartition]Checkpoint {
+	out := map[logrecord.TopicPartition]Checkpoint{}
 	for _, at := range b.positions {
 		p := e.env.partitions[at.tp]
 		// The partition was given up or has begun another epoch while the batch was in flight. Its old position must
@@ -294,8 +294,8 @@ func (e *Engine) checkpoints(b *Batch, j JournalPosition) map[record.TopicPartit
 // FinalCheckpoints returns checkpoints for partitions that are being released. They refer to no
 // journal, so the next owner has nothing to replay. The last batch must have been a checkpoint
 // batch, and all its effects must have been delivered.
-func (e *Engine) FinalCheckpoints(tps []record.TopicPartition) map[record.TopicPartition]Checkpoint {
-	out := map[record.TopicPartition]Checkpoint{}
+func (e *Engine) FinalCheckpoints(tps []logrecord.TopicPartition) map[logrecord.TopicPartition]Checkpoint {
+	out := map[logrecord.TopicPartition]Checkpoint{}
 	for _, tp := range tps {
 		// After a violation the state may be wrong, so the next owner must recover it from the journal.
 		if p := e.env.partitions[tp]; p != nil && e.violation == nil {
@@ -324,7 +324,7 @@ func (e *Engine) JournalClaims(j JournalPosition) []*EpochClaim {
 }
 
 // CheckpointWritten records the offset at which a checkpoint of a process partition was acknowledged.
-func (e *Engine) CheckpointWritten(tp record.TopicPartition, c Checkpoint, offset int64) {
+func (e *Engine) CheckpointWritten(tp logrecord.TopicPartition, c Checkpoint, offset int64) {
 	p := e.env.partitions[tp]
 	if p == nil || p.epoch != c.Epoch { // the write has outlasted its epoch
 		return
@@ -339,7 +339,7 @@ func (e *Engine) CheckpointWritten(tp record.TopicPartition, c Checkpoint, offse
 // CheckRetained returns a DATA_LOSS error if a partition cannot resume at c. The arguments low and
 // end are the start and end offsets of the process partition. The used flag is true if the state or
 // storage partition has ever contained a record.
-func (c Checkpoint) CheckRetained(tp record.TopicPartition, low, end int64, used bool) error {
+func (c Checkpoint) CheckRetained(tp logrecord.TopicPartition, low, end int64, used bool) error {
 	switch {
 	case c.Epoch == 0 && used: // every owner writes a checkpoint before anything else
 		return txn.Errorf(errcode.DataLoss,
@@ -355,7 +355,7 @@ func (c Checkpoint) CheckRetained(tp record.TopicPartition, low, end int64, used
 const dataLossRemedy = "records were deleted or the topic was recreated: see the runbook partition-stalled"
 
 // CheckpointFailed requests another checkpoint of a process partition, even if it is idle.
-func (e *Engine) CheckpointFailed(tp record.TopicPartition) {
+func (e *Engine) CheckpointFailed(tp logrecord.TopicPartition) {
 	if p := e.env.partitions[tp]; p != nil {
 		p.checkpoints.failed = true
 	}

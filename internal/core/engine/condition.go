@@ -10,13 +10,13 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/timers"
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 )
 
 // Condition is a reason why a partition makes no progress.
 type Condition struct {
-	Partition record.TopicPartition
+	Partition logrecord.TopicPartition
 	Kind      health.Kind
 	// Cause describes the problem, and Remedy the action for an operator.
 	Cause, Remedy string
@@ -144,7 +144,7 @@ const (
 )
 
 // timeoutsLife is how long a timeout in a contended queue is reported. Timeouts come in waves, a deadline apart.
-const timeoutsLife = protocol.DefaultTimeout
+const timeoutsLife = txnstate.DefaultTimeout
 
 // contention describes a contended instance. A transaction keeps others waiting only while it waits for a load or makes
 // a hop. The engine's statistics include unrelated transactions, so a cause is blamed only if the queue is moving, and the
@@ -183,7 +183,7 @@ func (env *environment) contention(p *partition, c locktable.Contention, earlier
 // lockOverdueAfter is the age at which a lock is reported as overdue. It is fixed, because a lock
 // normally lasts milliseconds regardless of its transaction's deadline. The partition's owner
 // measures the age, so the edge's clock does not matter.
-const lockOverdueAfter = 2 * protocol.DefaultTimeout
+const lockOverdueAfter = 2 * txnstate.DefaultTimeout
 
 // gapGrace is how long a gap in a sender's sequence numbers may last before it is reported. A
 // sender notices a failed write within 10 s, and then restores its partitions and resends the

@@ -9,9 +9,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -30,7 +30,7 @@ type Concern struct {
 	// Partitions is the number of partitions in the generation.
 	Partitions int32
 	// Partitioner maps keys to partitions, in agreement with Config.Router. It is the same in all generations.
-	Partitioner record.Partitioner
+	Partitioner logrecord.Partitioner
 	// Retired is set if a repartitioning has replaced this generation of the Concern's topics with a newer
 	// one. It is nil for the current generation.
 	Retired *Retirement
@@ -46,13 +46,13 @@ type Config struct {
 	// Sequencer drives the transactions that are not isolated.
 	Sequencer driver.Sequencer
 	// Functions holds the application's functions.
-	Functions     function.Set
+	Functions     txnfunc.Set
 	ResponseTopic string
 	// TraceCalls keeps the payloads and results of all calls in the outcome records, not only those of failures.
 	TraceCalls bool
 	// History makes each outcome record include its transaction and its calls.
 	History bool
-	Router  protocol.Router
+	Router  txnstate.Router
 	// ProcessTopics lists the current process topics of the platform. It may omit those in Concerns.
 	ProcessTopics []string
 
@@ -160,7 +160,7 @@ func (c *Config) driverOf(v *rkcyv1.Visit) driver.Driver {
 	if v.GetTxn().GetScheduled() != nil { // a scheduled call is isolated too, but has to claim its name
 		return driver.Scheduled{}
 	}
-	if protocol.IsIsolated(v.GetTxn()) {
+	if txnstate.IsIsolated(v.GetTxn()) {
 		return driver.Isolated{}
 	}
 	return c.Sequencer
@@ -173,7 +173,7 @@ type Database interface {
 	// LoadKeys reads the idempotency records of keys that were written within the window.
 	LoadKeys(keys []string, window time.Duration) KeyLookup
 	// LoadCalls reads scheduled calls. It may return fewer than q allows, but none only if there are none.
-	LoadCalls(q protocol.CallQuery) ([]protocol.StoredCall, error)
+	LoadCalls(q txnstate.CallQuery) ([]txnstate.StoredCall, error)
 }
 
 // Rows is the result of Database.Load. An error rejects the transactions that need the instance, and
@@ -182,7 +182,7 @@ type Rows struct {
 	// Instances maps keys to the instances that were found.
 	Instances map[string]*rkcyv1.Instance
 	// Deleted covers the keys that were not found.
-	Deleted record.DeletedVersions
+	Deleted logrecord.DeletedVersions
 	// Err is set if no row could be read.
 	Err error
 	// KeyErrs maps the key of each row that could not be read to its error.

@@ -17,9 +17,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/exchange/logic"
 	pb "github.com/rocketcycle/rocketcycle/examples/exchange/proto/exchange/v1"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/saga"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -38,7 +38,7 @@ func user(i int64) string { return "user" + strconv.FormatInt(i, 10) }
 var markets = func() (keys [benchPartitions]string) {
 	for i := range 100 {
 		key := "M" + strconv.Itoa(i)
-		keys[record.NoPartitionKey.Partition(key, benchPartitions)] = key
+		keys[logrecord.NoPartitionKey.Partition(key, benchPartitions)] = key
 	}
 	return keys
 }()
@@ -151,7 +151,7 @@ type layout struct {
 }
 
 // workerOf returns the index of the worker that owns a partition.
-func (l layout) workerOf(tp record.TopicPartition) int32 {
+func (l layout) workerOf(tp logrecord.TopicPartition) int32 {
 	switch {
 	case !l.byConcern:
 		return tp.Partition % l.workers
@@ -181,13 +181,13 @@ type burstRig struct {
 	engines []*engine.Engine
 	// rows is the database, by storage topic and key. Only the preparation writes to it, and nothing is evicted.
 	rows map[[2]string]*rkcyv1.Instance
-	ends map[record.TopicPartition]int64
+	ends map[logrecord.TopicPartition]int64
 	now  time.Time
 	// loads and messages are the input of the next round.
 	loads    map[*engine.Engine][]*engine.Load
-	messages []record.Record
+	messages []logrecord.Record
 	// requests holds the first visits of the burst.
-	requests []record.Record
+	requests []logrecord.Record
 	prepared bool
 }
 
@@ -232,11 +232,11 @@ func (r *burstRig) Load(concern string, keys []string) engine.Rows {
 
 // start replaces the engines with ones whose caches are empty.
 func (r *burstRig) start() {
-	functions, err := function.NewSet(r.functions...)
+	functions, err := txnfunc.NewSet(r.functions...)
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	r.engines, r.ends, r.loads = nil, map[record.TopicPartition]int64{}, map[*engine.Engine][]*engine.Load{}
+	r.engines, r.ends, r.loads = nil, map[logrecord.TopicPartition]int64{}, map[*engine.Engine][]*engine.Load{}
 	for worker := range r.workers {
 		cfg := engine.Config{
 			Sequencer: saga.Driver{}, Concerns: r.served(r.t), Functions: functions, ResponseTopic: traceResponse, Router: r,
@@ -246,11 +246,11 @@ func (r *burstRig) start() {
 			cfg = cfg.WithoutTurns()
 		}
 		maps.DeleteFunc(cfg.Concerns, func(topic string, _ *engine.Concern) bool {
-			return r.byConcern && r.workerOf(record.TopicPartition{Topic: topic}) != worker
+			return r.byConcern && r.workerOf(logrecord.TopicPartition{Topic: topic}) != worker
 		})
 		e := engine.New(cfg)
 		for topic, c := range cfg.Concerns {
-			for _, tp := range record.Partitions(topic, benchPartitions) {
+			for _, tp := range logrecord.Partitions(topic, benchPartitions) {
 				if r.workerOf(tp) == worker {
 					e.Adopt(engine.NewRestorer(tp, c).EpochClaim(engine.Checkpoint{}))
 				}
@@ -261,11 +261,11 @@ func (r *burstRig) start() {
 }
 
 // round gives each engine its input and the new requests, and returns the number of responses.
-func (r *burstRig) round(requests []record.Record) (responses int) {
+func (r *burstRig) round(requests []logrecord.Record) (responses int) {
 	r.now = r.now.Add(time.Millisecond)
-	inputs := make([][]record.Record, r.workers)
+	inputs := make([][]logrecord.Record, r.workers)
 	for _, m := range append(r.messages, requests...) {
-		tp := record.TopicPartition{Topic: m.Topic, Partition: m.Partition}
+		tp := logrecord.TopicPartition{Topic: m.Topic, Partition: m.Partition}
 		m.Offset = r.ends[tp]
 		r.ends[tp]++
 		inputs[r.workerOf(tp)] = m.SplitTo(inputs[r.workerOf(tp)])
@@ -294,7 +294,7 @@ func (r *burstRig) round(requests []record.Record) (responses int) {
 }
 
 // finish submits the requests, and returns the number of rounds until all have committed.
-func (r *burstRig) finish(requests []record.Record) (rounds int) {
+func (r *burstRig) finish(requests []logrecord.Record) (rounds int) {
 	for ended := r.round(requests); ended < len(requests) || len(r.messages) > 0; rounds++ {
 		ended += r.round(nil)
 		if rounds > 100*len(requests) {
@@ -314,7 +314,7 @@ func (r *burstRig) stats() (total engine.Stats) {
 	return total
 }
 
-func (r *burstRig) store(changes []record.Record) {
+func (r *burstRig) store(changes []logrecord.Record) {
 	for _, change := range changes {
 		c := &rkcyv1.Change{}
 		r.must(proto.Unmarshal(change.Value, c))
@@ -325,7 +325,7 @@ func (r *burstRig) store(changes []record.Record) {
 }
 
 // submittedNow returns a request with the current time, and the given timeout.
-func (r *burstRig) submittedNow(request record.Record, timeout time.Duration) record.Record {
+func (r *burstRig) submittedNow(request logrecord.Record, timeout time.Duration) logrecord.Record {
 	m := &rkcyv1.ProcessRecord{}
 	r.must(proto.Unmarshal(request.Value, m))
 	t := m.GetVisit().GetTxn()
@@ -476,7 +476,7 @@ func TestLastingOverloadKeepsCommitting(t *testing.T) {
 				var commits [4]uint64 // in each quarter of the time
 				for i, request := range r.requests {
 					before := r.stats().Committed
-					r.round([]record.Record{r.submittedNow(request, timeout)})
+					r.round([]logrecord.Record{r.submittedNow(request, timeout)})
 					commits[4*i/n] += r.stats().Committed - before
 				}
 				t.Log(commits)

@@ -5,8 +5,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/origin"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -173,7 +173,7 @@ func (e *Engine) Halted() bool { return (e.env.halted || e.crashes.cleared) && e
 // PoisonCandidates yields the process partitions whose candidates have changed, each with a copy of its last checkpoint that
 // lists them. The caller writes each checkpoint, waits for it, and reports it to CheckpointWritten. If a write fails,
 // it may continue: the next owner then knows less about the cause of a crash.
-func (e *Engine) PoisonCandidates(yield func(record.TopicPartition, Checkpoint) bool) {
+func (e *Engine) PoisonCandidates(yield func(logrecord.TopicPartition, Checkpoint) bool) {
 	for _, p := range e.env.sorted {
 		if !p.crashHistory.unsaved {
 			continue
@@ -246,7 +246,7 @@ func (c *crashTracker) beginAttempt(p *partition, v *rkcyv1.Visit) (exhausted *p
 		}
 	}
 	// A listed visit is recorded even if the others are not. That is how the attempts of a handler that hangs add up.
-	if (s != nil || c.recording) && !isPlainRead(protocol.Unit(v)) {
+	if (s != nil || c.recording) && !isPlainRead(txnstate.Unit(v)) {
 		a.recorded = true
 		c.addAttempt(p, v, false)
 	}

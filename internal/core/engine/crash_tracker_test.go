@@ -4,7 +4,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
 // newCrashedStepper returns a stepper whose partition records attempts, and has instance "a" in memory.
@@ -20,7 +20,7 @@ func newCrashedStepper(t *testing.T) *stepper {
 
 func TestEngineHaltsAroundEachRecordedAttempt(t *testing.T) {
 	s := newCrashedStepper(t)
-	records := []record.Record{s.request("Append", "a"), s.request("Append", "a")}
+	records := []logrecord.Record{s.request("Append", "a"), s.request("Append", "a")}
 	records[0].Offset, records[1].Offset = s.offset, s.offset+1
 	s.Step(Input{Now: stepTime, Records: records})
 	type halt struct{ candidates, replies int }

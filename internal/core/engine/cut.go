@@ -9,7 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -268,7 +268,7 @@ func (p *partition) settleRevision() {
 
 // unresolved returns the awaited attempts that a barrier has passed, in order. The partition
 // cannot tell whether they are undecided or the log has lost their markers, so it leaves that to the
-// storage workers; see frontier.Collector.Tear.
+// storage workers; see consistentcut.Collector.Tear.
 func (p *partition) unresolved() (attempts []awaitedAttempt) {
 	for a := range p.awaited() {
 		// A barrier that was sent before the wait began, or has yet to arrive, says nothing about this marker.
@@ -323,7 +323,7 @@ func (p *partition) hasSavedLocks() bool {
 
 // ReleaseReport returns the report for partitions that are being released, or nil if none is needed.
 // It has the same preconditions as FinalCheckpoints.
-func (e *Engine) ReleaseReport(tps []record.TopicPartition) *rkcyv1.CutReport {
+func (e *Engine) ReleaseReport(tps []logrecord.TopicPartition) *rkcyv1.CutReport {
 	r := &rkcyv1.CutReport{CutNumber: e.out.cutNumber, Wanted: e.out.reports.wanted, Closes: true, TimeMs: e.env.nowMs}
 	for _, tp := range tps {
 		// After a violation the state may be wrong. The databases then wait for the next owner's report.

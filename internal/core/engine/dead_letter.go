@@ -9,8 +9,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/driver"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -22,9 +22,9 @@ func dispositionOf(v *rkcyv1.Visit) rkcyv1.Disposition {
 	switch {
 	case v == nil: // the record is not a visit, or not one that this program may interpret
 		return rkcyv1.Disposition_DISPOSITION_UNREADABLE
-	case protocol.HasEffects(v) && protocol.CheckVisit(v) != nil: // it is too damaged to run its compensations
+	case txnstate.HasEffects(v) && txnstate.CheckVisit(v) != nil: // it is too damaged to run its compensations
 		return rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE
-	case protocol.HasEffects(v): // it is intact, and only in the wrong partition; see rejectInvalid
+	case txnstate.HasEffects(v): // it is intact, and only in the wrong partition; see rejectInvalid
 		return rkcyv1.Disposition_DISPOSITION_UNFINISHED
 	default:
 		return rkcyv1.Disposition_DISPOSITION_ABORTED
@@ -32,7 +32,7 @@ func dispositionOf(v *rkcyv1.Visit) rkcyv1.Disposition {
 }
 
 // deadLetterRecord copies an input record to the dead-letter topic.
-func (o *output) deadLetterRecord(p *partition, r *record.Record, disposition rkcyv1.Disposition, reason string) {
+func (o *output) deadLetterRecord(p *partition, r *logrecord.Record, disposition rkcyv1.Disposition, reason string) {
 	o.env.stats.DeadLetters++
 	o.env.cfg.Logger.Warn("record dead-lettered", "topic", r.Topic, "partition", r.Partition, "offset", r.Offset, "reason", reason)
 	o.addDeadLetter(p, &rkcyv1.DeadLetter{
@@ -47,7 +47,7 @@ func (o *output) deadLetterVisitRecord(p *partition, v *rkcyv1.Visit, key, reaso
 		o.deadLetterRecord(p, m.encoded(), dispositionOf(v), reason)
 		return
 	}
-	o.deadLetterRecord(p, &record.Record{
+	o.deadLetterRecord(p, &logrecord.Record{
 		Topic: p.tp.Topic, Partition: p.tp.Partition, Offset: o.origin.Offset, Time: o.origin.Time, Key: []byte(key),
 		Value: marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}}),
 	}, dispositionOf(v), reason)
@@ -71,11 +71,11 @@ func (o *output) deadLetterStep(p *partition, v *rkcyv1.Visit, s *rkcyv1.Step, r
 		return
 	}
 	o.deadLettered = attemptOf(v)
-	_, key := protocol.Instance(v)
+	_, key := txnstate.Instance(v)
 	key = cmp.Or(s.GetKey(), key) // a function has no key of its own
 	letter := &rkcyv1.DeadLetter{
 		Topic: p.tp.Topic, Partition: p.tp.Partition, Offset: p.offset, Reason: reason, TxnId: v.GetTxn().GetId(),
-		Key: []byte(key), TimeMs: o.env.nowMs, Calls: protocol.Outline(v.GetSteps()),
+		Key: []byte(key), TimeMs: o.env.nowMs, Calls: txnstate.Outline(v.GetSteps()),
 	}
 	for _, h := range v.GetHints() { // redrives are ordered by their instances
 		if indexOfInstance(v.GetSteps(), h) < 0 {
@@ -120,7 +120,7 @@ func (x *executor) beginAttempt(p *partition, v *rkcyv1.Visit) bool {
 // deadLetterPoison dead-letters and rejects a visit that has repeatedly crashed its process, as if
 // its unit had panicked.
 func (x *executor) deadLetterPoison(p *partition, s *poisonCandidate, v *rkcyv1.Visit) {
-	step := cmp.Or(protocol.Unit(v), v.GetTxn().GetCall()) // a saga between its steps has no unit, and runs its own function
+	step := cmp.Or(txnstate.Unit(v), v.GetTxn().GetCall()) // a saga between its steps has no unit, and runs its own function
 	code := "handler"
 	if step.GetFunction() != "" {
 		code = "function " + step.GetFunction() + ", or a handler that it calls,"
@@ -134,8 +134,8 @@ func (x *executor) deadLetterPoison(p *partition, s *poisonCandidate, v *rkcyv1.
 
 // deadLetterVisit dead-letters and rejects a visit whose code must not run again until it is fixed.
 func deadLetterVisit(x *executor, p *partition, v *rkcyv1.Visit, reason string) {
-	step := cmp.Or(protocol.Unit(v), v.GetTxn().GetCall())
+	step := cmp.Or(txnstate.Unit(v), v.GetTxn().GetCall())
 	x.out.deadLetterStep(p, v, step, reason)
-	x.fail(p, v, driver.Fatal, protocol.StepError(txn.Errorf(errcode.Internal,
+	x.fail(p, v, driver.Fatal, txnstate.StepError(txn.Errorf(errcode.Internal,
 		"the %s; fix it, then redrive the dead letter or retry the saga", reason), step))
 }

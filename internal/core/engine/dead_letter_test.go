@@ -7,8 +7,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -16,7 +16,7 @@ import (
 // deadLetters returns the records in the dead-letter topic of a Concern.
 func (x *table) deadLetters(concern string) (out []*rkcyv1.DeadLetter) {
 	x.t.Helper()
-	for _, r := range x.brokers.read(record.TopicPartition{Topic: x.served[processTopic(concern)].Topics.DeadLetter}, 0) {
+	for _, r := range x.brokers.read(logrecord.TopicPartition{Topic: x.served[processTopic(concern)].Topics.DeadLetter}, 0) {
 		q := &rkcyv1.DeadLetter{}
 		if err := proto.Unmarshal(r.Value, q); err != nil {
 			x.t.Fatal(err)
@@ -47,11 +47,11 @@ func TestDeadLetterKeepsTransaction(t *testing.T) {
 	x.restAll()
 	wantCode(t, s, errcode.Internal)
 	q := x.wantDispositions("beta", rkcyv1.Disposition_DISPOSITION_ABORTED)[0]
-	if id, err := protocol.IDFromBytes(q.GetTxn().GetId()); err != nil || id != s.id ||
+	if id, err := txnstate.IDFromBytes(q.GetTxn().GetId()); err != nil || id != s.id ||
 		q.GetTxn().GetCall().GetFunction() != scriptName || len(q.GetTxn().GetCall().GetPayload()) == 0 {
 		t.Errorf("the record has %v", q.GetTxn())
 	}
-	if err := protocol.CheckVisit(protocol.FirstVisit(q.GetTxn(), "", x)); err != nil {
+	if err := txnstate.CheckVisit(txnstate.FirstVisit(q.GetTxn(), "", x)); err != nil {
 		t.Errorf("the transaction cannot be redriven: %v", err)
 	}
 	x.wantPaths(s, 0, "alpha/k0", "alpha/k1")
@@ -94,12 +94,14 @@ func TestDeadLettersOfSagas(t *testing.T) {
 func TestDeadLettersOfRecords(t *testing.T) {
 	x := newTable(t)
 	topic := processTopic("alpha")
-	x.brokers.append([]record.Record{
+	x.brokers.append([]logrecord.Record{
 		{Topic: topic, Value: []byte("\xff no message")},
 	})
 	x.send(time.Hour, "beta/k0 Append")
 	v := proto.CloneOf(x.lastVisit("beta"))
-	x.brokers.append([]record.Record{{Topic: topic, Value: x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})}})
+	x.brokers.append([]logrecord.Record{{
+		Topic: topic, Value: x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}}),
+	}})
 	x.restAll()
 	x.wantDispositions("alpha", rkcyv1.Disposition_DISPOSITION_UNREADABLE, rkcyv1.Disposition_DISPOSITION_ABORTED)
 }
@@ -137,9 +139,9 @@ func TestMisplacedSagaIsRoutedAgain(t *testing.T) {
 		}
 		x.wantDispositions("beta", rkcyv1.Disposition_DISPOSITION_UNFINISHED)
 		// Move the visit from the partition that the wrong router chose.
-		for _, r := range x.brokers.read(record.TopicPartition{Topic: processTopic("beta"), Partition: 5}, 0) {
+		for _, r := range x.brokers.read(logrecord.TopicPartition{Topic: processTopic("beta"), Partition: 5}, 0) {
 			r.Partition = 0
-			x.brokers.append([]record.Record{r})
+			x.brokers.append([]logrecord.Record{r})
 		}
 		x.restAll()
 		wantCode(t, s, want)
@@ -156,7 +158,7 @@ func TestOutcomeWithInvalidMarkerIsDeadLettered(t *testing.T) {
 		{To: &rkcyv1.Participant{Topic: processTopic("beta"), Partition: -1}, Marker: &rkcyv1.Marker{TxnId: id}},
 	} {
 		outcome := outcomeRecord("key", &rkcyv1.Response{TxnId: id}, []*rkcyv1.SentMarker{c})
-		x.brokers.append([]record.Record{{Topic: processTopic("alpha"), Value: x.marshal(outcome)}})
+		x.brokers.append([]logrecord.Record{{Topic: processTopic("alpha"), Value: x.marshal(outcome)}})
 		x.rest()
 		if got := len(x.deadLetters("alpha")); got != i+1 {
 			t.Errorf("%d dead letters after %v, want %d", got, c, i+1)

@@ -8,17 +8,17 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // message is a decoded record of a process topic. At most one of visit, marker and other is set.
 type message struct {
 	part   *partition
-	record record.Record
+	record logrecord.Record
 	// request is set if the message was handed over. Its record then has no key and no value; see encoded.
-	request *protocol.Request
+	request *txnstate.Request
 
 	visit  *rkcyv1.Visit
 	marker *rkcyv1.Marker
@@ -61,7 +61,7 @@ type decoder struct {
 }
 
 // decode returns the message of a record, or nil if the engine does not own its partition.
-func (d *decoder) decode(r record.Record) *message {
+func (d *decoder) decode(r logrecord.Record) *message {
 	m := d.newMessage(&r)
 	if m != nil && !m.duplicate {
 		m.err = cmp.Or(d.decodeValue(m), d.checkSize(len(r.Key)+len(r.Value)))
@@ -70,7 +70,7 @@ func (d *decoder) decode(r record.Record) *message {
 }
 
 // newMessage is like decode, but ignores the record's value.
-func (d *decoder) newMessage(r *record.Record) *message {
+func (d *decoder) newMessage(r *logrecord.Record) *message {
 	p := d.env.partition(r.Topic, r.Partition)
 	if p == nil {
 		return nil
@@ -116,7 +116,7 @@ func (d *decoder) decodeValue(m *message) error {
 		return d.checkVisit(m)
 	case *rkcyv1.ProcessRecord_Marker:
 		m.marker = k.Marker
-		_, err = protocol.IDFromBytes(k.Marker.GetTxnId())
+		_, err = txnstate.IDFromBytes(k.Marker.GetTxnId())
 		return err
 	case *rkcyv1.ProcessRecord_Barrier, *rkcyv1.ProcessRecord_LocalVisit:
 	case *rkcyv1.ProcessRecord_Outcome:
@@ -128,15 +128,15 @@ func (d *decoder) decodeValue(m *message) error {
 				return errors.New("the outcome has a marker of another transaction, or for a negative partition")
 			}
 		}
-		_, err = protocol.IDFromBytes(id)
+		_, err = txnstate.IDFromBytes(id)
 	case *rkcyv1.ProcessRecord_Cancel:
-		_, err = protocol.IDFromBytes(k.Cancel.GetTxnId())
+		_, err = txnstate.IDFromBytes(k.Cancel.GetTxnId())
 	case *rkcyv1.ProcessRecord_Retry:
-		_, err = protocol.IDFromBytes(k.Retry.GetTxnId())
+		_, err = txnstate.IDFromBytes(k.Retry.GetTxnId())
 	case *rkcyv1.ProcessRecord_End:
-		_, err = protocol.IDFromBytes(k.End.GetTxnId())
+		_, err = txnstate.IDFromBytes(k.End.GetTxnId())
 	case *rkcyv1.ProcessRecord_PositionRequest:
-		_, err = protocol.IDFromBytes(k.PositionRequest.GetId())
+		_, err = txnstate.IDFromBytes(k.PositionRequest.GetId())
 	default:
 		return errors.New("unknown kind of process record")
 	}
@@ -183,12 +183,12 @@ func (m *message) decodeProcessRecord() (*rkcyv1.ProcessRecord, error) {
 func (d *decoder) checkVisit(m *message) error {
 	v := m.visit
 	if err := checkWire(v.GetTxn()); err != nil {
-		if !protocol.IsFirstVisit(v) {
+		if !txnstate.IsFirstVisit(v) {
 			m.visit = nil // don't abort the transaction: this program version cannot interpret the effects of its earlier visits
 		}
 		return err
 	}
-	if err := protocol.CheckVisit(v); err != nil {
+	if err := txnstate.CheckVisit(v); err != nil {
 		return err
 	}
 	d.env.remapParticipants(v) // the sender may have taken its locks before a repartitioning
@@ -198,7 +198,7 @@ func (d *decoder) checkVisit(m *message) error {
 // checkPartition returns an error if a visit has arrived at a partition that does not own its instance.
 func (d *decoder) checkPartition(p *partition, v *rkcyv1.Visit) error {
 	router := d.env.cfg.Router
-	concern, key := protocol.Destination(v, router)
+	concern, key := txnstate.Destination(v, router)
 	if concern != p.concern.Name() {
 		return fmt.Errorf("a visit to %s %q arrived on a topic of %s", concern, key, p.concern.Name())
 	}
@@ -214,7 +214,7 @@ func (d *decoder) checkPartition(p *partition, v *rkcyv1.Visit) error {
 // checkWire returns an error if a transaction requires a newer protocol version than this program
 // supports.
 func checkWire(t *rkcyv1.Transaction) error {
-	if err := protocol.CheckWire(t); err != nil && !failpoint.Off(failpoint.WireCheck) {
+	if err := txnstate.CheckWire(t); err != nil && !failpoint.Off(failpoint.WireCheck) {
 		return err
 	}
 	return nil

@@ -2,7 +2,7 @@ package engine
 
 import (
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/statelog"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -44,7 +44,7 @@ func (p *partition) saveDeferred(r *rkcyv1.Deferred) {
 
 // restoreDeferred queues a message that a previous owner has deferred. Call it in the order of the state keys.
 func (d *dispatcher) restoreDeferred(p *partition, r *rkcyv1.Deferred) {
-	m := d.decoder.decode(record.Record{
+	m := d.decoder.decode(logrecord.Record{
 		Topic: p.tp.Topic, Partition: p.tp.Partition, Offset: r.GetOffset(), Key: r.GetKey(), Value: r.GetValue(),
 	})
 	p.sequence = max(p.sequence, r.GetSequence())

@@ -6,7 +6,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/origin"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -40,12 +40,12 @@ type dispatcher struct {
 	// held lists the relayed records that are not queued yet. Between steps, they wait for their predecessors.
 	held []*Submission
 	// inner is a buffer for the inner records of a submission.
-	inner []record.Record
+	inner []logrecord.Record
 	// fenced is the set of ids of the edges whose new transactions are rejected. It comes from Input.Fenced.
 	fenced map[uint64]bool
 }
 
-func (d *dispatcher) enqueue(records []record.Record, submissions []*Submission) {
+func (d *dispatcher) enqueue(records []logrecord.Record, submissions []*Submission) {
 	for i := range records {
 		r := &records[i]
 		p := d.env.partition(r.Topic, r.Partition)
@@ -188,7 +188,7 @@ func (d *dispatcher) accept(m *message) bool {
 	// The sender has begun a new epoch, so it will never fill a gap in the old one. The stream continues, and a dead
 	// letter tells the operator what is missing.
 	if lost != nil {
-		empty := record.Record{Topic: p.tp.Topic, Partition: p.tp.Partition, Offset: m.record.Offset, Time: m.record.Time}
+		empty := logrecord.Record{Topic: p.tp.Topic, Partition: p.tp.Partition, Offset: m.record.Offset, Time: m.record.Time}
 		d.out.deadLetterRecord(p, &empty, rkcyv1.Disposition_DISPOSITION_LOST,
 			fmt.Sprintf("%v from %s were not processed because the log lost the first of them", lost, d.env.writerName(lost.writer)))
 	}

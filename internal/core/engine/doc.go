@@ -1,12 +1,12 @@
 // Package engine is the state machine that runs transactions on the partitions of one worker.
 //
 // An Engine has no goroutines and does no I/O. Its output depends only on its input, so the simulation in this package
-// can replay any failure from a seed. Package processor connects it to Kafka, and package inmemory runs it in memory
+// can replay any failure from a seed. Package processor connects it to Kafka, and package memrunner runs it in memory
 // for the unit tests of applications.
 //
 // The engine knows calls, locks, timers, the cache, idempotency keys and cuts. It leaves two questions to others:
 //
-//	what does a call mean?               package modelapi, implemented by package model
+//	what does a call mean?               package modelapi, implemented by package datamodel
 //	what follows when a unit has ended?  package driver, implemented there and by package saga
 //
 // To learn the protocol, read the traces in testdata/traces, starting with README.md. They show what

@@ -9,8 +9,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -48,7 +48,7 @@ type environment struct {
 	// retired maps each retired process topic to the name of its Concern.
 	retired map[string]string
 
-	partitions map[record.TopicPartition]*partition
+	partitions map[logrecord.TopicPartition]*partition
 	// sorted lists the same partitions in a fixed order, so that the output does not depend on map
 	// order.
 	sorted []*partition
@@ -70,7 +70,7 @@ type environment struct {
 	// logRouting comes from Input.LogRouting.
 	logRouting bool
 	// callTotals comes from Input.CallTotals.
-	callTotals map[string]protocol.CallTotals
+	callTotals map[string]txnstate.CallTotals
 	// unflushedCallBytes is the sum of timers.Queue.UnflushedBytes, as of the last Tick.
 	unflushedCallBytes int64
 	// current is the message being processed, or nil.
@@ -81,7 +81,7 @@ type environment struct {
 
 // partition returns a partition that the engine owns, or nil.
 func (env *environment) partition(topic string, partition int32) *partition {
-	return env.partitions[record.TopicPartition{Topic: topic, Partition: partition}]
+	return env.partitions[logrecord.TopicPartition{Topic: topic, Partition: partition}]
 }
 
 // ownerOf returns the partition of an instance, or nil if the engine does not own it.
@@ -109,7 +109,7 @@ func (env *environment) reach(v *rkcyv1.Visit, from, to *partition) *partition {
 func New(cfg Config) *Engine {
 	env := &environment{
 		cfg: cfg.withDefaults(), indexed: map[string]string{}, retired: map[string]string{},
-		partitions: map[record.TopicPartition]*partition{}, cache: cache.New(cfg.CacheBytes),
+		partitions: map[logrecord.TopicPartition]*partition{}, cache: cache.New(cfg.CacheBytes),
 	}
 	for topic, c := range cfg.Concerns {
 		// An engine may serve only an index or only its source, so it learns the link from both sides.
@@ -200,7 +200,7 @@ func comparePartitions(a, b *partition) int {
 
 // Drop removes partitions and declines their queued submissions. The batch being built must not have
 // touched the partitions.
-func (e *Engine) Drop(tps ...record.TopicPartition) (declined []*Submission) {
+func (e *Engine) Drop(tps ...logrecord.TopicPartition) (declined []*Submission) {
 	env := e.env
 	var tables []*cache.Table
 	for _, tp := range tps {

@@ -11,12 +11,12 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/statelog"
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
-	"github.com/rocketcycle/rocketcycle/internal/core/model"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/saga"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -50,7 +50,7 @@ func newTable(t *testing.T) *table {
 			}
 			x.database.rows[c+"/"+key] = &rkcyv1.Instance{Value: raw, Version: 1}
 		}
-		w := &simWorker{owns: []record.TopicPartition{{Topic: processTopic(c)}}, out: &simOutbox{}}
+		w := &simWorker{owns: []logrecord.TopicPartition{{Topic: processTopic(c)}}, out: &simOutbox{}}
 		x.engines[c] = w
 		x.cluster.workers = append(x.cluster.workers, w)
 		x.cluster.restore(w)
@@ -100,14 +100,14 @@ func (x *table) submitCall(r request, call txn.Step) *simTxn {
 	call.NotBefore, call.Precondition = r.notBefore, r.require
 	t := x.build(s.id, call, cmp.Or(r.timeout, time.Hour))
 	x.edge.txns[s.id], t.Accepted, t.ReplyTo.Busy = s, r.accepted, r.busy
-	protocol.SetCaller(t, r.caller)
+	txnstate.SetCaller(t, r.caller)
 	if r.key != "" {
-		topic, partition, _ := x.Route(x.IdempotencyCoordinator(), protocol.CoordinatorKey(r.key))
+		topic, partition, _ := x.Route(x.IdempotencyCoordinator(), txnstate.CoordinatorKey(r.key))
 		t.Idempotency = &rkcyv1.Idempotency{
 			Key: r.key, Fingerprint: []byte(r.print), Coordinator: &rkcyv1.Participant{Topic: topic, Partition: partition},
 			Redrive: r.redrive, RepeatOnly: r.repeatOnly, Replace: r.replace,
 		}
-		x.deliver(protocol.FirstVisit(t, "", x))
+		x.deliver(txnstate.FirstVisit(t, "", x))
 		return s
 	}
 	x.deliver(startNearFirstCall(t, x.functions, x))
@@ -116,7 +116,7 @@ func (x *table) submitCall(r request, call txn.Step) *simTxn {
 
 // build returns a transaction as an edge would submit it.
 func (x *table) build(id txn.ID, call txn.Step, timeout time.Duration) *rkcyv1.Transaction {
-	t, err := protocol.NewTransaction(id, call, x.now, x.now.Add(timeout))
+	t, err := txnstate.NewTransaction(id, call, x.now, x.now.Add(timeout))
 	if err != nil {
 		x.t.Fatal(err)
 	}
@@ -127,27 +127,27 @@ func (x *table) build(id txn.ID, call txn.Step, timeout time.Duration) *rkcyv1.T
 // startNearFirstCall returns the first visit of t. A function starts where a partition key would put it: in the
 // partition of the first call of a saga, or of the lowest of the instances that a transaction calls before it needs a
 // result. The function runs once more to find that partition.
-func startNearFirstCall(t *rkcyv1.Transaction, functions function.Set, router protocol.Router) *rkcyv1.Visit {
-	v := protocol.FirstVisit(t, "", router)
+func startNearFirstCall(t *rkcyv1.Transaction, functions txnfunc.Set, router txnstate.Router) *rkcyv1.Visit {
+	v := txnstate.FirstVisit(t, "", router)
 	var calls []*rkcyv1.Step
-	if protocol.IsSaga(t) {
+	if txnstate.IsSaga(t) {
 		calls = functions.RunSaga(v).Calls
 	} else if t.GetCall().GetFunction() != "" {
 		calls = functions.Run(v, nil).Calls
-		slices.SortFunc(calls, protocol.CompareInstances)
+		slices.SortFunc(calls, txnstate.CompareInstances)
 	}
 	if i := slices.IndexFunc(calls, func(s *rkcyv1.Step) bool { return s.GetCommand() != "" }); i >= 0 {
-		v.Target = protocol.Place(calls[i].GetConcern(), calls[i].GetKey())
+		v.Target = txnstate.Place(calls[i].GetConcern(), calls[i].GetKey())
 	}
 	return v
 }
 
 // deliver appends a visit to the log as a new request of an edge.
 func (x *table) deliver(v *rkcyv1.Visit) {
-	concern, key := protocol.Destination(v, x)
+	concern, key := txnstate.Destination(v, x)
 	topic, partition, _ := x.Route(concern, key)
 	x.sequence++
-	x.brokers.append([]record.Record{{
+	x.brokers.append([]logrecord.Record{{
 		Topic: topic, Partition: partition, Writer: tableEdge, Sequence: x.sequence, Key: []byte(key),
 		Value: x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}}),
 	}})
@@ -156,7 +156,7 @@ func (x *table) deliver(v *rkcyv1.Visit) {
 // sendToBoth appends a record to the process partitions of both Concerns.
 func (x *table) sendToBoth(r *rkcyv1.ProcessRecord) {
 	for _, c := range simConcerns {
-		x.brokers.append([]record.Record{{Topic: processTopic(c), Value: x.marshal(r)}})
+		x.brokers.append([]logrecord.Record{{Topic: processTopic(c), Value: x.marshal(r)}})
 	}
 }
 
@@ -173,7 +173,7 @@ func (x *table) retry(s *simTxn) {
 // again appends a duplicate of the last record in the process log of a Concern.
 func (x *table) again(concern string) {
 	x.t.Helper()
-	records := x.brokers.read(record.TopicPartition{Topic: processTopic(concern)}, 0)
+	records := x.brokers.read(logrecord.TopicPartition{Topic: processTopic(concern)}, 0)
 	if len(records) == 0 {
 		x.t.Fatal("the log is empty")
 	}
@@ -235,7 +235,7 @@ func (x *table) wantPaths(s *simTxn, want int, at ...string) {
 // lastVisit returns the newest visit in the log of a Concern.
 func (x *table) lastVisit(concern string) *rkcyv1.Visit {
 	x.t.Helper()
-	records := x.brokers.read(record.TopicPartition{Topic: processTopic(concern)}, 0)
+	records := x.brokers.read(logrecord.TopicPartition{Topic: processTopic(concern)}, 0)
 	for _, r := range slices.Backward(records) {
 		p := &rkcyv1.ProcessRecord{}
 		if err := proto.Unmarshal(r.Value, p); err != nil {
@@ -253,7 +253,7 @@ func (x *table) work(concern string)     { x.cluster.batch(x.engines[concern], t
 func (x *table) takeOver(concern string) { x.cluster.restore(x.engines[concern]) }
 
 func (x *table) part(concern string) *partition {
-	return x.engines[concern].engine.env.partitions[record.TopicPartition{Topic: processTopic(concern)}]
+	return x.engines[concern].engine.env.partitions[logrecord.TopicPartition{Topic: processTopic(concern)}]
 }
 
 func (x *table) rest() {
@@ -289,7 +289,7 @@ func (x *table) forget() {
 // batchOf makes an engine process only the next n records.
 func (x *table) batchOf(concern string, n int) {
 	w := x.engines[concern]
-	tp := record.TopicPartition{Topic: processTopic(concern)}
+	tp := logrecord.TopicPartition{Topic: processTopic(concern)}
 	next := x.part(concern).next
 	whole := x.brokers.log[tp]
 	seen := 0
@@ -329,13 +329,13 @@ func TestInvalidVisitAbortsItsTransaction(t *testing.T) {
 	v := x.lastVisit("beta")
 	v.Txn.Mode = 99
 	v.Participants = append(v.Participants, &rkcyv1.Participant{}) // an invalid participant
-	tp := record.TopicPartition{Topic: processTopic("beta")}
+	tp := logrecord.TopicPartition{Topic: processTopic("beta")}
 	x.brokers.log[tp] = nil
 	x.deliver(v)
 	x.rest()
 	wantCode(t, s, errcode.Internal)
 	x.wantFree()
-	if n := len(x.brokers.read(record.TopicPartition{Topic: "error.beta"}, 0)); n != 1 {
+	if n := len(x.brokers.read(logrecord.TopicPartition{Topic: "error.beta"}, 0)); n != 1 {
 		t.Errorf("%d records in the dead-letter topic", n)
 	}
 }
@@ -358,7 +358,7 @@ func TestInvalidRestoredWaiterIsRejected(t *testing.T) {
 				x.work("alpha")
 				s := x.submitAs(request{timeout: time.Minute, accepted: !late && name != "command"}, "alpha/k0 Append")
 				x.work("alpha")
-				state := x.brokers.log[record.TopicPartition{Topic: "state.alpha"}]
+				state := x.brokers.log[logrecord.TopicPartition{Topic: "state.alpha"}]
 				for i := range state {
 					record := &rkcyv1.StateRecord{}
 					if err := proto.Unmarshal(state[i].Value, record); err != nil {
@@ -400,7 +400,7 @@ func TestRestoredWaiterNeedsExclusiveLock(t *testing.T) {
 	x := newTable(t)
 	def := enginetest.ListDefinition("alpha")
 	def.Commands[slices.IndexFunc(def.Commands, func(c concern.Command) bool { return c.Name == "Append" })].ReadOnly = true
-	old, err := model.New(def)
+	old, err := datamodel.New(def)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -433,11 +433,11 @@ func TestStateRecordsAreCheckedOnReading(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		r := newRestorer(newPartition(record.TopicPartition{}, x.served[processTopic("alpha")]), 0)
+		r := newRestorer(newPartition(logrecord.TopicPartition{}, x.served[processTopic("alpha")]), 0)
 		if len(raw) == 0 {
 			raw = []byte{0xf8, 1, 0} // an unknown field
 		}
-		if r.AddState(record.Record{Key: []byte("k"), Value: raw}) == nil {
+		if r.AddState(logrecord.Record{Key: []byte("k"), Value: raw}) == nil {
 			t.Errorf("%v is accepted", rec)
 		}
 	}
@@ -488,7 +488,7 @@ func TestDuplicateSecondVisitIsDropped(t *testing.T) {
 	if second.GetVisit() != 2 {
 		t.Fatalf("visit %d", second.GetVisit())
 	}
-	records := x.brokers.read(record.TopicPartition{Topic: processTopic("alpha")}, 0)
+	records := x.brokers.read(logrecord.TopicPartition{Topic: processTopic("alpha")}, 0)
 	again := records[len(records)-1:]
 	x.work("alpha")
 	x.brokers.append(again)
@@ -519,7 +519,7 @@ func TestRestoreOvertakenByTruncation(t *testing.T) {
 	x := newTable(t)
 	stuck := x.send(time.Hour, "alpha/k0 Append", "beta/k0 Append")
 	x.work("alpha")
-	state := record.TopicPartition{Topic: "state.alpha"}
+	state := logrecord.TopicPartition{Topic: "state.alpha"}
 	seen := x.brokers.read(state, 0) // the reader gets this far before the truncation
 	x.rest()
 	wantCode(t, stuck, 0)
@@ -530,7 +530,7 @@ func TestRestoreOvertakenByTruncation(t *testing.T) {
 	if x.brokers.start[state] <= seen[len(seen)-1].Offset {
 		t.Fatal("nothing was deleted")
 	}
-	tp := record.TopicPartition{Topic: processTopic("alpha")}
+	tp := logrecord.TopicPartition{Topic: processTopic("alpha")}
 	r := newRestorer(newPartition(tp, x.served[tp.Topic]), 0)
 	for _, rec := range append(seen, x.brokers.read(state, seen[len(seen)-1].Offset+1)...) {
 		if err := r.AddState(rec); err != nil {
@@ -546,7 +546,7 @@ func TestRestoreOvertakenByTruncation(t *testing.T) {
 // snapshots.
 func TestTruncationContinuesAcrossTakeovers(t *testing.T) {
 	x := newTable(t)
-	state := record.TopicPartition{Topic: "state.alpha"}
+	state := logrecord.TopicPartition{Topic: "state.alpha"}
 	for range 4 * x.cluster.stateRecords {
 		x.send(time.Hour, "alpha/k1 Append", "beta/k1 Append")
 		x.rest()
@@ -570,7 +570,7 @@ func TestSingleReadsWriteOnlySequenceNumbers(t *testing.T) {
 			t.Errorf("%s: %d responses, want 1", step, s.responses)
 		}
 	}
-	for _, r := range x.brokers.read(record.TopicPartition{Topic: "state.alpha"}, 0) {
+	for _, r := range x.brokers.read(logrecord.TopicPartition{Topic: "state.alpha"}, 0) {
 		if key := string(r.Key); key != CheckpointKey && key != statelog.NumberKey(statelog.KindReceived, tableEdge) {
 			t.Errorf("the state topic has a record with the key %q", r.Key)
 		}
@@ -582,7 +582,7 @@ func TestStaleRecordIsIgnored(t *testing.T) {
 	x := newTable(t)
 	s := x.send(time.Hour, "alpha/k0 Look")
 	e := x.engines["alpha"].engine
-	stale := e.decoder.decode(x.brokers.read(record.TopicPartition{Topic: processTopic("alpha")}, 0)[0])
+	stale := e.decoder.decode(x.brokers.read(logrecord.TopicPartition{Topic: processTopic("alpha")}, 0)[0])
 	x.rest()
 	next := x.part("alpha").next
 	e.begin(x.now, nil)
@@ -604,7 +604,7 @@ func TestHandlerErrorsCanBeWritten(t *testing.T) {
 		}
 	}
 	x := newTable(t)
-	set, err := model.New(def)
+	set, err := datamodel.New(def)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -622,7 +622,7 @@ func TestHandlerErrorsCanBeWritten(t *testing.T) {
 func FuzzEngine(f *testing.F) {
 	id := txn.NewID()
 	seed := func(saga bool, lines ...string) *rkcyv1.Transaction {
-		t, err := protocol.NewTransaction(id, script(id, saga, lines...), time.UnixMilli(0), time.UnixMilli(1000))
+		t, err := txnstate.NewTransaction(id, script(id, saga, lines...), time.UnixMilli(0), time.UnixMilli(1000))
 		if err != nil {
 			f.Fatal(err)
 		}
@@ -630,7 +630,7 @@ func FuzzEngine(f *testing.F) {
 		return t
 	}
 	good := seed(false, "alpha/k0 create", "beta/k0 Append")
-	other, at := proto.CloneOf(good), protocol.Place("alpha", "k0")
+	other, at := proto.CloneOf(good), txnstate.Place("alpha", "k0")
 	other.Mode = 99
 	for _, r := range []*rkcyv1.ProcessRecord{
 		{Kind: &rkcyv1.ProcessRecord_Visit{Visit: &rkcyv1.Visit{Txn: good, Attempt: 1, Target: at}}},
@@ -656,7 +656,7 @@ func FuzzEngine(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		x := &sim{t: t, partitions: 1, served: map[string]*Concern{}}
-		set, err := model.New(enginetest.ListDefinition("alpha"))
+		set, err := datamodel.New(enginetest.ListDefinition("alpha"))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -667,19 +667,19 @@ func FuzzEngine(f *testing.F) {
 			Sequencer: saga.Driver{}, Concerns: x.served, Functions: scriptFunctions(), ResponseTopic: "response",
 			Router: fixedRoute{}, UnflushedBytes: 1 << 20, StateRecords: 10, Logger: slog.New(slog.DiscardHandler),
 		})
-		tp := record.TopicPartition{Topic: processTopic("alpha")}
+		tp := logrecord.TopicPartition{Topic: processTopic("alpha")}
 		newRestorer(newPartition(tp, x.served[tp.Topic]), 0).finish(e, 0)
 		for offset := range int64(2) { // the second time it is a duplicate
-			in := e.decoder.decode(record.Record{Topic: tp.Topic, Offset: offset, Value: raw})
+			in := e.decoder.decode(logrecord.Record{Topic: tp.Topic, Offset: offset, Value: raw})
 			e.beginLoaded(time.UnixMilli(1), []*message{in}, testDatabase{})
 			e.dispatcher.process(in)
 			e.tick()
 			b := e.finish(true)
-			if in.err != nil && !slices.ContainsFunc(b.Messages, func(r record.Record) bool { return r.Topic == "error" }) {
+			if in.err != nil && !slices.ContainsFunc(b.Messages, func(r logrecord.Record) bool { return r.Topic == "error" }) {
 				t.Fatalf("%v is not in the dead-letter topic", in.err)
 			}
 			e.commit()
-			e.env.recordStorageEnds(map[record.TopicPartition]int64{{Topic: "state"}: offset, {Topic: "storage"}: offset})
+			e.env.recordStorageEnds(map[logrecord.TopicPartition]int64{{Topic: "state"}: offset, {Topic: "storage"}: offset})
 		}
 	})
 }
@@ -694,8 +694,8 @@ func (fixedRoute) IdempotencyCoordinator() string { return "alpha" }
 
 // hide removes the unread records from the process log of a Concern and returns them. Their absence
 // causes no sequence gap. Pass them to x.show to append them again.
-func (x *table) hide(concern string) (hidden []record.Record) {
-	tp := record.TopicPartition{Topic: processTopic(concern)}
+func (x *table) hide(concern string) (hidden []logrecord.Record) {
+	tp := logrecord.TopicPartition{Topic: processTopic(concern)}
 	next := x.part(concern).next
 	hidden = x.brokers.read(tp, next)
 	x.brokers.log[tp] = x.brokers.log[tp][:min(next, x.brokers.end(tp))]
@@ -705,7 +705,7 @@ func (x *table) hide(concern string) (hidden []record.Record) {
 
 // unnumber marks the sequence numbers of records as received and then clears them, so that the
 // records can be reordered without causing gaps or duplicates.
-func (x *table) unnumber(concern string, records []record.Record) {
+func (x *table) unnumber(concern string, records []logrecord.Record) {
 	w := x.engines[concern]
 	for i := range records {
 		x.part(concern).inbound.receive(&records[i], maxEdges, maxRanges)
@@ -716,7 +716,7 @@ func (x *table) unnumber(concern string, records []record.Record) {
 	x.cluster.land(w, true)
 }
 
-func (x *table) show(records []record.Record) {
+func (x *table) show(records []logrecord.Record) {
 	if len(records) > 0 {
 		x.brokers.append(records)
 	}

@@ -9,7 +9,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/dynamicpb"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/model"
+	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
@@ -77,7 +77,7 @@ func (v version) definition(name string) concern.Definition {
 func (k *relationRig) rollOut(v version) {
 	k.t.Helper()
 	for _, name := range []string{"parent", "child"} {
-		set, err := model.New(v.definition(name))
+		set, err := datamodel.New(v.definition(name))
 		k.must(err)
 		s := *k.served["process."+name]
 		s.Model = set

@@ -6,8 +6,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/origin"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -61,7 +61,7 @@ type wakeup struct {
 // forward passes a visit from p to the partition of its instance, in memory if possible and otherwise
 // through the log.
 func (x *executor) forward(p *partition, v *rkcyv1.Visit) {
-	concern, key := protocol.Instance(v)
+	concern, key := txnstate.Instance(v)
 	topic, partition, err := x.env.cfg.Router.Route(concern, key)
 	if err != nil {
 		x.fail(p, v, driver.Unroutable, txn.AsError(err).With(errdetail.Concern, concern))
@@ -81,14 +81,14 @@ func (x *executor) forward(p *partition, v *rkcyv1.Visit) {
 	// A visit in memory would be lost in a crash, so it must run in this batch. If it cannot, or if a long saga would
 	// keep the batch from being committed, it takes the log even to a partition of this engine.
 	if to == nil || x.env.travels(v) || !x.out.hasRoom(0) || x.env.mustYield(v) {
-		x.sendThroughLog(p, record.TopicPartition{Topic: topic, Partition: partition}, v)
+		x.sendThroughLog(p, logrecord.TopicPartition{Topic: topic, Partition: partition}, v)
 		return
 	}
 	x.env.stats.LocalVisits++
 	next := localVisit{part: to, visit: v}
 	if len(x.local) > 0 { // reserve room in the batch; sizeLimits already allows for the first local visit
-		next.reserved = protocol.VisitSize(v)
-		if protocol.HasEffects(v) { // saveProgress may write a second copy, in a Pending record
+		next.reserved = txnstate.VisitSize(v)
+		if txnstate.HasEffects(v) { // saveProgress may write a second copy, in a Pending record
 			next.reserved *= 2
 		}
 		x.out.reserved += next.reserved
@@ -99,12 +99,12 @@ func (x *executor) forward(p *partition, v *rkcyv1.Visit) {
 // yieldsToPause reports whether the transaction of v fails instead of waiting for a paused partition, so that half of
 // its edge's capacity remains for the partitions that are running.
 func yieldsToPause(v *rkcyv1.Visit) bool {
-	return v.GetTxn().GetReplyTo().GetBusy() && !protocol.IsAccepted(v) && !protocol.HasEffects(v)
+	return v.GetTxn().GetReplyTo().GetBusy() && !txnstate.IsAccepted(v) && !txnstate.HasEffects(v)
 }
 
 // sendThroughLog sends a visit from p to a process partition.
-func (x *executor) sendThroughLog(p *partition, to record.TopicPartition, v *rkcyv1.Visit) {
-	_, key := protocol.Instance(v)
+func (x *executor) sendThroughLog(p *partition, to logrecord.TopicPartition, v *rkcyv1.Visit) {
+	_, key := txnstate.Instance(v)
 	x.out.saveProgress(p, v)
 	x.out.sendVisit(to.Topic, to.Partition, key, v)
 }

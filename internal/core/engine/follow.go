@@ -2,8 +2,8 @@ package engine
 
 import (
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/driver"
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -12,7 +12,7 @@ func (x *executor) follow(p *partition, next driver.Next) {
 	switch v := next.Visit; next.Do {
 	case driver.Wait:
 	case driver.Run:
-		x.runUnit(p, v, protocol.Unit(v))
+		x.runUnit(p, v, txnstate.Unit(v))
 	case driver.Replay:
 		x.replay(p, v)
 	case driver.Admit:
@@ -50,7 +50,7 @@ func (x *executor) replay(p *partition, v *rkcyv1.Visit) {
 	if !mayRun { // it is parked until its attempt is on record, or was dead-lettered
 		return
 	}
-	if protocol.HasEffects(v) { // until then, the function has no results to replay
+	if txnstate.HasEffects(v) { // until then, the function has no results to replay
 		x.env.stats.Replays++
 	}
 	d, call := x.env.cfg.Sequencer, v.GetTxn().GetCall()
@@ -61,12 +61,12 @@ func (x *executor) replay(p *partition, v *rkcyv1.Visit) {
 	x.runner.functionFinished(p, v, call, out)
 	x.crashes.endAttempt(true) // a replay depends on neither the cache nor locks
 	switch out.State {
-	case function.Diverged:
+	case txnfunc.Diverged:
 		x.env.stats.Mismatches++
 		x.fail(p, v, driver.Diverged, out.Err)
-	case function.Panicked:
+	case txnfunc.Panicked:
 		x.rejectPanicked(p, v, call, out)
-	case function.Invalid: // for example, this program lacks the function
+	case txnfunc.Invalid: // for example, this program lacks the function
 		x.rejectUnlessOutdated(p, v, out.Err)
 	default:
 		x.follow(p, d.Replayed(p.site, v, out))

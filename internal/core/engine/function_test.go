@@ -10,11 +10,11 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
-	"github.com/rocketcycle/rocketcycle/internal/core/model"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -56,7 +56,7 @@ func (x *table) redefine(name string, change func(*concern.Definition)) {
 	def := enginetest.ListDefinition(name)
 	def.Commands = append(def.Commands, x.unappend())
 	change(&def)
-	set, err := model.New(def)
+	set, err := datamodel.New(def)
 	if err != nil {
 		x.t.Fatal(err)
 	}
@@ -124,7 +124,7 @@ func TestLocalFunctionRunsOnceWithoutLocks(t *testing.T) {
 	}
 	x.wantPaths(s, 2, "alpha/k0")
 	x.wantPaths(s, 1, "alpha/k1")
-	if got := x.checker.feed[record.TopicPartition{Topic: "storage.alpha"}]; got[0].GetAfter().GetVersion() != 2 ||
+	if got := x.checker.feed[logrecord.TopicPartition{Topic: "storage.alpha"}]; got[0].GetAfter().GetVersion() != 2 ||
 		got[1].GetAfter().GetVersion() != 2 {
 		t.Errorf("changes %v; want each version to increase once", got)
 	}
@@ -165,7 +165,7 @@ func TestFunctionIsReplayedOnEachWorker(t *testing.T) {
 		x.rest()
 		wantCode(t, s, 0)
 		x.wantPaths(s, 1, "alpha/k0", "alpha/k1")
-		calls, err := protocol.ResponseCalls(nil, x.outcomeOf(s))
+		calls, err := txnstate.ResponseCalls(nil, x.outcomeOf(s))
 		if err != nil || len(calls) != 3 || len(seen) != 1 || string(calls[2].GetResult().GetValue()) != string(s.response.GetValue()) {
 			t.Errorf("calls %v (%v), and the function saw %v", calls, err, seen)
 		}
@@ -618,7 +618,7 @@ func retryLethalRequest(t *testing.T, seconds, wantKills int) {
 	x.makeLethal(true)
 	f := x.function(func(tx txn.Tx) (proto.Message, error) { return nil, x.kill(tx.ID()) })
 	w, kills := x.engines["alpha"], 0
-	topic, partition, _ := x.Route(x.IdempotencyCoordinator(), protocol.CoordinatorKey("k"))
+	topic, partition, _ := x.Route(x.IdempotencyCoordinator(), txnstate.CoordinatorKey("k"))
 	var s *simTxn
 	for range 20 {
 		for range seconds {
@@ -632,11 +632,11 @@ func retryLethalRequest(t *testing.T, seconds, wantKills int) {
 		retry.Idempotency = &rkcyv1.Idempotency{Key: "k", Coordinator: &rkcyv1.Participant{Topic: topic, Partition: partition}}
 		x.edge.txns[s.id] = s
 		x.cluster.adopt(w, true)
-		w.direct = []record.Record{{
+		w.direct = []logrecord.Record{{
 			Topic: topic, Partition: partition, Offset: directOffset, Writer: tableEdge, Sequence: x.sequence,
-			Value: x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: protocol.FirstVisit(retry, "", x)}}),
+			Value: x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: txnstate.FirstVisit(retry, "", x)}}),
 		}}
-		x.edge.lanes[record.TopicPartition{Topic: topic, Partition: partition}] = &simLane{}
+		x.edge.lanes[logrecord.TopicPartition{Topic: topic, Partition: partition}] = &simLane{}
 		x.work("alpha")
 	}
 	x.cluster.adopt(w, true)
@@ -707,13 +707,13 @@ func TestExplainedTransactionIsRolledBack(t *testing.T) {
 	x := newTable(t)
 	s := &simTxn{id: x.nextID()}
 	x.edge.txns[s.id] = s
-	explained := x.build(s.id, function.List(parseLine(s.id, "alpha/k0 Append").Step,
+	explained := x.build(s.id, txnfunc.List(parseLine(s.id, "alpha/k0 Append").Step,
 		parseLine(s.id, "beta/k0 Append").Step).Step, time.Hour)
 	explained.Explain = true
-	x.deliver(protocol.FirstVisit(explained, "", x))
+	x.deliver(txnstate.FirstVisit(explained, "", x))
 	x.rest()
 	wantCode(t, s, errcode.Aborted)
-	if calls, err := protocol.ResponseCalls(explained, s.response); err != nil || len(calls) != 2 || calls[1].GetResult() == nil {
+	if calls, err := txnstate.ResponseCalls(explained, s.response); err != nil || len(calls) != 2 || calls[1].GetResult() == nil {
 		t.Errorf("calls %v (%v), want two with results", calls, err)
 	}
 	if results := (&rkcyv1.ResultList{}); proto.Unmarshal(s.response.GetValue(), results) != nil || len(results.GetResults()) != 2 {
@@ -729,10 +729,10 @@ func TestExplainedSagaStopsBeforeFirstStep(t *testing.T) {
 	x.edge.txns[s.id] = s
 	explained := x.build(s.id, script(s.id, true, "alpha/k0 Append", "beta/k0 Append"), time.Hour)
 	explained.Explain = true
-	x.deliver(protocol.FirstVisit(explained, "", x))
+	x.deliver(txnstate.FirstVisit(explained, "", x))
 	x.rest()
 	wantCode(t, s, errcode.Aborted)
-	if calls, err := protocol.ResponseCalls(explained, s.response); err != nil || len(calls) == 0 || calls[0].GetResult() != nil {
+	if calls, err := txnstate.ResponseCalls(explained, s.response); err != nil || len(calls) == 0 || calls[0].GetResult() != nil {
 		t.Errorf("calls %v (%v), want some without results", calls, err)
 	}
 	x.wantPaths(s, 0, "alpha/k0", "beta/k0")
@@ -754,7 +754,7 @@ func TestSecretSeedsEveryReplayAndStaysOutOfResponses(t *testing.T) {
 		s := &simTxn{id: x.nextID()}
 		started := x.build(s.id, f.Step, time.Hour)
 		x.edge.txns[s.id], started.Secret = s, own
-		x.deliver(protocol.FirstVisit(started, "", x))
+		x.deliver(txnstate.FirstVisit(started, "", x))
 		x.work("alpha")
 		x.takeOver("beta")
 		x.rest()

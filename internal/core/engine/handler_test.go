@@ -7,7 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/model"
+	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
@@ -166,11 +166,11 @@ func TestExternalCallThatModifiesItsInstanceFails(t *testing.T) {
 	}
 }
 
-func modelOf(c *Concern) *model.Concern { return c.Model.(*model.Concern) }
+func modelOf(c *Concern) *datamodel.Concern { return c.Model.(*datamodel.Concern) }
 
-func mustModel(t testing.TB, def concern.Definition) *model.Concern {
+func mustModel(t testing.TB, def concern.Definition) *datamodel.Concern {
 	t.Helper()
-	m, err := model.New(def)
+	m, err := datamodel.New(def)
 	if err != nil {
 		t.Fatal(err)
 	}

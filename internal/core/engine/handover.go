@@ -5,8 +5,8 @@ import (
 	"cmp"
 	"maps"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -14,10 +14,10 @@ import (
 // docs/design/messages.md#within-one-process.
 
 // HandOver returns a submission that has the same effect as one of requests.Record(). The engine only reads the requests.
-func HandOver(requests protocol.Requests) Submission {
+func HandOver(requests txnstate.Requests) Submission {
 	r := requests[0]
 	return Submission{
-		Record:   record.Record{Topic: r.Topic, Partition: r.Partition, Writer: r.Writer, Sequence: r.Sequence},
+		Record:   logrecord.Record{Topic: r.Topic, Partition: r.Partition, Writer: r.Writer, Sequence: r.Sequence},
 		requests: requests,
 	}
 }
@@ -61,7 +61,7 @@ func (d *dispatcher) readRequest(m *message) error {
 	// The edge is the same program, and has routed the visit, so its protocol version and partition need no check.
 	m.visit = m.memory.copyFirstVisit(original)
 	d.out.localEdge = original.GetTxn().GetReplyTo().GetEdge()
-	return protocol.CheckVisit(m.visit)
+	return txnstate.CheckVisit(m.visit)
 }
 
 // copyFirstVisit returns a copy of a first visit for the engine to change. The edge needs the original if it falls back
@@ -93,7 +93,7 @@ func (all *visitMemory) copyFirstVisit(original *rkcyv1.Visit) *rkcyv1.Visit {
 }
 
 // copyTo makes a shallow copy of a message in the given memory and returns it, or returns nil for nil. That is safe
-// because nobody writes to the message, not even the protobuf runtime; see protocol.Request.Visit.
+// because nobody writes to the message, not even the protobuf runtime; see txnstate.Request.Visit.
 func copyTo[M any](memory, message *M) *M {
 	if message == nil {
 		return nil
@@ -103,7 +103,7 @@ func copyTo[M any](memory, message *M) *M {
 }
 
 // encoded returns the record of m with its key and value, as they were before the engine changed the visit.
-func (m *message) encoded() *record.Record {
+func (m *message) encoded() *logrecord.Record {
 	if m.request != nil && m.record.Value == nil {
 		r := m.request.Record()
 		m.record.Key, m.record.Value = r.Key, r.Value
@@ -127,7 +127,7 @@ func (o *output) handOverSuccess(t *rkcyv1.Transaction, r *rkcyv1.Response) {
 	if !local || !plain {
 		return
 	}
-	success := protocol.CommittedOf(r)
+	success := txnstate.CommittedOf(r)
 	success.Result.Value = bytes.Clone(r.GetValue()) // the next transaction reuses that memory
 	o.effects.Replies[len(o.effects.Replies)-1].Committed = &success
 }

@@ -7,25 +7,25 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // requestOf returns the request that has the record r.
-func requestOf(r record.Record) *protocol.Request {
+func requestOf(r logrecord.Record) *txnstate.Request {
 	decoded := &rkcyv1.ProcessRecord{}
 	serialized(nil, decoded.UnmarshalVT(r.Value))
-	return &protocol.Request{
+	return &txnstate.Request{
 		Topic: r.Topic, Partition: r.Partition, Key: string(r.Key), Headers: r.Headers, Writer: r.Writer, Sequence: r.Sequence,
 		Visit: decoded.GetVisit(), Size: len(r.Value),
 	}
 }
 
 // handedOver is like decoder.decode for the request of r.
-func handedOver(e *Engine, r record.Record) *message {
-	d, s := e.dispatcher, HandOver(protocol.Requests{requestOf(r)})
+func handedOver(e *Engine, r logrecord.Record) *message {
+	d, s := e.dispatcher, HandOver(txnstate.Requests{requestOf(r)})
 	s.Record.Offset, s.Record.Time = r.Offset, r.Time
 	n, size := len(d.queue), d.bytes
 	d.enqueueRequests(&s)
@@ -34,7 +34,7 @@ func handedOver(e *Engine, r record.Record) *message {
 	return m
 }
 
-func wantOriginal(tb testing.TB, request *protocol.Request, r record.Record) {
+func wantOriginal(tb testing.TB, request *txnstate.Request, r logrecord.Record) {
 	tb.Helper()
 	if want := requestOf(r).Visit; !proto.Equal(request.Visit, want) {
 		tb.Errorf("the engine has changed the request %v to %v", want, request.Visit)
@@ -42,23 +42,23 @@ func wantOriginal(tb testing.TB, request *protocol.Request, r record.Record) {
 }
 
 // localRequest returns the record of a transaction from edge 7, with an idempotency key.
-func (s *stepper) localRequest(key, command string, instances ...string) record.Record {
+func (s *stepper) localRequest(key, command string, instances ...string) logrecord.Record {
 	r := requestOf(s.request(command, instances...))
 	t := r.Visit.GetTxn()
 	t.ReplyTo.Edge = 7
 	t.Idempotency = &rkcyv1.Idempotency{Key: key, Fingerprint: []byte("f"), Coordinator: &rkcyv1.Participant{Topic: s.tp.Topic}}
-	r.Visit = protocol.FirstVisit(t, "", fixedRoute{})
+	r.Visit = txnstate.FirstVisit(t, "", fixedRoute{})
 	return r.Record()
 }
 
 func TestHandedOverRequestsCommitLikeTheirRecord(t *testing.T) {
 	local, remote := newStepper(t, 0), newStepper(t, 0)
 	key := txn.NewID().String()
-	records := []record.Record{
+	records := []logrecord.Record{
 		local.localRequest(key, "Append", "a", "b"), local.localRequest("other", "Append", "a"), local.localRequest("bad", "Unknown", "a"),
 		local.localRequest(key, "Append", "a", "b"), // diverted to the log, because the first is still running
 	}
-	var requests protocol.Requests
+	var requests txnstate.Requests
 	for _, r := range records {
 		requests = append(requests, requestOf(r))
 	}
@@ -67,7 +67,7 @@ func TestHandedOverRequestsCommitLikeTheirRecord(t *testing.T) {
 		s.step()
 		return s.commit()
 	}
-	got, want := run(local, HandOver(requests)), run(remote, Submission{Record: record.Pack(records)})
+	got, want := run(local, HandOver(requests)), run(remote, Submission{Record: logrecord.Pack(records)})
 	if len(got.Messages) != 1 || !bytes.Equal(got.Marshal(nil), want.Marshal(nil)) {
 		t.Errorf("got %d messages and the commit\n%q, want one and\n%q", len(got.Messages), got.Marshal(nil), want.Marshal(nil))
 	}
@@ -83,7 +83,7 @@ func TestHandedOverRequestsCommitLikeTheirRecord(t *testing.T) {
 		successes++
 		decoded := &rkcyv1.Response{}
 		err := proto.Unmarshal(reply.Value, decoded)
-		if err != nil || fmt.Sprint(*reply.Committed) != fmt.Sprint(protocol.CommittedOf(decoded)) {
+		if err != nil || fmt.Sprint(*reply.Committed) != fmt.Sprint(txnstate.CommittedOf(decoded)) {
 			t.Errorf("handed over %v for the response %v: %v", reply.Committed, decoded, err)
 		}
 	}

@@ -8,8 +8,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/model"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -203,7 +203,7 @@ func TestOutcomeTooLargeToKeep(t *testing.T) {
 		}
 	}
 	x := newTable(t)
-	set, err := model.New(def)
+	set, err := datamodel.New(def)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -360,7 +360,7 @@ func TestFirstOutcomeIsKept(t *testing.T) {
 // keyedTransaction returns the transaction of s from its key check in the log of alpha.
 func (x *table) keyedTransaction(s *simTxn) *rkcyv1.Transaction {
 	x.t.Helper()
-	for _, r := range x.brokers.read(record.TopicPartition{Topic: processTopic("alpha")}, 0) {
+	for _, r := range x.brokers.read(logrecord.TopicPartition{Topic: processTopic("alpha")}, 0) {
 		p := &rkcyv1.ProcessRecord{}
 		x.unmarshal(r.Value, p)
 		if p.GetVisit().GetCheckIdempotency() && txn.ID(p.GetVisit().GetTxn().GetId()) == s.id {
@@ -454,7 +454,7 @@ func TestKeyedReadDoesNotOvertakeAMarker(t *testing.T) {
 	for _, saga := range []bool{false, true} {
 		x := newTable(t)
 		w := x.engines["beta"]
-		coordinator := record.TopicPartition{Topic: processTopic("beta"), Partition: 1}
+		coordinator := logrecord.TopicPartition{Topic: processTopic("beta"), Partition: 1}
 		x.partitions, x.coordinator = 2, 1
 		w.owns = append(w.owns, coordinator)
 		x.takeOver("beta")
@@ -509,7 +509,7 @@ func TestOneKeyInTwoConcerns(t *testing.T) {
 
 	x := newTable(t)
 	s := x.submitAs(keyed, "beta/k0 Append")
-	claim := x.brokers.read(record.TopicPartition{Topic: processTopic("alpha")}, 0)
+	claim := x.brokers.read(logrecord.TopicPartition{Topic: processTopic("alpha")}, 0)
 	claim[0].Topic = processTopic("beta")
 	x.hide("alpha")
 	x.show(claim)
@@ -530,7 +530,7 @@ func TestRetryDoesNotOvertakeAMarker(t *testing.T) {
 			w = &simWorker{out: &simOutbox{}}
 			x.cluster.workers = append(x.cluster.workers, w)
 		}
-		w.owns = append(w.owns, record.TopicPartition{Topic: processTopic("beta"), Partition: 1}) // the coordinator
+		w.owns = append(w.owns, logrecord.TopicPartition{Topic: processTopic("beta"), Partition: 1}) // the coordinator
 		x.cluster.restore(w)
 		settle := func() {
 			for x.cluster.batch(w, true) || x.cluster.batch(x.engines["beta"], true) {
@@ -540,7 +540,7 @@ func TestRetryDoesNotOvertakeAMarker(t *testing.T) {
 		lines := []string{"beta/k0 Append", "alpha/k0 Append <0"}
 		first := x.submitAs(keyed, lines...)
 		settle()
-		participant := record.TopicPartition{Topic: processTopic("beta")}
+		participant := logrecord.TopicPartition{Topic: processTopic("beta")}
 		before := x.brokers.log[participant]
 		for x.cluster.batch(x.engines["alpha"], true) {
 			continue

@@ -7,9 +7,9 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/statelog"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/record/order"
-	"github.com/rocketcycle/rocketcycle/internal/core/record/writerid"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord/order"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord/writerid"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -36,7 +36,7 @@ type inbound struct {
 
 // stream tracks how many of the messages from one sending partition have been accepted.
 type stream struct {
-	sequence record.Sequence
+	sequence logrecord.Sequence
 	// highest is the highest sequence number that has arrived. If it is above the last accepted
 	// number, the stream has a gap.
 	highest uint64
@@ -78,9 +78,9 @@ type gap struct {
 }
 
 func (g *gap) String() string {
-	epoch, to := record.SplitSequenceNumber(g.highest)
+	epoch, to := logrecord.SplitSequenceNumber(g.highest)
 	// If no message of this epoch was accepted, the gap starts at its first.
-	_, from := record.SplitSequenceNumber(max(g.last, record.SequenceNumber(epoch, 0)))
+	_, from := logrecord.SplitSequenceNumber(max(g.last, logrecord.SequenceNumber(epoch, 0)))
 	return fmt.Sprintf("messages %d to %d of epoch %d", from+1, to, epoch)
 }
 
@@ -88,12 +88,12 @@ func newInbound() *inbound {
 	return &inbound{streams: map[uint64]*stream{}, requests: map[uint64]*requestSet{}}
 }
 
-func isNumbered(r *record.Record) bool {
+func isNumbered(r *logrecord.Record) bool {
 	return r.Sequence != 0 && r.Writer != 0 && !failpoint.Off(failpoint.MessageSequence)
 }
 
 // isDuplicate reports whether r was accepted before.
-func (in *inbound) isDuplicate(r *record.Record) bool {
+func (in *inbound) isDuplicate(r *logrecord.Record) bool {
 	if !isNumbered(r) {
 		return false
 	}
@@ -107,7 +107,7 @@ func (in *inbound) isDuplicate(r *record.Record) bool {
 
 // receive decides whether r is to be processed. If r starts a new epoch of a stream that has a
 // gap, the missing messages will never arrive, and receive also returns that gap.
-func (in *inbound) receive(r *record.Record, edgeLimit, rangeLimit int) (v verdict, lost *gap) {
+func (in *inbound) receive(r *logrecord.Record, edgeLimit, rangeLimit int) (v verdict, lost *gap) {
 	switch {
 	case !isNumbered(r): // such a record cannot be deduplicated, so its sender must tolerate repeats
 		return accepted, nil
@@ -119,13 +119,13 @@ func (in *inbound) receive(r *record.Record, edgeLimit, rangeLimit int) (v verdi
 		return duplicate, nil
 	}
 	in.markDirty(r.Writer) // even an early message changes highest, which the next owner needs in order to know of the gap
-	epoch, _ := record.SplitSequenceNumber(r.Sequence)
-	previous, _ := record.SplitSequenceNumber(s.highest)
+	epoch, _ := logrecord.SplitSequenceNumber(r.Sequence)
+	previous, _ := logrecord.SplitSequenceNumber(s.highest)
 	// A new owner sends its predecessor's messages again before its own. A gap that is still open is therefore final,
 	// and the stream would wait for it forever.
 	if epoch > previous && s.hasGap() {
 		lost = &gap{r.Writer, s.sequence.Last(), s.highest}
-		s.sequence.Begin(record.SequenceNumber(epoch, 0))
+		s.sequence.Begin(logrecord.SequenceNumber(epoch, 0))
 	}
 	s.highest = max(s.highest, r.Sequence)
 	isNext := s.sequence.Take(r)
@@ -157,7 +157,7 @@ func (in *inbound) gaps() (gaps []*gap) {
 	return gaps
 }
 
-func (in *inbound) receiveRequest(r *record.Record, edgeLimit, rangeLimit int) verdict {
+func (in *inbound) receiveRequest(r *logrecord.Record, edgeLimit, rangeLimit int) verdict {
 	set := in.requests[r.Writer]
 	if set == nil {
 		if in.mayHaveEvicted(r.Writer) { // its set may have had this number

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/record/writerid"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord/writerid"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -46,7 +46,7 @@ func (r *inboundRig) want(want verdict, writer, number uint64) *gap {
 	r.t.Helper()
 	in := r.inbound()
 	r.offset++
-	got, lost := in.receive(&record.Record{Writer: writer, Sequence: number, Offset: r.offset}, 3, 2)
+	got, lost := in.receive(&logrecord.Record{Writer: writer, Sequence: number, Offset: r.offset}, 3, 2)
 	if got != want {
 		r.t.Errorf("record %d (writer %x, number %x): verdict %d, want %d", r.offset, writer, number, got, want)
 	}
@@ -109,7 +109,7 @@ func TestInheritedRequestsKeepFloors(t *testing.T) {
 }
 
 func TestGapClosesOrIsLostWithTheNextEpoch(t *testing.T) {
-	r, source, n := newInboundRig(t), writerid.Partition("p", 0), record.SequenceNumber
+	r, source, n := newInboundRig(t), writerid.Partition("p", 0), logrecord.SequenceNumber
 	r.want(accepted, source, n(1, 1))
 	r.want(early, source, n(1, 3))
 	r.want(accepted, source, n(1, 2))
@@ -138,8 +138,8 @@ func TestOpenGapIsReported(t *testing.T) {
 	w := s.cluster.workers[0]
 	s.cluster.restore(w)
 	send := func(epoch, n uint64) {
-		s.brokers.append([]record.Record{{
-			Topic: processTopic("alpha"), Writer: writerid.Partition(processTopic("beta"), 7), Sequence: record.SequenceNumber(epoch, n),
+		s.brokers.append([]logrecord.Record{{
+			Topic: processTopic("alpha"), Writer: writerid.Partition(processTopic("beta"), 7), Sequence: logrecord.SequenceNumber(epoch, n),
 			Value: s.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Marker{Marker: &rkcyv1.Marker{TxnId: make([]byte, 16)}}}),
 		}})
 		s.rest()
@@ -180,7 +180,7 @@ func TestMarkerInBacklogSurvivesLongOutage(t *testing.T) {
 		alpha := x.engines["alpha"].engine
 		request := &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Cancel{Cancel: &rkcyv1.Cancel{TxnId: make([]byte, 16)}}}
 		alpha.begin(x.now, nil)
-		alpha.dispatcher.process(alpha.decoder.decode(record.Record{
+		alpha.dispatcher.process(alpha.decoder.decode(logrecord.Record{
 			Topic: processTopic("alpha"), Offset: directOffset, Time: x.now, Writer: writerid.Edge(x.now), Sequence: 1,
 			Value: x.marshal(request),
 		}))

@@ -7,7 +7,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -16,7 +16,7 @@ import (
 // An earlier write intent may lack its index updates, and an earlier shared lock may protect a scan. A partition reports
 // an index revision only when both have been released. Later locks do not delay the report.
 func TestIndexRevisionWaitsForEarlierLocks(t *testing.T) {
-	r := NewRestorer(record.TopicPartition{Topic: "alpha"}, &Concern{Model: mustModel(t, enginetest.ListDefinition("alpha"))})
+	r := NewRestorer(logrecord.TopicPartition{Topic: "alpha"}, &Concern{Model: mustModel(t, enginetest.ListDefinition("alpha"))})
 	p := r.p
 	lock := func(key string, intent *rkcyv1.Instance) txn.ID {
 		id := txn.NewID()

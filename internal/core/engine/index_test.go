@@ -8,8 +8,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/internal/core/indextree"
-	"github.com/rocketcycle/rocketcycle/internal/core/model"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -24,7 +24,7 @@ func (k *relationRig) withIndex() {
 	child := relationDefinitions()[1]
 	index := concern.Index{Name: childIndex, Value: parentOf, Order: func(m proto.Message) []byte { return []byte(nameOf(m)) }}
 	child.Indexes = []concern.Index{index}
-	k.define(child, model.IndexConcern(index, child))
+	k.define(child, datamodel.IndexConcern(index, child))
 }
 
 // scanAfter returns a function that calls steps without waiting for them, and returns a scan of the index.

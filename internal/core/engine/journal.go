@@ -9,7 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -33,7 +33,7 @@ func (b *Batch) Marshal(to []byte) []byte {
 		w.Number(4, p.changes)
 		w.End(start)
 	}
-	list := func(field protowire.Number, records []record.Record) {
+	list := func(field protowire.Number, records []logrecord.Record) {
 		for i := range records {
 			r, start := &records[i], w.Begin(field)
 			w.Number(1, index(r.Topic))
@@ -68,21 +68,21 @@ func (b *Batch) Marshal(to []byte) []byte {
 // owner of any of the writer's partitions resends Messages, Changes, State and Responses, in that order,
 // including those of other partitions. Receivers drop duplicates.
 type Tail struct {
-	from  int64                              // offset in the journal at which the tail begins
-	parts map[record.TopicPartition]position // last position of each partition
+	from  int64                                 // offset in the journal at which the tail begins
+	parts map[logrecord.TopicPartition]position // last position of each partition
 	Effects
-	State []record.Record // the newest record of each key
-	at    map[stateAt]int // index of each key in State
+	State []logrecord.Record // the newest record of each key
+	at    map[stateAt]int    // index of each key in State
 }
 
 type stateAt struct {
-	tp  record.TopicPartition
+	tp  logrecord.TopicPartition
 	key string
 }
 
 // NewTail returns an empty tail that begins at an offset of the journal.
 func NewTail(from int64) *Tail {
-	return &Tail{from: from, parts: map[record.TopicPartition]position{}, at: map[stateAt]int{}}
+	return &Tail{from: from, parts: map[logrecord.TopicPartition]position{}, at: map[stateAt]int{}}
 }
 
 // Add adds the value of the writer's next journal record.
@@ -103,31 +103,31 @@ func (t *Tail) Add(value []byte) error {
 		}
 		return c.GetTopics()[i]
 	}
-	list := func(to []record.Record, records []*rkcyv1.CommittedRecord) []record.Record {
+	list := func(to []logrecord.Record, records []*rkcyv1.CommittedRecord) []logrecord.Record {
 		for _, r := range records {
-			out := record.Record{
+			out := logrecord.Record{
 				Topic: topic(r.GetTopic()), Partition: r.GetPartition(), Key: r.GetKey(), Value: r.GetValue(),
 				Sequence: r.GetSequence(), Writer: r.GetWriter(),
 			}
 			for _, h := range r.GetHeaders() {
-				out.Headers = append(out.Headers, record.Header{Key: h.GetKey(), Value: h.GetValue()})
+				out.Headers = append(out.Headers, logrecord.Header{Key: h.GetKey(), Value: h.GetValue()})
 			}
 			to = append(to, out)
 		}
 		return to
 	}
 	for _, p := range c.GetPartitions() {
-		tp := record.TopicPartition{Topic: topic(p.GetTopic()), Partition: p.GetPartition()}
+		tp := logrecord.TopicPartition{Topic: topic(p.GetTopic()), Partition: p.GetPartition()}
 		// Take the maximum, because the Kafka client may have appended an earlier commit a second
 		// time.
 		t.parts[tp] = position{tp: tp, next: max(t.parts[tp].next, p.GetNext()), changes: max(t.parts[tp].changes, p.GetChanges())}
 	}
 	for _, r := range list(nil, c.GetState()) {
-		at := stateAt{record.TopicPartition{Topic: r.Topic, Partition: r.Partition}, string(r.Key)}
+		at := stateAt{logrecord.TopicPartition{Topic: r.Topic, Partition: r.Partition}, string(r.Key)}
 		i, known := t.at[at]
 		if !known {
 			i = len(t.State)
-			t.at[at], t.State = i, append(t.State, record.Record{})
+			t.at[at], t.State = i, append(t.State, logrecord.Record{})
 		}
 		if r.Sequence >= t.State[i].Sequence { // a commit that was appended twice must not replace a later one
 			t.State[i] = r
@@ -140,6 +140,6 @@ func (t *Tail) Add(value []byte) error {
 	for i := range responses {
 		responses[i].Aggregatable = true
 	}
-	t.Responses = append(t.Responses, record.Aggregate(responses)...)
+	t.Responses = append(t.Responses, logrecord.Aggregate(responses)...)
 	return nil
 }

@@ -4,23 +4,24 @@ import (
 	"strconv"
 	"testing"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
 // Replaying a journal tail advances the checkpoint's StorageEnd only if the replay wrote to the
 // storage partition. Otherwise a new owner would wait forever for a record that does not exist.
 func TestCheckpointAfterATail(t *testing.T) {
-	storage := record.TopicPartition{Topic: "storage"}
+	storage := logrecord.TopicPartition{Topic: "storage"}
 	for name, c := range map[string]struct {
-		last       map[record.TopicPartition]int64
+		last       map[logrecord.TopicPartition]int64
 		from, want int64
 	}{
 		"nothing":          {nil, 0, 0},
 		"nothing new":      {nil, 5, 5},
-		"the first record": {map[record.TopicPartition]int64{storage: 0}, 0, 1},
-		"an earlier one":   {map[record.TopicPartition]int64{storage: 2}, 5, 5},
+		"the first record": {map[logrecord.TopicPartition]int64{storage: 0}, 0, 1},
+		"an earlier one":   {map[logrecord.TopicPartition]int64{storage: 2}, 5, 5},
 	} {
-		if got := (Checkpoint{StorageEnd: c.from}).Follow(record.TopicPartition{}, storage, NewTail(0), c.last); got.StorageEnd != c.want {
+		if got := (Checkpoint{StorageEnd: c.from}).Follow(logrecord.TopicPartition{}, storage, NewTail(0),
+			c.last); got.StorageEnd != c.want {
 			t.Errorf("%s: the storage partition ends at %d, want %d", name, got.StorageEnd, c.want)
 		}
 	}
@@ -29,7 +30,9 @@ func TestCheckpointAfterATail(t *testing.T) {
 // A record from another program may have any bytes as a header key. The next owner must still be
 // able to read the commit.
 func TestCommitWithOddHeaderIsReadable(t *testing.T) {
-	b := &Batch{Effects: Effects{Messages: []record.Record{{Topic: "t", Value: []byte("v"), Headers: []record.Header{{Key: "\xff"}}}}}}
+	b := &Batch{Effects: Effects{Messages: []logrecord.Record{{
+		Topic: "t", Value: []byte("v"), Headers: []logrecord.Header{{Key: "\xff"}},
+	}}}}
 	left := NewTail(0)
 	if err := left.Add(b.Marshal(nil)); err != nil || len(left.Messages) != 1 || string(left.Messages[0].Value) != "v" {
 		t.Errorf("%v, %v", left.Messages, err)
@@ -42,7 +45,7 @@ func TestCommitWithOddHeaderIsReadable(t *testing.T) {
 func TestTailSkipsCommitBeforeItsCheckpoint(t *testing.T) {
 	left := NewTail(8)
 	for _, offset := range []int64{7, 8} {
-		b := &Batch{Offset: offset, state: []record.Record{{Topic: "state", Key: []byte(strconv.FormatInt(offset, 10))}}}
+		b := &Batch{Offset: offset, state: []logrecord.Record{{Topic: "state", Key: []byte(strconv.FormatInt(offset, 10))}}}
 		if err := left.Add(b.Marshal(nil)); err != nil {
 			t.Fatal(err)
 		}

@@ -12,7 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/timers"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -129,13 +129,13 @@ func (k *keyCoordinator) check(p *partition, v *rkcyv1.Visit) (first *rkcyv1.Vis
 		p.loads.forgetFailure(want.GetKey())
 	}
 	switch {
-	case err != nil && lookup != nil && lookup.Err != nil && protocol.IsAccepted(v): // whatever is wrong with the database
+	case err != nil && lookup != nil && lookup.Err != nil && txnstate.IsAccepted(v): // whatever is wrong with the database
 		p.loads.failure = loadFailure{key: want.GetKey(), err: err, timeMs: k.env.nowMs}
 		k.checkLater(p, v)
 	case err != nil:
 		k.reject(p, v, err)
 	case rec == nil && want.GetRepeatOnly():
-		k.respondError(p, v, protocol.ErrNothingToRepeat())
+		k.respondError(p, v, txnstate.ErrNothingToRepeat())
 	case rec == nil, supersedes(want, rec) && !want.GetRepeatOnly():
 		return k.begin(p, v, digest)
 	case want.GetReplace() && rec.GetOutcome() != nil && bytes.Equal(rec.GetFingerprint(), want.GetFingerprint()):
@@ -153,12 +153,12 @@ func (k *keyCoordinator) check(p *partition, v *rkcyv1.Visit) (first *rkcyv1.Vis
 // has ended, all repeats of the request get its outcome.
 func supersedes(want *rkcyv1.Idempotency, rec *rkcyv1.IdempotencyRecord) bool {
 	failure := rec.GetOutcome().GetError()
-	return want.GetRedrive().GetNumber() > rec.GetRedrive() && failure != nil && !protocol.MayHaveEffects(failure)
+	return want.GetRedrive().GetNumber() > rec.GetRedrive() && failure != nil && !txnstate.MayHaveEffects(failure)
 }
 
 // begin records a new key, and turns v into the first visit of its transaction. It returns v, or nil if it is rejected.
 func (k *keyCoordinator) begin(p *partition, v *rkcyv1.Visit, digest idempotency.Digest) *rkcyv1.Visit {
-	t, accepted := v.GetTxn(), protocol.IsAccepted(v)
+	t, accepted := v.GetTxn(), txnstate.IsAccepted(v)
 	want := t.GetIdempotency()
 	switch limit := k.env.outcomeLimit(p); {
 	case accepted && k.mayHaveExpired(t):
@@ -171,7 +171,7 @@ func (k *keyCoordinator) begin(p *partition, v *rkcyv1.Visit, digest idempotency
 		return nil
 	case !accepted && t.GetDeadlineMs() < k.env.nowMs:
 		// The key gets no record, so a retry can still use it.
-		k.respondError(p, v, protocol.ErrDeadline(v))
+		k.respondError(p, v, txnstate.ErrDeadline(v))
 		return nil
 	case p.keys.bytes() > limit:
 		k.env.stats.Shed++
@@ -186,8 +186,8 @@ func (k *keyCoordinator) begin(p *partition, v *rkcyv1.Visit, digest idempotency
 		fieldOverhead + statelog.RecordOverhead
 	// From here on it is an ordinary first visit, so it must not check the key again.
 	*v = rkcyv1.Visit{Txn: t, Attempt: v.GetAttempt(), Target: v.GetTarget()}
-	if protocol.Target(v) == nil { // a function without a target starts here, which saves a hop
-		v.Target = protocol.Place(k.env.cfg.Router.IdempotencyCoordinator(), protocol.CoordinatorKey(want.GetKey()))
+	if txnstate.Target(v) == nil { // a function without a target starts here, which saves a hop
+		v.Target = txnstate.Place(k.env.cfg.Router.IdempotencyCoordinator(), txnstate.CoordinatorKey(want.GetKey()))
 	}
 	return v
 }
@@ -197,14 +197,14 @@ func runningRecord(rec *rkcyv1.IdempotencyRecord, v *rkcyv1.Visit) *rkcyv1.Idemp
 	key := v.GetTxn().GetIdempotency()
 	*rec = rkcyv1.IdempotencyRecord{
 		Key: key.GetKey(), Fingerprint: key.GetFingerprint(), Signature: key.GetSignature(), TxnId: v.GetTxn().GetId(),
-		Accepted: protocol.IsAccepted(v), Saga: !protocol.IsIsolated(v.GetTxn()), Redrive: key.GetRedrive().GetNumber(),
+		Accepted: txnstate.IsAccepted(v), Saga: !txnstate.IsIsolated(v.GetTxn()), Redrive: key.GetRedrive().GetNumber(),
 	}
 	return rec
 }
 
 // isAwaited returns idempotency.IsAwaited for the runningRecord of v, without building it.
 func isAwaited(v *rkcyv1.Visit) bool {
-	return !protocol.IsAccepted(v) && protocol.IsIsolated(v.GetTxn())
+	return !txnstate.IsAccepted(v) && txnstate.IsIsolated(v.GetTxn())
 }
 
 // repeat handles a request whose idempotency key already has the record rec. A retry receives the stored
@@ -222,12 +222,12 @@ func (k *keyCoordinator) repeat(p *partition, v *rkcyv1.Visit, rec *rkcyv1.Idemp
 	case rec.GetOutcome() != nil: // the transaction has ended, or its saga is stuck
 		k.env.stats.Repeats++
 		k.out.respond(p, v, retryResponse(rec, rec.GetOutcome(), t.GetId()))
-	case t.GetCall().GetFunction() == protocol.LookupFunction && !idempotency.IsAwaited(rec):
+	case t.GetCall().GetFunction() == txnstate.LookupFunction && !idempotency.IsAwaited(rec):
 		// A saga or accepted work can run for months, and the lookup needs to know only that it exists.
-		running := protocol.Failure(v, txn.Errorf(errcode.FailedPrecondition, "the transaction of the key is still running").
+		running := txnstate.Failure(v, txn.Errorf(errcode.FailedPrecondition, "the transaction of the key is still running").
 			With(errdetail.Outcome, errdetail.OutcomeUnknown))
 		k.out.respond(p, v, retryResponse(rec, running, t.GetId()))
-	case protocol.IsAccepted(v) && !rec.GetAccepted():
+	case txnstate.IsAccepted(v) && !rec.GetAccepted():
 		// This retry is accepted work, but the original request is not. Check again later instead
 		// of sharing the original's outcome: an outage could fail the original, and accepted work
 		// must not fail for that reason.
@@ -245,19 +245,19 @@ func (k *keyCoordinator) repeat(p *partition, v *rkcyv1.Visit, rec *rkcyv1.Idemp
 }
 
 func (k *keyCoordinator) respondError(p *partition, v *rkcyv1.Visit, err *txn.Error) {
-	k.out.respond(p, v, protocol.Failure(v, err))
+	k.out.respond(p, v, txnstate.Failure(v, err))
 }
 
 // reject fails a request whose idempotency key cannot be checked or stored. If no caller is waiting
 // (accepted work), it schedules a retry instead, or writes a dead letter if the error is permanent.
 func (k *keyCoordinator) reject(p *partition, v *rkcyv1.Visit, err *txn.Error) {
-	if protocol.IsAccepted(v) {
-		if protocol.MayRunAgain(protocol.ErrorToProto(err)) { // the cause is transient, such as a memory limit
+	if txnstate.IsAccepted(v) {
+		if txnstate.MayRunAgain(txnstate.ErrorToProto(err)) { // the cause is transient, such as a memory limit
 			k.checkLater(p, v)
 			return
 		}
 		// Nobody may be waiting for the response, so the work would otherwise vanish unnoticed.
-		k.out.deadLetterVisitRecord(p, v, protocol.CoordinatorKey(v.GetTxn().GetIdempotency().GetKey()), err.Message)
+		k.out.deadLetterVisitRecord(p, v, txnstate.CoordinatorKey(v.GetTxn().GetIdempotency().GetKey()), err.Message)
 	}
 	k.respondError(p, v, err)
 }
@@ -265,7 +265,7 @@ func (k *keyCoordinator) reject(p *partition, v *rkcyv1.Visit, err *txn.Error) {
 // checkLater makes accepted work check its key again after a pause.
 func (k *keyCoordinator) checkLater(p *partition, v *rkcyv1.Visit) {
 	if p.site.Cancelled(v) { // a cancellation that arrived before this timer would not find it
-		k.respondError(p, v, protocol.ErrCancelled(v))
+		k.respondError(p, v, txnstate.ErrCancelled(v))
 		return
 	}
 	again := &rkcyv1.Visit{Txn: v.GetTxn(), Attempt: v.GetAttempt(), Target: v.GetTarget(), CheckIdempotency: true, Tries: v.GetTries() + 1}
@@ -315,8 +315,8 @@ func (k *keyCoordinator) end(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response, 
 // commitMarkers returns all commit markers that the transaction of v, which ends with r, has sent as messages.
 func commitMarkers(v *rkcyv1.Visit, r *rkcyv1.Response, released []driver.SentMarker) []*rkcyv1.SentMarker {
 	// A saga has noted its markers as its steps committed. After a failure, released holds only abort markers.
-	if !protocol.IsIsolated(v.GetTxn()) || r.GetError() != nil {
-		return protocol.EarlierMarkers(v)
+	if !txnstate.IsIsolated(v.GetTxn()) || r.GetError() != nil {
+		return txnstate.EarlierMarkers(v)
 	}
 	markers := make([]*rkcyv1.SentMarker, len(released))
 	for i, m := range released {
@@ -363,13 +363,13 @@ func (k *keyCoordinator) complete(p *partition, key string, response *rkcyv1.Res
 		k.out.reply(w.GetReplyTo(), r, nil)
 		k.out.record(p, nil, r)
 	}
-	if protocol.MayRunAgain(response.GetError()) {
+	if txnstate.MayRunAgain(response.GetError()) {
 		// Nothing took effect and the cause may pass, so the key becomes free for a retry.
 		running.End(key)
 		return true, false
 	}
 	stored := storedOutcome(response)
-	if protocol.IsStuck(response) { // keep the record mutable, because a retried saga reports a second outcome
+	if txnstate.IsStuck(response) { // keep the record mutable, because a retried saga reports a second outcome
 		running.Replace(&rkcyv1.IdempotencyRecord{
 			Key: key, Fingerprint: rec.GetFingerprint(), Signature: rec.GetSignature(), TxnId: rec.GetTxnId(),
 			Redrive: rec.GetRedrive(), Outcome: stored,
@@ -404,7 +404,7 @@ func storedOutcome(r *rkcyv1.Response) *rkcyv1.Response {
 		return r
 	}
 	return &rkcyv1.Response{
-		TxnId: r.GetTxnId(), Submitter: r.GetSubmitter(), Error: protocol.ErrorToProto(txn.Errorf(errcode.FailedPrecondition,
+		TxnId: r.GetTxnId(), Submitter: r.GetSubmitter(), Error: txnstate.ErrorToProto(txn.Errorf(errcode.FailedPrecondition,
 			"the request took effect, but its response was larger than %d bytes and was not stored for retries", maxOutcomeBytes).
 			With(errdetail.Outcome, errdetail.OutcomeKept)),
 	}

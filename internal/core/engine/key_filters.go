@@ -3,7 +3,7 @@ package engine
 import (
 	"github.com/rocketcycle/rocketcycle/internal/base/sketch"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/cache"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -40,7 +40,7 @@ func newKeyFilters(env *environment) *keyFilters {
 func (p *partition) cacheAbsence(s *rkcyv1.Step) bool {
 	key := s.GetKey()
 	// These commands are for rows that the platform has not written, so they must find one that the table version has yet to reveal.
-	if s.GetCommand() == protocol.CommandRepair || s.GetCommand() == protocol.CommandReindex || !p.instances.IsAbsent(key) {
+	if s.GetCommand() == txnstate.CommandRepair || s.GetCommand() == txnstate.CommandReindex || !p.instances.IsAbsent(key) {
 		return false
 	}
 	p.instances.Load(key, p.loads.deleted.Absent(key))

@@ -8,8 +8,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/base/sketch"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/idempotency"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 )
 
 // KeyScan builds Bloom filters of the keys that the database has: those of a Concern's instances, or the idempotency keys
@@ -18,11 +18,11 @@ type KeyScan struct {
 	// Concern is the name of the Concern whose keys must be passed to AddKeys. It is "" in a scan of idempotency records.
 	Concern string
 	// Partition, Generation and Window select the rows of idempotency records that must be passed to AddTerms.
-	Partition  record.TopicPartition
+	Partition  logrecord.TopicPartition
 	Generation uint32
 	Window     time.Duration
 	// Deleted is set by the caller in a scan of a Concern. It must be read after the keys.
-	Deleted record.DeletedVersions
+	Deleted logrecord.DeletedVersions
 	// Failed is set by the caller if the scan is incomplete.
 	Failed bool
 
@@ -34,7 +34,7 @@ type KeyScan struct {
 	terms *sketch.Bloom
 	// keys maps the number of each partition to its filter of instance keys.
 	keys   map[int32]*sketch.BloomSet
-	router protocol.Router
+	router txnstate.Router
 	// room is the number of bytes by which the filters in keys may still grow.
 	room int64
 }

@@ -8,10 +8,10 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
-	"github.com/rocketcycle/rocketcycle/internal/core/model"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -127,7 +127,7 @@ func TestMisroutedVisitIsRejected(t *testing.T) {
 	}
 	x.work("alpha")
 	wantCode(t, s, errcode.Internal)
-	if n := len(x.brokers.read(record.TopicPartition{Topic: "error.alpha"}, 0)); n != 1 {
+	if n := len(x.brokers.read(logrecord.TopicPartition{Topic: "error.alpha"}, 0)); n != 1 {
 		t.Errorf("%d records in the dead-letter topic", n)
 	}
 }
@@ -161,7 +161,7 @@ func TestLargeTransactionHopsOncePerPartition(t *testing.T) {
 
 // An instance of exactly the maximum size is accepted, and one byte more is rejected.
 func TestInstanceLimitIsExact(t *testing.T) {
-	set, err := model.New(enginetest.ListDefinition("alpha"))
+	set, err := datamodel.New(enginetest.ListDefinition("alpha"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -203,7 +203,7 @@ func TestLockBytesAreBounded(t *testing.T) {
 			}
 		}
 	}
-	set, err := model.New(def)
+	set, err := datamodel.New(def)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -224,7 +224,7 @@ func TestLockBytesAreBounded(t *testing.T) {
 		x.restAll()
 		wantCode(t, s, c.want)
 		x.wantFree()
-		for _, r := range x.brokers.journals[record.TopicPartition{Topic: "journal.alpha"}] {
+		for _, r := range x.brokers.journals[logrecord.TopicPartition{Topic: "journal.alpha"}] {
 			if len(r.value) > MaxBatchBytes {
 				t.Errorf("%d instances: a commit of %d bytes", c.instances, len(r.value))
 			}

@@ -9,8 +9,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/cache"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -113,7 +113,7 @@ func (s *stepper) startLoad(rows map[string]*rkcyv1.Instance) *Load {
 // flush commits the batch, lets the database apply it, and evicts all that may be evicted.
 func (s *stepper) flush() {
 	s.commit()
-	s.Step(Input{Now: stepTime, Applied: map[record.TopicPartition]uint64{s.tp: s.env.partitions[s.tp].changes}})
+	s.Step(Input{Now: stepTime, Applied: map[logrecord.TopicPartition]uint64{s.tp: s.env.partitions[s.tp].changes}})
 	s.commit()
 }
 
@@ -141,7 +141,7 @@ func (s *stepper) needsDatabase(command, key string) bool {
 // In the headroom of a batch, no waiter resumes, but local visits still run.
 func TestLocalVisitDoesNotOvertakeLoadWaiter(t *testing.T) {
 	s := newStepper(t, 0)
-	s.Step(Input{Now: stepTime, Records: []record.Record{s.request("Append", "a")}})
+	s.Step(Input{Now: stepTime, Records: []logrecord.Record{s.request("Append", "a")}})
 	load := s.startLoad(s.database.Load("alpha", []string{"a"}).Instances)
 	s.out.bytes = s.env.cfg.limits.full() - s.env.cfg.headroom()
 	s.Step(Input{Now: stepTime, Loads: []*Load{load}})
@@ -191,7 +191,7 @@ func TestLoadsAreBatchedAndBounded(t *testing.T) {
 func TestShedVisitsLeaveNoLoads(t *testing.T) {
 	s := newStepper(t, 0)
 	s.env.cfg.waitingBytes = -1
-	s.Step(Input{Now: stepTime, Records: []record.Record{s.request("Look", "a")}})
+	s.Step(Input{Now: stepTime, Records: []logrecord.Record{s.request("Look", "a")}})
 	if loads := s.Loads(); s.env.stats.Shed != 1 || len(loads) > 0 || s.loader.fetches > 0 {
 		t.Errorf("%d visits were shed, with %d loads and %d fetches; want 1, 0 and 0", s.env.stats.Shed, len(loads), s.loader.fetches)
 	}
@@ -220,7 +220,7 @@ func TestFilterSparesTheLoadsOfMissingInstances(t *testing.T) {
 	if !view.Lookup("missing", false, nil).Absent || view.Lookup("scanned", false, nil).Absent {
 		t.Error("direct reads must query the database exactly for the keys that the filter has")
 	}
-	if s.env.partitions[s.tp].cacheAbsence(&rkcyv1.Step{Key: "by-hand", Command: protocol.CommandRepair}) {
+	if s.env.partitions[s.tp].cacheAbsence(&rkcyv1.Step{Key: "by-hand", Command: txnstate.CommandRepair}) {
 		t.Error("a repair trusts the filter")
 	}
 	s.Step(Input{Now: stepTime, Offers: []Offer{
@@ -245,7 +245,7 @@ func (s *stepper) loadsOf(command, key string) int {
 	r := s.request(command, key)
 	r.Offset = s.offset
 	s.offset++
-	s.Step(Input{Now: stepTime, Records: []record.Record{r}})
+	s.Step(Input{Now: stepTime, Records: []logrecord.Record{r}})
 	loads := s.Loads()
 	for _, load := range loads {
 		load.Run(testDatabase{})
@@ -274,7 +274,7 @@ func TestDeletedKeyIsNotLoadedInEveryBatch(t *testing.T) {
 	want("it was forgotten after its deletion", "idle", 1)
 
 	p := s.env.partitions[s.tp]
-	p.loads.deleted = record.DeletedVersions{record.GroupOf("never"): 7}
+	p.loads.deleted = logrecord.DeletedVersions{logrecord.GroupOf("never"): 7}
 	want("another key of its group was deleted", "never", 0)
 	if p.instances.Has("never") {
 		t.Error("a key that the filter lacks stays in memory")

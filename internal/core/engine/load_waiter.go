@@ -8,8 +8,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/origin"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/statelog"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -45,10 +45,10 @@ type loadWaiter struct {
 // deadlineMs returns the time after which the visit is rejected, in Unix ms.
 func (w *loadWaiter) deadlineMs() int64 {
 	// An invalid visit is rejected as soon as it resumes. Accepted work gets its timeout only after the check of its key.
-	if w.err != nil || (w.visit.GetCheckIdempotency() && protocol.IsAccepted(w.visit)) {
+	if w.err != nil || (w.visit.GetCheckIdempotency() && txnstate.IsAccepted(w.visit)) {
 		return never
 	}
-	return protocol.WaitLimitMs(w.visit)
+	return txnstate.WaitLimitMs(w.visit)
 }
 
 // partitionLoads holds the fetches and the load waiters of a partition.
@@ -65,7 +65,7 @@ type partitionLoads struct {
 	// dropped is set once the engine has released the partition.
 	dropped bool
 	// deleted is the result of the scan that has built the partition's filter. It covers the keys that the filter lacks.
-	deleted record.DeletedVersions
+	deleted logrecord.DeletedVersions
 	// failure is the last failed fetch after which accepted work has to be retried.
 	failure loadFailure
 }
@@ -147,7 +147,7 @@ type loadWaiters struct {
 
 // request requests the instances that a visit to p needs and that are not in memory. If it returns fetches, the visit
 // must wait for them, and retain the needed instances.
-func (lw *loadWaiters) request(p *partition, v *rkcyv1.Visit, kind protocol.Kind) (fetches []*fetch, needed []instanceRef) {
+func (lw *loadWaiters) request(p *partition, v *rkcyv1.Visit, kind txnstate.Kind) (fetches []*fetch, needed []instanceRef) {
 	l := lw.loader
 	target := kind.Needed
 	if target != nil {
@@ -164,7 +164,7 @@ func (lw *loadWaiters) request(p *partition, v *rkcyv1.Visit, kind protocol.Kind
 	isFunction := kind.Isolated && !kind.Command
 	hinted := isFunction && !begun && l.fetches > 0 && v.GetReloads() < maxReloads
 	if own := len(fetches); hinted || (begun && own > 0) {
-		for _, steps := range protocol.Upcoming(v) {
+		for _, steps := range txnstate.Upcoming(v) {
 			for _, s := range steps {
 				at := lw.env.ownerOfCall(v, s, target)
 				if at == nil {
@@ -193,7 +193,7 @@ func (lw *loadWaiters) request(p *partition, v *rkcyv1.Visit, kind protocol.Kind
 // add makes a visit to p wait until all the fetches have ended, or one has failed. The needed instances are retained
 // meanwhile.
 func (lw *loadWaiters) add(p *partition, v *rkcyv1.Visit, fetches []*fetch, needed []instanceRef) {
-	_, key := protocol.Destination(v, lw.env.cfg.Router)
+	_, key := txnstate.Destination(v, lw.env.cfg.Router)
 	// A saga's finished steps must not reach a database without a record from which a recovery could continue. A
 	// request that still checks its key may be a duplicate, and must get no such record.
 	if !v.GetCheckIdempotency() && v != lw.received {

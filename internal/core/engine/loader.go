@@ -6,7 +6,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/timers"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -162,7 +162,7 @@ func (l *loader) prefetch(m *message) {
 	case v.GetCheckIdempotency() && l.needsLookup(m.part, key):
 		l.requestLookup(m.part, key)
 	case !v.GetCheckIdempotency(): // a visit that checks a key is at the key's partition, which need not be that of its target
-		target = protocol.KindOf(v).Needed
+		target = txnstate.KindOf(v).Needed
 	}
 	// The rows of a delayed transaction may be evicted before it starts.
 	startsLater := v.GetVisit() == 0 && v.GetTxn().GetNotBeforeMs() > l.env.nowMs
@@ -172,7 +172,7 @@ func (l *loader) prefetch(m *message) {
 	if target != nil && l.needsLoad(m.part, v, target) {
 		l.request(m.part, target.GetKey())
 	}
-	for _, steps := range protocol.Upcoming(v) {
+	for _, steps := range txnstate.Upcoming(v) {
 		for _, s := range steps {
 			if p := l.env.ownerOfCall(v, s, target); p != nil && l.needsLoad(p, v, s) {
 				l.request(p, s.GetKey())
@@ -207,26 +207,26 @@ func (l *loader) Peek(concern, key string) *rkcyv1.Instance {
 // step, for a call on the instance of except, and if the engine does not own the instance.
 func (env *environment) ownerOfCall(v *rkcyv1.Visit, s, except *rkcyv1.Step) *partition {
 	// A step without a command, such as a saga's function, calls no instance, and a generated key has no row.
-	needsInstance := s.GetResult() == nil && s.GetCommand() != "" && !protocol.IsUnusedKey(v, s)
-	if !needsInstance || protocol.SameInstance(s, except) {
+	needsInstance := s.GetResult() == nil && s.GetCommand() != "" && !txnstate.IsUnusedKey(v, s)
+	if !needsInstance || txnstate.SameInstance(s, except) {
 		return nil
 	}
 	return env.ownerOf(s.GetConcern(), s.GetKey())
 }
 
 // hasTarget reports whether a visit to p can run without a load.
-func (p *partition) hasTarget(v *rkcyv1.Visit, kind protocol.Kind) bool {
+func (p *partition) hasTarget(v *rkcyv1.Visit, kind txnstate.Kind) bool {
 	return kind.Needed == nil || p.has(v, kind.Needed)
 }
 
 // has reports whether a call of v can run without a load: its instance is cached, or is known not to exist. A claim
 // needs only the lock. Its holder still loads the instance, which the scheduled call is likely to use.
 func (p *partition) has(v *rkcyv1.Visit, s *rkcyv1.Step) bool {
-	if protocol.IsUnusedKey(v, s) || p.instances.Has(s.GetKey()) {
+	if txnstate.IsUnusedKey(v, s) || p.instances.Has(s.GetKey()) {
 		return true
 	}
 	absent := p.cacheAbsence(s)
-	needsOnlyLock := s.GetCommand() == protocol.CommandClaim && !protocol.IsHolder(v)
+	needsOnlyLock := s.GetCommand() == txnstate.CommandClaim && !txnstate.IsHolder(v)
 	return absent || needsOnlyLock
 }
 
@@ -296,7 +296,7 @@ func errNotLoaded(v *rkcyv1.Visit, err error) *txn.Error {
 	if cause.Code != errcode.Unavailable { // such as an unreadable row, for which "try again later" would be the wrong advice
 		return cause
 	}
-	s := protocol.Target(v)
+	s := txnstate.Target(v)
 	message := "%s %q is not in memory, and the database is unavailable; try again later"
 	if s.GetCommand() == txn.CommandCreate { // a caller would not expect a new instance to need the database
 		message = "cannot check whether %s %q already exists, because the database is unavailable; try again later"
@@ -305,7 +305,7 @@ func errNotLoaded(v *rkcyv1.Visit, err error) *txn.Error {
 	if index := cause.Details[errdetail.Backfill]; index != "" {
 		out = txn.Errorf(errcode.Unavailable, "the index %s is being built; try again later", index).With(errdetail.Backfill, index)
 	}
-	out = protocol.StepError(out, s)
+	out = txnstate.StepError(out, s)
 	if id, ok := cause.Details[errdetail.ErrorID]; ok {
 		out = out.With(errdetail.ErrorID, id)
 	}

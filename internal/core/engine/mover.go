@@ -14,9 +14,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/timers"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/record/writerid"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord/writerid"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -33,7 +33,7 @@ type Move struct {
 	// ones.
 	Partitions, FromPartitions int32
 	// Partitioner maps the Concern's keys to partitions.
-	Partitioner record.Partitioner
+	Partitioner logrecord.Partitioner
 	// MaxBytes limits the size of the moved records, which are all kept in memory. The default is
 	// 256 MiB.
 	MaxBytes int64
@@ -48,20 +48,20 @@ type Move struct {
 type Mover struct {
 	move  Move
 	parts []movedPartition
-	// changes maps each record.Subject to its last storage record that the primary target has not
+	// changes maps each logrecord.Subject to its last storage record that the primary target has not
 	// applied. The order slice lists those keys in order of first appearance.
-	changes map[string]record.Record
+	changes map[string]logrecord.Record
 	order   []string
 	// blocks are the new storage records for the unflushed idempotency records.
-	blocks  []record.Record
+	blocks  []logrecord.Record
 	numbers []uint64 // last storage sequence number of each new partition
 	bytes   int64
 }
 
 type movedPartition struct {
 	state   *Restorer
-	changes record.Sequence
-	process []record.Record
+	changes logrecord.Sequence
+	process []logrecord.Record
 	// end is the offset after the last storage record that is not a duplicate.
 	end int64
 	// number is the sequence number of that record.
@@ -69,16 +69,16 @@ type movedPartition struct {
 }
 
 // NewMover returns a mover, given the primary target's applied offset for each old partition.
-func NewMover(m Move, applied []record.AppliedOffset) *Mover {
+func NewMover(m Move, applied []logrecord.AppliedOffset) *Mover {
 	if m.MaxBytes == 0 {
 		m.MaxBytes = 256 << 20
 	}
 	mv := &Mover{
-		move: m, changes: map[string]record.Record{}, parts: make([]movedPartition, m.FromPartitions),
+		move: m, changes: map[string]logrecord.Record{}, parts: make([]movedPartition, m.FromPartitions),
 		numbers: make([]uint64, m.Partitions),
 	}
 	for i := range mv.parts {
-		tp := record.TopicPartition{Topic: m.From.Process, Partition: int32(i)} //nolint:gosec // the value is below FromPartitions
+		tp := logrecord.TopicPartition{Topic: m.From.Process, Partition: int32(i)} //nolint:gosec // the value is below FromPartitions
 		mv.parts[i] = movedPartition{state: newRestorer(newPartition(tp, nil), 0), end: applied[i].Next, number: applied[i].Number}
 		mv.parts[i].changes.Begin(applied[i].Number)
 	}
@@ -90,7 +90,7 @@ func (m *Mover) partition(key string) int32 {
 }
 
 // State adds the next state record of an old partition.
-func (m *Mover) State(r record.Record) error {
+func (m *Mover) State(r logrecord.Record) error {
 	if err := m.parts[r.Partition].state.AddState(r); err != nil {
 		return txn.Errorf(errcode.DataLoss, "%w", err)
 	}
@@ -98,14 +98,14 @@ func (m *Mover) State(r record.Record) error {
 }
 
 // Change adds the next storage record of an old partition, starting at the applied offset.
-func (m *Mover) Change(r record.Record) error {
+func (m *Mover) Change(r logrecord.Record) error {
 	p := &m.parts[r.Partition]
 	isNext := p.changes.Take(&r)
 	if !isNext { // a duplicate, or ahead of a change that is sent again
 		return nil
 	}
 	p.end, p.number = r.Offset+1, r.Sequence
-	c, err := record.DecodeChange(r.Value)
+	c, err := logrecord.DecodeChange(r.Value)
 	if err != nil {
 		return txn.Errorf(errcode.DataLoss, "storage record at %s[%d]@%d: %w", r.Topic, r.Partition, r.Offset, err)
 	}
@@ -114,7 +114,7 @@ func (m *Mover) Change(r record.Record) error {
 	}
 	// A copy keeps the new owner from relying on the database until that has the original. This matters for instances and
 	// scheduled calls. Only storage workers need the other Pending records, and those read all generations.
-	subject, key := record.Subject(c), c.GetKey()
+	subject, key := logrecord.Subject(c), c.GetKey()
 	if subject == "" {
 		return nil
 	}
@@ -127,17 +127,17 @@ func (m *Mover) Change(r record.Record) error {
 	if !known {
 		m.order = append(m.order, subject)
 	}
-	m.changes[subject] = record.Record{
+	m.changes[subject] = logrecord.Record{
 		// Do not retain the whole aggregated record.
 		Topic: m.move.To.Storage, Partition: m.partition(key), Key: recordKey, Value: bytes.Clone(r.Value),
 		// Storage workers and change handlers apply only the original.
-		Headers: append(r.Headers, record.Header{Key: record.Again}),
+		Headers: append(r.Headers, logrecord.Header{Key: logrecord.Again}),
 	}
 	return m.grow(int64(len(r.Value) - len(old.Value)))
 }
 
 // Process adds the next unprocessed record of an old process partition.
-func (m *Mover) Process(r record.Record) error {
+func (m *Mover) Process(r logrecord.Record) error {
 	p := &m.parts[r.Partition]
 	p.process = append(p.process, r)
 	return m.grow(int64(len(r.Value)))
@@ -168,7 +168,7 @@ func (m *Mover) StorageEnds() []int64 {
 // adding all records.
 func (m *Mover) Check(partition int32, s Settled) error {
 	p := &m.parts[partition]
-	if err := p.state.checkComplete(record.TopicPartition{Topic: m.move.From.State, Partition: partition}, s.StateEnd); err != nil {
+	if err := p.state.checkComplete(logrecord.TopicPartition{Topic: m.move.From.State, Partition: partition}, s.StateEnd); err != nil {
 		return err
 	}
 	// The missing change is in neither the log nor, as far as we know, the database. The new owner would load a stale row.
@@ -182,14 +182,14 @@ func (m *Mover) Check(partition int32, s Settled) error {
 
 // Checkpoints returns the first checkpoints of the new partitions. Write them after the records
 // that Records returned. The argument maps each partition to the offset of the last such record.
-func (m *Mover) Checkpoints(last map[record.TopicPartition]int64) []record.Record {
-	var out []record.Record
+func (m *Mover) Checkpoints(last map[logrecord.TopicPartition]int64) []logrecord.Record {
+	var out []logrecord.Record
 	for i := range m.move.Partitions {
 		c := Checkpoint{Epoch: 1, Changes: m.numbers[i]}
-		if at, written := last[record.TopicPartition{Topic: m.move.To.Storage, Partition: i}]; written {
+		if at, written := last[logrecord.TopicPartition{Topic: m.move.To.Storage, Partition: i}]; written {
 			c.StorageEnd = at + 1
 		}
-		out = append(out, c.Record(record.TopicPartition{Topic: m.move.To.State, Partition: i}))
+		out = append(out, c.Record(logrecord.TopicPartition{Topic: m.move.To.State, Partition: i}))
 	}
 	return out
 }
@@ -228,13 +228,13 @@ type Moved struct {
 }
 
 // Records returns the records to write to the new topics, in order, and their counts.
-func (m *Mover) Records() ([]record.Record, Moved, error) {
-	var out []record.Record
+func (m *Mover) Records() ([]logrecord.Record, Moved, error) {
+	var out []logrecord.Record
 	var n Moved
 	seq := uint64(0)
 	bounds := &rkcyv1.IdempotencyBounds{}
 	var waiting []*rkcyv1.SuspendedVisit
-	var deferred []record.Record
+	var deferred []logrecord.Record
 	var stateKeys = map[*rkcyv1.SuspendedVisit]string{}
 	put := func(partition int32, key string, rec *rkcyv1.StateRecord) error {
 		value, err := proto.Marshal(rec)
@@ -242,7 +242,7 @@ func (m *Mover) Records() ([]record.Record, Moved, error) {
 			return fmt.Errorf("state record: %w", err)
 		}
 		n.State++
-		out = append(out, record.Record{Topic: m.move.To.State, Partition: partition, Key: []byte(key), Value: value})
+		out = append(out, logrecord.Record{Topic: m.move.To.State, Partition: partition, Key: []byte(key), Value: value})
 		return m.grow(int64(len(value)))
 	}
 	everywhere := func(key string, record *rkcyv1.StateRecord) (err error) {
@@ -263,14 +263,14 @@ func (m *Mover) Records() ([]record.Record, Moved, error) {
 				waiting = append(waiting, k.SuspendedVisit)
 				stateKeys[k.SuspendedVisit] = key
 			case *rkcyv1.StateRecord_IdempotencyRecord:
-				err = put(m.partition(protocol.CoordinatorKey(k.IdempotencyRecord.GetKey())), key, rec)
+				err = put(m.partition(txnstate.CoordinatorKey(k.IdempotencyRecord.GetKey())), key, rec)
 			case *rkcyv1.StateRecord_IdempotencyBounds:
 				// The keys of an old partition can go to any new one, so all get the union.
 				idempotency.Extend(bounds, k.IdempotencyBounds)
 			case *rkcyv1.StateRecord_Received: // it decides below which of the unread records are duplicates
 				p.state.p.inbound.restore(k.Received)
 			case *rkcyv1.StateRecord_Deferred: // the state keys are sorted, so the deferred messages keep their order
-				deferred = append(deferred, record.Record{Key: k.Deferred.GetKey(), Value: k.Deferred.GetValue()})
+				deferred = append(deferred, logrecord.Record{Key: k.Deferred.GetKey(), Value: k.Deferred.GetValue()})
 			case *rkcyv1.StateRecord_CallCursor: // see callCursor
 			case *rkcyv1.StateRecord_Cancel:
 				err = everywhere(key, rec) // the transaction may arrive at any partition
@@ -369,7 +369,7 @@ func (m *Mover) Records() ([]record.Record, Moved, error) {
 // callCursor returns the cursor of every new partition, or nil if the Concern has no scheduled calls. It is the earliest of
 // the old ones, because the stored calls of an old partition can belong to any new one.
 func (m *Mover) callCursor(waiting []*rkcyv1.SuspendedVisit) *rkcyv1.StateRecord {
-	first, base := protocol.LastCallOrder(), uint64(0)
+	first, base := txnstate.LastCallOrder(), uint64(0)
 	for _, p := range m.parts {
 		c := p.state.p.state.Get(statelog.KeyCallCursor).GetCallCursor()
 		if cursor := timers.CursorOf(c); cursor.Before(first) {
@@ -378,9 +378,9 @@ func (m *Mover) callCursor(waiting []*rkcyv1.SuspendedVisit) *rkcyv1.StateRecord
 		// The new partitions count their changes from 0, and their calls must still follow the old ones.
 		base = max(base, callPosition(c.GetBase(), p.number, 0, m.move.FromPartitions))
 	}
-	hasHolders := slices.ContainsFunc(waiting, func(w *rkcyv1.SuspendedVisit) bool { return protocol.IsHolder(w.GetVisit()) })
+	hasHolders := slices.ContainsFunc(waiting, func(w *rkcyv1.SuspendedVisit) bool { return txnstate.IsHolder(w.GetVisit()) })
 	// Calls in memory need the record too, for its base.
-	if first == protocol.LastCallOrder() && !hasHolders {
+	if first == txnstate.LastCallOrder() && !hasHolders {
 		return nil
 	}
 	return timers.CursorRecord(first, base)
@@ -404,7 +404,7 @@ func (m *Mover) moveBlock(block *rkcyv1.OutcomeBlock, cutNumber uint64) error {
 	for _, rec := range records {
 		if r := rec.GetOutcome(); rec.GetKey() != "" && r != nil { // databases get the rest from the old generation
 			idempotency.StripDetails(r)
-			to := &builders[m.partition(protocol.CoordinatorKey(rec.GetKey()))]
+			to := &builders[m.partition(txnstate.CoordinatorKey(rec.GetKey()))]
 			to.Add(idempotency.DigestOf(rec.GetKey()), rec, serialized(codec.Append(nil, r)))
 		}
 	}
@@ -419,7 +419,7 @@ func (m *Mover) moveBlock(block *rkcyv1.OutcomeBlock, cutNumber uint64) error {
 		moved := builders[i].Finish(block.GetTimeMs())
 		moved.History = block.GetHistory()
 		r := blockRecord(nil, m.move.To.Storage, i, m.numbers[i], cutNumber, moved)
-		r.Headers = []record.Header{{Key: record.Again}}
+		r.Headers = []logrecord.Header{{Key: logrecord.Again}}
 		m.blocks = append(m.blocks, r)
 		if err := m.grow(int64(len(r.Value))); err != nil {
 			return err

@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -17,7 +17,7 @@ type Observer interface {
 
 // Execution describes one execution of a command, or one run of a function.
 type Execution struct {
-	Partition record.TopicPartition
+	Partition logrecord.TopicPartition
 	// Command is nil for a function.
 	Command modelapi.Command
 	// Visit and Step are valid only during the call of the Observer.

@@ -5,9 +5,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -21,17 +21,17 @@ func (x *table) sendTraced(headers map[string]string) {
 	t := x.build(s.id, script(s.id, false, "alpha/k0 Append", "beta/k0 Append"), time.Hour)
 	t.Headers = headers
 	x.edge.txns[s.id] = s
-	v := protocol.FirstVisit(t, "", x)
-	concern, key := protocol.Instance(v)
+	v := txnstate.FirstVisit(t, "", x)
+	concern, key := txnstate.Instance(v)
 	topic, partition, _ := x.Route(concern, key)
-	r := record.Record{
+	r := logrecord.Record{
 		Topic: topic, Partition: partition, Key: []byte(key),
 		Value: x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}}),
 	}
 	for name, value := range headers {
-		r.Headers = append(r.Headers, record.Header{Key: name, Value: []byte(value)})
+		r.Headers = append(r.Headers, logrecord.Header{Key: name, Value: []byte(value)})
 	}
-	x.brokers.append([]record.Record{r})
+	x.brokers.append([]logrecord.Record{r})
 }
 
 // carried counts the records with and without a trace, by kind of topic.
@@ -39,7 +39,7 @@ func (x *table) carried() (with, without map[string]int) {
 	with, without = map[string]int{}, map[string]int{}
 	for tp, records := range x.brokers.log {
 		kind, _, _ := strings.Cut(tp.Topic, ".")
-		var split []record.Record
+		var split []logrecord.Record
 		for _, r := range records {
 			split = append(split, r.Split()...)
 		}

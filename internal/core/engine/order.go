@@ -6,8 +6,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/locktable"
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -27,13 +27,13 @@ func hintsOf(v *rkcyv1.Visit) (hints []*rkcyv1.Step, hot int) {
 
 // learn takes the hints of a transaction from its first run, unless that has ended the transaction. It reports whether
 // the run should be discarded, so that the attempt can start at a better instance. The run holds no locks yet.
-func (r *run) learn(out function.Outcome) (discard bool) {
+func (r *run) learn(out txnfunc.Outcome) (discard bool) {
 	v, heat := r.v, &r.x.env.heat
 	// Hints are learned once, and travel with the transaction. A saga's steps cannot be reordered.
 	if r.resumed || len(v.GetHints()) > 0 || !r.isolated {
 		return false
 	}
-	heat.matters = heat.matters || out.State == function.Suspended
+	heat.matters = heat.matters || out.State == txnfunc.Suspended
 	if !heat.matters { // while every transaction ends in its first run, counting would only cost time
 		return false
 	}
@@ -51,19 +51,19 @@ func (r *run) learn(out function.Outcome) (discard bool) {
 		}
 	}
 	slices.SortFunc(calls, func(a, b *rkcyv1.Step) int { // the first call on each instance is a write, if there is one
-		return cmp.Or(protocol.CompareInstances(a, b), cmp.Compare(a.GetAccess(), b.GetAccess()))
+		return cmp.Or(txnstate.CompareInstances(a, b), cmp.Compare(a.GetAccess(), b.GetAccess()))
 	})
-	calls = slices.CompactFunc(calls, protocol.SameInstance)
+	calls = slices.CompactFunc(calls, txnstate.SameInstance)
 	calls = calls[:min(len(calls), maxHints)]
 	for _, s := range calls {
 		heat.count(s)
 	}
-	if out.State != function.Suspended || len(calls) == 0 { // a transaction that has ended has only added to the counts
+	if out.State != txnfunc.Suspended || len(calls) == 0 { // a transaction that has ended has only added to the counts
 		return false
 	}
 	v.Hints = make([]*rkcyv1.Step, len(calls))
 	for i, s := range calls {
-		v.Hints[i] = protocol.Hint(s)
+		v.Hints[i] = txnstate.Hint(s)
 	}
 	v.HotHints = heat.order(v.GetHints())
 	return r.isBadStart()
@@ -90,7 +90,7 @@ func (r *run) isBadStart() bool {
 }
 
 func indexOfInstance(steps []*rkcyv1.Step, s *rkcyv1.Step) int {
-	return slices.IndexFunc(steps, func(o *rkcyv1.Step) bool { return protocol.SameInstance(o, s) })
+	return slices.IndexFunc(steps, func(o *rkcyv1.Step) bool { return txnstate.SameInstance(o, s) })
 }
 
 // heatOf returns 0 unless the instance of s is hot for the transaction of v. Hotter instances have higher values.
@@ -152,7 +152,7 @@ func (r *run) postpones(s *rkcyv1.Step) bool {
 	}
 	hints, hot := hintsOf(r.v)
 	return slices.ContainsFunc(hints[:hot+heat-1], func(h *rkcyv1.Step) bool {
-		if protocol.SameInstance(h, r.target) { // the visit has been granted that one
+		if txnstate.SameInstance(h, r.target) { // the visit has been granted that one
 			return false
 		}
 		if p := r.x.env.reach(r.v, r.p, r.x.env.ownerOf(h.GetConcern(), h.GetKey())); p != nil && !p.isBusy(r.v, h) {
@@ -179,7 +179,7 @@ func (r *run) nextCall() (next *rkcyv1.Step) {
 			rank++
 		}
 		// Ties go by the instance, so that transactions tend to lock in the same order, and rarely restart.
-		if next == nil || cmp.Or(cmp.Compare(rank, best), protocol.CompareInstances(s, next)) < 0 {
+		if next == nil || cmp.Or(cmp.Compare(rank, best), txnstate.CompareInstances(s, next)) < 0 {
 			next, best = s, rank
 		}
 	}

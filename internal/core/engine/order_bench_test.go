@@ -12,8 +12,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/examples/tpcc/logic"
 	pb "github.com/rocketcycle/rocketcycle/examples/tpcc/proto/tpcc/v1"
+	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/internal/core/indextree"
-	"github.com/rocketcycle/rocketcycle/internal/core/model"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -88,7 +88,7 @@ func openOrders(pages map[string]proto.Message, index concern.Index, district st
 
 // insert adds an instance to the pages of an index.
 func insert(pages map[string]proto.Message, index concern.Index, instance proto.Message, key string) {
-	value, order := model.IndexPosition(&index, instance)
+	value, order := datamodel.IndexPosition(&index, instance)
 	written, err := indextree.List{Root: value, Read: func(key string) ([]byte, error) {
 		page, _ := pages[key].(*rkcyv1.IndexPage)
 		return page.GetEntries(), nil

@@ -6,8 +6,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/statelog"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -34,7 +34,7 @@ func (o *output) replyTo(v *rkcyv1.Visit, r *rkcyv1.Response) {
 // listedCalls returns the value of Response.calls for the transaction of v.
 func listedCalls(v *rkcyv1.Visit) []*rkcyv1.Step {
 	// The only call of a single command would just repeat the request.
-	if calls := protocol.Calls(v); len(calls) > 1 || v.GetTxn().GetCall().GetFunction() != "" {
+	if calls := txnstate.Calls(v); len(calls) > 1 || v.GetTxn().GetCall().GetFunction() != "" {
 		return calls
 	}
 	return nil
@@ -47,13 +47,13 @@ func listedCalls(v *rkcyv1.Visit) []*rkcyv1.Step {
 // rejections and retries continue during an outage, so nothing else would bound their records. If such a transaction
 // leaves a lock behind, an operator can abort it without proof.
 func (o *output) record(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response) {
-	if v.GetTxn().GetCall().GetFunction() == protocol.LookupFunction { // no client knows its id
+	if v.GetTxn().GetCall().GetFunction() == txnstate.LookupFunction { // no client knows its id
 		return
 	}
 	noEffect := r.GetError() != nil || len(r.GetOriginalTxnId()) > 0 || v.GetTxn().GetCall().GetAccess() == rkcyv1.Access_ACCESS_READ
 	farBehind := p.keys.completed.Bytes() > o.env.outcomeLimit(p)/2
 	// A saga that has failed may have had effects all the same, and accepted work has nobody else to tell.
-	if farBehind && v != nil && noEffect && !protocol.HasEffects(v) && !protocol.IsAccepted(v) {
+	if farBehind && v != nil && noEffect && !txnstate.HasEffects(v) && !txnstate.IsAccepted(v) {
 		return
 	}
 	o.store(p, o.cutNumber, idempotency.Digest{}, nil, o.outcome(v, r))
@@ -134,8 +134,8 @@ func (p *partition) awaitedChanges() uint64 {
 }
 
 // blockRecord returns the storage record for a block of outcome records. buffer is empty, and may be nil.
-func blockRecord(buffer []byte, topic string, partition int32, number, cutNumber uint64, block *rkcyv1.OutcomeBlock) record.Record {
-	return record.Record{
+func blockRecord(buffer []byte, topic string, partition int32, number, cutNumber uint64, block *rkcyv1.OutcomeBlock) logrecord.Record {
+	return logrecord.Record{
 		Topic: topic, Partition: partition, Sequence: number, Key: internalKey(),
 		Value: serialized(codec.Append(buffer, &rkcyv1.Change{Outcomes: block, CutNumber: cutNumber})),
 	}

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -25,7 +25,7 @@ func TestOutcomeRecordHasValuesOfCallsOnlyIfTracedOrFailed(t *testing.T) {
 		s := x.send(0, "alpha/k0 Append", c.last)
 		x.rest()
 		r := x.outcomeOf(s)
-		calls, err := protocol.ResponseCalls(nil, r)
+		calls, err := txnstate.ResponseCalls(nil, r)
 		if err != nil || len(calls) != c.calls || (len(r.GetTxn()) > 0) != c.history || len(s.response.GetCalls()) > 0 {
 			t.Fatalf("%+v: the record is %v (%v), and the reply %v", c, r, err, s.response)
 		}
@@ -47,7 +47,7 @@ func TestOutcomeRecordHasOnlySizeOfLargePayload(t *testing.T) {
 		r, request := &rkcyv1.Response{}, &rkcyv1.Transaction{}
 		x.unmarshal(out.outcome(v, &rkcyv1.Response{Error: &rkcyv1.Error{}}), r)
 		x.unmarshal(r.GetTxn(), request)
-		calls, err := protocol.ResponseCalls(request, r)
+		calls, err := txnstate.ResponseCalls(request, r)
 		if err != nil || len(calls) != 1 || calls[0].GetKey() != "k0" || len(calls[0].GetResult().GetValue()) != len(value) {
 			t.Fatalf("%d bytes: the record has the calls %v (%v)", size, calls, err)
 		}

@@ -14,8 +14,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/origin"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/statelog"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -84,15 +84,15 @@ func (o *output) finish() Effects {
 		o.effects = o.successor(&done)
 	}
 	// Aggregation comes first, because the messages that share a record also share its sequence number.
-	done.Messages = record.Aggregate(done.Messages)
+	done.Messages = logrecord.Aggregate(done.Messages)
 	o.outbound.assign(o.env, done.Messages)
 	o.number, o.bytes = o.number+1, 0
 	return done
 }
 
 // newRecord returns a record of the batch, and counts its size.
-func (o *output) newRecord(topic string, partition int32, key, value []byte) record.Record {
-	r := record.Record{Topic: topic, Partition: partition, Key: key, Value: value}
+func (o *output) newRecord(topic string, partition int32, key, value []byte) logrecord.Record {
+	r := logrecord.Record{Topic: topic, Partition: partition, Key: key, Value: value}
 	if o.hasRoom(0) { // otherwise omit trace headers: they can be long, and a visit can emit thousands of records
 		r.Headers = o.origin.Headers()
 	}
@@ -100,7 +100,7 @@ func (o *output) newRecord(topic string, partition int32, key, value []byte) rec
 	return r
 }
 
-func (o *output) count(r *record.Record) {
+func (o *output) count(r *logrecord.Record) {
 	o.bytes += len(r.Key) + len(r.Value) + statelog.RecordOverhead
 	for _, h := range r.Headers {
 		o.bytes += len(h.Key) + len(h.Value) + fieldOverhead
@@ -130,7 +130,7 @@ func (o *output) sendMarker(to *rkcyv1.Participant, m *rkcyv1.Marker) {
 }
 
 // sendRecord emits a message that is already serialized.
-func (o *output) sendRecord(r record.Record) {
+func (o *output) sendRecord(r logrecord.Record) {
 	o.count(&r)
 	o.effects.Messages = append(o.effects.Messages, r)
 }
@@ -150,7 +150,7 @@ func (o *output) reply(to *rkcyv1.ReplyTo, r *rkcyv1.Response, calls []*rkcyv1.S
 	response := o.newRecord(o.env.cfg.ResponseTopic, to.GetPartition(), r.GetTxnId(), value)
 	response.Aggregatable = true
 	o.effects.Responses = append(o.effects.Responses, response)
-	o.effects.Replies = append(o.effects.Replies, protocol.Reply{Edge: to.GetEdge(), Value: value})
+	o.effects.Replies = append(o.effects.Replies, txnstate.Reply{Edge: to.GetEdge(), Value: value})
 }
 
 // appendCalls adds calls to a serialized response. It leaves out their values, and then the calls themselves, if the

@@ -4,7 +4,7 @@ import (
 	"fmt"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -67,5 +67,5 @@ func (r *run) targetOf(s *rkcyv1.Step) *rkcyv1.Step {
 	if e := r.find(s); e != nil && e.awaited != nil {
 		s = e.awaited
 	}
-	return protocol.Hint(s)
+	return txnstate.Hint(s)
 }

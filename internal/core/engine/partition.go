@@ -8,7 +8,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/timers"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -18,7 +18,7 @@ const never = math.MaxInt64
 
 // partition is the state of one process partition that the engine owns.
 type partition struct {
-	tp record.TopicPartition
+	tp logrecord.TopicPartition
 	// self is tp in the form used in a transaction's list of participants.
 	self    *rkcyv1.Participant
 	concern *Concern
@@ -59,7 +59,7 @@ type partition struct {
 	site *site
 }
 
-func newPartition(tp record.TopicPartition, c *Concern) *partition {
+func newPartition(tp logrecord.TopicPartition, c *Concern) *partition {
 	state, instances := statelog.New(tp), cache.NewTable(tp)
 	return &partition{
 		tp: tp, self: &rkcyv1.Participant{Topic: tp.Topic, Partition: tp.Partition}, concern: c,
@@ -74,8 +74,8 @@ func newPartition(tp record.TopicPartition, c *Concern) *partition {
 	}
 }
 
-func (p *partition) stateTP() record.TopicPartition {
-	return record.TopicPartition{Topic: p.concern.Topics.State, Partition: p.tp.Partition}
+func (p *partition) stateTP() logrecord.TopicPartition {
+	return logrecord.TopicPartition{Topic: p.concern.Topics.State, Partition: p.tp.Partition}
 }
 
 func (p *partition) nextSequence() uint64 {
@@ -110,7 +110,7 @@ func (p *partition) saveState(b *Batch, number uint64, limit int, nowMs int64) {
 	snapshot := p.state.Save(limit, p.stateEmitter(&b.StateRecords, number))
 	if snapshot {
 		if b.Obsolete == nil {
-			b.Obsolete = map[record.TopicPartition]int64{}
+			b.Obsolete = map[logrecord.TopicPartition]int64{}
 		}
 		// The last acknowledged checkpoint must stay. It is the current one until the next is written, which can fail.
 		b.Obsolete[p.stateTP()], p.checkpoints.snapshotMs = p.checkpoints.offset, nowMs
@@ -120,11 +120,11 @@ func (p *partition) saveState(b *Batch, number uint64, limit int, nowMs int64) {
 // stateEmitter returns a function that appends state records to a list. Each record's sequence
 // number combines the epoch and the batch number; statelog.Reader uses it to find the newest record
 // of a key.
-func (p *partition) stateEmitter(to *[]record.Record, batch uint64) statelog.Emit {
+func (p *partition) stateEmitter(to *[]logrecord.Record, batch uint64) statelog.Emit {
 	return func(key string, state *rkcyv1.StateRecord) {
-		r := record.Record{
+		r := logrecord.Record{
 			Topic: p.concern.Topics.State, Partition: p.tp.Partition, Key: []byte(key),
-			Sequence: record.SequenceNumber(p.epoch, batch),
+			Sequence: logrecord.SequenceNumber(p.epoch, batch),
 		}
 		if state != nil { // otherwise the empty value is a tombstone
 			r.Value = marshal(state)
@@ -133,6 +133,6 @@ func (p *partition) stateEmitter(to *[]record.Record, batch uint64) statelog.Emi
 	}
 }
 
-func tpOf(at *rkcyv1.Participant) record.TopicPartition {
-	return record.TopicPartition{Topic: at.GetTopic(), Partition: at.GetPartition()}
+func tpOf(at *rkcyv1.Participant) logrecord.TopicPartition {
+	return logrecord.TopicPartition{Topic: at.GetTopic(), Partition: at.GetPartition()}
 }

@@ -4,7 +4,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/timers"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -19,9 +19,9 @@ import (
 func (o *output) suspend(p *partition, t *timers.Timer) {
 	t.Sequence, t.Origin = p.nextSequence(), o.origin.Suspended()
 	if t.Visit.GetCheckIdempotency() { // the transaction may turn out to be a duplicate, so it is not pending yet
-		t.Key = protocol.CoordinatorKey(t.Visit.GetTxn().GetIdempotency().GetKey())
+		t.Key = txnstate.CoordinatorKey(t.Visit.GetTxn().GetIdempotency().GetKey())
 	} else {
-		_, t.Key = protocol.Instance(t.Visit)
+		_, t.Key = txnstate.Instance(t.Visit)
 		if t.Visit.GetTxn().GetScheduled() == nil { // a recovery starts a scheduled call again from its holder
 			o.savePending(p, &rkcyv1.SuspendedVisit{Visit: t.Visit, DueMs: t.DueMs, Stuck: t.Stuck, Call: t.Call})
 		}
@@ -34,8 +34,8 @@ func (o *output) suspend(p *partition, t *timers.Timer) {
 // called before a visit waits for a lock or is sent through the log. An isolated transaction needs no
 // such record, because a cut contains all of its changes or none.
 func (o *output) saveProgress(p *partition, v *rkcyv1.Visit) {
-	if protocol.HasEffects(v) && !o.env.cfg.progressOff {
-		o.savePending(p, &rkcyv1.SuspendedVisit{Visit: protocol.Resumable(v)})
+	if txnstate.HasEffects(v) && !o.env.cfg.progressOff {
+		o.savePending(p, &rkcyv1.SuspendedVisit{Visit: txnstate.Resumable(v)})
 	}
 }
 
@@ -49,7 +49,7 @@ func (o *output) savePending(p *partition, next *rkcyv1.SuspendedVisit) {
 // partition. If cuts do not wait for the response (see idempotency.IsAwaited), a cut could otherwise have the changes
 // of a transaction, but no trace of its idempotency key.
 func isPendingOutcome(awaited bool, r *rkcyv1.Response) bool {
-	return !awaited && !protocol.MayRunAgain(r.GetError()) && !protocol.IsStuck(r)
+	return !awaited && !txnstate.MayRunAgain(r.GetError()) && !txnstate.IsStuck(r)
 }
 
 // saveOutcome writes the Pending record of a transaction that has ended. The coordinator partition of its idempotency

@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/frontier"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/consistentcut"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -107,11 +107,11 @@ func (x *table) loseLog() {
 	clear(x.brokers.start)
 	clear(x.database.applied)
 	x.brokers.reports, x.brokers.truncations = nil, nil
-	x.checker.frontier, _ = frontier.Decode(nil) // an empty input is valid
+	x.checker.frontier, _ = consistentcut.Decode(nil) // an empty input is valid
 	x.brokers.append(records)
 	x.now, x.cluster.workers = x.now.Add(time.Hour), nil
 	for _, c := range simConcerns {
-		w := &simWorker{owns: []record.TopicPartition{{Topic: processTopic(c)}}, out: &simOutbox{}}
+		w := &simWorker{owns: []logrecord.TopicPartition{{Topic: processTopic(c)}}, out: &simOutbox{}}
 		x.engines[c], x.cluster.workers = w, append(x.cluster.workers, w)
 		x.cluster.restore(w)
 	}

@@ -7,7 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -52,7 +52,7 @@ func TestCallerSurvivesTakeover(t *testing.T) {
 				}
 				s := submit(x)
 				v := proto.CloneOf(x.lastVisit("alpha"))
-				protocol.SetCaller(v.GetTxn(), caller)
+				txnstate.SetCaller(v.GetTxn(), caller)
 				hidden := x.hide("alpha")
 				hidden[len(hidden)-1].Value = x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})
 				x.show(hidden)
@@ -67,7 +67,7 @@ func TestCallerSurvivesTakeover(t *testing.T) {
 				x.advance(time.Second)
 				x.restAll()
 				wantCode(t, s, errcode.PermissionDenied)
-				if got := s.response.GetSubmitter(); string(got) != string(protocol.Submitter(caller)) {
+				if got := s.response.GetSubmitter(); string(got) != string(txnstate.Submitter(caller)) {
 					t.Errorf("the submitter is %x", got)
 				}
 				x.wantPaths(s, 0, "alpha/k0", "beta/k0", "beta/k1")
@@ -100,7 +100,7 @@ func TestPredictableKeyIsLookedUp(t *testing.T) {
 		if !saga { // its submitter gets the id
 			r := &rkcyv1.ProcessRecord{}
 			k.must(proto.Unmarshal(next.Value, r))
-			protocol.SetCaller(r.GetVisit().GetTxn(), txn.Caller{ID: "jwt:mallory", Name: "mallory", EndUser: true})
+			txnstate.SetCaller(r.GetVisit().GetTxn(), txn.Caller{ID: "jwt:mallory", Name: "mallory", EndUser: true})
 			next.Value = marshal(r)
 		}
 		k.run(0, create("parent", key, "anna", ""))

@@ -11,8 +11,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/timers"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -38,10 +38,10 @@ type Recovery struct {
 // Records returns the first records of the state partitions, in order. Each pending transaction
 // becomes a timer or, if it has ended, a message to the coordinator partition of its idempotency key. Records
 // returns an error if one of them cannot be resumed.
-func (r Recovery) Records() (records []record.Record, err error) {
-	parts := map[record.TopicPartition]*partition{}
+func (r Recovery) Records() (records []logrecord.Record, err error) {
+	parts := map[logrecord.TopicPartition]*partition{}
 	get := func(c *Concern, i int32) *partition {
-		tp := record.TopicPartition{Topic: c.Topics.Process, Partition: i}
+		tp := logrecord.TopicPartition{Topic: c.Topics.Process, Partition: i}
 		if parts[tp] == nil {
 			parts[tp] = newPartition(tp, c)
 		}
@@ -62,7 +62,7 @@ func (r Recovery) Records() (records []record.Record, err error) {
 	}
 	// begin restores the running idempotency record of a transaction, and returns its coordinator partition.
 	begin := func(rec *rkcyv1.IdempotencyRecord) *partition {
-		p := get(coordinator, coordinator.Partitioner.Partition(protocol.CoordinatorKey(rec.GetKey()), coordinator.Partitions))
+		p := get(coordinator, coordinator.Partitioner.Partition(txnstate.CoordinatorKey(rec.GetKey()), coordinator.Partitions))
 		if p.keys.running.Find(rec.GetKey()) == nil { // a second record under one key would violate an invariant
 			p.keys.running.Begin(rec, idempotency.DigestOf(rec.GetKey()))
 		}
@@ -85,11 +85,11 @@ func (r Recovery) Records() (records []record.Record, err error) {
 		if key := v.GetTxn().GetIdempotency(); key != nil {
 			rec := runningRecord(&rkcyv1.IdempotencyRecord{}, v)
 			if s.GetStuck() { // a retry must get a response, instead of waiting for an operator
-				rec.Outcome = protocol.Stuck(v, txn.Errorf(errcode.Unavailable, "the cause was lost in a recovery"))
+				rec.Outcome = txnstate.Stuck(v, txn.Errorf(errcode.Unavailable, "the cause was lost in a recovery"))
 			}
 			key.Coordinator = begin(rec).self
 		}
-		name, key := protocol.Instance(v)
+		name, key := txnstate.Instance(v)
 		c := r.Concerns[name]
 		p := get(c, c.Partitioner.Partition(key, c.Partitions))
 		t := &timers.Timer{Sequence: p.nextSequence(), Visit: v, Key: key, Stuck: s.GetStuck(), Call: s.GetCall()}
@@ -102,7 +102,7 @@ func (r Recovery) Records() (records []record.Record, err error) {
 	for _, p := range slices.SortedFunc(maps.Values(parts), comparePartitions) {
 		p.keys.running.SaveFresh()
 		for _, key := range p.state.Keys() {
-			records = append(records, record.Record{
+			records = append(records, logrecord.Record{
 				Topic: p.concern.Topics.State, Partition: p.tp.Partition, Key: []byte(key), Value: marshal(p.state.Get(key)),
 			})
 		}
@@ -116,17 +116,17 @@ func (r Recovery) Records() (records []record.Record, err error) {
 // because its caller is no longer waiting, and because an expired deadline must not trigger the
 // compensation of a saga that the old log may already have reported as successful.
 func (r Recovery) resumed(v *rkcyv1.Visit) (*rkcyv1.Visit, error) {
-	if err := cmp.Or(checkWire(v.GetTxn()), protocol.CheckVisit(v)); err != nil {
+	if err := cmp.Or(checkWire(v.GetTxn()), txnstate.CheckVisit(v)); err != nil {
 		return nil, err
 	}
-	for _, step := range append([]*rkcyv1.Step{protocol.Target(v)}, protocol.Calls(v)...) {
+	for _, step := range append([]*rkcyv1.Step{txnstate.Target(v)}, txnstate.Calls(v)...) {
 		if step.GetConcern() != "" && r.Concerns[step.GetConcern()] == nil {
 			return nil, fmt.Errorf("the platform has no Concern %s", step.GetConcern())
 		}
 	}
 	v = proto.CloneOf(v)
 	v.CutNumber, v.Txn.Accepted = 0, true
-	protocol.ForgetMarkers(v) // the locks and cut numbers of the old log do not exist in the new one
+	txnstate.ForgetMarkers(v) // the locks and cut numbers of the old log do not exist in the new one
 	if to := v.GetTxn().GetReplyTo(); to != nil {
 		to.Partition %= r.ResponsePartitions // the new response topic may have fewer partitions
 	}

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -71,7 +71,7 @@ func TestRedriveDoesNotSupersedePossibleEffects(t *testing.T) {
 		{errdetail.Outcome, errdetail.OutcomeKept, false},
 		{errdetail.Outcome, errdetail.OutcomeUnknown, false},
 	} {
-		failure := protocol.ErrorToProto(txn.Errorf(errcode.FailedPrecondition, "failed").With(c.detail, c.value))
+		failure := txnstate.ErrorToProto(txn.Errorf(errcode.FailedPrecondition, "failed").With(c.detail, c.value))
 		if got := supersedes(want, &rkcyv1.IdempotencyRecord{Outcome: &rkcyv1.Response{Error: failure}}); got != c.runs {
 			t.Errorf("%s=%s: the redrive runs: %v, want %v", c.detail, c.value, got, c.runs)
 		}

@@ -11,12 +11,12 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
+	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/internal/core/indextree"
-	"github.com/rocketcycle/rocketcycle/internal/core/model"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/saga"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -32,13 +32,13 @@ type relationRig struct {
 
 	t         *testing.T
 	served    map[string]*Concern
-	functions function.Set
+	functions txnfunc.Set
 	// concerns lists the names of the Concerns, in the order in which their engines run.
 	concerns  []string
-	log       map[record.TopicPartition][]record.Record
-	committed map[record.TopicPartition]int64
+	log       map[logrecord.TopicPartition][]logrecord.Record
+	committed map[logrecord.TopicPartition]int64
 	database  map[string]*rkcyv1.Instance // concern/key
-	applied   map[record.TopicPartition]int64
+	applied   map[logrecord.TopicPartition]int64
 	engines   map[string]*Engine // by Concern
 	responses map[txn.ID][]*rkcyv1.Response
 	now       time.Time
@@ -90,7 +90,7 @@ func relationDefinitions() []concern.Definition {
 			own("Move", false, func(_ concern.Context, p, in *person) (*person, error) { p.Concern = in.GetConcern(); return p, nil }),
 			own("Touch", false, func(_ concern.Context, p, in *person) (*person, error) { p.Payload = in.GetPayload(); return p, nil }),
 		},
-	}, model.UniqueConcern(unique)}
+	}, datamodel.UniqueConcern(unique)}
 }
 
 // childrenIndex is the name of the index that withRelation adds.
@@ -101,7 +101,7 @@ func (k *relationRig) withRelation() {
 	all, index := relationDefinitions(), concern.Index{Name: childrenIndex, Value: parentOf}
 	all[1].Indexes = []concern.Index{index}
 	all[1].References = []concern.Reference{{Concern: "parent", Key: parentOf, Index: childrenIndex}}
-	k.define(model.WithReferrers(all[0], all), all[1], model.IndexConcern(index, all[1]))
+	k.define(datamodel.WithReferrers(all[0], all), all[1], datamodel.IndexConcern(index, all[1]))
 }
 
 // inBothLayouts runs a test twice: with an engine for each Concern, so that visits go through the
@@ -118,9 +118,9 @@ func inBothLayouts(t *testing.T, test func(k *relationRig)) {
 
 func newRelationRig(t *testing.T, together bool) *relationRig {
 	k := &relationRig{
-		t: t, functions: function.Set{}, served: map[string]*Concern{}, log: map[record.TopicPartition][]record.Record{},
-		committed: map[record.TopicPartition]int64{}, database: map[string]*rkcyv1.Instance{},
-		applied: map[record.TopicPartition]int64{}, engines: map[string]*Engine{},
+		t: t, functions: txnfunc.Set{}, served: map[string]*Concern{}, log: map[logrecord.TopicPartition][]logrecord.Record{},
+		committed: map[logrecord.TopicPartition]int64{}, database: map[string]*rkcyv1.Instance{},
+		applied: map[logrecord.TopicPartition]int64{}, engines: map[string]*Engine{},
 		responses: map[txn.ID][]*rkcyv1.Response{}, now: time.UnixMilli(1_000_000), together: together,
 	}
 	k.define(relationDefinitions()...)
@@ -131,7 +131,7 @@ func newRelationRig(t *testing.T, together bool) *relationRig {
 func (k *relationRig) define(definitions ...concern.Definition) {
 	k.t.Helper()
 	for _, d := range definitions {
-		set, err := model.New(d)
+		set, err := datamodel.New(d)
 		k.must(err)
 		k.served["process."+d.Name] = &Concern{Model: set, Topics: Topics{
 			Process: "process." + d.Name, State: "state." + d.Name, Storage: "storage." + d.Name, DeadLetter: "error." + d.Name,
@@ -144,7 +144,7 @@ func (k *relationRig) define(definitions ...concern.Definition) {
 }
 
 // holdBack removes the last record from the process log of a Concern. Pass it to k.append to deliver it.
-func (k *relationRig) holdBack(concern string) record.Record {
+func (k *relationRig) holdBack(concern string) logrecord.Record {
 	k.t.Helper()
 	tp := tpOfTopic("process." + concern)
 	n := len(k.log[tp]) - 1
@@ -156,7 +156,7 @@ func (k *relationRig) holdBack(concern string) record.Record {
 	return last
 }
 
-// Route implements protocol.Router.
+// Route implements txnstate.Router.
 func (k *relationRig) Route(concern, _ string) (string, int32, error) {
 	if k.served["process."+concern] == nil {
 		return "", 0, txn.Errorf(errcode.Unimplemented, "there is no Concern %s", concern)
@@ -164,10 +164,10 @@ func (k *relationRig) Route(concern, _ string) (string, int32, error) {
 	return "process." + concern, 0, nil
 }
 
-// IdempotencyCoordinator implements protocol.Router.
+// IdempotencyCoordinator implements txnstate.Router.
 func (k *relationRig) IdempotencyCoordinator() string { return relationConcerns[0] }
 
-func tpOfTopic(topic string) record.TopicPartition { return record.TopicPartition{Topic: topic} }
+func tpOfTopic(topic string) logrecord.TopicPartition { return logrecord.TopicPartition{Topic: topic} }
 
 // takeOver discards the engines of the Concerns and restores new ones from the log.
 func (k *relationRig) takeOver(concerns ...string) {
@@ -246,11 +246,11 @@ func (k *relationRig) work(concern string, crash bool) bool {
 		k.takeOver(concern)
 		return true
 	}
-	last := map[record.TopicPartition]int64{}
+	last := map[logrecord.TopicPartition]int64{}
 	for _, r := range slices.Concat(b.StateRecords, b.Changes, b.Messages, b.Responses) {
-		tp := record.TopicPartition{Topic: r.Topic, Partition: r.Partition}
+		tp := logrecord.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 		for _, one := range r.Split() {
-			out := record.Record{Topic: one.Topic, Partition: one.Partition, Key: one.Key, Value: one.Value, Headers: one.Headers}
+			out := logrecord.Record{Topic: one.Topic, Partition: one.Partition, Key: one.Key, Value: one.Value, Headers: one.Headers}
 			if r.Writer == 0 { // messages need no sequence numbers, since this rig has no duplicates
 				out.Sequence = r.Sequence
 			}
@@ -266,9 +266,9 @@ func (k *relationRig) work(concern string, crash bool) bool {
 	return true
 }
 
-func (k *relationRig) append(r record.Record) {
+func (k *relationRig) append(r logrecord.Record) {
 	k.t.Helper()
-	tp := record.TopicPartition{Topic: r.Topic, Partition: r.Partition}
+	tp := logrecord.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 	r.Offset = int64(len(k.log[tp]))
 	k.log[tp] = append(k.log[tp], r)
 	if r.Topic == "response" {
@@ -342,7 +342,7 @@ func moveTo(child, parent string) txn.TypedStep[*person] {
 type body = func(tx txn.Tx) (proto.Message, error)
 
 // register adds a function to a set under a new name, and returns the step that calls it.
-func register(set function.Set, saga bool, run body) txn.TypedStep[*list] {
+func register(set txnfunc.Set, saga bool, run body) txn.TypedStep[*list] {
 	f := &txn.Function{
 		Name: fmt.Sprint("test.F", len(set)), Saga: saga, NewInput: enginetest.NewList, NewResult: enginetest.NewList,
 		Run: func(tx txn.Tx, _ proto.Message) (proto.Message, error) { return run(tx) },
@@ -393,14 +393,14 @@ func (k *relationRig) submitCall(call txn.Step) txn.ID {
 	k.t.Helper()
 	k.clock++
 	id := txn.ID{14: byte(k.clock >> 8), 15: byte(k.clock)}
-	t, err := protocol.NewTransaction(id, call, k.now, k.now.Add(time.Hour))
+	t, err := txnstate.NewTransaction(id, call, k.now, k.now.Add(time.Hour))
 	k.must(err)
 	t.ReplyTo = &rkcyv1.ReplyTo{}
 	v := startNearFirstCall(t, k.functions, k)
-	concern, key := protocol.Instance(v)
+	concern, key := txnstate.Instance(v)
 	raw, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})
 	k.must(err)
-	k.append(record.Record{Topic: "process." + concern, Key: []byte(key), Value: raw})
+	k.append(logrecord.Record{Topic: "process." + concern, Key: []byte(key), Value: raw})
 	return id
 }
 

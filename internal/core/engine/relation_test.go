@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/model"
+	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -237,7 +237,7 @@ func TestRelationWithinAConcern(t *testing.T) {
 		child, index := relationDefinitions()[1], concern.Index{Name: childrenIndex, Value: parentOf}
 		child.Indexes = []concern.Index{index}
 		child.References = []concern.Reference{{Concern: "child", Key: parentOf, Index: childrenIndex}}
-		k.define(model.WithReferrers(child, []concern.Definition{child}), model.IndexConcern(index, child))
+		k.define(datamodel.WithReferrers(child, []concern.Definition{child}), datamodel.IndexConcern(index, child))
 		k.run(0, create("child", "c1", "x", "c1"))
 		k.run(0, create("child", "c2", "y", "c1"))
 		k.knows("c1", "c1 c2")

@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/record/writerid"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord/writerid"
 )
 
 // A worker can relay the messages of a committed batch: it submits them to the owners of their partitions, under the
@@ -16,7 +16,7 @@ import (
 const maxHeld = 256
 
 // isRelayed reports whether r is a message that another worker has submitted.
-func isRelayed(r *record.Record) bool {
+func isRelayed(r *logrecord.Record) bool {
 	return isDirect(r) && r.Writer != 0 && !writerid.SendsRequests(r.Writer)
 }
 
@@ -43,7 +43,7 @@ func (in *inbound) lastQueued(writer uint64) uint64 {
 // isAhead reports whether a relayed record has overtaken its predecessor in the same epoch.
 func (d *dispatcher) isAhead(s *Submission) bool {
 	r := &s.Record
-	_, n := record.SplitSequenceNumber(r.Sequence)
+	_, n := logrecord.SplitSequenceNumber(r.Sequence)
 	// The first record of an epoch has no predecessor to wait for.
 	return n > 1 && r.Sequence > d.env.partition(r.Topic, r.Partition).inbound.lastQueued(r.Writer)+1
 }

@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/record/writerid"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord/writerid"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -23,26 +23,26 @@ func newRelayRig(t *testing.T) *relayRig {
 	return r
 }
 
-func (r *relayRig) message(epoch, n uint64, m *rkcyv1.ProcessRecord) record.Record {
-	return record.Record{
+func (r *relayRig) message(epoch, n uint64, m *rkcyv1.ProcessRecord) logrecord.Record {
+	return logrecord.Record{
 		Topic: processTopic("alpha"), Value: r.marshal(m), Writer: writerid.Partition("other", 0),
-		Sequence: record.SequenceNumber(epoch, n),
+		Sequence: logrecord.SequenceNumber(epoch, n),
 	}
 }
 
-func (r *relayRig) marker(epoch, n uint64) record.Record {
+func (r *relayRig) marker(epoch, n uint64) logrecord.Record {
 	return r.message(epoch, n, &rkcyv1.ProcessRecord{
 		Kind: &rkcyv1.ProcessRecord_Marker{Marker: &rkcyv1.Marker{TxnId: make([]byte, 16), Attempt: 1}},
 	})
 }
 
-func (r *relayRig) fromLog(m record.Record) {
+func (r *relayRig) fromLog(m logrecord.Record) {
 	m.Offset = r.part("alpha").next
-	r.engine.Step(Input{Now: time.Now, Records: []record.Record{m}})
+	r.engine.Step(Input{Now: time.Now, Records: []logrecord.Record{m}})
 }
 
 // relay submits records, and checks the numbers within their epochs of the confirmed and the declined records.
-func (r *relayRig) relay(confirmed, declined []uint64, records ...record.Record) {
+func (r *relayRig) relay(confirmed, declined []uint64, records ...logrecord.Record) {
 	r.t.Helper()
 	in := Input{Now: time.Now}
 	for _, m := range records {
@@ -50,7 +50,7 @@ func (r *relayRig) relay(confirmed, declined []uint64, records ...record.Record)
 	}
 	numbers := func(list []*Submission) (out []uint64) {
 		for _, s := range list {
-			_, n := record.SplitSequenceNumber(s.Record.Sequence)
+			_, n := logrecord.SplitSequenceNumber(s.Record.Sequence)
 			out = append(out, n)
 		}
 		return out

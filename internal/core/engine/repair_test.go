@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -22,7 +22,7 @@ func (k *relationRig) repair(code errcode.Code, concern, key string, version uin
 		require = atVersion(version)
 	}
 	id := k.submitCall(txn.Step{
-		Concern: concern, Key: key, Command: protocol.CommandRepair,
+		Concern: concern, Key: key, Command: txnstate.CommandRepair,
 		Payload: &rkcyv1.RepairPayload{Before: before, After: after}, Precondition: require,
 	})
 	k.rest()
@@ -91,7 +91,7 @@ func TestRepairOfDeletedRowKeepsVersionAndChildren(t *testing.T) {
 func TestRepairRejectsInvalidSteps(t *testing.T) {
 	inBothLayouts(t, func(k *relationRig) {
 		k.repair(errcode.InvalidArgument, "parent", "p1", 0, nil, nil)
-		k.run(errcode.InvalidArgument, do("parent", "p1", protocol.CommandRepair, &person{}))
+		k.run(errcode.InvalidArgument, do("parent", "p1", txnstate.CommandRepair, &person{}))
 	})
 }
 

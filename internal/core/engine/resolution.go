@@ -5,7 +5,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/locktable"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -38,7 +38,7 @@ func (x *executor) release(v *rkcyv1.Visit, commit bool) []driver.SentMarker {
 	}
 	for _, at := range turns {
 		// A participant has its marker already, and a repartitioning forgets the turns of the partitions that it retires.
-		if protocol.IsParticipant(v, at.GetTopic(), at.GetPartition()) || x.env.retired[at.GetTopic()] != "" {
+		if txnstate.IsParticipant(v, at.GetTopic(), at.GetPartition()) || x.env.retired[at.GetTopic()] != "" {
 			continue
 		}
 		x.deliver(v, at, marker())
@@ -111,7 +111,7 @@ func (x *executor) respond(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response) (s
 	x.out.origin.Follow(v)
 	// Another worker may have sent the markers of earlier units, and nothing else would keep the response from
 	// overtaking them.
-	for _, c := range protocol.EarlierMarkers(v) {
+	for _, c := range txnstate.EarlierMarkers(v) {
 		if x.env.isCurrent(c.GetTo()) {
 			x.out.sendMarker(c.GetTo(), c.GetMarker())
 		}
@@ -172,12 +172,12 @@ func (x *executor) abort(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response) {
 // Without the abort, its locks would never be released. A transaction that has effects is routed again if its
 // visit is well-formed, and has only arrived at the wrong partition.
 func (x *executor) rejectInvalid(p *partition, v *rkcyv1.Visit, cause error) {
-	if _, err := protocol.IDFromBytes(v.GetTxn().GetId()); err != nil {
+	if _, err := txnstate.IDFromBytes(v.GetTxn().GetId()); err != nil {
 		return // neither a marker nor a response could name the transaction
 	}
 	p.touched = true
 	// Aborting a saga here would leave its finished steps without their compensations.
-	if protocol.HasEffects(v) && protocol.CheckVisit(v) == nil {
+	if txnstate.HasEffects(v) && txnstate.CheckVisit(v) == nil {
 		v.Tries++
 		if v.GetTries() < maxReroutes { // workers that disagree about the route must not pass it around forever
 			x.forward(p, v)
@@ -187,10 +187,10 @@ func (x *executor) rejectInvalid(p *partition, v *rkcyv1.Visit, cause error) {
 		return
 	}
 	// An invalid message has been dead-lettered on arrival, but not a visit that was restored from the state log.
-	if m := x.env.current; protocol.IsAccepted(v) && (m == nil || m.visit != v) {
+	if m := x.env.current; txnstate.IsAccepted(v) && (m == nil || m.visit != v) {
 		call := v
 		if v.GetTxn().GetScheduled() != nil { // a redrive could not claim its name
-			call = protocol.Unscheduled(v)
+			call = txnstate.Unscheduled(v)
 		}
 		x.out.deadLetterVisitRecord(p, call, v.GetTarget().GetKey(), cause.Error())
 	}
@@ -208,5 +208,5 @@ func (x *executor) rejectInvalid(p *partition, v *rkcyv1.Visit, cause error) {
 		err = txn.Errorf(errcode.Internal, "invalid transaction: %w", cause)
 	}
 	x.release(v, false)
-	x.abort(p, v, protocol.Failure(v, err))
+	x.abort(p, v, txnstate.Failure(v, err))
 }

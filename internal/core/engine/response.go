@@ -2,7 +2,7 @@ package engine
 
 import (
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -57,7 +57,7 @@ type details struct {
 // secret. level applies to the request.
 func (d *details) appendTxn(response []byte, t *rkcyv1.Transaction, level detail) []byte {
 	d.txn = rkcyv1.Transaction{
-		Id: t.GetId(), SubmitTimeMs: t.GetSubmitTimeMs(), DeadlineMs: t.GetDeadlineMs(), EffectiveTimeMs: protocol.DueMs(t),
+		Id: t.GetId(), SubmitTimeMs: t.GetSubmitTimeMs(), DeadlineMs: t.GetDeadlineMs(), EffectiveTimeMs: txnstate.DueMs(t),
 		Mode: t.GetMode(), Call: d.reduce(t.GetCall(), level), Headers: t.GetHeaders(), Explain: t.GetExplain(), Request: t.GetRequest(),
 		Caller: t.GetCaller(), CallerName: t.GetCallerName(), CallerTenant: t.GetCallerTenant(), EndUser: t.GetEndUser(),
 	}

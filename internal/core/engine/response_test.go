@@ -6,7 +6,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -65,7 +65,7 @@ func TestDecodedVisitHasNoExtraParts(t *testing.T) {
 		},
 	} {
 		want := &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: &rkcyv1.Visit{Txn: sent}}}
-		m := message{record: record.Record{Value: marshal(want)}}
+		m := message{record: logrecord.Record{Value: marshal(want)}}
 		if got, err := m.decodeProcessRecord(); err != nil || !proto.Equal(got, want) {
 			t.Errorf("got %v, %v; want %v", got, err, want)
 		}

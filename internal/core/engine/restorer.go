@@ -12,8 +12,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/timers"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -35,13 +35,13 @@ type Restorer struct {
 	state *statelog.Reader
 	// checkpoint is the current checkpoint according to the records read so far.
 	checkpoint Checkpoint
-	changes    record.Sequence
+	changes    logrecord.Sequence
 	// change is a buffer for decoding.
 	change rkcyv1.Change
 }
 
 // NewRestorer returns a restorer for a process partition of c.
-func NewRestorer(tp record.TopicPartition, c *Concern) *Restorer {
+func NewRestorer(tp logrecord.TopicPartition, c *Concern) *Restorer {
 	return newRestorer(newPartition(tp, c), 0)
 }
 
@@ -62,7 +62,7 @@ func (r *Restorer) SetApplied(number uint64) {
 }
 
 // checkComplete returns a DATA_LOSS error if state records before the offset end are missing.
-func (r *Restorer) checkComplete(state record.TopicPartition, end int64) error {
+func (r *Restorer) checkComplete(state logrecord.TopicPartition, end int64) error {
 	if !r.state.Complete(end) {
 		return txn.Errorf(errcode.DataLoss, "%s[%d] is missing state records, and no later snapshot replaces them; %s",
 			state.Topic, state.Partition, dataLossRemedy)
@@ -115,7 +115,7 @@ func (r *Restorer) EpochClaim(first Checkpoint) *EpochClaim {
 
 // AddState applies the next record of the state partition. For each key, the record with the
 // highest sequence number wins, because a former owner's records can arrive late.
-func (r *Restorer) AddState(rec record.Record) error {
+func (r *Restorer) AddState(rec logrecord.Record) error {
 	if r.state.Next() == 0 && !rec.Time.IsZero() {
 		// Use the time of the oldest state record as the time of the last snapshot. If it were the time of the
 		// takeover, frequent takeovers would keep postponing the next snapshot.
@@ -140,7 +140,7 @@ func (r *Restorer) AddState(rec record.Record) error {
 		}
 	}
 	r.state.Apply(key, rec.Sequence, record)
-	if protocol.IsHolder(record.GetSuspendedVisit().GetVisit()) { // a standby needs no more memory for it than its owner
+	if txnstate.IsHolder(record.GetSuspendedVisit().GetVisit()) { // a standby needs no more memory for it than its owner
 		r.p.state.Pack(key)
 	}
 	return nil
@@ -150,14 +150,14 @@ func (r *Restorer) AddState(rec record.Record) error {
 func checkState(record *rkcyv1.StateRecord) (err error) {
 	switch k := record.GetKind().(type) {
 	case *rkcyv1.StateRecord_Lock:
-		_, err = protocol.IDFromBytes(k.Lock.GetTxnId())
+		_, err = txnstate.IDFromBytes(k.Lock.GetTxnId())
 	case *rkcyv1.StateRecord_SuspendedVisit:
 		// An older processor must not abort a transaction that it does not understand.
 		if err = checkWire(k.SuspendedVisit.GetVisit().GetTxn()); err == nil {
-			_, err = protocol.IDFromBytes(k.SuspendedVisit.GetVisit().GetTxn().GetId())
+			_, err = txnstate.IDFromBytes(k.SuspendedVisit.GetVisit().GetTxn().GetId())
 		}
 	case *rkcyv1.StateRecord_Cancel:
-		_, err = protocol.IDFromBytes(k.Cancel.GetTxnId())
+		_, err = txnstate.IDFromBytes(k.Cancel.GetTxnId())
 	case *rkcyv1.StateRecord_IdempotencyRecord, *rkcyv1.StateRecord_IdempotencyBounds, *rkcyv1.StateRecord_Received,
 		*rkcyv1.StateRecord_Snapshot, *rkcyv1.StateRecord_CallCursor:
 	case *rkcyv1.StateRecord_Deferred:
@@ -168,7 +168,7 @@ func checkState(record *rkcyv1.StateRecord) (err error) {
 }
 
 // AddChange applies the next record of the storage partition.
-func (r *Restorer) AddChange(rec record.Record) error {
+func (r *Restorer) AddChange(rec logrecord.Record) error {
 	isNext := r.changes.Take(&rec)
 	if !isNext { // a duplicate, or ahead of a change that is sent again; CheckChanges finds a gap that stays
 		return nil
@@ -209,7 +209,7 @@ func (r *Restorer) finish(e *Engine, next int64) {
 		case *rkcyv1.StateRecord_Lock:
 			p.locks.Restore(k.Lock, e.env.cfg.sizeOfLock)
 		case *rkcyv1.StateRecord_SuspendedVisit:
-			if protocol.IsHolder(k.SuspendedVisit.GetVisit()) { // their order does not matter, so only one is decoded at a time
+			if txnstate.IsHolder(k.SuspendedVisit.GetVisit()) { // their order does not matter, so only one is decoded at a time
 				e.executor.restoreVisit(p, key, k.SuspendedVisit)
 				continue
 			}
@@ -243,7 +243,7 @@ func (r *Restorer) finish(e *Engine, next int64) {
 // restoreVisit restores a timer or a waiter.
 func (x *executor) restoreVisit(p *partition, stateKey string, s *rkcyv1.SuspendedVisit) {
 	// An invalid visit is restored all the same, with its error. It is rejected when it resumes, which releases its locks.
-	err := protocol.CheckVisit(s.GetVisit())
+	err := txnstate.CheckVisit(s.GetVisit())
 	if err == nil {
 		x.env.remapParticipants(s.GetVisit())
 	}

@@ -9,9 +9,9 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/statelog"
-	"github.com/rocketcycle/rocketcycle/internal/core/model"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/saga"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -50,11 +50,11 @@ func FuzzRestore(f *testing.F) {
 		f.Add([]byte(statelog.VisitKey(statelog.KindLock, id, 1, 0)), raw, []byte(nil))
 	}
 	f.Fuzz(func(t *testing.T, key, state, change []byte) {
-		set, err := model.New(enginetest.ListDefinition("alpha"))
+		set, err := datamodel.New(enginetest.ListDefinition("alpha"))
 		if err != nil {
 			t.Fatal(err)
 		}
-		tp := record.TopicPartition{Topic: processTopic("alpha")}
+		tp := logrecord.TopicPartition{Topic: processTopic("alpha")}
 		served := &Concern{Model: set, Topics: Topics{Process: tp.Topic, State: "state", Storage: "storage", DeadLetter: "error"}}
 		e := New(Config{
 			Sequencer: saga.Driver{}, Concerns: map[string]*Concern{tp.Topic: served}, ResponseTopic: "response",
@@ -62,8 +62,8 @@ func FuzzRestore(f *testing.F) {
 			Logger: slog.New(slog.DiscardHandler),
 		})
 		r := newRestorer(newPartition(tp, served), 0)
-		if r.AddState(record.Record{Key: key, Value: state}) != nil ||
-			len(change) > 0 && r.AddChange(record.Record{Key: []byte("k"), Value: change}) != nil {
+		if r.AddState(logrecord.Record{Key: key, Value: state}) != nil ||
+			len(change) > 0 && r.AddChange(logrecord.Record{Key: []byte("k"), Value: change}) != nil {
 			return
 		}
 		r.finish(e, 0)
@@ -72,7 +72,7 @@ func FuzzRestore(f *testing.F) {
 			e.tick()
 			e.finish(true)
 			e.commit()
-			e.env.recordStorageEnds(map[record.TopicPartition]int64{{Topic: "state"}: turn, {Topic: "storage"}: turn})
+			e.env.recordStorageEnds(map[logrecord.TopicPartition]int64{{Topic: "state"}: turn, {Topic: "storage"}: turn})
 		}
 	})
 }

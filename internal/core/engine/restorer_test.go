@@ -7,16 +7,16 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/model"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // changesOf returns one storage record per key, starting at offset at.
-func changesOf(tb testing.TB, at int64, keys ...string) []record.Record {
+func changesOf(tb testing.TB, at int64, keys ...string) []logrecord.Record {
 	tb.Helper()
-	records := make([]record.Record, len(keys))
+	records := make([]logrecord.Record, len(keys))
 	for i, key := range keys {
 		var id txn.ID
 		binary.BigEndian.PutUint64(id[:], uint64(at)+uint64(i)) //nolint:gosec // the value is never negative
@@ -27,12 +27,12 @@ func changesOf(tb testing.TB, at int64, keys ...string) []record.Record {
 			tb.Fatal(err)
 		}
 		//nolint:gosec // the value is never negative
-		records[i] = record.Record{Offset: at + int64(i), Sequence: uint64(at) + uint64(i) + 1, Key: []byte(key), Value: raw}
+		records[i] = logrecord.Record{Offset: at + int64(i), Sequence: uint64(at) + uint64(i) + 1, Key: []byte(key), Value: raw}
 	}
 	return records
 }
 
-func feed(tb testing.TB, r *Restorer, records []record.Record) {
+func feed(tb testing.TB, r *Restorer, records []logrecord.Record) {
 	tb.Helper()
 	for _, rec := range records {
 		if err := r.AddChange(rec); err != nil {
@@ -50,7 +50,7 @@ func numbered(prefix string, n int) []string {
 }
 
 func (x *table) restorer(concern string, partition int32, applied uint64) *Restorer {
-	tp := record.TopicPartition{Topic: processTopic(concern), Partition: partition}
+	tp := logrecord.TopicPartition{Topic: processTopic(concern), Partition: partition}
 	return newRestorer(newPartition(tp, x.served[tp.Topic]), applied)
 }
 
@@ -99,6 +99,6 @@ func BenchmarkRestore(b *testing.B) {
 	records := changesOf(b, 0, numbered("00000000-0000-7000-8000-", 100_000)...)
 	b.ReportAllocs()
 	for b.Loop() {
-		feed(b, newRestorer(newPartition(record.TopicPartition{}, &Concern{Model: &model.Concern{}}), 0), records)
+		feed(b, newRestorer(newPartition(logrecord.TopicPartition{}, &Concern{Model: &datamodel.Concern{}}), 0), records)
 	}
 }

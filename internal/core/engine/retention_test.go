@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/statelog"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
 // snapshots counts the snapshots in the state topic of a Concern.
@@ -59,7 +59,7 @@ func TestTakeoverDoesNotPostponeSnapshot(t *testing.T) {
 func TestIdleCheckpointReleasesJournal(t *testing.T) {
 	k := newRelationRig(t, false)
 	e := k.engines["parent"]
-	checkpoint := func(from int64) map[record.TopicPartition]Checkpoint {
+	checkpoint := func(from int64) map[logrecord.TopicPartition]Checkpoint {
 		b, err := e.Ready(true)
 		k.must(err)
 		e.Committed()

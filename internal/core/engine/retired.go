@@ -3,9 +3,9 @@ package engine
 import (
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/record/writerid"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord/writerid"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -25,9 +25,9 @@ type Retirement struct {
 // partitions. Markers, cancels and retries name no instance, so they go to every partition;
 // partitions that do not know the transaction are unaffected. An invalid record is routed by its
 // record key, and dead-lettered on arrival.
-func rerouted(r record.Record, concern, topic string, by record.Partitioner, partitions int32) []record.Record {
-	one := func(key string) []record.Record {
-		return []record.Record{{
+func rerouted(r logrecord.Record, concern, topic string, by logrecord.Partitioner, partitions int32) []logrecord.Record {
+	one := func(key string) []logrecord.Record {
+		return []logrecord.Record{{
 			Topic: topic, Partition: by.Partition(key, partitions), Key: r.Key, Value: r.Value, Headers: r.Headers,
 		}}
 	}
@@ -39,11 +39,11 @@ func rerouted(r record.Record, concern, topic string, by record.Partitioner, par
 	case *rkcyv1.ProcessRecord_Visit:
 		switch {
 		case k.Visit.GetCheckIdempotency():
-			return one(protocol.CoordinatorKey(k.Visit.GetTxn().GetIdempotency().GetKey()))
-		case protocol.CheckVisit(k.Visit) != nil: // its target cannot be trusted
+			return one(txnstate.CoordinatorKey(k.Visit.GetTxn().GetIdempotency().GetKey()))
+		case txnstate.CheckVisit(k.Visit) != nil: // its target cannot be trusted
 			return one(string(r.Key))
 		}
-		of, key := protocol.Instance(k.Visit)
+		of, key := txnstate.Instance(k.Visit)
 		if of != concern { // it was misrouted, and its key means nothing here
 			return one(string(r.Key))
 		}
@@ -53,12 +53,12 @@ func rerouted(r record.Record, concern, topic string, by record.Partitioner, par
 		// partition also receives markers from the other old partitions.
 		return nil
 	case *rkcyv1.ProcessRecord_Outcome:
-		return one(protocol.CoordinatorKey(k.Outcome.GetKey()))
+		return one(txnstate.CoordinatorKey(k.Outcome.GetKey()))
 	case *rkcyv1.ProcessRecord_Marker, *rkcyv1.ProcessRecord_Cancel, *rkcyv1.ProcessRecord_Retry:
-		all := make([]record.Record, partitions)
+		all := make([]logrecord.Record, partitions)
 		for i := range all {
 			//nolint:gosec // the value is below the partition count
-			all[i] = record.Record{Topic: topic, Partition: int32(i), Key: r.Key, Value: r.Value, Headers: r.Headers}
+			all[i] = logrecord.Record{Topic: topic, Partition: int32(i), Key: r.Key, Value: r.Value, Headers: r.Headers}
 		}
 		return all
 	default:
@@ -70,7 +70,7 @@ func rerouted(r record.Record, concern, topic string, by record.Partitioner, par
 // sequence number, and the current partitions can still deduplicate it because they inherited the
 // numbers that the retired partitions accepted. A message from another partition is dropped as a
 // duplicate, because all such messages had arrived before the topic was retired.
-func (d *dispatcher) forwardRetired(p *partition, r record.Record) {
+func (d *dispatcher) forwardRetired(p *partition, r logrecord.Record) {
 	if r.Sequence != 0 && !writerid.SendsRequests(r.Writer) {
 		d.env.stats.Duplicates++
 		return
@@ -93,7 +93,7 @@ func (env *environment) remapParticipants(v *rkcyv1.Visit) {
 	if key := v.GetTxn().GetIdempotency(); key.GetCoordinator() != nil {
 		// The running record has moved with its key. An outcome that was sent to the old partition would be dropped.
 		if concern, old := env.retired[key.GetCoordinator().GetTopic()]; old {
-			if topic, partition, err := env.cfg.Router.Route(concern, protocol.CoordinatorKey(key.GetKey())); err == nil {
+			if topic, partition, err := env.cfg.Router.Route(concern, txnstate.CoordinatorKey(key.GetKey())); err == nil {
 				key.Coordinator = &rkcyv1.Participant{Topic: topic, Partition: partition}
 			}
 		}
@@ -117,7 +117,7 @@ func (env *environment) remapParticipants(v *rkcyv1.Visit) {
 			continue
 		}
 		topic, partition, err := env.cfg.Router.Route(s.GetConcern(), s.GetKey())
-		if err == nil && !protocol.IsParticipant(v, topic, partition) {
+		if err == nil && !txnstate.IsParticipant(v, topic, partition) {
 			v.Participants = append(v.Participants, &rkcyv1.Participant{Topic: topic, Partition: partition})
 		}
 	}

@@ -3,12 +3,12 @@ package engine
 import (
 	"testing"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // movedRouter routes every key to partition 3 of a new topic.
-type movedRouter struct{ protocol.Router }
+type movedRouter struct{ txnstate.Router }
 
 func (movedRouter) Route(string, string) (string, int32, error) { return "index.2", 3, nil }
 
@@ -21,7 +21,7 @@ func TestRepartitioningKeepsParticipantOfCallThatAwaitsPage(t *testing.T) {
 		Steps:        []*rkcyv1.Step{{Concern: "index", Key: "list", Command: "scan"}},
 	}
 	env.remapParticipants(v)
-	if len(v.GetParticipants()) != 1 || !protocol.IsParticipant(v, "index.2", 3) {
+	if len(v.GetParticipants()) != 1 || !txnstate.IsParticipant(v, "index.2", 3) {
 		t.Errorf("the participants are %v, want only the list's new partition", v.GetParticipants())
 	}
 }

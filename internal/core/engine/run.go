@@ -7,9 +7,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
 	"github.com/rocketcycle/rocketcycle/internal/core/indextree"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -25,7 +25,7 @@ const (
 	strictCalls = 256
 )
 
-// run executes the unit of one visit (see protocol.Unit). It implements function.Host.
+// run executes the unit of one visit (see txnstate.Unit). It implements txnfunc.Host.
 //
 // A run executes every call whose instance is in this engine, is cached, and is not locked by another transaction.
 // Nothing else happens in the engine meanwhile, so the run takes no locks, and keeps its changes in working copies. The
@@ -54,7 +54,7 @@ type run struct {
 	outstanding int
 	// failed is set if a call has failed since the function last ran.
 	failed bool
-	// callBytes is protocol.CallsSize(v). changeBytes is the size that the changes would have as locks.
+	// callBytes is txnstate.CallsSize(v). changeBytes is the size that the changes would have as locks.
 	callBytes, changeBytes int
 	// maxCallBytes is the limit for callBytes.
 	maxCallBytes int
@@ -115,12 +115,12 @@ type entry struct {
 }
 
 // newRun begins a run, which is valid until the next one begins.
-func (x *executor) newRun(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step, kind protocol.Kind) *run {
+func (x *executor) newRun(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step, kind txnstate.Kind) *run {
 	r := &x.run
 	spare := r.recycle()
 	*r = run{
 		x: &x.parts, p: p, v: v, unit: unit, isolated: kind.Isolated, target: kind.Needed,
-		resumed: len(v.GetSteps()) > 0, callBytes: protocol.CallsSize(v), maxCallBytes: x.env.cfg.sizeLimit(v),
+		resumed: len(v.GetSteps()) > 0, callBytes: txnstate.CallsSize(v), maxCallBytes: x.env.cfg.sizeLimit(v),
 		spare: spare, entries: spare.entries, opened: spare.opened,
 	}
 	x.runner.arena.Reset()
@@ -133,7 +133,7 @@ func (x *executor) newRun(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step, kind
 			r.outstanding++
 		}
 		// Deferred steps are added only after the function has returned, so one of them proves that it has.
-		r.returned = r.returned || protocol.IsDeferred(s)
+		r.returned = r.returned || txnstate.IsDeferred(s)
 	}
 	return r
 }
@@ -159,7 +159,7 @@ func (r *run) recycle() spareMemory {
 
 // detach moves the steps of the visit, and the result in out, from the run's memory to the heap. It must be called
 // unless the transaction ends before the next run begins.
-func (r *run) detach(out *function.Outcome) {
+func (r *run) detach(out *txnfunc.Outcome) {
 	var steps []*rkcyv1.Step
 	for _, s := range r.v.GetSteps() {
 		steps = append(steps, codec.Clone(s))
@@ -170,11 +170,11 @@ func (r *run) detach(out *function.Outcome) {
 	}
 }
 
-// Arena implements function.Host.
-func (r *run) Arena() *protocol.Arena { return &r.x.runner.arena }
+// Arena implements txnfunc.Host.
+func (r *run) Arena() *txnstate.Arena { return &r.x.runner.arena }
 
 // run executes the outstanding calls, and then the function, until the unit is complete or cannot continue here.
-func (r *run) run() function.Outcome {
+func (r *run) run() txnfunc.Outcome {
 	for {
 		if err := r.runOutstanding(); err != nil {
 			return r.abort(err)
@@ -182,25 +182,25 @@ func (r *run) run() function.Outcome {
 		// A replay costs as much as the whole function so far, so it waits until all calls have results. A failed call
 		// is the exception: the function will probably give up, which saves the visits for the others.
 		if r.outstanding > 0 && !r.failed {
-			return function.Outcome{State: function.Suspended}
+			return txnfunc.Outcome{State: txnfunc.Suspended}
 		}
 		r.failed = false
 		out := r.runUnit()
-		if out.State == function.Returned {
+		if out.State == txnfunc.Returned {
 			if err := r.addConstraints(); err != nil {
 				return r.abort(err)
 			}
 			if r.outstanding > 0 { // a constraint or an index update belongs elsewhere, and can still fail the unit
-				out = function.Outcome{State: function.Suspended}
+				out = txnfunc.Outcome{State: txnfunc.Suspended}
 			}
 		}
 		r.failed = false // the function has had the chance to see the calls that failed while it ran
-		if out.State == function.Invalid {
+		if out.State == txnfunc.Invalid {
 			return r.abort(out.Err)
 		}
 		// Only StrictReplay leaves calls outstanding that could run here, in order to force a replay. Otherwise another
 		// round would get no further.
-		if out.State != function.Suspended || !r.x.env.cfg.StrictReplay {
+		if out.State != txnfunc.Suspended || !r.x.env.cfg.StrictReplay {
 			return out
 		}
 	}
@@ -208,17 +208,17 @@ func (r *run) run() function.Outcome {
 
 // abort returns the outcome for an error that ends the unit and that its function cannot handle. If the error is a
 // constraint violation, a saga can handle it like any other error of the unit.
-func (r *run) abort(err *txn.Error) function.Outcome {
+func (r *run) abort(err *txn.Error) txnfunc.Outcome {
 	// Only added steps have an owner: those of the model, and the claim of a scheduled call.
 	isViolation := func(s *rkcyv1.Step) bool { return s.GetOwner() != "" && s.GetResult().GetError() != nil }
 	if slices.ContainsFunc(r.v.GetSteps(), isViolation) {
-		return function.Outcome{State: function.Failed, Err: err}
+		return txnfunc.Outcome{State: txnfunc.Failed, Err: err}
 	}
-	return function.Outcome{State: function.Invalid, Err: err}
+	return txnfunc.Outcome{State: txnfunc.Invalid, Err: err}
 }
 
 // runUnit runs the function of the unit, or makes its single call.
-func (r *run) runUnit() function.Outcome {
+func (r *run) runUnit() txnfunc.Outcome {
 	if r.unit.GetFunction() != "" {
 		return r.runFunction()
 	}
@@ -235,20 +235,20 @@ func (r *run) runUnit() function.Outcome {
 			s.Precondition = r.unit.GetPrecondition()
 		}
 		if err := r.add(s, true); err != nil {
-			return function.Outcome{State: function.Invalid, Err: err}
+			return txnfunc.Outcome{State: txnfunc.Invalid, Err: err}
 		}
 	}
 	switch result := r.v.GetSteps()[0].GetResult(); {
 	case result == nil:
-		return function.Outcome{State: function.Suspended}
+		return txnfunc.Outcome{State: txnfunc.Suspended}
 	case result.GetError() != nil:
-		return function.Outcome{State: function.Failed, Err: protocol.ErrorFromProto(result.GetError())}
+		return txnfunc.Outcome{State: txnfunc.Failed, Err: txnstate.ErrorFromProto(result.GetError())}
 	default:
-		return function.Outcome{State: function.Returned, Result: result}
+		return txnfunc.Outcome{State: txnfunc.Returned, Result: result}
 	}
 }
 
-func (r *run) runFunction() function.Outcome {
+func (r *run) runFunction() txnfunc.Outcome {
 	if len(r.v.GetSteps()) > 0 {
 		r.x.env.stats.Replays++
 	}
@@ -258,7 +258,7 @@ func (r *run) runFunction() function.Outcome {
 	out := r.x.env.cfg.Functions.Run(r.v, r)
 	r.unwatch()
 	if r.diverged { // the error of Call has made the run Invalid, but a mismatch deserves another attempt
-		out.State = function.Diverged
+		out.State = txnfunc.Diverged
 	}
 	runner.functionFinished(r.p, r.v, r.unit, out)
 	return out
@@ -272,12 +272,12 @@ func (r *run) unwatch() {
 	r.x.runner.endFunction(watch)
 }
 
-// Call implements function.Host.
+// Call implements txnfunc.Host.
 func (r *run) Call(s *rkcyv1.Step) error {
 	// If the watchdog abandons a function, unwatch ends its goroutine, which still runs the function's defer statements.
 	// The engine has been discarded by then, so their calls must not touch it.
 	if r.watch == 0 {
-		return function.ErrSuspended
+		return txnfunc.ErrSuspended
 	}
 	// The watchdog may abandon only the code of the application, never the engine in the middle of a change.
 	r.unwatch()
@@ -293,11 +293,11 @@ func (r *run) addCall(s *rkcyv1.Step) error {
 		r.diverged = true
 		return txn.Errorf(errcode.Aborted, "a replay of function %s differs from its earlier run: "+
 			"it makes an additional call, %s; if it was not being upgraded, make it deterministic",
-			r.unit.GetFunction(), protocol.Describe(s))
+			r.unit.GetFunction(), txnstate.Describe(s))
 	}
 	// The call is not even recorded, because steps on one instance run in order. The replay makes it again.
 	if r.mustWaitForIndex(s) {
-		return function.ErrSuspended
+		return txnfunc.ErrSuspended
 	}
 	forcesReplay := r.x.env.cfg.StrictReplay && len(r.v.GetSteps()) < strictCalls
 	if err := r.add(s, !forcesReplay); err != nil {
@@ -341,13 +341,13 @@ func (r *run) add(s *rkcyv1.Step, now bool) *txn.Error {
 func (r *run) record(s *rkcyv1.Step) *txn.Error {
 	r.v.Steps = append(r.v.Steps, s)
 	r.outstanding++
-	return r.grow(protocol.StepSize(s))
+	return r.grow(txnstate.StepSize(s))
 }
 
 // grow adds bytes to r.callBytes, and returns an error if the transaction then exceeds its size limit.
 func (r *run) grow(bytes int) *txn.Error {
 	r.callBytes += bytes
-	return protocol.CheckSize(r.callBytes, r.maxCallBytes)
+	return txnstate.CheckSize(r.callBytes, r.maxCallBytes)
 }
 
 // runOutstanding runs the outstanding calls that can run here. The visit's target goes first, because only the
@@ -357,7 +357,7 @@ func (r *run) runOutstanding() *txn.Error {
 		return nil
 	}
 	for _, s := range r.v.GetSteps() {
-		if s.GetResult() == nil && protocol.SameInstance(s, r.target) {
+		if s.GetResult() == nil && txnstate.SameInstance(s, r.target) {
 			if err := r.try(s); err != nil {
 				return err
 			}
@@ -390,12 +390,12 @@ func (r *run) try(s *rkcyv1.Step) *txn.Error {
 	}
 	c, err := e.part.concern.Model.Command(s.GetCommand())
 	if err != nil {
-		return protocol.StepError(err, s)
+		return txnstate.StepError(err, s)
 	}
 	// If earlier runs show that the function writes this instance, even its first read needs the exclusive lock. Two
 	// transactions that shared the lock could not both upgrade it, and one would restart.
 	firstCall := e.Committed == nil
-	writesLater := firstCall && r.unit.GetFunction() != "" && protocol.ExpectsWrite(r.v, s)
+	writesLater := firstCall && r.unit.GetFunction() != "" && txnstate.ExpectsWrite(r.v, s)
 	write := e.write || !c.ReadOnly() || writesLater
 	e.blocked = !r.canRun(e, s, write)
 	if e.blocked {
@@ -405,7 +405,7 @@ func (r *run) try(s *rkcyv1.Step) *txn.Error {
 	if firstCall {
 		r.open(e)
 	}
-	before, size := protocol.StepSize(s), r.sizeOfChange(e)
+	before, size := txnstate.StepSize(s), r.sizeOfChange(e)
 	// The index of a unique field is updated only after the function has returned. To see the transaction's own writes,
 	// a lookup consults the deferred steps in the visit.
 	if s.GetCommand() == indextree.CommandLookup {
@@ -413,7 +413,7 @@ func (r *run) try(s *rkcyv1.Step) *txn.Error {
 	}
 	added, err := r.x.runner.run(r, e, c, s)
 	if err != nil {
-		return protocol.StepError(err, s)
+		return txnstate.StepError(err, s)
 	}
 	if e.awaited != nil { // the call has had no effect
 		return r.await(e, s)
@@ -424,7 +424,7 @@ func (r *run) try(s *rkcyv1.Step) *txn.Error {
 		// The function cannot handle the error of an added step. It has not made that call, and the write that caused
 		// it must not commit without it.
 		if s.GetOwner() != "" {
-			return protocol.ErrorFromProto(failure)
+			return txnstate.ErrorFromProto(failure)
 		}
 		r.failed = true
 	}
@@ -433,7 +433,7 @@ func (r *run) try(s *rkcyv1.Step) *txn.Error {
 			return err
 		}
 	}
-	return r.grow(protocol.StepSize(s) - before)
+	return r.grow(txnstate.StepSize(s) - before)
 }
 
 // await handles the call s, which lacks e.awaited. If that is a step that can run here, the call runs again at once. Otherwise
@@ -475,10 +475,10 @@ func (r *run) entryOf(s *rkcyv1.Step) (*entry, *txn.Error) {
 	}
 	part := r.p
 	// The visit was routed to its target, and was admitted here. Only the other instances need the router.
-	if !protocol.SameInstance(s, r.target) {
+	if !txnstate.SameInstance(s, r.target) {
 		topic, partition, err := r.x.env.cfg.Router.Route(s.GetConcern(), s.GetKey())
 		if err != nil {
-			return nil, protocol.StepError(err, s)
+			return nil, txnstate.StepError(err, s)
 		}
 		part = r.x.env.reach(r.v, r.p, r.x.env.partition(topic, partition))
 	}
@@ -507,7 +507,7 @@ func (r *run) find(s *rkcyv1.Step) *entry {
 		return r.byName[instanceName{s.GetConcern(), s.GetKey()}]
 	}
 	for _, e := range r.entries {
-		if protocol.SameInstance(e.first, s) {
+		if txnstate.SameInstance(e.first, s) {
 			return e
 		}
 	}
@@ -527,7 +527,7 @@ func (r *run) canRun(e *entry, s *rkcyv1.Step, write bool) bool {
 func (r *run) isAvailable(e *entry, s *rkcyv1.Step, write bool) bool {
 	x, p := r.x, e.part
 	// A transaction that already has access to an instance is ahead of its waiters.
-	admitted := e.Committed != nil || protocol.SameInstance(s, r.target)
+	admitted := e.Committed != nil || txnstate.SameInstance(s, r.target)
 	// A call in passing skips admit, so it would miss a cancellation that only p has seen. Leaving it outstanding sends
 	// the visit there, to be rejected. A hot instance is left for last, so that it need not be locked.
 	if !admitted && (p.site.Cancelled(r.v) || r.postpones(s)) {
@@ -558,7 +558,7 @@ func (r *run) open(e *entry) {
 	e.visit = r.v.GetVisit() + r.visits()
 	e.Committed = committed
 	// A transaction that returns to an instance must see its own writes, which its earlier visit has left in the lock.
-	e.lock = p.locks.Find(protocol.AgeOf(r.v), e.key)
+	e.lock = p.locks.Find(txnstate.AgeOf(r.v), e.key)
 	e.Current = cmp.Or(e.lock.Intent(), committed)
 	if e.lock != nil { // it may have scheduled calls without changing the value, and then has no intent
 		e.Calls = e.lock.Change.GetCalls()
@@ -586,7 +586,7 @@ func (r *run) gather() {
 		// Only an instance that was written before has constraints to replace. Searching for every instance would take
 		// quadratic time.
 		if e.lock.Intent() != nil || e.gathered {
-			owner := protocol.OwnerOf(e.first.GetConcern(), e.key)
+			owner := txnstate.OwnerOf(e.first.GetConcern(), e.key)
 			v.Constraints = slices.DeleteFunc(v.Constraints, func(s *rkcyv1.Step) bool { return s.GetOwner() == owner })
 		}
 		v.Constraints = append(v.Constraints, e.deferred...)
@@ -601,7 +601,7 @@ func (r *run) addConstraints() *txn.Error {
 	scheduled := r.v.GetTxn().GetScheduled()
 	// A scheduled call commits together with the claim of its name, so that it has no effect if it was cancelled or
 	// replaced meanwhile. The claim is added once, and not if it is the whole unit.
-	claims := scheduled != nil && !r.returned && !protocol.OnlyClaims(r.v)
+	claims := scheduled != nil && !r.returned && !txnstate.OnlyClaims(r.v)
 	if len(r.v.GetConstraints()) == 0 && !claims {
 		return nil
 	}
@@ -610,11 +610,11 @@ func (r *run) addConstraints() *txn.Error {
 	// Transactions that lock instances in the same order rarely restart. On one instance, the reverse order of the
 	// names gives "read", then "delete", then "create".
 	slices.SortStableFunc(steps, func(a, b *rkcyv1.Step) int {
-		return cmp.Or(protocol.CompareInstances(a, b), cmp.Compare(b.GetCommand(), a.GetCommand()))
+		return cmp.Or(txnstate.CompareInstances(a, b), cmp.Compare(b.GetCommand(), a.GetCommand()))
 	})
 	if claims { // it does not load its instance, so no step may follow it there
-		claim := protocol.Claim(scheduled)
-		claim.Owner = protocol.OwnerOf(claim.GetConcern(), claim.GetKey())
+		claim := txnstate.Claim(scheduled)
+		claim.Owner = txnstate.OwnerOf(claim.GetConcern(), claim.GetKey())
 		steps = append(steps, claim)
 	}
 	for _, s := range steps {

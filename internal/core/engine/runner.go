@@ -6,9 +6,9 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -21,7 +21,7 @@ type runner struct {
 	out *output
 
 	// arena holds the steps, results and changes of the current run.
-	arena protocol.Arena
+	arena txnstate.Arena
 	// call and effect are the arguments of the command that is running.
 	call   modelapi.Call
 	effect modelapi.Effect
@@ -60,7 +60,7 @@ func (r *runner) run(in *run, e *entry, c modelapi.Command, s *rkcyv1.Step) (add
 	s.Result = r.arena.Result(out.Result, out.Version)
 	// The command's own error is a result, which the function may handle and a replay must see again.
 	if out.Err != nil {
-		s.Result.Error = protocol.ErrorToProto(protocol.StepError(out.Err, s))
+		s.Result.Error = txnstate.ErrorToProto(txnstate.StepError(out.Err, s))
 	}
 	in.writePages(s, out.Pages)
 	if out.Change == nil && out.Calls == nil { // it has only read, or has failed
@@ -87,10 +87,10 @@ func (e *entry) apply(v *rkcyv1.Visit, out *modelapi.Effect, limit int) *txn.Err
 	}
 	c := e.change
 	c.Key, c.TxnId, c.Attempt, c.Visit = e.key, v.GetTxn().GetId(), v.GetAttempt(), e.visit
-	c.EffectiveTimeMs, c.Calls = protocol.EffectiveTimeMs(v), e.Calls
+	c.EffectiveTimeMs, c.Calls = txnstate.EffectiveTimeMs(v), e.Calls
 	// The calls become part of a lock's state record, and the size of a batch depends on a bound for that.
-	if len(e.Calls) > 0 && protocol.ExtrasSize(c) > limit {
-		return protocol.ErrTooLarge("list of changes to the instance's scheduled calls", protocol.ExtrasSize(c), limit)
+	if len(e.Calls) > 0 && txnstate.ExtrasSize(c) > limit {
+		return txnstate.ErrTooLarge("list of changes to the instance's scheduled calls", txnstate.ExtrasSize(c), limit)
 	}
 	return nil
 }
@@ -162,12 +162,12 @@ func (r *runner) finished(p *partition, c modelapi.Command, v *rkcyv1.Visit, s *
 	r.report(e)
 }
 
-func (r *runner) functionFinished(p *partition, v *rkcyv1.Visit, call *rkcyv1.Step, out function.Outcome) {
+func (r *runner) functionFinished(p *partition, v *rkcyv1.Visit, call *rkcyv1.Step, out txnfunc.Outcome) {
 	if r.env.cfg.Observer == nil {
 		return
 	}
-	e := Execution{Partition: p.tp, Visit: v, Step: call, Suspended: out.State == function.Suspended || out.State == function.Waiting}
-	e.Diverged = out.State == function.Diverged
+	e := Execution{Partition: p.tp, Visit: v, Step: call, Suspended: out.State == txnfunc.Suspended || out.State == txnfunc.Waiting}
+	e.Diverged = out.State == txnfunc.Diverged
 	if out.Err != nil {
 		e.Err = out.Err
 	}

@@ -10,8 +10,8 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/model"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -83,7 +83,7 @@ func TestBranches(t *testing.T) {
 				x.database.persist(true) // also checks that versions have no gaps
 				for _, concern := range simConcerns {
 					x.takeOver(concern)
-					if x.brokers.end(record.TopicPartition{Topic: processTopic(concern)}) > 0 {
+					if x.brokers.end(logrecord.TopicPartition{Topic: processTopic(concern)}) > 0 {
 						x.again(concern)
 					}
 				}
@@ -117,7 +117,7 @@ func TestUnknownFieldsOfClients(t *testing.T) {
 			instance.ProtoReflect().SetUnknown(unknown)
 			return instance, nil
 		}})
-	set, err := model.New(child)
+	set, err := datamodel.New(child)
 	k.must(err)
 	k.served["process.child"].Model = set
 	k.run(0, create("child", "c1", "x", ""))

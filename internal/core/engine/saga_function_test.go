@@ -10,8 +10,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/core/saga"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -505,10 +505,10 @@ func TestSagaVersion(t *testing.T) {
 	x.restAll()
 	wantSaga(t, current, 0, "")
 	x.wantPaths(current, 1, "alpha/k1", "beta/k1")
-	calls, err := protocol.ResponseCalls(nil, x.outcomeOf(current))
+	calls, err := txnstate.ResponseCalls(nil, x.outcomeOf(current))
 	if err != nil || !slices.EqualFunc(calls, []string{`alpha "k1" Append`, "sleep", `beta "k1" Append`},
 		func(s *rkcyv1.Step, want string) bool {
-			return protocol.Describe(s) == want
+			return txnstate.Describe(s) == want
 		}) {
 		t.Errorf("the response reports %v (%v)", calls, err)
 	}

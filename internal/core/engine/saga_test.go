@@ -9,11 +9,11 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/model"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/saga"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -66,7 +66,7 @@ func TestSagaIsUndone(t *testing.T) {
 				s := x.submitAs(request{saga: true}, sagaThatFails...)
 				for turn := range 12 {
 					c := simConcerns[turn%2]
-					if turn == at && x.brokers.end(record.TopicPartition{Topic: processTopic(c)}) > 0 {
+					if turn == at && x.brokers.end(logrecord.TopicPartition{Topic: processTopic(c)}) > 0 {
 						for _, f := range strings.Split(fault, " and ") {
 							switch f {
 							case "takeover":
@@ -110,10 +110,10 @@ func TestUndoIsInReverse(t *testing.T) {
 	x.submitAs(request{saga: true}, sagaThatFails...)
 	x.restAll()
 	for _, c := range simConcerns {
-		for _, r := range x.brokers.read(record.TopicPartition{Topic: processTopic(c)}, 0) {
+		for _, r := range x.brokers.read(logrecord.TopicPartition{Topic: processTopic(c)}, 0) {
 			p := &rkcyv1.ProcessRecord{}
 			x.unmarshal(r.Value, p)
-			if v := p.GetVisit(); protocol.Undoing(v) {
+			if v := p.GetVisit(); txnstate.Undoing(v) {
 				order = append(order, fmt.Sprintf("%03d undoes step %d on %s/%s", v.GetVisit(), v.GetSaga().GetPosition()+1, c, r.Key))
 			}
 		}
@@ -213,8 +213,8 @@ func TestSagaEndsWhileWaitingForLock(t *testing.T) {
 					holder = x.send(time.Hour, "beta/k0 Append", "alpha/k0 Append <0")
 					// The holder follows the saga in the log. Swap them so that it gets the lock
 					// first.
-					tp := record.TopicPartition{Topic: processTopic("beta")}
-					var records []record.Record
+					tp := logrecord.TopicPartition{Topic: processTopic("beta")}
+					var records []logrecord.Record
 					records = append(records, x.brokers.log[tp]...)
 					x.unnumber("beta", records)
 					n := len(records)
@@ -354,7 +354,7 @@ func TestSagaIsStuck(t *testing.T) {
 	if why := s.response.GetError().GetDetails()[errdetail.CompensationError]; !strings.Contains(why, "not now") {
 		t.Errorf("unexpected compensation error %q", why)
 	}
-	for x.brokers.start[record.TopicPartition{Topic: "state.alpha"}] == 0 {
+	for x.brokers.start[logrecord.TopicPartition{Topic: "state.alpha"}] == 0 {
 		x.send(time.Hour, "alpha/k1 Append", "beta/k1 Append")
 		x.restAll()
 	}
@@ -461,7 +461,7 @@ func TestSagaStatusSurvivesManyErrorDetails(t *testing.T) {
 		}
 	}
 	x := newTable(t)
-	set, err := model.New(def)
+	set, err := datamodel.New(def)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -487,7 +487,7 @@ func TestLargeSagaIsUndone(t *testing.T) {
 		},
 	}, newTable(t).unappend())
 	x := newTable(t)
-	set, err := model.New(def)
+	set, err := datamodel.New(def)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -500,7 +500,7 @@ func TestLargeSagaIsUndone(t *testing.T) {
 			}
 		}
 	}
-	x.served[processTopic("beta")].Model, err = model.New(def)
+	x.served[processTopic("beta")].Model, err = datamodel.New(def)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -525,7 +525,7 @@ func TestStartedSagaIsNotShed(t *testing.T) {
 	x.work("alpha")
 	waits := x.send(time.Hour, "alpha/k0 Append")
 	x.work("alpha")
-	tp := record.TopicPartition{Topic: processTopic("beta")}
+	tp := logrecord.TopicPartition{Topic: processTopic("beta")}
 	held := x.brokers.log[tp]
 	x.brokers.log[tp] = nil // delay the next visit of the "front" transaction
 	saga := x.submitAs(request{saga: true}, "beta/k1 Append", "alpha/k1 Append <0")
@@ -534,7 +534,7 @@ func TestStartedSagaIsNotShed(t *testing.T) {
 	if saga.responses > 0 {
 		t.Fatalf("the saga was shed: %v", saga.response)
 	}
-	records := []record.Record{}
+	records := []logrecord.Record{}
 	for _, r := range held {
 		if r.Topic != "control" {
 			records = append(records, r)

@@ -9,7 +9,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -221,7 +221,7 @@ func TestOutcomeOfLateCallKeepsItsDueTime(t *testing.T) {
 	x.advance(time.Hour)
 	recorded := &rkcyv1.Transaction{}
 	x.unmarshal(x.outcomeOf(call).GetTxn(), recorded)
-	if got := protocol.DueMs(recorded); got != due.UnixMilli() {
+	if got := txnstate.DueMs(recorded); got != due.UnixMilli() {
 		t.Errorf("it was due at %d, want %d", got, due.UnixMilli())
 	}
 }

@@ -6,7 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -28,10 +28,10 @@ const (
 )
 
 // scriptFunctions returns a new set with the functions that run scripts.
-func scriptFunctions() function.Set {
+func scriptFunctions() txnfunc.Set {
 	isolated, saga := txn.NewFunction(scriptName, runScript), txn.NewFunction(sagaScriptName, runScript)
 	saga.Saga = true
-	return function.Set{scriptName: &isolated, sagaScriptName: &saga}
+	return txnfunc.Set{scriptName: &isolated, sagaScriptName: &saga}
 }
 
 // script returns the step that runs a script. A transaction with one line is a single command.

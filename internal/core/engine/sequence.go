@@ -5,8 +5,8 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/record/writerid"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord/writerid"
 )
 
 // outbound assigns sequence numbers to the messages that an engine sends. All messages name the
@@ -20,14 +20,14 @@ type outbound struct {
 	// epoch is the source partition's epoch at the time when the counts were last reset.
 	epoch uint64
 	// counts records the number of messages sent to each partition.
-	counts map[record.TopicPartition]uint64
+	counts map[logrecord.TopicPartition]uint64
 }
 
 // assign sets the writer id and sequence number of each message, except requests forwarded from a retired
 // topic, which keep their own. A retired partition (one replaced by repartitioning) cannot be named as the
 // sender, so if the engine owns no other kind, the messages get no sequence number. That is safe: such an
 // engine only forwards records, and those that are not requests are idempotent.
-func (o *outbound) assign(env *environment, messages []record.Record) {
+func (o *outbound) assign(env *environment, messages []logrecord.Record) {
 	if len(messages) == 0 {
 		return
 	}
@@ -42,13 +42,13 @@ func (o *outbound) assign(env *environment, messages []record.Record) {
 	}
 	// The counts are not persisted. Each epoch starts at 1, which receivers accept after any earlier epoch.
 	if o.counts == nil || o.epoch != o.source.epoch {
-		o.epoch, o.counts = o.source.epoch, map[record.TopicPartition]uint64{}
+		o.epoch, o.counts = o.source.epoch, map[logrecord.TopicPartition]uint64{}
 	}
 	for i := range messages {
 		if m := &messages[i]; m.Writer == 0 { // a forwarded request keeps the number that its edge gave it
-			to := record.TopicPartition{Topic: m.Topic, Partition: m.Partition}
+			to := logrecord.TopicPartition{Topic: m.Topic, Partition: m.Partition}
 			o.counts[to]++
-			m.Writer, m.Sequence = o.writer, record.SequenceNumber(o.epoch, o.counts[to])
+			m.Writer, m.Sequence = o.writer, logrecord.SequenceNumber(o.epoch, o.counts[to])
 		}
 	}
 }

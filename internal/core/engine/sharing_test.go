@@ -10,7 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -74,7 +74,7 @@ func heroStep(key, command string, in *hero) txn.TypedStep[*hero] {
 // keysOn returns n keys that belong to one of two workers of a benchApp.
 func keysOn(worker int32, n int) (keys []string) {
 	for i := 0; len(keys) < n; i++ {
-		if key := fmt.Sprint("k", i); record.NoPartitionKey.Partition(key, benchPartitions)%2 == worker {
+		if key := fmt.Sprint("k", i); logrecord.NoPartitionKey.Partition(key, benchPartitions)%2 == worker {
 			keys = append(keys, key)
 		}
 	}

@@ -6,7 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -30,7 +30,7 @@ func (ch *simChecker) checkKeys() (errs []error) {
 	report := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
 	first := map[string]*simTxn{} // the committed transaction of each key
 	for _, x := range ch.sim.edge.order {
-		original, err := protocol.IDFromBytes(x.response.GetOriginalTxnId())
+		original, err := txnstate.IDFromBytes(x.response.GetOriginalTxnId())
 		switch {
 		case err != nil && x.repeatOnly && (x.response.GetError() == nil || len(x.parts) > 0):
 			report("%v was only to repeat the key %s, but has run", x.id, x.key)

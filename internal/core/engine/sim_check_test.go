@@ -17,7 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/invariant"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -405,8 +405,8 @@ func TestSimulationReplays(t *testing.T) {
 		}
 		a, b := run(), run()
 		// Values are compared by size, because protobuf writes maps in any order.
-		same := func(x, y record.Record) bool { return bytes.Equal(x.Key, y.Key) && len(x.Value) == len(y.Value) }
-		if a.cluster.stats != b.cluster.stats || !maps.EqualFunc(a.brokers.log, b.brokers.log, func(x, y []record.Record) bool {
+		same := func(x, y logrecord.Record) bool { return bytes.Equal(x.Key, y.Key) && len(x.Value) == len(y.Value) }
+		if a.cluster.stats != b.cluster.stats || !maps.EqualFunc(a.brokers.log, b.brokers.log, func(x, y []logrecord.Record) bool {
 			return slices.EqualFunc(x, y, same)
 		}) {
 			t.Errorf("seed %d is not deterministic; look for a dependency on map order", 42+seed)

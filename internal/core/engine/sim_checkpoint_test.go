@@ -5,18 +5,18 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
-func sortedPartitions[V any](m map[record.TopicPartition]V) []record.TopicPartition {
-	return slices.SortedFunc(maps.Keys(m), func(a, b record.TopicPartition) int {
+func sortedPartitions[V any](m map[logrecord.TopicPartition]V) []logrecord.TopicPartition {
+	return slices.SortedFunc(maps.Keys(m), func(a, b logrecord.TopicPartition) int {
 		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 	})
 }
 
 // processPartitions returns all partitions that the group has assigned.
-func (cl *simCluster) processPartitions() []record.TopicPartition {
-	all := map[record.TopicPartition]bool{}
+func (cl *simCluster) processPartitions() []logrecord.TopicPartition {
+	all := map[logrecord.TopicPartition]bool{}
 	for _, tps := range cl.deal {
 		for _, tp := range tps {
 			all[tp] = true
@@ -26,36 +26,36 @@ func (cl *simCluster) processPartitions() []record.TopicPartition {
 }
 
 // checkpoint returns the current checkpoint of a process partition.
-func (br *simBrokers) checkpoint(tp record.TopicPartition) (c Checkpoint) {
-	for _, r := range br.read(record.TopicPartition{Topic: br.sim.served[tp.Topic].Topics.State, Partition: tp.Partition}, 0) {
+func (br *simBrokers) checkpoint(tp logrecord.TopicPartition) (c Checkpoint) {
+	for _, r := range br.read(logrecord.TopicPartition{Topic: br.sim.served[tp.Topic].Topics.State, Partition: tp.Partition}, 0) {
 		br.sim.must(c.Read(r))
 	}
 	return c
 }
 
 // sendLate models a send that has timed out: the record either arrives later or is lost.
-func (cl *simCluster) sendLate(r record.Record) {
+func (cl *simCluster) sendLate(r logrecord.Record) {
 	if cl.sim.rng.IntN(2) == 0 {
-		cl.zombies = append(cl.zombies, &simOutbox{items: []simItem{{Record: r, bulk: true, last: map[record.TopicPartition]int64{}}}})
+		cl.zombies = append(cl.zombies, &simOutbox{items: []simItem{{Record: r, bulk: true, last: map[logrecord.TopicPartition]int64{}}}})
 	}
 }
 
 // writeCheckpoints appends checkpoints. As in production, a worker that was removed from the group
 // can still write them.
-func (cl *simCluster) writeCheckpoints(w *simWorker, checkpoints map[record.TopicPartition]Checkpoint) {
+func (cl *simCluster) writeCheckpoints(w *simWorker, checkpoints map[logrecord.TopicPartition]Checkpoint) {
 	for _, tp := range sortedPartitions(checkpoints) {
 		c, state := checkpoints[tp], w.engine.env.partitions[tp].stateTP()
 		if !cl.sim.table && cl.sim.rng.IntN(20) == 0 {
 			cl.sendLate(c.Record(state))
 			continue
 		}
-		w.engine.CheckpointWritten(tp, c, cl.sim.brokers.append([]record.Record{c.Record(state)})[state])
+		w.engine.CheckpointWritten(tp, c, cl.sim.brokers.append([]logrecord.Record{c.Record(state)})[state])
 		cl.sim.brokers.commitOffset(w, tp, c)
 	}
 }
 
 // commitOffset commits a group offset, and reports whether the worker is still a member.
-func (br *simBrokers) commitOffset(w *simWorker, tp record.TopicPartition, c Checkpoint) bool {
+func (br *simBrokers) commitOffset(w *simWorker, tp logrecord.TopicPartition, c Checkpoint) bool {
 	if w.generation == br.sim.cluster.generation {
 		br.offsets[tp] = c
 	}
@@ -70,11 +70,11 @@ func (cl *simCluster) placeClaim(claim *EpochClaim, calm bool) bool {
 		cl.sendLate(rec)
 		return false
 	}
-	claim.Offset = cl.sim.brokers.append([]record.Record{rec})[claim.State]
+	claim.Offset = cl.sim.brokers.append([]logrecord.Record{rec})[claim.State]
 	if !calm && cl.sim.rng.IntN(2) == 0 {
 		cl.sim.brokers.truncate()
 	}
-	claim.Err = claim.Decide(func(from, end int64, fn func(record.Record) error) error {
+	claim.Err = claim.Decide(func(from, end int64, fn func(logrecord.Record) error) error {
 		for _, r := range cl.sim.brokers.read(claim.State, from) {
 			if r.Offset < end {
 				cl.sim.must(fn(r))

@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -27,7 +27,7 @@ func (s *sim) colocate() {
 
 // key returns the key of the kth initial instance of a Concern.
 func (s *sim) key(k int) string {
-	if s.partitioner == record.NoPartitionKey {
+	if s.partitioner == logrecord.NoPartitionKey {
 		return simKey(k)
 	}
 	return fmt.Sprint(simKey(k), "/", k%simRealms)
@@ -35,7 +35,7 @@ func (s *sim) key(k int) string {
 
 // tag returns the prefix of the nth idempotency key.
 func (s *sim) tag(n int) string {
-	if realm := n % (simRealms + 1); s.partitioner != record.NoPartitionKey && realm < simRealms {
+	if realm := n % (simRealms + 1); s.partitioner != logrecord.NoPartitionKey && realm < simRealms {
 		return fmt.Sprint("{", realm, "}")
 	}
 	return ""
@@ -95,7 +95,7 @@ func TestRecoveryPlacesByPartitionKey(t *testing.T) {
 		Coordinator: "alpha", ResponsePartitions: 1, Bounds: &rkcyv1.IdempotencyBounds{},
 	}
 	for realm := range partitions {
-		tx, err := protocol.NewTransaction(txn.ID{15: byte(realm + 1)},
+		tx, err := txnstate.NewTransaction(txn.ID{15: byte(realm + 1)},
 			txn.Step{Concern: "alpha", Key: fmt.Sprint(realm, "/k"), Command: "Append"}, now, now.Add(time.Hour))
 		if err != nil {
 			t.Fatal(err)

@@ -7,7 +7,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/locktable"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -16,11 +16,11 @@ import (
 // time when its worker has not yet learned of the commit. A client that has a response may
 // immediately read the written instances from their owners. Each read must wait, or return that
 // write or a later one.
-func (ch *simChecker) checkDirect(records []record.Record) {
+func (ch *simChecker) checkDirect(records []logrecord.Record) {
 	if ch.sim.moving.on { // the check supports only the first generation of topics
 		return
 	}
-	var responses []record.Record
+	var responses []logrecord.Record
 	for _, r := range records {
 		responses = append(responses, r.Split()...)
 	}
@@ -45,7 +45,7 @@ func (ch *simChecker) checkDirectRead(id txn.ID, concern, key string) {
 	if err != nil {
 		ch.sim.fail("%v", err)
 	}
-	tp := record.TopicPartition{Topic: topic, Partition: n}
+	tp := logrecord.TopicPartition{Topic: topic, Partition: n}
 	for _, w := range ch.sim.cluster.workers {
 		p := w.engine.env.partitions[tp]
 		if p == nil || w.generation != ch.sim.cluster.generation {
@@ -72,7 +72,7 @@ func (ch *simChecker) checkDirectRead(id txn.ID, concern, key string) {
 		if look.Absent && value.GetVersion() > 0 {
 			ch.sim.fail("a read of %s/%s after %s finds that it does not exist", concern, key, id)
 		}
-		changes := ch.feed[record.TopicPartition{Topic: "storage." + concern, Partition: n}]
+		changes := ch.feed[logrecord.TopicPartition{Topic: "storage." + concern, Partition: n}]
 		at := -1
 		for i, c := range changes {
 			if c.GetKey() == key && txn.ID(c.GetTxnId()) == id {

@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/record/writerid"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord/writerid"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -25,7 +25,7 @@ type simEnvironment struct {
 	// edgeSkew is how far the edge's clock is ahead.
 	edgeSkew time.Duration
 	// recent lists all appended records, in order.
-	recent []record.Record
+	recent []logrecord.Record
 
 	// trustAcks reintroduces a bug: an acknowledgement without an offset counts as success.
 	trustAcks bool
@@ -66,7 +66,7 @@ func (s *sim) disturb() {
 
 // falseAck decides whether the client reports r as delivered, without an offset, although no broker
 // wrote it. Later records for the same partition are written.
-func (br *simBrokers) falseAck(r record.Record) bool {
+func (br *simBrokers) falseAck(r logrecord.Record) bool {
 	if br.sim.table || !br.sim.crashes(100) {
 		return false
 	}
@@ -83,7 +83,7 @@ func (br *simBrokers) resend() {
 	}
 	if len(records) > 0 {
 		br.sim.say("the client resends a record")
-		br.append([]record.Record{records[br.sim.rng.IntN(len(records))]})
+		br.append([]logrecord.Record{records[br.sim.rng.IntN(len(records))]})
 	}
 }
 
@@ -94,7 +94,7 @@ func (br *simBrokers) resendCommit() {
 	if len(journal) == 0 {
 		return
 	}
-	if r := journal[max(len(journal)-1-br.sim.rng.IntN(3), 0)]; r.kind != record.JournalAcquire && r.kind != record.JournalSeal {
+	if r := journal[max(len(journal)-1-br.sim.rng.IntN(3), 0)]; r.kind != logrecord.JournalAcquire && r.kind != logrecord.JournalSeal {
 		br.sim.say("the client resends a commit of %x", r.writer)
 		br.journals[w.journal] = append(journal, r)
 	}
@@ -182,12 +182,12 @@ func (cl *simCluster) dropNumbers(e *Engine, in *message) {
 	}
 }
 
-func (cl *simCluster) forgetWriters(in *inbound, r *record.Record) {
+func (cl *simCluster) forgetWriters(in *inbound, r *logrecord.Record) {
 	if cl.sim.env.started == nil {
 		cl.sim.env.started = map[[2]uint64]time.Time{}
 	}
 	key := func(writer, number uint64) [2]uint64 {
-		epoch, _ := record.SplitSequenceNumber(number)
+		epoch, _ := logrecord.SplitSequenceNumber(number)
 		return [2]uint64{writer, epoch}
 	}
 	at := r.Time
@@ -213,7 +213,7 @@ func (ch *simChecker) checkSequences() (errs []error) {
 		}
 	}
 	for _, c := range ch.sim.concerns {
-		for _, r := range ch.sim.brokers.read(record.TopicPartition{Topic: "error." + c}, 0) {
+		for _, r := range ch.sim.brokers.read(logrecord.TopicPartition{Topic: "error." + c}, 0) {
 			q := &rkcyv1.DeadLetter{}
 			ch.sim.unmarshal(r.Value, q)
 			if slices.Contains([]rkcyv1.Disposition{

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"testing"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
 // simFragments makes a run split its commits, and append their records one event at a time.
@@ -28,7 +28,7 @@ func joinFragments(records []journaled) (value []byte) {
 	for _, r := range records[:len(records)-1] {
 		switch {
 		case r.writer != manifest.writer:
-		case r.kind == record.JournalFragment:
+		case r.kind == logrecord.JournalFragment:
 			value = append(value, r.value...)
 		default:
 			value = nil

@@ -5,14 +5,14 @@ import (
 	"slices"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/statelog"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/record/writerid"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord/writerid"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // journaled is a record of a journal.
 type journaled struct {
-	kind   record.JournalKind
+	kind   logrecord.JournalKind
 	writer uint64
 	value  []byte
 }
@@ -26,22 +26,22 @@ type simOutbox struct {
 
 // simItem is a record in transit. An item without a topic marks the end of a batch.
 type simItem struct {
-	record.Record
+	logrecord.Record
 	response bool
 	bulk     bool              // goes to a state or storage topic, so responses need not wait for it
 	relay    *simRelay         // is also sent directly
 	report   *rkcyv1.CutReport // goes to the cut topic, after all earlier messages
 	batch    *Batch            // the batch that ends here
 	from     int64             // journal offset after that batch
-	last     map[record.TopicPartition]int64
+	last     map[logrecord.TopicPartition]int64
 }
 
 // counts reports whether a record that writer appends to a journal now is valid, that is, whether
 // the writer has not been sealed.
-func (br *simBrokers) counts(journal record.TopicPartition, writer uint64) bool {
+func (br *simBrokers) counts(journal logrecord.TopicPartition, writer uint64) bool {
 	for _, r := range slices.Backward(br.journals[journal]) {
-		if r.writer == writer && (r.kind == record.JournalAcquire || r.kind == record.JournalSeal) {
-			return r.kind == record.JournalAcquire
+		if r.writer == writer && (r.kind == logrecord.JournalAcquire || r.kind == logrecord.JournalSeal) {
+			return r.kind == logrecord.JournalAcquire
 		}
 	}
 	return false
@@ -88,7 +88,7 @@ func (cl *simCluster) appendFlight(w *simWorker, calm bool) bool {
 		b.Offset = w.next
 		value := b.Marshal(nil)
 		cl.sim.checker.checkSizes(b, value)
-		w.records = new(record.SplitCommit(value, cmp.Or(f.bytes, len(value))))
+		w.records = new(logrecord.SplitCommit(value, cmp.Or(f.bytes, len(value))))
 	}
 	for last := false; !last; {
 		kind, value := w.records.Next()
@@ -131,20 +131,20 @@ func (cl *simCluster) appendFlight(w *simWorker, calm bool) bool {
 
 // dispatch adds the effects of a batch to the worker's outbox.
 func (cl *simCluster) dispatch(w *simWorker, b *Batch) {
-	last := map[record.TopicPartition]int64{}
-	for _, r := range slices.Concat(b.StateRecords, record.AggregateChanges(b.Changes)) {
+	last := map[logrecord.TopicPartition]int64{}
+	for _, r := range slices.Concat(b.StateRecords, logrecord.AggregateChanges(b.Changes)) {
 		w.out.items = append(w.out.items, simItem{Record: r, last: last, bulk: true})
 	}
 	for _, r := range b.Messages {
 		w.out.items = append(w.out.items, simItem{Record: r, last: last, relay: cl.sim.relays.send(r)})
 	}
-	for _, r := range record.Aggregate(slices.Clone(b.Responses)) {
+	for _, r := range logrecord.Aggregate(slices.Clone(b.Responses)) {
 		w.out.items = append(w.out.items, simItem{Record: r, response: true, last: last})
 	}
 	if b.Report != nil && cl.sim.bugs.earlyReports {
 		cl.report(b.Report)
 	} else if b.Report != nil {
-		w.out.items = append(w.out.items, simItem{Record: record.Record{Topic: "cut"}, response: true, report: b.Report})
+		w.out.items = append(w.out.items, simItem{Record: logrecord.Record{Topic: "cut"}, response: true, report: b.Report})
 	}
 	w.out.items = append(w.out.items, simItem{batch: b, from: w.next, last: last})
 }
@@ -193,7 +193,7 @@ func (cl *simCluster) deliver(o *simOutbox, w *simWorker, n int) {
 		case n > 0 && cl.sim.brokers.falseAck(item.Record):
 			o.broken = o.broken || !cl.sim.env.trustAcks
 		default:
-			for tp, at := range cl.sim.brokers.append([]record.Record{item.Record}) {
+			for tp, at := range cl.sim.brokers.append([]logrecord.Record{item.Record}) {
 				item.last[tp] = at
 			}
 		}
@@ -227,14 +227,14 @@ func (cl *simCluster) rebalance(all bool) {
 		}
 	}
 	cl.generation++
-	cl.deal = map[*simWorker][]record.TopicPartition{}
+	cl.deal = map[*simWorker][]logrecord.TopicPartition{}
 	for _, c := range cl.sim.concerns {
 		for p := range cl.sim.count(c) {
 			w := cl.workers[cl.sim.rng.IntN(len(cl.workers))]
-			if cl.sim.partitioner != record.NoPartitionKey {
+			if cl.sim.partitioner != logrecord.NoPartitionKey {
 				w = cl.workers[(int(p)+cl.generation)%len(cl.workers)]
 			}
-			cl.deal[w] = append(cl.deal[w], record.TopicPartition{Topic: cl.sim.topic(c), Partition: p})
+			cl.deal[w] = append(cl.deal[w], logrecord.TopicPartition{Topic: cl.sim.topic(c), Partition: p})
 		}
 	}
 	cl.dealRetired()
@@ -363,7 +363,7 @@ func (cl *simCluster) adopt(w *simWorker, calm bool) {
 // effects, and reads the state and storage partitions.
 func (cl *simCluster) takeOver(w *simWorker, r *simRestore, calm bool) {
 	served := cl.sim.served[r.tp.Topic]
-	storage := record.TopicPartition{Topic: served.Topics.Storage, Partition: r.tp.Partition}
+	storage := logrecord.TopicPartition{Topic: served.Topics.Storage, Partition: r.tp.Partition}
 	restorer := newRestorer(newPartition(r.tp, served), cl.sim.database.applied[storage].Number)
 	readState := func() { cl.readState(restorer) }
 	warm := cl.takeCopy(w, r.tp)
@@ -413,13 +413,13 @@ func (cl *simCluster) takeOver(w *simWorker, r *simRestore, calm bool) {
 
 // checkResent fails if a takeover has resent a message whose predecessor is neither in the log nor committed by its
 // receiver. The receiver would drop it, and the responses of the takeover would overtake it.
-func (ch *simChecker) checkResent(messages []record.Record) {
+func (ch *simChecker) checkResent(messages []logrecord.Record) {
 	for _, m := range messages {
-		precedes := func(r record.Record) bool {
+		precedes := func(r logrecord.Record) bool {
 			return r.Writer == m.Writer && r.Sequence == m.Sequence-1 && r.Topic == m.Topic && r.Partition == m.Partition
 		}
-		if _, n := record.SplitSequenceNumber(m.Sequence); n <= 1 || writerid.SendsRequests(m.Writer) ||
-			slices.ContainsFunc(ch.sim.brokers.log[record.TopicPartition{Topic: m.Topic, Partition: m.Partition}], precedes) ||
+		if _, n := logrecord.SplitSequenceNumber(m.Sequence); n <= 1 || writerid.SendsRequests(m.Writer) ||
+			slices.ContainsFunc(ch.sim.brokers.log[logrecord.TopicPartition{Topic: m.Topic, Partition: m.Partition}], precedes) ||
 			slices.ContainsFunc(ch.sim.relays.sent, func(r *simRelay) bool { return r.confirmed && precedes(r.record) }) {
 			continue
 		}
@@ -430,11 +430,11 @@ func (ch *simChecker) checkResent(messages []record.Record) {
 // acquireJournal starts a journal in the partition with the number of the worker's first partition. Workers whose first
 // partitions differ only in their Concern share it.
 func (cl *simCluster) acquireJournal(w *simWorker) {
-	w.journal = record.TopicPartition{Topic: "journal", Partition: w.owns[0].Partition}
+	w.journal = logrecord.TopicPartition{Topic: "journal", Partition: w.owns[0].Partition}
 	cl.sim.brokers.writers++
 	w.writer = uint64(cl.sim.now.Unix())<<32 | cl.sim.brokers.writers<<1 //nolint:gosec // the value is never negative
 	cl.sim.brokers.journals[w.journal] = append(cl.sim.brokers.journals[w.journal],
-		journaled{kind: record.JournalAcquire, writer: w.writer})
+		journaled{kind: logrecord.JournalAcquire, writer: w.writer})
 	w.next = int64(len(cl.sim.brokers.journals[w.journal]))
 	w.delivered = w.next
 	cl.sim.say("%s[%d] has writer %x from %d on", w.journal.Topic, w.journal.Partition, w.writer, w.next)
@@ -448,24 +448,24 @@ func (cl *simCluster) catchUp(w *simWorker) {
 }
 
 // replayOrder returns the records of a tail in the order in which a processor writes them again.
-func replayOrder(t *Tail) []record.Record {
+func replayOrder(t *Tail) []logrecord.Record {
 	return slices.Concat(t.Messages, t.Changes, t.State, t.Responses)
 }
 
 // tail seals the writer of a checkpoint and reads its commits after that checkpoint.
 func (br *simBrokers) tail(c Checkpoint) *Tail {
 	if !br.sim.bugs.sealOff && br.counts(c.Journal, c.Writer) {
-		br.journals[c.Journal] = append(br.journals[c.Journal], journaled{kind: record.JournalSeal, writer: c.Writer})
+		br.journals[c.Journal] = append(br.journals[c.Journal], journaled{kind: logrecord.JournalSeal, writer: c.Writer})
 	}
-	t, values := NewTail(c.From), record.NewCommitAssembler(c.Writer, c.From)
+	t, values := NewTail(c.From), logrecord.NewCommitAssembler(c.Writer, c.From)
 	records := br.journals[c.Journal][c.From:]
 	for i, r := range records {
-		value, committed, err := values.Add(c.From+int64(i), record.JournalKey(r.kind, r.writer), r.value)
+		value, committed, err := values.Add(c.From+int64(i), logrecord.JournalKey(r.kind, r.writer), r.value)
 		br.sim.must(err)
 		if !committed {
 			continue
 		}
-		if r.kind == record.JournalManifest {
+		if r.kind == logrecord.JournalManifest {
 			br.sim.fragments.assembled++
 			if br.sim.fragments.manifestOff {
 				value = joinFragments(records[:i+1])
@@ -479,7 +479,7 @@ func (br *simBrokers) tail(c Checkpoint) *Tail {
 // readState gives a restorer the records of its state partition that it has not seen yet.
 func (cl *simCluster) readState(r *Restorer) {
 	stateTP := r.p.stateTP()
-	give := func(rec record.Record) {
+	give := func(rec logrecord.Record) {
 		if cl.sim.bugs.snapshotMarkOff && string(rec.Key) == statelog.KeySnapshot {
 			return
 		}

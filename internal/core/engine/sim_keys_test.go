@@ -13,8 +13,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/idempotency"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -61,7 +61,7 @@ func (s *sim) retryEagerly() { s.edge.retries, s.relays.on, s.env.steadiness = t
 // until the end of the run.
 func (s *sim) isSlow(o *simOutbox, item simItem) bool {
 	return s.edge.retries && o == s.cluster.workers[0].out && strings.HasPrefix(item.Topic, "process") &&
-		slices.ContainsFunc(item.Split(), func(r record.Record) bool {
+		slices.ContainsFunc(item.Split(), func(r logrecord.Record) bool {
 			m := &rkcyv1.ProcessRecord{}
 			s.unmarshal(r.Value, m)
 			return m.GetMarker().GetCommit()
@@ -79,7 +79,7 @@ func TestSimulationRetries(t *testing.T) {
 }
 
 // storeKeys writes a block of a storage partition to the database.
-func (db *simDatabase) storeKeys(tp record.TopicPartition, c *rkcyv1.Change) {
+func (db *simDatabase) storeKeys(tp logrecord.TopicPartition, c *rkcyv1.Change) {
 	generation, _ := strconv.ParseUint(tp.Topic[strings.LastIndexByte(tp.Topic, '.')+1:], 10, 32) // the first generation has no suffix
 	db.sim.idempotency.table.Insert(uint32(generation), tp.Partition, []*rkcyv1.Change{c}, db.sim.now)
 	records, err := idempotency.Records(c.GetOutcomes())
@@ -103,7 +103,7 @@ func (s *sim) outcomeOf(x *simTxn) *rkcyv1.Response {
 	if len(all) == 0 {
 		s.fail("%v has no outcome record", x.id)
 	}
-	return all[max(slices.IndexFunc(all, func(r *rkcyv1.Response) bool { return !protocol.IsStuck(r) }), 0)]
+	return all[max(slices.IndexFunc(all, func(r *rkcyv1.Response) bool { return !txnstate.IsStuck(r) }), 0)]
 }
 
 // checkOutcomes fails unless the database has exactly one record of the success of each transaction that has
@@ -163,7 +163,7 @@ func (*simChecker) lookupFailed(x *simTxn) bool {
 func (x *table) flushKeys() {
 	for _, c := range simConcerns {
 		for i := range x.partitions {
-			tp := record.TopicPartition{Topic: "storage." + c, Partition: i}
+			tp := logrecord.TopicPartition{Topic: "storage." + c, Partition: i}
 			for _, r := range x.brokers.read(tp, x.database.applied[tp].Next) {
 				if r.Sequence != x.database.applied[tp].Number+1 {
 					continue
@@ -171,10 +171,10 @@ func (x *table) flushKeys() {
 				change := &rkcyv1.Change{}
 				x.unmarshal(r.Value, change)
 				x.database.store(tp, change)
-				x.database.applied[tp] = record.AppliedOffset{Next: r.Next(), Number: r.Sequence}
+				x.database.applied[tp] = logrecord.AppliedOffset{Next: r.Next(), Number: r.Sequence}
 			}
 			for _, w := range x.cluster.workers {
-				w.engine.advance(record.TopicPartition{Topic: processTopic(c), Partition: i}, x.database.applied[tp].Number)
+				w.engine.advance(logrecord.TopicPartition{Topic: processTopic(c), Partition: i}, x.database.applied[tp].Number)
 			}
 		}
 	}

@@ -10,7 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -62,7 +62,7 @@ func (s *sim) runLedger() {
 	s.ledger, s.concerns, s.edge.sagas = l, nil, true
 	s.env.steadiness = s.rng.IntN(4)
 	var err error
-	s.functions, err = function.NewSet(txn.NewSaga(ledgerSagaName, l.saga), txn.NewFunction(ledgerTransferName, ledgerTransfer))
+	s.functions, err = txnfunc.NewSet(txn.NewSaga(ledgerSagaName, l.saga), txn.NewFunction(ledgerTransferName, ledgerTransfer))
 	s.must(err)
 	for _, c := range simConcerns {
 		def := enginetest.ListDefinition(c)

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/cache"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/storage/memstore"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -94,7 +94,7 @@ func (d testDatabase) LoadKeys(keys []string, _ time.Duration) KeyLookup {
 	return d.lookUp(keys)
 }
 
-func (d testDatabase) LoadCalls(q protocol.CallQuery) ([]protocol.StoredCall, error) {
+func (d testDatabase) LoadCalls(q txnstate.CallQuery) ([]txnstate.StoredCall, error) {
 	if d.down || q.Concern == d.unreadable {
 		return nil, errDatabaseDown()
 	}
@@ -223,7 +223,7 @@ func (cl *simCluster) scan(scan *KeyScan, calm bool) {
 		s.idempotency.table.Scan(scan.Generation, scan.Partition.Partition, s.now.Add(-scan.Window), scan.AddTerms)
 	case scan.Concern != "" && !s.bugs.tableScansOff:
 		var keys []string
-		scan.Deleted = record.DeletedVersions{}
+		scan.Deleted = logrecord.DeletedVersions{}
 		for at, row := range s.database.rows {
 			if key, ok := strings.CutPrefix(at, scan.Concern+"/"); ok && row.GetVersion() > 0 {
 				keys = append(keys, key)

@@ -4,10 +4,10 @@ import (
 	"math"
 	"testing"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/consistentcut"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/idempotency"
-	"github.com/rocketcycle/rocketcycle/internal/core/frontier"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -90,13 +90,13 @@ func (l *simLoss) resolve(s *sim) {
 	l.resolved = true
 	for _, m := range l.messages {
 		for i := range s.count(m.concern) { // a repartitioning may have moved the locks, and other partitions ignore the message
-			s.brokers.append([]record.Record{{Topic: s.topic(m.concern), Partition: i, Value: m.value}})
+			s.brokers.append([]logrecord.Record{{Topic: s.topic(m.concern), Partition: i, Value: m.value}})
 		}
 	}
 }
 
 // recordCut records the transactions of a cut that the database has applied.
-func (l *simLoss) recordCut(batches []sink.Batch) {
+func (l *simLoss) recordCut(batches []storageapi.Batch) {
 	for _, b := range batches {
 		for _, c := range b.Changes {
 			id, attempt := c.GetTxnId(), c.GetAttempt()
@@ -137,7 +137,7 @@ func (l *simLoss) checkChange(s *sim, c *rkcyv1.Change) {
 }
 
 // checkTear fails if a cut is withheld for a transaction that has lost no message.
-func (l *simLoss) checkTear(s *sim, tear *frontier.Tear) {
+func (l *simLoss) checkTear(s *sim, tear *consistentcut.Tear) {
 	if l == nil || !l.affected[tear.Txn] {
 		s.fail("nothing was lost, but %v", tear)
 		return

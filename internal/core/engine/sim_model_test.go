@@ -14,7 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/indextree"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -349,7 +349,7 @@ func (p *simPrograms) reported(id unitID, steps map[txn.ID][]*rkcyv1.Step) *rkcy
 	case !p.sim.edge.txns[id.txn].saga && r != nil && (r.GetError() == nil || isProgramError(r.GetError())):
 		return &rkcyv1.StepResult{Value: r.GetValue(), Error: r.GetError()}
 	case id.position >= len(all):
-	case all[id.position].GetCommand() == "Pay" || protocol.Describe(all[id.position]) == "sleep":
+	case all[id.position].GetCommand() == "Pay" || txnstate.Describe(all[id.position]) == "sleep":
 		// Such a step has no execution. This one preceded a restart, after which the saga had another version.
 	case !id.undo:
 		return all[id.position].GetResult()
@@ -391,7 +391,7 @@ func (p *simPrograms) check() error {
 		}
 		if x.saga {
 			var err error
-			steps[x.id], err = protocol.ResponseCalls(nil, p.sim.outcomeOf(x))
+			steps[x.id], err = txnstate.ResponseCalls(nil, p.sim.outcomeOf(x))
 			p.sim.must(err)
 		}
 	}
@@ -432,7 +432,7 @@ func (m *serialModel) runUnits(steps map[txn.ID][]*rkcyv1.Step) error {
 	}
 	for _, x := range order {
 		got, want := p.reported(x.unitID, steps), m.run(x)
-		p.sim.say("model: %+v %s: %q, %v", x.unitID, protocol.Describe(x.call), want.value, want.err)
+		p.sim.say("model: %+v %s: %q, %v", x.unitID, txnstate.Describe(x.call), want.value, want.err)
 		err := m.checkChanges(x, changes[awaitedAttempt{x.txn, x.attempt}])
 		switch code := got.GetError().GetCode(); {
 		case code == errcode.DeadlineExceeded: // the timeout of Await; see checkWait
@@ -442,7 +442,7 @@ func (m *serialModel) runUnits(steps map[txn.ID][]*rkcyv1.Step) error {
 			err = fmt.Errorf("its result is %v, but the model returns %q, %v", got, want.value, want.err)
 		}
 		if err != nil {
-			return fmt.Errorf("%v, step %d, attempt %d, %s: %w", x.txn, x.position+1, x.attempt, protocol.Describe(x.call), err)
+			return fmt.Errorf("%v, step %d, attempt %d, %s: %w", x.txn, x.position+1, x.attempt, txnstate.Describe(x.call), err)
 		}
 		kind := cmp.Or(x.call.GetFunction(), x.call.GetCommand())
 		if p.sim.edge.txns[x.txn].saga {
@@ -459,7 +459,7 @@ func (m *serialModel) runUnits(steps map[txn.ID][]*rkcyv1.Step) error {
 var errSagaAborted = errors.New("the platform has aborted the saga")
 
 func sameCall(a, b *rkcyv1.Step) bool {
-	return protocol.SameInstance(a, b) && a.GetCommand() == b.GetCommand() && a.GetFunction() == b.GetFunction() &&
+	return txnstate.SameInstance(a, b) && a.GetCommand() == b.GetCommand() && a.GetFunction() == b.GetFunction() &&
 		bytes.Equal(a.GetPayload(), b.GetPayload())
 }
 
@@ -507,14 +507,14 @@ func (m *serialModel) checkSaga(x *simTxn, steps []*rkcyv1.Step) error {
 }
 
 func (s *modelSaga) report(position int, format string, args ...any) {
-	s.errs = append(s.errs, fmt.Errorf("step %d, %s, %s", position+1, protocol.Describe(s.calls[position]), fmt.Sprintf(format, args...)))
+	s.errs = append(s.errs, fmt.Errorf("step %d, %s, %s", position+1, txnstate.Describe(s.calls[position]), fmt.Sprintf(format, args...)))
 }
 
 // next verifies that a unit has made a call, after the saga's earlier units. It returns nil otherwise.
 func (s *modelSaga) next(id unitID, call *rkcyv1.Step) *modelUnit {
 	u := s.units[id]
 	if u == nil || !sameCall(u.call, call) || u.index <= s.index {
-		s.report(id.position, "has not run %s, or not in order", protocol.Describe(call))
+		s.report(id.position, "has not run %s, or not in order", txnstate.Describe(call))
 		return nil
 	}
 	s.index = u.index
@@ -547,7 +547,7 @@ func (s *modelSaga) call(call *rkcyv1.Step, ready func([]byte) bool) ([]byte, er
 		return nil, errSagaAborted
 	}
 	if result.GetError() != nil {
-		return nil, protocol.ErrorFromProto(result.GetError())
+		return nil, txnstate.ErrorFromProto(result.GetError())
 	}
 	return result.GetValue(), nil
 }

@@ -8,7 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/saga"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -91,7 +91,7 @@ func (cl *simCluster) died(w *simWorker) bool {
 func (cl *simCluster) savePoisonCandidates(e *Engine) {
 	for tp, c := range e.PoisonCandidates {
 		if !cl.sim.lethal.dead {
-			cl.sim.brokers.append([]record.Record{c.Record(e.env.partitions[tp].stateTP())})
+			cl.sim.brokers.append([]logrecord.Record{c.Record(e.env.partitions[tp].stateTP())})
 		}
 	}
 }
@@ -107,7 +107,7 @@ func (cl *simCluster) recordAttempts(e *Engine) {
 // lethalDeadLetters returns the dead letters of handlers that killed their process.
 func (ch *simChecker) lethalDeadLetters() (out []*rkcyv1.DeadLetter) {
 	for _, c := range ch.sim.concerns {
-		for _, r := range ch.sim.brokers.read(record.TopicPartition{Topic: "error." + c}, 0) {
+		for _, r := range ch.sim.brokers.read(logrecord.TopicPartition{Topic: "error." + c}, 0) {
 			q := &rkcyv1.DeadLetter{}
 			ch.sim.unmarshal(r.Value, q)
 			if strings.Contains(q.GetReason(), "crashed its process") {

@@ -10,9 +10,9 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
+	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/internal/core/indextree"
-	"github.com/rocketcycle/rocketcycle/internal/core/model"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -96,14 +96,14 @@ func (s *sim) itemDefinitions() []concern.Definition {
 		Value: func(m proto.Message) string { return itemOf(m).group },
 		Order: func(m proto.Message) []byte { return itemOf(m).order() },
 	}}
-	return []concern.Definition{alpha, beta, model.UniqueConcern(alpha.Unique[0]), model.IndexConcern(alpha.Indexes[0], alpha)}
+	return []concern.Definition{alpha, beta, datamodel.UniqueConcern(alpha.Unique[0]), datamodel.IndexConcern(alpha.Indexes[0], alpha)}
 }
 
 // order returns the sort key of an item. It is so long that a page has room for only two, so most lists are trees.
 func (i item) order() []byte { return fmt.Appendf(nil, "%0800d", 1_000_000+i.count) }
 
 // functionsOf returns the functions of version 0 or 1 of the application.
-func (p *simPrograms) functionsOf(version int) function.Set {
+func (p *simPrograms) functionsOf(version int) txnfunc.Set {
 	transaction := func(name string) txn.Function {
 		f := txn.NewFunction(name, func(tx txn.Tx, in *list) (*list, error) {
 			r := p.begin(tx, name, in)
@@ -119,7 +119,7 @@ func (p *simPrograms) functionsOf(version int) function.Set {
 		return r.run(r.sagaOps(s.Version()), func() error { return r.sagaOp(counted) })
 	})
 	saga.Version = version
-	set, err := function.NewSet(transaction(programName), transaction(queryName), transaction(undoName), saga)
+	set, err := txnfunc.NewSet(transaction(programName), transaction(queryName), transaction(undoName), saga)
 	p.sim.must(err)
 	return set
 }

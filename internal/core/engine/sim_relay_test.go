@@ -3,8 +3,8 @@ package engine
 import (
 	"slices"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/record/writerid"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord/writerid"
 )
 
 // simRelays models the direct route between workers. Records on it are dropped, duplicated, reordered, delayed for
@@ -20,13 +20,13 @@ type simRelays struct {
 
 // simRelay is one relayed record.
 type simRelay struct {
-	record record.Record
+	record logrecord.Record
 	// ended is set once the sender has a result, and confirmed if that result is a commit.
 	ended, confirmed bool
 }
 
 // send relays a committed message, or returns nil.
-func (rs *simRelays) send(r record.Record) *simRelay {
+func (rs *simRelays) send(r logrecord.Record) *simRelay {
 	if !rs.on || rs.sim.bugs.indirect || rs.sim.served[r.Topic] == nil || r.Writer == 0 ||
 		writerid.SendsRequests(r.Writer) || rs.sim.rng.IntN(8) == 0 {
 		return nil

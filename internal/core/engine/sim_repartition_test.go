@@ -7,8 +7,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/statelog"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/record/writerid"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord/writerid"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -61,7 +61,7 @@ func (cl *simCluster) dealRetired() {
 		for _, f := range cl.sim.moving.former[c] {
 			for p := range f.count {
 				w := cl.workers[cl.sim.rng.IntN(len(cl.workers))]
-				cl.deal[w] = append(cl.deal[w], record.TopicPartition{Topic: f.process, Partition: p})
+				cl.deal[w] = append(cl.deal[w], logrecord.TopicPartition{Topic: f.process, Partition: p})
 			}
 		}
 	}
@@ -90,9 +90,9 @@ func (s *sim) repartition() {
 		Process: s.topic(c), State: "state." + c + s.suffix(c), Storage: "storage." + c + s.suffix(c), DeadLetter: from.Topics.DeadLetter,
 	}
 	partitions := int32(1 + s.rng.IntN(4))
-	applied := make([]record.AppliedOffset, old.count)
-	at := func(topic string, i int32) record.TopicPartition {
-		return record.TopicPartition{Topic: topic, Partition: i}
+	applied := make([]logrecord.AppliedOffset, old.count)
+	at := func(topic string, i int32) logrecord.TopicPartition {
+		return logrecord.TopicPartition{Topic: topic, Partition: i}
 	}
 	for i := range old.count {
 		applied[i] = s.database.applied[at(old.storage, i)]
@@ -168,7 +168,7 @@ func (s *sim) repartition() {
 
 // receivedOf decodes a state record and returns its rkcyv1.Received message, or nil if it is of
 // another kind.
-func receivedOf(r record.Record) *rkcyv1.Received {
+func receivedOf(r logrecord.Record) *rkcyv1.Received {
 	state := &rkcyv1.StateRecord{}
 	if proto.Unmarshal(r.Value, state) != nil {
 		return nil
@@ -178,15 +178,15 @@ func receivedOf(r record.Record) *rkcyv1.Received {
 
 // recoverAll models the processor's recovery of all journals, and returns the checkpoints that
 // begin the new epochs.
-func (s *sim) recoverAll() map[record.TopicPartition]Checkpoint {
-	recovered := map[record.TopicPartition]Checkpoint{}
+func (s *sim) recoverAll() map[logrecord.TopicPartition]Checkpoint {
+	recovered := map[logrecord.TopicPartition]Checkpoint{}
 	for _, tp := range s.cluster.processPartitions() {
 		topics := s.served[tp.Topic].Topics
-		state := record.TopicPartition{Topic: topics.State, Partition: tp.Partition}
+		state := logrecord.TopicPartition{Topic: topics.State, Partition: tp.Partition}
 		c, read := s.brokers.checkpoint(tp), s.brokers.end(state)
 		if c.Writer != 0 {
 			t := s.brokers.tail(c)
-			c = c.Follow(tp, record.TopicPartition{Topic: topics.Storage, Partition: tp.Partition}, t,
+			c = c.Follow(tp, logrecord.TopicPartition{Topic: topics.Storage, Partition: tp.Partition}, t,
 				s.brokers.append(replayOrder(t)))
 		}
 		b := &EpochClaim{State: state, First: c.Successor(JournalPosition{}), ReadOffset: read}

@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
-	"github.com/rocketcycle/rocketcycle/internal/core/model"
+	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/guarded"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -44,14 +44,14 @@ type simRoles struct {
 func (s *sim) runRoles() {
 	s.roles, s.edge.sagas = &simRoles{sim: s, seen: map[string]int{}}, false
 	var err error
-	s.functions, err = function.NewSet(txn.NewFunction(roleFunctionName, act))
+	s.functions, err = txnfunc.NewSet(txn.NewFunction(roleFunctionName, act))
 	s.must(err)
 	rank, ledger := guarded.NewRank(nil), guarded.NewLedger(nil)
 	rank.Visibility = &rkcyv1.Visibility{Tenant: "guild", WriteRoles: []string{leader}, Writable: []string{"title"}}
 	ledger.Visibility = &rkcyv1.Visibility{Tenant: "realm", Writable: []string{"text"}}
 	defs := []concern.Definition{rank, ledger}
 	for _, def := range defs {
-		s.serve(model.WithReferrers(def, defs))
+		s.serve(datamodel.WithReferrers(def, defs))
 	}
 	for k := range s.edge.keys {
 		guild := s.key(k)

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -33,7 +33,7 @@ func (s *sim) chooseRouting(e *Engine) {
 // that instance. It also returns the number of changes that it has checked.
 func (ch *simChecker) checkVisited() (changes int, err error) {
 	for _, storage := range sortedPartitions(ch.feed) {
-		process := record.TopicPartition{Topic: strings.Replace(storage.Topic, "storage", "process", 1), Partition: storage.Partition}
+		process := logrecord.TopicPartition{Topic: strings.Replace(storage.Topic, "storage", "process", 1), Partition: storage.Partition}
 		visited := map[txn.ID]bool{}
 		for _, r := range ch.sim.brokers.read(process, 0) {
 			m := &rkcyv1.ProcessRecord{}

@@ -10,9 +10,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -68,7 +68,7 @@ func (s *sim) runScheduled() {
 	s.database.callWindowMs = [...]int64{1, 100, 600, 0}[s.rng.IntN(4)]
 	s.database.callBytes = [...]int64{1500, 6000, 0}[s.rng.IntN(3)]
 	var err error
-	s.functions, err = function.NewSet(txn.NewFunction(planName, planCall), txn.NewFunction(fireName, fireCall),
+	s.functions, err = txnfunc.NewSet(txn.NewFunction(planName, planCall), txn.NewFunction(fireName, fireCall),
 		txn.NewSaga(noteName, noteCall), txn.NewFunction(idleName, func(_ txn.Tx, in *list) (*list, error) { return in, nil }))
 	s.must(err)
 	for _, c := range simConcerns {
@@ -187,7 +187,7 @@ func noteCall(s txn.Saga, in *list) (*list, error) {
 // callOf returns the key and the token of a scheduled call. isNote is true if it is a saga.
 func (w *simScheduled) callOf(t *rkcyv1.Transaction) (key, token string, isNote bool) {
 	in, call := &list{}, t.GetCall()
-	if d := protocol.DeliveryOf(t); d != nil {
+	if d := txnstate.DeliveryOf(t); d != nil {
 		call = d.GetCall()
 	}
 	w.sim.unmarshal(call.GetPayload(), in)
@@ -245,7 +245,7 @@ func (w *simScheduled) checkOrder(concern string, c *rkcyv1.Change) {
 	})
 	isWaiting := at >= 0 && bytes.Equal(w.waiting[at].GetId(), c.GetTxnId())
 	name := simCallName{concern, pending.GetKey(), pending.GetName()}
-	if id, _ := protocol.IDFromBytes(c.GetTxnId()); w.called[id] == name && !isWaiting {
+	if id, _ := txnstate.IDFromBytes(c.GetTxnId()); w.called[id] == name && !isWaiting {
 		w.sim.fail("the call %v has run after it had ended", id)
 	}
 	if t := pending.GetNext().GetVisit().GetTxn(); t != nil {
@@ -262,7 +262,7 @@ func (w *simScheduled) checkOrder(concern string, c *rkcyv1.Change) {
 	}
 	for i, other := range w.waiting {
 		switch {
-		case !protocol.SameInstance(protocol.Claim(other.GetScheduled()), protocol.Claim(ended.GetScheduled())):
+		case !txnstate.SameInstance(txnstate.Claim(other.GetScheduled()), txnstate.Claim(ended.GetScheduled())):
 		case i < at && other.GetNotBeforeMs() <= ended.GetNotBeforeMs():
 			w.sim.fail("the call %s has overtaken %v", token, other)
 		case other.GetNotBeforeMs() <= w.sim.now.UnixMilli():
@@ -312,7 +312,7 @@ func (w *simScheduled) checkCut(cut uint64) {
 	for _, t := range pending {
 		switch key, token, isNote := w.callOf(t); {
 		case t.GetCall().GetFunction() == planName, t.GetCall().GetFunction() == idleName:
-		case t.GetCall().GetFunction() == protocol.DeliveryFunction:
+		case t.GetCall().GetFunction() == txnstate.DeliveryFunction:
 			hooks[token] = true
 		case isNote:
 			notes[token]++
@@ -351,7 +351,7 @@ func (w *simScheduled) check() error {
 	letters := map[string]int{}
 	for _, c := range w.sim.concerns {
 		seen := map[string]bool{} // a dead letter is sent again after a takeover
-		for _, r := range w.sim.brokers.read(record.TopicPartition{Topic: "error." + c}, 0) {
+		for _, r := range w.sim.brokers.read(logrecord.TopicPartition{Topic: "error." + c}, 0) {
 			q, sent := &rkcyv1.DeadLetter{}, string(r.Value)
 			w.sim.unmarshal(r.Value, q)
 			if seen[sent] {

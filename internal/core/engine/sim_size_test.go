@@ -9,8 +9,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/model"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/event"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -49,7 +49,7 @@ func (s *sim) shrink() {
 			return run(ctx, instance, payload)
 		}
 		var err error
-		served.Model, err = model.New(def)
+		served.Model, err = datamodel.New(def)
 		s.must(err)
 	}
 	for i := range bulkKeys {
@@ -91,7 +91,7 @@ func (ch *simChecker) checkSizes(b *Batch, commit []byte) {
 	if len(commit) > limits.commit() {
 		ch.sim.fail("a commit has %d bytes; the limit is %d", len(commit), limits.commit())
 	}
-	for _, list := range [][]record.Record{b.state, b.StateRecords, b.Changes, b.Messages, b.Responses} {
+	for _, list := range [][]logrecord.Record{b.state, b.StateRecords, b.Changes, b.Messages, b.Responses} {
 		for _, aggregated := range list {
 			for _, r := range aggregated.Split() { // aggregated records have a separate limit, which does not shrink
 				if n := len(r.Key) + len(r.Value); n > limits.record*5/2 {

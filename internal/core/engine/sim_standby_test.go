@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/cache"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
 // simStandbys models the warm copies. Every worker follows every partition, at its own pace, and preloads rows that
@@ -37,12 +37,12 @@ func (cl *simCluster) follow() {
 	}
 	s := cl.sim
 	w, concern := cl.workers[s.rng.IntN(len(cl.workers))], s.concerns[s.rng.IntN(len(s.concerns))]
-	tp := record.TopicPartition{Topic: s.topic(concern), Partition: s.rng.Int32N(s.count(concern))}
+	tp := logrecord.TopicPartition{Topic: s.topic(concern), Partition: s.rng.Int32N(s.count(concern))}
 	cl.preload(w.engine, concern)
 	served := s.served[tp.Topic]
-	storage := record.TopicPartition{Topic: served.Topics.Storage, Partition: tp.Partition}
+	storage := logrecord.TopicPartition{Topic: served.Topics.Storage, Partition: tp.Partition}
 	if w.copies == nil {
-		w.copies = map[record.TopicPartition]*simCopy{}
+		w.copies = map[logrecord.TopicPartition]*simCopy{}
 	}
 	if w.copies[tp] == nil {
 		w.copies[tp] = &simCopy{WarmCopy: NewWarmCopy(tp, served, s.database.applied[storage])}
@@ -93,8 +93,8 @@ func (cl *simCluster) preload(e *Engine, concern string) {
 }
 
 // reader returns a function that reads from a partition.
-func (br *simBrokers) reader(tp record.TopicPartition) ReadRange {
-	return func(from, end int64, fn func(record.Record) error) error {
+func (br *simBrokers) reader(tp logrecord.TopicPartition) ReadRange {
+	return func(from, end int64, fn func(logrecord.Record) error) error {
 		for _, rec := range br.read(tp, from) {
 			if rec.Offset >= end {
 				break
@@ -108,7 +108,7 @@ func (br *simBrokers) reader(tp record.TopicPartition) ReadRange {
 }
 
 // takeCopy returns a worker's copy of a partition that it takes over, or nil.
-func (cl *simCluster) takeCopy(w *simWorker, tp record.TopicPartition) *WarmCopy {
+func (cl *simCluster) takeCopy(w *simWorker, tp logrecord.TopicPartition) *WarmCopy {
 	c := w.copies[tp]
 	delete(w.copies, tp)
 	if c == nil || cl.sim.served[tp.Topic].Retired != nil {

@@ -10,9 +10,9 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/frontier"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/consistentcut"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -27,8 +27,8 @@ type simWriter struct {
 	cutNumber uint64
 	saved     []byte
 	// frontier and collector are nil before the first run, and after a restart.
-	frontier  *frontier.Frontier
-	collector *frontier.Collector
+	frontier  *consistentcut.Frontier
+	collector *consistentcut.Collector
 	// collecting is true if a cut has begun, but lacks changes that have not arrived yet.
 	collecting bool
 	// written holds the changes of instances that the database has received.
@@ -101,12 +101,12 @@ func (cl *simCluster) landReports(n int) {
 }
 
 // storagePartitions returns the storage partitions of all generations.
-func (s *sim) storagePartitions() map[sink.Partition]record.TopicPartition {
-	all := map[sink.Partition]record.TopicPartition{}
+func (s *sim) storagePartitions() map[storageapi.Partition]logrecord.TopicPartition {
+	all := map[storageapi.Partition]logrecord.TopicPartition{}
 	add := func(concern string, generation int, topic string, count int32) {
 		for i := range count {
 			//nolint:gosec // the value is too small to overflow
-			all[sink.Partition{Concern: concern, Generation: uint32(generation), Partition: i}] = record.TopicPartition{
+			all[storageapi.Partition{Concern: concern, Generation: uint32(generation), Partition: i}] = logrecord.TopicPartition{
 				Topic: topic, Partition: i,
 			}
 		}
@@ -143,7 +143,7 @@ func (db *simDatabase) persist(all bool) {
 			w.collecting = true
 		}
 		partitions := s.storagePartitions()
-		for _, p := range slices.SortedFunc(maps.Keys(partitions), sink.Partition.Compare) {
+		for _, p := range slices.SortedFunc(maps.Keys(partitions), storageapi.Partition.Compare) {
 			for _, r := range s.brokers.read(partitions[p], w.collector.Read(p).Next) {
 				_, err := w.collector.Add(p, &r)
 				s.must(err)
@@ -173,20 +173,20 @@ func (db *simDatabase) persist(all bool) {
 
 func (db *simDatabase) restartWriter() {
 	w := &db.writer
-	applied := map[sink.Partition]sink.AppliedOffset{}
+	applied := map[storageapi.Partition]storageapi.AppliedOffset{}
 	for p, tp := range db.sim.storagePartitions() {
-		applied[p] = sink.AppliedOffset(db.applied[tp])
+		applied[p] = storageapi.AppliedOffset(db.applied[tp])
 	}
 	var err error
-	w.frontier, err = frontier.Decode(w.saved)
+	w.frontier, err = consistentcut.Decode(w.saved)
 	db.sim.must(err)
-	w.collector, w.collecting = frontier.NewCollector(sink.Position{
+	w.collector, w.collecting = consistentcut.NewCollector(storageapi.Position{
 		CutNumber: w.cutNumber, Frontier: w.saved, Applied: applied,
 	}, db.sim.rng.IntN(2000)), false
 }
 
 // applyCut applies the finished cut, checks the database, and tells the workers how far it is.
-func (db *simDatabase) applyCut(partitions map[sink.Partition]record.TopicPartition) {
+func (db *simDatabase) applyCut(partitions map[storageapi.Partition]logrecord.TopicPartition) {
 	s, w := db.sim, &db.writer
 	s.must(w.collector.Err())
 	batches, applied := w.collector.Finish()
@@ -197,7 +197,7 @@ func (db *simDatabase) applyCut(partitions map[sink.Partition]record.TopicPartit
 		}
 	}
 	for p, at := range applied {
-		db.applied[partitions[p]] = record.AppliedOffset(at)
+		db.applied[partitions[p]] = logrecord.AppliedOffset(at)
 	}
 	var err error
 	w.saved, err = w.frontier.Encode()
@@ -235,23 +235,23 @@ func (db *simDatabase) checkOnce(concern string, c *rkcyv1.Change) {
 // which write no reports.
 func (db *simDatabase) persistEverything() {
 	partitions := db.sim.storagePartitions()
-	for _, p := range slices.SortedFunc(maps.Keys(partitions), sink.Partition.Compare) {
+	for _, p := range slices.SortedFunc(maps.Keys(partitions), storageapi.Partition.Compare) {
 		tp := partitions[p]
-		var numbers record.Sequence
+		var numbers logrecord.Sequence
 		numbers.Begin(db.applied[tp].Number)
 		for _, r := range db.sim.brokers.read(tp, db.applied[tp].Next) {
 			if numbers.Take(&r) {
 				change := &rkcyv1.Change{}
 				db.sim.unmarshal(r.Value, change)
 				db.store(tp, change)
-				db.applied[tp] = record.AppliedOffset{Next: r.Next(), Number: r.Sequence}
+				db.applied[tp] = logrecord.AppliedOffset{Next: r.Next(), Number: r.Sequence}
 			}
 		}
 	}
 	db.notifyWorkers()
 }
 
-func (db *simDatabase) store(tp record.TopicPartition, c *rkcyv1.Change) {
+func (db *simDatabase) store(tp logrecord.TopicPartition, c *rkcyv1.Change) {
 	if c.GetOutcomes() != nil {
 		db.storeKeys(tp, c)
 		return
@@ -271,8 +271,8 @@ func (db *simDatabase) notifyWorkers() {
 	for _, c := range db.sim.concerns {
 		for p := range s.count(c) {
 			for _, w := range s.cluster.workers {
-				w.engine.advance(record.TopicPartition{Topic: s.topic(c), Partition: p},
-					db.applied[record.TopicPartition{Topic: "storage." + c + s.suffix(c), Partition: p}].Number)
+				w.engine.advance(logrecord.TopicPartition{Topic: s.topic(c), Partition: p},
+					db.applied[logrecord.TopicPartition{Topic: "storage." + c + s.suffix(c), Partition: p}].Number)
 			}
 		}
 	}
@@ -280,10 +280,10 @@ func (db *simDatabase) notifyWorkers() {
 
 // checkCut fails unless each row is the last committed version of its instance from a cut number that
 // the database has.
-func (ch *simChecker) checkCut(partitions map[sink.Partition]record.TopicPartition) {
+func (ch *simChecker) checkCut(partitions map[storageapi.Partition]logrecord.TopicPartition) {
 	db := &ch.sim.database
 	want := map[string]*rkcyv1.Instance{}
-	for _, p := range slices.SortedFunc(maps.Keys(partitions), sink.Partition.Compare) {
+	for _, p := range slices.SortedFunc(maps.Keys(partitions), storageapi.Partition.Compare) {
 		for _, c := range ch.feed[partitions[p]] {
 			at := p.Concern + "/" + c.GetKey()
 			if c.GetCutNumber() < db.writer.cutNumber {

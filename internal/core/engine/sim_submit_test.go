@@ -10,9 +10,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/record/writerid"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord/writerid"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -150,15 +150,15 @@ func (ed *simEdge) send(x *simTxn, call txn.Step) {
 	if ed.sim.ledger != nil && ed.sim.rng.IntN(2) == 0 { // the deadline is to pass between two steps
 		timeout /= 10
 	}
-	t, err := protocol.NewTransaction(x.id, call, ed.now(), ed.now().Add(timeout))
+	t, err := txnstate.NewTransaction(x.id, call, ed.now(), ed.now().Add(timeout))
 	ed.sim.must(err)
-	protocol.SetCaller(t, x.caller)
+	txnstate.SetCaller(t, x.caller)
 	t.ReplyTo, x.payload = &rkcyv1.ReplyTo{}, t.GetCall().GetPayload()
 	x.accepted = x.id[1]%8 == 0 && !ed.plain
 	t.Accepted = x.accepted && !ed.sim.bugs.acceptedOff
 	ed.txns[x.id] = x
 	ed.order = append(ed.order, x)
-	first := protocol.FirstVisit(t, []string{"", "", "1", "2"}[x.id[3]%4], ed.sim)
+	first := txnstate.FirstVisit(t, []string{"", "", "1", "2"}[x.id[3]%4], ed.sim)
 	first.CutNumber, first.CheckIdempotency = ed.knownCutNumber, x.key != ""
 	if x.key != "" && x.id[3]%4 < 2 {
 		first.Target = nil
@@ -168,10 +168,10 @@ func (ed *simEdge) send(x *simTxn, call txn.Step) {
 		}
 		first.Target, first.HotHints = nil, uint32(x.id[2]%4) // any number must work, even one that exceeds the number of hints
 	}
-	concern, key := protocol.Instance(first)
+	concern, key := txnstate.Instance(first)
 	if x.key != "" {
 		ed.keyed = append(ed.keyed, x)
-		concern, key = ed.sim.IdempotencyCoordinator(), protocol.CoordinatorKey(x.key)
+		concern, key = ed.sim.IdempotencyCoordinator(), txnstate.CoordinatorKey(x.key)
 	}
 	topic, partition, _ := ed.sim.Route(concern, key)
 	if x.key != "" {
@@ -181,7 +181,7 @@ func (ed *simEdge) send(x *simTxn, call txn.Step) {
 		}
 	}
 	ed.sim.say("submit %v saga %v key %q %v", x.id, x.saga, x.key, t.GetCall())
-	record := record.Record{Topic: topic, Partition: partition, Key: []byte(key), Value: ed.sim.marshal(
+	record := logrecord.Record{Topic: topic, Partition: partition, Key: []byte(key), Value: ed.sim.marshal(
 		&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: first}})}
 	if len(ed.order)%4 == 0 {
 		record.Writer, record.Sequence = writerid.Redrive("error", int64(len(ed.redriven)), 0)
@@ -193,13 +193,13 @@ func (ed *simEdge) send(x *simTxn, call txn.Step) {
 // simLane is the edge's direct connection to one partition. It carries one record at a time.
 type simLane struct {
 	writer, number uint64
-	waiting        *record.Record
+	waiting        *logrecord.Record
 }
 
 // give submits a record directly to a worker that believes it owns the partition, or appends it to
 // the log.
-func (ed *simEdge) give(rec record.Record) {
-	tp := record.TopicPartition{Topic: rec.Topic, Partition: rec.Partition}
+func (ed *simEdge) give(rec logrecord.Record) {
+	tp := logrecord.TopicPartition{Topic: rec.Topic, Partition: rec.Partition}
 	l := ed.lanes[tp]
 	if l == nil {
 		l = &simLane{}
@@ -218,7 +218,7 @@ func (ed *simEdge) give(rec record.Record) {
 		return w.engine == nil || w.engine.env.partitions[tp] == nil
 	})
 	if ed.sim.bugs.indirect || l.waiting != nil || redriven || len(owners) == 0 || ed.sim.rng.IntN(3) == 0 {
-		ed.sim.brokers.append([]record.Record{rec})
+		ed.sim.brokers.append([]logrecord.Record{rec})
 		return
 	}
 	if rec.Sequence == 0 {
@@ -234,12 +234,12 @@ func (ed *simEdge) give(rec record.Record) {
 
 // giveUp appends unacknowledged submissions to the log: all of them, or a random subset.
 func (ed *simEdge) giveUp(all bool) {
-	for _, tp := range slices.SortedFunc(maps.Keys(ed.lanes), func(a, b record.TopicPartition) int {
+	for _, tp := range slices.SortedFunc(maps.Keys(ed.lanes), func(a, b logrecord.TopicPartition) int {
 		return cmp.Or(strings.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 	}) {
 		l := ed.lanes[tp]
 		if l.waiting != nil && (all || ed.sim.rng.IntN(10) == 0) {
-			ed.sim.brokers.append([]record.Record{*l.waiting})
+			ed.sim.brokers.append([]logrecord.Record{*l.waiting})
 			l.waiting = nil
 		}
 	}
@@ -250,7 +250,7 @@ func (ed *simEdge) giveUp(all bool) {
 func (ed *simEdge) acknowledge(b *Batch) {
 	ed.sim.relays.confirm(b.TakeRelayed())
 	for _, x := range b.Submissions {
-		l := ed.lanes[record.TopicPartition{Topic: x.Record.Topic, Partition: x.Record.Partition}]
+		l := ed.lanes[logrecord.TopicPartition{Topic: x.Record.Topic, Partition: x.Record.Partition}]
 		if l.waiting != nil && l.waiting.Writer == x.Record.Writer && l.waiting.Sequence == x.Record.Sequence && ed.sim.rng.IntN(5) > 0 {
 			l.waiting = nil
 		}
@@ -259,7 +259,7 @@ func (ed *simEdge) acknowledge(b *Batch) {
 
 // simRedriven is a redriven record, which may be sent several times.
 type simRedriven struct {
-	record.Record
+	logrecord.Record
 	concern, key string
 }
 
@@ -274,7 +274,7 @@ func (ed *simEdge) redriveAgain() {
 		r.Topic, r.Partition, _ = ed.sim.Route(r.concern, r.key)
 	}
 	ed.sim.say("redriven again")
-	ed.sim.brokers.append([]record.Record{r.Record})
+	ed.sim.brokers.append([]logrecord.Record{r.Record})
 }
 
 // interfere requests a position, or cancels or retries a recent transaction.
@@ -307,14 +307,14 @@ func (ed *simEdge) interfere() {
 func (ed *simEdge) broadcast(r *rkcyv1.ProcessRecord) {
 	for _, c := range ed.sim.concerns {
 		for p := range ed.sim.count(c) {
-			ed.sim.brokers.append([]record.Record{{Topic: ed.sim.topic(c), Partition: p, Value: ed.sim.marshal(r)}})
+			ed.sim.brokers.append([]logrecord.Record{{Topic: ed.sim.topic(c), Partition: p, Value: ed.sim.marshal(r)}})
 		}
 	}
 }
 
 // simPositionRequest is a request for the position of a partition.
 type simPositionRequest struct {
-	tp       record.TopicPartition
+	tp       logrecord.TopicPartition
 	clock    int
 	response *rkcyv1.Response
 }
@@ -322,21 +322,21 @@ type simPositionRequest struct {
 // requestPosition requests the position of a random partition.
 func (ed *simEdge) requestPosition() {
 	c := ed.sim.concerns[ed.sim.rng.IntN(len(ed.sim.concerns))]
-	tp := record.TopicPartition{Topic: ed.sim.topic(c), Partition: ed.sim.rng.Int32N(ed.sim.count(c))}
+	tp := logrecord.TopicPartition{Topic: ed.sim.topic(c), Partition: ed.sim.rng.Int32N(ed.sim.count(c))}
 	ed.positionRequests = append(ed.positionRequests, simPositionRequest{tp: tp, clock: ed.sim.clock})
 	n := uint64(len(ed.positionRequests))
 	request := &rkcyv1.PositionRequest{Id: binary.BigEndian.AppendUint64(make([]byte, 8), n), ReplyTo: &rkcyv1.ReplyTo{}}
-	ed.give(record.Record{Topic: tp.Topic, Partition: tp.Partition, Value: ed.sim.marshal(&rkcyv1.ProcessRecord{
+	ed.give(logrecord.Record{Topic: tp.Topic, Partition: tp.Partition, Value: ed.sim.marshal(&rkcyv1.ProcessRecord{
 		Kind: &rkcyv1.ProcessRecord_PositionRequest{PositionRequest: request},
 	})})
 }
 
 // checkPosition fails if a change is committed now that the response to an earlier position request
 // should already have counted.
-func (ch *simChecker) checkPosition(r record.Record, c *rkcyv1.Change) {
+func (ch *simChecker) checkPosition(r logrecord.Record, c *rkcyv1.Change) {
 	for i, request := range ch.sim.edge.positionRequests {
 		if request.response == nil || tpOf(request.response.GetPartition()) != request.tp || r.Sequence <= request.response.GetChanges() ||
-			request.tp != (record.TopicPartition{Topic: strings.Replace(r.Topic, "storage", "process", 1), Partition: r.Partition}) {
+			request.tp != (logrecord.TopicPartition{Topic: strings.Replace(r.Topic, "storage", "process", 1), Partition: r.Partition}) {
 			continue
 		}
 		id := txn.ID(c.GetTxnId())

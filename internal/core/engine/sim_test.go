@@ -15,12 +15,12 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/frontier"
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
-	"github.com/rocketcycle/rocketcycle/internal/core/model"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/consistentcut"
+	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/saga"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/storage/memstore"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -108,10 +108,10 @@ type sim struct {
 	concerns []string
 	served   map[string]*Concern
 	// functions is Config.Functions. Tests that drive the engines by hand add their own.
-	functions  function.Set
+	functions  txnfunc.Set
 	partitions int32
 	// partitioner is the partition key of every Concern.
-	partitioner record.Partitioner
+	partitioner logrecord.Partitioner
 	// coordinator is the index of the Concern that coordinates idempotency keys.
 	coordinator int
 	routing     simRouting
@@ -155,7 +155,7 @@ type simEdge struct {
 	// If retries is true, most requests are retries, and position requests follow them; see sim.retryEagerly.
 	retries bool
 
-	lanes map[record.TopicPartition]*simLane
+	lanes map[logrecord.TopicPartition]*simLane
 	txns  map[txn.ID]*simTxn
 	// These list, in order of submission, all transactions and those with an idempotency key.
 	order, keyed []*simTxn
@@ -178,7 +178,7 @@ type simCluster struct {
 	// These are the consumer group's current generation and its assignment of partitions to
 	// workers.
 	generation int
-	deal       map[*simWorker][]record.TopicPartition
+	deal       map[*simWorker][]logrecord.TopicPartition
 	// zombies holds the effects that a worker has abandoned, but that will still reach the log.
 	zombies []*simOutbox
 	// strays lists the external calls that are still running although their workers have crashed.
@@ -202,15 +202,15 @@ type simBrokers struct {
 	// loss is nil unless the log loses markers.
 	loss *simLoss
 	sim  *sim
-	log  map[record.TopicPartition][]record.Record
+	log  map[logrecord.TopicPartition][]logrecord.Record
 	// start maps each truncated partition to its first offset.
-	start map[record.TopicPartition]int64
+	start map[logrecord.TopicPartition]int64
 	// truncations lists the truncations that have been requested but not carried out yet.
 	truncations []truncation
-	journals    map[record.TopicPartition][]journaled
+	journals    map[logrecord.TopicPartition][]journaled
 	// offsets holds the group offsets. Each stores a whole checkpoint, so that simBugs.offsetsOnly
 	// can resume from it.
-	offsets map[record.TopicPartition]Checkpoint
+	offsets map[logrecord.TopicPartition]Checkpoint
 	// writers counts the writer ids in use.
 	writers uint64
 	// reports is the cut topic.
@@ -222,7 +222,7 @@ type simDatabase struct {
 	sim *sim
 	// rows is indexed by "concern/key".
 	rows    map[string]*rkcyv1.Instance
-	applied map[record.TopicPartition]record.AppliedOffset
+	applied map[logrecord.TopicPartition]logrecord.AppliedOffset
 	pending map[txn.ID]*rkcyv1.SuspendedVisit
 	calls   memstore.Calls
 	// callWindowMs and callBytes are the fields of Config.
@@ -246,10 +246,10 @@ type simChecker struct {
 	// history lists the committed states of each instance, by "concern/key".
 	history map[string][]state
 	// feed lists the committed changes of each storage partition.
-	feed  map[record.TopicPartition][]*rkcyv1.Change
+	feed  map[logrecord.TopicPartition][]*rkcyv1.Change
 	parts map[txn.ID]*simPart
 	// frontier follows the cut topic without delay, as the fastest possible storage worker would.
-	frontier *frontier.Frontier
+	frontier *consistentcut.Frontier
 	// cuts lists the states that the database has had.
 	cuts []simCut
 	// directReads counts the checked direct reads that returned a value, and directWaits those that waited.
@@ -293,7 +293,7 @@ type simBugs struct {
 }
 
 type truncation struct {
-	tp     record.TopicPartition
+	tp     logrecord.TopicPartition
 	before int64
 }
 
@@ -301,7 +301,7 @@ type truncation struct {
 // not yet noticed that its partitions were reassigned.
 type simWorker struct {
 	engine     *Engine
-	owns       []record.TopicPartition
+	owns       []logrecord.TopicPartition
 	generation int
 	restoring  []*simRestore
 	// skew is how far its clock is ahead.
@@ -309,16 +309,16 @@ type simWorker struct {
 	// flight is the batch being appended to the journal while the next one is built.
 	flight *Batch
 	// records is set while only some records of that batch are in the journal.
-	records *record.CommitSplitter
+	records *logrecord.CommitSplitter
 	// The first field lists the direct submissions that are waiting for a batch, and the second
 	// those in the batch being built.
-	direct []record.Record
+	direct []logrecord.Record
 	taken  []*Submission
 	// calls lists the external calls in progress.
 	calls []*saga.Call
 	// journal, writer and next are the worker's journal partition, writer id and next offset.
 	// writer is 0 if the worker has no journal.
-	journal record.TopicPartition
+	journal logrecord.TopicPartition
 	writer  uint64
 	next    int64
 	// delivered is the journal offset after its last delivered batch.
@@ -328,11 +328,11 @@ type simWorker struct {
 	cutTopic CutLog
 	reads    simReads
 	// copies holds its warm copies of partitions.
-	copies map[record.TopicPartition]*simCopy
+	copies map[logrecord.TopicPartition]*simCopy
 }
 
 type simRestore struct {
-	tp       record.TopicPartition
+	tp       logrecord.TopicPartition
 	restorer *Restorer  // nil until the partition has been read
 	from     Checkpoint // the previous owner's checkpoint, advanced past its tail
 }
@@ -420,22 +420,22 @@ func newSim(t *testing.T, seed uint64) *sim {
 		provider:  simProvider{payments: map[string]*simPayment{}},
 	}
 	s.edge = simEdge{
-		sim: s, lanes: map[record.TopicPartition]*simLane{}, txns: map[txn.ID]*simTxn{},
+		sim: s, lanes: map[logrecord.TopicPartition]*simLane{}, txns: map[txn.ID]*simTxn{},
 		reluctant: map[txn.ID]errcode.Code{}, retried: map[txn.ID]int{},
 	}
 	s.cluster, s.relays = simCluster{sim: s, endlessTurns: seed%4 < 2}, simRelays{sim: s, on: seed%2 == 0}
 	s.brokers = simBrokers{
-		sim: s, log: map[record.TopicPartition][]record.Record{}, start: map[record.TopicPartition]int64{},
-		journals: map[record.TopicPartition][]journaled{}, offsets: map[record.TopicPartition]Checkpoint{},
+		sim: s, log: map[logrecord.TopicPartition][]logrecord.Record{}, start: map[logrecord.TopicPartition]int64{},
+		journals: map[logrecord.TopicPartition][]journaled{}, offsets: map[logrecord.TopicPartition]Checkpoint{},
 	}
 	s.database = simDatabase{
-		sim: s, rows: map[string]*rkcyv1.Instance{}, applied: map[record.TopicPartition]record.AppliedOffset{},
+		sim: s, rows: map[string]*rkcyv1.Instance{}, applied: map[logrecord.TopicPartition]logrecord.AppliedOffset{},
 		pending: map[txn.ID]*rkcyv1.SuspendedVisit{},
 	}
 	s.checker = simChecker{
-		sim: s, history: map[string][]state{}, feed: map[record.TopicPartition][]*rkcyv1.Change{}, parts: map[txn.ID]*simPart{},
+		sim: s, history: map[string][]state{}, feed: map[logrecord.TopicPartition][]*rkcyv1.Change{}, parts: map[txn.ID]*simPart{},
 	}
-	s.checker.frontier, _ = frontier.Decode(nil) // an empty input is valid
+	s.checker.frontier, _ = consistentcut.Decode(nil) // an empty input is valid
 	s.partitions = int32(1 + s.rng.IntN(3))
 	s.edge.keys = 1 + s.rng.IntN(5)
 	s.cluster.stateRecords = 20 + s.rng.IntN(60)
@@ -476,7 +476,7 @@ func (s *sim) populate() {
 
 // serve adds a Concern.
 func (s *sim) serve(def concern.Definition) {
-	set, err := model.New(def)
+	set, err := datamodel.New(def)
 	if err != nil {
 		s.t.Fatal(err)
 	}
@@ -512,13 +512,13 @@ func (s *sim) Route(concern, key string) (string, int32, error) {
 	if concern == s.noRoute {
 		return "", 0, txn.Errorf(errcode.Unimplemented, "there is no Concern %s", concern)
 	}
-	if s.moving.on || s.programs != nil || s.partitioner != record.NoPartitionKey {
+	if s.moving.on || s.programs != nil || s.partitioner != logrecord.NoPartitionKey {
 		return s.topic(concern), s.partitioner.Partition(key, s.count(concern)), nil
 	}
 	return processTopic(concern), int32(key[len(key)-1]-'0') % s.partitions, nil
 }
 
-// IdempotencyCoordinator implements protocol.Router.
+// IdempotencyCoordinator implements txnstate.Router.
 func (s *sim) IdempotencyCoordinator() string { return simConcerns[s.coordinator] }
 
 func (cl *simCluster) newEngine() *Engine {
@@ -569,10 +569,10 @@ func (s *sim) say(format string, args ...any) {
 }
 
 // append adds records to the log, and returns the offset of the last one in each partition.
-func (br *simBrokers) append(records []record.Record) map[record.TopicPartition]int64 {
-	last := map[record.TopicPartition]int64{}
+func (br *simBrokers) append(records []logrecord.Record) map[logrecord.TopicPartition]int64 {
+	last := map[logrecord.TopicPartition]int64{}
 	for _, r := range records {
-		tp := record.TopicPartition{Topic: r.Topic, Partition: r.Partition}
+		tp := logrecord.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 		r.Offset, r.Time = br.end(tp), br.sim.now
 		if br.sim.verbose {
 			for _, one := range r.Split() {
@@ -592,7 +592,7 @@ func (br *simBrokers) append(records []record.Record) map[record.TopicPartition]
 }
 
 // remember adds a committed change to the history.
-func (ch *simChecker) remember(r record.Record) {
+func (ch *simChecker) remember(r logrecord.Record) {
 	concern, _, _ := strings.Cut(strings.TrimPrefix(r.Topic, "storage."), ".")
 	c := &rkcyv1.Change{}
 	ch.sim.unmarshal(r.Value, c)
@@ -608,7 +608,7 @@ func (ch *simChecker) remember(r record.Record) {
 	if c.GetKey() == "" {
 		return
 	}
-	tp := record.TopicPartition{Topic: r.Topic, Partition: r.Partition}
+	tp := logrecord.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 	ch.checkVersion(ch.feed[tp], c)
 	ch.feed[tp] = append(ch.feed[tp], c)
 	ch.checkPosition(r, c)
@@ -656,11 +656,11 @@ func (ch *simChecker) remember(r record.Record) {
 	ch.history[at] = append(ch.history[at], st)
 }
 
-func (br *simBrokers) end(tp record.TopicPartition) int64 { return int64(len(br.log[tp])) }
+func (br *simBrokers) end(tp logrecord.TopicPartition) int64 { return int64(len(br.log[tp])) }
 
 // read returns the records from an offset to the end, with aggregated records split.
-func (br *simBrokers) read(tp record.TopicPartition, from int64) []record.Record {
-	var out []record.Record
+func (br *simBrokers) read(tp logrecord.TopicPartition, from int64) []logrecord.Record {
+	var out []logrecord.Record
 	for _, r := range br.log[tp][min(max(from, br.start[tp]), br.end(tp)):] {
 		out = append(out, r.Split()...)
 	}
@@ -704,7 +704,7 @@ func (ed *simEdge) respond(value []byte) {
 }
 
 // describeRecord formats a record for the verbose log of a seed.
-func describeRecord(r record.Record) string {
+func describeRecord(r logrecord.Record) string {
 	at := fmt.Sprintf("%s[%d]@%d", r.Topic, r.Partition, r.Offset)
 	var m proto.Message = &rkcyv1.ProcessRecord{}
 	switch {
@@ -756,7 +756,7 @@ func (br *simBrokers) truncate() {
 // fetch returns records from all partitions of an engine, interleaved at random but in order within
 // each partition.
 func (cl *simCluster) fetch(e *Engine, calm bool) (inputs []*message) {
-	var queues [][]record.Record
+	var queues [][]logrecord.Record
 	for _, p := range e.env.sorted {
 		records := cl.sim.brokers.read(p.tp, p.next)
 		if !calm && len(records) > 0 {
@@ -991,7 +991,7 @@ func (ed *simEdge) retryStuck() bool {
 			for at := range p.timers.All() {
 				id := txn.ID(at.Visit.GetTxn().GetId())
 				stuck = append(stuck, id)
-				if ed.retried[id] >= 2 && (protocol.IsHalted(at.Visit) || ed.sim.ledger != nil) {
+				if ed.retried[id] >= 2 && (txnstate.IsHalted(at.Visit) || ed.sim.ledger != nil) {
 					hopeless[id] = at.Visit.GetAttempt()
 				}
 			}

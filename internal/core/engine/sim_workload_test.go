@@ -11,10 +11,10 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/frontier"
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/consistentcut"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -25,7 +25,7 @@ import (
 type simPrograms struct {
 	sim *sim
 	// versions holds the functions of the application before and after an upgrade.
-	versions [2]function.Set
+	versions [2]txnfunc.Set
 	// If upgrade is true, new engines have either version in the middle of the run, and version 1 afterwards.
 	upgrade bool
 	// strict is Config.StrictReplay.
@@ -88,7 +88,7 @@ func (s *sim) runPrograms() {
 		sim: s, generated: map[string]string{}, initial: map[string]item{}, responses: map[txn.ID]*rkcyv1.Response{},
 		seen: map[string]int{},
 	}
-	p.versions = [2]function.Set{p.functionsOf(0), p.functionsOf(1)}
+	p.versions = [2]txnfunc.Set{p.functionsOf(0), p.functionsOf(1)}
 	s.programs, s.concerns, s.edge.sagas = p, nil, true
 	s.cluster.stateRecords = min(s.cluster.stateRecords, 80) // without snapshots, takeovers would take most of the time
 	// With twice the partitions, the full rate leaves little time for work and for cuts.
@@ -179,12 +179,12 @@ func (*executionLog) Started(*rkcyv1.Visit) {}
 func (l *executionLog) Finished(e Execution) {
 	v := e.Visit
 	x := &execution{
-		unitID:  unitID{txn.ID(v.GetTxn().GetId()), int(v.GetSaga().GetPosition()), protocol.Undoing(v)},
+		unitID:  unitID{txn.ID(v.GetTxn().GetId()), int(v.GetSaga().GetPosition()), txnstate.Undoing(v)},
 		attempt: v.GetAttempt(), version: -1,
 		sagaVersion: int(v.GetSaga().GetVersion()), batch: l.engine.out.number, cutNumber: l.engine.out.cutNumber,
 		timeMs: l.engine.env.nowMs,
 	}
-	if unit := protocol.Unit(v); unit != nil {
+	if unit := txnstate.Unit(v); unit != nil {
 		x.call = &rkcyv1.Step{
 			Concern: unit.GetConcern(), Key: unit.GetKey(), Command: unit.GetCommand(), Function: unit.GetFunction(),
 			Payload: bytes.Clone(unit.GetPayload()),
@@ -193,9 +193,9 @@ func (l *executionLog) Finished(e Execution) {
 	if e.Command == nil {
 		x.version = l.version
 	}
-	fromWait := protocol.EffectiveTimeMs(v) == v.GetSaga().GetTimeMs() // another worker's clock may have set it
-	if x.call != nil && !l.engine.executor.run.resumed && protocol.DueMs(v.GetTxn()) == 0 && !fromWait {
-		x.firstRunMs = protocol.EffectiveTimeMs(v)
+	fromWait := txnstate.EffectiveTimeMs(v) == v.GetSaga().GetTimeMs() // another worker's clock may have set it
+	if x.call != nil && !l.engine.executor.run.resumed && txnstate.DueMs(v.GetTxn()) == 0 && !fromWait {
+		x.firstRunMs = txnstate.EffectiveTimeMs(v)
 	}
 	l.uncommitted = append(l.uncommitted, x)
 }
@@ -253,7 +253,7 @@ func (p *simPrograms) forgetWakes(e *Engine) {
 	for _, part := range e.env.sorted {
 		for t := range part.timers.All() {
 			if t.Awaits {
-				part.timers.Schedule(t, protocol.Unit(t.Visit).GetWait().GetUntilMs())
+				part.timers.Schedule(t, txnstate.Unit(t.Visit).GetWait().GetUntilMs())
 			}
 		}
 	}
@@ -282,13 +282,14 @@ func (p *simPrograms) recoverFromCut() {
 	p.rollBack(cut)
 
 	s.brokers = simBrokers{
-		sim: s, log: map[record.TopicPartition][]record.Record{}, start: map[record.TopicPartition]int64{},
-		journals: map[record.TopicPartition][]journaled{}, offsets: map[record.TopicPartition]Checkpoint{}, writers: s.brokers.writers,
+		sim: s, log: map[logrecord.TopicPartition][]logrecord.Record{}, start: map[logrecord.TopicPartition]int64{},
+		journals: map[logrecord.TopicPartition][]journaled{}, offsets: map[logrecord.TopicPartition]Checkpoint{},
+		writers: s.brokers.writers,
 	}
 	s.env.recent, db.writer = nil, simWriter{}
 	clear(db.applied)
-	s.checker.frontier, _ = frontier.Decode(nil) // an empty input is valid
-	s.checker.cuts, s.checker.feed = nil, map[record.TopicPartition][]*rkcyv1.Change{}
+	s.checker.frontier, _ = consistentcut.Decode(nil) // an empty input is valid
+	s.checker.cuts, s.checker.feed = nil, map[logrecord.TopicPartition][]*rkcyv1.Change{}
 	clear(s.edge.lanes)
 	s.edge.redriven, s.edge.positionRequests, s.edge.knownCutNumber = nil, nil, 0
 	s.cluster.zombies, s.cluster.lateReports = nil, nil

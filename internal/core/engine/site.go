@@ -4,7 +4,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/timers"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -39,11 +39,11 @@ func (s *site) LoadFailed(key string) bool {
 }
 
 func (s *site) Missing(v *rkcyv1.Visit) *txn.Error {
-	_, key := protocol.Instance(v)
+	_, key := txnstate.Instance(v)
 	if err := s.loader.errOf(s.p, key); err != nil {
 		// Even an unreadable row can be corrected. A caller is told that a retry is futile until then, but accepted work
 		// has nobody to run it again, and so waits as in any outage.
-		if protocol.IsAccepted(v) {
+		if txnstate.IsAccepted(v) {
 			s.p.loads.failure = loadFailure{key: key, err: txn.AsError(err), timeMs: s.env.nowMs}
 			outage := *txn.AsError(err)
 			outage.Code = errcode.Unavailable

@@ -6,8 +6,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/statelog"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -63,7 +63,7 @@ func (l sizeLimits) locks() int { return 8 * l.record }
 // commit is the size that no batch exceeds.
 func (l sizeLimits) commit() int { return 17 * l.record }
 
-const fieldOverhead = protocol.FieldOverhead
+const fieldOverhead = txnstate.FieldOverhead
 
 // maxReasonBytes is the length at which the reason and the key of a dead letter are truncated.
 const maxReasonBytes = 8 << 10
@@ -84,7 +84,7 @@ func (cfg *Config) sizeOfLock(key string, change *rkcyv1.Change) int {
 	if cfg.sizesOff {
 		return len(change.GetAfter().GetValue())
 	}
-	return len(key) + len(change.GetAfter().GetValue()) + 2*fieldOverhead + protocol.ExtrasSize(change) + fixed + statelog.RecordOverhead
+	return len(key) + len(change.GetAfter().GetValue()) + 2*fieldOverhead + txnstate.ExtrasSize(change) + fixed + statelog.RecordOverhead
 }
 
 // effectLimits returns the limits for the effect of one call.
@@ -122,5 +122,5 @@ func (cfg *Config) sizeLimit(v *rkcyv1.Visit) int {
 
 // checkVisit returns an error if a visit is too large to be sent or suspended.
 func (cfg *Config) checkVisit(v *rkcyv1.Visit) *txn.Error {
-	return protocol.CheckSize(protocol.VisitSize(v), cfg.sizeLimit(v))
+	return txnstate.CheckSize(txnstate.VisitSize(v), cfg.sizeLimit(v))
 }

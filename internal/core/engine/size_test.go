@@ -14,9 +14,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -59,7 +59,7 @@ func (x *table) aggregateUnread() {
 		records[i].Aggregatable = true
 	}
 	x.brokers.log[p.tp] = x.brokers.log[p.tp][:p.next]
-	x.brokers.append(record.Aggregate(records))
+	x.brokers.append(logrecord.Aggregate(records))
 }
 
 // restWithTakeovers gives the partition of alpha a new owner after each batch.
@@ -226,9 +226,9 @@ func TestWaitersSpanBatches(t *testing.T) {
 
 func TestDeadLetterOmitsLargeValue(t *testing.T) {
 	x := newSmallTable(t, 0)
-	x.brokers.append([]record.Record{{Topic: processTopic("alpha"), Value: make([]byte, 3*x.sizes.limits.record)}})
+	x.brokers.append([]logrecord.Record{{Topic: processTopic("alpha"), Value: make([]byte, 3*x.sizes.limits.record)}})
 	x.rest()
-	letters, q := x.brokers.read(record.TopicPartition{Topic: "error.alpha"}, 0), &rkcyv1.DeadLetter{}
+	letters, q := x.brokers.read(logrecord.TopicPartition{Topic: "error.alpha"}, 0), &rkcyv1.DeadLetter{}
 	if len(letters) != 1 || proto.Unmarshal(letters[0].Value, q) != nil || !strings.Contains(q.GetReason(), "omitted") {
 		t.Errorf("%d dead letters: %v", len(letters), q)
 	}
@@ -276,14 +276,14 @@ func TestFixedLimitsFitSmallestMessage(t *testing.T) {
 	for name, size := range map[string]int{
 		"change":                      limits.instance() + limits.extras() + 4*txnlimit.MaxKeyBytes,
 		"dead letter":                 limits.message() + 3*maxReasonBytes,
-		"undo of the largest input":   limits.message() + proto.Size(protocol.ErrorToProto(failure)),
+		"undo of the largest input":   limits.message() + proto.Size(txnstate.ErrorToProto(failure)),
 		"block of outcome records":    len(blockRecord(nil, "", 0, 1, 1, shared).Value),
 		"block of a large outcome":    len(blockRecord(nil, "", 0, 1, 1, block.Finish(0)).Value),
 		"sequence numbers of an edge": 2 * maxRanges * binary.MaxVarintLen64,
 		"local visit": proto.Size(&rkcyv1.LocalVisit{
 			TxnId: make([]byte, len(txn.ID{})), Attempt: math.MaxUint32, Key: strings.Repeat("k", txnlimit.MaxKeyBytes),
 		}),
-		"aggregated record": 2 * record.MaxAggregateBytes,
+		"aggregated record": 2 * logrecord.MaxAggregateBytes,
 	} {
 		if size+headerBytes > messageBytes {
 			t.Errorf("%s: %d bytes do not fit in a message of %d", name, size, messageBytes)

@@ -1,7 +1,7 @@
 package engine
 
 import (
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -9,7 +9,7 @@ import (
 func (s *Stats) countEnd(r *rkcyv1.Response) {
 	if r.GetError() == nil {
 		s.Committed++
-	} else if protocol.IsAborted(r) { // sagas that were undone or are stuck have their own counters
+	} else if txnstate.IsAborted(r) { // sagas that were undone or are stuck have their own counters
 		s.Aborted++
 	}
 	if code := int(r.GetError().GetCode()); code >= 0 && code < len(s.Ended) {

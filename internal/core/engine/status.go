@@ -7,7 +7,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/timers"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -72,7 +72,7 @@ func (e *Engine) NextDue() (at time.Time, ok bool) {
 }
 
 // View returns the committed view of a partition, or nil if the engine does not own the partition.
-func (e *Engine) View(tp record.TopicPartition) *cache.View {
+func (e *Engine) View(tp logrecord.TopicPartition) *cache.View {
 	if p := e.env.partitions[tp]; p != nil {
 		return p.instances.View()
 	}

@@ -9,8 +9,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/origin"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -22,7 +22,7 @@ type Input struct {
 	Now func() time.Time
 	// Records are records of process partitions, each partition's in order. Aggregated records must
 	// be split, and all their inner records passed together.
-	Records []record.Record
+	Records []logrecord.Record
 	// Submissions are records that bypassed the log.
 	Submissions []*Submission
 	// CallResults are the results of external calls.
@@ -30,7 +30,7 @@ type Input struct {
 
 	// Applied maps each process partition to the sequence number of the last change that the
 	// database has applied.
-	Applied map[record.TopicPartition]uint64
+	Applied map[logrecord.TopicPartition]uint64
 	// Offers are rows that direct reads have loaded.
 	Offers []Offer
 	// Loads are queries that Engine.Loads has returned, and that have been run.
@@ -42,7 +42,7 @@ type Input struct {
 	// Concerns get filters of their existing keys.
 	TableVersions map[string]string
 	// CallTotals, if not nil, replaces the previous map. It summarizes the database's scheduled calls by Concern.
-	CallTotals map[string]protocol.CallTotals
+	CallTotals map[string]txnstate.CallTotals
 
 	// CutLog is the worker's knowledge of the cut topic. If it is not nil, the batch being built may end with
 	// a cut report, which announces the cut numbers that the worker has closed. The caller limits the rate of
@@ -125,7 +125,7 @@ func (e *Engine) syncDatabase(in *Input) {
 }
 
 // advance records that the database has the changes of a partition up to a sequence number.
-func (e *Engine) advance(tp record.TopicPartition, applied uint64) {
+func (e *Engine) advance(tp logrecord.TopicPartition, applied uint64) {
 	if p := e.env.partitions[tp]; p != nil {
 		p.instances.Advance(applied)
 	}
@@ -310,8 +310,8 @@ func (e *Engine) commit() (calls []*driver.Call) {
 // the position of the journal after b. Delivered returns the checkpoints to write, by process
 // partition.
 func (e *Engine) Delivered(
-	b *Batch, last map[record.TopicPartition]int64, j JournalPosition,
-) (checkpoints map[record.TopicPartition]Checkpoint) {
+	b *Batch, last map[logrecord.TopicPartition]int64, j JournalPosition,
+) (checkpoints map[logrecord.TopicPartition]Checkpoint) {
 	e.guard(func() {
 		e.env.recordStorageEnds(last)
 		checkpoints = e.checkpoints(b, j)

@@ -10,11 +10,11 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/invariant"
-	"github.com/rocketcycle/rocketcycle/internal/core/model"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/saga"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -41,7 +41,7 @@ func (*fakeDatabase) LoadKeys([]string, time.Duration) KeyLookup { return KeyLoo
 type stepper struct {
 	*Engine
 	tb       testing.TB
-	tp       record.TopicPartition
+	tp       logrecord.TopicPartition
 	database *fakeDatabase
 	// These count all requests so far, and the requests that went through the log.
 	requests uint64
@@ -53,11 +53,11 @@ func newStepper(tb testing.TB, batchRecords int) *stepper {
 }
 
 func newStepperWithCache(tb testing.TB, batchRecords int, cacheBytes int64) *stepper {
-	commands, err := model.New(enginetest.ListDefinition("alpha"))
+	commands, err := datamodel.New(enginetest.ListDefinition("alpha"))
 	if err != nil {
 		tb.Fatal(err)
 	}
-	s := &stepper{tb: tb, tp: record.TopicPartition{Topic: processTopic("alpha")}, database: &fakeDatabase{}}
+	s := &stepper{tb: tb, tp: logrecord.TopicPartition{Topic: processTopic("alpha")}, database: &fakeDatabase{}}
 	c := &Concern{Model: commands, Topics: Topics{Process: s.tp.Topic, State: "state", Storage: "storage", DeadLetter: "error"}}
 	s.Engine = New(Config{
 		Sequencer: saga.Driver{}, Concerns: map[string]*Concern{s.tp.Topic: c}, ResponseTopic: "response", Router: fixedRoute{},
@@ -70,27 +70,27 @@ func newStepperWithCache(tb testing.TB, batchRecords int, cacheBytes int64) *ste
 func stepTime() time.Time { return time.UnixMilli(1_000_000) }
 
 // request returns the first record of a transaction that runs a command on each key.
-func (s *stepper) request(command string, keys ...string) record.Record {
+func (s *stepper) request(command string, keys ...string) logrecord.Record {
 	var lines []string
 	for _, key := range keys {
 		lines = append(lines, "alpha/"+key+" "+command)
 	}
 	id := txn.NewID()
-	t, err := protocol.NewTransaction(id, script(id, false, lines...), stepTime(), stepTime().Add(time.Hour))
+	t, err := txnstate.NewTransaction(id, script(id, false, lines...), stepTime(), stepTime().Add(time.Hour))
 	if err != nil {
 		s.tb.Fatal(err)
 	}
 	t.ReplyTo = &rkcyv1.ReplyTo{}
 	s.requests++
-	visit := &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: protocol.FirstVisit(t, "", fixedRoute{})}}
-	return record.Record{
+	visit := &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: txnstate.FirstVisit(t, "", fixedRoute{})}}
+	return logrecord.Record{
 		Topic: s.tp.Topic, Key: []byte(keys[0]), Value: serialized(proto.Marshal(visit)), Writer: 1<<40 | 1,
 		Sequence: s.requests,
 	}
 }
 
 // step passes records as the next ones in the log, and runs their loads.
-func (s *stepper) step(records ...record.Record) {
+func (s *stepper) step(records ...logrecord.Record) {
 	for i := range records {
 		records[i].Offset = s.offset
 		s.offset++
@@ -228,4 +228,4 @@ func TestViolationEndsOutputAndDirectReads(t *testing.T) {
 	}
 }
 
-func (*fakeDatabase) LoadCalls(protocol.CallQuery) ([]protocol.StoredCall, error) { return nil, nil }
+func (*fakeDatabase) LoadCalls(txnstate.CallQuery) ([]txnstate.StoredCall, error) { return nil, nil }

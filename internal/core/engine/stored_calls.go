@@ -8,7 +8,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/timers"
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -58,25 +58,25 @@ type storedCalls struct {
 	// These are the earliest times, in Unix ms, of any query, of one for a page, of one for the filter, and of a new filter.
 	queryMs, pageMs, filterMs, resetMs int64
 	// observed is the cursor at the last call of Engine.Conditions.
-	observed protocol.CallOrder
+	observed txnstate.CallOrder
 }
 
 // callPage is a partition's share of the rows of a query.
 type callPage struct {
-	query protocol.CallQuery
-	calls []protocol.StoredCall
+	query txnstate.CallQuery
+	calls []txnstate.StoredCall
 	// end is the order before which the query has covered all calls.
-	end protocol.CallOrder
+	end txnstate.CallOrder
 }
 
 // callLoad is the part of a Load that reads stored calls. The rows of a Concern are not divided by partition, because the
 // partitions can change. One query therefore serves all the engine's partitions that need it.
 type callLoad struct {
-	query protocol.CallQuery
+	query txnstate.CallQuery
 	parts []*partition
 
 	// Load.Run sets these.
-	calls []protocol.StoredCall
+	calls []txnstate.StoredCall
 	err   error
 }
 
@@ -87,7 +87,7 @@ func (env *environment) callLimit(p *partition) int64 {
 }
 
 // hasStoredCalls reports whether p may have scheduled calls that are not in memory.
-func (p *partition) hasStoredCalls() bool { return p.timers.Cursor() != protocol.LastCallOrder() }
+func (p *partition) hasStoredCalls() bool { return p.timers.Cursor() != txnstate.LastCallOrder() }
 
 // syncCalls loads and evicts the scheduled calls of all partitions, and queues the next queries.
 func (x *executor) syncCalls() {
@@ -124,12 +124,12 @@ func (x *executor) syncCalls() {
 }
 
 // serves reports whether q differs from the query of l only in where it starts.
-func (l *callLoad) serves(q protocol.CallQuery) bool {
+func (l *callLoad) serves(q txnstate.CallQuery) bool {
 	q.From = l.query.From
 	return q == l.query
 }
 
-func (l *callLoad) join(p *partition, q protocol.CallQuery) {
+func (l *callLoad) join(p *partition, q txnstate.CallQuery) {
 	l.parts = append(l.parts, p)
 	if q.From.Before(l.query.From) { // the other partitions ignore the rows that they have already
 		l.query.From = q.From
@@ -147,14 +147,14 @@ func (x *executor) evictCalls(p *partition) {
 }
 
 // nextCallQuery returns the query that p needs most.
-func (env *environment) nextCallQuery(p *partition) (q protocol.CallQuery, needed bool) {
+func (env *environment) nextCallQuery(p *partition) (q txnstate.CallQuery, needed bool) {
 	c, nowMs := &p.calls, env.nowMs
 	// The rows may include calls that have ended, and the partition could not tell; see storedCalls.barrier.
 	behind := p.instances.Applied() < c.barrier && !env.cfg.callBarrierOff
 	if !p.hasStoredCalls() || c.querying || behind || nowMs < c.queryMs {
 		return q, false
 	}
-	q = protocol.CallQuery{Concern: p.concern.Name(), From: p.timers.Cursor(), Limit: pageCalls, MaxBytes: pageBytes}
+	q = txnstate.CallQuery{Concern: p.concern.Name(), From: p.timers.Cursor(), Limit: pageCalls, MaxBytes: pageBytes}
 	if len(c.cancelled) > 0 { // an operator is waiting, and a flood of pages must not keep that query from starting
 		q.ID = c.cancelled[0]
 		return q, true
@@ -168,18 +168,18 @@ func (env *environment) nextCallQuery(p *partition) (q protocol.CallQuery, neede
 		c.pageMs = nowMs + roomRetryMs
 	}
 	// With no page to load, extend the filter, which lets calls in memory run while the database is down.
-	q = protocol.CallQuery{Concern: q.Concern, From: p.timers.FilterEnd(), Limit: filterKeys, KeysOnly: true}
+	q = txnstate.CallQuery{Concern: q.Concern, From: p.timers.FilterEnd(), Limit: filterKeys, KeysOnly: true}
 	filterTooShort := q.From.DueMs <= nowMs+filterAheadMs
 	return q, filterTooShort && nowMs >= c.filterMs && !p.timers.FilterIsFull()
 }
 
 // endCallLoad divides the rows of a query among its partitions. Their next tick uses them.
 func (env *environment) endCallLoad(l *callLoad) {
-	end := protocol.LastCallOrder()
+	end := txnstate.LastCallOrder()
 	if n := len(l.calls); n > 0 { // a page may be short, so only an empty one proves that no call is left
 		end = l.calls[n-1].Order.Next()
 	}
-	calls := map[*partition][]protocol.StoredCall{}
+	calls := map[*partition][]txnstate.StoredCall{}
 	for _, call := range l.calls {
 		p := env.ownerOf(l.query.Concern, call.Key) // nil for the rows of other workers, which nobody uses
 		calls[p] = append(calls[p], call)
@@ -246,7 +246,7 @@ func (x *executor) loadPage(p *partition) {
 }
 
 // loadCall adds the holder of a row, unless that is out of date. It returns an error if this processor cannot hold the call.
-func (env *environment) loadCall(p *partition, row protocol.StoredCall) error {
+func (env *environment) loadCall(p *partition, row txnstate.StoredCall) error {
 	superseded := p.timers.Supersedes(row)
 	if env.cfg.callChangesOff { // a negative control of the simulation
 		superseded = p.timers.Holder(row.Key, row.Name) != nil
@@ -268,25 +268,25 @@ func (env *environment) loadCall(p *partition, row protocol.StoredCall) error {
 }
 
 // checkStored validates a decoded row. Skipping an invalid one could lose a call, or reorder those of its instance.
-func (cfg *Config) checkStored(row protocol.StoredCall, call *rkcyv1.Transaction) error {
+func (cfg *Config) checkStored(row txnstate.StoredCall, call *rkcyv1.Transaction) error {
 	if err := checkWire(call); err != nil {
 		return err
 	}
-	if s := call.GetScheduled(); s.GetKey() != row.Key || s.GetName() != row.Name || protocol.OrderOf(call) != row.Order {
+	if s := call.GetScheduled(); s.GetKey() != row.Key || s.GetName() != row.Name || txnstate.OrderOf(call) != row.Order {
 		// The columns decide when a row is loaded, so they must agree with its contents.
 		return fmt.Errorf("its row describes another call, %q of instance %q", s.GetName(), s.GetKey())
 	}
 	if len(row.Txn) > cfg.limits.record { // the limit has been lowered since, so the brokers could refuse its state record
 		return fmt.Errorf("it has %d bytes, which is too large for kafka.max_message_bytes; raise that again", len(row.Txn))
 	}
-	return protocol.CheckVisit(protocol.HolderOf(call))
+	return txnstate.CheckVisit(txnstate.HolderOf(call))
 }
 
 // cancelStored makes p look for a stored call with the id from a cancel request. A new owner does not repeat that, so the
 // operator must. The call cannot start while the request is in force.
 func (p *partition) cancelStored(id txn.ID) {
 	c := &p.calls
-	mayBeStored := protocol.WasScheduled(id) && p.hasStoredCalls()
+	mayBeStored := txnstate.WasScheduled(id) && p.hasStoredCalls()
 	// The limit bounds the memory, and the queries, that cancel requests can cause.
 	if mayBeStored && len(c.cancelled) < pageCalls && !slices.Contains(c.cancelled, id) {
 		c.cancelled = append(c.cancelled, id)

@@ -13,8 +13,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/timers"
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -413,7 +413,7 @@ func expiry(user string) *rkcyv1.Transaction {
 		Call:      &rkcyv1.Step{Function: "exchange.v1.Exchange.ExpireOrder", Payload: []byte(key)},
 		Scheduled: &rkcyv1.Scheduled{Concern: "order", Key: key, Name: "expiry"},
 	}
-	protocol.SetCaller(t, txn.Caller{ID: "jwt:" + user, Name: user, EndUser: user != ""})
+	txnstate.SetCaller(t, txn.Caller{ID: "jwt:" + user, Name: user, EndUser: user != ""})
 	return t
 }
 
@@ -439,7 +439,7 @@ func TestTimersCountTheirMemory(t *testing.T) {
 			call.Idempotency = &rkcyv1.Idempotency{
 				Key: key, Fingerprint: make([]byte, 16), Coordinator: &rkcyv1.Participant{Topic: "process"},
 			}
-			v := &rkcyv1.Visit{Txn: call, Attempt: 1, Target: protocol.Place("order", key)}
+			v := &rkcyv1.Visit{Txn: call, Attempt: 1, Target: txnstate.Place("order", key)}
 			if steps > 0 {
 				v.Saga, call.Mode = &rkcyv1.Saga{}, rkcyv1.Mode_MODE_SAGA
 			}
@@ -459,8 +459,8 @@ func TestTimersCountTheirMemory(t *testing.T) {
 		"saga":                waiting(10),
 	} {
 		const n = 10_000
-		before, log := heap(), statelog.New(record.TopicPartition{})
-		q, discard := timers.New(record.TopicPartition{}, log), func(string, *rkcyv1.StateRecord) {}
+		before, log := heap(), statelog.New(logrecord.TopicPartition{})
+		q, discard := timers.New(logrecord.TopicPartition{}, log), func(string, *rkcyv1.StateRecord) {}
 		for i := range n {
 			add(q, expiry(fmt.Sprint("user", i)))
 			log.Flush(discard)
@@ -475,7 +475,7 @@ func TestTimersCountTheirMemory(t *testing.T) {
 }
 
 func TestEndUserHasQuotaOfScheduledCalls(t *testing.T) {
-	q := timers.New(record.TopicPartition{}, statelog.New(record.TopicPartition{}))
+	q := timers.New(logrecord.TopicPartition{}, statelog.New(logrecord.TopicPartition{}))
 	const plenty = 10_000
 	fill := func(user string, overQuota map[string]bool) (added []*rkcyv1.Transaction) {
 		for len(added) < plenty {
@@ -495,7 +495,7 @@ func TestEndUserHasQuotaOfScheduledCalls(t *testing.T) {
 	if len(mallory) == 0 || len(mallory) == plenty || len(alice) < len(mallory) || len(staff) < plenty {
 		t.Fatalf("mallory has scheduled %d calls, alice %d and staff %d", len(mallory), len(alice), len(staff))
 	}
-	if n := len(fill("bob", map[string]bool{protocol.SubmitterOf(expiry("bob")): true})); n > 0 {
+	if n := len(fill("bob", map[string]bool{txnstate.SubmitterOf(expiry("bob")): true})); n > 0 {
 		t.Errorf("a user whose stored calls exceed the quota has scheduled %d more", n)
 	}
 	replacement := mallory[0]

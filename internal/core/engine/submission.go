@@ -3,8 +3,8 @@ package engine
 import (
 	"slices"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 )
 
 // Submission is a record that an edge or another worker has sent directly to the owner of its partition
@@ -13,9 +13,9 @@ import (
 type Submission struct {
 	// Record carries the sender's writer id and sequence number, and may be aggregated. Step sets its
 	// offset.
-	Record record.Record
+	Record logrecord.Record
 	// requests, if not nil, replace the key and the value of Record; see HandOver.
-	requests protocol.Requests
+	requests txnstate.Requests
 	// Tag is for the caller. The engine ignores it.
 	Tag any
 }
@@ -23,7 +23,7 @@ type Submission struct {
 // directOffset is the offset of a record that did not come through the log.
 const directOffset = -2
 
-func isDirect(r *record.Record) bool { return r.Offset == directOffset }
+func isDirect(r *logrecord.Record) bool { return r.Offset == directOffset }
 
 func (d *dispatcher) enqueueSubmission(s *Submission) {
 	s.Record.Offset = directOffset
@@ -99,7 +99,7 @@ func (d *dispatcher) divertToLog(m *message) {
 	r := m.encoded()
 	// The copy has no writer, so it gets this worker's next sequence number. The edge's number has just been used up,
 	// and would make it a duplicate.
-	d.out.sendRecord(record.Record{
+	d.out.sendRecord(logrecord.Record{
 		Topic: r.Topic, Partition: r.Partition, Key: r.Key, Value: r.Value, Headers: r.Headers, Aggregatable: true,
 	})
 }

@@ -4,8 +4,8 @@ import (
 	"fmt"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/driver"
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -28,7 +28,7 @@ const (
 )
 
 // runWatched is run.run under the time limit of the Watchdog.
-func (r *run) runWatched() function.Outcome {
+func (r *run) runWatched() txnfunc.Outcome {
 	if d := r.x.env.cfg.Watchdog; d != nil && r.unit.GetFunction() != "" {
 		defer d.EndRun(d.BeginRun(txn.ID(r.v.GetTxn().GetId()), r.unit.GetFunction()))
 	}
@@ -47,8 +47,8 @@ func (r *run) checkTime(s *rkcyv1.Step) *txn.Error {
 	switch nowMs := d.Now().UnixMilli(); {
 	case d.TimedOut():
 		r.interrupted = timedOut
-	case nowMs > protocol.DeadlineMs(r.v):
-		r.interrupted, r.v.Target = missedDeadline, protocol.Hint(s) // the error names the target
+	case nowMs > txnstate.DeadlineMs(r.v):
+		r.interrupted, r.v.Target = missedDeadline, txnstate.Hint(s) // the error names the target
 		env.nowMs = max(env.nowMs, nowMs)                            // a retry is scheduled from this time
 	default:
 		return nil
@@ -61,7 +61,7 @@ func (x *executor) rejectInterrupted(r *run) {
 	p, v := r.p, r.v
 	// A retry may meet a later deadline, whereas a function that exceeds the limit would block the worker again.
 	if r.interrupted == missedDeadline {
-		x.fail(p, v, driver.Transient, protocol.ErrDeadline(v))
+		x.fail(p, v, driver.Transient, txnstate.ErrDeadline(v))
 		return
 	}
 	name := r.unit.GetFunction()
@@ -73,5 +73,5 @@ func (x *executor) rejectInterrupted(r *run) {
 // mustYield reports whether v has to let other work run before the next of its units.
 func (env *environment) mustYield(v *rkcyv1.Visit) bool {
 	d := env.cfg.Watchdog
-	return d != nil && !protocol.IsIsolated(v.GetTxn()) && d.Now().UnixMilli()-env.nowMs > maxStayMs
+	return d != nil && !txnstate.IsIsolated(v.GetTxn()) && d.Now().UnixMilli()-env.nowMs > maxStayMs
 }

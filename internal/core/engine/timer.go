@@ -5,7 +5,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/timers"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -32,7 +32,7 @@ func (x *executor) delay(p *partition, v *rkcyv1.Visit) {
 	env, startMs := x.env, v.GetTxn().GetNotBeforeMs()
 	switch {
 	case p.site.Cancelled(v): // check now, because the cancel request may expire before the start time
-		x.reject(p, v, protocol.ErrCancelled(v))
+		x.reject(p, v, txnstate.ErrCancelled(v))
 	case p.timers.Bytes(timers.RoomOf(v)) > env.timerLimit(p) && v.GetAttempt() == 1 && v.GetTxn().GetScheduled() == nil:
 		// Only new transactions are refused. A retry or a scheduled call has been promised to run.
 		env.stats.Shed++
@@ -65,7 +65,7 @@ func (env *environment) exceedsTimerShare(p *partition, v *rkcyv1.Visit, limit i
 	if !v.GetTxn().GetEndUser() {
 		return false
 	}
-	room, user := timers.RoomOf(v), protocol.Submitter(protocol.CallerOf(v.GetTxn()))
+	room, user := timers.RoomOf(v), txnstate.Submitter(txnstate.CallerOf(v.GetTxn()))
 	var has int64
 	for _, other := range env.sorted {
 		has += other.timers.UserBytes(room, user)
@@ -80,12 +80,12 @@ func (env *environment) exceedsTimerShare(p *partition, v *rkcyv1.Visit, limit i
 // refusesSaga reports whether v is the request of an end user for a saga that exceeds its share.
 func (env *environment) refusesSaga(p *partition, v *rkcyv1.Visit) bool {
 	// Only a saga that has not begun is refused. One that has would have to be undone.
-	return protocol.Unit(v) == nil && !isOwed(v) && env.exceedsTimerShare(p, v, env.timerLimit(p))
+	return txnstate.Unit(v) == nil && !isOwed(v) && env.exceedsTimerShare(p, v, env.timerLimit(p))
 }
 
 // shedSaga sheds a saga for which refusesSaga is true.
 func (x *executor) shedSaga(p *partition, v *rkcyv1.Visit) {
-	if protocol.IsAccepted(v) { // it is only postponed, so the edge has to stop the supply
+	if txnstate.IsAccepted(v) { // it is only postponed, so the edge has to stop the supply
 		x.throttle(v, x.env.nowMs)
 	}
 	// The cause is not Shed, because one user who exceeds a limit must not make status report that the processor is full.
@@ -160,14 +160,14 @@ func (l *loader) timerNeedsLoad(p *partition, t *timers.Timer) bool {
 		return false
 	}
 	valid := t.Err == nil
-	if valid && (!protocol.UsesInstance(t.Visit) || !l.env.isAt(p, t.Visit)) { // it runs no command in this partition
+	if valid && (!txnstate.UsesInstance(t.Visit) || !l.env.isAt(p, t.Visit)) { // it runs no command in this partition
 		return false
 	}
 	if p.loads.awaitedFetch(t.Key) != nil { // even if the instance is in memory, the timer must not overtake those who wait
 		return true
 	}
 	// The target of an invalid visit cannot be trusted, so only the timer's key is used.
-	return (!valid || !p.hasTarget(t.Visit, protocol.KindOf(t.Visit))) && l.isUntried(p, t.Key)
+	return (!valid || !p.hasTarget(t.Visit, txnstate.KindOf(t.Visit))) && l.isUntried(p, t.Key)
 }
 
 // resume continues the visit of a timer that is due.
@@ -206,5 +206,5 @@ func (x *executor) retryStuck(p *partition, r *rkcyv1.Retry) {
 
 // isAt reports whether a visit can run in p, because it uses no instance or its instance belongs to p.
 func (env *environment) isAt(p *partition, v *rkcyv1.Visit) bool {
-	return !protocol.UsesInstance(v) || env.ownerOf(protocol.Instance(v)) == p
+	return !txnstate.UsesInstance(v) || env.ownerOf(txnstate.Instance(v)) == p
 }

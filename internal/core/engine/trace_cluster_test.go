@@ -10,12 +10,12 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
-	"github.com/rocketcycle/rocketcycle/internal/core/model"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/saga"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -38,7 +38,7 @@ const traceEdge = 1<<40 | 1
 type traceCluster struct {
 	t         *testing.T
 	concern   *engine.Concern
-	functions function.Set
+	functions txnfunc.Set
 	// reads is the set of the transactions that are a single read, and so respond with a character.
 	reads map[txn.ID]bool
 	// now advances with each submission, so that an earlier transaction is older.
@@ -47,7 +47,7 @@ type traceCluster struct {
 	routes map[string]int32
 	// rows is the database. No storage worker runs, so it keeps its initial contents.
 	rows map[string]*rkcyv1.Instance
-	log  map[record.TopicPartition][]record.Record
+	log  map[logrecord.TopicPartition][]logrecord.Record
 	// requests maps each partition to the edge's last sequence number.
 	requests map[int32]uint64
 	// workers is indexed by writer id minus 1, and includes the workers that have crashed.
@@ -81,18 +81,18 @@ type traceWorker struct {
 func (w *traceWorker) partitions() []int32 { return slices.Sorted(maps.Keys(w.next)) }
 
 func (w *traceWorker) journalEnd() engine.JournalPosition {
-	return engine.JournalPosition{Writer: w.writer, Journal: record.TopicPartition{Topic: traceJournal}, From: int64(len(w.journal))}
+	return engine.JournalPosition{Writer: w.writer, Journal: logrecord.TopicPartition{Topic: traceJournal}, From: int64(len(w.journal))}
 }
 
 func newTraceCluster(t *testing.T) *traceCluster {
 	c := &traceCluster{
 		t: t, now: time.UnixMilli(1_000_000), routes: map[string]int32{}, rows: map[string]*rkcyv1.Instance{},
-		log: map[record.TopicPartition][]record.Record{}, requests: map[int32]uint64{}, stateNames: map[string]string{},
+		log: map[logrecord.TopicPartition][]logrecord.Record{}, requests: map[int32]uint64{}, stateNames: map[string]string{},
 		reads: map[txn.ID]bool{},
 	}
-	commands, err := model.New(traceDefinition())
+	commands, err := datamodel.New(traceDefinition())
 	c.check(err)
-	c.functions, err = function.NewSet(traceFunctions()...)
+	c.functions, err = txnfunc.NewSet(traceFunctions()...)
 	c.check(err)
 	c.concern = &engine.Concern{Model: commands, Topics: engine.Topics{
 		Process: traceProcess, State: traceState, Storage: traceStorage, DeadLetter: traceDeadLetter,
@@ -100,9 +100,9 @@ func newTraceCluster(t *testing.T) *traceCluster {
 	return c
 }
 
-// Route implements protocol.Router.
+// Route implements txnstate.Router.
 func (c *traceCluster) Route(_, key string) (topic string, partition int32, err error) {
-	if tagged, ok := strings.CutPrefix(key, protocol.CoordinatorKey("{")); ok { // the name of a character is its partition key
+	if tagged, ok := strings.CutPrefix(key, txnstate.CoordinatorKey("{")); ok { // the name of a character is its partition key
 		key = strings.TrimSuffix(tagged, "}")
 	}
 	partition, ok := c.routes[key]
@@ -112,7 +112,7 @@ func (c *traceCluster) Route(_, key string) (topic string, partition int32, err 
 	return traceProcess, partition, nil
 }
 
-// IdempotencyCoordinator implements protocol.Router.
+// IdempotencyCoordinator implements txnstate.Router.
 func (*traceCluster) IdempotencyCoordinator() string { return traceConcern }
 
 // Load implements engine.Database.
@@ -148,25 +148,25 @@ func (c *traceCluster) worker(name string) *traceWorker {
 }
 
 // append appends a record to the log, and returns it with its offset.
-func (c *traceCluster) append(r record.Record) record.Record {
-	tp := record.TopicPartition{Topic: r.Topic, Partition: r.Partition}
+func (c *traceCluster) append(r logrecord.Record) logrecord.Record {
+	tp := logrecord.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 	r.Offset = int64(len(c.log[tp]))
 	c.log[tp] = append(c.log[tp], r)
 	return r
 }
 
 // send appends records to the log, and returns the last offset that it wrote in each partition.
-func (c *traceCluster) send(lists ...[]record.Record) map[record.TopicPartition]int64 {
-	last := map[record.TopicPartition]int64{}
+func (c *traceCluster) send(lists ...[]logrecord.Record) map[logrecord.TopicPartition]int64 {
+	last := map[logrecord.TopicPartition]int64{}
 	for _, r := range slices.Concat(lists...) {
-		last[record.TopicPartition{Topic: r.Topic, Partition: r.Partition}] = c.append(r).Offset
+		last[logrecord.TopicPartition{Topic: r.Topic, Partition: r.Partition}] = c.append(r).Offset
 	}
 	return last
 }
 
 // read returns the records of a partition from an offset on.
-func (c *traceCluster) read(topic string, partition int32, from int64) []record.Record {
-	return c.log[record.TopicPartition{Topic: topic, Partition: partition}][from:]
+func (c *traceCluster) read(topic string, partition int32, from int64) []logrecord.Record {
+	return c.log[logrecord.TopicPartition{Topic: topic, Partition: partition}][from:]
 }
 
 // consume passes all unread records to the engine. It calls Step once per record, so that loads and
@@ -191,7 +191,7 @@ func (c *traceCluster) consume(w *traceWorker) {
 }
 
 // feed passes records to the engine, and then the results of the loads that it requests.
-func (c *traceCluster) feed(w *traceWorker, records []record.Record) {
+func (c *traceCluster) feed(w *traceWorker, records []logrecord.Record) {
 	now := func() time.Time { return c.now }
 	w.engine.Step(engine.Input{Now: now, Records: records})
 	for loads := w.engine.Loads(); len(loads) > 0; loads = w.engine.Loads() {
@@ -218,9 +218,9 @@ func (c *traceCluster) commit(w *traceWorker, b *engine.Batch) {
 func (c *traceCluster) deliver(w *traceWorker, b *engine.Batch) {
 	checkpoints := w.engine.Delivered(b, c.send(b.Messages, b.Responses, b.Changes, b.StateRecords), w.journalEnd())
 	for _, partition := range w.partitions() {
-		tp := record.TopicPartition{Topic: traceProcess, Partition: partition}
+		tp := logrecord.TopicPartition{Topic: traceProcess, Partition: partition}
 		if checkpoint, ok := checkpoints[tp]; ok {
-			r := c.append(checkpoint.Record(record.TopicPartition{Topic: traceState, Partition: partition}))
+			r := c.append(checkpoint.Record(logrecord.TopicPartition{Topic: traceState, Partition: partition}))
 			w.engine.CheckpointWritten(tp, checkpoint, r.Offset)
 			c.printf("  checkpoint p%d: %s", partition, c.describeCheckpoint(checkpoint))
 		}
@@ -239,7 +239,7 @@ func (c *traceCluster) tail(w *traceWorker, from int64) *engine.Tail {
 // adopt makes w the owner of a partition, in the steps that engine.Restorer documents. It returns
 // the checkpoint that begins the new epoch.
 func (c *traceCluster) adopt(w *traceWorker, partition int32) engine.Checkpoint {
-	tp := record.TopicPartition{Topic: traceProcess, Partition: partition}
+	tp := logrecord.TopicPartition{Topic: traceProcess, Partition: partition}
 	restorer := engine.NewRestorer(tp, c.concern)
 	readState := func() {
 		for _, r := range c.read(traceState, partition, restorer.StateOffset()) {
@@ -264,7 +264,7 @@ func (c *traceCluster) adopt(w *traceWorker, partition int32) engine.Checkpoint 
 
 	claim := restorer.EpochClaim(checkpoint.Successor(w.journalEnd()))
 	claim.Offset = c.append(claim.First.Record(claim.State)).Offset
-	c.check(claim.Decide(func(from, end int64, _ func(record.Record) error) error {
+	c.check(claim.Decide(func(from, end int64, _ func(logrecord.Record) error) error {
 		return fmt.Errorf("the claim does not follow the last state record: offsets %d to %d are in between", from, end)
 	}))
 	w.engine.Adopt(claim)
@@ -273,7 +273,7 @@ func (c *traceCluster) adopt(w *traceWorker, partition int32) engine.Checkpoint 
 }
 
 // replay resends the effects of the commits after a checkpoint, and returns the position after them.
-func (c *traceCluster) replay(tp record.TopicPartition, checkpoint engine.Checkpoint) engine.Checkpoint {
+func (c *traceCluster) replay(tp logrecord.TopicPartition, checkpoint engine.Checkpoint) engine.Checkpoint {
 	previous := c.workers[checkpoint.Writer-1]
 	if previous.engine != nil {
 		c.t.Fatalf("%s still owns p%d; crash it first, since traces do not model seals", previous.name, tp.Partition)
@@ -282,7 +282,7 @@ func (c *traceCluster) replay(tp record.TopicPartition, checkpoint engine.Checkp
 	c.printf("replay the journal of %s, commits=%d", previous.name, previous.journalEnd().From-checkpoint.From)
 	c.printRecords(tail.State, tail.Changes, tail.Messages, tail.Responses)
 	last := c.send(tail.State, tail.Changes, tail.Messages, tail.Responses)
-	return checkpoint.Follow(tp, record.TopicPartition{Topic: traceStorage, Partition: tp.Partition}, tail, last)
+	return checkpoint.Follow(tp, logrecord.TopicPartition{Topic: traceStorage, Partition: tp.Partition}, tail, last)
 }
 
 func (c *traceCluster) marshal(m proto.Message) []byte {
@@ -298,4 +298,4 @@ func (c *traceCluster) check(err error) {
 	}
 }
 
-func (*traceCluster) LoadCalls(protocol.CallQuery) ([]protocol.StoredCall, error) { return nil, nil }
+func (*traceCluster) LoadCalls(txnstate.CallQuery) ([]txnstate.StoredCall, error) { return nil, nil }

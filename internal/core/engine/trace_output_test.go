@@ -10,9 +10,9 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/idempotency"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/record/writerid"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord/writerid"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -51,7 +51,7 @@ func (c *traceCluster) Finished(e engine.Execution) {
 }
 
 // printRecords prints one line for each record, or for each inner record of an aggregated one.
-func (c *traceCluster) printRecords(lists ...[]record.Record) {
+func (c *traceCluster) printRecords(lists ...[]logrecord.Record) {
 	for _, outer := range slices.Concat(lists...) {
 		for _, r := range outer.Split() {
 			switch r.Topic {
@@ -73,7 +73,7 @@ func (c *traceCluster) printRecords(lists ...[]record.Record) {
 }
 
 // describeMessage describes a record of the process topic.
-func (c *traceCluster) describeMessage(r record.Record) (text string) {
+func (c *traceCluster) describeMessage(r logrecord.Record) (text string) {
 	switch k := decodeTrace(c, r.Value, &rkcyv1.ProcessRecord{}).GetKind().(type) {
 	case *rkcyv1.ProcessRecord_Visit:
 		text = describeVisit(k.Visit)
@@ -98,10 +98,10 @@ func describeVisit(v *rkcyv1.Visit) string {
 	if v.GetCheckIdempotency() {
 		return fmt.Sprintf("%s checks key %s", name, v.GetTxn().GetIdempotency().GetKey())
 	}
-	if !protocol.UsesInstance(v) && v.GetSaga() == nil {
+	if !txnstate.UsesInstance(v) && v.GetSaga() == nil {
 		return name + " starts"
 	}
-	_, key := protocol.Instance(v)
+	_, key := txnstate.Instance(v)
 	text := fmt.Sprintf("%s visits %s", name, key)
 	separator := ", has locks in"
 	for _, p := range v.GetParticipants() {
@@ -111,7 +111,7 @@ func describeVisit(v *rkcyv1.Visit) string {
 }
 
 // describeState describes a record of the state topic, and reports whether the trace shows it.
-func (c *traceCluster) describeState(r record.Record) (text string, show bool) {
+func (c *traceCluster) describeState(r logrecord.Record) (text string, show bool) {
 	key := fmt.Sprintf("%d/%s", r.Partition, r.Key)
 	var name, details string
 	switch k := decodeTrace(c, r.Value, &rkcyv1.StateRecord{}).GetKind().(type) {
@@ -159,7 +159,7 @@ func (c *traceCluster) describeSequence(writer, sequence uint64) string {
 	if writer == traceEdge {
 		return fmt.Sprintf("[edge #%d]", sequence)
 	}
-	epoch, n := record.SplitSequenceNumber(sequence)
+	epoch, n := logrecord.SplitSequenceNumber(sequence)
 	for _, partition := range c.routes {
 		if writer == writerid.Partition(traceProcess, partition) {
 			return fmt.Sprintf("[p%d epoch %d #%d]", partition, epoch, n)
@@ -169,7 +169,7 @@ func (c *traceCluster) describeSequence(writer, sequence uint64) string {
 }
 
 // describeChange describes a record of the storage topic.
-func (c *traceCluster) describeChange(r record.Record) string {
+func (c *traceCluster) describeChange(r logrecord.Record) string {
 	change := decodeTrace(c, r.Value, &rkcyv1.Change{})
 	var parts []string
 	if block := change.GetOutcomes(); block != nil {
@@ -246,7 +246,7 @@ func txnName(id []byte) string { return string(bytes.TrimRight(id, "\x00")) }
 func visitName(v *rkcyv1.Visit) string {
 	name, step := attemptName(v.GetTxn().GetId(), v.GetAttempt()), v.GetSaga().GetPosition()+1
 	switch {
-	case protocol.Undoing(v):
+	case txnstate.Undoing(v):
 		return fmt.Sprintf("%s (undoing step %d)", name, step)
 	case v.GetSaga() != nil:
 		return fmt.Sprintf("%s (step %d)", name, step)

@@ -11,8 +11,8 @@ import (
 	"google.golang.org/protobuf/types/known/structpb"
 	"google.golang.org/protobuf/types/known/typepb"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -54,7 +54,7 @@ func (c *traceCluster) start(d *datadriven.TestData) {
 				c.adopt(c.worker(value), partition)
 				c.printf("%s owns p%d", value, partition)
 			case "key":
-				c.routes[protocol.CoordinatorKey(value)] = partition
+				c.routes[txnstate.CoordinatorKey(value)] = partition
 			default:
 				gold, err := strconv.ParseInt(value, 10, 32)
 				c.check(err)
@@ -75,7 +75,7 @@ func (c *traceCluster) submit(d *datadriven.TestData) {
 	copy(id[:], d.CmdArgs[0].Key) // txnName reads it back
 	c.now = c.now.Add(time.Millisecond)
 	call, request := c.buildRequest(d)
-	t, err := protocol.NewTransaction(id, call, c.now, c.now.Add(time.Minute))
+	t, err := txnstate.NewTransaction(id, call, c.now, c.now.Add(time.Minute))
 	c.check(err)
 	t.ReplyTo = &rkcyv1.ReplyTo{}
 	c.reads[id] = call.Function == ""
@@ -87,8 +87,8 @@ func (c *traceCluster) submit(d *datadriven.TestData) {
 		d.MaybeScanArgs(c.t, "from", &from)
 		d.MaybeScanArgs(c.t, "near", &from)
 	}
-	visit := protocol.FirstVisit(t, from, c)
-	_, routingKey := protocol.Destination(visit, c)
+	visit := txnstate.FirstVisit(t, from, c)
+	_, routingKey := txnstate.Destination(visit, c)
 	topic, partition, err := c.Route(traceConcern, routingKey)
 	c.check(err)
 	if visit.GetCheckIdempotency() {
@@ -96,7 +96,7 @@ func (c *traceCluster) submit(d *datadriven.TestData) {
 	}
 
 	c.requests[partition]++
-	r := c.append(record.Record{
+	r := c.append(logrecord.Record{
 		Topic: topic, Partition: partition, Key: []byte(routingKey), Writer: traceEdge, Sequence: c.requests[partition],
 		Value: c.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: visit}}),
 	})

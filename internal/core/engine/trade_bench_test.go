@@ -16,12 +16,12 @@ import (
 	rpgedge "github.com/rocketcycle/rocketcycle/examples/rpg/edge"
 	rpglogic "github.com/rocketcycle/rocketcycle/examples/rpg/logic"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
-	"github.com/rocketcycle/rocketcycle/internal/core/model"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/saga"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -48,7 +48,7 @@ type benchApp struct {
 }
 
 func (*benchApp) Route(concern, key string) (string, int32, error) {
-	return concern, record.NoPartitionKey.Partition(key, benchPartitions), nil
+	return concern, logrecord.NoPartitionKey.Partition(key, benchPartitions), nil
 }
 
 func (a *benchApp) IdempotencyCoordinator() string { return a.concerns[0].Name }
@@ -71,11 +71,11 @@ func (a *benchApp) served(b testing.TB) map[string]*engine.Concern {
 	all, served := slices.Clone(a.concerns), map[string]*engine.Concern{}
 	for _, d := range a.concerns {
 		for _, x := range d.Indexes {
-			all = append(all, model.IndexConcern(x, d))
+			all = append(all, datamodel.IndexConcern(x, d))
 		}
 	}
 	for _, d := range all {
-		m, err := model.New(d)
+		m, err := datamodel.New(d)
 		if err != nil {
 			b.Fatal(err)
 		}
@@ -99,28 +99,28 @@ func (a *benchApp) scanKeys(e *engine.Engine) {
 }
 
 // firstVisits returns the first visits of n transactions with idempotency keys.
-func (a *benchApp) firstVisits(b testing.TB, n int, now time.Time) (visits []record.Record) {
+func (a *benchApp) firstVisits(b testing.TB, n int, now time.Time) (visits []logrecord.Record) {
 	sequences := map[int32]uint64{}
 	for i := range n {
 		id := txn.ID{6: 0x70, 8: 0x80} // a UUIDv7 that repeats in every run
 		binary.BigEndian.PutUint32(id[2:], 1)
 		binary.BigEndian.PutUint32(id[12:], uint32(i)) //nolint:gosec // the value is small
-		t, err := protocol.NewTransaction(id, a.request(), now, now.Add(time.Minute))
+		t, err := txnstate.NewTransaction(id, a.request(), now, now.Add(time.Minute))
 		if err != nil {
 			b.Fatal(err)
 		}
-		key := protocol.CoordinatorKey(id.String())
+		key := txnstate.CoordinatorKey(id.String())
 		topic, partition, _ := a.Route(a.IdempotencyCoordinator(), key)
 		t.ReplyTo = &rkcyv1.ReplyTo{}
 		t.Idempotency = &rkcyv1.Idempotency{
 			Key: id.String(), Fingerprint: make([]byte, 32), Coordinator: &rkcyv1.Participant{Topic: topic, Partition: partition},
 		}
-		value, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: protocol.FirstVisit(t, "", a)}})
+		value, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: txnstate.FirstVisit(t, "", a)}})
 		if err != nil {
 			b.Fatal(err)
 		}
 		sequences[partition]++
-		visits = append(visits, record.Record{
+		visits = append(visits, logrecord.Record{
 			Topic: topic, Partition: partition, Key: []byte(key), Value: value, Writer: traceEdge,
 			Sequence: sequences[partition],
 		})
@@ -219,12 +219,12 @@ func TestHotKeysOnTwoWorkers(t *testing.T) {
 // run runs n transactions after a number of others that warm the cache, and returns the engines' statistics and the
 // number of batches. It calls ready before the first of the n.
 func (a *benchApp) run(b testing.TB, warmup, n int, workers int32, ready func()) (total engine.Stats, batches uint64) {
-	functions, err := function.NewSet(a.functions...)
+	functions, err := txnfunc.NewSet(a.functions...)
 	if err != nil {
 		b.Fatal(err)
 	}
 	served := a.served(b)
-	engines, inputs := make([]*engine.Engine, workers), make([][]record.Record, workers)
+	engines, inputs := make([]*engine.Engine, workers), make([][]logrecord.Record, workers)
 	for i := range engines {
 		engines[i] = engine.New(engine.Config{
 			Sequencer: saga.Driver{}, Concerns: served, Functions: functions, ResponseTopic: traceResponse, Router: a, History: true,
@@ -234,14 +234,14 @@ func (a *benchApp) run(b testing.TB, warmup, n int, workers int32, ready func())
 	ends := map[string]*[benchPartitions]int64{}
 	for topic, c := range served {
 		ends[topic] = new([benchPartitions]int64)
-		for _, tp := range record.Partitions(topic, benchPartitions) {
+		for _, tp := range logrecord.Partitions(topic, benchPartitions) {
 			engines[tp.Partition%workers].Adopt(engine.NewRestorer(tp, c).EpochClaim(engine.Checkpoint{}))
 		}
 	}
 	for _, e := range engines {
 		a.scanKeys(e)
 	}
-	send := func(records []record.Record) {
+	send := func(records []logrecord.Record) {
 		for _, r := range records {
 			end := &ends[r.Topic][r.Partition]
 			r.Offset = *end
@@ -288,4 +288,4 @@ func (a *benchApp) run(b testing.TB, warmup, n int, workers int32, ready func())
 	return total, batches
 }
 
-func (*benchApp) LoadCalls(protocol.CallQuery) ([]protocol.StoredCall, error) { return nil, nil }
+func (*benchApp) LoadCalls(txnstate.CallQuery) ([]txnstate.StoredCall, error) { return nil, nil }

@@ -6,13 +6,13 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 // loseTo makes n transactions lose beta/k0 to a holder, whose visit to alpha is returned instead of delivered.
-func (x *table) loseTo(n int, timeout time.Duration) (visit []record.Record, losers []*simTxn) {
+func (x *table) loseTo(n int, timeout time.Duration) (visit []logrecord.Record, losers []*simTxn) {
 	x.sendHinted(0, "beta/k0", "alpha/k0")
 	x.work("beta")
 	visit = x.hide("alpha")
@@ -27,7 +27,7 @@ func (x *table) loseTo(n int, timeout time.Duration) (visit []record.Record, los
 }
 
 // stallFirstTurn ends the holder, and returns the visit of the loser that gets the first turn instead of delivering it.
-func (x *table) stallFirstTurn(holder []record.Record) []record.Record {
+func (x *table) stallFirstTurn(holder []logrecord.Record) []logrecord.Record {
 	x.show(holder)
 	x.work("alpha")
 	x.work("beta")

@@ -9,8 +9,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -31,7 +31,7 @@ func TestNewerTransactionIsRejected(t *testing.T) {
 	x := newTable(t)
 	for _, r := range []request{{}, {saga: true}, {key: "k"}} {
 		s := x.submitAs(r, "alpha/k0 Append", "beta/k0 Append")
-		x.rewrite("alpha", protocol.WireVersion+1)
+		x.rewrite("alpha", txnstate.WireVersion+1)
 		x.restAll()
 		wantCode(t, s, errcode.Unimplemented)
 		if text := s.response.GetError().GetMessage(); !strings.Contains(text, "upgrade processors") {
@@ -49,7 +49,7 @@ func TestNewerTransactionIsRejected(t *testing.T) {
 	}
 	// A transaction of the current version runs.
 	s := x.send(time.Hour, "alpha/k0 Append", "beta/k0 Append")
-	x.rewrite("alpha", protocol.WireVersion)
+	x.rewrite("alpha", txnstate.WireVersion)
 	x.restAll()
 	wantCode(t, s, 0)
 }
@@ -60,7 +60,7 @@ func TestNewerTransactionUnderWayIsKept(t *testing.T) {
 	x := newTable(t)
 	s := x.send(time.Hour, "alpha/k0 Append", "beta/k0 Append")
 	x.work("alpha")
-	x.rewrite("beta", protocol.WireVersion+1)
+	x.rewrite("beta", txnstate.WireVersion+1)
 	x.restAll()
 	if s.responses != 0 {
 		t.Fatalf("unexpected response: %v", s.response)
@@ -74,7 +74,7 @@ func TestNewerTransactionUnderWayIsKept(t *testing.T) {
 	}
 	failpoint.Disable(failpoint.WireCheck) // the upgrade
 	t.Cleanup(failpoint.Reset)
-	x.brokers.append([]record.Record{{Topic: q.GetTopic(), Partition: q.GetPartition(), Key: q.GetKey(), Value: q.GetValue()}})
+	x.brokers.append([]logrecord.Record{{Topic: q.GetTopic(), Partition: q.GetPartition(), Key: q.GetKey(), Value: q.GetValue()}})
 	x.restAll()
 	wantCode(t, s, 0)
 	wantCode(t, waits, 0)
@@ -95,11 +95,11 @@ func TestNewerWaiterPreventsRestore(t *testing.T) {
 		}
 	}
 	r := x.restorer("alpha", 0, 0)
-	if err := r.AddState(record.Record{Key: []byte("pk"), Value: x.marshal(v(protocol.WireVersion))}); err != nil {
+	if err := r.AddState(logrecord.Record{Key: []byte("pk"), Value: x.marshal(v(txnstate.WireVersion))}); err != nil {
 		t.Error(err)
 	}
-	if err := r.AddState(record.Record{Key: []byte("pk"), Value: x.marshal(v(protocol.WireVersion + 1))}); err == nil ||
-		!strings.Contains(err.Error(), fmt.Sprintf("needs version %d", protocol.WireVersion+1)) {
+	if err := r.AddState(logrecord.Record{Key: []byte("pk"), Value: x.marshal(v(txnstate.WireVersion + 1))}); err == nil ||
+		!strings.Contains(err.Error(), fmt.Sprintf("needs version %d", txnstate.WireVersion+1)) {
 		t.Error(err)
 	}
 }
@@ -121,7 +121,7 @@ func TestUnreadableMarkerLeavesLock(t *testing.T) {
 		}
 		broken := marker[0]
 		broken.Value = append([]byte{0xff, 0xff}, broken.Value...)
-		x.show([]record.Record{broken})
+		x.show([]logrecord.Record{broken})
 		waits := x.send(time.Hour, "alpha/k0 Append")
 		x.restAll()
 		x.takeOver("alpha")

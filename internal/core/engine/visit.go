@@ -9,8 +9,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/invariant"
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -41,7 +41,7 @@ func (x *executor) visit(p *partition, v *rkcyv1.Visit) {
 
 // runUnit runs the unit of a visit as far as this engine can, and then commits, aborts or suspends it.
 func (x *executor) runUnit(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) {
-	kind := protocol.KindOf(v)
+	kind := txnstate.KindOf(v)
 	// The visit has waited for its load, so the instance is missing only if that has failed. A later load may succeed.
 	// Any other cause is a bug, which a retry would not cure.
 	if !p.hasTarget(v, kind) {
@@ -66,9 +66,9 @@ func (x *executor) runUnit(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) {
 	x.env.setTime(v)
 	r := x.newRun(p, v, unit, kind)
 	out := r.runWatched()
-	x.crashes.endAttempt(out.State != function.Suspended)
+	x.crashes.endAttempt(out.State != txnfunc.Suspended)
 	// Running again is cheaper than making other transactions wait for the database behind our locks.
-	if out.State == function.Suspended && r.canReload() {
+	if out.State == txnfunc.Suspended && r.canReload() {
 		x.reload(r)
 		return
 	}
@@ -82,7 +82,7 @@ func (x *executor) runUnit(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) {
 		return
 	}
 	// The next run overwrites the memory of the steps. A saga, a suspended transaction and a retry all outlive it.
-	endsHere := out.State == function.Returned && kind.Isolated
+	endsHere := out.State == txnfunc.Returned && kind.Isolated
 	if !endsHere {
 		r.detach(&out)
 	}
@@ -96,18 +96,18 @@ func (x *executor) runUnit(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) {
 		return
 	}
 	switch out.State {
-	case function.Returned:
+	case txnfunc.Returned:
 		x.commit(r, out.Result)
-	case function.Suspended:
+	case txnfunc.Suspended:
 		x.suspend(r)
-	case function.Failed:
-		x.fail(p, v, driver.Refused, protocol.StepError(out.Err, unit))
-	case function.Diverged:
+	case txnfunc.Failed:
+		x.fail(p, v, driver.Refused, txnstate.StepError(out.Err, unit))
+	case txnfunc.Diverged:
 		x.restartDiverged(p, v, out.Err)
-	case function.Panicked:
+	case txnfunc.Panicked:
 		x.rejectPanicked(p, v, unit, out)
 	default:
-		x.rejectUnlessOutdated(p, v, protocol.StepError(out.Err, unit))
+		x.rejectUnlessOutdated(p, v, txnstate.StepError(out.Err, unit))
 	}
 }
 
@@ -115,7 +115,7 @@ func (x *executor) runUnit(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) {
 // transactions that end in their first run see it in the order of their commits.
 func (env *environment) setTime(v *rkcyv1.Visit) {
 	replays := len(v.GetSteps()) > 0 // the recorded calls may depend on the time that their run has seen
-	hasDueTime := protocol.DueMs(v.GetTxn()) != 0
+	hasDueTime := txnstate.DueMs(v.GetTxn()) != 0
 	if replays || hasDueTime || env.cfg.attemptTimeOff {
 		return
 	}
@@ -214,7 +214,7 @@ func (x *executor) reload(r *run) {
 	}
 	// Functions that miss the same instance are likely to miss the next one together too, as all buyers of the best seat
 	// do. If each load resumed them all, every commit would rerun all the others.
-	r.v.Target = protocol.Hint(contended.first)
+	r.v.Target = txnstate.Hint(contended.first)
 	x.restartInTurn(contended.part, r.v, contended.key, contended.first.GetAccess() == rkcyv1.Access_ACCESS_WRITE)
 }
 
@@ -237,7 +237,7 @@ func (x *executor) lock(v *rkcyv1.Visit, e *entry) {
 	// The change is cloned, because it is in the run's memory.
 	x.out.updateLock(e.part, e.part.locks.Acquire(v, e.visit, e.key, e.write, codec.Clone(e.change)))
 	// Each participant gets one marker, which releases all the locks of the attempt there.
-	if !protocol.IsParticipant(v, e.part.tp.Topic, e.part.tp.Partition) {
+	if !txnstate.IsParticipant(v, e.part.tp.Topic, e.part.tp.Partition) {
 		v.Participants = append(v.Participants, e.part.self)
 	}
 }
@@ -282,7 +282,7 @@ func (x *executor) commit(r *run, result *rkcyv1.StepResult) {
 // endExplained aborts a transaction that is only explained, before its first effect. value is what it would return.
 func (x *executor) endExplained(p *partition, v *rkcyv1.Visit, value []byte) {
 	x.release(v, false)
-	r := protocol.Failure(v, txn.Errorf(errcode.Aborted, "the transaction was rolled back, because it was only explained").
+	r := txnstate.Failure(v, txn.Errorf(errcode.Aborted, "the transaction was rolled back, because it was only explained").
 		With(errdetail.Plan, "explained"))
 	r.Value = value
 	x.abort(p, v, r)
@@ -299,15 +299,15 @@ func (x *executor) restartDiverged(p *partition, v *rkcyv1.Visit, err *txn.Error
 		return
 	}
 	x.release(v, false)
-	x.forward(p, protocol.Restart(v))
+	x.forward(p, txnstate.Restart(v))
 }
 
 // rejectPanicked dead-letters and rejects a visit whose function has panicked. call is the call of that function.
-func (x *executor) rejectPanicked(p *partition, v *rkcyv1.Visit, call *rkcyv1.Step, out function.Outcome) {
+func (x *executor) rejectPanicked(p *partition, v *rkcyv1.Visit, call *rkcyv1.Step, out txnfunc.Outcome) {
 	x.env.stats.Panics++
 	x.env.cfg.Logger.Error("function panicked", "txn_id", txn.ID(v.GetTxn().GetId()).String(), "function", call.GetFunction(),
 		"panic", fmt.Sprint(out.Panic), "stack", string(out.Stack))
 	x.out.deadLetterStep(p, v, call, fmt.Sprintf("function panicked: %v", out.Panic))
-	x.reject(p, v, protocol.StepError(txn.Errorf(errcode.Internal, "%s; the transaction is in the dead-letter topic",
+	x.reject(p, v, txnstate.StepError(txn.Errorf(errcode.Internal, "%s; the transaction is in the dead-letter topic",
 		out.Err.Message), call))
 }

@@ -5,7 +5,7 @@ import (
 	"hash/crc32"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/cache"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
 // WarmCopy is a standby's copy of a partition that another worker owns: a Restorer that keeps reading the state
@@ -33,12 +33,12 @@ type logCursor struct {
 	checksum uint32
 }
 
-func checksumOf(rec *record.Record) uint32 {
+func checksumOf(rec *logrecord.Record) uint32 {
 	return crc32.Update(uint32(rec.Sequence), crc32.IEEETable, rec.Value) //nolint:gosec // the low bits suffice
 }
 
 // advance moves the cursor past a record. It returns an error if the log has been rewound.
-func (c *logCursor) advance(rec *record.Record) error {
+func (c *logCursor) advance(rec *logrecord.Record) error {
 	if rec.Offset < c.next {
 		return fmt.Errorf("%s[%d] has gone back from offset %d to %d", rec.Topic, rec.Partition, c.next, rec.Offset)
 	}
@@ -51,7 +51,7 @@ func (c *logCursor) advance(rec *record.Record) error {
 
 // NewWarmCopy returns an empty copy of a process partition of c, which must not be retired. The copy starts at the
 // beginning of the state partition, and at the primary target's applied offset in the storage partition.
-func NewWarmCopy(tp record.TopicPartition, c *Concern, applied record.AppliedOffset) *WarmCopy {
+func NewWarmCopy(tp logrecord.TopicPartition, c *Concern, applied logrecord.AppliedOffset) *WarmCopy {
 	return &WarmCopy{r: newRestorer(newPartition(tp, c), applied.Number), storage: logCursor{next: applied.Next}}
 }
 
@@ -79,7 +79,7 @@ func (w *WarmCopy) Lag() uint64 {
 
 // AddState applies the next record of the state partition. Records may be missing if a later snapshot replaces
 // them; see Restorer.CheckState.
-func (w *WarmCopy) AddState(rec record.Record) error {
+func (w *WarmCopy) AddState(rec logrecord.Record) error {
 	if err := w.check(w.state.advance(&rec)); err != nil {
 		return err
 	}
@@ -87,7 +87,7 @@ func (w *WarmCopy) AddState(rec record.Record) error {
 }
 
 // AddChange applies the next record of the storage partition.
-func (w *WarmCopy) AddChange(rec record.Record) error {
+func (w *WarmCopy) AddChange(rec logrecord.Record) error {
 	// Unlike state records, changes are not replaced by a snapshot. The copy could keep an instance that one of them
 	// has changed.
 	if rec.Offset > w.storage.next {
@@ -101,7 +101,7 @@ func (w *WarmCopy) AddChange(rec record.Record) error {
 }
 
 // Advance records the primary target's applied offset. The instances that the database has can then be evicted.
-func (w *WarmCopy) Advance(applied record.AppliedOffset) error {
+func (w *WarmCopy) Advance(applied logrecord.AppliedOffset) error {
 	p := w.r.p
 	// The copy has read past that offset without finding the change, so it has read another log than the database has.
 	if applied.Next < w.storage.next && applied.Number > p.changes {
@@ -152,7 +152,7 @@ func (w *WarmCopy) Preload(offers []Offer, room int64) (full bool) {
 }
 
 // ReadRange calls fn for each record of a partition in a range of offsets that still exists.
-type ReadRange func(from, end int64, fn func(record.Record) error) error
+type ReadRange func(from, end int64, fn func(logrecord.Record) error) error
 
 // CatchUpState reads the state partition up to the offset end, for a takeover.
 func (w *WarmCopy) CatchUpState(end int64, read ReadRange) error {
@@ -166,7 +166,7 @@ func (w *WarmCopy) CatchUpChanges(end int64, read ReadRange) error {
 
 // catchUp passes the records between a cursor and the offset end to add. It first reads the cursor's last record
 // again. If that has changed, the log was truncated or recreated, and the copy has records that no longer exist.
-func (w *WarmCopy) catchUp(c logCursor, topic string, end int64, read ReadRange, add func(record.Record) error) error {
+func (w *WarmCopy) catchUp(c logCursor, topic string, end int64, read ReadRange, add func(logrecord.Record) error) error {
 	partition := w.r.p.tp.Partition
 	switch {
 	case w.err != nil:
@@ -177,7 +177,7 @@ func (w *WarmCopy) catchUp(c logCursor, topic string, end int64, read ReadRange,
 		return read(c.next, end, add)
 	}
 	last := c.next - 1
-	return read(last, end, func(rec record.Record) error {
+	return read(last, end, func(rec logrecord.Record) error {
 		switch {
 		case rec.Offset != last:
 			return add(rec)

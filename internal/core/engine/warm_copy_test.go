@@ -4,21 +4,21 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/model"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // warmCopyOf returns a copy that has read the given storage records, which start at offset 0.
-func warmCopyOf(t *testing.T, def concern.Definition, records []record.Record) *WarmCopy {
+func warmCopyOf(t *testing.T, def concern.Definition, records []logrecord.Record) *WarmCopy {
 	t.Helper()
-	set, err := model.New(def)
+	set, err := datamodel.New(def)
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := NewWarmCopy(record.TopicPartition{}, &Concern{Model: set}, record.AppliedOffset{})
+	w := NewWarmCopy(logrecord.TopicPartition{}, &Concern{Model: set}, logrecord.AppliedOffset{})
 	for _, rec := range records {
 		if err := w.AddChange(rec); err != nil {
 			t.Fatal(err)
@@ -27,9 +27,9 @@ func warmCopyOf(t *testing.T, def concern.Definition, records []record.Record) *
 	return w
 }
 
-func catchUpWith(w *WarmCopy, log []record.Record) error {
-	br := &simBrokers{log: map[record.TopicPartition][]record.Record{{}: log}}
-	return w.CatchUpChanges(int64(len(log)), br.reader(record.TopicPartition{}))
+func catchUpWith(w *WarmCopy, log []logrecord.Record) error {
+	br := &simBrokers{log: map[logrecord.TopicPartition][]logrecord.Record{{}: log}}
+	return w.CatchUpChanges(int64(len(log)), br.reader(logrecord.TopicPartition{}))
 }
 
 func TestWarmCopyRejectsChangedLog(t *testing.T) {
@@ -46,13 +46,13 @@ func TestWarmCopyRejectsChangedLog(t *testing.T) {
 		{"truncated", func(w *WarmCopy) error { return catchUpWith(w, log[:2]) }, "ends at offset 2"},
 		{"truncated and grown again", func(w *WarmCopy) error { return catchUpWith(w, changesOf(t, 0, "a", "b", "x", "d")) },
 			"another record at offset 2"},
-		{"database has other changes", func(w *WarmCopy) error { return w.Advance(record.AppliedOffset{Next: 2, Number: 4}) },
+		{"database has other changes", func(w *WarmCopy) error { return w.Advance(logrecord.AppliedOffset{Next: 2, Number: 4}) },
 			"the database has change 4"},
-		{"database is ahead", func(w *WarmCopy) error { return w.Advance(record.AppliedOffset{Next: 3, Number: 4}) }, ""},
+		{"database is ahead", func(w *WarmCopy) error { return w.Advance(logrecord.AppliedOffset{Next: 3, Number: 4}) }, ""},
 		{"invalid change", func(w *WarmCopy) error {
-			return w.AddChange(record.Record{Offset: 3, Sequence: 4, Value: []byte{0xff}})
+			return w.AddChange(logrecord.Record{Offset: 3, Sequence: 4, Value: []byte{0xff}})
 		}, "not a change"},
-		{"invalid state", func(w *WarmCopy) error { return w.AddState(record.Record{Value: []byte{0xff}}) }, "state record"},
+		{"invalid state", func(w *WarmCopy) error { return w.AddState(logrecord.Record{Value: []byte{0xff}}) }, "state record"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			w := warmCopyOf(t, enginetest.ListDefinition("list"), log[:3])
@@ -68,7 +68,7 @@ func TestWarmCopyRejectsChangedLog(t *testing.T) {
 }
 
 func TestWarmCopyEvictsOnlyWhatTheDatabaseHas(t *testing.T) {
-	log := append(changesOf(t, 0, "a", "b", "c"), record.Record{Offset: 3, Sequence: 4, Value: marshal(&rkcyv1.Change{Key: "b"})})
+	log := append(changesOf(t, 0, "a", "b", "c"), logrecord.Record{Offset: 3, Sequence: 4, Value: marshal(&rkcyv1.Change{Key: "b"})})
 	for _, test := range []struct {
 		name    string
 		applied int64
@@ -83,7 +83,7 @@ func TestWarmCopyEvictsOnlyWhatTheDatabaseHas(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			w := warmCopyOf(t, enginetest.ListDefinition("list"), log)
 			//nolint:gosec // never negative
-			if err := w.Advance(record.AppliedOffset{Next: test.applied, Number: uint64(test.applied)}); err != nil {
+			if err := w.Advance(logrecord.AppliedOffset{Next: test.applied, Number: uint64(test.applied)}); err != nil {
 				t.Fatal(err)
 			}
 			w.Trim(test.limit)

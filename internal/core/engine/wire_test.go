@@ -14,7 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -239,7 +239,7 @@ func TestRecordedLog(t *testing.T) {
 			if strings.HasPrefix(l.Topic, "state.") && len(l.Value) > 0 {
 				held++
 			}
-			k.append(record.Record{Topic: l.Topic, Key: l.Key, Value: l.Value, Sequence: l.Number})
+			k.append(logrecord.Record{Topic: l.Topic, Key: l.Key, Value: l.Value, Sequence: l.Number})
 		}
 		if held < 2 {
 			t.Fatalf("the log has %d state records; the test needs at least 2", held)

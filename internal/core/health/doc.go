@@ -3,6 +3,6 @@
 //
 //	health.CommitsLost.New(cause, remedy)
 //
-// Package monitor finds the problems that only a process itself can see, and package checker those of the whole
+// Package monitor finds the problems that only a process itself can see, and package healthcheck those of the whole
 // platform; see docs/design/health.md. Every component may report problems, so this package must not depend on any.
 package health

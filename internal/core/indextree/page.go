@@ -15,7 +15,7 @@ import (
 
 	"google.golang.org/protobuf/encoding/protowire"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 )
 
@@ -31,7 +31,7 @@ const (
 // RootKey returns the key of the root page of the list for a value. That is the value itself, unless it is too long or
 // could be the key of another page.
 func RootKey(value string) string {
-	if len(value) <= maxRootKeyBytes && !strings.Contains(value, record.PageInfix) && !strings.HasPrefix(value, hashedPrefix) {
+	if len(value) <= maxRootKeyBytes && !strings.Contains(value, logrecord.PageInfix) && !strings.HasPrefix(value, hashedPrefix) {
 		return value
 	}
 	sum := sha256.Sum256([]byte(value))
@@ -213,11 +213,11 @@ func pageKey(root string, page uint64) string {
 	if page == 0 {
 		return root
 	}
-	return root + record.PageInfix + strconv.FormatUint(page, 10)
+	return root + logrecord.PageInfix + strconv.FormatUint(page, 10)
 }
 
 // RootOf returns the key of the root of the list to which a page belongs.
 func RootOf(key string) string {
-	root, _, _ := strings.Cut(key, record.PageInfix)
+	root, _, _ := strings.Cut(key, logrecord.PageInfix)
 	return root
 }

@@ -7,7 +7,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/timers"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -23,7 +23,7 @@ const recordedTimeout = time.Second
 // isBestEffort reports whether the call of t may be given up. A compensation never is.
 func isBestEffort(p driver.Partition, t *timers.Timer) bool {
 	c := modelOf(p).External(t.Visit)
-	return c != nil && c.External.BestEffort && !protocol.Undoing(t.Visit)
+	return c != nil && c.External.BestEffort && !txnstate.Undoing(t.Visit)
 }
 
 // bestEffortPauseMs returns the pause after the latest failure of t. Jitter shortens it by up to half, or the calls that
@@ -39,7 +39,7 @@ func bestEffortPauseMs(t *timers.Timer) int64 {
 func endAttempt(p driver.Partition, t *timers.Timer, dueMs int64) driver.Next {
 	p.EndCalls(t)
 	return afterStep(p, t.Visit, &rkcyv1.StepResult{
-		Error: protocol.ErrorToProto(errCallFailed(t, "will be retried")), Uncertain: true,
+		Error: txnstate.ErrorToProto(errCallFailed(t, "will be retried")), Uncertain: true,
 		Retry: &rkcyv1.CallState{SinceMs: t.Call.GetSinceMs(), Failed: t.Call.GetFailed(), Key: callKey(t), DueMs: dueMs},
 	})
 }
@@ -47,7 +47,7 @@ func endAttempt(p driver.Partition, t *timers.Timer, dueMs int64) driver.Next {
 // firstCallState returns the state in which the step of v begins its calls. The retry of a delivery continues where
 // endAttempt has left off.
 func firstCallState(v *rkcyv1.Visit, nowMs int64) *rkcyv1.CallState {
-	retry := protocol.DeliveryOf(v.GetTxn()).GetRetry()
+	retry := txnstate.DeliveryOf(v.GetTxn()).GetRetry()
 	if retry == nil {
 		return &rkcyv1.CallState{SinceMs: nowMs}
 	}

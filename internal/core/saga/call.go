@@ -10,8 +10,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/driver"
-	"github.com/rocketcycle/rocketcycle/internal/core/model"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -21,7 +21,7 @@ import (
 // engine.
 type Call struct {
 	*driver.Call
-	Command *model.Command
+	Command *datamodel.Command
 	// Context is the argument for the handler. Run fills in its context.Context.
 	Context concern.Call
 	// Headers are the transaction's headers.
@@ -29,7 +29,7 @@ type Call struct {
 	// DeadlineMs is when the call must have ended, in Unix ms. It is math.MaxInt64 for a compensation.
 	DeadlineMs int64
 
-	call *model.ExternalCall
+	call *datamodel.ExternalCall
 }
 
 // CallOf returns the request of a call that Driver has started.

@@ -5,24 +5,24 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
+	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/timers"
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
-	"github.com/rocketcycle/rocketcycle/internal/core/model"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // Driver moves a saga from one step to the next. The saga's function is replayed only when it has no queued step, or
-// when a step has failed. The engine's Concerns must be those of package model.
+// when a step has failed. The engine's Concerns must be those of package datamodel.
 type Driver struct{}
 
 var _ driver.Sequencer = Driver{}
 
-func modelOf(p driver.Partition) *model.Concern {
-	return p.Model().(*model.Concern) //nolint:forcetypeassert // see Driver
+func modelOf(p driver.Partition) *datamodel.Concern {
+	return p.Model().(*datamodel.Concern) //nolint:forcetypeassert // see Driver
 }
 
 func forward(v *rkcyv1.Visit) driver.Next { return driver.Next{Do: driver.Forward, Visit: v} }
@@ -45,7 +45,7 @@ func shed(v *rkcyv1.Visit, limit int64) driver.Next {
 
 // Begin implements driver.Driver.
 func (Driver) Begin(p driver.Partition, v *rkcyv1.Visit) driver.Next {
-	env, unit := p.Env(), protocol.Unit(v)
+	env, unit := p.Env(), txnstate.Unit(v)
 	if unit == nil {
 		// The saga may later wait in any partition, and cannot be shed then. Only such sagas can take a partition
 		// this far beyond its limit.
@@ -55,8 +55,8 @@ func (Driver) Begin(p driver.Partition, v *rkcyv1.Visit) driver.Next {
 		return driver.Next{Do: driver.Replay, Visit: v}
 	}
 	wait := unit.GetWait()
-	if wait != nil && !protocol.IsWaiting(v) { // the wait begins, and makes the saga accepted work
-		if p.Timers().Bytes(timers.RoomOf(v)) > env.TimerBytes && protocol.CanShed(v) {
+	if wait != nil && !txnstate.IsWaiting(v) { // the wait begins, and makes the saga accepted work
+		if p.Timers().Bytes(timers.RoomOf(v)) > env.TimerBytes && txnstate.CanShed(v) {
 			return shed(v, env.TimerBytes)
 		}
 		wait.UntilMs = max(waitStartMs(v, env.NowMs)+wait.GetDurationMs(), 1)
@@ -70,8 +70,8 @@ func (Driver) Begin(p driver.Partition, v *rkcyv1.Visit) driver.Next {
 		return afterStep(p, v, &rkcyv1.StepResult{})
 	case modelOf(p).External(v) != nil:
 		return beginCalls(p, v)
-	case protocol.IsCommand(v): // the saga stays in this partition until its next command
-		v.Target = protocol.Placement(v)
+	case txnstate.IsCommand(v): // the saga stays in this partition until its next command
+		v.Target = txnstate.Placement(v)
 	}
 	return driver.Next{Do: driver.Run, Visit: v}
 }
@@ -85,7 +85,7 @@ func waitStartMs(v *rkcyv1.Visit, nowMs int64) int64 {
 }
 
 // Replay implements driver.Sequencer. It runs the function of a saga against its completed steps.
-func (Driver) Replay(v *rkcyv1.Visit, functions function.Set) function.Outcome {
+func (Driver) Replay(v *rkcyv1.Visit, functions txnfunc.Set) txnfunc.Outcome {
 	if v.GetSaga() == nil {
 		v.Saga = &rkcyv1.Saga{}
 		// The version is fixed at the first run, so that later releases can keep the calls of this one.
@@ -97,17 +97,17 @@ func (Driver) Replay(v *rkcyv1.Visit, functions function.Set) function.Outcome {
 }
 
 // Replayed implements driver.Sequencer.
-func (d Driver) Replayed(p driver.Partition, v *rkcyv1.Visit, out function.Outcome) driver.Next {
+func (d Driver) Replayed(p driver.Partition, v *rkcyv1.Visit, out txnfunc.Outcome) driver.Next {
 	switch out.State {
-	case function.Returned:
+	case txnfunc.Returned:
 		var last driver.Isolated // the function's result ends the saga as it would end a transaction
 		if err := last.CheckResult(v, out.Result, p.Env().RecordBytes); err != nil {
 			return reject(v, err)
 		}
 		return last.Committed(p, v, out.Result, nil)
-	case function.Suspended:
+	case txnfunc.Suspended:
 		return d.queue(p, v, out.Calls)
-	case function.Waiting:
+	case txnfunc.Waiting:
 		return keepWaiting(p, v)
 	default:
 		return stop(v, out.Err)
@@ -116,11 +116,11 @@ func (d Driver) Replayed(p driver.Partition, v *rkcyv1.Visit, out function.Outco
 
 // queue adds the new calls of a saga's function, and starts the first.
 func (d Driver) queue(p driver.Partition, v *rkcyv1.Visit, calls []*rkcyv1.Step) driver.Next {
-	n := protocol.VisitSize(v)
+	n := txnstate.VisitSize(v)
 	for _, s := range calls {
-		n += protocol.StepSize(s)
+		n += txnstate.StepSize(s)
 	}
-	if err := protocol.CheckSize(n, d.SizeLimit(v, p.Env().RecordBytes)); err != nil {
+	if err := txnstate.CheckSize(n, d.SizeLimit(v, p.Env().RecordBytes)); err != nil {
 		return reject(v, err)
 	}
 	appendSteps(v, calls)
@@ -144,11 +144,11 @@ func (Driver) Committed(p driver.Partition, v *rkcyv1.Visit, result *rkcyv1.Step
 // afterStep continues a saga whose current step or compensation has ended, and has resolved its locks.
 func afterStep(p driver.Partition, v *rkcyv1.Visit, result *rkcyv1.StepResult) driver.Next {
 	nowMs := p.Env().NowMs
-	if protocol.Undoing(v) {
+	if txnstate.Undoing(v) {
 		accept(v, nowMs) // the function may continue
 		return afterUndo(v, endUndo(v))
 	}
-	if protocol.IsWaiting(v) {
+	if txnstate.IsWaiting(v) {
 		result.TimeMs = nowMs
 		driver.StartAt(v, nowMs)
 	}
@@ -156,8 +156,8 @@ func afterStep(p driver.Partition, v *rkcyv1.Visit, result *rkcyv1.StepResult) d
 	endStep(v, result)
 	switch {
 	case p.Cancelled(v): // the cancel request has arrived during an external call
-		return stop(v, protocol.ErrCancelled(v))
-	case protocol.Unit(v) == nil:
+		return stop(v, txnstate.ErrCancelled(v))
+	case txnstate.Unit(v) == nil:
 		return driver.Next{Do: driver.Replay, Visit: v}
 	default:
 		return forward(v)
@@ -168,19 +168,19 @@ func afterStep(p driver.Partition, v *rkcyv1.Visit, result *rkcyv1.StepResult) d
 // the deadline that its caller has chosen limits only how long that caller waits.
 func accept(v *rkcyv1.Visit, nowMs int64) {
 	t := v.GetTxn()
-	t.Accepted, t.DeadlineMs = true, max(t.GetDeadlineMs(), nowMs+quantity.CeilMs(protocol.DefaultTimeout))
+	t.Accepted, t.DeadlineMs = true, max(t.GetDeadlineMs(), nowMs+quantity.CeilMs(txnstate.DefaultTimeout))
 }
 
 // keepWaiting handles a saga whose last step has read an instance that is not ready. The step keeps that result
 // while it waits, so that a change of the instance can be recognized.
 func keepWaiting(p driver.Partition, v *rkcyv1.Visit) driver.Next {
 	rewind(v)
-	s := protocol.Unit(v)
+	s := txnstate.Unit(v)
 	untilMs := s.GetWait().GetUntilMs()
 	if untilMs <= s.GetResult().GetTimeMs() { // only a read after the timeout proves that no signal came in time
 		err := txn.Errorf(errcode.DeadlineExceeded, "%s %q was not ready within %v",
 			s.GetConcern(), s.GetKey(), time.Duration(s.GetWait().GetDurationMs())*time.Millisecond)
-		return afterStep(p, v, &rkcyv1.StepResult{Error: protocol.ErrorToProto(protocol.StepError(err, s))})
+		return afterStep(p, v, &rkcyv1.StepResult{Error: txnstate.ErrorToProto(txnstate.StepError(err, s))})
 	}
 	driver.StartAt(v, untilMs)
 	t := &timers.Timer{Visit: v, DueMs: untilMs}
@@ -197,7 +197,7 @@ func isUnchanged(p driver.Partition, t *timers.Timer) bool {
 	if !t.Awaits {
 		return false
 	}
-	step, now := protocol.Unit(t.Visit), p.Peek(t.Key)
+	step, now := txnstate.Unit(t.Visit), p.Peek(t.Key)
 	if now == nil {
 		return false
 	}
@@ -213,12 +213,12 @@ func (Driver) Due(p driver.Partition, t *timers.Timer) driver.Next {
 	v, nowMs := t.Visit, p.Env().NowMs
 	// The timer was woken before its timeout, but the instance is still as the saga has read it, so a replay would
 	// decide the same.
-	if untilMs := protocol.Unit(v).GetWait().GetUntilMs(); untilMs > nowMs && isUnchanged(p, t) {
+	if untilMs := txnstate.Unit(v).GetWait().GetUntilMs(); untilMs > nowMs && isUnchanged(p, t) {
 		p.Timers().Schedule(t, untilMs)
 		return driver.Next{}
 	}
 	p.Timers().Remove(t)
-	if v.GetSaga() != nil && !protocol.Undoing(v) && protocol.IsAccepted(v) { // the wait does not count against its timeout
+	if v.GetSaga() != nil && !txnstate.Undoing(v) && txnstate.IsAccepted(v) { // the wait does not count against its timeout
 		driver.StartAt(v, nowMs)
 	}
 	return driver.Next{Do: driver.Admit, Visit: v}
@@ -227,10 +227,10 @@ func (Driver) Due(p driver.Partition, t *timers.Timer) driver.Next {
 // Cancel implements driver.Driver.
 func (Driver) Cancel(p driver.Partition, t *timers.Timer) driver.Next {
 	switch v := t.Visit; {
-	case protocol.Undoing(v), protocol.IsHalted(v), t.Calling: // a call in progress is undone when it returns
+	case txnstate.Undoing(v), txnstate.IsHalted(v), t.Calling: // a call in progress is undone when it returns
 		return driver.Next{}
 	case t.Call != nil:
-		return abandonCalls(p, t, protocol.ErrCancelled(v), nil)
+		return abandonCalls(p, t, txnstate.ErrCancelled(v), nil)
 	default:
 		return driver.Isolated{}.Cancel(p, t)
 	}

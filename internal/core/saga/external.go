@@ -10,10 +10,10 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
+	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/timers"
-	"github.com/rocketcycle/rocketcycle/internal/core/model"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -36,11 +36,11 @@ func beginCalls(p driver.Partition, v *rkcyv1.Visit) driver.Next {
 	// Exempt a delayed transaction from the limit, because it was already counted against the limit
 	// when it was submitted.
 	admitted := tx.GetNotBeforeMs() != 0 && tx.GetEffectiveTimeMs() > tx.GetSubmitTimeMs()
-	if p.Timers().Bytes(timers.RoomOf(v)) > env.TimerBytes && protocol.CanShed(v) && !admitted {
+	if p.Timers().Bytes(timers.RoomOf(v)) > env.TimerBytes && txnstate.CanShed(v) && !admitted {
 		return shed(v, env.TimerBytes)
 	}
 	// No call has been made yet, so the step can fail like any other. Past this point, it may need a compensation.
-	if _, key := protocol.Instance(v); p.LoadFailed(key) && !protocol.Undoing(v) {
+	if _, key := txnstate.Instance(v); p.LoadFailed(key) && !txnstate.Undoing(v) {
 		return driver.Failure(v, driver.Transient, p.Missing(v))
 	}
 	accept(v, env.NowMs)
@@ -55,9 +55,9 @@ func retryCall(p driver.Partition, t *timers.Timer) driver.Next {
 	if nowMs-t.DueMs > driver.RetryPauseMs { // the timer is late, so the partition had no owner for a while
 		postponeCall(p, t, nowMs)
 	}
-	switch _, unknown := p.Model().Command(protocol.Unit(t.Visit).GetCommand()); {
+	switch _, unknown := p.Model().Command(txnstate.Unit(t.Visit).GetCommand()); {
 	case p.Cancelled(t.Visit):
-		return abandonCalls(p, t, protocol.ErrCancelled(t.Visit), nil)
+		return abandonCalls(p, t, txnstate.ErrCancelled(t.Visit), nil)
 	case unknown != nil: // a newer program has begun the call
 		postponeCall(p, t, nowMs+driver.MaxRetryPauseMs)
 		return driver.Next{}
@@ -70,11 +70,11 @@ func retryCall(p driver.Partition, t *timers.Timer) driver.Next {
 
 // tryCall requests the external call. If the step cannot run, tryCall ends it without a call.
 func tryCall(p driver.Partition, t *timers.Timer) driver.Next {
-	v, s := t.Visit, protocol.Unit(t.Visit)
+	v, s := t.Visit, txnstate.Unit(t.Visit)
 	command := modelOf(p).External(v)
 	if command == nil { // the visit was suspended by a program version in which the command was external
 		endUncertain(p, t, nil)
-		return reject(v, protocol.StepError(txn.Errorf(errcode.Unimplemented,
+		return reject(v, txnstate.StepError(txn.Errorf(errcode.Unimplemented,
 			"%s is no longer an external command in this version of the program, so its pending call cannot be made",
 			s.GetCommand()), s))
 	}
@@ -91,9 +91,9 @@ func tryCall(p driver.Partition, t *timers.Timer) driver.Next {
 	switch call := command.Prepare(v, instance); { // before every call, because an earlier try may have failed before it got here
 	// A precondition counts only before the first call, which may have taken effect by now.
 	case call.Unmet != nil && !mayHaveCalled(t):
-		return abandonCalls(p, t, protocol.StepError(call.Unmet, s), nil)
+		return abandonCalls(p, t, txnstate.StepError(call.Unmet, s), nil)
 	case call.Refusal != nil:
-		return refuseCall(p, t, protocol.StepError(call.Refusal, s), mayHaveCalled(t))
+		return refuseCall(p, t, txnstate.StepError(call.Refusal, s), mayHaveCalled(t))
 	case !p.StartCall(newCall(p, t, command, call)):
 		endUncertain(p, t, nil)
 		return driver.Next{Do: driver.Quarantine, Visit: v}
@@ -104,10 +104,10 @@ func tryCall(p driver.Partition, t *timers.Timer) driver.Next {
 	return driver.Next{}
 }
 
-func newCall(p driver.Partition, t *timers.Timer, command *model.Command, call *model.ExternalCall) *driver.Call {
+func newCall(p driver.Partition, t *timers.Timer, command *datamodel.Command, call *datamodel.ExternalCall) *driver.Call {
 	v := t.Visit
 	key, undoes := callKey(t), ""
-	if protocol.Undoing(v) {
+	if txnstate.Undoing(v) {
 		// With the same key, the service would take the compensation for a repetition of the call that it undoes.
 		key, undoes = key+".undo", key
 	}
@@ -120,7 +120,7 @@ func newCall(p driver.Partition, t *timers.Timer, command *model.Command, call *
 }
 
 // callKey returns the idempotency key for the calls of t. The retry of a delivery keeps that of its first saga.
-func callKey(t *timers.Timer) string { return cmp.Or(t.Call.GetKey(), protocol.CallKey(t.Visit)) }
+func callKey(t *timers.Timer) string { return cmp.Or(t.Call.GetKey(), txnstate.CallKey(t.Visit)) }
 
 // Returned implements driver.Sequencer.
 func (d Driver) Returned(p driver.Partition, r *driver.CallResult) driver.Next {
@@ -128,7 +128,7 @@ func (d Driver) Returned(p driver.Partition, r *driver.CallResult) driver.Next {
 	v, result := t.Visit, &rkcyv1.StepResult{Value: r.Value, Version: t.Version}
 	switch {
 	case r.Unsent: // a retry would wait in the same queue, and this call needs no compensation
-		return giveUp(p, t, protocol.StepError(r.Err, protocol.Unit(v)))
+		return giveUp(p, t, txnstate.StepError(r.Err, txnstate.Unit(v)))
 	case r.Err != nil && isRejection(r.Err):
 		// A stored refusal is also the outcome of every earlier call. A code alone proves nothing, because the handler,
 		// a proxy or the service can refuse a call without looking at its key.
@@ -138,12 +138,12 @@ func (d Driver) Returned(p driver.Partition, r *driver.CallResult) driver.Next {
 		refusal.Details = maps.Clone(refusal.Details)
 		delete(refusal.Details, errdetail.StoredResponse)
 		err := CallOf(r.Call).call.Conceal(v, &refusal)
-		return refuseCall(p, t, protocol.StepError(err, protocol.Unit(v)), mayHaveCalled(t) && !stored)
+		return refuseCall(p, t, txnstate.StepError(err, txnstate.Unit(v)), mayHaveCalled(t) && !stored)
 	// The call may have taken effect despite the error. Passing a result makes the saga undo it.
 	case r.Err != nil && p.Cancelled(v):
-		return abandonCalls(p, t, protocol.ErrCancelled(v), result)
+		return abandonCalls(p, t, txnstate.ErrCancelled(v), result)
 	case r.Err != nil:
-		return failCall(p, t, protocol.StepError(r.Err, protocol.Unit(v)))
+		return failCall(p, t, txnstate.StepError(r.Err, txnstate.Unit(v)))
 	}
 	// The call has taken effect, but its result cannot be recorded, so it must be undone.
 	if err := d.CheckResult(v, result, p.Env().RecordBytes); err != nil {
@@ -157,19 +157,19 @@ func (d Driver) Returned(p driver.Partition, r *driver.CallResult) driver.Next {
 // earlier call may nevertheless have taken effect. The step is then undone first, or the saga halts if the step has no
 // compensation.
 func refuseCall(p driver.Partition, t *timers.Timer, err *txn.Error, uncertain bool) driver.Next {
-	s := protocol.Unit(t.Visit)
-	if protocol.Undoing(t.Visit) || uncertain && s.GetCompensation() == "" && s.GetAccess() != rkcyv1.Access_ACCESS_READ {
+	s := txnstate.Unit(t.Visit)
+	if txnstate.Undoing(t.Visit) || uncertain && s.GetCompensation() == "" && s.GetAccess() != rkcyv1.Access_ACCESS_READ {
 		return abandonCalls(p, t, err, nil)
 	}
 	p.EndCalls(t)
-	return afterStep(p, t.Visit, &rkcyv1.StepResult{Error: protocol.ErrorToProto(err), Uncertain: uncertain})
+	return afterStep(p, t.Visit, &rkcyv1.StepResult{Error: txnstate.ErrorToProto(err), Uncertain: uncertain})
 }
 
 // failCall handles a call whose effect is unknown: it schedules a retry or abandons the step.
 func failCall(p driver.Partition, t *timers.Timer, err *txn.Error) driver.Next {
 	t.Call = proto.CloneOf(t.Call)
 	t.Call.Failed++
-	t.Call.Error = protocol.ErrorToProto(err).GetMessage()
+	t.Call.Error = txnstate.ErrorToProto(err).GetMessage()
 	pauseMs := min(int64(callPauseMs)<<min(t.Call.GetFailed()-1, 16), maxCallPauseMs)
 	bestEffort := isBestEffort(p, t)
 	if bestEffort {
@@ -180,7 +180,7 @@ func failCall(p driver.Partition, t *timers.Timer, err *txn.Error) driver.Next {
 	switch {
 	case dueMs > callDeadline(p, t):
 		return giveUp(p, t, errCallGivenUp(p, t))
-	case bestEffort && protocol.DeliveryOf(t.Visit.GetTxn()) != nil:
+	case bestEffort && txnstate.DeliveryOf(t.Visit.GetTxn()) != nil:
 		return endAttempt(p, t, dueMs)
 	case bestEffort && p.Timers().Bytes(timers.RoomOf(t.Visit)) > env.TimerBytes/2:
 		// Dead destinations must leave room for other sagas.
@@ -211,7 +211,7 @@ func abandonCalls(p driver.Partition, t *timers.Timer, err *txn.Error, result *r
 func endUncertain(p driver.Partition, t *timers.Timer, result *rkcyv1.StepResult) {
 	p.EndCalls(t)
 	v := t.Visit
-	if !mayHaveCalled(t) && result == nil || protocol.Undoing(v) {
+	if !mayHaveCalled(t) && result == nil || txnstate.Undoing(v) {
 		return
 	}
 	if (Driver{}).CheckResult(v, result, p.Env().RecordBytes) != nil {
@@ -222,12 +222,12 @@ func endUncertain(p driver.Partition, t *timers.Timer, result *rkcyv1.StepResult
 
 // mayHaveCalled reports whether an earlier call of the step may have reached the service.
 func mayHaveCalled(t *timers.Timer) bool {
-	return t.Inherited || t.Call.GetFailed() > 0 || protocol.Unit(t.Visit).GetResult().GetUncertain()
+	return t.Inherited || t.Call.GetFailed() > 0 || txnstate.Unit(t.Visit).GetResult().GetUncertain()
 }
 
 // callDeadline returns the time after which no call of a step may begin, in Unix ms.
 func callDeadline(p driver.Partition, t *timers.Timer) int64 {
-	if protocol.Undoing(t.Visit) {
+	if txnstate.Undoing(t.Visit) {
 		// A compensation has no fallback, so it is retried for as long as the service is unavailable.
 		return math.MaxInt64
 	}
@@ -254,10 +254,10 @@ func errCallGivenUp(p driver.Partition, t *timers.Timer) *txn.Error {
 
 // errCallFailed returns the error of a step whose calls have failed. what follows the name of the command.
 func errCallFailed(t *timers.Timer, what string) *txn.Error {
-	s, last := protocol.Unit(t.Visit), cmp.Or(t.Call.GetError(), "the processor that made the call stopped before it returned")
+	s, last := txnstate.Unit(t.Visit), cmp.Or(t.Call.GetError(), "the processor that made the call stopped before it returned")
 	message := fmt.Sprintf("external command %s %s (%d failed calls)", s.GetCommand(), what, t.Call.GetFailed())
 	if t.Visit.GetTxn().GetEndUser() {
-		return protocol.StepError(protocol.ErrConcealed(errcode.Unavailable, message, last), s)
+		return txnstate.StepError(txnstate.ErrConcealed(errcode.Unavailable, message, last), s)
 	}
-	return protocol.StepError(txn.Errorf(errcode.Unavailable, "%s; last error: %s", message, last), s)
+	return txnstate.StepError(txn.Errorf(errcode.Unavailable, "%s; last error: %s", message, last), s)
 }

@@ -3,7 +3,7 @@ package saga
 import (
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/timers"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -21,21 +21,21 @@ const (
 // Failed implements driver.Driver. A failure of the platform is no reason to undo a saga with effects, which tries again
 // instead. docs/design/sagas.md has a table of the cases.
 func (Driver) Failed(p driver.Partition, v *rkcyv1.Visit, cause driver.Cause, err *txn.Error) driver.Next {
-	if protocol.Undoing(v) {
+	if txnstate.Undoing(v) {
 		return failUndo(p, v, cause, err)
 	}
-	if cause == driver.Outdated && !protocol.HasEffects(v) {
+	if cause == driver.Outdated && !txnstate.HasEffects(v) {
 		cause, err = driver.AwaitUpgrade(p, v, cause, err)
 	}
 	final := cause == driver.Rejected || cause == driver.Stopped || cause == driver.Fatal
 	switch {
 	case cause == driver.Refused: // the function may handle the error
-		return afterStep(p, v, &rkcyv1.StepResult{Error: protocol.ErrorToProto(err)})
+		return afterStep(p, v, &rkcyv1.StepResult{Error: txnstate.ErrorToProto(err)})
 	case cause == driver.Transient && driver.MayRetry(v, err):
 		return repeatStep(p, v, err)
-	case cause == driver.Diverged, !final && protocol.HasEffects(v):
+	case cause == driver.Diverged, !final && txnstate.HasEffects(v):
 		return retry(p, v, err)
-	case protocol.IsIrreversible(v):
+	case txnstate.IsIrreversible(v):
 		return halt(p, v, err)
 	default:
 		driver.GiveUp(p, v, cause, err)
@@ -45,9 +45,9 @@ func (Driver) Failed(p driver.Partition, v *rkcyv1.Visit, cause driver.Cause, er
 
 // failUndo handles the failure of a compensation, which is tried again unless its code must not run.
 func failUndo(p driver.Partition, v *rkcyv1.Visit, cause driver.Cause, err *txn.Error) driver.Next {
-	if cause == driver.Unroutable && protocol.Unit(v).GetFunction() != "" { // a function can start anywhere
-		if home := protocol.Home(v.GetTxn(), p.Env().Router); !protocol.SameInstance(home, v.GetTarget()) {
-			next := protocol.Restart(v)
+	if cause == driver.Unroutable && txnstate.Unit(v).GetFunction() != "" { // a function can start anywhere
+		if home := txnstate.Home(v.GetTxn(), p.Env().Router); !txnstate.SameInstance(home, v.GetTarget()) {
+			next := txnstate.Restart(v)
 			next.Target = home
 			return forward(next)
 		}
@@ -61,7 +61,7 @@ func failUndo(p driver.Partition, v *rkcyv1.Visit, cause driver.Cause, err *txn.
 // repeatStep retries accepted work after a transient failure, for as long as the outage lasts. If earlier steps have
 // committed, it repeats only the current one.
 func repeatStep(p driver.Partition, v *rkcyv1.Visit, err *txn.Error) driver.Next {
-	next, nowMs := protocol.Restart(v), p.Env().NowMs
+	next, nowMs := txnstate.Restart(v), p.Env().NowMs
 	if next.GetSaga() == nil {
 		return driver.Isolated{}.Failed(p, v, driver.Transient, err)
 	}
@@ -75,20 +75,20 @@ func repeatStep(p driver.Partition, v *rkcyv1.Visit, err *txn.Error) driver.Next
 // retry schedules the next try of a compensation, a replay or a step that cannot run, or leaves the saga to an
 // operator. Failures due to an unavailable database are not counted.
 func retry(p driver.Partition, v *rkcyv1.Visit, err *txn.Error) driver.Next {
-	next := protocol.Restart(v)
+	next := txnstate.Restart(v)
 	next.Mismatches = 0
 	outage := err.Code == errcode.Unavailable && !errdetail.Final(err.Details)
 	if !outage {
 		next.Tries++
 	}
 	if saga := next.GetSaga(); saga != nil {
-		saga.Cause = protocol.StaffMessage(protocol.ErrorToProto(err)) // truncated
+		saga.Cause = txnstate.StaffMessage(txnstate.ErrorToProto(err)) // truncated
 	}
 	if next.GetTries() >= MaxTries {
 		return markStuck(p, next, err)
 	}
 	dueMs := p.Env().NowMs + min(int64(pauseMs)<<max(next.GetTries(), 1)>>1, maxPauseMs)
-	if !protocol.Undoing(next) { // the caller's deadline must not undo a saga that is only waiting for an upgrade
+	if !txnstate.Undoing(next) { // the caller's deadline must not undo a saga that is only waiting for an upgrade
 		driver.StartAt(next, dueMs)
 	}
 	p.Suspend(&timers.Timer{Visit: next, DueMs: dueMs})
@@ -100,7 +100,7 @@ func retry(p driver.Partition, v *rkcyv1.Visit, err *txn.Error) driver.Next {
 func rollBack(v *rkcyv1.Visit, err *txn.Error) driver.Next {
 	interrupt(v)
 	if !hasUndo(v) {
-		return driver.Next{Do: driver.Abort, Visit: v, Response: protocol.Failure(v, atStep(v, err))}
+		return driver.Next{Do: driver.Abort, Visit: v, Response: txnstate.Failure(v, atStep(v, err))}
 	}
 	beginUndo(v, err)
 	return driver.Next{Do: driver.RollBack, Visit: v}
@@ -111,25 +111,25 @@ func afterUndo(v *rkcyv1.Visit, more bool) driver.Next {
 	if more {
 		return forward(v)
 	}
-	return driver.Next{Do: driver.End, Visit: v, Response: protocol.Compensated(v)}
+	return driver.Next{Do: driver.End, Visit: v, Response: txnstate.Compensated(v)}
 }
 
 // halt leaves a saga to an operator, because it has failed after a step that cannot be undone. Undoing only the other
 // steps could refund a debit and keep its credit.
 func halt(p driver.Partition, v *rkcyv1.Visit, err *txn.Error) driver.Next {
-	next := protocol.Restart(v)
+	next := txnstate.Restart(v)
 	cause := *atStep(v, err)
 	cause.Message += "; the saga has a step that cannot be undone"
-	next.Saga.Halted, next.Saga.Cause = err.Code, protocol.StaffMessage(protocol.ErrorToProto(&cause)) // truncated
+	next.Saga.Halted, next.Saga.Cause = err.Code, txnstate.StaffMessage(txnstate.ErrorToProto(&cause)) // truncated
 	return markStuck(p, next, &cause)
 }
 
 // markStuck suspends a saga until an operator retries it, and tells its caller.
 func markStuck(p driver.Partition, v *rkcyv1.Visit, cause *txn.Error) driver.Next {
 	p.Env().Logger.Error("a saga is stuck", "txn_id", txn.ID(v.GetTxn().GetId()).String(),
-		"function", v.GetTxn().GetCall().GetFunction(), "compensating", protocol.Undoing(v), "error", cause)
+		"function", v.GetTxn().GetCall().GetFunction(), "compensating", txnstate.Undoing(v), "error", cause)
 	p.Suspend(&timers.Timer{Visit: v, Stuck: true})
-	return driver.Next{Do: driver.Report, Visit: v, Response: protocol.Stuck(v, cause)}
+	return driver.Next{Do: driver.Report, Visit: v, Response: txnstate.Stuck(v, cause)}
 }
 
 // Retry implements driver.Sequencer. It resumes or abandons a stuck saga.
@@ -154,7 +154,7 @@ func (d Driver) Retry(p driver.Partition, t *timers.Timer, r *rkcyv1.Retry) driv
 
 // abandon undoes as much as possible of a stuck saga.
 func abandon(v *rkcyv1.Visit) driver.Next {
-	if protocol.Undoing(v) {
+	if txnstate.Undoing(v) {
 		return afterUndo(v, skipUndo(v))
 	}
 	if s := v.GetSaga(); s != nil {

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strconv"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -17,17 +17,17 @@ import (
 // A step without a compensation counts as another transaction, because deleting the instance would discard a credit
 // that the saga reports as kept. The exception is a plain update, for which no built-in compensation exists.
 func trackOwnVersions(v *rkcyv1.Visit) {
-	if unit := protocol.SagaStep(v); unit.GetCompensation() == "" && unit.GetCommand() != txn.CommandUpdate {
+	if unit := txnstate.SagaStep(v); unit.GetCompensation() == "" && unit.GetCommand() != txn.CommandUpdate {
 		return
 	}
 	for _, s := range v.GetSaga().GetSteps() {
-		if s.GetCommand() != txn.CommandCreate || !protocol.HasBuiltInUndo(s) || !protocol.TookEffect(s) {
+		if s.GetCommand() != txn.CommandCreate || !txnstate.HasBuiltInUndo(s) || !txnstate.TookEffect(s) {
 			continue
 		}
-		next := protocol.OwnVersion(s) + 1
+		next := txnstate.OwnVersion(s) + 1
 		if slices.ContainsFunc(v.GetSteps(), func(call *rkcyv1.Step) bool {
 			r := call.GetResult()
-			return r.GetVersion() == next && r.GetError() == nil && changesInstance(call) && protocol.SameInstance(call, s)
+			return r.GetVersion() == next && r.GetError() == nil && changesInstance(call) && txnstate.SameInstance(call, s)
 		}) {
 			s.Result.OwnVersion = next
 		}
@@ -45,26 +45,26 @@ func changesInstance(call *rkcyv1.Step) bool {
 
 // hasUndo reports whether a failure of v's transaction would have to run compensations.
 func hasUndo(v *rkcyv1.Visit) bool {
-	return slices.ContainsFunc(v.GetSaga().GetSteps(), protocol.NeedsUndo)
+	return slices.ContainsFunc(v.GetSaga().GetSteps(), txnstate.NeedsUndo)
 }
 
 // setResult sets the result of the current step of a saga, without ending the step.
 func setResult(v *rkcyv1.Visit, result *rkcyv1.StepResult) {
-	s := protocol.SagaStep(v)
-	before := protocol.StepSize(s)
+	s := txnstate.SagaStep(v)
+	before := txnstate.StepSize(s)
 	s.Result = result
-	v.Saga.Bytes += int64(protocol.StepSize(s) - before)
+	v.Saga.Bytes += int64(txnstate.StepSize(s) - before)
 }
 
 // innerCalls returns the value of Step.calls for the current step of a saga, which must not be undoing.
 func innerCalls(v *rkcyv1.Visit) []*rkcyv1.Step {
 	calls := v.GetSteps()
-	if len(calls) > 0 && protocol.SagaStep(v).GetFunction() == "" { // the first call is the step itself
+	if len(calls) > 0 && txnstate.SagaStep(v).GetFunction() == "" { // the first call is the step itself
 		calls = calls[1:]
 	}
-	outline := protocol.Outline(calls)
+	outline := txnstate.Outline(calls)
 	for i, s := range calls {
-		if s.GetCommand() == txn.CommandRole && s.GetResult() != nil { // see protocol.KeptRole
+		if s.GetCommand() == txn.CommandRole && s.GetResult() != nil { // see txnstate.KeptRole
 			outline[i].Result.Value = s.GetResult().GetValue()
 		}
 	}
@@ -73,20 +73,20 @@ func innerCalls(v *rkcyv1.Visit) []*rkcyv1.Step {
 
 // keepCalls stores the calls of a saga's unit in its current step.
 func keepCalls(v *rkcyv1.Visit) {
-	s := protocol.SagaStep(v)
-	before := protocol.StepSize(s)
+	s := txnstate.SagaStep(v)
+	before := txnstate.StepSize(s)
 	s.Calls = innerCalls(v)
-	v.Saga.Bytes += int64(protocol.StepSize(s) - before)
+	v.Saga.Bytes += int64(txnstate.StepSize(s) - before)
 }
 
 // interrupt records that the current step of a saga, if there is one, is abandoned before completion. The saga must not
 // be undoing.
 func interrupt(v *rkcyv1.Visit) {
-	if protocol.SagaStep(v) == nil {
+	if txnstate.SagaStep(v) == nil {
 		return
 	}
 	keepCalls(v)
-	if protocol.IsWaiting(v) { // drop the last read of an instance that was not ready
+	if txnstate.IsWaiting(v) { // drop the last read of an instance that was not ready
 		setResult(v, nil)
 	}
 }
@@ -96,7 +96,7 @@ func appendSteps(v *rkcyv1.Visit, calls []*rkcyv1.Step) {
 	moveTo(v, v.GetSaga().GetPosition())
 	for _, s := range calls {
 		v.Saga.Steps = append(v.Saga.Steps, s)
-		v.Saga.Bytes += int64(protocol.StepSize(s))
+		v.Saga.Bytes += int64(txnstate.StepSize(s))
 	}
 }
 
@@ -108,13 +108,13 @@ func appendSteps(v *rkcyv1.Visit, calls []*rkcyv1.Step) {
 func endStep(v *rkcyv1.Visit, result *rkcyv1.StepResult) {
 	s := v.GetSaga()
 	if result.GetError() != nil {
-		protocol.AddDetails(result.GetError(), map[string]string{errdetail.Step: strconv.Itoa(int(s.GetPosition()) + 1)})
+		txnstate.AddDetails(result.GetError(), map[string]string{errdetail.Step: strconv.Itoa(int(s.GetPosition()) + 1)})
 		dropQueued(s)
 	}
 	keepCalls(v)
 	setResult(v, result)
 	s.TimeMs = max(s.GetTimeMs(), result.GetTimeMs())
-	if result.GetError() != nil && protocol.NeedsUndo(protocol.SagaStep(v)) {
+	if result.GetError() != nil && txnstate.NeedsUndo(txnstate.SagaStep(v)) {
 		moveTo(v, s.GetPosition())
 		s.Undo, s.UndoStep = proto.CloneOf(result.GetError()), true
 		return
@@ -128,7 +128,7 @@ func rewind(v *rkcyv1.Visit) { moveTo(v, v.GetSaga().GetPosition()-1) }
 // atStep adds the number of a saga's current step to the details of an error, unless the error has such a detail or
 // there is no current step.
 func atStep(v *rkcyv1.Visit, err *txn.Error) *txn.Error {
-	if _, ok := err.Details[errdetail.Step]; ok || protocol.SagaStep(v) == nil {
+	if _, ok := err.Details[errdetail.Step]; ok || txnstate.SagaStep(v) == nil {
 		return err
 	}
 	return err.With(errdetail.Step, strconv.Itoa(int(v.GetSaga().GetPosition())+1))
@@ -141,7 +141,7 @@ func beginUndo(v *rkcyv1.Visit, err *txn.Error) {
 	err = atStep(v, err)
 	dropQueued(s)
 	undoBefore(v, len(s.GetSteps()))
-	s.Undo = protocol.ErrorToProto(err)
+	s.Undo = txnstate.ErrorToProto(err)
 }
 
 // endUndo records that the current compensation has run, and moves the saga to the next one, or back to its function
@@ -149,7 +149,7 @@ func beginUndo(v *rkcyv1.Visit, err *txn.Error) {
 // compensation's locks.
 func endUndo(v *rkcyv1.Visit) bool {
 	s := v.GetSaga()
-	result := proto.CloneOf(protocol.SagaStep(v).GetResult())
+	result := proto.CloneOf(txnstate.SagaStep(v).GetResult())
 	result.Undone = true
 	setResult(v, result)
 	if s.GetUndoStep() {
@@ -163,13 +163,13 @@ func endUndo(v *rkcyv1.Visit) bool {
 // skipUndo gives up the current compensation, so that its step is kept, and moves the saga to the next one. It returns
 // false if there is none.
 func skipUndo(v *rkcyv1.Visit) bool {
-	protocol.SagaStep(v).Compensation, v.Saga.UndoStep = "", false
+	txnstate.SagaStep(v).Compensation, v.Saga.UndoStep = "", false
 	return undoBefore(v, int(v.GetSaga().GetPosition()))
 }
 
 func undoBefore(v *rkcyv1.Visit, end int) bool {
 	for i, s := range slices.Backward(v.GetSaga().GetSteps()[:end]) {
-		if protocol.NeedsUndo(s) {
+		if txnstate.NeedsUndo(s) {
 			moveTo(v, uint32(i)) //nolint:gosec // the value is below MaxSagaSteps
 			return true
 		}
@@ -181,7 +181,7 @@ func undoBefore(v *rkcyv1.Visit, end int) bool {
 func dropQueued(s *rkcyv1.Saga) {
 	keep := min(int(s.GetPosition())+1, len(s.GetSteps()))
 	for _, dropped := range s.GetSteps()[keep:] {
-		s.Bytes -= int64(protocol.StepSize(dropped))
+		s.Bytes -= int64(txnstate.StepSize(dropped))
 	}
 	s.Steps = s.GetSteps()[:keep]
 }
@@ -189,7 +189,7 @@ func dropQueued(s *rkcyv1.Saga) {
 // moveTo discards the state of a saga's unit, and makes the step at the given position its next unit.
 func moveTo(v *rkcyv1.Visit, position uint32) {
 	v.Attempt++ // the markers of the last unit may still be in transit
-	v.Target = protocol.Placement(v)
+	v.Target = txnstate.Placement(v)
 	v.Visit++
 	v.Saga.Position, v.Saga.Cause = position, ""
 	v.Steps, v.Constraints, v.Participants, v.Upgrades = nil, nil, nil, nil

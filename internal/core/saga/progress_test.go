@@ -8,8 +8,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -19,7 +19,7 @@ import (
 // sagaAfter returns a saga of four queued steps, of which the given number have succeeded.
 func sagaAfter(t testing.TB, done int) *rkcyv1.Visit {
 	t.Helper()
-	v := &rkcyv1.Visit{Txn: goodVisit().GetTxn(), Attempt: 1, Saga: &rkcyv1.Saga{}, Target: protocol.Place("a", "1")}
+	v := &rkcyv1.Visit{Txn: goodVisit().GetTxn(), Attempt: 1, Saga: &rkcyv1.Saga{}, Target: txnstate.Place("a", "1")}
 	v.Txn.Mode = rkcyv1.Mode_MODE_SAGA
 	appendSteps(v, []*rkcyv1.Step{
 		{Concern: "thing", Key: "b", Command: "take", Payload: []byte("payload"), Compensation: "give"},
@@ -30,7 +30,7 @@ func sagaAfter(t testing.TB, done int) *rkcyv1.Visit {
 	for i := range done {
 		endStep(v, &rkcyv1.StepResult{Value: fmt.Append(nil, "result ", i)})
 	}
-	if err := protocol.CheckVisit(v); err != nil {
+	if err := txnstate.CheckVisit(v); err != nil {
 		t.Fatal(err)
 	}
 	return v
@@ -39,14 +39,14 @@ func sagaAfter(t testing.TB, done int) *rkcyv1.Visit {
 func TestSagaCompensatesInReverseOrder(t *testing.T) {
 	v := sagaAfter(t, 3)
 	endStep(v, &rkcyv1.StepResult{Error: &rkcyv1.Error{Code: errcode.FailedPrecondition}})
-	beginUndo(v, protocol.ErrorFromProto(v.GetSaga().GetSteps()[3].GetResult().GetError()))
+	beginUndo(v, txnstate.ErrorFromProto(v.GetSaga().GetSteps()[3].GetResult().GetError()))
 	for i, want := range []*rkcyv1.Step{
 		{Function: "Unmark", Payload: []byte("result 1")}, {Concern: "thing", Key: "b", Command: "give", Payload: []byte("payload")},
 	} {
-		if err := protocol.CheckVisit(v); err != nil || !proto.Equal(protocol.Unit(v), want) {
-			t.Fatalf("compensation %d is %v, want %v: %v", i+1, protocol.Unit(v), want, err)
+		if err := txnstate.CheckVisit(v); err != nil || !proto.Equal(txnstate.Unit(v), want) {
+			t.Fatalf("compensation %d is %v, want %v: %v", i+1, txnstate.Unit(v), want, err)
 		}
-		stuck := protocol.Stuck(v, txn.Errorf(errcode.NotFound, "gone")).GetError().GetDetails()
+		stuck := txnstate.Stuck(v, txn.Errorf(errcode.NotFound, "gone")).GetError().GetDetails()
 		if stuck[errdetail.Saga] != errdetail.SagaStuck || stuck[errdetail.CompensationError] != "NOT_FOUND: gone" {
 			t.Errorf("a stuck saga has the details %v", stuck)
 		}
@@ -55,7 +55,7 @@ func TestSagaCompensatesInReverseOrder(t *testing.T) {
 		}
 	}
 	want := map[string]string{errdetail.Saga: errdetail.SagaCompensated, errdetail.Step: "4", errdetail.Kept: "3", errdetail.Function: "f"}
-	if got := protocol.Compensated(v).GetError(); got.GetCode() != errcode.FailedPrecondition || !maps.Equal(got.GetDetails(), want) {
+	if got := txnstate.Compensated(v).GetError(); got.GetCode() != errcode.FailedPrecondition || !maps.Equal(got.GetDetails(), want) {
 		t.Errorf("got %v", got)
 	}
 }
@@ -66,11 +66,11 @@ func TestFailedStepOfSaga(t *testing.T) {
 	for _, uncertain := range []bool{false, true} {
 		v := sagaAfter(t, 0)
 		endStep(v, &rkcyv1.StepResult{Error: &rkcyv1.Error{Code: errcode.Unavailable}, Uncertain: uncertain})
-		if protocol.Undoing(v) != uncertain || uncertain && (protocol.Unit(v).GetCommand() != "give" || !endUndo(v)) {
+		if txnstate.Undoing(v) != uncertain || uncertain && (txnstate.Unit(v).GetCommand() != "give" || !endUndo(v)) {
 			t.Fatalf("uncertain %v: got %v", uncertain, v)
 		}
-		if steps := protocol.Calls(v); len(steps) != 1 || protocol.Unit(v) != nil || protocol.Undoing(v) ||
-			hasUndo(v) || v.GetSaga().GetBytes() != int64(protocol.StepSize(steps[0])) {
+		if steps := txnstate.Calls(v); len(steps) != 1 || txnstate.Unit(v) != nil || txnstate.Undoing(v) ||
+			hasUndo(v) || v.GetSaga().GetBytes() != int64(txnstate.StepSize(steps[0])) {
 			t.Errorf("uncertain %v: got %v", uncertain, v)
 		}
 	}
@@ -93,7 +93,7 @@ func TestCheckVisitOfSagas(t *testing.T) {
 	} {
 		v := sagaAfter(t, 3)
 		spoil(v)
-		if protocol.CheckVisit(v) == nil {
+		if txnstate.CheckVisit(v) == nil {
 			t.Errorf("%s: accepted", name)
 		}
 	}
@@ -110,20 +110,20 @@ func FuzzCheckVisit(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		v := &rkcyv1.Visit{}
-		if proto.Unmarshal(raw, v) != nil || protocol.CheckVisit(v) != nil || v.GetAttempt() > 1<<30 {
+		if proto.Unmarshal(raw, v) != nil || txnstate.CheckVisit(v) != nil || v.GetAttempt() > 1<<30 {
 			return
 		}
 		failure := txn.Errorf(errcode.Aborted, "no")
-		protocol.AgeOf(protocol.Restart(v))
-		protocol.Failure(v, failure)
-		for v.GetSaga() != nil && !protocol.Undoing(v) && protocol.Unit(v) != nil {
+		txnstate.AgeOf(txnstate.Restart(v))
+		txnstate.Failure(v, failure)
+		for v.GetSaga() != nil && !txnstate.Undoing(v) && txnstate.Unit(v) != nil {
 			endStep(v, &rkcyv1.StepResult{})
 		}
-		if !protocol.Undoing(v) && hasUndo(v) {
+		if !txnstate.Undoing(v) && hasUndo(v) {
 			beginUndo(v, failure)
 		}
-		for more := protocol.Undoing(v); more; more = endUndo(v) {
-			if err := protocol.CheckVisit(v); err != nil {
+		for more := txnstate.Undoing(v); more; more = endUndo(v) {
+			if err := txnstate.CheckVisit(v); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -142,12 +142,12 @@ func goodVisit() *rkcyv1.Visit {
 }
 
 func TestRestartOfSagaKeepsCompletedSteps(t *testing.T) {
-	if got := protocol.Restart(sagaAfter(t, 0)); got.GetSaga() != nil || protocol.CheckVisit(got) != nil {
+	if got := txnstate.Restart(sagaAfter(t, 0)); got.GetSaga() != nil || txnstate.CheckVisit(got) != nil {
 		t.Errorf("a saga without effects restarts as %v", got)
 	}
 	v := sagaAfter(t, 2)
-	if got := protocol.Restart(v); protocol.Unit(got) != protocol.Unit(v) || got.GetAttempt() <= v.GetAttempt() ||
-		got.GetVisit() <= v.GetVisit() || protocol.CheckVisit(got) != nil {
+	if got := txnstate.Restart(v); txnstate.Unit(got) != txnstate.Unit(v) || got.GetAttempt() <= v.GetAttempt() ||
+		got.GetVisit() <= v.GetVisit() || txnstate.CheckVisit(got) != nil {
 		t.Errorf("%v restarts as %v", v, got)
 	}
 }

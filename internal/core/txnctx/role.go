@@ -3,7 +3,7 @@ package txnctx
 import "bytes"
 
 // RoleResult returns the result of txn.CommandRole. stored is the caller's role in the membership, and kept is the
-// result of protocol.KeptRole.
+// result of txnstate.KeptRole.
 func RoleResult(stored, kept string) []byte {
 	if kept == "" || kept == stored {
 		return []byte(stored)

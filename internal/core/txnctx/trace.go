@@ -6,7 +6,7 @@ import (
 	"go.opentelemetry.io/otel/propagation"
 	"go.opentelemetry.io/otel/trace"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
 // Names of the headers that carry a trace in transactions and log records. Their values follow the
@@ -28,10 +28,10 @@ func TraceHeaders(ctx context.Context) map[string]string {
 }
 
 // RecordHeaders converts the result of TraceHeaders for a log record.
-func RecordHeaders(carried map[string]string) (out []record.Header) {
+func RecordHeaders(carried map[string]string) (out []logrecord.Header) {
 	for _, name := range [...]string{HeaderTraceparent, HeaderTracestate} {
 		if v := carried[name]; v != "" {
-			out = append(out, record.Header{Key: name, Value: []byte(v)})
+			out = append(out, logrecord.Header{Key: name, Value: []byte(v)})
 		}
 	}
 	return out

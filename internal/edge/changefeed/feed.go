@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
 const (
@@ -37,13 +37,13 @@ type Feed struct {
 
 	mu sync.Mutex
 	// next holds the offset after the last record read, for each partition.
-	next txnlog.Offsets
+	next logreader.Offsets
 }
 
 // follower is a call of Follow.
 type follower struct {
-	next txnlog.Offsets
-	take func([]*record.Record) error
+	next logreader.Offsets
+	take func([]*logrecord.Record) error
 	end  context.CancelCauseFunc
 }
 
@@ -64,18 +64,18 @@ func (f *Feed) Err() error { return context.Cause(f.ctx) }
 
 // Next returns the feed's offset in a partition. The records before it are in the log, and none of the others has been
 // passed on yet.
-func (f *Feed) Next(tp record.TopicPartition) int64 {
+func (f *Feed) Next(tp logrecord.TopicPartition) int64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.next[tp]
 }
 
 // End asks the brokers for the end offsets of the feed's topic.
-func (f *Feed) End(ctx context.Context) (txnlog.Offsets, error) {
-	return f.set.log.End(ctx, record.Partitions(f.topic, f.partitions))
+func (f *Feed) End(ctx context.Context) (logreader.Offsets, error) {
+	return f.set.log.End(ctx, logrecord.Partitions(f.topic, f.partitions))
 }
 
-func (f *Feed) offsets() txnlog.Offsets {
+func (f *Feed) offsets() logreader.Offsets {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return maps.Clone(f.next)
@@ -100,7 +100,7 @@ func (f *Feed) run() (err error) {
 	return err
 }
 
-func (f *Feed) deliver(batch []record.Record) error {
+func (f *Feed) deliver(batch []logrecord.Record) error {
 	f.lock <- struct{}{}
 	defer func() { <-f.lock }()
 	if err := f.advance(batch); err != nil {
@@ -116,11 +116,11 @@ func (f *Feed) deliver(batch []record.Record) error {
 	return nil
 }
 
-func (f *Feed) advance(batch []record.Record) error {
+func (f *Feed) advance(batch []logrecord.Record) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for i := range batch {
-		at := txnlog.LocationOf(&batch[i])
+		at := logreader.LocationOf(&batch[i])
 		if at.Offset != f.next[at.TopicPartition] {
 			return errMissing(at.TopicPartition, f.next[at.TopicPartition])
 		}
@@ -133,7 +133,7 @@ func (f *Feed) advance(batch []record.Record) error {
 // when ctx is done, take fails, a record is missing, or the feed ends. from must have all partitions of the topic.
 //
 // Records that the feed has already passed are read separately, so that a long backlog does not delay its other users.
-func (f *Feed) Follow(ctx context.Context, from txnlog.Offsets, take func([]*record.Record) error) error {
+func (f *Feed) Follow(ctx context.Context, from logreader.Offsets, take func([]*logrecord.Record) error) error {
 	ctx, end := context.WithCancelCause(ctx)
 	defer end(nil)
 	defer context.AfterFunc(f.ctx, func() { end(f.Err()) })()
@@ -180,7 +180,7 @@ func (f *Feed) catchUp(ctx context.Context, r *follower) error {
 }
 
 // check returns an error if the follower has not reached the given offsets.
-func (r *follower) check(until txnlog.Offsets) error {
+func (r *follower) check(until logreader.Offsets) error {
 	for tp, end := range until {
 		if r.next[tp] < end {
 			return errMissing(tp, r.next[tp])
@@ -190,10 +190,10 @@ func (r *follower) check(until txnlog.Offsets) error {
 }
 
 // deliver passes on the records that the follower has not had yet. It may be ahead of the feed.
-func (r *follower) deliver(batch []record.Record) error {
-	fresh := make([]*record.Record, 0, len(batch))
+func (r *follower) deliver(batch []logrecord.Record) error {
+	fresh := make([]*logrecord.Record, 0, len(batch))
 	for i := range batch {
-		at := txnlog.LocationOf(&batch[i])
+		at := logreader.LocationOf(&batch[i])
 		switch next := r.next[at.TopicPartition]; {
 		case at.Offset > next:
 			return errMissing(at.TopicPartition, next)
@@ -204,6 +204,6 @@ func (r *follower) deliver(batch []record.Record) error {
 	return r.take(fresh)
 }
 
-func errMissing(tp record.TopicPartition, offset int64) error {
+func errMissing(tp logrecord.TopicPartition, offset int64) error {
 	return fmt.Errorf("record %d of %s[%d] was deleted before it could be read, or the log was truncated", offset, tp.Topic, tp.Partition)
 }

@@ -6,26 +6,26 @@ import (
 	"log/slog"
 	"sync"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
 // ErrMoved means that a topic is not the current one of its Concern.
 var ErrMoved = errors.New("the Concern has been repartitioned")
 
-// Log is the part of txnlog.Log that feeds use.
+// Log is the part of logreader.Log that feeds use.
 type Log interface {
-	Layout() *txnlog.Layout
-	End(ctx context.Context, tps []record.TopicPartition) (txnlog.Offsets, error)
-	Read(ctx context.Context, from, until txnlog.Offsets, fn func([]record.Record) error) error
-	Follow(ctx context.Context, layout *txnlog.Layout, from txnlog.Offsets, fn func([]record.Record) error) error
+	Layout() *logreader.Layout
+	End(ctx context.Context, tps []logrecord.TopicPartition) (logreader.Offsets, error)
+	Read(ctx context.Context, from, until logreader.Offsets, fn func([]logrecord.Record) error) error
+	Follow(ctx context.Context, layout *logreader.Layout, from logreader.Offsets, fn func([]logrecord.Record) error) error
 }
 
 // Set holds the running feeds of an edge. Its methods are safe for concurrent use.
 type Set struct {
 	log     Log
 	logger  *slog.Logger
-	take    func(*Feed, []record.Record)
+	take    func(*Feed, []logrecord.Record)
 	ctx     context.Context //nolint:containedctx // it sets the lifetime of all feeds
 	stop    context.CancelFunc
 	running sync.WaitGroup
@@ -37,7 +37,7 @@ type Set struct {
 
 // NewSet returns a Set without feeds. Each feed calls take, which must not block, with every batch that it reads. The
 // caller must call Close.
-func NewSet(log Log, logger *slog.Logger, take func(*Feed, []record.Record)) *Set {
+func NewSet(log Log, logger *slog.Logger, take func(*Feed, []logrecord.Record)) *Set {
 	s := &Set{log: log, logger: logger, take: take, feeds: map[string]*Feed{}}
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	return s
@@ -55,7 +55,7 @@ func (s *Set) Close() {
 func (s *Set) CutTopic() string { return s.log.Layout().CutTopic }
 
 // partitionsOf returns 0 if the layout lacks the topic.
-func partitionsOf(layout *txnlog.Layout, topic string) int32 {
+func partitionsOf(layout *logreader.Layout, topic string) int32 {
 	if topic == layout.CutTopic {
 		return 1
 	}

@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/edge/members"
@@ -49,7 +49,7 @@ type calls struct {
 func (c *calls) dispatchFrame(d *DispatchCtx) {
 	now := time.Now()
 	var previous *client
-	var queued *txnclient.Client // has transactions to flush
+	var queued *txnsubmit.Client // has transactions to flush
 	hint := true                 // only the first invalid call of a frame can get one
 	var shared *message          // nil until a call needs it
 	for _, r := range d.Requests {
@@ -105,7 +105,7 @@ func (c *calls) chargeInvalid(r *RequestCtx, previous *client, st *status.Status
 
 // launch admits an authenticated call of a frame and starts its method. The last argument and the result are the
 // client that has transactions to flush, or nil.
-func (c *calls) launch(r *RequestCtx, queued *txnclient.Client) *txnclient.Client {
+func (c *calls) launch(r *RequestCtx, queued *txnsubmit.Client) *txnsubmit.Client {
 	if st := c.admit(r); st != nil {
 		c.finish(r, st)
 		return queued
@@ -121,7 +121,7 @@ func (c *calls) launch(r *RequestCtx, queued *txnclient.Client) *txnclient.Clien
 	return client
 }
 
-func flush(client *txnclient.Client) {
+func flush(client *txnsubmit.Client) {
 	if client != nil {
 		client.Flush()
 	}

@@ -7,9 +7,9 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -32,7 +32,7 @@ func (e *effects) begin(step txn.Step) error {
 		return nil
 	}
 	if second := e.begun.Swap(true); second {
-		return txnclient.ErrSecondWrite(step)
+		return txnsubmit.ErrSecondWrite(step)
 	}
 	e.unknown.Store(true) // the method may return while another of its goroutines still waits for the write
 	return nil
@@ -49,7 +49,7 @@ func (e *effects) end(ctx context.Context, step txn.Step, err error) {
 		e.unknown.Store(false)
 	case txn.AsError(err).Details[errdetail.Outcome] == errdetail.OutcomeUnknown:
 		e.unknown.Store(true)
-	case protocol.MayRunAgain(protocol.ErrorToProto(txn.AsError(err))):
+	case txnstate.MayRunAgain(txnstate.ErrorToProto(txn.AsError(err))):
 		// The method may try again, and may build its step anew, for example with the current time.
 		if keyed := txnctx.RequestOf(ctx); keyed != nil {
 			keyed.ForgetWrite()
@@ -79,7 +79,7 @@ func (e *effects) qualify(err error) error {
 func (c *calls) checkRefusal(ctx context.Context, err error) error {
 	o, _ := ctx.Value(requestOptionsKey{}).(*requestOptions)
 	runner, ok := c.cfg.Runner.(clientRunner)
-	if !ok || o == nil || !txnctx.RequestOf(ctx).IsOfEndUser() || !txnclient.IsRefusal(TxnCode(StatusOf(err).Code())) {
+	if !ok || o == nil || !txnctx.RequestOf(ctx).IsOfEndUser() || !txnsubmit.IsRefusal(TxnCode(StatusOf(err).Code())) {
 		return err
 	}
 	// A method may refuse on purpose after its own write, for example one that counts a wrong password.
@@ -105,7 +105,7 @@ func (c *calls) checkRefusal(ctx context.Context, err error) error {
 // of its idempotency key. A retry may read other instances than the first attempt did, for example if its token names
 // another caller, and then fails before it meets the record of that attempt's write.
 func unrecorded(err error) error {
-	aboutWrite := errdetail.KeptEffects(txn.AsError(err).Details) // it is the key's outcome; see txnclient.LookUpWrite
+	aboutWrite := errdetail.KeptEffects(txn.AsError(err).Details) // it is the key's outcome; see txnsubmit.LookUpWrite
 	if aboutWrite || !outcome.IsRecorded(StatusOf(err)) {
 		return err
 	}

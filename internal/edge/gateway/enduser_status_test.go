@@ -8,8 +8,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -19,9 +19,9 @@ import (
 func TestEndUserReadsOnlyTheApplicationsUnavailable(t *testing.T) {
 	ctx := txn.WithCaller(t.Context(), txn.Caller{ID: "jwt:ann", Name: "ann", EndUser: true})
 	for want, err := range map[string]error{
-		"the market is closed":       protocol.ApplicationError(txn.Errorf(errcode.Unavailable, "the market is closed")),
+		"the market is closed":       txnstate.ApplicationError(txn.Errorf(errcode.Unavailable, "the market is closed")),
 		"the service is unavailable": txn.Errorf(errcode.Unavailable, "partition 7 has no owner"),
-		"internal error":             protocol.ApplicationError(txn.Errorf(errcode.Internal, "a bug")),
+		"internal error":             txnstate.ApplicationError(txn.Errorf(errcode.Internal, "a bug")),
 	} {
 		if got := (errorMapper{}).endUserStatus(ctx, StatusOf(err)).Message(); got != want {
 			t.Errorf("%v is shown as %q, want %q", err, got, want)
@@ -36,7 +36,7 @@ func TestEveryInternalErrorIsLoggedUnderItsID(t *testing.T) {
 		// want is the ID, unless any will do.
 		want string
 	}{
-		{err: txnclient.ErrSecondWrite(txn.Step{Function: "f"})},
+		{err: txnsubmit.ErrSecondWrite(txn.Step{Function: "f"})},
 		{err: status.Error(codes.DataLoss, "gone")},
 		{err: txn.Errorf(errcode.Internal, "no").With(errdetail.ErrorID, "of-a-processor"), want: "of-a-processor"},
 	} {

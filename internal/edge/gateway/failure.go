@@ -9,7 +9,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -107,7 +107,7 @@ func (f *failures) report(s *Status) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	s.Failed, s.Unclear = f.failed, f.unclear
-	if public, _ := protocol.Redact(f.err); public != nil {
+	if public, _ := txnstate.Redact(f.err); public != nil {
 		s.LastFailure = f.method[1:] + ": " + public.Message
 	}
 }

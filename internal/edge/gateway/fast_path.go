@@ -10,8 +10,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/edge/members"
 	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
@@ -26,7 +26,7 @@ import (
 
 // clientRunner is a runner that does nothing but pass transactions to a client with a queue. *submit.Runner is one.
 type clientRunner interface {
-	Client() (*txnclient.Client, error)
+	Client() (*txnsubmit.Client, error)
 }
 
 // fastPath is what a generated method needs for the fast path.
@@ -60,13 +60,13 @@ func (c *calls) fastPathOf(m *method) *fastPath {
 
 // startFastPath queues the transaction of an admitted call, and returns the client that the caller must flush. The
 // call then finishes by itself. If the result is nil, nothing was done, and the call needs runHandler.
-func (c *calls) startFastPath(r *RequestCtx) *txnclient.Client {
+func (c *calls) startFastPath(r *RequestCtx) *txnsubmit.Client {
 	s := r.method.fastPath
 	if s == nil || r.Submitted != nil || r.hasOptions() {
 		return nil
 	}
 	client, err := s.runner.Client()
-	var request txnclient.Request
+	var request txnsubmit.Request
 	if err != nil || !s.prepare(r, &request) {
 		return nil
 	}
@@ -120,7 +120,7 @@ func (r *RequestCtx) hasOptions() bool {
 }
 
 // prepare fills in the transaction of r. It returns false if the call is unusual or invalid.
-func (s *fastPath) prepare(r *RequestCtx, out *txnclient.Request) (ok bool) {
+func (s *fastPath) prepare(r *RequestCtx, out *txnsubmit.Request) (ok bool) {
 	defer func() {
 		if recover() != nil { // runHandler reports it
 			ok = false
@@ -131,7 +131,7 @@ func (s *fastPath) prepare(r *RequestCtx, out *txnclient.Request) (ok bool) {
 	if !ok || r.givenUp() {
 		return false
 	}
-	*out = txnclient.Request{Deadline: r.deadline, Method: m.shortName, From: r.client.name, Caller: r.client.caller}
+	*out = txnsubmit.Request{Deadline: r.deadline, Method: m.shortName, From: r.client.name, Caller: r.client.caller}
 	if s.Verbatim {
 		out.Step, out.Payload = s.step, body
 	} else {
@@ -170,7 +170,7 @@ func (r *RequestCtx) givenUp() bool {
 	return r.canceled != nil || r.conn.ctx.Err() != nil
 }
 
-// canonicalBody returns the request as protocol.EncodePayload would encode it, and whether it is valid.
+// canonicalBody returns the request as txnstate.EncodePayload would encode it, and whether it is valid.
 func (r *RequestCtx) canonicalBody() ([]byte, bool) {
 	body := r.Body
 	if r.decode != nil || r.conn.codec != frame.Proto {
@@ -187,10 +187,10 @@ func (r *RequestCtx) canonicalBody() ([]byte, bool) {
 	return body, err == nil && report.CheckText() == nil
 }
 
-// waiter is a RequestCtx as a txnclient.Waiter.
+// waiter is a RequestCtx as a txnsubmit.Waiter.
 type waiter RequestCtx
 
-// Finished implements txnclient.Waiter.
+// Finished implements txnsubmit.Waiter.
 func (w *waiter) Finished(result txn.Result, err error) {
 	r := (*RequestCtx)(w)
 	c := r.method.fastPath.calls

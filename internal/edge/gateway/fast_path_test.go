@@ -21,8 +21,8 @@ import (
 
 	rpgedge "github.com/rocketcycle/rocketcycle/examples/rpg/edge"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
@@ -40,7 +40,7 @@ import (
 type bench struct {
 	*calls
 	t      testing.TB
-	client *txnclient.Client
+	client *txnsubmit.Client
 	conn   *ConnCtx
 	done   chan *RequestCtx
 
@@ -50,15 +50,15 @@ type bench struct {
 	sendErr  error
 	discard  bool // keep no visits
 	visits   []*rkcyv1.Visit
-	receipts []txnclient.Receipt
+	receipts []txnsubmit.Receipt
 	// added and flushes count the calls of Add, and the calls of Flush that have sent something.
 	added, flushes int
 }
 
 // benchRunner is a clientRunner.
-type benchRunner struct{ client *txnclient.Client }
+type benchRunner struct{ client *txnsubmit.Client }
 
-func (r benchRunner) Client() (*txnclient.Client, error) { return r.client, nil }
+func (r benchRunner) Client() (*txnsubmit.Client, error) { return r.client, nil }
 
 func (r benchRunner) Run(ctx context.Context, s txn.Step) (*txn.Result, error) {
 	return r.client.Run(ctx, s)
@@ -84,7 +84,7 @@ func newBench(t testing.TB, changes ...func(*Config)) *bench {
 		change(&cfg)
 	}
 	var err error
-	b.client, err = txnclient.New(txnclient.Config{Router: anyPartition{}, Queue: b})
+	b.client, err = txnsubmit.New(txnsubmit.Config{Router: anyPartition{}, Queue: b})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -106,7 +106,7 @@ type anyPartition struct{ txntest.OneTopic }
 func (anyPartition) Route(string, string) (string, int32, error) { return "topic", 0, nil }
 
 // run is the fake worker.
-func (b *bench) run(request *protocol.Request) error {
+func (b *bench) run(request *txnstate.Request) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.discard {
@@ -128,15 +128,15 @@ func (b *bench) run(request *protocol.Request) error {
 	return b.client.Deliver(encode(b.t, response))
 }
 
-// Add implements txnclient.Queue.
-func (b *bench) Add(_ context.Context, request *protocol.Request, receipt txnclient.Receipt) {
+// Add implements txnsubmit.Queue.
+func (b *bench) Add(_ context.Context, request *txnstate.Request, receipt txnsubmit.Receipt) {
 	_ = b.run(request) // Flush reports the error
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.added, b.receipts = b.added+1, append(b.receipts, receipt)
 }
 
-// Flush implements txnclient.Queue.
+// Flush implements txnsubmit.Queue.
 func (b *bench) Flush() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -385,7 +385,7 @@ func TestWaitingCallsEndByDeadlineCancelOrClose(t *testing.T) {
 func TestFastPathAllocations(t *testing.T) {
 	const runs = 200
 	b := newBench(t, func(cfg *Config) { cfg.MaxInFlight = runs + 1 })
-	b.discard, b.receipts = true, make([]txnclient.Receipt, 0, 1)
+	b.discard, b.receipts = true, make([]txnsubmit.Receipt, 0, 1)
 	body, requests, d := encode(t, tradeRequest()), make([]RequestCtx, 2*(runs+1)),
 		&DispatchCtx{Conn: b.conn, Requests: make([]*RequestCtx, 1)}
 	call := func() {

@@ -12,8 +12,8 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 )
 
 // This file calls methods in the way of gRPC: on a goroutine, with a context and a decoded request.
@@ -100,7 +100,7 @@ func (c *calls) callHandler(r *RequestCtx) (st *status.Status) {
 	ctx = grpc.NewContextWithServerTransportStream(ctx, transportStream{r, c.memory.maxResponse})
 	ctx = metadata.NewIncomingContext(ctx, r.metadata())
 	if r.Submitted != nil {
-		ctx = txnclient.WithSubmitted(ctx, r.Submitted)
+		ctx = txnsubmit.WithSubmitted(ctx, r.Submitted)
 	}
 	around := func(ctx context.Context, in any, info *grpc.UnaryServerInfo, end grpc.UnaryHandler) (any, error) {
 		return c.withOptions(ctx, r, in, func(ctx context.Context, in any) (any, error) { return c.intercept(ctx, r, in, info, end) })

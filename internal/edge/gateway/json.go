@@ -21,7 +21,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/jsonfield"
 	"github.com/rocketcycle/rocketcycle/internal/base/protowalk"
 	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -68,7 +68,7 @@ func marshalResponse(m proto.Message, logger *slog.Logger) ([]byte, error) {
 		case *edgev1.ReadResult:
 			if fails(row.GetInstance()) {
 				row.Instance = nil
-				row.Error = protocol.ErrorToProto(txn.Errorf(errcode.Internal, "the instance cannot be represented in JSON"))
+				row.Error = txnstate.ErrorToProto(txn.Errorf(errcode.Internal, "the instance cannot be represented in JSON"))
 			}
 		case *edgev1.ListRow:
 			if fails(row.GetInstance()) {

@@ -11,9 +11,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -156,7 +156,7 @@ func (c *calls) withOptions(ctx context.Context, r *RequestCtx, in any, next grp
 	}
 	ctx = txnctx.WithRequest(ctx, m.shortName, r.client.name)
 	out, err := next(context.WithValue(ctx, requestOptionsKey{}, o), in)
-	err = txnclient.ExplainedBy(ctx, err)
+	err = txnsubmit.ExplainedBy(ctx, err)
 	// Ask o whether a transaction continues asynchronously. The runner signals that with errAccepted, but the
 	// handler may have replaced that error with another, so the value of err cannot be relied on.
 	if o.reportApplied(ctx) && err != nil {

@@ -18,7 +18,7 @@ import (
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -155,7 +155,7 @@ type RequestCtx struct {
 	// finished, if not nil, is closed when the call has finished.
 	finished chan struct{}
 	// txn and access describe the transaction of a call on the fast path.
-	txn    txnclient.Call
+	txn    txnsubmit.Call
 	access rkcyv1.Access
 	progress
 }

@@ -19,7 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
@@ -206,7 +206,7 @@ func (f errorMapper) clientStatus(ctx context.Context, method string, err error)
 	_, ours := errors.AsType[*txn.Error](err)
 	if _, other := errors.AsType[grpcStatus](err); ours || !other && st.Code() == codes.Internal {
 		var public *txn.Error
-		if public, id = protocol.Redact(err); id != "" {
+		if public, id = txnstate.Redact(err); id != "" {
 			st = StatusOf(public)
 		}
 	}

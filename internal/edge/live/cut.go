@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"sync/atomic"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/frontier"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/consistentcut"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -23,30 +23,30 @@ type cut int64
 // docs/design/storage.md#cuts.
 type cutter struct {
 	concern   *rkcyv1.ConcernConfig
-	frontier  *frontier.Frontier
-	collector *frontier.Collector
+	frontier  *consistentcut.Frontier
+	collector *consistentcut.Collector
 	// last is the last cut that has been applied, and next is the one being collected. They are equal if there is none.
 	last, next cut
 }
 
 // newCutter returns a cutter that begins at the position of a database.
-func newCutter(concern *rkcyv1.ConcernConfig, at sink.Position) (*cutter, error) {
-	f, err := frontier.Decode(at.Frontier)
+func newCutter(concern *rkcyv1.ConcernConfig, at storageapi.Position) (*cutter, error) {
+	f, err := consistentcut.Decode(at.Frontier)
 	if err != nil {
 		return nil, err
 	}
-	c := &cutter{concern, f, frontier.NewCollector(at, maxWaiting), cut(f.Next()), cut(f.Next())}
+	c := &cutter{concern, f, consistentcut.NewCollector(at, maxWaiting), cut(f.Next()), cut(f.Next())}
 	_, err = c.check() // the database may know of a later generation
 	return c, err
 }
 
-func (c *cutter) partition(p int32) sink.Partition {
-	return sink.Partition{Concern: c.concern.GetName(), Generation: c.concern.GetGeneration(), Partition: p}
+func (c *cutter) partition(p int32) storageapi.Partition {
+	return storageapi.Partition{Concern: c.concern.GetName(), Generation: c.concern.GetGeneration(), Partition: p}
 }
 
-func (c *cutter) addReport(r *record.Record) error { return c.frontier.Add(r.Value) }
+func (c *cutter) addReport(r *logrecord.Record) error { return c.frontier.Add(r.Value) }
 
-func (c *cutter) addChange(r *record.Record) error {
+func (c *cutter) addChange(r *logrecord.Record) error {
 	_, err := c.collector.Add(c.partition(r.Partition), r)
 	return err
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -30,12 +30,12 @@ const (
 // Database is the primary database. Its methods must be safe for concurrent use.
 type Database interface {
 	// Position returns the position of the database.
-	Position(ctx context.Context) (sink.Position, error)
+	Position(ctx context.Context) (storageapi.Position, error)
 	// Selection parses the filter and the sort order of a live list; see pg.Target.Selection.
 	Selection(concern, filter, orderBy string, rules *access.Rules, caller txn.Caller) (pgtype.Selection, error)
 	// Scan reads a superset of a live list in order, from one state of the database; see pg.Target.Scan.
 	Scan(ctx context.Context, s pgtype.Selection, pageSize int, rules *access.Rules, caller txn.Caller,
-		each func(key string, instance *rkcyv1.Instance, rejected bool) bool) (sink.Position, error)
+		each func(key string, instance *rkcyv1.Instance, rejected bool) bool) (storageapi.Position, error)
 }
 
 // Heartbeat keeps a quiet stream alive. While the stream's goroutine waits for changes, it calls Send each time that

@@ -14,7 +14,7 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/edge/live"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -169,9 +169,9 @@ func TestDuplicateAndOvertakingChangesAreSkipped(t *testing.T) {
 }
 
 func TestListEndsIfChangesAreMissing(t *testing.T) {
-	for cause, damage := range map[string]func(*world, record.Record){
-		"deleted": func(w *world, _ record.Record) { w.first = 2 },
-		"corrupt": func(w *world, r record.Record) { w.log[r.Partition][r.Sequence-1].Value = []byte{0xff} },
+	for cause, damage := range map[string]func(*world, logrecord.Record){
+		"deleted": func(w *world, _ logrecord.Record) { w.first = 2 },
+		"corrupt": func(w *world, r logrecord.Record) { w.log[r.Partition][r.Sequence-1].Value = []byte{0xff} },
 	} {
 		t.Run(cause, func(t *testing.T) {
 			run(t, nil, func(t *testing.T, w *world, h *live.Hub) {
@@ -398,7 +398,7 @@ func TestListResumesAfterRepartitioning(t *testing.T) {
 		w.do(func() { w.position, w.rows = backup, rows })
 		wantCode(t, w.client(txn.Caller{}, "").subscribe(h).failure(), errcode.Unavailable) // the database was restored
 		w.apply()
-		w.do(func() { w.config, w.log = old, [partitions][]record.Record{} }) // an edge that has missed the switch
+		w.do(func() { w.config, w.log = old, [partitions][]logrecord.Record{} }) // an edge that has missed the switch
 		wantCode(t, c.subscribe(w.edge(0)).failure(), errcode.Unavailable)
 	})
 }

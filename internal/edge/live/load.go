@@ -8,7 +8,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -28,7 +28,7 @@ type snapshot struct {
 	// entries holds the members up to bound, except for those in the tail. If bound is nil, there are no others.
 	entries []entry
 	bound   pgtype.SortKey
-	at      sink.Position
+	at      storageapi.Position
 	// floor is the tail's floor before the query.
 	floor cut
 }

@@ -11,11 +11,11 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
-	"github.com/rocketcycle/rocketcycle/internal/core/frontier"
+	"github.com/rocketcycle/rocketcycle/internal/core/consistentcut"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -113,11 +113,11 @@ func (t *tracker) run() error {
 		return t.errFollow(err)
 	}
 	defer t.reports.Release()
-	from := txnlog.Offsets{}
-	for _, tp := range record.Partitions(t.topic, t.concern.GetPartitions()) {
+	from := logreader.Offsets{}
+	for _, tp := range logrecord.Partitions(t.topic, t.concern.GetPartitions()) {
 		from[tp] = at.Applied[t.cuts.partition(tp.Partition)].Next
 	}
-	t.follow(t.reports, txnlog.Offsets{{Topic: cutTopic}: int64(t.cuts.last)}, t.cuts.addReport)
+	t.follow(t.reports, logreader.Offsets{{Topic: cutTopic}: int64(t.cuts.last)}, t.cuts.addReport)
 	t.follow(changes, from, t.cuts.addChange)
 	close(t.started)
 	tick := time.NewTicker(trimInterval)
@@ -135,7 +135,7 @@ func (t *tracker) run() error {
 
 // awaitRetired returns the position of the database once it has all changes of the retired generations. The tracker
 // cannot get them from the current topic, because it ignores the copies there.
-func (t *tracker) awaitRetired() (sink.Position, error) {
+func (t *tracker) awaitRetired() (storageapi.Position, error) {
 	for range loadTimeout / trimInterval {
 		at, err := t.position()
 		if err != nil || len(at.Unfinished(t.concern)) == 0 {
@@ -145,7 +145,7 @@ func (t *tracker) awaitRetired() (sink.Position, error) {
 			return at, err
 		}
 	}
-	return sink.Position{}, t.errBehind()
+	return storageapi.Position{}, t.errBehind()
 }
 
 // close ends the windows of a tracker that has ended, and waits for their loads.
@@ -159,8 +159,8 @@ func (t *tracker) close() {
 }
 
 // follow starts to pass the records of a feed to the cutter, and to apply the cuts that they complete.
-func (t *tracker) follow(feed *changefeed.Feed, from txnlog.Offsets, add func(*record.Record) error) {
-	take := func(batch []*record.Record) (err error) {
+func (t *tracker) follow(feed *changefeed.Feed, from logreader.Offsets, add func(*logrecord.Record) error) {
+	take := func(batch []*logrecord.Record) (err error) {
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		if t.ctx.Err() != nil {
@@ -224,7 +224,7 @@ func (t *tracker) errFollow(err error) error {
 	return txn.Errorf(errcode.Unavailable, "cannot follow the changes of %s; resume the list: %w", t.concern.GetName(), err)
 }
 
-func (t *tracker) position() (sink.Position, error) {
+func (t *tracker) position() (storageapi.Position, error) {
 	ctx, cancel := context.WithTimeout(t.ctx, loadTimeout)
 	defer cancel()
 	at, err := t.hub.cfg.Database.Position(ctx)
@@ -235,8 +235,8 @@ func (t *tracker) position() (sink.Position, error) {
 }
 
 // cutOf returns the cut that a database has.
-func (t *tracker) cutOf(at sink.Position) (cut, error) {
-	f, err := frontier.Decode(at.Frontier)
+func (t *tracker) cutOf(at storageapi.Position) (cut, error) {
+	f, err := consistentcut.Decode(at.Frontier)
 	if err != nil {
 		return 0, t.errFollow(err)
 	}

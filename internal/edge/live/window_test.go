@@ -15,7 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/live"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -101,7 +101,7 @@ func TestTransactionWaitsForAllItsChanges(t *testing.T) {
 	run(t, nil, func(_ *testing.T, w *world, h *live.Hub) {
 		c := w.client(txn.Caller{}, "").subscribe(h)
 		c.expect("[]")
-		w.do(func() { w.slow = map[int32]bool{record.PartitionFor([]byte("k0"), partitions): true} })
+		w.do(func() { w.slow = map[int32]bool{logrecord.PartitionFor([]byte("k0"), partitions): true} })
 		w.commit(ladder(0, 6, true))
 		c.expect("")
 		w.do(func() { w.slow = nil })

@@ -20,11 +20,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
-	"github.com/rocketcycle/rocketcycle/internal/core/frontier"
+	"github.com/rocketcycle/rocketcycle/internal/core/consistentcut"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
@@ -57,8 +57,8 @@ type world struct {
 	config *rkcyv1.PlatformConfig
 	// changed is closed and replaced whenever the log or the configuration changes.
 	changed chan struct{}
-	log     [partitions][]record.Record
-	reports []record.Record
+	log     [partitions][]logrecord.Record
+	reports []logrecord.Record
 	// unresolved lists the attempts whose markers the log has lost. All changes have the zero transaction ID.
 	unresolved []*rkcyv1.Attempt
 	// first is the offset before which records have been deleted.
@@ -74,7 +74,7 @@ type world struct {
 	truth   map[string]*rkcyv1.Instance
 	// rows and position are the state of the database.
 	rows     map[string]*rkcyv1.Instance
-	position sink.Position
+	position storageapi.Position
 	down     bool
 	// afterQuery, if set, runs once when a query has read its snapshot.
 	afterQuery func()
@@ -108,7 +108,7 @@ func (w *world) do(fn func()) {
 
 // edge returns a new hub.
 func (w *world) edge(tailBytes int) *live.Hub {
-	feeds := changefeed.NewSet(w, slog.New(slog.DiscardHandler), func(*changefeed.Feed, []record.Record) {})
+	feeds := changefeed.NewSet(w, slog.New(slog.DiscardHandler), func(*changefeed.Feed, []logrecord.Record) {})
 	w.t.Cleanup(feeds.Close)
 	h := live.New(live.Config{
 		Database: w, Rules: w.rules, TailBytes: tailBytes, Storage: func(concern string) (*rkcyv1.ConcernConfig, string, error) {
@@ -130,7 +130,7 @@ func (w *world) encode(m proto.Message) []byte {
 }
 
 // put commits an instance, or its deletion if c is nil, and returns the record.
-func (w *world) put(key string, c *rpgv1.Character) (r record.Record) {
+func (w *world) put(key string, c *rpgv1.Character) (r logrecord.Record) {
 	w.do(func() {
 		r = w.change(key, c)
 		w.report()
@@ -149,7 +149,7 @@ func (w *world) commit(changes map[string]*rpgv1.Character) {
 }
 
 // change appends a change, which the next report covers. mu must be held.
-func (w *world) change(key string, c *rpgv1.Character) record.Record {
+func (w *world) change(key string, c *rpgv1.Character) logrecord.Record {
 	after := &rkcyv1.Instance{}
 	if c == nil {
 		delete(w.truth, key)
@@ -158,10 +158,10 @@ func (w *world) change(key string, c *rpgv1.Character) record.Record {
 		after.Version, after.Value = w.truth[key].GetVersion()+1, w.encode(c)
 		w.truth[key] = after
 	}
-	p := record.PartitionFor([]byte(key), partitions)
+	p := logrecord.PartitionFor([]byte(key), partitions)
 	w.numbers[p]++
 	change := &rkcyv1.Change{Key: key, After: after, CutNumber: uint64(max(len(w.reports)-1, 0))} //nolint:gosec // it is not negative
-	r := record.Record{Partition: p, Sequence: w.numbers[p], Key: []byte(key), Value: w.encode(change)}
+	r := logrecord.Record{Partition: p, Sequence: w.numbers[p], Key: []byte(key), Value: w.encode(change)}
 	w.append(r)
 	return r
 }
@@ -175,11 +175,11 @@ func (w *world) report() {
 			Epoch: 1, Barrier: int64(len(w.reports)), Unresolved: &rkcyv1.Unresolved{Attempts: w.unresolved},
 		})
 	}
-	w.reports = append(w.reports, record.Record{Topic: cutTopic, Offset: int64(len(w.reports)), Value: w.encode(r)})
+	w.reports = append(w.reports, logrecord.Record{Topic: cutTopic, Offset: int64(len(w.reports)), Value: w.encode(r)})
 }
 
 // append adds a record to the log. mu must be held.
-func (w *world) append(r record.Record) {
+func (w *world) append(r logrecord.Record) {
 	r.Topic, r.Offset = w.topic(), int64(len(w.log[r.Partition]))
 	w.log[r.Partition] = append(w.log[r.Partition], r)
 }
@@ -189,17 +189,19 @@ func (w *world) append(r record.Record) {
 func (w *world) repartition() {
 	w.do(func() {
 		old := w.log
-		w.config, w.log, w.numbers = proto.CloneOf(w.config), [partitions][]record.Record{}, [partitions]uint64{}
+		w.config, w.log, w.numbers = proto.CloneOf(w.config), [partitions][]logrecord.Record{}, [partitions]uint64{}
 		c := w.config.GetConcerns()[0]
 		retired := &rkcyv1.RetiredGeneration{Generation: c.GetGeneration(), CutNumber: w.position.CutNumber}
 		c.Generation, c.Retired = c.GetGeneration()+1, append(c.Retired, retired)
 		for p := range int32(partitions) {
 			retired.StorageEnds = append(retired.StorageEnds, int64(len(old[p])))
-			lacking := old[p][w.position.Applied[sink.Partition{Concern: name, Generation: retired.GetGeneration(), Partition: p}].Next:]
+			lacking := old[p][w.position.Applied[storageapi.Partition{
+				Concern: name, Generation: retired.GetGeneration(), Partition: p,
+			}].Next:]
 			for i, r := range lacking {
-				if !slices.ContainsFunc(lacking[i+1:], func(later record.Record) bool { return bytes.Equal(later.Key, r.Key) }) {
+				if !slices.ContainsFunc(lacking[i+1:], func(later logrecord.Record) bool { return bytes.Equal(later.Key, r.Key) }) {
 					w.numbers[p]++
-					r.Sequence, r.Headers = w.numbers[p], append(slices.Clone(r.Headers), record.Header{Key: record.Again})
+					r.Sequence, r.Headers = w.numbers[p], append(slices.Clone(r.Headers), logrecord.Header{Key: logrecord.Again})
 					w.append(r)
 				}
 			}
@@ -211,7 +213,7 @@ func (w *world) repartition() {
 func (w *world) apply() {
 	w.do(func() {
 		w.rows = maps.Clone(w.truth)
-		f, err := frontier.Decode(w.position.Frontier)
+		f, err := consistentcut.Decode(w.position.Frontier)
 		for _, r := range w.reports[f.Next():] {
 			err = errors.Join(err, f.Add(r.Value))
 		}
@@ -219,25 +221,27 @@ func (w *world) apply() {
 		if err := errors.Join(err, encodeErr); err != nil {
 			w.t.Error(err)
 		}
-		w.position = sink.Position{CutNumber: f.CutNumber(), Frontier: state, Applied: map[sink.Partition]sink.AppliedOffset{}}
+		w.position = storageapi.Position{
+			CutNumber: f.CutNumber(), Frontier: state, Applied: map[storageapi.Partition]storageapi.AppliedOffset{},
+		}
 		c := w.config.GetConcerns()[0]
 		for p := range int32(partitions) {
-			of := sink.Partition{Concern: name, Generation: c.GetGeneration(), Partition: p}
-			w.position.Applied[of] = sink.AppliedOffset{Next: int64(len(w.log[p])), Number: w.numbers[p]}
+			of := storageapi.Partition{Concern: name, Generation: c.GetGeneration(), Partition: p}
+			w.position.Applied[of] = storageapi.AppliedOffset{Next: int64(len(w.log[p])), Number: w.numbers[p]}
 			for _, r := range c.GetRetired() {
 				of.Generation = r.GetGeneration()
 				end := r.GetStorageEnds()[p]
-				w.position.Applied[of] = sink.AppliedOffset{Next: end, Number: uint64(end)} //nolint:gosec // it is not negative
+				w.position.Applied[of] = storageapi.AppliedOffset{Next: end, Number: uint64(end)} //nolint:gosec // it is not negative
 			}
 		}
 	})
 }
 
-func (w *world) Position(context.Context) (sink.Position, error) {
+func (w *world) Position(context.Context) (storageapi.Position, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.down {
-		return sink.Position{}, errors.New("connection refused")
+		return storageapi.Position{}, errors.New("connection refused")
 	}
 	return w.position, nil
 }
@@ -258,7 +262,7 @@ func (w *world) Selection(concern, filter, orderBy string, _ *access.Rules, _ tx
 // Scan ignores the filter and the rule, so the hub must apply both. It treats the key "7" as a rejected change.
 func (w *world) Scan(
 	ctx context.Context, s pgtype.Selection, _ int, _ *access.Rules, _ txn.Caller, each func(string, *rkcyv1.Instance, bool) bool,
-) (sink.Position, error) {
+) (storageapi.Position, error) {
 	w.mu.Lock()
 	rows, at, then, duration, down := w.rows, w.position, w.afterQuery, w.queryTime, w.down
 	w.afterQuery, w.queries = nil, w.queries+1
@@ -302,7 +306,7 @@ func (w *world) decode(instance interface{ GetValue() []byte }) *rpgv1.Character
 }
 
 // records returns the records of a partition. mu must be held.
-func (w *world) records(tp record.TopicPartition) []record.Record {
+func (w *world) records(tp logrecord.TopicPartition) []logrecord.Record {
 	if tp.Topic == cutTopic {
 		return w.reports
 	}
@@ -312,18 +316,18 @@ func (w *world) records(tp record.TopicPartition) []record.Record {
 // topic returns the current storage topic. mu must be held.
 func (w *world) topic() string { return topology.NewNames(w.config).StorageTopic(name) }
 
-func (w *world) Layout() *txnlog.Layout {
+func (w *world) Layout() *logreader.Layout {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	layout := txnlog.NewLayout(txnlog.Topic{Name: w.topic(), Kind: txnlog.KindStorage, Partitions: partitions})
+	layout := logreader.NewLayout(logreader.Topic{Name: w.topic(), Kind: logreader.KindStorage, Partitions: partitions})
 	layout.CutTopic = cutTopic
 	return layout
 }
 
-func (w *world) End(_ context.Context, tps []record.TopicPartition) (txnlog.Offsets, error) {
+func (w *world) End(_ context.Context, tps []logrecord.TopicPartition) (logreader.Offsets, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	ends := txnlog.Offsets{}
+	ends := logreader.Offsets{}
 	for _, tp := range tps {
 		ends[tp] = int64(len(w.records(tp)))
 		if w.deposed {
@@ -333,20 +337,20 @@ func (w *world) End(_ context.Context, tps []record.TopicPartition) (txnlog.Offs
 	return ends, nil
 }
 
-func (w *world) Follow(ctx context.Context, layout *txnlog.Layout, from txnlog.Offsets, fn func([]record.Record) error) error {
+func (w *world) Follow(ctx context.Context, layout *logreader.Layout, from logreader.Offsets, fn func([]logrecord.Record) error) error {
 	w.do(func() { w.readers++ })
 	defer w.do(func() { w.readers-- })
 	return w.read(ctx, from, fn, func() bool { return layout.Topic(w.topic()).Name == "" })
 }
 
-func (w *world) Read(ctx context.Context, from, _ txnlog.Offsets, fn func([]record.Record) error) error {
+func (w *world) Read(ctx context.Context, from, _ logreader.Offsets, fn func([]logrecord.Record) error) error {
 	return w.read(ctx, from, fn, func() bool { return !w.stalled && len(w.slow) == 0 })
 }
 
 // read calls fn with the records as they arrive, until done, which it calls with mu held, returns true.
-func (w *world) read(ctx context.Context, from txnlog.Offsets, fn func([]record.Record) error, done func() bool) error {
+func (w *world) read(ctx context.Context, from logreader.Offsets, fn func([]logrecord.Record) error, done func() bool) error {
 	for ctx.Err() == nil {
-		var batch []record.Record
+		var batch []logrecord.Record
 		w.mu.Lock()
 		for tp, next := range from {
 			isReport := tp.Topic == cutTopic

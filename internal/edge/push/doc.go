@@ -13,5 +13,5 @@
 //
 // An event sent to many clients is encoded once. Package live serves the live lists, from the same feeds.
 //
-// The package imports edge, txn and txnlog. It must access the log only through the Log interface.
+// The package imports edge, txn and logreader. It must access the log only through the Log interface.
 package push

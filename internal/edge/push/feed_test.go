@@ -14,7 +14,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/edge/live"
 	"github.com/rocketcycle/rocketcycle/internal/edge/push"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -25,8 +25,8 @@ import (
 // emptyDatabase has applied no change. If err is set, it is down.
 type emptyDatabase struct{ err error }
 
-func (d emptyDatabase) Position(context.Context) (sink.Position, error) {
-	return sink.Position{}, d.err
+func (d emptyDatabase) Position(context.Context) (storageapi.Position, error) {
+	return storageapi.Position{}, d.err
 }
 
 func (emptyDatabase) Selection(concern, _, _ string, _ *access.Rules, _ txn.Caller) (s pgtype.Selection, err error) {
@@ -41,8 +41,8 @@ func (emptyDatabase) Selection(concern, _, _ string, _ *access.Rules, _ txn.Call
 
 func (d emptyDatabase) Scan(
 	context.Context, pgtype.Selection, int, *access.Rules, txn.Caller, func(string, *rkcyv1.Instance, bool) bool,
-) (sink.Position, error) {
-	return sink.Position{}, d.err
+) (storageapi.Position, error) {
+	return storageapi.Position{}, d.err
 }
 
 // shared is a service with subscriptions and live lists of the Concern "a".

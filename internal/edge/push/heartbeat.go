@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
 	"github.com/rocketcycle/rocketcycle/internal/edge/live"
 )
 
@@ -67,7 +67,7 @@ func (h *heartbeats) logReachable() bool {
 func (h *heartbeats) probe() {
 	ctx, cancel := context.WithTimeout(h.ctx, lookupTimeout)
 	defer cancel()
-	partitions := h.log.Layout().Partitions(txnlog.KindStorage)
+	partitions := h.log.Layout().Partitions(logreader.KindStorage)
 	_, err := h.log.End(ctx, partitions[:min(1, len(partitions))])
 	h.mu.Lock()
 	defer h.mu.Unlock()

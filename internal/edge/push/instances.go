@@ -15,9 +15,9 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/live"
@@ -57,7 +57,7 @@ type topicID struct {
 
 // address locates an instance's changes in the log.
 type address struct {
-	record.TopicPartition
+	logrecord.TopicPartition
 	key string
 }
 
@@ -112,13 +112,13 @@ func newInstances(log Log, cfg Config) *instances {
 // position returns the token with which a client resumes after offset. It includes a checksum of
 // the topic and partition, so it becomes invalid when the instance moves to another generation of
 // the Concern's topics.
-func position(p record.TopicPartition, offset int64) string {
+func position(p logrecord.TopicPartition, offset int64) string {
 	return fmt.Sprintf("%08x-%d", crc32.ChecksumIEEE([]byte(fmt.Sprint(p.Topic, "/", p.Partition))), offset)
 }
 
 // parsePosition returns the offset in a position. ok is false if the position belongs to another
 // partition.
-func parsePosition(p record.TopicPartition, text string) (offset int64, ok bool, err error) {
+func parsePosition(p logrecord.TopicPartition, text string) (offset int64, ok bool, err error) {
 	sum, number, found := strings.Cut(text, "-")
 	offset, bad := strconv.ParseInt(number, 10, 64)
 	if !found || bad != nil || offset < -1 || len(sum) != 8 {
@@ -131,7 +131,7 @@ func parsePosition(p record.TopicPartition, text string) (offset int64, ok bool,
 // take passes the records that a feed has read to the topics of their instances. It publishes only an instance's last
 // change at each offset. An aggregated record can hold several, and a client that resumed after the offset of the first
 // would miss the others.
-func (h *instances) take(feed *changefeed.Feed, batch []record.Record) {
+func (h *instances) take(feed *changefeed.Feed, batch []logrecord.Record) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	var changed []*topic
@@ -155,7 +155,7 @@ func (h *instances) take(feed *changefeed.Feed, batch []record.Record) {
 }
 
 // handle makes the change in a storage record the latest of t. mu must be held.
-func (h *instances) handle(t *topic, r *record.Record) {
+func (h *instances) handle(t *topic, r *logrecord.Record) {
 	// A new owner sends changes again after a takeover.
 	if r.Sequence != 0 && r.Sequence <= t.number {
 		return
@@ -218,16 +218,16 @@ func (s *subscriber) put(c *change) {
 
 // change decodes a storage-topic record. It returns nil for an internal record, which has no key, and for a
 // malformed one, which the storage workers report.
-func (h *instances) change(concern string, r *record.Record) *change {
+func (h *instances) change(concern string, r *logrecord.Record) *change {
 	m := &rkcyv1.Change{}
 	if proto.Unmarshal(r.Value, m) != nil || m.GetKey() == "" {
 		return nil
 	}
 	e := &edgev1.InstanceEvent{
-		Kind: edgev1.InstanceEvent_CHANGED, Position: position(txnlog.LocationOf(r).TopicPartition, r.Offset),
+		Kind: edgev1.InstanceEvent_CHANGED, Position: position(logreader.LocationOf(r).TopicPartition, r.Offset),
 		Version: m.GetAfter().GetVersion(), Time: timestamppb.New(r.Time),
 	}
-	if id, err := protocol.IDFromBytes(m.GetTxnId()); err == nil {
+	if id, err := txnstate.IDFromBytes(m.GetTxnId()); err == nil {
 		e.TxnId = id.String()
 	}
 	c := &change{
@@ -337,7 +337,7 @@ func (h *instances) wait(ctx context.Context, s *subscriber, has uint64, beat li
 func (h *instances) since(ctx context.Context, concern string, at address, from, until int64) (last *change, n uint64, err error) {
 	look, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
-	tps := []record.TopicPartition{at.TopicPartition}
+	tps := []logrecord.TopicPartition{at.TopicPartition}
 	first, err := h.log.Start(look, tps)
 	if err != nil {
 		return nil, 0, unavailable(err)
@@ -361,8 +361,8 @@ func (h *instances) since(ctx context.Context, concern string, at address, from,
 		return nil, 0, context.Cause(ctx)
 	}
 	number := uint64(0)
-	err = h.log.Read(ctx, txnlog.Offsets{at.TopicPartition: from}, txnlog.Offsets{at.TopicPartition: until},
-		func(batch []record.Record) error {
+	err = h.log.Read(ctx, logreader.Offsets{at.TopicPartition: from}, logreader.Offsets{at.TopicPartition: until},
+		func(batch []logrecord.Record) error {
 			for _, r := range batch {
 				if string(r.Key) != at.key || r.Offset >= until || r.Sequence != 0 && r.Sequence <= number {
 					continue

@@ -10,8 +10,8 @@ import (
 	"go.uber.org/goleak"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -19,23 +19,23 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-var changes, reports = record.TopicPartition{Topic: "a.storage"}, record.TopicPartition{Topic: "cut"}
+var changes, reports = logrecord.TopicPartition{Topic: "a.storage"}, logrecord.TopicPartition{Topic: "cut"}
 
 // fakeLog is an in-memory log.
 type fakeLog struct {
 	mu      sync.Mutex
-	records map[record.TopicPartition][]record.Record
-	first   txnlog.Offsets
+	records map[logrecord.TopicPartition][]logrecord.Record
+	first   logreader.Offsets
 	// storage is the current partition for changes.
-	storage record.TopicPartition
+	storage logrecord.TopicPartition
 	// asked, if set, runs once at the end of the next call to Changes.
 	asked func()
 	// afterRead, if set, runs once at the end of the next call to Read.
 	afterRead   func()
 	more        chan struct{} // closed and replaced on every append
 	moved       chan struct{} // closed when the layout changes
-	layout      *txnlog.Layout
-	layouts     map[*txnlog.Layout]chan struct{} // the value of moved for each layout
+	layout      *logreader.Layout
+	layouts     map[*logreader.Layout]chan struct{} // the value of moved for each layout
 	unavailable error
 	follows     int
 	// endless is the number of upcoming reads that will block until they are canceled. The reading
@@ -45,17 +45,17 @@ type fakeLog struct {
 
 func newLog() *fakeLog {
 	return &fakeLog{
-		records: map[record.TopicPartition][]record.Record{}, first: txnlog.Offsets{}, storage: changes,
-		more: make(chan struct{}), moved: make(chan struct{}), layouts: map[*txnlog.Layout]chan struct{}{},
+		records: map[logrecord.TopicPartition][]logrecord.Record{}, first: logreader.Offsets{}, storage: changes,
+		more: make(chan struct{}), moved: make(chan struct{}), layouts: map[*logreader.Layout]chan struct{}{},
 	}
 }
 
-func (l *fakeLog) append(p record.TopicPartition, key, value []byte) { l.number(p, key, value, 0) }
+func (l *fakeLog) append(p logrecord.TopicPartition, key, value []byte) { l.number(p, key, value, 0) }
 
-func (l *fakeLog) number(p record.TopicPartition, key, value []byte, number uint64) {
+func (l *fakeLog) number(p logrecord.TopicPartition, key, value []byte, number uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.records[p] = append(l.records[p], record.Record{
+	l.records[p] = append(l.records[p], logrecord.Record{
 		Topic: p.Topic, Partition: p.Partition, Sequence: number, Offset: int64(len(l.records[p])), Time: time.Now(),
 		Key: key, Value: value,
 	})
@@ -94,7 +94,7 @@ func (l *fakeLog) move() (notice func()) {
 	return func() { close(before) }
 }
 
-func (l *fakeLog) Changes(concern, _ string) (record.TopicPartition, error) {
+func (l *fakeLog) Changes(concern, _ string) (logrecord.TopicPartition, error) {
 	l.mu.Lock()
 	if asked := l.asked; asked != nil {
 		l.asked = nil
@@ -102,15 +102,15 @@ func (l *fakeLog) Changes(concern, _ string) (record.TopicPartition, error) {
 	}
 	defer l.mu.Unlock()
 	if concern != "a" {
-		return record.TopicPartition{}, txn.Errorf(errcode.Unimplemented, "no Concern %q", concern)
+		return logrecord.TopicPartition{}, txn.Errorf(errcode.Unimplemented, "no Concern %q", concern)
 	}
 	return l.storage, nil
 }
 
-func (l *fakeLog) Since(_ context.Context, list []record.TopicPartition, at time.Time) (txnlog.Offsets, error) {
+func (l *fakeLog) Since(_ context.Context, list []logrecord.TopicPartition, at time.Time) (logreader.Offsets, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	out := txnlog.Offsets{}
+	out := logreader.Offsets{}
 	for _, p := range list {
 		out[p] = int64(len(l.records[p]))
 		for _, r := range l.records[p] {
@@ -123,23 +123,23 @@ func (l *fakeLog) Since(_ context.Context, list []record.TopicPartition, at time
 	return out, l.unavailable
 }
 
-func (l *fakeLog) Start(context.Context, []record.TopicPartition) (txnlog.Offsets, error) {
+func (l *fakeLog) Start(context.Context, []logrecord.TopicPartition) (logreader.Offsets, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return maps.Clone(l.first), l.unavailable
 }
 
-func (l *fakeLog) End(_ context.Context, list []record.TopicPartition) (txnlog.Offsets, error) {
+func (l *fakeLog) End(_ context.Context, list []logrecord.TopicPartition) (logreader.Offsets, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	end := txnlog.Offsets{}
+	end := logreader.Offsets{}
 	for _, p := range list {
 		end[p] = int64(len(l.records[p]))
 	}
 	return end, l.unavailable
 }
 
-func (l *fakeLog) take(from, until txnlog.Offsets) (out []record.Record, more <-chan struct{}) {
+func (l *fakeLog) take(from, until logreader.Offsets) (out []logrecord.Record, more <-chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for p, offset := range from {
@@ -157,7 +157,7 @@ func (l *fakeLog) take(from, until txnlog.Offsets) (out []record.Record, more <-
 	return out, l.more
 }
 
-func (l *fakeLog) Read(ctx context.Context, from, until txnlog.Offsets, fn func([]record.Record) error) error {
+func (l *fakeLog) Read(ctx context.Context, from, until logreader.Offsets, fn func([]logrecord.Record) error) error {
 	l.mu.Lock()
 	if l.afterRead != nil {
 		defer l.afterRead()
@@ -184,17 +184,17 @@ func (l *fakeLog) Read(ctx context.Context, from, until txnlog.Offsets, fn func(
 }
 
 // Layout returns a new layout for each value of l.moved.
-func (l *fakeLog) Layout() *txnlog.Layout {
+func (l *fakeLog) Layout() *logreader.Layout {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.layouts[l.layout] != l.moved {
-		l.layout = txnlog.NewLayout(txnlog.Topic{Name: l.storage.Topic, Kind: txnlog.KindStorage, Partitions: 1})
+		l.layout = logreader.NewLayout(logreader.Topic{Name: l.storage.Topic, Kind: logreader.KindStorage, Partitions: 1})
 		l.layout.CutTopic, l.layouts[l.layout] = reports.Topic, l.moved
 	}
 	return l.layout
 }
 
-func (l *fakeLog) Follow(ctx context.Context, layout *txnlog.Layout, from txnlog.Offsets, fn func([]record.Record) error) error {
+func (l *fakeLog) Follow(ctx context.Context, layout *logreader.Layout, from logreader.Offsets, fn func([]logrecord.Record) error) error {
 	l.mu.Lock()
 	l.follows++
 	moved, unavailable := l.layouts[layout], l.unavailable
@@ -225,4 +225,4 @@ func (l *fakeLog) count(of *int) int {
 	return *of
 }
 
-func (*fakeLog) Applied(context.Context) (txnlog.Offsets, error) { return txnlog.Offsets{}, nil }
+func (*fakeLog) Applied(context.Context) (logreader.Offsets, error) { return logreader.Offsets{}, nil }

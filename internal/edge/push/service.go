@@ -11,8 +11,8 @@ import (
 	"google.golang.org/protobuf/types/known/anypb"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/edge/live"
 	"github.com/rocketcycle/rocketcycle/internal/edge/members"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
@@ -33,10 +33,10 @@ const (
 
 // Log is the source of all events. Its methods must be safe for concurrent use.
 type Log interface {
-	txnlog.Log
+	logreader.Log
 	// Changes returns the partition that holds an instance's changes. It returns a txn.Error for an
 	// unknown Concern. Its result changes only together with the Concern's storage topic in the Layout.
-	Changes(concern, key string) (record.TopicPartition, error)
+	Changes(concern, key string) (logrecord.TopicPartition, error)
 }
 
 // Config configures a Service.

@@ -6,7 +6,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/live"
@@ -46,15 +46,15 @@ func (s *Service) Subscribe(in *edgev1.SubscribeRequest, out grpc.ServerStreamin
 	return h.instances.subscribe(out.Context(), in, at, beat, out.SendMsg)
 }
 
-func (s *Service) partition(h *hubs, in *edgev1.SubscribeRequest) (record.TopicPartition, error) {
+func (s *Service) partition(h *hubs, in *edgev1.SubscribeRequest) (logrecord.TopicPartition, error) {
 	if in.GetConcern() == "" || s.cfg.InstanceType(in.GetConcern()) == "" {
-		return record.TopicPartition{}, txn.Errorf(errcode.Unimplemented, "unknown Concern %q", in.GetConcern())
+		return logrecord.TopicPartition{}, txn.Errorf(errcode.Unimplemented, "unknown Concern %q", in.GetConcern())
 	}
 	if err := txnlimit.CheckKey(in.GetKey()); err != nil {
-		return record.TopicPartition{}, txn.Errorf(errcode.InvalidArgument, "%w", err)
+		return logrecord.TopicPartition{}, txn.Errorf(errcode.InvalidArgument, "%w", err)
 	}
 	if err := s.cfg.Rules.Concern(in.GetConcern()).CheckKey(in.GetKey()); err != nil {
-		return record.TopicPartition{}, err
+		return logrecord.TopicPartition{}, err
 	}
 	return h.instances.log.Changes(in.GetConcern(), in.GetKey())
 }

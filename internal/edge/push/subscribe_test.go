@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/push"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
@@ -236,7 +236,7 @@ func TestSubscribePublishesLastChangeOfOffset(t *testing.T) {
 	other.change(t, "k", 2)
 	other.change(t, "k", 3)
 	log.mu.Lock()
-	log.records[changes] = record.AggregateChanges(other.records[changes])
+	log.records[changes] = logrecord.AggregateChanges(other.records[changes])
 	log.mu.Unlock()
 	log.change(t, "another", 1) // wakes the feed
 	if got := w.next(); got.GetVersion() != 3 && got.GetKind() != edgev1.InstanceEvent_GAP || got.GetMissed() != 1 {
@@ -360,7 +360,7 @@ func TestSubscribeRejectsInvalidRequests(t *testing.T) {
 
 	// Repartition the Concern.
 	log.mu.Lock()
-	log.storage = record.TopicPartition{Topic: "a.storage.2"}
+	log.storage = logrecord.TopicPartition{Topic: "a.storage.2"}
 	close(log.moved)
 	log.moved = make(chan struct{})
 	log.mu.Unlock()

@@ -26,8 +26,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/members"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
@@ -317,7 +317,7 @@ func ThroughLog(ctx context.Context, runner txn.Runner, concern, key string) (*r
 func (s *Service) fill(out *edgev1.ReadResult, concern string, a tunnel.Answer) {
 	switch {
 	case a.Err != nil:
-		out.Error = protocol.ErrorToProto(txn.AsError(a.Err))
+		out.Error = txnstate.ErrorToProto(txn.AsError(a.Err))
 	case a.Instance.GetVersion() > 0:
 		out.Version = a.Instance.GetVersion()
 		out.Instance = s.toAny(concern, a.Instance)

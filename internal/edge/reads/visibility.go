@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -16,7 +16,7 @@ func (s *Service) visible(ctx context.Context, resolve access.Resolver, concern 
 	out := &edgev1.ReadResult{Key: r.GetKey()}
 	switch {
 	case r.GetError() != nil:
-		out.Error = protocol.ErrorToProto(txn.AsError(s.withhold(ctx, concern, protocol.ErrorFromProto(r.GetError()))))
+		out.Error = txnstate.ErrorToProto(txn.AsError(s.withhold(ctx, concern, txnstate.ErrorFromProto(r.GetError()))))
 	case r.GetVersion() > 0:
 		caller, stored := access.CallerFrom(ctx), r.GetInstance().GetValue()
 		if rule := s.cfg.Rules.Concern(concern); rule.Members != nil {

@@ -3,8 +3,8 @@ package submit
 import (
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/edge/cluster"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -24,10 +24,10 @@ type Owners struct {
 }
 
 // A Processor runs first visits for an edge, without blocking. It returns the indexes of the batches that it does not
-// own. For each other batch, it calls done with the result that a txnclient.Owner reports and the replies. It
+// own. For each other batch, it calls done with the result that a txnsubmit.Owner reports and the replies. It
 // gives up on a worker that serves no request within the timeout.
 type Processor func(
-	edge uint64, batches []protocol.Requests, timeout time.Duration, done func(i int, replies []protocol.Reply, err error),
+	edge uint64, batches []txnstate.Requests, timeout time.Duration, done func(i int, replies []txnstate.Reply, err error),
 ) (foreign []int)
 
 // Peers gives access to the other nodes of the cluster.
@@ -38,10 +38,10 @@ type Peers interface {
 	Tunnel() *tunnel.Client
 }
 
-// submitDirectly implements txnclient.Owner. It passes batches to the local processor, or else to the nodes that advertise
+// submitDirectly implements txnsubmit.Owner. It passes batches to the local processor, or else to the nodes that advertise
 // their partitions.
-func (s *Session) submitDirectly(batches []protocol.Requests, done func(int, error)) {
-	foreign := s.cfg.Owners.Local(s.cfg.Client.EdgeID, batches, directTimeout, func(i int, replies []protocol.Reply, err error) {
+func (s *Session) submitDirectly(batches []txnstate.Requests, done func(int, error)) {
+	foreign := s.cfg.Owners.Local(s.cfg.Client.EdgeID, batches, directTimeout, func(i int, replies []txnstate.Reply, err error) {
 		done(i, err)
 		for _, reply := range replies {
 			s.deliverReply(reply)
@@ -56,7 +56,7 @@ func (s *Session) submitDirectly(batches []protocol.Requests, done func(int, err
 			owner.Tunnel != "" && s.remote != nil {
 			byNode[owner.ID] = append(byNode[owner.ID], i)
 		} else {
-			done(i, protocol.ErrNotTaken)
+			done(i, txnstate.ErrNotTaken)
 		}
 	}
 	for id, indexes := range byNode {
@@ -66,23 +66,23 @@ func (s *Session) submitDirectly(batches []protocol.Requests, done func(int, err
 		}
 		s.remote.Submit(id, list, func(n int, refused bool, err error) {
 			if refused {
-				err = protocol.ErrNotTaken
+				err = txnstate.ErrNotTaken
 			}
 			done(indexes[n], err)
 		})
 	}
 }
 
-func (s *Session) deliver(response []byte) { s.deliverReply(protocol.Reply{Value: response}) }
+func (s *Session) deliver(response []byte) { s.deliverReply(txnstate.Reply{Value: response}) }
 
-func (s *Session) deliverReply(reply protocol.Reply) {
+func (s *Session) deliverReply(reply txnstate.Reply) {
 	if err := s.client.DeliverReply(reply); err != nil {
 		s.cfg.Logger.Warn("skipped an invalid response from a processor", "error", err)
 	}
 }
 
 // ToTunnel converts a record for a Submit call through the tunnel.
-func ToTunnel(r record.Record) *edgev1.TunnelRecord {
+func ToTunnel(r logrecord.Record) *edgev1.TunnelRecord {
 	out := &edgev1.TunnelRecord{Topic: r.Topic, Partition: r.Partition, Key: r.Key, Value: r.Value, Writer: r.Writer, Sequence: r.Sequence}
 	for _, h := range r.Headers {
 		out.Headers = append(out.Headers, &rkcyv1.RecordHeader{Key: h.Key, Value: h.Value})
@@ -91,15 +91,15 @@ func ToTunnel(r record.Record) *edgev1.TunnelRecord {
 }
 
 // FromTunnel converts the records of a Submit call back.
-func FromTunnel(in []*edgev1.TunnelRecord) []record.Record {
-	records := make([]record.Record, len(in))
+func FromTunnel(in []*edgev1.TunnelRecord) []logrecord.Record {
+	records := make([]logrecord.Record, len(in))
 	for i, r := range in {
-		records[i] = record.Record{
+		records[i] = logrecord.Record{
 			Topic: r.GetTopic(), Partition: r.GetPartition(), Key: r.GetKey(), Value: r.GetValue(),
 			Writer: r.GetWriter(), Sequence: r.GetSequence(),
 		}
 		for _, h := range r.GetHeaders() {
-			records[i].Headers = append(records[i].Headers, record.Header{Key: h.GetKey(), Value: h.GetValue()})
+			records[i].Headers = append(records[i].Headers, logrecord.Header{Key: h.GetKey(), Value: h.GetValue()})
 		}
 	}
 	return records

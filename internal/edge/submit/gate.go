@@ -3,7 +3,7 @@ package submit
 import (
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -14,7 +14,7 @@ import (
 // capacity. Once half of the capacity is in use, it rejects such transactions, which leaves the
 // other half for partitions that are running.
 type PauseGate struct {
-	protocol.Router
+	txnstate.Router
 	// Pause returns the operation that paused a partition, or nil.
 	Pause func(concern string, partition int32) *rkcyv1.Operation
 	// InFlight returns the number of transactions that are waiting for a response.
@@ -23,7 +23,7 @@ type PauseGate struct {
 	MaxInFlight int
 }
 
-// Route implements protocol.Router.
+// Route implements txnstate.Router.
 func (g *PauseGate) Route(concern, key string) (topic string, partition int32, err error) {
 	topic, partition, err = g.Router.Route(concern, key)
 	if err != nil {

@@ -4,14 +4,14 @@ import (
 	"context"
 	"sync"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
 // Relay returns a function that submits a processor's messages to the nodes that advertise their partitions, with
 // one call per node. Its result reports for each record whether the node has confirmed the commit.
-func Relay(peers Peers) func(context.Context, []record.Record) []bool {
-	return func(ctx context.Context, records []record.Record) []bool {
+func Relay(peers Peers) func(context.Context, []logrecord.Record) []bool {
+	return func(ctx context.Context, records []logrecord.Record) []bool {
 		committed, client := make([]bool, len(records)), peers.Tunnel()
 		if client == nil {
 			return committed

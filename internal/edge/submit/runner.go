@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -18,14 +18,14 @@ func ErrStarting() error {
 // Runner is a txn.Runner that can be given to services before its client exists. Until Start is
 // called, it fails with ErrStarting. The zero value is ready for concurrent use.
 type Runner struct {
-	client atomic.Pointer[txnclient.Client]
+	client atomic.Pointer[txnsubmit.Client]
 }
 
 // Start makes the runner submit transactions through c.
-func (r *Runner) Start(c *txnclient.Client) { r.client.Store(c) }
+func (r *Runner) Start(c *txnsubmit.Client) { r.client.Store(c) }
 
 // Client returns the client, or ErrStarting.
-func (r *Runner) Client() (*txnclient.Client, error) {
+func (r *Runner) Client() (*txnsubmit.Client, error) {
 	if c := r.client.Load(); c != nil {
 		return c, nil
 	}
@@ -58,7 +58,7 @@ func (r *Runner) Run(ctx context.Context, step txn.Step) (*txn.Result, error) {
 }
 
 // RunFor submits a transaction and waits for its outcome for at most the given duration. The result is nil if
-// the transaction is still running by then. See txnclient.Client.RunFor.
+// the transaction is still running by then. See txnsubmit.Client.RunFor.
 func (r *Runner) RunFor(ctx context.Context, step txn.Step, wait time.Duration) (*txn.Result, txn.ID, error) {
 	c, err := r.Client()
 	if err != nil {

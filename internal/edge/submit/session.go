@@ -10,8 +10,8 @@ import (
 	"log/slog"
 	"sync"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 )
@@ -20,7 +20,7 @@ import (
 type Config struct {
 	Log kafka.Config
 	// Client configures the transaction client. The session sets its Queue and ReplyPartition.
-	Client txnclient.Config
+	Client txnsubmit.Config
 	// ResponseTopic is the name of the response topic.
 	ResponseTopic string
 	// ResponsePartitions is the number of partitions of the response topic.
@@ -33,10 +33,10 @@ type Config struct {
 // Session is a transaction client with its producer and its reader of responses.
 type Session struct {
 	cfg       Config
-	client    *txnclient.Client
-	queue     *txnclient.Aggregator
+	client    *txnsubmit.Client
+	queue     *txnsubmit.Aggregator
 	remote    *tunnel.Submitter // nil without a tunnel
-	responses record.TopicPartition
+	responses logrecord.TopicPartition
 	ready     chan struct{}
 	readyOnce sync.Once
 
@@ -49,10 +49,10 @@ type Session struct {
 func Open(cfg Config) (*Session, error) {
 	replies := int32(cfg.Client.EdgeID % uint64(cfg.ResponsePartitions)) //nolint:gosec // the value is less than ResponsePartitions
 	s := &Session{
-		cfg: cfg, responses: record.TopicPartition{Topic: cfg.ResponseTopic, Partition: replies},
+		cfg: cfg, responses: logrecord.TopicPartition{Topic: cfg.ResponseTopic, Partition: replies},
 		ready: make(chan struct{}), next: -1,
 	}
-	var owner txnclient.Owner
+	var owner txnsubmit.Owner
 	if cfg.Owners != nil {
 		owner = s.submitDirectly
 		if client := cfg.Owners.Peers.Tunnel(); client != nil {
@@ -67,10 +67,10 @@ func Open(cfg Config) (*Session, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.queue = txnclient.NewAggregator(producer, owner)
+	s.queue = txnsubmit.NewAggregator(producer, owner)
 	cfg.Client.Queue = s.queue
 	cfg.Client.ReplyPartition = replies
-	s.client, err = txnclient.New(cfg.Client)
+	s.client, err = txnsubmit.New(cfg.Client)
 	if err != nil {
 		s.queue.Close()
 		return nil, err
@@ -79,7 +79,7 @@ func Open(cfg Config) (*Session, error) {
 }
 
 // Client returns the transaction client.
-func (s *Session) Client() *txnclient.Client { return s.client }
+func (s *Session) Client() *txnsubmit.Client { return s.client }
 
 // Ready is closed once Run is reading responses.
 func (s *Session) Ready() <-chan struct{} { return s.ready }
@@ -98,7 +98,7 @@ func (s *Session) Run(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		ends, err := admin.EndOffsets(ctx, []record.TopicPartition{s.responses})
+		ends, err := admin.EndOffsets(ctx, []logrecord.TopicPartition{s.responses})
 		if err == nil {
 			err = admin.CheckRead(ctx, s.cfg.ResponseTopic) // Follow would find out only after the session is ready
 		}
@@ -114,7 +114,7 @@ func (s *Session) Run(ctx context.Context) error {
 	}
 	defer reader.Close()
 	started := func() { s.readyOnce.Do(func() { close(s.ready) }) }
-	return reader.Follow(ctx, s.responses, s.next, started, func(r record.Record) {
+	return reader.Follow(ctx, s.responses, s.next, started, func(r logrecord.Record) {
 		s.next = r.Next()
 		if err := s.client.Deliver(r.Value); err != nil {
 			s.cfg.Logger.Warn("skipped an invalid record in the response topic", "topic", r.Topic,

@@ -19,7 +19,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -232,7 +232,7 @@ func (c *Client) Read(ctx context.Context, id string, r Read) ([]Answer, error) 
 			given[i] = true
 			missing--
 			if a.GetError() != nil {
-				answers[i].Err = protocol.ErrorFromProto(a.GetError())
+				answers[i].Err = txnstate.ErrorFromProto(a.GetError())
 			} else {
 				answers[i].Instance = a.GetInstance()
 			}

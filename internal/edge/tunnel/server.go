@@ -17,7 +17,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/status"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -157,7 +157,7 @@ func (s *Server) intercept(srv any, stream grpc.ServerStream, info *grpc.StreamS
 	}()
 	if err := next(srv, stream); err != nil {
 		if _, ok := errors.AsType[*txn.Error](err); ok { // the calling edge passes the error on to its client
-			told, id := protocol.Redact(err)
+			told, id := txnstate.Redact(err)
 			if id != "" {
 				s.cfg.Logger.Error("a call failed", "method", info.FullMethod, errdetail.ErrorID, id, "error", err)
 			}
@@ -172,7 +172,7 @@ func (s *Server) intercept(srv any, stream grpc.ServerStream, info *grpc.StreamS
 func (s *Server) Read(in *edgev1.TunnelReadRequest, stream grpc.ServerStreamingServer[edgev1.TunnelReadResponse]) error {
 	r := Read{Concern: in.GetConcern(), Keys: in.GetKeys(), Session: in.GetSession()}
 	for _, raw := range in.GetAfter() {
-		id, err := protocol.IDFromBytes(raw)
+		id, err := txnstate.IDFromBytes(raw)
 		if err != nil {
 			return txn.Errorf(errcode.InvalidArgument, "field \"after\": %w", err)
 		}
@@ -197,7 +197,7 @@ func (s *Server) Read(in *edgev1.TunnelReadRequest, stream grpc.ServerStreamingS
 	for i, a := range answers {
 		t := &edgev1.TunnelReadResult{Index: uint32(i)} //nolint:gosec // the value is at most 1,000
 		if a.Err != nil {
-			t.Error = protocol.ErrorToProto(txn.AsError(a.Err))
+			t.Error = txnstate.ErrorToProto(txn.AsError(a.Err))
 		} else {
 			// Copy only the value and version. The instance is shared with other readers and has
 			// further fields.

@@ -15,7 +15,7 @@ import (
 	"go.uber.org/goleak"
 	"google.golang.org/grpc"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -339,7 +339,7 @@ func TestHandlerDeadlinePrecedesCallers(t *testing.T) {
 	}}}
 	stream := &recordingStream{ctx: ctx}
 	err := s.Read(&edgev1.TunnelReadRequest{Keys: []string{"k"}}, stream)
-	if err != nil || len(stream.got) != 1 || txn.CodeOf(protocol.ErrorFromProto(stream.got[0].GetError())) != errcode.DeadlineExceeded {
+	if err != nil || len(stream.got) != 1 || txn.CodeOf(txnstate.ErrorFromProto(stream.got[0].GetError())) != errcode.DeadlineExceeded {
 		t.Errorf("%v, %v", stream.got, err)
 	}
 }

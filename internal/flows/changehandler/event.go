@@ -9,7 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -26,7 +26,7 @@ type Encoder struct {
 }
 
 // Encode returns one record for each event of a change.
-func (e Encoder) Encode(ctx context.Context, c *rkcyv1.Change) (out []record.Record, err error) {
+func (e Encoder) Encode(ctx context.Context, c *rkcyv1.Change) (out []logrecord.Record, err error) {
 	for i, event := range c.GetEvents() {
 		kind, value := "application/protobuf", event.GetValue()
 		if !e.Protobuf || e.Registry != nil {
@@ -50,13 +50,13 @@ func (e Encoder) Encode(ctx context.Context, c *rkcyv1.Change) (out []record.Rec
 				}
 			}
 		}
-		r := record.Record{Topic: event.GetTopic(), Key: []byte(c.GetKey()), Value: value}
+		r := logrecord.Record{Topic: event.GetTopic(), Key: []byte(c.GetKey()), Value: value}
 		for _, h := range [][2]string{
 			{"ce_specversion", "1.0"}, {"ce_id", fmt.Sprintf("%s-%d", ID(c), i)}, {"ce_source", e.Source}, {"ce_type", event.GetType()},
 			{"ce_subject", c.GetKey()}, {"ce_time", time.UnixMilli(c.GetEffectiveTimeMs()).UTC().Format(time.RFC3339Nano)},
 			{"content-type", kind},
 		} {
-			r.Headers = append(r.Headers, record.Header{Key: h[0], Value: []byte(h[1])})
+			r.Headers = append(r.Headers, logrecord.Header{Key: h[0], Value: []byte(h[1])})
 		}
 		out = append(out, r)
 	}
@@ -64,7 +64,7 @@ func (e Encoder) Encode(ctx context.Context, c *rkcyv1.Change) (out []record.Rec
 }
 
 // Decode returns the message in a record that Encode produced without a schema registry.
-func Decode(r record.Record) (proto.Message, error) {
+func Decode(r logrecord.Record) (proto.Message, error) {
 	headers := map[string]string{}
 	for _, h := range r.Headers {
 		headers[h.Key] = string(h.Value)

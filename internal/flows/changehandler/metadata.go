@@ -5,7 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -99,7 +99,7 @@ func (n Metadata) sequences() (out []uint64) {
 
 // ID returns the unique ID of a change, which is the same in every delivery.
 func ID(c *rkcyv1.Change) string {
-	id, err := protocol.IDFromBytes(c.GetTxnId())
+	id, err := txnstate.IDFromBytes(c.GetTxnId())
 	if err != nil {
 		return ""
 	}

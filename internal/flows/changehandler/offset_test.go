@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -39,12 +39,12 @@ func TestLostOrResetOffsetIsRejected(t *testing.T) {
 	for name, open := range map[string]func(changehandler.Config) reader{
 		"handler": func(cfg changehandler.Config) reader { return changehandler.New(cfg) },
 		"publisher": func(cfg changehandler.Config) reader {
-			return changehandler.NewPublisher(cfg, func(context.Context, *rkcyv1.Change) ([]record.Record, error) { return nil, nil })
+			return changehandler.NewPublisher(cfg, func(context.Context, *rkcyv1.Change) ([]logrecord.Record, error) { return nil, nil })
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFeed(t)
-			cfg, tp := f.config(name), record.TopicPartition{Topic: f.topic}
+			cfg, tp := f.config(name), logrecord.TopicPartition{Topic: f.topic}
 			reaches := func(want int64) {
 				t.Helper()
 				f.runUntil(open(cfg), "the offset is committed", func(string) bool { offset, _ := f.position(name); return offset == want })

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -21,7 +21,7 @@ import (
 // instance with pending changes has a goroutine that handles them.
 type partition struct {
 	w         *Worker
-	tp        record.TopicPartition
+	tp        logrecord.TopicPartition
 	started   bool
 	paused    bool
 	startErr  string // why the partition cannot be started
@@ -54,7 +54,7 @@ type change struct {
 // id returns the ID of the change, or an ID based on its offset if it cannot be decoded.
 func (c *change) id() string { return cmp.Or(ID(c.Change), fmt.Sprint("at-", c.offset)) }
 
-func newPartition(w *Worker, tp record.TopicPartition) *partition {
+func newPartition(w *Worker, tp logrecord.TopicPartition) *partition {
 	p := &partition{w: w, tp: tp, paused: true, queues: map[string][]*change{}}
 	p.loopCtx, p.stopLoops = context.WithCancel(context.Background())
 	p.callCtx, p.cancelCalls = context.WithCancel(context.Background())
@@ -94,7 +94,7 @@ func (p *partition) full() bool {
 }
 
 // add queues the change in a record, unless it is a duplicate or internal.
-func (p *partition) add(r record.Record) {
+func (p *partition) add(r logrecord.Record) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	c := &change{offset: r.Offset, previous: p.sequence, timestamp: r.Time, size: len(r.Value)}
@@ -102,7 +102,7 @@ func (p *partition) add(r record.Record) {
 		return
 	}
 	c.sequence = p.sequence
-	c.Change, c.decodeErr = record.DecodeChange(r.Value)
+	c.Change, c.decodeErr = logrecord.DecodeChange(r.Value)
 	if c.decodeErr != nil {
 		c.Change = &rkcyv1.Change{Key: string(r.Key)}
 	} else if c.GetKey() == "" {
@@ -234,7 +234,7 @@ func (p *partition) snapshot() (offset int64, n Metadata, oldest time.Time) {
 // cursor is the read position in a partition. It filters out duplicates and changes that were
 // already handled.
 type cursor struct {
-	order    record.Sequence
+	order    logrecord.Sequence
 	read     int64  // offset of the next record
 	sequence uint64 // sequence number of the last change that was read
 	// These two fields describe the previous owner's progress. The first is the offset up to which
@@ -248,7 +248,7 @@ type cursor struct {
 }
 
 // gap describes the change that the cursor is waiting for, or returns "" if none is missing.
-func (c *cursor) gap(tp record.TopicPartition) string {
+func (c *cursor) gap(tp logrecord.TopicPartition) string {
 	if c.highest <= c.sequence {
 		return ""
 	}
@@ -265,7 +265,7 @@ func newCursor(offset int64, at Metadata) cursor {
 }
 
 // advance moves past a record, and reports whether it must be handled.
-func (c *cursor) advance(r *record.Record) bool {
+func (c *cursor) advance(r *logrecord.Record) bool {
 	if r.Offset < c.read {
 		return false
 	}

@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -19,12 +19,12 @@ import (
 type Publisher struct {
 	cfg Config
 	// encode returns the records for the events of a change.
-	encode     func(context.Context, *rkcyv1.Change) ([]record.Record, error)
+	encode     func(context.Context, *rkcyv1.Change) ([]logrecord.Record, error)
 	group      *kafka.Group
 	transactor *kafka.Transactor // nil until the first event
-	assigned   []record.TopicPartition
-	parts      map[record.TopicPartition]*cursor
-	committed  map[record.TopicPartition]kafka.Position
+	assigned   []logrecord.TopicPartition
+	parts      map[logrecord.TopicPartition]*cursor
+	committed  map[logrecord.TopicPartition]kafka.Position
 	lastCommit time.Time
 	// rejections holds the reasons why some of the assigned partitions cannot be started.
 	rejections []string
@@ -44,10 +44,10 @@ const (
 )
 
 // NewPublisher returns a publisher, which Run starts. It does not use cfg.Do and cfg.Skip.
-func NewPublisher(cfg Config, encode func(context.Context, *rkcyv1.Change) ([]record.Record, error)) *Publisher {
+func NewPublisher(cfg Config, encode func(context.Context, *rkcyv1.Change) ([]logrecord.Record, error)) *Publisher {
 	return &Publisher{
-		cfg: cfg, encode: encode, parts: map[record.TopicPartition]*cursor{},
-		committed: map[record.TopicPartition]kafka.Position{},
+		cfg: cfg, encode: encode, parts: map[logrecord.TopicPartition]*cursor{},
+		committed: map[logrecord.TopicPartition]kafka.Position{},
 	}
 }
 
@@ -61,11 +61,11 @@ func (p *Publisher) Status() (sent uint64, failing string, oldest time.Time) {
 }
 
 // Assigned implements kafka.Listener.
-func (p *Publisher) Assigned(tps []record.TopicPartition) { p.assigned = append(p.assigned, tps...) }
+func (p *Publisher) Assigned(tps []logrecord.TopicPartition) { p.assigned = append(p.assigned, tps...) }
 
 // Revoked implements kafka.Listener. It is called from within Poll, when no Kafka transaction is
 // open.
-func (p *Publisher) Revoked([]record.TopicPartition, bool) {
+func (p *Publisher) Revoked([]logrecord.TopicPartition, bool) {
 	p.assigned, p.rejections, p.retry = nil, nil, time.Time{}
 	clear(p.parts)
 	clear(p.committed)
@@ -103,7 +103,7 @@ func (p *Publisher) Run(ctx context.Context) error {
 func (p *Publisher) fail(err error) {
 	text := err.Error()
 	p.failing.Store(&text)
-	at := map[record.TopicPartition]kafka.Position{}
+	at := map[logrecord.TopicPartition]kafka.Position{}
 	for tp, told := range p.committed {
 		if metadata, bad := ParseMetadata(told.Metadata); bad == nil {
 			metadata.Error = text
@@ -128,14 +128,14 @@ func (p *Publisher) poll(ctx context.Context, admin *kafka.Admin) error {
 	// Finish the batch even if ctx is done.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), publishTimeout)
 	defer cancel()
-	var events []record.Record
+	var events []logrecord.Record
 	for i := range records {
 		r := &records[i]
-		part := p.parts[record.TopicPartition{Topic: r.Topic, Partition: r.Partition}]
+		part := p.parts[logrecord.TopicPartition{Topic: r.Topic, Partition: r.Partition}]
 		if part == nil || !part.advance(r) {
 			continue
 		}
-		c, err := record.DecodeChange(r.Value)
+		c, err := logrecord.DecodeChange(r.Value)
 		if err != nil {
 			return fmt.Errorf("%s[%d]@%d: %w", r.Topic, r.Partition, r.Offset, err)
 		}
@@ -152,7 +152,7 @@ func (p *Publisher) poll(ctx context.Context, admin *kafka.Admin) error {
 		return nil
 	}
 	p.lastCommit = time.Now()
-	at := map[record.TopicPartition]kafka.Position{}
+	at := map[logrecord.TopicPartition]kafka.Position{}
 	for tp, part := range p.parts {
 		metadata := Metadata{Sequence: part.sequence}
 		if part.read < part.until {
@@ -184,7 +184,7 @@ func (p *Publisher) poll(ctx context.Context, admin *kafka.Admin) error {
 	return nil
 }
 
-func (p *Publisher) publish(ctx context.Context, events []record.Record, at map[record.TopicPartition]kafka.Position) (err error) {
+func (p *Publisher) publish(ctx context.Context, events []logrecord.Record, at map[logrecord.TopicPartition]kafka.Position) (err error) {
 	if p.transactor == nil {
 		p.transactor, err = kafka.NewTransactor(ctx, p.cfg.Log, p.cfg.Group)
 		if err != nil {

@@ -18,7 +18,7 @@ import (
 	"google.golang.org/protobuf/types/descriptorpb"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
@@ -49,16 +49,16 @@ func TestEventsArePublishedOnceAfterCrash(t *testing.T) {
 	}
 	write := func(numbers ...uint64) {
 		t.Helper()
-		var batch []record.Record
+		var batch []logrecord.Record
 		for _, n := range numbers {
 			value, _ := proto.Marshal(paid(t, events, int64(n))) //nolint:gosec // the value is too small to overflow
-			batch = append(batch, record.Record{Topic: f.topic, Key: []byte("b"), Value: value, Sequence: n})
+			batch = append(batch, logrecord.Record{Topic: f.topic, Key: []byte("b"), Value: value, Sequence: n})
 		}
 		if _, err := f.producer.Deliver(t.Context(), batch).Wait(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 	}
-	publish := func(encode func(context.Context, *rkcyv1.Change) ([]record.Record, error)) (stop func() error) {
+	publish := func(encode func(context.Context, *rkcyv1.Change) ([]logrecord.Record, error)) (stop func() error) {
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan error, 1)
 		go func() {
@@ -82,7 +82,7 @@ func TestEventsArePublishedOnceAfterCrash(t *testing.T) {
 		defer reader.Close()
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second) // an open transaction blocks the read
 		defer cancel()
-		_, _ = reader.ReadTo(ctx, record.TopicPartition{Topic: events}, kafka.OffsetBeginning, func(r record.Record) error {
+		_, _ = reader.ReadTo(ctx, logrecord.TopicPartition{Topic: events}, kafka.OffsetBeginning, func(r logrecord.Record) error {
 			m, err := changehandler.Decode(r)
 			if err != nil {
 				t.Error(err)
@@ -114,7 +114,9 @@ func TestEventsArePublishedOnceAfterCrash(t *testing.T) {
 		t.Error(err)
 	}
 	// An event that cannot be encoded is not skipped, and the status reports it.
-	stop = publish(func(context.Context, *rkcyv1.Change) ([]record.Record, error) { return nil, errors.New("no such type") })
+	stop = publish(func(context.Context, *rkcyv1.Change) ([]logrecord.Record, error) {
+		return nil, errors.New("no such type")
+	})
 	write(7)
 	f.await("the status reports the error", func() bool {
 		_, metadata := f.position("events")

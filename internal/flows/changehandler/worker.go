@@ -20,7 +20,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -95,7 +95,7 @@ type Worker struct {
 	group      *kafka.Group
 	admin      *kafka.Admin
 	calls      chan struct{} // semaphore for calls of Do
-	parts      map[record.TopicPartition]*partition
+	parts      map[logrecord.TopicPartition]*partition
 	lastCommit time.Time
 	retryAt    time.Time // when to retry the partitions that could not be started
 
@@ -106,7 +106,7 @@ type Worker struct {
 
 // New returns a worker. Run starts it.
 func New(cfg Config) *Worker {
-	return &Worker{cfg: cfg, calls: make(chan struct{}, maxCalls), parts: map[record.TopicPartition]*partition{}}
+	return &Worker{cfg: cfg, calls: make(chan struct{}, maxCalls), parts: map[logrecord.TopicPartition]*partition{}}
 }
 
 // Status returns the number of handled changes, a description of the current failures or "", and
@@ -143,7 +143,7 @@ func (w *Worker) Run(ctx context.Context) error {
 }
 
 // Assigned implements kafka.Listener.
-func (w *Worker) Assigned(tps []record.TopicPartition) {
+func (w *Worker) Assigned(tps []logrecord.TopicPartition) {
 	w.retryAt = time.Time{}
 	for _, tp := range tps {
 		w.parts[tp] = newPartition(w, tp)
@@ -151,7 +151,7 @@ func (w *Worker) Assigned(tps []record.TopicPartition) {
 }
 
 // Revoked implements kafka.Listener. Pending changes are left to the next owner.
-func (w *Worker) Revoked(tps []record.TopicPartition, lost bool) {
+func (w *Worker) Revoked(tps []logrecord.TopicPartition, lost bool) {
 	var stopping []*partition
 	for _, tp := range tps {
 		if p := w.parts[tp]; p != nil {
@@ -177,7 +177,7 @@ func (w *Worker) poll(ctx context.Context) error {
 	if time.Now().After(w.retryAt) {
 		w.start(ctx)
 	}
-	var pause, resume []record.TopicPartition
+	var pause, resume []logrecord.TopicPartition
 	for tp, p := range w.parts {
 		if full := !p.started || p.full(); full != p.paused {
 			p.paused = full
@@ -199,7 +199,7 @@ func (w *Worker) poll(ctx context.Context) error {
 		return err
 	}
 	for _, r := range records {
-		if p := w.parts[record.TopicPartition{Topic: r.Topic, Partition: r.Partition}]; p != nil && p.started {
+		if p := w.parts[logrecord.TopicPartition{Topic: r.Topic, Partition: r.Partition}]; p != nil && p.started {
 			p.add(r)
 		}
 	}
@@ -213,7 +213,7 @@ func (w *Worker) poll(ctx context.Context) error {
 
 // start starts the partitions that are assigned but not yet running.
 func (w *Worker) start(ctx context.Context) {
-	var fresh []record.TopicPartition
+	var fresh []logrecord.TopicPartition
 	for tp, p := range w.parts {
 		if !p.started {
 			fresh = append(fresh, tp)
@@ -263,8 +263,8 @@ func (s start) position() kafka.Position {
 // locate returns the position at which each partition starts. If the handler has not committed a
 // position in a partition itself, locate commits the start position.
 func (c Config) locate(
-	ctx context.Context, admin *kafka.Admin, group *kafka.Group, tps []record.TopicPartition,
-) (map[record.TopicPartition]start, error) {
+	ctx context.Context, admin *kafka.Admin, group *kafka.Group, tps []logrecord.TopicPartition,
+) (map[logrecord.TopicPartition]start, error) {
 	committed, err := group.Committed(ctx, tps)
 	if err != nil {
 		return nil, err
@@ -273,7 +273,7 @@ func (c Config) locate(
 	if err != nil {
 		return nil, err
 	}
-	starts, first := map[record.TopicPartition]start{}, map[record.TopicPartition]kafka.Position{}
+	starts, first := map[logrecord.TopicPartition]start{}, map[logrecord.TopicPartition]kafka.Position{}
 	for _, tp := range tps {
 		s, at := start{err: rejections[tp]}, committed[tp]
 		if s.err == nil {
@@ -295,8 +295,8 @@ func (c Config) locate(
 // platform topic that the handler has started the partitions. From then on, Config.Guard treats a missing
 // offset in them as lost rather than as a first start.
 func (c Config) begin(
-	ctx context.Context, admin *kafka.Admin, group *kafka.Group, tps []record.TopicPartition,
-) (map[record.TopicPartition]start, error) {
+	ctx context.Context, admin *kafka.Admin, group *kafka.Group, tps []logrecord.TopicPartition,
+) (map[logrecord.TopicPartition]start, error) {
 	starts, err := c.locate(ctx, admin, group, tps)
 	if err != nil {
 		return nil, err
@@ -317,9 +317,9 @@ func (c Config) begin(
 // missing: a new handler has no committed position, and a position set by an operator has no
 // metadata.
 func (c Config) resolve(
-	ctx context.Context, admin *kafka.Admin, tp record.TopicPartition, at kafka.Position,
+	ctx context.Context, admin *kafka.Admin, tp logrecord.TopicPartition, at kafka.Position,
 ) (kafka.Position, Metadata, error) {
-	lows, err := admin.LowWatermarks(ctx, []record.TopicPartition{tp})
+	lows, err := admin.LowWatermarks(ctx, []logrecord.TopicPartition{tp})
 	if err != nil {
 		return at, Metadata{}, err
 	}
@@ -330,7 +330,7 @@ func (c Config) resolve(
 	case at.Offset >= 0:
 		at.Offset, metadata, err = c.startAtOffset(ctx, admin, tp, at.Offset)
 	default:
-		since, err := admin.OffsetsSince(ctx, []record.TopicPartition{tp}, c.Since)
+		since, err := admin.OffsetsSince(ctx, []logrecord.TopicPartition{tp}, c.Since)
 		if err != nil {
 			return at, metadata, err
 		}
@@ -353,11 +353,11 @@ func (c Config) resolve(
 // startAtOffset returns the position at which to start reading in order to handle all changes from
 // the given offset on. The position includes the sequence number of the preceding change, which is
 // needed to recognize duplicates in the log.
-func (c Config) startAtOffset(ctx context.Context, admin *kafka.Admin, tp record.TopicPartition, offset int64) (int64, Metadata, error) {
+func (c Config) startAtOffset(ctx context.Context, admin *kafka.Admin, tp logrecord.TopicPartition, offset int64) (int64, Metadata, error) {
 	if offset == 0 {
 		return 0, Metadata{}, nil
 	}
-	written, err := admin.GroupPositions(ctx, c.Primary, []record.TopicPartition{tp})
+	written, err := admin.GroupPositions(ctx, c.Primary, []logrecord.TopicPartition{tp})
 	if err != nil {
 		return 0, Metadata{}, err
 	}
@@ -373,12 +373,12 @@ func (c Config) startAtOffset(ctx context.Context, admin *kafka.Admin, tp record
 		return 0, Metadata{}, err
 	}
 	defer reader.Close()
-	ends, err := admin.EndOffsets(ctx, []record.TopicPartition{tp})
+	ends, err := admin.EndOffsets(ctx, []logrecord.TopicPartition{tp})
 	if err != nil {
 		return 0, Metadata{}, err
 	}
 	// The applied offset may point into the middle of an aggregated record.
-	_, err = reader.ReadUntil(ctx, tp, offset, max(known.Next, min(known.Next+1, ends[tp])), func(r record.Record) error {
+	_, err = reader.ReadUntil(ctx, tp, offset, max(known.Next, min(known.Next+1, ends[tp])), func(r logrecord.Record) error {
 		if r.Next() > known.Next {
 			return nil
 		}
@@ -399,10 +399,12 @@ func (c Config) startAtOffset(ctx context.Context, admin *kafka.Admin, tp record
 }
 
 // idleMember is a group member that reads nothing.
-type idleMember struct{ assigned []record.TopicPartition }
+type idleMember struct{ assigned []logrecord.TopicPartition }
 
-func (k *idleMember) Assigned(tps []record.TopicPartition)  { k.assigned = append(k.assigned, tps...) }
-func (k *idleMember) Revoked([]record.TopicPartition, bool) { k.assigned = nil }
+func (k *idleMember) Assigned(tps []logrecord.TopicPartition) {
+	k.assigned = append(k.assigned, tps...)
+}
+func (k *idleMember) Revoked([]logrecord.TopicPartition, bool) { k.assigned = nil }
 
 // RenewOffsets briefly joins the group of a handler that no process runs and commits its offsets
 // again, because brokers expire the offsets of a group without members. A new handler gets its
@@ -425,7 +427,7 @@ func RenewOffsets(ctx context.Context, c Config) error {
 		return errors.Join(err, group.Close())
 	}
 	starts, err := c.locate(ctx, admin, group, k.assigned)
-	renewed := map[record.TopicPartition]kafka.Position{}
+	renewed := map[logrecord.TopicPartition]kafka.Position{}
 	for tp, s := range starts {
 		if err = errors.Join(err, s.err); s.err == nil {
 			renewed[tp] = s.position()
@@ -437,7 +439,7 @@ func RenewOffsets(ctx context.Context, c Config) error {
 
 // commit commits the positions that have changed.
 func (w *Worker) commit(parts []*partition) {
-	at := map[record.TopicPartition]kafka.Position{}
+	at := map[logrecord.TopicPartition]kafka.Position{}
 	for _, p := range parts {
 		if now, ok := p.position(); ok && now != p.committed {
 			at[p.tp] = now

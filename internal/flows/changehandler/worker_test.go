@@ -15,7 +15,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
@@ -65,9 +65,9 @@ func newFeed(t *testing.T) *feed {
 // write appends changes, each given as "key sequence".
 func (f *feed) write(changes ...string) {
 	f.Helper()
-	var batch []record.Record
+	var batch []logrecord.Record
 	for _, text := range changes {
-		r := record.Record{Topic: f.topic}
+		r := logrecord.Record{Topic: f.topic}
 		var key string
 		if _, err := fmt.Sscan(text, &key, &r.Sequence); err != nil {
 			f.Fatal(err)
@@ -76,12 +76,12 @@ func (f *feed) write(changes ...string) {
 		r.Key = []byte(key)
 		r.Value, _ = proto.Marshal(&rkcyv1.Change{Key: key, After: &rkcyv1.Instance{Value: []byte(text), Version: 1}, TxnId: id[:]})
 		if strings.HasSuffix(text, "copied") {
-			r.Headers = []record.Header{{Key: record.Again}}
+			r.Headers = []logrecord.Header{{Key: logrecord.Again}}
 		}
 		batch = append(batch, r)
 	}
 	if f.packs {
-		batch = record.AggregateChanges(batch)
+		batch = logrecord.AggregateChanges(batch)
 	}
 	if _, err := f.producer.Deliver(f.Context(), batch).Wait(f.Context()); err != nil {
 		f.Fatal(err)
@@ -169,8 +169,8 @@ func (f *feed) set(key, fault string) {
 
 func (f *feed) position(group string) (int64, changehandler.Metadata) {
 	f.Helper()
-	tp := record.TopicPartition{Topic: f.topic}
-	at, err := f.admin.GroupPositions(f.Context(), f.topic+"."+group, []record.TopicPartition{tp})
+	tp := logrecord.TopicPartition{Topic: f.topic}
+	at, err := f.admin.GroupPositions(f.Context(), f.topic+"."+group, []logrecord.TopicPartition{tp})
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -230,7 +230,7 @@ func TestNewHandlerFindsItsStart(t *testing.T) {
 	f.gets("a 1", "a 2", "b 4")
 	stop()
 	// Repeat the test after the primary has applied all changes.
-	f.written(record.AppliedOffset{Next: 7, Number: 4})
+	f.written(logrecord.AppliedOffset{Next: 7, Number: 4})
 	since := later.Since
 	later = f.config("later.2")
 	later.All, later.Since = false, since
@@ -249,7 +249,7 @@ func TestNewHandlerFindsItsStart(t *testing.T) {
 func TestScheduledCallIsNoChange(t *testing.T) {
 	f, id := newFeed(t), txn.NewID()
 	value, _ := proto.Marshal(&rkcyv1.Change{TxnId: id[:], Pending: &rkcyv1.Pending{TxnId: id[:]}})
-	if _, err := f.producer.Deliver(t.Context(), []record.Record{
+	if _, err := f.producer.Deliver(t.Context(), []logrecord.Record{
 		{Topic: f.topic, Key: []byte{0}, Value: value, Sequence: 1},
 	}).Wait(t.Context()); err != nil {
 		t.Fatal(err)
@@ -274,7 +274,7 @@ func TestPanicsAndInvalidRecordsAreFailures(t *testing.T) {
 		}
 		return do(ctx, c)
 	}
-	if _, err := f.producer.Deliver(t.Context(), []record.Record{
+	if _, err := f.producer.Deliver(t.Context(), []logrecord.Record{
 		{Topic: f.topic, Key: []byte("d"), Value: []byte("x"), Sequence: 1},
 	}).Wait(t.Context()); err != nil {
 		t.Fatal(err)
@@ -306,7 +306,7 @@ func TestMetadataFitsBrokerLimit(t *testing.T) {
 }
 
 // written commits the primary target's position.
-func (f *feed) written(at record.AppliedOffset) {
+func (f *feed) written(at logrecord.AppliedOffset) {
 	f.Helper()
 	group, err := kafka.NewGroup(f.log, kafka.GroupConfig{Group: f.topic + ".main", Topics: []string{f.topic}}, kafkatest.NopListener{})
 	if err != nil {
@@ -314,7 +314,7 @@ func (f *feed) written(at record.AppliedOffset) {
 	}
 	f.await("the database is noted", func() bool {
 		_, _ = group.Poll(f.Context(), 1, 10*time.Millisecond)
-		return group.Commit(map[record.TopicPartition]kafka.Position{{Topic: f.topic}: kafka.AppliedPosition(at, 1)}) == nil
+		return group.Commit(map[logrecord.TopicPartition]kafka.Position{{Topic: f.topic}: kafka.AppliedPosition(at, 1)}) == nil
 	})
 	if err := group.Close(); err != nil {
 		f.Fatal(err)
@@ -340,7 +340,7 @@ func TestAggregatedRecordRedeliversOnlyPendingChanges(t *testing.T) {
 	stop()
 	// A new handler receives every change in its first aggregated record, even though the database
 	// has applied only part of that record.
-	f.written(record.AppliedOffset{Next: 2, Number: 8})
+	f.written(logrecord.AppliedOffset{Next: 2, Number: 8})
 	_, stop = f.run(later)
 	f.gets("a 7", "b 8", "c 9")
 	stop()

@@ -11,8 +11,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	jobv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/job/v1"
@@ -98,7 +98,7 @@ func (d *Driver) poll(ctx context.Context, load Loader) *jobv1.Job {
 }
 
 // Serve drives the job whenever it is running, until ctx is done. It calls connect only then.
-func (d *Driver) Serve(ctx context.Context, load Loader, connect func() (*txnclient.Client, error), logger *slog.Logger) {
+func (d *Driver) Serve(ctx context.Context, load Loader, connect func() (*txnsubmit.Client, error), logger *slog.Logger) {
 	for supervise.Sleep(ctx, pollInterval) == nil {
 		// The row may be out of date, but it saves an idle platform from running transactions.
 		if d.poll(ctx, load).GetState() != jobv1.Job_STATE_RUNNING {
@@ -138,16 +138,16 @@ func (d *Driver) Drive(ctx context.Context, runner txn.Runner) error {
 	if err == nil || txn.AsError(err).Details[detailOvertaken] != "" {
 		return nil
 	}
-	if shown, _ := protocol.Redact(err); shown.Message != p.state.GetProblem() {
+	if shown, _ := txnstate.Redact(err); shown.Message != p.state.GetProblem() {
 		next := p.next(nil)
-		next.Problem = protocol.ErrorToProto(shown).GetMessage()
+		next.Problem = txnstate.ErrorToProto(shown).GetMessage()
 		_ = p.commit(ctx, &jobv1.Batch{Next: next}) // it only informs the operator, and may fail for the same reason
 	}
 	return err
 }
 
 // DryRun runs the job from its start, and rolls back every batch. It neither reads nor changes the stored state.
-// rollBack is txnclient.Client.DryRun.
+// rollBack is txnsubmit.Client.DryRun.
 func (d *Driver) DryRun(
 	ctx context.Context, rollBack RunFunc, in *jobv1.Control, progress func(*jobv1.Job), failed func(*jobv1.Failure),
 ) (*jobv1.Job, error) {
@@ -297,7 +297,7 @@ func (p *pass) step(ctx context.Context) error {
 		next.State, next.Problem = jobv1.Job_STATE_PAUSED, fmt.Sprintf("%d instances in a row have failed", next.GetStreak())
 	}
 	p.rows = p.rows[n:]
-	failure := &jobv1.Failure{Key: keys[0], Code: errcode.Name(e.Code), Message: protocol.ErrorToProto(e).GetMessage()}
+	failure := &jobv1.Failure{Key: keys[0], Code: errcode.Name(e.Code), Message: txnstate.ErrorToProto(e).GetMessage()}
 	if p.dryFailure != nil {
 		p.dryFailure(failure)
 	}
@@ -310,7 +310,7 @@ func isTransient(e *txn.Error) bool {
 		return false
 	}
 	deploying := e.Code == errcode.Unimplemented || e.Details[detailSelection] != ""
-	return protocol.MayRunAgain(protocol.ErrorToProto(e)) || deploying || e.Code == errcode.DataLoss
+	return txnstate.MayRunAgain(txnstate.ErrorToProto(e)) || deploying || e.Code == errcode.DataLoss
 }
 
 // next returns the state after the given rows have been processed.

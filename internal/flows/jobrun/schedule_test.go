@@ -14,7 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/flows/jobrun"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/nested"
@@ -202,7 +202,7 @@ func TestOvertakenDriverStandsBy(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		attempts := make(chan struct{}, 100)
-		go b.driver().Serve(ctx, b.load, func() (*txnclient.Client, error) {
+		go b.driver().Serve(ctx, b.load, func() (*txnsubmit.Client, error) {
 			attempts <- struct{}{}
 			return nil, errors.New("no client")
 		}, slog.New(slog.DiscardHandler))

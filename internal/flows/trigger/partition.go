@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 )
 
@@ -39,7 +39,7 @@ type partition struct {
 
 // job is a record whose offset has not been committed yet.
 type job struct {
-	record.Record
+	logrecord.Record
 	partition    *partition
 	firstAttempt time.Time
 	done         bool
@@ -51,7 +51,7 @@ type fingerprint struct {
 	checksum uint32
 }
 
-func fingerprintOf(r record.Record) fingerprint {
+func fingerprintOf(r logrecord.Record) fingerprint {
 	sum := crc32.ChecksumIEEE(binary.AppendVarint(nil, quantity.FloorUnixMs(r.Time)))
 	sum = crc32.Update(sum, crc32.IEEETable, r.Key)
 	return fingerprint{r.Offset, crc32.Update(sum, crc32.IEEETable, r.Value)}
@@ -96,7 +96,7 @@ func (p *partition) position() kafka.Position {
 
 // contradicts reports whether a fetched record proves that the log was rewritten. From the last completed record
 // up to the oldest unfinished one, the log had no other record, and compaction can only remove records.
-func (p *partition) contradicts(r record.Record) bool {
+func (p *partition) contradicts(r logrecord.Record) bool {
 	unfinished := p.next
 	if len(p.jobs) > 0 {
 		unfinished = p.jobs[0].Offset

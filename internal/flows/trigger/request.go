@@ -11,7 +11,7 @@ import (
 
 	"google.golang.org/protobuf/encoding/protowire"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
 var (
@@ -22,7 +22,7 @@ var (
 
 // contentTypeOf returns the lowercase media type in a record's content-type header, without its
 // parameters, or "" if there is no such header.
-func contentTypeOf(headers []record.Header) (contentType string) {
+func contentTypeOf(headers []logrecord.Header) (contentType string) {
 	const maxBytes = 255 // the limit of RFC 6838
 	for _, h := range headers {
 		if strings.EqualFold(h.Key, "content-type") {

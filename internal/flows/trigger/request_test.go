@@ -6,7 +6,7 @@ import (
 
 	"google.golang.org/protobuf/encoding/protowire"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
 func TestRequestIsExtractedOrRejected(t *testing.T) {
@@ -56,7 +56,7 @@ func TestRequestIsExtractedOrRejected(t *testing.T) {
 		{"json", "application/cloudevents-batch+json", `[{"data": {}}]`, "", "not supported"},
 		{"protobuf", "application/cloudevents+avro", wire, "", "not supported"},
 	} {
-		contentType := contentTypeOf([]record.Header{{Key: "Content-Type", Value: []byte(test.contentType)}})
+		contentType := contentTypeOf([]logrecord.Header{{Key: "Content-Type", Value: []byte(test.contentType)}})
 		got, asJSON, err := extractRequest([]byte(test.value), contentType, test.format == "json")
 		if test.wantErr != "" && (err == nil || !strings.Contains(err.Error(), test.wantErr)) ||
 			test.wantErr == "" && (err != nil || string(got) != test.want || asJSON != (test.want == text)) {

@@ -19,7 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
@@ -96,7 +96,7 @@ type source struct {
 	producer *kafka.Producer
 	admin    *kafka.Admin
 	// assigned lists the partitions that have not been started.
-	assigned []record.TopicPartition
+	assigned []logrecord.TopicPartition
 	// full is true while reading is paused because too many records are unfinished; see maxInFlight.
 	full bool
 	// guard detects lost or reset group offsets in the topic that the source is configured to read. It does not
@@ -106,7 +106,7 @@ type source struct {
 	topicID string
 	// diverged holds the reason for each assigned partition whose log has turned out to differ from the log
 	// that the source processed.
-	diverged map[record.TopicPartition]error
+	diverged map[logrecord.TopicPartition]error
 	// retry is the time of the next attempt to start the assigned partitions.
 	retry time.Time
 	// halted is true once the source has met a batch that it cannot decode; see halt.
@@ -114,7 +114,7 @@ type source struct {
 
 	calls sync.WaitGroup
 	mu    sync.Mutex
-	parts map[record.TopicPartition]*partition
+	parts map[logrecord.TopicPartition]*partition
 	// waiting has an entry for each key with a record in progress, and holds the records queued
 	// after it.
 	waiting  map[string][]*job
@@ -125,7 +125,7 @@ type source struct {
 func (r *Runner) runSource(ctx context.Context, names topology.Names, c *platformv1.Source) (err error) {
 	s := &source{
 		Source: c, runner: r, names: names,
-		parts: map[record.TopicPartition]*partition{}, diverged: map[record.TopicPartition]error{}, waiting: map[string][]*job{},
+		parts: map[logrecord.TopicPartition]*partition{}, diverged: map[logrecord.TopicPartition]error{}, waiting: map[string][]*job{},
 	}
 	s.guard = &registry.OffsetGuard{
 		Log: r.Log, Names: names, State: r.State, Reader: &rkcyv1.PauseScope{Source: c.GetName()}, Group: names.SourceGroup(c.GetName()),
@@ -193,7 +193,7 @@ func (r *Runner) runSource(ctx context.Context, names topology.Names, c *platfor
 
 // consume processes the results of a Poll, and returns the new jobs. undecodable is the error for a batch that
 // follows the records, or nil.
-func (s *source) consume(ctx context.Context, records []record.Record, undecodable error) ([]*job, error) {
+func (s *source) consume(ctx context.Context, records []logrecord.Record, undecodable error) ([]*job, error) {
 	if err := s.start(ctx); err != nil {
 		return nil, err
 	}
@@ -224,14 +224,14 @@ func (s *source) throttle() error {
 }
 
 // Assigned implements kafka.Listener.
-func (s *source) Assigned(tps []record.TopicPartition) {
+func (s *source) Assigned(tps []logrecord.TopicPartition) {
 	s.assigned, s.retry = append(s.assigned, tps...), time.Time{}
 }
 
 // Revoked implements kafka.Listener. The next owner repeats the unfinished requests with the same
 // idempotency keys, and gets the same results.
-func (s *source) Revoked(tps []record.TopicPartition, _ bool) {
-	s.assigned = slices.DeleteFunc(s.assigned, func(tp record.TopicPartition) bool { return slices.Contains(tps, tp) })
+func (s *source) Revoked(tps []logrecord.TopicPartition, _ bool) {
+	s.assigned = slices.DeleteFunc(s.assigned, func(tp logrecord.TopicPartition) bool { return slices.Contains(tps, tp) })
 	if !s.halted {
 		s.runner.stalls.Delete(s)
 	}
@@ -249,13 +249,13 @@ func (s *source) Revoked(tps []record.TopicPartition, _ bool) {
 // checkFetched checks that the results of the last Poll continue the log that the source has processed. It
 // returns an error if the topic was recreated; the source then restarts, and locate reports the stall. It stops a
 // partition whose log was truncated and rewritten.
-func (s *source) checkFetched(ctx context.Context, records []record.Record) error {
+func (s *source) checkFetched(ctx context.Context, records []logrecord.Record) error {
 	fetched := false
 	for tp := range s.group.Ends() {
 		fetched = fetched || tp.Topic == s.GetTopic()
 	}
 	for _, r := range records {
-		tp := record.TopicPartition{Topic: r.Topic, Partition: r.Partition}
+		tp := logrecord.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 		p := s.parts[tp] // only this goroutine changes the map
 		if p == nil || r.Topic != s.GetTopic() {
 			continue
@@ -296,12 +296,12 @@ func (s *source) checkTopicID(ctx context.Context) error {
 }
 
 // admit creates a job for each new record, and advances the partitions past trailing offsets that hold no record.
-func (s *source) admit(records []record.Record) (out []*job) {
+func (s *source) admit(records []logrecord.Record) (out []*job) {
 	now := s.runner.Now()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, r := range records {
-		p := s.parts[record.TopicPartition{Topic: r.Topic, Partition: r.Partition}]
+		p := s.parts[logrecord.TopicPartition{Topic: r.Topic, Partition: r.Partition}]
 		if p == nil || r.Offset < p.next {
 			continue // the partition was revoked, or the record was reread after a start or a pause
 		}
@@ -325,7 +325,7 @@ func (s *source) admit(records []record.Record) (out []*job) {
 // commit commits the positions that have changed.
 func (s *source) commit() error {
 	s.mu.Lock()
-	at := map[record.TopicPartition]kafka.Position{}
+	at := map[logrecord.TopicPartition]kafka.Position{}
 	for tp, p := range s.parts {
 		for len(p.jobs) > 0 && p.jobs[0].done {
 			p.last, p.jobs = fingerprintOf(p.jobs[0].Record), p.jobs[1:]
@@ -424,7 +424,7 @@ func (s *source) call(t *job) {
 	// Derive the writer ID from the source record and the attempt. If this dead letter is written twice, both copies
 	// then have the same writer ID and sequence number, and readers drop the second.
 	writer := sha256.Sum256(fmt.Appendf(nil, "%s/%s/%d", s.GetName(), key, letter.GetAttempt().GetNumber()))
-	rec := record.Record{
+	rec := logrecord.Record{
 		Topic: s.names.DeadLetterTopic(s.runner.deadLetterConcern()), Key: letter.GetKey(), Value: value,
 		Writer: binary.BigEndian.Uint64(writer[:]) | 1, Sequence: 1,
 	}
@@ -432,7 +432,7 @@ func (s *source) call(t *job) {
 	s.runner.Logger.Warn("writing a source record to the dead-letter topic", "source", s.GetName(), "record", key,
 		"reason", letter.GetReason())
 	for {
-		if _, err = s.producer.Deliver(ctx, []record.Record{rec}).Wait(ctx); err == nil || ctx.Err() != nil {
+		if _, err = s.producer.Deliver(ctx, []logrecord.Record{rec}).Wait(ctx); err == nil || ctx.Err() != nil {
 			return
 		}
 		s.runner.Logger.Warn("cannot write a dead letter; retrying", "source", s.GetName(), "record", key, "error", err)

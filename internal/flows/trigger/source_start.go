@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -39,7 +39,7 @@ func (s *source) start(ctx context.Context) error {
 		return err
 	}
 	s.report(rejections)
-	first := map[record.TopicPartition]kafka.Position{}
+	first := map[logrecord.TopicPartition]kafka.Position{}
 	var guarded []int32
 	for tp, p := range parts {
 		if !p.committed.IsGenuine() {
@@ -79,13 +79,13 @@ func (s *source) start(ctx context.Context) error {
 // s.guard does not check the offsets of the redrive topic. If the group's offset there is missing or was reset
 // by a tool, the source reads that topic from the beginning. That is safe, because a redrive has the idempotency
 // key of its original, and says from when that key must have been remembered.
-func (s *source) locate(ctx context.Context) (map[record.TopicPartition]*partition, map[record.TopicPartition]error, error) {
+func (s *source) locate(ctx context.Context) (map[logrecord.TopicPartition]*partition, map[logrecord.TopicPartition]error, error) {
 	committed, err := s.group.Committed(ctx, s.assigned)
 	if err != nil {
 		return nil, nil, err
 	}
 	guarded := maps.Clone(committed)
-	maps.DeleteFunc(guarded, func(tp record.TopicPartition, _ kafka.Position) bool { return tp.Topic != s.GetTopic() })
+	maps.DeleteFunc(guarded, func(tp logrecord.TopicPartition, _ kafka.Position) bool { return tp.Topic != s.GetTopic() })
 	rejections, err := s.guard.Check(ctx, guarded)
 	if err != nil {
 		return nil, nil, err
@@ -104,7 +104,7 @@ func (s *source) locate(ctx context.Context) (map[record.TopicPartition]*partiti
 	if err != nil {
 		return nil, nil, err
 	}
-	parts := map[record.TopicPartition]*partition{}
+	parts := map[logrecord.TopicPartition]*partition{}
 	for _, tp := range s.assigned {
 		p := newPartition(committed[tp])
 		switch {
@@ -128,7 +128,7 @@ func (s *source) locate(ctx context.Context) (map[record.TopicPartition]*partiti
 
 // place sets the offsets at which a partition of the source's topic starts, or returns the reason why it must not
 // start. first holds the offsets at which the source began. The partition's log spans the offsets [low, end).
-func (s *source) place(p *partition, tp record.TopicPartition, first []int64, low, end int64) error {
+func (s *source) place(p *partition, tp logrecord.TopicPartition, first []int64, low, end int64) error {
 	switch {
 	case p.topicID != "" && p.topicID != s.topicID:
 		return fmt.Errorf("topic %s was deleted and recreated after group %s had reached offset %d of partition %d",
@@ -158,12 +158,12 @@ func (s *source) proposeFirstOffsets(ctx context.Context) ([]int64, error) {
 	if err != nil {
 		return nil, err
 	}
-	tps := make([]record.TopicPartition, topics[s.GetTopic()])
+	tps := make([]logrecord.TopicPartition, topics[s.GetTopic()])
 	if len(tps) == 0 {
 		return nil, fmt.Errorf("topic %s does not exist, or has a partition without a leader", s.GetTopic())
 	}
 	for i := range tps {
-		tps[i] = record.TopicPartition{Topic: s.GetTopic(), Partition: int32(i)} //nolint:gosec // the count is too small to overflow
+		tps[i] = logrecord.TopicPartition{Topic: s.GetTopic(), Partition: int32(i)} //nolint:gosec // the count is too small to overflow
 	}
 	offsets := s.admin.LowWatermarks
 	if s.GetFrom() == "latest" {
@@ -178,7 +178,7 @@ func (s *source) proposeFirstOffsets(ctx context.Context) ([]int64, error) {
 }
 
 // offsetRanges returns the first and the end offset of each partition in s.assigned.
-func (s *source) offsetRanges(ctx context.Context) (lows, ends map[record.TopicPartition]int64, err error) {
+func (s *source) offsetRanges(ctx context.Context) (lows, ends map[logrecord.TopicPartition]int64, err error) {
 	if lows, err = s.admin.LowWatermarks(ctx, s.assigned); err == nil {
 		ends, err = s.admin.EndOffsets(ctx, s.assigned)
 	}
@@ -187,7 +187,7 @@ func (s *source) offsetRanges(ctx context.Context) (lows, ends map[record.TopicP
 
 // report records a stall for the source if any partition was rejected, and clears the stall
 // otherwise.
-func (s *source) report(rejections map[record.TopicPartition]error) {
+func (s *source) report(rejections map[logrecord.TopicPartition]error) {
 	if len(rejections) == 0 {
 		s.runner.stalls.Delete(s)
 		return
@@ -197,7 +197,7 @@ func (s *source) report(rejections map[record.TopicPartition]error) {
 		partitions = append(partitions, tp.Partition)
 	}
 	slices.Sort(partitions)
-	first := rejections[record.TopicPartition{Topic: s.GetTopic(), Partition: partitions[0]}]
+	first := rejections[logrecord.TopicPartition{Topic: s.GetTopic(), Partition: partitions[0]}]
 	stall := health.OffsetLost.New(first.Error(), "see the runbook partition-stalled for how to find the correct offsets")
 	stall.Source, stall.Partitions, stall.SinceMs = s.GetName(), partitions, time.Now().UnixMilli()
 	known, _ := s.runner.stalls.Load(s)

@@ -9,8 +9,8 @@ import (
 	"sync/atomic"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/record/writerid"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord/writerid"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -34,7 +34,7 @@ import (
 type Journal struct {
 	cfg    kafka.Config
 	p      *kafka.Producer
-	tp     record.TopicPartition
+	tp     logrecord.TopicPartition
 	writer uint64
 	// next is an offset that follows the last commit, and that no seal for the writer precedes. It never points
 	// between the fragments of a value, and never decreases.
@@ -47,9 +47,9 @@ var ErrLost = errors.New("kafka: another worker has sealed the journal, or a rec
 
 // Acquire starts a journal with a new writer id at the end of a partition. No record of the journal will exceed
 // cfg.MaxMessageBytes.
-func Acquire(ctx context.Context, cfg kafka.Config, p *kafka.Producer, tp record.TopicPartition) (*Journal, error) {
+func Acquire(ctx context.Context, cfg kafka.Config, p *kafka.Producer, tp logrecord.TopicPartition) (*Journal, error) {
 	j := &Journal{cfg: cfg.WithDefaults(), p: p, tp: tp, writer: writerid.Journal()}
-	at, err := appendOne(ctx, p, tp, record.JournalKey(record.JournalAcquire, j.writer), nil)
+	at, err := appendOne(ctx, p, tp, logrecord.JournalKey(logrecord.JournalAcquire, j.writer), nil)
 	if err != nil {
 		return nil, fmt.Errorf("kafka: acquire journal %s[%d]: %w", tp.Topic, tp.Partition, err)
 	}
@@ -58,13 +58,13 @@ func Acquire(ctx context.Context, cfg kafka.Config, p *kafka.Producer, tp record
 }
 
 // appendOne writes a record and returns its offset.
-func appendOne(ctx context.Context, p *kafka.Producer, tp record.TopicPartition, key, value []byte) (int64, error) {
-	last, err := p.Deliver(ctx, []record.Record{{Topic: tp.Topic, Partition: tp.Partition, Key: key, Value: value}}).Wait(ctx)
+func appendOne(ctx context.Context, p *kafka.Producer, tp logrecord.TopicPartition, key, value []byte) (int64, error) {
+	last, err := p.Deliver(ctx, []logrecord.Record{{Topic: tp.Topic, Partition: tp.Partition, Key: key, Value: value}}).Wait(ctx)
 	return last[tp], err
 }
 
 // Partition returns the journal's partition.
-func (j *Journal) Partition() record.TopicPartition { return j.tp }
+func (j *Journal) Partition() logrecord.TopicPartition { return j.tp }
 
 // Writer returns the writer id, which is never 0.
 func (j *Journal) Writer() uint64 { return j.writer }
@@ -76,7 +76,7 @@ func (j *Journal) Next() int64 { return j.next.Load() }
 // record is known to be committed. Every error wraps ErrLost, and means that the value may or may not
 // be committed. Append must not be called concurrently.
 func (j *Journal) Append(ctx context.Context, value []byte) (int64, error) {
-	records := record.SplitCommit(value, kafka.PayloadBytes(j.cfg.MaxMessageBytes)-record.JournalKeyBytes)
+	records := logrecord.SplitCommit(value, kafka.PayloadBytes(j.cfg.MaxMessageBytes)-logrecord.JournalKeyBytes)
 	// Each fragment passes the fencing check before the next is sent, so a sealed writer stops before its manifest.
 	for next := j.next.Load(); ; {
 		kind, part := records.Next()
@@ -95,8 +95,8 @@ func (j *Journal) Append(ctx context.Context, value []byte) (int64, error) {
 
 // appendAt writes one record, and returns its offset if the writer was not fenced before it. next is the
 // offset after the writer's previous record.
-func (j *Journal) appendAt(ctx context.Context, next int64, kind record.JournalKind, value []byte) (int64, error) {
-	at, err := appendOne(ctx, j.p, j.tp, record.JournalKey(kind, j.writer), value)
+func (j *Journal) appendAt(ctx context.Context, next int64, kind logrecord.JournalKind, value []byte) (int64, error) {
+	at, err := appendOne(ctx, j.p, j.tp, logrecord.JournalKey(kind, j.writer), value)
 	// At the expected offset nothing lies in between, so no seal can. Otherwise the gap has to be read.
 	if err == nil && at != next && !failpoint.Off(failpoint.JournalOrder) {
 		err = j.checkGap(ctx, next, at)
@@ -122,7 +122,7 @@ func (j *Journal) CatchUp(ctx context.Context) (moved bool, err error) {
 		return false, err
 	}
 	next := j.next.Load()
-	ends, err := admin.EndOffsets(ctx, []record.TopicPartition{j.tp})
+	ends, err := admin.EndOffsets(ctx, []logrecord.TopicPartition{j.tp})
 	if err != nil || ends[j.tp] <= next { // nobody has appended anything, or a deposed leader reports a stale end
 		return false, err
 	}
@@ -148,9 +148,9 @@ func (j *Journal) checkGap(ctx context.Context, next, before int64) error {
 		return err
 	}
 	defer r.Close()
-	_, err = r.ReadUntil(ctx, j.tp, next, before, func(r record.Record) error {
+	_, err = r.ReadUntil(ctx, j.tp, next, before, func(r logrecord.Record) error {
 		// A record with this writer's id is either its seal, or comes from an append whose response was lost.
-		if _, writer := record.ParseJournalKey(r.Key); writer == j.writer {
+		if _, writer := logrecord.ParseJournalKey(r.Key); writer == j.writer {
 			return fmt.Errorf("%s[%d] has a record at %d that fences this writer", r.Topic, r.Partition, r.Offset)
 		}
 		if r.Offset == next { // next stops at the first deleted record, which the check below reports
@@ -168,7 +168,7 @@ func (j *Journal) checkGap(ctx context.Context, next, before int64) error {
 // given offset, which must be a result of the writer's Next. If a required record was deleted,
 // Read returns a DATA_LOSS error.
 func Read(
-	ctx context.Context, cfg kafka.Config, p *kafka.Producer, tp record.TopicPartition, writer uint64, from int64,
+	ctx context.Context, cfg kafka.Config, p *kafka.Producer, tp logrecord.TopicPartition, writer uint64, from int64,
 	fn func(value []byte) error,
 ) error {
 	r, err := kafka.NewReader(cfg)
@@ -176,12 +176,12 @@ func Read(
 		return err
 	}
 	defer r.Close()
-	values, want := record.NewCommitAssembler(writer, from), from
+	values, want := logrecord.NewCommitAssembler(writer, from), from
 	missing := func() error {
 		return txn.Errorf(errcode.DataLoss, "journal %s[%d] no longer has offset %d, so committed transactions may be missing; "+
 			"records were deleted or the topic was recreated: see the runbook partition-stalled", tp.Topic, tp.Partition, want)
 	}
-	read := func(r record.Record) error {
+	read := func(r logrecord.Record) error {
 		if values.Sealed() { // whatever the writer has appended after its seal is not committed
 			return nil
 		}
@@ -208,7 +208,7 @@ func Read(
 	}
 	// The writer is not fenced yet, so seal it. The seal also proves where the log ends, since a
 	// deposed leader cannot acknowledge it.
-	sealed, err := appendOne(ctx, p, tp, record.JournalKey(record.JournalSeal, writer), nil)
+	sealed, err := appendOne(ctx, p, tp, logrecord.JournalKey(logrecord.JournalSeal, writer), nil)
 	if err != nil {
 		return fmt.Errorf("kafka: seal journal %s[%d]: %w", tp.Topic, tp.Partition, err)
 	}

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
@@ -19,14 +19,14 @@ const itemWait = 5 * time.Second
 // CancelTransactions implements adminv1.PlatformServiceServer.
 func (s *transactionAPI) CancelTransactions(ctx context.Context, in *adminv1.BulkRequest) (*adminv1.BulkResponse, error) {
 	eligible := func(w *adminv1.WaitingTransaction) bool {
-		return w.GetState() != txnlog.StateStuck && w.GetReason() == ""
+		return w.GetState() != logreader.StateStuck && w.GetReason() == ""
 	}
 	return s.bulk(ctx, in, "cancel", eligible, (*platformLog).cancel)
 }
 
 // RetryTransactions implements adminv1.PlatformServiceServer.
 func (s *transactionAPI) RetryTransactions(ctx context.Context, in *adminv1.BulkRequest) (*adminv1.BulkResponse, error) {
-	return s.bulk(ctx, in, "retry", func(w *adminv1.WaitingTransaction) bool { return w.GetState() == txnlog.StateStuck },
+	return s.bulk(ctx, in, "retry", func(w *adminv1.WaitingTransaction) bool { return w.GetState() == logreader.StateStuck },
 		(*platformLog).retry)
 }
 
@@ -101,7 +101,7 @@ func (s *transactionAPI) bulk(
 		item.State, err = log.bulkItem(ctx, item.GetTxnId(), do)
 		if err != nil {
 			failed++
-			item.Error = protocol.ErrorToProto(txn.AsError(err))
+			item.Error = txnstate.ErrorToProto(txn.AsError(err))
 		}
 	}
 	return out, s.audit.End(ctx, op, fmt.Sprintf("%d done, %d failed", len(out.GetItems())-failed, failed))

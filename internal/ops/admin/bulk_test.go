@@ -9,18 +9,18 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // longLog behaves like a log that takes a minute to read, without taking that time.
-type longLog struct{ txnlog.Log }
+type longLog struct{ logreader.Log }
 
-func (l longLog) Read(ctx context.Context, from, until txnlog.Offsets, fn func([]record.Record) error) error {
+func (l longLog) Read(ctx context.Context, from, until logreader.Offsets, fn func([]logrecord.Record) error) error {
 	if at, ok := ctx.Deadline(); ok && time.Until(at) < time.Minute {
 		return context.DeadlineExceeded
 	}
@@ -74,17 +74,17 @@ func TestBulkItemOutlastsSlowRead(t *testing.T) {
 	if at, _ := ctx.Deadline(); time.Until(at) < time.Minute {
 		t.Error("the wait for a response was not limited")
 	}
-	ends, err := log.topics.End(ctx, log.topics.Layout().Partitions(txnlog.KindProcess))
-	if end := ends[record.TopicPartition{Topic: l.names.Of("thing", topology.KindProcess, 1)}]; err != nil || end != 2 {
+	ends, err := log.topics.End(ctx, log.topics.Layout().Partitions(logreader.KindProcess))
+	if end := ends[logrecord.TopicPartition{Topic: l.names.Of("thing", topology.KindProcess, 1)}]; err != nil || end != 2 {
 		t.Errorf("the process partition has %d records, want the retry and the cancel (%v)", end, err)
 	}
 }
 
 func TestCancelAllSparesScheduledCallsUnlessNamed(t *testing.T) {
 	l, ordinary := newFixture(t), txn.NewID()
-	scheduled, _ := protocol.Derive(nil, "call")
-	saga, _ := protocol.Derive(nil, "saga")
-	stuck, _ := protocol.Derive(nil, "stuck")
+	scheduled, _ := txnstate.Derive(nil, "call")
+	saga, _ := txnstate.Derive(nil, "saga")
+	stuck, _ := txnstate.Derive(nil, "stuck")
 	started := func(id txn.ID) *rkcyv1.StateRecord {
 		v := &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Id: id[:], Mode: rkcyv1.Mode_MODE_SAGA, Call: &rkcyv1.Step{Function: "Settle"}}}
 		s := &rkcyv1.SuspendedVisit{Visit: v, DueMs: 1, Stuck: id == stuck}
@@ -94,7 +94,7 @@ func TestCancelAllSparesScheduledCallsUnlessNamed(t *testing.T) {
 		return &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Lock{Lock: &rkcyv1.Lock{TxnId: id[:], Key: "account"}}}
 	}
 	holder := &rkcyv1.SuspendedVisit{Key: "order", DueMs: 1, Visit: &rkcyv1.Visit{
-		Visit: protocol.HolderVisit, Txn: &rkcyv1.Transaction{Id: scheduled[:], Scheduled: &rkcyv1.Scheduled{Name: "expiry"}},
+		Visit: txnstate.HolderVisit, Txn: &rkcyv1.Transaction{Id: scheduled[:], Scheduled: &rkcyv1.Scheduled{Name: "expiry"}},
 	}}
 	state := []*rkcyv1.StateRecord{lock(scheduled), lock(ordinary), {Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: holder}}}
 	state = append(state, started(saga), started(stuck))
@@ -105,10 +105,10 @@ func TestCancelAllSparesScheduledCallsUnlessNamed(t *testing.T) {
 		skipped int32
 	}{
 		{&adminv1.ListTransactionsRequest{OlderThanMs: 1000}, ordinary, 2},
-		{&adminv1.ListTransactionsRequest{States: []string{txnlog.StatePrepared}}, ordinary, 1},
+		{&adminv1.ListTransactionsRequest{States: []string{logreader.StatePrepared}}, ordinary, 1},
 		{&adminv1.ListTransactionsRequest{ScheduledCall: "expiry"}, scheduled, 0},
 		{&adminv1.ListTransactionsRequest{ScheduledCall: "*", Function: "Settle"}, saga, 0},
-		{&adminv1.ListTransactionsRequest{ScheduledCall: "*", States: []string{txnlog.StatePrepared}}, scheduled, 0},
+		{&adminv1.ListTransactionsRequest{ScheduledCall: "*", States: []string{logreader.StatePrepared}}, scheduled, 0},
 	} {
 		out, err := l.CancelTransactions(t.Context(), &adminv1.BulkRequest{Filter: c.filter, DryRun: true})
 		items := out.GetItems()
@@ -124,7 +124,7 @@ func TestCancelAllSparesScheduledCallsUnlessNamed(t *testing.T) {
 // allAborted is a history in which every transaction has aborted.
 type allAborted struct{}
 
-func (allAborted) AddResponses(_ context.Context, outcomes map[txn.ID]*txnlog.Outcome) error {
+func (allAborted) AddResponses(_ context.Context, outcomes map[txn.ID]*logreader.Outcome) error {
 	for id, o := range outcomes {
 		o.Add(&rkcyv1.Response{TxnId: id[:], Attempts: 1, Error: &rkcyv1.Error{Code: rkcyv1.Code_CODE_INTERNAL}}, time.Now())
 	}
@@ -134,8 +134,8 @@ func (allAborted) AddResponses(_ context.Context, outcomes map[txn.ID]*txnlog.Ou
 // Otherwise "txn resolve" would wait for "txn cancel" to remove the holder, and that for the release of the lock.
 func TestLostScheduledCallCanBeResolvedDespiteItsHolder(t *testing.T) {
 	l := newFixture(t)
-	id, _ := protocol.Derive(nil, "call")
-	holder := &rkcyv1.Visit{Visit: protocol.HolderVisit, Txn: &rkcyv1.Transaction{Id: id[:], Scheduled: &rkcyv1.Scheduled{Key: "k"}}}
+	id, _ := txnstate.Derive(nil, "call")
+	holder := &rkcyv1.Visit{Visit: txnstate.HolderVisit, Txn: &rkcyv1.Transaction{Id: id[:], Scheduled: &rkcyv1.Scheduled{Key: "k"}}}
 	state := []*rkcyv1.StateRecord{
 		{Kind: &rkcyv1.StateRecord_Lock{Lock: &rkcyv1.Lock{TxnId: id[:], Key: "k", Attempt: 1}}},
 		{Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{Visit: holder, Key: "k", DueMs: math.MaxInt64}}},
@@ -159,13 +159,13 @@ func TestCancelOfAbortedScheduledCallReachesPartitions(t *testing.T) {
 	}
 	defer log.close()
 	log.reader.History = allAborted{}
-	scheduled, _ := protocol.Derive(nil, "call")
+	scheduled, _ := txnstate.Derive(nil, "call")
 	for cancels, id := range []txn.ID{txn.NewID(), scheduled} {
-		if got, err := log.cancel(t.Context(), id); err != nil || got.State() != txnlog.StateAborted {
+		if got, err := log.cancel(t.Context(), id); err != nil || got.State() != logreader.StateAborted {
 			t.Fatalf("got %v, %v; want an aborted transaction", got, err)
 		}
-		ends, err := log.topics.End(t.Context(), log.topics.Layout().Partitions(txnlog.KindProcess))
-		if end := ends[record.TopicPartition{Topic: l.names.Of("thing", topology.KindProcess, 1)}]; err != nil || end != int64(cancels) {
+		ends, err := log.topics.End(t.Context(), log.topics.Layout().Partitions(logreader.KindProcess))
+		if end := ends[logrecord.TopicPartition{Topic: l.names.Of("thing", topology.KindProcess, 1)}]; err != nil || end != int64(cancels) {
 			t.Errorf("the process partition has %d records, want %d (%v)", end, cancels, err)
 		}
 	}

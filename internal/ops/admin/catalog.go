@@ -6,7 +6,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -137,13 +137,13 @@ func (c catalog) topic(name string) (string, error) {
 
 // watched returns the partitions to read for a watch request, based on the topic kinds that it
 // selects. It includes a retired generation's topic if existing has its partition count.
-func (c catalog) watched(in *adminv1.WatchRecordsRequest, existing map[string]int) []record.TopicPartition {
-	var tps []record.TopicPartition
+func (c catalog) watched(in *adminv1.WatchRecordsRequest, existing map[string]int) []logrecord.TopicPartition {
+	var tps []logrecord.TopicPartition
 	add := func(kind topology.Kind, topic string, partitions int32) {
 		if len(in.GetKinds()) > 0 && !slices.Contains(in.GetKinds(), string(kind)) {
 			return
 		}
-		tps = append(tps, record.Partitions(topic, partitions)...)
+		tps = append(tps, logrecord.Partitions(topic, partitions)...)
 	}
 	p, names := c.router.Config(), c.router.Names()
 	for _, k := range p.GetConcerns() {
@@ -162,6 +162,6 @@ func (c catalog) watched(in *adminv1.WatchRecordsRequest, existing map[string]in
 }
 
 // processPartition returns the process partition in which a transaction holds a lock or is waiting.
-func (c catalog) processPartition(at *adminv1.WaitingTransaction) record.TopicPartition {
-	return record.TopicPartition{Topic: c.router.Names().ProcessTopic(at.GetConcern()), Partition: at.GetPartition()}
+func (c catalog) processPartition(at *adminv1.WaitingTransaction) logrecord.TopicPartition {
+	return logrecord.TopicPartition{Topic: c.router.Names().ProcessTopic(at.GetConcern()), Partition: at.GetPartition()}
 }

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/record/order"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord/order"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/kafkalog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -42,10 +42,10 @@ func (s *deadLetterAPI) ListDeadLetters(ctx context.Context, in *adminv1.ListDea
 	if err != nil {
 		return nil, err
 	}
-	var tps []record.TopicPartition
+	var tps []logrecord.TopicPartition
 	for _, c := range s.Router.Config().GetConcerns() {
 		if in.GetConcern() == "" || in.GetConcern() == c.GetName() {
-			tps = append(tps, record.TopicPartition{Topic: s.Router.Names().DeadLetterTopic(c.GetName())})
+			tps = append(tps, logrecord.TopicPartition{Topic: s.Router.Names().DeadLetterTopic(c.GetName())})
 		}
 	}
 	log, err := s.openLog()
@@ -106,7 +106,7 @@ func applyRedriveState(on *adminv1.DeadLetter, what string) {
 // discarded always follow it in the partition, so they are read too, and the returned redrive states are
 // complete.
 func newestDeadLetters(
-	ctx context.Context, reader *kafka.Reader, d *Decoder, tp record.TopicPartition, from, until int64,
+	ctx context.Context, reader *kafka.Reader, d *Decoder, tp logrecord.TopicPartition, from, until int64,
 	reason string, newest int,
 ) ([]*adminv1.DeadLetter, error) {
 	for back := int64(4 * newest); ; back *= 8 {
@@ -114,7 +114,7 @@ func newestDeadLetters(
 		var list []*adminv1.DeadLetter
 		at := map[int64]*adminv1.DeadLetter{}
 		var once order.Once
-		if _, err := reader.ReadUntil(ctx, tp, begin, until, func(r record.Record) error {
+		if _, err := reader.ReadUntil(ctx, tp, begin, until, func(r logrecord.Record) error {
 			if !once.Take(&r) {
 				return nil
 			}
@@ -152,7 +152,7 @@ func (s *deadLetterAPI) GetDeadLetter(ctx context.Context, in *adminv1.GetDeadLe
 	if _, err := s.catalog.concern(in.GetConcern()); err != nil {
 		return nil, err
 	}
-	tp := record.TopicPartition{Topic: s.Router.Names().DeadLetterTopic(in.GetConcern())}
+	tp := logrecord.TopicPartition{Topic: s.Router.Names().DeadLetterTopic(in.GetConcern())}
 	_, end, err := s.bounds(ctx, tp)
 	if err != nil {
 		return nil, err
@@ -164,7 +164,7 @@ func (s *deadLetterAPI) GetDeadLetter(ctx context.Context, in *adminv1.GetDeadLe
 	defer reader.Close()
 	var found *adminv1.DeadLetter
 	decoder := NewDecoder(s.Types)
-	_, err = reader.ReadUntil(ctx, tp, in.GetOffset(), end, func(r record.Record) error {
+	_, err = reader.ReadUntil(ctx, tp, in.GetOffset(), end, func(r logrecord.Record) error {
 		if found != nil {
 			if e := decoder.Brief(r); e.noteTarget == in.GetOffset() {
 				applyRedriveState(found, e.GetWhat())

@@ -11,7 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -57,10 +57,10 @@ func newFixture(t *testing.T) *fixture {
 // write appends records.
 func (l *fixture) write(topic string, n int, rec func(i int) (key string, m proto.Message)) {
 	l.t.Helper()
-	records := make([]record.Record, n)
+	records := make([]logrecord.Record, n)
 	for i := range records {
 		key, m := rec(i)
-		records[i] = record.Record{Topic: topic, Key: []byte(key), Value: marshal(l.t, m)}
+		records[i] = logrecord.Record{Topic: topic, Key: []byte(key), Value: marshal(l.t, m)}
 	}
 	if _, err := l.producer.Deliver(l.t.Context(), records).Wait(l.t.Context()); err != nil {
 		l.t.Fatal(err)

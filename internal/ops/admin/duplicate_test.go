@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -37,10 +37,10 @@ func TestDuplicateAndLateRecordsAreShownOnce(t *testing.T) {
 	l := newFixture(t)
 	write := func(topic string, numbers []uint64, rec func(number uint64) (key string, m proto.Message)) {
 		t.Helper()
-		var records []record.Record
+		var records []logrecord.Record
 		for _, n := range numbers {
 			key, m := rec(n)
-			r := record.Record{Topic: topic, Key: []byte(key), Sequence: n}
+			r := logrecord.Record{Topic: topic, Key: []byte(key), Sequence: n}
 			if m != nil {
 				r.Value = marshal(t, m)
 			}

@@ -8,8 +8,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/record/order"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord/order"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/kafkalog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -42,7 +42,7 @@ func (f changeFeed) recent() changeFeed {
 // retires the previous one.
 type feedPartition struct {
 	generation uint32
-	at         record.TopicPartition
+	at         logrecord.TopicPartition
 	// low and end are the low and high watermarks.
 	low, end int64
 }
@@ -57,7 +57,7 @@ func (f changeFeed) partitions(ctx context.Context, concern, key string) (list [
 	names := f.cfg.Router.Names()
 	of := func(generation uint32, partitions int32) feedPartition {
 		return feedPartition{
-			generation: generation, at: record.TopicPartition{
+			generation: generation, at: logrecord.TopicPartition{
 				Topic:     names.Of(concern, topology.KindStorage, generation),
 				Partition: topology.PartitionerOf(c).Partition(key, partitions),
 			},
@@ -84,7 +84,7 @@ func (f changeFeed) partitions(ctx context.Context, concern, key string) (list [
 		slices.SortFunc(list, func(a, b feedPartition) int { return int(a.generation) - int(b.generation) })
 	}
 	list = append(list, of(c.GetGeneration(), c.GetPartitions()))
-	tps := make([]record.TopicPartition, len(list))
+	tps := make([]logrecord.TopicPartition, len(list))
 	for n, p := range list {
 		tps[n] = p.at
 	}
@@ -112,14 +112,14 @@ func (f changeFeed) start(ctx context.Context, reader *kafka.Reader, p feedParti
 		return begin, true, nil
 	}
 	sequenceAt := func(offset int64) (n uint64, err error) {
-		_, err = reader.ReadUntil(ctx, p.at, offset, offset+1, func(r record.Record) error {
+		_, err = reader.ReadUntil(ctx, p.at, offset, offset+1, func(r logrecord.Record) error {
 			n = r.Sequence
 			return nil
 		})
 		return n, err
 	}
 	least, limit := max(begin, p.end-f.cfg.MaxFeed), f.cfg.MaxFeed*changesPerOffset
-	for ; (p.end-least)*record.MaxAggregateRecords > limit; least = (least + p.end + 1) / 2 {
+	for ; (p.end-least)*logrecord.MaxAggregateRecords > limit; least = (least + p.end + 1) / 2 {
 		first, firstErr := sequenceAt(least)
 		last, lastErr := sequenceAt(p.end - 1)
 		if err := cmp.Or(firstErr, lastErr); err != nil {
@@ -134,10 +134,10 @@ func (f changeFeed) start(ctx context.Context, reader *kafka.Reader, p feedParti
 
 // readChanges calls visit for each change of an instance in the offset range [begin, end).
 func readChanges(
-	ctx context.Context, reader *kafka.Reader, tp record.TopicPartition, key string, begin, end int64,
-	visit func(record.Record, *rkcyv1.Change),
+	ctx context.Context, reader *kafka.Reader, tp logrecord.TopicPartition, key string, begin, end int64,
+	visit func(logrecord.Record, *rkcyv1.Change),
 ) error {
-	_, err := reader.ReadUntil(ctx, tp, begin, end, func(r record.Record) error {
+	_, err := reader.ReadUntil(ctx, tp, begin, end, func(r logrecord.Record) error {
 		change := &rkcyv1.Change{}
 		if string(r.Key) == key && proto.Unmarshal(r.Value, change) == nil { // skip malformed changes, which the storage workers report
 			visit(r, change)
@@ -182,7 +182,7 @@ func (f changeFeed) lastChange(ctx context.Context, concern, key string, from in
 		}
 		for end, back := p.end, int64(100); out.offset < 0 && end > begin; back *= 10 {
 			least := max(begin, end-back)
-			err := readChanges(ctx, reader, p.at, key, least, end, func(r record.Record, c *rkcyv1.Change) {
+			err := readChanges(ctx, reader, p.at, key, least, end, func(r logrecord.Record, c *rkcyv1.Change) {
 				if !newest.Take(&r) {
 					return
 				}
@@ -222,11 +222,11 @@ func (f changeFeed) appliedOffset(ctx context.Context, concern, key string) (int
 	}
 	defer admin.Close()
 	names := f.cfg.Router.Names()
-	tp := record.TopicPartition{
+	tp := logrecord.TopicPartition{
 		Topic:     names.StorageTopic(concern),
 		Partition: f.cfg.Router.Partitioner(concern).Partition(key, f.cfg.Router.Partitions(concern)),
 	}
-	positions, err := admin.GroupPositions(ctx, names.TargetGroup(f.cfg.Databases[at].Target), []record.TopicPartition{tp})
+	positions, err := admin.GroupPositions(ctx, names.TargetGroup(f.cfg.Databases[at].Target), []logrecord.TopicPartition{tp})
 	if err != nil {
 		return 0, kafkalog.Unavailable(err)
 	}

@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/ops/checker"
+	"github.com/rocketcycle/rocketcycle/internal/ops/healthcheck"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -25,7 +25,7 @@ func TestShowRefusesPrimaryBehindRepartitioning(t *testing.T) {
 			Name: "c", Generation: 2, Partitions: 1, Retired: []*rkcyv1.RetiredGeneration{{Generation: 1, Partitions: 2, CutNumber: 7}},
 		}},
 	})
-	tp := record.TopicPartition{Topic: router.Names().StorageTopic("c")}
+	tp := logrecord.TopicPartition{Topic: router.Names().StorageTopic("c")}
 	brokers, err := kafka.NewAdmin(log)
 	if err != nil {
 		t.Fatal(err)
@@ -43,10 +43,10 @@ func TestShowRefusesPrimaryBehindRepartitioning(t *testing.T) {
 	stale := func(context.Context, string, string) (*rkcyv1.Instance, error) {
 		return &rkcyv1.Instance{Version: 1}, nil
 	}
-	primary := Database{Database: checker.Database{Target: "main"}, Primary: true, Load: stale}
+	primary := Database{Database: healthcheck.Database{Target: "main"}, Primary: true, Load: stale}
 	s := New(Config{Log: log, Router: router, Databases: []Database{primary}})
 	commit := func(cutNumber uint64) {
-		at := map[record.TopicPartition]kafka.Position{tp: kafka.AppliedPosition(record.AppliedOffset{}, cutNumber)}
+		at := map[logrecord.TopicPartition]kafka.Position{tp: kafka.AppliedPosition(logrecord.AppliedOffset{}, cutNumber)}
 		for deadline := time.Now().Add(time.Minute); group.Commit(at) != nil && time.Now().Before(deadline); {
 			_, _ = group.Poll(t.Context(), 1, 10*time.Millisecond) // it has yet to join
 		}

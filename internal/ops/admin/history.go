@@ -4,7 +4,7 @@ import (
 	"context"
 	"slices"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -45,7 +45,7 @@ func (s *instanceAPI) InstanceHistory(ctx context.Context, in *adminv1.InstanceH
 			return nil, err
 		}
 		out.Incomplete = out.GetIncomplete() || !whole
-		err = readChanges(ctx, reader, p.at, in.GetKey(), begin, p.end, func(r record.Record, m *rkcyv1.Change) {
+		err = readChanges(ctx, reader, p.at, in.GetKey(), begin, p.end, func(r logrecord.Record, m *rkcyv1.Change) {
 			c := change{InstanceChange: &adminv1.InstanceChange{
 				Generation: p.generation, Offset: r.Offset, TimeMs: ms(r.Time), TxnId: idText(m.GetTxnId()),
 				Version: m.GetAfter().GetVersion(), Deleted: m.GetAfter().GetVersion() == 0,

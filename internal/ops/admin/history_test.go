@@ -6,7 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -62,15 +62,17 @@ func TestInstanceHistoryRespectsMaxFeed(t *testing.T) {
 // Under heavy load, MaxFeed offsets hold far more changes than a request should read.
 func TestInstanceHistoryReadsFewerOffsetsIfTheyAreFull(t *testing.T) {
 	l := newFixture(t)
-	var records []record.Record
-	for n := range uint64(8 * record.MaxAggregateRecords) {
-		records = append(records, record.Record{Topic: l.names.StorageTopic("thing"), Key: []byte("k"), Value: []byte{}, Sequence: n + 1})
+	var records []logrecord.Record
+	for n := range uint64(8 * logrecord.MaxAggregateRecords) {
+		records = append(records, logrecord.Record{
+			Topic: l.names.StorageTopic("thing"), Key: []byte("k"), Value: []byte{}, Sequence: n + 1,
+		})
 	}
-	if _, err := l.producer.Deliver(t.Context(), record.AggregateChanges(records)).Wait(t.Context()); err != nil {
+	if _, err := l.producer.Deliver(t.Context(), logrecord.AggregateChanges(records)).Wait(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	for offsets, incomplete := range map[int]bool{8: false, 4: true} {
-		l.MaxFeed = int64(offsets * record.MaxAggregateRecords / changesPerOffset)
+		l.MaxFeed = int64(offsets * logrecord.MaxAggregateRecords / changesPerOffset)
 		h, err := l.InstanceHistory(t.Context(), &adminv1.InstanceHistoryRequest{Concern: "thing", Key: "k", PageSize: 1})
 		if err != nil || h.GetIncomplete() != incomplete || len(h.GetChanges()) != 1 {
 			t.Errorf("with room for %d of 8 offsets: %v, %v", offsets, h, err)
@@ -83,14 +85,14 @@ func TestLagCountsAggregatedChanges(t *testing.T) {
 	l := newFixture(t)
 	written := 0
 	for _, changes := range []int{30, 6030} {
-		var records []record.Record
+		var records []logrecord.Record
 		for ; written < changes; written++ {
-			records = append(records, record.Record{
+			records = append(records, logrecord.Record{
 				Topic: l.names.StorageTopic("thing"), Key: []byte{byte('a' + written%3)}, Value: []byte{},
 				Sequence: uint64(written + 1),
 			})
 		}
-		if _, err := l.producer.Deliver(t.Context(), record.AggregateChanges(records)).Wait(t.Context()); err != nil {
+		if _, err := l.producer.Deliver(t.Context(), logrecord.AggregateChanges(records)).Wait(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		status, err := l.GetStatus(t.Context(), &adminv1.GetStatusRequest{})

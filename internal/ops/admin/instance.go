@@ -14,7 +14,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/jsonfield"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -196,7 +196,7 @@ func (s *instanceAPI) ShowInstance(ctx context.Context, in *adminv1.ShowInstance
 		return nil, err
 	}
 	for _, w := range waiting {
-		if w.GetState() == txnlog.StatePrepared {
+		if w.GetState() == logreader.StatePrepared {
 			out.Holders = append(out.Holders, w)
 		} else {
 			out.Queue = append(out.Queue, w)

@@ -10,8 +10,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/kafkalog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -26,7 +26,7 @@ const pollInterval = 50 * time.Millisecond
 type platformLog struct {
 	cfg    *Config
 	topics *kafkalog.Log
-	reader txnlog.Reader
+	reader logreader.Reader
 	// maxWait, unless it is 0, limits each wait for a transaction's response. It never interrupts a read of the
 	// state topics, whose duration depends on their size.
 	maxWait time.Duration
@@ -38,7 +38,7 @@ func (c *Config) openLog() (*platformLog, error) {
 	if err != nil {
 		return nil, err
 	}
-	l := &platformLog{cfg: c, topics: topics, reader: txnlog.Reader{Log: topics, HistoryOff: c.HistoryOff, Calls: c.Calls}}
+	l := &platformLog{cfg: c, topics: topics, reader: logreader.Reader{Log: topics, HistoryOff: c.HistoryOff, Calls: c.Calls}}
 	if c.History != nil {
 		l.reader.History = c.History
 	}
@@ -59,7 +59,7 @@ func (l *platformLog) broadcast(ctx context.Context, id txn.ID, r *rkcyv1.Proces
 		return err
 	}
 	defer producer.Close()
-	for _, tp := range l.topics.Layout().Partitions(txnlog.KindProcess) {
+	for _, tp := range l.topics.Layout().Partitions(logreader.KindProcess) {
 		if err := producer.Send(ctx, tp.Topic, tp.Partition, id[:], value); err != nil {
 			return err
 		}
@@ -71,7 +71,7 @@ func (l *platformLog) broadcast(ctx context.Context, id txn.ID, r *rkcyv1.Proces
 // given time. The cancellation expires only after the transaction's deadline, when the partitions
 // would reject the transaction anyway.
 func (l *platformLog) broadcastCancel(ctx context.Context, id txn.ID, submitted time.Time) error {
-	cancel := &rkcyv1.Cancel{TxnId: id[:], ExpiresMs: quantity.CeilUnixMs(submitted.Add(txn.MaxTimeout + txnlog.ClockSkew))}
+	cancel := &rkcyv1.Cancel{TxnId: id[:], ExpiresMs: quantity.CeilUnixMs(submitted.Add(txn.MaxTimeout + logreader.ClockSkew))}
 	return l.broadcast(ctx, id, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Cancel{Cancel: cancel}})
 }
 
@@ -80,7 +80,7 @@ const catchUpTimeout = 30 * time.Second
 
 // awaitProcessed waits until the processors have committed the offset of a probe in each process partition. The state,
 // storage and response topics then show the effects of everything that the partitions had received, by any route.
-func (l *platformLog) awaitProcessed(ctx context.Context, tps []record.TopicPartition) error {
+func (l *platformLog) awaitProcessed(ctx context.Context, tps []logrecord.TopicPartition) error {
 	if err := kafkalog.Probe(ctx, l.cfg.Log, tps); err != nil {
 		return err
 	}
@@ -94,7 +94,7 @@ func (l *platformLog) awaitProcessed(ctx context.Context, tps []record.TopicPart
 		if err != nil {
 			return kafkalog.Unavailable(err)
 		}
-		maps.DeleteFunc(left, func(tp record.TopicPartition, end int64) bool { return max(committed[tp], 0) >= end })
+		maps.DeleteFunc(left, func(tp logrecord.TopicPartition, end int64) bool { return max(committed[tp], 0) >= end })
 		if len(left) == 0 {
 			return nil
 		}
@@ -103,7 +103,7 @@ func (l *platformLog) awaitProcessed(ctx context.Context, tps []record.TopicPart
 		case <-ctx.Done():
 			return kafkalog.Unavailable(ctx.Err())
 		case <-timeout:
-			tp := tps[slices.IndexFunc(tps, func(tp record.TopicPartition) bool { return left[tp] > 0 })]
+			tp := tps[slices.IndexFunc(tps, func(tp logrecord.TopicPartition) bool { return left[tp] > 0 })]
 			return txn.Errorf(errcode.FailedPrecondition, "%s[%d] has not processed its backlog within %v, "+
 				"and the transaction may be in it; fix the problems that %s shows first",
 				tp.Topic, tp.Partition, catchUpTimeout, l.cfg.command("status"))

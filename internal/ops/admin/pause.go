@@ -12,10 +12,10 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/generation"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/ops/checker"
+	"github.com/rocketcycle/rocketcycle/internal/ops/healthcheck"
 	"github.com/rocketcycle/rocketcycle/internal/storage/kafkalog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -57,12 +57,12 @@ func (s *controlAPI) pausePartitions(ctx context.Context, reason string, scope *
 		return nil, err
 	}
 	defer reader.Close()
-	reports := record.TopicPartition{Topic: s.Router.Names().CutTopic()}
+	reports := logrecord.TopicPartition{Topic: s.Router.Names().CutTopic()}
 	brokers, err := reader.Admin()
 	if err != nil {
 		return nil, err
 	}
-	next, err := brokers.EndOffsets(ctx, []record.TopicPartition{reports})
+	next, err := brokers.EndOffsets(ctx, []logrecord.TopicPartition{reports})
 	if err != nil {
 		return nil, kafkalog.Unavailable(err)
 	}
@@ -84,7 +84,7 @@ func (s *controlAPI) pausePartitions(ctx context.Context, reason string, scope *
 	ctx, cancel := context.WithTimeout(ctx, releaseTimeout)
 	defer cancel()
 	if len(served) > 0 {
-		_ = reader.Follow(ctx, reports, next[reports], nil, func(r record.Record) { // served shows whether it has ended early
+		_ = reader.Follow(ctx, reports, next[reports], nil, func(r logrecord.Record) { // served shows whether it has ended early
 			report := &rkcyv1.CutReport{}
 			_ = proto.Unmarshal(r.Value, report) // a record that is not a report releases nothing
 			for _, p := range report.GetPartitions() {
@@ -164,7 +164,7 @@ func (s *controlAPI) pause(ctx context.Context, reason, action string, scope *rk
 	if err != nil {
 		return nil, err
 	}
-	return &adminv1.PauseResponse{Pauses: checker.Pauses(state.Pauses)}, nil
+	return &adminv1.PauseResponse{Pauses: healthcheck.Pauses(state.Pauses)}, nil
 }
 
 func scopeOf(in *adminv1.Scope) *rkcyv1.PauseScope {

@@ -14,9 +14,9 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/idempotency"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -69,14 +69,14 @@ func NewDecoder(types Types) *Decoder { return &Decoder{types: types} }
 
 // Brief is like Decode, but omits the record's content, which is the expensive part. Use it to
 // filter records.
-func (d *Decoder) Brief(r record.Record) *Record {
+func (d *Decoder) Brief(r logrecord.Record) *Record {
 	d.brief = true
 	defer func() { d.brief = false }()
 	return d.Decode(r)
 }
 
 // Decode decodes a record. It never fails: a malformed record is described as "undecodable".
-func (d *Decoder) Decode(r record.Record) *Record {
+func (d *Decoder) Decode(r logrecord.Record) *Record {
 	e := &Record{
 		WatchedRecord: &adminv1.WatchedRecord{TimeMs: ms(r.Time), Topic: r.Topic, Partition: r.Partition, Offset: r.Offset},
 		noteTarget:    -1,
@@ -168,7 +168,7 @@ func (d *Decoder) Decode(r record.Record) *Record {
 }
 
 // platformRecord describes a record of the platform topic that is not a published version.
-func (d *Decoder) platformRecord(e *Record, r record.Record) {
+func (d *Decoder) platformRecord(e *Record, r logrecord.Record) {
 	m := &rkcyv1.PlatformRecord{}
 	if !d.unmarshal(e, r.Value, m) {
 		return
@@ -275,27 +275,27 @@ func (d *Decoder) process(e *Record, m *rkcyv1.ProcessRecord) {
 
 // visit fills in e with the transaction ID, the instances and the progress of v.
 func (d *Decoder) visit(e *Record, v *rkcyv1.Visit) {
-	e.TxnId, e.instances = idText(v.GetTxn().GetId()), instancesOf(protocol.NamedBy(v))
-	if protocol.UsesInstance(v) {
-		_, e.Key = protocol.Instance(v)
+	e.TxnId, e.instances = idText(v.GetTxn().GetId()), instancesOf(txnstate.NamedBy(v))
+	if txnstate.UsesInstance(v) {
+		_, e.Key = txnstate.Instance(v)
 	}
 	if v.GetCheckIdempotency() {
 		e.Key = v.GetTxn().GetIdempotency().GetKey()
 	}
 	call, saga := v.GetTxn().GetCall(), v.GetSaga()
 	e.Text = cmp.Or(call.GetFunction(), call.GetCommand())
-	switch unit := protocol.Unit(v); {
-	case !protocol.IsSaga(v.GetTxn()):
+	switch unit := txnstate.Unit(v); {
+	case !txnstate.IsSaga(v.GetTxn()):
 		e.Text += fmt.Sprintf(", attempt %d", v.GetAttempt())
 	case saga == nil:
 		e.Text += ", start"
 	case unit == nil:
 		e.Text += fmt.Sprintf(", replay after step %d", saga.GetPosition())
-	case protocol.Undoing(v):
+	case txnstate.Undoing(v):
 		e.Text += fmt.Sprintf(", undo of step %d (%s), tried %d times: %s",
-			saga.GetPosition()+1, protocol.Describe(unit), v.GetTries(), saga.GetUndo().GetMessage())
+			saga.GetPosition()+1, txnstate.Describe(unit), v.GetTries(), saga.GetUndo().GetMessage())
 	default:
-		e.Text += fmt.Sprintf(", step %d (%s)", saga.GetPosition()+1, protocol.Describe(unit))
+		e.Text += fmt.Sprintf(", step %d (%s)", saga.GetPosition()+1, txnstate.Describe(unit))
 	}
 	if n := len(v.GetSteps()); n > 0 {
 		e.Text += ", " + count(n, "call") + " so far"
@@ -328,12 +328,12 @@ func (d *Decoder) response(e *Record, m *rkcyv1.Response) {
 		e.Text = m.GetFunction() + ", " + e.GetText()
 	}
 	d.expand(e, m)
-	calls, _ := protocol.ResponseCalls(nil, m) // malformed calls name no instance
-	e.instances = instancesOf(protocol.Named(nil, calls))
+	calls, _ := txnstate.ResponseCalls(nil, m) // malformed calls name no instance
+	e.instances = instancesOf(txnstate.Named(nil, calls))
 }
 
 func outcomeText(m *rkcyv1.Response) string {
-	if err := protocol.StaffError(m); err != nil {
+	if err := txnstate.StaffError(m); err != nil {
 		return fmt.Sprintf("%s: %s", strings.TrimPrefix(err.GetCode().String(), "CODE_"), err.GetMessage())
 	}
 	if n := m.GetAttempts(); n > 1 {
@@ -343,7 +343,7 @@ func outcomeText(m *rkcyv1.Response) string {
 }
 
 // state describes a record of a state topic. A tombstone has only a key.
-func (d *Decoder) state(e *Record, r record.Record) {
+func (d *Decoder) state(e *Record, r logrecord.Record) {
 	if len(r.Value) == 0 {
 		e.What = "done"
 		e.Text, e.TxnId = stateKeyText(r.Key)
@@ -359,7 +359,7 @@ func (d *Decoder) state(e *Record, r record.Record) {
 		e.Text = fmt.Sprintf("%s, attempt %d", accessText(k.Lock.GetAccess()), k.Lock.GetAttempt())
 	case *rkcyv1.StateRecord_SuspendedVisit:
 		d.visit(e, k.SuspendedVisit.GetVisit())
-		e.Key, e.What = k.SuspendedVisit.GetKey(), txnlog.SuspendedState(k.SuspendedVisit)
+		e.Key, e.What = k.SuspendedVisit.GetKey(), logreader.SuspendedState(k.SuspendedVisit)
 		if calls := CallsText(k.SuspendedVisit); calls != "" {
 			e.Text += ", " + calls
 		}
@@ -436,7 +436,7 @@ func stateKeyText(key []byte) (text, id string) {
 		return "", ""
 	}
 	kinds := map[byte]string{
-		'h': "lock", 'p': txnlog.StateWaiting, 'g': txnlog.StateRestarting, 't': txnlog.StateDelayed,
+		'h': "lock", 'p': logreader.StateWaiting, 'g': logreader.StateRestarting, 't': logreader.StateDelayed,
 		'i': "key_record", 'c': "cancel",
 	}
 	kind, ok := kinds[key[0]]
@@ -444,7 +444,7 @@ func stateKeyText(key []byte) (text, id string) {
 		return fmt.Sprintf("key %q", key), ""
 	}
 	switch {
-	case len(key) == 1+16+8 && binary.BigEndian.Uint32(key[21:25]) == protocol.HolderVisit:
+	case len(key) == 1+16+8 && binary.BigEndian.Uint32(key[21:25]) == txnstate.HolderVisit:
 		return "the scheduled call has left memory: it has ended, or is only in the database", idText(key[1:17])
 	case len(key) == 1+16+8 && strings.IndexByte("hpgt", key[0]) >= 0:
 		return fmt.Sprintf("%s, attempt %d, visit %d",
@@ -456,7 +456,7 @@ func stateKeyText(key []byte) (text, id string) {
 }
 
 func idText(b []byte) string {
-	id, err := protocol.IDFromBytes(b)
+	id, err := txnstate.IDFromBytes(b)
 	if err != nil {
 		return ""
 	}
@@ -465,7 +465,7 @@ func idText(b []byte) string {
 
 // text formats a record key, which is either text or a binary transaction ID.
 func text(b []byte) string {
-	if id, err := protocol.IDFromBytes(b); err == nil && !utf8.Valid(b) {
+	if id, err := txnstate.IDFromBytes(b); err == nil && !utf8.Valid(b) {
 		return id.String()
 	}
 	return strings.ToValidUTF8(string(b), "\uFFFD")

@@ -13,10 +13,10 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -28,7 +28,7 @@ func types() Types {
 	own := map[string]func() proto.Message{"Take": func() proto.Message { return new(rkcyv1.UniqueEntry) }}
 	return Types{
 		Concerns:  map[string]Messages{"thing": {Instance: own["Take"], Payload: own, Result: own}},
-		Functions: function.Set{"lab.v1.Lab.Mix": {NewInput: own["Take"], NewResult: own["Take"]}},
+		Functions: txnfunc.Set{"lab.v1.Lab.Mix": {NewInput: own["Take"], NewResult: own["Take"]}},
 	}
 }
 
@@ -65,7 +65,7 @@ func TestDecodeExpandsApplicationMessages(t *testing.T) {
 	d := NewDecoder(types())
 	visit := &rkcyv1.ProcessRecord{
 		Kind: &rkcyv1.ProcessRecord_Visit{
-			Visit: &rkcyv1.Visit{Txn: transaction, Attempt: 2, Visit: 1, Steps: steps, Target: protocol.Hint(steps[1])},
+			Visit: &rkcyv1.Visit{Txn: transaction, Attempt: 2, Visit: 1, Steps: steps, Target: txnstate.Hint(steps[1])},
 		},
 	}
 	for _, c := range []struct {
@@ -102,7 +102,7 @@ func TestDecodeExpandsApplicationMessages(t *testing.T) {
 			Kind: &rkcyv1.StateRecord_SuspendedVisit{
 				SuspendedVisit: &rkcyv1.SuspendedVisit{Key: "b", Visit: visit.GetVisit(), Stuck: true},
 			},
-		}, txnlog.StateStuck, "b", []string{`"owner":"payload"`}},
+		}, logreader.StateStuck, "b", []string{`"owner":"payload"`}},
 		{topology.KindDeadLetter, &rkcyv1.DeadLetter{
 			Topic: "t", Reason: "why", TxnId: id[:], Key: []byte("a"), Value: marshal(t, steps[0]),
 		}, "dead_letter", "a", []string{`"owner":"payload"`, `"reason":"why"`}},
@@ -111,7 +111,7 @@ func TestDecodeExpandsApplicationMessages(t *testing.T) {
 		{topology.KindStorage, &rkcyv1.Change{Key: "a", After: &rkcyv1.Instance{Version: 3, Value: []byte{0xff}}},
 			"change", "a", []string{`"undecodable":"base64:/w=="`, "not a rkcy.v1.UniqueEntry"}},
 	} {
-		e := d.Decode(record.Record{Topic: topic(c.kind), Value: marshal(t, c.value), Time: time.Now()})
+		e := d.Decode(logrecord.Record{Topic: topic(c.kind), Value: marshal(t, c.value), Time: time.Now()})
 		raw, err := json.Marshal(e.GetRecord().AsInterface())
 		if err != nil {
 			t.Fatal(err)
@@ -133,7 +133,7 @@ func TestWatchFindsFunctionByItsCalls(t *testing.T) {
 	calls := marshal(t, &rkcyv1.StepList{
 		Steps: []*rkcyv1.Step{{Function: "inner", Calls: []*rkcyv1.Step{{Concern: "thing", Key: "a", Command: "Take"}}}},
 	})
-	e := NewDecoder(types()).Brief(record.Record{
+	e := NewDecoder(types()).Brief(logrecord.Record{
 		Topic: topic(topology.KindResponse), Value: marshal(t, &rkcyv1.Response{TxnId: id[:], Function: "outer", Calls: calls}),
 	})
 	if e.GetText() != "outer, committed" {
@@ -172,7 +172,7 @@ func TestDecodeRecorded(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		e := NewDecoder(types()).Decode(record.Record{Topic: topic(kind), Key: []byte(key), Value: raw})
+		e := NewDecoder(types()).Decode(logrecord.Record{Topic: topic(kind), Key: []byte(key), Value: raw})
 		if e.GetWhat() == "undecodable" || e.GetWhat() == "" || e.GetRecord() == nil {
 			t.Errorf("%s: %q %q", file, e.GetWhat(), e.GetText())
 		}
@@ -192,7 +192,7 @@ func FuzzDecode(f *testing.F) {
 	f.Add("nosuch", []byte("k"), []byte("v"))
 	f.Fuzz(func(t *testing.T, kind string, key, value []byte) {
 		d := NewDecoder(types())
-		e := d.Decode(record.Record{Topic: fmt.Sprintf("rkcy.p.e.thing.%s.0001", kind), Key: key, Value: value})
+		e := d.Decode(logrecord.Record{Topic: fmt.Sprintf("rkcy.p.e.thing.%s.0001", kind), Key: key, Value: value})
 		if e.GetWhat() == "" {
 			t.Error("the description is empty")
 		}

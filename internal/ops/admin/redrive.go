@@ -15,8 +15,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/kafkalog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -42,7 +42,7 @@ func redriveDefaults(in *adminv1.RedriveRequest) *adminv1.RedriveRequest {
 	in = proto.CloneOf(in)
 	in.Limit = cmp.Or(in.GetLimit(), defaultBulk)
 	in.Rate = cmp.Or(in.GetRate(), defaultRate)
-	in.DeadlineMs = cmp.Or(in.GetDeadlineMs(), quantity.CeilMs(protocol.DefaultTimeout))
+	in.DeadlineMs = cmp.Or(in.GetDeadlineMs(), quantity.CeilMs(txnstate.DefaultTimeout))
 	return in
 }
 
@@ -320,12 +320,12 @@ func (d *redriver) appendNote(ctx context.Context, r *deadLetter, note *rkcyv1.R
 	if err != nil {
 		return 0, err
 	}
-	last, err := d.producer.Deliver(ctx, []record.Record{rec}).Wait(ctx)
+	last, err := d.producer.Deliver(ctx, []logrecord.Record{rec}).Wait(ctx)
 	if err != nil {
 		return 0, kafkalog.Unavailable(fmt.Errorf(
 			"the redrive record for dead letter %s may or may not have been written; try again: %w", r.name(), err))
 	}
-	at = last[record.TopicPartition{Topic: rec.Topic}]
+	at = last[logrecord.TopicPartition{Topic: rec.Topic}]
 	return at, d.log.readPast(ctx, d.reader, rec.Topic, at+1)
 }
 
@@ -390,8 +390,8 @@ func (d *redriver) awaitOutcome(ctx context.Context, id txn.ID) (adminv1.Transac
 	if err != nil {
 		return 0, nil, err
 	}
-	if failure := protocol.StaffError(t.Outcome.Response); failure != nil {
-		return statusState(t.State()), protocol.ErrorFromProto(failure), nil
+	if failure := txnstate.StaffError(t.Outcome.Response); failure != nil {
+		return statusState(t.State()), txnstate.ErrorFromProto(failure), nil
 	}
 	return statusState(t.State()), nil, nil
 }

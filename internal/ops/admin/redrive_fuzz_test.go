@@ -7,8 +7,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -46,7 +46,7 @@ func FuzzDeadLetterLog(f *testing.F) {
 	f.Fuzz(func(t *testing.T, value []byte) {
 		l, p := newDeadLetterLog(testConfig()), testPlan()
 		for offset := range int64(2) {
-			l.add(record.Record{Topic: "rkcy.game.test.alpha.dead-letter.0001", Offset: offset, Value: value})
+			l.add(logrecord.Record{Topic: "rkcy.game.test.alpha.dead-letter.0001", Offset: offset, Value: value})
 		}
 		for _, r := range l.all {
 			s, refusal := p.prepare(r)
@@ -68,8 +68,8 @@ func FuzzDeadLetterLog(f *testing.F) {
 				if err := proto.Unmarshal(out.Value, pr); err != nil {
 					t.Error(err)
 				}
-				if v := pr.GetVisit(); v != nil && protocol.CheckVisit(v) != nil {
-					t.Errorf("%v would become a dead letter again: %v", v, protocol.CheckVisit(v))
+				if v := pr.GetVisit(); v != nil && txnstate.CheckVisit(v) != nil {
+					t.Errorf("%v would become a dead letter again: %v", v, txnstate.CheckVisit(v))
 				}
 			}
 		}

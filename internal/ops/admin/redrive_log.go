@@ -9,8 +9,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/kafkalog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -41,7 +41,7 @@ type deadLetter struct {
 	other *rkcyv1.ProcessRecord
 	// decodeErr is set if the record is malformed.
 	decodeErr error
-	age       protocol.Age
+	age       txnstate.Age
 	// instances lists the instances that the dead letter is known to affect: a function may go on to call
 	// others. Dead letters that share an instance are redriven in order.
 	instances []instance
@@ -49,7 +49,7 @@ type deadLetter struct {
 
 // newDeadLetter decodes the record inside a dead letter.
 func newDeadLetter(concern string, offset int64, q *rkcyv1.DeadLetter) *deadLetter {
-	r := &deadLetter{concern: concern, offset: offset, message: q, age: protocol.Age{SubmitMs: cmp.Or(q.GetRecordTimeMs(), q.GetTimeMs())}}
+	r := &deadLetter{concern: concern, offset: offset, message: q, age: txnstate.Age{SubmitMs: cmp.Or(q.GetRecordTimeMs(), q.GetTimeMs())}}
 	if q.GetTxn() != nil {
 		r.visit = r.unstarted(q.GetTxn(), nil)
 		r.checkVisit()
@@ -65,8 +65,8 @@ func newDeadLetter(concern string, offset int64, q *rkcyv1.DeadLetter) *deadLett
 		}
 		return r
 	}
-	r.age = protocol.AgeOf(r.visit)
-	for _, at := range instancesOf(append(protocol.NamedBy(r.visit), protocol.Named(nil, q.GetCalls())...)) {
+	r.age = txnstate.AgeOf(r.visit)
+	for _, at := range instancesOf(append(txnstate.NamedBy(r.visit), txnstate.Named(nil, q.GetCalls())...)) {
 		if !slices.Contains(r.instances, at) {
 			r.instances = append(r.instances, at)
 		}
@@ -76,15 +76,15 @@ func newDeadLetter(concern string, offset int64, q *rkcyv1.DeadLetter) *deadLett
 
 // unstarted returns a visit of t that has made no progress. Its target only makes it valid; a redrive chooses another.
 func (r *deadLetter) unstarted(t *rkcyv1.Transaction, hints []*rkcyv1.Step) *rkcyv1.Visit {
-	return &rkcyv1.Visit{Txn: t, Attempt: 1, Hints: hints, Target: protocol.Place(r.concern, "unstarted")}
+	return &rkcyv1.Visit{Txn: t, Attempt: 1, Hints: hints, Target: txnstate.Place(r.concern, "unstarted")}
 }
 
 func (r *deadLetter) checkVisit() {
-	if err := protocol.CheckWire(r.visit.GetTxn()); err != nil && !failpoint.Off(failpoint.WireCheck) {
+	if err := txnstate.CheckWire(r.visit.GetTxn()); err != nil && !failpoint.Off(failpoint.WireCheck) {
 		r.decodeErr = err
 		return
 	}
-	r.decodeErr = protocol.CheckVisit(r.visit)
+	r.decodeErr = txnstate.CheckVisit(r.visit)
 }
 
 // decode decodes the dead letter's value as a process record.
@@ -105,11 +105,11 @@ func (r *deadLetter) decode() {
 		r.checkVisit()
 		return
 	case *rkcyv1.ProcessRecord_Marker:
-		_, r.decodeErr = protocol.IDFromBytes(k.Marker.GetTxnId())
+		_, r.decodeErr = txnstate.IDFromBytes(k.Marker.GetTxnId())
 	case *rkcyv1.ProcessRecord_Cancel:
-		_, r.decodeErr = protocol.IDFromBytes(k.Cancel.GetTxnId())
+		_, r.decodeErr = txnstate.IDFromBytes(k.Cancel.GetTxnId())
 	case *rkcyv1.ProcessRecord_Retry:
-		_, r.decodeErr = protocol.IDFromBytes(k.Retry.GetTxnId())
+		_, r.decodeErr = txnstate.IDFromBytes(k.Retry.GetTxnId())
 	case *rkcyv1.ProcessRecord_Outcome:
 	default:
 		r.decodeErr = txn.Errorf(errcode.InvalidArgument, "unknown kind of record; a newer program may have written it")
@@ -196,7 +196,7 @@ func newDeadLetterLog(p *rkcyv1.PlatformConfig) *deadLetterLog {
 
 // add applies a record of a dead-letter topic. It skips malformed records, which cannot be
 // redriven.
-func (l *deadLetterLog) add(r record.Record) {
+func (l *deadLetterLog) add(r logrecord.Record) {
 	concern, known := l.topics[r.Topic]
 	if !known {
 		return
@@ -252,7 +252,7 @@ func (l *deadLetterLog) readPast(ctx context.Context, reader *kafka.Reader, topi
 	if !begun {
 		from = kafka.OffsetBeginning
 	}
-	end, err := reader.ReadPast(ctx, record.TopicPartition{Topic: topic}, from, least, func(r record.Record) error {
+	end, err := reader.ReadPast(ctx, logrecord.TopicPartition{Topic: topic}, from, least, func(r logrecord.Record) error {
 		l.add(r)
 		return nil
 	})

@@ -13,9 +13,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/idempotency"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/record/writerid"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord/writerid"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -35,7 +35,7 @@ type redrivePlanner struct {
 
 // delivery holds the records that a redrive sends.
 type delivery struct {
-	records []record.Record
+	records []logrecord.Record
 	// id is the transaction whose outcome can be awaited, or zero if there is none.
 	id txn.ID
 	// isNew is set if the redrive creates that transaction.
@@ -58,7 +58,7 @@ func RedrivenID(deadLetterTopic string, offset, timeMs int64) txn.ID {
 
 // withSequence sets the writer ID and sequence number of a record that the redrive of r sends.
 // Every attempt uses the same values, so receivers drop duplicates.
-func (p redrivePlanner) withSequence(r *deadLetter, out record.Record) record.Record {
+func (p redrivePlanner) withSequence(r *deadLetter, out logrecord.Record) logrecord.Record {
 	out.Writer, out.Sequence = writerid.Redrive(p.router.Names().DeadLetterTopic(r.concern), r.offset, r.message.GetTimeMs())
 	return out
 }
@@ -174,8 +174,8 @@ func (p redrivePlanner) restart(r *deadLetter) (*delivery, *txn.Error) {
 	t.DeadlineMs, t.EffectiveTimeMs = quantity.FloorUnixMs(p.now.Add(p.timeout)), p.now.UnixMilli()
 	t.Accepted = true
 	t.ReplyTo = &rkcyv1.ReplyTo{} // no edge is waiting for the response, but it can be looked up by ID
-	v := protocol.FirstVisit(t, "", p.router)
-	concern, key := protocol.Destination(v, p.router)
+	v := txnstate.FirstVisit(t, "", p.router)
+	concern, key := txnstate.Destination(v, p.router)
 	topic, partition, err := p.router.Route(concern, key)
 	if err != nil {
 		return nil, txn.AsError(err)
@@ -183,7 +183,7 @@ func (p redrivePlanner) restart(r *deadLetter) (*delivery, *txn.Error) {
 	if v.GetCheckIdempotency() {
 		t.Idempotency.Coordinator, t.Idempotency.Redrive = &rkcyv1.Participant{Topic: topic, Partition: partition}, p.nextAttempt(r)
 	}
-	for _, s := range protocol.Named(t, r.message.GetCalls()) {
+	for _, s := range txnstate.Named(t, r.message.GetCalls()) {
 		if _, _, err := p.router.Route(s.GetConcern(), s.GetKey()); err != nil {
 			return nil, txn.AsError(err)
 		}
@@ -193,8 +193,9 @@ func (p redrivePlanner) restart(r *deadLetter) (*delivery, *txn.Error) {
 		return nil, txn.Errorf(errcode.Internal, "transaction: %w", err)
 	}
 	return &delivery{
-		records: []record.Record{p.withSequence(r, record.Record{Topic: topic, Partition: partition, Key: []byte(key), Value: value})},
-		id:      id, isNew: true,
+		records: []logrecord.Record{p.withSequence(r,
+			logrecord.Record{Topic: topic, Partition: partition, Key: []byte(key), Value: value})},
+		id: id, isNew: true,
 	}, nil
 }
 
@@ -203,7 +204,7 @@ func (p redrivePlanner) resend(r *deadLetter) (*delivery, *txn.Error) {
 	out := &delivery{}
 	idempotent := false
 	add := func(topic string, partition int32) {
-		record := record.Record{Topic: topic, Partition: partition, Key: r.message.GetKey(), Value: r.message.GetValue()}
+		record := logrecord.Record{Topic: topic, Partition: partition, Key: r.message.GetKey(), Value: r.message.GetValue()}
 		if !idempotent {
 			record = p.withSequence(r, record)
 		}
@@ -213,9 +214,9 @@ func (p redrivePlanner) resend(r *deadLetter) (*delivery, *txn.Error) {
 	switch {
 	case r.visit != nil:
 		out.id = txn.ID(r.visit.GetTxn().GetId())
-		concern, key = protocol.Destination(r.visit, p.router)
+		concern, key = txnstate.Destination(r.visit, p.router)
 	case r.other.GetOutcome() != nil:
-		key = protocol.CoordinatorKey(r.other.GetOutcome().GetKey())
+		key = txnstate.CoordinatorKey(r.other.GetOutcome().GetKey())
 	default: // a marker, cancel or retry, which is safe to apply twice
 		idempotent = r.other != nil
 		topic := p.router.Names().ProcessTopic(r.concern)
@@ -248,8 +249,8 @@ func (p redrivePlanner) toSource(r *deadLetter) (*delivery, *txn.Error) {
 		return nil, txn.Errorf(errcode.Internal, "record: %w", err)
 	}
 	return &delivery{
-		records: []record.Record{
-			p.withSequence(r, record.Record{Topic: p.router.Names().SourceTopic(), Key: q.GetKey(), Value: value}),
+		records: []logrecord.Record{
+			p.withSequence(r, logrecord.Record{Topic: p.router.Names().SourceTopic(), Key: q.GetKey(), Value: value}),
 		},
 	}, nil
 }
@@ -282,7 +283,7 @@ func (p redrivePlanner) predecessors(all []*deadLetter, r *deadLetter) (after []
 // redrivenTransaction returns the ID of the transaction that the redrive of r started or continued.
 // It returns false if there is no such transaction to wait for.
 func (r *deadLetter) redrivenTransaction() (txn.ID, bool) {
-	if id, err := protocol.IDFromBytes(r.decision.GetTxnId()); err == nil {
+	if id, err := txnstate.IDFromBytes(r.decision.GetTxnId()); err == nil {
 		return id, true
 	}
 	if r.visit == nil {
@@ -292,10 +293,10 @@ func (r *deadLetter) redrivenTransaction() (txn.ID, bool) {
 }
 
 // noteRecord returns the record for a redrive note on r.
-func (p redrivePlanner) noteRecord(r *deadLetter, n *rkcyv1.Redrive) (record.Record, error) {
+func (p redrivePlanner) noteRecord(r *deadLetter, n *rkcyv1.Redrive) (logrecord.Record, error) {
 	value, err := proto.Marshal(&rkcyv1.DeadLetter{Key: r.message.GetKey(), TimeMs: p.now.UnixMilli(), Redrive: n})
 	if err != nil {
-		return record.Record{}, txn.Errorf(errcode.InvalidArgument, "encoding the redrive note: %w", err)
+		return logrecord.Record{}, txn.Errorf(errcode.InvalidArgument, "encoding the redrive note: %w", err)
 	}
-	return record.Record{Topic: p.router.Names().DeadLetterTopic(r.concern), Key: r.message.GetKey(), Value: value}, nil
+	return logrecord.Record{Topic: p.router.Names().DeadLetterTopic(r.concern), Key: r.message.GetKey(), Value: value}, nil
 }

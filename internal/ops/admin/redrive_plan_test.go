@@ -11,8 +11,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -106,7 +106,7 @@ func TestAbortedTransactionRestartsWithNewID(t *testing.T) {
 	p := testPlan()
 	was := transaction(5, "alpha/a", "beta/b")
 	caller := txn.Caller{ID: "jwt:alice", Name: "alice", Tenant: "north", EndUser: true}
-	protocol.SetCaller(was, caller)
+	txnstate.SetCaller(was, caller)
 	before := proto.Clone(was)
 	for name, q := range map[string]*rkcyv1.DeadLetter{
 		"a step that panicked": abortedLetter(was),
@@ -135,11 +135,11 @@ func TestAbortedTransactionRestartsWithNewID(t *testing.T) {
 			t.Fatal(err)
 		}
 		v := pr.GetVisit()
-		if err := protocol.CheckVisit(v); err != nil {
+		if err := txnstate.CheckVisit(v); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
 		got := v.GetTxn()
-		if protocol.CallerOf(got) != caller || got.GetWire() != was.GetWire() {
+		if txnstate.CallerOf(got) != caller || got.GetWire() != was.GetWire() {
 			t.Errorf("%s: the transaction has lost its end user: %v", name, got)
 		}
 		if v.GetAttempt() != 1 || v.GetVisit() != 0 || len(v.GetParticipants()) > 0 || txn.ID(got.GetId()) != want ||
@@ -168,7 +168,7 @@ func TestKeyedTransactionRestartsAtCoordinator(t *testing.T) {
 		if err := proto.Unmarshal(s.records[0].Value, pr); err != nil {
 			t.Fatal(err)
 		}
-		topic, partition, _ := p.router.Route("beta", protocol.CoordinatorKey("k"))
+		topic, partition, _ := p.router.Route("beta", txnstate.CoordinatorKey("k"))
 		key := pr.GetVisit().GetTxn().GetIdempotency()
 		if at := s.records[0]; at.Topic != topic || at.Partition != partition || !pr.GetVisit().GetCheckIdempotency() ||
 			key.GetKey() != "k" || key.GetCoordinator().GetTopic() != topic {
@@ -183,7 +183,7 @@ func TestKeyedTransactionRestartsAtCoordinator(t *testing.T) {
 	if got := second.GetIdempotency().GetRedrive(); got.GetNumber() != 2 || got.GetSinceMs() != deadLetterTime.UnixMilli() {
 		t.Errorf("the second redrive is %v", got)
 	}
-	if a, b, c := protocol.RequestKey(original), protocol.RequestKey(first), protocol.RequestKey(second); a != b || b != c {
+	if a, b, c := txnstate.RequestKey(original), txnstate.RequestKey(first), txnstate.RequestKey(second); a != b || b != c {
 		t.Errorf("the runs have different keys for their external calls: %s, %s, %s", a, b, c)
 	}
 
@@ -236,12 +236,12 @@ func TestPrepareRejectsUnsafeDeadLetters(t *testing.T) {
 	broken := abortedLetter(transaction(0, "alpha/a"))
 	broken.Txn.Call = nil
 	next := transaction(0, "alpha/a")
-	next.Wire = protocol.WireVersion + 1
+	next.Wire = txnstate.WireVersion + 1
 	for name, c := range map[string]struct {
 		q    *rkcyv1.DeadLetter
 		want string
 	}{
-		"of the next version": {abortedLetter(next), fmt.Sprintf("needs version %d of the protocol", protocol.WireVersion+1)},
+		"of the next version": {abortedLetter(next), fmt.Sprintf("needs version %d of the protocol", txnstate.WireVersion+1)},
 		"undone":              {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_UNDOING}, "undone"},
 		"compensating":        {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_UNFINISHED}, "txn retry"},
 		"partially undone":    {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE}, "would repeat them"},
@@ -280,47 +280,47 @@ func TestUnreadableRecordIsResentUnchanged(t *testing.T) {
 	own := transaction(0, "alpha/a", "beta/b")
 	own.Idempotency = &rkcyv1.Idempotency{Key: "k"}
 	id := txn.NewID()
-	one := func(concern, key string) []record.TopicPartition {
+	one := func(concern, key string) []logrecord.TopicPartition {
 		topic, partition, err := p.router.Route(concern, key)
 		if err != nil {
 			t.Fatal(err)
 		}
-		return []record.TopicPartition{{Topic: topic, Partition: partition}}
+		return []logrecord.TopicPartition{{Topic: topic, Partition: partition}}
 	}
 	marker := marshal(t, &rkcyv1.ProcessRecord{
 		Kind: &rkcyv1.ProcessRecord_Marker{Marker: &rkcyv1.Marker{TxnId: id[:], Attempt: 1, Commit: true}},
 	})
 	moved := unreadableLetter("m", marker)
 	moved.Topic = "rkcy.game.test.alpha.process.0001"
-	var all []record.TopicPartition
+	var all []logrecord.TopicPartition
 	for n := range int32(4) {
-		all = append(all, record.TopicPartition{Topic: "rkcy.game.test.alpha.process.0002", Partition: n})
+		all = append(all, logrecord.TopicPartition{Topic: "rkcy.game.test.alpha.process.0002", Partition: n})
 	}
 	for name, c := range map[string]struct {
 		q    *rkcyv1.DeadLetter
-		want []record.TopicPartition
+		want []logrecord.TopicPartition
 		id   txn.ID
 	}{
 		"a visit": {unreadableLetter("x", visitRecord(t, &rkcyv1.Visit{
 			Txn: own, Attempt: 2, Visit: 1, Steps: callsOf(own), Target: callsOf(own)[1],
 		})), one("beta", "b"), txn.ID(own.GetId())},
 		"an idempotency check": {unreadableLetter("x", visitRecord(t, &rkcyv1.Visit{Txn: own, Attempt: 1, CheckIdempotency: true})),
-			one("beta", protocol.CoordinatorKey("k")), txn.ID(own.GetId())},
+			one("beta", txnstate.CoordinatorKey("k")), txn.ID(own.GetId())},
 		"a marker": {unreadableLetter("m", marker),
-			[]record.TopicPartition{{Topic: "rkcy.game.test.alpha.process.0002", Partition: 3}}, txn.ID{}},
+			[]logrecord.TopicPartition{{Topic: "rkcy.game.test.alpha.process.0002", Partition: 3}}, txn.ID{}},
 		"a marker to a former generation": {moved, all, txn.ID{}},
 		"an outcome": {unreadableLetter("o", marshal(t,
 			&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Outcome{Outcome: &rkcyv1.Outcome{Key: "k"}}})),
-			one("alpha", protocol.CoordinatorKey("k")), txn.ID{}},
+			one("alpha", txnstate.CoordinatorKey("k")), txn.ID{}},
 	} {
 		s, err := p.prepare(newDeadLetter("alpha", 0, c.q))
 		if err != nil {
 			t.Errorf("%s: %v", name, err)
 			continue
 		}
-		var at []record.TopicPartition
+		var at []logrecord.TopicPartition
 		for _, r := range s.records {
-			at = append(at, record.TopicPartition{Topic: r.Topic, Partition: r.Partition})
+			at = append(at, logrecord.TopicPartition{Topic: r.Topic, Partition: r.Partition})
 			if !bytes.Equal(r.Value, c.q.GetValue()) || !bytes.Equal(r.Key, c.q.GetKey()) {
 				t.Errorf("%s: the record was modified", name)
 			}
@@ -387,7 +387,7 @@ func TestDuplicateDeadLetterIsRedrivenOnce(t *testing.T) {
 	l := newDeadLetterLog(testConfig())
 	topic := "rkcy.game.test.alpha.dead-letter.0001"
 	put := func(offset int64, writer, number uint64, value []byte) {
-		l.add(record.Record{Topic: topic, Offset: offset, Value: value, Writer: writer, Sequence: number})
+		l.add(logrecord.Record{Topic: topic, Offset: offset, Value: value, Writer: writer, Sequence: number})
 	}
 	one, two := marshal(t, abortedLetter(transaction(0, "alpha/a"))), marshal(t, abortedLetter(transaction(1, "alpha/a")))
 	put(0, 7, 1, one)
@@ -409,7 +409,7 @@ func TestDuplicateDeadLetterIsRedrivenOnce(t *testing.T) {
 func TestFirstRedriveNoteDecides(t *testing.T) {
 	l := newDeadLetterLog(testConfig())
 	topic := "rkcy.game.test.alpha.dead-letter.0001"
-	put := func(offset int64, value []byte) { l.add(record.Record{Topic: topic, Offset: offset, Value: value}) }
+	put := func(offset int64, value []byte) { l.add(logrecord.Record{Topic: topic, Offset: offset, Value: value}) }
 	put(0, marshal(t, abortedLetter(transaction(0, "alpha/a"))))
 	put(1, []byte("\xff\xff"))
 	put(2, marshal(t, abortedLetter(transaction(1, "alpha/a"))))
@@ -533,7 +533,7 @@ func TestRedriveRejectsRecordAboveMessageLimit(t *testing.T) {
 	}
 }
 
-func visitIn(t *testing.T, r record.Record) *rkcyv1.Visit {
+func visitIn(t *testing.T, r logrecord.Record) *rkcyv1.Visit {
 	t.Helper()
 	m := &rkcyv1.ProcessRecord{}
 	if err := proto.Unmarshal(r.Value, m); err != nil {

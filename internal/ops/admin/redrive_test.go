@@ -11,7 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/idempotency"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -68,11 +68,11 @@ func authorOf(ctx context.Context) string {
 // send appends a record and returns its offset.
 func (w *redriveFixture) send(topic string, key, value []byte) int64 {
 	w.Helper()
-	last, err := w.producer.Deliver(w.Context(), []record.Record{{Topic: topic, Key: key, Value: value}}).Wait(w.Context())
+	last, err := w.producer.Deliver(w.Context(), []logrecord.Record{{Topic: topic, Key: key, Value: value}}).Wait(w.Context())
 	if err != nil {
 		w.Fatal(err)
 	}
-	return last[record.TopicPartition{Topic: topic}]
+	return last[logrecord.TopicPartition{Topic: topic}]
 }
 
 // act redrives or discards one record and returns the outcome, with the reason.
@@ -101,8 +101,8 @@ func (w *redriveFixture) sent(key string) (times, ids int) {
 	}
 	defer r.Close()
 	seen := map[uint64]bool{}
-	if _, err := r.ReadTo(w.Context(), record.TopicPartition{Topic: w.names.ProcessTopic("alpha")}, kafka.OffsetBeginning,
-		func(r record.Record) error {
+	if _, err := r.ReadTo(w.Context(), logrecord.TopicPartition{Topic: w.names.ProcessTopic("alpha")}, kafka.OffsetBeginning,
+		func(r logrecord.Record) error {
 			if string(visitIn(w.T, r).GetTxn().GetCall().GetPayload()) == "alpha/"+key {
 				times++
 				seen[r.Writer+r.Sequence] = true

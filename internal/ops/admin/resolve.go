@@ -15,9 +15,9 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/idempotency"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -41,7 +41,7 @@ type resolution struct {
 	// waits lists everything that the transaction still has in the state topics: its locks, its waiting visits,
 	// and its idempotency record if that has no outcome yet.
 	waits    []*adminv1.WaitingTransaction
-	decision txnlog.Decision
+	decision logreader.Decision
 	// saga is true if the transaction is known to be a saga. Each of its attempts is then resolved on its own.
 	saga bool
 	// suspended is true if a visit of the saga is waiting. No other evidence is needed then, because that
@@ -121,7 +121,7 @@ func (r *resolution) run(ctx context.Context, in *adminv1.ResolveTransactionRequ
 	if unproven := r.unproven(); r.saga && len(unproven) > 0 {
 		r.addEvidence("attempts %v also hold locks; if those remain, resolve the transaction again", unproven)
 	}
-	if result := r.result(); in.GetCommit() && result != txnlog.StateCommitted || in.GetAbort() && result != txnlog.StateAborted {
+	if result := r.result(); in.GetCommit() && result != logreader.StateCommitted || in.GetAbort() && result != logreader.StateAborted {
 		return nil, r.reject("has a recorded outcome that contradicts the choice", "run the command without --commit and --abort")
 	}
 	out.Result, out.Evidence = r.result(), r.evidence
@@ -139,7 +139,7 @@ func (r *resolution) run(ctx context.Context, in *adminv1.ResolveTransactionRequ
 // result describes the outcome that r.send applies.
 func (r *resolution) result() string {
 	if !r.saga {
-		return choose(len(r.decision.Commits) > 0, txnlog.StateCommitted, txnlog.StateAborted)
+		return choose(len(r.decision.Commits) > 0, logreader.StateCommitted, logreader.StateAborted)
 	}
 	var commits, aborts bool
 	for _, at := range r.waits {
@@ -151,15 +151,15 @@ func (r *resolution) result() string {
 	case commits && aborts:
 		return "partly committed"
 	case commits, !aborts && (r.decision.Response.GetError() == nil || r.chosenCommit):
-		return txnlog.StateCommitted
+		return logreader.StateCommitted
 	}
-	return txnlog.StateAborted
+	return logreader.StateAborted
 }
 
 // marker returns the marker that releases a lock. It returns nil if the outcome of the lock's attempt is unknown,
 // or if at is not a lock.
 func (r *resolution) marker(at *adminv1.WaitingTransaction) *rkcyv1.Marker {
-	if at.GetState() != txnlog.StatePrepared {
+	if at.GetState() != logreader.StatePrepared {
 		return nil
 	}
 	return r.decision.Marker(r.id, attemptOf(at))
@@ -173,7 +173,7 @@ func attemptOf(at *adminv1.WaitingTransaction) uint32 {
 // unproven returns the attempts that hold locks and whose outcome is unknown, in ascending order.
 func (r *resolution) unproven() (attempts []uint32) {
 	for _, at := range r.waits {
-		if at.GetState() == txnlog.StatePrepared && r.marker(at) == nil {
+		if at.GetState() == logreader.StatePrepared && r.marker(at) == nil {
 			attempts = append(attempts, attemptOf(at))
 		}
 	}
@@ -210,7 +210,7 @@ func (r *resolution) addEvidence(format string, args ...any) {
 
 // gather reads the state of the transaction and all evidence for its outcome.
 func (r *resolution) gather(ctx context.Context) (err error) {
-	r.evidence, r.stored, r.decision = nil, storedEvidence{}, txnlog.Decision{}
+	r.evidence, r.stored, r.decision = nil, storedEvidence{}, logreader.Decision{}
 	if err = r.readWaits(ctx); err != nil || len(r.waits) == 0 {
 		return err
 	}
@@ -219,7 +219,7 @@ func (r *resolution) gather(ctx context.Context) (err error) {
 		r.describeSteps()
 		return nil
 	}
-	logged, historyErr, err := r.log.reader.Outcomes(ctx, []txn.ID{r.id}, r.id.Time().Add(-txnlog.ClockSkew))
+	logged, historyErr, err := r.log.reader.Outcomes(ctx, []txn.ID{r.id}, r.id.Time().Add(-logreader.ClockSkew))
 	if err != nil {
 		return err
 	}
@@ -255,15 +255,15 @@ func (r *resolution) describeSteps() {
 
 // readStored reads the evidence in the storage topics. historyErr is the error of reading the history.
 func (r *resolution) readStored(ctx context.Context, historyErr error) error {
-	running, where := r.id.Time(), map[uint32]txnlog.Location{}
+	running, where := r.id.Time(), map[uint32]logreader.Location{}
 	r.stored.changes = map[uint32]*rkcyv1.Change{}
-	err := r.log.reader.Stored(ctx, r.id, func(in *record.Record, c *rkcyv1.Change) {
+	err := r.log.reader.Stored(ctx, r.id, func(in *logrecord.Record, c *rkcyv1.Change) {
 		if c.GetPending() == nil || bytes.Equal(c.GetTxnId(), r.id[:]) { // the latter has changed a scheduled call
-			r.stored.changes[c.GetAttempt()], where[c.GetAttempt()] = c, txnlog.LocationOf(in)
+			r.stored.changes[c.GetAttempt()], where[c.GetAttempt()] = c, logreader.LocationOf(in)
 			return
 		}
 		r.stored.pending++
-		if v := c.GetPending().GetNext().GetVisit(); protocol.IsSaga(v.GetTxn()) {
+		if v := c.GetPending().GetNext().GetVisit(); txnstate.IsSaga(v.GetTxn()) {
 			r.decision.AddVisit(v)
 			// Use the saga's own time. The record's timestamp may be that of a much later takeover.
 			if at := time.UnixMilli(v.GetSaga().GetTimeMs()); at.After(running) {
@@ -306,13 +306,13 @@ func (r *resolution) readWaits(ctx context.Context) error {
 	waits, err := r.log.reader.WaitsOf(ctx, r.id)
 	// The holder of a scheduled call is no sign of life. It outlasts a lost visit, and cannot be cancelled while the call
 	// has a lock on its instance.
-	waits = slices.DeleteFunc(waits, func(w *txnlog.Wait) bool { return protocol.IsHolder(w.Record.GetSuspendedVisit().GetVisit()) })
+	waits = slices.DeleteFunc(waits, func(w *logreader.Wait) bool { return txnstate.IsHolder(w.Record.GetSuspendedVisit().GetVisit()) })
 	r.waits = r.service.Types.describeWaits(waits)
-	var fromVisits txnlog.Decision
+	var fromVisits logreader.Decision
 	r.suspended = false
 	for _, w := range waits {
 		v := w.Record.GetSuspendedVisit().GetVisit()
-		r.suspended = r.suspended || protocol.IsSaga(v.GetTxn())
+		r.suspended = r.suspended || txnstate.IsSaga(v.GetTxn())
 		r.saga = r.saga || r.suspended || w.Record.GetLock().GetSaga() || w.Record.GetIdempotencyRecord().GetSaga()
 		fromVisits.AddVisit(v)
 	}
@@ -329,7 +329,7 @@ func (r *resolution) recorded() bool {
 	proven := func(at *adminv1.WaitingTransaction) bool { return r.marker(at) != nil }
 	return r.saga && slices.ContainsFunc(r.waits, proven) ||
 		r.decision.Response != nil && !slices.ContainsFunc(r.waits, func(at *adminv1.WaitingTransaction) bool {
-			return at.GetState() != txnlog.StateKeyRunning && !proven(at)
+			return at.GetState() != logreader.StateKeyRunning && !proven(at)
 		})
 }
 
@@ -341,7 +341,7 @@ func (r *resolution) recorded() bool {
 // or can never commit. A cancellation does not stop the compensations of a saga, so a saga must also have made no
 // progress in the meantime.
 func (r *resolution) force(ctx context.Context, in *adminv1.ResolveTransactionRequest) error {
-	all := r.log.topics.Layout().Partitions(txnlog.KindProcess)
+	all := r.log.topics.Layout().Partitions(logreader.KindProcess)
 	recheck := func() error {
 		if err := r.log.awaitProcessed(ctx, all); err != nil {
 			return err
@@ -400,7 +400,7 @@ func (r *resolution) checkUnpaused(ctx context.Context) error {
 // abort.
 func (r *resolution) checkChoice(commit bool) error {
 	for _, at := range r.waits {
-		if at.GetState() != txnlog.StatePrepared && at.GetState() != txnlog.StateKeyRunning {
+		if at.GetState() != logreader.StatePrepared && at.GetState() != logreader.StateKeyRunning {
 			return r.reject(fmt.Sprintf("is still waiting (%s) at %s %q", at.GetState(), at.GetConcern(), at.GetKey()),
 				"wait for it, or end it with "+r.service.command("txn cancel "+r.id.String()))
 		}
@@ -474,7 +474,7 @@ func (r *resolution) decide(ctx context.Context, in *adminv1.ResolveTransactionR
 	if r.saga && len(r.unproven()) > 0 {
 		return nil
 	}
-	r.decision.Response, r.forced = &rkcyv1.Response{TxnId: r.id[:], Error: protocol.ErrorToProto(failure)}, true
+	r.decision.Response, r.forced = &rkcyv1.Response{TxnId: r.id[:], Error: txnstate.ErrorToProto(failure)}, true
 	if !r.recorded() {
 		return r.reject("holds a lock from a later attempt than the one that committed", "this is a bug; please report it")
 	}
@@ -484,7 +484,7 @@ func (r *resolution) decide(ctx context.Context, in *adminv1.ResolveTransactionR
 // send sends the commit or abort markers that release the transaction's locks. It then sends the outcome to
 // the transaction's idempotency record, so that waiting retries get their response. It returns the
 // partitions that it wrote to. Call it only if the outcome is known, as reported by r.recorded().
-func (r *resolution) send(ctx context.Context) (sent []record.TopicPartition, err error) {
+func (r *resolution) send(ctx context.Context) (sent []logrecord.TopicPartition, err error) {
 	producer, err := kafka.NewProducer(r.service.Log)
 	if err != nil {
 		return nil, err
@@ -501,12 +501,12 @@ func (r *resolution) send(ctx context.Context) (sent []record.TopicPartition, er
 		}
 	}
 	type target struct {
-		tp      record.TopicPartition
+		tp      logrecord.TopicPartition
 		attempt uint32 // 0 for the idempotency record
 	}
 	done := map[target]bool{}
 	// Markers first, as in a normal commit: a retry that gets the response must find the transaction's effects.
-	for _, state := range []string{txnlog.StatePrepared, txnlog.StateKeyRunning} {
+	for _, state := range []string{logreader.StatePrepared, logreader.StateKeyRunning} {
 		for _, at := range r.waits {
 			to := target{r.service.catalog.processPartition(at), attemptOf(at)}
 			message := r.release(at)
@@ -535,7 +535,7 @@ func (r *resolution) release(at *adminv1.WaitingTransaction) *rkcyv1.ProcessReco
 	if m := r.marker(at); m != nil {
 		return &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Marker{Marker: m}}
 	}
-	if at.GetState() != txnlog.StateKeyRunning || r.decision.Response == nil {
+	if at.GetState() != logreader.StateKeyRunning || r.decision.Response == nil {
 		return nil
 	}
 	response := proto.CloneOf(r.decision.Response)
@@ -545,13 +545,13 @@ func (r *resolution) release(at *adminv1.WaitingTransaction) *rkcyv1.ProcessReco
 
 // ResolveLocks resolves the transactions that hold locks in the given process partitions and whose
 // outcome is recorded. It is safe to call at any time, even from several processes at once.
-func (s *transactionAPI) ResolveLocks(ctx context.Context, tps []record.TopicPartition) error {
+func (s *transactionAPI) ResolveLocks(ctx context.Context, tps []logrecord.TopicPartition) error {
 	log, err := s.openLog()
 	if err != nil {
 		return err
 	}
 	defer log.close()
-	locks, err := s.listWaits(ctx, &adminv1.ListTransactionsRequest{States: []string{txnlog.StatePrepared}})
+	locks, err := s.listWaits(ctx, &adminv1.ListTransactionsRequest{States: []string{logreader.StatePrepared}})
 	if err != nil {
 		return err
 	}
@@ -565,7 +565,7 @@ func (s *transactionAPI) ResolveLocks(ctx context.Context, tps []record.TopicPar
 	if len(ids) == 0 {
 		return nil
 	}
-	logged, historyErr, err := log.reader.Outcomes(ctx, ids, ids[0].Time().Add(-txnlog.ClockSkew))
+	logged, historyErr, err := log.reader.Outcomes(ctx, ids, ids[0].Time().Add(-logreader.ClockSkew))
 	if err != nil {
 		return err
 	}
@@ -575,7 +575,7 @@ func (s *transactionAPI) ResolveLocks(ctx context.Context, tps []record.TopicPar
 	if err := log.awaitProcessed(ctx, tps); err != nil {
 		return err
 	}
-	if locks, err = s.listWaits(ctx, &adminv1.ListTransactionsRequest{States: []string{txnlog.StatePrepared}}); err != nil {
+	if locks, err = s.listWaits(ctx, &adminv1.ListTransactionsRequest{States: []string{logreader.StatePrepared}}); err != nil {
 		return err
 	}
 	errs := []error{historyErr}

@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
-	"github.com/rocketcycle/rocketcycle/internal/ops/checker"
+	"github.com/rocketcycle/rocketcycle/internal/ops/healthcheck"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -18,7 +18,7 @@ func (s *controlAPI) ListSchedules(ctx context.Context, _ *adminv1.ListSchedules
 	if err != nil {
 		return nil, err
 	}
-	return &adminv1.ListSchedulesResponse{Schedules: checker.Schedules(state, s.Now())}, nil
+	return &adminv1.ListSchedulesResponse{Schedules: healthcheck.Schedules(state, s.Now())}, nil
 }
 
 // RunSchedule implements adminv1.PlatformServiceServer.
@@ -46,7 +46,7 @@ func (s *controlAPI) RunSchedule(ctx context.Context, in *adminv1.RunScheduleReq
 		return nil, err
 	}
 	return &adminv1.ListSchedulesResponse{
-		Schedules: slices.DeleteFunc(checker.Schedules(state, s.Now()),
+		Schedules: slices.DeleteFunc(healthcheck.Schedules(state, s.Now()),
 			func(x *adminv1.ScheduleStatus) bool { return x.GetName() != in.GetSchedule() }),
 	}, nil
 }

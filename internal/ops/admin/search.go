@@ -11,8 +11,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/storage/history"
 	"github.com/rocketcycle/rocketcycle/internal/storage/kafkalog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -24,7 +24,7 @@ import (
 const maxSteps = 64
 
 // endedStates are the states that a transaction can have in the history.
-var endedStates = []string{txnlog.StateCommitted, txnlog.StateAborted, txnlog.StateStuck}
+var endedStates = []string{logreader.StateCommitted, logreader.StateAborted, logreader.StateStuck}
 
 // SearchTransactions implements adminv1.PlatformServiceServer.
 func (s *transactionAPI) SearchTransactions(
@@ -108,7 +108,7 @@ func (t Types) containsText(e history.Ended, text string) bool {
 		return true
 	}
 	text = strings.ToLower(text)
-	calls, _ := protocol.ResponseCalls(e.Txn, e.Answer)
+	calls, _ := txnstate.ResponseCalls(e.Txn, e.Answer)
 	for _, step := range append(calls, e.Txn.GetCall()) {
 		if strings.Contains(strings.ToLower(canonical(t.Payload(step))), text) {
 			return true
@@ -194,14 +194,14 @@ func (t Types) functionsNamed(name string) (out []string, err error) {
 
 // endedActivity converts a history entry to a list item.
 func endedActivity(e history.Ended) *adminv1.Activity {
-	calls, _ := protocol.ResponseCalls(e.Txn, e.Answer) // the entry is useful without them
-	if calls = protocol.Named(nil, calls); len(calls) == 0 {
-		calls = protocol.Named(e.Txn, nil)
+	calls, _ := txnstate.ResponseCalls(e.Txn, e.Answer) // the entry is useful without them
+	if calls = txnstate.Named(nil, calls); len(calls) == 0 {
+		calls = txnstate.Named(e.Txn, nil)
 	}
 	a := &adminv1.Activity{
-		TxnId: e.ID.String(), State: e.State, SubmittedMs: ms(history.Began(e.ID, protocol.DueMs(e.Txn), e.Ended)), EndedMs: ms(e.Ended),
-		Attempts: e.Answer.GetAttempts(), Error: protocol.StaffError(e.Answer),
-		Function: cmp.Or(e.Txn.GetCall().GetFunction(), e.Answer.GetFunction()), Saga: protocol.IsSaga(e.Txn),
+		TxnId: e.ID.String(), State: e.State, SubmittedMs: ms(history.Began(e.ID, txnstate.DueMs(e.Txn), e.Ended)), EndedMs: ms(e.Ended),
+		Attempts: e.Answer.GetAttempts(), Error: txnstate.StaffError(e.Answer),
+		Function: cmp.Or(e.Txn.GetCall().GetFunction(), e.Answer.GetFunction()), Saga: txnstate.IsSaga(e.Txn),
 		Request: e.Txn.GetRequest(), Caller: e.Txn.GetCaller(),
 		StepCount: int32(len(calls)), //nolint:gosec // the count is too small to overflow
 	}

@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/storage/history"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -39,39 +39,41 @@ func TestStepOutcomesAndSummary(t *testing.T) {
 		want, summary string
 	}{
 		"committed": {
-			calls: calls("dhddd"), state: txnlog.StateCommitted, want: "done,failed,done,done,done",
+			calls: calls("dhddd"), state: logreader.StateCommitted, want: "done,failed,done,done,done",
 			summary: " took effect on 4 instances.",
 		},
 		"rejected": {
-			calls: calls("dhdf-"), state: txnlog.StateAborted, want: "without effect,failed,without effect,failed,not run",
+			calls: calls("dhdf-"), state: logreader.StateAborted, want: "without effect,failed,without effect,failed,not run",
 			summary: " was aborted at step 4: it is empty.",
 		},
-		"too late": {calls: calls("d-"), state: txnlog.StateAborted, want: "without effect,not run", summary: " was aborted: it is empty."},
-		"running":  {calls: calls("d-"), state: txnlog.StateRunning, want: ",", summary: " has not ended; it is running."},
+		"too late": {
+			calls: calls("d-"), state: logreader.StateAborted, want: "without effect,not run", summary: " was aborted: it is empty.",
+		},
+		"running": {calls: calls("d-"), state: logreader.StateRunning, want: ",", summary: " has not ended; it is running."},
 		"saga": {
-			calls: calls("uduf"), state: txnlog.StateAborted, saga: true, want: "undone,kept,undone,failed",
+			calls: calls("uduf"), state: logreader.StateAborted, saga: true, want: "undone,kept,undone,failed",
 			summary: " was aborted at step 4: it is empty. Steps 1, 3 were undone. Step 2 was done and not undone.",
 		},
 		"cancelled sleep": {
-			calls: append(calls("u"), sleep), state: txnlog.StateAborted, saga: true, want: "undone,interrupted",
+			calls: append(calls("u"), sleep), state: logreader.StateAborted, saga: true, want: "undone,interrupted",
 			summary: " was aborted: it is empty. Step 1 was undone.",
 		},
 		"sleeping": {
-			calls: append(calls("d"), sleep), state: txnlog.StateSleeping, saga: true, want: "done,sleeping",
+			calls: append(calls("d"), sleep), state: logreader.StateSleeping, saga: true, want: "done,sleeping",
 			summary: " has not ended; it is sleeping until 1970-01-01T00:00:01Z.",
 		},
 		"awaiting": {
-			calls: append(calls("d"), await), state: txnlog.StateAwaiting, saga: true, want: "done,awaiting",
+			calls: append(calls("d"), await), state: logreader.StateAwaiting, saga: true, want: "done,awaiting",
 			summary: ` has not ended; it is awaiting a change of order "o" until 1970-01-01T00:00:01Z.`,
 		},
 		"stuck compensation": {
-			calls: calls("dduf"), state: txnlog.StateStuck, saga: true, undoing: true, cause: "the shop is closed",
+			calls: calls("dduf"), state: logreader.StateStuck, saga: true, undoing: true, cause: "the shop is closed",
 			want: "to be undone,kept,undone,failed",
 			summary: " was aborted at step 4: it is empty. Step 3 was undone. Step 1 was not undone yet. " +
 				"Step 2 was done and not undone. The saga is stuck until an operator retries it: the shop is closed.",
 		},
 		"stuck replay": {
-			calls: calls("dd"), state: txnlog.StateStuck, saga: true, cause: failure.GetMessage(), want: "done,done",
+			calls: calls("dd"), state: logreader.StateStuck, saga: true, cause: failure.GetMessage(), want: "done,done",
 			summary: " has not ended. The saga is stuck until an operator retries it: it is empty.",
 		},
 	} {
@@ -104,7 +106,7 @@ func TestFunctionsAreFoundByShortName(t *testing.T) {
 
 func TestEndedScheduledCallShowsItsCauseAndCountsFromItsDueTime(t *testing.T) {
 	e := history.Ended{Answer: &rkcyv1.Response{Error: &rkcyv1.Error{Message: "failed"}, StaffMessage: "failed: the cause"}}
-	e.ID, _ = protocol.Derive(nil, "call")
+	e.ID, _ = txnstate.Derive(nil, "call")
 	due := e.ID.Time().Add(5 * time.Minute)
 	e.Txn = &rkcyv1.Transaction{Id: e.ID[:], SubmitTimeMs: due.UnixMilli(), EffectiveTimeMs: due.UnixMilli()}
 	for after, want := range map[time.Duration]int64{3 * time.Second: 3000, -time.Minute: 0} {
@@ -117,7 +119,7 @@ func TestEndedScheduledCallShowsItsCauseAndCountsFromItsDueTime(t *testing.T) {
 
 // A scheduled call has no request to be named after.
 func TestSummaryShortensFunctionName(t *testing.T) {
-	got := Summary(&adminv1.TransactionTrace{Function: "shop.v1.Shop.Expire", State: txnlog.StateDelayed})
+	got := Summary(&adminv1.TransactionTrace{Function: "shop.v1.Shop.Expire", State: logreader.StateDelayed})
 	if want := "Expire has not ended; it is delayed."; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}

@@ -11,9 +11,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/ops/checker"
+	"github.com/rocketcycle/rocketcycle/internal/ops/healthcheck"
 	"github.com/rocketcycle/rocketcycle/internal/storage/history"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -58,7 +58,7 @@ type Config struct {
 	// HistoryOff is true if storage.history is 0s.
 	HistoryOff bool
 	// Calls holds the scheduled calls. It is nil if the primary database is not configured.
-	Calls txnlog.Calls
+	Calls logreader.Calls
 	// Primary is the name of the primary storage target.
 	Primary string
 	// Named returns the instances that a search key refers to. It searches the given Concern, or
@@ -77,7 +77,7 @@ type Config struct {
 
 // Database provides access to one storage target.
 type Database struct {
-	checker.Database
+	healthcheck.Database
 	// Primary is set for the target from which processors load instances.
 	Primary bool
 	// Load returns an instance, or nil if the database has no row for it.

@@ -8,8 +8,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/semaphore"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -49,8 +49,8 @@ func (s *sharedLog) acquire(cfg *Config) (log *platformLog, release func(), err 
 		}
 		opened := s.log
 		opened.reader.Log = limitedLog{opened.topics, &s.permits}
-		opened.reader.FindWaits = func(ctx context.Context, id txn.ID) ([]*txnlog.Wait, error) {
-			view := s.waits.view(cfg, func(*txnlog.Wait) *struct{} { return &struct{}{} })
+		opened.reader.FindWaits = func(ctx context.Context, id txn.ID) ([]*logreader.Wait, error) {
+			view := s.waits.view(cfg, func(*logreader.Wait) *struct{} { return &struct{}{} })
 			return view.WaitsOf(ctx, opened.reader, opened.topics, id)
 		}
 	}
@@ -70,12 +70,12 @@ func (s *sharedLog) release() {
 
 // limitedLog holds a permit during each request that a lookup makes to the brokers.
 type limitedLog struct {
-	txnlog.Log
+	logreader.Log
 	permits *readPermits
 }
 
-// Applied implements txnlog.Log.
-func (l limitedLog) Applied(ctx context.Context) (txnlog.Offsets, error) {
+// Applied implements logreader.Log.
+func (l limitedLog) Applied(ctx context.Context) (logreader.Offsets, error) {
 	leave, err := l.permits.enter(ctx)
 	if err != nil {
 		return nil, err
@@ -84,8 +84,8 @@ func (l limitedLog) Applied(ctx context.Context) (txnlog.Offsets, error) {
 	return l.Log.Applied(ctx)
 }
 
-// End implements txnlog.Log.
-func (l limitedLog) End(ctx context.Context, tps []record.TopicPartition) (txnlog.Offsets, error) {
+// End implements logreader.Log.
+func (l limitedLog) End(ctx context.Context, tps []logrecord.TopicPartition) (logreader.Offsets, error) {
 	leave, err := l.permits.enter(ctx)
 	if err != nil {
 		return nil, err
@@ -94,8 +94,8 @@ func (l limitedLog) End(ctx context.Context, tps []record.TopicPartition) (txnlo
 	return l.Log.End(ctx, tps)
 }
 
-// Since implements txnlog.Log.
-func (l limitedLog) Since(ctx context.Context, tps []record.TopicPartition, at time.Time) (txnlog.Offsets, error) {
+// Since implements logreader.Log.
+func (l limitedLog) Since(ctx context.Context, tps []logrecord.TopicPartition, at time.Time) (logreader.Offsets, error) {
 	leave, err := l.permits.enter(ctx)
 	if err != nil {
 		return nil, err
@@ -104,8 +104,8 @@ func (l limitedLog) Since(ctx context.Context, tps []record.TopicPartition, at t
 	return l.Log.Since(ctx, tps, at)
 }
 
-// Read implements txnlog.Log.
-func (l limitedLog) Read(ctx context.Context, from, until txnlog.Offsets, fn func([]record.Record) error) error {
+// Read implements logreader.Log.
+func (l limitedLog) Read(ctx context.Context, from, until logreader.Offsets, fn func([]logrecord.Record) error) error {
 	leave, err := l.permits.enter(ctx)
 	if err != nil {
 		return err
@@ -113,7 +113,7 @@ func (l limitedLog) Read(ctx context.Context, from, until txnlog.Offsets, fn fun
 	defer leave()
 	cost := consumerPrice
 	defer func() { budget.From(ctx).ForLookups().Charge(cost) }()
-	return l.Log.Read(ctx, from, until, func(batch []record.Record) error {
+	return l.Log.Read(ctx, from, until, func(batch []logrecord.Record) error {
 		began := time.Now()
 		err := fn(batch)
 		cost += time.Since(began)

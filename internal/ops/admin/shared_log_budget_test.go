@@ -7,13 +7,13 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
-type oneBatchLog struct{ txnlog.Log }
+type oneBatchLog struct{ logreader.Log }
 
-func (oneBatchLog) Read(_ context.Context, _, _ txnlog.Offsets, fn func([]record.Record) error) error {
+func (oneBatchLog) Read(_ context.Context, _, _ logreader.Offsets, fn func([]logrecord.Record) error) error {
 	return fn(nil)
 }
 
@@ -23,7 +23,7 @@ func TestCostlyLookupsSlowDownWithinBudget(t *testing.T) {
 		ctx, cancel := context.WithTimeout(budget.With(t.Context(), account), time.Minute)
 		defer cancel()
 		log, reads := limitedLog{oneBatchLog{}, &readPermits{}}, 0
-		decode := func([]record.Record) error {
+		decode := func([]logrecord.Record) error {
 			time.Sleep(time.Second)
 			return nil
 		}

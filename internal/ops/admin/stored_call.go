@@ -9,8 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
@@ -30,7 +30,7 @@ var errNoCalls = errors.New("this lacks the scheduled calls that are only in the
 // callPosition is a place in the list of all stored calls. The zero value is its beginning.
 type callPosition struct {
 	concern string
-	order   protocol.CallOrder
+	order   txnstate.CallOrder
 }
 
 // callPageFormat is the format of a page token that holds a callPosition. Other tokens are plain numbers.
@@ -48,16 +48,16 @@ func parseCallToken(token string) (p callPosition, ok bool) {
 // callList reads the stored calls that match a filter, by Concern and due time. It serves one request.
 type callList struct {
 	types  Types
-	reader txnlog.Reader
+	reader logreader.Reader
 	filter *adminv1.ListTransactionsRequest
 	// listed is the set of IDs of the calls that are in the state topics, and must not appear again.
 	listed map[string]bool
 	// changes is nil until the first query.
-	changes txnlog.CallChanges
+	changes logreader.CallChanges
 
 	// concerns lists the Concerns that have calls left to read, and from is the position in the first of them.
 	concerns []string
-	from     protocol.CallOrder
+	from     txnstate.CallOrder
 	// estimate is the number of matches on all pages, or 0 if the totals of the database do not tell.
 	estimate int
 }
@@ -68,7 +68,7 @@ func (l *platformLog) openCalls(
 	ctx context.Context, filter *adminv1.ListTransactionsRequest, waits []*adminv1.WaitingTransaction, at callPosition,
 ) (*callList, error) {
 	c := &callList{types: l.cfg.Types, reader: l.reader, filter: filter, listed: map[string]bool{}}
-	delayed := len(filter.GetStates()) == 0 || slices.Contains(filter.GetStates(), txnlog.StateDelayed)
+	delayed := len(filter.GetStates()) == 0 || slices.Contains(filter.GetStates(), logreader.StateDelayed)
 	if !delayed || filter.GetError() != "" { // no stored call can match
 		return c, nil
 	}
@@ -147,7 +147,7 @@ func (c *callList) read(ctx context.Context, n int) (found []*adminv1.WaitingTra
 				return nil, err
 			}
 		}
-		rows, err := c.reader.Calls.LoadCalls(ctx, protocol.CallQuery{
+		rows, err := c.reader.Calls.LoadCalls(ctx, txnstate.CallQuery{
 			Concern: c.concerns[0], Key: c.filter.GetKey(), From: c.from, Limit: MaxPage, MaxBytes: callQueryBytes,
 		})
 		if err != nil {
@@ -155,7 +155,7 @@ func (c *callList) read(ctx context.Context, n int) (found []*adminv1.WaitingTra
 			return found, errNoCalls
 		}
 		if len(rows) == 0 {
-			c.concerns, c.from = c.concerns[1:], protocol.CallOrder{}
+			c.concerns, c.from = c.concerns[1:], txnstate.CallOrder{}
 			continue
 		}
 		queries++
@@ -177,7 +177,7 @@ func (c *callList) read(ctx context.Context, n int) (found []*adminv1.WaitingTra
 }
 
 // match converts a row of the current Concern, or returns nil if the list omits it.
-func (c *callList) match(row protocol.StoredCall) (match *adminv1.WaitingTransaction, err error) {
+func (c *callList) match(row txnstate.StoredCall) (match *adminv1.WaitingTransaction, err error) {
 	w, err := c.reader.Log.Layout().StoredWait(row)
 	if err != nil {
 		return nil, err

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -28,8 +28,8 @@ const (
 // a saga that has failed, and is running its compensations or is stuck in one.
 func Outcomes(calls []*rkcyv1.Step, state string, saga, undoing bool) []string {
 	out := make([]string, len(calls))
-	failed := undoing || state == txnlog.StateAborted
-	waits := state == txnlog.StateSleeping || state == txnlog.StateAwaiting
+	failed := undoing || state == logreader.StateAborted
+	waits := state == logreader.StateSleeping || state == logreader.StateAwaiting
 	for i, s := range calls {
 		switch r, began := s.GetResult(), s.GetWait().GetUntilMs() != 0; {
 		case waits && began && i == len(calls)-1:
@@ -43,7 +43,7 @@ func Outcomes(calls []*rkcyv1.Step, state string, saga, undoing bool) []string {
 			out[i] = stepFailed
 		case !saga && failed:
 			out[i] = stepWithoutEffect
-		case !saga && state != txnlog.StateCommitted: // the result is provisional
+		case !saga && state != logreader.StateCommitted: // the result is provisional
 		case !failed, began, s.GetAccess() == rkcyv1.Access_ACCESS_READ && s.GetCompensation() == "":
 			out[i] = stepDone
 		default:
@@ -67,16 +67,16 @@ func Summary(t *adminv1.TransactionTrace) string {
 		what += ", requested by " + t.GetCaller() + ","
 	}
 	switch t.GetState() {
-	case txnlog.StateCommitted:
+	case logreader.StateCommitted:
 		if original := t.GetOriginalTxnId(); original != "" {
 			return what + " repeated the idempotency key of transaction " + original + " and had no effect of its own."
 		}
 		return what + " took effect on " + count(countWritten(t), "instance") + "."
-	case txnlog.StateUnknown:
+	case logreader.StateUnknown:
 		return what + ": the outcome is not known. It has expired, or the transaction is in transit."
-	case txnlog.StateAborted:
+	case logreader.StateAborted:
 		return what + describeFailure(t)
-	case txnlog.StateStuck:
+	case logreader.StateStuck:
 		text := what + " has not ended."
 		if t.GetError() != nil && t.GetError().GetMessage() != t.GetCause() { // otherwise the saga is not being undone
 			text = what + describeFailure(t)
@@ -86,9 +86,9 @@ func Summary(t *adminv1.TransactionTrace) string {
 	text := what + " has not ended; it is " + t.GetState()
 	for _, s := range t.GetSteps() {
 		switch until := timeText(s.GetUntilMs()); s.GetOutcome() {
-		case txnlog.StateSleeping:
+		case logreader.StateSleeping:
 			text += " until " + until
-		case txnlog.StateAwaiting:
+		case logreader.StateAwaiting:
 			text += " a change of " + s.GetConcern() + " " + strconv.Quote(s.GetKey()) + " until " + until
 		}
 	}

@@ -11,11 +11,11 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/record/order"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord/order"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -59,7 +59,7 @@ func (s *transactionAPI) TraceTransaction(ctx context.Context, in *adminv1.Trace
 
 // tracedChange is the effect of an isolated transaction, or of one step or compensation of a saga, on one instance.
 type tracedChange struct {
-	at            txnlog.Location
+	at            logreader.Location
 	before, after *rkcyv1.Instance
 	unknown       bool
 	// created is true if no instance had the key before.
@@ -81,13 +81,13 @@ type tracer struct {
 	cfg     *Config
 	id      txn.ID
 	state   string
-	records []record.Record
+	records []logrecord.Record
 	// truncated is true if the log may have more records of the transaction.
 	truncated bool
 	txn       *rkcyv1.Transaction
 	// latest is the most advanced visit in the records, or nil.
 	latest  *rkcyv1.Visit
-	outcome txnlog.Outcome
+	outcome logreader.Outcome
 	changes map[instance][]*tracedChange
 	calls   string // description of the most recent external call
 	// outline is true if the calls come from an outcome record without their payloads and results.
@@ -105,9 +105,9 @@ const (
 
 // ranges returns the parts of the log in which to look for the transaction's records: the beginning of its life and,
 // if it has ended, the end. A transaction can live for months, so the cost must not depend on its age.
-func (t *tracer) ranges(ctx context.Context, reader txnlog.Reader) (head, tail txnlog.Range, err error) {
+func (t *tracer) ranges(ctx context.Context, reader logreader.Reader) (head, tail logreader.Range, err error) {
 	layout, start := reader.Log.Layout(), t.id.Time().Add(-traceMargin)
-	t.truncated = slices.ContainsFunc(layout.Retired, func(r txnlog.Retired) bool { return r.Until.After(start) }) // they are not read
+	t.truncated = slices.ContainsFunc(layout.Retired, func(r logreader.Retired) bool { return r.Until.After(start) }) // they are not read
 	tps := layout.Partitions()
 	life, err := reader.Since(ctx, tps, start)
 	ending := life.Until
@@ -119,7 +119,8 @@ func (t *tracer) ranges(ctx context.Context, reader txnlog.Reader) (head, tail t
 	if err != nil {
 		return head, tail, err
 	}
-	head, tail = txnlog.Range{From: life.From, Until: txnlog.Offsets{}}, txnlog.Range{From: txnlog.Offsets{}, Until: txnlog.Offsets{}}
+	head, tail = logreader.Range{From: life.From, Until: logreader.Offsets{}},
+		logreader.Range{From: logreader.Offsets{}, Until: logreader.Offsets{}}
 	for tp, end := range life.Until {
 		head.Until[tp] = min(end, head.From[tp]+traceOffsets)
 		tail.From[tp] = max(head.Until[tp], ending[tp])
@@ -130,17 +131,17 @@ func (t *tracer) ranges(ctx context.Context, reader txnlog.Reader) (head, tail t
 }
 
 // readRecords finds the transaction's records in the log, without duplicates.
-func (t *tracer) readRecords(ctx context.Context, reader txnlog.Reader) error {
+func (t *tracer) readRecords(ctx context.Context, reader logreader.Reader) error {
 	head, tail, err := t.ranges(ctx, reader)
 	if err != nil {
 		return err
 	}
 	id, decoder, layout := t.id.String(), NewDecoder(t.cfg.Types), reader.Log.Layout()
 	broadcast := map[string]bool{} // every partition has a record of an operator's request
-	for _, part := range []txnlog.Range{head, tail} {
+	for _, part := range []logreader.Range{head, tail} {
 		var once order.Once
-		err := reader.Scan(ctx, part, func(r *record.Record) error {
-			if layout.Topic(r.Topic).Kind != txnlog.KindState && !once.Take(r) ||
+		err := reader.Scan(ctx, part, func(r *logrecord.Record) error {
+			if layout.Topic(r.Topic).Kind != logreader.KindState && !once.Take(r) ||
 				!bytes.Contains(r.Value, t.id[:]) && !bytes.Contains(r.Key, t.id[:]) {
 				return nil
 			}
@@ -159,7 +160,7 @@ func (t *tracer) readRecords(ctx context.Context, reader txnlog.Reader) error {
 	}
 	// Order causes before effects: sort records of the same millisecond by the order in which a
 	// transaction passes through the topics.
-	slices.SortStableFunc(t.records, func(a, b record.Record) int {
+	slices.SortStableFunc(t.records, func(a, b logrecord.Record) int {
 		return cmp.Or(quantity.FloorTime(a.Time).Compare(quantity.FloorTime(b.Time)),
 			cmp.Compare(layout.Topic(a.Topic).Kind, layout.Topic(b.Topic).Kind),
 			cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition), cmp.Compare(a.Offset, b.Offset))
@@ -171,15 +172,15 @@ func (t *tracer) readRecords(ctx context.Context, reader txnlog.Reader) error {
 }
 
 // take extracts the transaction and its changes from a record.
-func (t *tracer) take(topic txnlog.Topic, r *record.Record) {
-	if topic.Kind == txnlog.KindState {
+func (t *tracer) take(topic logreader.Topic, r *logrecord.Record) {
+	if topic.Kind == logreader.KindState {
 		m := &rkcyv1.StateRecord{}
 		if proto.Unmarshal(r.Value, m) == nil {
 			t.suspended(m.GetSuspendedVisit())
 		}
 		return
 	}
-	e, err := txnlog.Decode(topic.Kind, r)
+	e, err := logreader.Decode(topic.Kind, r)
 	switch {
 	case err != nil: // a malformed record adds nothing
 	case e.Visit != nil:
@@ -210,12 +211,12 @@ func (t *tracer) visit(v *rkcyv1.Visit) {
 // made returns the calls that the transaction is known to have made. For a single command, that includes the command
 // itself before it has run.
 func (t *tracer) made() []*rkcyv1.Step {
-	calls := protocol.Calls(t.latest)
-	if protocol.IsWaiting(t.latest) && protocol.Unit(t.latest).GetResult().GetError().GetCode() == errcode.NotFound {
-		protocol.Unit(t.latest).Result = nil // the step has not failed, but waits until the instance exists
+	calls := txnstate.Calls(t.latest)
+	if txnstate.IsWaiting(t.latest) && txnstate.Unit(t.latest).GetResult().GetError().GetCode() == errcode.NotFound {
+		txnstate.Unit(t.latest).Result = nil // the step has not failed, but waits until the instance exists
 	}
 	if r := t.outcome.Response; t.outcome.Rank().Final() || r != nil && r.GetSagaAttempt() > t.latest.GetAttempt() {
-		if reported, _ := protocol.ResponseCalls(t.txn, r); len(reported) > 0 { // otherwise they were erased or too large
+		if reported, _ := txnstate.ResponseCalls(t.txn, r); len(reported) > 0 { // otherwise they were erased or too large
 			calls, t.outline = reported, r.GetOutline()
 		}
 	}
@@ -266,7 +267,7 @@ func (c *tracedChange) findBefore(ctx context.Context, reader *kafka.Reader, key
 	var newest order.Newest
 	for _, back := range []int64{200, lookBack} {
 		from := max(c.at.Offset-back, 0)
-		if _, err := reader.ReadUntil(ctx, c.at.TopicPartition, from, end, func(r record.Record) error {
+		if _, err := reader.ReadUntil(ctx, c.at.TopicPartition, from, end, func(r logrecord.Record) error {
 			own := &rkcyv1.Change{}
 			if string(r.Key) == key && (r.Sequence == 0 || r.Sequence < c.number) && newest.Take(&r) &&
 				proto.Unmarshal(r.Value, own) == nil {
@@ -288,7 +289,7 @@ func (c *tracedChange) findBefore(ctx context.Context, reader *kafka.Reader, key
 func (t *tracer) result() *adminv1.TransactionTrace {
 	out := &adminv1.TransactionTrace{
 		TxnId: t.id.String(), State: t.state, SubmittedMs: ms(t.id.Time()), DeadlineMs: t.txn.GetDeadlineMs(),
-		NotBeforeMs: protocol.DueMs(t.txn), Attempts: max(t.outcome.Response.GetAttempts(), t.latest.GetAttempt()),
+		NotBeforeMs: txnstate.DueMs(t.txn), Attempts: max(t.outcome.Response.GetAttempts(), t.latest.GetAttempt()),
 		OriginalTxnId: originalOf(t.outcome.Response), IdempotencyKey: t.txn.GetIdempotency().GetKey(),
 		TraceId:   traceID(t.txn.GetHeaders()[txnctx.HeaderTraceparent]),
 		Truncated: t.truncated,
@@ -302,7 +303,7 @@ func (t *tracer) result() *adminv1.TransactionTrace {
 		out.Attempts = 1
 	}
 	out.Summary = Summary(out)
-	if out.GetState() == txnlog.StateCalling {
+	if out.GetState() == logreader.StateCalling {
 		out.Summary += " It calls another service: " + t.calls + "."
 	}
 	decoder := NewDecoder(t.cfg.Types)
@@ -315,22 +316,22 @@ func (t *tracer) result() *adminv1.TransactionTrace {
 // describeCalls fills in the function of a trace, its outcome and its steps.
 func (t *tracer) describeCalls(out *adminv1.TransactionTrace) {
 	types, call, r, saga := t.cfg.Types, t.txn.GetCall(), t.outcome.Response, t.latest.GetSaga()
-	out.Function, out.Saga = cmp.Or(call.GetFunction(), r.GetFunction()), protocol.IsSaga(t.txn)
+	out.Function, out.Saga = cmp.Or(call.GetFunction(), r.GetFunction()), txnstate.IsSaga(t.txn)
 	hasPayload := len(call.GetPayload()) > 0 || call.GetOmittedPayloadBytes() > 0
 	if hasPayload && call.GetFunction() != "" {
 		out.Payload = Tree(types.Payload(call))
 	}
 	undoing := false
 	switch details := r.GetError().GetDetails(); {
-	case out.GetState() == txnlog.StateCommitted:
+	case out.GetState() == logreader.StateCommitted:
 		if r.GetFunction() != "" { // an erased response has none
-			out.Response = Tree(types.Result(txnlog.CallOf(r), &rkcyv1.StepResult{Value: r.GetValue()}))
+			out.Response = Tree(types.Result(logreader.CallOf(r), &rkcyv1.StepResult{Value: r.GetValue()}))
 		}
-	case out.GetState() == txnlog.StateAborted:
-		out.Error = protocol.StaffError(r)
-	case out.GetState() == txnlog.StateStuck && r.GetError() != nil && r.GetSagaAttempt() >= t.latest.GetAttempt(),
+	case out.GetState() == logreader.StateAborted:
+		out.Error = txnstate.StaffError(r)
+	case out.GetState() == logreader.StateStuck && r.GetError() != nil && r.GetSagaAttempt() >= t.latest.GetAttempt(),
 		len(r.GetOriginalTxnId()) > 0:
-		out.Error = protocol.StaffError(r)
+		out.Error = txnstate.StaffError(r)
 		undoing = details[errdetail.Saga] != errdetail.SagaStuck || details[errdetail.CompensationError] != ""
 		out.Cause = out.GetError().GetMessage()
 		if undoing {
@@ -340,7 +341,7 @@ func (t *tracer) describeCalls(out *adminv1.TransactionTrace) {
 			out.Cause = cmp.Or(saga.GetCause(), out.GetCause())
 		}
 	default: // the stuck response has expired, or the saga has continued since
-		out.Error, out.Cause, undoing = saga.GetUndo(), saga.GetCause(), protocol.Undoing(t.latest) && !saga.GetUndoStep()
+		out.Error, out.Cause, undoing = saga.GetUndo(), saga.GetCause(), txnstate.Undoing(t.latest) && !saga.GetUndoStep()
 	}
 	calls := t.made()
 	writes := map[instance][]write{}
@@ -405,7 +406,7 @@ func (t *tracer) step(s *rkcyv1.Step, last map[instance]write) *adminv1.TracedSt
 		out.Access = "read"
 	}
 	if s.GetCommand() != "" && s.GetAccess() != rkcyv1.Access_ACCESS_READ && out.GetError() == nil &&
-		(s.GetResult() != nil || !protocol.IsSaga(t.txn)) {
+		(s.GetResult() != nil || !txnstate.IsSaga(t.txn)) {
 		last[instance{s.GetConcern(), s.GetKey()}] = write{out, s.GetResult().GetVersion()}
 	}
 	if out.GetError() != nil { // its calls had no effect

@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -34,14 +34,14 @@ func traceOf(t *testing.T, s *Service, v *rkcyv1.Visit) *adminv1.TransactionTrac
 func TestTraceOfAggregatedRecord(t *testing.T) {
 	l := newFixture(t)
 	visits := []*rkcyv1.Visit{firstVisit("k0"), firstVisit("k1"), firstVisit("k2")}
-	var records []record.Record
+	var records []logrecord.Record
 	for _, v := range visits {
 		value := marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})
-		records = append(records, record.Record{
+		records = append(records, logrecord.Record{
 			Topic: l.names.ProcessTopic("thing"), Key: v.GetTxn().GetId(), Value: value, Aggregatable: true,
 		})
 	}
-	last, err := l.producer.Deliver(t.Context(), record.Aggregate(records)).Wait(t.Context())
+	last, err := l.producer.Deliver(t.Context(), logrecord.Aggregate(records)).Wait(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -52,7 +52,7 @@ func TestTraceOfAggregatedRecord(t *testing.T) {
 	}
 	for _, v := range visits {
 		got := traceOf(t, l.Service, v)
-		if len(got.GetRecords()) != 1 || got.GetRecords()[0].GetTxnId() != got.GetTxnId() || got.GetState() != txnlog.StateUnknown ||
+		if len(got.GetRecords()) != 1 || got.GetRecords()[0].GetTxnId() != got.GetTxnId() || got.GetState() != logreader.StateUnknown ||
 			len(got.GetSteps()) != 1 || got.GetSteps()[0].GetKey() != v.GetTxn().GetCall().GetKey() {
 			t.Errorf("the trace of %s is %v", v.GetTxn().GetCall().GetKey(), got)
 		}
@@ -63,15 +63,15 @@ func TestTraceOfAggregatedRecord(t *testing.T) {
 func TestTraceOfWaitingTransactionInBusyLog(t *testing.T) {
 	l, v := newFixture(t), firstVisit("k")
 	topic := l.names.StateTopic("thing")
-	records := slices.Repeat([]record.Record{{Topic: topic, Key: []byte("other")}}, traceOffsets)
+	records := slices.Repeat([]logrecord.Record{{Topic: topic, Key: []byte("other")}}, traceOffsets)
 	suspended := &rkcyv1.SuspendedVisit{Visit: v, Key: "k", DueMs: 1, Call: &rkcyv1.CallState{SinceMs: 1, Failed: 2, Error: "busy"}}
 	value := marshal(t, &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: suspended}})
-	records = append(records, record.Record{Topic: topic, Key: []byte("t-calls"), Value: value})
+	records = append(records, logrecord.Record{Topic: topic, Key: []byte("t-calls"), Value: value})
 	if _, err := l.producer.Deliver(t.Context(), records).Wait(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	got := traceOf(t, l.Service, v)
-	if got.GetState() != txnlog.StateCalling || !got.GetTruncated() || len(got.GetRecords()) > 0 ||
+	if got.GetState() != logreader.StateCalling || !got.GetTruncated() || len(got.GetRecords()) > 0 ||
 		!strings.HasSuffix(got.GetSummary(), "since 1970-01-01T00:00:00Z, 2 calls have failed, most recently with: busy.") {
 		t.Errorf("%v", got)
 	}

@@ -8,8 +8,8 @@ import (
 	"strings"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -39,17 +39,17 @@ type TransactionService struct {
 
 // GetTransaction implements adminv1.TransactionServiceServer.
 func (s *TransactionService) GetTransaction(ctx context.Context, in *adminv1.GetTransactionRequest) (*adminv1.TransactionStatus, error) {
-	return s.serve(ctx, in.GetId(), throughStuckRepeat(func(id txn.ID) (*txnlog.Transaction, error) {
+	return s.serve(ctx, in.GetId(), throughStuckRepeat(func(id txn.ID) (*logreader.Transaction, error) {
 		return s.Platform.withLog(ctx, id, (*platformLog).find)
 	}))
 }
 
 // throughStuckRepeat makes find return the original saga for a repeat whose response says that the saga is stuck. The
 // repeat gets no further response when an operator lets the saga continue.
-func throughStuckRepeat(find func(txn.ID) (*txnlog.Transaction, error)) func(txn.ID) (*txnlog.Transaction, error) {
-	return func(id txn.ID) (*txnlog.Transaction, error) {
+func throughStuckRepeat(find func(txn.ID) (*logreader.Transaction, error)) func(txn.ID) (*logreader.Transaction, error) {
+	return func(id txn.ID) (*logreader.Transaction, error) {
 		t, err := find(id)
-		if err != nil || t.Outcome.Rank() != txnlog.RankStuck || len(t.Outcome.Response.GetOriginalTxnId()) != len(id) {
+		if err != nil || t.Outcome.Rank() != logreader.RankStuck || len(t.Outcome.Response.GetOriginalTxnId()) != len(id) {
 			return t, err
 		}
 		return find(txn.ID(t.Outcome.Response.GetOriginalTxnId()))
@@ -58,14 +58,14 @@ func throughStuckRepeat(find func(txn.ID) (*txnlog.Transaction, error)) func(txn
 
 // WaitTransaction implements adminv1.TransactionServiceServer.
 func (s *TransactionService) WaitTransaction(ctx context.Context, in *adminv1.WaitTransactionRequest) (*adminv1.TransactionStatus, error) {
-	out, err := s.serve(ctx, in.GetId(), throughStuckRepeat(func(id txn.ID) (*txnlog.Transaction, error) {
+	out, err := s.serve(ctx, in.GetId(), throughStuckRepeat(func(id txn.ID) (*logreader.Transaction, error) {
 		return s.Platform.withLog(ctx, id, (*platformLog).await)
 	}))
 	// Clients repeat the call while the transaction is unknown, so tell them when to stop.
 	if id, _ := txn.ParseID(in.GetId()); out.GetState() == adminv1.TransactionStatus_STATE_UNKNOWN && mayHaveExpired(id) {
 		return nil, txn.Errorf(errcode.NotFound, "transaction %s was not found, and its ID is more than %v old: its outcome has expired, "+
 			"it has not started yet, or it was never submitted; read its instances to see whether it took effect",
-			id, txnlog.OutcomeRetention)
+			id, logreader.OutcomeRetention)
 	}
 	return out, err
 }
@@ -74,7 +74,7 @@ func (s *TransactionService) WaitTransaction(ctx context.Context, in *adminv1.Wa
 func (s *TransactionService) CancelTransaction(
 	ctx context.Context, in *adminv1.CancelTransactionRequest,
 ) (*adminv1.TransactionStatus, error) {
-	return s.serve(ctx, in.GetId(), func(id txn.ID) (*txnlog.Transaction, error) {
+	return s.serve(ctx, in.GetId(), func(id txn.ID) (*logreader.Transaction, error) {
 		if in.GetForce() {
 			return s.audited(ctx, id, in, "abandon", (*platformLog).abandon)
 		}
@@ -86,14 +86,14 @@ func (s *TransactionService) CancelTransaction(
 func (s *TransactionService) RetryTransaction(
 	ctx context.Context, in *adminv1.RetryTransactionRequest,
 ) (*adminv1.TransactionStatus, error) {
-	return s.serve(ctx, in.GetId(), func(id txn.ID) (*txnlog.Transaction, error) {
+	return s.serve(ctx, in.GetId(), func(id txn.ID) (*logreader.Transaction, error) {
 		return s.audited(ctx, id, in, "retry", (*platformLog).retry)
 	})
 }
 
 // serve calls find with the request's transaction ID, and converts the result to a status.
 func (s *TransactionService) serve(
-	ctx context.Context, rawID string, find func(txn.ID) (*txnlog.Transaction, error),
+	ctx context.Context, rawID string, find func(txn.ID) (*logreader.Transaction, error),
 ) (*adminv1.TransactionStatus, error) {
 	id, err := txn.ParseID(rawID)
 	if err != nil {
@@ -108,7 +108,7 @@ func (s *TransactionService) serve(
 	}
 	response := t.Outcome.Response
 	out := &adminv1.TransactionStatus{
-		Id: id.String(), State: statusState(t.State()), Error: protocol.StaffError(response), Attempts: response.GetAttempts(),
+		Id: id.String(), State: statusState(t.State()), Error: txnstate.StaffError(response), Attempts: response.GetAttempts(),
 		At: s.Platform.Types.describeWaits(slices.Collect(maps.Values(t.Waits))),
 	}
 	out.Function, out.OriginalTxnId = response.GetFunction(), originalOf(response)
@@ -120,7 +120,7 @@ func (s *TransactionService) serve(
 	}
 	switch out.GetState() {
 	case adminv1.TransactionStatus_STATE_COMMITTED:
-		out.Response, out.Version = txnlog.Typed(s.Platform.Types.ResultName(txnlog.CallOf(response)), response.GetValue()),
+		out.Response, out.Version = logreader.Typed(s.Platform.Types.ResultName(logreader.CallOf(response)), response.GetValue()),
 			response.GetVersion()
 	case adminv1.TransactionStatus_STATE_RUNNING, adminv1.TransactionStatus_STATE_DELAYED,
 		adminv1.TransactionStatus_STATE_SLEEPING, adminv1.TransactionStatus_STATE_AWAITING:
@@ -132,17 +132,17 @@ func (s *TransactionService) serve(
 
 // originalOf returns the ID of the transaction whose idempotency key the transaction of r has repeated, or "".
 func originalOf(r *rkcyv1.Response) string {
-	if id, err := protocol.IDFromBytes(r.GetOriginalTxnId()); err == nil {
+	if id, err := txnstate.IDFromBytes(r.GetOriginalTxnId()); err == nil {
 		return id.String()
 	}
 	return ""
 }
 
 // transactionFunc looks up or acts on a transaction, and returns its state afterwards.
-type transactionFunc func(*platformLog, context.Context, txn.ID) (*txnlog.Transaction, error)
+type transactionFunc func(*platformLog, context.Context, txn.ID) (*logreader.Transaction, error)
 
 // withLog calls fn with the shared log.
-func (s *transactionAPI) withLog(ctx context.Context, id txn.ID, fn transactionFunc) (*txnlog.Transaction, error) {
+func (s *transactionAPI) withLog(ctx context.Context, id txn.ID, fn transactionFunc) (*logreader.Transaction, error) {
 	log, release, err := s.shared.acquire(s.Config)
 	if err != nil {
 		return nil, err
@@ -154,7 +154,7 @@ func (s *transactionAPI) withLog(ctx context.Context, id txn.ID, fn transactionF
 // audited runs fn and records it in the audit log.
 func (s *TransactionService) audited(
 	ctx context.Context, id txn.ID, in interface{ GetReason() string }, action string, fn transactionFunc,
-) (*txnlog.Transaction, error) {
+) (*logreader.Transaction, error) {
 	if err := checkReasonLength(in); err != nil {
 		return nil, err
 	}
@@ -174,19 +174,19 @@ func (s *TransactionService) audited(
 // TransactionStatus.
 func statusState(state string) adminv1.TransactionStatus_State {
 	switch state {
-	case txnlog.StateUnknown:
+	case logreader.StateUnknown:
 		return adminv1.TransactionStatus_STATE_UNKNOWN
-	case txnlog.StateDelayed:
+	case logreader.StateDelayed:
 		return adminv1.TransactionStatus_STATE_DELAYED
-	case txnlog.StateSleeping:
+	case logreader.StateSleeping:
 		return adminv1.TransactionStatus_STATE_SLEEPING
-	case txnlog.StateAwaiting:
+	case logreader.StateAwaiting:
 		return adminv1.TransactionStatus_STATE_AWAITING
-	case txnlog.StateStuck:
+	case logreader.StateStuck:
 		return adminv1.TransactionStatus_STATE_STUCK
-	case txnlog.StateCommitted:
+	case logreader.StateCommitted:
 		return adminv1.TransactionStatus_STATE_COMMITTED
-	case txnlog.StateAborted:
+	case logreader.StateAborted:
 		return adminv1.TransactionStatus_STATE_ABORTED
 	}
 	return adminv1.TransactionStatus_STATE_RUNNING

@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -28,13 +28,13 @@ const (
 
 // find looks up a transaction. A reply can arrive before the outcome record is in the log, so find waits briefly
 // before it reports a new transaction as unknown.
-func (l *platformLog) find(ctx context.Context, id txn.ID) (*txnlog.Transaction, error) {
+func (l *platformLog) find(ctx context.Context, id txn.ID) (*logreader.Transaction, error) {
 	lookup, err := l.reader.Lookup(ctx, id)
 	if err != nil {
 		return nil, err
 	}
 	t, err := lookup.Transaction(ctx)
-	if err != nil || t.State() != txnlog.StateUnknown || time.Since(id.Time()).Abs() > txnlog.ClockSkew {
+	if err != nil || t.State() != logreader.StateUnknown || time.Since(id.Time()).Abs() > logreader.ClockSkew {
 		return t, err
 	}
 	wait, cancel := l.waitContext(ctx)
@@ -49,13 +49,13 @@ func (l *platformLog) find(ctx context.Context, id txn.ID) (*txnlog.Transaction,
 
 // await waits until a transaction has ended or is stuck. If neither happens, it returns the
 // transaction in its current state shortly before the deadline of ctx.
-func (l *platformLog) await(ctx context.Context, id txn.ID) (*txnlog.Transaction, error) {
+func (l *platformLog) await(ctx context.Context, id txn.ID) (*logreader.Transaction, error) {
 	lookup, err := l.reader.Lookup(ctx, id)
 	if err != nil {
 		return nil, err
 	}
 	if mayHaveExpired(id) {
-		if t, err := lookup.Transaction(ctx); err != nil || t.Ended() || t.State() == txnlog.StateStuck {
+		if t, err := lookup.Transaction(ctx); err != nil || t.Ended() || t.State() == logreader.StateStuck {
 			return t, err
 		}
 	}
@@ -65,7 +65,7 @@ func (l *platformLog) await(ctx context.Context, id txn.ID) (*txnlog.Transaction
 }
 
 // mayHaveExpired reports whether a transaction is so old that only the history may have its outcome.
-func mayHaveExpired(id txn.ID) bool { return time.Since(id.Time()) > txnlog.OutcomeRetention }
+func mayHaveExpired(id txn.ID) bool { return time.Since(id.Time()) > logreader.OutcomeRetention }
 
 // waitContext returns a context that expires before ctx, leaving enough time to read the state
 // topics afterward, and after maxWait at the latest.
@@ -84,7 +84,7 @@ func (l *platformLog) waitContext(ctx context.Context) (context.Context, context
 // awaitEnd waits until the transaction has ended or is a stuck saga, and returns it. The second context,
 // wait, limits the waiting: once it is done, awaitEnd returns the transaction in its current state. ctx
 // bounds the reads of the log, and should outlast wait.
-func awaitEnd(ctx, wait context.Context, lookup *txnlog.Lookup) (*txnlog.Transaction, error) {
+func awaitEnd(ctx, wait context.Context, lookup *logreader.Lookup) (*logreader.Transaction, error) {
 	if lookup.Outcome().Response == nil {
 		if err := lookup.Await(wait); err != nil {
 			return nil, err
@@ -94,7 +94,7 @@ func awaitEnd(ctx, wait context.Context, lookup *txnlog.Lookup) (*txnlog.Transac
 	for {
 		last := wait.Err() != nil
 		t, err := lookup.Transaction(ctx)
-		if err != nil || last || t.Ended() || t.State() == txnlog.StateStuck {
+		if err != nil || last || t.Ended() || t.State() == logreader.StateStuck {
 			return t, err
 		}
 		// The response says that the saga is stuck, but the state topic does not. Either the saga
@@ -105,16 +105,16 @@ func awaitEnd(ctx, wait context.Context, lookup *txnlog.Lookup) (*txnlog.Transac
 
 // cancel asks every partition to reject a transaction, and waits for its outcome. The transaction
 // may still commit if the cancel arrives too late.
-func (l *platformLog) cancel(ctx context.Context, id txn.ID) (*txnlog.Transaction, error) {
+func (l *platformLog) cancel(ctx context.Context, id txn.ID) (*logreader.Transaction, error) {
 	lookup, err := l.reader.Lookup(ctx, id)
 	if err != nil {
 		return nil, err
 	}
 	// A stuck response does not end a saga, which may have continued since.
-	if r := lookup.Outcome().Response; txnlog.RankOf(r).Final() || len(r.GetOriginalTxnId()) > 0 {
+	if r := lookup.Outcome().Response; logreader.RankOf(r).Final() || len(r.GetOriginalTxnId()) > 0 {
 		// A scheduled call whose visit is invalid aborts without its claim. Its holder then blocks the
 		// later calls of its instance until it is cancelled.
-		if protocol.WasScheduled(id) && r.GetError() != nil {
+		if txnstate.WasScheduled(id) && r.GetError() != nil {
 			if err := l.broadcastCancel(ctx, id, time.Now()); err != nil {
 				return nil, err
 			}
@@ -149,9 +149,9 @@ func (l *platformLog) cancel(ctx context.Context, id txn.ID) (*txnlog.Transactio
 }
 
 // stuckVisit returns the visit at which t is stuck, or nil.
-func stuckVisit(t *txnlog.Transaction) *rkcyv1.Visit {
+func stuckVisit(t *logreader.Transaction) *rkcyv1.Visit {
 	for _, w := range t.Waits {
-		if w.State == txnlog.StateStuck {
+		if w.State == logreader.StateStuck {
 			return w.Record.GetSuspendedVisit().GetVisit()
 		}
 	}
@@ -159,30 +159,30 @@ func stuckVisit(t *txnlog.Transaction) *rkcyv1.Visit {
 }
 
 // ignoresCancel reports whether t is a saga that has halted, or is stuck in a compensation.
-func ignoresCancel(t *txnlog.Transaction) bool {
+func ignoresCancel(t *logreader.Transaction) bool {
 	v := stuckVisit(t)
-	return protocol.Undoing(v) || protocol.IsHalted(v)
+	return txnstate.Undoing(v) || txnstate.IsHalted(v)
 }
 
 // retry resumes a stuck saga and waits for its next response.
-func (l *platformLog) retry(ctx context.Context, id txn.ID) (*txnlog.Transaction, error) {
+func (l *platformLog) retry(ctx context.Context, id txn.ID) (*logreader.Transaction, error) {
 	return l.unstick(ctx, id, false)
 }
 
 // abandon undoes as much as possible of a stuck saga and waits for its next response.
-func (l *platformLog) abandon(ctx context.Context, id txn.ID) (*txnlog.Transaction, error) {
+func (l *platformLog) abandon(ctx context.Context, id txn.ID) (*logreader.Transaction, error) {
 	return l.unstick(ctx, id, true)
 }
 
 // unstick implements retry and abandon. It returns an error with errcode.FailedPrecondition if the transaction is not
 // stuck.
-func (l *platformLog) unstick(ctx context.Context, id txn.ID, abandon bool) (*txnlog.Transaction, error) {
+func (l *platformLog) unstick(ctx context.Context, id txn.ID, abandon bool) (*logreader.Transaction, error) {
 	lookup, err := l.reader.Lookup(ctx, id)
 	if err != nil {
 		return nil, err
 	}
 	t, err := lookup.Transaction(ctx)
-	if err == nil && t.Outcome.Rank() == txnlog.RankStuck && t.State() != txnlog.StateStuck {
+	if err == nil && t.Outcome.Rank() == logreader.RankStuck && t.State() != logreader.StateStuck {
 		// The state topic shows a stuck saga only after the next checkpoint.
 		soon, cancel := context.WithTimeout(ctx, stuckRecordTimeout)
 		defer cancel()
@@ -191,12 +191,12 @@ func (l *platformLog) unstick(ctx context.Context, id txn.ID, abandon bool) (*tx
 	if err != nil {
 		return nil, err
 	}
-	if original, err := protocol.IDFromBytes(t.Outcome.Response.GetOriginalTxnId()); err == nil && t.State() == txnlog.StateStuck {
+	if original, err := txnstate.IDFromBytes(t.Outcome.Response.GetOriginalTxnId()); err == nil && t.State() == logreader.StateStuck {
 		return nil, txn.Errorf(errcode.FailedPrecondition,
 			"transaction %v only repeats the stuck saga %v; use that id instead", id, original).
 			With(errdetail.TxnID, id.String())
 	}
-	if t.State() != txnlog.StateStuck {
+	if t.State() != logreader.StateStuck {
 		return nil, txn.Errorf(errcode.FailedPrecondition,
 			"transaction %v is not stuck (it is %s); only a stuck saga can be retried, or cancelled with force", id, t.State()).
 			With(errdetail.TxnID, id.String())

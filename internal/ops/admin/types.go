@@ -16,9 +16,9 @@ import (
 	"google.golang.org/protobuf/types/known/structpb"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/sensitive"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -38,7 +38,7 @@ type Messages struct {
 type Types struct {
 	// Concerns maps the name of each Concern, including config Concerns, to its messages.
 	Concerns  map[string]Messages
-	Functions function.Set
+	Functions txnfunc.Set
 	// revealed disables the masking of sensitive fields.
 	revealed bool
 }
@@ -198,7 +198,7 @@ func (x expander) message(m protoreflect.Message) any {
 	case *rkcyv1.Step:
 		x.concern, x.step = v.GetConcern(), v
 	case *rkcyv1.Response:
-		x.concern, x.step = v.GetConcern(), txnlog.CallOf(v)
+		x.concern, x.step = v.GetConcern(), logreader.CallOf(v)
 	}
 	out := map[string]any{}
 	m.Range(func(fd protoreflect.FieldDescriptor, v protoreflect.Value) bool {
@@ -254,7 +254,7 @@ func isDuration(name string) bool {
 // field decodes a bytes field according to its name and the message that contains it.
 func (x expander) field(of protoreflect.Message, name string, value []byte) any {
 	if name == "id" || name == "txn_id" || name == "original_txn_id" {
-		if id, err := protocol.IDFromBytes(value); err == nil {
+		if id, err := txnstate.IDFromBytes(value); err == nil {
 			return id.String()
 		}
 		return raw(value)

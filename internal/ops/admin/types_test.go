@@ -14,8 +14,8 @@ import (
 	"google.golang.org/protobuf/types/dynamicpb"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -46,7 +46,7 @@ func TestSensitiveFieldsAreMasked(t *testing.T) {
 	thing := func() proto.Message { return dynamicpb.NewMessage(d) }
 	types := Types{
 		Concerns:  map[string]Messages{"thing": {Instance: thing}},
-		Functions: function.Set{"Make": {NewInput: thing, NewResult: thing}},
+		Functions: txnfunc.Set{"Make": {NewInput: thing, NewResult: thing}},
 	}
 	value := func(code string) *rkcyv1.Instance {
 		m := dynamicpb.NewMessage(d)
@@ -130,7 +130,9 @@ func TestSensitiveFieldsAreMasked(t *testing.T) {
 			t.Fatal(err)
 		}
 		read := func(types Types) string {
-			return shown(NewDecoder(types).Decode(record.Record{Topic: r.topic, Key: []byte("i"), Value: value}).GetRecord().AsInterface())
+			return shown(NewDecoder(types).Decode(logrecord.Record{
+				Topic: r.topic, Key: []byte("i"), Value: value,
+			}).GetRecord().AsInterface())
 		}
 		if text := read(types); strings.Contains(text, "base64") || !strings.Contains(text, "(masked)") {
 			t.Errorf("%s: %s", name, text)
@@ -155,12 +157,12 @@ func TestSensitiveFieldsAreMasked(t *testing.T) {
 		"response": {names.ResponseTopic(), &rkcyv1.Response{Function: "Make", Value: secret}},
 		"calls":    {names.ResponseTopic(), &rkcyv1.Response{Function: "Make", Calls: create}},
 		"list": {names.ResponseTopic(), &rkcyv1.Response{
-			Txn: marshal(t, &rkcyv1.Transaction{Call: &rkcyv1.Step{Function: function.ListName, Payload: create}}),
+			Txn: marshal(t, &rkcyv1.Transaction{Call: &rkcyv1.Step{Function: txnfunc.ListName, Payload: create}}),
 		}},
 		"dead letter": {names.DeadLetterTopic("thing"), &rkcyv1.DeadLetter{TxnId: id[:], Value: marshal(t, call)}},
 	} {
 		read := func(types Types) string {
-			return shown(NewDecoder(types).Decode(record.Record{Topic: r.topic, Value: marshal(t, r.m)}).GetRecord().AsInterface())
+			return shown(NewDecoder(types).Decode(logrecord.Record{Topic: r.topic, Value: marshal(t, r.m)}).GetRecord().AsInterface())
 		}
 		if text := read(types); strings.Contains(text, "4711") || strings.Contains(text, "base64") ||
 			!strings.Contains(text, `{"code":"(masked)","id":"t1"}`) {

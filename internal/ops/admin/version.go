@@ -9,7 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/ops/checker"
+	"github.com/rocketcycle/rocketcycle/internal/ops/healthcheck"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -173,8 +173,8 @@ func (s *versionAPI) publish(ctx context.Context, u *rollout.Update, in interfac
 	if err != nil {
 		return nil, fmt.Errorf("version %d is published, but waiting for acknowledgements failed: %w", v.GetVersion(), err)
 	}
-	out.Acknowledged = checker.Members(report.Acknowledged, nil, nil)
-	out.Missing = checker.Members(report.Missing, nil, nil)
-	out.Fenced = checker.Members(report.Fenced, nil, nil)
+	out.Acknowledged = healthcheck.Members(report.Acknowledged, nil, nil)
+	out.Missing = healthcheck.Members(report.Missing, nil, nil)
+	out.Fenced = healthcheck.Members(report.Fenced, nil, nil)
 	return out, nil
 }

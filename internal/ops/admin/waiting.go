@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/storage/kafkalog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -23,8 +23,9 @@ import (
 // waitingStates returns the states that ListTransactions reports.
 func waitingStates() []string {
 	return []string{
-		txnlog.StatePrepared, txnlog.StateWaiting, txnlog.StateRestarting, txnlog.StateDelayed, txnlog.StateSleeping, txnlog.StateAwaiting,
-		txnlog.StateCalling, txnlog.StateStuck,
+		logreader.StatePrepared, logreader.StateWaiting, logreader.StateRestarting, logreader.StateDelayed,
+		logreader.StateSleeping, logreader.StateAwaiting,
+		logreader.StateCalling, logreader.StateStuck,
 	}
 }
 
@@ -38,7 +39,7 @@ type queuedWait struct {
 }
 
 // queuedWait converts a wait, or returns nil if lists omit it.
-func (t Types) queuedWait(w *txnlog.Wait) *queuedWait {
+func (t Types) queuedWait(w *logreader.Wait) *queuedWait {
 	if !slices.Contains(waitingStates(), w.State) { // the states of idempotency keys would list a transaction once more
 		return nil
 	}
@@ -52,14 +53,14 @@ const waitCacheIdle = 5 * time.Minute
 // concurrent use.
 type waitCache[T any] struct {
 	mu      sync.Mutex
-	current *txnlog.WaitView[T]
+	current *logreader.WaitView[T]
 	// published is the configuration whose topics the current view reads.
 	published *rkcyv1.PlatformConfig
 	idle      *time.Timer
 }
 
 // view returns the view of the published topics. Every call must pass the same function.
-func (c *waitCache[T]) view(cfg *Config, convert func(*txnlog.Wait) *T) *txnlog.WaitView[T] {
+func (c *waitCache[T]) view(cfg *Config, convert func(*logreader.Wait) *T) *logreader.WaitView[T] {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.idle == nil {
@@ -68,7 +69,7 @@ func (c *waitCache[T]) view(cfg *Config, convert func(*txnlog.Wait) *T) *txnlog.
 	c.idle.Reset(waitCacheIdle)
 	if p := cfg.Router.Config(); c.current == nil || p != c.published {
 		c.published = p
-		c.current = txnlog.NewWaitView(kafkalog.LayoutOf(p), convert)
+		c.current = logreader.NewWaitView(kafkalog.LayoutOf(p), convert)
 	}
 	return c.current
 }
@@ -166,7 +167,7 @@ func matchesWait(filter *adminv1.ListTransactionsRequest, w *adminv1.WaitingTran
 // wasScheduled reports whether w belongs to a scheduled call, or to the saga that one has started.
 func wasScheduled(w *adminv1.WaitingTransaction) bool {
 	id, err := txn.ParseID(w.GetTxnId())
-	return err == nil && protocol.WasScheduled(id)
+	return err == nil && txnstate.WasScheduled(id)
 }
 
 // sortWaits returns waits in the order that listWaits describes.
@@ -185,7 +186,7 @@ func sortWaits(waits []*queuedWait) []*adminv1.WaitingTransaction {
 	queues := map[instance][]int{}
 	for i, w := range waits {
 		out[i] = w.WaitingTransaction
-		if w.GetState() == txnlog.StateWaiting {
+		if w.GetState() == logreader.StateWaiting {
 			at := instance{w.GetConcern(), w.GetKey()}
 			queues[at] = append(queues[at], i)
 		}
@@ -200,7 +201,7 @@ func sortWaits(waits []*queuedWait) []*adminv1.WaitingTransaction {
 }
 
 // describeWait converts a lock or suspended visit to its API representation.
-func (t Types) describeWait(w *txnlog.Wait) *adminv1.WaitingTransaction {
+func (t Types) describeWait(w *logreader.Wait) *adminv1.WaitingTransaction {
 	out := &adminv1.WaitingTransaction{TxnId: w.ID.String(), State: w.State, Concern: w.Concern, Partition: w.Key.Partition}
 	switch k := w.Record.GetKind().(type) {
 	case *rkcyv1.StateRecord_Lock:
@@ -238,12 +239,12 @@ func describeSuspended(out *adminv1.WaitingTransaction, suspended *rkcyv1.Suspen
 	out.Function = cmp.Or(call.GetFunction(), call.GetConcern()+"."+call.GetCommand())
 	out.SubmittedMs = v.GetTxn().GetSubmitTimeMs()
 	out.ScheduledCall = v.GetTxn().GetScheduled().GetName()
-	out.Reason = protocol.StaffMessage(v.GetSaga().GetUndo())
+	out.Reason = txnstate.StaffMessage(v.GetSaga().GetUndo())
 	out.Cause = v.GetSaga().GetCause()
 	out.Calls = CallsText(suspended)
 	out.CallingSinceMs = suspended.GetCall().GetSinceMs()
 	out.Attempt = v.GetAttempt()
-	if protocol.IsSaga(v.GetTxn()) { // as in describeLock
+	if txnstate.IsSaga(v.GetTxn()) { // as in describeLock
 		out.Attempt = 1
 	}
 	if v.GetSaga().GetUndo() == nil { // compensations ignore the deadline
@@ -253,7 +254,7 @@ func describeSuspended(out *adminv1.WaitingTransaction, suspended *rkcyv1.Suspen
 	// Every timer is stored under a key, which may serve only to select a partition. Showing such a key would suggest
 	// that the transaction waits for that instance.
 	isTimer := suspended.GetDueMs() > 0 || suspended.GetStuck()
-	atInstance := protocol.UsesInstance(v) && out.GetState() != txnlog.StateSleeping
+	atInstance := txnstate.UsesInstance(v) && out.GetState() != logreader.StateSleeping
 	atIdempotencyKey := v.GetCheckIdempotency()
 	if !isTimer || atInstance || atIdempotencyKey {
 		out.Key = suspended.GetKey()
@@ -261,12 +262,12 @@ func describeSuspended(out *adminv1.WaitingTransaction, suspended *rkcyv1.Suspen
 	}
 
 	switch {
-	case out.GetState() == txnlog.StateAwaiting:
+	case out.GetState() == logreader.StateAwaiting:
 		// The saga neither holds a lock nor waits for one. Its timer can be due before the timeout, to read the
 		// instance again.
 		out.Access = ""
-		out.DueMs = protocol.Unit(v).GetWait().GetUntilMs()
-	case protocol.IsHolder(v):
+		out.DueMs = txnstate.Unit(v).GetWait().GetUntilMs()
+	case txnstate.IsHolder(v):
 		// The timer is never due again once its scheduled call has started, so show the time of the call.
 		out.DueMs = v.GetTxn().GetNotBeforeMs()
 	default:
@@ -275,7 +276,7 @@ func describeSuspended(out *adminv1.WaitingTransaction, suspended *rkcyv1.Suspen
 }
 
 // describeWaits converts the waits of one transaction, and sorts them by Concern, partition and key.
-func (t Types) describeWaits(waits []*txnlog.Wait) (out []*adminv1.WaitingTransaction) {
+func (t Types) describeWaits(waits []*logreader.Wait) (out []*adminv1.WaitingTransaction) {
 	for _, w := range waits {
 		out = append(out, t.describeWait(w))
 	}
@@ -295,9 +296,9 @@ func CallsText(p *rkcyv1.SuspendedVisit) string {
 	v := p.GetVisit()
 	text := "since " + timeText(c.GetSinceMs())
 	// The record comes from the log unchecked, and only a valid visit is certain to have a current step.
-	valid := protocol.CheckVisit(v) == nil
-	if valid && protocol.IsCommand(v) {
-		text = protocol.Unit(v).GetCommand() + " " + text
+	valid := txnstate.CheckVisit(v) == nil
+	if valid && txnstate.IsCommand(v) {
+		text = txnstate.Unit(v).GetCommand() + " " + text
 	}
 	if c.GetFailed() > 0 {
 		text += fmt.Sprintf(", %s, most recently with: %s",

@@ -13,9 +13,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/record/order"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord/order"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/kafkalog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -42,7 +42,7 @@ func (s *topicAPI) ReadRecords(ctx context.Context, in *adminv1.ReadRecordsReque
 	if err != nil {
 		return nil, err
 	}
-	tp := record.TopicPartition{Topic: topic, Partition: in.GetPartition()}
+	tp := logrecord.TopicPartition{Topic: topic, Partition: in.GetPartition()}
 	low, end, err := s.bounds(ctx, tp)
 	if err != nil {
 		return nil, err
@@ -58,7 +58,7 @@ func (s *topicAPI) ReadRecords(ctx context.Context, in *adminv1.ReadRecordsReque
 	defer reader.Close()
 	out := &adminv1.ReadRecordsResponse{}
 	decoder, left, next := NewDecoder(s.Types), max(in.GetCount(), 1), int64(-1)
-	_, err = reader.ReadUntil(ctx, tp, in.GetOffset(), end, func(r record.Record) error {
+	_, err = reader.ReadUntil(ctx, tp, in.GetOffset(), end, func(r logrecord.Record) error {
 		if next < 0 && r.Offset != in.GetOffset() && left == 1 {
 			next = r.Offset
 			return errEnough
@@ -86,7 +86,7 @@ func (s *topicAPI) ReadRecords(ctx context.Context, in *adminv1.ReadRecordsReque
 }
 
 // bounds returns the low and high watermarks of a partition.
-func (c *Config) bounds(ctx context.Context, tp record.TopicPartition) (low, end int64, err error) {
+func (c *Config) bounds(ctx context.Context, tp logrecord.TopicPartition) (low, end int64, err error) {
 	admin, err := kafka.NewAdmin(c.Log)
 	if err != nil {
 		return 0, 0, err
@@ -102,11 +102,11 @@ func (c *Config) bounds(ctx context.Context, tp record.TopicPartition) (low, end
 	case n > 0 && int(tp.Partition) >= n:
 		return 0, 0, txn.Errorf(errcode.NotFound, "topic %s has only partitions 0 to %d", tp.Topic, n-1)
 	}
-	lows, err := admin.LowWatermarks(ctx, []record.TopicPartition{tp})
+	lows, err := admin.LowWatermarks(ctx, []logrecord.TopicPartition{tp})
 	if err != nil {
 		return 0, 0, kafkalog.Unavailable(err)
 	}
-	ends, err := admin.EndOffsets(ctx, []record.TopicPartition{tp})
+	ends, err := admin.EndOffsets(ctx, []logrecord.TopicPartition{tp})
 	if err != nil {
 		return 0, 0, kafkalog.Unavailable(err)
 	}
@@ -180,10 +180,10 @@ func (s *topicAPI) WatchRecords(in *adminv1.WatchRecordsRequest, out grpc.Server
 	if in.GetOnce() {
 		send, flush = inOrder(out.Send)
 	}
-	take := func(batch []record.Record) error {
+	take := func(batch []logrecord.Record) error {
 		byTime(batch)
 		for _, r := range batch {
-			next[record.TopicPartition{Topic: r.Topic, Partition: r.Partition}] = r.Next()
+			next[logrecord.TopicPartition{Topic: r.Topic, Partition: r.Partition}] = r.Next()
 			if _, _, _, kind, _, _ := topology.ParseTopic(r.Topic); kind != topology.KindState && !once.Take(&r) {
 				continue
 			}
@@ -242,23 +242,25 @@ func inOrder(send func(*adminv1.WatchedRecord) error) (add func(*adminv1.Watched
 }
 
 // watchRange returns the range of existing records that a watch sends before it waits for new ones.
-func watchRange(ctx context.Context, log txnlog.Log, tps []record.TopicPartition, in *adminv1.WatchRecordsRequest) (txnlog.Range, error) {
-	reader := txnlog.Reader{Log: log}
+func watchRange(
+	ctx context.Context, log logreader.Log, tps []logrecord.TopicPartition, in *adminv1.WatchRecordsRequest,
+) (logreader.Range, error) {
+	reader := logreader.Reader{Log: log}
 	if in.GetSinceMs() > 0 {
 		return reader.Since(ctx, tps, time.UnixMilli(in.GetSinceMs()))
 	}
 	if id, err := txn.ParseID(in.GetTxnId()); err == nil {
-		return reader.Since(ctx, tps, id.Time().Add(-txnlog.ClockSkew))
+		return reader.Since(ctx, tps, id.Time().Add(-logreader.ClockSkew))
 	}
 	all, err := reader.Since(ctx, tps, time.Time{})
-	return txnlog.Range{From: all.Until, Until: all.Until}, err
+	return logreader.Range{From: all.Until, Until: all.Until}, err
 }
 
 // switchPartitions updates the map of next offsets to cover exactly the partitions in tps. Before
 // it removes a partition, it reads that partition's remaining records. New partitions are read from
 // the beginning.
 func switchPartitions(
-	ctx context.Context, log txnlog.Log, tps []record.TopicPartition, next txnlog.Offsets, take func([]record.Record) error,
+	ctx context.Context, log logreader.Log, tps []logrecord.TopicPartition, next logreader.Offsets, take func([]logrecord.Record) error,
 ) error {
 	retired := maps.Clone(next)
 	for _, tp := range tps {
@@ -282,12 +284,12 @@ func switchPartitions(
 
 // byTime sorts records by time, but keeps the order within each partition even if timestamps
 // decrease.
-func byTime(batch []record.Record) {
-	latest := map[record.TopicPartition]time.Time{}
+func byTime(batch []logrecord.Record) {
+	latest := map[logrecord.TopicPartition]time.Time{}
 	times := make(map[int]time.Time, len(batch))
 	order := make([]int, len(batch))
 	for i, r := range batch {
-		tp := record.TopicPartition{Topic: r.Topic, Partition: r.Partition}
+		tp := logrecord.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 		t := r.Time
 		if latest[tp].After(t) {
 			t = latest[tp]
@@ -295,7 +297,7 @@ func byTime(batch []record.Record) {
 		latest[tp], times[i], order[i] = t, t, i
 	}
 	slices.SortStableFunc(order, func(a, b int) int { return times[a].Compare(times[b]) })
-	sorted := make([]record.Record, len(batch))
+	sorted := make([]logrecord.Record, len(batch))
 	for i, at := range order {
 		sorted[i] = batch[at]
 	}

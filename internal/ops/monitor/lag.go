@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 )
 
@@ -74,10 +74,10 @@ func (m *Monitor) measurePartitions(ctx context.Context, admin *kafka.Admin, nam
 	if p == nil {
 		return nil
 	}
-	keys := map[record.TopicPartition]concernPartition{}
+	keys := map[logrecord.TopicPartition]concernPartition{}
 	for concern, partitions := range p.Owned() {
 		for _, n := range partitions {
-			keys[record.TopicPartition{Topic: names.ProcessTopic(concern), Partition: n}] = concernPartition{concern, n}
+			keys[logrecord.TopicPartition{Topic: names.ProcessTopic(concern), Partition: n}] = concernPartition{concern, n}
 		}
 	}
 	lag, err := groupLag(ctx, admin, names.ProcessGroup(), slices.Collect(maps.Keys(keys)))
@@ -121,7 +121,7 @@ func (m *Monitor) measureSources(ctx context.Context, admin *kafka.Admin, names 
 	}
 	out := map[string]int64{}
 	for _, s := range sources {
-		tps := record.Partitions(s.GetTopic(), int32(topics[s.GetTopic()]))
+		tps := logrecord.Partitions(s.GetTopic(), int32(topics[s.GetTopic()]))
 		out[s.GetName()], err = totalLag(ctx, admin, names.SourceGroup(s.GetName()), tps)
 		if err != nil {
 			return err
@@ -132,7 +132,7 @@ func (m *Monitor) measureSources(ctx context.Context, admin *kafka.Admin, names 
 }
 
 // totalLag returns the sum of a group's lag over the given partitions.
-func totalLag(ctx context.Context, admin *kafka.Admin, group string, tps []record.TopicPartition) (sum int64, err error) {
+func totalLag(ctx context.Context, admin *kafka.Admin, group string, tps []logrecord.TopicPartition) (sum int64, err error) {
 	lag, err := groupLag(ctx, admin, group, tps)
 	for _, n := range lag {
 		sum += n
@@ -141,7 +141,9 @@ func totalLag(ctx context.Context, admin *kafka.Admin, group string, tps []recor
 }
 
 // groupLag returns the distance from a group's committed offset to the end of each partition.
-func groupLag(ctx context.Context, admin *kafka.Admin, group string, tps []record.TopicPartition) (map[record.TopicPartition]int64, error) {
+func groupLag(
+	ctx context.Context, admin *kafka.Admin, group string, tps []logrecord.TopicPartition,
+) (map[logrecord.TopicPartition]int64, error) {
 	if len(tps) == 0 {
 		return nil, nil
 	}
@@ -153,7 +155,7 @@ func groupLag(ctx context.Context, admin *kafka.Admin, group string, tps []recor
 	if err != nil {
 		return nil, err
 	}
-	out := make(map[record.TopicPartition]int64, len(tps))
+	out := make(map[logrecord.TopicPartition]int64, len(tps))
 	for _, tp := range tps {
 		out[tp] = max(ends[tp]-max(committed[tp], 0), 0)
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/generation"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -98,7 +98,9 @@ func (c Config) targetPaused(target string) bool {
 
 // unfinished returns the storage partitions that each reader has yet to finish, oldest generation first. It omits
 // the readers for which that cannot be determined, and returns their errors.
-func (c Config) unfinished(ctx context.Context, admin *kafka.Admin, readers []ReaderStatus) (map[readerID][]record.TopicPartition, error) {
+func (c Config) unfinished(
+	ctx context.Context, admin *kafka.Admin, readers []ReaderStatus,
+) (map[readerID][]logrecord.TopicPartition, error) {
 	if len(readers) == 0 {
 		return nil, nil
 	}
@@ -107,7 +109,7 @@ func (c Config) unfinished(ctx context.Context, admin *kafka.Admin, readers []Re
 	if err != nil {
 		return nil, err
 	}
-	out := map[readerID][]record.TopicPartition{}
+	out := map[readerID][]logrecord.TopicPartition{}
 	var errs []error
 	for _, r := range readers {
 		concern, err := topology.ConcernOf(config, r.Concern)

@@ -8,7 +8,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -36,7 +36,7 @@ func NewProgress(cfg Config) *Progress { return &Progress{cfg: cfg} }
 
 type groupPartition struct {
 	group string
-	tp    record.TopicPartition
+	tp    logrecord.TopicPartition
 }
 
 type waitingPosition struct {
@@ -50,7 +50,7 @@ type waitingPosition struct {
 // target or change handler that the group belongs to, and is empty for the processors' group.
 type watchedGroup struct {
 	concern, target, group string
-	partitions             []record.TopicPartition
+	partitions             []logrecord.TopicPartition
 }
 
 // WatchProgress samples offsets until ctx is done. WatchProblems publishes the stalls that it finds.
@@ -78,8 +78,8 @@ func (m *Monitor) WatchProgress(ctx context.Context) error {
 func (w *Progress) groups(ctx context.Context, admin *kafka.Admin) (out []watchedGroup) {
 	names, state := w.cfg.Router.Names(), w.cfg.State()
 	for _, name := range w.cfg.Concerns {
-		tps := slices.DeleteFunc(record.Partitions(names.ProcessTopic(name), w.cfg.Router.Partitions(name)),
-			func(tp record.TopicPartition) bool { return state != nil && state.Paused(name, tp.Partition) != nil })
+		tps := slices.DeleteFunc(logrecord.Partitions(names.ProcessTopic(name), w.cfg.Router.Partitions(name)),
+			func(tp logrecord.TopicPartition) bool { return state != nil && state.Paused(name, tp.Partition) != nil })
 		out = append(out, watchedGroup{name, "", names.ProcessGroup(), tps})
 	}
 	ctx, cancel := context.WithTimeout(ctx, progressInterval)
@@ -92,7 +92,7 @@ func (w *Progress) groups(ctx context.Context, admin *kafka.Admin) (out []watche
 	for _, s := range readers {
 		if tps := unfinished[readerID{s.Concern, s.Target}]; len(tps) > 0 && !w.cfg.targetPaused(s.Target) {
 			oldest := tps[0].Topic // the offsets of later generations stand still until this one is finished
-			tps = slices.DeleteFunc(tps, func(tp record.TopicPartition) bool { return tp.Topic != oldest })
+			tps = slices.DeleteFunc(tps, func(tp logrecord.TopicPartition) bool { return tp.Topic != oldest })
 			out = append(out, watchedGroup{s.Concern, s.Target, s.Group, tps})
 		}
 	}
@@ -144,8 +144,8 @@ func noProgress(g watchedGroup) *rkcyv1.Problem {
 
 // backlogged returns the committed offsets of the partitions in which a group has records to read.
 func backlogged(
-	ctx context.Context, admin *kafka.Admin, group string, tps []record.TopicPartition,
-) (map[record.TopicPartition]int64, error) {
+	ctx context.Context, admin *kafka.Admin, group string, tps []logrecord.TopicPartition,
+) (map[logrecord.TopicPartition]int64, error) {
 	if len(tps) == 0 {
 		return nil, nil
 	}
@@ -163,7 +163,7 @@ func backlogged(
 	if err != nil {
 		return nil, err
 	}
-	out := map[record.TopicPartition]int64{}
+	out := map[logrecord.TopicPartition]int64{}
 	for _, tp := range tps {
 		if max(committed[tp], starts[tp]) < ends[tp] {
 			out[tp] = committed[tp]

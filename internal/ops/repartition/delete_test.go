@@ -6,7 +6,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -28,7 +28,7 @@ func TestOnlyLocksAndVisitsPreventDeletion(t *testing.T) {
 			t.Fatal(err)
 		}
 		topic := topology.TopicName("p", "e", "index", c.kind, 2)
-		if got := belongsToTransaction(record.Record{Topic: topic, Value: value}); got != c.want {
+		if got := belongsToTransaction(logrecord.Record{Topic: topic, Value: value}); got != c.want {
 			t.Errorf("%v: got %t, want %t", c.value, got, c.want)
 		}
 	}

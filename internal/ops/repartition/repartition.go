@@ -22,7 +22,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -76,24 +76,24 @@ type Change struct {
 	operation     string          // the id of the announcement
 	announcement  int64           // its offset in the platform topic
 	group         *kafka.Group
-	owned         map[record.TopicPartition]bool
-	all           []record.TopicPartition         // every process partition
-	topics        map[string]engine.Topics        // by process topic
-	offsets       map[record.TopicPartition]int64 // the offsets at which processors resume after the change
-	hadProcessors bool                            // processors were running, so the pause can be measured
+	owned         map[logrecord.TopicPartition]bool
+	all           []logrecord.TopicPartition         // every process partition
+	topics        map[string]engine.Topics           // by process topic
+	offsets       map[logrecord.TopicPartition]int64 // the offsets at which processors resume after the change
+	hadProcessors bool                               // processors were running, so the pause can be measured
 	start         time.Time
 }
 
 // Assigned implements kafka.Listener. It only records the assignment: a Change joins the processors' consumer
 // group to take the partitions away from the processors, and consumes no records through that group.
-func (r *Change) Assigned(tps []record.TopicPartition) {
+func (r *Change) Assigned(tps []logrecord.TopicPartition) {
 	for _, tp := range tps {
 		r.owned[tp] = true
 	}
 }
 
 // Revoked implements kafka.Listener.
-func (r *Change) Revoked(tps []record.TopicPartition, _ bool) {
+func (r *Change) Revoked(tps []logrecord.TopicPartition, _ bool) {
 	for _, tp := range tps {
 		delete(r.owned, tp)
 	}
@@ -321,7 +321,7 @@ func (r *Change) checkPauses() error {
 
 // own joins the processors' group and waits until it is the only owner of every process partition.
 func (r *Change) own(ctx context.Context) (err error) {
-	r.owned, r.topics = map[record.TopicPartition]bool{}, map[string]engine.Topics{}
+	r.owned, r.topics = map[logrecord.TopicPartition]bool{}, map[string]engine.Topics{}
 	exist, err := r.admin.Topics(ctx)
 	if err != nil {
 		return err
@@ -333,7 +333,7 @@ func (r *Change) own(ctx context.Context) (err error) {
 		}
 		r.topics[topics.Process] = topics
 		for i := range partitions {
-			r.all = append(r.all, record.TopicPartition{Topic: topics.Process, Partition: i})
+			r.all = append(r.all, logrecord.TopicPartition{Topic: topics.Process, Partition: i})
 		}
 	}
 	for _, c := range r.update.Current.GetConfig().GetConcerns() {
@@ -391,7 +391,7 @@ func (r *Change) move(ctx context.Context) (*Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	r.offsets = map[record.TopicPartition]int64{}
+	r.offsets = map[logrecord.TopicPartition]int64{}
 	for tp, at := range settled {
 		r.offsets[tp] = at.Next
 	}
@@ -400,7 +400,7 @@ func (r *Change) move(ctx context.Context) (*Result, error) {
 		TimeMs: time.Now().UnixMilli(), Author: r.author, Reason: r.update.Reason, Announcement: r.announcement,
 	}
 	done := &Result{Version: version, Moved: map[string]engine.Moved{}}
-	offsets := map[record.TopicPartition]int64{}
+	offsets := map[logrecord.TopicPartition]int64{}
 	for _, m := range r.update.Repartitions() {
 		mover, moved, err := r.moveConcern(ctx, m, version.GetConfig(), settled)
 		if err != nil {
@@ -419,7 +419,7 @@ func (r *Change) move(ctx context.Context) (*Result, error) {
 			return nil, err
 		}
 		for i := range m.Partitions {
-			offsets[record.TopicPartition{Topic: r.topicsOf(m.Concern, m.Generation).Process, Partition: i}] = 0
+			offsets[logrecord.TopicPartition{Topic: r.topicsOf(m.Concern, m.Generation).Process, Partition: i}] = 0
 		}
 		done.Moved[m.Concern] = moved
 		r.progress(fmt.Sprintf("%s: %d state records, %d changes that the primary target does not have yet, "+
@@ -448,7 +448,7 @@ func (r *Change) fill(ctx context.Context, mover *concernMove) error {
 }
 
 // belongsToTransaction reports whether a moved record is a lock or a visit, without which a transaction could not end.
-func belongsToTransaction(r record.Record) bool {
+func belongsToTransaction(r logrecord.Record) bool {
 	_, _, _, kind, _, _ := topology.ParseTopic(r.Topic)
 	if kind == topology.KindState {
 		state := &rkcyv1.StateRecord{}
@@ -491,7 +491,7 @@ func (r *Change) publish(ctx context.Context, version *rkcyv1.PlatformVersion) e
 // concernMove holds the initial records of a Concern's new partitions.
 type concernMove struct {
 	*engine.Mover
-	records []record.Record
+	records []logrecord.Record
 	// report is the last cut report of the old partitions.
 	report *rkcyv1.CutReport
 }
@@ -499,19 +499,19 @@ type concernMove struct {
 // moveConcern reads a Concern's old partitions and computes the records for the new ones. It
 // records the end offsets of the old partitions in config and r.offsets.
 func (r *Change) moveConcern(
-	ctx context.Context, m rollout.Repartition, config *rkcyv1.PlatformConfig, settled map[record.TopicPartition]engine.Settled,
+	ctx context.Context, m rollout.Repartition, config *rkcyv1.PlatformConfig, settled map[logrecord.TopicPartition]engine.Settled,
 ) (*concernMove, engine.Moved, error) {
 	from, to := r.topicsOf(m.Concern, m.FromGeneration), r.topicsOf(m.Concern, m.Generation)
-	storage, process := make([]record.TopicPartition, m.FromPartitions), make([]record.TopicPartition, m.FromPartitions)
+	storage, process := make([]logrecord.TopicPartition, m.FromPartitions), make([]logrecord.TopicPartition, m.FromPartitions)
 	for i := range storage {
-		storage[i] = record.TopicPartition{Topic: from.Storage, Partition: int32(i)} //nolint:gosec // the value is below FromPartitions
-		process[i] = record.TopicPartition{Topic: from.Process, Partition: int32(i)} //nolint:gosec // the value is below FromPartitions
+		storage[i] = logrecord.TopicPartition{Topic: from.Storage, Partition: int32(i)} //nolint:gosec // the value is below FromPartitions
+		process[i] = logrecord.TopicPartition{Topic: from.Process, Partition: int32(i)} //nolint:gosec // the value is below FromPartitions
 	}
 	applied, err := r.admin.GroupPositions(ctx, r.old.TargetGroup(r.cfg.Primary().GetName()), storage)
 	if err != nil {
 		return nil, engine.Moved{}, err
 	}
-	appliedOffsets := make([]record.AppliedOffset, m.FromPartitions)
+	appliedOffsets := make([]logrecord.AppliedOffset, m.FromPartitions)
 	var cutNumber uint64
 	for i, tp := range storage {
 		appliedOffsets[i], cutNumber = applied[tp].AppliedOffset(), max(cutNumber, applied[tp].CutNumber())
@@ -530,8 +530,8 @@ func (r *Change) moveConcern(
 		Partitioner: m.Partitioner,
 	}, appliedOffsets)
 	var mu sync.Mutex // guards mover and r.offsets
-	locked := func(fn func(record.Record) error) func(record.Record) error {
-		return func(rec record.Record) error {
+	locked := func(fn func(logrecord.Record) error) func(logrecord.Record) error {
+		return func(rec logrecord.Record) error {
 			mu.Lock()
 			defer mu.Unlock()
 			return fn(rec)
@@ -540,8 +540,10 @@ func (r *Change) moveConcern(
 	g, gctx := errgroup.WithContext(ctx)
 	g.SetLimit(8)
 	for i := range m.FromPartitions {
-		at := func(topic string) record.TopicPartition { return record.TopicPartition{Topic: topic, Partition: i} }
-		read := func(tp record.TopicPartition, start, least int64, fn func(record.Record) error) {
+		at := func(topic string) logrecord.TopicPartition {
+			return logrecord.TopicPartition{Topic: topic, Partition: i}
+		}
+		read := func(tp logrecord.TopicPartition, start, least int64, fn func(logrecord.Record) error) {
 			g.Go(func() error {
 				reader, err := kafka.NewReader(r.log)
 				if err != nil {

@@ -9,7 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -33,7 +33,7 @@ func (r *Change) awaitResume(ctx context.Context, done *Result) error {
 	for len(left) > 0 && ctx.Err() == nil {
 		at, err := r.admin.GroupOffsets(ctx, r.now.ProcessGroup(), left)
 		if err == nil {
-			left = slices.DeleteFunc(left, func(tp record.TopicPartition) bool { return at[tp] > r.offsets[tp] })
+			left = slices.DeleteFunc(left, func(tp logrecord.TopicPartition) bool { return at[tp] > r.offsets[tp] })
 		}
 		if ctx.Err() == nil {
 			failure = err
@@ -53,12 +53,12 @@ func (r *Change) awaitResume(ctx context.Context, done *Result) error {
 }
 
 // activePartitions returns the process partitions that are not paused.
-func (r *Change) activePartitions(p *rkcyv1.PlatformConfig) []record.TopicPartition {
-	var out []record.TopicPartition
+func (r *Change) activePartitions(p *rkcyv1.PlatformConfig) []logrecord.TopicPartition {
+	var out []logrecord.TopicPartition
 	for _, c := range p.GetConcerns() {
 		for i := range c.GetPartitions() {
 			if r.state.Paused(c.GetName(), i) == nil {
-				out = append(out, record.TopicPartition{Topic: r.now.ProcessTopic(c.GetName()), Partition: i})
+				out = append(out, logrecord.TopicPartition{Topic: r.now.ProcessTopic(c.GetName()), Partition: i})
 			}
 		}
 	}
@@ -67,16 +67,16 @@ func (r *Change) activePartitions(p *rkcyv1.PlatformConfig) []record.TopicPartit
 
 // probe appends a record without effect to each partition, and returns the records' offsets. The
 // record is an expired cancellation of a nonexistent transaction.
-func (r *Change) probe(ctx context.Context, partitions []record.TopicPartition) (map[record.TopicPartition]int64, error) {
+func (r *Change) probe(ctx context.Context, partitions []logrecord.TopicPartition) (map[logrecord.TopicPartition]int64, error) {
 	value, err := proto.Marshal(&rkcyv1.ProcessRecord{
 		Kind: &rkcyv1.ProcessRecord_Cancel{Cancel: &rkcyv1.Cancel{TxnId: make([]byte, 16), ExpiresMs: 1}},
 	})
 	if err != nil {
 		return nil, err
 	}
-	records := make([]record.Record, len(partitions))
+	records := make([]logrecord.Record, len(partitions))
 	for i, tp := range partitions {
-		records[i] = record.Record{Topic: tp.Topic, Partition: tp.Partition, Value: value}
+		records[i] = logrecord.Record{Topic: tp.Topic, Partition: tp.Partition, Value: value}
 	}
 	return r.producer.Deliver(ctx, records).Wait(ctx)
 }

@@ -11,7 +11,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -26,14 +26,14 @@ const (
 )
 
 // Client sends position requests, which ask the owner of a process partition how many changes it has committed.
-// txnclient.Client implements it.
+// txnsubmit.Client implements it.
 type Client interface {
 	Position(ctx context.Context, topic string, partition int32, keys ...string) (*rkcyv1.Response, error)
 }
 
 // await waits until the database, which was at the given position, has all transactions that were
 // acknowledged before the call. It returns the position that the database has then.
-func (cfg Config) await(ctx context.Context, published *rkcyv1.PlatformConfig, at sink.Position) (sink.Position, error) {
+func (cfg Config) await(ctx context.Context, published *rkcyv1.PlatformConfig, at storageapi.Position) (storageapi.Position, error) {
 	cfg.Progress("waiting for the database to apply the acknowledged transactions")
 	limited, cancel := context.WithTimeout(ctx, brokerTimeout)
 	defer cancel()
@@ -72,7 +72,9 @@ func (cfg Config) await(ctx context.Context, published *rkcyv1.PlatformConfig, a
 // acknowledged transactions. It sends a position request to the owner of each partition, but takes the
 // numbers of idle partitions from the cut topic, so that a paused or stopped platform can be backed
 // up.
-func (cfg Config) acknowledged(ctx context.Context, published *rkcyv1.PlatformConfig, at sink.Position) (map[sink.Partition]uint64, error) {
+func (cfg Config) acknowledged(
+	ctx context.Context, published *rkcyv1.PlatformConfig, at storageapi.Position,
+) (map[storageapi.Partition]uint64, error) {
 	names := topology.NewNames(published)
 	f, err := writer.Reported(ctx, cfg.Log, published, at)
 	if err != nil {

@@ -23,7 +23,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -49,7 +49,7 @@ type manifest struct {
 	Environment string    `json:"environment"`
 	Log         string    `json:"log"`
 	CutNumber   uint64    `json:"cut_number"`
-	// Time is when CutNumber began, by the clock of a processor; see sink.Position.Time.
+	// Time is when CutNumber began, by the clock of a processor; see storageapi.Position.Time.
 	Time     time.Time `json:"time,omitzero"`
 	Diverged string    `json:"diverged,omitempty"`
 	// Warnings describes what the backup may lack.
@@ -61,10 +61,10 @@ type manifest struct {
 	Frontier  []byte            `json:"frontier"`
 	Applied   []appliedOffset   `json:"applied"`
 	// Indexes says which indexes are complete.
-	Indexes map[string]sink.IndexMark `json:"indexes,omitempty"`
+	Indexes map[string]storageapi.IndexMark `json:"indexes,omitempty"`
 }
 
-// appliedOffset is an entry of sink.Position.Applied.
+// appliedOffset is an entry of storageapi.Position.Applied.
 type appliedOffset struct {
 	Concern    string `json:"concern"`
 	Generation uint32 `json:"generation"`
@@ -73,11 +73,11 @@ type appliedOffset struct {
 	Number     uint64 `json:"number"`
 }
 
-func (m *manifest) setPosition(at sink.Position) {
+func (m *manifest) setPosition(at storageapi.Position) {
 	m.Platform, m.Environment, m.Log = at.Log.Platform, at.Log.Environment, at.Log.ID
 	m.CutNumber, m.Time, m.Diverged, m.Frontier = at.CutNumber, at.Time.UTC(), at.Diverged, at.Frontier
 	m.Indexes = at.Indexes
-	for _, p := range slices.SortedFunc(maps.Keys(at.Applied), sink.Partition.Compare) {
+	for _, p := range slices.SortedFunc(maps.Keys(at.Applied), storageapi.Partition.Compare) {
 		m.Applied = append(m.Applied, appliedOffset{p.Concern, p.Generation, p.Partition, at.Applied[p].Next, at.Applied[p].Number})
 	}
 }
@@ -149,16 +149,16 @@ func checksum(path string) (string, error) {
 }
 
 // Position returns the position of the database in the backup.
-func (b *Backup) Position() sink.Position {
+func (b *Backup) Position() storageapi.Position {
 	m := &b.manifest
-	at := sink.Position{
-		Log: sink.Log{Platform: m.Platform, Environment: m.Environment, ID: m.Log}, CutNumber: m.CutNumber, Time: m.Time,
-		Frontier: m.Frontier, Diverged: m.Diverged, Applied: map[sink.Partition]sink.AppliedOffset{}, Indexes: m.Indexes,
+	at := storageapi.Position{
+		Log: storageapi.Log{Platform: m.Platform, Environment: m.Environment, ID: m.Log}, CutNumber: m.CutNumber, Time: m.Time,
+		Frontier: m.Frontier, Diverged: m.Diverged, Applied: map[storageapi.Partition]storageapi.AppliedOffset{}, Indexes: m.Indexes,
 	}
 	for _, a := range m.Applied {
-		at.Applied[sink.Partition{
+		at.Applied[storageapi.Partition{
 			Concern: a.Concern, Generation: a.Generation, Partition: a.Partition,
-		}] = sink.AppliedOffset{Next: a.Next, Number: a.Number}
+		}] = storageapi.AppliedOffset{Next: a.Next, Number: a.Number}
 	}
 	return at
 }

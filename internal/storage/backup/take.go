@@ -15,7 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -139,14 +139,14 @@ func (b *Backup) fill(ctx context.Context, cfg Config) error {
 }
 
 // position returns the position of the database, which must belong to the platform.
-func (cfg Config) position(ctx context.Context) (sink.Position, error) {
+func (cfg Config) position(ctx context.Context) (storageapi.Position, error) {
 	if err := cfg.Target.Ping(ctx); err != nil {
-		return sink.Position{}, txn.Errorf(errcode.Unavailable, "%w", err)
+		return storageapi.Position{}, txn.Errorf(errcode.Unavailable, "%w", err)
 	}
 	at, err := cfg.Target.Position(ctx)
 	switch {
 	case err != nil:
-	case at.Log == sink.Log{}:
+	case at.Log == storageapi.Log{}:
 		err = txn.Errorf(errcode.FailedPrecondition,
 			"no platform has written to the database, so there is nothing to back up; correct its address")
 	case at.Log.Platform != cfg.Platform.GetName() || at.Log.Environment != cfg.Platform.GetEnvironment():
@@ -158,7 +158,7 @@ func (cfg Config) position(ctx context.Context) (sink.Position, error) {
 }
 
 // updateCopy brings the database's copy of the platform topic up to date, in case no storage process is running.
-func (cfg Config) updateCopy(ctx context.Context, log sink.Log, state *registry.State) error {
+func (cfg Config) updateCopy(ctx context.Context, log storageapi.Log, state *registry.State) error {
 	saved := pg.PlatformCopy{Target: cfg.Target}
 	if outdated, err := saved.Outdated(ctx, log.ID, state.Next); !outdated {
 		return err
@@ -168,7 +168,7 @@ func (cfg Config) updateCopy(ctx context.Context, log sink.Log, state *registry.
 
 // readLog returns the state of the given log's platform topic, and the contents of the platform file
 // and the config Concern files, by file name. The database contains neither.
-func (cfg Config) readLog(ctx context.Context, log sink.Log) (*registry.State, map[string][]byte, error) {
+func (cfg Config) readLog(ctx context.Context, log storageapi.Log) (*registry.State, map[string][]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, brokerTimeout)
 	defer cancel()
 	state, err := registry.Read(ctx, cfg.Log, cfg.Platform.Names())

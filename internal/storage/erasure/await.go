@@ -17,8 +17,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/kafkalog"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
@@ -134,10 +134,10 @@ func (p *platform) checkPending(ctx context.Context, r Request) error {
 func (p *platform) checkCalls(ctx context.Context, r Request) error {
 	return p.eachTarget(func(_ string, t *pg.Target) error {
 		return t.EachCall(ctx, func(call *rkcyv1.Transaction) error {
-			if !r.isNamedBy(protocol.HolderOf(call)) {
+			if !r.isNamedBy(txnstate.HolderOf(call)) {
 				return nil
 			}
-			id, err := protocol.IDFromBytes(call.GetId())
+			id, err := txnstate.IDFromBytes(call.GetId())
 			return cmp.Or(err, errTimer(id))
 		})
 	})
@@ -159,14 +159,14 @@ func (p *platform) awaitReaders(ctx context.Context, until time.Time) error {
 	var requests, results []reading
 	for _, c := range p.published.GetConcerns() {
 		requests = append(requests, reading{"the processors", p.Names.ProcessGroup(),
-			record.Partitions(p.Names.ProcessTopic(c.GetName()), c.GetPartitions())})
+			logrecord.Partitions(p.Names.ProcessTopic(c.GetName()), c.GetPartitions())})
 		for _, name := range topology.Readers(p.published, c) {
 			reader := "storage target " + name
 			if topology.ChangeHandlerOf(c, name) != nil {
 				reader = "change handler " + name
 			}
 			results = append(results, reading{reader, p.Names.ReaderGroup(c, name),
-				record.Partitions(p.Names.StorageTopic(c.GetName()), c.GetPartitions())})
+				logrecord.Partitions(p.Names.StorageTopic(c.GetName()), c.GetPartitions())})
 		}
 	}
 	if err := p.probe(ctx, requests); err != nil {
@@ -185,7 +185,7 @@ func (p *platform) probe(ctx context.Context, requests []reading) error {
 	if err != nil || len(groups[p.Names.ProcessGroup()].Members) == 0 {
 		return err
 	}
-	var tps []record.TopicPartition
+	var tps []logrecord.TopicPartition
 	for _, r := range requests {
 		tps = append(tps, r.partitions...)
 	}
@@ -196,12 +196,12 @@ func (p *platform) probe(ctx context.Context, requests []reading) error {
 type reading struct {
 	// reader describes the group in errors.
 	reader, group string
-	partitions    []record.TopicPartition
+	partitions    []logrecord.TopicPartition
 }
 
 // awaitEnds waits until the groups have reached the current ends of their partitions.
 func (p *platform) awaitEnds(ctx context.Context, readings []reading, until time.Time) error {
-	var all []record.TopicPartition
+	var all []logrecord.TopicPartition
 	for _, r := range readings {
 		if !slices.Contains(all, r.partitions[0]) {
 			all = append(all, r.partitions...)
@@ -272,7 +272,7 @@ func (p *platform) awaitState(ctx context.Context, r Request, until time.Time) e
 	}
 	defer reader.Close()
 	for _, c := range p.published.GetConcerns() {
-		for _, tp := range record.Partitions(p.Names.StateTopic(c.GetName()), c.GetPartitions()) {
+		for _, tp := range logrecord.Partitions(p.Names.StateTopic(c.GetName()), c.GetPartitions()) {
 			err := await(ctx, until, func() error {
 				records, err := p.readState(ctx, reader, tp)
 				for _, s := range records {
@@ -291,8 +291,8 @@ func (p *platform) awaitState(ctx context.Context, r Request, until time.Time) e
 }
 
 // readState returns the live records of a state partition.
-func (p *platform) readState(ctx context.Context, reader *kafka.Reader, tp record.TopicPartition) ([]*rkcyv1.StateRecord, error) {
-	before, err := p.admin.LowWatermarks(ctx, []record.TopicPartition{tp})
+func (p *platform) readState(ctx context.Context, reader *kafka.Reader, tp logrecord.TopicPartition) ([]*rkcyv1.StateRecord, error) {
+	before, err := p.admin.LowWatermarks(ctx, []logrecord.TopicPartition{tp})
 	if err != nil {
 		return nil, err
 	}
@@ -300,7 +300,7 @@ func (p *platform) readState(ctx context.Context, reader *kafka.Reader, tp recor
 	if _, err := reader.ReadTo(ctx, tp, before[tp], state.AddState); err != nil {
 		return nil, err
 	}
-	after, err := p.admin.LowWatermarks(ctx, []record.TopicPartition{tp})
+	after, err := p.admin.LowWatermarks(ctx, []logrecord.TopicPartition{tp})
 	// The read may have skipped the deleted records, and ended before the snapshot that replaces them.
 	if err == nil && after[tp] != before[tp] {
 		err = obstacle(fmt.Sprintf("%s[%d] was trimmed while it was read; try again", tp.Topic, tp.Partition))
@@ -320,7 +320,7 @@ func (r Request) isNamedBy(v *rkcyv1.Visit) bool {
 	if s := v.GetTxn().GetScheduled(); s != nil && r.includes(s.GetConcern(), s.GetKey()) {
 		return true
 	}
-	named := protocol.NamedBy(v)
+	named := txnstate.NamedBy(v)
 	if len(named) == 0 {
 		return slices.ContainsFunc(r.Keys, func(key string) bool {
 			// With its length prefix, the key matches a whole string field, and not the beginning of a longer one.

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -18,7 +18,7 @@ const expireInterval = 10 * time.Minute
 // while it is paused, until ctx is done. It returns at once if the target is not a PostgreSQL database. history is the
 // retention of the history.
 func Expire(
-	ctx context.Context, target sink.Target, history time.Duration, published func() *rkcyv1.PlatformConfig,
+	ctx context.Context, target storageapi.Target, history time.Duration, published func() *rkcyv1.PlatformConfig,
 	paused func() bool, logger *slog.Logger,
 ) {
 	t, ok := target.(*pg.Target)

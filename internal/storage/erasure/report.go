@@ -14,7 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -155,9 +155,9 @@ func (p *platform) report(ctx context.Context, at time.Time, mention *rkcyv1.Ope
 		return Report{}, err
 	}
 	lifetimes := topicLifetimes(p.published, own, settings)
-	var tps []record.TopicPartition
+	var tps []logrecord.TopicPartition
 	for topic := range lifetimes {
-		tps = append(tps, record.Partitions(topic, int32(topics[topic]))...) //nolint:gosec // a partition count fits in an int32
+		tps = append(tps, logrecord.Partitions(topic, int32(topics[topic]))...) //nolint:gosec // a partition count fits in an int32
 	}
 	lows, err := p.admin.LowWatermarks(ctx, tps)
 	if err != nil {

@@ -11,8 +11,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -73,7 +73,7 @@ type entry struct {
 	// dueMs is the start time of a delayed transaction, or 0.
 	dueMs int64
 	ended time.Time
-	rank  txnlog.Rank
+	rank  logreader.Rank
 }
 
 func (e entry) took() time.Duration { return e.ended.Sub(Began(e.id, e.dueMs, e.ended)) }
@@ -94,7 +94,7 @@ func idTerm(id txn.ID) int64 {
 // read scans a serialized response and passes each of its search terms to the add function, possibly more than once.
 // If the response is only the copy of a reply, it has no terms, and its end time is zero.
 func read(response []byte, add func(int64)) (entry, error) {
-	e, failed := entry{rank: txnlog.RankCommitted}, false
+	e, failed := entry{rank: logreader.RankCommitted}, false
 	var id, original, transaction, calls []byte
 	r := codec.Reader{Rest: response}
 	for r.Next() {
@@ -115,7 +115,7 @@ func read(response []byte, add func(int64)) (entry, error) {
 	}
 	err := r.Err
 	if err == nil {
-		e.id, err = protocol.IDFromBytes(id)
+		e.id, err = txnstate.IDFromBytes(id)
 	}
 	if err != nil || e.ended.IsZero() {
 		return e, err
@@ -163,9 +163,9 @@ func (e *entry) readTransaction(transaction []byte, add func(int64)) (err error)
 func (e *entry) readError(response []byte, add func(int64)) error {
 	r := &rkcyv1.Response{}
 	err := codec.Unmarshal(response, r)
-	e.rank = txnlog.RankOf(r)
+	e.rank = logreader.RankOf(r)
 	add(term(termState, e.rank.State()))
-	failure := protocol.StaffError(r)
+	failure := txnstate.StaffError(r)
 	all := words(strings.TrimPrefix(failure.GetCode().String(), "CODE_") + " " + failure.GetMessage())
 	for _, w := range all[:min(len(all), maxWords)] {
 		add(term(termError, w))

@@ -10,8 +10,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/idempotency"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -38,8 +38,8 @@ func (t *Table) Naming(ctx context.Context, instances []Instance, fn func(id txn
 				if err != nil {
 					return err
 				}
-				calls, err := protocol.ResponseCalls(own, r)
-				if steps := protocol.Named(own, calls); err == nil && slices.ContainsFunc(steps, named) {
+				calls, err := txnstate.ResponseCalls(own, r)
+				if steps := txnstate.Named(own, calls); err == nil && slices.ContainsFunc(steps, named) {
 					fn(e.id, own, steps)
 				}
 				return err
@@ -186,7 +186,7 @@ func erased(response []byte) (*rkcyv1.Response, error) {
 	if err != nil {
 		return nil, err
 	}
-	r = txnlog.Erased(r)
+	r = logreader.Erased(r)
 	r.Txn, err = proto.Marshal(&rkcyv1.Transaction{
 		Id: own.GetId(), SubmitTimeMs: own.GetSubmitTimeMs(), Mode: own.GetMode(), Request: own.GetRequest(),
 		Call: &rkcyv1.Step{Function: own.GetCall().GetFunction()}, EffectiveTimeMs: own.GetEffectiveTimeMs(),
@@ -197,10 +197,10 @@ func erased(response []byte) (*rkcyv1.Response, error) {
 // erasedReply returns the response that a retry gets after an erasure. A success becomes an error, because the caller
 // would mistake the erased result for an empty one.
 func erasedReply(r *rkcyv1.Response) *rkcyv1.Response {
-	r = txnlog.Erased(r)
+	r = logreader.Erased(r)
 	r.EndedMs = 0
 	if r.GetError() == nil {
-		r.Error = protocol.ErrorToProto(txn.Errorf(errcode.FailedPrecondition, "the request took effect, but its response has been erased").
+		r.Error = txnstate.ErrorToProto(txn.Errorf(errcode.FailedPrecondition, "the request took effect, but its response has been erased").
 			With(errdetail.Outcome, errdetail.OutcomeKept))
 
 	}

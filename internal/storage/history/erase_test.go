@@ -9,9 +9,9 @@ import (
 	"github.com/jackc/pgx/v5"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/storage/history"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -23,9 +23,9 @@ func TestEraseKeepsOnlyOutcomes(t *testing.T) {
 	table, pool := open(t)
 	now := time.Now()
 	paid, failed, retry, other := history.IDAt(now, 1), history.IDAt(now, 2), history.IDAt(now, 3), history.IDAt(now, 4)
-	failure := protocol.ErrorToProto(txn.Errorf(errcode.FailedPrecondition,
+	failure := txnstate.ErrorToProto(txn.Errorf(errcode.FailedPrecondition,
 		"secret is overdrawn").With(errdetail.Key, "secret").With(errdetail.Saga, errdetail.SagaCompensated))
-	records := []record.Record{
+	records := []logrecord.Record{
 		trade(t, paid, "secret's account", "secret", "bert", nil), trade(t, failed, "", "bert", "secret", failure),
 		trade(t, other, "", "bert", "carl", nil),
 	}
@@ -34,7 +34,7 @@ func TestEraseKeepsOnlyOutcomes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, row := range [][]record.Record{records, {{Value: repeated, Time: now}}} {
+	for _, row := range [][]logrecord.Record{records, {{Value: repeated, Time: now}}} {
 		if err := table.Write(t.Context(), row...); err != nil {
 			t.Fatal(err)
 		}
@@ -83,8 +83,10 @@ func TestEraseKeepsOnlyOutcomes(t *testing.T) {
 	if n := rowsWithSecret(); n != 0 || len(naming("secret")) != 0 {
 		t.Errorf("%d rows still have the text, and Naming finds %v", n, naming("secret"))
 	}
-	for id, want := range map[txn.ID]txnlog.Rank{paid: txnlog.RankCommitted, failed: txnlog.RankAborted, retry: txnlog.RankCommitted} {
-		if e, ok, err := table.Find(t.Context(), id); !ok || err != nil || txnlog.RankOf(e.Answer) != want ||
+	for id, want := range map[txn.ID]logreader.Rank{
+		paid: logreader.RankCommitted, failed: logreader.RankAborted, retry: logreader.RankCommitted,
+	} {
+		if e, ok, err := table.Find(t.Context(), id); !ok || err != nil || logreader.RankOf(e.Answer) != want ||
 			e.Ended.Sub(now).Abs() > time.Second {
 			t.Errorf("Find(%v) = %v, %v, %v; want rank %v and the original time", id, e, ok, err, want)
 		}

@@ -9,14 +9,14 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/idempotency"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // Write stores the responses in the given records, with the records' times as end times.
-func (t *Table) Write(ctx context.Context, records ...record.Record) error {
+func (t *Table) Write(ctx context.Context, records ...logrecord.Record) error {
 	var b idempotency.Builder
 	var blocks []*rkcyv1.OutcomeBlock
 	for i, r := range records {
@@ -63,8 +63,8 @@ func IDAt(at time.Time, number int) txn.ID {
 
 // Find returns the entry that is a transaction's outcome. ok is false if there is none.
 func (t *Table) Find(ctx context.Context, id txn.ID) (found Ended, ok bool, err error) {
-	o := &txnlog.Outcome{}
-	if err := t.AddResponses(ctx, map[txn.ID]*txnlog.Outcome{id: o}); err != nil || o.Response == nil {
+	o := &logreader.Outcome{}
+	if err := t.AddResponses(ctx, map[txn.ID]*logreader.Outcome{id: o}); err != nil || o.Response == nil {
 		return found, false, err
 	}
 	found, err = newEnded(Place{o.Time, id}, o.Response)

@@ -12,7 +12,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -108,7 +108,7 @@ func (q Query) terms() (all []int64, groups [][]int64) {
 	group(about)
 	group(termsOf(q.Commands, func(c Command) int64 { return term(termCommand, c.Concern, c.Name) }))
 	group(termsOf(q.Functions, func(name string) int64 { return term(termFunction, name) }))
-	if !slices.Contains(q.States, txnlog.StateCommitted) {
+	if !slices.Contains(q.States, logreader.StateCommitted) {
 		group(termsOf(q.States, func(s string) int64 { return term(termState, s) }))
 	}
 	return all, groups
@@ -317,7 +317,7 @@ func (s *search) wants(e entry, terms []int64) bool {
 }
 
 func newEnded(at Place, r *rkcyv1.Response) (Ended, error) {
-	e := Ended{Place: at, State: txnlog.RankOf(r).State(), Answer: r, Txn: &rkcyv1.Transaction{}}
+	e := Ended{Place: at, State: logreader.RankOf(r).State(), Answer: r, Txn: &rkcyv1.Transaction{}}
 	return e, proto.Unmarshal(r.GetTxn(), e.Txn)
 }
 
@@ -325,10 +325,10 @@ func newEnded(at Place, r *rkcyv1.Response) (Ended, error) {
 // the earlier responses of a stuck saga that has since responded again, and the rejections of
 // duplicate requests.
 func (t *Table) dropSuperseded(ctx context.Context, list []Ended) ([]Ended, error) {
-	outcomes := map[txn.ID]*txnlog.Outcome{}
+	outcomes := map[txn.ID]*logreader.Outcome{}
 	for _, e := range list {
-		if txnlog.RankOf(e.Answer) < txnlog.RankAborted {
-			outcomes[e.ID] = &txnlog.Outcome{}
+		if logreader.RankOf(e.Answer) < logreader.RankAborted {
+			outcomes[e.ID] = &logreader.Outcome{}
 		}
 	}
 	if err := t.AddResponses(ctx, outcomes); err != nil {
@@ -336,12 +336,12 @@ func (t *Table) dropSuperseded(ctx context.Context, list []Ended) ([]Ended, erro
 	}
 	return slices.DeleteFunc(list, func(e Ended) bool {
 		o := outcomes[e.ID]
-		return o != nil && (o.Rank() != txnlog.RankOf(e.Answer) || !o.Time.Equal(e.Ended))
+		return o != nil && (o.Rank() != logreader.RankOf(e.Answer) || !o.Time.Equal(e.Ended))
 	}), nil
 }
 
 // AddResponses adds the recorded responses of the given transactions to their outcomes.
-func (t *Table) AddResponses(ctx context.Context, outcomes map[txn.ID]*txnlog.Outcome) error {
+func (t *Table) AddResponses(ctx context.Context, outcomes map[txn.ID]*logreader.Outcome) error {
 	if len(outcomes) == 0 {
 		return nil
 	}
@@ -352,6 +352,6 @@ func (t *Table) AddResponses(ctx context.Context, outcomes map[txn.ID]*txnlog.Ou
 		if err != nil {
 			return err
 		}
-		return txnlog.AddEntries(outcomes, entries)
+		return logreader.AddEntries(outcomes, entries)
 	})
 }

@@ -15,8 +15,8 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/storage/history"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
@@ -46,7 +46,7 @@ func open(t testing.TB) (*history.Table, *pgxpool.Pool) {
 }
 
 // trade returns the response record of a trade between two characters.
-func trade(t testing.TB, id txn.ID, caller, from, to string, failure *rkcyv1.Error) record.Record {
+func trade(t testing.TB, id txn.ID, caller, from, to string, failure *rkcyv1.Error) logrecord.Record {
 	t.Helper()
 	step := func(key, command string, result *rkcyv1.StepResult) *rkcyv1.Step {
 		return &rkcyv1.Step{Concern: "character", Key: key, Command: command, Result: result, Payload: []byte("\x0a\x04\x08\x05\x10\x03")}
@@ -82,7 +82,7 @@ func trade(t testing.TB, id txn.ID, caller, from, to string, failure *rkcyv1.Err
 	if err != nil {
 		t.Fatal(err)
 	}
-	return record.Record{Value: value, Time: id.Time().Add(40 * time.Millisecond)}
+	return logrecord.Record{Value: value, Time: id.Time().Add(40 * time.Millisecond)}
 }
 
 // fillMany is like fill, but for large n it copies rows to earlier times instead of generating
@@ -105,7 +105,7 @@ SELECT 0, 0, false, true, '{}', '{}', first - n * interval '30 days', last - n *
 func fill(t testing.TB, table *history.Table, now time.Time, n int) {
 	t.Helper()
 	const batch = 10_000
-	records := make([]record.Record, 0, batch)
+	records := make([]logrecord.Record, 0, batch)
 	characters := max(n/100, 2)
 	for i := range n {
 		var failure *rkcyv1.Error
@@ -155,8 +155,8 @@ func TestSearch(t *testing.T) {
 			Instances: append([]history.Instance{{Concern: "player", Key: "thora"}, {Concern: "character", Key: "silva"}},
 				brock...),
 		}, []txn.ID{late, mine}},
-		"that committed":   {history.Query{Instances: brock, States: []string{txnlog.StateCommitted}, Request: "Trade"}, []txn.ID{mine}},
-		"that was refused": {history.Query{Caller: "key:shop", States: []string{txnlog.StateAborted}}, []txn.ID{late}},
+		"that committed":   {history.Query{Instances: brock, States: []string{logreader.StateCommitted}, Request: "Trade"}, []txn.ID{mine}},
+		"that was refused": {history.Query{Caller: "key:shop", States: []string{logreader.StateAborted}}, []txn.ID{late}},
 		"the next page":    {history.Query{Instances: brock, After: history.Place{Ended: slow.Time, ID: late}}, []txn.ID{mine}},
 		"a time":           {history.Query{Since: yesterday, Until: yesterday.Add(time.Minute), Caller: "key:shop"}, []txn.ID{mine}},
 		"before that time": {history.Query{Instances: brock, Until: yesterday}, nil},
@@ -201,7 +201,7 @@ func TestSearch(t *testing.T) {
 		})
 	}
 	t.Run("pages", func(t *testing.T) {
-		q := history.Query{Request: "Trade", States: []string{txnlog.StateAborted}, Error: "gold", Limit: 70}
+		q := history.Query{Request: "Trade", States: []string{logreader.StateAborted}, Error: "gold", Limit: 70}
 		var all []history.Ended
 		for range 5 {
 			began := time.Now()
@@ -240,7 +240,7 @@ func TestSearchSkipsDuplicates(t *testing.T) {
 		Code: errcode.Aborted, Message: "\x00undone", Details: map[string]string{errdetail.Saga: errdetail.SagaCompensated},
 	})
 	undone.Time = undone.Time.Add(time.Second)
-	for _, row := range [][]record.Record{
+	for _, row := range [][]logrecord.Record{
 		{trade(t, one, "", "a", "b", nil)}, {trade(t, one, "", "a", "b", nil), stuck, stuck}, {undone, stuck}, {undone},
 	} {
 		if err := table.Write(t.Context(), row...); err != nil {
@@ -248,11 +248,11 @@ func TestSearchSkipsDuplicates(t *testing.T) {
 		}
 	}
 	found, _, err := table.Search(t.Context(), history.Query{Limit: 10})
-	if err != nil || len(found) != 2 || found[0].ID != two || found[0].State != txnlog.StateAborted ||
-		found[1].State != txnlog.StateCommitted {
+	if err != nil || len(found) != 2 || found[0].ID != two || found[0].State != logreader.StateAborted ||
+		found[1].State != logreader.StateCommitted {
 		t.Fatalf("%v, %v", found, err)
 	}
-	if e, ok, err := table.Find(t.Context(), two); err != nil || !ok || e.State != txnlog.StateAborted {
+	if e, ok, err := table.Find(t.Context(), two); err != nil || !ok || e.State != logreader.StateAborted {
 		t.Errorf("%v, %v, %v", e, ok, err)
 	}
 	if _, ok, err := table.Find(t.Context(), history.IDAt(time.Now(), 9)); err != nil || ok {
@@ -271,11 +271,11 @@ func TestRejectedDuplicateIsNotTheOutcome(t *testing.T) {
 		if err := errors.Join(table.Write(t.Context(), rejection), table.Write(t.Context(), trade(t, id, "", "a", "b", nil))); err != nil {
 			t.Fatal(err)
 		}
-		if e, _, err := table.Find(t.Context(), id); err != nil || e.State != txnlog.StateCommitted {
+		if e, _, err := table.Find(t.Context(), id); err != nil || e.State != logreader.StateCommitted {
 			t.Errorf("%s: Find returned %q, %v", name, e.State, err)
 		}
 		if found, _, err := table.Search(t.Context(), history.Query{Limit: 10}); err != nil || len(found) != 1 ||
-			found[0].State != txnlog.StateCommitted {
+			found[0].State != logreader.StateCommitted {
 			t.Errorf("%s: Search returned %v, %v", name, found, err)
 		}
 	}
@@ -286,7 +286,7 @@ func TestRejectedDuplicateIsNotTheOutcome(t *testing.T) {
 func BenchmarkWrite(b *testing.B) {
 	table, _ := open(b)
 	const batch = 10_000
-	records := make([]record.Record, batch)
+	records := make([]logrecord.Record, batch)
 	for i := range records {
 		//nolint:gosec // test data needs no secure randomness
 		key := func() string { return fmt.Sprintf("0199f3a0-5c1e-7c44-9d7e-%012d", rand.IntN(1000)) }

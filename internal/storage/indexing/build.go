@@ -8,10 +8,10 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -40,7 +40,7 @@ type Progress struct {
 }
 
 // ProgressOf returns the progress of an index, given its mark in the primary target.
-func ProgressOf(x *rkcyv1.IndexState, mark sink.IndexMark) Progress {
+func ProgressOf(x *rkcyv1.IndexState, mark storageapi.IndexMark) Progress {
 	if x.GetPhase() == rkcyv1.IndexState_PHASE_ACTIVE && !mark.Filled() {
 		return Progress{Building: true, Done: mark.Done, Remaining: max(mark.Total-mark.Done, 0)}
 	}
@@ -162,7 +162,7 @@ func (b *builder) publish(ctx context.Context) {
 }
 
 // awaitDatabase returns a position of the database that includes every change that has not maintained the index.
-func (d *driver) awaitDatabase(ctx context.Context, x *rkcyv1.IndexState) (at sink.Position, _ error) {
+func (d *driver) awaitDatabase(ctx context.Context, x *rkcyv1.IndexState) (at storageapi.Position, _ error) {
 	f, err := d.awaitPhase(ctx, x)
 	if err != nil {
 		return at, err
@@ -189,12 +189,12 @@ func correct(ctx context.Context, runner txn.Runner, x *rkcyv1.IndexState, batch
 	steps := make([]txn.Step, len(batch))
 	for i, e := range batch {
 		steps[i] = txn.Step{
-			Concern: x.GetOf(), Key: e.Key, Command: protocol.CommandReindex, Access: rkcyv1.Access_ACCESS_WRITE,
+			Concern: x.GetOf(), Key: e.Key, Command: txnstate.CommandReindex, Access: rkcyv1.Access_ACCESS_WRITE,
 			Payload: &rkcyv1.Reindex{Index: x.GetName(), Value: e.Value, Order: e.Order},
 		}
 	}
 	named := txnctx.WithRequest(ctx, "BuildIndex", "") // for the history
-	_, err := txn.Do(named, runner, function.List(steps...))
+	_, err := txn.Do(named, runner, txnfunc.List(steps...))
 	switch half := len(batch) / 2; {
 	case err == nil:
 		return nil

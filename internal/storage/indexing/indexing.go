@@ -18,9 +18,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/frontier"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/consistentcut"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
@@ -49,9 +49,9 @@ type Config struct {
 	// State returns the latest state of the platform topic.
 	State func() *registry.State
 	// Position returns the last known position of the primary target, or nil.
-	Position func() *sink.Position
+	Position func() *storageapi.Position
 	// Primary is the primary target.
-	Primary sink.Target
+	Primary storageapi.Target
 	// Target is the same database. Connect returns a client that lasts until its context ends. Both are used only if the
 	// member builds indexes.
 	Target  *pg.Target
@@ -93,7 +93,7 @@ type driver struct {
 	// The remaining fields belong to the goroutine of Run.
 
 	// at is the last result of Position.
-	at *sink.Position
+	at *storageapi.Position
 	// alive says for each member of the last check whether it had a session.
 	alive   map[string]bool
 	checked time.Time
@@ -156,7 +156,7 @@ func (d *driver) mayAct(s *registry.State, x *rkcyv1.IndexState) bool {
 
 // Invalidate begins the rebuilds that the primary target needs at a position, which must be more recent than s. A processor
 // calls it before it takes over partitions, because a takeover gets entries from the log, whatever their mark says.
-func Invalidate(ctx context.Context, log kafka.Config, names topology.Names, s *registry.State, at *sink.Position) error {
+func Invalidate(ctx context.Context, log kafka.Config, names topology.Names, s *registry.State, at *storageapi.Position) error {
 	for _, x := range s.Indexes() {
 		if x.GetPhase() != rkcyv1.IndexState_PHASE_ACTIVE || !needsRebuild(at, x) {
 			continue
@@ -171,7 +171,7 @@ func Invalidate(ctx context.Context, log kafka.Config, names topology.Names, s *
 
 // needsRebuild reports whether an active index is stale at a position, or will be once a restored database has caught up
 // with its build.
-func needsRebuild(at *sink.Position, x *rkcyv1.IndexState) bool {
+func needsRebuild(at *storageapi.Position, x *rkcyv1.IndexState) bool {
 	if at == nil {
 		return false
 	}
@@ -181,7 +181,7 @@ func needsRebuild(at *sink.Position, x *rkcyv1.IndexState) bool {
 }
 
 // isStale reports whether an index has a stale mark at a position, which may be nil. A backfill ends first.
-func isStale(at *sink.Position, x *rkcyv1.IndexState) bool {
+func isStale(at *storageapi.Position, x *rkcyv1.IndexState) bool {
 	return at != nil && at.Indexes[x.GetName()].Stale && at.Indexes[x.GetName()].Filled()
 }
 
@@ -305,7 +305,7 @@ func (d *driver) do(ctx context.Context, a action, x *rkcyv1.IndexState) (err er
 		_, err = d.awaitPhase(ctx, x)
 	case invalidate:
 		next.Phase = rkcyv1.IndexState_PHASE_REBUILDING
-		var at sink.Position
+		var at storageapi.Position
 		at, err = d.Primary.Position(ctx)
 		if err == nil && !needsRebuild(&at, x) { // the last known position was older than the last rebuild
 			err = errRepeat
@@ -326,12 +326,12 @@ func (d *driver) do(ctx context.Context, a action, x *rkcyv1.IndexState) (err er
 
 // awaitPhase waits until no transaction can use an earlier phase of the index, and returns the reports that prove it. It
 // reads them from the cut topic, so it does not need a storage worker.
-func (d *driver) awaitPhase(ctx context.Context, x *rkcyv1.IndexState) (*frontier.Frontier, error) {
+func (d *driver) awaitPhase(ctx context.Context, x *rkcyv1.IndexState) (*consistentcut.Frontier, error) {
 	at, least := d.Position(), d.State().TakeoversEnd
 	if at == nil {
 		return nil, errors.New("the position of the primary database is unknown")
 	}
-	f, err := frontier.Decode(at.Frontier)
+	f, err := consistentcut.Decode(at.Frontier)
 	if err != nil {
 		return nil, err
 	}
@@ -341,7 +341,7 @@ func (d *driver) awaitPhase(ctx context.Context, x *rkcyv1.IndexState) (*frontie
 	}
 	defer reader.Close()
 	for err == nil {
-		_, err = reader.ReadPast(ctx, record.TopicPartition{Topic: d.Names.CutTopic()}, f.Next(), least, func(r record.Record) error {
+		_, err = reader.ReadPast(ctx, logrecord.TopicPartition{Topic: d.Names.CutTopic()}, f.Next(), least, func(r logrecord.Record) error {
 			if r.Offset != f.Next() {
 				return fmt.Errorf("%s continues at offset %d instead of %d", r.Topic, r.Offset, f.Next())
 			}

@@ -1,4 +1,4 @@
-// Package kafkalog implements txnlog.Log on a platform's Kafka topics.
+// Package kafkalog implements logreader.Log on a platform's Kafka topics.
 package kafkalog
 
 import (
@@ -8,8 +8,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -28,7 +28,7 @@ type Config struct {
 	Batch bool
 }
 
-// Log implements txnlog.Log. Each read uses a consumer of its own. Errors have the code Unavailable,
+// Log implements logreader.Log. Each read uses a consumer of its own. Errors have the code Unavailable,
 // unless the brokers deny access.
 type Log struct {
 	cfg   Config
@@ -37,11 +37,11 @@ type Log struct {
 	mu sync.Mutex
 	// layout caches the result of Layout, and l.published is the configuration that it was computed from. Both are
 	// replaced when the router's configuration changes.
-	layout    *txnlog.Layout
+	layout    *logreader.Layout
 	published *rkcyv1.PlatformConfig
 }
 
-var _ txnlog.Log = (*Log)(nil)
+var _ logreader.Log = (*Log)(nil)
 
 // Open returns a Log. The brokers need not be reachable yet. The caller must call Close.
 func Open(cfg Config) (*Log, error) {
@@ -58,8 +58,8 @@ func (l *Log) Close() { l.admin.Close() }
 // Admin returns the Log's admin client, which is valid until Close.
 func (l *Log) Admin() *kafka.Admin { return l.admin }
 
-// Layout implements txnlog.Log.
-func (l *Log) Layout() *txnlog.Layout {
+// Layout implements logreader.Log.
+func (l *Log) Layout() *logreader.Layout {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if p := l.cfg.Router.Config(); p != l.published {
@@ -69,35 +69,35 @@ func (l *Log) Layout() *txnlog.Layout {
 }
 
 // LayoutOf returns the layout of a published configuration.
-func LayoutOf(p *rkcyv1.PlatformConfig) *txnlog.Layout {
+func LayoutOf(p *rkcyv1.PlatformConfig) *logreader.Layout {
 	names := topology.NewNames(p)
-	var topics []txnlog.Topic
-	var retired []txnlog.Retired
+	var topics []logreader.Topic
+	var retired []logreader.Retired
 	for _, c := range p.GetConcerns() {
 		name, n, by := c.GetName(), c.GetPartitions(), topology.PartitionerOf(c)
 		topics = append(topics,
-			txnlog.Topic{Name: names.ProcessTopic(name), Kind: txnlog.KindProcess, Concern: name, Partitions: n, Partitioner: by},
-			txnlog.Topic{Name: names.StateTopic(name), Kind: txnlog.KindState, Concern: name, Partitions: n, Partitioner: by},
-			txnlog.Topic{Name: names.StorageTopic(name), Kind: txnlog.KindStorage, Concern: name, Partitions: n, Partitioner: by},
-			txnlog.Topic{Name: names.DeadLetterTopic(name), Kind: txnlog.KindDeadLetter, Concern: name, Partitions: 1})
+			logreader.Topic{Name: names.ProcessTopic(name), Kind: logreader.KindProcess, Concern: name, Partitions: n, Partitioner: by},
+			logreader.Topic{Name: names.StateTopic(name), Kind: logreader.KindState, Concern: name, Partitions: n, Partitioner: by},
+			logreader.Topic{Name: names.StorageTopic(name), Kind: logreader.KindStorage, Concern: name, Partitions: n, Partitioner: by},
+			logreader.Topic{Name: names.DeadLetterTopic(name), Kind: logreader.KindDeadLetter, Concern: name, Partitions: 1})
 	}
 	for _, c := range topology.WithDeleted(p) {
 		for _, r := range c.GetRetired() {
 			topic := names.Of(c.GetName(), topology.KindStorage, r.GetGeneration())
-			retired = append(retired, txnlog.Retired{Name: topic, Partitions: r.GetPartitions(), Until: time.UnixMilli(r.GetTimeMs())})
+			retired = append(retired, logreader.Retired{Name: topic, Partitions: r.GetPartitions(), Until: time.UnixMilli(r.GetTimeMs())})
 		}
 	}
-	layout := txnlog.NewLayout(append(topics, txnlog.Topic{
-		Name: names.ResponseTopic(), Kind: txnlog.KindResponse, Partitions: p.GetResponsePartitions(),
+	layout := logreader.NewLayout(append(topics, logreader.Topic{
+		Name: names.ResponseTopic(), Kind: logreader.KindResponse, Partitions: p.GetResponsePartitions(),
 	})...)
 	layout.Retired, layout.CutTopic = retired, names.CutTopic()
 	return layout
 }
 
-// Applied implements txnlog.Log.
-func (l *Log) Applied(ctx context.Context) (txnlog.Offsets, error) {
+// Applied implements logreader.Log.
+func (l *Log) Applied(ctx context.Context) (logreader.Offsets, error) {
 	layout := l.Layout()
-	tps := layout.Partitions(txnlog.KindStorage)
+	tps := layout.Partitions(logreader.KindStorage)
 	if len(layout.Retired) > 0 {
 		existing, err := l.admin.Topics(ctx)
 		if err != nil {
@@ -105,12 +105,12 @@ func (l *Log) Applied(ctx context.Context) (txnlog.Offsets, error) {
 		}
 		for _, r := range layout.Retired {
 			if existing[r.Name] > 0 {
-				tps = append(tps, record.Partitions(r.Name, r.Partitions)...)
+				tps = append(tps, logrecord.Partitions(r.Name, r.Partitions)...)
 			}
 		}
 	}
 	positions, err := l.admin.GroupPositions(ctx, l.cfg.Router.Names().TargetGroup(l.cfg.Primary), tps)
-	applied := txnlog.Offsets{}
+	applied := logreader.Offsets{}
 	for _, tp := range tps {
 		applied[tp] = positions[tp].Done()
 	}
@@ -119,13 +119,13 @@ func (l *Log) Applied(ctx context.Context) (txnlog.Offsets, error) {
 
 // Changes returns the storage partition that contains an instance's changes. It returns a txn.Error
 // if the Concern does not exist.
-func (l *Log) Changes(concern, key string) (record.TopicPartition, error) {
+func (l *Log) Changes(concern, key string) (logrecord.TopicPartition, error) {
 	p := l.cfg.Router.Config()
 	c, err := topology.ConcernOf(p, concern)
 	if err != nil {
-		return record.TopicPartition{}, err
+		return logrecord.TopicPartition{}, err
 	}
-	return record.TopicPartition{
+	return logrecord.TopicPartition{
 		Topic: topology.NewNames(p).StorageTopic(concern), Partition: topology.PartitionerOf(c).Partition(key, c.GetPartitions()),
 	}, nil
 }
@@ -136,20 +136,20 @@ func (l *Log) Topics(ctx context.Context) (map[string]int, error) {
 	return topics, Unavailable(err)
 }
 
-// Start implements txnlog.Log.
-func (l *Log) Start(ctx context.Context, tps []record.TopicPartition) (txnlog.Offsets, error) {
+// Start implements logreader.Log.
+func (l *Log) Start(ctx context.Context, tps []logrecord.TopicPartition) (logreader.Offsets, error) {
 	offsets, err := l.admin.LowWatermarks(ctx, tps)
 	return offsets, Unavailable(err)
 }
 
-// End implements txnlog.Log.
-func (l *Log) End(ctx context.Context, tps []record.TopicPartition) (txnlog.Offsets, error) {
+// End implements logreader.Log.
+func (l *Log) End(ctx context.Context, tps []logrecord.TopicPartition) (logreader.Offsets, error) {
 	offsets, err := l.admin.EndOffsets(ctx, tps)
 	return offsets, Unavailable(err)
 }
 
-// Since implements txnlog.Log.
-func (l *Log) Since(ctx context.Context, tps []record.TopicPartition, at time.Time) (txnlog.Offsets, error) {
+// Since implements logreader.Log.
+func (l *Log) Since(ctx context.Context, tps []logrecord.TopicPartition, at time.Time) (logreader.Offsets, error) {
 	offsets, err := l.admin.OffsetsSince(ctx, tps, at)
 	return offsets, Unavailable(err)
 }
@@ -158,10 +158,10 @@ func (l *Log) Since(ctx context.Context, tps []record.TopicPartition, at time.Ti
 // because many searches can run at once, and end users can keep theirs running.
 const searchFetchBytes, endUserFetchBytes = 256 << 10, 16 << 10
 
-// Read implements txnlog.Log.
-func (l *Log) Read(ctx context.Context, from, until txnlog.Offsets, fn func([]record.Record) error) error {
+// Read implements logreader.Log.
+func (l *Log) Read(ctx context.Context, from, until logreader.Offsets, fn func([]logrecord.Record) error) error {
 	var callbackErr error
-	deliver := func(batch []record.Record) error {
+	deliver := func(batch []logrecord.Record) error {
 		callbackErr = fn(batch)
 		return callbackErr
 	}
@@ -185,7 +185,7 @@ func (l *Log) Read(ctx context.Context, from, until txnlog.Offsets, fn func([]re
 	return Unavailable(err)
 }
 
-func readBatched(ctx context.Context, client kafka.Config, from, until txnlog.Offsets, fn func([]record.Record) error) error {
+func readBatched(ctx context.Context, client kafka.Config, from, until logreader.Offsets, fn func([]logrecord.Record) error) error {
 	reader, err := kafka.NewReader(client)
 	if err != nil {
 		return err
@@ -197,8 +197,8 @@ func readBatched(ctx context.Context, client kafka.Config, from, until txnlog.Of
 // layoutInterval is the interval at which Follow checks for a new layout.
 const layoutInterval = 200 * time.Millisecond
 
-// Follow implements txnlog.Log.
-func (l *Log) Follow(ctx context.Context, layout *txnlog.Layout, from txnlog.Offsets, fn func([]record.Record) error) error {
+// Follow implements logreader.Log.
+func (l *Log) Follow(ctx context.Context, layout *logreader.Layout, from logreader.Offsets, fn func([]logrecord.Record) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	var watcher sync.WaitGroup
 	defer watcher.Wait()

@@ -7,7 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -40,19 +40,19 @@ func (c *Calls) All() (all []*rkcyv1.Transaction) {
 		all = append(all, call)
 	}
 	slices.SortFunc(all, func(a, b *rkcyv1.Transaction) int {
-		return cmp.Or(protocol.OrderOf(a).Compare(protocol.OrderOf(b)), bytes.Compare(a.GetId(), b.GetId()))
+		return cmp.Or(txnstate.OrderOf(a).Compare(txnstate.OrderOf(b)), bytes.Compare(a.GetId(), b.GetId()))
 	})
 	return all
 }
 
 // Load returns the calls that q selects.
-func (c *Calls) Load(q protocol.CallQuery) (rows []protocol.StoredCall, err error) {
+func (c *Calls) Load(q txnstate.CallQuery) (rows []txnstate.StoredCall, err error) {
 	selected := func(call *rkcyv1.Transaction) bool {
 		if q.ID != (txn.ID{}) {
 			return bytes.Equal(call.GetId(), q.ID[:])
 		}
 		hasKey := q.Key == "" || q.Key == call.GetScheduled().GetKey()
-		return hasKey && !protocol.OrderOf(call).Before(q.From)
+		return hasKey && !txnstate.OrderOf(call).Before(q.From)
 	}
 	var size int64
 	for _, call := range c.All() {
@@ -60,9 +60,9 @@ func (c *Calls) Load(q protocol.CallQuery) (rows []protocol.StoredCall, err erro
 		if q.Concern != "" && s.GetConcern() != q.Concern || !selected(call) {
 			continue
 		}
-		row := protocol.StoredCall{Order: protocol.OrderOf(call), Key: s.GetKey(), Name: s.GetName()}
+		row := txnstate.StoredCall{Order: txnstate.OrderOf(call), Key: s.GetKey(), Name: s.GetName()}
 		if !q.KeysOnly {
-			size += protocol.CallBytes(call)
+			size += txnstate.CallBytes(call)
 			row.Txn, err = proto.Marshal(call)
 		}
 		rows = append(rows, row)
@@ -74,18 +74,18 @@ func (c *Calls) Load(q protocol.CallQuery) (rows []protocol.StoredCall, err erro
 }
 
 // Totals summarizes the calls by Concern.
-func (c *Calls) Totals() map[string]protocol.CallTotals {
-	all, sizes := map[string]protocol.CallTotals{}, map[[2]string]int64{}
+func (c *Calls) Totals() map[string]txnstate.CallTotals {
+	all, sizes := map[string]txnstate.CallTotals{}, map[[2]string]int64{}
 	for name, call := range c.byName {
 		totals, known := all[name.concern]
 		if !known {
 			totals.OverQuota = map[string]bool{}
 		}
 		totals.Calls++
-		user := protocol.QuotaOf(call)
+		user := txnstate.QuotaOf(call)
 		owner := [2]string{name.concern, user}
-		sizes[owner] += protocol.CallBytes(call)
-		if user != "" && sizes[owner] > protocol.UserCallBytes {
+		sizes[owner] += txnstate.CallBytes(call)
+		if user != "" && sizes[owner] > txnstate.UserCallBytes {
 			totals.OverQuota[user] = true
 		}
 		all[name.concern] = totals

@@ -6,7 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/memstore"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -20,11 +20,11 @@ func ExampleMemory() {
 		fmt.Println(err)
 		return
 	}
-	batch := sink.Batch{
-		Partition: sink.Partition{Concern: account.AccountConcern, Generation: 1},
+	batch := storageapi.Batch{
+		Partition: storageapi.Partition{Concern: account.AccountConcern, Generation: 1},
 		Changes:   []*rkcyv1.Change{{Key: "alice", After: &rkcyv1.Instance{Value: value, Version: 1}}},
 	}
-	update := sink.Update{To: sink.Position{CutNumber: 1}, Batches: []sink.Batch{batch}}
+	update := storageapi.Update{To: storageapi.Position{CutNumber: 1}, Batches: []storageapi.Batch{batch}}
 	fmt.Println(target.Apply(context.Background(), update))
 	fmt.Println(target.Apply(context.Background(), update))
 	fmt.Println(len(target.Rows(account.AccountConcern)))

@@ -12,9 +12,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/idempotency"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -26,7 +26,7 @@ type Memory struct {
 	// Before, if set, is called before each Apply; an error fails the write. After, if set, is called
 	// after Apply has taken effect; an error is returned to the caller, as if the response had been
 	// lost. Set both before use.
-	Before, After func(sink.Update) error
+	Before, After func(storageapi.Update) error
 	// Reject, if set, is called for each row that is about to be written; an error rejects the row.
 	// Set it before use.
 	Reject func(concern string, c *rkcyv1.Change) error
@@ -38,11 +38,11 @@ type Memory struct {
 
 	mu       sync.Mutex
 	rows     map[string]map[string]memoryRow
-	deleted  map[string]record.DeletedVersions
-	position sink.Position
+	deleted  map[string]logrecord.DeletedVersions
+	position storageapi.Position
 	// bound is the log to which the target must belong (see Memory.Bind). required is the lowest cut number at
 	// which loads succeed (see Memory.Require).
-	bound    *sink.Log
+	bound    *storageapi.Log
 	required uint64
 	log      []*rkcyv1.Change
 	keys     idempotency.Table
@@ -52,8 +52,8 @@ type Memory struct {
 }
 
 type rejectedChange struct {
-	sink.RejectedRow
-	partition sink.Partition
+	storageapi.RejectedRow
+	partition storageapi.Partition
 	change    *rkcyv1.Change
 }
 
@@ -63,24 +63,24 @@ type memoryRow struct {
 	version uint64
 }
 
-var _ sink.Target = (*Memory)(nil)
+var _ storageapi.Target = (*Memory)(nil)
 
 // NewMemory returns an empty target.
 func NewMemory(mappings ...storage.Mapping) *Memory {
 	m := &Memory{
 		Now:      time.Now,
-		mappings: map[string]storage.Mapping{}, rows: map[string]map[string]memoryRow{}, deleted: map[string]record.DeletedVersions{},
-		position: sink.Position{Applied: map[sink.Partition]sink.AppliedOffset{}},
+		mappings: map[string]storage.Mapping{}, rows: map[string]map[string]memoryRow{}, deleted: map[string]logrecord.DeletedVersions{},
+		position: storageapi.Position{Applied: map[storageapi.Partition]storageapi.AppliedOffset{}},
 	}
 	for _, mapping := range mappings {
 		m.mappings[mapping.Concern] = mapping
-		m.rows[mapping.Concern], m.deleted[mapping.Concern] = map[string]memoryRow{}, record.DeletedVersions{}
+		m.rows[mapping.Concern], m.deleted[mapping.Concern] = map[string]memoryRow{}, logrecord.DeletedVersions{}
 	}
 	return m
 }
 
-// Apply implements sink.Target.
-func (m *Memory) Apply(ctx context.Context, u sink.Update) error {
+// Apply implements storageapi.Target.
+func (m *Memory) Apply(ctx context.Context, u storageapi.Update) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
@@ -98,15 +98,15 @@ func (m *Memory) Apply(ctx context.Context, u sink.Update) error {
 	return nil
 }
 
-func (m *Memory) apply(u sink.Update) error {
+func (m *Memory) apply(u storageapi.Update) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.position.CutNumber != u.From || m.position.Diverged != "" || m.position.Check(u.To.Log) != nil {
-		return sink.ErrStale
+		return storageapi.ErrStale
 	}
 	for _, b := range u.Batches {
 		if _, ok := m.mappings[b.Partition.Concern]; !ok {
-			return fmt.Errorf("%w: no mapping for the Concern %q", sink.ErrPermanent, b.Partition.Concern)
+			return fmt.Errorf("%w: no mapping for the Concern %q", storageapi.ErrPermanent, b.Partition.Concern)
 		}
 	}
 	for _, b := range u.Batches {
@@ -131,7 +131,7 @@ func (m *Memory) apply(u sink.Update) error {
 	return nil
 }
 
-func (m *Memory) reject(p sink.Partition, c *rkcyv1.Change, reason string) {
+func (m *Memory) reject(p storageapi.Partition, c *rkcyv1.Change, reason string) {
 	for i := range m.rejected {
 		if o := &m.rejected[i]; o.Concern == p.Concern && o.Key == c.GetKey() {
 			o.partition, o.change = p, c
@@ -139,22 +139,22 @@ func (m *Memory) reject(p sink.Partition, c *rkcyv1.Change, reason string) {
 		}
 	}
 	m.rejected = append(m.rejected,
-		rejectedChange{sink.RejectedRow{Concern: p.Concern, Key: c.GetKey(), Reason: reason, Since: time.Now()}, p, c})
+		rejectedChange{storageapi.RejectedRow{Concern: p.Concern, Key: c.GetKey(), Reason: reason, Since: time.Now()}, p, c})
 }
 
-// RejectedRows implements sink.Target.
-func (m *Memory) RejectedRows(ctx context.Context) ([]sink.RejectedRow, error) {
+// RejectedRows implements storageapi.Target.
+func (m *Memory) RejectedRows(ctx context.Context) ([]storageapi.RejectedRow, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	var out []sink.RejectedRow
+	var out []storageapi.RejectedRow
 	for _, p := range m.rejected {
 		out = append(out, p.RejectedRow)
 	}
 	return out, ctx.Err()
 }
 
-// RetryRejected implements sink.Target.
-func (m *Memory) RetryRejected(ctx context.Context) ([]sink.RejectedRow, error) {
+// RetryRejected implements storageapi.Target.
+func (m *Memory) RetryRejected(ctx context.Context) ([]storageapi.RejectedRow, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	var left []rejectedChange
@@ -168,7 +168,7 @@ func (m *Memory) RetryRejected(ctx context.Context) ([]sink.RejectedRow, error) 
 		m.write(p.Concern, p.change, rows)
 	}
 	m.rejected = left
-	var out []sink.RejectedRow
+	var out []storageapi.RejectedRow
 	for _, p := range left {
 		out = append(out, p.RejectedRow)
 	}
@@ -211,8 +211,8 @@ func (m *Memory) decode(concern string, r memoryRow) (*rkcyv1.Instance, error) {
 	return &rkcyv1.Instance{Value: value, Version: r.version}, err
 }
 
-// Position implements sink.Target.
-func (m *Memory) Position(context.Context) (sink.Position, error) {
+// Position implements storageapi.Target.
+func (m *Memory) Position(context.Context) (storageapi.Position, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	p := m.position
@@ -221,7 +221,7 @@ func (m *Memory) Position(context.Context) (sink.Position, error) {
 }
 
 // Bind makes all later loads fail if the target belongs to another log, or has diverged from this one.
-func (m *Memory) Bind(log sink.Log) {
+func (m *Memory) Bind(log storageapi.Log) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.bound = &log
@@ -250,7 +250,7 @@ func (m *Memory) Load(ctx context.Context, concern string, keys []string) (map[s
 
 // LoadWithDeleted is like Load, and adds all the deleted versions of the Concern to deleted, unless that is nil.
 func (m *Memory) LoadWithDeleted(
-	_ context.Context, concern string, keys []string, deleted record.DeletedVersions,
+	_ context.Context, concern string, keys []string, deleted logrecord.DeletedVersions,
 ) (map[string]*rkcyv1.Instance, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -283,14 +283,14 @@ func (m *Memory) LoadWithDeleted(
 }
 
 // LoadDeleted returns the last versions of a Concern's deleted instances.
-func (m *Memory) LoadDeleted(_ context.Context, concern string) (record.DeletedVersions, error) {
+func (m *Memory) LoadDeleted(_ context.Context, concern string) (logrecord.DeletedVersions, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return maps.Clone(m.deleted[concern]), m.check()
 }
 
 // LoadCalls implements processor.CallLoader.
-func (m *Memory) LoadCalls(_ context.Context, q protocol.CallQuery) ([]protocol.StoredCall, error) {
+func (m *Memory) LoadCalls(_ context.Context, q txnstate.CallQuery) ([]txnstate.StoredCall, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if err := m.check(); err != nil {
@@ -300,7 +300,7 @@ func (m *Memory) LoadCalls(_ context.Context, q protocol.CallQuery) ([]protocol.
 }
 
 // CallTotals implements processor.CallLoader.
-func (m *Memory) CallTotals(context.Context) (map[string]protocol.CallTotals, error) {
+func (m *Memory) CallTotals(context.Context) (map[string]txnstate.CallTotals, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.calls.Totals(), nil

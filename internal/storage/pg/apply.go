@@ -15,7 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -53,18 +53,18 @@ CASE WHEN current_setting('transaction_timeout', true) IS NOT NULL THEN set_conf
 const recordRemedy = `run "db migrate" or the storage workers of the release that has it`
 
 // errRejected is wrapped by errors that a single row causes, such as a constraint violation.
-var errRejected = fmt.Errorf("%w: the database rejected a row", sink.ErrPermanent)
+var errRejected = fmt.Errorf("%w: the database rejected a row", storageapi.ErrPermanent)
 
 // batchChange is a change together with its partition.
 type batchChange struct {
-	partition sink.Partition
+	partition storageapi.Partition
 	change    *rkcyv1.Change
 	op        operation
 }
 
 // fail wraps err as a permanent error that fails the whole update. To blame only one row, use batchChange.reject.
 func (l batchChange) fail(err error) error {
-	return fmt.Errorf("%w: change of %s %q: %w", sink.ErrPermanent, l.partition.Concern, l.change.GetKey(), err)
+	return fmt.Errorf("%w: change of %s %q: %w", storageapi.ErrPermanent, l.partition.Concern, l.change.GetKey(), err)
 }
 
 // reject wraps err in errRejected, which blames this change alone. The change is then stored in the table of
@@ -82,8 +82,8 @@ type row struct {
 	bytes    int
 }
 
-// Apply implements sink.Target.
-func (t *Target) Apply(ctx context.Context, u sink.Update) error {
+// Apply implements storageapi.Target.
+func (t *Target) Apply(ctx context.Context, u storageapi.Update) error {
 	return t.releases.write(ctx, func(set *tableSet) error {
 		err := t.apply(ctx, set, &u, false)
 		// The bulk write has rolled back. It does not know which row is at fault, and can fail although none is.
@@ -97,7 +97,7 @@ func (t *Target) Apply(ctx context.Context, u sink.Update) error {
 // apply writes an update in one transaction. If the argument bisect is false, it writes the rows in bulk, and fails
 // if the database rejects a row. Otherwise it isolates such rows, stores their changes in the table of rejected
 // rows, and writes all others.
-func (t *Target) apply(ctx context.Context, set *tableSet, u *sink.Update, bisect bool) error {
+func (t *Target) apply(ctx context.Context, set *tableSet, u *storageapi.Update, bisect bool) error {
 	conn, err := t.pool.Acquire(ctx)
 	if err != nil {
 		return applyError(err)
@@ -172,7 +172,7 @@ func transactionTimeout(ctx context.Context) string {
 
 // lastChanges returns the last change of each instance, sorted by the given order of Concerns and
 // then by key. All writers thus lock rows in the same order.
-func (s *tableSet) lastChanges(batches []sink.Batch, order []string) (all []batchChange, err error) {
+func (s *tableSet) lastChanges(batches []storageapi.Batch, order []string) (all []batchChange, err error) {
 	of, counts, total := map[string][]batchChange{}, map[string]int{}, 0
 	for _, b := range batches {
 		counts[b.Partition.Concern] += len(b.Changes)
@@ -180,7 +180,7 @@ func (s *tableSet) lastChanges(batches []sink.Batch, order []string) (all []batc
 	for _, b := range batches {
 		name := b.Partition.Concern
 		if s.tables[name] == nil && slices.ContainsFunc(b.Changes, func(c *rkcyv1.Change) bool { return c.GetKey() != "" }) {
-			return nil, fmt.Errorf("postgres: %w: %w", sink.ErrPermanent, cmp.Or(s.conflicts[name],
+			return nil, fmt.Errorf("postgres: %w: %w", storageapi.ErrPermanent, cmp.Or(s.conflicts[name],
 				fmt.Errorf("no mapping for the Concern %q, neither in this program nor among %w; %s", name, errModels, recordRemedy)))
 		}
 		changes := slices.Grow(of[name], counts[name]-len(of[name]))

@@ -8,7 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -16,14 +16,14 @@ import (
 // binding holds the conditions under which the database may be read. Any other state of it would yield wrong instances.
 type binding struct {
 	// log is the log to which the database must belong, or nil if any will do.
-	log atomic.Pointer[sink.Log]
+	log atomic.Pointer[storageapi.Log]
 	// required is the lowest cut number at which the database may be read. It only increases.
 	required atomic.Uint64
 }
 
 // Bind makes all later reads fail with errcode.Unavailable if the database belongs to another
 // log, or has diverged from this one.
-func (b *binding) Bind(log sink.Log) { b.log.Store(&log) }
+func (b *binding) Bind(log storageapi.Log) { b.log.Store(&log) }
 
 // Require implements processor.Loader.
 func (b *binding) Require(cutNumber uint64) {
@@ -40,7 +40,7 @@ func (b *binding) Require(cutNumber uint64) {
 func (b *binding) queueCheck(work *pgx.Batch, set *tableSet) {
 	log, required := b.log.Load(), b.required.Load()
 	work.Queue(selectUsable).QueryRow(func(row pgx.Row) error {
-		var p sink.Position
+		var p storageapi.Position
 		var number int64
 		if err := row.Scan(&p.Log.Platform, &p.Log.Environment, &p.Log.ID, &p.CutNumber, &p.Diverged, &number); err != nil {
 			return err

@@ -11,7 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 )
 
@@ -149,7 +149,7 @@ func (s *bisector) clearReplaced(ctx context.Context, changes []batchChange) err
 	slices.Reverse(clears)
 	for _, step := range [][]batchChange{clears, updates, clears} {
 		s.failed = nil // a change that fails is tried again later
-		if err := s.tryHalves(ctx, step); err != nil && !errors.Is(err, sink.ErrTooManyRejected) {
+		if err := s.tryHalves(ctx, step); err != nil && !errors.Is(err, storageapi.ErrTooManyRejected) {
 			return err
 		}
 	}
@@ -286,5 +286,6 @@ func tooManyRejected(tables map[string]*table, rejected []rejection) error {
 	concern := example.partition.Concern
 	return fmt.Errorf("postgres: %w: more than %d rows are rejected, so no table is written until you change table %s, "+
 		"or delete or correct the instances that it rejects, such as %s %q: %s",
-		sink.ErrTooManyRejected, maxRejected, nameOf(tables[concern].mapping), concern, example.change.GetKey(), example.storableReason())
+		storageapi.ErrTooManyRejected, maxRejected, nameOf(tables[concern].mapping), concern, example.change.GetKey(),
+		example.storableReason())
 }

@@ -13,7 +13,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -42,13 +42,13 @@ func wantStatements(t *testing.T, target *Target, want string) {
 }
 
 // writeInBulk writes batches as the next cut number. It does not bisect, which would hide a failure.
-func writeInBulk(t *testing.T, target *Target, batches ...sink.Batch) {
+func writeInBulk(t *testing.T, target *Target, batches ...storageapi.Batch) {
 	t.Helper()
 	at, err := target.Position(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	u := sink.Update{From: at.CutNumber, To: sink.Position{CutNumber: at.CutNumber + 1}, Batches: batches}
+	u := storageapi.Update{From: at.CutNumber, To: storageapi.Position{CutNumber: at.CutNumber + 1}, Batches: batches}
 	if err := target.apply(t.Context(), target.releases.own, &u, false); err != nil {
 		t.Fatal(err)
 	}
@@ -182,11 +182,11 @@ func TestBulkUpdateIsAtomic(t *testing.T) {
 	changes := creations(numbered(0, 4*chunkRows, 1, func(key string, _ int) proto.Message { return k.Thing(key, nil) }))
 	last := changes[len(changes)-1].GetAfter()
 	last.Value = append(last.Value, 0xf8, 0x07, 1) // field 127, which only a newer program knows
-	if err := target.Apply(t.Context(), update(0, storagetest.First, changes...)); !errors.Is(err, sink.ErrPermanent) ||
+	if err := target.Apply(t.Context(), update(0, storagetest.First, changes...)); !errors.Is(err, storageapi.ErrPermanent) ||
 		!strings.Contains(err.Error(), "newer program") {
 		t.Errorf("got %v, want a permanent error", err)
 	}
-	if err := target.Apply(t.Context(), update(1, storagetest.First, changes[:minBulkRows]...)); !errors.Is(err, sink.ErrStale) {
+	if err := target.Apply(t.Context(), update(1, storagetest.First, changes[:minBulkRows]...)); !errors.Is(err, storageapi.ErrStale) {
 		t.Errorf("an update from cut number 1 returned %v, want ErrStale", err)
 	}
 	wantRows(t, target, "", "")

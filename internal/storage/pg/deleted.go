@@ -7,11 +7,11 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
 const (
-	// deletedTable stores the record.DeletedVersions of each Concern.
+	// deletedTable stores the logrecord.DeletedVersions of each Concern.
 	deletedTable = "rkcy_deleted"
 
 	upsertDeleted = `INSERT INTO ` + deletedTable + ` AS d (concern, key_group, version)
@@ -25,7 +25,7 @@ ON CONFLICT (concern, key_group) DO UPDATE SET version = EXCLUDED.version WHERE 
 // deletion that the table rejects, because its instance is gone for the platform.
 func queueDeleted(work *pgx.Batch, changes []batchChange) {
 	for _, run := range byConcern(changes) {
-		deleted := record.DeletedVersions{}
+		deleted := logrecord.DeletedVersions{}
 		for _, l := range run {
 			deleted.Add(l.change)
 		}
@@ -41,8 +41,8 @@ func queueDeleted(work *pgx.Batch, changes []batchChange) {
 }
 
 // LoadDeleted implements processor.Loader.
-func (l *loader) LoadDeleted(ctx context.Context, concern string) (record.DeletedVersions, error) {
-	deleted := record.DeletedVersions{}
+func (l *loader) LoadDeleted(ctx context.Context, concern string) (logrecord.DeletedVersions, error) {
+	deleted := logrecord.DeletedVersions{}
 	err := l.guardedTable(ctx, concern, func(ctx context.Context, set *tableSet, tbl *table) error {
 		work := &pgx.Batch{}
 		l.binding.queueCheck(work, set)
@@ -54,7 +54,7 @@ func (l *loader) LoadDeleted(ctx context.Context, concern string) (record.Delete
 
 // queueReadDeleted adds the statement that reads the deleted versions for keys, or all of them if keys is nil. It adds
 // nothing if deleted is nil.
-func (t *table) queueReadDeleted(work *pgx.Batch, keys []string, deleted record.DeletedVersions) {
+func (t *table) queueReadDeleted(work *pgx.Batch, keys []string, deleted logrecord.DeletedVersions) {
 	if deleted == nil || t.mapping.Index != nil { // the versions of an index's entries start afresh
 		return
 	}
@@ -62,7 +62,7 @@ func (t *table) queueReadDeleted(work *pgx.Batch, keys []string, deleted record.
 	if keys != nil {
 		groups := make([]int32, len(keys))
 		for i, key := range keys {
-			groups[i] = int32(record.GroupOf(key))
+			groups[i] = int32(logrecord.GroupOf(key))
 		}
 		query, args = selectDeleted, append(args, groups)
 	}
@@ -70,7 +70,7 @@ func (t *table) queueReadDeleted(work *pgx.Batch, keys []string, deleted record.
 		var group uint16
 		var version uint64
 		_, err := pgx.ForEachRow(rows, []any{&group, &version}, func() error {
-			deleted[record.KeyGroup(group)] = version
+			deleted[logrecord.KeyGroup(group)] = version
 			return nil
 		})
 		return err

@@ -17,7 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
@@ -77,8 +77,8 @@ func TestDraft(t *testing.T) {
 	}
 	put := func(o *pg.Target, h proto.Message) {
 		t.Helper()
-		if err := storagetest.WriteAll(t.Context(), o, sink.Batch{
-			Partition: sink.Partition{Concern: "hero", Generation: 1}, Changes: []*rkcyv1.Change{storagetest.Put(h, 1)},
+		if err := storagetest.WriteAll(t.Context(), o, storageapi.Batch{
+			Partition: storageapi.Partition{Concern: "hero", Generation: 1}, Changes: []*rkcyv1.Change{storagetest.Put(h, 1)},
 		}); err != nil {
 			t.Fatal(err)
 		}
@@ -146,8 +146,8 @@ func TestDraftFlagsPossibleRenames(t *testing.T) {
 	if err := migrate(); err != nil {
 		t.Fatal(err)
 	}
-	if err := storagetest.WriteAll(t.Context(), open(before), sink.Batch{
-		Partition: sink.Partition{Concern: "hero", Generation: 1},
+	if err := storagetest.WriteAll(t.Context(), open(before), storageapi.Batch{
+		Partition: storageapi.Partition{Concern: "hero", Generation: 1},
 		Changes:   []*rkcyv1.Change{storagetest.Put(parseBefore(`{"id":"h1","coins":50,"name":"Anna"}`), 3)},
 	}); err != nil {
 		t.Fatal(err)
@@ -207,7 +207,7 @@ func TestDraftSuspectsNoRenameOfPlatformTables(t *testing.T) {
 		return m
 	}
 	for added, unused := range map[string][]storage.Mapping{
-		"hero":     {sink.ListMapping("quest_queue", nil), sink.UniqueMapping("quest_name", nil), table("rkcy_job")},
+		"hero":     {storageapi.ListMapping("quest_queue", nil), storageapi.UniqueMapping("quest_name", nil), table("rkcy_job")},
 		"rkcy_job": {table("hero")},
 	} {
 		dsn, schema := devpostgres.Test(t).NewDatabase(t), "-- +goose Up\n"
@@ -285,8 +285,8 @@ func TestDraftKeepsColumnOfRemovedField(t *testing.T) {
 	if err := target.CheckSchema(t.Context()); err != nil {
 		t.Error(err)
 	}
-	if err := storagetest.WriteAll(t.Context(), target, sink.Batch{
-		Partition: sink.Partition{Concern: "hero", Generation: 1},
+	if err := storagetest.WriteAll(t.Context(), target, storageapi.Batch{
+		Partition: storageapi.Partition{Concern: "hero", Generation: 1},
 		Changes:   []*rkcyv1.Change{storagetest.Put(parse(`{"id":"h1","name":"Anna"}`), 1)},
 	}); err != nil {
 		t.Fatal(err)

@@ -11,8 +11,8 @@ import (
 	"github.com/jackc/pgx/v5"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgdump"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -22,7 +22,7 @@ func (t *Target) Dumps() pgdump.Database { return pgdump.Database{Pool: t.pool, 
 
 // Dump writes the whole database to a file in pg_dump's custom format, and blocks no writer. It returns
 // the position that the file contains, and the major version of pg_dump.
-func Dump(ctx context.Context, t *Target, file string) (at sink.Position, version int, err error) {
+func Dump(ctx context.Context, t *Target, file string) (at storageapi.Position, version int, err error) {
 	work := &pgx.Batch{}
 	work.Queue(beginRead)
 	queueReadPosition(work, &at)
@@ -44,11 +44,11 @@ func (d DumpFile) Pending(ctx context.Context) (pending []*rkcyv1.SuspendedVisit
 }
 
 // CallTotals is like Target.CallTotals, but leaves out the end users.
-func (d DumpFile) CallTotals(ctx context.Context) (map[string]protocol.CallTotals, error) {
-	all := map[string]protocol.CallTotals{}
+func (d DumpFile) CallTotals(ctx context.Context) (map[string]txnstate.CallTotals, error) {
+	all := map[string]txnstate.CallTotals{}
 	return all, pgdump.File(d).ReadRows(ctx, scheduledTotalTable, func(row []byte) error {
 		var endUser, concern string
-		var totals protocol.CallTotals
+		var totals txnstate.CallTotals
 		_, err := fmt.Sscan(string(row), &endUser, &concern, &totals.Calls)
 		if endUser == `\\x` { // an empty bytea
 			all[concern] = totals

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgdump"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
@@ -30,8 +30,8 @@ func TestDumpAndRestoreAsOwner(t *testing.T) {
 	dsn := g.at(url.User("owner"), pgclient.PasswordFile, g.file, "pool_max_conns", "3", "sslpassword", "unused")
 	must[[]string](t)(pgmigrate.Up(t.Context(), dsn, nil, nil))
 	target := openBare(t, dsn)
-	want := sink.Position{Log: sink.Log{Platform: "game", Environment: "test", ID: "own"}, CutNumber: 7}
-	if err := target.Apply(t.Context(), sink.Update{To: want}); err != nil {
+	want := storageapi.Position{Log: storageapi.Log{Platform: "game", Environment: "test", ID: "own"}, CutNumber: 7}
+	if err := target.Apply(t.Context(), storageapi.Update{To: want}); err != nil {
 		t.Fatal(err)
 	}
 	file := filepath.Join(t.TempDir(), "dump")

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -13,14 +13,14 @@ import (
 
 // applyError wraps an error from a write, marking it as permanent if a retry cannot succeed.
 func applyError(err error) error {
-	if errors.Is(err, sink.ErrStale) || errors.Is(err, sink.ErrPermanent) {
+	if errors.Is(err, storageapi.ErrStale) || errors.Is(err, storageapi.ErrPermanent) {
 		return err
 	}
 	switch pgclient.Classify(err) {
 	case pgclient.ClassRow:
 		return fmt.Errorf("postgres: %w: %w", errRejected, pgclient.Describe(err))
 	case pgclient.ClassRejected:
-		return fmt.Errorf("postgres: %w: %w", sink.ErrPermanent, pgclient.Describe(err))
+		return fmt.Errorf("postgres: %w: %w", storageapi.ErrPermanent, pgclient.Describe(err))
 	case pgclient.ClassUnavailable, pgclient.ClassRetry, pgclient.ClassSchema:
 	}
 	return fmt.Errorf("postgres: %w", pgclient.Describe(err))

@@ -14,7 +14,7 @@ import (
 	"google.golang.org/protobuf/types/dynamicpb"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
@@ -95,8 +95,8 @@ func TestSchemaEvolution(t *testing.T) {
 	old, next := target(before), target(after)
 	put := func(o *pg.Target, version uint64, h proto.Message) {
 		t.Helper()
-		err := storagetest.WriteAll(t.Context(), o, sink.Batch{
-			Partition: sink.Partition{Concern: "hero", Generation: 1},
+		err := storagetest.WriteAll(t.Context(), o, storageapi.Batch{
+			Partition: storageapi.Partition{Concern: "hero", Generation: 1},
 			Changes:   []*rkcyv1.Change{storagetest.Put(h, version)},
 		})
 		if err != nil {
@@ -177,14 +177,14 @@ func TestFieldsOfNewerPrograms(t *testing.T) {
 		{`{"id":"h","trips":[{},{"zip":"53111"}]}`, "field 2 of Place"},
 		{`{"id":"h","friends":{"b":{"zip":"53111"}}}`, "field 2 of Place"},
 	} {
-		err := storagetest.WriteAll(t.Context(), old, sink.Batch{
-			Partition: sink.Partition{Concern: "hero", Generation: 1},
+		err := storagetest.WriteAll(t.Context(), old, storageapi.Batch{
+			Partition: storageapi.Partition{Concern: "hero", Generation: 1},
 			Changes:   []*rkcyv1.Change{storagetest.Put(parse(c.json), 1)},
 		})
 		switch {
 		case c.want == "" && err != nil:
 			t.Errorf("%s: %v", c.json, err)
-		case c.want != "" && (!errors.Is(err, sink.ErrPermanent) || !strings.Contains(err.Error(), c.want)):
+		case c.want != "" && (!errors.Is(err, storageapi.ErrPermanent) || !strings.Contains(err.Error(), c.want)):
 			t.Errorf("%s gave %v, want %q", c.json, err, c.want)
 		}
 	}

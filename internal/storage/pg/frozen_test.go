@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 )
@@ -32,12 +32,12 @@ func TestFrozenWriterLosesItsLocks(t *testing.T) {
 		t.Errorf("the next writer: %v", err)
 	}
 	close(wake)
-	if err := <-ended; err == nil || errors.Is(err, sink.ErrPermanent) {
+	if err := <-ended; err == nil || errors.Is(err, storageapi.ErrPermanent) {
 		t.Errorf("the frozen writer's commit gave %v, want a retryable error", err)
 	}
 	err := frozen.Apply(t.Context(), update(0, storagetest.First, storagetest.Put(k.Thing("a", map[string]any{"user": "zombie"}), 1)))
-	if !errors.Is(err, sink.ErrStale) {
-		t.Errorf("it tried again: %v, want %v", err, sink.ErrStale)
+	if !errors.Is(err, storageapi.ErrStale) {
+		t.Errorf("it tried again: %v, want %v", err, storageapi.ErrStale)
 	}
 	found, err := next.Load(t.Context(), storagetest.First, []string{"a"})
 	if err != nil || len(found) != 1 {

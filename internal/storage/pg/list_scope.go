@@ -16,7 +16,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -194,7 +194,7 @@ func (q *listQuery) visible(ctx context.Context, db querier, in ListRequest, row
 
 // sealToken encrypts the page token of an end user, because it may hold the key and sort values of an invisible row.
 // It returns other tokens unchanged.
-func sealToken(log *sink.Log, c txn.Caller, token string) (string, error) {
+func sealToken(log *storageapi.Log, c txn.Caller, token string) (string, error) {
 	if !c.EndUser || token == "" {
 		return token, nil
 	}
@@ -208,7 +208,7 @@ func sealToken(log *sink.Log, c txn.Caller, token string) (string, error) {
 }
 
 // openToken is the inverse of sealToken.
-func openToken(log *sink.Log, c txn.Caller, token string) (string, error) {
+func openToken(log *storageapi.Log, c txn.Caller, token string) (string, error) {
 	if !c.EndUser || token == "" {
 		return token, nil
 	}
@@ -228,7 +228,7 @@ func openToken(log *sink.Log, c txn.Caller, token string) (string, error) {
 
 // tokenCipher returns the cipher for the page tokens of c. Its key is derived from the ID of the log, which is random,
 // the same at every edge, and never shown to end users. log is nil until Target.Bind is called.
-func tokenCipher(log *sink.Log, c txn.Caller) (cipher.AEAD, error) {
+func tokenCipher(log *storageapi.Log, c txn.Caller) (cipher.AEAD, error) {
 	if log == nil {
 		return nil, txn.Errorf(errcode.Unavailable, "the edge is starting; try again")
 	}

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -56,7 +56,7 @@ func TestListAppliesVisibilityRule(t *testing.T) {
 		}), 1))
 	}
 	target := listable(t, things...)
-	target.Bind(sink.Log{ID: "random"})
+	target.Bind(storageapi.Log{ID: "random"})
 	ann, user, private := endUser("ann", "t1"), []string{"user"}, []string{"part"}
 	public := &rkcyv1.Visibility{Public: true, Owner: user, Private: private}
 	const denied = "denied"
@@ -153,7 +153,7 @@ func TestListHidesPrivateFieldsOfSimilarName(t *testing.T) {
 	target := withTables(t, devpostgres.Test(t).NewDatabase(t),
 		"CREATE EXTENSION citext; CREATE TABLE purse (id integer PRIMARY KEY, owner citext NOT NULL, gold integer NOT NULL);"+
 			"INSERT INTO purse VALUES (1, 'ANN', 1000), (2, 'ann', 50)", m)
-	target.Bind(sink.Log{ID: "random"})
+	target.Bind(storageapi.Log{ID: "random"})
 	rules, err := access.NewRules(concern.Definition{
 		Name: "purse", New: m.New, Visibility: &rkcyv1.Visibility{Public: true, Owner: []string{"owner"}, Private: []string{"gold"}},
 	})
@@ -177,7 +177,7 @@ func TestListOfEndUserInLargeTable(t *testing.T) {
 		"id": "'HIDDEN' || lpad(i::text, 6, '0')", "left": "'u' || i % 5000", "maybe_text": "'u' || i % 4999",
 		"flag": "i = 11000", "parts": "'{}'",
 	})
-	target.Bind(sink.Log{ID: "random"})
+	target.Bind(storageapi.Log{ID: "random"})
 
 	t.Run("the work of a predicate is bounded, and its tokens are sealed", func(t *testing.T) {
 		in := ruled(t, k, &rkcyv1.Visibility{Custom: true}, endUser("ann", ""))

@@ -8,7 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -55,7 +55,7 @@ func (l *lister) Selection(in ListRequest) (s pgtype.Selection, err error) {
 // instances are not masked, and may include invisible ones.
 func (l *lister) Scan(
 	ctx context.Context, in ListRequest, s pgtype.Selection, each func(key string, instance *rkcyv1.Instance, rejected bool) bool,
-) (at sink.Position, err error) {
+) (at storageapi.Position, err error) {
 	tbl, err := l.own.tableOf(in.Concern)
 	if err != nil {
 		return at, err

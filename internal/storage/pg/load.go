@@ -14,7 +14,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -44,7 +44,7 @@ func (l *loader) Load(ctx context.Context, concern string, keys []string) (map[s
 
 // LoadWithDeleted implements processor.Loader.
 func (l *loader) LoadWithDeleted(
-	ctx context.Context, concern string, keys []string, deleted record.DeletedVersions,
+	ctx context.Context, concern string, keys []string, deleted logrecord.DeletedVersions,
 ) (map[string]*rkcyv1.Instance, error) {
 	if tbl := l.releases.own.tables[concern]; tbl != nil && !slices.ContainsFunc(keys, tbl.canHave) {
 		return map[string]*rkcyv1.Instance{}, nil
@@ -156,7 +156,7 @@ func (e scanError) Unwrap() error { return e.error }
 // It makes one round trip. If an instance spans several tables, it uses a snapshot, because a writer may commit between
 // two statements. Otherwise it is enough to read rejected changes first: a row read afterward is at least as recent.
 func (l *loader) read(
-	ctx context.Context, set *tableSet, tbl *table, keys []string, deleted record.DeletedVersions,
+	ctx context.Context, set *tableSet, tbl *table, keys []string, deleted logrecord.DeletedVersions,
 ) (out map[string]*rkcyv1.Instance, unreadable []error, err error) {
 	found := map[string]*loaded{}
 	var rejected map[string]*rkcyv1.Instance
@@ -216,7 +216,7 @@ func (t *table) assemble(
 
 // bisect isolates the keys whose rows caused a scanError, and reads the others.
 func (l *loader) bisect(
-	ctx context.Context, set *tableSet, t *table, keys []string, deleted record.DeletedVersions, cause error,
+	ctx context.Context, set *tableSet, t *table, keys []string, deleted logrecord.DeletedVersions, cause error,
 ) (out map[string]*rkcyv1.Instance, unreadable []error, err error) {
 	out = map[string]*rkcyv1.Instance{}
 	if len(keys) == 1 {

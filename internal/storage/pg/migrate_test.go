@@ -13,7 +13,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
@@ -357,7 +357,7 @@ func TestCheckSchema(t *testing.T) {
 	}
 }
 
-var _ sink.Target = (*Target)(nil)
+var _ storageapi.Target = (*Target)(nil)
 
 // Debezium creates such a publication. PostgreSQL then refuses to delete from a table without a replica identity.
 func TestTablesCanBePublished(t *testing.T) {

@@ -11,7 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/idempotency"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/history"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -49,7 +49,7 @@ type rowKind struct {
 }
 
 // queueOutcomes adds the statements that store the batches' outcome records.
-func queueOutcomes(work *pgx.Batch, batches []sink.Batch) error {
+func queueOutcomes(work *pgx.Batch, batches []storageapi.Batch) error {
 	var kinds []rowKind
 	blocks := map[rowKind][]*rkcyv1.OutcomeBlock{}
 	for _, b := range batches {
@@ -73,7 +73,7 @@ func queueOutcomes(work *pgx.Batch, batches []sink.Batch) error {
 		slices.SortStableFunc(blocks[kind], func(a, b *rkcyv1.OutcomeBlock) int { return cmp.Compare(a.GetTimeMs(), b.GetTimeMs()) })
 		rows, err := history.Rows(blocks[kind])
 		if err != nil {
-			return fmt.Errorf("postgres: %w: %w", sink.ErrPermanent, err)
+			return fmt.Errorf("postgres: %w: %w", storageapi.ErrPermanent, err)
 		}
 		for _, r := range rows {
 			work.Queue(insertOutcomes, int64(kind.generation), kind.partition, kind.hashed, kind.history, r.First, r.Last,

@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/idempotency"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
 	"github.com/rocketcycle/rocketcycle/internal/storage/history"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
@@ -167,9 +167,9 @@ func TestErasedOutcomesKeepTheirKeys(t *testing.T) {
 			t.Errorf("record of %q = %v, %v; erased should be %t", keys[i], found[keys[i]], err, erased)
 		}
 	}
-	outcome := &txnlog.Outcome{}
-	err = table.AddResponses(t.Context(), map[txn.ID]*txnlog.Outcome{first: outcome})
-	if e := outcome.Response; err != nil || outcome.Rank() != txnlog.RankCommitted || e.GetValue() != nil {
+	outcome := &logreader.Outcome{}
+	err = table.AddResponses(t.Context(), map[txn.ID]*logreader.Outcome{first: outcome})
+	if e := outcome.Response; err != nil || outcome.Rank() != logreader.RankCommitted || e.GetValue() != nil {
 		t.Errorf("AddResponses has found %v, %v; want a commit without a value", e, err)
 	}
 }

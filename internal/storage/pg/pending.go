@@ -7,7 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -26,7 +26,7 @@ ON CONFLICT (txn_id) DO UPDATE SET visit = EXCLUDED.visit`
 
 // queuePending adds the statements that store the batches' pending transactions, and delete those
 // that have ended.
-func queuePending(work *pgx.Batch, batches []sink.Batch) error {
+func queuePending(work *pgx.Batch, batches []storageapi.Batch) error {
 	var ids, visits, ended [][]byte
 	size := 0
 	flush := func() {
@@ -47,7 +47,7 @@ func queuePending(work *pgx.Batch, batches []sink.Batch) error {
 			default:
 				visit, err := proto.Marshal(p.GetNext())
 				if err != nil {
-					return fmt.Errorf("postgres: %w: pending transaction %x: %w", sink.ErrPermanent, p.GetTxnId(), err)
+					return fmt.Errorf("postgres: %w: pending transaction %x: %w", storageapi.ErrPermanent, p.GetTxnId(), err)
 				}
 				if ids, visits, size = append(ids, p.GetTxnId()), append(visits, visit), size+len(visit); size > maxStatementBytes {
 					flush()

@@ -11,7 +11,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 )
 
@@ -26,7 +26,7 @@ const (
 		`COALESCE(cut_number, 0), COALESCE(diverged, ''), ` +
 		modelNumber + ` FROM (SELECT) AS one LEFT JOIN ` + positionTable + ` ON true`
 	// advancePosition is a compare-and-set. A missing row counts as cut number 0. As in
-	// sink.Position.Check, a missing row or an empty log identity matches any log.
+	// storageapi.Position.Check, a missing row or an empty log identity matches any log.
 	advancePosition = `INSERT INTO ` + positionTable + ` AS p (platform, environment, log_id, cut_number, time, frontier, diverged)
 SELECT $1, $2, $3, $4, $5, $6, $7 WHERE $8::bigint = 0 OR EXISTS (SELECT FROM ` + positionTable + `)
 ON CONFLICT (single) DO UPDATE SET platform = EXCLUDED.platform, environment = EXCLUDED.environment, log_id = EXCLUDED.log_id,
@@ -44,9 +44,9 @@ ON CONFLICT (concern, generation, partition) DO UPDATE
     SET next_offset = EXCLUDED.next_offset, last_number = EXCLUDED.last_number, updated = now()`
 )
 
-// Position implements sink.Target.
-func (t *Target) Position(ctx context.Context) (sink.Position, error) {
-	var p sink.Position
+// Position implements storageapi.Target.
+func (t *Target) Position(ctx context.Context) (storageapi.Position, error) {
+	var p storageapi.Position
 	work := &pgx.Batch{}
 	work.Queue(beginRead)
 	queueReadPosition(work, &p)
@@ -61,14 +61,14 @@ func (t *Target) Position(ctx context.Context) (sink.Position, error) {
 		return conn.SendBatch(ctx, work).Close()
 	})
 	if err != nil {
-		return sink.Position{}, fmt.Errorf("postgres: read the position: %w", pgclient.Describe(err))
+		return storageapi.Position{}, fmt.Errorf("postgres: read the position: %w", pgclient.Describe(err))
 	}
 	return p, nil
 }
 
 // queueReadPosition adds the statements that read the position into *p. They must share a snapshot.
-func queueReadPosition(work *pgx.Batch, p *sink.Position) {
-	p.Applied = map[sink.Partition]sink.AppliedOffset{}
+func queueReadPosition(work *pgx.Batch, p *storageapi.Position) {
+	p.Applied = map[storageapi.Partition]storageapi.AppliedOffset{}
 	work.Queue(selectPosition).Query(func(rows pgx.Rows) error {
 		var at *time.Time
 		_, err := pgx.ForEachRow(rows, []any{
@@ -86,9 +86,9 @@ func queueReadPosition(work *pgx.Batch, p *sink.Position) {
 }
 
 // collectApplied adds the result of selectAppliedOffsets to a map.
-func collectApplied(rows pgx.Rows, applied map[sink.Partition]sink.AppliedOffset) error {
-	var of sink.Partition
-	var at sink.AppliedOffset
+func collectApplied(rows pgx.Rows, applied map[storageapi.Partition]storageapi.AppliedOffset) error {
+	var of storageapi.Partition
+	var at storageapi.AppliedOffset
 	_, err := pgx.ForEachRow(rows, []any{&of.Concern, &of.Generation, &of.Partition, &at.Next, &at.Number}, func() error {
 		applied[of] = at
 		return nil
@@ -97,8 +97,8 @@ func collectApplied(rows pgx.Rows, applied map[sink.Partition]sink.AppliedOffset
 }
 
 // queuePosition adds the statements that advance the position. Reading their results yields
-// sink.ErrStale if the database is not at the position that u expects.
-func queuePosition(work *pgx.Batch, u *sink.Update) {
+// storageapi.ErrStale if the database is not at the position that u expects.
+func queuePosition(work *pgx.Batch, u *storageapi.Update) {
 	to := &u.To
 	var at *time.Time
 	if !to.Time.IsZero() {
@@ -107,7 +107,7 @@ func queuePosition(work *pgx.Batch, u *sink.Update) {
 	work.Queue(advancePosition, to.Log.Platform, to.Log.Environment, to.Log.ID, to.CutNumber, at, to.Frontier,
 		to.Diverged, u.From).Exec(func(tag pgconn.CommandTag) error {
 		if tag.RowsAffected() != 1 {
-			return sink.ErrStale
+			return storageapi.ErrStale
 		}
 		return nil
 	})
@@ -119,7 +119,7 @@ func queuePosition(work *pgx.Batch, u *sink.Update) {
 	var partitions []int32
 	var offsets []int64
 	var numbers []uint64
-	for _, p := range slices.SortedFunc(maps.Keys(to.Applied), sink.Partition.Compare) {
+	for _, p := range slices.SortedFunc(maps.Keys(to.Applied), storageapi.Partition.Compare) {
 		concerns, generations, partitions = append(concerns, p.Concern), append(generations, p.Generation), append(partitions, p.Partition)
 		offsets, numbers = append(offsets, to.Applied[p].Next), append(numbers, to.Applied[p].Number)
 	}

@@ -14,7 +14,7 @@ import (
 	"go.uber.org/goleak"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/pgstandby"
@@ -75,13 +75,15 @@ func execute(t *testing.T, dsn, sql string) {
 	}
 }
 
-func batch(concern string, changes ...*rkcyv1.Change) sink.Batch {
-	return sink.Batch{Partition: sink.Partition{Concern: concern, Generation: 1}, Changes: changes}
+func batch(concern string, changes ...*rkcyv1.Change) storageapi.Batch {
+	return storageapi.Batch{Partition: storageapi.Partition{Concern: concern, Generation: 1}, Changes: changes}
 }
 
 // update returns an update that adds one cut number.
-func update(from uint64, concern string, changes ...*rkcyv1.Change) sink.Update {
-	return sink.Update{From: from, To: sink.Position{CutNumber: from + 1}, Batches: []sink.Batch{batch(concern, changes...)}}
+func update(from uint64, concern string, changes ...*rkcyv1.Change) storageapi.Update {
+	return storageapi.Update{
+		From: from, To: storageapi.Position{CutNumber: from + 1}, Batches: []storageapi.Batch{batch(concern, changes...)},
+	}
 }
 
 func TestConformance(t *testing.T) {
@@ -182,7 +184,7 @@ func TestDatabaseUnavailable(t *testing.T) {
 		if err := server.Kill(); err != nil {
 			t.Fatal(err)
 		}
-		if err := put(round); err == nil || errors.Is(err, sink.ErrPermanent) || errors.Is(err, sink.ErrStale) {
+		if err := put(round); err == nil || errors.Is(err, storageapi.ErrPermanent) || errors.Is(err, storageapi.ErrStale) {
 			t.Errorf("got %v", err)
 		}
 		if _, err := target.Load(ctx, storagetest.First, []string{"0"}); txn.CodeOf(err) != errcode.Unavailable {
@@ -199,7 +201,7 @@ func TestDatabaseUnavailable(t *testing.T) {
 		}
 		// All pooled connections are dead, so retry as a writer does.
 		for err := put(round); err != nil; err = put(round) {
-			if errors.Is(err, sink.ErrPermanent) || errors.Is(err, sink.ErrStale) || ctx.Err() != nil {
+			if errors.Is(err, storageapi.ErrPermanent) || errors.Is(err, storageapi.ErrStale) || ctx.Err() != nil {
 				t.Fatal(err)
 			}
 		}

@@ -8,7 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -87,10 +87,12 @@ func TestEveryReadChecksThePosition(t *testing.T) {
 			}
 		}
 	}
-	own := sink.Log{Platform: "p", Environment: "test", ID: "own"}
+	own := storageapi.Log{Platform: "p", Environment: "test", ID: "own"}
 	move := func(from, to uint64, diverged string) {
 		t.Helper()
-		if err := target.Apply(ctx, sink.Update{From: from, To: sink.Position{Log: own, CutNumber: to, Diverged: diverged}}); err != nil {
+		if err := target.Apply(ctx, storageapi.Update{
+			From: from, To: storageapi.Position{Log: own, CutNumber: to, Diverged: diverged},
+		}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -102,9 +104,9 @@ func TestEveryReadChecksThePosition(t *testing.T) {
 	want("behind the log")
 	move(2, 3, "")
 	want("")
-	target.Bind(sink.Log{Platform: "p", Environment: "test", ID: "other"})
+	target.Bind(storageapi.Log{Platform: "p", Environment: "test", ID: "other"})
 	want("wrong cluster")
-	target.Bind(sink.Log{Platform: "p", Environment: "production", ID: "other"})
+	target.Bind(storageapi.Log{Platform: "p", Environment: "production", ID: "other"})
 	want("recover --clone")
 	target.Bind(own)
 	want("")

@@ -9,7 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/idempotency"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/history"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -110,9 +110,9 @@ func (t *Target) KeyBounds(ctx context.Context, now time.Time) (*rkcyv1.Idempote
 }
 
 // Detach changes the database's position by compare-and-set: if the database is at from, it stores to.Log,
-// to.CutNumber and to.Diverged, and otherwise it returns sink.ErrStale. If to.Diverged is not empty, no
+// to.CutNumber and to.Diverged, and otherwise it returns storageapi.ErrStale. If to.Diverged is not empty, no
 // process can use the database until Rebind is called.
-func (t *Target) Detach(ctx context.Context, from, to sink.Position) error {
+func (t *Target) Detach(ctx context.Context, from, to storageapi.Position) error {
 	err := t.transact(ctx, func(tx pgx.Tx) error { return setPosition(ctx, tx, from, to) })
 	if err != nil {
 		return fmt.Errorf("postgres: detach the database from its log: %w", pgclient.Describe(err))
@@ -121,10 +121,10 @@ func (t *Target) Detach(ctx context.Context, from, to sink.Position) error {
 }
 
 // Rebind binds the database to the beginning of a new log, and keeps its instances. If discardPending is true, it deletes
-// the pending transactions and scheduled calls. It returns sink.ErrStale if the database is not at from.
-func (t *Target) Rebind(ctx context.Context, from sink.Position, log sink.Log, discardPending bool) error {
+// the pending transactions and scheduled calls. It returns storageapi.ErrStale if the database is not at from.
+func (t *Target) Rebind(ctx context.Context, from storageapi.Position, log storageapi.Log, discardPending bool) error {
 	err := t.transact(ctx, func(tx pgx.Tx) error {
-		if err := setPosition(ctx, tx, from, sink.Position{Log: log}); err != nil {
+		if err := setPosition(ctx, tx, from, storageapi.Position{Log: log}); err != nil {
 			return err
 		}
 		return t.forgetLog(ctx, tx, discardPending)
@@ -170,12 +170,12 @@ func (t *Target) forgetLog(ctx context.Context, tx pgx.Tx, discardPending bool) 
 }
 
 // setPosition stores the log, cut number and Diverged field of to in the database's position, by compare-and-set.
-// It returns sink.ErrStale if the stored log ID or cut number differs from that in from.
-func setPosition(ctx context.Context, tx pgx.Tx, from, to sink.Position) error {
+// It returns storageapi.ErrStale if the stored log ID or cut number differs from that in from.
+func setPosition(ctx context.Context, tx pgx.Tx, from, to storageapi.Position) error {
 	tag, err := tx.Exec(ctx, replacePosition, to.Log.Platform, to.Log.Environment, to.Log.ID, to.CutNumber, to.Diverged,
 		from.Log.ID, from.CutNumber)
 	if err == nil && tag.RowsAffected() != 1 {
-		return sink.ErrStale
+		return storageapi.ErrStale
 	}
 	return err
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -132,7 +132,7 @@ func queueDeleteRejected(work *pgx.Batch, changes []batchChange) {
 		return forEachChange(rows, func(c *rkcyv1.Change) error {
 			// A rejected update can simply be overwritten. After a rejected deletion or creation, the row in the table
 			// is not this instance's.
-			if record.Interrupts(c) || c.GetOrigin() == rkcyv1.Origin_ORIGIN_CREATED {
+			if logrecord.Interrupts(c) || c.GetOrigin() == rkcyv1.Origin_ORIGIN_CREATED {
 				return errRejected
 			}
 			return nil
@@ -146,7 +146,7 @@ func forEachChange(rows pgx.Rows, fn func(*rkcyv1.Change) error) error {
 	_, err := pgx.ForEachRow(rows, []any{&raw}, func() error {
 		c := &rkcyv1.Change{}
 		if err := proto.Unmarshal(raw, c); err != nil {
-			return fmt.Errorf("%w: a change in %s cannot be decoded: %w", sink.ErrPermanent, rejectedTable, err)
+			return fmt.Errorf("%w: a change in %s cannot be decoded: %w", storageapi.ErrPermanent, rejectedTable, err)
 		}
 		return fn(c)
 	})
@@ -189,14 +189,14 @@ func collectRejected(rows pgx.Rows) (map[string]*rkcyv1.Instance, error) {
 	return out, err
 }
 
-// RejectedRows implements sink.Target.
-func (t *Target) RejectedRows(ctx context.Context) ([]sink.RejectedRow, error) {
+// RejectedRows implements storageapi.Target.
+func (t *Target) RejectedRows(ctx context.Context) ([]storageapi.RejectedRow, error) {
 	rows, err := t.pool.Query(ctx, listRejected)
 	if err != nil {
 		return nil, fmt.Errorf("postgres: list rejected rows: %w", pgclient.Describe(err))
 	}
-	var out []sink.RejectedRow
-	var p sink.RejectedRow
+	var out []storageapi.RejectedRow
+	var p storageapi.RejectedRow
 	if _, err = pgx.ForEachRow(rows, []any{&p.Concern, &p.Key, &p.Reason, &p.Since}, func() error {
 		out = append(out, p)
 		return nil
@@ -206,8 +206,8 @@ func (t *Target) RejectedRows(ctx context.Context) ([]sink.RejectedRow, error) {
 	return out, nil
 }
 
-// RetryRejected implements sink.Target.
-func (t *Target) RetryRejected(ctx context.Context) ([]sink.RejectedRow, error) {
+// RetryRejected implements storageapi.Target.
+func (t *Target) RetryRejected(ctx context.Context) ([]storageapi.RejectedRow, error) {
 	if err := t.releases.write(ctx, func(set *tableSet) error {
 		return t.transact(ctx, func(tx pgx.Tx) error { return set.retry(ctx, tx) })
 	}); err != nil {
@@ -229,8 +229,8 @@ func (s *tableSet) retry(ctx context.Context, tx pgx.Tx) error {
 	if err != nil {
 		return err
 	}
-	var all []sink.Batch
-	var p sink.Partition
+	var all []storageapi.Batch
+	var p storageapi.Partition
 	var key string
 	var generation int64
 	var raw []byte
@@ -240,7 +240,7 @@ func (s *tableSet) retry(ctx context.Context, tx pgx.Tx) error {
 		if err := proto.Unmarshal(raw, c); err != nil {
 			return fmt.Errorf("rejected change of %s %q: %w", p.Concern, key, err)
 		}
-		all = append(all, sink.Batch{Partition: p, Changes: []*rkcyv1.Change{c}})
+		all = append(all, storageapi.Batch{Partition: p, Changes: []*rkcyv1.Change{c}})
 		return nil
 	}); err != nil {
 		return err

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -37,7 +37,7 @@ func named(k storagetest.Kind, key, user string) *rkcyv1.Change {
 }
 
 // bisect writes batches whose rows may be rejected.
-func bisect(t *testing.T, target *Target, batches ...sink.Batch) {
+func bisect(t *testing.T, target *Target, batches ...storageapi.Batch) {
 	t.Helper()
 	if err := storagetest.Write(t.Context(), target, batches...); err != nil {
 		t.Fatal(err)
@@ -154,9 +154,9 @@ func TestTooManyRejectedRowsFailTheUpdate(t *testing.T) {
 	execute(t, target.cfg.DSN, fmt.Sprintf(`INSERT INTO %s (concern, generation, partition, key, change, reason)
 SELECT 'second', 1, 0, n::text, ''::bytea, 'a test' FROM generate_series(2, %d) AS n`, rejectedTable, maxRejected))
 	err := target.Apply(t.Context(), update(0, storagetest.First, named(k, "a", ""), named(k, "b", "rude"), named(k, "c", "rude")))
-	if !errors.Is(err, sink.ErrPermanent) || !strings.Contains(err.Error(), fmt.Sprint("more than ", maxRejected)) ||
+	if !errors.Is(err, storageapi.ErrPermanent) || !strings.Contains(err.Error(), fmt.Sprint("more than ", maxRejected)) ||
 		!strings.Contains(err.Error(), "decent") ||
-		!errors.Is(err, sink.ErrTooManyRejected) || !strings.Contains(err.Error(), "change table first") {
+		!errors.Is(err, storageapi.ErrTooManyRejected) || !strings.Contains(err.Error(), "change table first") {
 		t.Errorf("one row beyond the limit gave %v", err)
 	}
 	wantRows(t, target, "", "")

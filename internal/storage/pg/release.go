@@ -13,7 +13,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -74,7 +74,7 @@ func encodeModels(mappings []storage.Mapping) (models map[string][]byte, err err
 	for _, m := range mappings {
 		models[m.Concern], err = modelOf(m).encode()
 		if err != nil {
-			return nil, txn.Errorf(errcode.Internal, "%w: the model of %s cannot be encoded: %w", sink.ErrPermanent, m.Concern, err)
+			return nil, txn.Errorf(errcode.Internal, "%w: the model of %s cannot be encoded: %w", storageapi.ErrPermanent, m.Concern, err)
 		}
 	}
 	return models, nil
@@ -109,7 +109,7 @@ func (r *releases) read(ctx context.Context) (*recordedModels, error) {
 	_, err = pgx.ForEachRow(rows, []any{&raw, &number}, func() error {
 		m, err := decodeModel(raw)
 		if err != nil { // skipping the model would silently drop its fields
-			return txn.Errorf(errcode.Internal, "%w: a row of %s cannot be decoded: %w", sink.ErrPermanent, modelTable, err)
+			return txn.Errorf(errcode.Internal, "%w: a row of %s cannot be decoded: %w", storageapi.ErrPermanent, modelTable, err)
 		}
 		found.number = max(found.number, number)
 		// The encoding is deterministic, so releases that agree on a Concern share its model.

@@ -12,9 +12,9 @@ import (
 	"google.golang.org/protobuf/types/descriptorpb"
 	"google.golang.org/protobuf/types/dynamicpb"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
@@ -93,8 +93,8 @@ func (d *sharedDatabase) want(target *pg.Target, concern, key string, want proto
 	}
 }
 
-func batchOf(concern string, changes ...*rkcyv1.Change) sink.Batch {
-	return sink.Batch{Partition: sink.Partition{Concern: concern, Generation: 1}, Changes: changes}
+func batchOf(concern string, changes ...*rkcyv1.Change) storageapi.Batch {
+	return storageapi.Batch{Partition: storageapi.Partition{Concern: concern, Generation: 1}, Changes: changes}
 }
 
 // A running program learns the fields of two later releases, at any depth, although neither has all of them.
@@ -171,15 +171,15 @@ func TestOlderReleaseWritesTablesOfNewerConcerns(t *testing.T) {
 	first, parse := hero(t, "string id = 1; int64 gold = 2;")
 	d := newSharedDatabase(t, first)
 	accounts := account.AccountMapping()
-	unique := sink.UniqueMapping("account_name", &storage.IndexSource{Of: accounts, Field: "name"})
+	unique := storageapi.UniqueMapping("account_name", &storage.IndexSource{Of: accounts, Field: "name"})
 	entry, err := proto.Marshal(&rkcyv1.UniqueEntry{Value: "ann", Owner: "a"})
 	d.must(err)
-	transfer := []sink.Batch{
+	transfer := []storageapi.Batch{
 		batchOf("hero", storagetest.Put(parse(`{"id":"h","gold":"-5"}`), 1)),
 		batchOf("account", storagetest.Put(&account.Account{Id: "a", Balance: 5}, 1)),
 		batchOf("account_name", &rkcyv1.Change{Key: "ann", After: &rkcyv1.Instance{Value: entry, Version: 1}}),
 	}
-	if err := storagetest.Write(t.Context(), d.first, transfer...); !errors.Is(err, sink.ErrPermanent) {
+	if err := storagetest.Write(t.Context(), d.first, transfer...); !errors.Is(err, storageapi.ErrPermanent) {
 		t.Fatalf("before the migration: %v", err)
 	}
 	next := d.release(first, accounts, unique)
@@ -265,9 +265,9 @@ func TestSignaturesProtectWhatIsStored(t *testing.T) {
 	payload, err := proto.Marshal(parse(`{"cents":"999"}`))
 	d.must(err)
 	// The call is inside a list of steps. No migration has recorded the signatures, so the first write must.
-	call := storagetest.NewCall("hero", "h", "pay", protocol.CallOrder{DueMs: 1})
+	call := storagetest.NewCall("hero", "h", "pay", txnstate.CallOrder{DueMs: 1})
 	call.Call.Payload, err = proto.Marshal(&rkcyv1.StepList{Steps: []*rkcyv1.Step{{Function: "expire", Payload: payload}}})
-	call.Call.Function = function.ListName
+	call.Call.Function = txnfunc.ListName
 	d.must(err)
 	d.must(storagetest.WriteAll(t.Context(), first, batchOf("hero", storagetest.Schedule(call))))
 	for _, c := range []struct {
@@ -343,7 +343,7 @@ func TestNamesInPendingCallsKeepTheirMeaning(t *testing.T) {
 	d := newSharedDatabase(t, release(note, admin))
 	payload, err := proto.Marshal(&rkcyv1.UpdatePayload{Paths: []string{"longNote"}})
 	d.must(err)
-	call := storagetest.NewCall("hero", "h", "edit", protocol.CallOrder{DueMs: 1})
+	call := storagetest.NewCall("hero", "h", "edit", txnstate.CallOrder{DueMs: 1})
 	call.Call = &rkcyv1.Step{Concern: "hero", Key: "h", Command: txn.CommandUpdate, Payload: payload}
 	call.KeptRoles = []*rkcyv1.KeptRole{{Key: "acme/ann", Role: "ADMIN"}}
 	d.must(storagetest.WriteAll(t.Context(), d.first, batchOf("hero", storagetest.Schedule(call))))
@@ -419,7 +419,7 @@ func TestDraftOfIndexIgnoresUnusedTables(t *testing.T) {
 	d := newSharedDatabase(t, unused)
 	d.exec(pg.Schema(accounts))
 	target, err := pg.Open(pg.Config{DSN: d.dsn, Mappings: []storage.Mapping{
-		accounts, sink.UniqueMapping("account_name", &storage.IndexSource{Of: accounts, Field: "name"}),
+		accounts, storageapi.UniqueMapping("account_name", &storage.IndexSource{Of: accounts, Field: "name"}),
 	}})
 	d.must(err)
 	defer target.Close()

@@ -9,7 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -69,8 +69,8 @@ func isReplace(l batchChange) bool { return l.op == opReplace }
 
 // combined returns a change that has the effect of two consecutive changes of one key.
 func combined(earlier, later *rkcyv1.Change) *rkcyv1.Change {
-	if origin := record.CombinedOrigin(earlier.GetOrigin(),
-		record.Interrupts(earlier) || record.Interrupts(later)); origin != later.GetOrigin() {
+	if origin := logrecord.CombinedOrigin(earlier.GetOrigin(),
+		logrecord.Interrupts(earlier) || logrecord.Interrupts(later)); origin != later.GetOrigin() {
 		later = proto.CloneOf(later)
 		later.Origin = origin
 	}

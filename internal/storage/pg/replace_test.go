@@ -15,7 +15,7 @@ import (
 	"google.golang.org/protobuf/types/dynamicpb"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
@@ -101,7 +101,7 @@ func withTables(t *testing.T, dsn, script string, mappings ...storage.Mapping) *
 }
 
 // put returns a batch with the change that writes a row. An int stands for an int32.
-func put(t *testing.T, m storage.Mapping, origin rkcyv1.Origin, values ...any) sink.Batch {
+func put(t *testing.T, m storage.Mapping, origin rkcyv1.Origin, values ...any) storageapi.Batch {
 	t.Helper()
 	for i, v := range values {
 		if n, ok := v.(int); ok {
@@ -117,12 +117,12 @@ func put(t *testing.T, m storage.Mapping, origin rkcyv1.Origin, values ...any) s
 	return batch(m.Concern, c)
 }
 
-func remove(m storage.Mapping, key string) sink.Batch {
+func remove(m storage.Mapping, key string) storageapi.Batch {
 	return batch(m.Concern, storagetest.Delete(key))
 }
 
 // writeChanges applies an update, none of whose rows may be rejected.
-func writeChanges(t *testing.T, target *Target, batches ...sink.Batch) {
+func writeChanges(t *testing.T, target *Target, batches ...storageapi.Batch) {
 	t.Helper()
 	if err := storagetest.WriteAll(t.Context(), target, batches...); err != nil {
 		t.Fatal(err)
@@ -326,7 +326,7 @@ func TestRowsExchangeUniqueValues(t *testing.T) {
 	t.Run("more rows than can be rejected", func(t *testing.T) {
 		const n = 2 * maxRejected
 		target := fresh(t, seats(n), seat)
-		var all []sink.Batch
+		var all []storageapi.Batch
 		for i := 1; i <= n; i++ {
 			all = append(all, put(t, seat, updated, strconv.Itoa(i), i%n+1))
 		}
@@ -369,7 +369,7 @@ CREATE TABLE %[1]spet (id int PRIMARY KEY, place int NOT NULL UNIQUE, parent int
 		target, rng := fresh(t, fmt.Sprintf(tables, "", action)+fmt.Sprintf(tables, "sql_", ""), mappings...),
 			rand.New(rand.NewPCG(seed, 0))
 		for round := range 15 {
-			var batches []sink.Batch
+			var batches []storageapi.Batch
 			var log []string
 			for range 1 + rng.IntN(60) {
 				m, id, place := mappings[rng.IntN(2)], strconv.Itoa(rng.IntN(5)), rng.IntN(6)

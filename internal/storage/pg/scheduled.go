@@ -7,8 +7,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -42,7 +42,7 @@ SELECT * FROM ` + scheduledTable + ` WHERE concern = $1 AND (due_ms, position) >
 )
 
 // queueScheduled adds the statements that apply a batch's changes of scheduled calls.
-func queueScheduled(work *pgx.Batch, b sink.Batch) error {
+func queueScheduled(work *pgx.Batch, b storageapi.Batch) error {
 	var keys, names []string
 	var calls []*rkcyv1.Transaction
 	for _, c := range b.Changes {
@@ -65,7 +65,7 @@ func queueScheduled(work *pgx.Batch, b sink.Batch) error {
 	var rows scheduledRows
 	for i, call := range calls {
 		if err := rows.add(call); err != nil {
-			return fmt.Errorf("postgres: %w: scheduled call %x: %w", sink.ErrPermanent, call.GetId(), err)
+			return fmt.Errorf("postgres: %w: scheduled call %x: %w", storageapi.ErrPermanent, call.GetId(), err)
 		}
 		if rows.size > maxStatementBytes || i == len(calls)-1 {
 			work.Queue(insertScheduled, b.Partition.Concern,
@@ -88,7 +88,7 @@ type scheduledRows struct {
 }
 
 func (r *scheduledRows) add(call *rkcyv1.Transaction) error {
-	id, err := protocol.IDFromBytes(call.GetId())
+	id, err := txnstate.IDFromBytes(call.GetId())
 	if err != nil {
 		return err
 	}
@@ -96,21 +96,21 @@ func (r *scheduledRows) add(call *rkcyv1.Transaction) error {
 	if err != nil {
 		return err
 	}
-	order := protocol.OrderOf(call)
+	order := txnstate.OrderOf(call)
 	r.keys = append(r.keys, call.GetScheduled().GetKey())
 	r.names = append(r.names, call.GetScheduled().GetName())
 	r.ids = append(r.ids, id)
 	r.dueMs = append(r.dueMs, order.DueMs)
 	r.positions = append(r.positions, order.Position)
-	r.endUsers = append(r.endUsers, []byte(protocol.QuotaOf(call)))
-	r.bytes = append(r.bytes, protocol.CallBytes(call))
+	r.endUsers = append(r.endUsers, []byte(txnstate.QuotaOf(call)))
+	r.bytes = append(r.bytes, txnstate.CallBytes(call))
 	r.txns = append(r.txns, raw)
 	r.size += len(raw)
 	return nil
 }
 
 // LoadCalls implements processor.CallLoader.
-func (l *loader) LoadCalls(ctx context.Context, q protocol.CallQuery) (calls []protocol.StoredCall, err error) {
+func (l *loader) LoadCalls(ctx context.Context, q txnstate.CallQuery) (calls []txnstate.StoredCall, err error) {
 	query := fmt.Sprintf(selectScheduled, "AND bytes > 0")
 	args := []any{q.Concern, q.From.DueMs, q.From.Position, q.Limit, q.MaxBytes, q.KeysOnly}
 	switch {
@@ -134,7 +134,7 @@ func (l *loader) LoadCalls(ctx context.Context, q protocol.CallQuery) (calls []p
 	return calls, err
 }
 
-func scanStoredCall(row pgx.CollectableRow) (c protocol.StoredCall, err error) {
+func scanStoredCall(row pgx.CollectableRow) (c txnstate.StoredCall, err error) {
 	err = row.Scan(&c.Order.DueMs, &c.Order.Position, &c.Key, &c.Name, &c.Txn)
 	return c, err
 }
@@ -161,11 +161,11 @@ func (t *Target) EachCall(ctx context.Context, fn func(*rkcyv1.Transaction) erro
 }
 
 // CallTotals implements processor.CallLoader. Its cost does not depend on the number of calls.
-func (t *Target) CallTotals(ctx context.Context) (map[string]protocol.CallTotals, error) {
-	all := map[string]protocol.CallTotals{}
+func (t *Target) CallTotals(ctx context.Context) (map[string]txnstate.CallTotals, error) {
+	all := map[string]txnstate.CallTotals{}
 	work := &pgx.Batch{}
 	work.Queue(beginProbe)
-	work.Queue(selectScheduledTotals, protocol.UserCallBytes).Query(func(rows pgx.Rows) error {
+	work.Queue(selectScheduledTotals, txnstate.UserCallBytes).Query(func(rows pgx.Rows) error {
 		var concern string
 		var user []byte
 		var calls int64

@@ -6,7 +6,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -26,8 +26,8 @@ func TestReplacingCallsReadsOnlyTheirRows(t *testing.T) {
 	schedule := func(concern string, n int) int {
 		var changes []*rkcyv1.Change
 		for i := range n {
-			call := storagetest.NewCall(concern, fmt.Sprint("key", i), "renew", protocol.CallOrder{DueMs: int64(1 + i)})
-			protocol.SetCaller(call, txn.Caller{ID: fmt.Sprint("jwt:", i), Name: fmt.Sprint(i), EndUser: true})
+			call := storagetest.NewCall(concern, fmt.Sprint("key", i), "renew", txnstate.CallOrder{DueMs: int64(1 + i)})
+			txnstate.SetCaller(call, txn.Caller{ID: fmt.Sprint("jwt:", i), Name: fmt.Sprint(i), EndUser: true})
 			changes = append(changes, storagetest.Schedule(call))
 		}
 		var before, after int

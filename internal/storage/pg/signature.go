@@ -14,7 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/compat"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -117,7 +117,7 @@ func diffSignatures(ctx context.Context, db *pgxpool.Pool, own []Signature) (dif
 	for _, s := range own {
 		d, err := diffSignature(s, recorded[s.name])
 		if err != nil {
-			return nil, nil, txn.Errorf(errcode.Internal, "%w: the signature of %s: %w", sink.ErrPermanent, s.name, err)
+			return nil, nil, txn.Errorf(errcode.Internal, "%w: the signature of %s: %w", storageapi.ErrPermanent, s.name, err)
 		}
 		if !slices.EqualFunc(d.encoded, d.recorded.messages, bytes.Equal) {
 			diffs = append(diffs, d)

@@ -11,8 +11,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/base/protowalk"
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -181,7 +181,7 @@ func countCalls(ctx context.Context, t *Target, inspect []*signatureDiff) (callC
 	}
 	// A scheduled saga moves from the first table to the second when it starts, so this order cannot miss it.
 	err := t.EachCall(ctx, func(call *rkcyv1.Transaction) error {
-		count(protocol.HolderOf(call))
+		count(txnstate.HolderOf(call))
 		return nil
 	})
 	if err != nil {
@@ -205,11 +205,11 @@ func (s Signature) hasUnknown(request []byte) bool {
 // eachNeed calls need for each function, command, field and role that a pending transaction names. A saga needs its
 // completed steps too, because it replays them, and their compensations.
 func eachNeed(v *rkcyv1.Visit, need func(name string, request []byte)) {
-	stepNeeds(v.GetTxn().GetCall(), protocol.IsSaga(v.GetTxn()) || v.GetTxn().GetScheduled().GetSaga(), 0, need)
+	stepNeeds(v.GetTxn().GetCall(), txnstate.IsSaga(v.GetTxn()) || v.GetTxn().GetScheduled().GetSaga(), 0, need)
 	for _, s := range v.GetSaga().GetSteps() {
 		stepNeeds(s, false, 0, need)
 	}
-	for _, role := range protocol.StoredRoles(v) {
+	for _, role := range txnstate.StoredRoles(v) {
 		need(roleName(role), nil)
 	}
 }
@@ -229,13 +229,13 @@ func stepNeeds(s *rkcyv1.Step, saga bool, depth int, need func(name string, requ
 	}
 	// Some built-in calls carry more names. One that cannot be decoded will fail with any program, so the error is ignored.
 	switch {
-	case function.IsList(s.GetFunction()):
+	case txnfunc.IsList(s.GetFunction()):
 		list := &rkcyv1.StepList{}
 		_ = codec.UnmarshalUntrusted(s.GetPayload(), list)
 		for _, listed := range list.GetSteps() {
 			stepNeeds(listed, false, depth+1, need)
 		}
-	case s.GetFunction() == protocol.DeliveryFunction:
+	case s.GetFunction() == txnstate.DeliveryFunction:
 		delivery := &rkcyv1.Delivery{}
 		_ = codec.UnmarshalUntrusted(s.GetPayload(), delivery)
 		stepNeeds(delivery.GetCall(), false, depth+1, need)

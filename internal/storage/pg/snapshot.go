@@ -11,7 +11,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -21,7 +21,7 @@ import (
 // concurrent use.
 type Snapshot struct {
 	// Position is the position at which the instances are read.
-	Position sink.Position
+	Position storageapi.Position
 
 	tx    pgx.Tx
 	table *table

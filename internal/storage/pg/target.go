@@ -14,13 +14,13 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
 
-// Target is a PostgreSQL database. It implements sink.Target and loads instances for processors.
+// Target is a PostgreSQL database. It implements storageapi.Target and loads instances for processors.
 // It is safe for concurrent use.
 //
 // Each part owns its mutable state, and none refers back to the Target.
@@ -36,7 +36,7 @@ type Target struct {
 	keyScans *semaphore.Weighted
 }
 
-var _ sink.Target = (*Target)(nil)
+var _ storageapi.Target = (*Target)(nil)
 
 // Open returns a Target without connecting. If the database is unavailable, calls fail until it is
 // back.

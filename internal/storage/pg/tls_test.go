@@ -17,7 +17,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/devtls"
@@ -143,7 +143,7 @@ func TestRolesOverTLS(t *testing.T) {
 		}
 	}
 	if err := storagetest.WriteAll(t.Context(), targets["reader"],
-		batch(storagetest.First, storagetest.Put(k.Thing("a", nil), 3))); !errors.Is(err, sink.ErrPermanent) {
+		batch(storagetest.First, storagetest.Put(k.Thing("a", nil), 3))); !errors.Is(err, storageapi.ErrPermanent) {
 		t.Errorf("the read-only role could write: %v", err)
 	}
 	for _, c := range []struct{ role, sql string }{

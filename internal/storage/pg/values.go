@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/indextree"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -31,15 +31,15 @@ var (
 )
 
 // checkRows returns an error unless the table of m has all changes up to the given position.
-func checkRows(ctx context.Context, tx pgx.Tx, m storage.Mapping, at sink.Position) error {
-	var p sink.Position
+func checkRows(ctx context.Context, tx pgx.Tx, m storage.Mapping, at storageapi.Position) error {
+	var p storageapi.Position
 	err := tx.QueryRow(ctx, selectBinding).Scan(&p.Log.Platform, &p.Log.Environment, &p.Log.ID, &p.CutNumber, &p.Diverged)
 	if err != nil && !errors.Is(err, pgx.ErrNoRows) {
 		return err
 	}
 	// The database may have been restored or replaced since the caller saw that position.
 	if p.Check(at.Log) != nil || p.CutNumber < at.CutNumber {
-		return txn.Errorf(errcode.Unavailable, "the rows of table %s cannot be indexed yet: %w", m.Table, sink.ErrStale)
+		return txn.Errorf(errcode.Unavailable, "the rows of table %s cannot be indexed yet: %w", m.Table, storageapi.ErrStale)
 	}
 	// The position also advances past a change that the table has rejected, so that row is out of date.
 	var rejected bool

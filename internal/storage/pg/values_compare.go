@@ -10,7 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/indextree"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -55,7 +55,7 @@ type Difference struct {
 type Comparison struct {
 	Index string
 	// From is the earliest position that the snapshot may have.
-	From sink.Position
+	From storageapi.Position
 	// Save keeps the differences in the database, for TakeDifferences. If there are none, it sets IndexMark.Compared.
 	Save bool
 	// Progress, if set, is called with the number of rows that have been read.
@@ -83,7 +83,7 @@ func (c *Comparison) Run(ctx context.Context, t *Target) error {
 	// The position, the rows and the entries must come from one snapshot, or each concurrent update would look like a
 	// difference.
 	err = pgx.BeginTxFunc(ctx, t.pool, pgx.TxOptions{IsoLevel: pgx.RepeatableRead}, func(tx pgx.Tx) error {
-		var at sink.Position
+		var at storageapi.Position
 		work := &pgx.Batch{}
 		work.Queue(longRead)
 		work.Queue(createEntries)
@@ -131,7 +131,7 @@ func (c *Comparison) Run(ctx context.Context, t *Target) error {
 // IsIncomparable reports whether an error of Comparison.Run or Orphans is due to a state that "status" or the comparison
 // with the log reports: the index has not been backfilled, the database is behind, or rows are rejected or unreadable.
 func IsIncomparable(err error) bool {
-	return errors.Is(err, sink.ErrStale) || errors.Is(err, errHasRejected) || errors.Is(err, errUndecodable) || NeedsIndex(err)
+	return errors.Is(err, storageapi.ErrStale) || errors.Is(err, errHasRejected) || errors.Is(err, errUndecodable) || NeedsIndex(err)
 }
 
 // NeedsIndex reports whether err is due to an index that cannot be read until its backfill has ended, or its rebuild has begun.

@@ -10,7 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -47,11 +47,11 @@ VALUES ($1, $2, $3, $4, $5, '', EXISTS (SELECT FROM %s)) ON CONFLICT DO NOTHING`
 //
 // Changes that were committed before an index existed do not update it, so they must be in the
 // rows before the backfill. The caller must therefore pass a position at which the database had caught up with
-// the log. If the database is no longer at or past that position, the error wraps sink.ErrStale.
+// the log. If the database is no longer at or past that position, the error wraps storageapi.ErrStale.
 //
 // indexes may give the states of the indexes. One that was added later gets all its entries from the log, so its table is
 // only marked. Any other one is skipped unless it is active, because its pages need not agree with the rows.
-func (t *Target) CompleteValues(ctx context.Context, at sink.Position, onlySmall bool, indexes ...*rkcyv1.IndexState) error {
+func (t *Target) CompleteValues(ctx context.Context, at storageapi.Position, onlySmall bool, indexes ...*rkcyv1.IndexState) error {
 	states := map[string]*rkcyv1.IndexState{}
 	for _, x := range indexes {
 		states[x.GetName()] = x
@@ -64,7 +64,7 @@ func (t *Target) CompleteValues(ctx context.Context, at sink.Position, onlySmall
 		switch x := states[m.Concern]; {
 		case err != nil || mark.Filled():
 		case x.GetAdded():
-			err = t.addMark(ctx, m, sink.IndexIncomplete, 0)
+			err = t.addMark(ctx, m, storageapi.IndexIncomplete, 0)
 		case x == nil || x.GetPhase() == rkcyv1.IndexState_PHASE_ACTIVE:
 			err = t.backfill(ctx, m, at, onlySmall)
 		}
@@ -92,7 +92,7 @@ func (t *Target) addMark(ctx context.Context, index storage.Mapping, state strin
 }
 
 // backfill fills an index table in steps, each of which saves its progress. Several processes can take turns.
-func (t *Target) backfill(ctx context.Context, index storage.Mapping, at sink.Position, onlySmall bool) error {
+func (t *Target) backfill(ctx context.Context, index storage.Mapping, at storageapi.Position, onlySmall bool) error {
 	var rows int64
 	source := nameOf(index.Index.Of)
 	// The planner's estimate is missing or too low for a table that was just loaded, and a full count would be slow.
@@ -102,7 +102,7 @@ FROM pg_class WHERE oid = to_regclass($1)`, source, smallTable+1)
 	if err := t.pool.QueryRow(ctx, estimate, source).Scan(&rows); err != nil || onlySmall && rows > smallTable {
 		return err
 	}
-	if err := t.addMark(ctx, index, sink.IndexFilling, rows); err != nil {
+	if err := t.addMark(ctx, index, storageapi.IndexFilling, rows); err != nil {
 		return err
 	}
 	for logged := time.Now(); ; {
@@ -149,7 +149,7 @@ func (f *fill) lock(ctx context.Context, tx pgx.Tx) error {
 	return err
 }
 
-func (f *fill) run(ctx context.Context, tx pgx.Tx, at sink.Position) error {
+func (f *fill) run(ctx context.Context, tx pgx.Tx, at storageapi.Position) error {
 	if err := f.lock(ctx, tx); err != nil || f.ended {
 		return err
 	}
@@ -176,9 +176,9 @@ func (f *fill) run(ctx context.Context, tx pgx.Tx, at sink.Position) error {
 	if err != nil {
 		return err
 	}
-	state := sink.IndexFilling
+	state := storageapi.IndexFilling
 	if f.ended { // the storage worker knows whether the log still maintains the index, and so marks it as complete
-		state = sink.IndexIncomplete
+		state = storageapi.IndexIncomplete
 	}
 	_, err = tx.Exec(ctx, saveFill, f.index.Concern, f.cursor, f.done, f.total, state)
 	return err

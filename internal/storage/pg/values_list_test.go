@@ -6,7 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -16,7 +16,7 @@ import (
 func TestBackfillOfListsMatchesRows(t *testing.T) {
 	k := storagetest.NewKind()
 	mappings := uniqueUsers(k)
-	mappings[1] = sink.ListMapping(storagetest.Names, &storage.IndexSource{
+	mappings[1] = storageapi.ListMapping(storagetest.Names, &storage.IndexSource{
 		Of: mappings[0], Value: mappings[1].Index.Value, Order: func(proto.Message) []byte { return []byte{0, 1} },
 	})
 	cfg := Config{DSN: devpostgres.Test(t).NewDatabase(t), Mappings: mappings}

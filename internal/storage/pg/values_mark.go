@@ -9,7 +9,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 	"github.com/jackc/pgx/v5"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -17,7 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
-// indexTable holds a sink.IndexMark for each index; see docs/design/indexes.md#the-completeness-mark.
+// indexTable holds a storageapi.IndexMark for each index; see docs/design/indexes.md#the-completeness-mark.
 const (
 	indexTable = "rkcy_index"
 	entryTable = "rkcy_index_entry"
@@ -27,7 +27,7 @@ const (
 	deleteMark    = `DELETE FROM ` + indexTable + ` WHERE name = $1`
 	deleteEntries = `DELETE FROM ` + entryTable + ` WHERE name = $1`
 
-	// promoteMarks and demoteMarks implement sink.IndexPhases.Advance. They run in the transaction of each update.
+	// promoteMarks and demoteMarks implement storageapi.IndexPhases.Advance. They run in the transaction of each update.
 	//
 	// promoteMarks marks the indexes $1 as complete at the index revision $2. $3 has the cuts at which their builds
 	// ended.
@@ -54,13 +54,13 @@ WHERE name = built.index AND state <> 'filling' AND revision <= $2 AND (state, r
 )
 
 // queueReadMarks adds the statement that reads p.Indexes.
-func queueReadMarks(work *pgx.Batch, p *sink.Position) {
+func queueReadMarks(work *pgx.Batch, p *storageapi.Position) {
 	work.Queue(selectMarks).Query(func(rows pgx.Rows) error {
 		var name string
-		var m sink.IndexMark
+		var m storageapi.IndexMark
 		_, err := pgx.ForEachRow(rows, []any{&name, &m.State, &m.Stale, &m.Revision, &m.Compared, &m.Done, &m.Total}, func() error {
 			if p.Indexes == nil {
-				p.Indexes = map[string]sink.IndexMark{}
+				p.Indexes = map[string]storageapi.IndexMark{}
 			}
 			p.Indexes[name] = m
 			return nil
@@ -70,7 +70,7 @@ func queueReadMarks(work *pgx.Batch, p *sink.Position) {
 }
 
 // queueMarks adds the statements that keep the marks true after an update. They must precede its rows.
-func (s *tableSet) queueMarks(work *pgx.Batch, u *sink.Update, changes []batchChange) {
+func (s *tableSet) queueMarks(work *pgx.Batch, u *storageapi.Update, changes []batchChange) {
 	var changed []string
 	for _, run := range byConcern(changes) {
 		if name := run[0].partition.Concern; s.tables[name].mapping.Index != nil {
@@ -138,7 +138,7 @@ WHERE name = $1 AND state <> 'filling' AND revision <= $2`
 }
 
 // readMark reads the result of selectMark. It fails if the table was built for another layout.
-func readMark(row pgx.Row, index storage.Mapping) (m sink.IndexMark, _ error) {
+func readMark(row pgx.Row, index storage.Mapping) (m storageapi.IndexMark, _ error) {
 	var layout int64
 	switch err := row.Scan(&layout, &m.State, &m.Stale); {
 	case errors.Is(err, pgx.ErrNoRows):

@@ -10,8 +10,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -23,7 +23,7 @@ import (
 // uniqueUsers returns mappings in which the user field is unique, ignoring case.
 func uniqueUsers(k storagetest.Kind) []storage.Mapping {
 	first := k.Mapping(storagetest.First, "first")
-	return []storage.Mapping{first, sink.UniqueMapping(storagetest.Names,
+	return []storage.Mapping{first, storageapi.UniqueMapping(storagetest.Names,
 		&storage.IndexSource{Of: first, Field: "user", Value: func(m proto.Message) string {
 			r := m.ProtoReflect()
 			return strings.ToLower(r.Get(r.Descriptor().Fields().ByName("user")).String())
@@ -43,7 +43,7 @@ func owner(t *testing.T, target *Target, value string) string {
 	return e.GetOwner()
 }
 
-func positionOf(t *testing.T, target *Target) sink.Position {
+func positionOf(t *testing.T, target *Target) storageapi.Position {
 	t.Helper()
 	at, err := target.Position(t.Context())
 	if err != nil {
@@ -74,7 +74,7 @@ func TestRestoredIndexIsBackfilledAgain(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	put := func(key, user string) sink.Batch {
+	put := func(key, user string) storageapi.Batch {
 		return batch(storagetest.First, storagetest.Put(k.Thing(key, map[string]any{"user": user}), 1))
 	}
 	must(target.CompleteValues(t.Context(), positionOf(t, target), false))
@@ -85,14 +85,14 @@ func TestRestoredIndexIsBackfilledAgain(t *testing.T) {
 	must(err)
 	reserve := batch(storagetest.Names, &rkcyv1.Change{Key: "bob", After: &rkcyv1.Instance{Value: entry, Version: 1}})
 	at := positionOf(t, target)
-	to := sink.Position{
+	to := storageapi.Position{
 		Log: at.Log, CutNumber: at.CutNumber + 1,
-		Applied: map[sink.Partition]sink.AppliedOffset{reserve.Partition: {Next: 1, Number: 1}},
+		Applied: map[storageapi.Partition]storageapi.AppliedOffset{reserve.Partition: {Next: 1, Number: 1}},
 	}
-	if err := target.CompleteValues(t.Context(), to, false); !errors.Is(err, sink.ErrStale) {
+	if err := target.CompleteValues(t.Context(), to, false); !errors.Is(err, storageapi.ErrStale) {
 		t.Errorf("a backfill of a database that is behind: %v", err)
 	}
-	must(target.Apply(t.Context(), sink.Update{From: at.CutNumber, To: to, Batches: []sink.Batch{put("b", "bob"), reserve}}))
+	must(target.Apply(t.Context(), storageapi.Update{From: at.CutNumber, To: to, Batches: []storageapi.Batch{put("b", "bob"), reserve}}))
 	checkIncomplete(t, target)
 
 	execute(t, cfg.DSN, "ALTER TABLE first ADD CONSTRAINT closed CHECK (false) NOT VALID")
@@ -121,10 +121,10 @@ func TestMarksFollowTheLog(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	advance := func(p sink.IndexPhases, complete bool) {
+	advance := func(p storageapi.IndexPhases, complete bool) {
 		t.Helper()
 		at := positionOf(t, target)
-		must(target.Apply(ctx, sink.Update{From: at.CutNumber, To: at, Indexes: &p}))
+		must(target.Apply(ctx, storageapi.Update{From: at.CutNumber, To: at, Indexes: &p}))
 		got := positionOf(t, target).Indexes
 		if want := p.Advance(at.Indexes); !maps.Equal(got, want) || got[storagetest.Names].Complete() != complete {
 			t.Fatalf("after %+v, the marks are %+v; want %+v, complete: %t", p, got, want, complete)
@@ -138,19 +138,19 @@ func TestMarksFollowTheLog(t *testing.T) {
 	}
 	must(storagetest.Write(ctx, target, batch(storagetest.First, storagetest.Put(k.Thing("a", map[string]any{"user": "zoe"}), 1))))
 	must(target.CompleteValues(ctx, positionOf(t, target), false))
-	advance(sink.IndexPhases{Complete: names}, true)
-	advance(sink.IndexPhases{Revision: 2, Reported: 2, Complete: names}, true)  // another index was added
-	advance(sink.IndexPhases{Revision: 4, Reported: 2}, true)                   // it is closed later in the log
-	advance(sink.IndexPhases{Revision: 2, Reported: 3, Complete: names}, false) // the writer's view is old
+	advance(storageapi.IndexPhases{Complete: names}, true)
+	advance(storageapi.IndexPhases{Revision: 2, Reported: 2, Complete: names}, true)  // another index was added
+	advance(storageapi.IndexPhases{Revision: 4, Reported: 2}, true)                   // it is closed later in the log
+	advance(storageapi.IndexPhases{Revision: 2, Reported: 3, Complete: names}, false) // the writer's view is old
 	must(BeginBuild(ctx, target, storagetest.Names, 5))
-	advance(sink.IndexPhases{Revision: 2, Reported: 2, Complete: names}, false)
-	advance(sink.IndexPhases{Revision: 6, Reported: 6, Complete: names}, true)
+	advance(storageapi.IndexPhases{Revision: 2, Reported: 2, Complete: names}, false)
+	advance(storageapi.IndexPhases{Revision: 6, Reported: 6, Complete: names}, true)
 	rebind()
 	if got := owner(t, target, "zoe"); got != "a" {
 		t.Errorf("after a recovery, the owner is %q, want a", got)
 	}
 
-	advance(sink.IndexPhases{Deleted: []string{storagetest.Names}}, false)
+	advance(storageapi.IndexPhases{Deleted: []string{storagetest.Names}}, false)
 	rebind()
 	checkIncomplete(t, target)
 	must(BeginBuild(ctx, target, storagetest.Names, 1))
@@ -161,10 +161,10 @@ func TestMarksFollowTheLog(t *testing.T) {
 	// A build counts only in the database that it has compared.
 	must(storagetest.Write(ctx, target, batch(storagetest.First, storagetest.Put(k.Thing("b", nil), 1))))
 	built := map[string]uint64{storagetest.Names: positionOf(t, target).CutNumber}
-	advance(sink.IndexPhases{Revision: 2, Complete: built}, false)
+	advance(storageapi.IndexPhases{Revision: 2, Complete: built}, false)
 	must(BeginBuild(ctx, target, storagetest.Names, 3))
 	must((&Comparison{Index: storagetest.Names, From: positionOf(t, target), Save: true}).Run(ctx, target))
-	advance(sink.IndexPhases{Revision: 4, Complete: built}, true)
+	advance(storageapi.IndexPhases{Revision: 4, Complete: built}, true)
 }
 
 // Every write that passes the guard without being a storage worker's makes the table's indexes stale.
@@ -236,7 +236,7 @@ func TestLargeTableIsBackfilledInSteps(t *testing.T) {
 	k, ctx := storagetest.NewKind(), t.Context()
 	first := k.Mapping(storagetest.First, "first")
 	read, interrupt := 0, func() {}
-	cfg := Config{DSN: devpostgres.Test(t).NewDatabase(t), Mappings: []storage.Mapping{first, sink.ListMapping(lists,
+	cfg := Config{DSN: devpostgres.Test(t).NewDatabase(t), Mappings: []storage.Mapping{first, storageapi.ListMapping(lists,
 		&storage.IndexSource{Of: first, Layout: "test", Value: func(m proto.Message) string {
 			read++
 			if read == 2*fillStep+1 {
@@ -262,7 +262,7 @@ func TestLargeTableIsBackfilledInSteps(t *testing.T) {
 	if err := target.CompleteValues(interrupted, at, false); err == nil {
 		t.Fatal("the backfill was not interrupted")
 	}
-	if mark := positionOf(t, target).Indexes[lists]; mark.State != sink.IndexFilling || mark.Done != 2*fillStep {
+	if mark := positionOf(t, target).Indexes[lists]; mark.State != storageapi.IndexFilling || mark.Done != 2*fillStep {
 		t.Errorf("after the interruption, the mark is %+v", mark)
 	}
 	if err := target.CompleteValues(ctx, at, false); err != nil || read != rows+fillStep {
@@ -329,7 +329,7 @@ func TestBackfillReportsInvalidValues(t *testing.T) {
 		checkIncomplete(t, target)
 		if e, ok := errors.AsType[*txn.Error](err); !ok || e.Code != errcode.Internal {
 			t.Errorf("CompleteValues: %v", err)
-		} else if told, _ := protocol.Redact(e); strings.Contains(told.Error(), "zoe") {
+		} else if told, _ := txnstate.Redact(e); strings.Contains(told.Error(), "zoe") {
 			t.Errorf("the caller's error exposes row data: %v", told)
 		}
 	}

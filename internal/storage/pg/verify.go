@@ -10,7 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -112,7 +112,7 @@ func verify(ctx context.Context, tx pgx.Tx, m storage.Mapping, fit func(time.Tim
 				continue
 			}
 			again = append(again, row{
-				change: batchChange{partition: sink.Partition{Concern: m.Concern}, change: &rkcyv1.Change{Key: m.KeyOf(values)}},
+				change: batchChange{partition: storageapi.Partition{Concern: m.Concern}, change: &rkcyv1.Change{Key: m.KeyOf(values)}},
 				values: encoded,
 			})
 		}

@@ -16,10 +16,10 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
@@ -41,7 +41,7 @@ const (
 )
 
 // positions maps each partition to the sequence number of its last change.
-type positions = map[sink.Partition]uint64
+type positions = map[storageapi.Partition]uint64
 
 // Database makes reads wait until the database has applied acknowledged transactions. It is safe
 // for concurrent use.
@@ -49,12 +49,12 @@ type Database struct {
 	// Target is the primary database, or nil if this process has no address for it.
 	Target Target
 	// Client returns the edge's transaction client, or an error while the edge is starting.
-	Client func() (*txnclient.Client, error)
+	Client func() (*txnsubmit.Client, error)
 	// Published returns the current configuration, and a channel that is closed when it changes.
 	Published func() (*rkcyv1.PlatformConfig, <-chan struct{})
 
 	// applied coalesces concurrent reads of the database's position, so that waiting callers share one query.
-	applied shared[sink.Position]
+	applied shared[storageapi.Position]
 
 	mu sync.Mutex
 	of map[string]*concernState
@@ -63,7 +63,7 @@ type Database struct {
 // Target is a database that can be queried.
 type Target interface {
 	// Position returns the position of the database.
-	Position(ctx context.Context) (sink.Position, error)
+	Position(ctx context.Context) (storageapi.Position, error)
 	// Require makes later reads fail while the database is behind the given cut number.
 	Require(cutNumber uint64)
 	// List returns a page of instances from the database's current state.
@@ -74,7 +74,8 @@ type Target interface {
 	// Selection parses the filter and the sort order of a live list.
 	Selection(in pg.ListRequest) (pgtype.Selection, error)
 	// Scan reads a live list from one state of the database, and returns the position of that state.
-	Scan(ctx context.Context, in pg.ListRequest, s pgtype.Selection, each func(string, *rkcyv1.Instance, bool) bool) (sink.Position, error)
+	Scan(ctx context.Context, in pg.ListRequest, s pgtype.Selection,
+		each func(string, *rkcyv1.Instance, bool) bool) (storageapi.Position, error)
 	// Read calls fn in a read-only transaction. If complete is true, it fails if the database has
 	// rejected rows.
 	Read(ctx context.Context, complete bool, fn func(postgres.Tx) error) error
@@ -158,7 +159,7 @@ func (f *Database) Await(ctx context.Context, name string, after []string) error
 	timeout := catchUpTimeout
 	if deadline, ok := ctx.Deadline(); ok { // end the wait in time to tell the caller its cause
 		left := time.Until(deadline)
-		timeout = min(timeout, left-protocol.Reserve(left))
+		timeout = min(timeout, left-txnstate.Reserve(left))
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -228,7 +229,7 @@ func (f *Database) positions(ctx context.Context, name string) (positions, error
 }
 
 // ask requests the position of each partition of a Concern from its owner.
-func ask(ctx context.Context, client *txnclient.Client, router *topology.Router, concern string) (positions, error) {
+func ask(ctx context.Context, client *txnsubmit.Client, router *topology.Router, concern string) (positions, error) {
 	var mu sync.Mutex
 	out, names := positions{}, router.Names()
 	g, ctx := errgroup.WithContext(ctx)
@@ -241,7 +242,7 @@ func ask(ctx context.Context, client *txnclient.Client, router *topology.Router,
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			out[sink.Partition{Concern: concern, Generation: names.Generation(concern), Partition: i}] = position.GetChanges()
+			out[storageapi.Partition{Concern: concern, Generation: names.Generation(concern), Partition: i}] = position.GetChanges()
 			return nil
 		})
 	}

@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -26,7 +26,9 @@ func TestSharedCallerGivesUp(t *testing.T) {
 // emptyTarget is a database that has applied nothing.
 type emptyTarget struct{ Target }
 
-func (emptyTarget) Position(context.Context) (sink.Position, error) { return sink.Position{}, nil }
+func (emptyTarget) Position(context.Context) (storageapi.Position, error) {
+	return storageapi.Position{}, nil
+}
 
 // At its deadline, a client reports only that, so the cause has to reach it earlier.
 func TestAwaitNamesTheLagBeforeTheDeadline(t *testing.T) {

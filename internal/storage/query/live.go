@@ -5,7 +5,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -29,7 +29,7 @@ func (l Live) Selection(concern, filter, orderBy string, rules *access.Rules, ca
 func (l Live) Scan(
 	ctx context.Context, s pgtype.Selection, pageSize int, rules *access.Rules, caller txn.Caller,
 	each func(string, *rkcyv1.Instance, bool) bool,
-) (sink.Position, error) {
+) (storageapi.Position, error) {
 	in := pg.ListRequest{
 		Concern: s.Concern, Filter: s.Where, OrderBy: s.OrderBy, PageSize: pageSize, Caller: caller, Rules: rules,
 	}

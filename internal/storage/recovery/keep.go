@@ -6,7 +6,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/erasure"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
@@ -19,7 +19,7 @@ const keepInterval = time.Second
 // Keep maintains a storage target's copy of the platform topic, except while the target is paused, until ctx is done.
 // It also records an obligation for each erasure that a restore of the database has undone. state may return nil.
 // Keep returns at once if the target is not a PostgreSQL database.
-func Keep(ctx context.Context, log kafka.Config, state func() *registry.State, name string, target sink.Target) {
+func Keep(ctx context.Context, log kafka.Config, state func() *registry.State, name string, target storageapi.Target) {
 	t, ok := target.(*pg.Target)
 	if !ok {
 		return

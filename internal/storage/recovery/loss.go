@@ -11,9 +11,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -53,7 +53,7 @@ func (l *Losses) list(ids []string) {
 // idsOf returns the IDs of pending transactions.
 func idsOf(pending []*rkcyv1.SuspendedVisit) (ids []string) {
 	for _, v := range pending {
-		if id, err := protocol.IDFromBytes(v.GetVisit().GetTxn().GetId()); err == nil {
+		if id, err := txnstate.IDFromBytes(v.GetVisit().GetTxn().GetId()); err == nil {
 			ids = append(ids, id.String())
 		}
 	}
@@ -67,7 +67,7 @@ type lossFinder struct {
 	names  topology.Names
 	topics map[string]int
 	// at is the database's position in this log; zero if it belongs to another one.
-	at  sink.Position
+	at  storageapi.Position
 	ids map[string]bool
 	// saved is the set of the database's pending transactions, by binary ID.
 	saved map[string]bool
@@ -78,7 +78,7 @@ type lossFinder struct {
 // that has the given position and pending transactions.
 func findLosses(
 	ctx context.Context, log kafka.Config, admin *kafka.Admin, names topology.Names, state *registry.State,
-	at sink.Position, pending []*rkcyv1.SuspendedVisit,
+	at storageapi.Position, pending []*rkcyv1.SuspendedVisit,
 ) (Losses, error) {
 	topics, err := admin.Topics(ctx)
 	if err != nil {
@@ -112,7 +112,8 @@ func findLosses(
 	for _, c := range topology.WithDeleted(config) {
 		for _, g := range c.GetRetired() {
 			// Maintenance deletes a retired generation once all its readers have finished it, but a backup can be older.
-			needed := slices.ContainsFunc(f.at.Unfinished(c), func(p sink.Partition) bool { return p.Generation == g.GetGeneration() })
+			needed := slices.ContainsFunc(f.at.Unfinished(c),
+				func(p storageapi.Partition) bool { return p.Generation == g.GetGeneration() })
 			if _, exists := topics[names.Of(c.GetName(), topology.KindStorage, g.GetGeneration())]; exists || needed {
 				f.storageTopic(ctx, c, g.GetGeneration(), g.GetPartitions())
 			}
@@ -150,15 +151,15 @@ func (f *lossFinder) count(n int64, format string, args ...any) {
 
 // list adds a transaction to Losses.Transactions, unless it is pending in the database.
 func (f *lossFinder) list(raw []byte) {
-	if id, err := protocol.IDFromBytes(raw); err == nil && !f.saved[string(raw)] && len(f.ids) < maxListed {
+	if id, err := txnstate.IDFromBytes(raw); err == nil && !f.saved[string(raw)] && len(f.ids) < maxListed {
 		f.ids[id.String()] = true
 	}
 }
 
 // offsetRange holds the first and the end offset of each partition of a topic.
 type offsetRange struct {
-	tps      []record.TopicPartition
-	low, end map[record.TopicPartition]int64
+	tps      []logrecord.TopicPartition
+	low, end map[logrecord.TopicPartition]int64
 }
 
 // rangeOf returns the first and the end offset of each partition of a topic. If that fails, it adds an entry to
@@ -169,7 +170,7 @@ func (f *lossFinder) rangeOf(ctx context.Context, topic string, partitions int32
 		f.unknown("topic %s is missing or has no leader, so its %s cannot be listed", topic, contents)
 		return r, false
 	}
-	r.tps = record.Partitions(topic, partitions)
+	r.tps = logrecord.Partitions(topic, partitions)
 	ctx, cancel := context.WithTimeout(ctx, brokerTimeout)
 	defer cancel()
 	var lowErr, endErr error
@@ -183,7 +184,7 @@ func (f *lossFinder) rangeOf(ctx context.Context, topic string, partitions int32
 }
 
 // read calls fn for the records of a partition in [from, end). If that fails, it adds an entry to Losses.Unknown.
-func (f *lossFinder) read(ctx context.Context, tp record.TopicPartition, from, end int64, fn func(record.Record) error) {
+func (f *lossFinder) read(ctx context.Context, tp logrecord.TopicPartition, from, end int64, fn func(logrecord.Record) error) {
 	if from >= end {
 		return
 	}
@@ -201,19 +202,19 @@ func (f *lossFinder) storageTopic(ctx context.Context, c *rkcyv1.ConcernConfig, 
 	}
 	var changes, ended, scheduled, unscheduled int64
 	for _, tp := range r.tps {
-		applied := f.at.Applied[sink.Partition{Concern: c.GetName(), Generation: generation, Partition: tp.Partition}]
+		applied := f.at.Applied[storageapi.Partition{Concern: c.GetName(), Generation: generation, Partition: tp.Partition}]
 		if applied.Next < r.low[tp] || applied.Next > r.end[tp] {
 			f.unknown("%s[%d] has the offsets %d to %d, but the database resumes at %d, so lost changes may be missing from the count",
 				topic, tp.Partition, r.low[tp], r.end[tp], applied.Next)
 		}
 		// Unlike a storage worker, continue after a gap in the sequence numbers.
 		last := applied.Number
-		f.read(ctx, tp, max(applied.Next, r.low[tp]), r.end[tp], func(rec record.Record) error {
+		f.read(ctx, tp, max(applied.Next, r.low[tp]), r.end[tp], func(rec logrecord.Record) error {
 			if rec.Sequence <= last {
 				return nil
 			}
 			last = rec.Sequence
-			change, err := record.DecodeChange(rec.Value)
+			change, err := logrecord.DecodeChange(rec.Value)
 			if err != nil {
 				return err
 			}

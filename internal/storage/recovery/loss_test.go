@@ -6,7 +6,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -25,8 +25,10 @@ func TestMissingRetiredTopicIsReportedIfDatabaseNeedsIt(t *testing.T) {
 	}}}
 	names, state := topology.NewNames(config), &registry.State{Current: &rkcyv1.PlatformVersion{Config: config}}
 	for next, want := range map[int64]bool{4: true, 5: false} {
-		at := sink.Position{
-			Log: topology.LogOf(config), Applied: map[sink.Partition]sink.AppliedOffset{{Concern: "player", Generation: 1}: {Next: next}},
+		at := storageapi.Position{
+			Log: topology.LogOf(config), Applied: map[storageapi.Partition]storageapi.AppliedOffset{{
+				Concern: "player", Generation: 1,
+			}: {Next: next}},
 		}
 		losses, err := findLosses(t.Context(), log, admin, names, state, at, nil)
 		retired := names.Of("player", topology.KindStorage, 1)

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/storage/backup"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgdump"
@@ -61,13 +61,13 @@ var errUnused = txn.Errorf(errcode.FailedPrecondition,
 
 // primaryPosition returns the position of the primary database, which must have all migrations and
 // match the program.
-func (p *Plan) primaryPosition(ctx context.Context) (sink.Position, error) {
+func (p *Plan) primaryPosition(ctx context.Context) (storageapi.Position, error) {
 	target := p.cfg.Targets[p.primary()]
 	switch err := pg.CheckMigrated(ctx, target, p.cfg.Migrations); {
 	case errors.Is(err, pg.ErrNotMigrated) && p.cfg.Replay:
-		return sink.Position{}, fmt.Errorf("%w; %s", err, backup.MigrationWarning)
+		return storageapi.Position{}, fmt.Errorf("%w; %s", err, backup.MigrationWarning)
 	case err != nil:
-		return sink.Position{}, err
+		return storageapi.Position{}, err
 	}
 	return target.Position(ctx)
 }
@@ -96,7 +96,7 @@ func (p *Plan) planReplay(ctx context.Context, state *registry.State) (err error
 	p.step = "reading the log"
 	p.Replay, err = writer.PlanReplay(ctx, writer.ReplayConfig{
 		Stream: p.cfg.Log, State: state, From: p.Start, Until: p.cfg.Until,
-		Progress: func(at sink.Position) {
+		Progress: func(at storageapi.Position) {
 			if time.Since(last) > progressInterval {
 				last = time.Now()
 				p.cfg.Progress(p.step + ": " + writer.Moment(at))
@@ -157,7 +157,7 @@ func (p *Plan) discardCalls(ctx context.Context, n int64) error {
 	defer stop()
 	var ids []string
 	err := p.cfg.Targets[p.primary()].EachCall(reading, func(call *rkcyv1.Transaction) error {
-		if id, err := protocol.IDFromBytes(call.GetId()); err == nil {
+		if id, err := txnstate.IDFromBytes(call.GetId()); err == nil {
 			ids = append(ids, id.String())
 		}
 		if len(ids) == maxListed {

@@ -25,8 +25,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/backup"
@@ -37,7 +37,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// unfinished is the value of sink.Position.Diverged during a recovery.
+// unfinished is the value of storageapi.Position.Diverged during a recovery.
 const unfinished = `a recovery has not finished; run "log recover" again`
 
 // Config describes a recovery.
@@ -73,16 +73,16 @@ type Config struct {
 // Plan is a recovery that can be inspected before it is applied.
 type Plan struct {
 	// Start is the position of the primary database, or of the backup if Restores is true.
-	Start sink.Position
+	Start storageapi.Position
 	// Restores is true if the primary database is empty, and receives the backup.
 	Restores bool
 	// Replay is the planned replay of the old log, which advances the primary database from position Plan.Start to
 	// position Plan.From. It is nil if the old log is not replayed.
 	Replay *writer.Replay
 	// From is the position of the primary database from which the new log starts.
-	From sink.Position
+	From storageapi.Position
 	// Log is the new log.
-	Log sink.Log
+	Log storageapi.Log
 	// Removal lists the topics and groups to delete.
 	Removal *rollout.Removal
 	// Losses describes what only the old log has.
@@ -104,11 +104,11 @@ type Plan struct {
 	Warnings []string
 
 	cfg       Config
-	config    *rkcyv1.PlatformConfig     // of the new log
-	old       sink.Log                   // the log on the brokers; zero if there is none
-	positions map[string]sink.Position   // by target
-	configs   map[string][]proto.Message // the instances of Republished
-	step      string                     // the name of the running pass of the replay
+	config    *rkcyv1.PlatformConfig         // of the new log
+	old       storageapi.Log                 // the log on the brokers; zero if there is none
+	positions map[string]storageapi.Position // by target
+	configs   map[string][]proto.Message     // the instances of Republished
+	step      string                         // the name of the running pass of the replay
 }
 
 // Prepare plans a recovery without changing anything. It returns a FailedPrecondition error if a
@@ -119,7 +119,7 @@ func Prepare(ctx context.Context, cfg Config) (*Plan, error) {
 		return nil, err
 	}
 	defer admin.Close()
-	p := &Plan{cfg: cfg, positions: map[string]sink.Position{}}
+	p := &Plan{cfg: cfg, positions: map[string]storageapi.Position{}}
 	limited, cancel := context.WithTimeout(ctx, brokerTimeout)
 	defer cancel()
 	state, err := registry.Read(limited, cfg.Log, cfg.Platform.Names())
@@ -196,12 +196,12 @@ func (p *Plan) primary() string { return p.cfg.Platform.Primary().GetName() }
 // A clone may be bound to the log of any platform.
 func (p *Plan) checkPrimary(ctx context.Context) error {
 	err := p.readPrimary(ctx)
-	if p.Start.Log == (sink.Log{}) && len(p.Start.Applied) > 0 { // the database has been written, but its position was deleted
-		p.Start.Log = sink.Log{Platform: p.Log.Platform, Environment: p.Log.Environment, ID: "unknown"}
+	if p.Start.Log == (storageapi.Log{}) && len(p.Start.Applied) > 0 { // the database has been written, but its position was deleted
+		p.Start.Log = storageapi.Log{Platform: p.Log.Platform, Environment: p.Log.Environment, ID: "unknown"}
 	}
 	switch own := p.Start.Log.Platform == p.Log.Platform && p.Start.Log.Environment == p.Log.Environment; {
 	case err != nil:
-	case p.Start.Log == sink.Log{}:
+	case p.Start.Log == storageapi.Log{}:
 		err = errUnused
 	case !own && !p.cfg.Clone:
 		err = p.Start.Check(p.Log)
@@ -285,7 +285,7 @@ func (p *Plan) checkStopped(ctx context.Context) error {
 
 // checkUnused returns an error if a database has other clients. It allows a few seconds for closed
 // sessions to end.
-func checkUnused(ctx context.Context, name string, target *pg.Target, log sink.Log) error {
+func checkUnused(ctx context.Context, name string, target *pg.Target, log storageapi.Log) error {
 	for end := time.Now().Add(3 * time.Second); ; {
 		n, err := target.OtherClients(ctx)
 		switch {
@@ -320,7 +320,7 @@ func (p *Plan) Apply(ctx context.Context) error {
 	if err := p.checkCanFinish(ctx); err != nil {
 		return err
 	}
-	detached := sink.Position{Log: p.From.Log, CutNumber: p.From.CutNumber, Diverged: unfinished}
+	detached := storageapi.Position{Log: p.From.Log, CutNumber: p.From.CutNumber, Diverged: unfinished}
 	// The primary is detached first and rebound last, so no process can start while any database is in between.
 	for _, name := range slices.Backward(p.Rebound) {
 		err := p.cfg.Targets[name].Detach(ctx, p.positions[name], detached)
@@ -435,7 +435,7 @@ func resumable(pending []*rkcyv1.SuspendedVisit) []*rkcyv1.SuspendedVisit {
 // initialState returns the first records of the new state topics.
 func (p *Plan) initialState(
 	bounds *rkcyv1.IdempotencyBounds, pending []*rkcyv1.SuspendedVisit, calls map[string]*rkcyv1.CallCursor,
-) ([]record.Record, error) {
+) ([]logrecord.Record, error) {
 	r := engine.Recovery{
 		Concerns: map[string]*engine.Concern{}, Coordinator: p.config.GetIdempotencyCoordinator(),
 		ResponsePartitions: p.config.GetResponsePartitions(), Bounds: bounds,
@@ -485,7 +485,7 @@ func checkSizes(pending []*rkcyv1.SuspendedVisit, messageBytes int) error {
 }
 
 // write appends records to the new log.
-func (p *Plan) write(ctx context.Context, records []record.Record) error {
+func (p *Plan) write(ctx context.Context, records []logrecord.Record) error {
 	producer, err := kafka.NewProducer(p.cfg.Log)
 	if err != nil {
 		return err
@@ -500,7 +500,7 @@ func (p *Plan) write(ctx context.Context, records []record.Record) error {
 // rebind binds the databases in p.Rebound to the new log. They must be at the position given by detached, in which
 // they are marked as diverged. The primary comes last, and its database transaction is the commit point of the
 // recovery.
-func (p *Plan) rebind(ctx context.Context, detached sink.Position) error {
+func (p *Plan) rebind(ctx context.Context, detached storageapi.Position) error {
 	for _, name := range p.Rebound {
 		if err := p.cfg.Targets[name].Rebind(ctx, detached, p.Log, p.discards()); err != nil {
 			return fmt.Errorf("storage target %s: %w", name, err)

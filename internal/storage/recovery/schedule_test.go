@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -45,7 +45,7 @@ func TestScheduleRewindsToFirstLostRun(t *testing.T) {
 			StartedMs: hour(c.started).UnixMilli(),
 		}
 		p := &Plan{
-			From:    sink.Position{CutNumber: 5, Time: hour(5)},
+			From:    storageapi.Position{CutNumber: 5, Time: hour(5)},
 			Carried: &rkcyv1.PlatformSnapshot{Schedules: []*rkcyv1.ScheduleState{x}},
 			config:  &rkcyv1.PlatformConfig{Schedules: []*platformv1.Schedule{schedule}},
 		}

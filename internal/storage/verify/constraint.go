@@ -9,7 +9,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
@@ -85,7 +85,9 @@ func (v *Verifier) compareIndex(ctx context.Context, c *Constraint, x *rkcyv1.In
 		c.Skipped = inactive
 		return nil
 	}
-	comparison := pg.Comparison{Index: c.Index, From: sink.Position{Log: topology.LogOf(v.cfg.Published), CutNumber: x.GetCompleteFrom()}}
+	comparison := pg.Comparison{Index: c.Index, From: storageapi.Position{
+		Log: topology.LogOf(v.cfg.Published), CutNumber: x.GetCompleteFrom(),
+	}}
 	if err := comparison.Run(ctx, v.cfg.Targets[c.Target]); err != nil {
 		return err
 	}

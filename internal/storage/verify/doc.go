@@ -3,5 +3,5 @@
 // comparison is exact under load.
 //
 // The package must not depend on the processor or the edge. It reaches processors through a
-// txnclient.Client.
+// txnsubmit.Client.
 package verify

@@ -11,9 +11,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/record/order"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord/order"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -39,15 +39,15 @@ func (s selection) has(key []byte) bool {
 	if s.key != "" {
 		return string(key) == s.key
 	}
-	return record.NoPartitionKey.Partition(string(key), s.count) == s.index
+	return logrecord.NoPartitionKey.Partition(string(key), s.count) == s.index
 }
 
 // overlaps reports whether a partition of a topic can have selected instances.
-func (s selection) overlaps(by record.Partitioner, partition, partitions int32) bool {
+func (s selection) overlaps(by logrecord.Partitioner, partition, partitions int32) bool {
 	if s.key != "" {
 		return by.Partition(s.key, partitions) == partition
 	}
-	if by != record.NoPartitionKey { // buckets ignore the partition key, because one of its values can be arbitrarily large
+	if by != logrecord.NoPartitionKey { // buckets ignore the partition key, because one of its values can be arbitrarily large
 		return true
 	}
 	divisor := s.count // becomes the greatest common divisor
@@ -66,7 +66,7 @@ type logCut struct {
 	// first generation that was deleted. A partition without selected instances is nil.
 	generations [][]*partitionCut
 	// partitioner maps a key to its partition in each generation.
-	partitioner record.Partitioner
+	partitioner logrecord.Partitioner
 	// complete is true if generations reaches back to the Concern's first generation, which began with an empty
 	// database. Only then can the absence of any change prove that an instance does not exist.
 	complete bool
@@ -90,7 +90,7 @@ type loggedState struct {
 }
 
 // add consumes a record of the partition.
-func (p *partitionCut) add(r record.Record, of selection, cutNumber uint64) error {
+func (p *partitionCut) add(r logrecord.Record, of selection, cutNumber uint64) error {
 	// seen must get the numbers of all instances, or the others would look like gaps. Records can be out of order, so
 	// the last change is the one with the highest number.
 	if r.Sequence == 0 || !p.seen.Add(r.Sequence) || !of.has(r.Key) || r.Sequence < p.last[string(r.Key)].sequence {
@@ -105,8 +105,8 @@ func (p *partitionCut) add(r record.Record, of selection, cutNumber uint64) erro
 }
 
 // instanceChange decodes a storage record. It returns nil if the record is not a change of an instance.
-func instanceChange(r record.Record) (*rkcyv1.Change, error) {
-	c, err := record.DecodeChange(r.Value)
+func instanceChange(r logrecord.Record) (*rkcyv1.Change, error) {
+	c, err := logrecord.DecodeChange(r.Value)
 	if err != nil {
 		return nil, txn.Errorf(errcode.DataLoss, "storage record at %s[%d]@%d is not a valid change: %w",
 			r.Topic, r.Partition, r.Offset, err)
@@ -164,7 +164,7 @@ type logReader struct {
 // cut reads all retained changes of the selected instances. The position must have been read before the
 // call. The progress callback receives the fraction that has been read.
 func (l *logReader) cut(
-	ctx context.Context, c *rkcyv1.ConcernConfig, at sink.Position, of selection, progress func(float64),
+	ctx context.Context, c *rkcyv1.ConcernConfig, at storageapi.Position, of selection, progress func(float64),
 ) (*logCut, error) {
 	limited, cancel := context.WithTimeout(ctx, stallTimeout)
 	defer cancel()
@@ -176,9 +176,9 @@ func (l *logReader) cut(
 	generations := append(slices.Clone(c.GetRetired()),
 		&rkcyv1.RetiredGeneration{Generation: c.GetGeneration(), Partitions: c.GetPartitions()})
 	out := &logCut{partitioner: topology.PartitionerOf(c)}
-	var tps []record.TopicPartition
+	var tps []logrecord.TopicPartition
 	var parts []*partitionCut
-	var applied []sink.AppliedOffset
+	var applied []storageapi.AppliedOffset
 	for _, generation := range slices.Backward(generations) {
 		g, count := generation.GetGeneration(), generation.GetPartitions()
 		topic := l.names.Of(c.GetName(), topology.KindStorage, g)
@@ -189,9 +189,9 @@ func (l *logReader) cut(
 		for i := range count {
 			if of.overlaps(out.partitioner, i, count) {
 				partitions[i] = &partitionCut{last: map[string]loggedState{}}
-				tps = append(tps, record.TopicPartition{Topic: topic, Partition: i})
+				tps = append(tps, logrecord.TopicPartition{Topic: topic, Partition: i})
 				parts = append(parts, partitions[i])
-				applied = append(applied, at.Applied[sink.Partition{Concern: c.GetName(), Generation: g, Partition: i}])
+				applied = append(applied, at.Applied[storageapi.Partition{Concern: c.GetName(), Generation: g, Partition: i}])
 			}
 		}
 		out.generations, out.complete = append(out.generations, partitions), g == 1
@@ -204,7 +204,7 @@ func (l *logReader) cut(
 	for i, tp := range tps {
 		// A deposed leader can report a stale end. The database proves that the records up to its offset exist.
 		until := max(end[tp], applied[i].Next)
-		if err := l.read(ctx, tp, low[tp], until, func(r record.Record) error {
+		if err := l.read(ctx, tp, low[tp], until, func(r logrecord.Record) error {
 			progress((float64(i) + float64(r.Offset-low[tp])/float64(until-low[tp])) / float64(len(tps)))
 			return parts[i].add(r, of, at.CutNumber)
 		}); err != nil {
@@ -228,13 +228,13 @@ func (l *logReader) cut(
 }
 
 // read calls fn for the records in [from, end). It fails if none arrives for stallTimeout.
-func (l *logReader) read(ctx context.Context, tp record.TopicPartition, from, end int64, fn func(record.Record) error) error {
+func (l *logReader) read(ctx context.Context, tp logrecord.TopicPartition, from, end int64, fn func(logrecord.Record) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stalled := time.AfterFunc(stallTimeout, cancel)
 	defer stalled.Stop()
 	var failure error
-	_, err := l.reader.ReadUntil(ctx, tp, from, end, func(r record.Record) error {
+	_, err := l.reader.ReadUntil(ctx, tp, from, end, func(r logrecord.Record) error {
 		stalled.Reset(stallTimeout)
 		failure = fn(r)
 		return failure
@@ -249,7 +249,7 @@ func (l *logReader) read(ctx context.Context, tp record.TopicPartition, from, en
 // to the highest sequence number to consider. tail waits until the log has all changes up to these
 // numbers.
 func (l *logReader) tail(
-	ctx context.Context, tp record.TopicPartition, from sink.AppliedOffset, until map[string]uint64,
+	ctx context.Context, tp logrecord.TopicPartition, from storageapi.AppliedOffset, until map[string]uint64,
 ) (map[string]*rkcyv1.Change, error) {
 	var highest uint64
 	for _, n := range until {
@@ -257,7 +257,7 @@ func (l *logReader) tail(
 	}
 	var seen order.Set
 	last, sequences := map[string]*rkcyv1.Change{}, map[string]uint64{}
-	add := func(r record.Record) error {
+	add := func(r logrecord.Record) error {
 		key := string(r.Key)
 		if r.Sequence <= from.Number || !seen.Add(r.Sequence) || r.Sequence > until[key] || r.Sequence < sequences[key] {
 			return nil
@@ -271,7 +271,7 @@ func (l *logReader) tail(
 	next := from.Next
 	err := await(ctx, fmt.Sprintf("change %d has not reached %s[%d]", highest, tp.Topic, tp.Partition),
 		func(limited context.Context) (bool, error) {
-			end, err := l.admin.EndOffsets(limited, []record.TopicPartition{tp})
+			end, err := l.admin.EndOffsets(limited, []logrecord.TopicPartition{tp})
 			if err != nil {
 				return false, registry.Unavailable(err)
 			}

@@ -7,8 +7,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -57,7 +57,7 @@ type pass struct {
 	// observe receives each instance once.
 	observe func(*observation)
 
-	at  sink.Position
+	at  storageapi.Position
 	cut *logCut
 	// state is the state of the platform topic, which is used to skip paused partitions. It is nil if
 	// the caches are not read.
@@ -262,8 +262,8 @@ func (p *pass) readLater(ctx context.Context, partition int32) error {
 		until[o.key] = o.changes
 	}
 	name := p.concern.GetName()
-	applied := p.at.Applied[sink.Partition{Concern: name, Generation: p.concern.GetGeneration(), Partition: partition}]
-	last, err := p.log.tail(ctx, record.TopicPartition{Topic: p.log.names.StorageTopic(name), Partition: partition}, applied, until)
+	applied := p.at.Applied[storageapi.Partition{Concern: name, Generation: p.concern.GetGeneration(), Partition: partition}]
+	last, err := p.log.tail(ctx, logrecord.TopicPartition{Topic: p.log.names.StorageTopic(name), Partition: partition}, applied, until)
 	if err != nil {
 		return err
 	}

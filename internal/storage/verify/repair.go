@@ -13,9 +13,9 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -165,7 +165,7 @@ func (r *Repair) write(ctx context.Context) (txn.ID, error) {
 		payload.Before = &rkcyv1.Instance{Value: r.before.GetValue(), Version: r.before.GetVersion()}
 	}
 	step := txn.Step{
-		Concern: r.concern, Key: r.key, Command: protocol.CommandRepair, Payload: payload,
+		Concern: r.concern, Key: r.key, Command: txnstate.CommandRepair, Payload: payload,
 		Precondition: &txn.Precondition{Absent: true},
 	}
 	if r.version > 0 {
@@ -197,7 +197,7 @@ func (r *Repair) awaitTargets(ctx context.Context, id txn.ID) error {
 	if err != nil {
 		return fmt.Errorf("transaction %v has committed, but its position is unknown: %w", id, err)
 	}
-	of := sink.Partition{Concern: r.concern, Generation: v.log.names.Generation(r.concern), Partition: partition}
+	of := storageapi.Partition{Concern: r.concern, Generation: v.log.names.Generation(r.concern), Partition: partition}
 	for _, target := range slices.Sorted(maps.Keys(v.cfg.Targets)) {
 		err := await(ctx, "the change has not arrived", func(ctx context.Context) (bool, error) {
 			at, err := v.cfg.Targets[target].Position(ctx)

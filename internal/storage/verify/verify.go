@@ -13,8 +13,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -42,7 +42,7 @@ type Config struct {
 	// Primary is the name of the primary target.
 	Primary string
 	// Client sends requests to the processors. It must be receiving responses.
-	Client *txnclient.Client
+	Client *txnsubmit.Client
 	// Author is the operator's name for the audit log.
 	Author string
 	// PassBytes is the size of the rows that are compared in one snapshot. Memory use is a small multiple

@@ -8,8 +8,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
@@ -66,7 +66,7 @@ func TestEveryKeyIsInOnePassThatReadsItsPartition(t *testing.T) {
 				}
 				passes++
 				for _, partitions := range []int32{1, 4, 6, 9} {
-					for _, by := range []record.Partitioner{record.NoPartitionKey, record.WholeKey} {
+					for _, by := range []logrecord.Partitioner{logrecord.NoPartitionKey, logrecord.WholeKey} {
 						at := by.Partition(string(key), partitions)
 						if !of.overlaps(by, at, partitions) || !(selection{key: string(key)}).overlaps(by, at, partitions) {
 							t.Fatalf("pass %d of %d skips the partition of key %s among %d, with the partition key %v",
@@ -98,7 +98,7 @@ func TestCutReachesPastUnusedGeneration(t *testing.T) {
 		if _, err := v.log.admin.EnsureTopics(t.Context(), []kafka.TopicSpec{topic}); err != nil {
 			t.Fatal(err)
 		}
-		cut, err := v.log.cut(t.Context(), c, sink.Position{}, selection{count: 1}, func(float64) {})
+		cut, err := v.log.cut(t.Context(), c, storageapi.Position{}, selection{count: 1}, func(float64) {})
 		if err != nil || cut.complete != (generation == 1) {
 			t.Errorf("with the topics from generation %d on: got %+v and the error %v", generation, cut, err)
 		}
@@ -117,7 +117,7 @@ func TestCutTrustsOnlyChangesWhoseSuccessorsAreRetained(t *testing.T) {
 		for _, c := range changes {
 			value, err := proto.Marshal(&rkcyv1.Change{Key: c.key, CutNumber: c.cutNumber, After: &rkcyv1.Instance{Version: c.sequence}})
 			if err == nil {
-				err = p.add(record.Record{Key: []byte(c.key), Value: value, Sequence: c.sequence}, selection{count: 1}, 10)
+				err = p.add(logrecord.Record{Key: []byte(c.key), Value: value, Sequence: c.sequence}, selection{count: 1}, 10)
 			}
 			if err != nil {
 				t.Fatal(err)

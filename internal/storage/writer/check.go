@@ -7,9 +7,9 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/frontier"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/consistentcut"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -21,7 +21,7 @@ import (
 var ErrTrimmed = errors.New("the log no longer has the changes that the database lacks")
 
 // errShort is wrapped by the error for a log that ends before a database's position. A deposed leader
-// can report a stale end, so unlike frontier.ErrDiverged, this is no proof of a loss.
+// can report a stale end, so unlike consistentcut.ErrDiverged, this is no proof of a loss.
 var errShort = errors.New("the log is behind the database")
 
 // restoreRemedy tells an operator how to replace a database that cannot catch up with the log.
@@ -35,7 +35,7 @@ const shortChecks = 3
 // continue with the published log: it belongs to another log, contains records that the log has
 // lost, or needs records that the log has deleted (ErrTrimmed). Any other error means that the
 // brokers did not respond. The position must have been read before the call.
-func Check(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig, at sink.Position) error {
+func Check(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig, at storageapi.Position) error {
 	reader, err := kafka.NewReader(log)
 	if err != nil {
 		return err
@@ -45,8 +45,10 @@ func Check(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig,
 }
 
 // Reported returns the frontier after all reports in the cut topic, starting from a database's position.
-func Reported(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig, at sink.Position) (*frontier.Frontier, error) {
-	f, err := frontier.Decode(at.Frontier)
+func Reported(
+	ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig, at storageapi.Position,
+) (*consistentcut.Frontier, error) {
+	f, err := consistentcut.Decode(at.Frontier)
 	if err != nil {
 		return nil, err
 	}
@@ -55,14 +57,14 @@ func Reported(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConf
 		return nil, err
 	}
 	defer reader.Close()
-	_, err = reader.ReadTo(ctx, record.TopicPartition{Topic: topology.NewNames(config).CutTopic()}, f.Next(),
-		func(r record.Record) error { return f.Add(r.Value) })
+	_, err = reader.ReadTo(ctx, logrecord.TopicPartition{Topic: topology.NewNames(config).CutTopic()}, f.Next(),
+		func(r logrecord.Record) error { return f.Add(r.Value) })
 	return f, err
 }
 
 // CheckDrained is like Check, but also requires that no partition has an owner or a lock, and that the database
 // has all changes of every partition.
-func CheckDrained(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig, at sink.Position) error {
+func CheckDrained(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig, at storageapi.Position) error {
 	if err := Check(ctx, log, config, at); err != nil {
 		return err
 	}
@@ -90,7 +92,7 @@ func CheckDrained(ctx context.Context, log kafka.Config, config *rkcyv1.Platform
 // check is like Check, but reuses the connections of reader. If the check fails, it closes reader,
 // whose cached metadata may describe brokers that have since been replaced. The reader reconnects on
 // its next use.
-func check(ctx context.Context, reader *kafka.Reader, config *rkcyv1.PlatformConfig, at sink.Position) (err error) {
+func check(ctx context.Context, reader *kafka.Reader, config *rkcyv1.PlatformConfig, at storageapi.Position) (err error) {
 	defer func() {
 		if err != nil {
 			reader.Close()
@@ -99,7 +101,7 @@ func check(ctx context.Context, reader *kafka.Reader, config *rkcyv1.PlatformCon
 	if err := checkBinding(config, at); err != nil {
 		return err
 	}
-	f, err := frontier.Decode(at.Frontier)
+	f, err := consistentcut.Decode(at.Frontier)
 	if err != nil {
 		return txn.Errorf(errcode.FailedPrecondition, "%w", err)
 	}
@@ -124,9 +126,9 @@ func check(ctx context.Context, reader *kafka.Reader, config *rkcyv1.PlatformCon
 }
 
 // checkBinding is the part of Check that needs no brokers.
-func checkBinding(config *rkcyv1.PlatformConfig, at sink.Position) error {
+func checkBinding(config *rkcyv1.PlatformConfig, at storageapi.Position) error {
 	// Such a log starts from the rows of a database, and lacks their history. An empty one would look current, without them.
-	if config.GetRecovered() && at.Log == (sink.Log{}) {
+	if config.GetRecovered() && at.Log == (storageapi.Log{}) {
 		return txn.Errorf(errcode.FailedPrecondition, "the database has no position, "+
 			"and cannot be filled from a log that was started by \"log recover\" or ended by \"eject\"; "+
 			"replace the database with one that has no tables, and fill it with \"db restore\" from a backup of this log; "+
@@ -138,20 +140,20 @@ func checkBinding(config *rkcyv1.PlatformConfig, at sink.Position) error {
 // checkOffsets checks that the offsets at which a database resumes are in the log. It skips the
 // retired partitions that the database has finished, because their topics may have been deleted.
 func checkOffsets(
-	ctx context.Context, admin kafka.OffsetLister, config *rkcyv1.PlatformConfig, at sink.Position, f *frontier.Frontier,
+	ctx context.Context, admin kafka.OffsetLister, config *rkcyv1.PlatformConfig, at storageapi.Position, f *consistentcut.Frontier,
 ) error {
 	names := topology.NewNames(config)
-	tps := []record.TopicPartition{{Topic: names.CutTopic()}}
+	tps := []logrecord.TopicPartition{{Topic: names.CutTopic()}}
 	next := []int64{f.Next()}
-	var retired []record.TopicPartition
-	from := map[record.TopicPartition]int64{}
+	var retired []logrecord.TopicPartition
+	from := map[logrecord.TopicPartition]int64{}
 	for _, c := range topology.WithDeleted(config) {
 		for i := range c.GetPartitions() {
-			tps = append(tps, record.TopicPartition{Topic: names.StorageTopic(c.GetName()), Partition: i})
-			next = append(next, at.Applied[sink.Partition{Concern: c.GetName(), Generation: c.GetGeneration(), Partition: i}].Next)
+			tps = append(tps, logrecord.TopicPartition{Topic: names.StorageTopic(c.GetName()), Partition: i})
+			next = append(next, at.Applied[storageapi.Partition{Concern: c.GetName(), Generation: c.GetGeneration(), Partition: i}].Next)
 		}
 		for _, p := range at.Unfinished(c) {
-			tp := record.TopicPartition{Topic: names.Of(p.Concern, topology.KindStorage, p.Generation), Partition: p.Partition}
+			tp := logrecord.TopicPartition{Topic: names.Of(p.Concern, topology.KindStorage, p.Generation), Partition: p.Partition}
 			retired, from[tp] = append(retired, tp), at.Applied[p].Next
 		}
 	}
@@ -162,7 +164,9 @@ func checkOffsets(
 }
 
 // checkRetired checks that partitions of retired generations can be read from the given offsets.
-func checkRetired(ctx context.Context, admin kafka.OffsetLister, tps []record.TopicPartition, from map[record.TopicPartition]int64) error {
+func checkRetired(
+	ctx context.Context, admin kafka.OffsetLister, tps []logrecord.TopicPartition, from map[logrecord.TopicPartition]int64,
+) error {
 	if len(tps) == 0 {
 		return nil
 	}
@@ -182,7 +186,7 @@ func checkRetired(ctx context.Context, admin kafka.OffsetLister, tps []record.To
 
 // checkRange returns an error if, for any i, the offset next[i] lies outside the range that partition tps[i]
 // retains. The error wraps errShort if the offset is past the end, and ErrTrimmed if it has been deleted.
-func checkRange(ctx context.Context, admin kafka.OffsetLister, tps []record.TopicPartition, next []int64) error {
+func checkRange(ctx context.Context, admin kafka.OffsetLister, tps []logrecord.TopicPartition, next []int64) error {
 	low, err := admin.LowWatermarks(ctx, tps)
 	if err != nil {
 		return err
@@ -197,24 +201,26 @@ func checkRange(ctx context.Context, admin kafka.OffsetLister, tps []record.Topi
 			return txn.Errorf(errcode.FailedPrecondition,
 				"%w: the database has applied %s[%d] up to offset %d, but the topic ends at offset %d; "+
 					"bring back the brokers that have the records, or %s",
-				errShort, tp.Topic, tp.Partition, next[i], end[tp], sink.RecoverRemedy)
+				errShort, tp.Topic, tp.Partition, next[i], end[tp], storageapi.RecoverRemedy)
 		case next[i] < low[tp]:
 			return txn.Errorf(errcode.FailedPrecondition, "%w: the database has applied %s[%d] up to offset %d, "+
 				"but the topic begins at offset %d; %s; if the primary has no such backup, %s",
-				ErrTrimmed, tp.Topic, tp.Partition, next[i], low[tp], restoreRemedy, sink.RecoverRemedy)
+				ErrTrimmed, tp.Topic, tp.Partition, next[i], low[tp], restoreRemedy, storageapi.RecoverRemedy)
 		}
 	}
 	return nil
 }
 
 // checkLastReport checks that the cut topic still has the last record that f has consumed.
-func checkLastReport(ctx context.Context, reader *kafka.Reader, names topology.Names, f *frontier.Frontier) error {
-	_, err := reader.ReadUntil(ctx, record.TopicPartition{Topic: names.CutTopic()}, f.Next()-1, f.Next(), func(r record.Record) error {
-		if r.Offset != f.Next()-1 || f.Follows(r.Value) { // if retention has deleted that report, there is nothing to compare
-			return nil
-		}
-		return txn.Errorf(errcode.FailedPrecondition, "%w: the record at offset %d of %s is not the one that the database has applied; %s",
-			frontier.ErrDiverged, r.Offset, r.Topic, sink.RecoverRemedy)
-	})
+func checkLastReport(ctx context.Context, reader *kafka.Reader, names topology.Names, f *consistentcut.Frontier) error {
+	_, err := reader.ReadUntil(ctx, logrecord.TopicPartition{Topic: names.CutTopic()}, f.Next()-1, f.Next(),
+		func(r logrecord.Record) error {
+			if r.Offset != f.Next()-1 || f.Follows(r.Value) { // if retention has deleted that report, there is nothing to compare
+				return nil
+			}
+			return txn.Errorf(errcode.FailedPrecondition,
+				"%w: the record at offset %d of %s is not the one that the database has applied; %s",
+				consistentcut.ErrDiverged, r.Offset, r.Topic, storageapi.RecoverRemedy)
+		})
 	return err
 }

@@ -9,9 +9,9 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/frontier"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/consistentcut"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -21,9 +21,9 @@ import (
 
 // beforeTruncation returns the position of a database that has applied a report at offset 0, which
 // the cut topic has since lost and replaced with another one.
-func beforeTruncation(r *rig) sink.Position {
+func beforeTruncation(r *rig) storageapi.Position {
 	r.Helper()
-	f, err := frontier.Decode(nil)
+	f, err := consistentcut.Decode(nil)
 	if err != nil {
 		r.Fatal(err)
 	}
@@ -34,13 +34,13 @@ func beforeTruncation(r *rig) sink.Position {
 	if err != nil {
 		r.Fatal(err)
 	}
-	return sink.Position{Log: r.log(), CutNumber: f.CutNumber(), Frontier: state}
+	return storageapi.Position{Log: r.log(), CutNumber: f.CutNumber(), Frontier: state}
 }
 
 // trim deletes the first records of partition 0.
 func trim(r *rig) {
 	r.Helper()
-	if err := r.admin.DeleteRecordsBefore(r.Context(), map[record.TopicPartition]int64{r.tp(0): 10}); err != nil {
+	if err := r.admin.DeleteRecordsBefore(r.Context(), map[logrecord.TopicPartition]int64{r.tp(0): 10}); err != nil {
 		r.Fatal(err)
 	}
 }
@@ -49,7 +49,7 @@ func trim(r *rig) {
 type mismatch struct {
 	name string
 	// position returns the position of the database. It may also damage the log.
-	position func(*rig) sink.Position
+	position func(*rig) storageapi.Position
 	reason   string
 	// diverged is true if the writer must mark the database, and fatal if a Guard must fail.
 	diverged, fatal bool
@@ -57,27 +57,27 @@ type mismatch struct {
 
 func mismatches() []mismatch {
 	return []mismatch{
-		{name: "another platform", reason: "recover --clone", fatal: true, position: func(*rig) sink.Position {
-			return sink.Position{Log: sink.Log{Platform: "other", Environment: "test", ID: "other"}, CutNumber: 1}
+		{name: "another platform", reason: "recover --clone", fatal: true, position: func(*rig) storageapi.Position {
+			return storageapi.Position{Log: storageapi.Log{Platform: "other", Environment: "test", ID: "other"}, CutNumber: 1}
 		}},
-		{name: "wiped brokers", reason: "they were wiped", fatal: true, position: func(r *rig) sink.Position {
+		{name: "wiped brokers", reason: "they were wiped", fatal: true, position: func(r *rig) storageapi.Position {
 			log := r.log()
 			log.ID = "former"
-			return sink.Position{Log: log, CutNumber: 1}
+			return storageapi.Position{Log: log, CutNumber: 1}
 		}},
 		{
 			name: "truncated and regrown cut topic", reason: "is not the one that the database has applied",
 			diverged: true, fatal: true, position: beforeTruncation,
 		},
-		{name: "short storage topic", reason: "the topic ends at offset", fatal: true, position: func(r *rig) sink.Position {
-			return sink.Position{
+		{name: "short storage topic", reason: "the topic ends at offset", fatal: true, position: func(r *rig) storageapi.Position {
+			return storageapi.Position{
 				Log: r.log(), CutNumber: 1,
-				Applied: map[sink.Partition]sink.AppliedOffset{stored(0): {Next: 1_000_000, Number: 1_000_000}},
+				Applied: map[storageapi.Partition]storageapi.AppliedOffset{stored(0): {Next: 1_000_000, Number: 1_000_000}},
 			}
 		}},
-		{name: "trimmed storage topic", reason: writer.ErrTrimmed.Error(), position: func(r *rig) sink.Position {
+		{name: "trimmed storage topic", reason: writer.ErrTrimmed.Error(), position: func(r *rig) storageapi.Position {
 			trim(r)
-			return sink.Position{Log: r.log(), CutNumber: 1}
+			return storageapi.Position{Log: r.log(), CutNumber: 1}
 		}},
 	}
 }
@@ -96,7 +96,7 @@ func TestWriterRefusesMismatchedDatabase(t *testing.T) {
 			if at.Log != before.Log || at.CutNumber != before.CutNumber || len(target.Applied()) > 0 {
 				t.Errorf("the target has moved from %+v to %+v", before, at)
 			}
-			if (at.Diverged != "") != c.diverged || c.diverged && strings.Count(at.Diverged, sink.RecoverRemedy) != 1 {
+			if (at.Diverged != "") != c.diverged || c.diverged && strings.Count(at.Diverged, storageapi.RecoverRemedy) != 1 {
 				t.Errorf("the mark is %q; want one that names the remedy: %v", at.Diverged, c.diverged)
 			}
 		})
@@ -115,7 +115,7 @@ func TestChecksReuseTheirClient(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer reader.Close()
-	client := func(at sink.Position, want error) kafka.OffsetLister {
+	client := func(at storageapi.Position, want error) kafka.OffsetLister {
 		t.Helper()
 		if err := writer.CheckWith(t.Context(), reader, r.published, at); !errors.Is(err, want) {
 			t.Fatalf("the check returned %v, want %v", err, want)
@@ -130,7 +130,7 @@ func TestChecksReuseTheirClient(t *testing.T) {
 	if client(r.position(target), nil) != first {
 		t.Error("the second check has used another client")
 	}
-	if client(beforeTruncation(r), frontier.ErrDiverged) == first {
+	if client(beforeTruncation(r), consistentcut.ErrDiverged) == first {
 		t.Error("the client was kept after a failure")
 	}
 	client(r.position(target), nil)
@@ -149,7 +149,7 @@ func TestContradictoryReportMarksTheDatabase(t *testing.T) {
 	r.writeReport(takeover)
 	r.awaitStopped(w, "the database has diverged from the log")
 	if at := r.position(target); at.CutNumber != r.cutNumber || !strings.Contains(at.Diverged, "resumed after change 49") ||
-		!strings.Contains(at.Diverged, sink.RecoverRemedy) {
+		!strings.Contains(at.Diverged, storageapi.RecoverRemedy) {
 		t.Errorf("the target is at %+v", at)
 	}
 	r.check(target)
@@ -177,14 +177,14 @@ func TestGuardStopsOnlyIfTheLogCannotCatchUp(t *testing.T) {
 func TestRecoveredLogRefusesEmptyDatabase(t *testing.T) {
 	r := newRig(t, 1)
 	config := proto.CloneOf(r.config())
-	if err := writer.Check(t.Context(), r.cfg, config, sink.Position{}); err != nil {
+	if err := writer.Check(t.Context(), r.cfg, config, storageapi.Position{}); err != nil {
 		t.Fatalf("a log with all changes: %v", err)
 	}
 	config.Recovered = true
-	if err := writer.Check(t.Context(), r.cfg, config, sink.Position{}); txn.CodeOf(err) != errcode.FailedPrecondition {
+	if err := writer.Check(t.Context(), r.cfg, config, storageapi.Position{}); txn.CodeOf(err) != errcode.FailedPrecondition {
 		t.Errorf("an empty database: got %v, want FAILED_PRECONDITION", err)
 	}
-	if err := writer.Check(t.Context(), r.cfg, config, sink.Position{Log: r.log()}); err != nil {
+	if err := writer.Check(t.Context(), r.cfg, config, storageapi.Position{Log: r.log()}); err != nil {
 		t.Errorf("the recovered database: %v", err)
 	}
 }
@@ -196,7 +196,7 @@ func TestCheckCoversUnfinishedRetiredPartitions(t *testing.T) {
 	r.retire()
 	check := func(next int64, want error) {
 		t.Helper()
-		at := sink.Position{Log: r.log(), Applied: map[sink.Partition]sink.AppliedOffset{stored(0): {Next: next}}}
+		at := storageapi.Position{Log: r.log(), Applied: map[storageapi.Partition]storageapi.AppliedOffset{stored(0): {Next: next}}}
 		if err := writer.Check(t.Context(), r.cfg, r.published, at); !errors.Is(err, want) ||
 			err != nil && txn.CodeOf(err) != errcode.FailedPrecondition {
 			t.Errorf("at offset %d of %d: error %v, want %v", next, end, err, want)
@@ -217,10 +217,10 @@ func TestCheckCoversUnfinishedRetiredPartitions(t *testing.T) {
 }
 
 // unreachable is a target that does not reveal its position.
-type unreachable struct{ sink.Target }
+type unreachable struct{ storageapi.Target }
 
-func (unreachable) Position(context.Context) (sink.Position, error) {
-	return sink.Position{}, errors.New("connection refused")
+func (unreachable) Position(context.Context) (storageapi.Position, error) {
+	return storageapi.Position{}, errors.New("connection refused")
 }
 
 func TestGuardFollowsTheTargetUntilItIsMarked(t *testing.T) {
@@ -243,7 +243,7 @@ func TestGuardFollowsTheTargetUntilItIsMarked(t *testing.T) {
 	}
 	at := r.position(target)
 	at.Diverged = "records were lost"
-	if err := target.Apply(t.Context(), sink.Update{From: at.CutNumber, To: at}); err != nil {
+	if err := target.Apply(t.Context(), storageapi.Update{From: at.CutNumber, To: at}); err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

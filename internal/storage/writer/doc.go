@@ -1,4 +1,4 @@
-// Package writer applies the committed changes of a platform to a sink.Target, so that the target
+// Package writer applies the committed changes of a platform to a storageapi.Target, so that the target
 // always contains whole transactions.
 //
 //	[cut topic] ───► frontier ─┐

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -22,10 +22,10 @@ func TestStaleWriterIsFenced(t *testing.T) {
 			t.Run(fmt.Sprintf("%s, switched off: %v", name, off), func(t *testing.T) {
 				r := &rig{T: t, kind: storagetest.NewKind()}
 				target := open(r)
-				update := func(version uint64) sink.Update {
-					return sink.Update{
-						From: version - 1, To: sink.Position{CutNumber: version},
-						Batches: []sink.Batch{{Partition: stored(0), Changes: []*rkcyv1.Change{r.thing("k", version)}}},
+				update := func(version uint64) storageapi.Update {
+					return storageapi.Update{
+						From: version - 1, To: storageapi.Position{CutNumber: version},
+						Batches: []storageapi.Batch{{Partition: stored(0), Changes: []*rkcyv1.Change{r.thing("k", version)}}},
 					}
 				}
 				for version := uint64(1); version <= 3; version++ {
@@ -33,7 +33,7 @@ func TestStaleWriterIsFenced(t *testing.T) {
 						t.Fatal(err)
 					}
 				}
-				stale, wantErr, want := update(2), sink.ErrStale, uint64(3)
+				stale, wantErr, want := update(2), storageapi.ErrStale, uint64(3)
 				if off { // expect whatever position the target has
 					stale.From, wantErr, want = r.position(target).CutNumber, nil, 2
 				}

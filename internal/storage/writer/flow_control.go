@@ -9,8 +9,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -36,7 +36,7 @@ type ObservableTarget interface {
 type flowBoard struct {
 	mu sync.Mutex
 	// reported and written hold each partition's last sequence number, in the cut topic and in the target.
-	reported, written map[sink.Partition]uint64
+	reported, written map[storageapi.Partition]uint64
 	// next has the counts since the last call of take.
 	next flowSample
 	// began is when the update in progress began.
@@ -52,7 +52,7 @@ func (b *flowBoard) report(r *rkcyv1.CutReport) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, own := range r.GetPartitions() {
-		p := sink.Partition{Concern: own.GetConcern(), Generation: own.GetGeneration(), Partition: own.GetPartition()}
+		p := storageapi.Partition{Concern: own.GetConcern(), Generation: own.GetGeneration(), Partition: own.GetPartition()}
 		before, known := b.reported[p]
 		b.reported[p] = max(before, own.GetChanges())
 		if known { // otherwise the number covers the partition's whole past
@@ -62,10 +62,10 @@ func (b *flowBoard) report(r *rkcyv1.CutReport) {
 }
 
 // setPosition records the applied offsets of the target.
-func (b *flowBoard) setPosition(applied map[sink.Partition]sink.AppliedOffset) {
+func (b *flowBoard) setPosition(applied map[storageapi.Partition]storageapi.AppliedOffset) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.written = map[sink.Partition]uint64{}
+	b.written = map[storageapi.Partition]uint64{}
 	for p, at := range applied {
 		b.written[p] = at.Number
 	}
@@ -82,7 +82,7 @@ func (b *flowBoard) beginUpdate(changes uint64, fixedCost time.Duration) {
 }
 
 // endUpdate records the result of an update.
-func (b *flowBoard) endUpdate(u *sink.Update, changes uint64, err error) {
+func (b *flowBoard) endUpdate(u *storageapi.Update, changes uint64, err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.next.inProgress, b.failing = 0, err != nil
@@ -144,7 +144,7 @@ func (w *Writer) controlFlow(ctx context.Context) (err error) {
 	}
 	defer producer.Close()
 	w.flow.mu.Lock()
-	w.flow.reported = map[sink.Partition]uint64{} // the reports in between were missed
+	w.flow.reported = map[storageapi.Partition]uint64{} // the reports in between were missed
 	w.flow.mu.Unlock()
 	defer w.flow.setDelay(0)
 
@@ -153,7 +153,7 @@ func (w *Writer) controlFlow(ctx context.Context) (err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	following.Go(func() {
-		cancel(reader.Follow(ctx, w.cutTopic, kafka.OffsetEnd, nil, func(r record.Record) {
+		cancel(reader.Follow(ctx, w.cutTopic, kafka.OffsetEnd, nil, func(r logrecord.Record) {
 			report := &rkcyv1.CutReport{}
 			if proto.Unmarshal(r.Value, report) == nil { // any other record only takes up its offset
 				w.flow.report(report)
@@ -199,9 +199,9 @@ func (w *Writer) notifyEdges(ctx context.Context, producer *kafka.Producer, dela
 	if err != nil {
 		return err
 	}
-	var notices []record.Record
+	var notices []logrecord.Record
 	for p := range w.cfg.Published().GetResponsePartitions() {
-		notices = append(notices, record.Record{Topic: w.names.ResponseTopic(), Partition: p, Value: value})
+		notices = append(notices, logrecord.Record{Topic: w.names.ResponseTopic(), Partition: p, Value: value})
 	}
 	ctx, cancel := context.WithTimeout(ctx, flowTimeout)
 	defer cancel()

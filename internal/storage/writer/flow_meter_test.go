@@ -33,7 +33,7 @@ type overloadModel struct {
 type writeGroup struct {
 	time  time.Duration
 	count float64
-	// left is the part of its delay that a held group has yet to wait, as in txnclient.
+	// left is the part of its delay that a held group has yet to wait, as in txnsubmit.
 	left float64
 }
 

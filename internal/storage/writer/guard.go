@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -19,9 +19,9 @@ type Guard struct {
 	Log kafka.Config
 	// Published returns the current configuration of the platform.
 	Published func() *rkcyv1.PlatformConfig
-	Target    sink.Target
+	Target    storageapi.Target
 
-	position atomic.Pointer[sink.Position]
+	position atomic.Pointer[storageapi.Position]
 	// reached is when Poll last read the position, and failing is set if it has failed since.
 	reached atomic.Pointer[time.Time]
 	failing atomic.Bool
@@ -32,7 +32,7 @@ type Guard struct {
 }
 
 // Position returns the position that the target had when it was last reached, or nil.
-func (g *Guard) Position() *sink.Position { return g.position.Load() }
+func (g *Guard) Position() *storageapi.Position { return g.position.Load() }
 
 // Outage reports whether the target cannot be read, and was not read within the grace period either.
 func (g *Guard) Outage(grace time.Duration) bool {

@@ -5,18 +5,18 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 )
 
 // stage queues applied offsets, and the position in the cut topic, for the next offset commit.
-func (w *Writer) stage(applied map[sink.Partition]sink.AppliedOffset) {
+func (w *Writer) stage(applied map[storageapi.Partition]storageapi.AppliedOffset) {
 	s := w.session
 	for p, at := range applied {
-		w.uncommitted[s.topicPartition(p)] = kafka.AppliedPosition(record.AppliedOffset(at), s.position.CutNumber)
+		w.uncommitted[s.topicPartition(p)] = kafka.AppliedPosition(logrecord.AppliedOffset(at), s.position.CutNumber)
 	}
-	at := kafka.AppliedPosition(record.AppliedOffset{Next: s.nextReport}, s.position.CutNumber)
+	at := kafka.AppliedPosition(logrecord.AppliedOffset{Next: s.nextReport}, s.position.CutNumber)
 	if t, ok := w.cfg.Target.(ReplicatedTarget); ok {
 		at.Metadata += timelineMark + t.Timeline()
 	}
@@ -33,10 +33,10 @@ func (w *Writer) stageAll(ctx context.Context) error {
 		return err
 	}
 	s := w.session
-	all := map[sink.Partition]sink.AppliedOffset{}
+	all := map[storageapi.Partition]storageapi.AppliedOffset{}
 	add := func(concern string, generation uint32, partitions int32) {
 		for i := range partitions {
-			p := sink.Partition{Concern: concern, Generation: generation, Partition: i}
+			p := storageapi.Partition{Concern: concern, Generation: generation, Partition: i}
 			if _, exists := topics[s.topicPartition(p).Topic]; exists { // a commit that names a deleted topic would fail
 				all[p] = s.position.Applied[p]
 			}

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 )
 
 const (
@@ -18,7 +18,7 @@ const (
 // watchRejected reports the target's rejected rows and retries them with a growing interval, for as
 // long as the writer is active. It runs on its own goroutine until ctx ends.
 func (w *Writer) watchRejected(ctx context.Context) {
-	var known []sink.RejectedRow
+	var known []storageapi.RejectedRow
 	var retry time.Time
 	pauses := supervise.Backoff{Min: rejectedInterval, Max: maxRetryInterval}
 	tick := time.NewTicker(rejectedInterval)
@@ -34,7 +34,7 @@ func (w *Writer) watchRejected(ctx context.Context) {
 			read = w.cfg.Target.RetryRejected
 			retry = time.Now().Add(pauses.Next())
 		}
-		var rows []sink.RejectedRow
+		var rows []storageapi.RejectedRow
 		if w.active.Load() { // only the active writer may retry rows, and it alone reports them
 			limited, cancel := context.WithTimeout(ctx, maxRetryInterval)
 			var err error

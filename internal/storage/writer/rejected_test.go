@@ -11,7 +11,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
@@ -129,11 +129,11 @@ func TestReplayPassesStall(t *testing.T) {
 	r.put(bad...)
 	r.put(storagetest.Delete("bad"), r.thing("good", 1))
 	target := boundMemory(r)
-	target.Before = func(u sink.Update) error {
+	target.Before = func(u storageapi.Update) error {
 		for _, b := range u.Batches {
 			for _, c := range b.Changes {
 				if c.GetKey() == "bad" && c.GetAfter().GetVersion() > 0 {
-					return sink.ErrTooManyRejected
+					return storageapi.ErrTooManyRejected
 				}
 			}
 		}

@@ -12,9 +12,9 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
-	"github.com/rocketcycle/rocketcycle/internal/core/frontier"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/consistentcut"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -48,19 +48,19 @@ type ReplayConfig struct {
 	// State is the state of the platform topic.
 	State *registry.State
 	// From is the position of the database.
-	From sink.Position
+	From storageapi.Position
 	// Until is the time after which reports are ignored, by the clocks of the processors. If it is
 	// zero, the replay continues until the log ends or is damaged.
 	Until time.Time
 	// Progress, if set, is called with each position that is reached.
-	Progress func(sink.Position)
+	Progress func(storageapi.Position)
 }
 
 // Replay advances a database to a chosen cut, for point-in-time recovery. It needs no running platform
 // process, and no process may write to the log or the database during the replay.
 type Replay struct {
 	// To is the position that the replay leads to.
-	To sink.Position
+	To storageapi.Position
 	// Damage, if not nil, explains why the replay stops before the end of the log, or before ReplayConfig.Until.
 	Damage error
 
@@ -121,8 +121,8 @@ func (p *Replay) Calls() map[string]int64 { return p.preview.calls }
 
 // Apply performs the replay on a target at ReplayConfig.From. After a failure, the target is at a
 // consistent cut between ReplayConfig.From and To.
-func (p *Replay) Apply(ctx context.Context, target sink.Target) error {
-	f, err := frontier.Decode(p.To.Frontier)
+func (p *Replay) Apply(ctx context.Context, target storageapi.Target) error {
+	f, err := consistentcut.Decode(p.To.Frontier)
 	if err != nil {
 		return err
 	}
@@ -142,7 +142,7 @@ func (p *Replay) Apply(ctx context.Context, target sink.Target) error {
 }
 
 // Moment formats a position for messages: its cut number and, if known, its time.
-func Moment(at sink.Position) string {
+func Moment(at storageapi.Position) string {
 	if at.Time.IsZero() {
 		return fmt.Sprintf("cut number %d", at.CutNumber)
 	}
@@ -150,12 +150,12 @@ func Moment(at sink.Position) string {
 }
 
 func isDamage(err error) bool {
-	return errors.Is(err, errMissing) || errors.Is(err, errTorn) || errors.Is(err, ErrTrimmed) || errors.Is(err, frontier.ErrDiverged)
+	return errors.Is(err, errMissing) || errors.Is(err, errTorn) || errors.Is(err, ErrTrimmed) || errors.Is(err, consistentcut.ErrDiverged)
 }
 
 // preview is the target of a replay that is being planned. A replay calls only Apply.
 type preview struct {
-	sink.Target
+	storageapi.Target
 	// pending has an entry, by transaction ID, for each pending transaction that began, advanced or ended during
 	// the replay. The value is the transaction's next visit, or nil if it has ended.
 	pending map[string]*rkcyv1.SuspendedVisit
@@ -163,8 +163,8 @@ type preview struct {
 	calls map[string]int64
 }
 
-// Apply implements sink.Target.
-func (v preview) Apply(_ context.Context, u sink.Update) error {
+// Apply implements storageapi.Target.
+func (v preview) Apply(_ context.Context, u storageapi.Update) error {
 	for _, b := range u.Batches {
 		for _, c := range b.Changes {
 			// A pending record with a name belongs to a scheduled call, and one without a next visit is a tombstone.
@@ -184,14 +184,14 @@ type replayer struct {
 	w      *Writer
 	reader *kafka.Reader
 	// at is the target's position.
-	at sink.Position
+	at storageapi.Position
 	// reach is the session.reach of the next session.
 	reach int64
 	// recreated lists the topics that were deleted and created again, which count as deleted.
 	recreated []string
 }
 
-func newReplayer(ctx context.Context, cfg ReplayConfig, target sink.Target) (*replayer, error) {
+func newReplayer(ctx context.Context, cfg ReplayConfig, target storageapi.Target) (*replayer, error) {
 	w, err := New(Config{
 		Stream: cfg.Stream, Published: cfg.State.Current.GetConfig, State: func() *registry.State { return cfg.State },
 		Target: target, TargetName: "replay",
@@ -264,7 +264,7 @@ func (r *replayer) findEnd(ctx context.Context) (int64, error) {
 	if err := r.check(ctx); err != nil {
 		return 0, err
 	}
-	f, err := frontier.Decode(r.at.Frontier)
+	f, err := consistentcut.Decode(r.at.Frontier)
 	if err != nil {
 		return 0, err
 	}
@@ -283,7 +283,7 @@ func (r *replayer) findEnd(ctx context.Context) (int64, error) {
 		from = kafka.OffsetBeginning
 	}
 	dated := !r.at.Time.IsZero() // whether the state at offset end is known to precede Until
-	err = r.scan(ctx, r.w.cutTopic, from, all, func(rec record.Record) error {
+	err = r.scan(ctx, r.w.cutTopic, from, all, func(rec logrecord.Record) error {
 		report := &rkcyv1.CutReport{}
 		switch valid := proto.Unmarshal(rec.Value, report) == nil; {
 		case !valid, report.GetTimeMs() == 0: // it says nothing about the time
@@ -345,10 +345,10 @@ func (r *replayer) runSession(ctx context.Context, end int64) error {
 			return err
 		}
 		missing := s.collector.Missing()
-		switch blocked := slices.IndexFunc(missing, func(p sink.Partition) bool { return s.unreadable[p] != nil }); {
+		switch blocked := slices.IndexFunc(missing, func(p storageapi.Partition) bool { return s.unreadable[p] != nil }); {
 		case s.update != nil:
 			err := r.apply(ctx, s)
-			if errors.Is(err, sink.ErrTooManyRejected) && r.reach < end { // see session.stalled
+			if errors.Is(err, storageapi.ErrTooManyRejected) && r.reach < end { // see session.stalled
 				r.reach = end
 				return errRestart
 			}
@@ -378,7 +378,7 @@ func (r *replayer) runSession(ctx context.Context, end int64) error {
 }
 
 // tearError returns an error that wraps errTorn, or nil if tear is nil.
-func tearError(tear *frontier.Tear) error {
+func tearError(tear *consistentcut.Tear) error {
 	if tear == nil {
 		return nil
 	}
@@ -388,12 +388,12 @@ func tearError(tear *frontier.Tear) error {
 // recreatedPartitions returns an error for each partition of a storage topic that was deleted and created again.
 // The result initializes session.unreadable: such partitions must not be read, because their offsets are unrelated
 // to the database's applied offsets.
-func (r *replayer) recreatedPartitions() map[sink.Partition]error {
-	all := map[sink.Partition]error{}
+func (r *replayer) recreatedPartitions() map[storageapi.Partition]error {
+	all := map[storageapi.Partition]error{}
 	for _, c := range r.cfg.State.Current.GetConfig().GetConcerns() {
 		if topic := r.w.names.StorageTopic(c.GetName()); slices.Contains(r.recreated, topic) {
 			for i := range c.GetPartitions() {
-				all[sink.Partition{Concern: c.GetName(), Generation: c.GetGeneration(), Partition: i}] = fmt.Errorf(
+				all[storageapi.Partition{Concern: c.GetName(), Generation: c.GetGeneration(), Partition: i}] = fmt.Errorf(
 					"topic %s was deleted and created again", topic)
 			}
 		}
@@ -422,8 +422,8 @@ func (r *replayer) apply(ctx context.Context, s *session) error {
 }
 
 // readReports returns the records of the cut topic in [from, end).
-func (r *replayer) readReports(ctx context.Context, from, end int64) (reports []record.Record, err error) {
-	err = r.scan(ctx, r.w.cutTopic, from, end, func(rec record.Record) error {
+func (r *replayer) readReports(ctx context.Context, from, end int64) (reports []logrecord.Record, err error) {
+	err = r.scan(ctx, r.w.cutTopic, from, end, func(rec logrecord.Record) error {
 		reports = append(reports, rec)
 		return nil
 	})
@@ -436,7 +436,7 @@ func (r *replayer) readReports(ctx context.Context, from, end int64) (reports []
 
 // search returns an error that wraps errMissing unless a storage partition has the change that follows
 // the given position. No process is running, so an absent change will never arrive.
-func (r *replayer) search(ctx context.Context, tp record.TopicPartition, read sink.AppliedOffset) error {
+func (r *replayer) search(ctx context.Context, tp logrecord.TopicPartition, read storageapi.AppliedOffset) error {
 	limited, cancel := context.WithTimeout(ctx, brokerSilence)
 	defer cancel()
 	topics, err := r.w.admin.Topics(limited)
@@ -450,7 +450,7 @@ func (r *replayer) search(ctx context.Context, tp record.TopicPartition, read si
 	if err != nil {
 		return err
 	}
-	switch err := r.scan(ctx, tp, read.Next, end, func(rec record.Record) error {
+	switch err := r.scan(ctx, tp, read.Next, end, func(rec logrecord.Record) error {
 		if rec.Sequence == read.Number+1 {
 			return errFound
 		}
@@ -464,20 +464,20 @@ func (r *replayer) search(ctx context.Context, tp record.TopicPartition, read si
 	return fmt.Errorf("%w: %s[%d] does not have change number %d", errMissing, tp.Topic, tp.Partition, read.Number+1)
 }
 
-func (r *replayer) endOf(ctx context.Context, tp record.TopicPartition) (int64, error) {
+func (r *replayer) endOf(ctx context.Context, tp logrecord.TopicPartition) (int64, error) {
 	ctx, cancel := context.WithTimeout(ctx, brokerSilence)
 	defer cancel()
-	ends, err := r.w.admin.EndOffsets(ctx, []record.TopicPartition{tp})
+	ends, err := r.w.admin.EndOffsets(ctx, []logrecord.TopicPartition{tp})
 	return ends[tp], err
 }
 
 // scan calls fn for the records in [from, end). It fails if none arrives for brokerSilence.
-func (r *replayer) scan(ctx context.Context, tp record.TopicPartition, from, end int64, fn func(record.Record) error) error {
+func (r *replayer) scan(ctx context.Context, tp logrecord.TopicPartition, from, end int64, fn func(logrecord.Record) error) error {
 	watched, cancel := context.WithCancel(ctx)
 	defer cancel()
 	silence := time.AfterFunc(brokerSilence, cancel)
 	defer silence.Stop()
-	_, err := r.reader.ReadUntil(watched, tp, from, end, func(rec record.Record) error {
+	_, err := r.reader.ReadUntil(watched, tp, from, end, func(rec logrecord.Record) error {
 		silence.Reset(brokerSilence)
 		return fn(rec)
 	})

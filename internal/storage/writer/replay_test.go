@@ -8,7 +8,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/memstore"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
@@ -36,7 +36,7 @@ func (r *rig) closeAt(at time.Time) {
 	}
 }
 
-func (r *rig) planReplay(target sink.Target, until time.Time) (*writer.Replay, error) {
+func (r *rig) planReplay(target storageapi.Target, until time.Time) (*writer.Replay, error) {
 	r.Helper()
 	version := &rkcyv1.PlatformVersion{Config: r.published, TopicIds: r.topicIDs}
 	return writer.PlanReplay(r.Context(), writer.ReplayConfig{
@@ -45,7 +45,7 @@ func (r *rig) planReplay(target sink.Target, until time.Time) (*writer.Replay, e
 }
 
 // replay plans and applies a replay, and requires that it leads to the given cut number.
-func (r *rig) replay(target sink.Target, until time.Time, cutNumber uint64) *writer.Replay {
+func (r *rig) replay(target storageapi.Target, until time.Time, cutNumber uint64) *writer.Replay {
 	r.Helper()
 	plan, err := r.planReplay(target, until)
 	if err == nil {
@@ -60,14 +60,14 @@ func (r *rig) replay(target sink.Target, until time.Time, cutNumber uint64) *wri
 	return plan
 }
 
-func (r *rig) wantRefusal(target sink.Target, until time.Time, text string) {
+func (r *rig) wantRefusal(target storageapi.Target, until time.Time, text string) {
 	r.Helper()
 	if _, err := r.planReplay(target, until); txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), text) {
 		r.Errorf("replay until %v: error %v, want a refusal with %q", until, err, text)
 	}
 }
 
-func boundMemory(r *rig) *memstore.Memory { return memoryAt(r, sink.Position{Log: r.log()}) }
+func boundMemory(r *rig) *memstore.Memory { return memoryAt(r, storageapi.Position{Log: r.log()}) }
 
 func TestReplayStopsBeforeFirstLaterReport(t *testing.T) {
 	r := newRig(t, 3)

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 )
 
@@ -13,8 +13,8 @@ func TestRetention(t *testing.T) {
 	r := newRig(t, 2)
 	second := *r
 	second.targetName = "second"
-	tps := []record.TopicPartition{r.tp(0), r.tp(1)}
-	lows := func() map[record.TopicPartition]int64 {
+	tps := []logrecord.TopicPartition{r.tp(0), r.tp(1)}
+	lows := func() map[logrecord.TopicPartition]int64 {
 		t.Helper()
 		out, err := r.admin.LowWatermarks(t.Context(), tps)
 		if err != nil {
@@ -45,7 +45,7 @@ func TestRetention(t *testing.T) {
 	_, stop := second.start(other, nil)
 	second.awaitOffsets()
 	stop()
-	before := map[record.TopicPartition]int64{tps[0]: r.ends[tps[0]], tps[1]: r.ends[tps[1]]}
+	before := map[logrecord.TopicPartition]int64{tps[0]: r.ends[tps[0]], tps[1]: r.ends[tps[1]]}
 	r.random(500)
 	r.awaitOffsets()
 	apply(time.Now().Add(-time.Hour), r.group(), second.group())

@@ -17,8 +17,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/memstore"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
@@ -42,7 +42,7 @@ type rig struct {
 	topicIDs   map[string]string // as published
 	targetName string
 	topic      string
-	cutTopic   record.TopicPartition
+	cutTopic   logrecord.TopicPartition
 	partitions int32
 	kind       storagetest.Kind
 	producer   *kafka.Producer
@@ -53,9 +53,9 @@ type rig struct {
 	// cutNumber is the worker's current cut number.
 	cutNumber uint64
 
-	sent [][]*rkcyv1.Change              // by partition, in order
-	ends map[record.TopicPartition]int64 // offset after the last record
-	want map[string]*rkcyv1.Change       // last change of each key
+	sent [][]*rkcyv1.Change                 // by partition, in order
+	ends map[logrecord.TopicPartition]int64 // offset after the last record
+	want map[string]*rkcyv1.Change          // last change of each key
 }
 
 // newRig creates the topics, and reports the takeover of all partitions.
@@ -68,8 +68,8 @@ func newRig(t *testing.T, partitions int32) *rig {
 	names := topology.NewNames(published)
 	r := &rig{
 		T: t, cfg: kafkatest.Config(t), published: published, targetName: "main", topic: names.StorageTopic(storagetest.First),
-		cutTopic: record.TopicPartition{Topic: names.CutTopic()}, partitions: partitions, kind: storagetest.NewKind(),
-		sent: make([][]*rkcyv1.Change, partitions), ends: map[record.TopicPartition]int64{}, want: map[string]*rkcyv1.Change{},
+		cutTopic: logrecord.TopicPartition{Topic: names.CutTopic()}, partitions: partitions, kind: storagetest.NewKind(),
+		sent: make([][]*rkcyv1.Change, partitions), ends: map[logrecord.TopicPartition]int64{}, want: map[string]*rkcyv1.Change{},
 	}
 	var err error
 	r.admin, err = kafka.NewAdmin(r.cfg)
@@ -92,19 +92,19 @@ func newRig(t *testing.T, partitions int32) *rig {
 	return r
 }
 
-func (r *rig) tp(partition int32) record.TopicPartition {
-	return record.TopicPartition{Topic: r.topic, Partition: partition}
+func (r *rig) tp(partition int32) logrecord.TopicPartition {
+	return logrecord.TopicPartition{Topic: r.topic, Partition: partition}
 }
 
 func (r *rig) group() string { return topology.NewNames(r.published).TargetGroup(r.targetName) }
 
-func (r *rig) log() sink.Log { return topology.LogOf(r.published) }
+func (r *rig) log() storageapi.Log { return topology.LogOf(r.published) }
 
 func (r *rig) config() *rkcyv1.PlatformConfig { return r.published }
 
 // stored returns the name of a partition in a target.
-func stored(partition int32) sink.Partition {
-	return sink.Partition{Concern: storagetest.First, Generation: 1, Partition: partition}
+func stored(partition int32) storageapi.Partition {
+	return storageapi.Partition{Concern: storagetest.First, Generation: 1, Partition: partition}
 }
 
 func (r *rig) marshal(m proto.Message) []byte {
@@ -131,7 +131,7 @@ func (r *rig) progress() *rkcyv1.CutReport {
 
 func (r *rig) writeReport(report *rkcyv1.CutReport) {
 	r.Helper()
-	r.write(record.Record{Topic: r.cutTopic.Topic, Value: r.marshal(report)})
+	r.write(logrecord.Record{Topic: r.cutTopic.Topic, Value: r.marshal(report)})
 }
 
 // report reports the committed changes, and leaves the current cut number open.
@@ -151,7 +151,7 @@ func (r *rig) closeCut() {
 
 // commit adds a change to the current cut number without sending it, and returns its partition.
 func (r *rig) commit(c *rkcyv1.Change) int32 {
-	p := record.PartitionFor([]byte(c.GetKey()), r.partitions)
+	p := logrecord.PartitionFor([]byte(c.GetKey()), r.partitions)
 	c.CutNumber = r.cutNumber
 	r.sent[p], r.want[c.GetKey()] = append(r.sent[p], c), c
 	return p
@@ -160,7 +160,7 @@ func (r *rig) commit(c *rkcyv1.Change) int32 {
 // send commits and appends changes.
 func (r *rig) send(changes ...*rkcyv1.Change) {
 	r.Helper()
-	var records []record.Record
+	var records []logrecord.Record
 	failed := map[int32]int{}
 	for _, c := range changes {
 		if p := r.commit(c); r.unreliable {
@@ -173,7 +173,7 @@ func (r *rig) send(changes ...*rkcyv1.Change) {
 		records = append(records, r.numbers(p, r.since(p, n)...)...)
 	}
 	if r.unreliable {
-		records = record.AggregateChanges(records)
+		records = logrecord.AggregateChanges(records)
 	}
 	r.write(records...)
 }
@@ -191,11 +191,11 @@ func (r *rig) thing(key string, version uint64) *rkcyv1.Change {
 }
 
 // numbers returns the records of a partition that have the given sequence numbers.
-func (r *rig) numbers(partition int32, numbers ...int) (records []record.Record) {
+func (r *rig) numbers(partition int32, numbers ...int) (records []logrecord.Record) {
 	r.Helper()
 	for _, n := range numbers {
 		c := r.sent[partition][n-1]
-		records = append(records, record.Record{
+		records = append(records, logrecord.Record{
 			Topic: r.topic, Partition: partition, Key: []byte(c.GetKey()), Value: r.marshal(c),
 			Sequence: uint64(n), //nolint:gosec // the value is never negative
 		})
@@ -214,7 +214,7 @@ func (r *rig) since(partition int32, number int) (numbers []int) {
 // astray returns the records that carry a partition's last change, simulating unreliable delivery.
 // It sometimes adds duplicates of earlier changes. It sometimes drops the change, records its
 // sequence number in the map, and resends it after a later change has arrived.
-func (r *rig) astray(partition int32, failed map[int32]int) []record.Record {
+func (r *rig) astray(partition int32, failed map[int32]int) []logrecord.Record {
 	r.Helper()
 	last := len(r.sent[partition])
 	if n := failed[partition]; n != 0 {
@@ -234,7 +234,7 @@ func (r *rig) astray(partition int32, failed map[int32]int) []record.Record {
 }
 
 // write appends records.
-func (r *rig) write(records ...record.Record) {
+func (r *rig) write(records ...logrecord.Record) {
 	r.Helper()
 	last, err := r.producer.Deliver(r.Context(), records).Wait(r.Context())
 	if err != nil {
@@ -270,7 +270,7 @@ func (r *rig) random(n int) {
 }
 
 // start runs a writer until the test ends or stop is called.
-func (r *rig) start(target sink.Target, change func(*writer.Config)) (w *writer.Writer, stop func()) {
+func (r *rig) start(target storageapi.Target, change func(*writer.Config)) (w *writer.Writer, stop func()) {
 	r.Helper()
 	cfg := writer.Config{
 		Stream: r.cfg, Published: r.config, Target: target, TargetName: r.targetName, Logger: r.cfg.Logger,
@@ -312,7 +312,7 @@ func (r *rig) awaitHealthy(w *writer.Writer) {
 	testkit.Until(r, "a status without failures", func() bool { return w.Status(storagetest.First).Failing == "" })
 }
 
-func (r *rig) position(target sink.Target) sink.Position {
+func (r *rig) position(target storageapi.Target) storageapi.Position {
 	r.Helper()
 	at, err := target.Position(r.Context())
 	if err != nil {
@@ -322,7 +322,7 @@ func (r *rig) position(target sink.Target) sink.Position {
 }
 
 // awaitCut waits until a target has all complete cut numbers.
-func (r *rig) awaitCut(target sink.Target) {
+func (r *rig) awaitCut(target storageapi.Target) {
 	r.Helper()
 	testkit.Until(r, "the cut number", func() bool { return r.position(target).CutNumber == r.cutNumber })
 }
@@ -330,8 +330,8 @@ func (r *rig) awaitCut(target sink.Target) {
 // awaitOffsets waits until the group offsets reach the ends of the storage and cut topics.
 func (r *rig) awaitOffsets() {
 	r.Helper()
-	var got map[record.TopicPartition]int64
-	var tps []record.TopicPartition
+	var got map[logrecord.TopicPartition]int64
+	var tps []logrecord.TopicPartition
 	for tp := range r.ends {
 		tps = append(tps, tp)
 	}
@@ -395,7 +395,7 @@ func (r *rig) check(target storagetest.Target) {
 	// An update omits overwritten changes, but none may be applied twice or out of order.
 	left := slices.Clone(r.sent)
 	for _, c := range memory.Applied() {
-		p := record.PartitionFor([]byte(c.GetKey()), r.partitions)
+		p := logrecord.PartitionFor([]byte(c.GetKey()), r.partitions)
 		c = proto.CloneOf(c)
 		c.Origin = rkcyv1.Origin_ORIGIN_UNSPECIFIED // it accounts for the overwritten changes
 		i := slices.IndexFunc(left[p], func(sent *rkcyv1.Change) bool { return proto.Equal(sent, c) })
@@ -426,10 +426,10 @@ func database(r *rig, dsn string) *pg.Target {
 }
 
 // memoryAt returns a target without rows at the given position.
-func memoryAt(r *rig, at sink.Position) *memstore.Memory {
+func memoryAt(r *rig, at storageapi.Position) *memstore.Memory {
 	r.Helper()
 	target := memory(r)
-	if err := target.Apply(r.Context(), sink.Update{To: at}); err != nil {
+	if err := target.Apply(r.Context(), storageapi.Update{To: at}); err != nil {
 		r.Fatal(err)
 	}
 	return target

@@ -9,8 +9,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
@@ -36,16 +36,16 @@ func TestReorderedChangesAreAppliedOnce(t *testing.T) {
 		7, 8,
 		8, 1,
 	)...)
-	end := sink.AppliedOffset{Next: r.ends[r.tp(0)], Number: changes}
+	end := storageapi.AppliedOffset{Next: r.ends[r.tp(0)], Number: changes}
 	// run starts a writer on a target that has the given updates, and returns the writer's updates.
-	run := func(earlier []sink.Update) (updates []sink.Update) {
+	run := func(earlier []storageapi.Update) (updates []storageapi.Update) {
 		target := memory(r)
 		for _, u := range earlier {
 			if err := target.Apply(t.Context(), u); err != nil {
 				t.Fatal(err)
 			}
 		}
-		target.After = func(u sink.Update) error {
+		target.After = func(u storageapi.Update) error {
 			updates = append(updates, u)
 			return nil
 		}
@@ -54,7 +54,7 @@ func TestReorderedChangesAreAppliedOnce(t *testing.T) {
 		r.awaitOffsets()
 		stop()
 		// The group offset includes the sequence number and the cut number, for processors.
-		at, err := r.admin.GroupPositions(t.Context(), r.group(), []record.TopicPartition{r.tp(0)})
+		at, err := r.admin.GroupPositions(t.Context(), r.group(), []logrecord.TopicPartition{r.tp(0)})
 		if err != nil || at[r.tp(0)] != (kafka.Position{Offset: end.Next, Metadata: fmt.Sprintf("%d %d", end.Number, r.cutNumber)}) {
 			t.Errorf("after %d updates, the group reaches %v, %v", len(earlier), at, err)
 		}
@@ -82,7 +82,7 @@ func TestAppliedOffsetInsideAggregatedRecord(t *testing.T) {
 		}
 		r.commit(r.thing(fmt.Sprint("key-", n), 1))
 	}
-	r.write(record.AggregateChanges(r.numbers(0, 1, 2, 3, 4, 5, 6, 7, 8))...)
+	r.write(logrecord.AggregateChanges(r.numbers(0, 1, 2, 3, 4, 5, 6, 7, 8))...)
 	if n := r.ends[r.tp(0)]; n != 1 {
 		t.Fatalf("%d records", n)
 	}
@@ -90,7 +90,7 @@ func TestAppliedOffsetInsideAggregatedRecord(t *testing.T) {
 	_, stop := r.start(target, nil)
 	r.awaitCut(target)
 	stop()
-	if at := r.position(target).Applied[stored(0)]; at != (sink.AppliedOffset{Number: 2}) || len(target.Applied()) != 2 {
+	if at := r.position(target).Applied[stored(0)]; at != (storageapi.AppliedOffset{Number: 2}) || len(target.Applied()) != 2 {
 		t.Fatalf("the target has %d changes at %v, want 2 at offset 0", len(target.Applied()), at)
 	}
 	r.closeCut()

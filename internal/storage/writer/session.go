@@ -12,9 +12,9 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/frontier"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/consistentcut"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 )
 
@@ -29,7 +29,7 @@ const (
 	// maxReadAhead is the size of the changes, read for later cuts, above which the writer reads only
 	// the partitions that the current cut needs.
 	maxReadAhead = 32 << 20
-	// maxPostponed limits the bytes of changes that the frontier.Collector keeps after reading past them, because
+	// maxPostponed limits the bytes of changes that the consistentcut.Collector keeps after reading past them, because
 	// they belong to a later cut. Above the limit it drops such changes, and a new session must read them again.
 	maxPostponed = 64 << 20
 )
@@ -44,7 +44,7 @@ type session struct {
 	names topology.Names
 	began time.Time
 	// position is the target's position after the last update.
-	position sink.Position
+	position storageapi.Position
 	// nextReport is the offset in the cut topic at which position.Frontier resumes.
 	nextReport int64
 	// checker is the client for the periodic checks of the log.
@@ -52,36 +52,36 @@ type session struct {
 
 	// reports lists the records of the cut topic that s.frontier has not consumed yet. In these records, the
 	// workers report which cut numbers are complete; the frontier computes the cuts from them.
-	reports   []record.Record
-	frontier  *frontier.Frontier
-	collector *frontier.Collector
+	reports   []logrecord.Record
+	frontier  *consistentcut.Frontier
+	collector *consistentcut.Collector
 	follower  *kafka.Follower
 	// partitions maps the storage partitions that the session knows to their names in the target.
-	partitions map[record.TopicPartition]sink.Partition
+	partitions map[logrecord.TopicPartition]storageapi.Partition
 	// polled is a reusable buffer for the storage records that s.follower returns.
-	polled []record.Record
+	polled []logrecord.Record
 	// readErr is the error of readAhead. The session cannot collect another cut after it.
 	readErr error
 	// unreadable holds the reasons why partitions cannot be read any further. It is nil except in a
 	// replay, where such damage matters only to the cuts that need the rest of the partition.
-	unreadable map[sink.Partition]error
+	unreadable map[storageapi.Partition]error
 
 	// cut is the position that the target will have once the cut that is being collected has been applied, or nil
 	// if no cut is being collected. s.frontier has consumed the reports up to exactly this position, unless the cut
 	// is torn.
-	cut *sink.Position
+	cut *storageapi.Position
 	// horizon is the offset in the cut topic up to which reports are added to the current cut. The
 	// cut ends earlier if it fills a batch.
 	horizon int64
 	// reach is the offset in the cut topic that the first cut must reach, however large it becomes.
 	reach int64
-	// stalled is true if the target has refused s.update with sink.ErrTooManyRejected. Later changes may delete or
+	// stalled is true if the target has refused s.update with storageapi.ErrTooManyRejected. Later changes may delete or
 	// correct those instances, so the next attempt uses a new session whose first cut reaches the end of the log.
 	stalled bool
 	// tooLarge is true if s.update has failed, and the next attempt uses a new session to make it smaller.
 	tooLarge bool
 	// update is the finished cut that has yet to be applied, or nil.
-	update *sink.Update
+	update *storageapi.Update
 	// nextCut is the time until which changes accumulate, unless they fill a batch.
 	nextCut time.Time
 	// progress is when the session last read a change of the current cut, or had nothing to wait for.
@@ -89,8 +89,8 @@ type session struct {
 	backlog  backlog
 }
 
-func newSession(w *Writer, at sink.Position) (*session, error) {
-	f, err := frontier.Decode(at.Frontier)
+func newSession(w *Writer, at storageapi.Position) (*session, error) {
+	f, err := consistentcut.Decode(at.Frontier)
 	if err != nil {
 		return nil, err
 	}
@@ -103,17 +103,17 @@ func newSession(w *Writer, at sink.Position) (*session, error) {
 		return nil, err
 	}
 	if at.Applied == nil {
-		at.Applied = map[sink.Partition]sink.AppliedOffset{}
+		at.Applied = map[storageapi.Partition]storageapi.AppliedOffset{}
 	}
 	return &session{
 		w: w, names: w.names, began: time.Now(), position: at, frontier: f,
-		collector: frontier.NewCollector(at, maxPostponed), follower: follower,
-		partitions: map[record.TopicPartition]sink.Partition{}, progress: time.Now(), nextReport: f.Next(), checker: checker,
+		collector: consistentcut.NewCollector(at, maxPostponed), follower: follower,
+		partitions: map[logrecord.TopicPartition]storageapi.Partition{}, progress: time.Now(), nextReport: f.Next(), checker: checker,
 	}, nil
 }
 
-func (s *session) topicPartition(p sink.Partition) record.TopicPartition {
-	return record.TopicPartition{Topic: s.names.Of(p.Concern, topology.KindStorage, p.Generation), Partition: p.Partition}
+func (s *session) topicPartition(p storageapi.Partition) logrecord.TopicPartition {
+	return logrecord.TopicPartition{Topic: s.names.Of(p.Concern, topology.KindStorage, p.Generation), Partition: p.Partition}
 }
 
 // wait returns how long the writer may wait for the next report.
@@ -168,7 +168,7 @@ func (s *session) prepare(ctx context.Context) error {
 	if !whole || !s.isDue() {
 		return nil
 	}
-	u := sink.Update{From: s.position.CutNumber, To: s.position}
+	u := storageapi.Update{From: s.position.CutNumber, To: s.position}
 	if s.cut != nil {
 		u.To = *s.cut
 	}
@@ -221,7 +221,7 @@ func (s *session) advanceToReach() error {
 
 // advancePast adds queued cut reports to the frontier until the transaction that tears the current cut
 // has been resolved. It then extends the cut to that report, however large it becomes.
-func (s *session) advancePast(tear *frontier.Tear) error {
+func (s *session) advancePast(tear *consistentcut.Tear) error {
 	for len(s.reports) > 0 {
 		if err := s.addReport(); err != nil {
 			return err
@@ -230,7 +230,7 @@ func (s *session) advancePast(tear *frontier.Tear) error {
 			continue
 		}
 		if s.collector.Overflowed() { // the extended cut needs changes that were dropped, so read everything again
-			s.collector, s.backlog = frontier.NewCollector(s.position, maxPostponed), backlog{}
+			s.collector, s.backlog = consistentcut.NewCollector(s.position, maxPostponed), backlog{}
 			for tp := range s.partitions {
 				if err := s.follower.Stop(tp); err != nil {
 					return err
@@ -258,7 +258,7 @@ func (s *session) beginCut() error {
 	if err != nil {
 		return err
 	}
-	s.cut = &sink.Position{Log: s.position.Log, CutNumber: s.frontier.CutNumber(), Frontier: state}
+	s.cut = &storageapi.Position{Log: s.position.Log, CutNumber: s.frontier.CutNumber(), Frontier: state}
 	if ms := s.frontier.TimeMs(); ms != 0 { // the report of a repartitioning has no time
 		s.cut.Time = time.UnixMilli(ms)
 	}
@@ -287,7 +287,7 @@ func (s *session) unapplied() (n uint64) {
 
 // covered returns the number of changes by which u advances the applied offsets, including those that it leaves out
 // because later ones overwrite them.
-func (s *session) covered(u *sink.Update) (n uint64) {
+func (s *session) covered(u *storageapi.Update) (n uint64) {
 	for p, at := range u.To.Applied {
 		n += at.Number - min(at.Number, s.position.Applied[p].Number)
 	}
@@ -300,14 +300,14 @@ func (s *session) follow(ctx context.Context) error {
 	published := s.w.cfg.Published()
 	current, missing := topology.NewNames(published), s.collector.Missing()
 	// A retired partition can end in duplicates. Others wait for the applied offset to pass them, except after a replay.
-	var unfinished []sink.Partition
+	var unfinished []storageapi.Partition
 	if s.unreadable == nil {
 		for _, c := range topology.WithDeleted(published) {
 			unfinished = append(unfinished, s.position.Unfinished(c)...)
 		}
 	}
-	from := map[record.TopicPartition]int64{}
-	var unchecked []record.TopicPartition
+	from := map[logrecord.TopicPartition]int64{}
+	var unchecked []logrecord.TopicPartition
 	for p, reported := range s.frontier.Changes() {
 		tp, read := s.topicPartition(p), s.collector.Read(p)
 		retired := p.Generation < current.Generation(p.Concern)
@@ -387,13 +387,13 @@ func (s *session) readAhead() (stop func()) {
 // collect passes the storage records in s.polled to s.collector, which gathers the changes of each cut.
 func (s *session) collect() error {
 	// One poll returns the messages of one Kafka record, so they are all from the same partition.
-	p := s.partitions[record.TopicPartition{Topic: s.polled[0].Topic, Partition: s.polled[0].Partition}]
+	p := s.partitions[logrecord.TopicPartition{Topic: s.polled[0].Topic, Partition: s.polled[0].Partition}]
 	needed := slices.Contains(s.collector.Missing(), p)
 	for i := range s.polled {
 		added, err := s.collector.Add(p, &s.polled[i])
 		// In a replay, the cuts before the invalid record can still be applied. A live writer stops at once, because it
 		// must not skip a change.
-		if s.unreadable != nil && errors.Is(err, frontier.ErrInvalidChange) {
+		if s.unreadable != nil && errors.Is(err, consistentcut.ErrInvalidChange) {
 			s.unreadable[p] = err
 			return s.follower.Stop(s.topicPartition(p))
 		}
@@ -431,7 +431,7 @@ func (s *session) applied() error {
 // maxLingers is the longest interval between updates, as a multiple of Config.Linger.
 const maxLingers = 4
 
-func countChanges(u *sink.Update) (n int) {
+func countChanges(u *storageapi.Update) (n int) {
 	for _, b := range u.Batches {
 		n += len(b.Changes)
 	}
@@ -439,7 +439,7 @@ func countChanges(u *sink.Update) (n int) {
 }
 
 // countBytes returns the size of the instances in an update.
-func countBytes(u *sink.Update) (n int) {
+func countBytes(u *storageapi.Update) (n int) {
 	for _, b := range u.Batches {
 		for _, c := range b.Changes {
 			n += len(c.GetAfter().GetValue())

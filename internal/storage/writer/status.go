@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 )
 
 // Status is a snapshot of a writer's progress and failures, as they affect one Concern.
@@ -48,7 +48,7 @@ type statusBoard struct {
 	stopped string
 	// values is the current failure to backfill an index, or "".
 	values   string
-	rejected []sink.RejectedRow
+	rejected []storageapi.RejectedRow
 }
 
 // Status returns the writer's current status for a Concern. It is safe for concurrent use.
@@ -61,7 +61,8 @@ func (w *Writer) Status(concern string) Status {
 	s.BackfillFailing = b.values != ""
 	s.WriteDelay = w.flow.currentDelay()
 	reasons := []string{b.outage.reason, b.stopped, b.values}
-	if rows := slices.DeleteFunc(slices.Clone(b.rejected), func(r sink.RejectedRow) bool { return r.Concern != concern }); len(rows) > 0 {
+	if rows := slices.DeleteFunc(slices.Clone(b.rejected),
+		func(r storageapi.RejectedRow) bool { return r.Concern != concern }); len(rows) > 0 {
 		s.Rejected = len(rows)
 		reasons = append(reasons, fmt.Sprintf("%d instances of %s have rejected rows, for example %q: %s",
 			len(rows), concern, rows[0].Key, rows[0].Reason))
@@ -72,7 +73,7 @@ func (w *Writer) Status(concern string) Status {
 
 // count adds the successful update u to each Concern's Batches and Changes. before holds the target's applied
 // offsets from before u.
-func (b *statusBoard) count(before map[sink.Partition]sink.AppliedOffset, u *sink.Update) {
+func (b *statusBoard) count(before map[storageapi.Partition]storageapi.AppliedOffset, u *storageapi.Update) {
 	changes := map[string]uint64{}
 	for p, at := range u.To.Applied {
 		changes[p.Concern] += at.Number - before[p].Number

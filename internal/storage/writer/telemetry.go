@@ -11,8 +11,8 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/telemetry"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 )
 
@@ -24,7 +24,7 @@ const maxTraced = 1024
 type backlog struct {
 	// times lists, for each partition, the timestamps of its changes in order. Once a list is full,
 	// further changes share its last timestamp, which overstates their age.
-	times  map[sink.Partition][]timedChange
+	times  map[storageapi.Partition][]timedChange
 	traced []tracedChange
 }
 
@@ -40,7 +40,7 @@ type timedChange struct {
 // tracedChange is an unwritten change that belongs to a trace.
 type tracedChange struct {
 	parent    trace.SpanContext
-	partition sink.Partition
+	partition storageapi.Partition
 	topic     string
 	offset    int64
 	number    uint64
@@ -48,9 +48,9 @@ type tracedChange struct {
 }
 
 // add records a change that has just been read.
-func (b *backlog) add(p sink.Partition, r *record.Record, t *instruments) {
+func (b *backlog) add(p storageapi.Partition, r *logrecord.Record, t *instruments) {
 	if b.times == nil {
-		b.times = map[sink.Partition][]timedChange{}
+		b.times = map[storageapi.Partition][]timedChange{}
 	}
 	// A timestamp that is not later shares the last entry too, so the first entry is always the oldest.
 	times := b.times[p]
@@ -70,7 +70,7 @@ func (b *backlog) add(p sink.Partition, r *record.Record, t *instruments) {
 }
 
 // drop forgets the changes before the applied offsets.
-func (b *backlog) drop(applied map[sink.Partition]sink.AppliedOffset) {
+func (b *backlog) drop(applied map[storageapi.Partition]storageapi.AppliedOffset) {
 	for p, times := range b.times {
 		b.times[p] = slices.DeleteFunc(times, func(c timedChange) bool { return c.last <= applied[p].Number })
 	}
@@ -116,7 +116,7 @@ func newInstruments(cfg Config, group string) (*instruments, error) {
 }
 
 // recordUpdate records an attempt to write u that has just ended, once for each Concern in u.
-func (t *instruments) recordUpdate(u *sink.Update, b *backlog, began time.Time, failure error) {
+func (t *instruments) recordUpdate(u *storageapi.Update, b *backlog, began time.Time, failure error) {
 	if t == nil {
 		return
 	}
@@ -130,7 +130,7 @@ func (t *instruments) recordUpdate(u *sink.Update, b *backlog, began time.Time, 
 		outcome = attribute.String(telemetry.LabelOutcome, telemetry.OutcomeFailed)
 	}
 	for name, oldest := range b.oldest() {
-		if !slices.ContainsFunc(u.Batches, func(b sink.Batch) bool { return b.Partition.Concern == name }) {
+		if !slices.ContainsFunc(u.Batches, func(b storageapi.Batch) bool { return b.Partition.Concern == name }) {
 			// Its changes belong to a later cut.
 			continue
 		}

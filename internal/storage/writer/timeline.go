@@ -5,8 +5,8 @@ import (
 	"strings"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 )
 
@@ -24,9 +24,9 @@ const timelineMark = " timeline="
 
 // FollowWriters tells a target the timeline on which its storage workers have last written. It returns the cut number that
 // they have reached there.
-func FollowWriters(ctx context.Context, admin *kafka.Admin, names topology.Names, name string, target sink.Target) (uint64, error) {
-	cuts := record.TopicPartition{Topic: names.CutTopic()}
-	at, err := admin.GroupPositions(ctx, names.TargetGroup(name), []record.TopicPartition{cuts})
+func FollowWriters(ctx context.Context, admin *kafka.Admin, names topology.Names, name string, target storageapi.Target) (uint64, error) {
+	cuts := logrecord.TopicPartition{Topic: names.CutTopic()}
+	at, err := admin.GroupPositions(ctx, names.TargetGroup(name), []logrecord.TopicPartition{cuts})
 	if t, ok := target.(ReplicatedTarget); ok {
 		_, timeline, _ := strings.Cut(at[cuts].Metadata, timelineMark)
 		t.RequireTimeline(timeline)

@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/frontier"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/consistentcut"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -17,13 +17,13 @@ import (
 
 // IndexedTarget is a target that has tables for unique fields and secondary indexes.
 type IndexedTarget interface {
-	sink.Target
+	storageapi.Target
 	// CompleteValues backfills the index tables that are not complete from the rows. The target must
 	// have caught up with the log at the given position. The call may take a long time. Its error has
 	// errcode.Unavailable if the database is unreachable, is no longer at or past the position, or has
 	// rejected some of the rows. It backfills none of the given indexes that was added later, or is not active. If
 	// onlySmall is true, it skips those of large tables too, and so takes little time.
-	CompleteValues(ctx context.Context, at sink.Position, onlySmall bool, indexes ...*rkcyv1.IndexState) error
+	CompleteValues(ctx context.Context, at storageapi.Position, onlySmall bool, indexes ...*rkcyv1.IndexState) error
 }
 
 // CompleteValues backfills the indexes of small tables if the target has consumed the whole cut topic, as at the first
@@ -42,20 +42,20 @@ func CompleteValues(
 	if !current {
 		return nil
 	}
-	return target.CompleteValues(ctx, sink.Position{Log: topology.LogOf(config), CutNumber: at.CutNumber}, true, indexes...)
+	return target.CompleteValues(ctx, storageapi.Position{Log: topology.LogOf(config), CutNumber: at.CutNumber}, true, indexes...)
 }
 
 // isCurrent returns the position of a target, and reports whether it is at the end of the log.
 func isCurrent(
-	ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig, target sink.Target,
-) (at sink.Position, current bool, err error) {
+	ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig, target storageapi.Target,
+) (at storageapi.Position, current bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 	// A database that belongs to another log is not current. That is no error here, because Check reports it.
 	if at, err = target.Position(ctx); err != nil || checkBinding(config, at) != nil {
 		return at, false, err
 	}
-	f, err := frontier.Decode(at.Frontier)
+	f, err := consistentcut.Decode(at.Frontier)
 	if err != nil {
 		return at, false, err
 	}
@@ -64,8 +64,8 @@ func isCurrent(
 		return at, false, err
 	}
 	defer admin.Close()
-	cutTopic := record.TopicPartition{Topic: topology.NewNames(config).CutTopic()}
-	ends, err := admin.EndOffsets(ctx, []record.TopicPartition{cutTopic})
+	cutTopic := logrecord.TopicPartition{Topic: topology.NewNames(config).CutTopic()}
+	ends, err := admin.EndOffsets(ctx, []logrecord.TopicPartition{cutTopic})
 	return at, err == nil && ends[cutTopic] == f.Next(), err
 }
 
@@ -82,7 +82,7 @@ func (w *Writer) noteCaughtUp() {
 	if w.caughtUp.Load() != nil || !w.isIdle() {
 		return
 	}
-	w.caughtUp.Store(&sink.Position{Log: w.session.position.Log, CutNumber: w.session.position.CutNumber})
+	w.caughtUp.Store(&storageapi.Position{Log: w.session.position.Log, CutNumber: w.session.position.CutNumber})
 	select {
 	case w.wakeValues <- struct{}{}:
 	default:
@@ -128,13 +128,15 @@ func (w *Writer) watchValues(ctx context.Context, target IndexedTarget) {
 
 // indexPhases returns what the log says about the indexes at a cut that the session has reached, or nil if the platform
 // has never had one.
-func (w *Writer) indexPhases(cutNumber uint64) *sink.IndexPhases {
+func (w *Writer) indexPhases(cutNumber uint64) *storageapi.IndexPhases {
 	state := w.cfg.State() // the phases and the revision must belong together
 	indexes, deleted := state.Indexes(), w.cfg.Published().GetDeletedIndexes()
 	if len(indexes)+len(deleted) == 0 {
 		return nil
 	}
-	p := &sink.IndexPhases{Revision: state.IndexRevision(), Reported: w.session.frontier.IndexRevision(), Complete: map[string]uint64{}}
+	p := &storageapi.IndexPhases{
+		Revision: state.IndexRevision(), Reported: w.session.frontier.IndexRevision(), Complete: map[string]uint64{},
+	}
 	for _, x := range indexes {
 		// An active index is complete only from a certain cut on, which this database may not have reached.
 		if x.GetPhase() == rkcyv1.IndexState_PHASE_ACTIVE && x.GetCompleteFrom() <= cutNumber {
@@ -148,11 +150,11 @@ func (w *Writer) indexPhases(cutNumber uint64) *sink.IndexPhases {
 }
 
 // advanceMarks updates the marks of a target that is at the given position, and has no changes to receive.
-func (w *Writer) advanceMarks(ctx context.Context, at sink.Position) error {
+func (w *Writer) advanceMarks(ctx context.Context, at storageapi.Position) error {
 	phases := w.indexPhases(at.CutNumber)
 	if phases == nil || maps.Equal(phases.Advance(at.Indexes), at.Indexes) { // the usual case, which needs no write
 		return nil
 	}
 	at.Applied = nil // the update moves no offset
-	return w.cfg.Target.Apply(ctx, sink.Update{From: at.CutNumber, To: at, Indexes: phases})
+	return w.cfg.Target.Apply(ctx, storageapi.Update{From: at.CutNumber, To: at, Indexes: phases})
 }

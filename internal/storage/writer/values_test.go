@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
@@ -16,11 +16,11 @@ import (
 
 // indexed is a target whose backfill is a function.
 type indexed struct {
-	sink.Target
-	complete func(sink.Position) error
+	storageapi.Target
+	complete func(storageapi.Position) error
 }
 
-func (x indexed) CompleteValues(_ context.Context, at sink.Position, _ bool, _ ...*rkcyv1.IndexState) error {
+func (x indexed) CompleteValues(_ context.Context, at storageapi.Position, _ bool, _ ...*rkcyv1.IndexState) error {
 	return x.complete(at)
 }
 
@@ -33,7 +33,7 @@ func TestBackfillWaitsForCatchUp(t *testing.T) {
 	end, rows := r.cutNumber, memory(r)
 	errDuplicate := errors.New("two rows have the same value")
 	var fixed atomic.Bool
-	target := indexed{rows, func(at sink.Position) error {
+	target := indexed{rows, func(at storageapi.Position) error {
 		if at.CutNumber < end {
 			t.Errorf("a backfill at cut number %d, but the log had reached %d", at.CutNumber, end)
 		}

@@ -15,9 +15,9 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/frontier"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/consistentcut"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -33,7 +33,7 @@ type Config struct {
 	// State returns the latest state of the platform topic, for the phases of the indexes. Default: it has none.
 	State func() *registry.State
 	// Target is the database to write to. If it is an IndexedTarget, the writer also backfills it.
-	Target sink.Target
+	Target storageapi.Target
 	// TargetName is the name of the target in the platform file.
 	TargetName string
 	// TracerProvider and MeterProvider, if set, receive the spans and metrics of updates.
@@ -127,14 +127,14 @@ type Writer struct {
 	cfg   Config
 	names topology.Names
 	// cutTopic is the partition of the cut topic.
-	cutTopic  record.TopicPartition
+	cutTopic  logrecord.TopicPartition
 	telemetry *instruments
 	status    statusBoard
 	flow      flowBoard
 	// active is true while the group has assigned the cut topic to this writer.
 	active atomic.Bool
 	// caughtUp is the position at which the session has caught up with the log, or nil if it has not.
-	caughtUp atomic.Pointer[sink.Position]
+	caughtUp atomic.Pointer[storageapi.Position]
 	// wakeValues tells watchValues that caughtUp has been set.
 	wakeValues chan struct{}
 
@@ -156,7 +156,7 @@ type Writer struct {
 	// nextPosition and nextCheck are the times of the next periodic checks.
 	nextPosition, nextCheck time.Time
 	// uncommitted holds the applied offsets that have not yet been committed to the consumer group.
-	uncommitted map[record.TopicPartition]kafka.Position
+	uncommitted map[logrecord.TopicPartition]kafka.Position
 	commitRetry backoff
 }
 
@@ -172,9 +172,9 @@ func New(cfg Config) (*Writer, error) {
 		return nil, fmt.Errorf("storage writer: %w", err)
 	}
 	return &Writer{
-		cfg: cfg, names: names, cutTopic: record.TopicPartition{Topic: names.CutTopic()}, telemetry: telemetry,
+		cfg: cfg, names: names, cutTopic: logrecord.TopicPartition{Topic: names.CutTopic()}, telemetry: telemetry,
 		wakeValues: make(chan struct{}, 1), status: statusBoard{counts: map[string]Status{}},
-		uncommitted: map[record.TopicPartition]kafka.Position{}, size: updateSizer{limit: firstUpdateChanges},
+		uncommitted: map[logrecord.TopicPartition]kafka.Position{}, size: updateSizer{limit: firstUpdateChanges},
 	}, nil
 }
 
@@ -215,10 +215,10 @@ func (w *Writer) Run(ctx context.Context) (err error) {
 }
 
 // Assigned implements kafka.Listener.
-func (w *Writer) Assigned(tps []record.TopicPartition) { w.active.Store(len(tps) > 0) }
+func (w *Writer) Assigned(tps []logrecord.TopicPartition) { w.active.Store(len(tps) > 0) }
 
 // Revoked implements kafka.Listener.
-func (w *Writer) Revoked([]record.TopicPartition, bool) {
+func (w *Writer) Revoked([]logrecord.TopicPartition, bool) {
 	w.active.Store(false)
 	w.endSession()
 	w.reading, w.outage, w.blockage = false, backoff{}, backoff{}
@@ -303,7 +303,7 @@ func (w *Writer) work(ctx context.Context) error {
 	// The update stays in the session. If the failed attempt has committed after all, the retry finds the position
 	// changed, and starts a new session.
 	if err := w.apply(ctx, s.update); err != nil {
-		s.stalled = errors.Is(err, sink.ErrTooManyRejected)
+		s.stalled = errors.Is(err, storageapi.ErrTooManyRejected)
 		return targetError{err}
 	}
 	w.recovered()
@@ -338,14 +338,14 @@ func (w *Writer) startSession(ctx context.Context) error {
 	if err := check(ctx, w.session.checker, config, at); err != nil {
 		return err
 	}
-	if at.Log == (sink.Log{}) { // a new database; from now on it refuses any other log
+	if at.Log == (storageapi.Log{}) { // a new database; from now on it refuses any other log
 		w.session.position.Log = topology.LogOf(config)
-		if err := w.cfg.Target.Apply(ctx, sink.Update{To: sink.Position{Log: topology.LogOf(config)}}); err != nil {
+		if err := w.cfg.Target.Apply(ctx, storageapi.Update{To: storageapi.Position{Log: topology.LogOf(config)}}); err != nil {
 			w.endSession() // handle keeps the session after a failure of the target, but this one is only half started
 			return targetError{err}
 		}
 	}
-	ends, err := w.admin.EndOffsets(ctx, []record.TopicPartition{w.cutTopic})
+	ends, err := w.admin.EndOffsets(ctx, []logrecord.TopicPartition{w.cutTopic})
 	if err != nil {
 		return err
 	}
@@ -381,7 +381,7 @@ func (w *Writer) recheck(ctx context.Context) error {
 		}
 		moved := at.Log != s.position.Log || at.CutNumber != s.position.CutNumber
 		if moved || at.Diverged != "" { // the next session's check finds out which
-			return sink.ErrStale
+			return storageapi.ErrStale
 		}
 		if err := w.advanceMarks(ctx, at); err != nil {
 			return targetError{err}
@@ -410,7 +410,7 @@ func (w *Writer) recheck(ctx context.Context) error {
 }
 
 // apply writes an update. After ctx ends, it lets the transaction finish for up to StopTimeout.
-func (w *Writer) apply(ctx context.Context, u *sink.Update) error {
+func (w *Writer) apply(ctx context.Context, u *storageapi.Update) error {
 	for i, b := range u.Batches {
 		// The table of a deleted index may be gone. Its records without a key belong to transactions, and are still needed.
 		if topology.DeletedIndex(w.cfg.Published(), b.Partition.Concern) != nil {
@@ -443,7 +443,7 @@ func (w *Writer) apply(ctx context.Context, u *sink.Update) error {
 		return nil
 	}
 	// An update that is refused at once, for what it contains, or by a database that is down, would fail at any size.
-	refused := errors.Is(err, sink.ErrPermanent) || errors.Is(err, sink.ErrStale) || took < time.Second && !timedOut
+	refused := errors.Is(err, storageapi.ErrPermanent) || errors.Is(err, storageapi.ErrStale) || took < time.Second && !timedOut
 	if refused || !w.targetAnswers(ctx) {
 		return err
 	}
@@ -472,11 +472,11 @@ func (w *Writer) handle(ctx context.Context, err error) {
 	case err == nil, ctx.Err() != nil:
 	case errors.Is(err, errRestart):
 		w.endSession()
-	case errors.Is(err, sink.ErrStale): // nothing is wrong with the target, so there is no backoff
+	case errors.Is(err, storageapi.ErrStale): // nothing is wrong with the target, so there is no backoff
 		w.cfg.Logger.Warn("the position of the database has changed, " +
 			"because it was restored or another writer has advanced it; resuming from there")
 		w.endSession()
-	case ofTarget && !errors.Is(err, sink.ErrPermanent): // keep the session, so that its changes need not be read again
+	case ofTarget && !errors.Is(err, storageapi.ErrPermanent): // keep the session, so that its changes need not be read again
 		isNew := w.outage.fail(w.cfg.RetryMax, err)
 		if errors.Is(err, ErrUpdateTimeout) {
 			w.cfg.Logger.Warn("the storage target is slow, or a table is locked; retrying with fewer changes and more time", "error", err)
@@ -484,7 +484,7 @@ func (w *Writer) handle(ctx context.Context, err error) {
 			w.cfg.Logger.Warn("the storage target is unavailable; retrying", "error", err)
 		}
 	default:
-		if errors.Is(err, frontier.ErrDiverged) {
+		if errors.Is(err, consistentcut.ErrDiverged) {
 			w.markDiverged(ctx, err)
 		}
 		if !ofTarget { // if the target rejected the update, keep the session, which knows how to retry it
@@ -509,9 +509,9 @@ func (w *Writer) markDiverged(ctx context.Context, evidence error) {
 	if e, ok := errors.AsType[*txn.Error](evidence); ok { // it comes from Check, and names the remedy
 		at.Diverged = e.Message
 	} else {
-		at.Diverged += "; " + sink.RecoverRemedy
+		at.Diverged += "; " + storageapi.RecoverRemedy
 	}
-	if err := w.cfg.Target.Apply(ctx, sink.Update{From: at.CutNumber, To: at}); err != nil {
+	if err := w.cfg.Target.Apply(ctx, storageapi.Update{From: at.CutNumber, To: at}); err != nil {
 		w.cfg.Logger.Warn("cannot mark the database as diverged", "error", err)
 	}
 }

@@ -13,8 +13,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/memstore"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
@@ -54,7 +54,7 @@ func TestUnacknowledgedCommitIsAppliedOnce(t *testing.T) {
 	r := newRig(t, 3)
 	target := memory(r)
 	var lost atomic.Int64
-	target.After = func(sink.Update) error {
+	target.After = func(storageapi.Update) error {
 		if lost.Add(1)%2 == 1 {
 			return errors.New("connection lost")
 		}
@@ -132,7 +132,7 @@ func TestLaterCutNumberIsPostponed(t *testing.T) {
 	r.awaitCut(target)
 	stop()
 	if rows, at := target.Rows(storagetest.First), r.position(target); len(rows) != 1 || rows["late"] == nil ||
-		at.Applied[stored(0)] != (sink.AppliedOffset{}) {
+		at.Applied[stored(0)] != (storageapi.AppliedOffset{}) {
 		t.Fatalf("the target has the rows %v at %v, want only the late one at offset 0", rows, at.Applied)
 	}
 	r.closeCut()
@@ -151,7 +151,7 @@ func TestBacklogIsWrittenInSteps(t *testing.T) {
 	var away atomic.Bool
 	var attempts atomic.Int64
 	var largest atomic.Uint64
-	target.Before = func(u sink.Update) error {
+	target.Before = func(u storageapi.Update) error {
 		at, err := target.Position(context.Background())
 		var n uint64
 		for p, to := range u.To.Applied {
@@ -197,7 +197,7 @@ func TestUpdatesAreBoundedInBytes(t *testing.T) {
 	r := newRig(t, 2)
 	target := memory(r)
 	var largest atomic.Int64
-	target.Before = func(u sink.Update) error {
+	target.Before = func(u storageapi.Update) error {
 		var size int64
 		for _, b := range u.Batches {
 			for _, c := range b.Changes {
@@ -226,7 +226,7 @@ func TestCorruptRecordIsFoundWhileReadingAhead(t *testing.T) {
 	r := newRig(t, 1)
 	target := memory(r)
 	var attempts atomic.Int64
-	target.Before = func(u sink.Update) error {
+	target.Before = func(u storageapi.Update) error {
 		if len(u.Batches) > 0 && attempts.Add(1) <= 3 {
 			time.Sleep(100 * time.Millisecond)
 			return errors.New("connection refused")
@@ -235,7 +235,7 @@ func TestCorruptRecordIsFoundWhileReadingAhead(t *testing.T) {
 	}
 	r.put(r.thing("a", 1))
 	before, end := r.cutNumber, r.ends[r.tp(0)]
-	r.write(record.Record{Topic: r.topic, Value: []byte{0xff, 0xff, 0xff}})
+	r.write(logrecord.Record{Topic: r.topic, Value: []byte{0xff, 0xff, 0xff}})
 	r.put(r.thing("b", 1))
 	w, _ := r.start(target, func(c *writer.Config) { c.BatchBytes = 1 })
 	r.awaitStopped(w, fmt.Sprintf("%s[0]@%d", r.topic, end))
@@ -268,10 +268,10 @@ func TestPermanentErrorBlocksTheTarget(t *testing.T) {
 	r := newRig(t, 4)
 	target := memory(r)
 	var repaired atomic.Bool
-	target.Before = func(u sink.Update) error {
+	target.Before = func(u storageapi.Update) error {
 		for _, b := range u.Batches {
 			if !repaired.Load() && slices.ContainsFunc(b.Changes, func(c *rkcyv1.Change) bool { return c.GetKey() == "bad" }) {
-				return fmt.Errorf("%w: too odd", sink.ErrPermanent)
+				return fmt.Errorf("%w: too odd", storageapi.ErrPermanent)
 			}
 		}
 		return nil
@@ -307,7 +307,7 @@ func TestCorruptRecordBlocksTheTarget(t *testing.T) {
 			r.awaitOffsets()
 			stop()
 			before, end := r.cutNumber, r.ends[r.tp(0)]
-			r.write(record.Record{Topic: r.topic, Value: value})
+			r.write(logrecord.Record{Topic: r.topic, Value: value})
 			r.random(100)
 			var log lockedBuffer
 			w, _ := r.start(target, func(c *writer.Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
@@ -332,7 +332,7 @@ func TestEmptyDatabase(t *testing.T) {
 	r.awaitOffsets()
 	stop()
 	empty := memory(r)
-	empty.Before = func(u sink.Update) error {
+	empty.Before = func(u storageapi.Update) error {
 		if u.To.CutNumber == 0 { // the writer binds the database
 			return nil
 		}
@@ -340,7 +340,7 @@ func TestEmptyDatabase(t *testing.T) {
 	}
 	_, stop = r.start(empty, nil)
 	testkit.Until(r, "the offset of an empty database", func() bool {
-		got, err := r.admin.GroupOffsets(t.Context(), r.group(), []record.TopicPartition{r.tp(0)})
+		got, err := r.admin.GroupOffsets(t.Context(), r.group(), []logrecord.TopicPartition{r.tp(0)})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -358,19 +358,19 @@ type restorable struct {
 	current atomic.Pointer[memstore.Memory]
 }
 
-func (d *restorable) Apply(ctx context.Context, u sink.Update) error {
+func (d *restorable) Apply(ctx context.Context, u storageapi.Update) error {
 	return d.current.Load().Apply(ctx, u)
 }
 
-func (d *restorable) Position(ctx context.Context) (sink.Position, error) {
+func (d *restorable) Position(ctx context.Context) (storageapi.Position, error) {
 	return d.current.Load().Position(ctx)
 }
 
-func (d *restorable) RejectedRows(ctx context.Context) ([]sink.RejectedRow, error) {
+func (d *restorable) RejectedRows(ctx context.Context) ([]storageapi.RejectedRow, error) {
 	return d.current.Load().RejectedRows(ctx)
 }
 
-func (d *restorable) RetryRejected(ctx context.Context) ([]sink.RejectedRow, error) {
+func (d *restorable) RetryRejected(ctx context.Context) ([]storageapi.RejectedRow, error) {
 	return d.current.Load().RetryRejected(ctx)
 }
 
@@ -456,7 +456,7 @@ func TestPostgresFaults(t *testing.T) {
 	r.check(target)
 	at := r.position(target)
 	for p := range r.partitions {
-		if want := (sink.AppliedOffset{Next: r.ends[r.tp(p)], Number: uint64(len(r.sent[p]))}); at.Applied[stored(p)] != want {
+		if want := (storageapi.AppliedOffset{Next: r.ends[r.tp(p)], Number: uint64(len(r.sent[p]))}); at.Applied[stored(p)] != want {
 			t.Errorf("the applied offset of partition %d is %v, want %v", p, at.Applied[stored(p)], want)
 		}
 	}
@@ -478,7 +478,7 @@ type hanging struct {
 	inside chan struct{}
 }
 
-func (h *hanging) Apply(ctx context.Context, u sink.Update) error {
+func (h *hanging) Apply(ctx context.Context, u storageapi.Update) error {
 	if len(u.Batches) == 0 {
 		return h.Memory.Apply(ctx, u)
 	}
@@ -499,7 +499,7 @@ type slowRows struct {
 	perChange time.Duration
 }
 
-func (s slowRows) Apply(ctx context.Context, u sink.Update) error {
+func (s slowRows) Apply(ctx context.Context, u storageapi.Update) error {
 	for _, b := range u.Batches {
 		if err := supervise.Sleep(ctx, time.Duration(len(b.Changes))*s.perChange); err != nil {
 			return err

@@ -19,7 +19,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devbroker"
 )
@@ -279,7 +279,7 @@ func probe(ctx context.Context, bootstrap string, brokers int) error {
 		once, cancel := context.WithTimeout(ctx, time.Second)
 		n, err := admin.Brokers(once)
 		if err == nil && n >= brokers {
-			_, err = admin.GroupOffsets(once, "devbroker.ready", []record.TopicPartition{{Topic: "devbroker.ready"}})
+			_, err = admin.GroupOffsets(once, "devbroker.ready", []logrecord.TopicPartition{{Topic: "devbroker.ready"}})
 			if err == nil {
 				cancel()
 				break

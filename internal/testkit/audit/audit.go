@@ -14,8 +14,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/record/order"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord/order"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -48,12 +48,12 @@ func Call[In, Out any](ctx context.Context, call func(context.Context, In, ...gr
 
 // ReadAll calls fn for every record of a topic, partition by partition, skipping duplicates and
 // out-of-order records. The topic must not be a state topic, and must not have been truncated.
-func ReadAll(ctx context.Context, cfg kafka.Config, topic string, partitions int32, fn func(record.Record) error) error {
-	sequences := make([]record.Sequence, partitions)
+func ReadAll(ctx context.Context, cfg kafka.Config, topic string, partitions int32, fn func(logrecord.Record) error) error {
+	sequences := make([]logrecord.Sequence, partitions)
 	for p := range sequences {
 		sequences[p].Begin(0)
 	}
-	return readAll(ctx, cfg, topic, partitions, func(r record.Record) error {
+	return readAll(ctx, cfg, topic, partitions, func(r logrecord.Record) error {
 		if !sequences[r.Partition].Take(&r) {
 			return nil
 		}
@@ -61,14 +61,14 @@ func ReadAll(ctx context.Context, cfg kafka.Config, topic string, partitions int
 	})
 }
 
-func readAll(ctx context.Context, cfg kafka.Config, topic string, partitions int32, fn func(record.Record) error) error {
+func readAll(ctx context.Context, cfg kafka.Config, topic string, partitions int32, fn func(logrecord.Record) error) error {
 	reader, err := kafka.NewReader(cfg)
 	if err != nil {
 		return err
 	}
 	defer reader.Close()
 	for p := range partitions {
-		if _, err := reader.ReadTo(ctx, record.TopicPartition{Topic: topic, Partition: p}, kafka.OffsetBeginning, fn); err != nil {
+		if _, err := reader.ReadTo(ctx, logrecord.TopicPartition{Topic: topic, Partition: p}, kafka.OffsetBeginning, fn); err != nil {
 			return fmt.Errorf("%s[%d]: %w", topic, p, err)
 		}
 	}
@@ -84,7 +84,7 @@ func CheckVisited(ctx context.Context, cfg kafka.Config, process, storage string
 		partition int32
 	}
 	missing := map[visit]string{}
-	err := ReadAll(ctx, cfg, storage, partitions, func(r record.Record) error {
+	err := ReadAll(ctx, cfg, storage, partitions, func(r logrecord.Record) error {
 		c := &rkcyv1.Change{}
 		err := proto.Unmarshal(r.Value, c)
 		if err == nil && c.GetKey() != "" && c.GetTxnId() != nil {
@@ -98,7 +98,7 @@ func CheckVisited(ctx context.Context, cfg kafka.Config, process, storage string
 	if len(missing) == 0 {
 		return fmt.Errorf("%s has no changes", storage)
 	}
-	err = readAll(ctx, cfg, process, partitions, func(r record.Record) error {
+	err = readAll(ctx, cfg, process, partitions, func(r logrecord.Record) error {
 		m := &rkcyv1.ProcessRecord{}
 		err := proto.Unmarshal(r.Value, m)
 		if v := m.GetVisit(); err == nil && v != nil && !v.GetCheckIdempotency() {
@@ -128,9 +128,9 @@ func Lag(ctx context.Context, cfg kafka.Config, group, topic string, partitions 
 		return 0, err
 	}
 	defer admin.Close()
-	tps := make([]record.TopicPartition, partitions)
+	tps := make([]logrecord.TopicPartition, partitions)
 	for p := range tps {
-		tps[p] = record.TopicPartition{Topic: topic, Partition: int32(p)} //nolint:gosec // the value is too small to overflow
+		tps[p] = logrecord.TopicPartition{Topic: topic, Partition: int32(p)} //nolint:gosec // the value is too small to overflow
 	}
 	done, err := admin.GroupOffsets(ctx, group, tps)
 	if err != nil {
@@ -162,7 +162,7 @@ func OpenLocks(ctx context.Context, cfg kafka.Config, topic string, partitions i
 	for p := range live {
 		live[p] = map[string]OpenLock{}
 	}
-	err := readAll(ctx, cfg, topic, partitions, func(r record.Record) error {
+	err := readAll(ctx, cfg, topic, partitions, func(r logrecord.Record) error {
 		if !order.Replace(&newest[r.Partition], live[r.Partition], &r) || len(r.Value) == 0 {
 			return nil
 		}

@@ -4,13 +4,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 )
 
 // ResetOffset sets an offset of a group that has no members, and removes its metadata, as
 // kafka-consumer-groups --reset-offsets does.
-func ResetOffset(t testing.TB, cfg kafka.Config, group string, tp record.TopicPartition, offset int64) {
+func ResetOffset(t testing.TB, cfg kafka.Config, group string, tp logrecord.TopicPartition, offset int64) {
 	t.Helper()
 	var m member
 	g, err := kafka.NewGroup(cfg, kafka.GroupConfig{Group: group, Topics: []string{tp.Topic}}, &m)
@@ -27,7 +27,7 @@ func ResetOffset(t testing.TB, cfg kafka.Config, group string, tp record.TopicPa
 			t.Fatalf("cannot join group %s: %v", group, err)
 		}
 	}
-	if err := g.CommitOffsets(map[record.TopicPartition]int64{tp: offset}); err != nil {
+	if err := g.CommitOffsets(map[logrecord.TopicPartition]int64{tp: offset}); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -35,14 +35,14 @@ func ResetOffset(t testing.TB, cfg kafka.Config, group string, tp record.TopicPa
 // member is a kafka.Listener that reads nothing.
 type member struct{ assigned bool }
 
-func (m *member) Assigned([]record.TopicPartition)      { m.assigned = true }
-func (m *member) Revoked([]record.TopicPartition, bool) { m.assigned = false }
+func (m *member) Assigned([]logrecord.TopicPartition)      { m.assigned = true }
+func (m *member) Revoked([]logrecord.TopicPartition, bool) { m.assigned = false }
 
 // NopListener is a kafka.Listener that ignores all events.
 type NopListener struct{}
 
 // Assigned implements kafka.Listener.
-func (NopListener) Assigned([]record.TopicPartition) {}
+func (NopListener) Assigned([]logrecord.TopicPartition) {}
 
 // Revoked implements kafka.Listener.
-func (NopListener) Revoked([]record.TopicPartition, bool) {}
+func (NopListener) Revoked([]logrecord.TopicPartition, bool) {}

@@ -4,7 +4,7 @@ import (
 	"context"
 	"testing"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 )
 
@@ -31,9 +31,9 @@ func Append(ctx context.Context, t testing.TB, bootstrap, topic, value string) i
 	}
 	defer p.Close()
 	for {
-		last, err := p.Deliver(ctx, []record.Record{{Topic: topic, Value: []byte(value)}}).Wait(ctx)
+		last, err := p.Deliver(ctx, []logrecord.Record{{Topic: topic, Value: []byte(value)}}).Wait(ctx)
 		if err == nil {
-			return last[record.TopicPartition{Topic: topic}]
+			return last[logrecord.TopicPartition{Topic: topic}]
 		}
 		t.Logf("retrying: %v", err)
 		if ctx.Err() != nil {
@@ -49,7 +49,7 @@ const proof = "proof"
 // deposed leader can report a stale end offset but cannot acknowledge a write.
 func ReadAll(ctx context.Context, t testing.TB, bootstrap, topic string) []string {
 	t.Helper()
-	cfg, tp := kafka.Config{Bootstrap: bootstrap}, record.TopicPartition{Topic: topic}
+	cfg, tp := kafka.Config{Bootstrap: bootstrap}, logrecord.TopicPartition{Topic: topic}
 	end := Append(ctx, t, bootstrap, topic, proof)
 	r, err := kafka.NewReader(cfg)
 	if err != nil {
@@ -57,7 +57,7 @@ func ReadAll(ctx context.Context, t testing.TB, bootstrap, topic string) []strin
 	}
 	defer r.Close()
 	var out []string
-	_, err = r.ReadUntil(ctx, tp, kafka.OffsetBeginning, end, func(rec record.Record) error {
+	_, err = r.ReadUntil(ctx, tp, kafka.OffsetBeginning, end, func(rec logrecord.Record) error {
 		if string(rec.Value) != proof {
 			out = append(out, string(rec.Value))
 		}

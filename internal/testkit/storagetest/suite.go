@@ -15,22 +15,23 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/dynamicpb"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // Target is a storage target that the suite can read back.
 type Target interface {
-	sink.Target
+	storageapi.Target
 	Load(ctx context.Context, concern string, keys []string) (map[string]*rkcyv1.Instance, error)
-	LoadWithDeleted(ctx context.Context, concern string, keys []string, deleted record.DeletedVersions) (map[string]*rkcyv1.Instance, error)
-	LoadDeleted(ctx context.Context, concern string) (record.DeletedVersions, error)
-	LoadCalls(ctx context.Context, q protocol.CallQuery) ([]protocol.StoredCall, error)
-	CallTotals(ctx context.Context) (map[string]protocol.CallTotals, error)
-	Bind(log sink.Log)
+	LoadWithDeleted(ctx context.Context, concern string, keys []string,
+		deleted logrecord.DeletedVersions) (map[string]*rkcyv1.Instance, error)
+	LoadDeleted(ctx context.Context, concern string) (logrecord.DeletedVersions, error)
+	LoadCalls(ctx context.Context, q txnstate.CallQuery) ([]txnstate.StoredCall, error)
+	CallTotals(ctx context.Context) (map[string]txnstate.CallTotals, error)
+	Bind(log storageapi.Log)
 	Require(cutNumber uint64)
 }
 
@@ -47,7 +48,7 @@ const (
 // Mappings returns the mappings of the suite's Concerns.
 func Mappings(k Kind) []storage.Mapping {
 	return []storage.Mapping{
-		k.Mapping(First, "first"), k.Mapping(Second, "user"), sink.UniqueMapping(Names, nil),
+		k.Mapping(First, "first"), k.Mapping(Second, "user"), storageapi.UniqueMapping(Names, nil),
 		k.ChildMapping(WithChildren, "own"),
 	}
 }
@@ -91,15 +92,15 @@ type suite struct {
 	target Target
 }
 
-func part(concern string, n int32) sink.Partition {
-	return sink.Partition{Concern: concern, Generation: 1, Partition: n}
+func part(concern string, n int32) storageapi.Partition {
+	return storageapi.Partition{Concern: concern, Generation: 1, Partition: n}
 }
 
-func batch(concern string, changes ...*rkcyv1.Change) sink.Batch {
-	return sink.Batch{Partition: part(concern, 0), Changes: changes}
+func batch(concern string, changes ...*rkcyv1.Change) storageapi.Batch {
+	return storageapi.Batch{Partition: part(concern, 0), Changes: changes}
 }
 
-func (s *suite) write(batches ...sink.Batch) {
+func (s *suite) write(batches ...storageapi.Batch) {
 	s.Helper()
 	if err := WriteAll(s.Context(), s.target, batches...); err != nil {
 		s.Fatal(err)
@@ -148,11 +149,11 @@ func (s *suite) deletedVersions() {
 	s.apply(First, deletion("a", 7), deletion("b", 2))
 	s.apply(First, deletion("a", 5), deletion("b", 3)) // as for another key of the same group
 	s.apply(Second, deletion("c", 9))
-	want := record.DeletedVersions{record.GroupOf("a"): 7, record.GroupOf("b"): 3}
+	want := logrecord.DeletedVersions{logrecord.GroupOf("a"): 7, logrecord.GroupOf("b"): 3}
 	if got, err := s.target.LoadDeleted(s.Context(), First); err != nil || !maps.Equal(got, want) {
 		s.Errorf("LoadDeleted = %v, %v; want %v", got, err, want)
 	}
-	got := record.DeletedVersions{}
+	got := logrecord.DeletedVersions{}
 	if _, err := s.target.LoadWithDeleted(s.Context(), First, []string{"a", "b", "c"}, got); err != nil || !maps.Equal(got, want) {
 		s.Errorf("LoadWithDeleted has read %v, %v; want %v", got, err, want)
 	}
@@ -209,7 +210,7 @@ func (s *suite) everyKind() {
 	for _, c := range changes {
 		c.After.Version = max(c.GetAfter().GetVersion(), 100)
 	}
-	s.write(sink.Batch{Partition: part(Second, 3), Changes: changes}, batch(First, changes...))
+	s.write(storageapi.Batch{Partition: part(Second, 3), Changes: changes}, batch(First, changes...))
 	for _, c := range changes {
 		s.want(First, c.GetKey(), c)
 		s.want(Second, c.GetKey(), c)
@@ -225,8 +226,8 @@ func (s *suite) lastVersionWins() {
 	s.want(First, "c", nil)
 	// A change of a later generation follows those of an earlier one, whatever its version.
 	again := s.k.number("a", 1)
-	s.write(batch(First, s.k.number("a", 4)), sink.Batch{
-		Partition: sink.Partition{Concern: First, Generation: 2}, Changes: []*rkcyv1.Change{again},
+	s.write(batch(First, s.k.number("a", 4)), storageapi.Batch{
+		Partition: storageapi.Partition{Concern: First, Generation: 2}, Changes: []*rkcyv1.Change{again},
 	})
 	s.want(First, "a", again)
 }
@@ -245,17 +246,17 @@ func (s *suite) deleteAndRecreate() {
 // unknownConcern checks that an update with a Concern that has no mapping fails as a whole.
 func (s *suite) unknownConcern() {
 	if err := Write(s.Context(), s.target, batch(First, s.k.number("a", 1)),
-		batch("unknown", s.k.number("a", 1))); !errors.Is(err, sink.ErrPermanent) {
+		batch("unknown", s.k.number("a", 1))); !errors.Is(err, storageapi.ErrPermanent) {
 		s.Errorf("Apply returned %v, want ErrPermanent", err)
 	}
 	s.want(First, "a", nil)
-	s.wantPosition(sink.Position{})
+	s.wantPosition(storageapi.Position{})
 }
 
 // rejected checks that the target sets an invalid change aside and applies the rest of the update.
 // Until a later change is written, loading the instance must return the rejected change, not the old row.
 func (s *suite) rejected() {
-	want := func(list func(context.Context) ([]sink.RejectedRow, error), want ...string) {
+	want := func(list func(context.Context) ([]storageapi.RejectedRow, error), want ...string) {
 		s.Helper()
 		rows, err := list(s.Context())
 		if err != nil {
@@ -311,7 +312,7 @@ func (s *suite) twoWriters() {
 				}
 				err := s.target.Apply(s.Context(), step(round, round+1, batch(First, changes...)))
 				won[w] = err == nil
-				if errors.Is(err, sink.ErrStale) {
+				if errors.Is(err, storageapi.ErrStale) {
 					return nil
 				}
 				return err
@@ -357,7 +358,7 @@ func (s *suite) manyRows() {
 		if err == nil {
 			break
 		}
-		if errors.Is(err, sink.ErrPermanent) || attempt == 5 {
+		if errors.Is(err, storageapi.ErrPermanent) || attempt == 5 {
 			s.Fatal(err)
 		}
 		s.Logf("attempt %d: %v", attempt, err)

@@ -8,7 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -73,7 +73,7 @@ func (s *suite) children() {
 	s.want(WithChildren, "k0", again)
 	// A stale update leaves no child rows.
 	late := Put(s.k.withChildren("k0", texts, texts, "late"), 10)
-	s.wantStale(sink.Update{From: 1, To: sink.Position{CutNumber: 2}, Batches: []sink.Batch{batch(WithChildren, late)}})
+	s.wantStale(storageapi.Update{From: 1, To: storageapi.Position{CutNumber: 2}, Batches: []storageapi.Batch{batch(WithChildren, late)}})
 	s.want(WithChildren, "k0", again)
 }
 

@@ -6,38 +6,38 @@ import (
 	"maps"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// offsets is the type of sink.Position.Applied.
-type offsets = map[sink.Partition]sink.AppliedOffset
+// offsets is the type of storageapi.Position.Applied.
+type offsets = map[storageapi.Partition]storageapi.AppliedOffset
 
-func logWithID(id string) sink.Log {
-	return sink.Log{Platform: "suite", Environment: "test", ID: id}
+func logWithID(id string) storageapi.Log {
+	return storageapi.Log{Platform: "suite", Environment: "test", ID: id}
 }
 
 // step returns an update between two cut numbers of the suite's log.
-func step(from, to uint64, batches ...sink.Batch) sink.Update {
-	return sink.Update{From: from, To: sink.Position{Log: logWithID("own"), CutNumber: to}, Batches: batches}
+func step(from, to uint64, batches ...storageapi.Batch) storageapi.Update {
+	return storageapi.Update{From: from, To: storageapi.Position{Log: logWithID("own"), CutNumber: to}, Batches: batches}
 }
 
-func (s *suite) update(u sink.Update) {
+func (s *suite) update(u storageapi.Update) {
 	s.Helper()
 	if err := s.target.Apply(s.Context(), u); err != nil {
 		s.Fatal(err)
 	}
 }
 
-func (s *suite) wantStale(u sink.Update) {
+func (s *suite) wantStale(u storageapi.Update) {
 	s.Helper()
-	if err := s.target.Apply(s.Context(), u); !errors.Is(err, sink.ErrStale) || errors.Is(err, sink.ErrPermanent) {
+	if err := s.target.Apply(s.Context(), u); !errors.Is(err, storageapi.ErrStale) || errors.Is(err, storageapi.ErrPermanent) {
 		s.Errorf("an update from cut number %d of %v returned %v, want an ErrStale that is not permanent", u.From, u.To.Log, err)
 	}
 }
 
-func (s *suite) wantPosition(want sink.Position) {
+func (s *suite) wantPosition(want storageapi.Position) {
 	s.Helper()
 	got, err := s.target.Position(s.Context())
 	if err != nil {
@@ -51,8 +51,8 @@ func (s *suite) wantPosition(want sink.Position) {
 
 // position checks that every field of the position is stored, and that applied offsets accumulate.
 func (s *suite) position() {
-	s.wantPosition(sink.Position{})
-	newer := sink.Partition{Concern: First, Generation: 2}
+	s.wantPosition(storageapi.Position{})
+	newer := storageapi.Partition{Concern: First, Generation: 2}
 	u := step(0, 7, batch(First, s.k.number("a", 1)))
 	u.To.Time, u.To.Frontier = time.UnixMilli(1_700_000_000_123), []byte{0, 1, 255}
 	u.To.Applied = offsets{part(First, 0): {Next: 10, Number: 4}, part(First, 1): {Next: 9, Number: 3}, newer: {Number: 2}}
@@ -72,7 +72,7 @@ func (s *suite) position() {
 // compareAndSet checks that an update that expects another cut number has no effect at all.
 func (s *suite) compareAndSet() {
 	s.wantStale(step(3, 4, batch(First, s.k.number("x", 1))))
-	s.wantPosition(sink.Position{})
+	s.wantPosition(storageapi.Position{})
 	first := step(0, 2, batch(First, s.k.number("a", 1), s.k.number("b", 1)))
 	second := step(2, 5, batch(First, s.k.number("a", 2), Delete("b")), batch(Second, s.k.number("old", 1)))
 	s.update(first)
@@ -98,7 +98,7 @@ func (s *suite) compareAndSet() {
 func (s *suite) binding() {
 	s.update(step(0, 0))
 	foreign := step(0, 1, batch(First, s.k.number("x", 1)))
-	for _, foreign.To.Log = range []sink.Log{
+	for _, foreign.To.Log = range []storageapi.Log{
 		logWithID("other"), logWithID(""), {}, {Platform: "other", Environment: "test", ID: "own"},
 		{Platform: "suite", Environment: "other", ID: "own"},
 	} {
@@ -116,8 +116,8 @@ func (s *suite) binding() {
 // emptyLog checks that an update without a log leaves a target unbound, and that a log without an ID
 // binds it like any other.
 func (s *suite) emptyLog() {
-	s.update(sink.Update{To: sink.Position{CutNumber: 1}})
-	s.wantPosition(sink.Position{CutNumber: 1})
+	s.update(storageapi.Update{To: storageapi.Position{CutNumber: 1}})
+	s.wantPosition(storageapi.Position{CutNumber: 1})
 	bind := step(1, 2)
 	bind.To.Log = logWithID("")
 	s.update(bind)
@@ -128,9 +128,9 @@ func (s *suite) emptyLog() {
 // divergedWithoutLog checks that a target that is marked as diverged rejects updates even if it is not
 // bound to a log.
 func (s *suite) divergedWithoutLog() {
-	mark := sink.Update{To: sink.Position{Diverged: "records were lost"}}
+	mark := storageapi.Update{To: storageapi.Position{Diverged: "records were lost"}}
 	s.update(mark)
-	s.wantStale(sink.Update{})
+	s.wantStale(storageapi.Update{})
 	s.wantStale(step(0, 1))
 	s.wantPosition(mark.To)
 }

@@ -3,7 +3,7 @@ package storagetest
 import (
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -34,7 +34,7 @@ func (s *suite) uniqueValues() {
 	s.apply(Names, Delete("anna"), Delete(`"carl"`), take(`"carl"`, "p1"))
 	check("anna", "")
 	check(`"carl"`, "p1")
-	if err := sink.UniqueMapping(Names, nil).Validate(); err != nil {
+	if err := storageapi.UniqueMapping(Names, nil).Validate(); err != nil {
 		s.Error(err)
 	}
 }

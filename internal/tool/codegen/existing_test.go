@@ -12,8 +12,8 @@ import (
 	"google.golang.org/protobuf/types/known/structpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
@@ -109,8 +109,8 @@ func TestExistingTables(t *testing.T) {
 			}
 			c.After = &rkcyv1.Instance{Value: value, Version: version}
 		}
-		if err := storagetest.WriteAll(t.Context(), target, sink.Batch{
-			Partition: sink.Partition{Concern: concern, Generation: 1}, Changes: []*rkcyv1.Change{c},
+		if err := storagetest.WriteAll(t.Context(), target, storageapi.Batch{
+			Partition: storageapi.Partition{Concern: concern, Generation: 1}, Changes: []*rkcyv1.Change{c},
 		}); err != nil {
 			t.Fatal(err)
 		}
@@ -223,7 +223,7 @@ func TestExistingConstraints(t *testing.T) {
 	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []concern.Definition{existing.NewOrder(nil), existing.NewCustomer(nil)}})
 	run := func(code errcode.Code, steps ...txn.Step) {
 		t.Helper()
-		if _, err := r.Run(t.Context(), function.List(steps...).Step); txn.CodeOf(err) != code {
+		if _, err := r.Run(t.Context(), txnfunc.List(steps...).Step); txn.CodeOf(err) != code {
 			t.Fatalf("%v, want %v", err, code)
 		}
 	}

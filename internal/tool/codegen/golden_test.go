@@ -12,8 +12,8 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/model"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/awkward"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/foreign"
@@ -120,19 +120,21 @@ func definitions() []concern.Definition {
 		nested.NewTree(struct{}{}), foreign.NewCounter(counters{}), readonly.NewShelf(shelves{}),
 		renamedpb.NewUser(nil), renamedpb.NewThing(nil), saga.NewStock(stocks{}),
 		relation.NewCompany(nil), relation.NewEmployee(nil), relation.NewSubsidiary(nil),
-		awkward.NewPlace(nil), opaque.NewViolin(nil), model.UniqueConcern(opaque.NewViolin(nil).Unique[0]),
-		model.UniqueConcern(relation.NewCompany(nil).Unique[0]), model.UniqueConcern(relation.NewCompany(nil).Unique[1]),
-		model.IndexConcern(relation.NewEmployee(nil).Indexes[0], relation.NewEmployee(nil)),
-		model.IndexConcern(relation.NewEmployee(nil).Indexes[1], relation.NewEmployee(nil)),
-		model.IndexConcern(relation.NewSubsidiary(nil).Indexes[0], relation.NewSubsidiary(nil)),
-		model.IndexConcern(opaque.NewViolin(nil).Indexes[0], opaque.NewViolin(nil)),
+		awkward.NewPlace(nil), opaque.NewViolin(nil), datamodel.UniqueConcern(opaque.NewViolin(nil).Unique[0]),
+		datamodel.UniqueConcern(relation.NewCompany(nil).Unique[0]), datamodel.UniqueConcern(relation.NewCompany(nil).Unique[1]),
+		datamodel.IndexConcern(relation.NewEmployee(nil).Indexes[0], relation.NewEmployee(nil)),
+		datamodel.IndexConcern(relation.NewEmployee(nil).Indexes[1], relation.NewEmployee(nil)),
+		datamodel.IndexConcern(relation.NewSubsidiary(nil).Indexes[0], relation.NewSubsidiary(nil)),
+		datamodel.IndexConcern(opaque.NewViolin(nil).Indexes[0], opaque.NewViolin(nil)),
 	}
 }
 
 func mappings() map[string][]storage.Mapping {
 	return map[string][]storage.Mapping{
-		"awkward":  {awkward.PlaceMapping()},
-		"opaque":   {opaque.ViolinMapping(), sink.UniqueMapping("violin_reset", nil), sink.ListMapping("violin_by_descriptor", nil)},
+		"awkward": {awkward.PlaceMapping()},
+		"opaque": {
+			opaque.ViolinMapping(), storageapi.UniqueMapping("violin_reset", nil), storageapi.ListMapping("violin_by_descriptor", nil),
+		},
 		"plain":    {plain.WalletMapping(), plain.HTTPLog2EntryMapping()},
 		"kinds":    {kinds.EverythingMapping(), kinds.IndexedMapping()},
 		"nested":   {nested.TreeMapping()},
@@ -140,9 +142,10 @@ func mappings() map[string][]storage.Mapping {
 		"readonly": {readonly.ShelfMapping()},
 		"saga":     {saga.StockMapping()},
 		"relation": {
-			relation.CompanyMapping(), sink.UniqueMapping("firm_name", nil), sink.UniqueMapping("firm_tax_number", nil),
-			relation.EmployeeMapping(), sink.ListMapping("employee_by_company_id", nil), sink.ListMapping("employee_by_boss", nil),
-			relation.SubsidiaryMapping(), sink.ListMapping("subsidiary_by_id", nil),
+			relation.CompanyMapping(), storageapi.UniqueMapping("firm_name", nil), storageapi.UniqueMapping("firm_tax_number", nil),
+			relation.EmployeeMapping(), storageapi.ListMapping("employee_by_company_id", nil),
+			storageapi.ListMapping("employee_by_boss", nil),
+			relation.SubsidiaryMapping(), storageapi.ListMapping("subsidiary_by_id", nil),
 		},
 		"renamed": {renamedpb.UserMapping(), renamedpb.ThingMapping()},
 	}

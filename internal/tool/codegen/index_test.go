@@ -12,7 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/indexed"
@@ -67,7 +67,7 @@ func TestIndexSchemaMatchesMapping(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if want := pg.Schema(sink.ListMapping("shipment_unsent",
+	if want := pg.Schema(storageapi.ListMapping("shipment_unsent",
 		&storage.IndexSource{Of: storage.Mapping{Existing: true}})); !strings.Contains(string(raw), want) {
 		t.Errorf("the generated schema lacks\n%s", want)
 	}

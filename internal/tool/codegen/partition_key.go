@@ -9,8 +9,8 @@ import (
 	"google.golang.org/protobuf/compiler/protogen"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
 )
 
 // keyColumns returns the columns of the Concern's key, in order.
@@ -87,7 +87,7 @@ func (p *apiPrinter) near(r *rpcModel, in string) string {
 func (c *concernModel) partitionPart(columns []string) int {
 	i := slices.Index(columns, c.partitionColumn)
 	if i == 0 && len(columns) == 1 {
-		return int(record.WholeKey)
+		return int(logrecord.WholeKey)
 	}
 	return i + 1
 }
@@ -121,7 +121,7 @@ func (c *concernModel) indexPartitionKey(x indexModel) int {
 
 // partitionKeyField returns the source text that sets the field PartitionKey in a composite literal.
 func (p *goPrinter) partitionKeyField(part int) string {
-	if part == int(record.WholeKey) {
+	if part == int(logrecord.WholeKey) {
 		return "PartitionKey: " + p.QualifiedGoIdent(concernPackage.Ident("WholeKey"))
 	}
 	return "PartitionKey: " + strconv.Itoa(part)

@@ -9,8 +9,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/model"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/realm"
@@ -35,14 +35,14 @@ func TestIndexesWithThePartitionKeyAreColocated(t *testing.T) {
 		}{
 			{realm.NewRealm(nil), name},
 			{purses, purse.GetId()},
-			{model.IndexConcern(purses.Indexes[0], purses), purses.Indexes[0].Value(purse)},
-			{model.IndexConcern(purses.Indexes[1], purses), purses.Indexes[1].Value(purse)},
-			{model.UniqueConcern(purses.Unique[1]), purses.Unique[1].Value(purse)},
+			{datamodel.IndexConcern(purses.Indexes[0], purses), purses.Indexes[0].Value(purse)},
+			{datamodel.IndexConcern(purses.Indexes[1], purses), purses.Indexes[1].Value(purse)},
+			{datamodel.UniqueConcern(purses.Unique[1]), purses.Unique[1].Value(purse)},
 			{guilds, guild.GetId()},
-			{model.UniqueConcern(guilds.Unique[0]), guilds.Unique[0].Value(guild)},
+			{datamodel.UniqueConcern(guilds.Unique[0]), guilds.Unique[0].Value(guild)},
 		} {
-			if got, want := record.Partitioner(c.PartitionKey).Partition(c.key, partitions),
-				record.WholeKey.Partition(name, partitions); got != want {
+			if got, want := logrecord.Partitioner(c.PartitionKey).Partition(c.key, partitions),
+				logrecord.WholeKey.Partition(name, partitions); got != want {
 				t.Errorf("%s %q is in partition %d, want %d", c.Name, c.key, got, want)
 			}
 		}

@@ -16,7 +16,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/random"
@@ -102,8 +102,8 @@ func TestRowsOnPostgreSQL(t *testing.T) {
 					want[key], keys = message, append(keys, key)
 					changes = append(changes, &rkcyv1.Change{Key: key, After: &rkcyv1.Instance{Value: value, Version: 1}})
 				}
-				if err := storagetest.WriteAll(t.Context(), target, sink.Batch{
-					Partition: sink.Partition{Concern: m.Concern, Generation: 1}, Changes: changes,
+				if err := storagetest.WriteAll(t.Context(), target, storageapi.Batch{
+					Partition: storageapi.Partition{Concern: m.Concern, Generation: 1}, Changes: changes,
 				}); err != nil {
 					t.Fatal(err)
 				}

@@ -21,7 +21,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devbroker"
@@ -98,7 +98,7 @@ func TestEmbeddedLosesNothingWhenKilled(t *testing.T) {
 
 	acknowledged := map[string]bool{}
 	highest, n := int64(0), 0
-	input := record.TopicPartition{Topic: "input"}
+	input := logrecord.TopicPartition{Topic: "input"}
 	// A commit blocks while the broker is down, so it runs in a goroutine. The next commit waits
 	// for that goroutine.
 	last := make(chan error, 1)
@@ -109,7 +109,7 @@ func TestEmbeddedLosesNothingWhenKilled(t *testing.T) {
 		case <-ctx.Done():
 			return ctx.Err()
 		}
-		go func() { last <- group.CommitOffsets(map[record.TopicPartition]int64{input: offset}) }()
+		go func() { last <- group.CommitOffsets(map[logrecord.TopicPartition]int64{input: offset}) }()
 		select {
 		case err := <-last:
 			last <- nil
@@ -133,7 +133,7 @@ func TestEmbeddedLosesNothingWhenKilled(t *testing.T) {
 			n++
 			value := strconv.Itoa(n)
 			attempt, cancel := context.WithTimeout(ctx, 3*time.Second)
-			_, err = producer.Deliver(attempt, []record.Record{{Topic: "kept", Value: []byte(value)}}).Wait(attempt)
+			_, err = producer.Deliver(attempt, []logrecord.Record{{Topic: "kept", Value: []byte(value)}}).Wait(attempt)
 			if err == nil {
 				acknowledged[value] = true
 				if err = commit(attempt, int64(n)); err == nil {
@@ -184,7 +184,7 @@ func TestEmbeddedLosesNothingWhenKilled(t *testing.T) {
 		admin, err := kafka.NewAdmin(kafka.Config{Bootstrap: b.addr})
 		noError(t, err)
 		defer admin.Close()
-		got, err := admin.GroupOffsets(ctx, "g", []record.TopicPartition{input})
+		got, err := admin.GroupOffsets(ctx, "g", []logrecord.TopicPartition{input})
 		noError(t, err)
 		if got[input] < highest {
 			t.Errorf("group offset %d, acknowledged was %d", got[input], highest)
@@ -250,19 +250,19 @@ func TestEmbeddedKeepsOffsetsOfEmptyPartition(t *testing.T) {
 	dir := t.TempDir()
 	b := startEmbedded(ctx, t, dir, "127.0.0.1:0")
 	kafkatest.CreateTopic(ctx, t, b.addr, "kept", 1)
-	tp := record.TopicPartition{Topic: "kept"}
+	tp := logrecord.TopicPartition{Topic: "kept"}
 	for want, end := range []func(*embedded){(*embedded).kill, (*embedded).stop, (*embedded).kill, (*embedded).stop} {
 		cfg := kafka.Config{Bootstrap: b.addr}
 		producer, err := kafka.NewProducer(cfg)
 		noError(t, err)
-		offsets, err := producer.Deliver(ctx, []record.Record{{Topic: tp.Topic, Value: []byte("v")}}).Wait(ctx)
+		offsets, err := producer.Deliver(ctx, []logrecord.Record{{Topic: tp.Topic, Value: []byte("v")}}).Wait(ctx)
 		producer.Close()
 		if err != nil || offsets[tp] != int64(want) {
 			t.Fatalf("the record has offset %d, want %d (%v)", offsets[tp], want, err)
 		}
 		admin, err := kafka.NewAdmin(cfg)
 		noError(t, err)
-		noError(t, admin.DeleteRecordsBefore(ctx, map[record.TopicPartition]int64{tp: offsets[tp] + 1}))
+		noError(t, admin.DeleteRecordsBefore(ctx, map[logrecord.TopicPartition]int64{tp: offsets[tp] + 1}))
 		admin.Close()
 		for range 2 { // the second time, the partition is already empty at startup
 			end(b)
@@ -292,8 +292,8 @@ func TestEmbeddedDropsBatchWithoutIndexEntry(t *testing.T) {
 
 type listener struct{ assigned int }
 
-func (l *listener) Assigned(tps []record.TopicPartition)  { l.assigned = len(tps) }
-func (l *listener) Revoked([]record.TopicPartition, bool) { l.assigned = 0 }
+func (l *listener) Assigned(tps []logrecord.TopicPartition)  { l.assigned = len(tps) }
+func (l *listener) Revoked([]logrecord.TopicPartition, bool) { l.assigned = 0 }
 
 func TestEmbeddedReportsPortOrDirectoryInUse(t *testing.T) {
 	dir := t.TempDir()

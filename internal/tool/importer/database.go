@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -107,7 +107,7 @@ func allMappings(concerns []Mapped) (mappings []storage.Mapping) {
 	for _, m := range concerns {
 		mappings = append(mappings, m.Mapping)
 		for _, values := range m.Values {
-			mappings = append(mappings, sink.UniqueMapping(values, &storage.IndexSource{Of: m.Mapping}))
+			mappings = append(mappings, storageapi.UniqueMapping(values, &storage.IndexSource{Of: m.Mapping}))
 		}
 	}
 	return mappings

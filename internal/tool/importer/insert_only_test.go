@@ -14,7 +14,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
@@ -68,7 +68,9 @@ func TestInsertOnlyTable(t *testing.T) {
 		must(err)
 		changes = append(changes, &rkcyv1.Change{Key: row[0], After: &rkcyv1.Instance{Version: 1, Value: value}})
 	}
-	err = storagetest.WriteAll(ctx, target, sink.Batch{Partition: sink.Partition{Concern: "history", Generation: 1}, Changes: changes})
+	err = storagetest.WriteAll(ctx, target, storageapi.Batch{Partition: storageapi.Partition{
+		Concern: "history", Generation: 1,
+	}, Changes: changes})
 	if err == nil || !strings.Contains(err.Error(), `rejected 1 rows, for example history "b"`) {
 		t.Fatalf("got %v, want one rejected row", err)
 	}

@@ -18,7 +18,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
@@ -428,8 +428,8 @@ INSERT INTO ticket (id, state) VALUES (1, 'open')`)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := storagetest.WriteAll(t.Context(), target, sink.Batch{
-			Partition: sink.Partition{Concern: "ticket", Generation: 1},
+		if err := storagetest.WriteAll(t.Context(), target, storageapi.Batch{
+			Partition: storageapi.Partition{Concern: "ticket", Generation: 1},
 			Changes:   []*rkcyv1.Change{{Key: key, After: &rkcyv1.Instance{Value: value, Version: 2}}},
 		}); err != nil {
 			t.Fatal(err)
@@ -523,7 +523,7 @@ UNION ALL SELECT tgname FROM pg_trigger UNION ALL SELECT proname FROM pg_proc WH
 	d.exec(t, `SET search_path = public; DROP SCHEMA app; CREATE TABLE users (id integer PRIMARY KEY, email text NOT NULL UNIQUE);
 CREATE TABLE user_email (user_id integer, address text); CREATE TABLE rkcy_notes (value text)`)
 	concerns, _, _ := d.imported(t, Choices{}, "users")
-	index := sink.UniqueMapping(concerns[0].Values[0], &storage.IndexSource{Of: concerns[0].Mapping})
+	index := storageapi.UniqueMapping(concerns[0].Values[0], &storage.IndexSource{Of: concerns[0].Mapping})
 	target := d.open(t, concerns, index)
 	draft, err := target.Draft(t.Context())
 	if err != nil || strings.Contains(draft, "ALTER") {

@@ -10,7 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -19,7 +19,7 @@ import (
 )
 
 // write stores the instance that has the given column values, and fails if PostgreSQL rejects its row.
-func write(t *testing.T, target sink.Target, c Mapped, values ...any) {
+func write(t *testing.T, target storageapi.Target, c Mapped, values ...any) {
 	t.Helper()
 	m, err := c.Mapping.Decode(values)
 	if err == nil {
@@ -30,8 +30,8 @@ func write(t *testing.T, target sink.Target, c Mapped, values ...any) {
 	}
 	raw, err := proto.Marshal(m)
 	if err == nil {
-		err = storagetest.WriteAll(t.Context(), target, sink.Batch{
-			Partition: sink.Partition{Concern: c.Mapping.Concern, Generation: 1},
+		err = storagetest.WriteAll(t.Context(), target, storageapi.Batch{
+			Partition: storageapi.Partition{Concern: c.Mapping.Concern, Generation: 1},
 			Changes:   []*rkcyv1.Change{{Key: c.Mapping.KeyOf(values), After: &rkcyv1.Instance{Value: raw, Version: 2}}},
 		})
 	}

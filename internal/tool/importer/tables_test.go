@@ -18,7 +18,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
@@ -371,8 +371,8 @@ func change(t *testing.T, conn *pgx.Conn, target *pg.Target, c Mapped, m Message
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := storagetest.WriteAll(t.Context(), target, sink.Batch{
-		Partition: sink.Partition{Concern: name, Generation: 1},
+	if err := storagetest.WriteAll(t.Context(), target, storageapi.Batch{
+		Partition: storageapi.Partition{Concern: name, Generation: 1},
 		Changes:   []*rkcyv1.Change{{Key: to, After: &rkcyv1.Instance{Value: value, Version: 2}}, {Key: from}},
 	}); err != nil {
 		t.Errorf("%s: %v", name, err)

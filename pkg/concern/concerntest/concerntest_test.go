@@ -14,8 +14,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
 	"github.com/rocketcycle/rocketcycle/internal/core/indextree"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/event"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/relation"
@@ -248,7 +248,7 @@ func transfer(ctx context.Context, runner txn.Runner, n int64) error {
 // takeBoth returns a saga that takes pieces from the stocks a and b.
 func takeBoth(pieces int64) txn.Step {
 	order := &saga.Order{Pieces: pieces}
-	return function.SagaList(saga.StockTake("a", order).Step, saga.StockTake("b", order).Step).Step
+	return txnfunc.SagaList(saga.StockTake("a", order).Step, saga.StockTake("b", order).Step).Step
 }
 
 func wantBalances(t *testing.T, r *concerntest.Runner, want ...int64) {
@@ -538,7 +538,7 @@ func TestPublishes(t *testing.T) {
 	for _, id := range []string{"b", "b", "c"} {
 		steps = append(steps, event.BillPay(id, &event.Payment{Cents: 1}).Step)
 	}
-	if _, err := txn.Do(t.Context(), r, function.List(steps...)); err != nil {
+	if _, err := txn.Do(t.Context(), r, txnfunc.List(steps...)); err != nil {
 		t.Fatal(err)
 	}
 	var got []proto.Message

@@ -10,7 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -124,7 +124,7 @@ func (r *Runner) runAlone(ctx context.Context, step txn.Step) (*txn.Result, erro
 		return r.Run(ctx, step)
 	}
 	step.NoCompensation = step.Compensation == ""
-	list, err := txn.Do(ctx, r, function.SagaList(step))
+	list, err := txn.Do(ctx, r, txnfunc.SagaList(step))
 	if err != nil {
 		return nil, err
 	}

@@ -8,7 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -114,6 +114,6 @@ func (c *replayCheck) Finished(e engine.Execution) {
 	if id := txn.ID(e.Visit.GetTxn().GetId()); e.Diverged && id != c.reported {
 		c.reported = id
 		c.t.Errorf("function %s is not deterministic (does it use the clock, random numbers or a global variable?)\n%s%s",
-			e.Step.GetFunction(), indent(txn.AsError(e.Err).Message), listCalls(describeCalls(protocol.Calls(e.Visit))))
+			e.Step.GetFunction(), indent(txn.AsError(e.Err).Message), listCalls(describeCalls(txnstate.Calls(e.Visit))))
 	}
 }

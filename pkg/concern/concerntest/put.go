@@ -3,8 +3,8 @@ package concerntest
 import (
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/internal/core/indextree"
-	"github.com/rocketcycle/rocketcycle/internal/core/model"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -46,7 +46,7 @@ func (r *Runner) editList(
 	x concern.Index, key string, m proto.Message, edit func(indextree.List, indextree.Entry) ([]indextree.Page, error),
 ) {
 	r.t.Helper()
-	value, order := model.IndexPosition(&x, m)
+	value, order := datamodel.IndexPosition(&x, m)
 	if value == "" {
 		return
 	}

@@ -14,13 +14,13 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
+	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/driver"
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
-	"github.com/rocketcycle/rocketcycle/internal/core/inmemory"
-	"github.com/rocketcycle/rocketcycle/internal/core/model"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/core/memrunner"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/flows/jobrun"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/job"
@@ -64,10 +64,10 @@ type Runner struct {
 	t        testing.TB
 	concerns []concern.Definition // including the index Concerns for unique fields
 	jobs     []*jobrun.Job
-	client   *txnclient.Client
+	client   *txnsubmit.Client
 
 	mu      sync.Mutex
-	memory  *inmemory.Runner
+	memory  *memrunner.Runner
 	config  *concern.ConfigSet
 	now     time.Time
 	changes []Change
@@ -94,13 +94,13 @@ func NewRunner(t testing.TB, cfg Config) *Runner {
 	r := &Runner{t: t, now: quantity.FloorTime(cfg.Now), submitted: map[txn.ID]*submission{}}
 	var checked []concern.Definition
 	for _, d := range cfg.Concerns {
-		d = model.WithReferrers(d, cfg.Concerns)
+		d = datamodel.WithReferrers(d, cfg.Concerns)
 		r.concerns = append(r.concerns, d)
 		for _, u := range d.Unique {
-			r.concerns = append(r.concerns, model.UniqueConcern(u))
+			r.concerns = append(r.concerns, datamodel.UniqueConcern(u))
 		}
 		for _, x := range d.Indexes {
-			r.concerns = append(r.concerns, model.IndexConcern(x, d))
+			r.concerns = append(r.concerns, datamodel.IndexConcern(x, d))
 		}
 		if !cfg.Impure {
 			d = pure(t, d)
@@ -115,7 +115,7 @@ func NewRunner(t testing.TB, cfg Config) *Runner {
 	if len(r.jobs) > 0 {
 		r.concerns, checked = append(r.concerns, jobrun.Concern()), append(checked, jobrun.Concern())
 	}
-	functions, err := function.NewSet(slices.Concat(cfg.Functions, jobrun.Functions(r.jobs))...)
+	functions, err := txnfunc.NewSet(slices.Concat(cfg.Functions, jobrun.Functions(r.jobs))...)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -123,11 +123,11 @@ func NewRunner(t testing.TB, cfg Config) *Runner {
 	if !cfg.Impure {
 		observer = &replayCheck{t: t}
 	}
-	r.memory, err = inmemory.New(inmemory.Config{
+	r.memory, err = memrunner.New(memrunner.Config{
 		Concerns: checked, Functions: functions, Observer: observer, Logger: slog.New(slog.NewTextHandler(output{t}, nil)),
 	})
 	if err == nil {
-		r.client, err = txnclient.New(txnclient.Config{Router: r.memory, Sender: sender{r}, Now: r.Now, OnResponse: r.responded})
+		r.client, err = txnsubmit.New(txnsubmit.Config{Router: r.memory, Sender: sender{r}, Now: r.Now, OnResponse: r.responded})
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -177,8 +177,8 @@ func (r *Runner) responded(response *rkcyv1.Response) {
 // start time, or for a saga that sleeps or awaits an instance.
 func (r *Runner) isBusy() bool {
 	return slices.ContainsFunc(r.memory.Scheduled(), func(v *rkcyv1.Visit) bool {
-		delayed := protocol.IsFirstVisit(v) && !v.GetCheckIdempotency()
-		return !delayed && !protocol.IsWaiting(v) || v.GetTries() > 0
+		delayed := txnstate.IsFirstVisit(v) && !v.GetCheckIdempotency()
+		return !delayed && !txnstate.IsWaiting(v) || v.GetTries() > 0
 	})
 }
 

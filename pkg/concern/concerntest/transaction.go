@@ -10,7 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -59,15 +59,15 @@ func (x *Transaction[R]) progress() (p progress) {
 	defer r.mu.Unlock()
 	for _, v := range r.memory.Scheduled() { // a saga that was stuck has a response, but may be waiting by now
 		if txn.ID(v.GetTxn().GetId()) == x.ID {
-			return progress{calls: describeCalls(protocol.Calls(v))}
+			return progress{calls: describeCalls(txnstate.Calls(v))}
 		}
 	}
 	s := r.submitted[x.ID]
-	calls, err := protocol.ResponseCalls(s.txn, cmp.Or(r.memory.Outcome(x.ID), s.response))
+	calls, err := txnstate.ResponseCalls(s.txn, cmp.Or(r.memory.Outcome(x.ID), s.response))
 	if err != nil || s.response == nil {
 		x.t.Fatalf("%s has no valid response: %v", x.step, err)
 	}
-	p.calls, p.err = describeCalls(calls), protocol.ErrorFromProto(s.response.GetError())
+	p.calls, p.err = describeCalls(calls), txnstate.ErrorFromProto(s.response.GetError())
 	if p.err == nil {
 		p.result = &txn.Result{Value: s.response.GetValue()}
 	}
@@ -183,7 +183,7 @@ func describeCalls(calls []*rkcyv1.Step) (out []string) {
 		if s.GetOwner() != "" {
 			continue
 		}
-		line := newKeys.Replace(protocol.Describe(s))
+		line := newKeys.Replace(txnstate.Describe(s))
 		// A saga that awaits a missing instance keeps NOT_FOUND as the result until the wait ends.
 		if failure := s.GetResult().GetError(); failure != nil && (s.GetWait() == nil || failure.GetCode() != errcode.NotFound) {
 			line += ": " + errcode.Name(failure.GetCode())

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -130,7 +130,7 @@ func TestRandDoesNotFollowFromTheID(t *testing.T) {
 	id := concerntest.Start(t, r, txn.Invoke[*account.Amount](f, &account.Amount{})).Ok().ID
 	actual := drawn
 	guess := &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Id: id[:], Call: &rkcyv1.Step{Function: f.Name}}}
-	if out := (function.Set{f.Name: &f}).Run(guess, nil); out.State != function.Returned || drawn == actual {
+	if out := (txnfunc.Set{f.Name: &f}).Run(guess, nil); out.State != txnfunc.Returned || drawn == actual {
 		t.Errorf("a run with only the id drew %d, and the transaction %d: %v", drawn, actual, out.Err)
 	}
 }

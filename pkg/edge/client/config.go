@@ -7,7 +7,7 @@ import (
 	"net"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 )
 
 // Config configures a Client. Fields that are left zero take their default values.
@@ -56,7 +56,7 @@ type Config struct {
 // WithDefaults returns a copy of c with zero fields set to their defaults.
 func (c Config) WithDefaults() Config {
 	if c.Timeout == 0 {
-		c.Timeout = protocol.DefaultTimeout
+		c.Timeout = txnstate.DefaultTimeout
 	}
 	if c.Attempts == 0 {
 		c.Attempts = 8

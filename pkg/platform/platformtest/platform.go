@@ -19,7 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
@@ -209,7 +209,7 @@ func (p *Platform) Send(topic, key string, value []byte) {
 	}
 	ctx, cancel := context.WithTimeout(p.t.Context(), p.cfg.Timeout)
 	defer cancel()
-	partition := record.PartitionFor([]byte(key), int32(p.cfg.Partitions)) //nolint:gosec // the count is too small to overflow
+	partition := logrecord.PartitionFor([]byte(key), int32(p.cfg.Partitions)) //nolint:gosec // the count is too small to overflow
 	if err := p.others.Send(ctx, topic, partition, []byte(key), value); err != nil {
 		p.t.Fatal(err)
 	}

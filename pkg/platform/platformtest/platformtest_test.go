@@ -14,7 +14,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/event"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/saga"
@@ -124,7 +124,7 @@ func forKeys[R proto.Message](n int, step func(key string) txn.TypedStep[R]) txn
 	for i := range n {
 		steps = append(steps, step(fmt.Sprint(i)).Step)
 	}
-	return function.List(steps...).Step
+	return txnfunc.List(steps...).Step
 }
 
 func amount(n int64) *account.Amount { return &account.Amount{Value: n} }
@@ -152,7 +152,7 @@ func within(t *testing.T) context.Context {
 }
 
 func transfer(ctx context.Context, p *platformtest.Platform, from, to string, n int64) error {
-	_, err := txn.Do(ctx, p, function.List(account.AccountDebit(from, amount(n)).Step, account.AccountCredit(to, amount(n)).Step))
+	_, err := txn.Do(ctx, p, txnfunc.List(account.AccountDebit(from, amount(n)).Step, account.AccountCredit(to, amount(n)).Step))
 	return err
 }
 
@@ -455,7 +455,7 @@ func TestClock(t *testing.T) {
 	must(t, <-done)
 
 	// A failed compensation is retried when the clock reaches its retry time.
-	_, err := txn.Do(within(t), p, function.List(saga.StockCreate(&saga.Stock{Id: "a", Pieces: 1}).Step,
+	_, err := txn.Do(within(t), p, txnfunc.List(saga.StockCreate(&saga.Stock{Id: "a", Pieces: 1}).Step,
 		saga.StockCreate(&saga.Stock{Id: "b"}).Step))
 	must(t, err)
 	var tries sync.WaitGroup
@@ -471,7 +471,7 @@ func TestClock(t *testing.T) {
 	})
 	one := &saga.Order{Pieces: 1}
 	go func() {
-		_, err := txn.Do(within(t), p, function.SagaList(saga.StockTake("a", one).Step, saga.StockTake("b", one).Step))
+		_, err := txn.Do(within(t), p, txnfunc.SagaList(saga.StockTake("a", one).Step, saga.StockTake("b", one).Step))
 		done <- err
 	}()
 	ended := false
@@ -580,7 +580,7 @@ func TestEvents(t *testing.T) {
 				if j%5 == 4 { // add a second instance, which rejects the transaction
 					steps = append(steps, event.BillPay(fmt.Sprint((i+1)%n), &event.Payment{Cents: 1 << 50}).Step)
 				}
-				if _, err := txn.Do(within(t), p, function.List(steps...)); (err != nil) != (j%5 == 4) {
+				if _, err := txn.Do(within(t), p, txnfunc.List(steps...)); (err != nil) != (j%5 == 4) {
 					t.Errorf("payment %d: %v", j, err)
 				}
 			}

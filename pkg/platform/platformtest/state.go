@@ -12,9 +12,9 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/record/order"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord/order"
 	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
@@ -34,7 +34,7 @@ func (p *Platform) Idle() {
 		p.t.Fatal(err)
 	}
 	defer admin.Close()
-	var before map[record.TopicPartition]int64
+	var before map[logrecord.TopicPartition]int64
 	// Probes make the offsets cover direct requests, but only a running processor reads them.
 	probed := p.cfg.Processors > 0 && !slices.ContainsFunc(p.Processors, func(x *Processor) bool { return !x.m.killed && !x.m.ended })
 	p.await("idle", func(ctx context.Context) (string, error) {
@@ -63,9 +63,9 @@ func (p *Platform) Idle() {
 	})
 }
 
-func (p *Platform) processPartitions() (tps []record.TopicPartition) {
+func (p *Platform) processPartitions() (tps []logrecord.TopicPartition) {
 	for _, c := range p.router.Config().GetConcerns() {
-		tps = append(tps, record.Partitions(p.router.Names().ProcessTopic(c.GetName()), c.GetPartitions())...)
+		tps = append(tps, logrecord.Partitions(p.router.Names().ProcessTopic(c.GetName()), c.GetPartitions())...)
 	}
 	return tps
 }
@@ -91,14 +91,14 @@ func (p *Platform) anyProcessor(is func(processor.Status) bool) bool {
 // unread returns a description of the outstanding work: records that a consumer group has not processed yet, and
 // schedules that are running or due. The description is "" if there is none. unread also returns the end offsets
 // of the process, storage and source topics.
-func (p *Platform) unread(ctx context.Context, admin *kafka.Admin) (string, map[record.TopicPartition]int64, error) {
+func (p *Platform) unread(ctx context.Context, admin *kafka.Admin) (string, map[logrecord.TopicPartition]int64, error) {
 	names := p.router.Names()
-	groups := map[string][]record.TopicPartition{}
-	var all []record.TopicPartition
+	groups := map[string][]logrecord.TopicPartition{}
+	var all []logrecord.TopicPartition
 	for _, c := range p.router.Config().GetConcerns() {
 		for n := range c.GetPartitions() {
-			process := record.TopicPartition{Topic: names.ProcessTopic(c.GetName()), Partition: n}
-			feed := record.TopicPartition{Topic: names.StorageTopic(c.GetName()), Partition: n}
+			process := logrecord.TopicPartition{Topic: names.ProcessTopic(c.GetName()), Partition: n}
+			feed := logrecord.TopicPartition{Topic: names.StorageTopic(c.GetName()), Partition: n}
 			groups[names.ProcessGroup()] = append(groups[names.ProcessGroup()], process)
 			for _, reader := range topology.Readers(p.router.Config(), c) {
 				group := names.ReaderGroup(c, reader)
@@ -109,7 +109,7 @@ func (p *Platform) unread(ctx context.Context, admin *kafka.Admin) (string, map[
 	}
 	for _, c := range p.router.Config().GetSources() {
 		for n := range p.cfg.Partitions {
-			tp := record.TopicPartition{Topic: c.GetTopic(), Partition: int32(n)} //nolint:gosec // the count is too small to overflow
+			tp := logrecord.TopicPartition{Topic: c.GetTopic(), Partition: int32(n)} //nolint:gosec // the count is too small to overflow
 			groups[names.SourceGroup(c.GetName())] = append(groups[names.SourceGroup(c.GetName())], tp)
 			if !slices.Contains(all, tp) {
 				all = append(all, tp)
@@ -235,8 +235,8 @@ func (p *Platform) feed(name string) map[string]*rkcyv1.Instance {
 	out := map[string]*rkcyv1.Instance{}
 	var newest order.Newest
 	for n := range p.router.Partitions(name) {
-		tp := record.TopicPartition{Topic: p.router.Names().StorageTopic(name), Partition: n}
-		_, err := reader.ReadTo(ctx, tp, kafka.OffsetBeginning, func(r record.Record) error {
+		tp := logrecord.TopicPartition{Topic: p.router.Names().StorageTopic(name), Partition: n}
+		_, err := reader.ReadTo(ctx, tp, kafka.OffsetBeginning, func(r logrecord.Record) error {
 			c := &rkcyv1.Change{}
 			if err := proto.Unmarshal(r.Value, c); err != nil {
 				return err
@@ -296,13 +296,13 @@ func (p *Platform) Verify() {
 	waiting := p.Waiting()
 	// A read that has waited for the database ends without a record that Idle could wait for, and is
 	// listed until the next checkpoint.
-	isWaiter := func(w *adminv1.WaitingTransaction) bool { return w.GetState() == txnlog.StateWaiting }
+	isWaiter := func(w *adminv1.WaitingTransaction) bool { return w.GetState() == logreader.StateWaiting }
 	for deadline := time.Now().Add(checkpointWait); slices.ContainsFunc(waiting, isWaiter) && time.Now().Before(deadline); {
 		p.Idle()
 		waiting = p.Waiting()
 	}
 	for _, w := range waiting {
-		if w.GetState() == txnlog.StatePrepared || w.GetState() == txnlog.StateWaiting {
+		if w.GetState() == logreader.StatePrepared || w.GetState() == logreader.StateWaiting {
 			p.t.Errorf("transaction %s is still in state %q at %s %q, although the platform is idle",
 				w.GetTxnId(), w.GetState(), w.GetConcern(), w.GetKey())
 		}
@@ -340,8 +340,8 @@ func (p *Platform) Events(topic string) (out []proto.Message) {
 			if t.GetName() != topic {
 				continue
 			}
-			_, err := reader.ReadTo(ctx, record.TopicPartition{Topic: topic, Partition: n}, kafka.OffsetBeginning,
-				func(r record.Record) error {
+			_, err := reader.ReadTo(ctx, logrecord.TopicPartition{Topic: topic, Partition: n}, kafka.OffsetBeginning,
+				func(r logrecord.Record) error {
 					m, err := changehandler.Decode(r)
 					out = append(out, m)
 					return err

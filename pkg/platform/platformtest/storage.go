@@ -5,10 +5,10 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/memstore"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
@@ -28,7 +28,7 @@ func (memory) LockedTables(context.Context) ([]string, error) { return nil, nil 
 
 // CompleteValues implements node.Target. A real target backfills the index tables of unique fields from existing
 // rows. The in-memory target has no rows that another program wrote, so there is nothing to backfill.
-func (memory) CompleteValues(context.Context, sink.Position, bool, ...*rkcyv1.IndexState) error {
+func (memory) CompleteValues(context.Context, storageapi.Position, bool, ...*rkcyv1.IndexState) error {
 	return nil
 }
 
@@ -55,8 +55,10 @@ func (memory) Selection(pg.ListRequest) (pgtype.Selection, error) {
 }
 
 // Scan implements node.Target.
-func (memory) Scan(context.Context, pg.ListRequest, pgtype.Selection, func(string, *rkcyv1.Instance, bool) bool) (sink.Position, error) {
-	return sink.Position{}, errLists()
+func (memory) Scan(
+	context.Context, pg.ListRequest, pgtype.Selection, func(string, *rkcyv1.Instance, bool) bool,
+) (storageapi.Position, error) {
+	return storageapi.Position{}, errLists()
 }
 
 // Read implements node.Target.
@@ -80,18 +82,18 @@ func (o outage) check() error {
 	return nil
 }
 
-// Apply implements sink.Target.
-func (o outage) Apply(ctx context.Context, u sink.Update) error {
+// Apply implements storageapi.Target.
+func (o outage) Apply(ctx context.Context, u storageapi.Update) error {
 	if err := o.check(); err != nil {
 		return err
 	}
 	return o.Target.Apply(ctx, u)
 }
 
-// Position implements sink.Target.
-func (o outage) Position(ctx context.Context) (sink.Position, error) {
+// Position implements storageapi.Target.
+func (o outage) Position(ctx context.Context) (storageapi.Position, error) {
 	if err := o.check(); err != nil {
-		return sink.Position{}, err
+		return storageapi.Position{}, err
 	}
 	return o.Target.Position(ctx)
 }
@@ -107,9 +109,9 @@ func (o outage) List(ctx context.Context, in pg.ListRequest) (*pg.Page, error) {
 // Scan implements node.Target.
 func (o outage) Scan(
 	ctx context.Context, in pg.ListRequest, s pgtype.Selection, each func(string, *rkcyv1.Instance, bool) bool,
-) (sink.Position, error) {
+) (storageapi.Position, error) {
 	if err := o.check(); err != nil {
-		return sink.Position{}, err
+		return storageapi.Position{}, err
 	}
 	return o.Target.Scan(ctx, in, s, each)
 }
@@ -129,7 +131,7 @@ func (o outage) Load(ctx context.Context, concern string, keys []string) (map[st
 
 // LoadWithDeleted implements processor.Loader.
 func (o outage) LoadWithDeleted(
-	ctx context.Context, concern string, keys []string, deleted record.DeletedVersions,
+	ctx context.Context, concern string, keys []string, deleted logrecord.DeletedVersions,
 ) (map[string]*rkcyv1.Instance, error) {
 	if err := o.check(); err != nil {
 		return nil, err
@@ -138,7 +140,7 @@ func (o outage) LoadWithDeleted(
 }
 
 // LoadDeleted implements processor.Loader.
-func (o outage) LoadDeleted(ctx context.Context, concern string) (record.DeletedVersions, error) {
+func (o outage) LoadDeleted(ctx context.Context, concern string) (logrecord.DeletedVersions, error) {
 	if err := o.check(); err != nil {
 		return nil, err
 	}
@@ -156,7 +158,7 @@ func (o outage) LoadKeys(
 }
 
 // LoadCalls implements processor.CallLoader.
-func (o outage) LoadCalls(ctx context.Context, q protocol.CallQuery) ([]protocol.StoredCall, error) {
+func (o outage) LoadCalls(ctx context.Context, q txnstate.CallQuery) ([]txnstate.StoredCall, error) {
 	if err := o.check(); err != nil {
 		return nil, err
 	}
@@ -188,7 +190,7 @@ func (o outage) CheckSchema(ctx context.Context) error {
 }
 
 // CompleteValues implements node.Target.
-func (o outage) CompleteValues(ctx context.Context, at sink.Position, onlySmall bool, indexes ...*rkcyv1.IndexState) error {
+func (o outage) CompleteValues(ctx context.Context, at storageapi.Position, onlySmall bool, indexes ...*rkcyv1.IndexState) error {
 	if err := o.check(); err != nil {
 		return err
 	}

@@ -19,7 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/ops/provider"
+	"github.com/rocketcycle/rocketcycle/internal/ops/otelexport"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -80,7 +80,7 @@ type nodeConfig struct {
 	Block time.Duration `json:"block_ns,omitempty"`
 
 	// Telemetry, if set, enables metrics and traces.
-	Telemetry *provider.Config `json:"telemetry,omitempty"`
+	Telemetry *otelexport.Config `json:"telemetry,omitempty"`
 
 	// History is how long the history keeps completed transactions, or empty for the default.
 	History string `json:"history,omitempty"`

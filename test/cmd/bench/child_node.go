@@ -13,7 +13,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/heap"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/ops/provider"
+	"github.com/rocketcycle/rocketcycle/internal/ops/otelexport"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
@@ -56,7 +56,7 @@ func runNode(ctx context.Context, cfg nodeConfig) error {
 		Register: func(_ grpc.ServiceRegistrar, r txn.Runner) { database = postgres.ReaderOf(r) },
 	})
 	if cfg.Telemetry != nil {
-		t, err := provider.Start(ctx, *cfg.Telemetry)
+		t, err := otelexport.Start(ctx, *cfg.Telemetry)
 		if err != nil {
 			return err
 		}

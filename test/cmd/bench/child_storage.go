@@ -9,7 +9,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/heap"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
@@ -75,12 +75,12 @@ func runStorage(ctx context.Context, cfg storageConfig) error {
 // batch has been written. The interval thus excludes the time to join the consumer group and fetch
 // the first batch. Do not read the two times until all changes have been applied.
 type timedTarget struct {
-	sink.Target
+	storageapi.Target
 	first, last time.Time
 }
 
-// Apply implements sink.Target.
-func (t *timedTarget) Apply(ctx context.Context, u sink.Update) error {
+// Apply implements storageapi.Target.
+func (t *timedTarget) Apply(ctx context.Context, u storageapi.Update) error {
 	if len(u.Batches) == 0 { // the update only binds the database or moves its position
 		return t.Target.Apply(ctx, u)
 	}

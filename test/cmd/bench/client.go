@@ -18,9 +18,9 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -30,16 +30,16 @@ import (
 )
 
 // client submits transactions from this process, as an edge does. The example's services build
-// them, and a txnclient.Client sends them and receives the responses.
+// them, and a txnsubmit.Client sends them and receives the responses.
 type client struct {
 	game     rpgv1.RpgServiceServer
 	attempts atomic.Uint64
 	txns     atomic.Uint64
 
 	edge     uint64
-	client   *txnclient.Client
+	client   *txnsubmit.Client
 	tunnel   *tunnel.Client // nil if all requests go through the log
-	producer *txnclient.Aggregator
+	producer *txnsubmit.Aggregator
 	reader   *kafka.Reader
 	stop     context.CancelFunc
 	wg       sync.WaitGroup
@@ -47,13 +47,13 @@ type client struct {
 
 	mu     sync.Mutex
 	nodes  []string // the nodes' tunnel addresses
-	owners map[record.TopicPartition]int
+	owners map[logrecord.TopicPartition]int
 }
 
 // ownerOf returns the address of the node that is assumed to own a partition. Pass wrong=true to
 // report that the previous guess was wrong; ownerOf then moves on to the next node. (A real edge
 // learns the owners by gossip instead of guessing.)
-func (c *client) ownerOf(tp record.TopicPartition, wrong bool) string {
+func (c *client) ownerOf(tp logrecord.TopicPartition, wrong bool) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if wrong {
@@ -86,15 +86,15 @@ func newClient(ctx context.Context, cfg nodeConfig, logger *slog.Logger) (*clien
 	_, _ = rand.Read(id[:]) // never fails
 	// The node's own edge may read the same response partition. That is harmless, because the edge
 	// and this client ignore each other's responses.
-	replies := record.TopicPartition{Topic: p.Names().ResponseTopic(), Partition: 0}
+	replies := logrecord.TopicPartition{Topic: p.Names().ResponseTopic(), Partition: 0}
 
-	c := &client{edge: binary.BigEndian.Uint64(id[:]), owners: map[record.TopicPartition]int{}}
+	c := &client{edge: binary.BigEndian.Uint64(id[:]), owners: map[logrecord.TopicPartition]int{}}
 	deliver := func(answer []byte) {
 		if err := c.client.Deliver(answer); err != nil {
 			logger.Error("response", "error", err)
 		}
 	}
-	var owner txnclient.Owner
+	var owner txnsubmit.Owner
 	if cfg.Tunnel != "" {
 		c.nodes = []string{cfg.Tunnel}
 		find := func(addr string) (string, bool) { return addr, true }
@@ -103,15 +103,15 @@ func newClient(ctx context.Context, cfg nodeConfig, logger *slog.Logger) (*clien
 			return nil, err
 		}
 		direct := &tunnel.Submitter{Client: c.tunnel, Edge: c.edge, Wait: time.Second, Deliver: deliver}
-		owner = func(batches []protocol.Requests, done func(int, error)) {
+		owner = func(batches []txnstate.Requests, done func(int, error)) {
 			for i, requests := range batches {
 				r := requests.Record()
-				tp := record.TopicPartition{Topic: r.Topic, Partition: r.Partition}
+				tp := logrecord.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 				direct.Submit(c.ownerOf(tp, false), []*edgev1.TunnelRecord{submit.ToTunnel(r)}, func(_ int, refused bool, err error) {
 					if refused || err != nil {
 						c.ownerOf(tp, true)
 					}
-					done(i, choose(refused, protocol.ErrNotTaken, err))
+					done(i, choose(refused, txnstate.ErrNotTaken, err))
 				})
 			}
 		}
@@ -120,12 +120,12 @@ func newClient(ctx context.Context, cfg nodeConfig, logger *slog.Logger) (*clien
 	if err != nil {
 		return nil, err
 	}
-	c.producer = txnclient.NewAggregator(producer, owner)
+	c.producer = txnsubmit.NewAggregator(producer, owner)
 	c.reader, err = kafka.NewReader(log)
 	if err != nil {
 		return nil, err
 	}
-	c.client, err = txnclient.New(txnclient.Config{
+	c.client, err = txnsubmit.New(txnsubmit.Config{
 		Router: router, Queue: c.producer, ReplyPartition: replies.Partition, EdgeID: c.edge,
 	})
 	if err != nil {
@@ -144,7 +144,8 @@ func newClient(ctx context.Context, cfg nodeConfig, logger *slog.Logger) (*clien
 	ended := make(chan struct{})
 	c.wg.Go(func() {
 		defer close(ended)
-		c.fault = c.reader.Follow(follow, replies, kafka.OffsetEnd, func() { close(started) }, func(r record.Record) { deliver(r.Value) })
+		c.fault = c.reader.Follow(follow, replies, kafka.OffsetEnd, func() { close(started) },
+			func(r logrecord.Record) { deliver(r.Value) })
 	})
 	select {
 	case <-started:

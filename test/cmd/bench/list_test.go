@@ -10,7 +10,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/examples/rpg/db"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/core/sink"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
@@ -40,8 +40,8 @@ func BenchmarkList(b *testing.B) {
 		}
 		changes[i] = &rkcyv1.Change{Key: p.GetId(), After: &rkcyv1.Instance{Value: raw, Version: 1}}
 	}
-	partition := sink.Partition{Concern: rpgv1.PlayerConcern, Generation: 1}
-	if err := storagetest.Write(b.Context(), target, sink.Batch{Partition: partition, Changes: changes}); err != nil {
+	partition := storageapi.Partition{Concern: rpgv1.PlayerConcern, Generation: 1}
+	if err := storagetest.Write(b.Context(), target, storageapi.Batch{Partition: partition, Changes: changes}); err != nil {
 		b.Fatal(err)
 	}
 	b.Run("list", func(b *testing.B) {

@@ -15,7 +15,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
@@ -609,7 +609,7 @@ func newNodeCell(from, to snapshot, m measured) *nodeCell {
 type storageLag struct {
 	admin   *kafka.Admin
 	group   string
-	storage []record.TopicPartition
+	storage []logrecord.TopicPartition
 }
 
 func newStorageLag(cfg nodeConfig) (*storageLag, error) {
@@ -622,7 +622,7 @@ func newStorageLag(cfg nodeConfig) (*storageLag, error) {
 	l := &storageLag{admin: admin, group: names.TargetGroup(targetName)}
 	for i := range cfg.Partitions {
 		//nolint:gosec // the value is too small to overflow
-		l.storage = append(l.storage, record.TopicPartition{Topic: names.StorageTopic(concernName), Partition: int32(i)})
+		l.storage = append(l.storage, logrecord.TopicPartition{Topic: names.StorageTopic(concernName), Partition: int32(i)})
 	}
 	return l, nil
 }

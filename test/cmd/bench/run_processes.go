@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 )
@@ -75,8 +75,8 @@ func (r *runner) shares(ctx context.Context, cfg nodeConfig, processes int) ([][
 			owned := topology.SlotPartitions(m.Partitions, topic, int32(cfg.Partitions))
 			for i := range r.o.Characters {
 				//nolint:gosec // the value is too small to overflow
-				at := record.PartitionFor([]byte(characterID(i)), int32(cfg.Partitions))
-				if slices.Contains(owned, record.TopicPartition{Topic: topic, Partition: at}) {
+				at := logrecord.PartitionFor([]byte(characterID(i)), int32(cfg.Partitions))
+				if slices.Contains(owned, logrecord.TopicPartition{Topic: topic, Partition: at}) {
 					own = append(own, i)
 				}
 			}

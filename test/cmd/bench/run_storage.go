@@ -13,7 +13,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
@@ -41,7 +41,7 @@ func (r *runner) writeChanges(ctx context.Context, cfg nodeConfig, instances, co
 	rnd := r.rnd(1)
 	id := txn.NewID()
 	const batch = 5000
-	records := make([]record.Record, 0, batch)
+	records := make([]logrecord.Record, 0, batch)
 	// cutNumber is the cut number of the next changes. It equals the offset of the last report in the
 	// cut topic.
 	var cutNumber uint64
@@ -57,7 +57,7 @@ func (r *runner) writeChanges(ctx context.Context, cfg nodeConfig, instances, co
 		return err
 	}
 	flush := func() error {
-		if _, err := producer.Deliver(ctx, record.AggregateChanges(records)).Wait(ctx); err != nil {
+		if _, err := producer.Deliver(ctx, logrecord.AggregateChanges(records)).Wait(ctx); err != nil {
 			return err
 		}
 		records = records[:0]
@@ -90,9 +90,11 @@ func (r *runner) writeChanges(ctx context.Context, cfg nodeConfig, instances, co
 			if err != nil {
 				return err
 			}
-			at := record.PartitionFor([]byte(c.GetId()), int32(cfg.Partitions)) //nolint:gosec // the value is too small to overflow
+			at := logrecord.PartitionFor([]byte(c.GetId()), int32(cfg.Partitions)) //nolint:gosec // the value is too small to overflow
 			numbers[at]++
-			records = append(records, record.Record{Topic: topic, Partition: at, Key: []byte(c.GetId()), Value: raw, Sequence: numbers[at]})
+			records = append(records, logrecord.Record{
+				Topic: topic, Partition: at, Key: []byte(c.GetId()), Value: raw, Sequence: numbers[at],
+			})
 		}
 		if len(records) >= batch {
 			if err := flush(); err != nil {

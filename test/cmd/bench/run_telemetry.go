@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/ops/provider"
+	"github.com/rocketcycle/rocketcycle/internal/ops/otelexport"
 )
 
 // variant is a telemetry configuration.
@@ -45,7 +45,7 @@ func (r *runner) telemetry(ctx context.Context, kind, bootstrap string) error {
 			return err
 		}
 		if v.on {
-			cfg.Telemetry = &provider.Config{Service: "bench", MetricsListen: "127.0.0.1:0", OTLPEndpoint: endpoint}
+			cfg.Telemetry = &otelexport.Config{Service: "bench", MetricsListen: "127.0.0.1:0", OTLPEndpoint: endpoint}
 		}
 		cfgs = append(cfgs, cfg)
 	}

@@ -63,7 +63,7 @@ var push = slice{"push", "the quick tests", once(
 	short("test/guide").skip(consoleTests),
 	short("internal/tool/scaffold").skip(projectTests),
 	short("internal/tool/...").without(testTools...),
-	short("internal/edge/...", "internal/flows/...", "internal/core/txnlog"),
+	short("internal/edge/...", "internal/flows/...", "internal/core/logreader"),
 	short("test/...").without(checkedSuites...).without(testTools...),
 	short("internal/...").without(testTools...),
 	short("..."),
@@ -88,7 +88,7 @@ var check = slice{"check", "programs, browsers, long procedures, random workload
 	short("test/e2e").only("^TestServersCommandLine$").onKafka(),
 	// These packages have goroutines, and their tests need no servers, so they are fast even with the race detector.
 	shortRace("pkg/edge/client", "internal/edge/gateway", "internal/edge/cluster", "internal/edge/push", "internal/edge/tunnel",
-		"internal/core/txnclient", "internal/core/txnlimit"),
+		"internal/core/txnsubmit", "internal/core/txnlimit"),
 }}
 
 // checkedSuites lists the packages that push leaves to check. They run other programs, or random
@@ -179,7 +179,7 @@ var scenarios = slice{"scenarios", "1,000 simulated seeds; faults, a restore and
 // sequential lists the packages of the main module that the full suite tests without the race detector. Their code
 // starts no goroutines and shares no state between them, or else runs under the detector in other packages' tests.
 var sequential = []string{
-	"internal/core/engine/...", "internal/core/model", "internal/core/record/...", "internal/core/saga",
+	"internal/core/engine/...", "internal/core/datamodel", "internal/core/logrecord/...", "internal/core/saga",
 	"internal/tool/codegen/...", "internal/tool/importer", "internal/tool/protogen",
 	"internal/tool/reference", "internal/tool/scaffold",
 	"internal/storage/pg", "internal/core/pgtype", "pkg/concern/...", "pkg/storage", "pkg/storage/column",

@@ -41,7 +41,7 @@ func (v versions) kafkaCalls() []call {
 // postgresCalls returns the tests whose results depend on the version of PostgreSQL, or of both servers.
 func (v versions) postgresCalls() []call {
 	return v.require(
-		short("internal/storage/...", "internal/core/pgtype", "internal/core/sink", "pkg/storage/...", "internal/tool/importer").
+		short("internal/storage/...", "internal/core/pgtype", "internal/core/storageapi", "pkg/storage/...", "internal/tool/importer").
 			without("internal/storage/history").skip(dumpTests).onKafka(),
 		plain("test/e2e").only("^TestServers(CommandLine|KillUnderLoad|DatabaseKill|Zombie)$").onKafka(),
 	)

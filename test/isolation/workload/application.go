@@ -10,7 +10,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -149,12 +149,12 @@ type site struct {
 	LogRouting bool
 }
 
-// Route implements protocol.Router.
+// Route implements txnstate.Router.
 func (s site) Route(name, key string) (string, int32, error) {
-	return s.topic(name, "process"), record.NoPartitionKey.Partition(key, s.Partitions), nil
+	return s.topic(name, "process"), logrecord.NoPartitionKey.Partition(key, s.Partitions), nil
 }
 
-// IdempotencyCoordinator implements protocol.Router.
+// IdempotencyCoordinator implements txnstate.Router.
 func (s site) IdempotencyCoordinator() string { return concerns[0] }
 
 func (s site) topic(name, kind string) string { return s.Prefix + "." + name + "." + kind }
@@ -179,8 +179,8 @@ func (s site) processor(log kafka.Config) processor.Config {
 		Functions: functions(), Loader: emptyDatabase{}, Workers: s.Workers, SessionTimeout: s.Session,
 		SlotTopic: s.slots, Logger: log.Logger,
 		// There are fewer journal partitions than workers can be, so some workers share one.
-		Journal: func(_ string, partition int32) record.TopicPartition {
-			return record.TopicPartition{Topic: s.journals(), Partition: partition % journalPartitions}
+		Journal: func(_ string, partition int32) logrecord.TopicPartition {
+			return logrecord.TopicPartition{Topic: s.journals(), Partition: partition % journalPartitions}
 		},
 		LogRouting: func() bool { return s.LogRouting },
 		// Keep this limit low, so that processors often replace the records of a state partition with a snapshot.

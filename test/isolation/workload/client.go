@@ -11,8 +11,8 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -48,7 +48,7 @@ type client struct {
 	mix      Mix
 	rng      *rand.Rand
 	keys     *keys
-	txns     *txnclient.Client
+	txns     *txnsubmit.Client
 	recorder *isolation.Recorder
 }
 
@@ -264,7 +264,7 @@ func (c *client) do(ctx context.Context, steps []isolation.Step, refuse *isolati
 // call runs steps as one transaction. A single step runs without a function.
 func (c *client) call(ctx context.Context, steps []txn.Step) ([]*rkcyv1.StepResult, error) {
 	if len(steps) > 1 {
-		list, err := txn.Do(ctx, c.txns, function.List(steps...))
+		list, err := txn.Do(ctx, c.txns, txnfunc.List(steps...))
 		return list.GetResults(), err
 	}
 	result, err := c.txns.Run(ctx, steps[0])

@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -16,12 +16,12 @@ type emptyDatabase struct{}
 // number. This workload runs no storage worker, so the database never advances and Require does nothing.
 func (emptyDatabase) Require(uint64) {}
 
-func (emptyDatabase) LoadDeleted(context.Context, string) (record.DeletedVersions, error) {
-	return record.DeletedVersions{}, nil
+func (emptyDatabase) LoadDeleted(context.Context, string) (logrecord.DeletedVersions, error) {
+	return logrecord.DeletedVersions{}, nil
 }
 
 // LoadWithDeleted implements processor.Loader.
-func (emptyDatabase) LoadWithDeleted(context.Context, string, []string, record.DeletedVersions) (map[string]*rkcyv1.Instance, error) {
+func (emptyDatabase) LoadWithDeleted(context.Context, string, []string, logrecord.DeletedVersions) (map[string]*rkcyv1.Instance, error) {
 	return nil, nil
 }
 
@@ -36,11 +36,11 @@ func (emptyDatabase) ScanKeys(context.Context, uint32, int32, time.Duration, fun
 }
 
 // LoadCalls implements processor.CallLoader.
-func (emptyDatabase) LoadCalls(context.Context, protocol.CallQuery) ([]protocol.StoredCall, error) {
+func (emptyDatabase) LoadCalls(context.Context, txnstate.CallQuery) ([]txnstate.StoredCall, error) {
 	return nil, nil
 }
 
 // CallTotals implements processor.CallLoader.
-func (emptyDatabase) CallTotals(context.Context) (map[string]protocol.CallTotals, error) {
-	return map[string]protocol.CallTotals{}, nil
+func (emptyDatabase) CallTotals(context.Context) (map[string]txnstate.CallTotals, error) {
+	return map[string]txnstate.CallTotals{}, nil
 }

@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/test/isolation"
@@ -31,7 +31,7 @@ func isLazy(o isolation.Object) bool { return strings.HasPrefix(o.Key, lazyPrefi
 // keys tracks the small set of "hot" instances that the clients currently access. It is safe for
 // concurrent use.
 type keys struct {
-	client *txnclient.Client
+	client *txnsubmit.Client
 
 	mu    sync.Mutex
 	spots map[string][]*spot // by Concern
@@ -50,7 +50,7 @@ type spot struct {
 	renewal sync.Mutex
 }
 
-func newKeys(ctx context.Context, client *txnclient.Client, perConcern int) (*keys, error) {
+func newKeys(ctx context.Context, client *txnsubmit.Client, perConcern int) (*keys, error) {
 	k := &keys{client: client, spots: map[string][]*spot{}, conditional: map[int64]bool{}}
 	k.renew(&k.lazy, listB, lazyPrefix)
 	k.renew(&k.ranged, element, "range")

@@ -7,7 +7,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/test/isolation"
@@ -87,9 +87,9 @@ func interpreterFunction() txn.Function {
 	})
 }
 
-func functions() function.Set {
+func functions() txnfunc.Set {
 	f := interpreterFunction()
-	return function.Set{f.Name: &f}
+	return txnfunc.Set{f.Name: &f}
 }
 
 // interpreter is one run of a program. It asks for results as late as possible, so that several calls are outstanding.

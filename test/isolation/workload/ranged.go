@@ -7,7 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/model"
+	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -42,7 +42,7 @@ func definitions() (all []concern.Definition) {
 		list, _, _ := strings.Cut(d.KeyOf(m), "/")
 		return list
 	}}}
-	return append(all, d, model.IndexConcern(d.Indexes[0], d))
+	return append(all, d, datamodel.IndexConcern(d.Indexes[0], d))
 }
 
 // accessRanged makes a step on a ranged list, and sets its result.

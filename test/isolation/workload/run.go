@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 	"github.com/rocketcycle/rocketcycle/test/isolation"
@@ -164,7 +164,7 @@ func Run(ctx context.Context, cfg Config) (h isolation.History, stats Stats, err
 }
 
 // readAll reads the final value of every instance.
-func readAll(ctx context.Context, cfg Config, keys *keys, txns *txnclient.Client, recorder *isolation.Recorder) error {
+func readAll(ctx context.Context, cfg Config, keys *keys, txns *txnsubmit.Client, recorder *isolation.Recorder) error {
 	var g errgroup.Group
 	g.SetLimit(8)
 	for i, o := range keys.objects() {
@@ -185,13 +185,13 @@ func readAll(ctx context.Context, cfg Config, keys *keys, txns *txnclient.Client
 }
 
 // connect returns a transaction client and a function that closes it.
-func connect(ctx context.Context, cfg Config, s site) (*txnclient.Client, func(), error) {
+func connect(ctx context.Context, cfg Config, s site) (*txnsubmit.Client, func(), error) {
 	log, err := kafka.NewProducer(cfg.Stream)
 	if err != nil {
 		return nil, nil, err
 	}
-	producer := txnclient.NewAggregator(log, nil)
-	client, err := txnclient.New(txnclient.Config{Router: s, Queue: producer, EdgeID: cfg.Seed + 1, DefaultTimeout: txnTimeout})
+	producer := txnsubmit.NewAggregator(log, nil)
+	client, err := txnsubmit.New(txnsubmit.Config{Router: s, Queue: producer, EdgeID: cfg.Seed + 1, DefaultTimeout: txnTimeout})
 	if err != nil {
 		producer.Close()
 		return nil, nil, err
@@ -208,7 +208,7 @@ func connect(ctx context.Context, cfg Config, s site) (*txnclient.Client, func()
 		// Retry in a loop, because a new topic may have no leader yet.
 		next, once := int64(0), sync.OnceFunc(func() { close(started) })
 		for follow.Err() == nil {
-			err := reader.Follow(follow, record.TopicPartition{Topic: s.responses()}, next, once, func(r record.Record) {
+			err := reader.Follow(follow, logrecord.TopicPartition{Topic: s.responses()}, next, once, func(r logrecord.Record) {
 				next = r.Next()
 				if err := client.Deliver(r.Value); err != nil {
 					cfg.Stream.Logger.Error("workload", "error", err)

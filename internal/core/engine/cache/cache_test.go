@@ -10,7 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/invariant"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -19,7 +19,7 @@ func instance(version uint64) *rkcyv1.Instance {
 	return &rkcyv1.Instance{Value: make([]byte, 100), Version: version}
 }
 
-func newTable() *Table { return NewTable(record.TopicPartition{Topic: "t"}) }
+func newTable() *Table { return NewTable(logrecord.TopicPartition{Topic: "t"}) }
 
 // wantKeys checks the keys in memory, and that the sizes of the cache match its entries.
 func wantKeys(t *testing.T, c *Cache, tables []*Table, want string) {

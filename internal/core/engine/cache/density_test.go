@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
 func numberedKey(n int) string { return fmt.Sprintf("%05d", n) }
@@ -14,7 +14,7 @@ func rowBytes(n int) int64 { return int64(n) * SizeOf(numberedKey(0), instance(1
 
 // preloadedTable attaches a table of a new Concern, and preloads as many of its rows as it finds room for.
 func preloadedTable(c *Cache, rows int) *Table {
-	t := NewTable(record.TopicPartition{Topic: fmt.Sprint(len(c.tables))})
+	t := NewTable(logrecord.TopicPartition{Topic: fmt.Sprint(len(c.tables))})
 	c.Attach(t)
 	fill(t, rows)
 	return t

@@ -6,14 +6,14 @@ import (
 	"slices"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/invariant"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // Table holds the cached instances of one partition.
 type Table struct {
-	partition record.TopicPartition
+	partition logrecord.TopicPartition
 	cache     *Cache
 	// clockBase is the time, by the cache's clock, at which the table was attached.
 	clockBase uint64
@@ -57,7 +57,7 @@ type write struct {
 
 // NewTable returns an empty table. Until it is attached to a Cache, it has no size limit and can be
 // filled on a goroutine other than the engine's.
-func NewTable(partition record.TopicPartition) *Table {
+func NewTable(partition logrecord.TopicPartition) *Table {
 	t := &Table{
 		partition: partition, seed: maphash.MakeSeed(),
 		pendingPins: map[string]bool{}, retained: map[string]int{},

@@ -2,7 +2,7 @@ package driver
 
 import (
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -10,7 +10,7 @@ import (
 )
 
 // Accepted work is a transaction that the platform has promised to run, although no caller waits
-// for it or would retry it (see protocol.IsAccepted). Its driver therefore retries it, using
+// for it or would retry it (see txnstate.IsAccepted). Its driver therefore retries it, using
 // timers, for as long as an outage lasts. Its deadline applies to each attempt separately, and an
 // attempt that misses it doubles the timeout of the next.
 
@@ -30,13 +30,13 @@ func RetryTime(nowMs int64, n uint32) int64 {
 
 // MayRetry reports whether v is retried after a Transient failure with the given error.
 func MayRetry(v *rkcyv1.Visit, err *txn.Error) bool {
-	return protocol.IsAccepted(v) && protocol.MayRunAgain(protocol.ErrorToProto(err))
+	return txnstate.IsAccepted(v) && txnstate.MayRunAgain(txnstate.ErrorToProto(err))
 }
 
 // GiveUp must be called before a failure ends or undoes the transaction of v. If that is accepted work, and the failure is
 // the platform's, GiveUp writes a dead letter, because nobody may ever ask for the outcome.
 func GiveUp(p Partition, v *rkcyv1.Visit, cause Cause, err *txn.Error) {
-	if protocol.IsAccepted(v) && isPlatformFailure(cause, err) {
+	if txnstate.IsAccepted(v) && isPlatformFailure(cause, err) {
 		p.DeadLetter(v, err.Message)
 	}
 }
@@ -73,13 +73,13 @@ func StartAt(v *rkcyv1.Visit, ms int64) {
 // deadline by nowMs, the retry gets twice that attempt's timeout, up to txn.MaxTimeout. Without the doubling, work that
 // always takes longer than its timeout would be retried forever.
 func RetryAt(v *rkcyv1.Visit, ms, nowMs int64) {
-	t, late := v.GetTxn(), protocol.DeadlineMs(v) < nowMs
+	t, late := v.GetTxn(), txnstate.DeadlineMs(v) < nowMs
 	StartAt(v, ms)
 	timeoutMs := t.GetDeadlineMs() - t.GetNotBeforeMs()
 	if late {
 		timeoutMs = min(2*timeoutMs, quantity.CeilMs(txn.MaxTimeout))
 	}
-	t.DeadlineMs = max(t.GetDeadlineMs(), t.GetNotBeforeMs()+max(timeoutMs, quantity.CeilMs(protocol.DefaultTimeout)))
+	t.DeadlineMs = max(t.GetDeadlineMs(), t.GetNotBeforeMs()+max(timeoutMs, quantity.CeilMs(txnstate.DefaultTimeout)))
 }
 
 // AwaitUpgrade turns an Outdated or Diverged failure into a Transient or Rejected one. Accepted work is retried,
@@ -87,7 +87,7 @@ func RetryAt(v *rkcyv1.Visit, ms, nowMs int64) {
 // without limit, because a rollback can last days, but is dead-lettered if its function keeps diverging.
 func AwaitUpgrade(p Partition, v *rkcyv1.Visit, cause Cause, err *txn.Error) (Cause, *txn.Error) {
 	switch {
-	case !protocol.IsAccepted(v): // its caller gets the error, and can retry
+	case !txnstate.IsAccepted(v): // its caller gets the error, and can retry
 	case (cause == Outdated || v.GetMismatches() < MaxUpgradeTries) && !p.Env().Strict: // a unit test has no upgrade to wait for
 		return Transient, txn.Errorf(errcode.Aborted, "%s", err.Message) // with a code that MayRetry accepts
 	default:

@@ -1,6 +1,6 @@
 // Package driver defines the boundary between the engine and the logic that strings atomic units together.
 //
-// The engine runs units (see protocol.Unit) and keeps timers. When a unit ends or fails, or a timer is due, it asks the
+// The engine runs units (see txnstate.Unit) and keeps timers. When a unit ends or fails, or a timer is due, it asks the
 // transaction's Driver what follows. The driver updates the visit, and answers with a Next, which the engine carries
 // out. A driver never runs a visit itself, and keeps no state outside the visit and its timer, so the engine's
 // takeover restores it too.
@@ -14,9 +14,9 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/timers"
-	"github.com/rocketcycle/rocketcycle/internal/core/function"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -61,8 +61,8 @@ type Sequencer interface {
 
 	// Replay runs the function that chooses the next units. The engine calls it under its watchdog, and passes the
 	// outcome to Replayed, unless the function has panicked, has diverged or is invalid.
-	Replay(v *rkcyv1.Visit, functions function.Set) function.Outcome
-	Replayed(p Partition, v *rkcyv1.Visit, out function.Outcome) Next
+	Replay(v *rkcyv1.Visit, functions txnfunc.Set) txnfunc.Outcome
+	Replayed(p Partition, v *rkcyv1.Visit, out txnfunc.Outcome) Next
 	// Returned is called with the result of a call; see Partition.StartCall.
 	Returned(p Partition, r *CallResult) Next
 	// Retry is called with an operator's request for a timer that is stuck.
@@ -116,7 +116,7 @@ type Env struct {
 	// Strict is the value of engine.Config.StrictReplay, and Config that of engine.Input.Config.
 	Strict bool
 	Config any
-	Router protocol.Router
+	Router txnstate.Router
 	Logger *slog.Logger
 }
 
@@ -133,7 +133,7 @@ type Call struct {
 	Request any
 	Timer   *timers.Timer
 	// Partition is set by StartCall.
-	Partition record.TopicPartition
+	Partition logrecord.TopicPartition
 	// Recorded is set by StartCall if the engine looks for the cause of repeated crashes. It then runs only a few calls
 	// at a time, and all else slowly, until the calls that it has inherited have returned.
 	Recorded bool

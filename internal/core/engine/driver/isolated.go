@@ -2,7 +2,7 @@ package driver
 
 import (
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/timers"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -16,7 +16,7 @@ func (Isolated) Begin(_ Partition, v *rkcyv1.Visit) Next { return Next{Do: Run, 
 
 // Committed implements Driver.
 func (Isolated) Committed(p Partition, v *rkcyv1.Visit, result *rkcyv1.StepResult, _ []SentMarker) Next {
-	return Next{Do: End, Visit: v, Response: protocol.Success(p.Scratch(), v, result)}
+	return Next{Do: End, Visit: v, Response: txnstate.Success(p.Scratch(), v, result)}
 }
 
 // Failed implements Driver.
@@ -27,9 +27,9 @@ func (Isolated) Failed(p Partition, v *rkcyv1.Visit, cause Cause, err *txn.Error
 	// A caller who waits decides about a retry. Only accepted work is retried here, and only if the cause can pass.
 	if cause != Transient || !MayRetry(v, err) {
 		GiveUp(p, v, cause, err)
-		return Next{Do: Abort, Visit: v, Response: protocol.Failure(v, err)}
+		return Next{Do: Abort, Visit: v, Response: txnstate.Failure(v, err)}
 	}
-	next, nowMs := protocol.Restart(v), p.Env().NowMs
+	next, nowMs := txnstate.Restart(v), p.Env().NowMs
 	RetryAt(next, RetryTime(nowMs, v.GetAttempt()), nowMs)
 	return Next{Do: Forward, Visit: next} // its first visit then waits in a timer
 }
@@ -43,7 +43,7 @@ func (Isolated) Due(p Partition, t *timers.Timer) Next {
 // Cancel implements Driver.
 func (Isolated) Cancel(p Partition, t *timers.Timer) Next {
 	p.Timers().Remove(t)
-	return Failure(t.Visit, Rejected, protocol.ErrCancelled(t.Visit))
+	return Failure(t.Visit, Rejected, txnstate.ErrCancelled(t.Visit))
 }
 
 // Cancellable implements Rules.
@@ -55,7 +55,7 @@ func (Isolated) SizeLimit(_ *rkcyv1.Visit, recordBytes int) int { return recordB
 // CheckResult implements Rules. The result becomes the response.
 func (Isolated) CheckResult(_ *rkcyv1.Visit, result *rkcyv1.StepResult, recordBytes int) *txn.Error {
 	if n := len(result.GetValue()); n > recordBytes {
-		return protocol.ErrTooLarge("response", n, recordBytes)
+		return txnstate.ErrTooLarge("response", n, recordBytes)
 	}
 	return nil
 }
@@ -67,5 +67,5 @@ func (Isolated) Disposition(*rkcyv1.Visit) rkcyv1.Disposition {
 
 // Classify implements Rules. The pause before a retry of accepted work is exempt from the limit.
 func (Isolated) Classify(t *timers.Timer, _ bool) {
-	t.Exempt = protocol.IsAccepted(t.Visit) && (t.Visit.GetAttempt() > 1 || t.Visit.GetTries() > 0)
+	t.Exempt = txnstate.IsAccepted(t.Visit) && (t.Visit.GetAttempt() > 1 || t.Visit.GetTries() > 0)
 }

@@ -6,7 +6,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/timers"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -19,7 +19,7 @@ type Scheduled struct{ Isolated }
 
 // Due implements Driver.
 func (d Scheduled) Due(p Partition, t *timers.Timer) Next {
-	if !protocol.IsHolder(t.Visit) { // the pause before a retry of a call that has started
+	if !txnstate.IsHolder(t.Visit) { // the pause before a retry of a call that has started
 		return d.Isolated.Due(p, t)
 	}
 	// A saga cannot be evicted like its holder, so a flood of them waits here.
@@ -34,7 +34,7 @@ func (d Scheduled) Due(p Partition, t *timers.Timer) Next {
 func start(p Partition, t *timers.Timer) *rkcyv1.Visit {
 	v := p.Timers().Start(t)
 	call, s := v.GetTxn(), v.GetTxn().GetScheduled()
-	v.Visit, v.Target = 0, protocol.Place(s.GetConcern(), s.GetKey())
+	v.Visit, v.Target = 0, txnstate.Place(s.GetConcern(), s.GetKey())
 	// Its age counts from its start, or its locks would be reported as overdue at once.
 	call.SubmitTimeMs = min(call.GetNotBeforeMs(), p.Env().NowMs)
 	return v
@@ -53,7 +53,7 @@ func (d Scheduled) Cancel(p Partition, t *timers.Timer) Next {
 	} else {
 		v = d.Isolated.Due(p, t).Visit
 	}
-	return Failure(v, Rejected, protocol.ErrCancelled(v))
+	return Failure(v, Rejected, txnstate.ErrCancelled(v))
 }
 
 // Cancellable implements Rules.
@@ -67,7 +67,7 @@ func (d Scheduled) Failed(p Partition, v *rkcyv1.Visit, cause Cause, err *txn.Er
 		cause, err = AwaitUpgrade(p, v, cause, err)
 	}
 	switch {
-	case cause == Transient && MayRetry(v, err), cause == Refused && protocol.OnlyClaims(v): // the latter has lost its name
+	case cause == Transient && MayRetry(v, err), cause == Refused && txnstate.OnlyClaims(v): // the latter has lost its name
 		return d.Isolated.Failed(p, v, cause, err)
 	case v.GetTxn().GetScheduled().GetFailure() != nil: // the claim must not be given up
 		return d.Isolated.Failed(p, v, Transient, txn.Errorf(errcode.Unavailable, "%s", err.Message))
@@ -75,30 +75,30 @@ func (d Scheduled) Failed(p Partition, v *rkcyv1.Visit, cause Cause, err *txn.Er
 	// The call has failed for good. One more attempt claims its name, or its holder would block the later calls of the
 	// instance.
 	t := codec.Clone(v.GetTxn())
-	t.Scheduled.Failure, t.Scheduled.Cancelled = protocol.ErrorToProto(err), cause == Rejected && err.Code == errcode.Cancelled
-	next := &rkcyv1.Visit{Txn: t, Attempt: v.GetAttempt() + 1, Target: protocol.Placement(v)}
+	t.Scheduled.Failure, t.Scheduled.Cancelled = txnstate.ErrorToProto(err), cause == Rejected && err.Code == errcode.Cancelled
+	next := &rkcyv1.Visit{Txn: t, Attempt: v.GetAttempt() + 1, Target: txnstate.Placement(v)}
 	// A cancelled call need not wait for its start time.
 	t.NotBeforeMs, t.EffectiveTimeMs = t.GetSubmitTimeMs(), min(t.GetEffectiveTimeMs(), p.Env().NowMs)
-	t.DeadlineMs = max(t.GetSubmitTimeMs(), t.GetEffectiveTimeMs()) + quantity.CeilMs(protocol.DefaultTimeout)
+	t.DeadlineMs = max(t.GetSubmitTimeMs(), t.GetEffectiveTimeMs()) + quantity.CeilMs(txnstate.DefaultTimeout)
 	return Next{Do: Forward, Visit: next}
 }
 
 // Committed implements Driver.
 func (d Scheduled) Committed(p Partition, v *rkcyv1.Visit, result *rkcyv1.StepResult, _ []SentMarker) Next {
 	s := v.GetTxn().GetScheduled()
-	if failure := protocol.ErrorFromProto(s.GetFailure()); failure != nil {
+	if failure := txnstate.ErrorFromProto(s.GetFailure()); failure != nil {
 		// Only the claim has committed, so the call ends with its earlier failure.
 		if !s.GetCancelled() { // a cancellation is intended, so it needs no dead letter
 			whole := *failure
-			whole.Message = protocol.StaffMessage(s.GetFailure())
-			p.DeadLetter(protocol.Unscheduled(v), fmt.Sprintf("%s %q of %s %q failed: %v",
+			whole.Message = txnstate.StaffMessage(s.GetFailure())
+			p.DeadLetter(txnstate.Unscheduled(v), fmt.Sprintf("%s %q of %s %q failed: %v",
 				FailedCall, s.GetName(), s.GetConcern(), s.GetKey(), &whole))
 		}
-		return Next{Do: End, Visit: v, Response: protocol.Failure(v, failure)}
+		return Next{Do: End, Visit: v, Response: txnstate.Failure(v, failure)}
 	}
 	if s.GetSaga() { // a delayed saga is pending from this commit on. It needs another id, because this one has a tombstone
-		saga := protocol.Unscheduled(v)
-		id, secret := protocol.Derive(v, "saga")
+		saga := txnstate.Unscheduled(v)
+		id, secret := txnstate.Derive(v, "saga")
 		saga.Txn.Id, saga.Txn.Secret = id[:], secret
 		p.Suspend(&timers.Timer{Visit: saga, DueMs: saga.GetTxn().GetNotBeforeMs()})
 	}

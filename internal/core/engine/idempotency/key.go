@@ -7,7 +7,7 @@ import (
 
 	"github.com/google/uuid"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
 // A Digest identifies a key. It is a cryptographic hash, so a caller cannot
@@ -40,7 +40,7 @@ func Timestamp(key string) (ms int64, ok bool) {
 	if len(key) < size { // too short with or without a prefix, which saves splitting it
 		return 0, false
 	}
-	_, key = record.SplitIdempotencyKey(key)
+	_, key = logrecord.SplitIdempotencyKey(key)
 	if len(key) < size {
 		return 0, false
 	}

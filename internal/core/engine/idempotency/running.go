@@ -8,7 +8,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/statelog"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -21,7 +21,7 @@ const maxFreeRecords = 256
 // Running holds the idempotency records of the unfinished transactions that a partition
 // coordinates, and writes them to the state log. Records must not be modified once they are added.
 type Running struct {
-	partition record.TopicPartition
+	partition logrecord.TopicPartition
 	log       *statelog.Log
 	byKey     map[string]*runningRecord
 	bytes     int64
@@ -45,7 +45,7 @@ type runningRecord struct {
 }
 
 // NewRunning returns an empty set.
-func NewRunning(partition record.TopicPartition, log *statelog.Log) *Running {
+func NewRunning(partition logrecord.TopicPartition, log *statelog.Log) *Running {
 	return &Running{partition: partition, log: log, byKey: map[string]*runningRecord{}}
 }
 

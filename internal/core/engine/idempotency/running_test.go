@@ -6,13 +6,13 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/statelog"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 func TestRunningRecordIsSavedOnlyIfItOutlivesItsBatch(t *testing.T) {
-	log := statelog.New(record.TopicPartition{})
-	r := NewRunning(record.TopicPartition{}, log)
+	log := statelog.New(logrecord.TopicPartition{})
+	r := NewRunning(logrecord.TopicPartition{}, log)
 	for _, key := range []string{"short", "long"} {
 		r.Begin(&rkcyv1.IdempotencyRecord{Key: key}, DigestOf(key))
 	}
@@ -25,7 +25,7 @@ func TestRunningRecordIsSavedOnlyIfItOutlivesItsBatch(t *testing.T) {
 	}
 	r.Replace(&rkcyv1.IdempotencyRecord{Key: "long", Accepted: true})
 
-	next := NewRunning(record.TopicPartition{}, log)
+	next := NewRunning(logrecord.TopicPartition{}, log)
 	next.Restore(log.Get(stateKey("long")).GetIdempotencyRecord())
 	if !next.Find("long").GetAccepted() {
 		t.Errorf("restored %v, want the replaced record", next.Find("long"))
@@ -37,7 +37,7 @@ func TestRunningRecordIsSavedOnlyIfItOutlivesItsBatch(t *testing.T) {
 }
 
 func TestKeyRunsAtMostOnce(t *testing.T) {
-	r := NewRunning(record.TopicPartition{}, statelog.New(record.TopicPartition{}))
+	r := NewRunning(logrecord.TopicPartition{}, statelog.New(logrecord.TopicPartition{}))
 	begin := func() { r.Begin(&rkcyv1.IdempotencyRecord{Key: "k"}, DigestOf("k")) }
 	if invariant.Catch(func() { r.End("k") }) == nil {
 		t.Error("End without Begin violates no invariant")

@@ -8,13 +8,13 @@ package invariant
 import (
 	"fmt"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
 // Violation is the error for an invariant that does not hold.
 type Violation struct {
 	// Partition is the process partition whose state is inconsistent.
-	Partition record.TopicPartition
+	Partition logrecord.TopicPartition
 	// Message describes the inconsistency.
 	Message string
 }
@@ -25,7 +25,7 @@ func (v *Violation) Error() string {
 
 // Fail panics with a *Violation. Callers test the condition themselves, so that the arguments are
 // evaluated only on failure.
-func Fail(tp record.TopicPartition, format string, args ...any) {
+func Fail(tp logrecord.TopicPartition, format string, args ...any) {
 	panic(&Violation{tp, fmt.Sprintf(format, args...)})
 }
 

@@ -4,12 +4,12 @@ import (
 	"fmt"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/locktable"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
 func ExampleQueue() {
-	older, younger := protocol.Age{SubmitMs: 1}, protocol.Age{SubmitMs: 2, ID: txn.ID{1}}
+	older, younger := txnstate.Age{SubmitMs: 1}, txnstate.Age{SubmitMs: 2, ID: txn.ID{1}}
 	var q locktable.Queue[string]
 	q.Grant(locktable.Request{Age: younger, Write: true})
 	r := locktable.Request{Age: older, Write: true, HoldsOther: true}

@@ -3,12 +3,12 @@ package locktable
 import (
 	"slices"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 )
 
 // Request asks for the lock on one instance.
 type Request struct {
-	Age protocol.Age
+	Age txnstate.Age
 	// Write asks for an exclusive lock instead of a shared one.
 	Write bool
 	// HoldsOther is set if the transaction already has a lock, here or elsewhere.
@@ -118,7 +118,7 @@ func (r Request) overtakes(w Request) bool {
 }
 
 // Release removes an attempt from the holders, and reports whether it held the lock.
-func (q *Queue[W]) Release(age protocol.Age) bool {
+func (q *Queue[W]) Release(age txnstate.Age) bool {
 	n := len(q.holders)
 	q.holders = slices.DeleteFunc(q.holders, func(h Request) bool { return h.Age == age })
 	return len(q.holders) != n
@@ -160,7 +160,7 @@ func (q *Queue[W]) Empty() bool { return len(q.holders) == 0 && len(q.waiters) =
 // Held reports whether there are holders.
 func (q *Queue[W]) Held() bool { return len(q.holders) > 0 }
 
-func (q *Queue[W]) holds(age protocol.Age) bool {
+func (q *Queue[W]) holds(age txnstate.Age) bool {
 	return slices.ContainsFunc(q.holders, func(h Request) bool { return h.Age == age })
 }
 

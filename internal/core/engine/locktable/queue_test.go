@@ -7,11 +7,11 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-func age(n int) protocol.Age { return protocol.Age{SubmitMs: int64(n), ID: txn.ID{15: byte(n)}} }
+func age(n int) txnstate.Age { return txnstate.Age{SubmitMs: int64(n), ID: txn.ID{15: byte(n)}} }
 
 // request parses a notation such as "3w+", which means a write ("w") by the transaction of age 3
 // that already holds another lock ("+"). "r" means a read, and "s" a senior request.
@@ -37,11 +37,11 @@ func queue(holders, waiters string) *Queue[string] {
 }
 
 func TestAgeOrder(t *testing.T) {
-	a, b := protocol.Age{SubmitMs: 1, ID: txn.ID{1}}, protocol.Age{SubmitMs: 1, ID: txn.ID{2}}
+	a, b := txnstate.Age{SubmitMs: 1, ID: txn.ID{1}}, txnstate.Age{SubmitMs: 1, ID: txn.ID{2}}
 	if !a.Older(b) || b.Older(a) || a.Older(a) {
 		t.Error("within one millisecond, the id must decide strictly")
 	}
-	if c := (protocol.Age{SubmitMs: 0, ID: txn.ID{9}}); !c.Older(a) || a.Older(c) {
+	if c := (txnstate.Age{SubmitMs: 0, ID: txn.ID{9}}); !c.Older(a) || a.Older(c) {
 		t.Error("the submission time must take precedence over the id")
 	}
 }
@@ -143,7 +143,7 @@ type naiveQueue struct {
 	waiters []Request
 }
 
-func (n *naiveQueue) blockers(r Request, queued bool) (out []protocol.Age) {
+func (n *naiveQueue) blockers(r Request, queued bool) (out []txnstate.Age) {
 	for _, h := range n.holders {
 		if h.Age != r.Age && (queued || h.Write || r.Write) {
 			out = append(out, h.Age)
@@ -164,7 +164,7 @@ func (n *naiveQueue) ask(r Request) Decision {
 	switch {
 	case len(blockers) == 0:
 		return Granted
-	case r.HoldsOther && slices.ContainsFunc(blockers, func(a protocol.Age) bool { return a.Older(r.Age) }):
+	case r.HoldsOther && slices.ContainsFunc(blockers, func(a txnstate.Age) bool { return a.Older(r.Age) }):
 		return Die
 	}
 	return Wait

@@ -3,7 +3,7 @@ package locktable
 import (
 	"slices"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
@@ -28,7 +28,7 @@ type restartQueue struct {
 // turn is the permission of a transaction to restart.
 type turn struct {
 	// age includes the attempt with which the turn began.
-	age       protocol.Age
+	age       txnstate.Age
 	expiresMs int64
 }
 
@@ -36,10 +36,10 @@ func (q *restartQueue) empty() bool { return len(q.placeholders) == 0 && len(q.t
 
 func (q *restartQueue) add(w *Waiter) {
 	// The next attempt will probably arrive as this one did, with other locks.
-	r := Request{Age: protocol.AgeOf(w.Visit), Write: w.Write, HoldsOther: true}
+	r := Request{Age: txnstate.AgeOf(w.Visit), Write: w.Write, HoldsOther: true}
 	// A transaction that has lost here again must not wait for its own turn.
 	q.turns = slices.DeleteFunc(q.turns, func(t turn) bool { return t.age.ID == r.Age.ID })
-	at, _ := slices.BinarySearchFunc(q.placeholders, r.Age, func(w Waiting[*Waiter], age protocol.Age) int {
+	at, _ := slices.BinarySearchFunc(q.placeholders, r.Age, func(w Waiting[*Waiter], age txnstate.Age) int {
 		return w.Age.Compare(age)
 	})
 	q.placeholders = slices.Insert(q.placeholders, at, Waiting[*Waiter]{r, w})

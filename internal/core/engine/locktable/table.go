@@ -18,8 +18,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/statelog"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -27,7 +27,7 @@ import (
 // Lock is the lock of one transaction on one instance.
 type Lock struct {
 	// Age includes the id and the attempt of the transaction.
-	Age protocol.Age
+	Age txnstate.Age
 	// Visit is the number of the visit that acquired the lock.
 	Visit uint32
 	Key   string
@@ -85,7 +85,7 @@ func (s *Entry) Ready() bool { return s.queue.Ready() || s.restarts.ready(&s.que
 
 // Table is the lock table of one partition.
 type Table struct {
-	partition record.TopicPartition
+	partition logrecord.TopicPartition
 	log       *statelog.Log
 	instances *cache.Table
 
@@ -104,7 +104,7 @@ type Table struct {
 }
 
 // New returns an empty table.
-func New(partition record.TopicPartition, log *statelog.Log, instances *cache.Table) *Table {
+func New(partition logrecord.TopicPartition, log *statelog.Log, instances *cache.Table) *Table {
 	return &Table{
 		partition: partition, log: log, instances: instances,
 		entries: map[string]*Entry{}, locks: map[txn.ID][]*Lock{}, expiryMs: math.MaxInt64,
@@ -135,7 +135,7 @@ func (t *Table) BytesOf(id txn.ID) int {
 }
 
 // Find returns the lock of an attempt on an instance, or nil.
-func (t *Table) Find(age protocol.Age, key string) *Lock {
+func (t *Table) Find(age txnstate.Age, key string) *Lock {
 	if t.entries[key] == nil {
 		return nil // avoids a search through thousands of locks of a large transaction
 	}
@@ -182,10 +182,10 @@ func (t *Table) Ask(v *rkcyv1.Visit, key string, write bool) Decision {
 
 func requestOf(v *rkcyv1.Visit, write bool) Request {
 	return Request{
-		Age: protocol.AgeOf(v), Write: write, HoldsOther: len(v.GetParticipants()) > 0,
+		Age: txnstate.AgeOf(v), Write: write, HoldsOther: len(v.GetParticipants()) > 0,
 		// Only a transaction that has restarted, or was forwarded here, can have spent time elsewhere.
 		Senior:     v.GetAttempt() > 1 || v.GetTarget() != nil,
-		SingleRead: !write && protocol.IsCommand(v),
+		SingleRead: !write && txnstate.IsCommand(v),
 	}
 }
 
@@ -198,10 +198,10 @@ func (t *Table) Conflicts(v *rkcyv1.Visit, key string, write bool) bool {
 // Acquire locks an instance for the attempt of v, or upgrades its lock. visit is the number of the visit to that
 // instance. change is nil if the visit has not changed it. The caller must then call Update.
 func (t *Table) Acquire(v *rkcyv1.Visit, visit uint32, key string, write bool, change *rkcyv1.Change) *Lock {
-	age := protocol.AgeOf(v)
+	age := txnstate.AgeOf(v)
 	l := t.Find(age, key)
 	if l == nil {
-		l = &Lock{Age: age, Visit: visit, Key: key, saga: !protocol.IsIsolated(v.GetTxn()), fresh: true}
+		l = &Lock{Age: age, Visit: visit, Key: key, saga: !txnstate.IsIsolated(v.GetTxn()), fresh: true}
 		t.add(l)
 		t.fresh = append(t.fresh, l)
 	}
@@ -241,7 +241,7 @@ func (t *Table) SaveFresh() {
 func (t *Table) Restore(r *rkcyv1.Lock, sizeOf func(key string, change *rkcyv1.Change) int) {
 	id := txn.ID(r.GetTxnId())
 	l := &Lock{
-		Age: protocol.Age{SubmitMs: r.GetSubmitTimeMs(), ID: id, Attempt: r.GetAttempt()}, Visit: r.GetVisit(), Key: r.GetKey(),
+		Age: txnstate.Age{SubmitMs: r.GetSubmitTimeMs(), ID: id, Attempt: r.GetAttempt()}, Visit: r.GetVisit(), Key: r.GetKey(),
 		Write: r.GetAccess() == rkcyv1.Access_ACCESS_WRITE, saga: r.GetSaga(),
 	}
 	if r.GetIntent() != nil || len(r.GetCalls()) > 0 { // otherwise the lock was taken for a read, or for a write that failed

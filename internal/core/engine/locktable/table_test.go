@@ -6,14 +6,14 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/statelog"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 func newTable() *Table {
-	var tp record.TopicPartition
+	var tp logrecord.TopicPartition
 	return New(tp, statelog.New(tp), cache.NewTable(tp))
 }
 
@@ -63,7 +63,7 @@ func TestAttemptsOfOneTransactionConflict(t *testing.T) {
 	table, next := newTable(), visit(1)
 	lock(table, 1, "a")
 	next.Attempt = 2
-	if table.Find(protocol.AgeOf(next), "a") != nil || table.Ask(next, "a", false) != Wait {
+	if table.Find(txnstate.AgeOf(next), "a") != nil || table.Ask(next, "a", false) != Wait {
 		t.Error("an attempt uses the lock of an earlier one")
 	}
 	next.Participants = []*rkcyv1.Participant{{}}
@@ -105,8 +105,8 @@ func TestWaitersExpireAreCancelledOrProceed(t *testing.T) {
 		t.Error("a paused Expire is not due again")
 	}
 	table.Expire(2500, func() bool { return false }, end)
-	table.Cancel(func(w *Waiter) bool { return protocol.AgeOf(w.Visit).ID == age(4).ID }, end)
-	if table.ExpiryMs() != protocol.WaitLimitMs(visit(3)) || table.Next(entry, 0) != nil {
+	table.Cancel(func(w *Waiter) bool { return txnstate.AgeOf(w.Visit).ID == age(4).ID }, end)
+	if table.ExpiryMs() != txnstate.WaitLimitMs(visit(3)) || table.Next(entry, 0) != nil {
 		t.Errorf("next expiry at %d, or a waiter passed the lock", table.ExpiryMs())
 	}
 	table.Release(age(9).ID, 1, releaseAll)

@@ -11,7 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/origin"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/statelog"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -67,7 +67,7 @@ func (t *Table) RestoreWaiter(w *Waiter) *Entry {
 	w.bytes = int64(codec.Size(w.Visit))
 	t.waiterBytes += w.bytes
 	s.waiterBytes += w.bytes
-	t.expiryMs = min(t.expiryMs, protocol.WaitLimitMs(w.Visit))
+	t.expiryMs = min(t.expiryMs, txnstate.WaitLimitMs(w.Visit))
 	return s
 }
 
@@ -120,14 +120,14 @@ func (s *Entry) waiters(yield func(*Waiter) bool) {
 // ExpiryMs returns a time in Unix ms before which Expire has nothing to do.
 func (t *Table) ExpiryMs() int64 { return t.expiryMs }
 
-// Expire removes the waiters whose protocol.WaitLimitMs is before nowMs, in order of arrival, and calls the end
+// Expire removes the waiters whose txnstate.WaitLimitMs is before nowMs, in order of arrival, and calls the end
 // callback for each. It stops early if the pause callback returns true. The caller must wake the
 // entries.
 func (t *Table) Expire(nowMs int64, pause func() bool, end func(*Waiter, *Entry)) {
 	t.expiryMs = math.MaxInt64
 	var late []*Waiter
 	for w := range t.Waiters() {
-		if deadline := protocol.WaitLimitMs(w.Visit); deadline < nowMs {
+		if deadline := txnstate.WaitLimitMs(w.Visit); deadline < nowMs {
 			late = append(late, w)
 		} else {
 			t.expiryMs = min(t.expiryMs, deadline)

@@ -10,7 +10,7 @@ package modelapi
 import (
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -58,7 +58,7 @@ type Call struct {
 	Indexes *Indexes
 	Limits  Limits
 	// Arena provides the memory for the Effect.
-	Arena *protocol.Arena
+	Arena *txnstate.Arena
 }
 
 // Indexes describes the indexes and unique fields that are not active; see docs/design/indexes.md#adding-and-dropping-indexes. It is
@@ -89,7 +89,7 @@ type Schedule interface {
 }
 
 // Pages gives a command further instances of its Concern, over which the state of its instance is spread. Their keys
-// begin with that instance's key and record.PageInfix. The pages that one call changes must fit Limits.Instance together.
+// begin with that instance's key and logrecord.PageInfix. The pages that one call changes must fit Limits.Instance together.
 type Pages interface {
 	// Open returns the working copy of a page, with the same kind of lock as the instance. It returns nil if the page
 	// has yet to be loaded, or is locked. The call then has no effect, whatever it returns, and is executed again later.
@@ -108,7 +108,7 @@ type Cache interface {
 
 // Limits holds the size limits of an Effect, in bytes.
 type Limits struct {
-	// Instance limits the new value, Events the events of one call, and Extras the result of protocol.ExtrasSize.
+	// Instance limits the new value, Events the events of one call, and Extras the result of txnstate.ExtrasSize.
 	Instance, Events, Extras int
 }
 
@@ -154,7 +154,7 @@ type Effect struct {
 	// Steps run before the next call of the transaction that depends on them. Each must have an Owner.
 	Steps []*rkcyv1.Step
 	// Deferred steps run once the function has returned. If Defers is set, they replace those of all earlier calls on
-	// the instance. Each must have an Owner, and must satisfy protocol.IsDeferred.
+	// the instance. Each must have an Owner, and must satisfy txnstate.IsDeferred.
 	Deferred []*rkcyv1.Step
 	Defers   bool
 }

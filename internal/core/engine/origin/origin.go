@@ -4,7 +4,7 @@ package origin
 import (
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -24,7 +24,7 @@ type Origin struct {
 }
 
 // Of returns the origin of the work for a record.
-func Of(r *record.Record) Origin {
+func Of(r *logrecord.Record) Origin {
 	o := Origin{Offset: r.Offset, Time: r.Time}
 	if len(r.Headers) == 0 {
 		return o
@@ -49,13 +49,13 @@ func (o *Origin) Follow(v *rkcyv1.Visit) {
 }
 
 // Headers returns the trace headers for a resulting record, or nil if there is no trace.
-func (o *Origin) Headers() []record.Header {
+func (o *Origin) Headers() []logrecord.Header {
 	if o.traceparent == "" {
 		return nil
 	}
-	out := []record.Header{{Key: txnctx.HeaderTraceparent, Value: []byte(o.traceparent)}}
+	out := []logrecord.Header{{Key: txnctx.HeaderTraceparent, Value: []byte(o.traceparent)}}
 	if o.tracestate != "" {
-		out = append(out, record.Header{Key: txnctx.HeaderTracestate, Value: []byte(o.tracestate)})
+		out = append(out, logrecord.Header{Key: txnctx.HeaderTracestate, Value: []byte(o.tracestate)})
 	}
 	return out
 }

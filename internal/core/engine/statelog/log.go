@@ -13,7 +13,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/invariant"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -25,7 +25,7 @@ type Emit func(key string, record *rkcyv1.StateRecord)
 
 // Log holds the state records of one partition. Records must not be modified once they are set.
 type Log struct {
-	partition record.TopicPartition
+	partition logrecord.TopicPartition
 	// live is the current set of records, including the changes of the batch being built.
 	live map[string]*rkcyv1.StateRecord
 	// journal and topic track the records that still have to be written to the journal and to the
@@ -80,7 +80,7 @@ func (s *stage) write(live map[string]*rkcyv1.StateRecord, emit Emit) {
 }
 
 // New returns an empty log for a process partition.
-func New(partition record.TopicPartition) *Log {
+func New(partition logrecord.TopicPartition) *Log {
 	return &Log{partition: partition, live: map[string]*rkcyv1.StateRecord{}, journal: newStage(), topic: newStage()}
 }
 

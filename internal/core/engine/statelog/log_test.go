@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/invariant"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -27,7 +27,7 @@ func emitted(write func(Emit)) string {
 }
 
 func TestShortLivedRecordsAreNotWritten(t *testing.T) {
-	l := New(record.TopicPartition{})
+	l := New(logrecord.TopicPartition{})
 	save := func(emit Emit) { l.Save(math.MaxInt, emit) }
 	want := func(write func(Emit), want string) {
 		t.Helper()
@@ -52,7 +52,7 @@ func TestShortLivedRecordsAreNotWritten(t *testing.T) {
 }
 
 func TestSnapshotReplacesObsoleteRecords(t *testing.T) {
-	l := New(record.TopicPartition{})
+	l := New(logrecord.TopicPartition{})
 	l.Set("a", value())
 	emitted(l.Flush)
 	for range 5 {
@@ -64,7 +64,7 @@ func TestSnapshotReplacesObsoleteRecords(t *testing.T) {
 }
 
 func TestReaderOrdersByVersionAndSurvivesTruncation(t *testing.T) {
-	l := New(record.TopicPartition{})
+	l := New(logrecord.TopicPartition{})
 	r := NewReader(l)
 	read := func(offset int64, key string, version uint64, record *rkcyv1.StateRecord, keys string, complete bool) {
 		t.Helper()

@@ -5,7 +5,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/statelog"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -16,7 +16,7 @@ import (
 type holder struct {
 	id    txn.ID
 	name  string
-	order protocol.CallOrder
+	order txnstate.CallOrder
 	// agendaIndex is the holder's place in the heap of its agenda, and evictableIndex that in stored.evictable, or -1.
 	agendaIndex, evictableIndex int
 }
@@ -40,12 +40,12 @@ type holders struct {
 const startedMs = math.MaxInt64
 
 func holderKey(id txn.ID) string {
-	return statelog.VisitKey(statelog.KindTimer, id, 1, protocol.HolderVisit)
+	return statelog.VisitKey(statelog.KindTimer, id, 1, txnstate.HolderVisit)
 }
 
 // NewHolder returns the holder of a scheduled call, with a value for Timer.Sequence.
 func NewHolder(call *rkcyv1.Transaction, sequence uint64) *Timer {
-	return &Timer{Sequence: sequence, Visit: protocol.HolderOf(call), Key: call.GetScheduled().GetKey(), DueMs: call.GetNotBeforeMs()}
+	return &Timer{Sequence: sequence, Visit: txnstate.HolderOf(call), Key: call.GetScheduled().GetKey(), DueMs: call.GetNotBeforeMs()}
 }
 
 // Holder returns the holder of the call to which an instance has given a name, or nil if that call is not in memory.
@@ -57,11 +57,11 @@ func (q *Queue) Calls() int { return len(q.holders.byName) }
 // CallBytes returns the memory of the holders.
 func (q *Queue) CallBytes() int64 { return q.holders.usage.bytes }
 
-// CheckQuota returns an error if the scheduled call t would take its end user beyond protocol.UserCallBytes. overQuota is the
+// CheckQuota returns an error if the scheduled call t would take its end user beyond txnstate.UserCallBytes. overQuota is the
 // set of quotas that have that much in the database. There is always room for a call that is no larger than one that it is
 // known to replace, so a recurring call can continue.
 func (q *Queue) CheckQuota(t *rkcyv1.Transaction, overQuota map[string]bool) *txn.Error {
-	user, growth := protocol.QuotaOf(t), protocol.CallBytes(t)
+	user, growth := txnstate.QuotaOf(t), txnstate.CallBytes(t)
 	// A call that replaces another user's frees none of this user's quota.
 	if old := q.Holder(t.GetScheduled().GetKey(), t.GetScheduled().GetName()); old != nil && old.user == user {
 		growth -= old.bytes
@@ -70,23 +70,23 @@ func (q *Queue) CheckQuota(t *rkcyv1.Transaction, overQuota map[string]bool) *tx
 		return nil
 	}
 	// Memory has the calls that the database's totals may still lack, and the database those that were evicted.
-	if q.holders.usage.byUser[user]+growth <= protocol.UserCallBytes && !overQuota[user] {
+	if q.holders.usage.byUser[user]+growth <= txnstate.UserCallBytes && !overQuota[user] {
 		return nil
 	}
 	return txn.Errorf(errcode.ResourceExhausted,
 		"the caller has %d MiB of scheduled calls in Concern %s, which is the limit of an end user; "+
 			"cancel some, or wait until they have run",
-		protocol.UserCallBytes>>20, t.GetScheduled().GetConcern())
+		txnstate.UserCallBytes>>20, t.GetScheduled().GetConcern())
 }
 
 func (q *Queue) addHolder(t *Timer) {
 	call := t.Visit.GetTxn()
-	h := &holder{id: t.ID(), name: call.GetScheduled().GetName(), order: protocol.OrderOf(call), evictableIndex: -1}
+	h := &holder{id: t.ID(), name: call.GetScheduled().GetName(), order: txnstate.OrderOf(call), evictableIndex: -1}
 	if other := q.Holder(t.Key, h.name); other != nil { // Replace removes the old holder first
 		invariant.Fail(q.partition, "the scheduled calls %s and %s of instance %q have the same name", other.ID(), h.id, t.Key)
 	}
-	t.holder, t.bytes = h, protocol.CallBytes(call)
-	t.user = protocol.QuotaOf(call)
+	t.holder, t.bytes = h, txnstate.CallBytes(call)
+	t.user = txnstate.QuotaOf(call)
 	q.holders.byName[t.callName()] = t
 	q.holders.usage.add(t.user, t.bytes)
 	if t.Started() { // by an earlier owner

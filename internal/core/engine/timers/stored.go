@@ -5,7 +5,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/sketch"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/statelog"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -18,7 +18,7 @@ import (
 //  3. The filter has the instance of every stored call before filterEnd.
 type stored struct {
 	// cursor and base are persisted; see rkcyv1.CallCursor.
-	cursor protocol.CallOrder
+	cursor txnstate.CallOrder
 	base   uint64
 
 	// unflushed maps each name whose last change the database may lack to the sequence number of that change.
@@ -34,7 +34,7 @@ type stored struct {
 	evictableBytes int64
 
 	filter    *sketch.BloomSet
-	filterEnd protocol.CallOrder
+	filterEnd txnstate.CallOrder
 	// blocked is the set of due holders that a stored call of their instance may precede.
 	blocked map[*Timer]struct{}
 }
@@ -52,7 +52,7 @@ const maxFilterKeys = 2_000_000
 
 func newStored() stored {
 	return stored{
-		cursor: protocol.LastCallOrder(), unflushed: map[callName]uint64{}, filter: &sketch.BloomSet{}, blocked: map[*Timer]struct{}{},
+		cursor: txnstate.LastCallOrder(), unflushed: map[callName]uint64{}, filter: &sketch.BloomSet{}, blocked: map[*Timer]struct{}{},
 	}
 }
 
@@ -82,17 +82,17 @@ func (s *stored) forget(t *Timer) {
 }
 
 // CursorRecord returns the state record with the key statelog.KeyCallCursor.
-func CursorRecord(cursor protocol.CallOrder, base uint64) *rkcyv1.StateRecord {
+func CursorRecord(cursor txnstate.CallOrder, base uint64) *rkcyv1.StateRecord {
 	c := &rkcyv1.CallCursor{DueMs: cursor.DueMs, Position: cursor.Position, Base: base}
 	return &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_CallCursor{CallCursor: c}}
 }
 
 // CursorOf returns the cursor in a state record, which may be nil.
-func CursorOf(c *rkcyv1.CallCursor) protocol.CallOrder {
+func CursorOf(c *rkcyv1.CallCursor) txnstate.CallOrder {
 	if c == nil {
-		return protocol.LastCallOrder()
+		return txnstate.LastCallOrder()
 	}
-	return protocol.CallOrder{DueMs: c.GetDueMs(), Position: c.GetPosition()}
+	return txnstate.CallOrder{DueMs: c.GetDueMs(), Position: c.GetPosition()}
 }
 
 // RestoreCursor restores the cursor from its state record.
@@ -102,15 +102,15 @@ func (q *Queue) RestoreCursor(c *rkcyv1.CallCursor) {
 }
 
 // Cursor returns the order before which all calls are in memory.
-func (q *Queue) Cursor() protocol.CallOrder { return q.stored.cursor }
+func (q *Queue) Cursor() txnstate.CallOrder { return q.stored.cursor }
 
 // Base returns rkcyv1.CallCursor.Base.
 func (q *Queue) Base() uint64 { return q.stored.base }
 
-func (q *Queue) setCursor(to protocol.CallOrder) {
+func (q *Queue) setCursor(to txnstate.CallOrder) {
 	s := &q.stored
 	s.cursor = to
-	if to == protocol.LastCallOrder() && s.base == 0 { // the default
+	if to == txnstate.LastCallOrder() && s.base == 0 { // the default
 		q.log.Set(statelog.KeyCallCursor, nil)
 		return
 	}
@@ -222,7 +222,7 @@ func (q *Queue) HasRoom(limit int64) bool {
 }
 
 // Supersedes reports whether a row must be ignored, because its name has a holder, or has changed.
-func (q *Queue) Supersedes(row protocol.StoredCall) bool {
+func (q *Queue) Supersedes(row txnstate.StoredCall) bool {
 	name := callName{row.Key, row.Name}
 	_, changed := q.stored.unflushed[name]
 	return changed || q.holders.byName[name] != nil
@@ -235,7 +235,7 @@ func (q *Queue) Load(t *Timer) {
 }
 
 // AdvanceCursor records that all stored calls before an order have been passed to Load.
-func (q *Queue) AdvanceCursor(to protocol.CallOrder) {
+func (q *Queue) AdvanceCursor(to txnstate.CallOrder) {
 	if q.stored.cursor.Before(to) { // a query that is shared with other partitions can end before this cursor
 		q.setCursor(to)
 		q.unblock()
@@ -243,7 +243,7 @@ func (q *Queue) AdvanceCursor(to protocol.CallOrder) {
 }
 
 // FilterEnd returns the order before which the filter has the instance of every stored call.
-func (q *Queue) FilterEnd() protocol.CallOrder {
+func (q *Queue) FilterEnd() txnstate.CallOrder {
 	if q.stored.filterEnd.Before(q.stored.cursor) { // there are no stored calls in between
 		return q.stored.cursor
 	}
@@ -254,7 +254,7 @@ func (q *Queue) FilterEnd() protocol.CallOrder {
 func (q *Queue) FilterIsFull() bool { return q.stored.filter.Len() >= maxFilterKeys }
 
 // ExtendFilter extends the filter to end. rows must include all stored calls between FilterEnd and end.
-func (q *Queue) ExtendFilter(rows []protocol.StoredCall, end protocol.CallOrder) {
+func (q *Queue) ExtendFilter(rows []txnstate.StoredCall, end txnstate.CallOrder) {
 	if !q.FilterEnd().Before(end) { // a query that is shared with other partitions can end before this filter does
 		return
 	}
@@ -269,7 +269,7 @@ func (q *Queue) ExtendFilter(rows []protocol.StoredCall, end protocol.CallOrder)
 
 // ResetFilter empties the filter, which cannot forget the instances whose calls have ended.
 func (q *Queue) ResetFilter() {
-	q.stored.filter, q.stored.filterEnd = &sketch.BloomSet{}, protocol.CallOrder{}
+	q.stored.filter, q.stored.filterEnd = &sketch.BloomSet{}, txnstate.CallOrder{}
 }
 
 // MayOvertake reports whether t is a holder that a stored call of its instance may precede.

@@ -16,8 +16,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/origin"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/statelog"
-	"github.com/rocketcycle/rocketcycle/internal/core/protocol"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -38,7 +38,7 @@ const (
 
 // RoomOf returns the room for the timers of v's transaction. For a holder, it is that of the saga that it starts.
 func RoomOf(v *rkcyv1.Visit) Room {
-	if id, _ := protocol.IDFromBytes(v.GetTxn().GetId()); protocol.WasScheduled(id) {
+	if id, _ := txnstate.IDFromBytes(v.GetTxn().GetId()); txnstate.WasScheduled(id) {
 		return Scheduled
 	}
 	return Requested
@@ -51,7 +51,7 @@ type Timer struct {
 	// Visit is nil in a holder, unless Queue.Unpack has set it.
 	Visit *rkcyv1.Visit
 	// Key is the key of the visit's instance. If the visit checks an idempotency key, Key is instead the
-	// routing key that selects the coordinator partition; see protocol.CoordinatorKey.
+	// routing key that selects the coordinator partition; see txnstate.CoordinatorKey.
 	Key string
 	// DueMs is when the visit resumes, in Unix ms. Change it with Queue.Schedule.
 	DueMs int64
@@ -109,7 +109,7 @@ func (t *Timer) stateKey() string {
 
 // Queue holds the timers of one partition.
 type Queue struct {
-	partition record.TopicPartition
+	partition logrecord.TopicPartition
 	log       *statelog.Log
 	// all maps state keys to timers, except for holders.
 	all     map[string]*Timer
@@ -140,7 +140,7 @@ func (u *usage) add(user string, bytes int64) {
 }
 
 // New returns an empty queue.
-func New(partition record.TopicPartition, log *statelog.Log) *Queue {
+func New(partition logrecord.TopicPartition, log *statelog.Log) *Queue {
 	return &Queue{
 		partition: partition, log: log, all: map[string]*Timer{}, awaiting: map[string][]*Timer{},
 		holders: holders{
@@ -158,7 +158,7 @@ func (q *Queue) Len() int { return len(q.all) + len(q.holders.byName) }
 // to be rejected.
 func (q *Queue) Bytes(in Room) int64 { return q.usage[in].bytes }
 
-// UserBytes returns the part of Bytes that belongs to an end user, as identified by protocol.Submitter.
+// UserBytes returns the part of Bytes that belongs to an end user, as identified by txnstate.Submitter.
 func (q *Queue) UserBytes(in Room, user []byte) int64 { return q.usage[in].byUser[string(user)] }
 
 // All returns all timers but the holders, in any order.
@@ -167,7 +167,7 @@ func (q *Queue) All() iter.Seq[*Timer] { return maps.Values(q.all) }
 // Of returns the timers of a transaction, in order of arrival.
 func (q *Queue) Of(id txn.ID) (out []*Timer) {
 	// Holders are not indexed by id, but their state keys are derived from it.
-	if s := q.log.Get(holderKey(id)).GetSuspendedVisit(); protocol.IsHolder(s.GetVisit()) {
+	if s := q.log.Get(holderKey(id)).GetSuspendedVisit(); txnstate.IsHolder(s.GetVisit()) {
 		t := q.Holder(s.GetKey(), s.GetVisit().GetTxn().GetScheduled().GetName())
 		t.Visit, out = s.GetVisit(), append(out, t)
 	}
@@ -212,11 +212,11 @@ func (q *Queue) insert(t *Timer) {
 		invariant.Fail(q.partition, "the timer of transaction %s is added twice", t.ID())
 	}
 	t.queued, t.index, t.bytes = true, -1, 0
-	if protocol.IsHolder(t.Visit) {
+	if txnstate.IsHolder(t.Visit) {
 		q.addHolder(t)
 		return
 	}
-	t.user = protocol.SubmitterOf(t.Visit.GetTxn())
+	t.user = txnstate.SubmitterOf(t.Visit.GetTxn())
 	t.room = RoomOf(t.Visit)
 	if !t.Exempt {
 		t.bytes = SizeOf(t.Visit)
@@ -239,7 +239,7 @@ const (
 
 // SizeOf estimates the memory of a timer with the visit v.
 func SizeOf(v *rkcyv1.Visit) int64 {
-	return int64(codec.Size(v) + timerOverhead + stepOverhead*len(protocol.Calls(v)))
+	return int64(codec.Size(v) + timerOverhead + stepOverhead*len(txnstate.Calls(v)))
 }
 
 // Wake makes the timers that await a change of an instance due at once. This is not persisted, so the partition's

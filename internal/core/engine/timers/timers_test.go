@@ -8,12 +8,14 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/statelog"
-	"github.com/rocketcycle/rocketcycle/internal/core/record"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-func newQueue() *Queue { return New(record.TopicPartition{}, statelog.New(record.TopicPartition{})) }
+func newQueue() *Queue {
+	return New(logrecord.TopicPartition{}, statelog.New(logrecord.TopicPartition{}))
+}
 
 func timer(n byte, dueMs int64) *Timer {
 	id := txn.ID{n}

@@ -1,0 +1,332 @@
+package datamodel
+
+import (
+	"fmt"
+	"iter"
+	"maps"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/core/access"
+	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Command is a built-in or custom command of a Concern.
+type Command struct {
+	Name string
+	// External is set if the command calls another service.
+	External *concern.External
+
+	concern  *Concern
+	readOnly bool
+	// upserts is set instead of run if the command stands for another one; see upsert.
+	upserts bool
+	// opaqueResult is true if the result is not the Concern's message, so that it cannot be masked.
+	opaqueResult bool
+	// own is the application's definition of the command. It is set only for external commands.
+	own concern.Command
+	// raw is set instead of run if the command has no handler for a decoded instance. An error with errcode.DataLoss
+	// aborts the transaction.
+	raw func(*modelapi.Call, *modelapi.Effect) error
+	run runFunc
+}
+
+// runFunc executes a command, and returns the new instance and the result. A nil instance means that the instance does
+// not exist.
+type runFunc func(ctx concern.Context, instance proto.Message, payload []byte) (after, result proto.Message, err error)
+
+// ReadOnly implements modelapi.Command.
+func (c *Command) ReadOnly() bool { return c.readOnly }
+
+// Concern holds the commands of a Concern. It implements modelapi.Model.
+type Concern struct {
+	Definition concern.Definition
+	traits     modelapi.Traits
+	byName     map[string]*Command
+	// restore is the create command that undoes a delete.
+	restore *Command
+	rule    *access.Rule
+	// indexedRule is the rule of Definition.IndexOf.
+	indexedRule *access.Rule
+	// members is nil unless the instances are memberships.
+	members *access.Memberships
+	// undefined is set in a Placeholder. It is the error for a command.
+	undefined *txn.Error
+}
+
+// All returns the commands in any order.
+func (s *Concern) All() iter.Seq[*Command] { return maps.Values(s.byName) }
+
+// Traits implements modelapi.Model.
+func (s *Concern) Traits() *modelapi.Traits { return &s.traits }
+
+// Command implements modelapi.Model.
+func (s *Concern) Command(name string) (modelapi.Command, *txn.Error) {
+	if c := s.byName[name]; c != nil {
+		return c, nil
+	}
+	return nil, s.unknown(name)
+}
+
+// New validates a definition and returns its commands.
+func New(def concern.Definition) (*Concern, error) {
+	if err := def.Validate(); err != nil {
+		return nil, err
+	}
+	if level := def.Level; level != nil {
+		// The predicate gets a copy, because the message goes on to a handler, or is about to be stored.
+		def.Level = func(c txn.Caller, instance proto.Message) concern.Level { return level(c, codec.Clone(instance)) }
+	}
+	rule, err := access.NewRule(def)
+	if err != nil {
+		return nil, err
+	}
+	s := &Concern{Definition: def, traits: traitsOf(def), byName: map[string]*Command{}, rule: rule}
+	for _, c := range []*Command{
+		{Name: txn.CommandCreate, run: s.creator(def.ValidateCreate)},
+		{Name: txn.CommandRead, readOnly: true, run: s.read},
+		{Name: txn.CommandUpdate, run: s.update},
+		{Name: txn.CommandDelete, run: s.delete},
+		{Name: txn.CommandUpsert, upserts: true},
+		{Name: txn.CommandEnsure, upserts: true},
+		{Name: txn.CommandSchedule, raw: schedule},
+		{Name: txn.CommandCancel, raw: cancel},
+		{Name: txnstate.CommandClaim, raw: claim},
+		{Name: txnstate.CommandRepair, run: misplacedRepair},
+		{
+			Name: txnstate.CommandReindex, readOnly: true,
+			raw: func(call *modelapi.Call, out *modelapi.Effect) error { return reindex(s, call, out) },
+		},
+	} {
+		s.byName[c.Name] = c
+	}
+	if def.IndexOf != nil {
+		s.indexedRule, err = access.NewRule(*def.IndexOf)
+		if err != nil {
+			return nil, err
+		}
+		maps.DeleteFunc(s.byName, func(name string, _ *Command) bool { return name != txn.CommandRead && name != txnstate.CommandRepair })
+	}
+	members, err := access.NewMemberships(&def)
+	if err != nil {
+		return nil, err
+	}
+	if members != nil {
+		s.members = members
+		s.byName[txn.CommandRole] = &Command{Name: txn.CommandRole, readOnly: true, raw: readRole(members)}
+	}
+	if def.Taken != nil {
+		s.byName[txnstate.CommandInsert], s.byName[txnstate.CommandRemove] = s.byName[txn.CommandCreate], s.byName[txn.CommandDelete]
+	}
+	for _, c := range IndexCommands(def) {
+		s.byName[c.Name] = &Command{Name: c.Name, readOnly: c.ReadOnly, raw: s.executeIndex}
+	}
+	if def.Mapping.InsertOnly {
+		for _, name := range []string{txn.CommandRead, txn.CommandUpdate, txn.CommandDelete, txn.CommandUpsert, txn.CommandEnsure} {
+			s.byName[name].upserts = false
+			s.byName[name].run = func(concern.Context, proto.Message, []byte) (proto.Message, proto.Message, error) {
+				return nil, nil, s.errInsertOnly()
+			}
+		}
+	}
+	for _, own := range def.Commands {
+		opaque := own.NewResult().ProtoReflect().Descriptor() != def.New().ProtoReflect().Descriptor()
+		if own.External != nil {
+			o := own.External.WithDefaults()
+			s.byName[own.Name] = &Command{
+				Name: own.Name, readOnly: true, opaqueResult: opaque, External: &o, own: own, run: misplaced(own.Name),
+			}
+			continue
+		}
+		s.byName[own.Name] = &Command{Name: own.Name, readOnly: own.ReadOnly, opaqueResult: opaque, run: s.own(own)}
+	}
+	s.restore = &Command{Name: txn.CommandCreate, concern: s, run: s.creator(nil)}
+	for _, c := range s.byName {
+		c.concern = s
+	}
+	return s, nil
+}
+
+func traitsOf(def concern.Definition) modelapi.Traits {
+	t := modelapi.Traits{Name: def.Name}
+	if def.IndexOf != nil {
+		t.Source = def.IndexOf.Name
+	}
+	for _, x := range def.Indexes {
+		t.Derived = append(t.Derived, x.Name)
+	}
+	return t
+}
+
+func (s *Concern) unknown(name string) *txn.Error {
+	if s.undefined != nil {
+		return s.undefined
+	}
+	var known []string
+	for n := range s.byName {
+		if !strings.HasPrefix(n, "rkcy.") { // not for the request that has failed
+			known = append(known, n)
+		}
+	}
+	slices.Sort(known)
+	return txn.Errorf(errcode.Unimplemented, "concern %s has no command %q; available commands: %s",
+		s.Definition.Name, name, strings.Join(known, ", "))
+}
+
+// errInsertOnly returns the error for any access to an insert-only Concern other than a create.
+func (s *Concern) errInsertOnly() *txn.Error {
+	return txn.Errorf(errcode.FailedPrecondition,
+		"instances of %s can only be created, because their table has no key; use SQL to read or change its rows",
+		s.Definition.Name)
+}
+
+func (s *Concern) missing(key string) error {
+	return txn.Errorf(errcode.NotFound, "%s %q does not exist", s.Definition.Name, key)
+}
+
+// decodePayload unmarshals the payload of a step into an empty message. part and command are used in error messages.
+func decodePayload(raw []byte, part, command string, into proto.Message) error {
+	if err := codec.MergeUntrusted(raw, into); err != nil {
+		return txn.Errorf(errcode.InvalidArgument, "%s of %s is not a %s: %w",
+			part, command, into.ProtoReflect().Descriptor().FullName(), err)
+	}
+	return nil
+}
+
+// creator returns the run function of a create command. validate may be nil.
+func (s *Concern) creator(validate func(concern.Context, proto.Message) error) runFunc {
+	return func(ctx concern.Context, instance proto.Message, payload []byte) (proto.Message, proto.Message, error) {
+		in, err := s.decodeNew(ctx, instance, payload)
+		if err == nil && validate != nil {
+			err = validate(ctx, in)
+		}
+		return in, in, err
+	}
+}
+
+// decodeNew returns the instance that a create command is to store.
+func (s *Concern) decodeNew(ctx concern.Context, instance proto.Message, payload []byte) (proto.Message, error) {
+	if instance != nil && s.Definition.Taken != nil {
+		return nil, s.Definition.Taken(ctx)
+	}
+	if instance != nil {
+		return nil, txn.Errorf(errcode.AlreadyExists, "%s %q already exists", s.Definition.Name, ctx.Key())
+	}
+	in := s.Definition.New()
+	if err := decodePayload(payload, "payload", txn.CommandCreate, in); err != nil {
+		return nil, err
+	}
+	if key := s.Definition.KeyOf(in); key != ctx.Key() {
+		return nil, txn.Errorf(errcode.InvalidArgument, "the %s to create has key %q, but its step has key %q",
+			s.Definition.Name, key, ctx.Key())
+	}
+	return in, nil
+}
+
+func (s *Concern) read(ctx concern.Context, instance proto.Message, _ []byte) (proto.Message, proto.Message, error) {
+	if instance == nil {
+		return nil, nil, s.missing(ctx.Key())
+	}
+	return instance, instance, nil
+}
+
+func (s *Concern) update(ctx concern.Context, instance proto.Message, payload []byte) (proto.Message, proto.Message, error) {
+	if instance == nil {
+		return nil, nil, s.missing(ctx.Key())
+	}
+	change := &rkcyv1.UpdatePayload{}
+	if err := decodePayload(payload, "payload", txn.CommandUpdate, change); err != nil {
+		return nil, nil, err
+	}
+	in := s.Definition.New()
+	if err := decodePayload(change.GetValue(), "value", txn.CommandUpdate, in); err != nil {
+		return nil, nil, err
+	}
+	after := codec.Clone(instance)
+	if len(change.GetPaths()) == 0 {
+		after = in
+		if s.Definition.KeyOf(in) != ctx.Key() {
+			return nil, nil, txn.Errorf(errcode.InvalidArgument, "the key of a %s cannot be changed (the update changes %q to %q)",
+				s.Definition.Name, ctx.Key(), s.Definition.KeyOf(in))
+		}
+	}
+	for _, path := range change.GetPaths() {
+		if err := setPath(after.ProtoReflect(), in.ProtoReflect(), path); err != nil {
+			return nil, nil, txn.Errorf(errcode.InvalidArgument, "update of %s: %w", s.Definition.Name, err).With(errdetail.Field, path)
+		}
+	}
+	if s.Definition.ValidateUpdate != nil {
+		validate := func(before proto.Message) error { return s.Definition.ValidateUpdate(ctx, before, after) }
+		if err := lend("ValidateUpdate", instance, validate); err != nil {
+			return nil, nil, err
+		}
+	}
+	return after, after, nil
+}
+
+// setPath copies the field at a dotted path from src to dst.
+func setPath(dst, src protoreflect.Message, path string) error {
+	name, rest, nested := strings.Cut(path, ".")
+	fd := dst.Descriptor().Fields().ByName(protoreflect.Name(name))
+	if fd == nil {
+		fd = dst.Descriptor().Fields().ByJSONName(name)
+	}
+	switch {
+	case fd == nil:
+		return fmt.Errorf("message %s has no field %q", dst.Descriptor().FullName(), name)
+	case nested && (fd.Kind() != protoreflect.MessageKind || fd.IsList() || fd.IsMap()):
+		return fmt.Errorf("field %q is not a message, so it has no field %q", name, rest)
+	case nested:
+		return setPath(dst.Mutable(fd).Message(), src.Get(fd).Message(), rest)
+	case src.Has(fd):
+		dst.Set(fd, src.Get(fd))
+	default:
+		dst.Clear(fd)
+	}
+	return nil
+}
+
+func (s *Concern) delete(ctx concern.Context, instance proto.Message, _ []byte) (proto.Message, proto.Message, error) {
+	if instance == nil {
+		return nil, nil, s.missing(ctx.Key())
+	}
+	if s.Definition.ValidateDelete != nil {
+		validate := func(before proto.Message) error { return s.Definition.ValidateDelete(ctx, before) }
+		if err := lend("ValidateDelete", instance, validate); err != nil {
+			return nil, nil, err
+		}
+	}
+	return nil, instance, nil
+}
+
+func (s *Concern) own(own concern.Command) runFunc {
+	return func(ctx concern.Context, instance proto.Message, payload []byte) (proto.Message, proto.Message, error) {
+		if instance == nil {
+			return nil, nil, s.missing(ctx.Key())
+		}
+		in := own.NewPayload()
+		if err := decodePayload(payload, "payload", own.Name, in); err != nil {
+			return nil, nil, err
+		}
+		if !own.ReadOnly {
+			result, err := own.Run(ctx, instance, in)
+			return instance, result, err
+		}
+		var result proto.Message
+		err := lend(own.Name, instance, func(given proto.Message) (err error) {
+			result, err = own.Run(ctx, given, in)
+			return err
+		})
+		return instance, result, err
+	}
+}

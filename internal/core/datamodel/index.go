@@ -1,0 +1,305 @@
+package datamodel
+
+import (
+	"bytes"
+	"errors"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
+	"github.com/rocketcycle/rocketcycle/internal/core/indextree"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// commandRestrict fails unless a list is empty. It keeps a parent that has children from being deleted.
+const commandRestrict = "restrict"
+
+// readAheadEntries is the number of further entries whose instances are loaded when a scan misses the cache.
+const readAheadEntries = 32
+
+// IndexCommands returns the names and message types of the commands that only an index Concern has.
+func IndexCommands(d concern.Definition) []concern.Command {
+	entry, empty := func() proto.Message { return &rkcyv1.IndexEntry{} }, func() proto.Message { return &rkcyv1.Empty{} }
+	switch {
+	case d.Taken != nil:
+		return []concern.Command{{Name: indextree.CommandLookup, ReadOnly: true, NewPayload: empty, NewResult: d.New}}
+	case d.IndexOf == nil:
+		return nil
+	}
+	return []concern.Command{
+		{Name: txnstate.CommandInsert, NewPayload: entry, NewResult: empty},
+		{Name: txnstate.CommandRemove, NewPayload: entry, NewResult: empty},
+		{Name: commandRestrict, ReadOnly: true, NewPayload: empty, NewResult: empty},
+		{
+			Name: indextree.CommandScan, ReadOnly: true,
+			NewPayload: func() proto.Message { return &rkcyv1.IndexScan{} }, NewResult: func() proto.Message { return &rkcyv1.IndexKeys{} },
+		},
+	}
+}
+
+// executeIndex runs one of the IndexCommands.
+func (s *Concern) executeIndex(call *modelapi.Call, out *modelapi.Effect) (err error) {
+	var result proto.Message
+	switch call.Step.GetCommand() {
+	case indextree.CommandLookup:
+		result, err = lookUp(call)
+	case indextree.CommandScan:
+		result, err = s.scanList(call)
+	case commandRestrict:
+		err = s.restrict(call)
+	default:
+		err = s.editList(call, out)
+	}
+	out.Result = []byte{}
+	if err == nil && result != nil {
+		out.Result, _, err = call.Arena.Encode(result)
+	}
+	return err
+}
+
+// position is the place of an instance in an index; see concern.Index.Position.
+type position struct {
+	value string
+	order []byte
+}
+
+// positions appends the position of an instance, which may be nil, in each of the Concern's indexes.
+func (s *Concern) positions(to []position, instance proto.Message) []position {
+	for i := range s.Definition.Indexes {
+		value, order := IndexPosition(&s.Definition.Indexes[i], instance)
+		to = append(to, position{value, bytes.Clone(order)}) // the sort key may be a field that a handler then modifies
+	}
+	return to
+}
+
+// updateIndexes returns the steps that update the secondary indexes of a changed instance, given its earlier positions.
+// A nil message means that the instance does not exist.
+func (s *Concern) updateIndexes(
+	phases *modelapi.Indexes, key string, before []position, after proto.Message,
+) (out []*rkcyv1.Step, _ error) {
+	for i := range s.Definition.Indexes {
+		x := &s.Definition.Indexes[i]
+		was, oldOrder := before[i].value, before[i].order
+		is, newOrder := IndexPosition(x, after)
+		if was == is && bytes.Equal(oldOrder, newOrder) || !phases.Maintains(x.Name) {
+			continue
+		}
+		wasListed := isListable(was, oldOrder)
+		if wasListed {
+			out = append(out, s.indexStep(*x, key, txnstate.CommandRemove, was, oldOrder))
+		}
+		// An instance that makes the build fail can still be written. No other one may join it, because the build may
+		// have passed that one already.
+		if is == "" || !wasListed && was != "" && !isListable(is, newOrder) && !phases.IsActive(x.Name) {
+			continue
+		}
+		if err := txnlimit.CheckKey(is); err != nil {
+			return nil, txn.Errorf(errcode.InvalidArgument, "the fields of index %s must form a valid key: %w",
+				x.Name, err).With(errdetail.Constraint, x.Name)
+		}
+		if len(newOrder) > indextree.MaxOrderBytes {
+			return nil, txn.Errorf(errcode.InvalidArgument, "the fields that order index %s take %d bytes; at most %d are allowed",
+				x.Name, len(newOrder), indextree.MaxOrderBytes).With(errdetail.Constraint, x.Name)
+		}
+		out = append(out, s.indexStep(*x, key, txnstate.CommandInsert, is, newOrder))
+	}
+	return out, nil
+}
+
+func isListable(value string, order []byte) bool {
+	return txnlimit.CheckKey(value) == nil && len(order) <= indextree.MaxOrderBytes
+}
+
+// indexStep returns the step that inserts the instance with the given key into a list of x, or removes it.
+func (s *Concern) indexStep(x concern.Index, key, command, value string, order []byte) *rkcyv1.Step {
+	payload, _ := codec.Marshal(&rkcyv1.IndexEntry{Order: order, Key: key}) // cannot fail: the key is valid
+	return &rkcyv1.Step{
+		Concern: x.Name, Key: indextree.RootKey(value), Command: command, Payload: payload,
+		Owner: txnstate.OwnerOf(s.Definition.Name, key),
+	}
+}
+
+// errUnavailable ends a call that needs a page for which it has to wait. The engine ignores the call's effect.
+var errUnavailable = errors.New("a page of the index is not available")
+
+// pageOf returns the working copy of a page of the call's list, or nil if it is not available.
+func pageOf(call *modelapi.Call, key string) *modelapi.Copy {
+	if key == call.Step.GetKey() {
+		return call.Instance
+	}
+	return call.Pages.Open(key)
+}
+
+// listOf decodes the payload of a call into in, and returns the list whose root is the call's instance.
+func (s *Concern) listOf(call *modelapi.Call, in proto.Message) (indextree.List, error) {
+	root := call.Step.GetKey()
+	// Locking a list means locking its root. A step on another page would bypass that lock.
+	if indextree.RootOf(root) != root {
+		return indextree.List{}, txn.Errorf(errcode.InvalidArgument, "%q is not the root of a list", root)
+	}
+	return indextree.List{Root: root, Read: func(key string) ([]byte, error) {
+		w := pageOf(call, key)
+		if w == nil {
+			return nil, errUnavailable
+		}
+		if err := s.open(w, key); err != nil {
+			return nil, err
+		}
+		page, _ := w.Decoded.(*rkcyv1.IndexPage)
+		return page.GetEntries(), nil
+	}}, decodePayload(call.Step.GetPayload(), "payload", call.Step.GetCommand(), in)
+}
+
+func entryOf(e *rkcyv1.IndexEntry) indextree.Entry {
+	return indextree.Entry{Order: e.GetOrder(), Key: []byte(e.GetKey())}
+}
+
+// editList inserts an entry into a list, or removes it.
+func (s *Concern) editList(call *modelapi.Call, out *modelapi.Effect) error {
+	in := &rkcyv1.IndexEntry{}
+	list, err := s.listOf(call, in)
+	if err != nil {
+		return err
+	}
+	edit := indextree.List.Remove
+	if call.Step.GetCommand() == txnstate.CommandInsert {
+		edit = indextree.List.Insert
+	}
+	pages, err := edit(list, entryOf(in))
+	if err != nil {
+		return err
+	}
+	out.Pages = make([]*rkcyv1.Change, 0, max(len(pages)-1, 0))
+	for _, p := range pages { // the edit has read them all, so they are available
+		on, written := *call, modelapi.Effect{}
+		on.Instance = pageOf(call, p.Key)
+		page, _ := on.Instance.Decoded.(*rkcyv1.IndexPage)
+		on.Instance.Decoded = nil
+		var value []byte
+		if p.Content != nil {
+			if page == nil {
+				page = &rkcyv1.IndexPage{Value: p.Key}
+			}
+			page.Entries, on.Instance.Decoded = p.Content, page
+			value, _, _ = call.Arena.Encode(page) // cannot fail: the key is valid
+		}
+		if err := s.write(&on, value, nil, nil, &written); err != nil {
+			return err
+		}
+		written.Change.Key = p.Key
+		if p.Key == list.Root {
+			out.Change = written.Change
+		} else {
+			out.Pages = append(out.Pages, written.Change)
+		}
+	}
+	return nil
+}
+
+// scanList returns a range of a list.
+func (s *Concern) scanList(call *modelapi.Call) (*rkcyv1.IndexKeys, error) {
+	in := &rkcyv1.IndexScan{}
+	list, err := s.listOf(call, in)
+	var from, to uint64
+	if err == nil && in.GetFrom() != nil {
+		from, err = list.Rank(entryOf(in.GetFrom()))
+	}
+	if err == nil && in.GetTo() != nil {
+		to, err = list.Rank(entryOf(in.GetTo()))
+	} else if err == nil {
+		to, err = list.Len()
+	}
+	if err != nil {
+		return nil, err
+	}
+	// The ranks are unsigned, so an empty range must be ruled out before they are subtracted.
+	if to <= from || to-from <= in.GetSkip() {
+		return &rkcyv1.IndexKeys{}, nil
+	}
+	out := &rkcyv1.IndexKeys{Count: to - from - in.GetSkip()}
+	n, first := min(out.GetCount(), uint64(in.GetLimit())), from+in.GetSkip()
+	if n > txnlimit.MaxSteps {
+		return nil, txnstate.ErrTooMany(txnlimit.MaxSteps,
+			"a scan of index %s would return %d keys; at most %d are allowed, so set a limit", s.Definition.Name, n, txnlimit.MaxSteps)
+	}
+	if in.GetDescending() {
+		// A descending scan skips from the end of the range. Slice reads forward, so its result is reversed below.
+		first = to - in.GetSkip() - n
+	}
+	entries, err := list.Slice(first, first+n)
+	if in.GetDescending() {
+		slices.Reverse(entries)
+	}
+	out.Keys, out.Orders = make([]string, len(entries)), make([][]byte, len(entries))
+	for i, e := range entries {
+		out.Keys[i], out.Orders[i] = string(e.Key), e.Order
+	}
+	ahead := min(out.GetCount()-n, readAheadEntries)
+	if n == 0 || ahead == 0 {
+		return out, err
+	}
+	// The next transaction usually takes the next entry, as from a queue, and would have to wait for a load of its own.
+	missed := err != nil
+	if !missed {
+		missed = call.Cache.Prefetch(s.traits.Source, out.Keys[n-1])
+	}
+	if missed && in.GetDescending() {
+		s.readAhead(call, first-ahead, first)
+	} else if missed {
+		s.readAhead(call, first+n, first+n+ahead)
+	}
+	return out, err
+}
+
+// readAhead starts to load the instances in a range of ranks of the call's list, or else the pages that list them. It
+// reads the pages without locks, and without the transaction's own changes, because a wrong guess only wastes a load.
+func (s *Concern) readAhead(call *modelapi.Call, from, to uint64) {
+	list := indextree.List{Root: call.Step.GetKey(), Read: func(key string) ([]byte, error) {
+		cached := call.Cache.Peek(s.Definition.Name, key)
+		if cached == nil {
+			call.Cache.Prefetch(s.Definition.Name, key)
+			return nil, errUnavailable
+		}
+		page := &rkcyv1.IndexPage{}
+		err := codec.Unmarshal(cached.GetValue(), page)
+		return page.GetEntries(), err
+	}}
+	entries, _ := list.Slice(from, to) // after an error, these are the entries of the pages in memory
+	for _, e := range entries {
+		call.Cache.Prefetch(s.traits.Source, string(e.Key))
+	}
+}
+
+// checkScan returns an error unless an end user sees every instance that a list can have, and every field that
+// determines their positions. Keys, counts and ranks then reveal nothing else. The answer does not depend on the list's
+// entries.
+func (s *Concern) checkScan(caller txn.Caller, step *rkcyv1.Step) *txn.Error {
+	if inputs := s.listInputs(step); inputs != nil && s.indexedRule.SeesList(caller, inputs) {
+		return nil
+	}
+	return txn.Errorf(errcode.PermissionDenied,
+		"this list of index %s could reveal instances or fields of %s that the caller may not see; "+
+			"with AsCaller, its \"by\" fields must select the caller's own instances, "+
+			"or the index must use only fields that the caller sees in all of them",
+		s.Definition.Name, s.Definition.IndexOf.Name)
+}
+
+// listInputs returns the inputs of the list that a step scans. It returns nil for another step, or if they are unknown.
+func (s *Concern) listInputs(step *rkcyv1.Step) []struct{ Field, Value string } {
+	key := step.GetKey()
+	isScan := indextree.RootKey(key) == key && step.GetCommand() == indextree.CommandScan
+	for _, x := range s.Definition.IndexOf.Indexes {
+		if isScan && x.Name == s.Definition.Name && x.Inputs != nil {
+			return append([]struct{ Field, Value string }{}, x.Inputs(key)...) // an index may have no inputs
+		}
+	}
+	return nil
+}

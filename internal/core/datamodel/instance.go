@@ -1,0 +1,56 @@
+package datamodel
+
+import (
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// decode unmarshals an instance. It returns nil if the instance does not exist.
+func (s *Concern) decode(base *rkcyv1.Instance, key string) (proto.Message, *txn.Error) {
+	if base.GetVersion() == 0 {
+		return nil, nil //nolint:nilnil // nil means that the instance does not exist
+	}
+	m := s.Definition.New()
+	if err := codec.UnmarshalNew(base.GetValue(), m); err != nil {
+		return nil, txn.Errorf(errcode.DataLoss, "the stored %s %q cannot be decoded: %w", s.Definition.Name, key, err)
+	}
+	return m, nil
+}
+
+// encode validates the instance that a call is to store, and returns its encoding, or nil if instance is nil. unknown
+// reports whether it has unknown fields.
+func (s *Concern) encode(call *modelapi.Call, instance proto.Message) (value []byte, unknown bool, _ error) {
+	if instance == nil {
+		return nil, false, nil
+	}
+	name, key, limit := s.Definition.Name, call.Step.GetKey(), call.Limits.Instance
+	if k := s.Definition.KeyOf(instance); k != key {
+		return nil, false, txn.Errorf(errcode.Internal, "a handler changed the key of %s %q to %q", name, key, k)
+	}
+	value, report, err := call.Arena.Encode(instance)
+	switch {
+	case err != nil:
+		return nil, false, txn.Errorf(errcode.Internal, "%s %q cannot be serialized: %w", name, key, err)
+	case len(value) > limit:
+		return nil, false, txnstate.ErrTooLarge(name, len(value), limit)
+	}
+	err = report.CheckText()
+	// A stored instance may hold an Any whose type only a newer release has. A compensation or a repair must still be able
+	// to write it back.
+	if err == nil && !txnstate.Undoing(call.Visit) && !isRepair(call.Visit, call.Step) {
+		err = report.CheckJSON(instance, value)
+	}
+	if err != nil {
+		return nil, false, txn.Errorf(errcode.InvalidArgument, "%s %q: %w", name, key, err)
+	}
+	if !report.Unknown() {
+		call.Instance.WithoutUnknown = value
+	}
+	return value, report.Unknown() && hasUnknown(instance), nil
+}

@@ -1,0 +1,118 @@
+package datamodel
+
+import (
+	"cmp"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/core/access"
+	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// If a visibility rule follows memberships, a call that depends on the rule first needs the caller's role. An added step
+// reads it, and so locks the membership until the transaction ends. See docs/design/members.md#in-a-transaction.
+
+// readRole returns the implementation of txn.CommandRole. It ignores the transaction's own changes, because when an added
+// step runs depends on where the instances are, and the result must not.
+func readRole(members *access.Memberships) func(*modelapi.Call, *modelapi.Effect) error {
+	return func(call *modelapi.Call, out *modelapi.Effect) error {
+		key := call.Step.GetKey()
+		out.Result = []byte{}
+		// RequireRole joins any two strings. A row with an empty user must not make all anonymous users members.
+		if key == members.Key(members.Tenant.In(key), call.Visit.GetTxn().GetCallerName()) {
+			out.Result = txnctx.RoleResult(members.RoleIn(call.Instance.Committed), txnstate.KeptRole(call.Visit, key))
+		}
+		return nil
+	}
+}
+
+// checkRole returns an error if a call would give a member a role that the enum lacks. That role grants nothing now, but
+// a later release could define its number.
+func (s *Concern) checkRole(call *modelapi.Call, after proto.Message) error {
+	// A compensation or a repair must be able to write back what a newer program has stored.
+	if s.members == nil || txnstate.Undoing(call.Visit) || isRepair(call.Visit, call.Step) {
+		return nil
+	}
+	role := s.members.UndefinedRole(after)
+	if role == 0 {
+		return nil
+	}
+	key := call.Step.GetKey()
+	if before, _ := s.decode(call.Instance.Committed, key); s.members.UndefinedRole(before) == role {
+		return nil // a newer program has set it, and this call changes another field
+	}
+	return txn.Errorf(errcode.InvalidArgument, "%s %q cannot have the role %d, which is not a value of the enum %s; "+
+		"if a newer release defines it, run that release", s.Definition.Name, key, role, s.members.Role.Enum().FullName())
+}
+
+// followsMembers reports whether what the caller of v sees of the Concern depends on its memberships.
+func (s *Concern) followsMembers(v *rkcyv1.Visit) bool {
+	return v.GetTxn().GetEndUser() && cmp.Or(s.indexedRule, s.rule).Members != nil
+}
+
+// tenantOf returns the tenant whose data a step uses, or "". instance is nil if it does not exist.
+func (s *Concern) tenantOf(step *rkcyv1.Step, instance proto.Message) string {
+	switch {
+	case s.Definition.IndexOf != nil:
+		return s.indexedRule.TenantOfList(s.listInputs(step))
+	case s.rule.TenantIsInKey():
+		return s.rule.TenantColumn.In(step.GetKey())
+	case step.GetCommand() == txn.CommandCreate:
+		instance = s.rule.Decode(step.GetPayload())
+	}
+	return s.rule.TenantOf(instance)
+}
+
+// callerAt returns the caller of v as the rule must see it for a step on an instance, which may be nil. If its role is not
+// known yet, the caller has none, and needs is the step that reads it.
+func (s *Concern) callerAt(v *rkcyv1.Visit, step *rkcyv1.Step, instance proto.Message) (c txn.Caller, needs *rkcyv1.Step) {
+	c = txnstate.CallerOf(v.GetTxn())
+	if !s.followsMembers(v) {
+		return c, nil
+	}
+	c.Tenant = s.tenantOf(step, instance)
+	members := cmp.Or(s.indexedRule, s.rule).Members
+	key := members.Key(c.Tenant, c.Name)
+	if key == "" {
+		return c, nil
+	}
+	i := slices.IndexFunc(v.GetSteps(), func(s *rkcyv1.Step) bool { return s.GetCommand() == txn.CommandRole && s.GetKey() == key })
+	if i < 0 {
+		return c, &rkcyv1.Step{
+			Concern: members.Concern, Key: key, Command: txn.CommandRole, Access: rkcyv1.Access_ACCESS_READ,
+			Owner: txnstate.OwnerOf(s.Definition.Name, step.GetKey()),
+		}
+	}
+	if v.GetSteps()[i].GetResult() == nil {
+		return c, v.GetSteps()[i]
+	}
+	c.Role, _ = txnctx.RolesIn(v.GetSteps()[i].GetResult().GetValue())
+	return c, nil
+}
+
+// awaitsRole reports whether a call that depends on the rule must wait for the caller's role, and then sets out.
+func (s *Concern) awaitsRole(call *modelapi.Call, out *modelapi.Effect) bool {
+	if !s.followsMembers(call.Visit) || call.Step.GetCommand() == txn.CommandRole {
+		return false
+	}
+	var instance proto.Message
+	if !s.rule.TenantIsInKey() {
+		instance, _ = s.decode(call.Instance.Current, "") // an instance that cannot be decoded has no tenant
+	}
+	_, needs := s.callerAt(call.Visit, call.Step, instance)
+	*out = modelapi.Effect{Needs: needs}
+	return needs != nil
+}
+
+// errOutsideTransaction is the error for an external call or an Await that would have to check a membership. Both last too
+// long to hold its lock.
+func (s *Concern) errOutsideTransaction() error {
+	return txn.Errorf(errcode.FailedPrecondition, "the rule of %s follows memberships, which an external call or Await cannot check; "+
+		"use AsCaller or RequireRole in an earlier step instead", s.Definition.Name)
+}

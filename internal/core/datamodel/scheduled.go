@@ -1,0 +1,114 @@
+package datamodel
+
+import (
+	"cmp"
+	"slices"
+	"strconv"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
+	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// These commands change the scheduled calls of an instance under its exclusive lock, and leave the instance as it is.
+
+// schedule implements txn.CommandSchedule.
+func schedule(call *modelapi.Call, out *modelapi.Effect) error {
+	in, err := decodeSchedule(call)
+	if err != nil {
+		return err
+	}
+	if err := txnstate.CheckListed(in.GetCall()); err != nil {
+		return txn.Errorf(errcode.InvalidArgument, "the scheduled call is invalid: %w", err)
+	}
+	t := newScheduled(call, in)
+	raw, err := codec.Marshal(t)
+	if err != nil {
+		return err
+	}
+	if len(raw) > call.Limits.Instance {
+		return txnstate.ErrTooLarge("scheduled call", len(raw), call.Limits.Instance)
+	}
+	if err := call.Schedule.CheckRoom(t); err != nil {
+		return err
+	}
+	setCall(call, t.GetScheduled().GetName(), raw, out)
+	return nil
+}
+
+// newScheduled returns the transaction of a scheduled call.
+func newScheduled(call *modelapi.Call, in *rkcyv1.SchedulePayload) *rkcyv1.Transaction {
+	v, s, parent := call.Visit, call.Step, call.Visit.GetTxn()
+	id, secret := txnstate.Derive(v, txn.JoinKey(s.GetConcern(), s.GetKey(), in.GetName(), strconv.Itoa(len(call.Instance.Calls))))
+	nowMs := txnstate.EffectiveTimeMs(v)
+	dueMs := max(in.GetNotBeforeMs(), nowMs, 1)
+	// Time must advance, or a call that schedules itself would occupy its worker. A running saga does not know whether it
+	// was scheduled.
+	if parent.GetScheduled() != nil || txnstate.IsSaga(parent) && in.GetSaga() {
+		dueMs = max(dueMs, nowMs+1)
+	}
+	t := &rkcyv1.Transaction{
+		Id: id[:], Secret: secret, Call: in.GetCall(),
+		SubmitTimeMs: nowMs, EffectiveTimeMs: dueMs, NotBeforeMs: dueMs, DeadlineMs: dueMs + quantity.CeilMs(txnstate.DefaultTimeout),
+		Scheduled: &rkcyv1.Scheduled{Concern: s.GetConcern(), Key: s.GetKey(), Name: cmp.Or(in.GetName(), id.String()), Saga: in.GetSaga()},
+	}
+	txnstate.SetCaller(t, txnstate.CallerOf(parent))
+	t.KeptRoles = txnstate.KeptRoles(v)
+	return t
+}
+
+// cancel implements txn.CommandCancel. It writes even if it knows of no such call, because the database may have one.
+func cancel(call *modelapi.Call, out *modelapi.Effect) error {
+	in, err := decodeSchedule(call)
+	if err != nil {
+		return err
+	}
+	setCall(call, in.GetName(), nil, out)
+	return nil
+}
+
+// claim implements txnstate.CommandClaim.
+func claim(call *modelapi.Call, out *modelapi.Effect) error {
+	t := call.Visit.GetTxn()
+	name := t.GetScheduled().GetName()
+	if id, found := call.Schedule.ScheduledID(call.Step.GetKey(), name); !found || id != txn.ID(t.GetId()) {
+		return txn.Errorf(errcode.Cancelled, "the scheduled call was cancelled or replaced")
+	}
+	if indexOfCall(call, name) < 0 { // otherwise the call has replaced or cancelled itself
+		setCall(call, name, nil, out)
+	}
+	return nil
+}
+
+func decodeSchedule(call *modelapi.Call) (*rkcyv1.SchedulePayload, error) {
+	in, command := &rkcyv1.SchedulePayload{}, call.Step.GetCommand()
+	if call.Visit.GetTxn().GetCall().GetFunction() == "" { // only a function has a secret to derive another one from
+		return nil, txn.Errorf(errcode.InvalidArgument, "only a function can call %s; to delay a transaction, submit it with At", command)
+	}
+	if err := decodePayload(call.Step.GetPayload(), "payload", command, in); err != nil {
+		return nil, err
+	}
+	if err := txnlimit.CheckKey(in.GetName()); err != nil && (in.GetName() != "" || command == txn.CommandCancel) {
+		return nil, txn.Errorf(errcode.InvalidArgument, "the name of a scheduled call must be a valid key: %w", err)
+	}
+	return in, nil
+}
+
+func indexOfCall(call *modelapi.Call, name string) int {
+	return slices.IndexFunc(call.Instance.Calls, func(c *rkcyv1.CallChange) bool { return c.GetName() == name })
+}
+
+// setCall gives a name to the serialized transaction t, or to no call if t is nil.
+func setCall(call *modelapi.Call, name string, t []byte, out *modelapi.Effect) {
+	out.Calls = slices.Clone(call.Instance.Calls)
+	if i := indexOfCall(call, name); i >= 0 {
+		out.Calls = slices.Delete(out.Calls, i, i+1)
+	}
+	// The change goes last, because calls with the same time run in the order of this list.
+	out.Calls = append(out.Calls, &rkcyv1.CallChange{Name: name, Txn: t})
+}

@@ -1,0 +1,53 @@
+package logreader
+
+import (
+	"maps"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
+	"google.golang.org/protobuf/types/known/anypb"
+
+	"github.com/rocketcycle/rocketcycle/internal/core/access"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// ForSubmitter reports whether a transaction with the given call is meant for the end user who submitted it: the call
+// is the function of a method that end users may call, or a command that runs as the caller. Any other transaction was
+// run by a hand-written method with the application's rights, so the user may not see its result.
+func ForSubmitter(call *rkcyv1.Step) bool {
+	d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(call.GetFunction()))
+	method, ok := d.(protoreflect.MethodDescriptor)
+	if err != nil || !ok {
+		return call.GetAsCaller()
+	}
+	options, _ := proto.GetExtension(method.Options(), edgev1.E_Method).(*edgev1.MethodOptions)
+	return options.GetEndUsers() && !options.GetInternal()
+}
+
+// EndUserValue returns the part of a committed transaction's result that its submitter c may see, or nil. value
+// is r.Value with its type. It and resolve may be nil.
+func EndUserValue(rules *access.Rules, c txn.Caller, resolve access.Resolver, r *rkcyv1.Response, value *anypb.Any) (*anypb.Any, error) {
+	if value == nil || !ForSubmitter(CallOf(r)) {
+		return nil, nil //nolint:nilnil // the user sees nothing
+	}
+	visible, err := rules.FilterResolving(c, resolve, value)
+	if value, _ = visible.(*anypb.Any); value.GetTypeUrl() == "" { // it was an invisible instance
+		return nil, err
+	}
+	return value, nil
+}
+
+// EndUserError returns the error of r as the end user who submitted the transaction may see it, or nil if r has
+// none. The text of an error that is the platform's fault is written for operators, so it is withheld too.
+func EndUserError(r *rkcyv1.Response) *rkcyv1.Error {
+	e := r.GetError()
+	if e == nil || ForSubmitter(CallOf(r)) && !access.WithholdsMessage(e.GetCode(), e.GetDetails()) {
+		return e
+	}
+	details := maps.Clone(e.GetDetails())
+	maps.DeleteFunc(details, func(key, _ string) bool { return !access.IsOutcomeDetail(key) })
+	return &rkcyv1.Error{Code: e.GetCode(), Message: "the transaction failed", Details: details}
+}

@@ -1,0 +1,65 @@
+package storageapi
+
+import (
+	"fmt"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// UniqueMapping returns the mapping of an index Concern: the internal Concern with which the platform
+// enforces a unique field. Each of its instances reserves one value of the field and records the key
+// of the instance that has that value. index is the name of the index Concern and, unless
+// the indexed table is an existing one, of its table. In that case the table's name is rkcy_ followed by index.
+func UniqueMapping(index string, source *storage.IndexSource) storage.Mapping {
+	return indexMapping(index, source, storage.Column{Name: "owner", Type: "text", NotNull: true},
+		func(value, owner string) *rkcyv1.UniqueEntry { return &rkcyv1.UniqueEntry{Value: value, Owner: owner} },
+		func(e *rkcyv1.UniqueEntry) (string, string) { return e.GetValue(), e.GetOwner() })
+}
+
+// ListMapping returns the mapping of the index Concern of a secondary index. Each of its instances is a page of a
+// list. The names are as for UniqueMapping.
+func ListMapping(index string, source *storage.IndexSource) storage.Mapping {
+	return indexMapping(index, source, storage.Column{Name: "entries", Type: "bytea", NotNull: true},
+		func(value string, entries []byte) *rkcyv1.IndexPage {
+			return &rkcyv1.IndexPage{Value: value, Entries: entries}
+		},
+		func(l *rkcyv1.IndexPage) (string, []byte) { return l.GetValue(), l.GetEntries() })
+}
+
+// indexMapping returns a mapping to the key column "value" and one other column, which holds a T.
+func indexMapping[M proto.Message, T any](
+	index string, source *storage.IndexSource, other storage.Column, join func(string, T) M, split func(M) (string, T),
+) storage.Mapping {
+	var zero T
+	table := pgtype.IndexTable(index, source != nil && source.Of.Existing)
+	return storage.Mapping{
+		Index:   source,
+		Concern: index,
+		Table:   table,
+		Columns: []storage.Column{{Name: "value", Type: "text", Key: true}, other},
+		New:     func() proto.Message { return join("", zero) },
+		Encode: func(m proto.Message) ([]any, error) {
+			instance, ok := m.(M)
+			if !ok {
+				return nil, fmt.Errorf("index %s cannot store a %T; its instances must have the type %T", index, m, instance)
+			}
+			value, rest := split(instance)
+			return []any{value, rest}, nil
+		},
+		Decode: func(row []any) (proto.Message, error) {
+			value, ok := row[0].(string)
+			if !ok {
+				return nil, fmt.Errorf("column 1 of index %s is a %T, not a string", index, row[0])
+			}
+			rest, ok := row[1].(T)
+			if !ok {
+				return nil, fmt.Errorf("column 2 of index %s is a %T, not a %T", index, row[1], zero)
+			}
+			return join(value, rest), nil
+		},
+	}
+}

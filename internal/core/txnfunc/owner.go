@@ -1,0 +1,50 @@
+package txnfunc
+
+import (
+	"errors"
+	"sync/atomic"
+
+	"github.com/petermattis/goid"
+
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+)
+
+var (
+	errEnded  = errors.New("a Tx or a Future was used after its function had returned; do not store them")
+	errNested = errors.New("a Tx or a Future was used in a handler or in the condition of Await; use them only in the function")
+)
+
+// owner confines a Tx and its futures to the code of their function. A Tx leads into the engine, which belongs to one
+// goroutine and is not reentrant.
+//
+// A mutex would protect the engine, but not the transaction: a function that does not wait for its goroutines would
+// commit whichever of their calls happened to come first.
+type owner struct {
+	// goroutine identifies the goroutine that runs the function. Only that goroutine accesses refusal.
+	goroutine int64
+	// refusal is nil while the function's own code runs, and otherwise errEnded or errNested.
+	refusal error
+	// shared is set once another goroutine has used the Tx.
+	shared atomic.Bool
+}
+
+// admits reports whether the caller may use the Tx. If not, the caller must return without accessing its state.
+//
+// On the owner's goroutine, a misuse comes from some function or handler, so a panic fails the transaction that is to
+// blame. On another goroutine nothing would recover a panic, so the run fails when it ends.
+func (o *owner) admits() bool {
+	if goid.Get() != o.goroutine {
+		o.shared.Store(true)
+		return false
+	}
+	if o.refusal != nil {
+		panic(o.refusal)
+	}
+	return true
+}
+
+func errShared() *txn.Error {
+	return txn.Errorf(errcode.Internal,
+		"a Tx or a Future was used by another goroutine; to run calls concurrently, make them all before the first Get")
+}

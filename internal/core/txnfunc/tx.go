@@ -1,0 +1,595 @@
+package txnfunc
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// maxUnmatched is the largest number of recorded calls that a suspended run may leave unrepeated without counting as
+// diverged. A loop over a map can be suspended before it reaches the calls of earlier runs. Without a limit, however, a
+// function that calls a different instance in every run would never be detected.
+const maxUnmatched = 100
+
+// maxKeys limits the keys that a run generates, because it remembers them all. It is half the range of their counter.
+const maxKeys = 1 << 17
+
+// instance identifies an instance.
+type instance struct{ concern, key string }
+
+// tx is one run of a function. It implements txn.Saga.
+type tx struct {
+	txn *rkcyv1.Transaction
+	// call names the function, and holds its request and precondition.
+	call *rkcyv1.Step
+	// host is nil in a saga, whose new calls are added to collected instead.
+	host Host
+	// arena is nil if the calls are allocated on the heap.
+	arena          *txnstate.Arena
+	collected      []*rkcyv1.Step
+	saga, readOnly bool
+	version        int
+	nowMs          int64
+	// irreversible is true if history has a step that cannot be undone.
+	irreversible bool
+
+	// recorded lists, for each instance, the recorded calls of a transaction that the run has not repeated yet.
+	recorded map[instance][]*rkcyv1.Step
+	// history lists the completed steps of a saga.
+	history []*rkcyv1.Step
+	// unmatched counts the recorded calls or completed steps that the run has not repeated yet.
+	unmatched int
+	// calls lists the calls of this run.
+	calls []*call
+	// first is preallocated storage for the first few calls.
+	first struct {
+		calls [4]call
+		list  [4]*call
+		// unused is the storage for the next calls, here or elsewhere.
+		unused []call
+	}
+	// operations counts the calls, including those after the run has stopped.
+	operations int
+	// asked is set once the function has asked for a result. independent counts the calls before that.
+	asked       bool
+	independent int
+
+	// subject is the argument of About, or empty.
+	subject instance
+	// required is set once the precondition of the function has been passed to a call.
+	required bool
+
+	// scope distinguishes the keys and random numbers of the functions that share a transaction id.
+	scope  uint32
+	source generator
+
+	// stopped, if not nil, is the error of all further operations. The state field then holds the State in which the
+	// run ends.
+	stopped error
+	state   State
+	// hostPanic is the value with which the host has panicked, or nil.
+	hostPanic any
+
+	owner owner
+}
+
+// generator is the state of NewKey and Rand.
+type generator struct {
+	// keys counts the generated keys, and start is the counter in the first one.
+	keys, start uint32
+	// unused is the set of generated keys that no committed instance can have.
+	unused map[string]bool
+	random *rand.Rand
+}
+
+// call is the future for the result of a step. It implements txn.RawFuture.
+type call struct {
+	tx *tx
+	// step is nil if the run had stopped before the call.
+	step *rkcyv1.Step
+	// seen is set once the function has been given the result.
+	seen bool
+}
+
+// remember indexes the calls that earlier runs of a transaction have made.
+func (t *tx) remember(steps []*rkcyv1.Step) {
+	for _, s := range steps {
+		// The platform has added this step, so the function will not repeat it.
+		if s.GetOwner() != "" {
+			continue
+		}
+		if t.recorded == nil {
+			t.recorded = map[instance][]*rkcyv1.Step{}
+		}
+		at := instance{s.GetConcern(), s.GetKey()}
+		t.recorded[at] = append(t.recorded[at], s)
+		t.unmatched++
+	}
+}
+
+func (t *tx) ID() txn.ID { return txn.ID(t.txn.GetId()) }
+
+func (t *tx) Now() time.Time { return time.UnixMilli(t.nowMs).UTC() }
+
+func (t *tx) Caller() txn.Caller { return txnstate.CallerOf(t.txn) }
+
+func (t *tx) Version() int { return t.version }
+
+func (t *tx) RequestKey() string { return txnstate.RequestKey(t.txn) }
+
+// seed returns 32 bytes that depend only on the transaction's id and secret, the scope and n. They reveal nothing about
+// the secret, or about the result for another n.
+func (t *tx) seed(n uint32) [32]byte {
+	input := append(append(make([]byte, 0, 64), t.txn.GetId()...), t.txn.GetSecret()...)
+	return sha256.Sum256(binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(input, t.scope), n))
+}
+
+func (t *tx) NewKey() string {
+	if !t.owner.admits() {
+		return ""
+	}
+	t.source.keys++
+	if t.source.keys > maxKeys {
+		t.stop(Invalid, txnstate.ErrTooMany(maxKeys,
+			"function %s: it generates more than %d keys, which is the limit; fix its loop", t.call.GetFunction(), maxKeys))
+		panic(t.stopped)
+	}
+	id, seed := t.ID(), t.seed(t.source.keys)
+	if t.source.keys == 1 {
+		t.source.unused, t.source.start = map[string]bool{}, binary.BigEndian.Uint32(seed[16:])%maxKeys
+	}
+	// The timestamp is followed by an 18-bit counter with a random start, and 56 random bits; see RFC 9562, section 6.2.
+	n := t.source.start + t.source.keys - 1
+	id[6], id[7], id[8] = 0x70|byte(n>>14), byte(n>>6), 0x80|byte(n&0x3f) //nolint:gosec // each byte takes some of the bits
+	copy(id[9:], seed[:])
+	key := id.String()
+	t.source.unused[key] = true
+	return key
+}
+
+func (t *tx) Rand() *rand.Rand {
+	if !t.owner.admits() {
+		return rand.New(&rand.PCG{}) //nolint:gosec // the run fails, or has ended
+	}
+	if t.source.random == nil {
+		t.source.random = rand.New(rand.NewChaCha8(t.seed(0))) //nolint:gosec // replays must repeat the sequence
+	}
+	return t.source.random
+}
+
+// isNewKey reports whether the key of s is, or has as a part, a generated key that no committed instance can have.
+// A saga commits each step, so its keys remain new only until a step may have used them or made them known.
+func (t *tx) isNewKey(s *rkcyv1.Step) (isNew bool) {
+	if len(t.source.unused) == 0 {
+		return false
+	}
+	if s.GetFunction() != "" || s.GetExternal() || s.GetWait() != nil {
+		clear(t.source.unused)
+		return false
+	}
+	for part := range strings.SplitSeq(s.GetKey(), "/") {
+		isNew = isNew || t.source.unused[part]
+	}
+	if t.saga {
+		maps.DeleteFunc(t.source.unused, func(key string, _ bool) bool {
+			return strings.Contains(s.GetKey(), key) || bytes.Contains(s.GetPayload(), []byte(key))
+		})
+	}
+	return isNew
+}
+
+func (t *tx) About(concern, key string) {
+	if !t.owner.admits() {
+		return
+	}
+	if len(t.calls) > 0 {
+		t.invalid("About must precede the first call")
+	}
+	t.subject = instance{concern, key}
+}
+
+// stop ends the run in the given state, unless it has already stopped.
+func (t *tx) stop(state State, err error) {
+	if t.stopped == nil {
+		t.state, t.stopped = state, err
+	}
+}
+
+func (t *tx) invalid(message string) {
+	t.stop(Invalid, txn.Errorf(errcode.InvalidArgument, "function %s: %s", t.call.GetFunction(), message))
+}
+
+// count counts an operation, and reports whether the run may continue. It panics to end a loop that ignores
+// the errors of a stopped run.
+func (t *tx) count() bool {
+	limit := txnlimit.MaxSteps
+	if t.saga {
+		limit = txnlimit.MaxSagaSteps
+	}
+	t.operations++
+	if t.operations > limit {
+		t.stop(Invalid, txnstate.ErrTooMany(limit,
+			"function %s makes more than %d calls, which is the limit; split the work, or fix its loop",
+			t.call.GetFunction(), limit))
+	}
+	if t.operations > 2*txnlimit.MaxSteps {
+		panic(t.stopped)
+	}
+	return t.stopped == nil
+}
+
+func (t *tx) Call(s txn.Step) txn.RawFuture {
+	if !t.owner.admits() {
+		return &call{tx: t}
+	}
+	if t.state == Invalid { // the function ignores the error, and may have run out of time already
+		panic(t.stopped)
+	}
+	return t.begin(&s, nil)
+}
+
+// begin makes a call. wait is set for Await.
+func (t *tx) begin(s *txn.Step, wait *rkcyv1.Wait) *call {
+	c := t.newCall()
+	if !t.count() {
+		return c
+	}
+	step := t.arena.Step()
+	payload, err := t.arena.EncodeStep(step, s, t.saga)
+	if err != nil {
+		t.stop(Invalid, err)
+		return c
+	}
+	step.Wait = wait
+	step.NewKey = t.isNewKey(step)
+	t.add(c, step, payload)
+	return c
+}
+
+func (t *tx) newCall() (c *call) {
+	if t.operations == 0 {
+		t.calls, t.first.unused = t.first.list[:0], t.first.calls[:]
+	}
+	if len(t.first.unused) == 0 {
+		t.first.unused = make([]call, min(3*t.operations, 256))
+	}
+	c, t.first.unused = &t.first.unused[0], t.first.unused[1:]
+	c.tx = t
+	return c
+}
+
+// add binds c to the recorded call that s repeats, or else records s. payload is the message that s.Payload
+// encodes, or nil.
+func (t *tx) add(c *call, s *rkcyv1.Step, payload proto.Message) {
+	t.check(s)
+	if t.stopped != nil {
+		return
+	}
+	switch recorded := t.take(s); {
+	case recorded != nil && !repeats(s, recorded, payload):
+		t.stop(Diverged, t.errDifferent(s, recorded))
+	case recorded != nil:
+		s = recorded
+		t.unmatched--
+	case t.host == nil:
+		t.collected = append(slices.Grow(t.collected, len(t.first.calls)), s)
+	default:
+		t.callHost(s)
+	}
+	if t.stopped == nil {
+		c.step, t.calls = s, append(t.calls, c)
+		if !t.asked {
+			t.independent++
+		}
+	}
+}
+
+// callHost passes a new call to the host, and stops the run if the host does not accept it.
+func (t *tx) callHost(s *rkcyv1.Step) {
+	t.owner.refusal = errNested
+	defer func() {
+		t.owner.refusal, t.hostPanic = nil, recover()
+		if t.hostPanic != nil {
+			t.stop(Invalid, errEnded)
+		}
+	}()
+	if err := t.host.Call(s); errors.Is(err, ErrSuspended) {
+		t.stop(Suspended, err)
+	} else if err != nil {
+		t.stop(Invalid, err)
+	}
+}
+
+// check stops the run if the function may not make the call s. It passes the function's precondition to the
+// first call on its subject.
+func (t *tx) check(s *rkcyv1.Step) {
+	switch n := len(t.calls); {
+	// The next step would commit although the function has not noticed that the last one failed.
+	case t.saga && n > 0 && t.calls[n-1].ignoredError() != nil:
+		t.stop(Failed, t.calls[n-1].ignoredError())
+	case t.readOnly && s.GetAccess() != rkcyv1.Access_ACCESS_READ:
+		t.invalid("it is read-only, but calls " + txnstate.Describe(s))
+	case !t.saga && (s.GetFunction() != "" || s.GetWait() != nil):
+		t.invalid("only a saga can wait, or call a function as a step; call other functions as ordinary Go functions")
+	// The remaining cases place the request's precondition. There is none, or s is a sleep, which cannot take it.
+	case t.call.GetPrecondition() == nil || s.GetConcern() == "" && s.GetFunction() == "":
+	case t.subject == instance{} && (s.GetFunction() != "" || n > 0 && !txnstate.SameInstance(s, t.firstCommand(s))):
+		t.invalid("the request has a precondition, but the function calls several instances; use About to select one")
+	case !t.required && (t.subject == instance{} || t.subject == instance{s.GetConcern(), s.GetKey()}):
+		if s.GetPrecondition() != nil {
+			t.invalid(txnstate.Describe(s) + " has a precondition, so the request cannot have another")
+		}
+		s.Precondition, t.required = t.call.GetPrecondition(), true
+	}
+}
+
+// firstCommand returns the first call of a command in this run, or otherwise s.
+func (t *tx) firstCommand(s *rkcyv1.Step) *rkcyv1.Step {
+	if i := slices.IndexFunc(t.calls, func(c *call) bool { return c.step.GetCommand() != "" }); i >= 0 {
+		return t.calls[i].step
+	}
+	return s
+}
+
+// take returns the recorded call that s must repeat, or nil if s is new.
+func (t *tx) take(s *rkcyv1.Step) *rkcyv1.Step {
+	if t.unmatched == 0 {
+		return nil
+	}
+	if t.saga {
+		// A saga's steps have committed in this order, so it must repeat them in the same one. A transaction is matched
+		// instance by instance, which lets it loop over a map.
+		return t.history[len(t.calls)]
+	}
+	at := instance{s.GetConcern(), s.GetKey()}
+	left := t.recorded[at]
+	if len(left) == 0 {
+		return nil
+	}
+	t.recorded[at] = left[1:]
+	return left[0]
+}
+
+// repeats reports whether s is the same call as a recorded one. Compensations and timeouts may differ.
+func repeats(s, recorded *rkcyv1.Step, payload proto.Message) bool {
+	if !sameTarget(s, recorded) || s.GetAsCaller() != recorded.GetAsCaller() ||
+		s.GetPrecondition() != nil && !proto.Equal(s.GetPrecondition(), recorded.GetPrecondition()) {
+		return false
+	}
+	if same := bytes.Equal(s.GetPayload(), recorded.GetPayload()); same || payload == nil {
+		return same
+	}
+	// Another build of the program may serialize the same message differently, and so may another run if the message
+	// contains an Any.
+	mt := payload.ProtoReflect().Type()
+	then := mt.New().Interface()
+	if codec.UnmarshalUntrusted(recorded.GetPayload(), then) != nil {
+		return false
+	}
+	raw, err := codec.Marshal(then)
+	return err == nil && bytes.Equal(codec.Canonical(mt, s.GetPayload()), codec.Canonical(mt, raw))
+}
+
+func sameTarget(a, b *rkcyv1.Step) bool {
+	return txnstate.SameInstance(a, b) && a.GetCommand() == b.GetCommand() && a.GetFunction() == b.GetFunction() &&
+		(a.GetWait() == nil) == (b.GetWait() == nil)
+}
+
+func (t *tx) errDifferent(s, recorded *rkcyv1.Step) *txn.Error {
+	if sameTarget(s, recorded) {
+		return t.errDiverged("call %d, %s, has a different argument", len(t.calls)+1, txnstate.Describe(s))
+	}
+	return t.errDiverged("call %d is %s instead of %s", len(t.calls)+1, txnstate.Describe(s), txnstate.Describe(recorded))
+}
+
+// firstMissing describes the first recorded call that the run has not repeated. There must be one.
+func (t *tx) firstMissing() string {
+	var missing []*rkcyv1.Step
+	if t.saga {
+		missing = t.history[len(t.calls):][:1]
+	}
+	for _, left := range t.recorded {
+		missing = append(missing, left[:min(len(left), 1)]...)
+	}
+	return txnstate.Describe(slices.MinFunc(missing, txnstate.CompareInstances))
+}
+
+// errMissing returns the error for a run that has ended without repeating a recorded call. cause is the error
+// with which it has ended, or nil.
+func (t *tx) errMissing(cause *txn.Error) *txn.Error {
+	name := t.firstMissing()
+	if cause != nil {
+		return t.errDiverged("it fails before it calls %s (%s)", name, cause.Message)
+	}
+	return t.errDiverged("it does not call %s", name)
+}
+
+func (t *tx) errDiverged(format string, args ...any) *txn.Error {
+	code, remedy := errcode.Aborted, "if it was not being upgraded, make it deterministic"
+	if t.saga {
+		code, remedy = errcode.FailedPrecondition, "roll it back, or keep the old calls for sagas with an older Version"
+	}
+	return txn.Errorf(code, "a replay of function %s differs from its earlier run: "+format+"; %s",
+		slices.Concat([]any{t.call.GetFunction()}, args, []any{remedy})...)
+}
+
+// Get implements txn.RawFuture.
+func (c *call) Get() ([]byte, error) {
+	if !c.tx.owner.admits() {
+		return nil, errShared()
+	}
+	t, result := c.tx, c.step.GetResult()
+	t.asked = true
+	if t.stopped != nil {
+		// Count this too, so that a loop that keeps calling Get and ignores the error still ends.
+		t.count()
+	} else if result == nil {
+		t.stop(Suspended, ErrSuspended)
+	}
+	if t.stopped != nil {
+		return nil, t.stopped
+	}
+	c.seen = true
+	if result.GetError() != nil {
+		err := txnstate.ErrorFromProto(result.GetError())
+		err.Details = maps.Clone(err.Details)
+		return nil, err
+	}
+	return result.GetValue(), nil
+}
+
+// ignoredError returns the error of a call that has failed, unless the function has seen it.
+func (c *call) ignoredError() *txn.Error {
+	if c.seen {
+		return nil
+	}
+	return txnstate.ErrorFromProto(c.step.GetResult().GetError())
+}
+
+func (t *tx) Sleep(d time.Duration) error {
+	if !t.owner.admits() {
+		return errShared()
+	}
+	c := t.newCall()
+	if t.count() {
+		s := &rkcyv1.Step{Access: rkcyv1.Access_ACCESS_READ, Wait: &rkcyv1.Wait{DurationMs: max(quantity.CeilMs(d), 0)}}
+		t.isNewKey(s)
+		t.add(c, s, nil)
+	}
+	_, err := c.Get()
+	t.nowMs = max(t.nowMs, c.step.GetResult().GetTimeMs())
+	return err
+}
+
+func (t *tx) Await(read txn.Step, timeout time.Duration, ready func([]byte) bool) ([]byte, error) {
+	if !t.owner.admits() {
+		return nil, errShared()
+	}
+	if read.Command != txn.CommandRead {
+		t.invalid("Await needs the built-in read of an instance, not " + read.String())
+	}
+	c := t.begin(&read, &rkcyv1.Wait{DurationMs: max(quantity.CeilMs(timeout), 0)})
+	value, err := c.Get()
+	t.nowMs = max(t.nowMs, c.step.GetResult().GetTimeMs())
+	switch {
+	case t.stopped != nil, err == nil && t.isReady(ready, value), err != nil && txn.CodeOf(err) != errcode.NotFound:
+		return value, err
+	case t.unmatched > 0:
+		// Later steps have completed, so the condition held in an earlier run.
+		t.stop(Diverged, t.errDiverged("call %d, %s, no longer accepts the instance", len(t.calls), txnstate.Describe(c.step)))
+	default:
+		t.stop(Waiting, ErrSuspended)
+	}
+	return nil, t.stopped
+}
+
+// isReady evaluates the condition of Await. It must make no calls, because the wait must remain the saga's last step.
+func (t *tx) isReady(ready func([]byte) bool, instance []byte) bool {
+	t.owner.refusal = errNested
+	defer func() { t.owner.refusal = nil }()
+	return ready(instance)
+}
+
+// outcome returns the outcome of a run whose function has returned the given values.
+func (t *tx) outcome(response proto.Message, err error) Outcome {
+	if t.stopped != nil && t.state == Suspended && t.unmatched > maxUnmatched {
+		return Outcome{State: Diverged, Err: t.errDiverged("it needs a new result before it has repeated %d of its calls, such as %s "+
+			"(a loop over a map with more than %d keys must not call Get; sort the keys)", t.unmatched, t.firstMissing(), maxUnmatched)}
+	}
+	if t.stopped != nil && t.state <= Waiting {
+		return Outcome{State: t.state}
+	}
+	if t.stopped != nil {
+		return Outcome{State: t.state, Err: txn.AsError(t.stopped)}
+	}
+	outstanding := slices.ContainsFunc(t.calls, func(c *call) bool { return c.step.GetResult() == nil })
+	if outstanding && t.saga { // its calls take effect even if the function then fails
+		return Outcome{State: Suspended}
+	}
+	if err != nil {
+		return Outcome{State: Failed, Err: t.failure(txn.AsError(err))}
+	}
+	if t.unmatched > 0 {
+		return Outcome{State: Diverged, Err: t.errMissing(nil)}
+	}
+	for _, c := range t.calls {
+		// A failed call whose result was never asked for fails the function, which would otherwise commit without it.
+		if err := c.ignoredError(); err != nil {
+			return Outcome{State: Failed, Err: err}
+		}
+	}
+	if t.call.GetPrecondition() != nil && !t.required {
+		t.invalid("the request has a precondition, but the function does not call its subject")
+		return t.outcome(nil, nil)
+	}
+	if outstanding {
+		return Outcome{State: Suspended}
+	}
+	value, report, err := t.arena.Encode(response)
+	if err != nil {
+		return Outcome{
+			State: Invalid, Err: txn.Errorf(errcode.Internal, "the response of function %s cannot be serialized: %w",
+				t.call.GetFunction(), err),
+		}
+	}
+	// After the commit, a caller that uses JSON could get only an error. A read has no effect to hide, and the result of
+	// a saga's step goes only to its function. An irreversible saga would get stuck, although all its work is done.
+	if isResponse := t.call == t.txn.GetCall(); isResponse && !t.readOnly && !t.irreversible {
+		if err := report.CheckJSON(response, value); err != nil {
+			return Outcome{
+				State: Invalid, Err: txn.Errorf(errcode.InvalidArgument, "the response of function %s: %w", t.call.GetFunction(), err),
+			}
+		}
+	}
+	return Outcome{State: Returned, Result: t.arena.Result(value, t.subjectVersion())}
+}
+
+// failure returns the error with which a function has failed. If the function has created it, it is final. If the
+// function passes on the error of a call, it stays as retryable as that error was.
+func (t *tx) failure(err *txn.Error) *txn.Error {
+	for _, c := range t.calls {
+		// Adding a detail or some context copies an error, so compare what such a copy keeps.
+		got := c.step.GetResult().GetError()
+		passedOn := c.seen && got != nil && got.GetCode() == err.Code && strings.Contains(err.Message, got.GetMessage())
+		if passedOn && got.GetDetails()[errdetail.NoRetry] == "" {
+			return err
+		}
+	}
+	return txnstate.ApplicationError(err)
+}
+
+// subjectVersion returns the version of the subject after the last call on it, or 0 if there is no subject.
+func (t *tx) subjectVersion() (version uint64) {
+	subject := t.subject
+	for _, c := range t.calls {
+		at := instance{c.step.GetConcern(), c.step.GetKey()}
+		if subject == (instance{}) {
+			subject = at
+		}
+		switch {
+		case at == instance{} && c.step.GetFunction() == "": // a sleep
+		case at == subject && c.step.GetFunction() == "":
+			version = c.step.GetResult().GetVersion()
+		case t.subject == instance{}:
+			return 0
+		}
+	}
+	return version
+}

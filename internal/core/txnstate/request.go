@@ -1,0 +1,88 @@
+package txnstate
+
+import (
+	"errors"
+	"slices"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// ErrNotTaken means that the owner of a partition has not accepted a record and never will.
+var ErrNotTaken = errors.New("the owner did not accept the record; send it through the log")
+
+// Request is a message from an edge to a process partition. A worker in the same process receives it as it is; only the
+// tunnel and the log need its Record.
+//
+// Once a Request is queued, nobody may change it or anything that it refers to. The edge can stop waiting for a
+// worker at any time, and then encodes the request for the log while that worker runs it.
+type Request struct {
+	Topic     string
+	Partition int32
+	Key       string
+	Headers   []logrecord.Header
+	// Writer and Sequence are set by the queue, and are the same on every route.
+	Writer, Sequence uint64
+
+	// Visit is a first visit whose strings are valid UTF-8. It must not be used with reflection, which writes to a message.
+	Visit *rkcyv1.Visit
+	// Value is an encoded ProcessRecord if Visit is nil.
+	Value []byte
+	// Size is the length of the value of Record.
+	Size int
+}
+
+// Record encodes r.
+func (r *Request) Record() logrecord.Record {
+	out := logrecord.Record{
+		Topic: r.Topic, Partition: r.Partition, Headers: r.Headers, Writer: r.Writer, Sequence: r.Sequence,
+	}
+	w := codec.Writer{Bytes: append(make([]byte, 0, len(r.Key)+r.Size), r.Key...)}
+	out.Key = slices.Clip(w.Bytes)
+	out.Value = r.Value
+	if r.Visit != nil {
+		w.Trusted(1, r.Visit) // ProcessRecord.visit
+		out.Value = w.Bytes[len(r.Key):]
+	}
+	return out
+}
+
+// Requests are one or more requests of the same writer to the same partition, which travel together.
+type Requests []*Request
+
+// Record encodes the requests as one record.
+func (rs Requests) Record() logrecord.Record {
+	records := make([]logrecord.Record, len(rs))
+	for i, r := range rs {
+		records[i] = r.Record()
+	}
+	return logrecord.Pack(records)
+}
+
+// Reply is a response on its way to an edge.
+type Reply struct {
+	Edge uint64
+	// Value is the encoded Response, as in the journal. It must not be modified.
+	Value []byte
+	// Committed, if not nil, has all that the edge needs from Value, and belongs to the edge. A worker sets it when it
+	// commits a transaction for the edge of its own process.
+	Committed *Committed
+}
+
+// Committed is what an edge needs from the response to a committed transaction.
+type Committed struct {
+	Result    txn.Result
+	CutNumber uint64
+}
+
+// CommittedOf converts a response with a valid id, ignoring its error. The result shares the memory of r.Value.
+func CommittedOf(r *rkcyv1.Response) Committed {
+	result := txn.Result{ID: txn.ID(r.GetTxnId()), Attempts: int(r.GetAttempts()), Value: r.GetValue(), Version: r.GetVersion()}
+	if original := r.GetOriginalTxnId(); len(original) == len(result.ID) {
+		result.ID = txn.ID(original)
+		result.Repeated = true
+	}
+	return Committed{Result: result, CutNumber: r.GetCutNumber()}
+}

@@ -1,0 +1,78 @@
+package txnstate
+
+import (
+	"slices"
+
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// maxKeptRoles limits Transaction.kept_roles.
+const maxKeptRoles = 16
+
+// KeptRoles returns the roles of v's caller that a call keeps if v schedules it now: those in the memberships that v has
+// locked. A role that v has only kept itself, or that an earlier step of its saga has read, may have been removed since.
+// A call that schedules itself would otherwise have that role forever.
+func KeptRoles(v *rkcyv1.Visit) (kept []*rkcyv1.KeptRole) {
+	for _, s := range roleReads(v.GetSteps()) {
+		_, role := txnctx.RolesIn(s.GetResult().GetValue())
+		if role != "" && len(kept) < maxKeptRoles && findRole(kept, s.GetKey()) == "" {
+			kept = append(kept, &rkcyv1.KeptRole{Key: s.GetKey(), Role: role})
+		}
+	}
+	return kept
+}
+
+// KeptRole returns the role that replaces the membership with the given key, or "" if there is none. Only scheduled calls
+// and compensations have one, because they must still run after their caller has been removed.
+func KeptRole(v *rkcyv1.Visit, key string) string {
+	if role := findRole(v.GetTxn().GetKeptRoles(), key); role != "" || !Undoing(v) {
+		return role
+	}
+	for _, s := range sagaRoleReads(v.GetSaga()) {
+		if role, _ := txnctx.RolesIn(s.GetResult().GetValue()); s.GetKey() == key && role != "" {
+			return role
+		}
+	}
+	return ""
+}
+
+// StoredRoles returns all roles that KeptRole can return for v, now or during its compensations.
+func StoredRoles(v *rkcyv1.Visit) (roles []string) {
+	for _, kept := range v.GetTxn().GetKeptRoles() {
+		roles = append(roles, kept.GetRole())
+	}
+	for _, s := range roleReads(v.GetSaga().GetSteps()) {
+		role, _ := txnctx.RolesIn(s.GetResult().GetValue())
+		roles = append(roles, role)
+	}
+	return roles
+}
+
+// sagaRoleReads is like roleReads for a saga, but the steps after its position come last. A role can change between two
+// steps, and a compensation needs the one with which its own step has run.
+func sagaRoleReads(s *rkcyv1.Saga) []*rkcyv1.Step {
+	end := min(int(s.GetPosition())+1, len(s.GetSteps()))
+	return slices.Concat(roleReads(s.GetSteps()[:end]), roleReads(s.GetSteps()[end:]))
+}
+
+// roleReads returns the completed reads of a role among steps and their inner calls, the latest first.
+func roleReads(steps []*rkcyv1.Step) (reads []*rkcyv1.Step) {
+	for _, s := range slices.Backward(steps) {
+		if s.GetCommand() == txn.CommandRole && s.GetResult() != nil {
+			reads = append(reads, s)
+		}
+		reads = append(reads, roleReads(s.GetCalls())...)
+	}
+	return reads
+}
+
+func findRole(kept []*rkcyv1.KeptRole, key string) string {
+	for _, k := range kept {
+		if k.GetKey() == key {
+			return k.GetRole()
+		}
+	}
+	return ""
+}

@@ -1,0 +1,274 @@
+// Package txnsubmit submits transactions and delivers their responses to the callers. It implements
+// txn.Runner for an edge. It must not depend on Kafka; a Queue carries its requests.
+//
+// Every transaction is submitted by Client.Start. Run and its variants call that, and wait.
+package txnsubmit
+
+import (
+	"cmp"
+	"container/heap"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"go.opentelemetry.io/otel/attribute"
+	"go.opentelemetry.io/otel/trace"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// secretBytes is the size of Transaction.secret.
+const secretBytes = 16
+
+// Config configures a Client.
+type Config struct {
+	// Router maps instances to partitions. It is required.
+	Router txnstate.Router
+	// Describe, if not nil, formats the payload and the result of a step for an explanation. It must mask
+	// sensitive fields.
+	Describe func(*rkcyv1.Step) (payload, result string)
+	// Queue carries requests to their partitions. The default passes them to Sender one by one, and makes Start block.
+	Queue Queue
+	// Sender is required unless Queue is set.
+	Sender Sender
+	// ReplyPartition is the partition of the response topic that receives this client's responses.
+	ReplyPartition int32
+	// EdgeID distinguishes this client's responses from others in the same partition. It should be
+	// random.
+	EdgeID uint64
+	// Capacity is the number of requests that the edge admits at a time; the client itself has no limit. From half of
+	// it, transactions do not wait for paused partitions. The default is that of an edge.
+	Capacity int
+	// DefaultTimeout is the timeout of a transaction whose context has no deadline. The default is
+	// 30 s, and the maximum is txn.MaxTimeout.
+	DefaultTimeout time.Duration
+	// RecordBytes returns the processors' current limit for a transaction with its results. A
+	// submitted transaction may have half that size. The default is txnlimit.MaxRecordBytes.
+	RecordBytes func() int
+	// OnResponse, if not nil, is called by Deliver with each response, even if its caller
+	// has stopped waiting. It must not block or modify the response.
+	OnResponse func(*rkcyv1.Response)
+	// OnThrottle, if not nil, is called when a processor throttles an end user. It must not block.
+	OnThrottle func(*rkcyv1.Throttle)
+	// Now returns the current time. The default is time.Now.
+	Now func() time.Time
+}
+
+// InstanceShare returns how many of an edge's maxInFlight transactions may wait for one instance. In a sale they all do,
+// so only a quarter is kept for other instances.
+func InstanceShare(maxInFlight int) int { return max(16, maxInFlight-maxInFlight/4) }
+
+// timeoutWithin returns the timeout of a transaction whose caller waits for the given time. It is a little shorter, so
+// that the caller of a transaction that expires in a queue learns that it had no effect.
+func timeoutWithin(wait time.Duration) time.Duration { return wait - txnstate.Reserve(wait) }
+
+// WithDefaults returns c with zero values replaced by their defaults.
+func (c Config) WithDefaults() Config {
+	c.Capacity = cmp.Or(c.Capacity, defaults.RequestsInFlight)
+	if c.DefaultTimeout == 0 {
+		c.DefaultTimeout = txnstate.DefaultTimeout
+	}
+	if c.RecordBytes == nil {
+		c.RecordBytes = func() int { return txnlimit.MaxRecordBytes }
+	}
+	if c.Queue == nil && c.Sender != nil {
+		c.Queue = unbuffered{c.Sender}
+	}
+	if c.Now == nil {
+		c.Now = time.Now
+	}
+	return c
+}
+
+// Validate returns an error that lists every invalid field.
+func (c Config) Validate() error {
+	var errs []error
+	if c.Router == nil {
+		errs = append(errs, errors.New("router is missing"))
+	}
+	if c.Queue == nil && c.Sender == nil {
+		errs = append(errs, errors.New("sender is missing"))
+	}
+	if c.Capacity < 0 || c.DefaultTimeout < 0 {
+		errs = append(errs, errors.New("the fields Capacity and DefaultTimeout must not be negative"))
+	}
+	if c.DefaultTimeout > txn.MaxTimeout {
+		errs = append(errs, fmt.Errorf("DefaultTimeout is %v; at most %v is allowed", c.DefaultTimeout, txn.MaxTimeout))
+	}
+	return errors.Join(errs...)
+}
+
+// Client submits transactions and delivers their responses to the waiting callers. It is safe for
+// concurrent use. Its owner must read the response partition and call Deliver.
+type Client struct {
+	cfg Config
+
+	// responses holds unused values of the type *rkcyv1.Response.
+	responses sync.Pool
+	// inFlight is the length of waiting.
+	inFlight atomic.Int64
+	flow     flowGate
+
+	mu        sync.Mutex
+	waiting   map[txn.ID]*Call
+	deadlines deadlines
+	// alarm is the one timer for all deadlines. It fires at alarmAt, unless that is zero.
+	alarm   *time.Timer
+	alarmAt time.Time
+	closed  bool
+	// cutNumber is the highest cut number seen in a response. New transactions are stamped with it.
+	cutNumber atomic.Uint64
+}
+
+// New returns a client.
+func New(cfg Config) (*Client, error) {
+	cfg = cfg.WithDefaults()
+	if err := cfg.Validate(); err != nil {
+		return nil, fmt.Errorf("transaction client: %w", err)
+	}
+	return &Client{
+		cfg:       cfg,
+		responses: sync.Pool{New: func() any { return &rkcyv1.Response{} }},
+		waiting:   map[txn.ID]*Call{},
+	}, nil
+}
+
+// enter adds a call to those that await a response.
+func (c *Client) enter(call *Call) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.closed {
+		return txn.Errorf(errcode.Unavailable, "the edge is shutting down; nothing was submitted")
+	}
+	c.waiting[call.id] = call
+	c.inFlight.Add(1)
+	if !call.deadline.IsZero() {
+		c.watch(call)
+	}
+	return nil
+}
+
+// take removes and returns the call of a transaction, or returns nil if it is not waiting. The caller must finish the call.
+func (c *Client) take(id txn.ID) *Call {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	call := c.waiting[id]
+	if call != nil {
+		c.remove(call)
+	}
+	return call
+}
+
+// remove removes a waiting call. The caller holds c.mu.
+func (c *Client) remove(call *Call) {
+	delete(c.waiting, call.id)
+	c.inFlight.Add(-1)
+	if !call.deadline.IsZero() {
+		heap.Remove(&c.deadlines, call.index)
+	}
+}
+
+// CutNumber returns the highest cut number seen in a response, or 0 if there has been none.
+func (c *Client) CutNumber() uint64 { return c.cutNumber.Load() }
+
+// InFlight returns the number of transactions awaiting a response.
+func (c *Client) InFlight() int { return int(c.inFlight.Load()) }
+
+// Deliver passes a record from the response topic to the caller that is waiting for it. It drops
+// responses for other edges and responses without a waiting caller. It returns an error if value is
+// not a valid Response. value must not be modified afterward.
+func (c *Client) Deliver(value []byte) error {
+	r := c.responses.Get().(*rkcyv1.Response) //nolint:forcetypeassert // the pool holds no other type
+	if err := codec.Unmarshal(value, r); err != nil {
+		return fmt.Errorf("response record: %w", err)
+	}
+	if notice := r.GetFlowControl(); notice != nil { // it is addressed to all edges
+		c.flow.set(time.Duration(notice.GetDelayMs()) * time.Millisecond)
+		return nil
+	}
+	if r.GetEdge() != c.cfg.EdgeID {
+		return nil
+	}
+	if throttle := r.GetThrottle(); throttle != nil {
+		if c.cfg.OnThrottle != nil {
+			c.cfg.OnThrottle(throttle)
+		}
+		return nil
+	}
+	id, err := txnstate.IDFromBytes(r.GetTxnId())
+	if err != nil {
+		return fmt.Errorf("response record: %w", err)
+	}
+	c.observeCutNumber(r.GetCutNumber())
+	kept := c.cfg.OnResponse != nil && r.GetPartition() == nil
+	if kept {
+		c.cfg.OnResponse(r)
+	}
+	if call := c.take(id); call != nil {
+		if call.blocked != nil {
+			call.blocked.response = r
+			kept = true
+		}
+		call.waiter.Finished(call.outcomeOf(r))
+	}
+	if !kept {
+		r.Reset()
+		c.responses.Put(r)
+	}
+	return nil
+}
+
+// DeliverReply is like Deliver for a reply to this client from a worker in the same process.
+func (c *Client) DeliverReply(r txnstate.Reply) error {
+	if r.Committed == nil {
+		return c.Deliver(r.Value)
+	}
+	c.observeCutNumber(r.Committed.CutNumber)
+	if call := c.take(r.Committed.Result.ID); call != nil {
+		call.waiter.Finished(r.Committed.Result, nil)
+	}
+	return nil
+}
+
+// observeCutNumber raises c.cutNumber to at least n.
+func (c *Client) observeCutNumber(n uint64) {
+	for known := c.cutNumber.Load(); n > known; known = c.cutNumber.Load() {
+		c.cutNumber.CompareAndSwap(known, n)
+	}
+}
+
+// Close makes all waiting calls return with an unknown outcome, and rejects further calls that
+// would wait.
+func (c *Client) Close() {
+	c.mu.Lock()
+	c.closed = true
+	started := slices.Collect(maps.Values(c.waiting))
+	for _, call := range started {
+		c.remove(call)
+	}
+	if c.alarm != nil {
+		c.alarm.Stop()
+	}
+	c.mu.Unlock()
+	for _, call := range started {
+		call.waiter.Finished(txn.Result{}, shuttingDown(call.id))
+	}
+}
+
+// setSpanTxnID adds the transaction id to the span in ctx.
+func setSpanTxnID(ctx context.Context, id txn.ID) {
+	if span := trace.SpanFromContext(ctx); span.IsRecording() {
+		span.SetAttributes(attribute.String("txn.id", id.String()))
+	}
+}

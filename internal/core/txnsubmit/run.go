@@ -1,0 +1,220 @@
+package txnsubmit
+
+import (
+	"context"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// This file wraps Start for callers that have a context, and block.
+
+// Submit submits a transaction without waiting for its outcome. Processors retry it throughout an
+// outage. The time remaining in ctx when Submit is called becomes the timeout of each attempt. The
+// result can be looked up by id for an hour after the transaction ends.
+func (c *Client) Submit(ctx context.Context, s txn.Step) (txn.ID, error) {
+	_, id, err := c.run(ctx, s, waitMode{never: true})
+	return id, err
+}
+
+// Run submits a transaction and waits for its outcome. Processors abort it shortly before the
+// deadline of ctx. A transaction that is delayed past that deadline is rejected.
+//
+// If ctx is done before the response arrives, the error has errcode.DeadlineExceeded or
+// errcode.Cancelled, the transaction id, and errdetail.OutcomeUnknown.
+func (c *Client) Run(ctx context.Context, s txn.Step) (*txn.Result, error) {
+	result, _, err := c.run(ctx, s, waitMode{})
+	return result, err
+}
+
+// RunFor is like Submit, but waits for the outcome for up to the given duration. The result is nil
+// if the transaction is still running by then. If the duration is not positive, the transaction
+// does not count toward InFlight.
+func (c *Client) RunFor(ctx context.Context, s txn.Step, wait time.Duration) (*txn.Result, txn.ID, error) {
+	if wait <= 0 && !txnctx.Explaining(ctx) {
+		id, err := c.Submit(ctx, s)
+		return nil, id, err
+	}
+	timer := time.NewTimer(wait)
+	defer timer.Stop()
+	return c.run(ctx, s, waitMode{until: timer.C})
+}
+
+// waitMode controls how long a caller waits for a response. The zero value waits until the context
+// is done.
+type waitMode struct {
+	// If never is true, the call returns as soon as the transaction is in the log.
+	never bool
+	// If the until channel is not nil, the wait ends when it delivers a value.
+	until <-chan time.Time
+	// rollBack sets Transaction.explain.
+	rollBack bool
+	// replace, if not empty, is the key of the idempotency record that a read replaces.
+	replace string
+}
+
+// awaitsOutcome reports whether the caller waits for as long as it can. Otherwise the transaction is accepted work: no
+// caller is expected to retry it, so processors retry it throughout an outage instead of failing it.
+func (w waitMode) awaitsOutcome() bool { return !w.never && w.until == nil }
+
+func (c *Client) run(ctx context.Context, s txn.Step, w waitMode) (*txn.Result, txn.ID, error) {
+	if e := txnctx.ExplanationOf(ctx); e != nil {
+		return c.explain(ctx, e, s)
+	}
+	b := newBlockedCall()
+	result, err := c.await(ctx, b, s, w)
+	hasOutcome := result != nil || err != nil
+	if hasOutcome && txnctx.RequestOf(ctx).IsOfEndUser() {
+		result, err = c.recheck(ctx, b, s, outcome{result, err})
+	}
+	return result, b.id, err
+}
+
+// blockedCall is a Call whose caller blocks.
+type blockedCall struct {
+	Call
+	// txn is a copy of the transaction if that is to be rolled back.
+	txn *rkcyv1.Transaction
+	// key is that of the transaction's idempotency record, if any.
+	key  string
+	sent chan error
+	// done is closed once the remaining fields are set.
+	done   chan struct{}
+	result txn.Result
+	err    error
+	// response is nil unless the outcome came from Deliver.
+	response *rkcyv1.Response
+}
+
+func newBlockedCall() *blockedCall {
+	b := &blockedCall{sent: make(chan error, 1), done: make(chan struct{})}
+	b.blocked = b
+	return b
+}
+
+// Finished implements Waiter.
+func (b *blockedCall) Finished(result txn.Result, err error) {
+	b.result, b.err = result, err
+	close(b.done)
+}
+
+// received returns the response that has finished b, or nil.
+func (b *blockedCall) received() *rkcyv1.Response {
+	select {
+	case <-b.done:
+		return b.response
+	default:
+		return nil
+	}
+}
+
+// isRepeat reports whether b has got the outcome of an earlier transaction. result comes from await.
+func (b *blockedCall) isRepeat(result *txn.Result) bool {
+	return result != nil && result.Repeated || len(b.received().GetOriginalTxnId()) > 0
+}
+
+// await starts the transaction of s as the call b, and returns its outcome. Both results are nil if w ends the wait first.
+func (c *Client) await(ctx context.Context, b *blockedCall, s txn.Step, w waitMode) (*txn.Result, error) {
+	if !s.ReadOnly() && !w.rollBack {
+		if err := c.delayWrite(ctx); err != nil {
+			return nil, err
+		}
+	}
+	timeout, patience, err := c.timeouts(ctx, s, w)
+	if err != nil {
+		return nil, err
+	}
+	if patience > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, patience)
+		defer cancel()
+	}
+	r := Request{Step: s, Caller: txn.Caller(txnctx.CallerOf(ctx)), timeout: timeout, mode: w}
+	r.Method, r.From = txnctx.OriginOf(ctx)
+	if !w.rollBack { // a trial must not use up the key
+		r.keyed = txnctx.RequestOf(ctx)
+	}
+	if err := c.Start(ctx, &b.Call, &r, b); err != nil {
+		return nil, err
+	}
+	defer c.take(b.id)
+	c.Flush()
+
+	if err := b.awaitSent(ctx); err != nil {
+		return nil, err
+	}
+	if notify, ok := ctx.Value(submittedKey{}).(func(txn.ID)); ok {
+		notify(b.id)
+	}
+	if w.never {
+		return nil, nil //nolint:nilnil // nil means that there is no outcome yet
+	}
+	select {
+	case <-b.done:
+		if b.err != nil {
+			return nil, b.err
+		}
+		return new(b.result), nil
+	case <-ctx.Done():
+		return nil, unknownOutcome(ctx.Err(), b.id)
+	case <-w.until:
+		return nil, nil //nolint:nilnil // likewise
+	}
+}
+
+// awaitSent waits until the partition's owner or the brokers have confirmed the request.
+func (b *blockedCall) awaitSent(ctx context.Context) error {
+	select {
+	case err := <-b.sent:
+		if err == nil {
+			return nil
+		}
+		if ctx.Err() == nil {
+			return sendError(b.id, err)
+		}
+	case <-ctx.Done():
+	}
+	return unknownOutcome(ctx.Err(), b.id)
+}
+
+// timeouts returns the timeout of the transaction of s. If ctx has no deadline, it also returns how long to wait: a little
+// longer, so that the processor's response to an expired transaction arrives before the caller gives up.
+func (c *Client) timeouts(ctx context.Context, s txn.Step, w waitMode) (timeout, patience time.Duration, _ error) {
+	if ctx.Err() != nil {
+		return 0, 0, notSubmitted(ctx.Err())
+	}
+	var delay time.Duration
+	if w.awaitsOutcome() {
+		delay = txnstate.Delay(s, c.cfg.Now())
+	}
+	deadline, ok := ctx.Deadline()
+	if !ok {
+		patience = delay + c.cfg.DefaultTimeout + 2*time.Second
+		if s.Saga { // its external calls extend its deadline
+			patience += txn.DefaultWithin
+		}
+		return c.cfg.DefaultTimeout, patience, nil
+	}
+	timeout = time.Until(deadline)
+	if 0 < timeout && timeout <= delay {
+		return 0, 0, txn.Errorf(errcode.InvalidArgument,
+			"the transaction starts in %v, but the caller waits only %v; submit it without waiting, or use a longer timeout",
+			delay.Round(time.Millisecond), timeout.Round(time.Millisecond))
+	}
+	if w.awaitsOutcome() {
+		timeout = timeoutWithin(timeout)
+	}
+	return timeout, 0, nil
+}
+
+type submittedKey struct{}
+
+// WithSubmitted returns a context in which a Client calls fn with the id of each transaction, after
+// the transaction is in the log and before waiting for its outcome. fn must not block.
+func WithSubmitted(ctx context.Context, fn func(txn.ID)) context.Context {
+	return context.WithValue(ctx, submittedKey{}, fn)
+}

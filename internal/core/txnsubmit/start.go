@@ -1,0 +1,243 @@
+package txnsubmit
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"strconv"
+	"time"
+	"unicode/utf8"
+
+	"google.golang.org/protobuf/encoding/protowire"
+
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Request describes a transaction to submit.
+type Request struct {
+	Step txn.Step
+	// If Step.Payload is nil, Payload is the payload, as txnstate.EncodePayload would return it.
+	Payload []byte
+	// Deadline ends the wait for the transaction, which processors abort shortly before.
+	Deadline time.Time
+	// Method and From are the arguments of txnctx.WithRequest.
+	Method, From string
+	Caller       txn.Caller
+	// Key is a valid idempotency key, or "". If it is set, Step must write.
+	Key         string
+	Fingerprint [txnctx.FingerprintBytes]byte
+
+	// Run and its variants watch a context, and set these fields in place of Deadline and Key.
+	timeout time.Duration
+	keyed   *txnctx.Request
+	mode    waitMode
+}
+
+// A Waiter receives the outcome of a transaction, as Client.Run would return it. It is called once, on any
+// goroutine, and must not block.
+type Waiter interface {
+	Finished(result txn.Result, err error)
+}
+
+// Call is a transaction that awaits its response. A Call must not be copied or reused.
+type Call struct {
+	client *Client
+	id     txn.ID
+	// Whoever removes the call from Client.waiting must call waiter.
+	waiter Waiter
+	// blocked is the enclosing struct if the caller blocks, and otherwise nil.
+	blocked  *blockedCall
+	deadline time.Time // zero if the caller blocks
+	index    int       // in Client.deadlines
+	// signature is zero unless the transaction writes and has an idempotency key.
+	signature txnctx.Signature
+}
+
+// firstVisit is a request with the parts of its visit, in one allocation. It is never reused, because a worker may still
+// read it after the call has finished.
+type firstVisit struct {
+	txnstate.Request
+	visit       rkcyv1.Visit
+	txn         rkcyv1.Transaction
+	step        rkcyv1.Step
+	replyTo     rkcyv1.ReplyTo
+	idempotency rkcyv1.Idempotency
+	coordinator rkcyv1.Participant
+	id          txn.ID
+	secret      [secretBytes]byte
+	fingerprint [txnctx.FingerprintBytes]byte
+	signature   txnctx.Signature
+}
+
+// Start queues a transaction, which the next Flush sends. Unless Start returns an error, w receives the outcome, possibly
+// before Start returns. ctx carries the trace. The caller may change r and what it refers to afterwards.
+func (c *Client) Start(ctx context.Context, call *Call, r *Request, w Waiter) error {
+	f := &firstVisit{id: txn.NewID()}
+	if err := c.build(ctx, f, r); err != nil {
+		return err
+	}
+	if err := f.setKey(r); err != nil {
+		return err
+	}
+	f.replyTo.Busy = c.InFlight() >= c.cfg.Capacity/2
+	if err := c.route(f, r.Step.PartitionKey); err != nil {
+		return err
+	}
+
+	*call = Call{client: c, id: f.id, waiter: w, blocked: call.blocked, deadline: r.Deadline, signature: f.signature}
+	if r.keyed != nil {
+		call.blocked.key = f.idempotency.GetKey()
+	}
+	if r.mode.rollBack {
+		call.blocked.txn = f.txn.CloneVT()
+	}
+	if !r.mode.never {
+		if err := c.enter(call); err != nil {
+			return err
+		}
+	}
+	c.cfg.Queue.Add(ctx, &f.Request, call)
+	return nil
+}
+
+// build fills in the transaction of f.
+func (c *Client) build(ctx context.Context, f *firstVisit, r *Request) error {
+	timeout := r.timeout
+	if !r.Deadline.IsZero() {
+		timeout = timeoutWithin(time.Until(r.Deadline))
+	}
+	if timeout <= 0 {
+		return notSubmitted(context.DeadlineExceeded)
+	}
+	t := &f.txn
+	t.Id = f.id[:]
+	t.Call = &f.step
+	now := c.cfg.Now()
+	if err := txnstate.InitTransaction(t, r.Step, now, now.Add(timeout)); err != nil {
+		return err
+	}
+	// The request may outlive its call, so it must share no memory with the caller.
+	if r.Step.Payload == nil {
+		f.step.Payload = bytes.Clone(r.Payload)
+	}
+	if r.Step.Function != "" {
+		t.Secret = f.secret[:]
+		_, _ = rand.Read(f.secret[:]) // never fails
+	}
+	t.Accepted = !r.mode.awaitsOutcome()
+	t.Explain = r.mode.rollBack
+	t.ReplyTo = &f.replyTo
+	f.replyTo.Partition = c.cfg.ReplyPartition
+	f.replyTo.Edge = c.cfg.EdgeID
+
+	t.Request, t.Caller = r.Method, r.From
+	txnstate.SetCaller(t, r.Caller)
+	t.Headers = txnctx.TraceHeaders(ctx)
+	f.Headers = txnctx.RecordHeaders(t.GetHeaders())
+	setSpanTxnID(ctx, f.id)
+	return nil
+}
+
+// setKey adds the idempotency key of r, if it has one, to the transaction.
+func (f *firstVisit) setKey(r *Request) error {
+	if r.Key == "" && r.keyed == nil {
+		return nil
+	}
+	f.txn.Idempotency = &f.idempotency
+	f.idempotency.Coordinator = &f.coordinator
+	switch {
+	case r.keyed == nil:
+		f.fingerprint = r.Fingerprint
+		txnctx.NewKey(txnctx.Caller(r.Caller), r.Key, f.fingerprint[:]).AssignWrite(&f.txn)
+	case r.Step.Function == txnstate.LookupFunction:
+		r.keyed.AssignLookup(&f.txn)
+	case r.mode.replace != "":
+		r.keyed.AssignReplacement(&f.txn, r.mode.replace)
+	default:
+		if ok := r.keyed.Assign(&f.txn); !ok {
+			return ErrSecondWrite(r.Step)
+		}
+	}
+	if writes(&f.txn) {
+		f.signature = txnctx.SignatureOf(&f.step, r.Step.Final)
+		f.idempotency.Signature = f.signature[:]
+	}
+	return nil
+}
+
+// route makes f the request that starts its transaction, and checks that it can be encoded. With an idempotency key, it
+// goes to the key's coordinator partition.
+func (c *Client) route(f *firstVisit, partitionKey string) (err error) {
+	t := &f.txn
+	txnstate.InitFirstVisit(&f.visit, t, partitionKey, c.cfg.Router)
+	f.visit.CutNumber = c.cutNumber.Load()
+	concern, key := txnstate.Destination(&f.visit, c.cfg.Router)
+	f.Topic, f.Partition, err = c.cfg.Router.Route(concern, key)
+	if err != nil {
+		return err
+	}
+	f.coordinator.Topic, f.coordinator.Partition = f.Topic, f.Partition
+	f.Key = key
+	f.Visit = &f.visit
+
+	// A worker in this process decodes nothing, and would copy invalid text into records that nobody could read.
+	for _, text := range [...]string{
+		t.GetRequest(), t.GetCaller(), t.GetCallerName(), t.GetCallerTenant(), f.idempotency.GetKey(),
+		t.GetHeaders()[txnctx.HeaderTracestate],
+	} {
+		if !utf8.ValidString(text) {
+			return txn.Errorf(errcode.InvalidArgument, "%q, which describes the request or its caller, is not valid UTF-8", text)
+		}
+	}
+	f.Size = protowire.SizeTag(1) + protowire.SizeBytes(f.visit.SizeVT()) // as ProcessRecord.visit
+	if limit := c.cfg.RecordBytes() / 2; f.Size > limit {
+		return txn.Errorf(errcode.InvalidArgument, "the transaction has %d bytes; at most %d are allowed", f.Size, limit).
+			With(errdetail.LimitBytes, strconv.Itoa(limit))
+	}
+	return nil
+}
+
+// writes reports whether a transaction may have an effect.
+func writes(t *rkcyv1.Transaction) bool { return t.GetCall().GetAccess() != rkcyv1.Access_ACCESS_READ }
+
+// Flush sends the transactions that Start has queued.
+func (c *Client) Flush() { c.cfg.Queue.Flush() }
+
+// Sent implements Receipt.
+func (call *Call) Sent(err error) {
+	if call.blocked != nil {
+		call.blocked.sent <- err
+	} else if err != nil {
+		call.fail(sendError(call.id, err))
+	}
+}
+
+// Abandon finishes a call that Start has accepted with an unknown outcome, unless it has already finished. cause is
+// context.Canceled or context.DeadlineExceeded.
+func (call *Call) Abandon(cause error) { call.fail(unknownOutcome(cause, call.id)) }
+
+// fail finishes a call with err, unless it has already finished.
+func (call *Call) fail(err error) {
+	if waiting := call.client.take(call.id); waiting != nil {
+		call.waiter.Finished(txn.Result{}, err)
+	}
+}
+
+// outcomeOf returns the result or the error in the response to a call.
+func (call *Call) outcomeOf(r *rkcyv1.Response) (txn.Result, error) {
+	signed := call.signature != txnctx.Signature{}
+	// After a transient failure the key is free again, so it does not matter which transaction has failed.
+	replayed := len(r.GetOriginalTxnId()) > 0 && !txnstate.MayRunAgain(r.GetError())
+	if signed && replayed && !bytes.Equal(call.signature[:], r.GetSignature()) {
+		return txn.Result{}, errDiverged(r)
+	}
+	if r.GetError() != nil {
+		return txn.Result{}, txnstate.ErrorFromProto(r.GetError()).With(errdetail.TxnID, call.id.String())
+	}
+	return txnstate.CommittedOf(r).Result, nil
+}

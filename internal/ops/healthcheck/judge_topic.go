@@ -1,0 +1,162 @@
+package healthcheck
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/core/health"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+)
+
+// checkPartitions reports each published topic that is missing, lacks a leader, or has the wrong number of partitions.
+func (j *judge) checkPartitions() {
+	update, recovery := j.cfg.command("platform update"), "stop all processes and run "+j.cfg.command("log recover")
+	specs := topology.Topics(j.cfg.Router.Config())
+	lost := slices.ContainsFunc(specs, func(spec kafka.TopicSpec) bool { // a recovery creates the other topics too
+		_, exists := j.topics[spec.Name]
+		return !exists && topology.IsIrreplaceable(spec.Name)
+	})
+	for _, spec := range specs {
+		n, exists := j.topics[spec.Name]
+		missing, count := fmt.Sprintf("topic %s does not exist", spec.Name),
+			fmt.Sprintf("topic %s has %d partitions, but %d are published", spec.Name, n, spec.Partitions)
+		switch {
+		case !exists && lost:
+			j.report(health.TopicUnavailable, missing, recovery)
+		case !exists && spec.Name == j.cfg.Router.Names().ConfigTopic():
+			j.report(health.TopicUnavailable, missing, "stop all processes, run "+update+
+				", and publish the instances of config Concerns again with "+j.cfg.command("config replace"))
+		case !exists:
+			j.report(health.TopicUnavailable, missing, update+" creates it")
+		case n == 0:
+			j.report(health.TopicUnavailable, fmt.Sprintf("topic %s has a partition without a leader", spec.Name),
+				"start the brokers that have its replicas")
+		case n < spec.Partitions && topology.IsIrreplaceable(spec.Name):
+			j.report(health.TopicUnavailable, count, recovery)
+		case n < spec.Partitions:
+			j.report(health.TopicUnavailable, count, "add the missing partitions with kafka-topics --alter")
+		case n > spec.Partitions && spec.Name != j.cfg.Router.Names().JournalTopic(): // see topology.JournalCount
+			effect, remedy := addedPartitions(spec.Name, update)
+			j.report(health.ExtraPartitions, count+effect, remedy)
+		}
+	}
+}
+
+// addedPartitions describes a topic to which partitions were added manually.
+func addedPartitions(topic, update string) (effect, remedy string) {
+	const ignored = ", and the others are ignored"
+	switch _, _, concern, kind, _, own := topology.ParseTopic(topic); {
+	case !own:
+		return ", so the events of one instance may be split across partitions",
+			"set the new number in the platform file, and run " + update
+	case concern != topology.ReservedConcern && kind != topology.KindDeadLetter:
+		return ignored, fmt.Sprintf(
+			"to use more, change the partitions of Concern %s in the platform file and run %s, which creates new topics",
+			concern, update)
+	}
+	return ignored, "no action is needed"
+}
+
+// reportUnchecked reports a check that has failed, unless the client lacks the permission for it.
+func (j *judge) reportUnchecked(what string, err error) {
+	if err != nil && !kafka.IsDenied(err) {
+		j.report(health.CheckIncomplete, what+" could not be checked: "+txn.AsError(err).Message, "check that all brokers are running")
+	}
+}
+
+// checkSettings reports a problem for each topic whose deletion settings were changed manually, and
+// one for all topics whose message limit is too low.
+func (j *judge) checkSettings() {
+	drift := j.drift.value
+	var low []string
+	for _, topic := range slices.Sorted(maps.Keys(drift)) {
+		if drift[topic][kafka.SettingMessageBytes] != "" {
+			low = append(low, topic)
+		}
+		delete(drift[topic], kafka.SettingMessageBytes)
+		if len(drift[topic]) == 0 {
+			continue
+		}
+		settings := strings.Join(slices.Sorted(maps.Keys(drift[topic])), " and ")
+		j.report(health.TopicSettings, fmt.Sprintf("topic %s does not have the published %s, "+
+			"so the brokers may delete needed records or keep obsolete ones", topic, settings),
+			j.cfg.command("platform update")+" restores the settings")
+	}
+	if len(low) > 0 {
+		which := "topic " + low[0]
+		if len(low) > 1 {
+			which += fmt.Sprintf(" and %d more", len(low)-1)
+		}
+		j.report(health.TopicSettings, fmt.Sprintf("the %s of %s is below the published limit, so the brokers may reject records",
+			kafka.SettingMessageBytes, which),
+			j.cfg.command("platform update")+
+				" raises it, or set kafka.max_message_bytes to the brokers' limit if they do not allow that")
+	}
+	j.reportUnchecked("the topic settings", j.drift.err)
+}
+
+// checkTopicIDs reports a problem if a topic that other topics depend on (see topology.IsIrreplaceable) has been deleted
+// and recreated since the current version was published.
+func (j *judge) checkTopicIDs() {
+	err := j.topicIDs
+	if txn.CodeOf(err) != errcode.FailedPrecondition {
+		j.reportUnchecked("the topic IDs", err)
+		return
+	}
+	j.problems = append(j.problems, health.DataLoss.FromError(err))
+}
+
+// checkReplicas reports the topic that has the fewest replicas in sync, if it lacks any. A broker that is down affects
+// nearly all topics alike.
+func (j *judge) checkReplicas() {
+	j.reportUnchecked("the replicas", j.replicas.err)
+	p := j.cfg.Router.Config()
+	worst, inSync := "", int(p.GetReplicationFactor())
+	for _, spec := range topology.Topics(p) {
+		if have, exists := j.replicas.value[spec.Name]; exists && have.InSync < inSync {
+			worst, inSync = spec.Name, have.InSync
+		}
+	}
+	if worst == "" {
+		return
+	}
+	cause := fmt.Sprintf("topic %s has %d of %d replicas in sync", worst, inSync, p.GetReplicationFactor())
+	const remedy = "start the brokers that have its replicas, or assign others with kafka-reassign-partitions"
+	if inSync < int(p.GetMinInsyncReplicas()) {
+		j.report(health.TopicUnavailable, cause+", so nothing can be written to it", remedy)
+	} else {
+		j.report(health.ReplicasBehind, cause, remedy)
+	}
+}
+
+// checkDurability reports the ways in which the brokers could lose acknowledged records.
+func (j *judge) checkDurability() {
+	p := j.cfg.Router.Config()
+	if p.GetReplicationFactor() == 1 {
+		j.report(health.Durability, "topics have only one replica, so a disk failure loses data",
+			"for production use three brokers, and set replication_factor before the first platform update")
+	}
+	configs := j.settings.value
+	j.reportUnchecked("durability", j.settings.err)
+	need, unflushed := int(p.GetMinInsyncReplicas()), ""
+	for _, topic := range slices.Sorted(maps.Keys(configs)) {
+		if have, err := strconv.Atoi(configs[topic]["min.insync.replicas"]); err == nil && have < need {
+			j.report(health.TopicSettings, fmt.Sprintf("topic %s has min.insync.replicas=%d, but needs %d", topic, have, need),
+				"restore the setting with kafka-configs")
+		}
+		if configs[topic]["flush.messages"] != "1" { // Kafka does not fsync by default
+			unflushed = topic
+		}
+	}
+	if need <= 1 && unflushed != "" {
+		j.report(health.Durability, "one replica suffices to acknowledge a record, and topic "+unflushed+" is not flushed to disk first, "+
+			"so a power loss can lose acknowledged transactions",
+			"use three brokers with min_insync_replicas 2, or start the brokers with log.flush.interval.messages=1")
+	}
+}
