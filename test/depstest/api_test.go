@@ -166,7 +166,7 @@ var internalType = regexp.MustCompile(regexp.QuoteMeta(module) + `internal/`)
 // leaks returns the exported declarations of a package that refer to a type from an internal
 // package.
 func leaks(p *types.Package) []string {
-	return filter(features(p, (*types.Package).Path), internalType.MatchString)
+	return slices.DeleteFunc(features(p, (*types.Package).Path), func(line string) bool { return !internalType.MatchString(line) })
 }
 
 // The public API must not refer to types from internal packages. Applications cannot import those

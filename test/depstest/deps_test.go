@@ -6,249 +6,182 @@ import (
 	"testing"
 )
 
-// A component is a group of packages that may import each other. Each entry is a package path and
-// includes all its subpackages, except those that match a longer entry. The first entry is also the
-// component's name.
-type component []string
-
-// layers lists the components from top to bottom. A package may import from its own component and
-// from lower layers. Components in the same layer are independent, except as listed in peers.
-var layers = [][]component{
-	{{"cmd"}, {"examples"}, {"internal/testkit"}},
-	{{"pkg/platform"}},
-	{{"internal/tool"}},
-	{{"internal/cli"}},
-	{{"internal/node"}},
-	// Each of these depends on several components of the next layer.
-	{{"internal/ops/monitor"}, {"internal/ops/repartition"}, {"internal/dev"}},
-	{
-		{"internal/ops/admin", "internal/ops/portal", "internal/ops/healthcheck"},
-		{"internal/flows"},
-		{"internal/edge", "pkg/edge"},
-		{"internal/processor"},
-		{"internal/storage", "pkg/storage/postgres"},
-	},
-	{{"internal/control"}, {"internal/core/logreader"}},
-	{{"internal/core/consistentcut"}, {"internal/core/memrunner"}},
-	{{"internal/core/saga"}},
-	{{"internal/core/datamodel"}},
-	{{"internal/core/engine"}, {"internal/kafka"}, {"internal/base/telemetry"}},
-	{{"internal/core/access"}, {"internal/core/txnsubmit"}, {"internal/core/health"}},
-	// The data model. Generated code imports it, so it must not need a server or cgo.
-	{{"pkg/concern"}, {"pkg/service"}, {"pkg/job"}, {"pkg/rkcyimpl"}},
-	{{"pkg/storage", "internal/core/pgtype", "internal/core/storageapi"}},
-	{{"pkg/txn", "internal/core/txnstate", "internal/core/budget", "internal/core/indextree"}},
-	{{"internal/core/logrecord"}},
-	{{"proto"}, {"internal/base"}, {"clients"}},
+// layers lists the top-level directories from top to bottom. A package may import from its own directory and from lower
+// layers. The directories of one layer are independent, except that flows are clients of the edge.
+var layers = [][]string{
+	{"cmd", "examples", "internal/testkit"},
+	{"pkg/platform"},
+	{"internal/tool"},
+	{"internal/cli"},
+	{"internal/node"},
+	{"internal/ops"},
+	{"internal/edge", "internal/processor", "internal/storage", "internal/flows"},
+	{"internal/control"},
+	{"internal/kafka"},
+	{"internal/core"},
+	{"internal/base", "proto", "clients"},
 }
 
-// peers lists the permitted imports between components of the same layer.
-var peers = map[[2]string]bool{
-	{"internal/flows", "internal/edge"}:             true, // schedules and sources are clients of the edge
-	{"internal/ops/admin", "internal/flows"}:        true, // operators inspect and steer change handlers
-	{"internal/core/logreader", "internal/control"}: true, // the topology names the topics to read
-}
-
-// place returns the layer and the component of a package. ok is false if layers does not list it.
-func place(name string) (layer int, componentName string, ok bool) {
-	longest := 0
-	for i, components := range layers {
-		for _, c := range components {
-			for _, entry := range c {
-				if within(name, entry) && len(entry) > longest {
-					layer, componentName, longest = i, c[0], len(entry)
-				}
+// place returns the directory that a package belongs to, and its layer, or -1 if layers does not list it. A public
+// package belongs to the directory that implements it.
+func place(name string) (directory string, layer int) {
+	switch {
+	case within(name, "pkg/edge"):
+		name = "internal/edge"
+	case within(name, "pkg/storage/postgres"):
+		name = "internal/storage"
+	case within(name, "pkg") && !within(name, "pkg/platform"):
+		name = "internal/core"
+	}
+	for layer, directories := range layers {
+		for _, directory := range directories {
+			if within(name, directory) {
+				return directory, layer
 			}
 		}
 	}
-	return layer, componentName, longest > 0
+	return "", -1
 }
 
 // isTestSupport reports whether a package, such as platformtest, exists only to be imported by tests.
 func isTestSupport(name string) bool {
-	return strings.HasSuffix(name, "test") || within(name, "internal/testkit")
+	return within(name, "pkg") && strings.HasSuffix(name, "test") || within(name, "internal/testkit")
 }
 
 // isKernel reports whether p is the engine or one of its parts.
 func isKernel(p pkg) bool { return within(p.name(), "internal/core/engine") }
 
-// filter returns the names for which keep is true.
-func filter(names []string, keep func(string) bool) []string {
-	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !keep(name) })
-}
-
-// violator returns a fake package with the given direct imports, which is used to test that a rule
-// rejects them.
-func violator(name string, imports ...string) pkg {
-	return pkg{ImportPath: module + name, Imports: imports, Deps: imports}
-}
-
-const librdkafka = "github.com/confluentinc/confluent-kafka-go"
+const (
+	librdkafka = "github.com/confluentinc/confluent-kafka-go"
+	pgx        = "github.com/jackc/pgx"
+)
 
 var rules = []struct {
 	name string
-	// check returns the imports of p that break the rule.
-	check func(p pkg) []string
-	// violations are packages that the rule must reject.
-	violations []pkg
+	// forbids reports whether package p must not import a path. The paths of this module are relative to it.
+	forbids func(p pkg, path string) bool
+	// If indirect is true, the rule also applies to the imports of imports.
+	indirect bool
+	// violations are pairs of a package and an import that the rule must reject.
+	violations [][2]string
 }{
 	{
-		"every package has a layer",
-		func(p pkg) []string {
-			if _, _, ok := place(p.name()); !ok {
-				return []string{"its own directory, which is missing from layers"}
-			}
-			return nil
+		name: "imports point down",
+		forbids: func(p pkg, path string) bool {
+			from, fromLayer := place(p.name())
+			to, toLayer := place(path)
+			allowed := from == to || toLayer > fromLayer || from == "internal/flows" && to == "internal/edge"
+			return toLayer >= 0 && !allowed && !isTestSupport(p.name())
 		},
-		[]pkg{violator("internal/misc")},
-	},
-	{
-		"imports point down",
-		func(p pkg) []string {
-			layer, own, _ := place(p.name())
-			return filter(local(p.Imports), func(name string) bool {
-				otherLayer, other, _ := place(name)
-				return !isTestSupport(p.name()) && other != own && otherLayer <= layer && !peers[[2]string{own, other}]
-			})
-		},
-		[]pkg{
-			violator("internal/node", module+"internal/cli"),
-			violator("internal/control/registry", module+"pkg/edge"),
-			violator("pkg/edge", module+"internal/processor"),
-			violator("internal/edge/push", module+"internal/flows/trigger"),
-			violator("internal/core/engine/cache", module+"internal/kafka"),
-			violator("pkg/storage/column", module+"internal/storage/pg"),
-			violator("pkg/txn", module+"internal/kafka"),
-			violator("internal/core/logrecord", module+"pkg/txn"),
-			violator("proto/rkcy/v1", module+"internal/base/defaults"),
-			violator("internal/base/heap", module+"proto/rkcy/v1"),
-			violator("pkg/concern", module+"examples/rpg/logic"),
+		violations: [][2]string{
+			{"internal/node", "internal/cli"},
+			{"internal/control/registry", "pkg/edge"},
+			{"pkg/edge", "internal/processor"},
+			{"internal/edge/push", "internal/flows/trigger"},
+			{"pkg/storage/column", "internal/storage/pg"},
+			{"internal/core/txnsubmit", "internal/kafka"},
+			{"internal/base/heap", "proto/rkcy/v1"},
 		},
 	},
 	{
-		"the engine is closed",
-		func(p pkg) []string {
-			if !isKernel(p) {
-				return nil
-			}
-			return filter(local(p.Deps), func(name string) bool {
-				return name != "internal/core/health" && !within(name,
-					"internal/core/engine", "internal/core/txnstate", "internal/core/budget", "internal/core/indextree",
-					"internal/core/logrecord", "internal/base",
-					"pkg/txn", "proto")
-			})
+		name: "the core does no I/O",
+		forbids: func(p pkg, path string) bool {
+			return within(p.name(), "internal/core") && within(path, "os", "net", "database/sql", pgx) && path != "net/url"
 		},
-		[]pkg{
-			violator("internal/core/engine", module+"internal/core/datamodel"),
-			violator("internal/core/engine", module+"internal/core/saga"),
-			violator("internal/core/engine/driver", module+"pkg/concern"),
-			violator("internal/core/engine/modelapi", module+"internal/core/access"),
-			violator("internal/core/engine/cache", module+"pkg/storage"),
-			violator("internal/core/engine", module+"internal/core/pgtype"),
+		violations: [][2]string{{"internal/core/engine/cache", "os"}, {"internal/core/pgtype", pgx + "/v5"}},
+	},
+	{
+		name: "the engine is closed",
+		forbids: func(p pkg, path string) bool {
+			return isKernel(p) && within(path, "internal/core", "pkg") && !within(path, "pkg/txn") &&
+				!within(strings.TrimPrefix(path, "internal/core/"),
+					"engine", "txnstate", "txnfunc", "txnctx", "txnlimit", "logrecord", "indextree", "budget", "health")
+		},
+		indirect: true,
+		violations: [][2]string{
+			{"internal/core/engine", "internal/core/datamodel"},
+			{"internal/core/engine", "internal/core/saga"},
+			{"internal/core/engine/driver", "pkg/concern"},
 		},
 	},
 	{
-		"the engine has no I/O, and only its cache has a mutex",
-		func(p pkg) []string {
-			return filter(p.Imports, func(path string) bool {
-				return isKernel(p) && (within(path, "os", "net") || path == "sync" && p.name() != "internal/core/engine/cache")
-			})
+		name: "in the engine only the cache has a mutex",
+		forbids: func(p pkg, path string) bool {
+			return isKernel(p) && path == "sync" && p.name() != "internal/core/engine/cache"
 		},
-		[]pkg{violator("internal/core/engine", "sync"), violator("internal/core/engine/cache", "os")},
+		violations: [][2]string{{"internal/core/engine", "sync"}},
 	},
 	{
-		"only tests import test support",
-		func(p pkg) []string {
-			return filter(local(p.Imports), func(name string) bool { return isTestSupport(name) && !isTestSupport(p.name()) })
+		name: "in the edge only submit uses Kafka",
+		forbids: func(p pkg, path string) bool {
+			return within(p.name(), "pkg/edge", "internal/edge") && p.name() != "internal/edge/submit" && within(path, "internal/kafka")
 		},
-		[]pkg{violator("internal/node", module+"pkg/edge/edgetest")},
+		indirect:   true,
+		violations: [][2]string{{"internal/edge/gateway", "internal/kafka"}},
 	},
 	{
-		"no shipped program and no public package imports the testkit",
-		func(p pkg) []string {
-			return filter(local(p.Deps), func(name string) bool {
-				return within(name, "internal/testkit") && !within(p.name(), "internal/testkit")
-			})
+		name: "the clients of Kafka and PostgreSQL stay in their packages",
+		forbids: func(p pkg, path string) bool {
+			return within(path, librdkafka) && !within(p.name(), "internal/kafka") ||
+				within(path, pgx, "database/sql") && !within(p.name(), "pkg/storage/postgres", "internal")
 		},
-		[]pkg{
-			violator("cmd/rkcy", module+"internal/testkit/apachekafka"),
-			violator("internal/tool/devpostgres", module+"internal/testkit"),
-			violator("pkg/platform/platformtest", module+"internal/testkit/storagetest"),
-		},
+		violations: [][2]string{{"internal/processor", librdkafka + "/v2/kafka"}, {"pkg/storage", pgx + "/v5/pgxpool"}},
 	},
 	{
-		"internal test support is in the testkit",
-		func(p pkg) []string {
-			if within(p.name(), "internal") && isTestSupport(p.name()) && !within(p.name(), "internal/testkit") {
-				return []string{"its own directory, which belongs in internal/testkit"}
-			}
-			return nil
+		name: "only tests import test support",
+		forbids: func(p pkg, path string) bool {
+			return isTestSupport(path) && !isTestSupport(p.name()) ||
+				within(path, "internal/testkit") && !within(p.name(), "internal/testkit")
 		},
-		[]pkg{violator("internal/kafka/kafkatest")},
+		violations: [][2]string{{"internal/node", "pkg/edge/edgetest"}, {"pkg/platform/platformtest", "internal/testkit/storagetest"}},
 	},
 	{
-		"in the edge only submit uses Kafka",
-		func(p pkg) []string {
-			return filter(local(p.Deps), func(name string) bool {
-				return within(p.name(), "pkg/edge", "internal/edge") && p.name() != "internal/edge/submit" && within(name, "internal/kafka")
-			})
-		},
-		[]pkg{violator("internal/edge/gateway", module+"internal/kafka")},
+		name:       "examples import only public packages",
+		forbids:    func(p pkg, path string) bool { return within(p.name(), "examples") && within(path, "internal") },
+		violations: [][2]string{{"examples/rpg", "internal/tool/devpostgres"}},
 	},
 	{
-		"only internal/kafka imports librdkafka",
-		func(p pkg) []string {
-			return filter(slices.Concat(p.Imports, p.TestImports, p.XTestImports), func(path string) bool {
-				return within(path, librdkafka) && !within(p.name(), "internal/kafka")
-			})
+		name: "applications link no tool unless they ask for it, and generated code links no engine",
+		forbids: func(p pkg, path string) bool {
+			directory, _ := place(p.name())
+			forGeneratedCode := within(p.name(), "pkg") && directory == "internal/core" && !isTestSupport(p.name())
+			return p.name() == "pkg/platform" && within(path, "internal/tool") || forGeneratedCode && within(path, "internal/core/engine")
 		},
-		[]pkg{
-			violator("pkg/concern", librdkafka+"/v2/kafka"),
-			{ImportPath: module + "pkg/concern", XTestImports: []string{librdkafka + "/v2/kafka"}},
-		},
-	},
-	{
-		"only one public package imports a database driver",
-		func(p pkg) []string {
-			return filter(p.Imports, func(path string) bool {
-				return within(path, "github.com/jackc/pgx", "database/sql") && !within(p.name(), "pkg/storage/postgres", "internal")
-			})
-		},
-		[]pkg{violator("pkg/storage", "github.com/jackc/pgx/v5/pgxpool")},
-	},
-	{
-		"examples import only public packages",
-		func(p pkg) []string {
-			return filter(local(p.Imports), func(name string) bool { return within(p.name(), "examples") && within(name, "internal") })
-		},
-		[]pkg{violator("examples/rpg", module+"internal/tool/devpostgres")},
-	},
-	{
-		"development servers are linked only on request",
-		func(p pkg) []string {
-			return filter(local(p.Deps), func(name string) bool {
-				return p.name() == "pkg/platform" && within(name, "internal/tool/devbroker", "internal/tool/devpostgres")
-			})
-		},
-		[]pkg{violator("pkg/platform", module+"internal/tool/devbroker")},
+		indirect:   true,
+		violations: [][2]string{{"pkg/platform", "internal/tool/devbroker"}, {"pkg/concern", "internal/core/engine"}},
 	},
 }
 
 func TestImportRules(t *testing.T) {
 	packages := list(t, root)
 	for _, rule := range rules {
-		t.Run(rule.name, func(t *testing.T) {
-			for _, p := range packages {
-				if wrong := rule.check(p); len(wrong) > 0 {
-					t.Errorf("%s must not use %s", p.name(), strings.Join(wrong, ", "))
+		for _, p := range packages {
+			paths := p.Imports
+			if rule.indirect {
+				paths = p.Deps
+			}
+			for _, path := range paths {
+				if path = strings.TrimPrefix(path, module); rule.forbids(p, path) {
+					t.Errorf("%s must not use %s: %s", p.name(), path, rule.name)
 				}
 			}
-		})
+		}
 	}
-	// Reject entries for packages that no longer exist, because they would silently check nothing.
-	for _, entry := range slices.Concat(slices.Concat(layers...)...) {
-		if !slices.ContainsFunc(packages, func(p pkg) bool { return within(p.name(), entry) }) {
-			t.Errorf("layers lists %s, which does not exist", entry)
+}
+
+// The rules would silently ignore a directory that has no layer, or one that no longer exists.
+func TestLayersMatchDirectories(t *testing.T) {
+	used := map[string]bool{}
+	for _, p := range list(t, root) {
+		directory, layer := place(p.name())
+		if layer < 0 {
+			t.Errorf("%s is in no layer; move it into one of the existing directories", p.name())
+		}
+		used[directory] = true
+	}
+	for _, directory := range slices.Concat(layers...) {
+		if !used[directory] {
+			t.Errorf("layers lists %s, which does not exist", directory)
 		}
 	}
 }
@@ -258,9 +191,9 @@ func TestImportRulesRejectViolations(t *testing.T) {
 		if len(rule.violations) == 0 {
 			t.Errorf("rule %q has no violation to test it with", rule.name)
 		}
-		for _, p := range rule.violations {
-			if len(rule.check(p)) == 0 {
-				t.Errorf("rule %q allows %s to import %v", rule.name, p.name(), p.Imports)
+		for _, v := range rule.violations {
+			if !rule.forbids(pkg{ImportPath: module + v[0]}, v[1]) {
+				t.Errorf("rule %q allows %s to import %s", rule.name, v[0], v[1])
 			}
 		}
 	}

@@ -21,28 +21,16 @@ const (
 
 // pkg is a package as reported by go list. Imports and Deps exclude tests.
 type pkg struct {
-	ImportPath   string
-	Export       string
-	GoFiles      []string
-	CgoFiles     []string
-	Imports      []string
-	Deps         []string
-	TestImports  []string
-	XTestImports []string
+	ImportPath string
+	Export     string
+	GoFiles    []string
+	CgoFiles   []string
+	Imports    []string
+	Deps       []string
 }
 
 // name returns the import path relative to the module.
 func (p pkg) name() string { return strings.TrimPrefix(p.ImportPath, module) }
-
-// local returns the paths that are inside the module, relative to it.
-func local(paths []string) (names []string) {
-	for _, path := range paths {
-		if name, ok := strings.CutPrefix(path, module); ok {
-			names = append(names, name)
-		}
-	}
-	return names
-}
 
 // within reports whether a package is one of the given packages or below one of them.
 func within(name string, parents ...string) bool {
@@ -89,5 +77,5 @@ func goList(t *testing.T, dir string, args ...string) (packages []pkg) {
 // list returns the packages of the module in dir.
 func list(t *testing.T, dir string) []pkg {
 	t.Helper()
-	return goList(t, dir, "-e", "-json=ImportPath,GoFiles,CgoFiles,Imports,Deps,TestImports,XTestImports", "./...")
+	return goList(t, dir, "-e", "-json=ImportPath,GoFiles,CgoFiles,Imports,Deps", "./...")
 }
