@@ -11,8 +11,8 @@
 //	every role   control/member, edge/peers
 //	processor    processor, control/generation.Tracker
 //	storage      storage/writer, flows/changehandler, flows/jobrun, storage/history
-//	edge         the edge server, edge/submit, edge/reads, edge/push, flows/trigger, admin
-//	portal       portal, admin
+//	edge         the edge server, edge/submit, edge/reads, edge/push, flows/trigger, ops/admin
+//	portal       ops/portal, ops/admin
 //	admin        control/maintenance, which the processor and storage roles run too
 //
 // A component that fails is restarted with backoff while the rest keep running. On shutdown the edge
