@@ -477,9 +477,11 @@ func TestACLsCommand(t *testing.T) {
 		"--principal", "storage=User:CN=store", "--json").out), &acls); err != nil {
 		t.Fatal(err)
 	}
-	for _, a := range acls { // the storage role submits the batches of jobs
-		if a.Principal != "User:CN=store" || a.Resource == "topic" && a.Operation == "Write" &&
-			!strings.Contains(a.Name, ".platform.platform.") && !strings.HasSuffix(a.Name, ".process.") {
+	for _, a := range acls {
+		// The storage role announces itself, submits the batches of jobs, and sends the notices of flow control.
+		mayWrite := strings.HasSuffix(a.Name, ".platform.platform.") || strings.HasSuffix(a.Name, ".process.") ||
+			strings.HasSuffix(a.Name, ".platform.response.")
+		if a.Principal != "User:CN=store" || a.Resource == "topic" && a.Operation == "Write" && !mayWrite {
 			t.Errorf("%+v", a)
 		}
 	}

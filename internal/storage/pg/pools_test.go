@@ -128,9 +128,6 @@ func TestWritesResumeAfterSettingIsReset(t *testing.T) {
 				execute(t, target.cfg.DSN, "BEGIN READ WRITE; SET statement_timeout = 0; DO $$ BEGIN "+
 					"EXECUTE format('ALTER DATABASE %I "+action+"', current_database()); END $$; COMMIT")
 			}
-			execute(t, target.cfg.DSN, `CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql
-				AS 'BEGIN PERFORM pg_sleep(0.6); RETURN NULL; END';
-				CREATE TRIGGER slow AFTER INSERT ON rkcy_position EXECUTE FUNCTION slow()`)
 			alter("SET " + setting)
 			// Fill the pool with sessions that have the setting.
 			var conns []*pgxpool.Conn
@@ -142,10 +139,17 @@ func TestWritesResumeAfterSettingIsReset(t *testing.T) {
 			}
 			alter("RESET ALL")
 			u := update(0, storagetest.First, storagetest.Put(k.Thing("a", nil), 1))
-			if err := target.Apply(t.Context(), u); !pgclient.HasCode(err, pgclient.ReadOnly, pgclient.QueryCanceled) {
+			attempt := func() error {
+				// An update sets its own statement_timeout, but the pool's other statements do not.
+				if _, err := target.pool.Exec(t.Context(), "SELECT pg_sleep(0.6)"); err != nil {
+					return err
+				}
+				return target.Apply(t.Context(), u)
+			}
+			if err := attempt(); !pgclient.HasCode(err, pgclient.ReadOnly, pgclient.QueryCanceled) {
 				t.Fatalf("the first attempt: %v, want the error of the setting", err)
 			}
-			if err := target.Apply(t.Context(), u); err != nil {
+			if err := attempt(); err != nil {
 				t.Errorf("the retry: %v", err)
 			}
 		})
