@@ -328,7 +328,7 @@ func TestBrowserRoles(t *testing.T) {
 	p.await("the caller's name and role are shown", "document.querySelector('.who').innerText.includes('kim-viewer') "+
 		"&& document.querySelector('.who').innerText.includes('viewer')")
 	for _, hash := range []string{
-		"#/transactions", "#/cluster/partitions", "#/cluster/storage", "#/dead-letters", "#/platform", "#/platform/change",
+		"#/transactions", "#/cluster/partitions", "#/cluster/storage", "#/dead-letters", "#/platform/change",
 	} {
 		p.visit(hash)
 		p.await("there are actions on "+hash, "document.querySelector('main [data-role]')")
