@@ -393,7 +393,9 @@ func TestBrowserRoles(t *testing.T) {
 	p.inspect("transactions-open")
 	p.key("j")
 	p.press(kb.Enter)
-	p.await("it is shown", "location.hash.startsWith('#/transactions/0') && document.querySelector('main [data-role]')")
+	// The address changes before the list is replaced, and the list has an action too.
+	p.await("it is shown", "location.hash.startsWith('#/transactions/0') && !document.querySelector('#open') && "+
+		"document.querySelector('main [data-role]')")
 	p.inspect("transaction-open")
 	p.button("main", "Cancel…")
 	p.reason("a wrong amount")
