@@ -8,9 +8,12 @@ umask 077
 mkdir "${2:?$usage}"
 cd "$2"
 
+# Without the system's configuration, which may be missing, the certificates have only the extensions below.
+export OPENSSL_CONF=/dev/null
 new=(-x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 3650)
 openssl rand -base64 32 >gossip.keys
-openssl req "${new[@]}" -subj "/CN=peers" -keyout ca.key -out ca.crt
+openssl req "${new[@]}" -subj "/CN=peers" -keyout ca.key -out ca.crt \
+	-addext basicConstraints=critical,CA:TRUE -addext keyUsage=critical,keyCertSign
 openssl req "${new[@]}" -subj "/CN=$name" -keyout tls.key -out tls.crt -CA ca.crt -CAkey ca.key \
 	-addext "subjectAltName=DNS:$name" -addext extendedKeyUsage=serverAuth,clientAuth -addext basicConstraints=CA:FALSE
 rm ca.key
