@@ -3,7 +3,6 @@ package txnsubmit
 import (
 	"context"
 	"math/rand/v2"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -26,8 +25,6 @@ const (
 type flowGate struct {
 	// notice is the latest notice, or nil.
 	notice atomic.Pointer[flowNotice]
-	// setting serializes the replacement of notices.
-	setting sync.Mutex
 	// held is the number of writes that are being delayed.
 	held atomic.Int64
 }
@@ -40,10 +37,8 @@ type flowNotice struct {
 }
 
 func (g *flowGate) set(delay time.Duration) {
-	g.setting.Lock()
-	defer g.setting.Unlock()
 	next := &flowNotice{delay: delay, expires: time.Now().Add(noticeLife), replaced: make(chan struct{})}
-	if last := g.notice.Swap(next); last != nil {
+	if last := g.notice.Swap(next); last != nil { // only one caller gets each old notice
 		close(last.replaced)
 	}
 }
