@@ -23,6 +23,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/ops/healthcheck"
 	"github.com/rocketcycle/rocketcycle/internal/storage/history"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pglist"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/preflight"
 	"github.com/rocketcycle/rocketcycle/internal/storage/verify"
@@ -90,7 +91,7 @@ func (a Application) Admin(
 		c.List = func(
 			ctx context.Context, in *adminv1.ListInstancesRequest, each func(string, *rkcyv1.Instance),
 		) (*adminv1.ListInstancesResponse, error) {
-			options := pg.ListRequest{NewestFirst: in.GetNewestFirst(), Count: in.GetDescribe()}
+			options := pglist.Request{NewestFirst: in.GetNewestFirst(), Count: in.GetDescribe()}
 			page, err := listInstances(ctx, db, in, options, each)
 			if err != nil {
 				return nil, err

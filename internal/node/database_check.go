@@ -11,6 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -77,7 +78,7 @@ func (c *databaseCheck) run(ctx context.Context, log kafka.Config, published *rk
 	if err == nil {
 		at, err = c.db.Position(limited)
 	}
-	if cause, remedy := pg.Diagnose(err); cause != "" {
+	if cause, remedy := pgtable.Diagnose(err); cause != "" {
 		c.report(health.DatabaseUnavailable, cause, remedy)
 	}
 	if err != nil {

@@ -14,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/ops/monitor"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -43,7 +44,7 @@ func (e *edgeRole) diagnoseTables(ctx context.Context) (none monitor.Diagnosis) 
 	}
 	e.cfg.Logger.WarnContext(ctx, "requests have failed, and the primary database cannot be read", "error", err)
 	const unreadable = "the primary database cannot be read: "
-	if cause, remedy := pg.Diagnose(err); cause != "" {
+	if cause, remedy := pgtable.Diagnose(err); cause != "" {
 		return monitor.Diagnosis{Cause: unreadable + cause, Remedy: remedy}
 	}
 	public, _ := txnstate.Redact(err)

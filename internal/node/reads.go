@@ -8,7 +8,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/reads"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
-	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pglist"
 	"github.com/rocketcycle/rocketcycle/internal/storage/query"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -62,7 +62,7 @@ func (d listDatabase) List(
 	if d.db.Target == nil {
 		return "", query.ErrNoDatabase()
 	}
-	page, err := listInstances(ctx, d.db.Target, in, pg.ListRequest{Rules: d.rules}, each)
+	page, err := listInstances(ctx, d.db.Target, in, pglist.Request{Rules: d.rules}, each)
 	if err != nil {
 		return "", err
 	}
@@ -79,8 +79,8 @@ type listRequest interface {
 }
 
 func listInstances(
-	ctx context.Context, db query.Target, in listRequest, list pg.ListRequest, each func(string, *rkcyv1.Instance),
-) (*pg.Page, error) {
+	ctx context.Context, db query.Target, in listRequest, list pglist.Request, each func(string, *rkcyv1.Instance),
+) (*pglist.Page, error) {
 	list.Concern, list.Filter, list.OrderBy = in.GetConcern(), in.GetFilter(), in.GetOrderBy()
 	list.PageSize, list.PageToken = int(in.GetPageSize()), in.GetPageToken()
 	list.Caller = access.CallerFrom(ctx)

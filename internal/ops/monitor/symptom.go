@@ -15,7 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
-	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -173,7 +173,7 @@ func (s *symptoms) checkReader(r ReaderStatus) {
 	if errors.Is(r.Outage, writer.ErrUpdateTimeout) {
 		note(readerGrace, health.StorageLag.New("the database answers, but its updates time out",
 			"look for locks, slow triggers and slow disks; see the runbook storage-lag"))
-	} else if cause, remedy := pg.Diagnose(r.Outage); cause != "" {
+	} else if cause, remedy := pgtable.Diagnose(r.Outage); cause != "" {
 		note(readerGrace, health.DatabaseUnavailable.New(unwritable+": "+cause, remedy))
 	} else if r.Outage != nil {
 		note(readerGrace, health.DatabaseUnavailable.New(unwritable, seeLog))

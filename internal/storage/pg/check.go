@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -21,12 +22,13 @@ import (
 // The tables that the platform's migrations create.
 var (
 	// positionTables record how far the database has applied the log. Their rows are never deleted.
-	positionTables = []string{positionTable, appliedOffsetTable}
+	positionTables = []string{pgtable.PositionTable, appliedOffsetTable}
 	// stateTables hold the platform's own state, which is valid only together with the log.
 	stateTables = []string{
-		rejectedTable, instanceTable, deletedTable, outcomeTable, pendingTable, platformTable, erasureTable, modelTable,
+		pgtable.RejectedTable, pgtable.InstanceTable, deletedTable, outcomeTable, pendingTable, platformTable, erasureTable,
+		pgtable.ModelTable,
 		signatureTable, scheduledTable, scheduledTotalTable,
-		indexTable, entryTable,
+		pgtable.IndexTable, entryTable,
 	}
 	// platformTables adds the table that only the write guards change.
 	platformTables = slices.Concat(positionTables, stateTables, []string{insertionTable})
@@ -72,12 +74,12 @@ func (t *Target) CheckSchema(ctx context.Context) error {
 		}
 	}
 	for _, m := range t.cfg.Mappings {
-		for _, w := range wanted(m) {
-			if len(have[w.table]) == 0 {
-				errs = append(errs, fmt.Errorf("table %s of %s is missing", w.table, m.Concern))
+		for _, w := range pgtable.Wanted(m) {
+			if len(have[w.Table]) == 0 {
+				errs = append(errs, fmt.Errorf("table %s of %s is missing", w.Table, m.Concern))
 				continue
 			}
-			errs = append(errs, w.differences(m.Concern, have[w.table], unique[w.table])...)
+			errs = append(errs, tableDifferences(w, m.Concern, have[w.Table], unique[w.Table])...)
 		}
 	}
 	if len(errs) > 0 {
@@ -93,7 +95,7 @@ func (t *Target) CheckSchema(ctx context.Context) error {
 func tableNames(mappings []storage.Mapping) []string {
 	names := slices.Clone(platformTables)
 	for _, m := range mappings {
-		names = append(names, nameOf(m))
+		names = append(names, pgtable.NameOf(m))
 		for _, child := range m.Children {
 			names = append(names, pgtype.Quote(child.Table))
 		}
@@ -109,7 +111,7 @@ func (t *Target) inspect(ctx context.Context) (have map[string][]found, unique m
 		return nil, nil, err
 	}
 	defer func() { _ = tx.Rollback(context.WithoutCancel(ctx)) }()
-	if _, err := tx.Exec(ctx, standardSettings); err != nil {
+	if _, err := tx.Exec(ctx, pgtable.StandardSettings); err != nil {
 		return nil, nil, err
 	}
 	names := tableNames(t.cfg.Mappings)
@@ -139,57 +141,19 @@ func (t *Target) inspect(ctx context.Context) (have map[string][]found, unique m
 	return have, unique, err
 }
 
-// wantedTable is a table definition that a mapping requires.
-type wantedTable struct {
-	table   string // quoted for SQL
-	columns []storage.Column
-	primary []string // primary key columns, sorted by name
-}
-
-// written returns the columns that a write passes for a mapping's own table, including those of the platform.
-func written(m storage.Mapping) []storage.Column {
-	columns := slices.Clone(m.Columns)
-	if !m.Existing {
-		columns = append(columns,
-			storage.Column{Name: storage.VersionColumn, Type: pgtype.Bigint, NotNull: true},
-			storage.Column{Name: storage.TimeColumn, Type: pgtype.TimestampTZ, NotNull: true})
-	}
-	return columns
-}
-
-// wanted returns the tables of a mapping.
-func wanted(m storage.Mapping) []wantedTable {
-	columns, key := written(m), columnNames(m.KeyColumns())
-	slices.Sort(key)
-	if m.InsertOnly {
-		columns, key = slices.DeleteFunc(columns, func(c storage.Column) bool { return c.Key }), nil
-	}
-	out := []wantedTable{{nameOf(m), columns, key}}
-	for _, c := range m.Children {
-		w := wantedTable{pgtype.Quote(c.Table), slices.Clone(c.Columns), []string{c.Columns[c.KeyIndex()].Name}}
-		if i := c.RowKeyIndex(); i >= 0 {
-			w.columns[i].NotNull = true
-			w.primary = append(w.primary, c.RowKey)
-			slices.Sort(w.primary)
-		}
-		out = append(out, w)
-	}
-	return out
-}
-
-func (w wantedTable) differences(concern string, have []found, unique [][]string) []error {
+func tableDifferences(w pgtable.WantedTable, concern string, have []found, unique [][]string) []error {
 	var errs []error
 	fault := func(format string, args ...any) {
-		errs = append(errs, fmt.Errorf("table %s: "+format, append([]any{w.table}, args...)...))
+		errs = append(errs, fmt.Errorf("table %s: "+format, append([]any{w.Table}, args...)...))
 	}
 	wanted := map[string]bool{}
-	complete := len(w.primary) > 0
-	for _, c := range w.columns {
+	complete := len(w.Primary) > 0
+	for _, c := range w.Columns {
 		wanted[c.Name] = true
 		i := slices.IndexFunc(have, func(f found) bool { return f.name == c.Name })
 		if i < 0 {
 			fault("column %s %s is missing", c.Name, c.Type)
-			complete = complete && !slices.Contains(w.primary, c.Name)
+			complete = complete && !slices.Contains(w.Primary, c.Name)
 			continue
 		}
 		if !fits(c.Type, have[i].typ) {
@@ -199,8 +163,8 @@ func (w wantedTable) differences(concern string, have []found, unique [][]string
 			fault("column %s is NOT NULL, but its field may be unset", c.Name)
 		}
 	}
-	if complete && !slices.ContainsFunc(unique, func(u []string) bool { return slices.Equal(u, w.primary) }) {
-		fault("column %s is not the primary key", strings.Join(w.primary, ", "))
+	if complete && !slices.ContainsFunc(unique, func(u []string) bool { return slices.Equal(u, w.Primary) }) {
+		fault("column %s is not the primary key", strings.Join(w.Primary, ", "))
 	}
 	for _, f := range have {
 		if !wanted[f.name] && f.notNull && f.unfilled {

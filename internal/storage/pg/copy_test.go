@@ -14,6 +14,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgwrite"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -79,7 +81,7 @@ func TestCopyWritesTheSameRowsAsUpsert(t *testing.T) {
 		0, math.Copysign(0, -1), 0.1, 1e-40, math.MaxFloat32, math.MaxFloat64, math.SmallestNonzeroFloat64, math.Inf(1),
 		math.Inf(-1), math.NaN(),
 	}
-	changes := numbered(0, minBulkRows, math.MaxInt64, func(key string, i int) proto.Message {
+	changes := numbered(0, pgwrite.MinBulkRows, math.MaxInt64, func(key string, i int) proto.Message {
 		text, f := texts[i%len(texts)], floats[i%len(floats)]
 		if i%11 == 0 {
 			return k.Thing(key, nil)
@@ -109,7 +111,7 @@ func TestCopyWritesTheSameRowsAsUpsert(t *testing.T) {
 
 // One update inserts, changes and deletes several chunks of instances with child rows.
 func TestBulkUpdateWithChildRows(t *testing.T) {
-	const n = chunkRows + 100
+	const n = pgwrite.ChunkRows + 100
 	k := storagetest.NewKind()
 	target := ready(t, []storage.Mapping{k.ChildMapping("own", "own")})
 	logStatements(t, target, "own", "own_word")
@@ -142,7 +144,8 @@ func TestCopyWithCompositeKey(t *testing.T) {
 	m.Columns[1].Key = true
 	target := open(t, Config{DSN: dsn, Mappings: []storage.Mapping{m}})
 	logStatements(t, target, "pair")
-	changes := numbered(0, minBulkRows, 1, func(key string, _ int) proto.Message { return k.Thing(key, map[string]any{"user": "a/b"}) })
+	changes := numbered(0, pgwrite.MinBulkRows, 1,
+		func(key string, _ int) proto.Message { return k.Thing(key, map[string]any{"user": "a/b"}) })
 	for _, c := range creations(changes) {
 		c.Key = txn.JoinKey(c.GetKey(), "a/b")
 	}
@@ -154,7 +157,7 @@ func TestCopyWithCompositeKey(t *testing.T) {
 
 // A row that fails in a late chunk is set aside like any other, and a later COPY supersedes it.
 func TestRejectedRowInBulkUpdate(t *testing.T) {
-	const n = 2*chunkRows + 1
+	const n = 2*pgwrite.ChunkRows + 1
 	k := storagetest.NewKind()
 	plain := func(key string, _ int) proto.Message { return k.Thing(key, nil) }
 	for name, bad := range map[string]*rkcyv1.Change{
@@ -165,10 +168,10 @@ func TestRejectedRowInBulkUpdate(t *testing.T) {
 			target := constrained(t, k, decent)
 			bisect(t, target, batch(storagetest.First, append(creations(numbered(0, n, 1, plain)), bad)...))
 			if got := query[string](t, target, `SELECT (SELECT count(*) FROM first) || ' ' || string_agg(key, ' ') FROM `+
-				rejectedTable); got != fmt.Sprint(n, " last") {
+				pgtable.RejectedTable); got != fmt.Sprint(n, " last") {
 				t.Errorf("the rows and the rejected keys are %s, want %d last", got, n)
 			}
-			writeInBulk(t, target, batch(storagetest.First, append(creations(numbered(n, n+minBulkRows, 1, plain)),
+			writeInBulk(t, target, batch(storagetest.First, append(creations(numbered(n, n+pgwrite.MinBulkRows, 1, plain)),
 				named(k, "last", ""))...))
 			wantRejected(t, target, "")
 		})
@@ -179,14 +182,15 @@ func TestRejectedRowInBulkUpdate(t *testing.T) {
 func TestBulkUpdateIsAtomic(t *testing.T) {
 	k := storagetest.NewKind()
 	target := ready(t, storagetest.Mappings(k))
-	changes := creations(numbered(0, 4*chunkRows, 1, func(key string, _ int) proto.Message { return k.Thing(key, nil) }))
+	changes := creations(numbered(0, 4*pgwrite.ChunkRows, 1, func(key string, _ int) proto.Message { return k.Thing(key, nil) }))
 	last := changes[len(changes)-1].GetAfter()
 	last.Value = append(last.Value, 0xf8, 0x07, 1) // field 127, which only a newer program knows
 	if err := target.Apply(t.Context(), update(0, storagetest.First, changes...)); !errors.Is(err, storageapi.ErrPermanent) ||
 		!strings.Contains(err.Error(), "newer program") {
 		t.Errorf("got %v, want a permanent error", err)
 	}
-	if err := target.Apply(t.Context(), update(1, storagetest.First, changes[:minBulkRows]...)); !errors.Is(err, storageapi.ErrStale) {
+	if err := target.Apply(t.Context(), update(1, storagetest.First, changes[:pgwrite.MinBulkRows]...)); !errors.Is(err,
+		storageapi.ErrStale) {
 		t.Errorf("an update from cut number 1 returned %v, want ErrStale", err)
 	}
 	wantRows(t, target, "", "")
@@ -194,7 +198,7 @@ func TestBulkUpdateIsAtomic(t *testing.T) {
 
 // A foreign key that is checked after each statement may point to a later chunk of its own table.
 func TestRowsReferToLaterChunk(t *testing.T) {
-	const n = chunkRows + 1
+	const n = pgwrite.ChunkRows + 1
 	k := storagetest.NewKind()
 	target := constrained(t, k, `ALTER TABLE first ADD FOREIGN KEY ("user") REFERENCES first (id)`)
 	changes := numbered(0, n, 1, func(key string, i int) proto.Message {
@@ -214,12 +218,12 @@ func TestRowSecurityDisablesCopy(t *testing.T) {
 	execute(t, owner.cfg.DSN, fmt.Sprintf(`CREATE ROLE %[1]s; GRANT ALL ON ALL TABLES IN SCHEMA public TO %[1]s;
 ALTER TABLE first ENABLE ROW LEVEL SECURITY; CREATE POLICY everything ON first TO %[1]s USING (true)`, role(name)))
 	target := open(t, Config{DSN: owner.cfg.DSN + "&role=" + url.QueryEscape(name), Mappings: storagetest.Mappings(k)})
-	writeInBulk(t, target, batch(storagetest.First, creations(numbered(0, minBulkRows, 1,
+	writeInBulk(t, target, batch(storagetest.First, creations(numbered(0, pgwrite.MinBulkRows, 1,
 		func(key string, _ int) proto.Message { return k.Thing(key, nil) }))...))
 	wantStatements(t, owner, "INSERT first")
 }
 
-// An array carries every value that checkTypes accepts for its column.
+// An array carries every value that CheckTypes accepts for its column.
 func TestArraysCarryCheckedValues(t *testing.T) {
 	target := ready(t, nil)
 	for typ, want := range map[string]string{
@@ -229,10 +233,10 @@ func TestArraysCarryCheckedValues(t *testing.T) {
 	} {
 		columns := []storage.Column{{Type: typ}}
 		var accepted []string
-		var rows []row
+		var rows []pgwrite.Row
 		for _, v := range []any{nil, "-1", []byte("-1"), true, int32(-1), int64(-1), float32(-1), float64(-1), -1} {
-			if checkTypes(columns, []any{v}) == nil {
-				accepted, rows = append(accepted, fmt.Sprintf("%T", v)), append(rows, row{values: []any{v}})
+			if pgtable.CheckTypes(columns, []any{v}) == nil {
+				accepted, rows = append(accepted, fmt.Sprintf("%T", v)), append(rows, pgwrite.Row{Values: []any{v}})
 			}
 		}
 		if got := strings.Join(accepted, " "); got != want {
@@ -241,8 +245,9 @@ func TestArraysCarryCheckedValues(t *testing.T) {
 		element := cmp.Or(map[string]string{pgtype.Bytea: `,"\\x2d31"`, pgtype.Boolean: ",t"}[typ], ",-1")
 		for n, want := range map[int]string{0: "{}", len(rows): "{NULL" + strings.Repeat(element, len(rows)-1) + "}"} {
 			var got string
-			sql := fmt.Sprintf("SELECT $1::%s::text", transferOf(columns[0]))
-			if err := target.pool.QueryRow(t.Context(), sql, columnArrays(columns, rows[:n])...).Scan(&got); err != nil || got != want {
+			sql := fmt.Sprintf("SELECT $1::%s::text", pgtable.TransferOf(columns[0]))
+			if err := target.pool.QueryRow(t.Context(), sql,
+				pgwrite.ColumnArrays(columns, rows[:n])...).Scan(&got); err != nil || got != want {
 				t.Errorf("%s: the server has read %s (%v), want %s", typ, got, err, want)
 			}
 		}

@@ -8,6 +8,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgwrite"
 )
 
 const (
@@ -23,11 +25,11 @@ ON CONFLICT (concern, key_group) DO UPDATE SET version = EXCLUDED.version WHERE 
 
 // queueDeleted adds the statements that record the last versions of the instances that changes delete. That includes a
 // deletion that the table rejects, because its instance is gone for the platform.
-func queueDeleted(work *pgx.Batch, changes []batchChange) {
-	for _, run := range byConcern(changes) {
+func queueDeleted(work *pgx.Batch, changes []pgwrite.BatchChange) {
+	for _, run := range pgwrite.ByConcern(changes) {
 		deleted := logrecord.DeletedVersions{}
 		for _, l := range run {
-			deleted.Add(l.change)
+			deleted.Add(l.Change)
 		}
 		var groups []int32
 		var versions []uint64
@@ -35,7 +37,7 @@ func queueDeleted(work *pgx.Batch, changes []batchChange) {
 			groups, versions = append(groups, int32(group)), append(versions, deleted[group])
 		}
 		if len(groups) > 0 {
-			work.Queue(upsertDeleted, run[0].partition.Concern, groups, versions)
+			work.Queue(upsertDeleted, run[0].Partition.Concern, groups, versions)
 		}
 	}
 }
@@ -43,10 +45,10 @@ func queueDeleted(work *pgx.Batch, changes []batchChange) {
 // LoadDeleted implements processor.Loader.
 func (l *loader) LoadDeleted(ctx context.Context, concern string) (logrecord.DeletedVersions, error) {
 	deleted := logrecord.DeletedVersions{}
-	err := l.guardedTable(ctx, concern, func(ctx context.Context, set *tableSet, tbl *table) error {
+	err := l.guardedTable(ctx, concern, func(ctx context.Context, set *pgtable.Set, tbl *pgtable.Table) error {
 		work := &pgx.Batch{}
-		l.binding.queueCheck(work, set)
-		tbl.queueReadDeleted(work, nil, deleted)
+		l.binding.QueueCheck(work, set)
+		queueReadDeleted(tbl, work, nil, deleted)
 		return l.conns.pool.SendBatch(ctx, work).Close()
 	})
 	return deleted, err
@@ -54,11 +56,11 @@ func (l *loader) LoadDeleted(ctx context.Context, concern string) (logrecord.Del
 
 // queueReadDeleted adds the statement that reads the deleted versions for keys, or all of them if keys is nil. It adds
 // nothing if deleted is nil.
-func (t *table) queueReadDeleted(work *pgx.Batch, keys []string, deleted logrecord.DeletedVersions) {
-	if deleted == nil || t.mapping.Index != nil { // the versions of an index's entries start afresh
+func queueReadDeleted(t *pgtable.Table, work *pgx.Batch, keys []string, deleted logrecord.DeletedVersions) {
+	if deleted == nil || t.Mapping.Index != nil { // the versions of an index's entries start afresh
 		return
 	}
-	query, args := selectAllDeleted, []any{t.mapping.Concern}
+	query, args := selectAllDeleted, []any{t.Mapping.Concern}
 	if keys != nil {
 		groups := make([]int32, len(keys))
 		for i, key := range keys {

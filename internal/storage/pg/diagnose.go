@@ -2,13 +2,11 @@ package pg
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
@@ -58,9 +56,9 @@ func (t *Target) LockedTables(ctx context.Context) (locked []string, err error) 
 // CheckReads runs the queries of Load on every table, for no keys, and returns the first error. It ignores an index
 // that is being built and a table that this role may not read, because other processes do not depend on either.
 func CheckReads(ctx context.Context, t *Target) error {
-	for _, concern := range slices.Sorted(maps.Keys(t.releases.own.tables)) {
+	for _, concern := range slices.Sorted(maps.Keys(t.releases.own.Tables)) {
 		err := t.guarded(ctx, concern, func(ctx context.Context) error {
-			_, _, err := t.read(ctx, t.releases.own, t.releases.own.tables[concern], nil, nil)
+			_, _, err := t.read(ctx, t.releases.own, t.releases.own.Tables[concern], nil, nil)
 			return err
 		})
 		if pgclient.HasCode(err, pgclient.InsufficientPrivilege) {
@@ -71,28 +69,6 @@ func CheckReads(ctx context.Context, t *Target) error {
 		}
 	}
 	return nil
-}
-
-// Diagnose returns the cause and the remedy of an error with which a running server rejects all work on a table, or
-// empty strings for any other error. The cause contains no address and no row values.
-func Diagnose(err error) (cause, remedy string) {
-	e, ok := errors.AsType[*pgconn.PgError](err)
-	switch {
-	case errors.Is(err, errAbandoned):
-		return errAbandoned.Error(), "stop that server, and make the address lead to the current primary; see the runbook storage-lag"
-	case !ok:
-	case pgclient.Classify(err) == pgclient.ClassSchema:
-		return e.Message, `the tables do not match the program: run "db migrate", or replace the processes with the ` +
-			`release that the tables were migrated for; but if the database replaces a lost one, run "db restore"`
-	case e.Code == pgclient.InsufficientPrivilege:
-		return e.Message, `grant the privilege to the role of that process; "db grants --apply" does so for the platform's roles`
-	case e.Code == pgclient.ReadOnly:
-		return "it is read-only", "check its disk, and reset default_transaction_read_only; " +
-			"then make its connection pooler reconnect, if it has one"
-	case e.Code == "53100":
-		return "its disk is full", "free or add disk space on the database server"
-	}
-	return "", ""
 }
 
 // CheckPooler reports whether the target's address leads to a connection pooler. It returns an error

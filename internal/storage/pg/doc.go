@@ -9,7 +9,11 @@
 // Each Concern has a table with the columns of its mapping and two more: the instance's version and
 // the time of its last change. Schema returns the statements that create a mapping's tables, as a starting
 // point for a migration, which package pgmigrate runs. InstallGuards then protects them against writes
-// by other programs. Package pgclient makes the connections, and package pgdump the dumps.
+// by other programs.
+//
+// This package owns the connections, the position and the platform's own tables. Package pgtable describes the tables of
+// the Concerns, pgwrite writes their rows, and pglist lists them. Package pgclient makes the connections, and package
+// pgdump the dumps.
 //
 // A small update takes two round trips. The first is a pipeline that begins the transaction, advances
 // the position by compare-and-set, and upserts and deletes each table's rows, in the order of the

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -48,33 +49,33 @@ func (t *Target) Draft(ctx context.Context) (string, error) {
 			}
 			empty = append(empty, int64(1), now{}) // the platform's columns; versions start at 1
 		}
-		for i, w := range wanted(m) {
-			if len(have[w.table]) == 0 {
+		for i, w := range pgtable.Wanted(m) {
+			if len(have[w.Table]) == 0 {
 				// A new index is always built afresh, and the platform never renames its own tables.
 				if i == 0 && m.Index == nil && !strings.HasPrefix(m.Table, "rkcy_") && len(orphanTables) > 0 {
 					fmt.Fprintf(&up,
 						"%stable %s is new, or was renamed from %s, which no Concern uses now. If it is new, delete this line; "+
 							"if not, delete this migration, and keep the table with the option (rkcy.v1.concern).table\n",
-						pgmigrate.ByHand, w.table, strings.Join(orphanTables, " or "))
+						pgmigrate.ByHand, w.Table, strings.Join(orphanTables, " or "))
 				}
 				if i == 0 {
-					pgtype.CreateTable(&up, w.table, w.spelled(), "")
+					pgtype.CreateTable(&up, w.Table, spelledColumns(w), "")
 				} else {
-					pgtype.CreateTable(&up, w.table, w.spelled(), m.Children[i-1].RowKey)
+					pgtype.CreateTable(&up, w.Table, spelledColumns(w), m.Children[i-1].RowKey)
 				}
-				fmt.Fprintf(&down, "DROP TABLE %s;\n", w.table)
+				fmt.Fprintf(&down, "DROP TABLE %s;\n", w.Table)
 				continue
 			}
-			byHand := func(column string) bool { return models.addedByHand(m, column) }
+			byHand := func(column string) bool { return addedByHand(models, m, column) }
 			if i > 0 {
 				empty = nil                                 // an empty instance has no child row to take defaults from
 				byHand = func(string) bool { return false } // models do not describe child tables
 			}
-			w.draft(&up, &down, m.Concern, have[w.table], unique[w.table], empty, byHand)
+			draftTable(w, &up, &down, m.Concern, have[w.Table], unique[w.Table], empty, byHand)
 		}
-		if len(have[nameOf(m)]) == 0 {
+		if len(have[pgtable.NameOf(m)]) == 0 {
 			for _, columns := range m.Indexes {
-				up.WriteString(pgtype.CreateIndex(nameOf(m), columns))
+				up.WriteString(pgtype.CreateIndex(pgtable.NameOf(m), columns))
 			}
 		}
 	}
@@ -118,15 +119,15 @@ func (t *Target) DraftIndexes(ctx context.Context) (string, error) {
 		fmt.Fprintf(&down, "DROP INDEX %sIF EXISTS %s;\n", how, name)
 	}
 	for _, m := range t.cfg.Mappings {
-		for _, w := range wanted(m) {
-			for _, c := range w.columns {
-				exists := slices.ContainsFunc(have[w.table], func(f found) bool { return f.name == c.Name })
-				if c.Index && !exists && len(have[w.table]) > 0 {
-					add(m, w.table, "USING "+pgtype.LookupIndex(c))
+		for _, w := range pgtable.Wanted(m) {
+			for _, c := range w.Columns {
+				exists := slices.ContainsFunc(have[w.Table], func(f found) bool { return f.name == c.Name })
+				if c.Index && !exists && len(have[w.Table]) > 0 {
+					add(m, w.Table, "USING "+pgtype.LookupIndex(c))
 				}
 			}
 		}
-		if len(have[nameOf(m)]) == 0 {
+		if len(have[pgtable.NameOf(m)]) == 0 {
 			continue
 		}
 		indexes, err := missingIndexes(ctx, t.pool, m)
@@ -134,9 +135,9 @@ func (t *Target) DraftIndexes(ctx context.Context) (string, error) {
 			return "", pgclient.SchemaError(err)
 		}
 		for _, columns := range indexes {
-			add(m, nameOf(m), "("+columns+")")
+			add(m, pgtable.NameOf(m), "("+columns+")")
 		}
-		if err := t.dropLeftovers(ctx, &up, &down, models, m, have[nameOf(m)]); err != nil {
+		if err := t.dropLeftovers(ctx, &up, &down, models, m, have[pgtable.NameOf(m)]); err != nil {
 			return "", pgclient.SchemaError(err)
 		}
 	}
@@ -146,18 +147,18 @@ func (t *Target) DraftIndexes(ctx context.Context) (string, error) {
 	return "-- +goose NO TRANSACTION\n-- +goose Up\n" + up.String() + "\n-- +goose Down\n" + down.String(), nil
 }
 
-// uses reports whether a column belongs to a field or to the platform.
-func (w wantedTable) uses(f found) bool {
-	return strings.HasPrefix(f.name, "rkcy_") || slices.ContainsFunc(w.columns, func(c storage.Column) bool { return c.Name == f.name })
+// usesColumn reports whether a column belongs to a field or to the platform.
+func usesColumn(w pgtable.WantedTable, f found) bool {
+	return strings.HasPrefix(f.name, "rkcy_") || slices.ContainsFunc(w.Columns, func(c storage.Column) bool { return c.Name == f.name })
 }
 
-// abandoned returns the names of the columns that have no field, except for those whose field may have been renamed.
-func (w wantedTable) abandoned(have []found) (names []string) {
-	missing := slices.DeleteFunc(w.spelled(), func(c storage.Column) bool {
+// abandonedColumns returns the names of the columns that have no field, except for those whose field may have been renamed.
+func abandonedColumns(w pgtable.WantedTable, have []found) (names []string) {
+	missing := slices.DeleteFunc(spelledColumns(w), func(c storage.Column) bool {
 		return slices.ContainsFunc(have, func(f found) bool { return f.name == c.Name })
 	})
 	for _, f := range have {
-		if !w.uses(f) && !slices.ContainsFunc(missing, func(c storage.Column) bool { return alike(c.Type, f.typ) }) {
+		if !usesColumn(w, f) && !slices.ContainsFunc(missing, func(c storage.Column) bool { return alike(c.Type, f.typ) }) {
 			names = append(names, f.name)
 		}
 	}
@@ -182,7 +183,7 @@ WHERE c.oid = to_regclass(quote_ident(c.relname)) AND c.relkind IN ('r', 'p') AN
 AND NOT starts_with(c.relname, 'rkcy_') AND NOT ` + isIndexTable + ` ORDER BY 1`
 
 // findOrphanTables returns the tables that once belonged to a Concern but are in no current mapping.
-func findOrphanTables(ctx context.Context, db querier, mappings []storage.Mapping) ([]string, error) {
+func findOrphanTables(ctx context.Context, db pgtable.Querier, mappings []storage.Mapping) ([]string, error) {
 	rows, err := db.Query(ctx, readOrphanTables, storage.VersionColumn)
 	if err != nil {
 		return nil, err
@@ -193,9 +194,9 @@ func findOrphanTables(ctx context.Context, db querier, mappings []storage.Mappin
 	}), err
 }
 
-// spelled returns the columns with conventional short type names, such as timestamptz.
-func (w wantedTable) spelled() []storage.Column {
-	out := slices.Clone(w.columns)
+// spelledColumns returns the columns with conventional short type names, such as timestamptz.
+func spelledColumns(w pgtable.WantedTable) []storage.Column {
+	out := slices.Clone(w.Columns)
 	for i := range out {
 		if out[i].Name == storage.TimeColumn {
 			out[i].Type = timestamp
@@ -204,19 +205,19 @@ func (w wantedTable) spelled() []storage.Column {
 	return out
 }
 
-// draft writes the statements that add the missing columns of w. empty holds the column values of
+// draftTable writes the statements that add the missing columns of w. empty holds the column values of
 // an empty instance, if they are known. byHand reports whether a column is known never to have had a field.
-func (w wantedTable) draft(
+func draftTable(w pgtable.WantedTable,
 	up, down *strings.Builder, concern string, have []found, unique [][]string, empty []any, byHand func(column string) bool,
 ) {
-	table := w.table
+	table := w.Table
 	// A column that no field maps to may belong to a renamed field. If it does not and stays in the
 	// table, it needs a default, because inserts no longer supply a value.
 	have = slices.Clone(have)
 	var unused []found
 	filled := map[string]string{}
 	for i, f := range have {
-		if w.uses(f) || byHand(f.name) {
+		if usesColumn(w, f) || byHand(f.name) {
 			continue
 		}
 		unused = append(unused, f)
@@ -225,11 +226,11 @@ func (w wantedTable) draft(
 			have[i].unfilled = false
 		}
 	}
-	for i, c := range w.spelled() {
+	for i, c := range spelledColumns(w) {
 		if slices.ContainsFunc(have, func(f found) bool { return f.name == c.Name }) {
 			continue
 		}
-		have = append(have, found{name: c.Name, typ: w.columns[i].Type, notNull: c.NotNull})
+		have = append(have, found{name: c.Name, typ: w.Columns[i].Type, notNull: c.NotNull})
 		name := pgtype.Quote(c.Name)
 		add, drop := fmt.Sprintf("ALTER TABLE %s ADD COLUMN %s %s", table, name, c.Type+pgtype.Collation(c.Type)),
 			fmt.Sprintf("ALTER TABLE %s DROP COLUMN %s;\n", table, name)
@@ -247,7 +248,7 @@ func (w wantedTable) draft(
 			if !alike(c.Type, f.typ) {
 				continue
 			}
-			fmt.Fprintf(&renamed, "--   %s\n", keepColumn(f.name))
+			fmt.Fprintf(&renamed, "--   %s\n", pgtable.KeepColumn(f.name))
 			if fill, ok := filled[f.name]; ok {
 				add = strings.TrimSuffix(add, "\n") + " " + fill + "\n"
 				delete(filled, f.name)
@@ -258,17 +259,17 @@ func (w wantedTable) draft(
 			// Renaming the column would stop the running program.
 			fmt.Fprintf(up, "%scolumn %s of table %s is new, or its field was renamed. "+
 				"A renamed field keeps its column: delete this migration, and give the field the option\n%s"+
-				"-- If the field is new, replace these lines with\n--   %s", pgmigrate.ByHand, c.Name, w.table, renamed.String(), add)
+				"-- If the field is new, replace these lines with\n--   %s", pgmigrate.ByHand, c.Name, w.Table, renamed.String(), add)
 			down.WriteString(drop)
 		case !known:
-			fmt.Fprintf(up, "%schoose a value for existing rows in column %s of table %s\n--   %s", pgmigrate.ByHand, c.Name, w.table, add)
+			fmt.Fprintf(up, "%schoose a value for existing rows in column %s of table %s\n--   %s", pgmigrate.ByHand, c.Name, w.Table, add)
 			down.WriteString(drop)
 		default:
 			up.WriteString(add)
 			down.WriteString(drop)
 		}
 	}
-	for _, c := range w.columns {
+	for _, c := range w.Columns {
 		i := slices.IndexFunc(have, func(f found) bool { return f.name == c.Name })
 		if c.Type != pgtype.TimestampTZ || have[i].typ != pgtype.JSONB {
 			continue
@@ -288,7 +289,7 @@ ALTER TABLE %[2]s ALTER COLUMN %[3]s TYPE timestamptz USING (left(rtrim(%[3]s #>
 		up.WriteString(filled[name] + "\n")
 		fmt.Fprintf(down, "ALTER TABLE %s ALTER COLUMN %s DROP DEFAULT;\n", table, pgtype.Quote(name))
 	}
-	for _, rest := range w.differences(concern, have, unique) {
+	for _, rest := range tableDifferences(w, concern, have, unique) {
 		fmt.Fprintf(up, "%s%s\n", pgmigrate.ByHand, rest)
 	}
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -42,8 +43,8 @@ END $$`}
 			continue
 		}
 		// Other programs may still update the columns that have no field.
-		events := rowEvents + " OF " + columnList("", columnNames(m.Columns))
-		statements = append(statements, createGuard(guardFunction, nameOf(m), events, m.Concern, writer))
+		events := rowEvents + " OF " + pgtable.ColumnList("", pgtable.ColumnNames(m.Columns))
+		statements = append(statements, createGuard(guardFunction, pgtable.NameOf(m), events, m.Concern, writer))
 	}
 	return statements
 }
@@ -52,19 +53,19 @@ END $$`}
 // the tables named in $1, and the tables of indexes on imported tables. An index table has both the reserved
 // prefix and the version column.
 const readOwnTables = `SELECT format('%I.%I', n.nspname, c.relname) FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-WHERE c.relnamespace = (SELECT relnamespace FROM pg_class WHERE oid = '` + positionTable + `'::regclass) AND c.relkind IN ('r', 'p')
+WHERE c.relnamespace = (SELECT relnamespace FROM pg_class WHERE oid = '` + pgtable.PositionTable + `'::regclass) AND c.relkind IN ('r', 'p')
 AND (c.relname = ANY($1) OR starts_with(c.relname, 'rkcy_')
     AND ARRAY['value', '` + storage.VersionColumn + `']::name[] <@ ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = c.oid))
 ORDER BY 1`
 
 // readOwnFunctions lists the functions named in $1 that are in the schema of the position table.
 const readOwnFunctions = `SELECT oid::regprocedure::text FROM pg_proc
-WHERE pronamespace = (SELECT relnamespace FROM pg_class WHERE oid = '` + positionTable + `'::regclass) AND proname = ANY($1)
+WHERE pronamespace = (SELECT relnamespace FROM pg_class WHERE oid = '` + pgtable.PositionTable + `'::regclass) AND proname = ANY($1)
 AND pg_get_function_identity_arguments(oid) = CASE proname WHEN '` + insertedFunction + `' THEN 'text' ELSE '' END`
 
 // unfinished lists the kinds of work that would be lost with the platform's tables.
 var unfinished = []struct{ rows, problem string }{
-	{rejectedTable, `%d rows were rejected, so the tables lack their changes; see the application's "status" command`},
+	{pgtable.RejectedTable, `%d rows were rejected, so the tables lack their changes; see the application's "status" command`},
 	{pendingTable, `%d sagas or delayed transactions have not ended; let them end or cancel them, as listed by "txn list"`},
 	{scheduledTable, `%d scheduled calls have not ended; let them end or cancel them, as listed by "txn list"`},
 }
@@ -78,7 +79,8 @@ var unfinished = []struct{ rows, problem string }{
 func Eject(ctx context.Context, t *Target, beforeCommit func() error) (dropped []string, err error) {
 	err = t.transact(ctx, func(tx pgx.Tx) error {
 		// Without the lock, a storage worker could add unfinished work after the tables have been found empty.
-		if _, err := tx.Exec(ctx, "LOCK TABLE "+positionTable+", "+pendingTable+", "+scheduledTable+", "+rejectedTable); err != nil {
+		tables := []string{pgtable.PositionTable, pendingTable, scheduledTable, pgtable.RejectedTable}
+		if _, err := tx.Exec(ctx, "LOCK TABLE "+strings.Join(tables, ", ")); err != nil {
 			return fmt.Errorf("cannot read the platform's tables in this database: %w", err)
 		}
 		for _, u := range unfinished {
@@ -138,9 +140,9 @@ func (t *Target) empty(ctx context.Context, transact func(context.Context, func(
 		if m.Existing {
 			continue
 		}
-		names = append(names, nameOf(m))
+		names = append(names, pgtable.NameOf(m))
 		for _, c := range m.Children {
-			names = append(names, quote(c.Table))
+			names = append(names, pgtable.Quote(c.Table))
 		}
 	}
 	// A single TRUNCATE is atomic and allows foreign keys among these tables. It fails if any other

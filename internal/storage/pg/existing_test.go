@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
@@ -80,11 +81,11 @@ func TestFormsMatchPostgreSQLOutput(t *testing.T) {
 				t.Fatal(err)
 			}
 			if _, err := target.pool.Exec(t.Context(),
-				`INSERT INTO v SELECT `+writeAs(c, "u.v")+` FROM unnest($1::text[]) AS u(v)`, []string{want}); err != nil {
+				`INSERT INTO v SELECT `+pgtable.WriteAs(c, "u.v")+` FROM unnest($1::text[]) AS u(v)`, []string{want}); err != nil {
 				t.Errorf("%s refuses %q, which is written for %q: %v", typ, want, text, err)
 				continue
 			}
-			if err := target.pool.QueryRow(t.Context(), `SELECT `+readAs(c, "v")+` FROM v`).Scan(&got); err != nil || got != want {
+			if err := target.pool.QueryRow(t.Context(), `SELECT `+pgtable.ReadAs(c, "v")+` FROM v`).Scan(&got); err != nil || got != want {
 				t.Errorf("%s gives %q back, %v; %q is written as %q", typ, got, err, text, want)
 			}
 			if again, err := form(want); err != nil || again != want {
@@ -92,7 +93,7 @@ func TestFormsMatchPostgreSQLOutput(t *testing.T) {
 			}
 			// The database parses the text to the same value.
 			if !strings.HasPrefix(typ, "timestamp") {
-				if err := target.pool.QueryRow(t.Context(), `SELECT `+readAs(c, "$1::text::"+typ),
+				if err := target.pool.QueryRow(t.Context(), `SELECT `+pgtable.ReadAs(c, "$1::text::"+typ),
 					text).Scan(&got); err != nil || got != want {
 					t.Errorf("%s reads %q as %q, %v; want %q", typ, text, got, err, want)
 				}
@@ -118,7 +119,7 @@ func TestFormsRejectInvalidValues(t *testing.T) {
 		}
 		for _, text := range texts {
 			var got string
-			if err := target.pool.QueryRow(t.Context(), `SELECT ($1::text::`+castType(typ)+`)::text`, text).Scan(&got); err == nil {
+			if err := target.pool.QueryRow(t.Context(), `SELECT ($1::text::`+pgtable.CastType(typ)+`)::text`, text).Scan(&got); err == nil {
 				continue
 			}
 			refused++

@@ -14,6 +14,7 @@ import (
 
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pglist"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
@@ -264,7 +265,7 @@ func TestListsMatchEvaluator(t *testing.T) {
 						want = append(want, r.key())
 					}
 				}
-				in := ListRequest{Concern: "task", Filter: filter, OrderBy: order, PageSize: 3 + rng.IntN(15)}
+				in := pglist.Request{Concern: "task", Filter: filter, OrderBy: order, PageSize: 3 + rng.IntN(15)}
 				for more := true; more && len(got) <= len(rows); more = in.PageToken != "" {
 					page, err := target.List(t.Context(), in)
 					if err != nil {
@@ -295,12 +296,12 @@ func TestFilterForSetFields(t *testing.T) {
 		storagetest.Put(k.Thing("a", map[string]any{"user": "u", "flag": true, "huge": uint64(1), "raw": []byte{0}, "part": nested}), 1)))
 	for _, field := range []string{"user", "flag", "huge", "raw", "part.name", "part.raw", "part.parts"} {
 		for filter, want := range map[string]string{field + ":*": "a", "NOT " + field + ":*": "bc"} {
-			if got := strings.Join(keys(t, target, ListRequest{Concern: "thing", Filter: filter}), ""); got != want {
+			if got := strings.Join(keys(t, target, pglist.Request{Concern: "thing", Filter: filter}), ""); got != want {
 				t.Errorf("%s: %q, want %q", filter, got, want)
 			}
 		}
 	}
-	if _, err := target.List(t.Context(), ListRequest{Concern: "thing", Filter: "words:a*"}); err == nil {
+	if _, err := target.List(t.Context(), pglist.Request{Concern: "thing", Filter: "words:a*"}); err == nil {
 		t.Error("a list was searched for a prefix")
 	}
 }

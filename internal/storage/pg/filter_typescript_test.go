@@ -11,6 +11,7 @@ import (
 	"github.com/bufbuild/protocompile"
 	"google.golang.org/protobuf/encoding/protojson"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pglist"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -56,7 +57,7 @@ func TestTypeScriptQueriesWorkInBothLists(t *testing.T) {
 	target := ready(t, []storage.Mapping{k.Mapping("sample", "sample")})
 	writeChanges(t, target, batch("sample", append(changes, storagetest.Put(k.Thing("f", nil), 1))...))
 	list := func(filter, orderBy string) []string {
-		in := ListRequest{Concern: "sample", Filter: filter, OrderBy: orderBy, PageSize: 4}
+		in := pglist.Request{Concern: "sample", Filter: filter, OrderBy: orderBy, PageSize: 4}
 		live, err := wantSameInMemory(t, target, in)
 		if plain := keys(t, target, in); err != nil || !slices.Equal(live, plain) {
 			t.Errorf("%s by %s: the list has %q, and the live list %q, %v", filter, orderBy, plain, live, err)

@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -38,7 +39,7 @@ func GrantsOnSchema(r Roles) []string {
 func Grants(mappings []storage.Mapping, r Roles) []string {
 	tables := map[string]bool{}
 	for _, m := range mappings {
-		tables[nameOf(m)] = true
+		tables[pgtable.NameOf(m)] = true
 		for _, c := range m.Children {
 			tables[pgtype.Quote(c.Table)] = true
 		}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -99,10 +100,10 @@ func ownGuards(mappings []storage.Mapping) (tables []string, create map[string]s
 		if m.Existing {
 			continue
 		}
-		for _, w := range wanted(m) {
-			tables = append(tables, w.table)
-			create[w.table] = fmt.Sprintf(noteFirstRows, literal("", m.Concern), w.table, literal("", w.table)) +
-				createGuard(ownGuard, w.table, rowEvents, m.Concern, "")
+		for _, w := range pgtable.Wanted(m) {
+			tables = append(tables, w.Table)
+			create[w.Table] = fmt.Sprintf(noteFirstRows, literal("", m.Concern), w.Table, literal("", w.Table)) +
+				createGuard(ownGuard, w.Table, rowEvents, m.Concern, "")
 		}
 	}
 	return tables, create
@@ -119,7 +120,7 @@ func Unguarded(ctx context.Context, t *Target) ([]string, error) {
 }
 
 // queryNames runs a query that takes a list of names and returns another.
-func queryNames(ctx context.Context, db querier, query string, names []string) ([]string, error) {
+func queryNames(ctx context.Context, db pgtable.Querier, query string, names []string) ([]string, error) {
 	rows, err := db.Query(ctx, query, names)
 	if err != nil {
 		return nil, err

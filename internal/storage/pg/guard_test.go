@@ -5,6 +5,7 @@ import (
 	"testing"
 	"testing/fstest"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
@@ -88,7 +89,7 @@ ALTER TABLE first ALTER "order" TYPE bigint, DROP big;`)}
 
 func TestGuardCoversPartitions(t *testing.T) {
 	target := ready(t, []storage.Mapping{storagetest.NewKind().Mapping("thing", "thing")})
-	key := quote(target.cfg.Mappings[0].KeyColumns()[0].Name)
+	key := pgtable.Quote(target.cfg.Mappings[0].KeyColumns()[0].Name)
 	execute(t, target.cfg.DSN, `ALTER TABLE thing RENAME TO old; CREATE TABLE thing (LIKE old INCLUDING ALL) PARTITION BY LIST (`+key+`);
 CREATE TABLE early PARTITION OF thing FOR VALUES IN ('b')`)
 	installGuards(t, target)
@@ -106,7 +107,7 @@ CREATE TABLE early PARTITION OF thing FOR VALUES IN ('b')`)
 
 func TestRowsWithoutAnotherCopyAreGuarded(t *testing.T) {
 	target := ready(t, nil)
-	for table, column := range map[string]string{scheduledTable: "txn", pendingTable: "visit", rejectedTable: "change"} {
+	for table, column := range map[string]string{scheduledTable: "txn", pendingTable: "visit", pgtable.RejectedTable: "change"} {
 		for _, sql := range []string{"DELETE FROM " + table, "TRUNCATE " + table, "UPDATE " + table + " SET " + column + " = ''"} {
 			if _, err := target.pool.Exec(t.Context(), sql); !pgclient.HasCode(err, pgclient.InsufficientPrivilege) {
 				t.Errorf("%s: %v, want a refusal", sql, err)

@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -29,13 +30,13 @@ const (
 	// insertMark is formatted with the index's table. Any entries that it has are from the log, so they set "changed".
 	// An update that began before the mark existed has not set that column, and its entries are invisible until it
 	// commits. lockPosition waits for it, because every update writes the position first.
-	insertMark = `INSERT INTO ` + indexTable + ` (name, concern, layout, state, total, cursor, changed)
+	insertMark = `INSERT INTO ` + pgtable.IndexTable + ` (name, concern, layout, state, total, cursor, changed)
 VALUES ($1, $2, $3, $4, $5, '', EXISTS (SELECT FROM %s)) ON CONFLICT DO NOTHING`
-	lockPosition = `SELECT FROM ` + positionTable + ` FOR SHARE`
-	lockFill     = `SELECT cursor, changed, done, total FROM ` + indexTable + ` WHERE name = $1 AND state = 'filling' FOR UPDATE`
-	saveFill     = `UPDATE ` + indexTable + ` SET cursor = $2, done = $3, total = $4, state = $5 WHERE name = $1`
+	lockPosition = `SELECT FROM ` + pgtable.PositionTable + ` FOR SHARE`
+	lockFill     = `SELECT cursor, changed, done, total FROM ` + pgtable.IndexTable + ` WHERE name = $1 AND state = 'filling' FOR UPDATE`
+	saveFill     = `UPDATE ` + pgtable.IndexTable + ` SET cursor = $2, done = $3, total = $4, state = $5 WHERE name = $1`
 	// useIndexes keeps a step from reading a whole table. The planner has no statistics of one that was just filled.
-	useIndexes = `SELECT ` + noSeqScan + `, set_config('enable_bitmapscan', 'off', true)`
+	useIndexes = `SELECT ` + pgtable.NoSeqScan + `, set_config('enable_bitmapscan', 'off', true)`
 
 	// notAllowed is the SQLSTATE for insufficient_privilege.
 	notAllowed = "42501"
@@ -60,7 +61,7 @@ func (t *Target) CompleteValues(ctx context.Context, at storageapi.Position, onl
 		if m.Index == nil || m.Index.Retired {
 			continue
 		}
-		mark, err := readMark(t.pool.QueryRow(ctx, selectMark, m.Concern), m)
+		mark, err := pgtable.ReadMark(t.pool.QueryRow(ctx, pgtable.SelectMark, m.Concern), m)
 		switch x := states[m.Concern]; {
 		case err != nil || mark.Filled():
 		case x.GetAdded():
@@ -86,7 +87,8 @@ func (t *Target) addMark(ctx context.Context, index storage.Mapping, state strin
 	return t.transact(ctx, func(tx pgx.Tx) error {
 		work := &pgx.Batch{}
 		work.Queue(lockPosition)
-		work.Queue(fmt.Sprintf(insertMark, nameOf(index)), index.Concern, index.Index.Of.Concern, layoutHash(index), state, total)
+		work.Queue(fmt.Sprintf(insertMark, pgtable.NameOf(index)), index.Concern, index.Index.Of.Concern,
+			pgtable.LayoutHash(index), state, total)
 		return tx.SendBatch(ctx, work).Close()
 	})
 }
@@ -94,7 +96,7 @@ func (t *Target) addMark(ctx context.Context, index storage.Mapping, state strin
 // backfill fills an index table in steps, each of which saves its progress. Several processes can take turns.
 func (t *Target) backfill(ctx context.Context, index storage.Mapping, at storageapi.Position, onlySmall bool) error {
 	var rows int64
-	source := nameOf(index.Index.Of)
+	source := pgtable.NameOf(index.Index.Of)
 	// The planner's estimate is missing or too low for a table that was just loaded, and a full count would be slow.
 	// The limited count is enough to tell whether the table is small.
 	estimate := fmt.Sprintf(`SELECT greatest((SELECT count(*) FROM (SELECT FROM %s LIMIT %d) AS first), reltuples::bigint)
@@ -158,7 +160,7 @@ func (f *fill) run(ctx context.Context, tx pgx.Tx, at storageapi.Position) error
 	}
 	work := &pgx.Batch{}
 	work.Queue(useIndexes)
-	newTable(f.index.Index.Of).queueVisible(work)
+	pgtable.New(f.index.Index.Of).QueueVisible(work)
 	// If the log writes entries, then another database was backfilled first, and the rows do change. This transaction
 	// then does everything, while its lock holds back those changes.
 	if f.changed {
@@ -236,13 +238,13 @@ func (f *fill) readRows(ctx context.Context, tx pgx.Tx) error {
 func selectAfter(m storage.Mapping, key string) (query string, args []any) {
 	var columns, values []string
 	for i, c := range m.KeyColumns() {
-		columns = append(columns, "t."+quote(c.Name)) // the name alone would mean the output column, which may be text
-		values = append(values, writeAs(c, fmt.Sprintf("$%d::text", i+1)))
+		columns = append(columns, "t."+pgtable.Quote(c.Name)) // the name alone would mean the output column, which may be text
+		values = append(values, pgtable.WriteAs(c, fmt.Sprintf("$%d::text", i+1)))
 	}
 	query = selectColumns(m, nil)
 	if key != "" {
 		query += fmt.Sprintf(" WHERE (%s) > (%s)", strings.Join(columns, ", "), strings.Join(values, ", "))
-		parts, _ := newTable(m).split(key) // it is the key of a row
+		parts, _ := pgtable.New(m).Split(key) // it is the key of a row
 		for _, part := range parts {
 			args = append(args, part)
 		}
@@ -256,14 +258,14 @@ func (f *fill) undo(ctx context.Context, tx pgx.Tx) error {
 		return err
 	}
 	work := &pgx.Batch{}
-	work.Queue("DELETE FROM " + nameOf(f.index))
+	work.Queue("DELETE FROM " + pgtable.NameOf(f.index))
 	work.Queue(deleteEntries, f.index.Concern)
 	work.Queue(deleteMark, f.index.Concern)
 	return tx.SendBatch(ctx, work).Close()
 }
 
 func addValues(ctx context.Context, tx pgx.Tx, index storage.Mapping, values, owners []string) error {
-	table := quote(index.Table)
+	table := pgtable.Quote(index.Table)
 	_, err := tx.Exec(ctx, fmt.Sprintf(
 		`INSERT INTO %s (value, owner, %s, %s) SELECT u.value, u.owner, 1, now() FROM unnest($1::text[], $2::text[]) AS u(value, owner)
 ON CONFLICT (value) DO NOTHING`, table, storage.VersionColumn, storage.TimeColumn), values, owners)

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/indextree"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -57,7 +58,7 @@ type listFiller struct {
 // buildLists turns about fillStep staged entries into whole lists, and returns their number. If all is true, it takes all
 // entries, and also verifies the pages that the table has already.
 func buildLists(ctx context.Context, tx pgx.Tx, index storage.Mapping, all bool) (listed int64, err error) {
-	f := &listFiller{tx: tx, table: quote(index.Table)}
+	f := &listFiller{tx: tx, table: pgtable.Quote(index.Table)}
 	limit := int64(fillStep)
 	work := &pgx.Batch{}
 	work.Queue("SET LOCAL statement_timeout = 0") // a single list can have millions of entries

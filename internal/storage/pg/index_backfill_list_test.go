@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pglist"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -41,7 +42,7 @@ func TestBackfillOfListsMatchesRows(t *testing.T) {
 	if err := c.Run(t.Context(), target); err != nil || c.Rows != 3 || c.Differences != 0 {
 		t.Errorf("the comparison is %+v (%v)", c, err)
 	}
-	if page, err := target.List(t.Context(), ListRequest{Concern: storagetest.Names}); err != nil {
+	if page, err := target.List(t.Context(), pglist.Request{Concern: storagetest.Names}); err != nil {
 		t.Errorf("a list of the index Concern: %v, %v", page, err)
 	}
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -19,7 +20,7 @@ import (
 
 const (
 	// longRead prepares a transaction that reads a whole table, and pauses between its statements.
-	longRead = `SELECT ` + exactValues +
+	longRead = `SELECT ` + pgtable.ExactValues +
 		`, set_config('idle_in_transaction_session_timeout', '0', true), set_config('statement_timeout', '0', true)`
 	// selectDuplicate finds two rows with the same unique value.
 	selectDuplicate = `SELECT min(key), max(key) FROM pg_temp.rkcy_entry WHERE NOT stale GROUP BY value HAVING count(*) > 1 LIMIT 1`
@@ -32,7 +33,7 @@ const (
 GROUP BY value, sort_key, key HAVING count(*) = 1`
 	saveDifferences   = `INSERT INTO ` + entryTable + ` SELECT $1, * FROM (` + differences + `) AS d ORDER BY 2, 3, 4, 5`
 	selectDifferences = `SELECT count(*) OVER (), key FROM (` + differences + `) AS d ORDER BY key LIMIT $1`
-	saveAgreement     = `UPDATE ` + indexTable + ` SET compared = $2 WHERE name = $1`
+	saveAgreement     = `UPDATE ` + pgtable.IndexTable + ` SET compared = $2 WHERE name = $1`
 	// takeDifferences returns stale entries first, because they may occupy a unique value.
 	takeDifferences = `WITH taken AS (DELETE FROM ` + entryTable + ` WHERE ctid = ANY(ARRAY(
     SELECT ctid FROM ` + entryTable + ` WHERE name = $1 ORDER BY missing, value LIMIT $2)) RETURNING *)
@@ -75,11 +76,11 @@ type Comparison struct {
 
 // Run makes the comparison.
 func (c *Comparison) Run(ctx context.Context, t *Target) error {
-	tbl, err := t.releases.own.tableOf(c.Index)
+	tbl, err := t.releases.own.TableOf(c.Index)
 	if err != nil {
 		return err
 	}
-	index := tbl.mapping
+	index := tbl.Mapping
 	// The position, the rows and the entries must come from one snapshot, or each concurrent update would look like a
 	// difference.
 	err = pgx.BeginTxFunc(ctx, t.pool, pgx.TxOptions{IsoLevel: pgx.RepeatableRead}, func(tx pgx.Tx) error {
@@ -89,13 +90,13 @@ func (c *Comparison) Run(ctx context.Context, t *Target) error {
 		work.Queue(createEntries)
 		queueReadPosition(work, &at)
 		// A row that row-level security hides would look like a difference, too.
-		tbl.queueVisible(work)
-		newTable(index.Index.Of).queueVisible(work)
+		tbl.QueueVisible(work)
+		pgtable.New(index.Index.Of).QueueVisible(work)
 		if err := tx.SendBatch(ctx, work).Close(); err != nil {
 			return err
 		}
 		if !at.Indexes[c.Index].Filled() {
-			return errIncomplete(c.Index)
+			return pgtable.ErrIncomplete(c.Index)
 		}
 		if err := cmp.Or(checkRows(ctx, tx, index.Index.Of, c.From), checkRows(ctx, tx, index, c.From)); err != nil {
 			return err
@@ -123,7 +124,7 @@ func (c *Comparison) Run(ctx context.Context, t *Target) error {
 		return err
 	})
 	if err != nil {
-		return loadError(c.Index, err)
+		return pgtable.LoadError(c.Index, err)
 	}
 	return nil
 }
@@ -142,7 +143,7 @@ func NeedsIndex(err error) bool {
 // CountDifferences returns the number of differences that TakeDifferences has yet to return.
 func CountDifferences(ctx context.Context, t *Target, index string) (n int64, _ error) {
 	if err := t.pool.QueryRow(ctx, `SELECT count(*) FROM `+entryTable+` WHERE name = $1`, index).Scan(&n); err != nil {
-		return 0, loadError(index, err)
+		return 0, pgtable.LoadError(index, err)
 	}
 	return n, nil
 }
@@ -157,7 +158,7 @@ func TakeDifferences(ctx context.Context, t *Target, index string) (some []Diffe
 		return err
 	})
 	if err := t.pool.SendBatch(ctx, work).Close(); err != nil {
-		return nil, loadError(index, err)
+		return nil, pgtable.LoadError(index, err)
 	}
 	return some, nil
 }
@@ -187,7 +188,7 @@ func (c *Comparison) collectEntries(ctx context.Context, tx pgx.Tx, index storag
 			Key     string
 			Content []byte
 		}
-		return inBatches(ctx, tx, "SELECT value, entries FROM "+nameOf(index), pgx.RowToStructByPos[page],
+		return inBatches(ctx, tx, "SELECT value, entries FROM "+pgtable.NameOf(index), pgx.RowToStructByPos[page],
 			func(pages []page) error {
 				var rows indexedRows
 				for _, p := range pages {
@@ -206,7 +207,7 @@ func (c *Comparison) collectEntries(ctx context.Context, tx pgx.Tx, index storag
 	} else if !errors.Is(err, pgx.ErrNoRows) {
 		return err
 	}
-	_, err := tx.Exec(ctx, "INSERT INTO pg_temp.rkcy_entry SELECT value, '', owner, true FROM "+nameOf(index))
+	_, err := tx.Exec(ctx, "INSERT INTO pg_temp.rkcy_entry SELECT value, '', owner, true FROM "+pgtable.NameOf(index))
 	return err
 }
 
@@ -219,25 +220,25 @@ func ErrDuplicate(index storage.Mapping, one, other string) error {
 // ScanRows passes the rows of a Concern to fn in batches, from one snapshot, and without their child rows. It works before
 // the Concern's migrations have run: a missing table has no rows, and a missing column leaves its field unset.
 func ScanRows(ctx context.Context, t *Target, concern string, fn func(keys []string, instances []proto.Message) error) error {
-	tbl, err := t.releases.own.tableOf(concern)
+	tbl, err := t.releases.own.TableOf(concern)
 	if err != nil {
 		return err
 	}
 	var columns, absent []string
-	for _, c := range tbl.mapping.Columns {
+	for _, c := range tbl.Mapping.Columns {
 		columns = append(columns, c.Name)
 	}
 	err = t.Read(ctx, false, func(tx pgx.Tx) error {
 		work := &pgx.Batch{}
 		work.Queue(longRead)
-		work.Queue(selectAbsent, nameOf(tbl.mapping), columns).QueryRow(func(row pgx.Row) error { return row.Scan(&absent) })
+		work.Queue(selectAbsent, pgtable.NameOf(tbl.Mapping), columns).QueryRow(func(row pgx.Row) error { return row.Scan(&absent) })
 		if err := tx.SendBatch(ctx, work).Close(); err != nil || slices.Equal(absent, columns) {
 			return err
 		}
-		return scanInstances(ctx, tx, tbl.mapping, absent, fn)
+		return scanInstances(ctx, tx, tbl.Mapping, absent, fn)
 	})
 	if err != nil {
-		return loadError(concern, err)
+		return pgtable.LoadError(concern, err)
 	}
 	return nil
 }
@@ -248,7 +249,7 @@ func Orphans(
 	ctx context.Context, t *Target, concern, parent string, parentsOf func(proto.Message) []string,
 ) (count int64, examples []string, _ error) {
 	err := ReadSnapshot(ctx, t, parent, func(parents *Snapshot) error {
-		child := t.releases.own.tables[concern].mapping
+		child := t.releases.own.Tables[concern].Mapping
 		if err := checkRows(ctx, parents.tx, child, parents.Position); err != nil {
 			return err
 		}
@@ -273,7 +274,7 @@ func Orphans(
 		})
 	})
 	if err != nil {
-		return 0, nil, loadError(concern, err)
+		return 0, nil, pgtable.LoadError(concern, err)
 	}
 	return count, examples, nil
 }

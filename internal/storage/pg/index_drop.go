@@ -7,6 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
@@ -26,7 +27,7 @@ JOIN pg_attribute a ON a.attrelid = c.oid AND a.attname = '` + storage.VersionCo
 func (t *Target) DropIndex(ctx context.Context, index string, dryRun bool) (found bool, _ error) {
 	var names []string
 	for _, existing := range []bool{false, true} {
-		name := nameOf(storage.Mapping{Table: pgtype.IndexTable(index, existing)})
+		name := pgtable.NameOf(storage.Mapping{Table: pgtype.IndexTable(index, existing)})
 		if !slices.Contains(tableNames(t.cfg.Mappings), name) {
 			names = append(names, name)
 		}
@@ -46,7 +47,7 @@ func (t *Target) DropIndex(ctx context.Context, index string, dryRun bool) (foun
 		}
 		work := &pgx.Batch{}
 		work.Queue(passGuard)
-		work.Queue("DELETE FROM "+rejectedTable+" WHERE concern = $1", index)
+		work.Queue("DELETE FROM "+pgtable.RejectedTable+" WHERE concern = $1", index)
 		work.Queue(deleteMark, index)
 		work.Queue(deleteEntries, index)
 		if err := tx.SendBatch(ctx, work).Close(); err != nil || dryRun {

@@ -2,29 +2,24 @@ package pg
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 
-	"github.com/cespare/xxhash/v2"
 	"github.com/jackc/pgx/v5"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgwrite"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
-// indexTable holds a storageapi.IndexMark for each index; see docs/design/indexes.md#the-completeness-mark.
+// The statements that maintain the marks of the indexes; see docs/design/indexes.md#the-completeness-mark.
 const (
-	indexTable = "rkcy_index"
 	entryTable = "rkcy_index_entry"
 
-	selectMarks   = `SELECT name, state, stale, revision, compared, done, total FROM ` + indexTable
-	selectMark    = `SELECT layout, state, stale FROM ` + indexTable + ` WHERE name = $1`
-	deleteMark    = `DELETE FROM ` + indexTable + ` WHERE name = $1`
+	selectMarks   = `SELECT name, state, stale, revision, compared, done, total FROM ` + pgtable.IndexTable
+	deleteMark    = `DELETE FROM ` + pgtable.IndexTable + ` WHERE name = $1`
 	deleteEntries = `DELETE FROM ` + entryTable + ` WHERE name = $1`
 
 	// promoteMarks and demoteMarks implement storageapi.IndexPhases.Advance. They run in the transaction of each update.
@@ -40,7 +35,7 @@ const (
 	//   - "revision <= $2" settles the race with BeginBuild. A storage worker that is behind in the platform topic
 	//     still takes the index for active, and would mark it as complete in the middle of its rebuild.
 	//   - The last condition only saves rewriting every mark with every update.
-	promoteMarks = `UPDATE ` + indexTable + ` SET state = 'complete', revision = $2, stale = stale OR compared < built.cut
+	promoteMarks = `UPDATE ` + pgtable.IndexTable + ` SET state = 'complete', revision = $2, stale = stale OR compared < built.cut
 FROM unnest($1::text[], $3::bigint[]) AS built(index, cut)
 WHERE name = built.index AND state <> 'filling' AND revision <= $2 AND (state, revision) <> ('complete', $2)`
 	// demoteMarks withdraws the marks that the log no longer vouches for.
@@ -48,9 +43,10 @@ WHERE name = built.index AND state <> 'filling' AND revision <= $2 AND (state, r
 	//     close the index, and the changes that follow would then not maintain it. If it does not, promoteMarks
 	//     restores the mark when the storage worker has read it.
 	//   - $2 lists the deleted indexes. Their changes are left out, so their tables fall behind the rows.
-	demoteMarks = `UPDATE ` + indexTable + ` SET state = 'incomplete' WHERE state = 'complete' AND (revision < $1 OR name = ANY($2))`
+	demoteMarks = `UPDATE ` + pgtable.IndexTable +
+		` SET state = 'incomplete' WHERE state = 'complete' AND (revision < $1 OR name = ANY($2))`
 	// noteChanged tells a backfill that the log has written entries. It also waits for the backfill's current step.
-	noteChanged = `UPDATE ` + indexTable + ` SET changed = true WHERE name = ANY($1) AND state = 'filling'`
+	noteChanged = `UPDATE ` + pgtable.IndexTable + ` SET changed = true WHERE name = ANY($1) AND state = 'filling'`
 )
 
 // queueReadMarks adds the statement that reads p.Indexes.
@@ -70,10 +66,10 @@ func queueReadMarks(work *pgx.Batch, p *storageapi.Position) {
 }
 
 // queueMarks adds the statements that keep the marks true after an update. They must precede its rows.
-func (s *tableSet) queueMarks(work *pgx.Batch, u *storageapi.Update, changes []batchChange) {
+func queueMarks(s *pgtable.Set, work *pgx.Batch, u *storageapi.Update, changes []pgwrite.BatchChange) {
 	var changed []string
-	for _, run := range byConcern(changes) {
-		if name := run[0].partition.Concern; s.tables[name].mapping.Index != nil {
+	for _, run := range pgwrite.ByConcern(changes) {
+		if name := run[0].Partition.Concern; s.Tables[name].Mapping.Index != nil {
 			changed = append(changed, name)
 		}
 	}
@@ -104,21 +100,21 @@ func queueResetMarks(work *pgx.Batch, mappings []storage.Mapping) {
 	work.Queue(passGuard + ", set_config('" + workerSetting + "', 'on', true)") // or the guards would mark every index
 	// Unfinished builds and backfills start over. Without its mark, the table of a backfill is emptied below.
 	work.Queue(`DELETE FROM ` + entryTable)
-	work.Queue(`DELETE FROM ` + indexTable + ` WHERE state = 'filling'`)
+	work.Queue(`DELETE FROM ` + pgtable.IndexTable + ` WHERE state = 'filling'`)
 	for _, m := range indexes {
 		names = append(names, m.Concern)
 		// A backfill trusts the entries that it finds, and nothing says that the old log has always maintained these.
-		work.Queue("DELETE FROM "+nameOf(m)+" WHERE NOT EXISTS ("+selectMark+")", m.Concern)
+		work.Queue("DELETE FROM "+pgtable.NameOf(m)+" WHERE NOT EXISTS ("+pgtable.SelectMark+")", m.Concern)
 	}
 	// The new log counts revisions and cuts from the start. An old revision would keep promoteMarks and BeginBuild from
 	// matching the mark, and an old cut would vouch for builds that this database has not compared.
-	work.Queue(`UPDATE `+indexTable+` SET revision = 0, compared = 0,
+	work.Queue(`UPDATE `+pgtable.IndexTable+` SET revision = 0, compared = 0,
 stale = stale OR state <> 'complete' OR name <> ALL ($1::text[])`, names)
 }
 
 // MarkStale records that an index may differ from the rows, which makes the platform rebuild it.
 func MarkStale(ctx context.Context, t *Target, index string) error {
-	if _, err := t.pool.Exec(ctx, `UPDATE `+indexTable+` SET stale = true WHERE name = $1`, index); err != nil {
+	if _, err := t.pool.Exec(ctx, `UPDATE `+pgtable.IndexTable+` SET stale = true WHERE name = $1`, index); err != nil {
 		return pgclient.StatementError(fmt.Errorf("postgres: mark the index %s: %w", index, pgclient.Describe(err)))
 	}
 	return nil
@@ -129,57 +125,10 @@ func MarkStale(ctx context.Context, t *Target, index string) error {
 func BeginBuild(ctx context.Context, t *Target, index string, revision uint64) error {
 	// A builder that was frozen must not clear the flag of a later revision. Storing the revision keeps promoteMarks
 	// from undoing this, and a backfill keeps its state, which lets it resume.
-	const begin = `UPDATE ` + indexTable + ` SET state = 'incomplete', stale = false, revision = $2
+	const begin = `UPDATE ` + pgtable.IndexTable + ` SET state = 'incomplete', stale = false, revision = $2
 WHERE name = $1 AND state <> 'filling' AND revision <= $2`
 	if _, err := t.pool.Exec(ctx, begin, index, revision); err != nil {
-		return loadError(index, err)
+		return pgtable.LoadError(index, err)
 	}
 	return nil
-}
-
-// readMark reads the result of selectMark. It fails if the table was built for another layout.
-func readMark(row pgx.Row, index storage.Mapping) (m storageapi.IndexMark, _ error) {
-	var layout int64
-	switch err := row.Scan(&layout, &m.State, &m.Stale); {
-	case errors.Is(err, pgx.ErrNoRows):
-		return m, nil
-	case err != nil:
-		return m, err
-	case layout != layoutHash(index):
-		return m, txn.Errorf(errcode.FailedPrecondition,
-			"table %s was built for another definition of its index, and an index cannot be changed; "+
-				"give the new definition another stored_name", index.Table)
-	}
-	return m, nil
-}
-
-// layoutHash returns a non-negative hash of an index's layout, or 0 if it has none.
-func layoutHash(index storage.Mapping) int64 {
-	if index.Index.Layout == "" {
-		return 0
-	}
-	return int64(xxhash.Sum64String(index.Index.Layout) >> 1) //nolint:gosec // the value has 63 bits
-}
-
-// queueComplete adds a statement that fails if reads could miss rows: because of row-level security, or because t is an
-// index that is stale or has not been backfilled. The phase of any other index tells the processors whether they may
-// rely on it. Like queueCheck, the statement must precede the reads. The result is not cached, because a restore can
-// undo it.
-func (t *table) queueComplete(work *pgx.Batch) {
-	t.queueVisible(work)
-	if t.mapping.Index == nil || t.mapping.Index.Retired {
-		return
-	}
-	work.Queue(selectMark, t.mapping.Concern).QueryRow(func(row pgx.Row) error {
-		if m, err := readMark(row, t.mapping); err != nil || m.Filled() && !m.Stale {
-			return err
-		}
-		return errIncomplete(t.mapping.Concern)
-	})
-}
-
-func errIncomplete(index string) error {
-	return txn.Errorf(errcode.Unavailable,
-		"the index %s is not complete yet; a storage worker builds it when the database has caught up with the log; "+
-			"if this persists, run \"status\"", index).With(errdetail.Backfill, index)
 }

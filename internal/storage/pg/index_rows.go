@@ -13,13 +13,14 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 const (
-	hasRejected = `SELECT EXISTS (SELECT FROM ` + rejectedTable + ` WHERE concern = $1)`
+	hasRejected = `SELECT EXISTS (SELECT FROM ` + pgtable.RejectedTable + ` WHERE concern = $1)`
 
 	// valuesAtOnce is the number of rows read or written per statement.
 	valuesAtOnce = 1000
@@ -110,12 +111,12 @@ func scanInstances(ctx context.Context, tx pgx.Tx, m storage.Mapping, absent []s
 func selectColumns(m storage.Mapping, absent []string) string {
 	columns := make([]string, len(m.Columns))
 	for i, c := range m.Columns {
-		columns[i] = readAs(c, quote(c.Name))
+		columns[i] = pgtable.ReadAs(c, pgtable.Quote(c.Name))
 		if slices.Contains(absent, c.Name) {
 			columns[i] = "NULL"
 		}
 	}
-	return fmt.Sprintf("SELECT %s FROM %s AS t", strings.Join(columns, ", "), nameOf(m))
+	return fmt.Sprintf("SELECT %s FROM %s AS t", strings.Join(columns, ", "), pgtable.NameOf(m))
 }
 
 func decodeRows(m storage.Mapping, rows [][]any) (keys []string, instances []proto.Message, err error) {

@@ -12,6 +12,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pglist"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -57,7 +59,7 @@ func checkIncomplete(t *testing.T, target *Target) {
 	if _, err := target.Load(t.Context(), storagetest.Names, []string{"zoe"}); txn.CodeOf(err) != errcode.Unavailable {
 		t.Errorf("Load of an incomplete index: %v", err)
 	}
-	if _, err := target.List(t.Context(), ListRequest{Concern: storagetest.Names}); txn.CodeOf(err) != errcode.Unavailable {
+	if _, err := target.List(t.Context(), pglist.Request{Concern: storagetest.Names}); txn.CodeOf(err) != errcode.Unavailable {
 		t.Errorf("List of an incomplete index: %v", err)
 	}
 }
@@ -78,7 +80,7 @@ func TestRestoredIndexIsBackfilledAgain(t *testing.T) {
 		return batch(storagetest.First, storagetest.Put(k.Thing(key, map[string]any{"user": user}), 1))
 	}
 	must(target.CompleteValues(t.Context(), positionOf(t, target), false))
-	execute(t, cfg.DSN, "DELETE FROM "+indexTable)
+	execute(t, cfg.DSN, "DELETE FROM "+pgtable.IndexTable)
 	checkIncomplete(t, target)
 
 	entry, err := proto.Marshal(&rkcyv1.UniqueEntry{Value: "bob", Owner: "b"})

@@ -6,6 +6,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -59,7 +60,7 @@ func (t *Target) TableVersions(ctx context.Context) (map[string]string, error) {
 		if m.InsertOnly { // its rows have no keys, so it does not matter who inserts them
 			tableVersions[m.Concern] = "insert-only"
 		} else {
-			concerns, tables = append(concerns, m.Concern), append(tables, nameOf(m))
+			concerns, tables = append(concerns, m.Concern), append(tables, pgtable.NameOf(m))
 		}
 	}
 	rows, err := t.pool.Query(ctx, selectTableVersions, concerns, tables)
@@ -80,21 +81,21 @@ func (t *Target) TableVersions(ctx context.Context) (map[string]string, error) {
 // not been backfilled, or an imported table that has no write guard yet.
 func (t *Target) ScanInstanceKeys(ctx context.Context, concern string, largeBytes int64, add func(keys []string) error) error {
 	if err := t.keyScans.Acquire(ctx, 1); err != nil {
-		return readError(err)
+		return pgtable.ReadError(err)
 	}
 	defer t.keyScans.Release(1)
 	return ReadSnapshot(ctx, t, concern, func(s *Snapshot) error {
 		work := &pgx.Batch{}
-		s.table.queueComplete(work)
-		s.table.queueGuarded(work)
+		s.table.QueueComplete(work)
+		queueGuarded(s.table, work)
 		if work.Len() > 0 {
 			if err := s.tx.SendBatch(ctx, work).Close(); err != nil {
-				return readError(err)
+				return pgtable.ReadError(err)
 			}
 		}
 		var size, pageBytes int64
-		if err := s.tx.QueryRow(ctx, selectSize, nameOf(s.table.mapping)).Scan(&size, &pageBytes); err != nil {
-			return loadError(concern, err)
+		if err := s.tx.QueryRow(ctx, selectSize, pgtable.NameOf(s.table.Mapping)).Scan(&size, &pageBytes); err != nil {
+			return pgtable.LoadError(concern, err)
 		}
 		if size <= largeBytes {
 			return s.Keys(ctx, add)
@@ -118,16 +119,16 @@ func lastPagesFirst(pages int64) (conditions []string) {
 
 // queueGuarded adds a statement that fails while an imported table has no write guard. Processors already run before the
 // cutover, while the old program still writes the table, so a row that they preloaded then would become stale.
-func (t *table) queueGuarded(work *pgx.Batch) {
-	if !t.mapping.Existing || t.mapping.InsertOnly {
+func queueGuarded(t *pgtable.Table, work *pgx.Batch) {
+	if !t.Mapping.Existing || t.Mapping.InsertOnly {
 		return
 	}
-	work.Queue(selectGuarded, nameOf(t.mapping)).QueryRow(func(row pgx.Row) error {
+	work.Queue(selectGuarded, pgtable.NameOf(t.Mapping)).QueryRow(func(row pgx.Row) error {
 		var guarded bool
 		if err := row.Scan(&guarded); err != nil || guarded {
 			return err
 		}
 		return txn.Errorf(errcode.FailedPrecondition,
-			"other programs can still write table %s; run \"rkcy guard\" at the cutover", t.mapping.Table)
+			"other programs can still write table %s; run \"rkcy guard\" at the cutover", t.Mapping.Table)
 	})
 }

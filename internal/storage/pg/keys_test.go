@@ -8,6 +8,7 @@ import (
 	"testing/fstest"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
@@ -26,7 +27,7 @@ func TestTableVersionChangesWheneverOtherProgramsMayHaveInserted(t *testing.T) {
 		}
 		last = tableVersions["thing"]
 	}
-	key := quote(mappings[0].KeyColumns()[0].Name)
+	key := pgtable.Quote(mappings[0].KeyColumns()[0].Name)
 	insert, rename := "INSERT INTO thing SELECT * FROM thing", "UPDATE thing SET "+key+" = lower("+key+")"
 	want("the migration", false, false)
 	installGuards(t, target)

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
@@ -17,29 +18,31 @@ import (
 // to the platform, and a draft drops nothing else.
 
 // readModels is like releases.read, but accepts a database that has no table of models yet.
-func (t *Target) readModels(ctx context.Context) (*recordedModels, error) {
+func (t *Target) readModels(ctx context.Context) (*pgtable.RecordedModels, error) {
 	found, err := t.releases.read(ctx)
 	if pgclient.Classify(err) == pgclient.ClassSchema {
-		return &recordedModels{}, nil
+		return &pgtable.RecordedModels{}, nil
 	}
 	return found, err
 }
 
 // mapsColumn reports whether the model has a column with the given name.
-func (m *model) mapsColumn(name string) bool {
+func mapsColumn(m *pgtable.Model, name string) bool {
 	return slices.ContainsFunc(m.Columns, func(c storage.Column) bool { return c.Name == name })
 }
 
 // hadField reports whether another release has stored a field in a column of a mapping's own table.
-func (r *recordedModels) hadField(m storage.Mapping, column string) bool {
-	return slices.ContainsFunc(r.others[m.Concern], func(o *model) bool { return o.tableName() == nameOf(m) && o.mapsColumn(column) })
+func hadField(r *pgtable.RecordedModels, m storage.Mapping, column string) bool {
+	return slices.ContainsFunc(r.Others[m.Concern], func(o *pgtable.Model) bool {
+		return o.TableName() == pgtable.NameOf(m) && mapsColumn(o, column)
+	})
 }
 
 // addedByHand reports whether a column without a field is known never to have had one. Nothing is known about a new
 // database, whose migrations may have been written for any earlier release.
-func (r *recordedModels) addedByHand(m storage.Mapping, column string) bool {
-	known := r.own[m.Concern] || len(r.others[m.Concern]) > 0
-	return known && !r.hadField(m, column)
+func addedByHand(r *pgtable.RecordedModels, m storage.Mapping, column string) bool {
+	known := r.Own[m.Concern] || len(r.Others[m.Concern]) > 0
+	return known && !hadField(r, m, column)
 }
 
 // leftover is an index or a constraint that covers the column of a removed field.
@@ -68,12 +71,14 @@ FROM pg_class c JOIN pg_index ON indexrelid = c.oid WHERE (c.tableoid, c.oid) IN
 ORDER BY 1`
 
 // leftovers returns what covers the columns of a mapping's removed fields. have lists the columns of its table.
-func (t *Target) leftovers(ctx context.Context, models *recordedModels, m storage.Mapping, have []found) ([]leftover, error) {
-	removed := slices.DeleteFunc(wanted(m)[0].abandoned(have), func(column string) bool { return !models.hadField(m, column) })
+func (t *Target) leftovers(ctx context.Context, models *pgtable.RecordedModels, m storage.Mapping, have []found) ([]leftover, error) {
+	removed := slices.DeleteFunc(abandonedColumns(pgtable.Wanted(m)[0], have), func(column string) bool {
+		return !hadField(models, m, column)
+	})
 	if m.Existing || len(removed) == 0 { // other programs may use any column of an existing table
 		return nil, nil
 	}
-	rows, err := t.pool.Query(ctx, readLeftovers, nameOf(m), removed)
+	rows, err := t.pool.Query(ctx, readLeftovers, pgtable.NameOf(m), removed)
 	if err != nil {
 		return nil, err
 	}
@@ -86,15 +91,15 @@ func (t *Target) leftovers(ctx context.Context, models *recordedModels, m storag
 // dropLeftovers writes the statements that drop the indexes that other releases have asked for, and that cover the
 // column of a removed field.
 func (t *Target) dropLeftovers(
-	ctx context.Context, up, down *strings.Builder, models *recordedModels, m storage.Mapping, have []found,
+	ctx context.Context, up, down *strings.Builder, models *pgtable.RecordedModels, m storage.Mapping, have []found,
 ) error {
 	all, err := t.leftovers(ctx, models, m, have)
 	if err != nil || len(all) == 0 {
 		return err
 	}
 	ours := map[string]bool{}
-	for _, other := range models.others[m.Concern] {
-		definitions, err := indexDefinitions(ctx, t.pool, nameOf(m), other.Columns, other.indexClauses())
+	for _, other := range models.Others[m.Concern] {
+		definitions, err := indexDefinitions(ctx, t.pool, pgtable.NameOf(m), other.Columns, indexClauses(other))
 		// An index that does not fit today's column types no longer exists.
 		if err != nil && pgclient.Classify(err) != pgclient.ClassSchema {
 			return err
@@ -118,7 +123,7 @@ func (t *Target) dropLeftovers(
 }
 
 // indexClauses returns the indexes that a draft creates for the model, each as it follows the name of the table.
-func (m *model) indexClauses() (clauses []string) {
+func indexClauses(m *pgtable.Model) (clauses []string) {
 	for _, columns := range m.Indexes {
 		clauses = append(clauses, "("+columns+")")
 	}
@@ -141,14 +146,14 @@ func (t *Target) leftoverWarnings(ctx context.Context) (warnings []string, err e
 		return nil, err
 	}
 	for _, m := range t.cfg.Mappings {
-		all, err := t.leftovers(ctx, models, m, have[nameOf(m)])
+		all, err := t.leftovers(ctx, models, m, have[pgtable.NameOf(m)])
 		if err != nil {
 			return nil, err
 		}
 		for _, l := range all {
 			if l.restricts {
 				warnings = append(warnings, fmt.Sprintf("table %s: %s restricts the column of a removed field, "+
-					"which has the same value in all new rows, so it may reject them; drop it in a migration", nameOf(m), l.name))
+					"which has the same value in all new rows, so it may reject them; drop it in a migration", pgtable.NameOf(m), l.name))
 			}
 		}
 	}

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pglist"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/nested"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -37,19 +39,19 @@ func (n analyzed) entries() (sum int) {
 }
 
 // costliestPage goes through a list, and returns the most entries and blocks that a page of 50 reads on the way.
-func costliestPage(t *testing.T, target *Target, in ListRequest) (entries, blocks int) {
+func costliestPage(t *testing.T, target *Target, in pglist.Request) (entries, blocks int) {
 	t.Helper()
 	for {
 		in.PageSize = 983 // the pages end at various distances from the end of a tie
-		in.PageToken = must[*Page](t)(target.List(t.Context(), in)).Next
+		in.PageToken = must[*pglist.Page](t)(target.List(t.Context(), in)).Next
 		if in.PageToken == "" {
 			return entries, blocks
 		}
 		in.PageSize = 50
-		q := must[*listQuery](t)(target.own.tables[in.Concern].query(in))
+		q := must[*pglist.Query](t)(pglist.Compile(target.Own.Tables[in.Concern], in))
 		var raw []byte
 		var explained [1]struct{ Plan analyzed }
-		if err := target.pool.QueryRow(t.Context(), "EXPLAIN (ANALYZE, BUFFERS, FORMAT JSON) "+q.sql, q.args...).Scan(&raw); err != nil {
+		if err := target.pool.QueryRow(t.Context(), "EXPLAIN (ANALYZE, BUFFERS, FORMAT JSON) "+q.SQL, q.Args...).Scan(&raw); err != nil {
 			t.Fatal(err)
 		}
 		if err := json.Unmarshal(raw, &explained); err != nil {
@@ -108,12 +110,12 @@ INSERT INTO member SELECT realm, id, score FROM player`, rows),
 	} {
 		script := "DROP INDEX IF EXISTS list;"
 		if c.list != "" {
-			declared := must[*listQuery](t)(target.own.tables[c.table].query(ListRequest{OrderBy: c.list}))
-			script += fmt.Sprintf("CREATE INDEX list ON %s (%s) WITH (fillfactor = 10);", c.table, pgtype.Index(declared.orders))
+			declared := must[*pglist.Query](t)(pglist.Compile(target.Own.Tables[c.table], pglist.Request{OrderBy: c.list}))
+			script += fmt.Sprintf("CREATE INDEX list ON %s (%s) WITH (fillfactor = 10);", c.table, pgtype.Index(declared.Orders))
 		}
 		execute(t, target.cfg.DSN, script+"ANALYZE "+c.table)
-		target.scans = scans{}
-		entries, blocks := costliestPage(t, target, ListRequest{Concern: c.table, Filter: c.filter, OrderBy: c.order})
+		target.Scans = pglist.Scans{}
+		entries, blocks := costliestPage(t, target, pglist.Request{Concern: c.table, Filter: c.filter, OrderBy: c.order})
 		t.Logf("%+v: %d entries, %d blocks", c, entries, blocks)
 		if want := 51*c.ranges + 1; entries < 51 || entries > want || blocks > want {
 			t.Errorf("%+v: a page reads %d entries and %d blocks, want at most %d", c, entries, blocks, want)
@@ -128,7 +130,7 @@ func TestListOptionOnTimeServesPlainSQL(t *testing.T) {
 	execute(t, target.cfg.DSN, pgtype.CreateIndex("tree", pgtype.Index(order)))
 	const sql = "SELECT id FROM tree WHERE planted BETWEEN $1 AND $2"
 	end := time.Now().AddDate(0, 0, -200)
-	if plan, err := explain(t.Context(), target.pool, sql, []any{end.AddDate(0, 0, -7), end}); err != nil || !plan.searches() {
+	if plan, err := pglist.Explain(t.Context(), target.pool, sql, []any{end.AddDate(0, 0, -7), end}); err != nil || !plan.Searches() {
 		t.Errorf("the plan is %+v, want a search of the index: %v", plan, err)
 	}
 }
@@ -139,20 +141,20 @@ func TestOrderDoesNotMultiplyLongestStatement(t *testing.T) {
 	for _, name := range order {
 		columns = append(columns, name+" text null")
 	}
-	wide := newTable(existing(t, "wide", columns...))
+	wide := pgtable.New(existing(t, "wide", columns...))
 	filter := func(comparisons int) string { return strings.Repeat("a=1 OR ", comparisons-1) + "a=1" }
-	longest := must[*listQuery](t)(wide.query(ListRequest{Filter: filter(1170)})).sql
+	longest := must[*pglist.Query](t)(pglist.Compile(wide, pglist.Request{Filter: filter(1170)})).SQL
 	for _, comparisons := range []int{75, 1170} {
-		in := ListRequest{Filter: filter(comparisons), OrderBy: strings.Join(order, ",")}
-		first, err := wide.query(in)
+		in := pglist.Request{Filter: filter(comparisons), OrderBy: strings.Join(order, ",")}
+		first, err := pglist.Compile(wide, in)
 		if comparisons > 75 && txn.CodeOf(err) == errcode.InvalidArgument {
 			continue
 		}
 		if err != nil {
 			t.Fatal(err)
 		}
-		in.PageToken = must[string](t)(first.token(slices.Repeat([]any{"1"}, len(first.orders))))
-		if n := len(must[*listQuery](t)(wide.query(in)).sql); n > 2*len(longest) {
+		in.PageToken = must[string](t)(first.Token(slices.Repeat([]any{"1"}, len(first.Orders))))
+		if n := len(must[*pglist.Query](t)(pglist.Compile(wide, in)).SQL); n > 2*len(longest) {
 			t.Errorf("with %d comparisons, the second page has %d bytes of SQL; without an order, it has %d", comparisons, n, len(longest))
 		}
 	}

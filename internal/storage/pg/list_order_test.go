@@ -17,6 +17,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pglist"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/indexed"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -38,9 +40,9 @@ func (m withIndex) Options() protoreflect.ProtoMessage {
 
 // inIndex returns the keys in a secondary index with the filter and the order of a list. If operator is not empty, it
 // applies a bound.
-func inIndex(t *testing.T, target *Target, in ListRequest, operator string, bound any) (out []string) {
+func inIndex(t *testing.T, target *Target, in pglist.Request, operator string, bound any) (out []string) {
 	t.Helper()
-	m := target.own.tables[in.Concern].mapping.New()
+	m := target.Own.Tables[in.Concern].Mapping.New()
 	option := &rkcyv1.Index{Where: in.Filter, Order: strings.Split(in.OrderBy, ", ")}
 	x, err := pgtype.NewSecondaryIndex(withIndex{m.ProtoReflect().Descriptor(), option}, 0)
 	var from, to []byte
@@ -50,7 +52,7 @@ func inIndex(t *testing.T, target *Target, in ListRequest, operator string, boun
 	if err != nil {
 		t.Fatal(err)
 	}
-	page, err := target.List(t.Context(), ListRequest{Concern: in.Concern})
+	page, err := target.List(t.Context(), pglist.Request{Concern: in.Concern})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -73,7 +75,7 @@ func inIndex(t *testing.T, target *Target, in ListRequest, operator string, boun
 }
 
 // wantOneOrder checks that a plain list, a live list and an index have the same rows, and returns their keys.
-func wantOneOrder(t *testing.T, target *Target, in ListRequest) []string {
+func wantOneOrder(t *testing.T, target *Target, in pglist.Request) []string {
 	t.Helper()
 	plain, index := keys(t, target, in), inIndex(t, target, in, "", nil)
 	live, err := wantSameInMemory(t, target, in)
@@ -88,7 +90,7 @@ func TestTiesAreInAscendingByteOrderOfKeys(t *testing.T) {
 		`CREATE TABLE player (id text COLLATE "en-US-x-icu" PRIMARY KEY, score integer NOT NULL);
 INSERT INTO player VALUES ('ann', 100), ('bob', 100), ('cid', 100), ('Dan', 100)`,
 		existing(t, "player", "id text key", "score integer"))
-	got := wantOneOrder(t, target, ListRequest{Concern: "player", OrderBy: "score desc", PageSize: 3})
+	got := wantOneOrder(t, target, pglist.Request{Concern: "player", OrderBy: "score desc", PageSize: 3})
 	if want := []string{"Dan", "ann", "bob", "cid"}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
@@ -112,13 +114,13 @@ INSERT INTO ticket VALUES ('a', NULL), ('b', NULL), ('c', NULL), ('old', '2026-0
 		{"", "closed desc", "new old a b c"},
 		{"", "closed desc, id desc", "new old c b a"},
 	} {
-		in := ListRequest{Concern: "ticket", Filter: c.filter, OrderBy: c.order, PageSize: 1}
+		in := pglist.Request{Concern: "ticket", Filter: c.filter, OrderBy: c.order, PageSize: 1}
 		if got := strings.Join(wantOneOrder(t, target, in), " "); got != c.want {
 			t.Errorf("%s by %s: got %q, want %q", c.filter, c.order, got, c.want)
 		}
 	}
 	// A program that has no time at hand writes this.
-	_, err := target.List(t.Context(), ListRequest{Concern: "ticket", Filter: `closed <= ""`})
+	_, err := target.List(t.Context(), pglist.Request{Concern: "ticket", Filter: `closed <= ""`})
 	if txn.CodeOf(err) != errcode.InvalidArgument {
 		t.Errorf("a comparison with an empty time: %v", err)
 	}
@@ -134,7 +136,7 @@ func TestIndexesAndListsAgreeOnRandomData(t *testing.T) {
 		for _, c := range columns {
 			typ := strings.TrimSuffix(strings.TrimSuffix(c.typ, " null"), " key")
 			if pgtype.Collation(typ) != "" {
-				typ += " COLLATE " + quote(collation)
+				typ += " COLLATE " + pgtable.Quote(collation)
 			}
 			mapped = append(mapped, c.name+" "+c.typ)
 			defined = append(defined, c.name+" "+typ)
@@ -151,7 +153,7 @@ CREATE VIEW flat AS SELECT region || id AS key, * FROM task`,
 				rng := rand.New(rand.NewPCG(seed, 2))
 				rows := randomRows(t, rng, target, columns)
 				for range 60 {
-					in := ListRequest{Concern: pick(rng, []string{"task", "flat"}), PageSize: 5 + rng.IntN(15)}
+					in := pglist.Request{Concern: pick(rng, []string{"task", "flat"}), PageSize: 5 + rng.IntN(15)}
 					in.Filter, _ = randomFilter(rng, columns, rows, rng.IntN(2))
 					in.OrderBy, _ = randomOrder(rng, columns)
 					if in.OrderBy != "" {
@@ -181,7 +183,7 @@ func wantBoundLikeFilter(t *testing.T, rng *rand.Rand, target *Target, c modelCo
 		}
 		bound = strings.TrimSuffix(literal, "Z")
 	}
-	in := ListRequest{Concern: "task", OrderBy: c.name + pick(rng, []string{"", " desc"})}
+	in := pglist.Request{Concern: "task", OrderBy: c.name + pick(rng, []string{"", " desc"})}
 	got := inIndex(t, target, in, operator, bound)
 	in.Filter = filter
 	if want := keys(t, target, in); !slices.Equal(got, want) {
@@ -195,10 +197,10 @@ func TestLargeTableWithAnotherCollationCanBeListedAfterDraft(t *testing.T) {
 	target := withTables(t, devpostgres.Test(t).NewDatabase(t), fmt.Sprintf(
 		`CREATE TABLE thing (id text COLLATE "en-US-x-icu", owner text NOT NULL, tag text NOT NULL);
 INSERT INTO thing SELECT i, i / 10, i FROM generate_series(1, %d) AS i;
-ALTER TABLE thing ADD PRIMARY KEY (id); CREATE INDEX ON thing (tag); ANALYZE thing`, largeTable), m)
-	target.lister.timeout = time.Minute
-	keys(t, target, ListRequest{Concern: "thing", Filter: "tag = 7"}) // the table's own indexes serve equalities and jobs
-	if _, err := target.List(t.Context(), ListRequest{Concern: "thing", Complete: true}); err != nil {
+ALTER TABLE thing ADD PRIMARY KEY (id); CREATE INDEX ON thing (tag); ANALYZE thing`, pglist.LargeTable), m)
+	target.Lister.Timeout = time.Minute
+	keys(t, target, pglist.Request{Concern: "thing", Filter: "tag = 7"}) // the table's own indexes serve equalities and jobs
+	if _, err := target.List(t.Context(), pglist.Request{Concern: "thing", Complete: true}); err != nil {
 		t.Error(err)
 	}
 	draft, err := target.DraftIndexes(t.Context())
@@ -207,7 +209,7 @@ ALTER TABLE thing ADD PRIMARY KEY (id); CREATE INDEX ON thing (tag); ANALYZE thi
 	}
 	up, _, _ := strings.Cut(draft, "-- +goose Down")
 	execute(t, target.cfg.DSN, strings.ReplaceAll(up, "CONCURRENTLY", ""))
-	keys(t, target, ListRequest{Concern: "thing", Filter: "owner = 7"})
+	keys(t, target, pglist.Request{Concern: "thing", Filter: "owner = 7"})
 	for _, live := range []bool{false, true} {
 		if err := runList(t.Context(), target, live, time.Minute); err != nil {
 			t.Errorf("live: %t: %v", live, err)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pglist"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -26,7 +27,7 @@ func endUser(name, tenant string) txn.Caller {
 
 // ruled returns a request of the caller c for things with the rule v. If the rule is custom, its predicate hides the
 // things whose field flag is false.
-func ruled(t *testing.T, k storagetest.Kind, v *rkcyv1.Visibility, c txn.Caller) ListRequest {
+func ruled(t *testing.T, k storagetest.Kind, v *rkcyv1.Visibility, c txn.Caller) pglist.Request {
 	t.Helper()
 	def := concern.Definition{Name: "thing", New: k.New, Visibility: v}
 	if v.GetCustom() {
@@ -41,7 +42,7 @@ func ruled(t *testing.T, k storagetest.Kind, v *rkcyv1.Visibility, c txn.Caller)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return ListRequest{Concern: "thing", Caller: c, Rules: rules}
+	return pglist.Request{Concern: "thing", Caller: c, Rules: rules}
 }
 
 func TestListAppliesVisibilityRule(t *testing.T) {
@@ -161,7 +162,7 @@ func TestListHidesPrivateFieldsOfSimilarName(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, filter := range []string{"owner = ANN AND gold > 49", "owner = ANN AND gold > 50"} {
-		page, err := target.List(t.Context(), ListRequest{
+		page, err := target.List(t.Context(), pglist.Request{
 			Concern: "purse", Filter: filter, PageSize: 1, Caller: endUser("ANN", ""), Rules: rules,
 		})
 		if err != nil || len(page.Instances) != 1 || page.Next != "" {
@@ -209,7 +210,7 @@ func TestListOfEndUserInLargeTable(t *testing.T) {
 			t.Fatalf("%v; want the indexes %s", err, want)
 		}
 		execute(t, dsn, want+"ANALYZE thing")
-		target.scans = scans{}
+		target.Scans = pglist.Scans{}
 		if got := keys(t, target, in); len(got) != 40 {
 			t.Errorf("%d instances, want 40", len(got))
 		}

@@ -11,6 +11,8 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pglist"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -30,7 +32,7 @@ func listable(t *testing.T, things ...*rkcyv1.Change) *Target {
 }
 
 // keys returns the keys from all pages of a list.
-func keys(t *testing.T, target *Target, in ListRequest) (out []string) {
+func keys(t *testing.T, target *Target, in pglist.Request) (out []string) {
 	t.Helper()
 	for {
 		page, err := target.List(t.Context(), in)
@@ -121,7 +123,7 @@ func TestListFilters(t *testing.T) {
 		"user\t=\nBrock":                        "a",
 		`order=1 OR order=2 AND id=a OR id="c"`: "ac",
 	} {
-		if got := strings.Join(keys(t, target, ListRequest{Concern: "thing", Filter: filter}), ""); got != want {
+		if got := strings.Join(keys(t, target, pglist.Request{Concern: "thing", Filter: filter}), ""); got != want {
 			t.Errorf("%s: %q, want %q", filter, got, want)
 		}
 	}
@@ -130,11 +132,11 @@ func TestListFilters(t *testing.T) {
 func TestListRejectsInvalidRequests(t *testing.T) {
 	target := listable(t, storagetest.Put(storagetest.NewKind().Thing("a", nil), 1),
 		storagetest.Put(storagetest.NewKind().Thing("b", nil), 1))
-	first, err := target.List(t.Context(), ListRequest{Concern: "thing", PageSize: 1})
+	first, err := target.List(t.Context(), pglist.Request{Concern: "thing", PageSize: 1})
 	if err != nil || first.Next == "" {
 		t.Fatal(first, err)
 	}
-	for want, in := range map[string]ListRequest{
+	for want, in := range map[string]pglist.Request{
 		"no field \"usr\" (did you mean \"user\"?)": {Filter: "usr = x"},
 		"no field \"m\"":                           {Filter: "part.m = 1"},
 		"user is not a message":                    {Filter: "user.x = 1"},
@@ -173,7 +175,7 @@ func TestListRejectsInvalidRequests(t *testing.T) {
 			t.Errorf("%+v: %v, want %q", in, err, want)
 		}
 	}
-	if _, err := target.List(t.Context(), ListRequest{Concern: "thin"}); txn.CodeOf(err) != errcode.Unimplemented {
+	if _, err := target.List(t.Context(), pglist.Request{Concern: "thin"}); txn.CodeOf(err) != errcode.Unimplemented {
 		t.Error(err)
 	}
 }
@@ -200,7 +202,7 @@ func TestListPages(t *testing.T) {
 		for _, f := range fields[:rng.IntN(4)] {
 			by = append(by, f+[]string{"", " desc", " asc"}[rng.IntN(3)])
 		}
-		in := ListRequest{Concern: "thing", OrderBy: strings.Join(by, ", "), PageSize: 1000}
+		in := pglist.Request{Concern: "thing", OrderBy: strings.Join(by, ", "), PageSize: 1000}
 		if rng.IntN(2) == 0 {
 			in.Filter = "order != 1"
 		}
@@ -223,7 +225,7 @@ func TestListInstances(t *testing.T) {
 	target := listable(t, storagetest.Put(large, 7),
 		storagetest.Put(k.Thing("b", map[string]any{"user": strings.Repeat("y", 3<<20)}), 1),
 		storagetest.Put(k.Thing("c", nil), 1))
-	page, err := target.List(t.Context(), ListRequest{Concern: "thing"})
+	page, err := target.List(t.Context(), pglist.Request{Concern: "thing"})
 	if err != nil || len(page.Instances) != 2 || page.Next == "" {
 		t.Fatal(len(page.Instances), err)
 	}
@@ -232,17 +234,17 @@ func TestListInstances(t *testing.T) {
 		page.Instances[0].GetVersion() != 7 {
 		t.Error(err, page.Instances[0].GetVersion())
 	}
-	if page, err = target.List(t.Context(), ListRequest{Concern: "thing", PageToken: page.Next}); err != nil ||
+	if page, err = target.List(t.Context(), pglist.Request{Concern: "thing", PageToken: page.Next}); err != nil ||
 		len(page.Instances) != 1 || page.Next != "" {
 		t.Error(page, err)
 	}
 }
 
-// fillThings inserts largeTable rows. columns holds SQL expressions of the row's number, i. Other columns are zero.
+// fillThings inserts LargeTable rows. columns holds SQL expressions of the row's number, i. Other columns are zero.
 func fillThings(t *testing.T, target *Target, dsn string, columns map[string]string) {
 	t.Helper()
 	var names, values []string
-	for _, c := range target.releases.own.tables["thing"].mapping.Columns {
+	for _, c := range target.releases.own.Tables["thing"].Mapping.Columns {
 		value := columns[c.Name]
 		if value == "" && c.NotNull {
 			value = map[string]string{"jsonb": "'[]'", "text": "'0'", "bytea": "''"}[c.Type]
@@ -251,12 +253,12 @@ func fillThings(t *testing.T, target *Target, dsn string, columns map[string]str
 			}
 		}
 		if value != "" {
-			names, values = append(names, quote(c.Name)), append(values, value)
+			names, values = append(names, pgtable.Quote(c.Name)), append(values, value)
 		}
 	}
 	execute(t, dsn,
 		fmt.Sprintf("INSERT INTO thing (%s, rkcy_version, rkcy_time) SELECT %s, 1, now() FROM generate_series(1, %d) AS i",
-			strings.Join(names, ", "), strings.Join(values, ", "), largeTable))
+			strings.Join(names, ", "), strings.Join(values, ", "), pglist.LargeTable))
 	execute(t, dsn, "ANALYZE thing")
 }
 
@@ -268,14 +270,14 @@ func TestListNeedsIndex(t *testing.T) {
 		"id": "i::text", "user": "'u' || i % 1000", "order": "i % 5000", "double": "i", "flag": "i % 2 = 0",
 		"huge": "i", "parts": "'{}'",
 	})
-	list := func(in ListRequest) (*Page, error) {
+	list := func(in pglist.Request) (*pglist.Page, error) {
 		in.Concern, in.PageSize = "thing", 10
 		return target.List(t.Context(), in)
 	}
 	if err := runList(t.Context(), target, true, time.Minute); err != nil {
 		t.Errorf("a live list in the default order: %v", err)
 	}
-	for _, in := range []ListRequest{
+	for _, in := range []pglist.Request{
 		{}, {OrderBy: "id desc"}, {Filter: "id = 77"}, {Filter: "user = u7"},
 		{Filter: "user = u7 AND order = 7", OrderBy: "double"}, {Filter: "flag = true"},
 	} {
@@ -283,7 +285,7 @@ func TestListNeedsIndex(t *testing.T) {
 			t.Errorf("%+v: %v", in, err)
 		}
 	}
-	for _, in := range []ListRequest{
+	for _, in := range []pglist.Request{
 		{Filter: "order = 7"}, {OrderBy: "double desc"}, {Filter: "flag = true", OrderBy: "huge desc, double"},
 		{Filter: "real > 5"}, {Filter: "user = zz*"},
 		{Filter: "words:x"}, {Filter: "part.n = 7"}, {Filter: "order = 7 OR unsigned = 7"},
@@ -307,7 +309,7 @@ func TestListNeedsIndex(t *testing.T) {
 			continue // needs two indexes
 		}
 		execute(t, dsn, index+"ANALYZE thing")
-		target.scans = scans{}
+		target.Scans = pglist.Scans{}
 		if _, err := list(in); err != nil {
 			t.Errorf("%+v: with %s: %v", in, index, err)
 		}
@@ -327,15 +329,15 @@ func TestListNewestFirst(t *testing.T) {
 	if err := storagetest.WriteAll(t.Context(), target, batch("thing", things...)); err != nil {
 		t.Fatal(err)
 	}
-	in := ListRequest{Concern: "thing", NewestFirst: true, Count: true, PageSize: 1}
+	in := pglist.Request{Concern: "thing", NewestFirst: true, Count: true, PageSize: 1}
 	if got := strings.Join(keys(t, target, in), ""); got != "cadb" {
 		t.Errorf("the order is %s, want cadb", got)
 	}
 	page, err := target.List(t.Context(), in)
-	if err != nil || page.Size != (Size{Rows: 4}) || !page.ByTime {
+	if err != nil || page.Size != (pglist.Size{Rows: 4}) || !page.ByTime {
 		t.Fatalf("%+v, %v; want 4 counted rows, sorted by time", page, err)
 	}
-	if got := keys(t, target, ListRequest{Concern: "thing", NewestFirst: true, OrderBy: "id"}); !slices.IsSorted(got) {
+	if got := keys(t, target, pglist.Request{Concern: "thing", NewestFirst: true, OrderBy: "id"}); !slices.IsSorted(got) {
 		t.Errorf("the order is %v, although the request has its own", got)
 	}
 
@@ -345,13 +347,13 @@ func TestListNewestFirst(t *testing.T) {
 		t.Fatalf("%+v, %v; want the highest key first", page, err)
 	}
 	in.PageToken = page.Next
-	if _, err := target.List(t.Context(), ListRequest{Concern: "thing", PageToken: page.Next}); err == nil {
+	if _, err := target.List(t.Context(), pglist.Request{Concern: "thing", PageToken: page.Next}); err == nil {
 		t.Error("the token is accepted for the opposite order")
 	}
 	// Only a count that does not read the table can return this.
 	execute(t, dsn, "UPDATE pg_class SET reltuples = 1e8 WHERE relname = 'thing'")
 	page, err = target.List(t.Context(), in)
-	if err != nil || page.Size != (Size{Rows: 100_000_000, Estimated: true}) || page.Instances[0].Key != "z1099999" {
+	if err != nil || page.Size != (pglist.Size{Rows: 100_000_000, Estimated: true}) || page.Instances[0].Key != "z1099999" {
 		t.Errorf("%+v, %v; want the second key, and an estimate of 100 million rows", page, err)
 	}
 }

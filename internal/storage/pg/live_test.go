@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pglist"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -21,7 +22,7 @@ import (
 // inMemory evaluates a live list on all instances in memory, and returns their keys.
 func inMemory(t *testing.T, target *Target, s pgtype.Selection) (out []string) {
 	t.Helper()
-	page, err := target.List(t.Context(), ListRequest{Concern: s.Concern, PageSize: MaxPageSize})
+	page, err := target.List(t.Context(), pglist.Request{Concern: s.Concern, PageSize: pglist.MaxPageSize})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -45,7 +46,7 @@ func inMemory(t *testing.T, target *Target, s pgtype.Selection) (out []string) {
 }
 
 // wantSameInMemory checks that a live list has the same rows in memory as in SQL, and returns their keys.
-func wantSameInMemory(t *testing.T, target *Target, in ListRequest) (want []string, _ error) {
+func wantSameInMemory(t *testing.T, target *Target, in pglist.Request) (want []string, _ error) {
 	t.Helper()
 	s, err := target.Selection(in)
 	if err != nil {
@@ -79,7 +80,7 @@ func TestSelectionAgreesWithSQLOnColumnTypes(t *testing.T) {
 		rng := rand.New(rand.NewPCG(seed, 1)) //nolint:gosec // a fixed seed makes the run reproducible
 		rows := randomRows(t, rng, target, columns)
 		for range 150 {
-			in := ListRequest{Concern: "task"}
+			in := pglist.Request{Concern: "task"}
 			in.Filter, _ = randomFilter(rng, columns, rows, rng.IntN(3))
 			in.OrderBy, _ = randomOrder(rng, columns)
 			refusable := strings.Contains(in.Filter+in.OrderBy, "nick")
@@ -108,16 +109,16 @@ func TestSelectionAgreesWithSQLOnFieldKinds(t *testing.T) {
 		"part.n > 0;": "a", ";part.n desc": "abc", // SQL does not see inside the part of b
 	} {
 		filter, orderBy, _ := strings.Cut(query, ";")
-		if got, err := wantSameInMemory(t, target, ListRequest{
+		if got, err := wantSameInMemory(t, target, pglist.Request{
 			Concern: "thing", Filter: filter, OrderBy: orderBy,
 		}); err != nil || strings.Join(got, "") != want {
 			t.Errorf("%s selects %q, %v; want %s", query, got, err, want)
 		}
 	}
 	for _, filter := range []string{
-		"nothing = 1", "big = x", strings.Repeat("big != 1 AND ", maxLiveComparisons) + "big != 1",
+		"nothing = 1", "big = x", strings.Repeat("big != 1 AND ", pglist.MaxLiveComparisons) + "big != 1",
 	} {
-		if _, err := target.Selection(ListRequest{Concern: "thing", Filter: filter}); txn.CodeOf(err) != errcode.InvalidArgument {
+		if _, err := target.Selection(pglist.Request{Concern: "thing", Filter: filter}); txn.CodeOf(err) != errcode.InvalidArgument {
 			t.Errorf("%s: got %v", filter, err)
 		}
 	}
@@ -128,11 +129,12 @@ func TestSelectionAgreesWithSQLOnArrays(t *testing.T) {
 INSERT INTO bag VALUES ('a', '{1.50,NULL}', '{-1}'), ('b', '{15}', '{}'), ('c', NULL, NULL)`,
 		existing(t, "bag", "id text key", "prices numeric[] null", "sizes integer[] null"))
 	for filter, want := range map[string]string{"prices:1.5": "a", "NOT prices:1.5": "bc", "sizes:-01": "a", "sizes:*": "ab"} {
-		if got, err := wantSameInMemory(t, target, ListRequest{Concern: "bag", Filter: filter}); strings.Join(got, "") != want {
+		if got, err := wantSameInMemory(t, target, pglist.Request{Concern: "bag", Filter: filter}); strings.Join(got, "") != want {
 			t.Errorf("%s selects %q, %v; want %q", filter, got, err, want)
 		}
 	}
-	if _, err := target.List(t.Context(), ListRequest{Concern: "bag", Filter: `sizes = "{}"`}); txn.CodeOf(err) != errcode.InvalidArgument {
+	if _, err := target.List(t.Context(), pglist.Request{Concern: "bag",
+		Filter: `sizes = "{}"`}); txn.CodeOf(err) != errcode.InvalidArgument {
 		t.Errorf("a comparison of arrays, which a live list cannot make: %v", err)
 	}
 }
@@ -148,7 +150,7 @@ INSERT INTO word SELECT w, w, w, w FROM unnest('{a,B,c,D,e,F,g,H,é}'::text[]) A
 		";english": "BDFHacegé", "english > a;": "cegé", "id > a;": "cegé", "loose = b;": "", "loose = B*;": "B",
 	} {
 		filter, orderBy, _ := strings.Cut(query, ";")
-		got, err := wantSameInMemory(t, target, ListRequest{Concern: "word", Filter: filter, OrderBy: orderBy})
+		got, err := wantSameInMemory(t, target, pglist.Request{Concern: "word", Filter: filter, OrderBy: orderBy})
 		if strings.Join(got, "") != want || err != nil {
 			t.Errorf("%s selects %q, %v; want %q", query, got, err, want)
 		}
@@ -168,7 +170,7 @@ func TestScanReadsOneStateWithItsRejectedChanges(t *testing.T) {
 	apply(0, named(k, "a", "u"), named(k, "b", "u"), named(k, "c", "u"), named(k, "d", "v"))
 	apply(1, storagetest.Put(k.Thing("b", map[string]any{"user": "bad"}), 2))
 	var got []string
-	in := ListRequest{Concern: storagetest.First, Filter: "user = u", PageSize: 1}
+	in := pglist.Request{Concern: storagetest.First, Filter: "user = u", PageSize: 1}
 	s, err := target.Selection(in)
 	if err != nil {
 		t.Fatal(err)

@@ -3,23 +3,18 @@ package pg
 import (
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"sync"
 	"time"
-	"unicode/utf8"
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -27,7 +22,7 @@ import (
 // is not responding.
 type loader struct {
 	conns    pools
-	binding  *binding
+	binding  *pgtable.Binding
 	releases *releases
 	timeout  time.Duration
 	breaker  breaker
@@ -46,13 +41,13 @@ func (l *loader) Load(ctx context.Context, concern string, keys []string) (map[s
 func (l *loader) LoadWithDeleted(
 	ctx context.Context, concern string, keys []string, deleted logrecord.DeletedVersions,
 ) (map[string]*rkcyv1.Instance, error) {
-	if tbl := l.releases.own.tables[concern]; tbl != nil && !slices.ContainsFunc(keys, tbl.canHave) {
+	if tbl := l.releases.own.Tables[concern]; tbl != nil && !slices.ContainsFunc(keys, tbl.CanHave) {
 		return map[string]*rkcyv1.Instance{}, nil
 	}
 	var found map[string]*rkcyv1.Instance
 	var unreadable []error
-	err := l.guardedTable(ctx, concern, func(ctx context.Context, set *tableSet, tbl *table) (err error) {
-		ask := slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return !tbl.canHave(key) })
+	err := l.guardedTable(ctx, concern, func(ctx context.Context, set *pgtable.Set, tbl *pgtable.Table) (err error) {
+		ask := slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return !tbl.CanHave(key) })
 		found, unreadable, err = l.read(ctx, set, tbl, ask, deleted)
 		return err
 	})
@@ -62,17 +57,11 @@ func (l *loader) LoadWithDeleted(
 	return found, errors.Join(unreadable...)
 }
 
-// canHave reports whether a row can have the given key.
-func (t *table) canHave(key string) bool {
-	_, ok := t.split(key)
-	return ok
-}
-
 // guardedTable combines guarded and releases.with for a read of one Concern.
-func (l *loader) guardedTable(ctx context.Context, concern string, read func(context.Context, *tableSet, *table) error) error {
+func (l *loader) guardedTable(ctx context.Context, concern string, read func(context.Context, *pgtable.Set, *pgtable.Table) error) error {
 	return l.guarded(ctx, concern, func(ctx context.Context) error {
-		return l.releases.with(ctx, func(set *tableSet) error {
-			tbl, err := set.tableOf(concern)
+		return l.releases.with(ctx, func(set *pgtable.Set) error {
+			tbl, err := set.TableOf(concern)
 			if err != nil {
 				return err
 			}
@@ -122,7 +111,7 @@ func (l *loader) guarded(ctx context.Context, name string, read func(context.Con
 	default:
 		l.breaker.leave(answered)
 	}
-	return loadError(name, err)
+	return pgtable.LoadError(name, err)
 }
 
 func again(err error) bool {
@@ -133,94 +122,54 @@ func again(err error) bool {
 	return c == pgclient.ClassUnavailable || c == pgclient.ClassRetry
 }
 
-// storable reports whether a text column can hold s. If not, no row contains s, and querying for it
-// would fail.
-func storable(s string) bool { return utf8.ValidString(s) && strings.IndexByte(s, 0) < 0 }
-
-// loaded is an instance whose rows are being read.
-type loaded struct {
-	rows     storage.Rows
-	platform []any // values of the platform's own columns, of which only the version is read
-}
-
 const beginRead = "BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY"
-
-// scanError means that the driver could not decode a row. Such an error ends the whole query and
-// does not identify the row; see bisect.
-type scanError struct{ error }
-
-func (e scanError) Unwrap() error { return e.error }
 
 // read returns the readable instances, and an error for each unreadable one. deleted is as for LoadWithDeleted.
 //
 // It makes one round trip. If an instance spans several tables, it uses a snapshot, because a writer may commit between
 // two statements. Otherwise it is enough to read rejected changes first: a row read afterward is at least as recent.
 func (l *loader) read(
-	ctx context.Context, set *tableSet, tbl *table, keys []string, deleted logrecord.DeletedVersions,
+	ctx context.Context, set *pgtable.Set, tbl *pgtable.Table, keys []string, deleted logrecord.DeletedVersions,
 ) (out map[string]*rkcyv1.Instance, unreadable []error, err error) {
-	found := map[string]*loaded{}
+	found := map[string]*pgtable.Loaded{}
 	var rejected map[string]*rkcyv1.Instance
 	work := &pgx.Batch{}
-	if tbl.several() {
+	if tbl.Several() {
 		work.Queue(beginRead)
 	}
 	// The position is checked with every read, because the database can be restored between any two of them.
-	l.binding.queueCheck(work, set)
-	tbl.queueComplete(work)
-	work.Queue(selectRejected, tbl.mapping.Concern, keys).Query(func(rows pgx.Rows) (err error) {
-		rejected, err = collectRejected(rows)
+	l.binding.QueueCheck(work, set)
+	tbl.QueueComplete(work)
+	work.Queue(selectRejected, tbl.Mapping.Concern, keys).Query(func(rows pgx.Rows) (err error) {
+		rejected, err = pgtable.CollectRejected(rows)
 		return err
 	})
-	args, _ := tbl.keyArgs(keys)
-	work.Queue(tbl.selectRows, args...).Query(func(rows pgx.Rows) error { return tbl.collect(rows, found) })
-	tbl.queueOthers(work, keys, found)
-	tbl.queueReadDeleted(work, keys, deleted) // after the rows, so that it sees the deletion of each missing one
-	if tbl.several() {
+	args, _ := tbl.KeyArgs(keys)
+	work.Queue(tbl.SelectRows, args...).Query(func(rows pgx.Rows) error { return tbl.Collect(rows, found) })
+	tbl.QueueOthers(work, keys, found)
+	queueReadDeleted(tbl, work, keys, deleted) // after the rows, so that it sees the deletion of each missing one
+	if tbl.Several() {
 		work.Queue("COMMIT")
 	}
 	// The pool closes the connection if it is released with an open transaction.
 	err = l.conns.pool.SendBatch(ctx, work).Close()
-	if _, ok := errors.AsType[scanError](err); ok {
+	if _, ok := errors.AsType[pgtable.ScanError](err); ok {
 		return l.bisect(ctx, set, tbl, keys, deleted, err)
 	}
 	if err != nil {
 		return nil, nil, err
 	}
-	out, unreadable = tbl.assemble(found, rejected)
+	out, unreadable = tbl.Assemble(found, rejected)
 	return out, unreadable, nil
 }
 
-// assemble decodes instances from the rows in found and from the rejected changes, which take
-// precedence. It returns an error for each unreadable instance. It modifies found.
-func (t *table) assemble(
-	found map[string]*loaded, rejected map[string]*rkcyv1.Instance,
-) (out map[string]*rkcyv1.Instance, unreadable []error) {
-	out = make(map[string]*rkcyv1.Instance, len(found))
-	for key, instance := range rejected {
-		delete(found, key)
-		// Version 0 is a rejected deletion: the row is still there, but the instance is gone.
-		if instance.GetVersion() > 0 {
-			out[key] = instance
-		}
-	}
-	for key, l := range found {
-		instance, err := t.decode(key, l)
-		if err != nil {
-			unreadable = append(unreadable, err)
-			continue
-		}
-		out[key] = instance
-	}
-	return out, unreadable
-}
-
-// bisect isolates the keys whose rows caused a scanError, and reads the others.
+// bisect isolates the keys whose rows caused a ScanError, and reads the others.
 func (l *loader) bisect(
-	ctx context.Context, set *tableSet, t *table, keys []string, deleted logrecord.DeletedVersions, cause error,
+	ctx context.Context, set *pgtable.Set, t *pgtable.Table, keys []string, deleted logrecord.DeletedVersions, cause error,
 ) (out map[string]*rkcyv1.Instance, unreadable []error, err error) {
 	out = map[string]*rkcyv1.Instance{}
 	if len(keys) == 1 {
-		return out, []error{t.errUnreadable(keys[0], cause)}, nil
+		return out, []error{t.ErrUnreadable(keys[0], cause)}, nil
 	}
 	for half := range slices.Chunk(keys, (len(keys)+1)/2) {
 		found, more, err := l.read(ctx, set, t, half, deleted)
@@ -231,73 +180,6 @@ func (l *loader) bisect(
 		unreadable = append(unreadable, more...)
 	}
 	return out, unreadable, nil
-}
-
-func (t *table) errUnreadable(key string, err error) error {
-	return txn.Errorf(errcode.Internal, "the row of %s %q in table %s cannot be read: %w", t.mapping.Concern, key, t.mapping.Table, err).
-		With(errdetail.Concern, t.mapping.Concern).With(errdetail.Key, key)
-}
-
-// queueOthers adds the statements that read the child rows and the metadata of the instances in found.
-func (t *table) queueOthers(work *pgx.Batch, keys []string, found map[string]*loaded) {
-	for i, c := range t.children {
-		work.Queue(c.selectRows, keys).Query(func(rows pgx.Rows) error { return c.collect(rows, found, i) })
-	}
-	if t.tracked() {
-		work.Queue(selectInstances, t.mapping.Concern, keys).Query(func(rows pgx.Rows) error { return collectInstances(rows, found) })
-	}
-}
-
-// several reports whether an instance is stored in more than one table.
-func (t *table) several() bool { return len(t.children) > 0 || t.tracked() }
-
-// collect reads the rows of instances.
-func (t *table) collect(rows pgx.Rows, found map[string]*loaded) error {
-	defer rows.Close()
-	n := len(t.mapping.Columns)
-	for rows.Next() {
-		values, err := rows.Values()
-		if err != nil {
-			return scanError{err}
-		}
-		found[t.mapping.KeyOf(values)] = &loaded{
-			rows: storage.Rows{Values: values[:n], Children: make([][][]any, len(t.children))}, platform: values[n:],
-		}
-	}
-	return rows.Err()
-}
-
-// collect attaches child rows to their instances in found.
-func (t *childTable) collect(rows pgx.Rows, found map[string]*loaded, number int) error {
-	defer rows.Close()
-	for rows.Next() {
-		values, err := rows.Values()
-		if err != nil {
-			return scanError{err}
-		}
-		key, _ := values[t.key].(string)
-		if l := found[key]; l != nil {
-			l.rows.Children[number] = append(l.rows.Children[number], values)
-		}
-	}
-	return rows.Err()
-}
-
-func (t *table) decode(key string, l *loaded) (*rkcyv1.Instance, error) {
-	fail := func(err error) error { return t.errUnreadable(key, err) }
-	version, ok := l.platform[0].(int64)
-	if !ok || version < 1 {
-		return nil, fail(fmt.Errorf("the version column contains %v, which is not a positive integer", l.platform[0]))
-	}
-	m, err := t.mapping.Instance(l.rows)
-	if err != nil {
-		return nil, fail(err)
-	}
-	value, err := codec.Marshal(m)
-	if err != nil {
-		return nil, fail(err)
-	}
-	return &rkcyv1.Instance{Value: value, Version: uint64(version)}, nil
 }
 
 // breaker is a circuit breaker. It keeps callers from each waiting for an unresponsive database:

@@ -40,7 +40,7 @@ func TestExtentUsesAnIndexThatServesTheFilter(t *testing.T) {
 	}
 }
 
-// 800 of 1,000 rows match. The limit is the geometric mean of minMatchLimit and the number of rows.
+// 800 of 1,000 rows match. The limit is the geometric mean of MinMatchLimit and the number of rows.
 func TestExtentCoversTheTableAboveTheMatchLimit(t *testing.T) {
 	target, old := plantTrees(t, 1000, 4)
 	execute(t, target.cfg.DSN, "CREATE INDEX ON tree (planted)")
@@ -48,7 +48,7 @@ func TestExtentCoversTheTableAboveTheMatchLimit(t *testing.T) {
 		600: {Count: 1000, Last: "1000"},
 		700: {Indexed: true, Count: 800, Last: "1000"},
 	} {
-		target.minMatchLimit = limit
+		target.MinMatchLimit = limit
 		if got, err := target.Extent(t.Context(), nested.TreeConcern, old); err != nil || got != want {
 			t.Errorf("with a limit of at least %v, the extent is %+v, want %+v: %v", limit, got, want, err)
 		}

@@ -13,6 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/history"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -30,9 +31,9 @@ VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)`
 	deleteOutcomes = `DELETE FROM ` + outcomeTable + ` WHERE id = ANY(ARRAY(SELECT id FROM ` + outcomeTable + `
 WHERE written < now() - $1::interval AND (NOT history OR last < $2) LIMIT $3 FOR UPDATE SKIP LOCKED))`
 	// beginKeys disables sequential scans, because a plan that was cached while the table was small
-	// would keep scanning it as it grows. selectKeys phrases its condition on the "written" column
+	// would keep scanning it as it grows. SelectKeys phrases its condition on the "written" column
 	// so that the planner cannot choose that column's index.
-	beginKeys  = `SELECT now() - $1::interval, ` + noSeqScan
+	beginKeys  = `SELECT now() - $1::interval, ` + pgtable.NoSeqScan
 	selectKeys = `SELECT records FROM ` + outcomeTable +
 		` WHERE key_terms && $1 AND hashes && $2 AND now() - written < $3::interval ORDER BY id + 0`
 	// The history keeps rows for much longer than the window, and a filter is sized for the keys of one window.
@@ -68,7 +69,9 @@ func queueOutcomes(work *pgx.Batch, batches []storageapi.Batch) error {
 			blocks[kind] = append(blocks[kind], block)
 		}
 	}
-	numbers := func(list []int64) *array { return int8Array(len(list), func(i int) int64 { return list[i] }) }
+	numbers := func(list []int64) *pgtable.Array {
+		return pgtable.Int8Array(len(list), func(i int) int64 { return list[i] })
+	}
 	for _, kind := range kinds {
 		slices.SortStableFunc(blocks[kind], func(a, b *rkcyv1.OutcomeBlock) int { return cmp.Compare(a.GetTimeMs(), b.GetTimeMs()) })
 		rows, err := history.Rows(blocks[kind])
@@ -93,7 +96,7 @@ func (l *loader) LoadKeys(
 	err = l.guarded(ctx, outcomeTable, func(ctx context.Context) error {
 		search := idempotency.NewSearch(keys...)
 		work := &pgx.Batch{}
-		l.binding.queueCheck(work, l.releases.own)
+		l.binding.QueueCheck(work, l.releases.own)
 		work.Queue(beginKeys, window).QueryRow(func(row pgx.Row) error { return row.Scan(&since, nil, nil) })
 		work.Queue(selectKeys, terms, hashes, window).Query(func(rows pgx.Rows) error {
 			var records []byte
@@ -131,7 +134,7 @@ func (t *Target) ScanKeys(
 	}
 	defer t.keyScans.Release(1)
 	work := &pgx.Batch{}
-	t.queueCheck(work, t.releases.own)
+	t.QueueCheck(work, t.releases.own)
 	work.Queue(scanKeys, int64(generation), partition, window+idempotency.ExpiryMargin).Query(func(rows pgx.Rows) error {
 		var terms []int64
 		_, err := pgx.ForEachRow(rows, []any{&terms}, func() error {

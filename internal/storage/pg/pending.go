@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgwrite"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -49,7 +50,7 @@ func queuePending(work *pgx.Batch, batches []storageapi.Batch) error {
 				if err != nil {
 					return fmt.Errorf("postgres: %w: pending transaction %x: %w", storageapi.ErrPermanent, p.GetTxnId(), err)
 				}
-				if ids, visits, size = append(ids, p.GetTxnId()), append(visits, visit), size+len(visit); size > maxStatementBytes {
+				if ids, visits, size = append(ids, p.GetTxnId()), append(visits, visit), size+len(visit); size > pgwrite.MaxStatementBytes {
 					flush()
 				}
 			}

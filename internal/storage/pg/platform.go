@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -16,7 +17,7 @@ const (
 	platformTable = "rkcy_platform"
 
 	// platformOutdated is true if the database follows log $1, and its copy ends before offset $2 of that log.
-	platformOutdated = `EXISTS (SELECT FROM ` + positionTable + ` WHERE log_id = $1 AND diverged = '')
+	platformOutdated = `EXISTS (SELECT FROM ` + pgtable.PositionTable + ` WHERE log_id = $1 AND diverged = '')
 AND NOT EXISTS (SELECT FROM ` + platformTable + ` WHERE log_id = $1 AND next_offset >= $2)`
 	insertPlatform = `INSERT INTO ` + platformTable + ` AS p (log_id, next_offset, state) SELECT $1::text, $2::bigint, $3::bytea`
 	onPlatformRow  = ` ON CONFLICT (single) DO UPDATE SET log_id = EXCLUDED.log_id, ` +

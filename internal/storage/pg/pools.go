@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 )
 
@@ -42,7 +43,7 @@ func openPools(cfg Config) (p pools, err error) {
 	base.MinConns, base.MinIdleConns = 0, 0
 	base.ConnConfig.ConnectTimeout = cmp.Or(base.ConnConfig.ConnectTimeout, cfg.LoadTimeout)
 	base.PingTimeout = pingTimeout
-	base.AfterConnect = registerArrays
+	base.AfterConnect = pgtable.RegisterArrays
 	p.timelines = &timelines{highest: map[string]string{}}
 	validate := base.ConnConfig.ValidateConnect
 	base.ConnConfig.ValidateConnect = func(ctx context.Context, conn *pgconn.PgConn) error { // after an error, the next host is tried

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pglist"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
@@ -23,7 +24,7 @@ import (
 func runList(ctx context.Context, target *Target, live bool, timeout time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	in := ListRequest{Concern: "thing"}
+	in := pglist.Request{Concern: "thing"}
 	if !live {
 		_, err := target.List(ctx, in)
 		return err
@@ -82,7 +83,7 @@ func TestServerCancelsSlowList(t *testing.T) {
 		text string
 	}{{false, errcode.DeadlineExceeded, "50ms"}, {true, errcode.Unavailable, pgclient.QueryCanceled}} { // a live list must resume
 		// This list prepares the statements. Otherwise that would wait for the lock, before the timeout is set.
-		target.lister.timeout = time.Minute
+		target.Lister.Timeout = time.Minute
 		if err := runList(ctx, target, c.live, time.Minute); err != nil {
 			t.Fatal(err)
 		}
@@ -90,7 +91,7 @@ func TestServerCancelsSlowList(t *testing.T) {
 		if err := target.queries.QueryRow(ctx, "SHOW statement_timeout").Scan(&left); left != "0" {
 			t.Errorf("the connection keeps the timeout %q after the list (%v)", left, err)
 		}
-		target.lister.timeout = 50 * time.Millisecond
+		target.Lister.Timeout = 50 * time.Millisecond
 		err := target.transact(ctx, func(tx pgx.Tx) error {
 			if _, err := tx.Exec(ctx, "LOCK TABLE thing"); err != nil {
 				return err
@@ -105,7 +106,7 @@ func TestServerCancelsSlowList(t *testing.T) {
 
 func TestListTimeoutCoversPreparingTheStatement(t *testing.T) {
 	target := listable(t)
-	target.lister.timeout = 50 * time.Millisecond
+	target.Lister.Timeout = 50 * time.Millisecond
 	err := target.transact(t.Context(), func(tx pgx.Tx) error {
 		if _, err := tx.Exec(t.Context(), "LOCK TABLE thing"); err != nil {
 			return err

@@ -12,23 +12,19 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 )
 
 const (
-	positionTable      = "rkcy_position"
 	appliedOffsetTable = "rkcy_applied_offset"
 
-	selectPosition = `SELECT platform, environment, log_id, cut_number, time, frontier, diverged FROM ` + positionTable
-	selectBinding  = `SELECT platform, environment, log_id, cut_number, diverged FROM ` + positionTable
-	// selectUsable is like selectBinding, but always has a row, and adds the number of the recorded models.
-	selectUsable = `SELECT COALESCE(platform, ''), COALESCE(environment, ''), COALESCE(log_id, ''), ` +
-		`COALESCE(cut_number, 0), COALESCE(diverged, ''), ` +
-		modelNumber + ` FROM (SELECT) AS one LEFT JOIN ` + positionTable + ` ON true`
+	selectPosition = `SELECT platform, environment, log_id, cut_number, time, frontier, diverged FROM ` + pgtable.PositionTable
+	selectBinding  = `SELECT platform, environment, log_id, cut_number, diverged FROM ` + pgtable.PositionTable
 	// advancePosition is a compare-and-set. A missing row counts as cut number 0. As in
 	// storageapi.Position.Check, a missing row or an empty log identity matches any log.
-	advancePosition = `INSERT INTO ` + positionTable + ` AS p (platform, environment, log_id, cut_number, time, frontier, diverged)
-SELECT $1, $2, $3, $4, $5, $6, $7 WHERE $8::bigint = 0 OR EXISTS (SELECT FROM ` + positionTable + `)
+	advancePosition = `INSERT INTO ` + pgtable.PositionTable + ` AS p (platform, environment, log_id, cut_number, time, frontier, diverged)
+SELECT $1, $2, $3, $4, $5, $6, $7 WHERE $8::bigint = 0 OR EXISTS (SELECT FROM ` + pgtable.PositionTable + `)
 ON CONFLICT (single) DO UPDATE SET platform = EXCLUDED.platform, environment = EXCLUDED.environment, log_id = EXCLUDED.log_id,
 cut_number = EXCLUDED.cut_number, time = EXCLUDED.time, frontier = EXCLUDED.frontier, diverged = EXCLUDED.diverged
 WHERE (p.platform, p.environment, p.log_id) IN ((EXCLUDED.platform, EXCLUDED.environment, EXCLUDED.log_id), ('', '', ''))
@@ -128,7 +124,7 @@ func queuePosition(work *pgx.Batch, u *storageapi.Update) {
 
 // selectUpdating finds a session that has written the position, and waits neither for a lock nor for a standby.
 const selectUpdating = `SELECT EXISTS (SELECT FROM pg_locks l JOIN pg_stat_activity a ON a.pid = l.pid
-WHERE a.datname = current_database() AND l.relation = to_regclass('` + positionTable + `') AND l.mode = 'RowExclusiveLock'
+WHERE a.datname = current_database() AND l.relation = to_regclass('` + pgtable.PositionTable + `') AND l.mode = 'RowExclusiveLock'
 AND a.state IS NOT NULL AND a.wait_event_type IS DISTINCT FROM 'Lock' AND a.wait_event IS DISTINCT FROM 'SyncRep')`
 
 // IsUpdating implements writer.ObservableTarget.

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pglist"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/realm"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -20,13 +21,13 @@ SELECT lpad(i::text, 32, '0')::uuid, r, false, 1, now() FROM generate_series(%d,
 			passGuard, from, to))
 	}
 	insert(1, 400)
-	want := keys(t, target, ListRequest{Concern: realm.GuildConcern, PageSize: MaxPageSize})
+	want := keys(t, target, pglist.Request{Concern: realm.GuildConcern, PageSize: pglist.MaxPageSize})
 	extent, err := target.Extent(t.Context(), realm.GuildConcern, pgtype.Condition{Operator: pgtype.And})
 	if err != nil || extent != (pgtype.Extent{Count: 1200, Last: want[1199]}) {
 		t.Fatalf("the extent is %v: %v", extent, err)
 	}
 	insert(401, 402)
-	in := ListRequest{Concern: realm.GuildConcern, PageSize: MaxPageSize, After: want[3], Last: want[1198], Complete: true}
+	in := pglist.Request{Concern: realm.GuildConcern, PageSize: pglist.MaxPageSize, After: want[3], Last: want[1198], Complete: true}
 	if got := keys(t, target, in); !slices.Equal(got, want[4:1199]) {
 		t.Errorf("got %d keys from %s, want %d from %s", len(got), got[0], 1195, want[4])
 	}

@@ -9,6 +9,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pglist"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -49,7 +51,7 @@ func TestCompleteReadFailsWhileRowIsRejected(t *testing.T) {
 		return called, err
 	}
 	bisect(t, target, batch(storagetest.First, named(k, "a", "rude")))
-	if called, err := read(true); called || txn.CodeOf(err) != errcode.FailedPrecondition || !errors.Is(err, ErrRejectedRows) {
+	if called, err := read(true); called || txn.CodeOf(err) != errcode.FailedPrecondition || !errors.Is(err, pgtable.ErrRejectedRows) {
 		t.Errorf("a complete read ran: %v, and returned %v; want FailedPrecondition", called, err)
 	}
 	if called, err := read(false); !called || err != nil {
@@ -71,10 +73,13 @@ func TestEveryReadChecksThePosition(t *testing.T) {
 		"ScanInstanceKeys": func() error {
 			return target.ScanInstanceKeys(ctx, storagetest.First, 0, func([]string) error { return nil })
 		},
-		"ScanKeys":           func() error { return target.ScanKeys(ctx, 1, 0, time.Hour, func([]int64) {}) },
-		"List":               func() error { _, err := target.List(ctx, ListRequest{Concern: storagetest.First}); return err },
-		"List with children": func() error { _, err := target.List(ctx, ListRequest{Concern: storagetest.WithChildren}); return err },
-		"Read":               func() error { return target.Read(ctx, false, func(pgx.Tx) error { return nil }) },
+		"ScanKeys": func() error { return target.ScanKeys(ctx, 1, 0, time.Hour, func([]int64) {}) },
+		"List":     func() error { _, err := target.List(ctx, pglist.Request{Concern: storagetest.First}); return err },
+		"List with children": func() error {
+			_, err := target.List(ctx, pglist.Request{Concern: storagetest.WithChildren})
+			return err
+		},
+		"Read": func() error { return target.Read(ctx, false, func(pgx.Tx) error { return nil }) },
 	}
 	// want checks that all reads fail for the given reason, or succeed if it is empty.
 	want := func(reason string) {

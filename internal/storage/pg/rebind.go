@@ -11,6 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/history"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -29,20 +30,20 @@ AND (state = 'idle' AND state_change < $1 AND client_addr IS NOT DISTINCT FROM i
 	quietPeriod = 5 * time.Second
 
 	// replacePosition is a compare-and-set on the log ID and the cut number.
-	replacePosition = `INSERT INTO ` + positionTable +
+	replacePosition = `INSERT INTO ` + pgtable.PositionTable +
 		` AS p (platform, environment, log_id, cut_number, diverged) VALUES ($1, $2, $3, $4, $5)
 ON CONFLICT (single) DO UPDATE SET platform = EXCLUDED.platform, environment = EXCLUDED.environment, log_id = EXCLUDED.log_id,
  cut_number = EXCLUDED.cut_number, diverged = EXCLUDED.diverged
 WHERE p.log_id = $6 AND p.cut_number = $7`
-	resetFrontier = `UPDATE ` + positionTable + ` SET time = NULL, frontier = NULL`
+	resetFrontier = `UPDATE ` + pgtable.PositionTable + ` SET time = NULL, frontier = NULL`
 
 	resetAppliedOffsets = `DELETE FROM ` + appliedOffsetTable
 	// resetKeys moves the rows with hashed idempotency keys to generation 0, which no log uses. Their partition
 	// numbers are no longer valid, because the new log reuses generation numbers but may have other partition
-	// counts. Every partition scans the rows of generations other than its own (see scanKeys), so each key is
+	// counts. Every partition scans the rows of generations other than its own (see scanTableKeys), so each key is
 	// still found.
 	resetKeys     = `UPDATE ` + outcomeTable + ` SET generation = 0 WHERE hashed AND generation <> 0`
-	resetRejected = `UPDATE ` + rejectedTable + ` SET generation = 1, partition = 0`
+	resetRejected = `UPDATE ` + pgtable.RejectedTable + ` SET generation = 1, partition = 0`
 
 	selectKeyRows = `SELECT key_terms, CASE WHEN hashed THEN records END FROM ` + outcomeTable
 )

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgwrite"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -110,7 +112,7 @@ func TestRetryWaitsForAnotherRetry(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _ = first.Rollback(context.WithoutCancel(ctx)) }()
-	if err := target.releases.own.retry(ctx, first); err != nil {
+	if err := retryRejectedRows(ctx, target.releases.own, first); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := first.Exec(ctx, "SET LOCAL idle_in_transaction_session_timeout = 0"); err != nil {
@@ -152,9 +154,9 @@ func TestTooManyRejectedRowsFailTheUpdate(t *testing.T) {
 	k := storagetest.NewKind()
 	target := constrained(t, k, decent)
 	execute(t, target.cfg.DSN, fmt.Sprintf(`INSERT INTO %s (concern, generation, partition, key, change, reason)
-SELECT 'second', 1, 0, n::text, ''::bytea, 'a test' FROM generate_series(2, %d) AS n`, rejectedTable, maxRejected))
+SELECT 'second', 1, 0, n::text, ''::bytea, 'a test' FROM generate_series(2, %d) AS n`, pgtable.RejectedTable, pgwrite.MaxRejected))
 	err := target.Apply(t.Context(), update(0, storagetest.First, named(k, "a", ""), named(k, "b", "rude"), named(k, "c", "rude")))
-	if !errors.Is(err, storageapi.ErrPermanent) || !strings.Contains(err.Error(), fmt.Sprint("more than ", maxRejected)) ||
+	if !errors.Is(err, storageapi.ErrPermanent) || !strings.Contains(err.Error(), fmt.Sprint("more than ", pgwrite.MaxRejected)) ||
 		!strings.Contains(err.Error(), "decent") ||
 		!errors.Is(err, storageapi.ErrTooManyRejected) || !strings.Contains(err.Error(), "change table first") {
 		t.Errorf("one row beyond the limit gave %v", err)
@@ -165,8 +167,8 @@ SELECT 'second', 1, 0, n::text, ''::bytea, 'a test' FROM generate_series(2, %d) 
 		t.Fatal(err)
 	}
 	wantRows(t, target, "a", "")
-	if n := query[int](t, target, "SELECT count(*)::int FROM "+rejectedTable); n != maxRejected {
-		t.Errorf("%d rows are rejected, want %d", n, maxRejected)
+	if n := query[int](t, target, "SELECT count(*)::int FROM "+pgtable.RejectedTable); n != pgwrite.MaxRejected {
+		t.Errorf("%d rows are rejected, want %d", n, pgwrite.MaxRejected)
 	}
 }
 
@@ -248,7 +250,7 @@ func pairs(k storagetest.Kind, n int) (puts, deletes []*rkcyv1.Change) {
 func TestBisectDeletesChildrenBeforeParents(t *testing.T) {
 	k := storagetest.NewKind()
 	target := constrained(t, k, firstToSecond, `ALTER TABLE "user" ADD CONSTRAINT decent CHECK ("user" <> 'rude')`)
-	puts, deletes := pairs(k, 2*maxRejected)
+	puts, deletes := pairs(k, 2*pgwrite.MaxRejected)
 	bisect(t, target, batch(storagetest.First, puts...), batch(storagetest.Second, puts...))
 	bisect(t, target, batch(storagetest.First, deletes...), batch(storagetest.Second, append(deletes, named(k, "bad", "rude"))...))
 	wantRows(t, target, "", "")
@@ -274,7 +276,7 @@ func TestBisectKeepsCyclesTogether(t *testing.T) {
 		name, user, constraint string
 		cycles                 int
 	}{
-		{"immediate violation", "rude", "decent", maxRejected},
+		{"immediate violation", "rude", "decent", pgwrite.MaxRejected},
 		{"deferred violation", "nobody", "there", 5},
 	} {
 		t.Run(c.name, func(t *testing.T) {

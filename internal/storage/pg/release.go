@@ -14,6 +14,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -25,46 +26,40 @@ import (
 // docs/design/releases.md.
 
 const (
-	modelTable = "rkcy_model"
-
-	modelNumber  = `(SELECT COALESCE(max(number), 0) FROM ` + modelTable + `)`
-	selectModels = `SELECT model, number FROM ` + modelTable + ` ORDER BY number DESC, concern, hash`
+	selectModels = `SELECT model, number FROM ` + pgtable.ModelTable + ` ORDER BY number DESC, concern, hash`
 	// modelLock is the advisory lock that makes the numbers commit in ascending order.
 	modelLock = 0x726b6379_6d6f646c
 	// upsertModels includes the time in the number, so that a restored database does not reuse one.
-	upsertModels = `INSERT INTO ` + modelTable + ` (concern, hash, model, number)
-SELECT concern, sha256(model), model, greatest(` + modelNumber + ` + 1, (extract(epoch FROM now()) * 1000000)::bigint)
+	upsertModels = `INSERT INTO ` + pgtable.ModelTable + ` (concern, hash, model, number)
+SELECT concern, sha256(model), model, greatest(` + pgtable.ModelNumber + ` + 1, (extract(epoch FROM now()) * 1000000)::bigint)
 FROM unnest($1::text[], $2::bytea[]) AS u(concern, model) ON CONFLICT (concern, hash) DO UPDATE SET number = EXCLUDED.number`
 
 	// maxRefreshes limits how often one call is repeated because the models have changed.
 	maxRefreshes = 3
 )
 
-// errModels is wrapped by errors that reading the recorded models again may resolve.
-var errModels = errors.New("the models that releases have recorded in table " + modelTable)
-
 // releases keeps a program's tables in step with the models in the database. It is safe for concurrent use.
 type releases struct {
 	db *pgxpool.Pool
 	// own holds the tables as the program defines them, and ownModels returns their encoded models, by Concern.
-	own        *tableSet
+	own        *pgtable.Set
 	ownModels  func() (map[string][]byte, error)
 	signatures []Signature
 	// extended adds the fields and Concerns of other releases to own. Concurrent refreshes can leave an outdated set
 	// here. That is harmless, because each use checks the set's number.
-	extended atomic.Pointer[tableSet]
+	extended atomic.Pointer[pgtable.Set]
 	// recorded is true once this process has recorded its models.
 	recorded atomic.Bool
 }
 
 func newReleases(db *pgxpool.Pool, mappings []storage.Mapping, signatures []Signature) *releases {
-	r := &releases{db: db, signatures: signatures, own: newTableSet(nil)}
+	r := &releases{db: db, signatures: signatures, own: pgtable.NewSet(nil)}
 	r.ownModels = sync.OnceValues(func() (map[string][]byte, error) { return encodeModels(mappings) })
 	for _, m := range mappings {
-		r.own.add(m, nil)
+		r.own.Add(m, nil)
 	}
 	// Open does not connect, so assume that no model is recorded. If one is, the first use fails its check, and reads them.
-	r.extended.Store(&tableSet{mappings: mappings, tables: r.own.tables, basis: &recordedModels{}})
+	r.extended.Store(&pgtable.Set{Mappings: mappings, Tables: r.own.Tables, Basis: &pgtable.RecordedModels{}})
 	return r
 }
 
@@ -72,7 +67,7 @@ func newReleases(db *pgxpool.Pool, mappings []storage.Mapping, signatures []Sign
 func encodeModels(mappings []storage.Mapping) (models map[string][]byte, err error) {
 	models = map[string][]byte{}
 	for _, m := range mappings {
-		models[m.Concern], err = modelOf(m).encode()
+		models[m.Concern], err = pgtable.ModelOf(m).Encode()
 		if err != nil {
 			return nil, txn.Errorf(errcode.Internal, "%w: the model of %s cannot be encoded: %w", storageapi.ErrPermanent, m.Concern, err)
 		}
@@ -80,20 +75,8 @@ func encodeModels(mappings []storage.Mapping) (models map[string][]byte, err err
 	return models, nil
 }
 
-// recordedModels is what a database has said, at one time, about the releases that have used it.
-type recordedModels struct {
-	// number is that of the latest model, or 0 if there is none.
-	number int64
-	// others lists the models of other releases by Concern, from the latest to the earliest.
-	others map[string][]*model
-	// own is the set of Concerns for which the program's own model is recorded.
-	own map[string]bool
-	// columns holds the existing columns, by quoted table name. It is empty if others is.
-	columns map[string][]string
-}
-
 // read reads the recorded models.
-func (r *releases) read(ctx context.Context) (*recordedModels, error) {
+func (r *releases) read(ctx context.Context) (*pgtable.RecordedModels, error) {
 	own, err := r.ownModels()
 	if err != nil {
 		return nil, err
@@ -102,26 +85,26 @@ func (r *releases) read(ctx context.Context) (*recordedModels, error) {
 	if err != nil {
 		return nil, err
 	}
-	found := &recordedModels{others: map[string][]*model{}, own: map[string]bool{}, columns: map[string][]string{}}
-	tables := tableNames(r.own.mappings)
+	found := &pgtable.RecordedModels{Others: map[string][]*pgtable.Model{}, Own: map[string]bool{}, Columns: map[string][]string{}}
+	tables := tableNames(r.own.Mappings)
 	var raw []byte
 	var number int64
 	_, err = pgx.ForEachRow(rows, []any{&raw, &number}, func() error {
-		m, err := decodeModel(raw)
+		m, err := pgtable.DecodeModel(raw)
 		if err != nil { // skipping the model would silently drop its fields
-			return txn.Errorf(errcode.Internal, "%w: a row of %s cannot be decoded: %w", storageapi.ErrPermanent, modelTable, err)
+			return txn.Errorf(errcode.Internal, "%w: a row of %s cannot be decoded: %w", storageapi.ErrPermanent, pgtable.ModelTable, err)
 		}
-		found.number = max(found.number, number)
+		found.Number = max(found.Number, number)
 		// The encoding is deterministic, so releases that agree on a Concern share its model.
 		if slices.Equal(raw, own[m.Concern]) {
-			found.own[m.Concern] = true
+			found.Own[m.Concern] = true
 			return nil
 		}
-		found.others[m.Concern] = append(found.others[m.Concern], m)
-		tables = append(tables, m.tableName())
+		found.Others[m.Concern] = append(found.Others[m.Concern], m)
+		tables = append(tables, m.TableName())
 		return nil
 	})
-	if err != nil || len(found.others) == 0 {
+	if err != nil || len(found.Others) == 0 {
 		return found, err
 	}
 	// Models are never deleted, so one may name columns and tables that a migration has since dropped.
@@ -132,41 +115,41 @@ func (r *releases) read(ctx context.Context) (*recordedModels, error) {
 	}
 	var table, column string
 	_, err = pgx.ForEachRow(rows, []any{&table, &column, nil, nil, nil}, func() error {
-		found.columns[table] = append(found.columns[table], column)
+		found.Columns[table] = append(found.Columns[table], column)
 		return nil
 	})
 	return found, err
 }
 
 // refresh reads the recorded models, and replaces r.extended.
-func (r *releases) refresh(ctx context.Context) (*tableSet, error) {
+func (r *releases) refresh(ctx context.Context) (*pgtable.Set, error) {
 	found, err := r.read(ctx)
 	if err != nil {
 		return nil, err
 	}
-	set := newTableSet(found)
-	for _, m := range slices.Concat(r.own.mappings, r.otherConcerns(found)) {
-		exists := func(column string) bool { return slices.Contains(found.columns[nameOf(m)], column) }
-		e, err := extend(modelOf(m), found.others[m.Concern], exists)
-		if err == nil && r.own.tables[m.Concern] != nil { // the Concerns of other releases have no message to compare
-			if problems := found.misread(m); len(problems) > 0 {
+	set := pgtable.NewSet(found)
+	for _, m := range slices.Concat(r.own.Mappings, r.otherConcerns(found)) {
+		exists := func(column string) bool { return slices.Contains(found.Columns[pgtable.NameOf(m)], column) }
+		e, err := pgtable.Extend(pgtable.ModelOf(m), found.Others[m.Concern], exists)
+		if err == nil && r.own.Tables[m.Concern] != nil { // the Concerns of other releases have no message to compare
+			if problems := misread(found, m); len(problems) > 0 {
 				err = errors.New(strings.Join(problems, "\n"))
 			}
 		}
 		switch {
 		case err != nil:
 			// Only the calls that need this Concern fail. The other Concerns can still be loaded.
-			set.conflicts[m.Concern] = fmt.Errorf("this program cannot store %s, according to %w: %w", m.Concern, errModels, err)
+			set.Conflicts[m.Concern] = fmt.Errorf("this program cannot store %s, according to %w: %w", m.Concern, pgtable.ErrModels, err)
 			continue
-		case len(e.fields) > 0:
-			m = e.mapping(m)
+		case len(e.Fields) > 0:
+			m = e.Mapping(m)
 		default:
 			e = nil // nothing is added, so the program's own encoding suffices
 		}
 		// Another release's Concern has no key if a migration has dropped or renamed that column. No statement could
 		// then address its rows.
 		if len(m.KeyColumns()) > 0 {
-			set.add(m, e)
+			set.Add(m, e)
 		}
 	}
 	r.extended.Store(set)
@@ -175,32 +158,32 @@ func (r *releases) refresh(ctx context.Context) (*tableSet, error) {
 
 // otherConcerns returns empty mappings for the Concerns that only other releases define. After a rollback, the log
 // may still have their changes, and a storage worker cannot skip a part of a transaction.
-func (r *releases) otherConcerns(found *recordedModels) (mappings []storage.Mapping) {
-	used := tableNames(r.own.mappings)
-	for _, concern := range slices.Sorted(maps.Keys(found.others)) {
-		latest := found.others[concern][0]
-		table := latest.tableName()
-		defined := r.own.tables[concern] != nil
-		dropped := found.columns[table] == nil
+func (r *releases) otherConcerns(found *pgtable.RecordedModels) (mappings []storage.Mapping) {
+	used := tableNames(r.own.Mappings)
+	for _, concern := range slices.Sorted(maps.Keys(found.Others)) {
+		latest := found.Others[concern][0]
+		table := latest.TableName()
+		defined := r.own.Tables[concern] != nil
+		dropped := found.Columns[table] == nil
 		taken := slices.Contains(used, table) // for example, because the Concern was renamed and has kept its table
 		if defined || dropped || taken {
 			continue
 		}
-		mappings = append(mappings, emptyMapping(latest))
+		mappings = append(mappings, pgtable.EmptyMapping(latest))
 		used = append(used, table)
 	}
 	return mappings
 }
 
 // with calls fn with the extended tables. If fn fails because they are outdated, it is called again with new ones.
-func (r *releases) with(ctx context.Context, fn func(*tableSet) error) error {
+func (r *releases) with(ctx context.Context, fn func(*pgtable.Set) error) error {
 	set := r.extended.Load()
 	for refreshes := 0; ; refreshes++ {
 		err := fn(set)
 		if err == nil || refreshes == maxRefreshes {
 			return err
 		}
-		blamesModels := errors.Is(err, errModels)
+		blamesModels := errors.Is(err, pgtable.ErrModels)
 		// A migration can drop another release's column without recording a model. Only the failing statement shows that.
 		blamesSchema := pgclient.Classify(err) == pgclient.ClassSchema
 		if !blamesModels && !blamesSchema {
@@ -214,8 +197,8 @@ func (r *releases) with(ctx context.Context, fn func(*tableSet) error) error {
 		case readErr != nil:
 			return err // it says what is wrong with the schema, which may be why the read has failed too
 		}
-		sameModels := next.basis.number == set.basis.number
-		sameColumns := maps.EqualFunc(next.basis.columns, set.basis.columns, slices.Equal)
+		sameModels := next.Basis.Number == set.Basis.Number
+		sameColumns := maps.EqualFunc(next.Basis.Columns, set.Basis.Columns, slices.Equal)
 		if sameModels && sameColumns { // fn would fail in the same way
 			return err
 		}
@@ -225,10 +208,10 @@ func (r *releases) with(ctx context.Context, fn func(*tableSet) error) error {
 
 // write is like with for a function that writes rows. It first records the program's models, so that no other release
 // can load a row without knowing its columns.
-func (r *releases) write(ctx context.Context, fn func(*tableSet) error) error {
-	err := r.with(ctx, func(*tableSet) error {
+func (r *releases) write(ctx context.Context, fn func(*pgtable.Set) error) error {
+	err := r.with(ctx, func(*pgtable.Set) error {
 		if err := r.ensureRecorded(ctx); err != nil {
-			return applyError(err)
+			return pgtable.ApplyError(err)
 		}
 		return fn(r.extended.Load()) // recording changes the number, which outdates the argument
 	})
@@ -247,8 +230,8 @@ func (r *releases) check(ctx context.Context) error {
 		return pgclient.SchemaError(err)
 	}
 	var errs []error
-	for _, m := range r.own.mappings { // another release's Concern matters only once the log has a change of it
-		errs = append(errs, set.conflicts[m.Concern])
+	for _, m := range r.own.Mappings { // another release's Concern matters only once the log has a change of it
+		errs = append(errs, set.Conflicts[m.Concern])
 	}
 	if err := errors.Join(errs...); err != nil {
 		return txn.Errorf(errcode.FailedPrecondition, "%w:\n%w", ErrUnsafeSchema, err)
@@ -260,8 +243,8 @@ func (r *releases) check(ctx context.Context) error {
 func (r *releases) ensureRecorded(ctx context.Context) error {
 	set := r.extended.Load()
 	// A restored backup may lack them. A model with a conflict is never recorded, so it does not count as missing.
-	missing := slices.ContainsFunc(r.own.mappings, func(m storage.Mapping) bool {
-		return !set.basis.own[m.Concern] && set.conflicts[m.Concern] == nil
+	missing := slices.ContainsFunc(r.own.Mappings, func(m storage.Mapping) bool {
+		return !set.Basis.Own[m.Concern] && set.Conflicts[m.Concern] == nil
 	})
 	if r.recorded.Load() && !missing {
 		return nil
@@ -289,7 +272,7 @@ func (r *releases) record(ctx context.Context, skip incompatibilities) error {
 	var models [][]byte
 	for concern, raw := range own {
 		// This program writes no row of a Concern with a conflict, and its model could stop the release that does.
-		if skip[concern] != nil || set.conflicts[concern] != nil {
+		if skip[concern] != nil || set.Conflicts[concern] != nil {
 			continue
 		}
 		concerns = append(concerns, concern)

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/compat"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -44,7 +45,7 @@ func RecordModels(ctx context.Context, t *Target) ([]string, error) {
 		err = recordSignatures(ctx, t.pool, t.cfg.Signatures, true)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("postgres: write %s: %w", modelTable, pgclient.Describe(err))
+		return nil, fmt.Errorf("postgres: write %s: %w", pgtable.ModelTable, pgclient.Describe(err))
 	}
 	return reasons.sorted(), nil
 }
@@ -66,7 +67,7 @@ func CheckStored(ctx context.Context, t *Target) error {
 		return pgclient.SchemaError(err)
 	}
 	for _, m := range t.cfg.Mappings {
-		problems = append(problems, found.misread(m)...)
+		problems = append(problems, misread(found, m)...)
 	}
 	if len(problems) == 0 {
 		return nil
@@ -76,22 +77,24 @@ func CheckStored(ctx context.Context, t *Target) error {
 
 // misread returns the ways in which a mapping's message would misread the instances of other releases. Any of them may
 // have written a row, however long ago.
-func (r *recordedModels) misread(m storage.Mapping) (problems []string) {
+func misread(r *pgtable.RecordedModels, m storage.Mapping) (problems []string) {
 	// A recorded model has passed this check. Later ones may have widened its fields, but a rollback must still start.
-	if r.own[m.Concern] {
+	if r.Own[m.Concern] {
 		return nil
 	}
-	now, others := m.New().ProtoReflect().Descriptor(), r.others[m.Concern]
+	now, others := m.New().ProtoReflect().Descriptor(), r.Others[m.Concern]
 	for _, other := range others {
 		// Once a release has removed a field, a later one may give its name and its column to another.
 		var removed []protoreflect.FieldNumber
-		for i := range other.desc.Fields().Len() {
-			n := other.desc.Fields().Get(i).Number()
-			if now.ReservedRanges().Has(n) && slices.ContainsFunc(others, func(o *model) bool { return o.desc.ReservedRanges().Has(n) }) {
+		for i := range other.Desc.Fields().Len() {
+			n := other.Desc.Fields().Get(i).Number()
+			if now.ReservedRanges().Has(n) && slices.ContainsFunc(others, func(o *pgtable.Model) bool {
+				return o.Desc.ReservedRanges().Has(n)
+			}) {
 				removed = append(removed, n)
 			}
 		}
-		for _, change := range compat.Compare(other.desc, now, removed...) {
+		for _, change := range compat.Compare(other.Desc, now, removed...) {
 			// A hotfix lacks the fields of the next release, and keeps their values. The reuse of a number is still found,
 			// because no model is ever deleted.
 			if !change.Unreserved && !slices.Contains(problems, change.String()) {
@@ -119,35 +122,35 @@ func (r *releases) compare(ctx context.Context) (incompatibilities, error) {
 		return nil, err
 	}
 	reasons := incompatibilities{}
-	if found.number == 0 { // this is the first release
+	if found.Number == 0 { // this is the first release
 		return reasons, nil
 	}
-	for _, m := range r.own.mappings {
-		if found.own[m.Concern] { // the other releases already know this model
+	for _, m := range r.own.Mappings {
+		if found.Own[m.Concern] { // the other releases already know this model
 			continue
 		}
 		report := func(format string, args ...any) {
 			reasons[m.Concern] = append(reasons[m.Concern], m.Concern+": "+fmt.Sprintf(format, args...))
 		}
-		if problems := found.misread(m); len(problems) > 0 {
+		if problems := misread(found, m); len(problems) > 0 {
 			reasons[m.Concern] = problems
 			continue
 		}
-		mine := modelOf(m)
-		previous := modelOf(emptyMapping(mine)) // what a release starts from if it lacks the Concern
-		if others := found.others[m.Concern]; len(others) > 0 {
+		mine := pgtable.ModelOf(m)
+		previous := pgtable.ModelOf(pgtable.EmptyMapping(mine)) // what a release starts from if it lacks the Concern
+		if others := found.Others[m.Concern]; len(others) > 0 {
 			previous = others[0]
 		}
 		// The migration may not have run yet, so assume that all columns exist.
-		e, err := extend(previous, []*model{mine}, func(string) bool { return true })
+		e, err := pgtable.Extend(previous, []*pgtable.Model{mine}, func(string) bool { return true })
 		if err != nil {
 			report("the previous release would stop, because %v", err)
 			continue
 		}
 		for _, c := range m.Columns {
 			// The previous release keeps its own type for a column that both define.
-			i := e.position(c.Name)
-			if i >= 0 && !fits(e.columns[i].Type, c.Type) {
+			i := e.Position(c.Name)
+			if i >= 0 && !fits(e.Columns[i].Type, c.Type) {
 				report("the previous release cannot use column %s once its type is %s", c.Name, c.Type)
 			}
 		}
@@ -156,7 +159,7 @@ func (r *releases) compare(ctx context.Context) (incompatibilities, error) {
 		}
 		// An instance that was cached before the migration lacks the new fields. Its next change would replace whatever a
 		// default or an UPDATE has put into their columns.
-		filled, err := r.filledColumns(ctx, m, e, len(previous.Columns), found.columns[nameOf(m)])
+		filled, err := r.filledColumns(ctx, m, e, len(previous.Columns), found.Columns[pgtable.NameOf(m)])
 		if err != nil {
 			return nil, err
 		}
@@ -170,28 +173,28 @@ func (r *releases) compare(ctx context.Context) (incompatibilities, error) {
 
 // filledColumns returns the columns of e, from the given position on, in which a row differs from an unset field. have
 // lists the existing columns.
-func (r *releases) filledColumns(ctx context.Context, m storage.Mapping, e *extension, from int, have []string) ([]string, error) {
+func (r *releases) filledColumns(ctx context.Context, m storage.Mapping, e *pgtable.Extension, from int, have []string) ([]string, error) {
 	var names []string
-	for _, f := range e.fields {
+	for _, f := range e.Fields {
 		// A transient field has no column, only a key has several, and a message that has gained fields keeps its old one.
-		hasNewColumn := len(f.at) == 1 && f.at[0] >= from
+		hasNewColumn := len(f.At) == 1 && f.At[0] >= from
 		if !hasNewColumn {
 			continue
 		}
-		c := e.columns[f.at[0]]
-		unset, err := f.codec.Encode(f.empty())
+		c := e.Columns[f.At[0]]
+		unset, err := f.Codec.Encode(f.Empty())
 		if err != nil {
 			return nil, err
 		}
 		if !slices.Contains(have, c.Name) { // the migration has not run yet
 			continue
 		}
-		condition := quote(c.Name) + " IS NOT NULL"
+		condition := pgtable.Quote(c.Name) + " IS NOT NULL"
 		if unset[0] != nil { // a field without presence is stored as its zero value
-			condition = readAs(c, quote(c.Name)) + " <> " + literal(c.Type, unset[0])
+			condition = pgtable.ReadAs(c, pgtable.Quote(c.Name)) + " <> " + literal(c.Type, unset[0])
 		}
 		var filled bool
-		err = r.db.QueryRow(ctx, "SELECT EXISTS (SELECT FROM "+nameOf(m)+" WHERE "+condition+")").Scan(&filled)
+		err = r.db.QueryRow(ctx, "SELECT EXISTS (SELECT FROM "+pgtable.NameOf(m)+" WHERE "+condition+")").Scan(&filled)
 		if err != nil {
 			return nil, err
 		}

@@ -16,6 +16,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgwrite"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
@@ -324,7 +325,7 @@ func TestRowsExchangeUniqueValues(t *testing.T) {
 			"INSERT INTO seat SELECT i, i, i FROM generate_series(1, %d) AS i;", n)
 	}
 	t.Run("more rows than can be rejected", func(t *testing.T) {
-		const n = 2 * maxRejected
+		const n = 2 * pgwrite.MaxRejected
 		target := fresh(t, seats(n), seat)
 		var all []storageapi.Batch
 		for i := 1; i <= n; i++ {

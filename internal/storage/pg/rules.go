@@ -6,11 +6,11 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/jackc/pgx/v5"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/catalog"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -29,21 +29,6 @@ func (s *Session) Tables(ctx context.Context, names ...string) ([]*catalog.Table
 		return nil, pgclient.StatementError(pgclient.Describe(err))
 	}
 	return tables, nil
-}
-
-// queueVisible adds a statement that fails if t is an existing table of which row-level security can hide rows.
-// Its owner can enable that at any time, and PostgreSQL would then omit rows without an error.
-func (t *table) queueVisible(work *pgx.Batch) {
-	if !t.mapping.Existing || t.mapping.InsertOnly {
-		return
-	}
-	work.Queue(catalog.SelectFiltered, nameOf(t.mapping)).QueryRow(func(row pgx.Row) error {
-		var filtered bool
-		if err := row.Scan(&filtered); err != nil || !filtered {
-			return err
-		}
-		return txn.Errorf(errcode.Unavailable, "table %s: %w", nameOf(t.mapping), catalog.ErrFiltered)
-	})
 }
 
 // checkRules compares the rules of the mapped tables with the options of their Concerns. For a table that
@@ -101,7 +86,7 @@ func brokenRules(ctx context.Context, t *Target, selected func(storage.Mapping, 
 		}
 		options.SizeLimit = pgtype.SizeLimits(desc)
 		mappings[len(uses)], declared[len(uses)] = m, options
-		names, uses = append(names, nameOf(m)), append(uses, u)
+		names, uses = append(names, pgtable.NameOf(m)), append(uses, u)
 		for _, c := range m.Children {
 			child := catalog.Use{Message: u.Message, Columns: slices.Clone(c.Columns)}
 			if i := c.RowKeyIndex(); i >= 0 && c.Columns[i].Type == pgtype.Text {

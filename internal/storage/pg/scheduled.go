@@ -9,6 +9,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgwrite"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -59,15 +61,15 @@ func queueScheduled(work *pgx.Batch, b storageapi.Batch) error {
 	if len(keys) == 0 {
 		return nil
 	}
-	work.Queue(beginProbe)
+	work.Queue(pgtable.BeginProbe)
 	work.Queue(deleteScheduled, b.Partition.Concern, keys, names)
-	work.Queue(endProbe)
+	work.Queue(pgtable.EndProbe)
 	var rows scheduledRows
 	for i, call := range calls {
 		if err := rows.add(call); err != nil {
 			return fmt.Errorf("postgres: %w: scheduled call %x: %w", storageapi.ErrPermanent, call.GetId(), err)
 		}
-		if rows.size > maxStatementBytes || i == len(calls)-1 {
+		if rows.size > pgwrite.MaxStatementBytes || i == len(calls)-1 {
 			work.Queue(insertScheduled, b.Partition.Concern,
 				rows.keys, rows.names, rows.ids, rows.dueMs, rows.positions, rows.endUsers, rows.bytes, rows.txns)
 			rows = scheduledRows{}
@@ -120,10 +122,10 @@ func (l *loader) LoadCalls(ctx context.Context, q txnstate.CallQuery) (calls []t
 		query, args = fmt.Sprintf(selectScheduled, "AND key = $7"), append(args, q.Key)
 	}
 	err = l.guarded(ctx, "scheduled calls", func(ctx context.Context) error {
-		return l.releases.with(ctx, func(set *tableSet) error {
+		return l.releases.with(ctx, func(set *pgtable.Set) error {
 			work := &pgx.Batch{}
-			l.binding.queueCheck(work, set)
-			work.Queue(beginProbe)
+			l.binding.QueueCheck(work, set)
+			work.Queue(pgtable.BeginProbe)
 			work.Queue(query, args...).Query(func(rows pgx.Rows) (err error) {
 				calls, err = pgx.CollectRows(rows, scanStoredCall)
 				return err
@@ -164,7 +166,7 @@ func (t *Target) EachCall(ctx context.Context, fn func(*rkcyv1.Transaction) erro
 func (t *Target) CallTotals(ctx context.Context) (map[string]txnstate.CallTotals, error) {
 	all := map[string]txnstate.CallTotals{}
 	work := &pgx.Batch{}
-	work.Queue(beginProbe)
+	work.Queue(pgtable.BeginProbe)
 	work.Queue(selectScheduledTotals, txnstate.UserCallBytes).Query(func(rows pgx.Rows) error {
 		var concern string
 		var user []byte

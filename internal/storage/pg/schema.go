@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
 
@@ -24,9 +25,9 @@ func Schema(m storage.Mapping) string {
 		storage.Column{Name: storage.VersionColumn, Type: pgtype.Bigint, NotNull: true},
 		storage.Column{Name: storage.TimeColumn, Type: timestamp, NotNull: true})
 	var b strings.Builder
-	pgtype.CreateTable(&b, nameOf(m), columns, "")
+	pgtype.CreateTable(&b, pgtable.NameOf(m), columns, "")
 	for _, index := range m.Indexes {
-		b.WriteString(pgtype.CreateIndex(nameOf(m), index))
+		b.WriteString(pgtype.CreateIndex(pgtable.NameOf(m), index))
 	}
 	for _, c := range m.Children {
 		pgtype.CreateTable(&b, pgtype.Quote(c.Table), c.Columns, c.RowKey)
@@ -60,7 +61,7 @@ func missingIndexes(ctx context.Context, pool *pgxpool.Pool, m storage.Mapping) 
 	if len(indexes) == 0 {
 		return nil, nil
 	}
-	rows, err := pool.Query(ctx, readIndexes, nameOf(m))
+	rows, err := pool.Query(ctx, readIndexes, pgtable.NameOf(m))
 	if err != nil {
 		return nil, err
 	}
@@ -72,7 +73,7 @@ func missingIndexes(ctx context.Context, pool *pgxpool.Pool, m storage.Mapping) 
 	for _, columns := range indexes {
 		clauses = append(clauses, "("+columns+")")
 	}
-	definitions, err := indexDefinitions(ctx, pool, nameOf(m), m.Columns, clauses)
+	definitions, err := indexDefinitions(ctx, pool, pgtable.NameOf(m), m.Columns, clauses)
 	for i, d := range definitions {
 		if !slices.Contains(known, d) {
 			missing = append(missing, indexes[i])

@@ -16,6 +16,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/compat"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -133,7 +134,7 @@ func diffSignature(s Signature, recorded signatureRow) (*signatureDiff, error) {
 	var descriptors []protoreflect.MessageDescriptor
 	for _, newMessage := range s.messages {
 		desc := newMessage().ProtoReflect().Descriptor()
-		raw, err := model{Message: desc.FullName(), desc: desc}.encode()
+		raw, err := pgtable.Model{Message: desc.FullName(), Desc: desc}.Encode()
 		if err != nil {
 			return nil, err
 		}
@@ -157,11 +158,11 @@ func diffSignature(s Signature, recorded signatureRow) (*signatureDiff, error) {
 func (d *signatureDiff) compare(definition [][]byte, now []protoreflect.MessageDescriptor) error {
 	hasMore := false
 	for i, raw := range definition {
-		old, err := decodeModel(raw)
+		old, err := pgtable.DecodeModel(raw)
 		if err != nil {
 			return err
 		}
-		for _, change := range compat.Compare(old.desc, now[i]) {
+		for _, change := range compat.Compare(old.Desc, now[i]) {
 			list := &d.misread
 			if change.Unreserved {
 				list = &d.unreserved

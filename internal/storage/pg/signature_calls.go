@@ -13,6 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/protowalk"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -38,7 +39,7 @@ func CheckCalls(ctx context.Context, t *Target) (out CallCheck, err error) {
 	if err != nil {
 		return out, pgclient.SchemaError(err)
 	}
-	lackingNames, moved := models.changedNames(t.cfg.Mappings)
+	lackingNames, moved := changedNames(models, t.cfg.Mappings)
 	lacking = append(lacking, lackingNames...)
 	// No call can be pending of something that is new.
 	diffs = slices.DeleteFunc(diffs, func(d *signatureDiff) bool { return d.recorded.messages == nil })
@@ -87,13 +88,13 @@ func CallWarnings(ctx context.Context, t *Target) []string {
 
 // misreadCalls returns the incompatible changes of the signatures and names that are in use. It leaves out what a
 // rollback also does, which is to lack a function, a command, a field or a role.
-func misreadCalls(ctx context.Context, t *Target, models *recordedModels) (problems []string, err error) {
+func misreadCalls(ctx context.Context, t *Target, models *pgtable.RecordedModels) (problems []string, err error) {
 	diffs, _, err := diffSignatures(ctx, t.pool, t.cfg.Signatures)
 	if err != nil {
 		return nil, err
 	}
 	diffs = slices.DeleteFunc(diffs, func(d *signatureDiff) bool { return len(d.misread) == 0 })
-	_, moved := models.changedNames(t.cfg.Mappings)
+	_, moved := changedNames(models, t.cfg.Mappings)
 	if len(diffs)+len(moved) == 0 {
 		return nil, nil
 	}

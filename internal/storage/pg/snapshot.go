@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -24,24 +25,24 @@ type Snapshot struct {
 	Position storageapi.Position
 
 	tx    pgx.Tx
-	table *table
+	table *pgtable.Table
 }
 
 // ReadSnapshot calls fn with a snapshot of a Concern, which is valid until fn returns.
 func ReadSnapshot(ctx context.Context, t *Target, concern string, fn func(*Snapshot) error) error {
 	var failure error // of fn, which must not be called twice
-	err := t.releases.with(ctx, func(set *tableSet) error {
-		tbl, err := set.tableOf(concern)
+	err := t.releases.with(ctx, func(set *pgtable.Set) error {
+		tbl, err := set.TableOf(concern)
 		if err != nil {
 			return err
 		}
-		return t.inSnapshot(ctx, t.pool, set, false, func(tx pgx.Tx) error {
+		return t.InSnapshot(ctx, t.pool, set, false, func(tx pgx.Tx) error {
 			s := &Snapshot{tx: tx, table: tbl}
 			work := &pgx.Batch{}
 			work.Queue("SET LOCAL idle_in_transaction_session_timeout = 0") // fn may read the log for minutes
 			queueReadPosition(work, &s.Position)
 			if err := tx.SendBatch(ctx, work).Close(); err != nil {
-				return readError(err)
+				return pgtable.ReadError(err)
 			}
 			failure = fn(s)
 			return nil
@@ -53,8 +54,8 @@ func ReadSnapshot(ctx context.Context, t *Target, concern string, fn func(*Snaps
 // Size returns an estimate of the number of instances, and the size of their tables in bytes.
 func (s *Snapshot) Size(ctx context.Context) (instances, bytes int64, err error) {
 	var tables []string
-	for _, w := range wanted(s.table.mapping) {
-		tables = append(tables, w.table)
+	for _, w := range pgtable.Wanted(s.table.Mapping) {
+		tables = append(tables, w.Table)
 	}
 	// pg_partition_tree returns nothing for an ordinary table.
 	const query = `SELECT coalesce(sum(greatest(c.reltuples, 0)) FILTER (WHERE t.n = 1), 0)::bigint,
@@ -62,7 +63,7 @@ func (s *Snapshot) Size(ctx context.Context) (instances, bytes int64, err error)
 FROM unnest($1::text[]) WITH ORDINALITY AS t(name, n) LEFT JOIN LATERAL pg_partition_tree(to_regclass(t.name)) AS p ON p.isleaf
 JOIN pg_class c ON c.oid = coalesce(p.relid, to_regclass(t.name))`
 	if err := s.tx.QueryRow(ctx, query, tables).Scan(&instances, &bytes); err != nil {
-		return 0, 0, loadError(s.table.mapping.Concern, err)
+		return 0, 0, pgtable.LoadError(s.table.Mapping.Concern, err)
 	}
 	return instances, bytes, nil
 }
@@ -70,8 +71,8 @@ JOIN pg_class c ON c.oid = coalesce(p.relid, to_regclass(t.name))`
 // Migrated reports whether a migration has written to the table.
 func (s *Snapshot) Migrated(ctx context.Context) (migrated bool, _ error) {
 	const query = `SELECT EXISTS (SELECT FROM ` + insertionTable + ` WHERE concern = $1 AND migrated)`
-	if err := s.tx.QueryRow(ctx, query, s.table.mapping.Concern).Scan(&migrated); err != nil {
-		return false, loadError(s.table.mapping.Concern, err)
+	if err := s.tx.QueryRow(ctx, query, s.table.Mapping.Concern).Scan(&migrated); err != nil {
+		return false, pgtable.LoadError(s.table.Mapping.Concern, err)
 	}
 	return migrated, nil
 }
@@ -85,12 +86,12 @@ func (s *Snapshot) Keys(ctx context.Context, fn func(keys []string) error) error
 // keysWhere is like Keys, but reads the rows that match each SQL condition in turn.
 func (s *Snapshot) keysWhere(ctx context.Context, conditions []string, fn func(keys []string) error) error {
 	var failure error
-	err := s.table.scanKeys(ctx, s.tx, conditions, func(keys []string) error {
+	err := scanTableKeys(ctx, s.table, s.tx, conditions, func(keys []string) error {
 		failure = fn(keys)
 		return failure
 	})
 	if err != nil && failure == nil {
-		return loadError(s.table.mapping.Concern, err)
+		return pgtable.LoadError(s.table.Mapping.Concern, err)
 	}
 	return err
 }
@@ -101,30 +102,30 @@ func (s *Snapshot) Load(
 ) (instances map[string]*rkcyv1.Instance, unreadable map[string]error, err error) {
 	tbl := s.table
 	instances, unreadable = map[string]*rkcyv1.Instance{}, map[string]error{}
-	keys = slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return !storable(key) })
+	keys = slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return !pgtable.Storable(key) })
 	var rejected map[string]*rkcyv1.Instance
-	found := map[string]*loaded{}
+	found := map[string]*pgtable.Loaded{}
 	work := &pgx.Batch{}
-	work.Queue(selectRejected, tbl.mapping.Concern, keys).Query(func(rows pgx.Rows) (err error) {
-		rejected, err = collectRejected(rows)
+	work.Queue(selectRejected, tbl.Mapping.Concern, keys).Query(func(rows pgx.Rows) (err error) {
+		rejected, err = pgtable.CollectRejected(rows)
 		return err
 	})
-	if args, some := tbl.keyArgs(keys); some {
-		work.Queue(tbl.selectRows, args...).Query(func(rows pgx.Rows) error { return tbl.collect(rows, found) })
-		tbl.queueOthers(work, keys, found)
+	if args, some := tbl.KeyArgs(keys); some {
+		work.Queue(tbl.SelectRows, args...).Query(func(rows pgx.Rows) error { return tbl.Collect(rows, found) })
+		tbl.QueueOthers(work, keys, found)
 	}
 	err = s.tx.SendBatch(ctx, work).Close()
-	switch _, undecodable := errors.AsType[scanError](err); {
+	switch _, undecodable := errors.AsType[pgtable.ScanError](err); {
 	case err == nil:
 		var errs []error
-		instances, errs = tbl.assemble(found, rejected)
+		instances, errs = tbl.Assemble(found, rejected)
 		for _, err := range errs {
 			unreadable[txn.AsError(err).Details[errdetail.Key]] = err
 		}
 	case !undecodable:
-		return nil, nil, loadError(tbl.mapping.Concern, err)
+		return nil, nil, pgtable.LoadError(tbl.Mapping.Concern, err)
 	case len(keys) == 1:
-		unreadable[keys[0]] = tbl.errUnreadable(keys[0], err)
+		unreadable[keys[0]] = tbl.ErrUnreadable(keys[0], err)
 	default:
 		// The driver's error does not say which row it could not decode. It arose in the client, so the transaction is
 		// still usable.
@@ -140,16 +141,16 @@ func (s *Snapshot) Load(
 	return instances, unreadable, nil
 }
 
-const selectRejectedKeys = `SELECT key FROM ` + rejectedTable + ` WHERE concern = $1`
+const selectRejectedKeys = `SELECT key FROM ` + pgtable.RejectedTable + ` WHERE concern = $1`
 
-// scanKeys implements Snapshot.Keys in the given transaction.
-func (t *table) scanKeys(ctx context.Context, tx pgx.Tx, conditions []string, fn func(keys []string) error) error {
+// scanTableKeys implements Snapshot.Keys in the given transaction.
+func scanTableKeys(ctx context.Context, t *pgtable.Table, tx pgx.Tx, conditions []string, fn func(keys []string) error) error {
 	var columns []string
-	for _, c := range t.mapping.KeyColumns() {
-		columns = append(columns, "("+readAs(c, quote(c.Name))+")::text")
+	for _, c := range t.Mapping.KeyColumns() {
+		columns = append(columns, "("+pgtable.ReadAs(c, pgtable.Quote(c.Name))+")::text")
 	}
-	query := fmt.Sprintf("SELECT ARRAY[%s] FROM %s", strings.Join(columns, ", "), nameOf(t.mapping))
-	if t.mapping.InsertOnly { // its rows have no keys
+	query := fmt.Sprintf("SELECT ARRAY[%s] FROM %s", strings.Join(columns, ", "), pgtable.NameOf(t.Mapping))
+	if t.Mapping.InsertOnly { // its rows have no keys
 		conditions = nil
 	}
 	for _, condition := range conditions {
@@ -157,7 +158,7 @@ func (t *table) scanKeys(ctx context.Context, tx pgx.Tx, conditions []string, fn
 			return err
 		}
 	}
-	rows, err := tx.Query(ctx, selectRejectedKeys, t.mapping.Concern)
+	rows, err := tx.Query(ctx, selectRejectedKeys, t.Mapping.Concern)
 	if err != nil {
 		return err
 	}

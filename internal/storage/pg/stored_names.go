@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -20,20 +21,20 @@ func roleName(name string) string { return "role " + name }
 
 // changedNames returns the names of fields and roles that other releases have and the mappings lack, and the names of
 // fields that the mappings give to another number.
-func (r *recordedModels) changedNames(mappings []storage.Mapping) (lacking, moved []string) {
+func changedNames(r *pgtable.RecordedModels, mappings []storage.Mapping) (lacking, moved []string) {
 	for _, m := range mappings {
 		now := m.New().ProtoReflect().Descriptor()
 		// Only the latest meaning of a name counts, because the release that has introduced it has passed this check.
 		seen := map[string]bool{}
-		for _, other := range r.others[m.Concern] {
-			lacking = append(lacking, lackingRoles(other.desc, now)...)
-			for _, name := range maskNames(other.desc) {
+		for _, other := range r.Others[m.Concern] {
+			lacking = append(lacking, lackingRoles(other.Desc, now)...)
+			for _, name := range maskNames(other.Desc) {
 				switch is := maskField(now, name); {
 				case seen[name]:
 				case is == nil:
 					lacking = append(lacking, fieldName(m.Concern, name))
-				case r.own[m.Concern]: // the pending updates may be this program's own
-				case is.Number() != maskField(other.desc, name).Number():
+				case r.Own[m.Concern]: // the pending updates may be this program's own
+				case is.Number() != maskField(other.Desc, name).Number():
 					moved = append(moved, fieldName(m.Concern, name))
 				}
 				seen[name] = true

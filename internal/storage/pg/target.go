@@ -15,6 +15,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pglist"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -27,9 +29,9 @@ import (
 type Target struct {
 	cfg Config
 	pools
-	*binding
+	*pgtable.Binding
 	*loader
-	*lister
+	*pglist.Lister
 	releases *releases
 	// keyScans limits the calls of ScanKeys and ScanInstanceKeys to a quarter of the connections. Each can take minutes,
 	// and every worker makes them after a takeover, when loads need the pool most.
@@ -52,16 +54,16 @@ func Open(cfg Config) (*Target, error) {
 	t := &Target{
 		cfg:      cfg,
 		pools:    conns,
-		binding:  &binding{},
+		Binding:  &pgtable.Binding{},
 		releases: newReleases(conns.pool, cfg.Mappings, cfg.Signatures),
 		keyScans: semaphore.NewWeighted(int64(max(cfg.MaxConns/4, 1))),
 	}
 	t.loader = &loader{
-		conns: conns, binding: t.binding, releases: t.releases, timeout: cfg.LoadTimeout,
+		conns: conns, binding: t.Binding, releases: t.releases, timeout: cfg.LoadTimeout,
 		breaker: breaker{pause: cfg.BreakerPause, now: time.Now},
 	}
-	t.lister = &lister{
-		db: conns.queries, binding: t.binding, own: t.releases.own, timeout: cfg.ListTimeout, minMatchLimit: minMatchLimit,
+	t.Lister = &pglist.Lister{
+		DB: conns.queries, Binding: t.Binding, Own: t.releases.own, Timeout: cfg.ListTimeout, MinMatchLimit: pglist.MinMatchLimit,
 	}
 	return t, nil
 }
@@ -154,12 +156,12 @@ func (c Config) Validate() error {
 				errs = append(errs, fmt.Errorf("mapping of %s: the table %s is reserved for the platform", m.Concern, table))
 			}
 			for _, col := range columns {
-				if transferOf(col) == "" {
+				if pgtable.TransferOf(col) == "" {
 					errs = append(errs, fmt.Errorf("mapping of %s: column %s has the unknown type %q", m.Concern, col.Name, col.Type))
 				}
 			}
 		}
-		check(nameOf(m), m.Columns)
+		check(pgtable.NameOf(m), m.Columns)
 		for _, c := range m.Children {
 			check(pgtype.Quote(c.Table), c.Columns)
 		}

@@ -8,15 +8,13 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 )
 
 // selectTimeline returns "CLUSTER/TIMELINE". A primary and its standbys have the same cluster, and each promotion
 // starts a higher timeline. That has eight hexadecimal digits, so timelines can be compared as strings.
 const selectTimeline = `SELECT system_identifier || '/' || left(pg_walfile_name(pg_current_wal_lsn()), 8) FROM pg_control_system()`
-
-// errAbandoned is the error for a server that was replaced in a failover, but acts as a primary again.
-var errAbandoned = errors.New("the server is a former primary: a failover has abandoned its timeline")
 
 // timelines keeps a Target away from former primaries. See docs/design/health.md#a-former-primary.
 type timelines struct {
@@ -52,7 +50,7 @@ func (t *timelines) RequireTimeline(timeline string) {
 	}
 }
 
-// checkTimeline returns errAbandoned if conn leads to a former primary.
+// checkTimeline returns ErrAbandoned if conn leads to a former primary.
 func (t *timelines) checkTimeline(ctx context.Context, conn *pgconn.PgConn) error {
 	timeline, err := pgclient.QueryText(ctx, conn, selectTimeline)
 	if _, refused := errors.AsType[*pgconn.PgError](err); refused && !conn.IsClosed() { // a hosted service may withhold the functions
@@ -66,7 +64,7 @@ func (t *timelines) checkTimeline(ctx context.Context, conn *pgconn.PgConn) erro
 	defer t.mu.Unlock()
 	cluster, _, _ := strings.Cut(timeline, "/")
 	if timeline < t.highest[cluster] {
-		return errAbandoned
+		return pgtable.ErrAbandoned
 	}
 	t.cluster = cluster
 	return nil

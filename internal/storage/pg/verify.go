@@ -12,6 +12,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgwrite"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -43,22 +45,22 @@ const copyTable = "rkcy_copy"
 // table, and compares it with the original. It does not modify the table, but needs the privilege
 // to create temporary tables.
 func (t *Target) Verify(ctx context.Context, concern string, fit func(time.Time, proto.Message) error) (out Verification, err error) {
-	if t.releases.own.tables[concern] == nil {
+	if t.releases.own.Tables[concern] == nil {
 		return out, txn.Errorf(errcode.Unimplemented, "no mapping for the Concern %q", concern)
 	}
-	m := t.releases.own.tables[concern].mapping
+	m := t.releases.own.Tables[concern].Mapping
 	tx, err := t.pool.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.RepeatableRead})
 	if err != nil {
 		return out, pgclient.Unavailable(fmt.Errorf("postgres: verify: %w", pgclient.Describe(err)))
 	}
 	defer func() { _ = tx.Rollback(context.WithoutCancel(ctx)) }()
 	work := &pgx.Batch{}
-	t.releases.own.tables[concern].queueVisible(work)
+	t.releases.own.Tables[concern].QueueVisible(work)
 	if err := tx.SendBatch(ctx, work).Close(); err != nil {
 		return out, pgclient.StatementError(fmt.Errorf("postgres: verify: %w", pgclient.Describe(err)))
 	}
 	if err := verify(ctx, tx, m, fit, &out); err != nil {
-		return out, pgclient.StatementError(fmt.Errorf("postgres: verify table %s: %w", nameOf(m), pgclient.Describe(err)))
+		return out, pgclient.StatementError(fmt.Errorf("postgres: verify table %s: %w", pgtable.NameOf(m), pgclient.Describe(err)))
 	}
 	return out, nil
 }
@@ -67,18 +69,19 @@ func verify(ctx context.Context, tx pgx.Tx, m storage.Mapping, fit func(time.Tim
 	columns, read, key := make([]string, len(m.Columns)), make([]string, len(m.Columns)), []string{}
 	different := make([]string, len(m.Columns))
 	for i, c := range m.Columns {
-		columns[i] = quote(c.Name)
-		read[i] = readAs(c, columns[i])
+		columns[i] = pgtable.Quote(c.Name)
+		read[i] = pgtable.ReadAs(c, columns[i])
 		different[i] = fmt.Sprintf("o.%[1]s::text IS DISTINCT FROM c.%[1]s::text", columns[i])
 		if c.Key {
 			key = append(key, columns[i])
 		}
 	}
 	for _, statement := range []string{
-		standardSettings,
-		fmt.Sprintf("CREATE TEMPORARY TABLE %s AS SELECT %s FROM %s WITH NO DATA", copyTable, strings.Join(columns, ", "), nameOf(m)),
+		pgtable.StandardSettings,
+		fmt.Sprintf("CREATE TEMPORARY TABLE %s AS SELECT %s FROM %s WITH NO DATA", copyTable, strings.Join(columns, ", "),
+			pgtable.NameOf(m)),
 		fmt.Sprintf("ALTER TABLE %s ADD PRIMARY KEY (%s)", copyTable, strings.Join(key, ", ")),
-		fmt.Sprintf("DECLARE rkcy_rows NO SCROLL CURSOR FOR SELECT %s FROM %s", strings.Join(read, ", "), nameOf(m)),
+		fmt.Sprintf("DECLARE rkcy_rows NO SCROLL CURSOR FOR SELECT %s FROM %s", strings.Join(read, ", "), pgtable.NameOf(m)),
 	} {
 		if _, err := tx.Exec(ctx, statement); err != nil {
 			return err
@@ -86,7 +89,7 @@ func verify(ctx context.Context, tx pgx.Tx, m storage.Mapping, fit func(time.Tim
 	}
 	twin := m
 	twin.Schema, twin.Table = "pg_temp", copyTable
-	table := newTable(twin)
+	table := pgtable.New(twin)
 	for {
 		// Not cached, because the columns differ between tables.
 		rows, err := tx.Query(ctx, fmt.Sprintf("FETCH %d FROM rkcy_rows", valuesAtOnce), pgx.QueryExecModeDescribeExec)
@@ -101,29 +104,30 @@ func verify(ctx context.Context, tx pgx.Tx, m storage.Mapping, fit func(time.Tim
 			break
 		}
 		out.Rows += len(all)
-		var again []row
+		var again []pgwrite.Row
 		for _, values := range all {
 			encoded, err := through(m, fit, values)
 			if err == nil {
-				err = checkTypes(m.Columns, encoded)
+				err = pgtable.CheckTypes(m.Columns, encoded)
 			}
 			if err != nil {
 				out.fault(m.KeyOf(values), err)
 				continue
 			}
-			again = append(again, row{
-				change: batchChange{partition: storageapi.Partition{Concern: m.Concern}, change: &rkcyv1.Change{Key: m.KeyOf(values)}},
-				values: encoded,
+			again = append(again, pgwrite.Row{
+				Change: pgwrite.BatchChange{Partition: storageapi.Partition{Concern: m.Concern},
+					Change: &rkcyv1.Change{Key: m.KeyOf(values)}},
+				Values: encoded,
 			})
 		}
 		work := &pgx.Batch{}
-		table.queueUpsert(work, again)
+		pgwrite.QueueUpsert(table, work, again)
 		if err := tx.SendBatch(ctx, work).Close(); err != nil {
 			return err
 		}
 	}
 	rows, err := tx.Query(ctx, fmt.Sprintf("SELECT %s FROM %s AS o JOIN %s AS c USING (%s) WHERE %s",
-		strings.Join(qualified(m, "o."), ", "), nameOf(m), copyTable, strings.Join(key, ", "), strings.Join(different, " OR ")))
+		strings.Join(qualified(m, "o."), ", "), pgtable.NameOf(m), copyTable, strings.Join(key, ", "), strings.Join(different, " OR ")))
 	if err != nil {
 		return err
 	}
@@ -141,7 +145,7 @@ func verify(ctx context.Context, tx pgx.Tx, m storage.Mapping, fit func(time.Tim
 func qualified(m storage.Mapping, table string) []string {
 	out := make([]string, len(m.Columns))
 	for i, c := range m.Columns {
-		out[i] = readAs(c, table+quote(c.Name))
+		out[i] = pgtable.ReadAs(c, table+pgtable.Quote(c.Name))
 	}
 	return out
 }

@@ -20,7 +20,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
-	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pglist"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -67,14 +68,14 @@ type Target interface {
 	// Require makes later reads fail while the database is behind the given cut number.
 	Require(cutNumber uint64)
 	// List returns a page of instances from the database's current state.
-	List(ctx context.Context, in pg.ListRequest) (*pg.Page, error)
+	List(ctx context.Context, in pglist.Request) (*pglist.Page, error)
 	// Extent and Matches find the instances for a job.
 	Extent(ctx context.Context, concern string, filter pgtype.Condition) (pgtype.Extent, error)
 	Matches(ctx context.Context, concern string, filter pgtype.Condition, after, last string) (keys []string, more bool, err error)
 	// Selection parses the filter and the sort order of a live list.
-	Selection(in pg.ListRequest) (pgtype.Selection, error)
+	Selection(in pglist.Request) (pgtype.Selection, error)
 	// Scan reads a live list from one state of the database, and returns the position of that state.
-	Scan(ctx context.Context, in pg.ListRequest, s pgtype.Selection,
+	Scan(ctx context.Context, in pglist.Request, s pgtype.Selection,
 		each func(string, *rkcyv1.Instance, bool) bool) (storageapi.Position, error)
 	// Read calls fn in a read-only transaction. If complete is true, it fails if the database has
 	// rejected rows.
@@ -136,7 +137,7 @@ func (f *Database) Read(ctx context.Context, level storage.Consistency, fn func(
 	}
 	defer done()
 	err = f.Target.Read(ctx, level == storage.Snapshot, fn)
-	if errors.Is(err, pg.ErrRejectedRows) {
+	if errors.Is(err, pgtable.ErrRejectedRows) {
 		// The client is not at fault, and the message is for operators. With this code, an edge withholds it from end users.
 		return txn.Errorf(errcode.Unavailable, "%s", txn.AsError(err).Message)
 	}

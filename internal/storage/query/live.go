@@ -6,7 +6,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
-	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pglist"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -22,7 +22,7 @@ func (l Live) Selection(concern, filter, orderBy string, rules *access.Rules, ca
 	if l.Target == nil {
 		return pgtype.Selection{}, ErrNoDatabase()
 	}
-	return l.Target.Selection(pg.ListRequest{Concern: concern, Filter: filter, OrderBy: orderBy, Caller: caller, Rules: rules})
+	return l.Target.Selection(pglist.Request{Concern: concern, Filter: filter, OrderBy: orderBy, Caller: caller, Rules: rules})
 }
 
 // Scan calls pg.Target.Scan.
@@ -30,7 +30,7 @@ func (l Live) Scan(
 	ctx context.Context, s pgtype.Selection, pageSize int, rules *access.Rules, caller txn.Caller,
 	each func(string, *rkcyv1.Instance, bool) bool,
 ) (storageapi.Position, error) {
-	in := pg.ListRequest{
+	in := pglist.Request{
 		Concern: s.Concern, Filter: s.Where, OrderBy: s.OrderBy, PageSize: pageSize, Caller: caller, Rules: rules,
 	}
 	return l.Target.Scan(ctx, in, s, each)

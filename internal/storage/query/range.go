@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
-	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pglist"
 )
 
 // Extent returns the size of a job's run; see pg.Target.Extent. Like Matches and Range, it fails while the database has
@@ -22,8 +22,8 @@ func (f *Database) Matches(
 
 // Range calls each for one page of the instances whose keys are above after and at most last, in key order.
 func (f *Database) Range(ctx context.Context, concern, after, last string, each func(key string, value []byte)) error {
-	page, err := f.Target.List(ctx, pg.ListRequest{
-		Concern: concern, PageSize: pg.MaxPageSize, After: after, Last: last, Complete: true, Slow: true,
+	page, err := f.Target.List(ctx, pglist.Request{
+		Concern: concern, PageSize: pglist.MaxPageSize, After: after, Last: last, Complete: true, Slow: true,
 	})
 	if err != nil {
 		return err

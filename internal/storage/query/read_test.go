@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
-	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -17,7 +17,7 @@ import (
 type incompleteTarget struct{ Target }
 
 func (incompleteTarget) Read(context.Context, bool, func(postgres.Tx) error) error {
-	return txn.Errorf(errcode.FailedPrecondition, "%w of 1 instances", pg.ErrRejectedRows)
+	return txn.Errorf(errcode.FailedPrecondition, "%w of 1 instances", pgtable.ErrRejectedRows)
 }
 
 func TestRejectedRowsAreWithheldFromEndUsers(t *testing.T) {

@@ -16,6 +16,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pglist"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
@@ -88,7 +89,7 @@ func TestInsertOnlyTable(t *testing.T) {
 	if want := "(1,old)(2,x)(2,x)(9,)"; rows != want {
 		t.Errorf("the table has %s, want %s", rows, want)
 	}
-	if _, err := target.List(ctx, pg.ListRequest{Concern: "history"}); txn.CodeOf(err) != errcode.FailedPrecondition {
+	if _, err := target.List(ctx, pglist.Request{Concern: "history"}); txn.CodeOf(err) != errcode.FailedPrecondition {
 		t.Errorf("list: %v", err)
 	}
 	must(pg.ReadSnapshot(ctx, target, "history", func(s *pg.Snapshot) error {

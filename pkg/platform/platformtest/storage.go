@@ -11,7 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/memstore"
-	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pglist"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -37,7 +37,7 @@ func errLists() error {
 }
 
 // List implements node.Target.
-func (memory) List(context.Context, pg.ListRequest) (*pg.Page, error) { return nil, errLists() }
+func (memory) List(context.Context, pglist.Request) (*pglist.Page, error) { return nil, errLists() }
 
 // Extent implements node.Target.
 func (memory) Extent(context.Context, string, pgtype.Condition) (pgtype.Extent, error) {
@@ -50,13 +50,13 @@ func (memory) Matches(context.Context, string, pgtype.Condition, string, string)
 }
 
 // Selection implements node.Target.
-func (memory) Selection(pg.ListRequest) (pgtype.Selection, error) {
+func (memory) Selection(pglist.Request) (pgtype.Selection, error) {
 	return pgtype.Selection{}, errLists()
 }
 
 // Scan implements node.Target.
 func (memory) Scan(
-	context.Context, pg.ListRequest, pgtype.Selection, func(string, *rkcyv1.Instance, bool) bool,
+	context.Context, pglist.Request, pgtype.Selection, func(string, *rkcyv1.Instance, bool) bool,
 ) (storageapi.Position, error) {
 	return storageapi.Position{}, errLists()
 }
@@ -99,7 +99,7 @@ func (o outage) Position(ctx context.Context) (storageapi.Position, error) {
 }
 
 // List implements node.Target.
-func (o outage) List(ctx context.Context, in pg.ListRequest) (*pg.Page, error) {
+func (o outage) List(ctx context.Context, in pglist.Request) (*pglist.Page, error) {
 	if err := o.check(); err != nil {
 		return nil, err
 	}
@@ -108,7 +108,7 @@ func (o outage) List(ctx context.Context, in pg.ListRequest) (*pg.Page, error) {
 
 // Scan implements node.Target.
 func (o outage) Scan(
-	ctx context.Context, in pg.ListRequest, s pgtype.Selection, each func(string, *rkcyv1.Instance, bool) bool,
+	ctx context.Context, in pglist.Request, s pgtype.Selection, each func(string, *rkcyv1.Instance, bool) bool,
 ) (storageapi.Position, error) {
 	if err := o.check(); err != nil {
 		return storageapi.Position{}, err

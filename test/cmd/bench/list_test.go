@@ -12,6 +12,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pglist"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
@@ -46,7 +47,7 @@ func BenchmarkList(b *testing.B) {
 	}
 	b.Run("list", func(b *testing.B) {
 		for b.Loop() {
-			page, err := target.List(b.Context(), pg.ListRequest{
+			page, err := target.List(b.Context(), pglist.Request{
 				Concern: rpgv1.PlayerConcern, Filter: "limits_id = l7", OrderBy: "username desc",
 			})
 			if err != nil || len(page.Instances) != 50 {

@@ -1,16 +1,16 @@
-package pg
+package pgwrite
 
 import (
 	"bytes"
 	"context"
 	"encoding/hex"
-	"fmt"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -19,17 +19,8 @@ import (
 const (
 	// selectObstacles reports whether row-level security, which rules out COPY, applies to any of the
 	// given tables, and whether a Concern has rejected rows.
-	selectObstacles = `SELECT bool_or(row_security_active(name)), EXISTS (SELECT FROM ` + rejectedTable + ` WHERE concern = $2)
+	selectObstacles = `SELECT bool_or(row_security_active(name)), EXISTS (SELECT FROM ` + pgtable.RejectedTable + ` WHERE concern = $2)
 FROM unnest($1::text[]) AS name`
-
-	// noSeqScan is a select list that disables sequential scans for the rest of the transaction. A plan that still needs one
-	// then looks so expensive that PostgreSQL would compile it, so JIT is disabled too.
-	noSeqScan = `set_config('enable_seqscan', 'off', true), set_config('jit', 'off', true)`
-	// beginProbe disables sequential scans for the rest of the transaction. The planner prefers them
-	// for long lists of keys, and would repeat them for every chunk. It also forces a custom plan,
-	// because a plan that was cached while the table was empty may use the wrong index.
-	beginProbe = `SELECT ` + noSeqScan + `, set_config('plan_cache_mode', 'force_custom_plan', true)`
-	endProbe   = `SET LOCAL plan_cache_mode TO DEFAULT`
 )
 
 // probe finds the new instances that have no row yet. COPY can write those, at about half the cost of an
@@ -45,29 +36,29 @@ type probe struct {
 
 // queueProbe adds the statements that fill in a probe for changes. It returns nil if the changes are
 // too few to be copied, or if the table is imported.
-func (t *table) queueProbe(work *pgx.Batch, changes []batchChange) *probe {
-	if len(changes) < minBulkRows || t.mapping.Existing {
+func queueProbe(t *pgtable.Table, work *pgx.Batch, changes []BatchChange) *probe {
+	if len(changes) < MinBulkRows || t.Mapping.Existing {
 		return nil
 	}
 	var created []string
 	for _, l := range changes {
 		if l.creates() {
-			created = append(created, l.change.GetKey())
+			created = append(created, l.Change.GetKey())
 		}
 	}
 	p := &probe{created: len(created), stored: map[string]bool{}}
-	names := []string{nameOf(t.mapping)}
-	for _, c := range t.children {
-		names = append(names, quote(c.child.Table))
+	names := []string{pgtable.NameOf(t.Mapping)}
+	for _, c := range t.Children {
+		names = append(names, pgtable.Quote(c.Mapping.Table))
 	}
-	work.Queue(selectObstacles, names, t.mapping.Concern).QueryRow(func(row pgx.Row) error { return row.Scan(&p.rowSecurity, &p.rejected) })
-	work.Queue(beginProbe)
-	defer work.Queue(endProbe)
-	if p.created < minBulkRows {
+	work.Queue(selectObstacles, names, t.Mapping.Concern).QueryRow(func(row pgx.Row) error { return row.Scan(&p.rowSecurity, &p.rejected) })
+	work.Queue(pgtable.BeginProbe)
+	defer work.Queue(pgtable.EndProbe)
+	if p.created < MinBulkRows {
 		return p
 	}
-	keys, _ := t.keyArgs(created)
-	work.Queue(t.selectKeys, keys...).Query(func(rows pgx.Rows) error {
+	keys, _ := t.KeyArgs(created)
+	work.Queue(t.SelectKeys, keys...).Query(func(rows pgx.Rows) error {
 		parts := make([]string, len(keys))
 		for rows.Next() {
 			for i, part := range rows.RawValues() { // key columns are selected as text
@@ -81,19 +72,19 @@ func (t *table) queueProbe(work *pgx.Batch, changes []batchChange) *probe {
 }
 
 // creates reports whether a change writes the first row of an instance.
-func (l batchChange) creates() bool {
-	return l.op.writes() && l.change.GetOrigin() == rkcyv1.Origin_ORIGIN_CREATED
+func (l BatchChange) creates() bool {
+	return l.op.writes() && l.Change.GetOrigin() == rkcyv1.Origin_ORIGIN_CREATED
 }
 
 // split divides changes into those that insert a new row and can be written with COPY (added), and all others.
 // added is empty if p is nil, if row-level security rules out COPY, or if there are too few new rows.
-func (p *probe) split(changes []batchChange) (others, added []batchChange) {
-	if p == nil || p.rowSecurity || p.created-len(p.stored) < minBulkRows {
+func (p *probe) split(changes []BatchChange) (others, added []BatchChange) {
+	if p == nil || p.rowSecurity || p.created-len(p.stored) < MinBulkRows {
 		return changes, nil
 	}
-	added = make([]batchChange, 0, p.created-len(p.stored))
+	added = make([]BatchChange, 0, p.created-len(p.stored))
 	for _, l := range changes {
-		if !l.creates() || p.stored[l.change.GetKey()] {
+		if !l.creates() || p.stored[l.Change.GetKey()] {
 			others = append(others, l)
 		} else {
 			added = append(added, l)
@@ -108,11 +99,6 @@ func (p *probe) split(changes []batchChange) (others, added []batchChange) {
 type copyIn struct {
 	sql  string
 	data []byte
-}
-
-// copyStatement returns the statement that copies into a list of columns.
-func copyStatement(table, columns string) string {
-	return fmt.Sprintf("COPY %s (%s) FROM STDIN", table, columns)
 }
 
 // sendCopies runs the statements that have data. The data is encoded in advance, because no server
@@ -131,25 +117,25 @@ func sendCopies(ctx context.Context, conn *pgx.Conn, copies []copyIn) error {
 
 // encodeCopies returns the statements that insert instances: one for the table, and then one for each
 // child table.
-func (t *table) encodeCopies(changes []batchChange) ([]copyIn, error) {
+func encodeCopies(t *pgtable.Table, changes []BatchChange) ([]copyIn, error) {
 	size := 0
 	for _, l := range changes {
-		size += len(l.change.GetAfter().GetValue()) + 100 // a guess, which avoids most reallocations
+		size += len(l.Change.GetAfter().GetValue()) + 100 // a guess, which avoids most reallocations
 	}
-	copies := []copyIn{{sql: t.copyRows, data: make([]byte, 0, size)}}
-	for _, c := range t.children {
-		copies = append(copies, copyIn{sql: c.copyRows})
+	copies := []copyIn{{sql: t.CopyRows, data: make([]byte, 0, size)}}
+	for _, c := range t.Children {
+		copies = append(copies, copyIn{sql: c.CopyRows})
 	}
 	for _, l := range changes {
-		r, err := t.encode(l)
+		r, err := encodeRow(t, l)
 		if err != nil {
 			return nil, err
 		}
-		copies[0].data = t.appendRow(copies[0].data, r)
+		copies[0].data = appendRow(t, copies[0].data, r)
 		for i, rows := range r.children {
 			to := &copies[1+i]
 			for _, values := range rows {
-				to.data = append(appendFields(to.data, t.children[i].child.Columns, values), '\n')
+				to.data = append(appendFields(to.data, t.Children[i].Mapping.Columns, values), '\n')
 			}
 		}
 	}
@@ -157,9 +143,9 @@ func (t *table) encodeCopies(changes []batchChange) ([]copyIn, error) {
 }
 
 // appendRow appends the line for an instance's own row, including the platform's columns.
-func (t *table) appendRow(b []byte, r row) []byte {
-	b = appendFields(b, t.mapping.Columns, r.values)
-	c := r.change.change
+func appendRow(t *pgtable.Table, b []byte, r Row) []byte {
+	b = appendFields(b, t.Mapping.Columns, r.Values)
+	c := r.Change.Change
 	b = strconv.AppendUint(append(b, '\t'), c.GetAfter().GetVersion(), 10)
 	b = time.UnixMilli(c.GetEffectiveTimeMs()).UTC().AppendFormat(append(b, '\t'), time.RFC3339Nano)
 	return append(b, '\n')
@@ -180,7 +166,7 @@ func appendFields(b []byte, columns []storage.Column, values []any) []byte {
 		case string:
 			b = appendEscaped(b, v)
 		case []byte:
-			if transferOf(columns[i]) == asText {
+			if pgtable.TransferOf(columns[i]) == pgtable.AsText {
 				b = appendEscaped(b, v)
 			} else {
 				b = appendBytea(b, v)

@@ -1,4 +1,4 @@
-package pg
+package pgwrite
 
 import (
 	"context"
@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -38,14 +39,14 @@ const (
 )
 
 // operationOf returns the operation for a change of one of the table's instances.
-func (t *table) operationOf(c *rkcyv1.Change) operation {
+func operationOf(t *pgtable.Table, c *rkcyv1.Change) operation {
 	origin := c.GetOrigin()
-	if t.mapping.Index != nil { // a backfill writes rows of which the log knows nothing
+	if t.Mapping.Index != nil { // a backfill writes rows of which the log knows nothing
 		origin = rkcyv1.Origin_ORIGIN_UNSPECIFIED
-	} else if t.mapping.InsertOnly {
+	} else if t.Mapping.InsertOnly {
 		origin = rkcyv1.Origin_ORIGIN_CREATED
 	}
-	if origin == rkcyv1.Origin_ORIGIN_CREATED && !t.mapping.Existing { // see allowReplay
+	if origin == rkcyv1.Origin_ORIGIN_CREATED && !t.Mapping.Existing { // see AllowReplay
 		origin = rkcyv1.Origin_ORIGIN_UNSPECIFIED
 	}
 	switch deleted := c.GetAfter().GetVersion() == 0; {
@@ -65,7 +66,7 @@ func (t *table) operationOf(c *rkcyv1.Change) operation {
 // writes reports whether the operation leaves a row with the values of its change.
 func (op operation) writes() bool { return op < opDelete }
 
-func isReplace(l batchChange) bool { return l.op == opReplace }
+func isReplace(l BatchChange) bool { return l.op == opReplace }
 
 // combined returns a change that has the effect of two consecutive changes of one key.
 func combined(earlier, later *rkcyv1.Change) *rkcyv1.Change {
@@ -77,12 +78,14 @@ func combined(earlier, later *rkcyv1.Change) *rkcyv1.Change {
 	return later
 }
 
-// allowReplay lets the changes that create an instance overwrite a row that the platform has written for the same
+// AllowReplay lets the changes that create an instance overwrite a row that the platform has written for the same
 // key. A database that has lost its position has such rows, and gets the whole log again. They are recognized by their
 // entries in the instance table. In a table that needs no entries, the write guard admits no other rows.
-func allowReplay(ctx context.Context, db querier, changes []batchChange) error {
-	for _, run := range byConcern(changes) {
-		name, keys := run[0].partition.Concern, slices.DeleteFunc(keysOf(run, opInsert), func(key string) bool { return !storable(key) })
+func AllowReplay(ctx context.Context, db pgtable.Querier, changes []BatchChange) error {
+	for _, run := range ByConcern(changes) {
+		name, keys := run[0].Partition.Concern, slices.DeleteFunc(keysOf(run, opInsert), func(key string) bool {
+			return !pgtable.Storable(key)
+		})
 		if len(keys) == 0 {
 			continue
 		}
@@ -99,7 +102,7 @@ func allowReplay(ctx context.Context, db querier, changes []batchChange) error {
 			return err
 		}
 		for i, l := range run {
-			if l.op == opInsert && written[l.change.GetKey()] {
+			if l.op == opInsert && written[l.Change.GetKey()] {
 				run[i].op = opUpsert
 			}
 		}
@@ -108,32 +111,32 @@ func allowReplay(ctx context.Context, db querier, changes []batchChange) error {
 }
 
 // keysOf returns the keys of the changes that have one of the given operations.
-func keysOf(changes []batchChange, ops ...operation) (keys []string) {
+func keysOf(changes []BatchChange, ops ...operation) (keys []string) {
 	for _, l := range changes {
 		if slices.Contains(ops, l.op) {
-			keys = append(keys, l.change.GetKey())
+			keys = append(keys, l.Change.GetKey())
 		}
 	}
 	return keys
 }
 
 // queueClear adds the statements that delete, ahead of all writes, the rows of deleted and replaced instances to which
-// no row of another instance refers. That frees their keys and unique values. runs is a result of byConcern.
-func queueClear(work *pgx.Batch, tables map[string]*table, runs [][]batchChange) {
+// no row of another instance refers. That frees their keys and unique values. runs is a result of ByConcern.
+func queueClear(work *pgx.Batch, tables map[string]*pgtable.Table, runs [][]BatchChange) {
 	for _, run := range slices.Backward(runs) {
-		t := tables[run[0].partition.Concern]
-		keys, some := t.keyArgs(keysOf(run, opDelete, opReplace, opOverwrite, opClear))
+		t := tables[run[0].Partition.Concern]
+		keys, some := t.KeyArgs(keysOf(run, opDelete, opReplace, opOverwrite, opClear))
 		if !some {
 			continue
 		}
-		t.queueVisible(work) // DELETE would skip a hidden row
-		for _, c := range t.children {
-			work.Queue(c.deleteRows, keys...)
+		t.QueueVisible(work) // DELETE would skip a hidden row
+		for _, c := range t.Children {
+			work.Queue(c.DeleteRows, keys...)
 		}
-		statement := fmt.Sprintf("DELETE FROM %s AS p WHERE %s", nameOf(t.mapping), t.where(1))
-		for _, k := range t.referrers() {
-			if k.managed {
-				statement += " AND NOT EXISTS (" + k.referring() + ")"
+		statement := fmt.Sprintf("DELETE FROM %s AS p WHERE %s", pgtable.NameOf(t.Mapping), t.Where(1))
+		for _, k := range t.Referrers() {
+			if k.Managed {
+				statement += " AND NOT EXISTS (" + k.Referring() + ")"
 			}
 		}
 		work.Queue(statement, keys...)
@@ -146,71 +149,72 @@ const inheritanceProblem = "the instance was deleted and created again, " +
 
 // queueReplace adds the statements that replace rows which other instances may refer to, so that queueClear may have
 // left them. It deletes and inserts in one statement, which satisfies a foreign key with NO ACTION. args holds the
-// parameters of t.insertRows.
-func (t *table) queueReplace(work *pgx.Batch, rows []row, args []any) {
-	keys, some := t.keyArgs(rowKeys(rows))
-	managed := slices.ContainsFunc(t.referrers(), func(k foreignKey) bool { return k.managed })
+// parameters of t.InsertRows.
+func queueReplace(t *pgtable.Table, work *pgx.Batch, rows []Row, args []any) {
+	keys, some := t.KeyArgs(rowKeys(rows))
+	managed := slices.ContainsFunc(t.Referrers(), func(k pgtable.ForeignKey) bool { return k.Managed })
 	// An ON DELETE action would run at the end of the statement, and so also affect the new rows. With such a foreign
 	// key, the insertion fails if an old row is left, and the bisector then uses opOverwrite.
-	if !some || rows[0].change.op == opReplace && !managed || slices.ContainsFunc(t.referrers(), foreignKey.pins) {
-		work.Queue(t.insertRows, args...)
+	if !some || rows[0].Change.op == opReplace && !managed || slices.ContainsFunc(t.Referrers(), pgtable.ForeignKey.Pins) {
+		work.Queue(t.InsertRows, args...)
 		return
 	}
-	for _, k := range t.referrers() {
-		if !k.managed && k.action == noAction && rows[0].change.op != opReinsert {
-			t.queueNoInheritance(work, k, keys)
+	for _, k := range t.Referrers() {
+		if !k.Managed && k.Action == pgtable.NoAction && rows[0].Change.op != opReinsert {
+			queueNoInheritance(t, work, k, keys)
 		}
 	}
 	// The condition makes the deletion run first.
 	work.Queue(fmt.Sprintf("WITH rkcy_old AS (DELETE FROM %s WHERE %s RETURNING 1) %s WHERE (SELECT count(*) FROM rkcy_old) >= 0",
-		nameOf(t.mapping), t.where(len(args)+1), t.insertRows), append(args, keys...)...)
+		pgtable.NameOf(t.Mapping), t.Where(len(args)+1), t.InsertRows), append(args, keys...)...)
 }
 
 // queueOverwrite adds the statements that insert rows, or give all columns of an old row the values that a new one
-// would have. args holds the parameters of t.insertRows.
-func (t *table) queueOverwrite(work *pgx.Batch, rows []row, args []any) {
-	keys, some := t.keyArgs(rowKeys(rows))
-	key := columnNames(t.mapping.KeyColumns())
+// would have. args holds the parameters of t.InsertRows.
+func queueOverwrite(t *pgtable.Table, work *pgx.Batch, rows []Row, args []any) {
+	keys, some := t.KeyArgs(rowKeys(rows))
+	key := pgtable.ColumnNames(t.Mapping.KeyColumns())
 	var set []string
-	for i, k := range t.referrers() {
-		if some && (!k.managed || k.hidden) {
-			t.queueNoInheritance(work, k, keys)
+	for i, k := range t.Referrers() {
+		if some && (!k.Managed || k.Hidden) {
+			queueNoInheritance(t, work, k, keys)
 		}
 		if i > 0 { // all have the same referenced table
 			continue
 		}
-		for _, name := range k.stored {
+		for _, name := range k.Stored {
 			switch {
 			case slices.Contains(key, name):
 			// An UPDATE can set a GENERATED ALWAYS identity column only to DEFAULT.
-			case slices.Contains(k.numbered, name):
-				set = append(set, quote(name)+" = DEFAULT")
+			case slices.Contains(k.Numbered, name):
+				set = append(set, pgtable.Quote(name)+" = DEFAULT")
 			default:
-				set = append(set, quote(name)+" = EXCLUDED."+quote(name))
+				set = append(set, pgtable.Quote(name)+" = EXCLUDED."+pgtable.Quote(name))
 			}
 		}
 	}
 	if len(set) == 0 {
-		work.Queue(t.upsertRows, args...)
+		work.Queue(t.UpsertRows, args...)
 		return
 	}
-	work.Queue(fmt.Sprintf("%s ON CONFLICT (%s) DO UPDATE SET %s", t.insertRows, columnList("", key), strings.Join(set, ", ")), args...)
+	work.Queue(fmt.Sprintf("%s ON CONFLICT (%s) DO UPDATE SET %s", t.InsertRows, pgtable.ColumnList("", key),
+		strings.Join(set, ", ")), args...)
 }
 
-// queueNoInheritance adds a statement that fails if k may refer to one of the given rows. keys is a result of keyArgs.
-func (t *table) queueNoInheritance(work *pgx.Batch, k foreignKey, keys []any) {
+// queueNoInheritance adds a statement that fails if k may refer to one of the given rows. keys is a result of KeyArgs.
+func queueNoInheritance(t *pgtable.Table, work *pgx.Batch, k pgtable.ForeignKey, keys []any) {
 	condition := "true"
 	// If the role cannot see all referring rows, any of them may refer to these.
-	if k.readable {
-		condition = "EXISTS (" + k.referring() + ")"
+	if k.Readable {
+		condition = "EXISTS (" + k.Referring() + ")"
 	}
-	t.queueUnreferenced(work, k, condition, keys, inheritanceProblem)
+	t.QueueUnreferenced(work, k, condition, keys, inheritanceProblem)
 }
 
-func rowKeys(rows []row) []string {
+func rowKeys(rows []Row) []string {
 	keys := make([]string, len(rows))
 	for i, r := range rows {
-		keys[i] = r.change.change.GetKey()
+		keys[i] = r.Change.Change.GetKey()
 	}
 	return keys
 }

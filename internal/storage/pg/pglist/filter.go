@@ -1,4 +1,4 @@
-package pg
+package pglist
 
 import (
 	"encoding/json"
@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -19,19 +20,19 @@ import (
 // citext is the type of case-insensitive text.
 const citext = "public.citext"
 
-// kept returns the column that stores a path. It fails if a custom mapping stores the field
+// columnOf returns the column that stores a path. It fails if a custom mapping stores the field
 // elsewhere.
-func (t *table) kept(p pgtype.Path) (storage.Column, error) {
-	at := slices.IndexFunc(t.mapping.Columns, func(c storage.Column) bool { return c.Name == p.In })
+func columnOf(t *pgtable.Table, p pgtype.Path) (storage.Column, error) {
+	at := slices.IndexFunc(t.Mapping.Columns, func(c storage.Column) bool { return c.Name == p.In })
 	if at < 0 {
-		return storage.Column{}, fmt.Errorf("%s is not stored in a column of table %s", p.Name, t.mapping.Table)
+		return storage.Column{}, fmt.Errorf("%s is not stored in a column of table %s", p.Name, t.Mapping.Table)
 	}
-	return t.mapping.Columns[at], nil
+	return t.Mapping.Columns[at], nil
 }
 
 // filter compiles a filter into an SQL condition.
 type filter struct {
-	table *table
+	table *pgtable.Table
 	args  []any
 	// equal holds the fields that the filter fixes to a single value, and others the remaining
 	// compared fields. Both are candidates for an index.
@@ -53,7 +54,7 @@ func errFilter(format string, args ...any) *txn.Error {
 
 // parse returns the SQL condition for a filter, or "" if the filter is empty.
 func (f *filter) parse(text string) (string, error) {
-	c, err := pgtype.ParseFilter(f.table.mapping.New().ProtoReflect().Descriptor(), text)
+	c, err := pgtype.ParseFilter(f.table.Mapping.New().ProtoReflect().Descriptor(), text)
 	if err != nil {
 		return "", errFilter("%w", err)
 	}
@@ -67,7 +68,7 @@ func (f *filter) parse(text string) (string, error) {
 func (f *filter) where(c pgtype.Condition) (string, error) {
 	sql := f.compile(c)
 	for _, at := range f.named {
-		if _, err := f.table.kept(at.Path); err != nil {
+		if _, err := columnOf(f.table, at.Path); err != nil {
 			return "", errFilter("%w", err)
 		}
 	}
@@ -165,7 +166,7 @@ func (f *filter) compare(at field, operator, text string) string {
 // equals returns the condition that a field is set to a value. That needs no COALESCE, so a plain column index applies.
 func (f *filter) equals(at field, text, typ string) string {
 	sql := f.comparison(at.indexed(true), "=", text, typ)
-	listed := slices.ContainsFunc(f.table.mapping.Indexes, func(index string) bool { return strings.Contains(index, at.SQL) })
+	listed := slices.ContainsFunc(f.table.Mapping.Indexes, func(index string) bool { return strings.Contains(index, at.SQL) })
 	if listed && at.indexed(true) != at.SQL { // the index of a list option has COALESCE around each optional field
 		sql = and(sql, f.comparison(at.SQL, "=", text, typ))
 	}
@@ -190,7 +191,7 @@ func (f *filter) comparison(sql, operator, text, typ string) string {
 // begins compiles a prefix match.
 func (f *filter) begins(at field, prefix string, not bool) string {
 	sql, like := at.SQL, "LIKE"
-	if castType(at.Type) == "bpchar" {
+	if pgtable.CastType(at.Type) == "bpchar" {
 		sql += "::text" // removes the padding
 	}
 	if at.Type != citext { // with this collation, LIKE would ignore the case of ASCII letters only
@@ -250,5 +251,5 @@ func parameter(args *[]any, text, typ string) string {
 	if typ == pgtype.Text {
 		return fmt.Sprintf("$%d::text", len(*args))
 	}
-	return fmt.Sprintf("$%d::text::%s", len(*args), castType(typ))
+	return fmt.Sprintf("$%d::text::%s", len(*args), pgtable.CastType(typ))
 }

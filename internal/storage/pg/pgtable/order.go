@@ -1,4 +1,4 @@
-package pg
+package pgtable
 
 import (
 	"context"
@@ -10,7 +10,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
 
-// selectForeignKeys lists the foreign keys that refer to the given tables, as the fields of foreignKey. It omits the
+// selectForeignKeys lists the foreign keys that refer to the given tables, as the fields of ForeignKey. It omits the
 // copies that partitions have.
 const selectForeignKeys = `WITH t AS (SELECT concern, to_regclass(name) AS oid, child
     FROM unnest($1::text[], $2::text[], $3::boolean[]) AS u(concern, name, child))
@@ -29,32 +29,32 @@ WHERE k.contype = 'f' AND NOT EXISTS (SELECT FROM pg_constraint AS o
     WHERE o.oid = k.conparentid AND o.confrelid = k.confrelid AND c.oid IS NULL)
 ORDER BY 2, 3, 1`
 
-// writeOrder returns the Concerns in the order in which their rows are written: a referenced table
+// WriteOrder returns the Concerns in the order in which their rows are written: a referenced table
 // precedes the tables that refer to it. Rows are deleted in the reverse order. A cycle is broken at
 // an arbitrary point, so one of its foreign keys must be deferrable.
 //
 // The order is cached, as are the foreign keys that table.referrers returns. If reload is true, both are
 // read from the catalog again.
-func (s *tableSet) writeOrder(ctx context.Context, db querier, reload bool) ([]string, error) {
+func (s *Set) WriteOrder(ctx context.Context, db Querier, reload bool) ([]string, error) {
 	if order := s.order.Load(); order != nil && !reload {
 		return *order, nil
 	}
-	keys, err := foreignKeysTo(ctx, db, s.mappings)
+	keys, err := foreignKeysTo(ctx, db, s.Mappings)
 	if err != nil {
 		return nil, err
 	}
-	if err := findMerged(ctx, db, s.tables); err != nil {
+	if err := findMerged(ctx, db, s.Tables); err != nil {
 		return nil, err
 	}
-	parents, referrers := map[string][]string{}, map[string][]foreignKey{}
+	parents, referrers := map[string][]string{}, map[string][]ForeignKey{}
 	for _, k := range keys {
-		parents[k.child] = append(parents[k.child], k.parent)
+		parents[k.Child] = append(parents[k.Child], k.parent)
 		// The child rows of an instance are deleted with it, so they never keep its row from being deleted.
-		if !k.toChildTable && (k.child != k.parent || !k.fromChildTable) {
+		if !k.toChildTable && (k.Child != k.parent || !k.fromChildTable) {
 			referrers[k.parent] = append(referrers[k.parent], k)
 		}
 	}
-	for name, table := range s.tables {
+	for name, table := range s.Tables {
 		table.foreignKeys.Store(new(referrers[name]))
 	}
 	var order []string
@@ -69,31 +69,31 @@ func (s *tableSet) writeOrder(ctx context.Context, db querier, reload bool) ([]s
 			}
 		}
 	}
-	visit(slices.Sorted(maps.Keys(s.tables)))
+	visit(slices.Sorted(maps.Keys(s.Tables)))
 	s.order.Store(&order)
 	return order, nil
 }
 
 // foreignKeysTo returns the foreign keys that refer to mapped tables.
-func foreignKeysTo(ctx context.Context, db querier, mappings []storage.Mapping) ([]foreignKey, error) {
+func foreignKeysTo(ctx context.Context, db Querier, mappings []storage.Mapping) ([]ForeignKey, error) {
 	var concerns, names []string
 	var isChild []bool
 	for _, m := range mappings {
-		concerns, names, isChild = append(concerns, m.Concern), append(names, nameOf(m)), append(isChild, false)
+		concerns, names, isChild = append(concerns, m.Concern), append(names, NameOf(m)), append(isChild, false)
 		for _, c := range m.Children {
-			concerns, names, isChild = append(concerns, m.Concern), append(names, quote(c.Table)), append(isChild, true)
+			concerns, names, isChild = append(concerns, m.Concern), append(names, Quote(c.Table)), append(isChild, true)
 		}
 	}
 	rows, err := db.Query(ctx, selectForeignKeys, concerns, names, isChild)
 	if err != nil {
 		return nil, err
 	}
-	return pgx.CollectRows(rows, func(row pgx.CollectableRow) (k foreignKey, err error) {
-		err = row.Scan(&k.name, &k.child, &k.parent, &k.fromChildTable, &k.toChildTable, &k.table, &k.columns,
-			&k.refers, &k.action, &k.readable, &k.stored, &k.numbered)
-		if k.child != "" {
-			k.managed, k.hidden = k.managedBy(mappings[slices.IndexFunc(mappings,
-				func(m storage.Mapping) bool { return m.Concern == k.child })])
+	return pgx.CollectRows(rows, func(row pgx.CollectableRow) (k ForeignKey, err error) {
+		err = row.Scan(&k.name, &k.Child, &k.parent, &k.fromChildTable, &k.toChildTable, &k.table, &k.columns,
+			&k.refers, &k.Action, &k.Readable, &k.Stored, &k.Numbered)
+		if k.Child != "" {
+			k.Managed, k.Hidden = k.managedBy(mappings[slices.IndexFunc(mappings,
+				func(m storage.Mapping) bool { return m.Concern == k.Child })])
 		}
 		return k, err
 	})

@@ -1,4 +1,4 @@
-package pg
+package pglist
 
 import (
 	"context"
@@ -11,14 +11,15 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 const (
-	// largeTable is the row count at or above which a full scan is flagged.
-	largeTable = 100_000
+	// LargeTable is the row count at or above which a full scan is flagged.
+	LargeTable = 100_000
 	// planLife is the time for which query plans and table sizes are cached.
 	planLife = time.Minute
 	// plansMax limits the number of cached plans.
@@ -27,8 +28,8 @@ const (
 	readSize = `SELECT reltuples::float8, relpages::float8 FROM pg_class WHERE oid = to_regclass($1)`
 )
 
-// scans detects list queries that read most of a large table. The zero value is ready to use.
-type scans struct {
+// Scans detects list queries that read most of a large table. The zero value is ready to use.
+type Scans struct {
 	mu    sync.Mutex
 	sizes map[string]tableSize
 	// plans is keyed by the hash of the SQL, whose length a client controls.
@@ -46,9 +47,9 @@ type cachedPlan struct {
 }
 
 // missing returns the statement that creates the index that a list needs, or "" if it needs none.
-func (s *scans) missing(ctx context.Context, db querier, q *listQuery) (string, error) {
-	name, now := nameOf(q.mapping), time.Now()
-	key := sha256.Sum256([]byte(q.sql))
+func (s *Scans) missing(ctx context.Context, db pgtable.Querier, q *Query) (string, error) {
+	name, now := pgtable.NameOf(q.Mapping), time.Now()
+	key := sha256.Sum256([]byte(q.SQL))
 	s.mu.Lock()
 	size, plan := s.sizes[name], s.plans[key]
 	s.mu.Unlock()
@@ -73,11 +74,11 @@ func (s *scans) missing(ctx context.Context, db querier, q *listQuery) (string, 
 		s.sizes[name] = size
 		s.mu.Unlock()
 	}
-	if size.rows < largeTable {
+	if size.rows < LargeTable {
 		return "", nil
 	}
 	if plan.until.Before(now) {
-		top, err := explain(ctx, db, q.sql, q.args)
+		top, err := Explain(ctx, db, q.SQL, q.Args)
 		if err != nil {
 			return "", err
 		}
@@ -97,16 +98,16 @@ func (s *scans) missing(ctx context.Context, db querier, q *listQuery) (string, 
 	return q.index(), nil
 }
 
-// countRows returns the size of a table. It reads at most largeTable rows, and none of a table that is known to be large.
-func countRows(ctx context.Context, db querier, table string) (Size, error) {
+// countRows returns the size of a table. It reads at most LargeTable rows, and none of a table that is known to be large.
+func countRows(ctx context.Context, db pgtable.Querier, table string) (Size, error) {
 	// Unlike reltuples, the planner's estimate allows for growth since the last ANALYZE, and for partitions.
-	plan, err := explain(ctx, db, "SELECT FROM "+table, nil)
-	if err != nil || plan.Rows >= largeTable {
+	plan, err := Explain(ctx, db, "SELECT FROM "+table, nil)
+	if err != nil || plan.Rows >= LargeTable {
 		return Size{Rows: int64(plan.Rows), Estimated: true}, err
 	}
 	var rows int64
-	err = db.QueryRow(ctx, fmt.Sprintf("SELECT count(*) FROM (SELECT FROM %s LIMIT %d) AS first", table, largeTable)).Scan(&rows)
-	return Size{Rows: rows, Estimated: rows == largeTable}, err
+	err = db.QueryRow(ctx, fmt.Sprintf("SELECT count(*) FROM (SELECT FROM %s LIMIT %d) AS first", table, LargeTable)).Scan(&rows)
+	return Size{Rows: rows, Estimated: rows == LargeTable}, err
 }
 
 // planNode is a node in the JSON output of EXPLAIN.
@@ -118,8 +119,8 @@ type planNode struct {
 	Plans []planNode `json:"Plans"`
 }
 
-// explain returns the plan of a query.
-func explain(ctx context.Context, db querier, sql string, args []any) (planNode, error) {
+// Explain returns the plan of a query.
+func Explain(ctx context.Context, db pgtable.Querier, sql string, args []any) (planNode, error) {
 	var raw []byte
 	if err := db.QueryRow(ctx, "EXPLAIN (FORMAT JSON) "+sql, args...).Scan(&raw); err != nil {
 		return planNode{}, err
@@ -154,7 +155,7 @@ func (f *filter) guesses() bool {
 
 // index returns the CREATE INDEX statements for the list: one for each owner field that can select a row, or else
 // a single one.
-func (q *listQuery) index() string {
+func (q *Query) index() string {
 	if len(q.scope.owners) == 0 {
 		return q.indexOn(q.filter.equal)
 	}
@@ -167,7 +168,7 @@ func (q *listQuery) index() string {
 
 // indexOn returns a CREATE INDEX statement. The index starts with the given fields, which are compared for
 // equality, followed by the sort order or else the first other compared field.
-func (q *listQuery) indexOn(equal []field) string {
+func (q *Query) indexOn(equal []field) string {
 	var parts []string
 	has := map[string]bool{}
 	add := func(sql, suffix string) {
@@ -178,23 +179,23 @@ func (q *listQuery) indexOn(equal []field) string {
 	for _, f := range equal {
 		add(f.indexed(true), pgtype.Collation(f.Type))
 	}
-	keys := len(q.mapping.KeyColumns())
-	if ordered := len(q.orders) > keys; !ordered && len(q.filter.others) > 0 {
+	keys := len(q.Mapping.KeyColumns())
+	if ordered := len(q.Orders) > keys; !ordered && len(q.filter.others) > 0 {
 		f := q.filter.others[0]
 		switch {
 		case f.Field.IsList():
-			return fmt.Sprintf("CREATE INDEX ON %s USING gin (%s jsonb_path_ops);", nameOf(q.mapping), pgtype.Indexed(f.Bare))
+			return fmt.Sprintf("CREATE INDEX ON %s USING gin (%s jsonb_path_ops);", pgtable.NameOf(q.Mapping), pgtype.Indexed(f.Bare))
 		case strings.HasSuffix(f.Type, "[]"):
-			return fmt.Sprintf("CREATE INDEX ON %s USING gin (%s);", nameOf(q.mapping), f.Bare)
+			return fmt.Sprintf("CREATE INDEX ON %s USING gin (%s);", pgtable.NameOf(q.Mapping), f.Bare)
 		default:
 			add(f.SQL, pgtype.Collation(f.Type))
 		}
 	} else {
-		for _, o := range q.orders {
+		for _, o := range q.Orders {
 			add(o.SQL, pgtype.Collation(o.Type)+o.Direction())
 		}
 	}
-	return strings.TrimSpace(pgtype.CreateIndex(nameOf(q.mapping), strings.Join(parts, ", ")))
+	return strings.TrimSpace(pgtype.CreateIndex(pgtable.NameOf(q.Mapping), strings.Join(parts, ", ")))
 }
 
 // errScan returns the error for a list that would read most of a large table.

@@ -1,4 +1,4 @@
-package pg
+package pgwrite
 
 import (
 	"cmp"
@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 )
 
@@ -28,7 +29,7 @@ const (
 	manyHolders = 16
 )
 
-// bisector separates the rows that the database accepts from those that it rejects, in an open
+// Bisector separates the rows that the database accepts from those that it rejects, in an open
 // transaction whose constraints are deferred.
 //
 // Bisection alone would reject valid rows, because it separates rows that depend on each other. A
@@ -43,19 +44,19 @@ const (
 // It first takes these steps without checking the deferred constraints, so that rows that depend on
 // each other only through deferred constraints succeed. If the result violates a deferred constraint,
 // the bisector starts over and checks the constraints after every attempt.
-type bisector struct {
-	set *tableSet
-	db  querier
+type Bisector struct {
+	Set *pgtable.Set
+	DB  pgtable.Querier
 	// check is true if each attempt checks the deferred constraints.
 	check bool
 	// failed lists the changes that have failed alone in the current pass.
-	failed []rejection
+	failed []Rejection
 }
 
-// bisect writes the changes that the database accepts, and returns the others. Each group must be in
-// the order of lastChanges, and is bisected separately.
-func (s *bisector) bisect(ctx context.Context, groups ...[]batchChange) ([]rejection, error) {
-	if _, err := s.db.Exec(ctx, "SAVEPOINT bisect"); err != nil {
+// Bisect writes the changes that the database accepts, and returns the others. Each group must be in
+// the order of LastChanges, and is bisected separately.
+func (s *Bisector) Bisect(ctx context.Context, groups ...[]BatchChange) ([]Rejection, error) {
+	if _, err := s.DB.Exec(ctx, "SAVEPOINT bisect"); err != nil {
 		return nil, err
 	}
 	rejected, err := s.separate(ctx, groups)
@@ -63,10 +64,10 @@ func (s *bisector) bisect(ctx context.Context, groups ...[]batchChange) ([]rejec
 		return nil, err
 	}
 	// Left to COMMIT, a violation of a deferred constraint would fail the whole update.
-	if _, err = s.db.Exec(ctx, checkConstraints); err == nil || pgclient.Classify(err) != pgclient.ClassRow {
+	if _, err = s.DB.Exec(ctx, checkConstraints); err == nil || pgclient.Classify(err) != pgclient.ClassRow {
 		return rejected, err
 	}
-	if _, err := s.db.Exec(ctx, "ROLLBACK TO bisect"); err != nil { // this also defers the constraints again
+	if _, err := s.DB.Exec(ctx, "ROLLBACK TO bisect"); err != nil { // this also defers the constraints again
 		return nil, err
 	}
 	s.check = true
@@ -74,7 +75,7 @@ func (s *bisector) bisect(ctx context.Context, groups ...[]batchChange) ([]rejec
 }
 
 // separate runs the three steps described at bisector, and returns the rejected changes.
-func (s *bisector) separate(ctx context.Context, groups [][]batchChange) (rejected []rejection, err error) {
+func (s *Bisector) separate(ctx context.Context, groups [][]BatchChange) (rejected []Rejection, err error) {
 	if err := s.clearReplaced(ctx, slices.Concat(groups...)); err != nil {
 		return nil, err
 	}
@@ -84,13 +85,13 @@ func (s *bisector) separate(ctx context.Context, groups [][]batchChange) (reject
 			return nil, err
 		}
 	}
-	var left []rejection // the failed rows that may succeed once other rows have been written
+	var left []Rejection // the failed rows that may succeed once other rows have been written
 	// Step 2. Each pass can only shrink left, so an unchanged length means that no row has succeeded.
 	for progress := true; progress; {
 		before := len(left)
 		left = nil
 		for _, r := range s.failed {
-			if dependsOnOtherRows(r.reason) {
+			if dependsOnOtherRows(r.Reason) {
 				left = append(left, r)
 			} else {
 				rejected = append(rejected, r)
@@ -106,12 +107,12 @@ func (s *bisector) separate(ctx context.Context, groups [][]batchChange) (reject
 	// Step 3. The rows that are left need each other, or are invalid.
 	for range maxJointAttempts {
 		err := s.tryVacating(ctx, changesOf(left), 1)
-		if !errors.Is(err, errRejected) {
+		if !errors.Is(err, pgtable.ErrRejected) {
 			return rejected, err
 		}
 		before := len(left)
-		left = slices.DeleteFunc(left, func(r rejection) bool {
-			if !sameViolation(r.reason, err) {
+		left = slices.DeleteFunc(left, func(r Rejection) bool {
+			if !sameViolation(r.Reason, err) {
 				return false
 			}
 			rejected = append(rejected, r)
@@ -127,18 +128,18 @@ func (s *bisector) separate(ctx context.Context, groups [][]batchChange) (reject
 
 // clearReplaced deletes the old rows of replaced instances as far as possible. It must precede bisection, which
 // could let new rows refer to an old one, and so keep it from being deleted.
-func (s *bisector) clearReplaced(ctx context.Context, changes []batchChange) error {
+func (s *Bisector) clearReplaced(ctx context.Context, changes []BatchChange) error {
 	referring := map[string]bool{}
-	for _, run := range byConcern(changes) {
-		for _, k := range s.set.tables[run[0].partition.Concern].referrers() {
-			referring[k.child] = referring[k.child] || k.managed && slices.ContainsFunc(run, isReplace)
+	for _, run := range ByConcern(changes) {
+		for _, k := range s.Set.Tables[run[0].Partition.Concern].Referrers() {
+			referring[k.Child] = referring[k.Child] || k.Managed && slices.ContainsFunc(run, isReplace)
 		}
 	}
-	var clears, updates []batchChange
+	var clears, updates []BatchChange
 	for _, l := range changes {
 		if l.op == opDelete || l.op == opReplace {
-			clears = append(clears, batchChange{l.partition, l.change, opClear})
-		} else if l.op == opUpsert && referring[l.partition.Concern] {
+			clears = append(clears, BatchChange{l.Partition, l.Change, opClear})
+		} else if l.op == opUpsert && referring[l.Partition.Concern] {
 			updates = append(updates, l) // it may remove a reference
 		}
 	}
@@ -147,7 +148,7 @@ func (s *bisector) clearReplaced(ctx context.Context, changes []batchChange) err
 	}
 	// Referring rows go first. The second round deletes the rows to which the updates have removed the last reference.
 	slices.Reverse(clears)
-	for _, step := range [][]batchChange{clears, updates, clears} {
+	for _, step := range [][]BatchChange{clears, updates, clears} {
 		s.failed = nil // a change that fails is tried again later
 		if err := s.tryHalves(ctx, step); err != nil && !errors.Is(err, storageapi.ErrTooManyRejected) {
 			return err
@@ -158,9 +159,9 @@ func (s *bisector) clearReplaced(ctx context.Context, changes []batchChange) err
 
 // overwritePinned changes opReplace to opOverwrite, in place, in the tables whose rows a foreign key can keep from
 // being replaced. Only a bisector uses opOverwrite, because it needs the current columns from the catalog.
-func (s *bisector) overwritePinned(changes []batchChange) []batchChange {
+func (s *Bisector) overwritePinned(changes []BatchChange) []BatchChange {
 	for i, l := range changes {
-		if isReplace(l) && slices.ContainsFunc(s.set.tables[l.partition.Concern].referrers(), foreignKey.pins) {
+		if isReplace(l) && slices.ContainsFunc(s.Set.Tables[l.Partition.Concern].Referrers(), pgtable.ForeignKey.Pins) {
 			changes[i].op = opOverwrite
 		}
 	}
@@ -169,44 +170,44 @@ func (s *bisector) overwritePinned(changes []batchChange) []batchChange {
 
 // tryHalves writes changes. If the database rejects them, it recurses into each half, and adds each change
 // that fails on its own to s.failed.
-func (s *bisector) tryHalves(ctx context.Context, changes []batchChange) error {
+func (s *Bisector) tryHalves(ctx context.Context, changes []BatchChange) error {
 	err := s.tryVacating(ctx, changes, manyHolders)
 	switch {
-	case !errors.Is(err, errRejected):
+	case !errors.Is(err, pgtable.ErrRejected):
 		return err
 	case len(changes) > 1:
 		if err := s.tryHalves(ctx, changes[:len(changes)/2]); err != nil {
 			return err
 		}
 		return s.tryHalves(ctx, changes[len(changes)/2:])
-	case len(s.failed) >= maxRejected:
-		return tooManyRejected(s.set.tables, s.failed)
+	case len(s.failed) >= MaxRejected:
+		return tooManyRejected(s.Set.Tables, s.failed)
 	}
-	s.failed = append(s.failed, rejection{batchChange: changes[0], reason: err})
+	s.failed = append(s.failed, Rejection{BatchChange: changes[0], Reason: err})
 	return nil
 }
 
-// try writes changes, which may be in any order. If the error wraps errRejected, none of them was
+// try writes changes, which may be in any order. If the error wraps ErrRejected, none of them was
 // written and the transaction can continue.
-func (s *bisector) try(ctx context.Context, changes []batchChange, spares ...spare) error {
+func (s *Bisector) try(ctx context.Context, changes []BatchChange, spares ...spare) error {
 	if len(changes) == 0 {
 		return nil
 	}
-	order, err := s.set.writeOrder(ctx, s.db, false)
+	order, err := s.Set.WriteOrder(ctx, s.DB, false)
 	if err != nil {
 		return err
 	}
 	changes = slices.Clone(changes)
 	// queueRows needs each Concern's changes together, and deletesLast has separated them.
-	slices.SortStableFunc(changes, func(a, b batchChange) int {
-		return slices.Index(order, a.partition.Concern) - slices.Index(order, b.partition.Concern)
+	slices.SortStableFunc(changes, func(a, b BatchChange) int {
+		return slices.Index(order, a.Partition.Concern) - slices.Index(order, b.Partition.Concern)
 	})
-	return s.run(ctx, func(work *pgx.Batch) error { return s.set.queueRows(work, changes, spares) })
+	return s.run(ctx, func(work *pgx.Batch) error { return queueRows(s.Set, work, changes, spares) })
 }
 
-// run runs the statements that queue adds. If the error wraps errRejected or errNoSpare, they had no effect and the
+// run runs the statements that queue adds. If the error wraps ErrRejected or errNoSpare, they had no effect and the
 // transaction can continue.
-func (s *bisector) run(ctx context.Context, queue func(*pgx.Batch) error) error {
+func (s *Bisector) run(ctx context.Context, queue func(*pgx.Batch) error) error {
 	work := &pgx.Batch{}
 	work.Queue("SAVEPOINT rows")
 	if err := queue(work); err != nil {
@@ -214,27 +215,27 @@ func (s *bisector) run(ctx context.Context, queue func(*pgx.Batch) error) error 
 	}
 	if s.check {
 		work.Queue(checkConstraints)
-		work.Queue(deferConstraints)
+		work.Queue(DeferConstraints)
 	}
 	// The server continues after a failure that only the client detects, so the batch must not release the savepoint.
-	err := s.db.SendBatch(ctx, work).Close()
+	err := s.DB.SendBatch(ctx, work).Close()
 	end := "RELEASE rows"
 	if err != nil {
-		if err = applyError(err); !errors.Is(err, errRejected) && !errors.Is(err, errNoSpare) {
+		if err = pgtable.ApplyError(err); !errors.Is(err, pgtable.ErrRejected) && !errors.Is(err, errNoSpare) {
 			return err
 		}
 		end = "ROLLBACK TO rows; " + end
 	}
 	// Use Exec, which sends a statement without arguments unprepared. A batch would prepare it
 	// first, which is not allowed in an aborted transaction.
-	_, endErr := s.db.Exec(ctx, end)
+	_, endErr := s.DB.Exec(ctx, end)
 	return cmp.Or(endErr, err)
 }
 
-// deletesLast returns changes, which must be in the order of lastChanges, in the order in which
+// deletesLast returns changes, which must be in the order of LastChanges, in the order in which
 // queueRows executes them: the writes, and then the deletes in reverse.
-func deletesLast(changes []batchChange) []batchChange {
-	var writes, deletes []batchChange
+func deletesLast(changes []BatchChange) []BatchChange {
+	var writes, deletes []BatchChange
 	for _, l := range changes {
 		if !l.op.writes() {
 			deletes = append(deletes, l)
@@ -246,10 +247,10 @@ func deletesLast(changes []batchChange) []batchChange {
 	return append(writes, deletes...)
 }
 
-func changesOf(rejected []rejection) []batchChange {
-	changes := make([]batchChange, len(rejected))
+func changesOf(rejected []Rejection) []BatchChange {
+	changes := make([]BatchChange, len(rejected))
 	for i, r := range rejected {
-		changes[i] = r.batchChange
+		changes[i] = r.BatchChange
 	}
 	return changes
 }
@@ -273,19 +274,19 @@ func sameViolation(a, b error) bool {
 	return x != nil && y != nil && x.Code == y.Code && x.Message == y.Message && x.Detail == y.Detail
 }
 
-// tooManyRejected returns the error for an update that exceeds maxRejected. It names the table that rejects most of the
+// tooManyRejected returns the error for an update that exceeds MaxRejected. It names the table that rejects most of the
 // given changes, which must not be empty.
-func tooManyRejected(tables map[string]*table, rejected []rejection) error {
+func tooManyRejected(tables map[string]*pgtable.Table, rejected []Rejection) error {
 	counts, example := map[string]int{}, rejected[0]
 	for _, r := range rejected {
-		counts[r.partition.Concern]++
-		if counts[r.partition.Concern] > counts[example.partition.Concern] {
+		counts[r.Partition.Concern]++
+		if counts[r.Partition.Concern] > counts[example.Partition.Concern] {
 			example = r
 		}
 	}
-	concern := example.partition.Concern
+	concern := example.Partition.Concern
 	return fmt.Errorf("postgres: %w: more than %d rows are rejected, so no table is written until you change table %s, "+
 		"or delete or correct the instances that it rejects, such as %s %q: %s",
-		storageapi.ErrTooManyRejected, maxRejected, nameOf(tables[concern].mapping), concern, example.change.GetKey(),
-		example.storableReason())
+		storageapi.ErrTooManyRejected, MaxRejected, pgtable.NameOf(tables[concern].Mapping), concern, example.Change.GetKey(),
+		example.StorableReason())
 }

@@ -1,4 +1,4 @@
-package pg
+package pgtable
 
 import (
 	"context"
@@ -13,20 +13,25 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// binding holds the conditions under which the database may be read. Any other state of it would yield wrong instances.
-type binding struct {
-	// log is the log to which the database must belong, or nil if any will do.
-	log atomic.Pointer[storageapi.Log]
+// selectUsable is like selectBinding, but always has a row, and adds the number of the recorded models.
+const selectUsable = `SELECT COALESCE(platform, ''), COALESCE(environment, ''), COALESCE(log_id, ''), ` +
+	`COALESCE(cut_number, 0), COALESCE(diverged, ''), ` +
+	ModelNumber + ` FROM (SELECT) AS one LEFT JOIN ` + PositionTable + ` ON true`
+
+// Binding holds the conditions under which the database may be read. Any other state of it would yield wrong instances.
+type Binding struct {
+	// Log is the log to which the database must belong, or nil if any will do.
+	Log atomic.Pointer[storageapi.Log]
 	// required is the lowest cut number at which the database may be read. It only increases.
 	required atomic.Uint64
 }
 
 // Bind makes all later reads fail with errcode.Unavailable if the database belongs to another
 // log, or has diverged from this one.
-func (b *binding) Bind(log storageapi.Log) { b.log.Store(&log) }
+func (b *Binding) Bind(log storageapi.Log) { b.Log.Store(&log) }
 
 // Require implements processor.Loader.
-func (b *binding) Require(cutNumber uint64) {
+func (b *Binding) Require(cutNumber uint64) {
 	have := b.required.Load()
 	for have < cutNumber {
 		b.required.CompareAndSwap(have, cutNumber)
@@ -34,11 +39,11 @@ func (b *binding) Require(cutNumber uint64) {
 	}
 }
 
-// queueCheck adds a statement that fails if the database cannot be used with the log passed to Bind, if it has not reached
+// QueueCheck adds a statement that fails if the database cannot be used with the log passed to Bind, if it has not reached
 // the cut number passed to Require, or if set is outdated. It must precede the reads that it protects, in the same batch
 // or transaction. Those reads then run on the same server, and see a state that is at least as recent.
-func (b *binding) queueCheck(work *pgx.Batch, set *tableSet) {
-	log, required := b.log.Load(), b.required.Load()
+func (b *Binding) QueueCheck(work *pgx.Batch, set *Set) {
+	log, required := b.Log.Load(), b.required.Load()
 	work.Queue(selectUsable).QueryRow(func(row pgx.Row) error {
 		var p storageapi.Position
 		var number int64
@@ -62,17 +67,17 @@ func (b *binding) queueCheck(work *pgx.Batch, set *tableSet) {
 // ErrRejectedRows is in the error of a read that needs complete tables, while they lack a committed change.
 var ErrRejectedRows = errors.New("the database has rejected the rows")
 
-// inSnapshot calls fn with a read-only transaction that sees one state of the database, which has passed queueCheck. If
+// InSnapshot calls fn with a read-only transaction that sees one state of the database, which has passed QueueCheck. If
 // complete is true, it fails with errcode.FailedPrecondition if that state has rejected rows.
-func (b *binding) inSnapshot(ctx context.Context, db *pgxpool.Pool, set *tableSet, complete bool, fn func(pgx.Tx) error) error {
+func (b *Binding) InSnapshot(ctx context.Context, db *pgxpool.Pool, set *Set, complete bool, fn func(pgx.Tx) error) error {
 	tx, err := db.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly})
 	if err != nil {
-		return readError(err)
+		return ReadError(err)
 	}
 	work := &pgx.Batch{}
-	b.queueCheck(work, set)
+	b.QueueCheck(work, set)
 	if complete {
-		work.Queue(`SELECT count(*) FROM ` + rejectedTable).QueryRow(func(row pgx.Row) error {
+		work.Queue(`SELECT count(*) FROM ` + RejectedTable).QueryRow(func(row pgx.Row) error {
 			var n int
 			if err := row.Scan(&n); err != nil || n == 0 {
 				return err
@@ -83,14 +88,14 @@ func (b *binding) inSnapshot(ctx context.Context, db *pgxpool.Pool, set *tableSe
 		})
 	}
 	if err = tx.SendBatch(ctx, work).Close(); err != nil {
-		err = readError(err)
+		err = ReadError(err)
 	} else {
 		err = fn(tx)
 	}
 	if end := tx.Rollback(context.WithoutCancel(ctx)); err == nil && end != nil && !errors.Is(end, pgx.ErrTxClosed) {
-		err = readError(end)
+		err = ReadError(end)
 	}
 	return err
 }
 
-func readError(err error) error { return loadError("the platform", err) }
+func ReadError(err error) error { return LoadError("the platform", err) }

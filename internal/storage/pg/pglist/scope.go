@@ -1,4 +1,4 @@
-package pg
+package pglist
 
 import (
 	"context"
@@ -17,6 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -45,14 +46,14 @@ type scope struct {
 
 // restrict sets q.scope, and returns the SQL condition for the rows that the end user c may see. Call it after
 // parsing the filter and the sort order. The condition only makes the list efficient: visible checks every row.
-func (q *listQuery) restrict(rules *access.Rules, c txn.Caller) (string, error) {
-	rule := rules.Concern(q.mapping.Concern)
+func (q *Query) restrict(rules *access.Rules, c txn.Caller) (string, error) {
+	rule := rules.Concern(q.Mapping.Concern)
 	q.scope = scope{level: access.Shared, inexact: rule.Custom}
 	// End users see nothing of a Concern without a rule.
 	if !rule.Declared() {
 		return "false", nil
 	}
-	if err := q.checkPrivate(rule, rules.NestingFields(q.mapping.Concern), c); err != nil {
+	if err := q.checkPrivate(rule, rules.NestingFields(q.Mapping.Concern), c); err != nil {
 		return "", err
 	}
 	var tenant string
@@ -85,12 +86,12 @@ func (q *listQuery) restrict(rules *access.Rules, c txn.Caller) (string, error) 
 // checkPrivate limits a list that filters or sorts by a private field to the instances that c sees in full, because
 // the presence and position of any other instance would reveal that field. It returns an error if the list would
 // then silently lack other users' instances, or if it uses one of the nesting fields, whose contents have other rules.
-func (q *listQuery) checkPrivate(rule *access.Rule, nesting []protoreflect.FieldDescriptor, c txn.Caller) error {
+func (q *Query) checkPrivate(rule *access.Rule, nesting []protoreflect.FieldDescriptor, c txn.Caller) error {
 	paths := map[string][]pgtype.Path{}
 	for _, at := range q.filter.named {
 		paths["filter"] = append(paths["filter"], at.Path)
 	}
-	for _, o := range q.orders {
+	for _, o := range q.Orders {
 		paths["order_by"] = append(paths["order_by"], o.Path)
 	}
 	canOwn := len(rule.Owner) > 0 && !access.IsAnonymous(c)
@@ -133,10 +134,10 @@ func within(p pgtype.Path, fields []protoreflect.FieldDescriptor) bool {
 
 // ruleField resolves a field, or a column of the key, that a rule names. ok is false if a field has no column of its own, as
 // in some custom mappings and in composite keys.
-func (q *listQuery) ruleField(name string) (at field, ok bool) {
-	path, err := pgtype.PathOf(q.mapping.New().ProtoReflect().Descriptor(), name)
+func (q *Query) ruleField(name string) (at field, ok bool) {
+	path, err := pgtype.PathOf(q.Mapping.New().ProtoReflect().Descriptor(), name)
 	if err == nil {
-		_, err = q.kept(path)
+		_, err = columnOf(q.Table, path)
 	}
 	if err != nil || path.Ordered() != nil {
 		q.scope.inexact = true
@@ -146,13 +147,13 @@ func (q *listQuery) ruleField(name string) (at field, ok bool) {
 }
 
 // matches returns the condition that an owner or tenant field has the given value.
-func (q *listQuery) matches(at field, value string) string {
+func (q *Query) matches(at field, value string) string {
 	text, err := at.Literal(value)
 	if value == "" || err != nil { // no row can hold the value
 		return "false"
 	}
 	// Other types have several spellings of one value, whereas the rule compares strings.
-	if typ := castType(at.Type); typ != pgtype.Text && typ != "character varying" {
+	if typ := pgtable.CastType(at.Type); typ != pgtype.Text && typ != "character varying" {
 		q.scope.inexact = true
 	}
 	return q.filter.equals(at, text, at.Type)
@@ -161,7 +162,7 @@ func (q *listQuery) matches(at field, value string) string {
 // visible returns the page that an end user gets, given the rows that q has read. If the scope is inexact, it reads
 // on until the page is full and a further instance is visible, so that the presence of a next page does not reveal
 // invisible rows. If that takes too many queries, the page is short, and its token continues after the rows read.
-func (q *listQuery) visible(ctx context.Context, db querier, in ListRequest, rows *Page) (*Page, error) {
+func (q *Query) visible(ctx context.Context, db pgtable.Querier, in Request, rows *Page) (*Page, error) {
 	page, size := &Page{}, 0
 	for refills := minRefills + rand.N(maxRefills-minRefills+1); ; refills-- { //nolint:gosec // jitter needs no secure randomness
 		for _, row := range rows.Instances {
@@ -171,7 +172,7 @@ func (q *listQuery) visible(ctx context.Context, db querier, in ListRequest, row
 			}
 			if n := len(page.Instances); n == q.size || size > pageBytes {
 				var err error
-				page.Next, err = q.token(page.Instances[n-1].sort)
+				page.Next, err = q.Token(page.Instances[n-1].sort)
 				return page, err
 			}
 			row.Instance = &rkcyv1.Instance{Value: value, Version: row.GetVersion()}
@@ -182,7 +183,7 @@ func (q *listQuery) visible(ctx context.Context, db querier, in ListRequest, row
 			return page, nil
 		}
 		in.PageToken, in.PageSize = rows.Next, refillRows
-		next, err := q.query(in)
+		next, err := Compile(q.Table, in)
 		if err != nil {
 			return nil, err
 		}

@@ -1,4 +1,4 @@
-package pg
+package pgtable
 
 import (
 	"cmp"
@@ -18,26 +18,26 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
 
-// extension adds the fields of other releases to a mapping. Instances keep their Go type, in which those fields are
+// Extension adds the fields of other releases to a mapping. Instances keep their Go type, in which those fields are
 // unknown fields. An extension is immutable once extend has returned.
-type extension struct {
+type Extension struct {
 	own storage.Mapping
-	// columns begins with own.Columns.
-	columns []storage.Column
-	// fields holds the top-level fields that own does not define, or defines with fewer nested fields.
-	fields map[protowire.Number]*addedField
+	// Columns begins with own.Columns.
+	Columns []storage.Column
+	// Fields holds the top-level fields that own does not define, or defines with fewer nested fields.
+	Fields map[protowire.Number]*addedField
 }
 
 // addedField is a field as another release defines it. codec is nil if that release does not store it.
 type addedField struct {
 	desc  protoreflect.MessageDescriptor
-	codec *pgtype.Codec
-	// at holds the positions of its columns in extension.columns.
-	at []int
+	Codec *pgtype.Codec
+	// At holds the positions of its columns in extension.columns.
+	At []int
 }
 
-// emptyMapping returns a mapping to the table of m that has no fields, for a Concern that the program does not define.
-func emptyMapping(m *model) storage.Mapping {
+// EmptyMapping returns a mapping to the table of m that has no fields, for a Concern that the program does not define.
+func EmptyMapping(m *Model) storage.Mapping {
 	empty := storage.Mapping{
 		Concern: m.Concern, Schema: m.Schema, Table: m.Table, Existing: m.Existing, InsertOnly: m.InsertOnly,
 		New:    func() proto.Message { return &emptypb.Empty{} },
@@ -50,13 +50,13 @@ func emptyMapping(m *model) storage.Mapping {
 	return empty
 }
 
-// extend returns the extension of mine by other models of its Concern, which are listed from the latest to the
+// Extend returns the extension of mine by other models of its Concern, which are listed from the latest to the
 // earliest. exists reports whether the table has a column. The error explains why a program with mine would lose data.
-func extend(mine *model, others []*model, exists func(column string) bool) (*extension, error) {
-	e := &extension{columns: slices.Clone(mine.Columns), fields: map[protowire.Number]*addedField{}}
+func Extend(mine *Model, others []*Model, exists func(column string) bool) (*Extension, error) {
+	e := &Extension{Columns: slices.Clone(mine.Columns), Fields: map[protowire.Number]*addedField{}}
 	for _, other := range others {
-		for i := range other.desc.Fields().Len() {
-			if err := e.consider(mine, other, other.desc.Fields().Get(i), exists); err != nil {
+		for i := range other.Desc.Fields().Len() {
+			if err := e.consider(mine, other, other.Desc.Fields().Get(i), exists); err != nil {
 				return nil, err
 			}
 		}
@@ -65,25 +65,25 @@ func extend(mine *model, others []*model, exists func(column string) bool) (*ext
 }
 
 // consider adds a field of other, unless the extension can already store it.
-func (e *extension) consider(mine, other *model, fd protoreflect.FieldDescriptor, exists func(string) bool) error {
+func (e *Extension) consider(mine, other *Model, fd protoreflect.FieldDescriptor, exists func(string) bool) error {
 	number, columns := fd.Number(), other.columnsOf(fd)
-	if mine.desc.ReservedRanges().Has(number) || slices.ContainsFunc(columns, func(c storage.Column) bool { return !exists(c.Name) }) {
+	if mine.Desc.ReservedRanges().Has(number) || slices.ContainsFunc(columns, func(c storage.Column) bool { return !exists(c.Name) }) {
 		return nil // the field was removed, or a migration has dropped or renamed its column
 	}
-	own, gained := mine.desc.Fields().ByNumber(number), fd
+	own, gained := mine.Desc.Fields().ByNumber(number), fd
 	var ownColumns []storage.Column
 	if own != nil {
 		ownColumns = mine.columnsOf(own)
 	}
-	if ownColumns != nil && columns != nil && e.position(columns[0].Name) < 0 {
+	if ownColumns != nil && columns != nil && e.Position(columns[0].Name) < 0 {
 		return fmt.Errorf("another release stores field number %d of %s in column %s, but this one in column %s; "+
 			"if the field was renamed, keep its column with %s; if not, give it another number, or drop the unused column",
-			number, mine.Message, columns[0].Name, ownColumns[0].Name, keepColumn(columns[0].Name))
+			number, mine.Message, columns[0].Name, ownColumns[0].Name, KeepColumn(columns[0].Name))
 	}
 	if ownColumns == nil && columns != nil && mine.isGenerated() {
 		own = nil // transient here, but the other release relies on its column
 	}
-	if earlier := e.fields[number]; earlier != nil {
+	if earlier := e.Fields[number]; earlier != nil {
 		own = earlier.desc.Fields().ByNumber(number)
 	}
 	if own != nil {
@@ -102,10 +102,10 @@ func (e *extension) consider(mine, other *model, fd protoreflect.FieldDescriptor
 				gained.FullName(), d.lost.FullName(), columns[0].Name)
 		}
 	}
-	taken := own == nil && slices.ContainsFunc(columns, func(c storage.Column) bool { return e.position(c.Name) >= 0 })
+	taken := own == nil && slices.ContainsFunc(columns, func(c storage.Column) bool { return e.Position(c.Name) >= 0 })
 	switch {
 	case taken: // the column now belongs to another field
-	case columns == nil && (!other.isGenerated() || ownColumns != nil), columns != nil && own != nil && e.position(columns[0].Name) < 0:
+	case columns == nil && (!other.isGenerated() || ownColumns != nil), columns != nil && own != nil && e.Position(columns[0].Name) < 0:
 		return fmt.Errorf("another release stores field %s with a hand-written mapping, "+
 			"which only that release can read and write; run that release, or define the field",
 			gained.FullName())
@@ -115,46 +115,46 @@ func (e *extension) consider(mine, other *model, fd protoreflect.FieldDescriptor
 	return nil
 }
 
-// keepColumn returns the option that stores a field in the given column.
-func keepColumn(name string) string {
+// KeepColumn returns the option that stores a field in the given column.
+func KeepColumn(name string) string {
 	return fmt.Sprintf("[(rkcy.v1.field).column = {name: %q}]", name)
 }
 
-// position returns the index of a column in e.columns, or -1.
-func (e *extension) position(name string) int {
-	return slices.IndexFunc(e.columns, func(c storage.Column) bool { return c.Name == name })
+// Position returns the index of a column in e.columns, or -1.
+func (e *Extension) Position(name string) int {
+	return slices.IndexFunc(e.Columns, func(c storage.Column) bool { return c.Name == name })
 }
 
-func (e *extension) add(fd protoreflect.FieldDescriptor, columns []storage.Column) {
+func (e *Extension) add(fd protoreflect.FieldDescriptor, columns []storage.Column) {
 	f := &addedField{desc: fd.ContainingMessage()}
 	if columns != nil {
-		f.codec = pgtype.NewCodec(f.empty, fd.Number())
+		f.Codec = pgtype.NewCodec(f.Empty, fd.Number())
 	}
 	for _, c := range columns {
-		if e.position(c.Name) < 0 {
-			e.columns = append(e.columns, c)
+		if e.Position(c.Name) < 0 {
+			e.Columns = append(e.Columns, c)
 		}
-		f.at = append(f.at, e.position(c.Name))
+		f.At = append(f.At, e.Position(c.Name))
 	}
-	e.fields[fd.Number()] = f
+	e.Fields[fd.Number()] = f
 }
 
-func (f *addedField) empty() proto.Message { return dynamicpb.NewMessage(f.desc) }
+func (f *addedField) Empty() proto.Message { return dynamicpb.NewMessage(f.desc) }
 
-// mapping returns own with the added fields. It must be called once, before any other method.
-func (e *extension) mapping(own storage.Mapping) storage.Mapping {
+// Mapping returns own with the added fields. It must be called once, before any other method.
+func (e *Extension) Mapping(own storage.Mapping) storage.Mapping {
 	e.own = own
-	own.Columns, own.Encode, own.Decode = e.columns, e.encode, e.decode
+	own.Columns, own.Encode, own.Decode = e.Columns, e.encode, e.decode
 	return own
 }
 
 // split divides an encoded instance into a message for each added field that is stored, and the encoding of the
 // fields that were not added.
-func (e *extension) split(raw []byte) (added map[protowire.Number]proto.Message, rest []byte, err error) {
+func (e *Extension) split(raw []byte) (added map[protowire.Number]proto.Message, rest []byte, err error) {
 	added = map[protowire.Number]proto.Message{}
-	for number, f := range e.fields {
-		if f.codec != nil {
-			added[number] = f.empty()
+	for number, f := range e.Fields {
+		if f.Codec != nil {
+			added[number] = f.Empty()
 		}
 	}
 	for len(raw) > 0 && err == nil {
@@ -162,7 +162,7 @@ func (e *extension) split(raw []byte) (added map[protowire.Number]proto.Message,
 		switch {
 		case size < 0:
 			return nil, nil, protowire.ParseError(size)
-		case e.fields[number] == nil:
+		case e.Fields[number] == nil:
 			rest = append(rest, raw[:size]...)
 		case added[number] != nil:
 			err = codec.MergeUntrusted(raw[:size], added[number])
@@ -172,8 +172,8 @@ func (e *extension) split(raw []byte) (added map[protowire.Number]proto.Message,
 	return added, rest, err
 }
 
-// unknownField is like txnlimit.UnknownField for an instance and its encoding, but ignores the added fields. e may be nil.
-func (e *extension) unknownField(m proto.Message, raw []byte) (protoreflect.MessageDescriptor, protowire.Number) {
+// UnknownField is like txnlimit.UnknownField for an instance and its encoding, but ignores the added fields. e may be nil.
+func (e *Extension) UnknownField(m proto.Message, raw []byte) (protoreflect.MessageDescriptor, protowire.Number) {
 	if e == nil {
 		return txnlimit.UnknownField(m)
 	}
@@ -190,7 +190,7 @@ func (e *extension) unknownField(m proto.Message, raw []byte) (protoreflect.Mess
 	return txnlimit.UnknownField(own)
 }
 
-func (e *extension) encode(m proto.Message) ([]any, error) {
+func (e *Extension) encode(m proto.Message) ([]any, error) {
 	values, err := e.own.Encode(m)
 	if err != nil {
 		return nil, err
@@ -203,34 +203,34 @@ func (e *extension) encode(m proto.Message) ([]any, error) {
 	if err != nil {
 		return nil, err
 	}
-	values = append(values, make([]any, len(e.columns)-len(e.own.Columns))...)
+	values = append(values, make([]any, len(e.Columns)-len(e.own.Columns))...)
 	for number, field := range added {
-		part, err := e.fields[number].codec.Encode(field)
+		part, err := e.Fields[number].Codec.Encode(field)
 		if err != nil {
 			return nil, err
 		}
-		for i, at := range e.fields[number].at {
+		for i, at := range e.Fields[number].At {
 			values[at] = part[i]
 		}
 	}
 	return values, nil
 }
 
-func (e *extension) decode(values []any) (proto.Message, error) {
+func (e *Extension) decode(values []any) (proto.Message, error) {
 	m, err := e.own.Decode(values[:len(e.own.Columns)])
 	if err != nil {
 		return nil, err
 	}
-	for _, number := range slices.Sorted(maps.Keys(e.fields)) { // equal rows must yield equal bytes
-		f := e.fields[number]
-		if f.codec == nil {
+	for _, number := range slices.Sorted(maps.Keys(e.Fields)) { // equal rows must yield equal bytes
+		f := e.Fields[number]
+		if f.Codec == nil {
 			continue
 		}
-		part := make([]any, len(f.at))
-		for i, at := range f.at {
+		part := make([]any, len(f.At))
+		for i, at := range f.At {
 			part[i] = values[at]
 		}
-		field, err := f.codec.Decode(part)
+		field, err := f.Codec.Decode(part)
 		if err != nil {
 			return nil, err
 		}

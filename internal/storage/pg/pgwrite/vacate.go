@@ -1,4 +1,4 @@
-package pg
+package pgwrite
 
 import (
 	"cmp"
@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
@@ -43,7 +44,7 @@ var errNoSpare = errors.New("the spare value is not valid")
 // conflict is a unique index or an exclusion constraint that has rejected changes, perhaps only because PostgreSQL
 // checks it after each row. The holders of a conflict are the rows that give up a value which another change may take.
 type conflict struct {
-	table *table
+	table *pgtable.Table
 	// columns lists the mapped columns on which the index depends, and equal those among them that are equal in
 	// conflicting rows.
 	columns, equal []storage.Column
@@ -52,14 +53,14 @@ type conflict struct {
 }
 
 // conflictOf returns the conflict that an error reports, or nil if it reports none in a Concern's table.
-func (s *tableSet) conflictOf(ctx context.Context, db querier, cause error) (*conflict, error) {
+func conflictOf(ctx context.Context, s *pgtable.Set, db pgtable.Querier, cause error) (*conflict, error) {
 	e, ok := errors.AsType[*pgconn.PgError](cause)
 	if !ok || e.Code != pgclient.UniqueViolation && e.Code != pgclient.ExclusionViolation {
 		return nil, nil //nolint:nilnil // nil means another kind of error
 	}
 	var names, used, equal []string
-	for _, m := range s.mappings {
-		names = append(names, nameOf(m))
+	for _, m := range s.Mappings {
+		names = append(names, pgtable.NameOf(m))
 	}
 	var at, stored int
 	if err := db.QueryRow(ctx, selectIndex, e.SchemaName, e.ConstraintName,
@@ -68,8 +69,8 @@ func (s *tableSet) conflictOf(ctx context.Context, db querier, cause error) (*co
 	} else if err != nil {
 		return nil, err
 	}
-	m := s.mappings[at]
-	c := &conflict{table: s.tables[m.Concern]}
+	m := s.Mappings[at]
+	c := &conflict{table: s.Tables[m.Concern]}
 	for _, column := range m.Columns {
 		if slices.Contains(used, column.Name) {
 			c.columns = append(c.columns, column)
@@ -80,23 +81,23 @@ func (s *tableSet) conflictOf(ctx context.Context, db querier, cause error) (*co
 	}
 	// Reinserting a row would reset the columns that have no field.
 	c.canReinsert = stored == len(m.Columns) && len(m.Children) == 0 &&
-		!slices.ContainsFunc(c.table.referrers(), func(k foreignKey) bool { return k.action != noAction })
+		!slices.ContainsFunc(c.table.Referrers(), func(k pgtable.ForeignKey) bool { return k.Action != pgtable.NoAction })
 	return c, nil
 }
 
 // holders returns a WITH clause and its parameters. It defines rkcy_new as the new rows of changes, and rkcy_holder as
 // the holders among the old rows, numbered in the column rkcy_n. The clause is empty if there can be no holders.
-func (c *conflict) holders(changes []batchChange) (with string, args []any, err error) {
+func (c *conflict) holders(changes []BatchChange) (with string, args []any, err error) {
 	t := c.table
-	changes = slices.DeleteFunc(slices.Clone(changes), func(l batchChange) bool { return l.partition.Concern != t.mapping.Concern })
-	keys, some := t.keyArgs(keysOf(changes, opUpsert, opReplace, opOverwrite, opDelete))
+	changes = slices.DeleteFunc(slices.Clone(changes), func(l BatchChange) bool { return l.Partition.Concern != t.Mapping.Concern })
+	keys, some := t.KeyArgs(keysOf(changes, opUpsert, opReplace, opOverwrite, opDelete))
 	if !some || len(c.columns) == 0 {
 		return "", nil, nil
 	}
-	var rows []row
+	var rows []Row
 	for _, l := range changes {
 		if l.op.writes() {
-			r, err := t.encode(l)
+			r, err := encodeRow(t, l)
 			if err != nil {
 				return "", nil, err
 			}
@@ -104,44 +105,44 @@ func (c *conflict) holders(changes []batchChange) (with string, args []any, err 
 		}
 	}
 	var names, params, values []string
-	for i, column := range t.mapping.Columns {
+	for i, column := range t.Mapping.Columns {
 		if !column.Key && !slices.Contains(c.columns, column) {
 			continue
 		}
-		args, names = append(args, columnArray(t.mapping.Columns, rows, i)), append(names, column.Name)
-		params, values = append(params, fmt.Sprintf("$%d::%s", len(args), transferOf(column))),
-			append(values, writeAs(column, "u."+quote(column.Name)))
+		args, names = append(args, columnArray(t.Mapping.Columns, rows, i)), append(names, column.Name)
+		params, values = append(params, fmt.Sprintf("$%d::%s", len(args), pgtable.TransferOf(column))),
+			append(values, pgtable.WriteAs(column, "u."+pgtable.Quote(column.Name)))
 	}
-	key := columnNames(t.mapping.KeyColumns())
-	sameKey := fmt.Sprintf("(%s) = (%s)", columnList("n.", key), columnList("h.", key))
+	key := pgtable.ColumnNames(t.Mapping.KeyColumns())
+	sameKey := fmt.Sprintf("(%s) = (%s)", pgtable.ColumnList("n.", key), pgtable.ColumnList("h.", key))
 	// A holder meets two conditions. It does not keep its indexed values, which is also true if it is deleted. They are
 	// compared as text, because not every type has an equality operator. And another new row wants them, as far as
 	// c.equal can tell: for an expression or an exclusion constraint, that is any other new row.
 	unchanged := sameKey
 	for _, column := range c.columns {
-		unchanged += fmt.Sprintf(" AND n.%[1]s::text IS NOT DISTINCT FROM h.%[1]s::text", quote(column.Name))
+		unchanged += fmt.Sprintf(" AND n.%[1]s::text IS NOT DISTINCT FROM h.%[1]s::text", pgtable.Quote(column.Name))
 	}
 	wanted := "NOT " + sameKey
 	for _, column := range c.equal {
-		wanted += fmt.Sprintf(" AND n.%[1]s = h.%[1]s", quote(column.Name))
+		wanted += fmt.Sprintf(" AND n.%[1]s = h.%[1]s", pgtable.Quote(column.Name))
 	}
 	with = fmt.Sprintf(`WITH rkcy_new (%[1]s) AS (SELECT %[2]s FROM unnest(%[3]s) AS u(%[1]s)),
 rkcy_holder AS (SELECT %[4]s, row_number() OVER ()::int AS rkcy_n FROM %[5]s AS h WHERE %[6]s
 AND NOT EXISTS (SELECT FROM rkcy_new AS n WHERE %[7]s) AND EXISTS (SELECT FROM rkcy_new AS n WHERE %[8]s)) `,
-		columnList("", names), strings.Join(values, ", "), strings.Join(params, ", "), columnList("", key),
-		nameOf(t.mapping), t.where(len(args)+1), unchanged, wanted)
+		pgtable.ColumnList("", names), strings.Join(values, ", "), strings.Join(params, ", "), pgtable.ColumnList("", key),
+		pgtable.NameOf(t.Mapping), t.Where(len(args)+1), unchanged, wanted)
 	return with, append(args, keys...), nil
 }
 
 // spareUpdates returns alternative statements that give the holders spare values. Each must follow the clause that
 // conflict.holders returns.
 func (c *conflict) spareUpdates() (statements []string) {
-	m := c.table.mapping
-	key := columnNames(m.KeyColumns())
+	m := c.table.Mapping
+	key := pgtable.ColumnNames(m.KeyColumns())
 	for _, column := range c.columns {
-		for _, value := range spareValues(nameOf(m), column) {
+		for _, value := range spareValues(pgtable.NameOf(m), column) {
 			statements = append(statements, fmt.Sprintf("UPDATE %s AS t SET %s = %s FROM rkcy_holder AS h WHERE (%s) = (%s)",
-				nameOf(m), quote(column.Name), value, columnList("t.", key), columnList("h.", key)))
+				pgtable.NameOf(m), pgtable.Quote(column.Name), value, pgtable.ColumnList("t.", key), pgtable.ColumnList("h.", key)))
 		}
 	}
 	return statements
@@ -158,7 +159,7 @@ func spareValues(table string, c storage.Column) (values []string) {
 	if !c.NotNull {
 		values = append(values, "NULL")
 	}
-	name := quote(c.Name)
+	name := pgtable.Quote(c.Name)
 	taken := fmt.Sprintf("(SELECT %[1]s FROM %[2]s UNION ALL SELECT %[1]s FROM rkcy_new) AS taken(v)", name, table)
 	// In these expressions, h.rkcy_n gives each holder a different value.
 	unused := func(candidates string) string {
@@ -168,7 +169,7 @@ func spareValues(table string, c storage.Column) (values []string) {
 		return []string{fmt.Sprintf("(SELECT max(v) FROM %s) + %s", taken, step), fmt.Sprintf("(SELECT min(v) FROM %s) - %s", taken, step)}
 	}
 	const random = "replace(gen_random_uuid()::text, '-', '')"
-	switch typ := withoutLimit(c.Type); typ {
+	switch typ := pgtable.WithoutLimit(c.Type); typ {
 	case pgtype.Smallint, pgtype.Integer, pgtype.Bigint, pgtype.Real, pgtype.Double, "numeric", "date":
 		// A CHECK constraint or the range of the type may rule out both ends, so a gap between the values is the last
 		// resort.
@@ -217,13 +218,13 @@ func (s spare) queue(work *pgx.Batch) {
 // rejects them and has at least minHolders holders, it first gives these spare values, as an application would. If the
 // table has too few, it deletes the rows and inserts them again, provided that this has no other effect.
 // The last resort is bisector.rotate.
-func (s *bisector) tryVacating(ctx context.Context, changes []batchChange, minHolders int) error {
+func (s *Bisector) tryVacating(ctx context.Context, changes []BatchChange, minHolders int) error {
 	var spares []spare
 	var seen []*conflict
 	failure := s.try(ctx, changes)
 	// An error names only one index. Each round adds the spare values for that one, and may then run into the next.
-	for errors.Is(failure, errRejected) && len(changes) > minHolders {
-		c, err := s.set.conflictOf(ctx, s.db, failure)
+	for errors.Is(failure, pgtable.ErrRejected) && len(changes) > minHolders {
+		c, err := conflictOf(ctx, s.Set, s.DB, failure)
 		if err != nil {
 			return err
 		}
@@ -257,7 +258,7 @@ func (s *bisector) tryVacating(ctx context.Context, changes []batchChange, minHo
 		if errors.Is(err, errNoSpare) && c.canReinsert {
 			changes = slices.Clone(changes)
 			for i, l := range changes {
-				if l.op == opUpsert && l.partition.Concern == c.table.mapping.Concern {
+				if l.op == opUpsert && l.Partition.Concern == c.table.Mapping.Concern {
 					changes[i].op = opReinsert
 				}
 			}
@@ -281,14 +282,14 @@ const maxRotated = 64
 
 // rotate writes changes one at a time, and gives one holder a spare value whenever none can be written. It thus needs
 // only one spare value. If the error is errNoSpare, it has written nothing.
-func (s *bisector) rotate(ctx context.Context, c *conflict, changes []batchChange) error {
-	if _, err := s.db.Exec(ctx, "SAVEPOINT rotation"); err != nil {
+func (s *Bisector) rotate(ctx context.Context, c *conflict, changes []BatchChange) error {
+	if _, err := s.DB.Exec(ctx, "SAVEPOINT rotation"); err != nil {
 		return err
 	}
 	for vacated := false; len(changes) > 0; {
-		var left []batchChange
+		var left []BatchChange
 		for _, l := range changes {
-			if err := s.try(ctx, []batchChange{l}); errors.Is(err, errRejected) {
+			if err := s.try(ctx, []BatchChange{l}); errors.Is(err, pgtable.ErrRejected) {
 				left = append(left, l)
 			} else if err != nil {
 				return err
@@ -304,19 +305,19 @@ func (s *bisector) rotate(ctx context.Context, c *conflict, changes []batchChang
 			vacated, err = true, s.vacateOne(ctx, c, changes)
 		}
 		if errors.Is(err, errNoSpare) {
-			_, rollbackErr := s.db.Exec(ctx, "ROLLBACK TO rotation; RELEASE rotation")
+			_, rollbackErr := s.DB.Exec(ctx, "ROLLBACK TO rotation; RELEASE rotation")
 			return cmp.Or(rollbackErr, err)
 		}
 		if err != nil {
 			return err
 		}
 	}
-	_, err := s.db.Exec(ctx, "RELEASE rotation")
+	_, err := s.DB.Exec(ctx, "RELEASE rotation")
 	return err
 }
 
 // vacateOne gives one holder a spare value, or returns errNoSpare.
-func (s *bisector) vacateOne(ctx context.Context, c *conflict, changes []batchChange) error {
+func (s *Bisector) vacateOne(ctx context.Context, c *conflict, changes []BatchChange) error {
 	with, args, err := c.holders(changes)
 	if err != nil || with == "" {
 		return cmp.Or(err, errNoSpare)
@@ -326,7 +327,7 @@ func (s *bisector) vacateOne(ctx context.Context, c *conflict, changes []batchCh
 			work.Queue(with+update+" AND h.rkcy_n = 1", args...)
 			return nil
 		})
-		if !errors.Is(err, errRejected) {
+		if !errors.Is(err, pgtable.ErrRejected) {
 			return err
 		}
 	}

@@ -1,4 +1,4 @@
-package pg
+package pglist
 
 import (
 	"cmp"
@@ -19,6 +19,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -30,7 +31,7 @@ import (
 // pageBytes is the size above which a page ends early.
 const pageBytes = 2 << 20
 
-// The limits of ListRequest.OrderBy. Each term costs a subquery.
+// The limits of Request.OrderBy. Each term costs a subquery.
 const (
 	maxOrderBytes = 1 << 10
 	maxOrderTerms = 16
@@ -42,50 +43,50 @@ const (
 // cancelGrace is the time that the server has to cancel a list, before the edge closes the connection.
 const cancelGrace = time.Second
 
-// lister runs the queries that clients ask for: lists, the scans of live lists, and the application's SQL.
-type lister struct {
-	db      *pgxpool.Pool
-	binding *binding
-	// own lacks the fields of other releases, which the program's visibility rules do not cover.
-	own     *tableSet
-	timeout time.Duration
-	scans   scans
-	// minMatchLimit is the constant of that name, except in tests.
-	minMatchLimit float64
+// Lister runs the queries that clients ask for: lists, the scans of live lists, and the application's SQL.
+type Lister struct {
+	DB      *pgxpool.Pool
+	Binding *pgtable.Binding
+	// Own lacks the fields of other releases, which the program's visibility rules do not cover.
+	Own     *pgtable.Set
+	Timeout time.Duration
+	Scans   Scans
+	// MinMatchLimit is the constant of that name, except in tests.
+	MinMatchLimit float64
 }
 
 // Read calls fn with a read-only transaction that sees one state of the database. If complete is
 // true, it fails with errcode.FailedPrecondition if that state has rejected rows.
-func (l *lister) Read(ctx context.Context, complete bool, fn func(pgx.Tx) error) error {
-	return l.binding.inSnapshot(ctx, l.db, l.own, complete, fn)
+func (l *Lister) Read(ctx context.Context, complete bool, fn func(pgx.Tx) error) error {
+	return l.Binding.InSnapshot(ctx, l.DB, l.Own, complete, fn)
 }
 
 // List returns a page of instances from the tables. It returns the same errors as Load, and
 // errcode.InvalidArgument for an invalid request.
-func (l *lister) List(ctx context.Context, in ListRequest) (*Page, error) {
+func (l *Lister) List(ctx context.Context, in Request) (*Page, error) {
 	tbl, err := l.table(in.Concern)
 	if err != nil {
 		return nil, err
 	}
-	in.PageToken, err = openToken(l.binding.log.Load(), in.Caller, in.PageToken)
+	in.PageToken, err = openToken(l.Binding.Log.Load(), in.Caller, in.PageToken)
 	if err != nil {
 		return nil, err
 	}
 	if in.Count || in.NewestFirst {
 		err = l.withTimeout(ctx, func(ctx context.Context, conn *pgxpool.Conn) (err error) {
-			in.size, err = countRows(ctx, conn, nameOf(tbl.mapping))
+			in.size, err = countRows(ctx, conn, pgtable.NameOf(tbl.Mapping))
 			return err
 		})
 		if err != nil {
 			return nil, listError(in, err)
 		}
 	}
-	q, err := tbl.query(in)
+	q, err := Compile(tbl, in)
 	if err != nil {
 		return nil, err
 	}
 	var page *Page
-	read := func(ctx context.Context, db querier) error {
+	read := func(ctx context.Context, db pgtable.Querier) error {
 		if err = l.checkPlan(ctx, db, q, in); err != nil {
 			return err
 		}
@@ -97,7 +98,7 @@ func (l *lister) List(ctx context.Context, in ListRequest) (*Page, error) {
 	switch {
 	case in.Complete:
 		err = l.Read(ctx, true, func(tx pgx.Tx) error { return read(ctx, tx) })
-	case tbl.several() || q.scope.inexact: // several queries must read from one snapshot
+	case tbl.Several() || q.scope.inexact: // several queries must read from one snapshot
 		err = l.withTimeout(ctx, func(ctx context.Context, conn *pgxpool.Conn) error {
 			return pgx.BeginTxFunc(ctx, conn, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly},
 				func(tx pgx.Tx) error { return read(ctx, tx) })
@@ -110,12 +111,12 @@ func (l *lister) List(ctx context.Context, in ListRequest) (*Page, error) {
 	}
 	page.Size = in.size
 	page.ByTime = q.byTime
-	page.Next, err = sealToken(l.binding.log.Load(), in.Caller, page.Next)
+	page.Next, err = sealToken(l.Binding.Log.Load(), in.Caller, page.Next)
 	return page, err
 }
 
-func (l *lister) table(concern string) (*table, error) {
-	tbl := l.own.tables[concern]
+func (l *Lister) table(concern string) (*pgtable.Table, error) {
+	tbl := l.Own.Tables[concern]
 	if tbl == nil {
 		return nil, txn.Errorf(errcode.Unimplemented, "no mapping for the Concern %q", concern)
 	}
@@ -124,27 +125,27 @@ func (l *lister) table(concern string) (*table, error) {
 
 // withTimeout lends fn a connection for as long as a list may take. The server's timeout usually strikes first, which keeps
 // the connection open. But it applies to each statement separately, and is not yet set while they are explained and prepared.
-func (l *lister) withTimeout(ctx context.Context, fn func(context.Context, *pgxpool.Conn) error) error {
-	return l.db.AcquireFunc(ctx, func(conn *pgxpool.Conn) error {
-		limited, cancel := context.WithTimeout(ctx, l.timeout+cancelGrace)
+func (l *Lister) withTimeout(ctx context.Context, fn func(context.Context, *pgxpool.Conn) error) error {
+	return l.DB.AcquireFunc(ctx, func(conn *pgxpool.Conn) error {
+		limited, cancel := context.WithTimeout(ctx, l.Timeout+cancelGrace)
 		defer cancel()
 		err := fn(limited, conn)
 		expired := err != nil && limited.Err() != nil && ctx.Err() == nil
 		if e, ok := errors.AsType[*pgconn.PgError](err); expired || (ok && e.Code == pgclient.QueryCanceled) {
 			return txn.Errorf(errcode.DeadlineExceeded,
 				"the list was canceled, because it may take at most %v; use a simpler filter or one that has an index, "+
-					"or try again when the database is less busy", l.timeout).With(errdetail.Field, "filter")
+					"or try again when the database is less busy", l.Timeout).With(errdetail.Field, "filter")
 		}
 		return err
 	})
 }
 
 // checkPlan rejects a list that needs an index, unless in.Slow is set.
-func (l *lister) checkPlan(ctx context.Context, db querier, q *listQuery, in ListRequest) error {
+func (l *Lister) checkPlan(ctx context.Context, db pgtable.Querier, q *Query, in Request) error {
 	if in.Slow {
 		return nil
 	}
-	missing, err := l.scans.missing(ctx, db, q)
+	missing, err := l.Scans.missing(ctx, db, q)
 	if missing != "" {
 		return errScan(in.Concern, missing)
 	}
@@ -152,29 +153,21 @@ func (l *lister) checkPlan(ctx context.Context, db querier, q *listQuery, in Lis
 }
 
 // preamble returns the settings and checks that must precede the query in its transaction.
-func (l *lister) preamble(q *listQuery, in ListRequest) *pgx.Batch {
+func (l *Lister) preamble(q *Query, in Request) *pgx.Batch {
 	work := &pgx.Batch{}
-	work.Queue(standardSettings)
+	work.Queue(pgtable.StandardSettings)
 	if !in.Complete { // a job counts all rows, however long that takes
-		work.Queue(listLimits, strconv.FormatInt(quantity.CeilMs(l.timeout), 10))
+		work.Queue(pgtable.ListLimits, strconv.FormatInt(quantity.CeilMs(l.Timeout), 10))
 	}
-	if slices.ContainsFunc(q.mapping.Columns, func(c storage.Column) bool { return c.Type == citext }) {
-		work.Queue(findCitext)
+	if slices.ContainsFunc(q.Mapping.Columns, func(c storage.Column) bool { return c.Type == citext }) {
+		work.Queue(pgtable.FindCitext)
 	}
-	l.binding.queueCheck(work, l.own)
-	q.queueComplete(work)
+	l.Binding.QueueCheck(work, l.Own)
+	q.QueueComplete(work)
 	return work
 }
 
-// querier is a pool or a transaction.
-type querier interface {
-	Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error)
-	QueryRow(ctx context.Context, sql string, args ...any) pgx.Row
-	Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error)
-	SendBatch(ctx context.Context, b *pgx.Batch) pgx.BatchResults
-}
-
-func listError(in ListRequest, err error) error {
+func listError(in Request, err error) error {
 	if _, ok := errors.AsType[*txn.Error](err); ok {
 		return err
 	}
@@ -184,18 +177,18 @@ func listError(in ListRequest, err error) error {
 		}
 		return txn.Errorf(errcode.InvalidArgument, "filter: %s", e.Message).With(errdetail.Field, "filter")
 	}
-	if cause, _ := Diagnose(err); cause != "" { // such as a missing table during a restore, after which a retry succeeds
+	if cause, _ := pgtable.Diagnose(err); cause != "" { // such as a missing table during a restore, after which a retry succeeds
 		return txn.Errorf(errcode.Unavailable, "the database cannot be read; try again later: %w", pgclient.Describe(err))
 	}
-	return loadError(in.Concern, err)
+	return pgtable.LoadError(in.Concern, err)
 }
 
-// listQuery is a ListRequest compiled to SQL.
-type listQuery struct {
-	*table
-	sql    string
-	args   []any
-	orders []pgtype.Order
+// Query is a Request compiled to SQL.
+type Query struct {
+	*pgtable.Table
+	SQL    string
+	Args   []any
+	Orders []pgtype.Order
 	filter filter
 	scope  scope
 	size   int
@@ -208,12 +201,12 @@ type listQuery struct {
 	state string
 }
 
-func (t *table) query(in ListRequest) (*listQuery, error) {
-	if t.mapping.InsertOnly {
+func Compile(t *pgtable.Table, in Request) (*Query, error) {
+	if t.Mapping.InsertOnly {
 		return nil, txn.Errorf(errcode.FailedPrecondition,
-			"%s cannot be listed, because its table has no key; query table %s with SQL", t.mapping.Concern, nameOf(t.mapping))
+			"%s cannot be listed, because its table has no key; query table %s with SQL", t.Mapping.Concern, pgtable.NameOf(t.Mapping))
 	}
-	q := &listQuery{table: t, filter: filter{table: t}, size: in.PageSize, anyCollation: in.Complete}
+	q := &Query{Table: t, filter: filter{table: t}, size: in.PageSize, anyCollation: in.Complete}
 	switch {
 	case q.size < 0:
 		return nil, txn.Errorf(errcode.InvalidArgument, "page_size: %d is negative", q.size).With(errdetail.Field, "page_size")
@@ -235,7 +228,7 @@ func (t *table) query(in ListRequest) (*listQuery, error) {
 	// The first page has only one subquery, but a list must not fail halfway.
 	if n, limit := len(q.filter.named), maxRepeatedComparisons/q.maxRanges(); n > limit {
 		return nil, errFilter("it has %d comparisons; with this order of %d fields, including the key, at most %d are allowed",
-			n, len(q.orders), limit)
+			n, len(q.Orders), limit)
 	}
 	if in.Caller.EndUser {
 		allowed, err := q.restrict(in.Rules, in.Caller)
@@ -244,7 +237,7 @@ func (t *table) query(in ListRequest) (*listQuery, error) {
 		}
 		where = and(where, allowed)
 	}
-	q.args = q.filter.args
+	q.Args = q.filter.args
 	bounds, err := q.keyRange(in.After, in.Last)
 	if err != nil {
 		return nil, err
@@ -256,7 +249,7 @@ func (t *table) query(in ListRequest) (*listQuery, error) {
 	if err != nil {
 		return nil, err
 	}
-	q.sql = q.selectPage(where, after)
+	q.SQL = q.selectPage(where, after)
 	return q, nil
 }
 
@@ -266,15 +259,15 @@ func (t *table) query(in ListRequest) (*listQuery, error) {
 // In the order "score desc, id", the rows after (7, "b") are two ranges of an index: those with score = 7 and id > "b",
 // and those with score < 7. The query merges one subquery for each range. With OR, PostgreSQL would start at the first
 // row that has the score 7. So it would with a row comparison, if the directions differ or the filter names the score.
-func (q *listQuery) selectPage(where string, after []*string) string {
+func (q *Query) selectPage(where string, after []*string) string {
 	var columns, values, by []string
 	var terms []pgtype.Order
 	var bounds []string
-	for i, o := range q.orders {
+	for i, o := range q.Orders {
 		name := fmt.Sprint("rkcy_sort", i)
 		columns = append(columns, q.collated(o)+" AS "+name)
 		values = append(values, name+"::text AS value") // under its own name, ORDER BY would sort the text
-		if q.filter.fixes(o.Path) && i < len(q.orders)-1 {
+		if q.filter.fixes(o.Path) && i < len(q.Orders)-1 {
 			continue // all rows tie, so the term needs no range
 		}
 		terms, by = append(terms, o), append(by, name+o.Direction())
@@ -284,14 +277,14 @@ func (q *listQuery) selectPage(where string, after []*string) string {
 			bounds = append(bounds, null)
 		default:
 			// The subquery hides the value from the planner, which near the end of a range would rather sort all of it.
-			bounds = append(bounds, "(SELECT "+parameter(&q.args, *after[i], o.Type)+")")
+			bounds = append(bounds, "(SELECT "+parameter(&q.Args, *after[i], o.Type)+")")
 		}
 	}
 	first := func(from, limit string) string {
 		return fmt.Sprintf("%s ORDER BY %s LIMIT %s", from, strings.Join(by, ", "), limit)
 	}
 	subquery := func(where, limit string) string {
-		all := fmt.Sprintf("SELECT *, %s FROM %s WHERE %s", strings.Join(columns, ", "), nameOf(q.mapping), cmp.Or(where, "true"))
+		all := fmt.Sprintf("SELECT *, %s FROM %s WHERE %s", strings.Join(columns, ", "), pgtable.NameOf(q.Mapping), cmp.Or(where, "true"))
 		return "(" + first(all, limit) + ")"
 	}
 	size := strconv.Itoa(q.size + 1)
@@ -317,7 +310,7 @@ func (q *listQuery) selectPage(where string, after []*string) string {
 		limit = "(SELECT " + size + ")"
 	}
 	return first(fmt.Sprintf("SELECT %s, %s FROM (%s) AS t",
-		q.selected, strings.Join(values, ", "), strings.Join(ranges, " UNION ALL ")), size)
+		q.Selected, strings.Join(values, ", "), strings.Join(ranges, " UNION ALL ")), size)
 }
 
 // null is the bound of a page that ends with an unset value.
@@ -340,15 +333,15 @@ func following(o pgtype.Order, term, bound string) []string {
 }
 
 // maxRanges returns the highest number of subqueries that a page can have.
-func (q *listQuery) maxRanges() (n int) {
-	for _, o := range q.orders {
+func (q *Query) maxRanges() (n int) {
+	for _, o := range q.Orders {
 		n += len(following(o, o.SQL, "$1"))
 	}
 	return n
 }
 
 // collated returns the expression by which a term of the order sorts.
-func (q *listQuery) collated(o pgtype.Order) string {
+func (q *Query) collated(o pgtype.Order) string {
 	if q.anyCollation {
 		return o.SQL
 	}
@@ -363,20 +356,20 @@ func and(a, b string) string {
 	return a + " AND " + b
 }
 
-func (q *listQuery) parseOrder(text string) (err error) {
+func (q *Query) parseOrder(text string) (err error) {
 	if len(text) > maxOrderBytes { // a live list keeps the text
 		return errOrder(fmt.Errorf("it has %d bytes; at most %d are allowed", len(text), maxOrderBytes))
 	}
 	var key []*rkcyv1.Column
-	for _, c := range q.mapping.KeyColumns() {
+	for _, c := range q.Mapping.KeyColumns() {
 		key = append(key, &rkcyv1.Column{Name: c.Name, Type: c.Type})
 	}
-	q.orders, err = pgtype.OrderOf(q.mapping.New().ProtoReflect().Descriptor(), text, key)
-	if len(q.orders) > maxOrderTerms {
-		err = fmt.Errorf("it has %d fields, including the key; at most %d are allowed", len(q.orders), maxOrderTerms)
+	q.Orders, err = pgtype.OrderOf(q.Mapping.New().ProtoReflect().Descriptor(), text, key)
+	if len(q.Orders) > maxOrderTerms {
+		err = fmt.Errorf("it has %d fields, including the key; at most %d are allowed", len(q.Orders), maxOrderTerms)
 	}
-	for i := 0; i < len(q.orders) && err == nil; i++ {
-		_, err = q.kept(q.orders[i].Path)
+	for i := 0; i < len(q.Orders) && err == nil; i++ {
+		_, err = columnOf(q.Table, q.Orders[i].Path)
 	}
 	if err != nil {
 		return errOrder(err)
@@ -385,13 +378,13 @@ func (q *listQuery) parseOrder(text string) (err error) {
 }
 
 // orderNewestFirst replaces the order by key.
-func (q *listQuery) orderNewestFirst(size Size) {
-	q.byTime = !size.Estimated && !q.mapping.Existing // an imported table has no such column
+func (q *Query) orderNewestFirst(size Size) {
+	q.byTime = !size.Estimated && !q.Mapping.Existing // an imported table has no such column
 	if q.byTime {
-		q.orders = slices.Insert(q.orders, 0, pgtype.Order{Path: pgtype.ColumnPath(storage.TimeColumn, pgtype.TimestampTZ)})
+		q.Orders = slices.Insert(q.Orders, 0, pgtype.Order{Path: pgtype.ColumnPath(storage.TimeColumn, pgtype.TimestampTZ)})
 	}
-	for i := range q.orders {
-		q.orders[i].Desc = true
+	for i := range q.Orders {
+		q.Orders[i].Desc = true
 	}
 }
 
@@ -413,7 +406,7 @@ func errPageToken() error {
 }
 
 // parseToken returns the sort values in a page token, or nil if it is empty.
-func (q *listQuery) parseToken(text string) (values []*string, _ error) {
+func (q *Query) parseToken(text string) (values []*string, _ error) {
 	if text == "" {
 		return values, nil
 	}
@@ -422,26 +415,26 @@ func (q *listQuery) parseToken(text string) (values []*string, _ error) {
 	if err == nil {
 		err = json.Unmarshal(raw, &at)
 	}
-	if err != nil || at.State != q.state || len(at.Values) != len(q.orders) {
+	if err != nil || at.State != q.state || len(at.Values) != len(q.Orders) {
 		return nil, errPageToken()
 	}
 	return at.Values, nil
 }
 
-// keyRange returns the condition for ListRequest.After and Last.
-func (q *listQuery) keyRange(after, last string) (where string, err error) {
+// keyRange returns the condition for Request.After and Last.
+func (q *Query) keyRange(after, last string) (where string, err error) {
 	// Without statistics, PostgreSQL takes a pair of bounds for a narrow range, and sorts all of it. IS TRUE prevents that.
 	for _, bound := range []struct{ key, format string }{{after, "(%s) > (%s)"}, {last, "((%s) <= (%s)) IS TRUE"}} {
 		if bound.key == "" {
 			continue
 		}
-		parts, err := txn.SplitKey(bound.key, len(q.orders))
+		parts, err := txn.SplitKey(bound.key, len(q.Orders))
 		if err != nil {
 			return "", err
 		}
 		var names, values []string
-		for i, o := range q.orders {
-			names, values = append(names, q.collated(o)), append(values, parameter(&q.args, parts[i], o.Type))
+		for i, o := range q.Orders {
+			names, values = append(names, q.collated(o)), append(values, parameter(&q.Args, parts[i], o.Type))
 		}
 		where = and(where, fmt.Sprintf(bound.format, strings.Join(names, ", "), strings.Join(values, ", ")))
 	}
@@ -449,16 +442,16 @@ func (q *listQuery) keyRange(after, last string) (where string, err error) {
 }
 
 // read runs the statements in work and then the query, in one round trip.
-func (q *listQuery) read(ctx context.Context, db querier, work *pgx.Batch) (*Page, error) {
-	page, found := &Page{}, map[string]*loaded{}
-	work.Queue(q.sql, q.args...).Query(func(rows pgx.Rows) (err error) {
+func (q *Query) read(ctx context.Context, db pgtable.Querier, work *pgx.Batch) (*Page, error) {
+	page, found := &Page{}, map[string]*pgtable.Loaded{}
+	work.Queue(q.SQL, q.Args...).Query(func(rows pgx.Rows) (err error) {
 		page.Instances, page.Next, err = q.collectPage(rows, found)
 		return err
 	})
 	if err := db.SendBatch(ctx, work).Close(); err != nil {
 		return nil, err
 	}
-	if q.several() && len(page.Instances) > 0 {
+	if q.Several() && len(page.Instances) > 0 {
 		keys := make([]string, len(page.Instances))
 		for i, item := range page.Instances {
 			keys[i] = item.Key
@@ -468,7 +461,7 @@ func (q *listQuery) read(ctx context.Context, db querier, work *pgx.Batch) (*Pag
 		}
 	}
 	for i, item := range page.Instances {
-		instance, err := q.decode(item.Key, found[item.Key])
+		instance, err := q.Decode(item.Key, found[item.Key])
 		if err != nil {
 			return nil, err
 		}
@@ -479,13 +472,13 @@ func (q *listQuery) read(ctx context.Context, db querier, work *pgx.Batch) (*Pag
 
 // collectPage reads the rows of one page into found. It returns their items in order, without
 // instances, and the token of the next page, or "" if there is none.
-func (q *listQuery) collectPage(rows pgx.Rows, found map[string]*loaded) (items []PageItem, next string, err error) {
+func (q *Query) collectPage(rows pgx.Rows, found map[string]*pgtable.Loaded) (items []PageItem, next string, err error) {
 	defer rows.Close()
-	n, size := len(q.mapping.Columns), 0
+	n, size := len(q.Mapping.Columns), 0
 	for rows.Next() {
 		// The query selects one row more than a page has, so a token is returned only if another page exists.
 		if len(items) == q.size || size > pageBytes {
-			if next, err = q.token(items[len(items)-1].sort); err != nil {
+			if next, err = q.Token(items[len(items)-1].sort); err != nil {
 				return nil, "", err
 			}
 			break
@@ -494,20 +487,20 @@ func (q *listQuery) collectPage(rows pgx.Rows, found map[string]*loaded) (items 
 		if err != nil {
 			return nil, "", err
 		}
-		size += sizeOf(values)
-		platform := len(values) - len(q.orders)
-		key := q.mapping.KeyOf(values)
+		size += pgtable.SizeOf(values)
+		platform := len(values) - len(q.Orders)
+		key := q.Mapping.KeyOf(values)
 		items = append(items, PageItem{Key: key, sort: values[platform:]})
-		found[key] = &loaded{
-			rows:     storage.Rows{Values: values[:n:n], Children: make([][][]any, len(q.children))},
-			platform: values[n:platform:platform],
+		found[key] = &pgtable.Loaded{
+			Rows:     storage.Rows{Values: values[:n:n], Children: make([][][]any, len(q.Children))},
+			Platform: values[n:platform:platform],
 		}
 	}
 	rows.Close()
 	return items, next, rows.Err()
 }
 
-func (q *listQuery) token(values []any) (string, error) {
+func (q *Query) Token(values []any) (string, error) {
 	at := pageToken{State: q.state}
 	for _, v := range values {
 		switch v := v.(type) {
@@ -524,8 +517,8 @@ func (q *listQuery) token(values []any) (string, error) {
 }
 
 // complete reads the child rows and metadata that the instances have in other tables.
-func (q *listQuery) complete(ctx context.Context, db querier, keys []string, found map[string]*loaded) error {
+func (q *Query) complete(ctx context.Context, db pgtable.Querier, keys []string, found map[string]*pgtable.Loaded) error {
 	work := &pgx.Batch{}
-	q.queueOthers(work, keys, found)
+	q.QueueOthers(work, keys, found)
 	return db.SendBatch(ctx, work).Close()
 }

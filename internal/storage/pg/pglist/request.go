@@ -1,4 +1,4 @@
-package pg
+package pglist
 
 import (
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
@@ -6,9 +6,9 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// ListRequest asks for a page of the instances of a Concern. Fields without a comment are
-// documented in rkcy.edge.v1.ListRequest.
-type ListRequest struct {
+// Request asks for a page of the instances of a Concern. Fields without a comment are
+// documented in rkcy.edge.v1.Request.
+type Request struct {
 	Concern   string
 	Filter    string
 	OrderBy   string
@@ -31,13 +31,13 @@ type ListRequest struct {
 	size Size
 }
 
-// The default and the maximum for ListRequest.PageSize.
+// The default and the maximum for Request.PageSize.
 const (
 	DefaultPageSize = 50
 	MaxPageSize     = 1000
 )
 
-// Page is the response to a ListRequest.
+// Page is the response to a Request.
 type Page struct {
 	Instances []PageItem
 	// Next is the token for the next page, or "" if this is the last one.

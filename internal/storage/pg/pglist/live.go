@@ -1,4 +1,4 @@
-package pg
+package pglist
 
 import (
 	"context"
@@ -9,38 +9,40 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 const (
-	selectFrontier    = `SELECT COALESCE(max(cut_number), 0), (SELECT frontier FROM ` + positionTable + `) FROM ` + positionTable
-	selectAllRejected = `SELECT key, change FROM ` + rejectedTable + ` WHERE concern = $1`
+	selectFrontier = `SELECT COALESCE(max(cut_number), 0), (SELECT frontier FROM ` + pgtable.PositionTable + `) FROM ` +
+		pgtable.PositionTable
+	selectAllRejected = `SELECT key, change FROM ` + pgtable.RejectedTable + ` WHERE concern = $1`
 
-	// maxLiveComparisons limits the filter of a live list, because an edge evaluates it for each change.
-	maxLiveComparisons = 16
+	// MaxLiveComparisons limits the filter of a live list, because an edge evaluates it for each change.
+	MaxLiveComparisons = 16
 )
 
 // Selection parses the filter and the sort order of a live list, and checks that the caller may use them. It does not
 // access the database.
-func (l *lister) Selection(in ListRequest) (s pgtype.Selection, err error) {
-	tbl, err := l.own.tableOf(in.Concern)
+func (l *Lister) Selection(in Request) (s pgtype.Selection, err error) {
+	tbl, err := l.Own.TableOf(in.Concern)
 	if err != nil {
 		return s, err
 	}
-	q, err := tbl.query(in)
+	q, err := Compile(tbl, in)
 	if err != nil {
 		return s, err
 	}
-	if n := len(q.filter.named); n > maxLiveComparisons {
-		return s, errFilter("a live list allows %d comparisons, not %d", maxLiveComparisons, n)
+	if n := len(q.filter.named); n > MaxLiveComparisons {
+		return s, errFilter("a live list allows %d comparisons, not %d", MaxLiveComparisons, n)
 	}
-	s = pgtype.Selection{Concern: in.Concern, Where: in.Filter, OrderBy: in.OrderBy, New: tbl.mapping.New}
+	s = pgtype.Selection{Concern: in.Concern, Where: in.Filter, OrderBy: in.OrderBy, New: tbl.Mapping.New}
 	md := s.New().ProtoReflect().Descriptor()
 	s.Filter, err = pgtype.NewFilter(md, in.Filter)
 	if err != nil {
 		return s, errFilter("%w", err)
 	}
-	s.Sorter, err = pgtype.NewSorter(md, q.orders)
+	s.Sorter, err = pgtype.NewSorter(md, q.Orders)
 	if err != nil {
 		return s, errOrder(err)
 	}
@@ -53,28 +55,28 @@ func (l *lister) Selection(in ListRequest) (s pgtype.Selection, err error) {
 // The instances come in the order of s.Sorter, except for rejected changes. These come first, and supersede their rows.
 // The database cannot filter them, so each also receives those that do not belong to the list. For an end user, the
 // instances are not masked, and may include invisible ones.
-func (l *lister) Scan(
-	ctx context.Context, in ListRequest, s pgtype.Selection, each func(key string, instance *rkcyv1.Instance, rejected bool) bool,
+func (l *Lister) Scan(
+	ctx context.Context, in Request, s pgtype.Selection, each func(key string, instance *rkcyv1.Instance, rejected bool) bool,
 ) (at storageapi.Position, err error) {
-	tbl, err := l.own.tableOf(in.Concern)
+	tbl, err := l.Own.TableOf(in.Concern)
 	if err != nil {
 		return at, err
 	}
-	q, err := tbl.query(in)
+	q, err := Compile(tbl, in)
 	if err != nil {
 		return at, err
 	}
-	if err := l.checkPlan(ctx, l.db, q, in); err != nil {
+	if err := l.checkPlan(ctx, l.DB, q, in); err != nil {
 		return at, listError(in, err)
 	}
 	var rejected map[string]*rkcyv1.Instance
 	work := l.preamble(q, in)
 	work.Queue(selectFrontier).QueryRow(func(row pgx.Row) error { return row.Scan(&at.CutNumber, &at.Frontier) })
 	work.Queue(selectAllRejected, in.Concern).Query(func(rows pgx.Rows) (err error) {
-		rejected, err = collectRejected(rows)
+		rejected, err = pgtable.CollectRejected(rows)
 		return err
 	})
-	err = pgx.BeginTxFunc(ctx, l.db, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error {
+	err = pgx.BeginTxFunc(ctx, l.DB, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error {
 		page, err := q.read(ctx, tx, work)
 		if err != nil {
 			return err
@@ -94,7 +96,7 @@ func (l *lister) Scan(
 				return nil
 			}
 			in.PageToken, in.PageSize = page.Next, max(in.PageSize, refillRows)
-			if q, err = tbl.query(in); err != nil {
+			if q, err = Compile(tbl, in); err != nil {
 				return err
 			}
 			if page, err = q.read(ctx, tx, &pgx.Batch{}); err != nil {

@@ -1,4 +1,4 @@
-package pg
+package pgtable
 
 import (
 	"encoding/json"
@@ -16,8 +16,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// model is the part of a mapping that is data, so that another program can use it. It is stored as JSON.
-type model struct {
+// Model is the part of a mapping that is data, so that another program can use it. It is stored as JSON.
+type Model struct {
 	Concern    string `json:"concern"`
 	Schema     string `json:"schema,omitempty"`
 	Table      string `json:"table"`
@@ -32,21 +32,21 @@ type model struct {
 	Message protoreflect.FullName `json:"message"`
 	Types   []byte                `json:"types"`
 
-	desc protoreflect.MessageDescriptor
+	Desc protoreflect.MessageDescriptor
 }
 
-// modelOf returns the model of a mapping, without Types.
-func modelOf(m storage.Mapping) *model {
+// ModelOf returns the model of a mapping, without Types.
+func ModelOf(m storage.Mapping) *Model {
 	desc := m.New().ProtoReflect().Descriptor()
-	return &model{
+	return &Model{
 		Concern: m.Concern, Schema: m.Schema, Table: m.Table, Existing: m.Existing, InsertOnly: m.InsertOnly, IsIndex: m.Index != nil,
-		Children: len(m.Children), Columns: m.Columns, Indexes: m.Indexes, Message: desc.FullName(), desc: desc,
+		Children: len(m.Children), Columns: m.Columns, Indexes: m.Indexes, Message: desc.FullName(), Desc: desc,
 	}
 }
 
-// encode returns the stored form of m. It omits the messages that an instance cannot contain, so that it changes
+// Encode returns the stored form of m. It omits the messages that an instance cannot contain, so that it changes
 // only with the Concern.
-func (m model) encode() (raw []byte, err error) {
+func (m Model) Encode() (raw []byte, err error) {
 	files, used := map[string]protoreflect.FileDescriptor{}, map[protoreflect.FullName]bool{}
 	var visit func(protoreflect.Descriptor)
 	visit = func(d protoreflect.Descriptor) {
@@ -62,7 +62,7 @@ func (m model) encode() (raw []byte, err error) {
 			}
 		}
 	}
-	visit(m.desc)
+	visit(m.Desc)
 	set := &descriptorpb.FileDescriptorSet{}
 	for _, path := range slices.Sorted(maps.Keys(files)) {
 		f := protodesc.ToFileDescriptorProto(files[path])
@@ -79,9 +79,9 @@ func (m model) encode() (raw []byte, err error) {
 	return json.Marshal(m) //nolint:musttag // the names of storage.Column's fields are public API
 }
 
-// decodeModel is the inverse of model.encode.
-func decodeModel(raw []byte) (*model, error) {
-	m, set := &model{}, &descriptorpb.FileDescriptorSet{}
+// DecodeModel is the inverse of model.encode.
+func DecodeModel(raw []byte) (*Model, error) {
+	m, set := &Model{}, &descriptorpb.FileDescriptorSet{}
 	if err := json.Unmarshal(raw, m); err != nil { //nolint:musttag // see encode
 		return nil, err
 	}
@@ -93,18 +93,18 @@ func decodeModel(raw []byte) (*model, error) {
 		return nil, err
 	}
 	d, _ := files.FindDescriptorByName(m.Message)
-	m.desc, _ = d.(protoreflect.MessageDescriptor)
-	if m.desc == nil {
+	m.Desc, _ = d.(protoreflect.MessageDescriptor)
+	if m.Desc == nil {
 		return nil, fmt.Errorf("message %s is missing", m.Message)
 	}
 	return m, nil
 }
 
-// tableName returns the quoted name of the model's table.
-func (m *model) tableName() string { return nameOf(storage.Mapping{Schema: m.Schema, Table: m.Table}) }
+// TableName returns the quoted name of the model's table.
+func (m *Model) TableName() string { return NameOf(storage.Mapping{Schema: m.Schema, Table: m.Table}) }
 
 // columnsOf returns the columns of a field, or nil unless it is stored as in a generated mapping.
-func (m *model) columnsOf(fd protoreflect.FieldDescriptor) (columns []storage.Column) {
+func (m *Model) columnsOf(fd protoreflect.FieldDescriptor) (columns []storage.Column) {
 	options, _ := proto.GetExtension(fd.Options(), rkcyv1.E_Field).(*rkcyv1.FieldOptions)
 	if options.GetTransient() || pgtype.CheckDescribed(fd) != nil {
 		return nil
@@ -125,10 +125,10 @@ func (m *model) columnsOf(fd protoreflect.FieldDescriptor) (columns []storage.Co
 
 // isGenerated reports whether columnsOf accounts for everything that the mapping stores. A field without columns is
 // then not stored at all.
-func (m *model) isGenerated() bool {
+func (m *Model) isGenerated() bool {
 	n := 0
-	for i := range m.desc.Fields().Len() {
-		n += len(m.columnsOf(m.desc.Fields().Get(i)))
+	for i := range m.Desc.Fields().Len() {
+		n += len(m.columnsOf(m.Desc.Fields().Get(i)))
 	}
 	return m.Children == 0 && n == len(m.Columns)
 }
@@ -164,4 +164,16 @@ func (d *nestedDifference) compare(own, other protoreflect.MessageDescriptor) {
 			d.lost = mine
 		}
 	}
+}
+
+// RecordedModels is what a database has said, at one time, about the releases that have used it.
+type RecordedModels struct {
+	// Number is that of the latest model, or 0 if there is none.
+	Number int64
+	// Others lists the models of other releases by Concern, from the latest to the earliest.
+	Others map[string][]*Model
+	// Own is the set of Concerns for which the program's own model is recorded.
+	Own map[string]bool
+	// Columns holds the existing columns, by quoted table name. It is empty if others is.
+	Columns map[string][]string
 }

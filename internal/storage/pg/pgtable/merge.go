@@ -1,4 +1,4 @@
-package pg
+package pgtable
 
 import (
 	"context"
@@ -24,12 +24,12 @@ FROM unnest($1::text[], $2::text[]) AS t(concern, name)`
 // That statement builds a whole new row before it looks for the old one. So it evaluates the defaults of the columns
 // that the platform does not write, draws from their sequences, fires BEFORE INSERT triggers, and checks domains and
 // constraints against a row that will never exist. MERGE does none of that, but needs a join, which is slower.
-func findMerged(ctx context.Context, db querier, tables map[string]*table) error {
+func findMerged(ctx context.Context, db Querier, tables map[string]*Table) error {
 	var concerns, names []string
 	mapped, merged := map[string]int{}, map[string]bool{}
 	for concern, t := range tables {
-		for _, w := range wanted(t.mapping) {
-			concerns, names, mapped[w.table] = append(concerns, concern), append(names, w.table), len(w.columns)
+		for _, w := range Wanted(t.Mapping) {
+			concerns, names, mapped[w.Table] = append(concerns, concern), append(names, w.Table), len(w.Columns)
 		}
 	}
 	rows, err := db.Query(ctx, selectLayouts, concerns, names)
@@ -47,7 +47,7 @@ func findMerged(ctx context.Context, db querier, tables map[string]*table) error
 		return err
 	}
 	for concern, t := range tables {
-		t.merged.Store(merged[concern])
+		t.Merged.Store(merged[concern])
 	}
 	return nil
 }
@@ -57,8 +57,8 @@ func findMerged(ctx context.Context, db querier, tables map[string]*table) error
 func mergeStatement(table string, columns []storage.Column, key []string, overriding string, onlyChanged bool) string {
 	var same, set, have, want []string
 	for _, c := range columns {
-		name := quote(c.Name)
-		value := writeAs(c, "u."+name)
+		name := Quote(c.Name)
+		value := WriteAs(c, "u."+name)
 		if slices.Contains(key, c.Name) {
 			same = append(same, "p."+name+" = "+value)
 		} else {

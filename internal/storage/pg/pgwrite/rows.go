@@ -1,0 +1,318 @@
+package pgwrite
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+const (
+	// DeferConstraints lets the rows of a transaction refer to each other in any order, as far as the
+	// tables allow it.
+	DeferConstraints = "SET CONSTRAINTS ALL DEFERRED"
+	// MaxStatementBytes limits the size of the rows in one statement. A protocol message cannot
+	// exceed 1 GiB, and both client and server hold it in memory.
+	MaxStatementBytes = 16 << 20
+)
+
+// recordRemedy tells an operator how to continue after a change that no recorded model describes. Its release is usually a
+// newer one, but after a restore it can be one that has run since the backup, and has been replaced.
+const recordRemedy = `run "db migrate" or the storage workers of the release that has it`
+
+// BatchChange is a change together with its partition.
+type BatchChange struct {
+	Partition storageapi.Partition
+	Change    *rkcyv1.Change
+	op        operation
+}
+
+// fail wraps err as a permanent error that fails the whole update. To blame only one row, use BatchChange.reject.
+func (l BatchChange) fail(err error) error {
+	return fmt.Errorf("%w: change of %s %q: %w", storageapi.ErrPermanent, l.Partition.Concern, l.Change.GetKey(), err)
+}
+
+// reject wraps err in ErrRejected, which blames this change alone. The change is then stored in the table of
+// rejected rows, and the rest of the update is applied.
+func (l BatchChange) reject(err error) error {
+	return fmt.Errorf("%w: change of %s %q: %w", pgtable.ErrRejected, l.Partition.Concern, l.Change.GetKey(), err)
+}
+
+// Row is a change encoded as column values.
+type Row struct {
+	Change BatchChange
+	Values []any
+	// children has the rows of each child table.
+	children [][][]any
+	bytes    int
+}
+
+// LastChanges returns the last change of each instance, sorted by the given order of Concerns and
+// then by key. All writers thus lock rows in the same order.
+func LastChanges(s *pgtable.Set, batches []storageapi.Batch, order []string) (all []BatchChange, err error) {
+	of, counts, total := map[string][]BatchChange{}, map[string]int{}, 0
+	for _, b := range batches {
+		counts[b.Partition.Concern] += len(b.Changes)
+	}
+	for _, b := range batches {
+		name := b.Partition.Concern
+		if s.Tables[name] == nil && slices.ContainsFunc(b.Changes, func(c *rkcyv1.Change) bool { return c.GetKey() != "" }) {
+			return nil, fmt.Errorf("postgres: %w: %w", storageapi.ErrPermanent, cmp.Or(s.Conflicts[name],
+				fmt.Errorf("no mapping for the Concern %q, neither in this program nor among %w; %s", name, pgtable.ErrModels,
+					recordRemedy)))
+		}
+		changes := slices.Grow(of[name], counts[name]-len(of[name]))
+		for _, c := range b.Changes {
+			if c.GetKey() != "" {
+				changes = append(changes, BatchChange{Partition: b.Partition, Change: c})
+				total++
+			}
+		}
+		of[name] = changes
+	}
+	all = make([]BatchChange, 0, total)
+	for _, name := range order {
+		all = appendLast(s.Tables[name], all, of[name])
+	}
+	return all, nil
+}
+
+// appendLast appends the last change of each key, combined with the earlier ones, sorted by key.
+func appendLast(t *pgtable.Table, to, changes []BatchChange) []BatchChange {
+	type place struct {
+		key   string
+		index int
+	}
+	places := make([]place, len(changes)) // cheaper to sort than the changes
+	for i, l := range changes {
+		places[i] = place{l.Change.GetKey(), i}
+	}
+	// The index keeps the changes of one key in the order of the log.
+	slices.SortFunc(places, func(a, b place) int { return cmp.Or(strings.Compare(a.key, b.key), a.index-b.index) })
+	for i, p := range places {
+		l := changes[p.index]
+		if i > 0 && places[i-1].key == p.key && !t.Mapping.InsertOnly { // there, each change is a row, even if a key is reused
+			l.Change, to = combined(to[len(to)-1].Change, l.Change), to[:len(to)-1]
+		}
+		l.op = operationOf(t, l.Change)
+		to = append(to, l)
+	}
+	return to
+}
+
+// ByConcern splits changes into runs that belong to the same Concern.
+func ByConcern(changes []BatchChange) (runs [][]BatchChange) {
+	for len(changes) > 0 {
+		n := 1
+		for n < len(changes) && changes[n].Partition.Concern == changes[0].Partition.Concern {
+			n++
+		}
+		runs, changes = append(runs, changes[:n]), changes[n:]
+	}
+	return runs
+}
+
+// queueRows adds the statements that write changes, which must be in the order of LastChanges. The spares run
+// before the first row is written.
+func queueRows(s *pgtable.Set, work *pgx.Batch, changes []BatchChange, spares []spare) error {
+	runs := ByConcern(changes)
+	for _, run := range runs {
+		// opClear is only the first half of a change, so it does not supersede a rejected one.
+		if run[0].op != opClear {
+			work.Queue(deleteRejected, run[0].Partition.Concern, storableKeys(run))
+		}
+	}
+	queueClear(work, s.Tables, runs)
+	for _, spare := range spares {
+		spare.queue(work)
+	}
+	for _, run := range runs {
+		if err := queueWrites(s.Tables[run[0].Partition.Concern], work, run); err != nil {
+			return err
+		}
+	}
+	// Deletes come last, because an update may remove the last reference to a row. They begin with the referring
+	// tables.
+	for _, run := range slices.Backward(runs) {
+		queueDeletes(s.Tables[run[0].Partition.Concern], work, run)
+	}
+	return nil
+}
+
+// storableKeys returns the keys of changes, except for those that a text column cannot hold.
+func storableKeys(changes []BatchChange) *pgtable.Array {
+	keys := make([]string, 0, len(changes))
+	for _, l := range changes {
+		if pgtable.Storable(l.Change.GetKey()) {
+			keys = append(keys, l.Change.GetKey())
+		}
+	}
+	return pgtable.TextArray(keys)
+}
+
+// queueWrites adds the statements for the changes that leave a row in the table.
+func queueWrites(t *pgtable.Table, work *pgx.Batch, changes []BatchChange) error {
+	// New rows precede the updates, which may refer to them.
+	for _, op := range [...]operation{opReplace, opOverwrite, opInsert, opReinsert, opUpsert} {
+		if err := queueOperation(t, work, changes, op); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// queueOperation is like queueWrites, for the changes with one operation.
+func queueOperation(t *pgtable.Table, work *pgx.Batch, changes []BatchChange, op operation) error {
+	var rows []Row
+	size := 0
+	for i, l := range changes {
+		if l.op != op {
+			continue
+		}
+		r, err := encodeRow(t, l)
+		if err != nil {
+			return err
+		}
+		if len(rows) > 0 && size+r.bytes > MaxStatementBytes {
+			queuePut(t, work, rows)
+			// Not rows[:0]: the queued statement refers to these rows until it is sent.
+			rows, size = rows[len(rows):], 0
+		}
+		if rows == nil {
+			rows = make([]Row, 0, len(changes)-i)
+		}
+		rows = append(rows, r)
+		size += r.bytes
+	}
+	if len(rows) > 0 {
+		queuePut(t, work, rows)
+	}
+	return nil
+}
+
+// queueDeletes adds the statements for the changes that delete an instance.
+func queueDeletes(t *pgtable.Table, work *pgx.Batch, changes []BatchChange) {
+	gone := keysOf(changes, opDelete)
+	keys, some := t.KeyArgs(gone)
+	if !some {
+		return
+	}
+	t.QueueNoCascade(work, keys)
+	// Child rows may reference their instance, so they are deleted first and inserted last.
+	for _, c := range t.Children {
+		// A child table has the whole key in one column.
+		work.Queue(c.DeleteRows, slices.DeleteFunc(slices.Clone(gone), func(key string) bool { return !pgtable.Storable(key) }))
+	}
+	work.Queue(t.DeleteRows, keys...)
+	if t.Tracked() {
+		work.Queue(deleteInstances, t.Mapping.Concern, gone)
+	}
+}
+
+// queuePut adds the statements that write instances. They refer to rows until they have been sent.
+func queuePut(t *pgtable.Table, work *pgx.Batch, rows []Row) {
+	QueueUpsert(t, work, rows)
+	for i, c := range t.Children {
+		queueChildRows(c, work, rows, i, t.Merged.Load())
+	}
+	if t.Tracked() {
+		queueInstances(t, work, rows)
+	}
+}
+
+// encodeRow decodes the instance of a change, and returns its values, whose types suit the columns.
+func encodeRow(t *pgtable.Table, l BatchChange) (Row, error) {
+	m, value := t.Mapping.New(), l.Change.GetAfter().GetValue()
+	if err := codec.Unmarshal(value, m); err != nil {
+		return Row{}, l.reject(fmt.Errorf("the instance cannot be decoded: %w", err))
+	}
+	if codec.ScanAs(m, value).Unknown() {
+		if in, number := t.Extension.UnknownField(m, value); in != nil { // the row would silently drop the field
+			// Block the update instead of setting this row aside, because the newer program's other
+			// changes need a newer storage worker too.
+			return Row{}, l.fail(fmt.Errorf("a newer program wrote field %d of %s, "+
+				"which is neither in this program nor among %w; %s, or reserve the number if the field was removed",
+				number, in.FullName(), pgtable.ErrModels, recordRemedy))
+		}
+	}
+	if l.Change.GetAfter().GetVersion() > math.MaxInt64 {
+		return Row{}, l.reject(fmt.Errorf("version %d is too large for a bigint column", l.Change.GetAfter().GetVersion()))
+	}
+	rows, err := t.Mapping.Rows(l.Change.GetKey(), m)
+	if err == nil {
+		err = pgtable.CheckTypes(t.Mapping.Columns, rows.Values)
+	}
+	if err != nil {
+		return Row{}, l.reject(err)
+	}
+	r := Row{Change: l, Values: rows.Values, children: rows.Children, bytes: platformBytes + pgtable.SizeOf(rows.Values)}
+	for i, table := range rows.Children {
+		for _, values := range table {
+			if err := pgtable.CheckTypes(t.Mapping.Children[i].Columns, values); err != nil {
+				return Row{}, l.reject(err)
+			}
+			r.bytes += pgtable.SizeOf(values)
+		}
+	}
+	return r, nil
+}
+
+// QueueUpsert adds the statement that writes rows, whose changes must have the same operation.
+func QueueUpsert(t *pgtable.Table, work *pgx.Batch, rows []Row) {
+	args := ColumnArrays(t.Mapping.Columns, rows)
+	if !t.Mapping.Existing {
+		versions, times := platformValues(rows)
+		args = append(args, versions, times)
+	}
+	switch {
+	case len(rows) > 0 && rows[0].Change.op == opUpsert && t.Merged.Load():
+		work.Queue(t.MergeRows, args...)
+	case len(rows) == 0 || rows[0].Change.op == opUpsert:
+		work.Queue(t.UpsertRows, args...)
+	case rows[0].Change.op == opInsert:
+		work.Queue(t.InsertRows, args...)
+	case rows[0].Change.op == opOverwrite:
+		queueOverwrite(t, work, rows, args)
+	default:
+		queueReplace(t, work, rows, args)
+	}
+}
+
+// queueChildRows adds the statements that bring the child rows of instances up to date. number is the
+// table's index in the mapping's Children. merge selects MERGE instead of an upsert.
+func queueChildRows(t *pgtable.Child, work *pgx.Batch, instances []Row, number int, merge bool) {
+	write := t.UpsertRows
+	if merge {
+		write = t.MergeRows
+	}
+	keys := make([]string, len(instances))
+	var rows []Row
+	for i, in := range instances {
+		keys[i] = in.Change.Change.GetKey()
+		for _, values := range in.children[number] {
+			rows = append(rows, Row{Change: in.Change, Values: values, bytes: pgtable.SizeOf(values)})
+		}
+	}
+	args := []any{pgtable.TextArray(keys), columnArray(t.Mapping.Columns, rows, t.Key)}
+	if t.RowKey >= 0 {
+		args = append(args, columnArray(t.Mapping.Columns, rows, t.RowKey))
+	}
+	work.Queue(t.DeleteOthers, args...)
+	for len(rows) > 0 {
+		n, size := 0, 0
+		for n < len(rows) && (n == 0 || size+rows[n].bytes <= MaxStatementBytes) {
+			size += rows[n].bytes
+			n++
+		}
+		work.Queue(write, ColumnArrays(t.Mapping.Columns, rows[:n])...)
+		rows = rows[n:]
+	}
+}
