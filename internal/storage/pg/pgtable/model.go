@@ -32,7 +32,7 @@ type Model struct {
 	Message protoreflect.FullName `json:"message"`
 	Types   []byte                `json:"types"`
 
-	Desc protoreflect.MessageDescriptor
+	Desc protoreflect.MessageDescriptor `json:"-"`
 }
 
 // ModelOf returns the model of a mapping, without Types.
