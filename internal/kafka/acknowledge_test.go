@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint/failpointtest"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
@@ -136,9 +137,9 @@ func (s *scriptedBroker) rejectFirstProduce(ctx context.Context) <-chan struct{}
 func disable(t *testing.T, switches ...failpoint.Switch) {
 	t.Helper()
 	for _, s := range switches {
-		failpoint.Disable(s)
+		failpointtest.Disable(s)
 	}
-	t.Cleanup(failpoint.Reset)
+	t.Cleanup(failpointtest.Reset)
 }
 
 func wantUnknownOutcome(t *testing.T, err error) {

@@ -76,10 +76,11 @@ func (p *process) runMaintenance(ctx context.Context, router *topology.Router) e
 	if !await(ctx, p.member.Announced()) {
 		return nil
 	}
-	return maintenance.Run(ctx, p.maintenanceConfig(router))
+	return maintenance.Run(ctx, p.MaintenanceConfig(router))
 }
 
-func (p *process) maintenanceConfig(router *topology.Router) maintenance.Config {
+// MaintenanceConfig returns the configuration with which a running node performs maintenance.
+func (p *process) MaintenanceConfig(router *topology.Router) maintenance.Config {
 	primary := p.cfg.Platform.Primary().GetName()
 	log := p.cfg.log()
 	author := "maintenance " + log.ClientID

@@ -11,6 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
+	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
 	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
 	"github.com/rocketcycle/rocketcycle/internal/ops/admin"
 	"github.com/rocketcycle/rocketcycle/internal/ops/monitor"
@@ -76,6 +77,12 @@ func (n *Node) close() {
 	n.security.Close()
 	n.targets.close()
 }
+
+// ID identifies the node in the platform topic and in the cluster.
+func (n *Node) ID() string { return n.id }
+
+// Peers returns the node's connection to the cluster, which is open after Ready.
+func (n *Node) Peers() *peers.Peers { return n.peers }
 
 // Ready is closed once every role of the node is serving.
 func (n *Node) Ready() <-chan struct{} { return n.ready }

@@ -82,6 +82,5 @@ func (h tunnelHandler) Read(ctx context.Context, r tunnel.Read) ([]tunnel.Answer
 
 // Submit implements tunnel.Handler.
 func (h tunnelHandler) Submit(ctx context.Context, in *edgev1.TunnelSubmitRequest) (responses [][]byte, rejected []bool, err error) {
-	h.processors.tunnelSubmits.Add(1)
 	return h.processors.submit(ctx, in.GetEdge(), submit.FromTunnel(in.GetRecords())...)
 }

@@ -52,8 +52,6 @@ type processorRole struct {
 	pauses  atomic.Pointer[processor.PauseSet]
 	configs atomic.Pointer[concern.ConfigSet]
 	indexes atomic.Pointer[modelapi.Indexes]
-	// tunnelSubmits counts the Submit calls from other nodes.
-	tunnelSubmits atomic.Uint64
 }
 
 // ProcessorStatus returns the status of the node's processor. ok is false while there is none.

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint/failpointtest"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
@@ -135,8 +136,8 @@ func TestRestartWhileCommitIsInFlight(t *testing.T) {
 func TestCancelledAppendReportsFailedSend(t *testing.T) {
 	w, c := newCommittingWorker(t)
 	failed := errors.New("a send failed")
-	failpoint.Set(failpoint.CommitBefore, 1, func() { c.fail(failed) })
-	defer failpoint.Reset()
+	failpointtest.Set(failpoint.CommitBefore, 1, func() { c.fail(failed) })
+	defer failpointtest.Reset()
 	stepCancel(t, w)
 	if w.drain() || !errors.Is(w.failures.last, failed) {
 		t.Errorf("the worker reports %v, want the error of the send", w.failures.last)
@@ -238,14 +239,14 @@ func TestSlowFlushesCatchUp(t *testing.T) {
 	// hold blocks the flush loop after n more flushes, until release is called.
 	hold := func(n int) (release func()) {
 		released := make(chan struct{})
-		failpoint.Set(failpoint.CommitSent, n, func() { <-released })
+		failpointtest.Set(failpoint.CommitSent, n, func() { <-released })
 		return sync.OnceFunc(func() { close(released) })
 	}
-	defer failpoint.Reset()
+	defer failpointtest.Reset()
 	release := hold(1)
 	defer release()
 	run(txn.CommandCreate)
-	testkit.Until(t, "the flush loop is blocked", func() bool { return !failpoint.Armed(failpoint.CommitSent) })
+	testkit.Until(t, "the flush loop is blocked", func() bool { return !failpointtest.Armed(failpoint.CommitSent) })
 	const appends = 5
 	// The response to the extra append precedes its batch's arrival in the flush queue, so its change may miss both flushes.
 	for range appends + 1 {
@@ -277,8 +278,8 @@ func TestEpochClaimPrecedesUndeliveredBatches(t *testing.T) {
 	_, c := newCommittingWorker(t)
 	defer c.close()
 	released := make(chan struct{})
-	failpoint.Set(failpoint.CommitSent, 1, func() { <-released })
-	defer failpoint.Reset()
+	failpointtest.Set(failpoint.CommitSent, 1, func() { <-released })
+	defer failpointtest.Reset()
 	before := c.journal.Next()
 	_, err := c.journal.Append(t.Context(), []byte("batch")) // commit does not append an empty batch
 	if err := errors.Join(err, c.commit(&engine.Batch{})); err != nil {

@@ -45,7 +45,7 @@ func place(name string) (directory string, layer int) {
 
 // isTestSupport reports whether a package, such as platformtest, exists only to be imported by tests.
 func isTestSupport(name string) bool {
-	return within(name, "pkg") && strings.HasSuffix(name, "test") || within(name, "internal/testkit")
+	return within(name, "pkg", "internal/base") && strings.HasSuffix(name, "test") || within(name, "internal/testkit")
 }
 
 // isKernel reports whether p is the engine or one of its parts.
@@ -134,6 +134,17 @@ var rules = []struct {
 				within(path, "internal/testkit") && !within(p.name(), "internal/testkit")
 		},
 		violations: [][2]string{{"internal/node", "pkg/edge/edgetest"}, {"pkg/platform/platformtest", "internal/testkit/storagetest"}},
+	},
+	{
+		name: "no program links package testing, or can activate a failpoint",
+		forbids: func(p pkg, path string) bool {
+			// The library that downloads PostgreSQL imports testing, which we cannot change. Only programs that ask for the
+			// embedded servers link it.
+			fromLibrary := slices.Contains(p.Deps, "github.com/fergusstrange/embedded-postgres") && !slices.Contains(p.Imports, path)
+			return !isTestSupport(p.name()) && (path == "testing" && !fromLibrary || path == "internal/base/failpoint/failpointtest")
+		},
+		indirect:   true,
+		violations: [][2]string{{"cmd/rkcy", "testing"}, {"pkg/platform/embedded", "internal/base/failpoint/failpointtest"}},
 	},
 	{
 		name:       "examples import only public packages",

@@ -18,6 +18,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint/failpointtest"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
@@ -161,7 +162,7 @@ func child(s site) error {
 		shutPortOnSignal(int(s.Tunnel.Port()))
 	}
 	for _, off := range s.Off {
-		failpoint.Disable(off)
+		failpointtest.Disable(off)
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
@@ -216,7 +217,7 @@ type trap struct {
 func (t trap) arm() {
 	set := func(at map[failpoint.Name]int, what string, signal syscall.Signal, pause time.Duration) {
 		for name, n := range at {
-			failpoint.Set(name, n, func() {
+			failpointtest.Set(name, n, func() {
 				if !t.claim() {
 					return
 				}

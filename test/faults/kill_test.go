@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint/failpointtest"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 )
@@ -108,7 +109,7 @@ func killAtPoints(t *testing.T) {
 	writer.await()
 	l := startLoad(t, edge)
 	rng := source(2)
-	for _, point := range failpoint.Points() {
+	for _, point := range failpointtest.Points() {
 		database := point == failpoint.DatabaseBeforeCommit || point == failpoint.DatabaseAfterCommit
 		victim := a.launch(string(point), both, func(s *site) {
 			s.KillAt = map[failpoint.Name]int{point: 5 + rng.IntN(20)}
@@ -149,7 +150,7 @@ func zombie(t *testing.T) {
 	writer.await()
 	l := startLoad(t, edge)
 	rng := source(3)
-	for _, point := range failpoint.Points() {
+	for _, point := range failpointtest.Points() {
 		database := point == failpoint.DatabaseBeforeCommit || point == failpoint.DatabaseAfterCommit
 		victim := a.launch(string(point), both, func(s *site) {
 			s.FreezeAt = map[failpoint.Name]int{point: 5 + rng.IntN(20)}

@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint/failpointtest"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 )
@@ -74,7 +75,7 @@ func (s *soakRun) processFaults() []soakFault {
 		}},
 		s.lateAppend(mortal),
 	}
-	for _, point := range failpoint.Points() {
+	for _, point := range failpointtest.Points() {
 		at := map[failpoint.Name]int{point: 3}
 		faults = append(faults,
 			soakFault{

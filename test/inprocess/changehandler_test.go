@@ -139,7 +139,7 @@ func TestChangeHandlerSurvivesPauseAndRepartition(t *testing.T) {
 	}
 	p := done.Version.GetConfig()
 	testkit.Until(t, "retired topics are deleted", func() bool {
-		if err := n.Probe().Maintenance(admin, topology.NewRouter(p)).DeleteRetired(t.Context(), p, []string{"main"},
+		if err := maintenanceOf(n, admin, topology.NewRouter(p)).DeleteRetired(t.Context(), p, []string{"main"},
 			time.Now().Add(2*time.Hour)); err != nil {
 			t.Fatal(err)
 		}
@@ -203,7 +203,7 @@ func TestIdleChangeHandlerGetsOffsets(t *testing.T) {
 	defer admin.Close()
 	names, router := topology.NewNames(version.GetConfig()), topology.NewRouter(version.GetConfig())
 	tps := []logrecord.TopicPartition{{Topic: names.StorageTopic("player")}, {Topic: names.StorageTopic("player"), Partition: 1}}
-	worker := n.Probe().Maintenance(admin, router)
+	worker := maintenanceOf(n, admin, router)
 	testkit.Until(t, "the change handler has committed offsets", func() bool {
 		worker.Round(t.Context(), 1)
 		at, err := admin.GroupOffsets(t.Context(), names.HandlerGroup("player", "search"), tps)
@@ -234,7 +234,7 @@ func TestIdleHandlerGetsRetiredGeneration(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer admin.Close()
-	worker := n.Probe().Maintenance(admin, topology.NewRouter(done.Version.GetConfig()))
+	worker := maintenanceOf(n, admin, topology.NewRouter(done.Version.GetConfig()))
 	worker.Round(t.Context(), 1) // the first round notices that the handler is idle
 	worker.Round(t.Context(), 1) // the second round renews its offsets
 	w.startApplication(t, app, node.Roles{Storage: true})

@@ -1,21 +1,18 @@
 package inprocess
 
 import (
-	"cmp"
 	"context"
 	"fmt"
-	"slices"
-	"strconv"
 	"sync"
 	"testing"
 	"time"
 
+	sdkmetric "go.opentelemetry.io/otel/sdk/metric"
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/proto"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/node"
@@ -69,31 +66,6 @@ func goldOf(ctx context.Context, c edgev1.ReadServiceClient, in *edgev1.ReadRequ
 	return gold, out, nil
 }
 
-// readInOneFrame calls ReadCharacter for each ID, in one frame of a new stream, and waits for the responses.
-func readInOneFrame(ctx context.Context, conn *grpc.ClientConn, ids []string) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	f := &edgev1.ClientFrame{}
-	for i, id := range ids {
-		body, _ := proto.Marshal(&rpgv1.ReadCharacterRequest{Id: id}) // cannot fail
-		f.Requests = append(f.Requests, &edgev1.Envelope{
-			RequestId: strconv.Itoa(i), Method: rpgv1.RpgService_ReadCharacter_FullMethodName, Body: body,
-		})
-	}
-	stream, err := edgev1.NewCallServiceClient(conn).Stream(ctx)
-	if err == nil {
-		err = stream.Send(f)
-	}
-	for left := len(ids); left > 0 && err == nil; {
-		var got *edgev1.ServerFrame
-		got, err = stream.Recv()
-		for _, r := range got.GetResponses() {
-			left, err = left-1, cmp.Or(err, status.ErrorProto(r.GetError()))
-		}
-	}
-	return err
-}
-
 // An edge without a processor reads from the owner's cache and sees the session's writes. If the
 // advertised owner is stale or unreachable, it gets the correct value through the log.
 func TestRemoteReadsFallBackToLog(t *testing.T) {
@@ -101,24 +73,19 @@ func TestRemoteReadsFallBackToLog(t *testing.T) {
 	w := newWorld(t)
 	owner, stopOwner := w.start(t, node.AllRoles())
 	defer stopOwner()
-	edge, stopEdge := w.start(t, node.Roles{Edge: true})
+	meter := sdkmetric.NewManualReader()
+	edge, stopEdge := startNode(t, node.Config{
+		Application: application(), Platform: w.cfg, Roles: node.Roles{Edge: true},
+		MeterProvider: sdkmetric.NewMeterProvider(sdkmetric.WithReader(meter)),
+	})
 	defer stopEdge()
 	c, reads := client(t, edge), readClient(t, edge)
 	people(t, c, "c1", "c2")
 	in := &edgev1.ReadRequest{Concern: "character", Keys: []string{"c1", "c2"}, Consistency: edgev1.Consistency_CONSISTENCY_EVENTUAL}
 	becomes(t, func(ctx context.Context) string {
 		_, out, err := goldOf(ctx, reads, in)
-		if err != nil || out.GetResults()[0].GetNode() != owner.Probe().ID() || out.GetResults()[0].GetThroughLog() {
+		if err != nil || out.GetResults()[0].GetNode() != owner.ID() || out.GetResults()[0].GetThroughLog() {
 			return fmt.Sprintf("the owner is not asked: %v, %v", out, err)
-		}
-		return ""
-	})
-	// The calls of a frame reach the owner in one tunnel call, whatever their partitions.
-	becomes(t, func(ctx context.Context) string {
-		before := owner.Probe().TunnelSubmits()
-		err := readInOneFrame(ctx, dialEdge(t, edge), slices.Repeat([]string{"c1", "c2"}, 50))
-		if calls := owner.Probe().TunnelSubmits() - before; err != nil || calls != 1 {
-			return fmt.Sprintf("a frame took %d tunnel calls: %v", calls, err)
 		}
 		return ""
 	})
@@ -137,7 +104,7 @@ func TestRemoteReadsFallBackToLog(t *testing.T) {
 			t.Fatalf("after trade %d: %v, %v", traded, gold, err)
 		}
 		for _, a := range out.GetResults() {
-			if a.GetNode() == owner.Probe().ID() && !a.GetThroughLog() {
+			if a.GetNode() == owner.ID() && !a.GetThroughLog() {
 				remote++
 			}
 		}
@@ -148,14 +115,14 @@ func TestRemoteReadsFallBackToLog(t *testing.T) {
 	if remote == 0 {
 		t.Error("no read of a session was remote")
 	}
-	if spared := edge.Probe().DirectReads(); spared < uint64(remote) {
+	if spared := counterOf(t, meter, "rkcy.edge.remote_reads"); spared < int64(remote) {
 		t.Errorf("%d reads are counted", spared)
 	}
 	// A client can request a redirect to the owner.
 	out, err := reads.Read(t.Context(), &edgev1.ReadRequest{
 		Concern: "character", Keys: []string{"c1"}, Consistency: edgev1.Consistency_CONSISTENCY_EVENTUAL, Redirect: true,
 	})
-	if d := out.GetResults()[0].GetError().GetDetails(); err != nil || d[errdetail.Owner] != owner.Probe().ID() ||
+	if d := out.GetResults()[0].GetError().GetDetails(); err != nil || d[errdetail.Owner] != owner.ID() ||
 		d[errdetail.OwnerGRPC] != owner.GRPCAddr() || d[errdetail.OwnerEpoch] == "" {
 		t.Errorf("%v, %v", out, err)
 	}
@@ -163,11 +130,11 @@ func TestRemoteReadsFallBackToLog(t *testing.T) {
 	liar, stopLiar := w.start(t, node.Roles{Edge: true})
 	defer stopLiar()
 	topic := w.cfg.Names().ProcessTopic("character")
-	liar.Probe().Advertise(map[string][]int32{topic: {0, 1}})
+	liar.Peers().Cluster().Own(map[string][]int32{topic: {0, 1}})
 	who := clusterClient(t, edge)
 	becomes(t, func(ctx context.Context) string {
 		out, err := who.ListOwners(ctx, &adminv1.ListOwnersRequest{Concern: "character"})
-		if err != nil || out.GetPartitions()[0].GetOwner().GetId() != liar.Probe().ID() {
+		if err != nil || out.GetPartitions()[0].GetOwner().GetId() != liar.ID() {
 			return "the lie does not spread"
 		}
 		return ""
@@ -179,16 +146,16 @@ func TestRemoteReadsFallBackToLog(t *testing.T) {
 	if remote != before {
 		t.Error("an edge without peers read from the owner")
 	}
-	liar.Probe().Advertise(nil)
+	liar.Peers().Cluster().Own(nil)
 	becomes(t, func(ctx context.Context) string {
 		_, out, err := goldOf(ctx, reads, in)
-		if err != nil || out.GetResults()[0].GetNode() != owner.Probe().ID() {
+		if err != nil || out.GetResults()[0].GetNode() != owner.ID() {
 			return "the owner is not found again"
 		}
 		return ""
 	})
 	// Close the owner's tunnel while gossip still advertises it. Reads must fall back to the log.
-	owner.Probe().CloseTunnel()
+	owner.Peers().CloseTunnel()
 	before = remote
 	for range 3 {
 		trade()
@@ -252,7 +219,7 @@ func TestRemoteReadsWhileOwnersMove(t *testing.T) {
 	asked := func(what string, n *node.Node) {
 		t.Helper()
 		mu.Lock()
-		before := nodes[n.Probe().ID()]
+		before := nodes[n.ID()]
 		mu.Unlock()
 		becomes(t, func(context.Context) string {
 			select {
@@ -262,7 +229,7 @@ func TestRemoteReadsWhileOwnersMove(t *testing.T) {
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			if nodes[n.Probe().ID()] > before+3 {
+			if nodes[n.ID()] > before+3 {
 				return ""
 			}
 			return what

@@ -11,6 +11,7 @@ import (
 
 	"github.com/google/uuid"
 
+	"github.com/rocketcycle/rocketcycle/internal/control/maintenance"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
@@ -231,11 +232,11 @@ func TestMaintenanceFencesLateMembers(t *testing.T) {
 		t.Helper()
 		testkit.Until(t, "the node has acknowledged", func() bool {
 			report, err := registry.CheckAcks(t.Context(), admin, w.stream, w.cfg.Names(), registry.AckQuery{Version: v.GetVersion()})
-			return err == nil && len(report.Acknowledged) == 1 && len(report.Missing) == 1 && n.Probe().Knows(late, v.GetVersion())
+			return err == nil && len(report.Acknowledged) == 1 && len(report.Missing) == 1 && knows(n, late, v.GetVersion())
 		})
 	}
 	acknowledged()
-	worker := n.Probe().Maintenance(admin, topology.NewRouter(v.GetConfig()))
+	worker := maintenanceOf(n, admin, topology.NewRouter(v.GetConfig()))
 	see := func(what string, want bool) {
 		t.Helper()
 		worker.Round(t.Context(), 1)
@@ -262,10 +263,10 @@ func TestMaintenanceFencesLateMembers(t *testing.T) {
 	acknowledged()
 	see("the first round for another version", false)
 	other, leave := w.silent(t, registry.RoleAdmin)
-	testkit.Until(t, "another member is the leader", func() bool { return n.Probe().Knows(other, 0) })
+	testkit.Until(t, "another member is the leader", func() bool { return knows(n, other, 0) })
 	see("another member is the leader", false)
 	leave()
-	testkit.Until(t, "the node is the leader again", func() bool { return !n.Probe().Knows(other, 0) })
+	testkit.Until(t, "the node is the leader again", func() bool { return !knows(n, other, 0) })
 	see("the first round as leader again", false)
 	see("the second look", true)
 	see("the third look", true)
@@ -283,7 +284,7 @@ func TestMemberRejoinsAfterSnapshotOmitsIt(t *testing.T) {
 	}
 	defer admin.Close()
 	id := w.member(t, "storage").GetId()
-	testkit.Until(t, "the node knows itself", func() bool { return n.Probe().Knows(id, 1) })
+	testkit.Until(t, "the node knows itself", func() bool { return knows(n, id, 1) })
 	testkit.Until(t, "a snapshot without the member is applied", func() bool {
 		s, err := registry.Read(t.Context(), w.stream, w.cfg.Names())
 		if err != nil {
@@ -301,4 +302,15 @@ func TestMemberRejoinsAfterSnapshotOmitsIt(t *testing.T) {
 		report, err := registry.CheckAcks(t.Context(), admin, w.stream, w.cfg.Names(), registry.AckQuery{Version: 1})
 		return err == nil && len(report.Acknowledged) == 1 && report.Acknowledged[0].GetId() == id
 	})
+}
+
+// maintenanceOf returns a maintenance worker for a running node, separate from the node's own.
+func maintenanceOf(n *node.Node, admin *kafka.Admin, router *topology.Router) *maintenance.Worker {
+	return maintenance.New(n.MaintenanceConfig(router), admin)
+}
+
+// knows reports whether the node's maintenance has seen a member and at least the given version.
+func knows(n *node.Node, member string, version uint64) bool {
+	s := n.MaintenanceConfig(nil).State()
+	return s.Has(member) && s.Current.GetVersion() >= version
 }

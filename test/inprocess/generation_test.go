@@ -98,7 +98,7 @@ func TestRetiredTopicsAreDeletedAfterOffsetsExpire(t *testing.T) {
 	// generation's topics are gone.
 	removed := func(concern string) bool {
 		t.Helper()
-		if err := n.Probe().Maintenance(admin, topology.NewRouter(p)).DeleteRetired(t.Context(), p, []string{"main"},
+		if err := maintenanceOf(n, admin, topology.NewRouter(p)).DeleteRetired(t.Context(), p, []string{"main"},
 			time.Now().Add(2*time.Hour)); err != nil {
 			t.Fatal(err)
 		}

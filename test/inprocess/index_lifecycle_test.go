@@ -201,7 +201,7 @@ func TestDroppedIndexIsClosedByOwnerAndDeleted(t *testing.T) {
 	defer admin.Close()
 	topicsNextYear := func() int {
 		config := s.Current.GetConfig()
-		w.must(standby.node.Probe().Maintenance(admin, topology.NewRouter(config)).
+		w.must(maintenanceOf(standby.node, admin, topology.NewRouter(config)).
 			DeleteRetired(t.Context(), config, config.GetStorageTargets(), time.Now().AddDate(1, 0, 0)))
 		topics, err := admin.Topics(t.Context())
 		w.must(err)

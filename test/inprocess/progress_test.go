@@ -2,6 +2,7 @@ package inprocess
 
 import (
 	"fmt"
+	"log/slog"
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
@@ -46,12 +47,11 @@ func TestProgressWatchReportsOnlyUnmovedBacklogs(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	observer, err := node.New(node.Config{Application: application(), Platform: w.cfg, Roles: node.Roles{Processor: true}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	watch, closeObserver := observer.Probe().ProgressWatch(topology.NewRouter(version.GetConfig()), state)
-	defer closeObserver()
+	watch := monitor.NewProgress(monitor.Config{
+		Log: w.stream, Router: topology.NewRouter(version.GetConfig()), Concerns: []string{"player", "character"},
+		State: func() *registry.State { return state }, Readers: func() []monitor.ReaderStatus { return nil },
+		Logger: slog.New(slog.DiscardHandler),
+	}).Sample
 	sample := func() (stalled string) {
 		for _, s := range watch(t.Context(), admin) {
 			stalled += fmt.Sprint(s.GetConcern(), s.GetPartitions())

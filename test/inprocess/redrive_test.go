@@ -18,6 +18,7 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint/failpointtest"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
@@ -293,14 +294,14 @@ func TestRedriveInterrupted(t *testing.T) {
 		t.Fatal(err)
 	}
 	victim := admin.New(admin.Config{Log: w.stream, Router: topology.NewRouter(published.Versions[len(published.Versions)-1].GetConfig())})
-	defer failpoint.Reset()
+	defer failpointtest.Reset()
 	for i, at := range []failpoint.Name{failpoint.RedriveBefore, failpoint.RedriveRecorded, failpoint.RedriveSent} {
 		w.broken.Store(true)
 		if _, err := p.runner.Run(ctx, transfer("c1", "c2", 10).Step); err == nil {
 			t.Fatal("did not panic")
 		}
 		w.broken.Store(false)
-		failpoint.Set(at, 1, runtime.Goexit)
+		failpointtest.Set(at, 1, runtime.Goexit)
 		ended := make(chan struct{})
 		go func() {
 			defer close(ended)

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint/failpointtest"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -67,7 +68,7 @@ func TestRepartitionChild(t *testing.T) {
 		<-t.Context().Done()
 		select {}
 	}
-	failpoint.Set(c.Point, 1, func() {
+	failpointtest.Set(c.Point, 1, func() {
 		if self, err := os.FindProcess(os.Getpid()); err == nil {
 			_ = self.Kill()
 		}
@@ -81,7 +82,7 @@ func TestRepartitionChild(t *testing.T) {
 func beDeaf(t *testing.T, w *world) {
 	t.Helper()
 	_, ended := w.launch(t, node.Roles{Processor: true})
-	failpoint.Set(failpoint.PlatformRead, 1, func() { select {} })
+	failpointtest.Set(failpoint.PlatformRead, 1, func() { select {} })
 	if err := <-ended; txn.CodeOf(err) == errcode.FailedPrecondition &&
 		strings.Contains(err.Error(), "may have missed versions or pauses") {
 		os.Exit(deafExit)

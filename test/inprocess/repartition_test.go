@@ -270,7 +270,7 @@ func TestRepartitionUnderLoadLosesNothing(t *testing.T) {
 	defer admin.Close()
 	exist := func(after time.Duration, targets ...string) map[string]bool {
 		t.Helper()
-		if err := n.Probe().Maintenance(admin, topology.NewRouter(version.GetConfig())).DeleteRetired(t.Context(),
+		if err := maintenanceOf(n, admin, topology.NewRouter(version.GetConfig())).DeleteRetired(t.Context(),
 			version.GetConfig(), targets, time.Now().Add(after)); err != nil {
 			t.Fatal(err)
 		}

@@ -16,7 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint/failpointtest"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
 	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
@@ -112,7 +112,7 @@ func isSecondVisit(r *rkcyv1.ProcessRecord) bool { return r.GetVisit().GetVisit(
 func (w *lossyWorld) lose(concern string, match func(*rkcyv1.ProcessRecord) bool, request func()) (id string) {
 	w.t.Helper()
 	topic, lost := w.cfg.Names().ProcessTopic(concern), atomic.Pointer[txn.ID]{}
-	failpoint.Drop(topic, func(message any) bool {
+	failpointtest.Drop(topic, func(message any) bool {
 		r := message.(*rkcyv1.ProcessRecord)
 		if !match(r) {
 			return false
@@ -120,7 +120,7 @@ func (w *lossyWorld) lose(concern string, match func(*rkcyv1.ProcessRecord) bool
 		lost.Store(new(txn.ID(append(slices.Clone(r.GetMarker().GetTxnId()), r.GetVisit().GetTxn().GetId()...))))
 		return true
 	})
-	defer failpoint.Drop(topic, nil)
+	defer failpointtest.Drop(topic, nil)
 	request()
 	testkit.Until(w.t, "a lock is left", func() bool {
 		return lost.Load() != nil && slices.Contains(w.lockHolders(), lost.Load().String())
@@ -193,7 +193,7 @@ func (w *lossyWorld) awaitHealthy() {
 }
 
 func (w *lossyWorld) maintain() {
-	w.leader.Probe().Maintenance(w.kafka, w.operator.Router).Round(w.t.Context(), 1)
+	maintenanceOf(w.leader, w.kafka, w.operator.Router).Round(w.t.Context(), 1)
 }
 
 // resolve calls ResolveTransaction with the given choice. It fails the test unless the result

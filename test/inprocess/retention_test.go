@@ -150,7 +150,7 @@ func TestRetentionKeepsOnlyNeededRecords(t *testing.T) {
 
 	// trim runs the retention task as if two days had passed.
 	trim := func() {
-		janitor.Probe().Maintenance(admin, router).TrimTopics(t.Context(), time.Now().Add(48*time.Hour))
+		maintenanceOf(janitor, admin, router).TrimTopics(t.Context(), time.Now().Add(48*time.Hour))
 	}
 	at := func(kind func(string) string) logrecord.TopicPartition {
 		return logrecord.TopicPartition{Topic: kind("character")}
@@ -360,7 +360,7 @@ func TestSettingsAreRestored(t *testing.T) {
 	}
 	drifted(map[string]string{"retention.ms": "-1"})
 	for range 2 { // the second round has nothing to do
-		if err := n.Probe().Maintenance(admin, router).RestoreSettings(t.Context()); err != nil {
+		if err := maintenanceOf(n, admin, router).RestoreSettings(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		drifted(nil)
@@ -438,7 +438,7 @@ func TestJournalsAreTrimmedToCheckpoints(t *testing.T) {
 	load, stop := context.WithCancel(t.Context())
 	defer stop()
 	b.run(load, t, 2)
-	trim := first.Probe().Maintenance(admin, router).TrimJournals
+	trim := maintenanceOf(first, admin, router).TrimJournals
 	b.until(t, "a journal is trimmed", func() bool {
 		if err := trim(t.Context()); err != nil {
 			t.Fatal(err)

@@ -59,7 +59,7 @@ func TestMethodsReachOtherEdgesButNotThePlatformsTunnel(t *testing.T) {
 	client := presencev1.NewPresenceServiceClient(edgetest.Connect(t, caller.HTTPAddr(), caller.GRPCAddr()).GRPC())
 	testkit.Until(t, "the other edge responds", func() bool {
 		out, _ := client.Find(t.Context(), &presencev1.User{Name: presencev1.PresenceService_FindHere_FullMethodName})
-		return out.GetServer() == called.Probe().ID()
+		return out.GetServer() == called.ID()
 	})
 	if stores, _ := os.ReadDir(dir); len(stores) != 1 || stores[0].Name() != "called" {
 		t.Errorf("got %v, want only the store that was used", stores)

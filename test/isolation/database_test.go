@@ -17,6 +17,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint/failpointtest"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
@@ -223,8 +224,8 @@ func TestLists(t *testing.T) {
 	if testing.Short() {
 		return
 	}
-	failpoint.Disable(failpoint.ListSession)
-	defer failpoint.Reset()
+	failpointtest.Disable(failpoint.ListSession)
+	defer failpointtest.Reset()
 	if l := check(); l.Valid() {
 		t.Error("negative control: no stale list was found with waiting disabled")
 	}
@@ -264,8 +265,8 @@ func TestSnapshots(t *testing.T) {
 	if testing.Short() {
 		return
 	}
-	failpoint.Disable(failpoint.ConsistentCuts)
-	defer failpoint.Reset()
+	failpointtest.Disable(failpoint.ConsistentCuts)
+	defer failpointtest.Reset()
 	for range 10 { // a cut divides a transaction only if the processors report at different times
 		if !check(storage.Snapshot).Valid() {
 			return

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint/failpointtest"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -32,8 +33,8 @@ func TestMissingLocksAreDetected(t *testing.T) {
 	if testing.Short() {
 		t.Skip("a negative control that runs two platforms at full speed")
 	}
-	failpoint.Disable(failpoint.Locks)
-	defer failpoint.Reset()
+	failpointtest.Disable(failpoint.Locks)
+	defer failpointtest.Reset()
 	t.Run("lists", func(t *testing.T) { findAnomaly(t, workload.Lists) })
 	t.Run("ranges", func(t *testing.T) { findAnomaly(t, workload.Ranges) })
 	t.Run("programs", func(t *testing.T) { findAnomaly(t, workload.Programs) })

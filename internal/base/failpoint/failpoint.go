@@ -1,16 +1,11 @@
-// Package failpoint lets the fault suite stop a process at a named point in production code, or
-// disable a safety mechanism to prove that the suite detects its absence.
+// Package failpoint lets tests stop a process at a named point in production code, or disable a safety mechanism to
+// prove that they detect its absence.
 //
-// Failpoints are inactive until a program calls Set, Disable or Drop, which only tests do. No
-// environment variable, flag or file can activate them by accident. While they are inactive, Hit
-// and Off cost one atomic load.
+// This package can only ask whether a failpoint is active, which costs one atomic load. Only package failpointtest can
+// activate one, and no program links that.
 package failpoint
 
-import (
-	"maps"
-	"sync"
-	"sync/atomic"
-)
+import "github.com/rocketcycle/rocketcycle/internal/base/failpoint/internal/table"
 
 // Name identifies a failpoint.
 type Name string
@@ -55,9 +50,6 @@ type Switch string
 
 // Switches.
 const (
-	// Locks isolates transactions that span several instances. A worker reads this switch when it
-	// takes over a partition.
-	Locks Switch = "locks"
 	// JournalOrder checks, after an append is acknowledged, that no other writer acquired or sealed the journal
 	// at an offset before the appended record.
 	JournalOrder Switch = "journal-order"
@@ -75,104 +67,64 @@ const (
 	// ListSession makes a list request wait until the database has applied the writes that were
 	// acknowledged to its caller.
 	ListSession Switch = "list-session"
-	// CutNumbers makes workers adopt the cut numbers in the messages they receive. A worker reads
-	// this switch when it takes over a partition.
-	CutNumbers Switch = "cut-numbers"
 	// ConsistentCuts makes a storage worker hold back the changes of incomplete cut numbers.
 	ConsistentCuts Switch = "consistent-cuts"
-	// WireCheck rejects a transaction that needs a later protocol version. Disabling it simulates a
-	// process that implements that version.
-	WireCheck Switch = "wire-check"
 )
 
-// Points returns the failpoints on the commit paths of processors and storage workers.
-func Points() []Name {
-	return []Name{CommitBefore, CommitAfter, CommitSent, DatabaseBeforeCommit, DatabaseAfterCommit}
-}
+// Switches of the engine, which reads them when it is created.
+const (
+	// Locks isolates transactions that span several instances.
+	Locks Switch = "locks"
+	// CutNumbers makes workers adopt the cut numbers in the messages they receive.
+	CutNumbers Switch = "cut-numbers"
+	// MarkerOrder keeps a request from overtaking the markers that are in the log.
+	MarkerOrder Switch = "marker-order"
+	// RelayEpochs keeps a record that another worker has relayed from starting a writer's epoch.
+	RelayEpochs Switch = "relay-epochs"
+	// SizeLimits keeps a batch within the size of a commit.
+	SizeLimits Switch = "size-limits"
+	// Turns makes the transactions that have lost a conflict restart one at a time.
+	Turns Switch = "turns"
+	// AttemptTime gives a transaction the time at which its attempt starts, instead of that of its submission.
+	AttemptTime Switch = "attempt-time"
+	// SagaProgress saves the progress of a saga before it waits, so that a recovery can resume it.
+	SagaProgress Switch = "saga-progress"
+	// AwaitedOutcomes keeps the outcome of a transaction with an idempotency key in the same cut as its changes.
+	AwaitedOutcomes Switch = "awaited-outcomes"
+	// KeyLookups looks in the database for an idempotency key that is not in memory.
+	KeyLookups Switch = "key-lookups"
+	// KeyBounds saves the bounds that tell the next owner of a partition which idempotency keys may be stored.
+	KeyBounds Switch = "key-bounds"
+	// KeyPinning keeps an idempotency record in memory until the database has it.
+	KeyPinning Switch = "key-pinning"
+	// CallBarrier makes a new owner wait for the database before it loads scheduled calls.
+	CallBarrier Switch = "call-barrier"
+	// CallChanges ignores the row of a scheduled call if memory has a later change of that call.
+	CallChanges Switch = "call-changes"
+	// CallOrder keeps a scheduled call in memory from overtaking the stored calls of its instance.
+	CallOrder Switch = "call-order"
+)
 
-type table struct {
-	points map[Name]*point
-	off    map[Switch]bool
-	drops  map[string]func(message any) bool // by topic
-}
+// Switches is a set of disabled mechanisms. It lets one component run without them, next to others that don't. Outside
+// tests it is always empty.
+type Switches = table.Set[Switch]
 
-type point struct {
-	left atomic.Int64
-	do   func()
-}
+// Disabled returns the mechanisms that are disabled in the whole process.
+func Disabled() Switches { return table.Convert[Switch](table.Load().Off) }
 
-// active is the process's failpoint table, normally nil. It is global so that the packages that
-// contain failpoints need no test-only parameters.
-var active struct {
-	mu sync.Mutex
-	atomic.Pointer[table]
-}
+// Off reports whether a mechanism is disabled in the whole process.
+func Off(s Switch) bool { return Disabled().Has(s) }
 
-// change replaces the table with a copy modified by fn.
-func change(fn func(*table)) {
-	active.mu.Lock()
-	defer active.mu.Unlock()
-	next := &table{points: map[Name]*point{}, off: map[Switch]bool{}, drops: map[string]func(any) bool{}}
-	if old := active.Load(); old != nil {
-		for k, v := range old.points {
-			next.points[k] = v
-		}
-		for k, v := range old.off {
-			next.off[k] = v
-		}
-		maps.Copy(next.drops, old.drops)
-	}
-	fn(next)
-	active.Store(next)
-}
-
-// Set arranges for the nth hit of a failpoint, counting from 1, to call do once.
-func Set(name Name, n int, do func()) {
-	p := &point{do: do}
-	p.left.Store(int64(n))
-	change(func(t *table) { t.points[name] = p })
-}
-
-// Disable turns off a mechanism.
-func Disable(s Switch) { change(func(t *table) { t.off[s] = true }) }
-
-// Drop makes processors discard the messages for topic that satisfy match. They are discarded
-// before they get a sequence number, so receivers see no gap. A nil match removes the rule.
-func Drop(topic string, match func(message any) bool) {
-	change(func(t *table) { t.drops[topic] = match })
-}
-
-// Dropped reports whether a message for topic must be discarded.
-func Dropped(topic string, message any) bool {
-	t := active.Load()
-	return t != nil && t.drops[topic] != nil && t.drops[topic](message)
-}
-
-// Reset deactivates all failpoints, switches and drop rules.
-func Reset() { active.Store(nil) }
-
-// Armed reports whether a failpoint is set and has not fired yet. Callers use it to skip work that
-// is needed only to hit the failpoint at an exact moment.
-func Armed(name Name) bool {
-	t := active.Load()
-	return t != nil && t.points[name] != nil && t.points[name].left.Load() > 0
-}
-
-// Hit is called by production code when it reaches the named failpoint. If Set was called for that
-// failpoint, and the number of hits has just reached the count given to Set, Hit calls the function given to
-// Set.
+// Hit is called by production code when it reaches the named failpoint. It runs the function of failpointtest.Set if
+// this is the hit that the test has asked for.
 func Hit(name Name) {
-	t := active.Load()
-	if t == nil {
-		return
-	}
-	if p := t.points[name]; p != nil && p.left.Add(-1) == 0 {
-		p.do()
+	if p := table.Load().Points[string(name)]; p != nil && p.Left.Add(-1) == 0 {
+		p.Do()
 	}
 }
 
-// Off reports whether a mechanism is disabled.
-func Off(s Switch) bool {
-	t := active.Load()
-	return t != nil && t.off[s]
+// Dropped reports whether a message for topic must be discarded; see failpointtest.Drop.
+func Dropped(topic string, message any) bool {
+	match := table.Load().Drops[topic]
+	return match != nil && match(message)
 }

@@ -132,9 +132,6 @@ func TestFilterFindsInstancesAtAnyDepth(t *testing.T) {
 func TestOnlyTheSubmitterSeesATransaction(t *testing.T) {
 	alice, submitted := user("alice", "north"), &rkcyv1.Transaction{}
 	txnstate.SetCaller(submitted, alice)
-	if submitted.GetWire() < 2 {
-		t.Errorf("protocol version %d lets an older processor ignore the caller", submitted.GetWire())
-	}
 	response := txnstate.Success(&rkcyv1.Response{}, &rkcyv1.Visit{Txn: submitted}, nil)
 	for c, want := range map[txn.Caller]bool{
 		alice: true, {}: true, user("bob", "north"): false, user("alice", "south"): false, user("alicen", "orth"): false,

@@ -3,6 +3,7 @@ package engine
 import (
 	"slices"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
@@ -84,7 +85,7 @@ func (x *executor) acquire(p *partition, v *rkcyv1.Visit, kind txnstate.Kind, wr
 	switch {
 	case len(fetches) > 0:
 		x.awaitLoads(p, v, fetches, needed)
-	case kind.Needed == nil, x.env.cfg.locksOff:
+	case kind.Needed == nil, x.env.cfg.disabled.Has(failpoint.Locks):
 		// A function that has yet to name an instance, or a saga between its steps, has nothing to lock. A run checks
 		// the locks of the instances that it calls. (Flags that end in Off are the simulation's negative controls.)
 		x.visit(p, v)
@@ -325,7 +326,7 @@ func (x *executor) wake(p *partition, s *locktable.Entry) {
 
 // beginTurn starts the attempt of a placeholder that has got its turn in p.
 func (x *executor) beginTurn(p *partition, v *rkcyv1.Visit) {
-	if x.env.cfg.turnsOff {
+	if x.env.cfg.disabled.Has(failpoint.Turns) {
 		p.locks.EndTurns(txn.ID(v.GetTxn().GetId()), v.GetAttempt(), func(*locktable.Entry) {})
 	}
 	// The attempt may take no lock in p. The visit notes the turn, so that p gets a marker nevertheless.

@@ -16,6 +16,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/examples/exchange/logic"
 	pb "github.com/rocketcycle/rocketcycle/examples/exchange/proto/exchange/v1"
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/saga"
@@ -242,13 +243,13 @@ func (r *burstRig) start() {
 			Sequencer: saga.Driver{}, Concerns: r.served(r.t), Functions: functions, ResponseTopic: traceResponse, Router: r,
 			CacheBytes: math.MaxInt64, UnflushedBytes: math.MaxInt64, BatchRecords: math.MaxInt, RecordBytes: r.recordBytes,
 		}
-		if r.withoutTurns {
-			cfg = cfg.WithoutTurns()
-		}
 		maps.DeleteFunc(cfg.Concerns, func(topic string, _ *engine.Concern) bool {
 			return r.byConcern && r.workerOf(logrecord.TopicPartition{Topic: topic}) != worker
 		})
 		e := engine.New(cfg)
+		if r.withoutTurns {
+			e.Disable(failpoint.Turns)
+		}
 		for topic, c := range cfg.Concerns {
 			for _, tp := range logrecord.Partitions(topic, benchPartitions) {
 				if r.workerOf(tp) == worker {

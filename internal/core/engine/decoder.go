@@ -7,7 +7,6 @@ import (
 	"fmt"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
-	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -214,7 +213,7 @@ func (d *decoder) checkPartition(p *partition, v *rkcyv1.Visit) error {
 // checkWire returns an error if a transaction requires a newer protocol version than this program
 // supports.
 func checkWire(t *rkcyv1.Transaction) error {
-	if err := txnstate.CheckWire(t); err != nil && !failpoint.Off(failpoint.WireCheck) {
+	if err := txnstate.CheckWire(t); err != nil {
 		return err
 	}
 	return nil

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/origin"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
@@ -123,7 +124,7 @@ func (d *dispatcher) process(m *message) {
 	d.enter(m)
 	// Whatever this engine decides from now on may depend on the sender's transactions. It must not get a lower cut
 	// number, or a database could have the effect without the cause. An invalid message's number is not trusted.
-	if m.err == nil && !d.env.cfg.cutNumbersOff {
+	if m.err == nil && !d.env.cfg.disabled.Has(failpoint.CutNumbers) {
 		d.out.observeCutNumber(m.cutNumber())
 	}
 	// The message has used up its sequence number, so it will not come again. If it cannot be applied now, it has to be
@@ -154,7 +155,7 @@ func (d *dispatcher) needsLog(m *message, wait bool) bool {
 	// the engine looks for the cause of crashes, a request must therefore be in the log before it runs.
 	inCrashLoop := d.executor.crashes.inCrashLoop && m.visit != nil
 	// The log may hold a marker or an outcome whose transaction the client has already seen end.
-	overtakes := d.wouldOvertake(m) && !d.env.cfg.overtakingOff
+	overtakes := d.wouldOvertake(m) && !d.env.cfg.disabled.Has(failpoint.MarkerOrder)
 	return wait || inCrashLoop || overtakes
 }
 

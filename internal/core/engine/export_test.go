@@ -1,7 +1,11 @@
 package engine
 
-// WithoutTurns returns c with a bug: the transactions that have lost a conflict all restart at once.
-func (c Config) WithoutTurns() Config {
-	c.turnsOff = true
-	return c
+import (
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint/failpointtest"
+)
+
+// Disable makes the engine run without a mechanism.
+func (e *Engine) Disable(s failpoint.Switch) {
+	e.env.cfg.disabled = failpointtest.With(e.env.cfg.disabled, s)
 }

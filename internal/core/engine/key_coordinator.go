@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/idempotency"
@@ -64,7 +65,7 @@ func (k *keyCoordinator) evict() {
 	cfg := &k.env.cfg
 	for _, p := range k.env.sorted {
 		applied := p.instances.Applied()
-		if cfg.evictUnflushedKeys { // a negative control of the simulation
+		if cfg.disabled.Has(failpoint.KeyPinning) { // a negative control of the simulation
 			applied = p.changes
 		}
 		p.keys.completed.Evict(applied, k.env.nowMs-quantity.CeilMs(recentTime), k.env.outcomeLimit(p)/recentShare)
@@ -82,7 +83,7 @@ func (k *keyCoordinator) find(p *partition, want *rkcyv1.Idempotency, digest ide
 		return nil, txn.Errorf(errcode.DataLoss, "idempotency key %q: %w", key, err)
 	}
 	// A key that is not in memory is new if the horizon or the filter proves that the database lacks it too.
-	if rec != nil || !p.keys.completed.NeedsLookup(key) || k.env.cfg.keyLookupsOff {
+	if rec != nil || !p.keys.completed.NeedsLookup(key) || k.env.cfg.disabled.Has(failpoint.KeyLookups) {
 		return rec, nil
 	}
 	lookup := k.loader.lookups[instanceRef{p, key}]
@@ -380,7 +381,7 @@ func (k *keyCoordinator) complete(p *partition, key string, response *rkcyv1.Res
 	// so that a database applies the record and the transaction's changes atomically. Write any other record
 	// in the current cut number, because a database may already have applied the transaction's cut number.
 	cutNumber := k.out.cutNumber
-	if idempotency.IsAwaited(rec) && !k.env.cfg.outcomesOff {
+	if idempotency.IsAwaited(rec) && !k.env.cfg.disabled.Has(failpoint.AwaitedOutcomes) {
 		cutNumber = response.GetCutNumber()
 	}
 	// If the whole response can be kept, one entry serves both the retries and the history.

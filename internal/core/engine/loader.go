@@ -3,6 +3,7 @@ package engine
 import (
 	"slices"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/timers"
@@ -133,7 +134,7 @@ func (l *loader) needsLoad(p *partition, v *rkcyv1.Visit, s *rkcyv1.Step) bool {
 // up, all its checks wait. No record of the key can thus be added, which would make the result out of date.
 func (l *loader) needsLookup(p *partition, key string) bool {
 	mayBeStored := p.loads.lookups[key] != nil || p.keys.completed.NeedsLookup(key)
-	if !mayBeStored || l.env.cfg.keyLookupsOff {
+	if !mayBeStored || l.env.cfg.disabled.Has(failpoint.KeyLookups) {
 		return false
 	}
 	// A running record is newer than any in the database, and a lookup that has just ended has the answer.

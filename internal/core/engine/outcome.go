@@ -4,6 +4,7 @@ import (
 	"cmp"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
@@ -119,7 +120,7 @@ func (o *output) finishBlock(p *partition) {
 	o.effects.Changes = append(o.effects.Changes, r)
 	o.reports.wanted = o.cutNumber + 1 // as for any change, no database can apply it until this cut number is closed
 	// The bounds are committed with the block. A next owner that lacked them would take these keys for new ones.
-	if idempotency.Count(block) > 0 && !o.env.cfg.keyBoundsOff {
+	if idempotency.Count(block) > 0 && !o.env.cfg.disabled.Has(failpoint.KeyBounds) {
 		p.state.Set(statelog.KeyIdempotencyBounds, boundsRecord(p.keys.completed.Bounds()))
 	}
 }

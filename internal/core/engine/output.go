@@ -60,17 +60,19 @@ type output struct {
 
 // isFull reports whether the batch is so large that no new work may start. The transaction that is running still has
 // room to finish; see hasRoom.
-func (o *output) isFull() bool { return !o.hasRoom(o.env.cfg.headroom()) }
+func (o *output) isFull() bool { return !o.hasRoom(o.env.cfg.headroom) }
 
 // mustPause reports whether work that has not begun has to wait for the next batch.
-func (o *output) mustPause() bool { return o.isFull() && !o.env.cfg.sizesOff }
+func (o *output) mustPause() bool { return o.isFull() && !o.env.cfg.disabled.Has(failpoint.SizeLimits) }
 
 // hasRoom reports whether the running transaction may continue in the batch, if it has the given number of bytes that
 // are not counted yet.
 func (o *output) hasRoom(bytes int) bool { return o.bytes+o.reserved+bytes < o.env.cfg.limits.full() }
 
 // mustSplit reports whether the rest of the running transaction has to wait for the next batch.
-func (o *output) mustSplit() bool { return !o.hasRoom(0) && !o.env.cfg.sizesOff }
+func (o *output) mustSplit() bool {
+	return !o.hasRoom(0) && !o.env.cfg.disabled.Has(failpoint.SizeLimits)
+}
 
 // canStart reports whether the engine may take up further work that is waiting.
 func (o *output) canStart() bool { return !o.isFull() && !o.env.halted }

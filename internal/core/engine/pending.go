@@ -2,6 +2,7 @@ package engine
 
 import (
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/timers"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
@@ -34,7 +35,7 @@ func (o *output) suspend(p *partition, t *timers.Timer) {
 // called before a visit waits for a lock or is sent through the log. An isolated transaction needs no
 // such record, because a cut contains all of its changes or none.
 func (o *output) saveProgress(p *partition, v *rkcyv1.Visit) {
-	if txnstate.HasEffects(v) && !o.env.cfg.progressOff {
+	if txnstate.HasEffects(v) && !o.env.cfg.disabled.Has(failpoint.SagaProgress) {
 		o.savePending(p, &rkcyv1.SuspendedVisit{Visit: txnstate.Resumable(v)})
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord/writerid"
 )
@@ -91,7 +92,7 @@ func (d *dispatcher) enqueueRelayed(s *Submission) bool {
 		// too, and not yet committed.
 		d.queue = append(d.queue, &message{part: p, record: *r, duplicate: true, submission: s})
 		return true
-	case r.Sequence != last+1 && !d.env.cfg.relayEpochsOff:
+	case r.Sequence != last+1 && !d.env.cfg.disabled.Has(failpoint.RelayEpochs):
 		// The record starts an epoch. The log may still have unread messages of the previous one, which would then
 		// be dropped as duplicates.
 		return false

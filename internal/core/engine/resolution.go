@@ -3,6 +3,7 @@ package engine
 import (
 	"slices"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
@@ -90,7 +91,7 @@ func (x *executor) end(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response) {
 	p.touched = true
 	sent := x.respond(p, v, r)
 	switch {
-	case sent && isPendingOutcome(isAwaited(v), r) && !x.env.cfg.outcomesOff:
+	case sent && isPendingOutcome(isAwaited(v), r) && !x.env.cfg.disabled.Has(failpoint.AwaitedOutcomes):
 		// The outcome is still on its way to the key's coordinator. A backup taken meanwhile could have the changes
 		// without the key, and a retry after a recovery would run the transaction again.
 		x.out.saveOutcome(p, v, r)

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/indextree"
@@ -537,7 +538,7 @@ func (r *run) isAvailable(e *entry, s *rkcyv1.Step, write bool) bool {
 		return false
 	}
 	switch {
-	case x.env.cfg.locksOff:
+	case x.env.cfg.disabled.Has(failpoint.Locks):
 		return true
 	case admitted: // only a holder can be in the way, such as another reader if this call upgrades the lock
 		return !p.locks.Conflicts(r.v, e.key, write)

@@ -16,6 +16,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
@@ -422,7 +423,7 @@ func TestSimulationFinds(t *testing.T) {
 	}
 	t.Parallel()
 	for name, off := range map[string]func(*sim){
-		"missing locks":                           func(s *sim) { s.edge.plain, s.bugs.locksOff = true, true },
+		"missing locks":                           func(s *sim) { s.edge.plain = true; s.disable(failpoint.Locks) },
 		"reads that ignore locks":                 func(s *sim) { s.bugs.readsPastLocks = true },
 		"reads that ignore pending commits":       func(s *sim) { s.bugs.readsPastCommits = true },
 		"missing idempotency records":             func(s *sim) { s.bugs.runningKeysOff = true },
@@ -431,9 +432,9 @@ func TestSimulationFinds(t *testing.T) {
 		"claims that skip undelivered batches":    func(s *sim) { s.bugs.lateClaims = true },
 		"no check of offsets after a fragment":    func(s *sim) { s.fragment(); s.fragments.checkOff = true },
 		"fragments joined without their manifest": func(s *sim) { s.fragment(); s.fragments.manifestOff = true },
-		"keys that are not looked up":             func(s *sim) { s.idempotency.lookupsOff = true },
-		"key bounds that are not saved":           func(s *sim) { s.idempotency.boundsOff = true },
-		"eviction of unflushed keys":              func(s *sim) { s.idempotency.evictUnflushed = true },
+		"keys that are not looked up":             func(s *sim) { s.disable(failpoint.KeyLookups) },
+		"key bounds that are not saved":           func(s *sim) { s.disable(failpoint.KeyBounds) },
+		"eviction of unflushed keys":              func(s *sim) { s.disable(failpoint.KeyPinning) },
 		"key filters that start empty":            func(s *sim) { s.idempotency.scansOff = true },
 		"crashes that are not counted":            func(s *sim) { s.makeLethal(false) },
 		"evictions during a load": func(s *sim) {
@@ -452,28 +453,29 @@ func TestSimulationFinds(t *testing.T) {
 			s.edge.plain, s.edge.readers, s.bugs.earlyResponses, s.bugs.indirect, s.database.fast = true, true, true, true, true
 		},
 		"reads that overtake markers": func(s *sim) {
-			s.edge.plain, s.edge.readers, s.bugs.overtakingOff, s.database.fast = true, true, true, true
+			s.edge.plain, s.edge.readers, s.database.fast = true, true, true
+			s.disable(failpoint.MarkerOrder)
 		},
 		"retries that overtake markers":       func(s *sim) { s.retryEagerly(); s.bugs.bareOutcomes = true },
-		"cut numbers are not propagated":      func(s *sim) { s.bugs.cutNumbersOff = true },
-		"sagas whose progress is not saved":   func(s *sim) { s.bugs.progressOff = true },
-		"outcomes in a later cut number":      func(s *sim) { s.bugs.outcomesOff = true },
+		"cut numbers are not propagated":      func(s *sim) { s.disable(failpoint.CutNumbers) },
+		"sagas whose progress is not saved":   func(s *sim) { s.disable(failpoint.SagaProgress) },
+		"outcomes in a later cut number":      func(s *sim) { s.disable(failpoint.AwaitedOutcomes) },
 		"reports that ignore locks":           func(s *sim) { s.bugs.reportsIgnoreLocks = true },
 		"reports before messages":             func(s *sim) { s.slowDown(); s.bugs.earlyReports = true },
 		"barriers that are not awaited":       func(s *sim) { s.bugs.earlyBarriers = true },
 		"cuts that lack a lost marker":        func(s *sim) { s.loseMarkers(); s.bugs.tearsOff = true },
-		"relayed records that start an epoch": func(s *sim) { s.relays.on, s.bugs.relayEpochsOff = true, true },
+		"relayed records that start an epoch": func(s *sim) { s.relays.on = true; s.disable(failpoint.RelayEpochs) },
 		"confirmations before the commit":     func(s *sim) { s.relays.on, s.bugs.earlyConfirmations = true, true },
 		"state without versions":              func(s *sim) { s.bugs.stateVersionsOff = true },
 		"calls before the commit":             func(s *sim) { s.bugs.earlyCalls = true },
 		"forgotten calls of previous owners":  func(s *sim) { s.bugs.forgetful = true },
 		"snapshots without a mark":            func(s *sim) { s.edge.plain, s.bugs.snapshotMarkOff = true, true },
 		"accepted work that fails":            func(s *sim) { s.bugs.acceptedOff = true },
-		"calls loaded right after a takeover": func(s *sim) { s.runScheduled(); s.bugs.callBarrierOff = true },
-		"calls loaded from outdated rows":     func(s *sim) { s.runScheduled(); s.bugs.callChangesOff = true },
-		"calls that overtake stored ones":     func(s *sim) { s.runScheduled(); s.bugs.callOrderOff = true },
-		"time that is taken at submission":    func(s *sim) { s.runPrograms(); s.bugs.attemptTimeOff = true },
-		"commits that are too large":          func(s *sim) { s.shrink(); s.sizes.off = true },
+		"calls loaded right after a takeover": func(s *sim) { s.runScheduled(); s.disable(failpoint.CallBarrier) },
+		"calls loaded from outdated rows":     func(s *sim) { s.runScheduled(); s.disable(failpoint.CallChanges) },
+		"calls that overtake stored ones":     func(s *sim) { s.runScheduled(); s.disable(failpoint.CallOrder) },
+		"time that is taken at submission":    func(s *sim) { s.runPrograms(); s.disable(failpoint.AttemptTime) },
+		"commits that are too large":          func(s *sim) { s.shrink(); s.disable(failpoint.SizeLimits) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

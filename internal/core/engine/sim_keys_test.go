@@ -30,8 +30,8 @@ type simIdempotency struct {
 	customWindow time.Duration
 	// If down is true, lookups and scans fail.
 	down bool
-
-	lookupsOff, boundsOff, evictUnflushed, scansOff bool
+	// scansOff is a negative control: the filters of keys start empty.
+	scansOff bool
 }
 
 func (k *simIdempotency) window() time.Duration {

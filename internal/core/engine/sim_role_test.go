@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/guarded"
@@ -191,7 +192,7 @@ func TestSimulationMemberships(t *testing.T) {
 func TestSimulationMembershipsFind(t *testing.T) {
 	t.Parallel()
 	for seed := uint64(1); seed <= 100; seed++ {
-		_, err := runSeed(t, seed, func(s *sim) { s.runRoles(); s.bugs.locksOff = true })
+		_, err := runSeed(t, seed, func(s *sim) { s.runRoles(); s.disable(failpoint.Locks) })
 		if err != nil && strings.Contains(err.Error(), "although its membership") {
 			t.Logf("seed %d: %.300v", seed, err)
 			return

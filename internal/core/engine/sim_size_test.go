@@ -23,8 +23,6 @@ import (
 type simSizes struct {
 	// limits is zero for the production limits.
 	limits sizeLimits
-	// off is Config.sizesOff.
-	off bool
 	// eventBytes is the size of the event that each Append of a transaction publishes.
 	eventBytes func(txn.ID) int
 }

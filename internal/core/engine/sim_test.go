@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"flag"
 	"fmt"
-	"log/slog"
 	"maps"
 	"math/rand/v2"
 	"slices"
@@ -15,6 +14,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint/failpointtest"
 	"github.com/rocketcycle/rocketcycle/internal/core/consistentcut"
 	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
@@ -258,12 +259,14 @@ type simChecker struct {
 
 // simBugs disables mechanisms, to show that the checks notice. TestSimulationFinds names each one.
 type simBugs struct {
-	locksOff, runningKeysOff, snapshotMarkOff, stateVersionsOff bool
-	sealOff, orderOff, numbersOff, gapsOff, requestsOff         bool
-	earlyResponses, earlyCalls, forgetful                       bool
-	blindCatchUp, bareOutcomes                                  bool
-	readsPastLocks, readsPastCommits, overtakingOff             bool
-	cutNumbersOff, progressOff, outcomesOff                     bool
+	// disabled has those of the engine. The other fields change how the simulation drives it.
+	disabled failpoint.Switches
+
+	runningKeysOff, snapshotMarkOff, stateVersionsOff   bool
+	sealOff, orderOff, numbersOff, gapsOff, requestsOff bool
+	earlyResponses, earlyCalls, forgetful               bool
+	blindCatchUp, bareOutcomes                          bool
+	readsPastLocks, readsPastCommits                    bool
 	// These weaken the cut reports; see simCluster.report.
 	reportsIgnoreLocks, earlyReports, earlyBarriers bool
 	// tearsOff applies a cut although it has only part of a transaction.
@@ -271,8 +274,8 @@ type simBugs struct {
 	// If acceptedOff is true, accepted work is submitted as an ordinary transaction, so it is not
 	// retried.
 	acceptedOff bool
-	// These weaken the relay: a record can start an epoch, or is confirmed before its commit.
-	relayEpochsOff, earlyConfirmations bool
+	// earlyConfirmations confirms a relayed record before its commit.
+	earlyConfirmations bool
 	// indirect sends every request and message through the log.
 	indirect bool
 	// offsetsOnly resumes from the group offset instead of the state partition.
@@ -283,13 +286,13 @@ type simBugs struct {
 	tableScansOff bool
 	// bidsOff makes every claim for an epoch win.
 	bidsOff bool
-	// These weaken stored calls: a new owner loads at once, a row overrides the changes in memory, or a call in memory
-	// ignores the stored ones of its instance.
-	callBarrierOff, callChangesOff, callOrderOff bool
 	// lateClaims makes a claim refer to the end of the journal, past the undelivered batches.
 	lateClaims bool
-	// attemptTimeOff gives a transaction the time of its submission.
-	attemptTimeOff bool
+}
+
+// disable makes the engines run without a mechanism.
+func (s *sim) disable(name failpoint.Switch) {
+	s.bugs.disabled = failpointtest.With(s.bugs.disabled, name)
 }
 
 type truncation struct {
@@ -528,19 +531,13 @@ func (cl *simCluster) newEngine() *Engine {
 	}
 	e := New(Config{
 		Sequencer: saga.Driver{}, History: true, TraceCalls: true,
-		limits: cl.sim.sizes.limits, sizesOff: cl.sim.sizes.off,
+		limits:   cl.sim.sizes.limits,
 		Concerns: cl.sim.served, Functions: cl.sim.functions, ResponseTopic: "response", Router: cl.sim,
 		CacheBytes: int64(cl.sim.rng.IntN(4000) / 3), StateRecords: cl.stateRecords,
-		Logger: slog.New(slog.DiscardHandler), locksOff: cl.sim.bugs.locksOff,
-		overtakingOff: cl.sim.bugs.overtakingOff, cutNumbersOff: cl.sim.bugs.cutNumbersOff,
-		progressOff: cl.sim.bugs.progressOff, outcomesOff: cl.sim.bugs.outcomesOff, relayEpochsOff: cl.sim.bugs.relayEpochsOff,
-		IdempotencyWindow: cl.sim.idempotency.window, IdempotencyFilterBytes: 8,
-		keyLookupsOff: cl.sim.idempotency.lookupsOff, keyBoundsOff: cl.sim.idempotency.boundsOff,
-		evictUnflushedKeys: cl.sim.idempotency.evictUnflushed, turnMs: cl.turnMs(),
+		IdempotencyWindow: cl.sim.idempotency.window, IdempotencyFilterBytes: 8, turnMs: cl.turnMs(),
 		callWindowMs: cl.sim.database.callWindowMs, callBytes: cl.sim.database.callBytes,
-		callBarrierOff: cl.sim.bugs.callBarrierOff, callChangesOff: cl.sim.bugs.callChangesOff, callOrderOff: cl.sim.bugs.callOrderOff,
-		attemptTimeOff: cl.sim.bugs.attemptTimeOff,
 	})
+	e.env.cfg.disabled = cl.sim.bugs.disabled
 	e.env.retired, e.env.cfg.UnflushedBytes = cl.sim.moving.retired, unflushedBytes // New would replace 0 with the default
 	if cl.sim.relays.on {                                                           // engines need not agree on what is hot
 		for range 2 {
@@ -821,8 +818,11 @@ func (cl *simCluster) batch(w *simWorker, calm bool) bool {
 		if !calm && cl.sim.rng.IntN(40) == 0 { // the batch fills up, so visits and markers go through the log
 			// Without the headroom, even the simulation's small transactions are split.
 			left := cl.sim.rng.IntN(200)
-			e.env.cfg.headroomOff = left%4 > 0
-			e.out.bytes = max(e.out.bytes, e.env.cfg.limits.full()-e.env.cfg.headroom()-left)
+			e.env.cfg.headroom = 0
+			if left%4 == 0 {
+				e.env.cfg.headroom = e.env.cfg.limits.record / 4
+			}
+			e.out.bytes = max(e.out.bytes, e.env.cfg.limits.full()-e.env.cfg.headroom-left)
 		}
 		e.dispatcher.process(in)
 		cl.recordAttempts(e)

@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/core/consistentcut"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
@@ -406,10 +407,12 @@ func TestSimulationProgramsFind(t *testing.T) {
 		off  func(*sim)
 		want string
 	}{
-		"missing locks":                     {func(s *sim) { s.bugs.locksOff = true }, "the model"},
-		"signals that wake no saga":         {func(s *sim) { s.programs.wakesOff = true }, "missed a signal"},
-		"sagas whose progress is not saved": {func(s *sim) { s.bugs.progressOff, s.programs.recoverAt = true, 399 }, "belongs to no"},
-		"cuts that lack a step of a saga":   {func(s *sim) { s.loseSagaMarkers(); s.bugs.tearsOff = true }, "has had saga"},
+		"missing locks":             {func(s *sim) { s.disable(failpoint.Locks) }, "the model"},
+		"signals that wake no saga": {func(s *sim) { s.programs.wakesOff = true }, "missed a signal"},
+		"sagas whose progress is not saved": {
+			func(s *sim) { s.programs.recoverAt = 399; s.disable(failpoint.SagaProgress) }, "belongs to no",
+		},
+		"cuts that lack a step of a saga": {func(s *sim) { s.loseSagaMarkers(); s.bugs.tearsOff = true }, "has had saga"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

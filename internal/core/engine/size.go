@@ -4,6 +4,7 @@ import (
 	"math"
 	"strconv"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
@@ -68,20 +69,10 @@ const fieldOverhead = txnstate.FieldOverhead
 // maxReasonBytes is the length at which the reason and the key of a dead letter are truncated.
 const maxReasonBytes = 8 << 10
 
-// headroom returns the part of a batch in which no transaction starts, so that the last one can finish. A transaction
-// that is split keeps its locks until the next batch. Others would queue behind it, and fill that batch when they are
-// woken, so that even a single worker would never get rid of its queues.
-func (cfg *Config) headroom() int {
-	if cfg.headroomOff {
-		return 0
-	}
-	return cfg.limits.record / 4
-}
-
 // sizeOfLock returns an upper bound for the size of a lock's state record. change is nil for a shared lock.
 func (cfg *Config) sizeOfLock(key string, change *rkcyv1.Change) int {
 	const fixed = 80 // two copies of the transaction id, plus the numeric fields
-	if cfg.sizesOff {
+	if cfg.disabled.Has(failpoint.SizeLimits) {
 		return len(change.GetAfter().GetValue())
 	}
 	return len(key) + len(change.GetAfter().GetValue()) + 2*fieldOverhead + txnstate.ExtrasSize(change) + fixed + statelog.RecordOverhead
@@ -90,7 +81,7 @@ func (cfg *Config) sizeOfLock(key string, change *rkcyv1.Change) int {
 // effectLimits returns the limits for the effect of one call.
 func (cfg *Config) effectLimits() modelapi.Limits {
 	l := modelapi.Limits{Instance: cfg.limits.instance(), Events: cfg.limits.events(), Extras: cfg.limits.extras()}
-	if cfg.sizesOff {
+	if cfg.disabled.Has(failpoint.SizeLimits) {
 		l.Extras = math.MaxInt
 	}
 	return l

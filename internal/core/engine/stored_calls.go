@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/timers"
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
@@ -150,7 +151,7 @@ func (x *executor) evictCalls(p *partition) {
 func (env *environment) nextCallQuery(p *partition) (q txnstate.CallQuery, needed bool) {
 	c, nowMs := &p.calls, env.nowMs
 	// The rows may include calls that have ended, and the partition could not tell; see storedCalls.barrier.
-	behind := p.instances.Applied() < c.barrier && !env.cfg.callBarrierOff
+	behind := p.instances.Applied() < c.barrier && !env.cfg.disabled.Has(failpoint.CallBarrier)
 	if !p.hasStoredCalls() || c.querying || behind || nowMs < c.queryMs {
 		return q, false
 	}
@@ -248,7 +249,7 @@ func (x *executor) loadPage(p *partition) {
 // loadCall adds the holder of a row, unless that is out of date. It returns an error if this processor cannot hold the call.
 func (env *environment) loadCall(p *partition, row txnstate.StoredCall) error {
 	superseded := p.timers.Supersedes(row)
-	if env.cfg.callChangesOff { // a negative control of the simulation
+	if env.cfg.disabled.Has(failpoint.CallChanges) { // a negative control of the simulation
 		superseded = p.timers.Holder(row.Key, row.Name) != nil
 	}
 	if superseded {

@@ -3,6 +3,7 @@ package engine
 import (
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/timers"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
@@ -136,7 +137,7 @@ func (x *executor) dueTimer(p *partition) *timers.Timer {
 func (x *executor) fire(p *partition, t *timers.Timer) {
 	// An earlier call of its instance may be only in the database. The holder waits until a page or the filter rules
 	// that out.
-	if p.timers.MayOvertake(t) && !x.env.cfg.callOrderOff {
+	if p.timers.MayOvertake(t) && !x.env.cfg.disabled.Has(failpoint.CallOrder) {
 		p.timers.Block(t)
 		return
 	}

@@ -8,7 +8,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -72,9 +71,13 @@ func TestNewerTransactionUnderWayIsKept(t *testing.T) {
 	if waits.responses != 0 || x.part("alpha").locks.Holders() != 1 {
 		t.Fatal("the lock was released")
 	}
-	failpoint.Disable(failpoint.WireCheck) // the upgrade
-	t.Cleanup(failpoint.Reset)
-	x.brokers.append([]logrecord.Record{{Topic: q.GetTopic(), Partition: q.GetPartition(), Key: q.GetKey(), Value: q.GetValue()}})
+	// To an upgraded program, the record looks as one of the current version does to this program.
+	r := &rkcyv1.ProcessRecord{}
+	if err := proto.Unmarshal(q.GetValue(), r); err != nil {
+		t.Fatal(err)
+	}
+	r.GetVisit().GetTxn().Wire = txnstate.WireVersion
+	x.brokers.append([]logrecord.Record{{Topic: q.GetTopic(), Partition: q.GetPartition(), Key: q.GetKey(), Value: x.marshal(r)}})
 	x.restAll()
 	wantCode(t, s, 0)
 	wantCode(t, waits, 0)

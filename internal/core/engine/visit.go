@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/driver"
@@ -116,7 +117,7 @@ func (x *executor) runUnit(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) {
 func (env *environment) setTime(v *rkcyv1.Visit) {
 	replays := len(v.GetSteps()) > 0 // the recorded calls may depend on the time that their run has seen
 	hasDueTime := txnstate.DueMs(v.GetTxn()) != 0
-	if replays || hasDueTime || env.cfg.attemptTimeOff {
+	if replays || hasDueTime || env.cfg.disabled.Has(failpoint.AttemptTime) {
 		return
 	}
 	env.attemptMs = max(env.attemptMs, env.nowMs) // the clock may have been set back
@@ -230,7 +231,7 @@ func (x *executor) lock(v *rkcyv1.Visit, e *entry) {
 	}
 	// The run has checked this before each call, and nothing else has happened since. A conflict means that isolation
 	// is broken, so the partition must stop.
-	if !x.env.cfg.locksOff && e.part.locks.Conflicts(v, e.key, e.write) {
+	if !x.env.cfg.disabled.Has(failpoint.Locks) && e.part.locks.Conflicts(v, e.key, e.write) {
 		invariant.Fail(e.part.tp, "transaction %s has called instance %q, on which another transaction holds a conflicting lock",
 			txn.ID(v.GetTxn().GetId()), e.key)
 	}

@@ -8,19 +8,12 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// endUserWireVersion is the protocol version that the transactions of end users require. An older processor
-// would run them with the rights of staff.
-const endUserWireVersion = 2
-
 // SetCaller records the authenticated caller in t. It does nothing for the zero Caller.
 func SetCaller(t *rkcyv1.Transaction, c txn.Caller) {
 	if c == (txn.Caller{}) {
 		return
 	}
 	t.Caller, t.CallerName, t.CallerTenant, t.EndUser = c.ID, c.Name, c.Tenant, c.EndUser
-	if c.EndUser {
-		t.Wire = max(t.GetWire(), endUserWireVersion)
-	}
 }
 
 // CallerOf returns the authenticated caller of t, or the zero Caller if it has none.

@@ -18,6 +18,7 @@ import (
 	"google.golang.org/protobuf/types/descriptorpb"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint/failpointtest"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -97,11 +98,11 @@ func TestEventsArePublishedOnceAfterCrash(t *testing.T) {
 	stop := publish(encode)
 	f.await("the first events", func() bool { return slices.Equal(published(), []int64{1, 2, 3}) })
 	died := make(chan bool)
-	failpoint.Set(failpoint.EventsSent, 1, func() {
+	failpointtest.Set(failpoint.EventsSent, 1, func() {
 		close(died)
 		runtime.Goexit()
 	})
-	defer failpoint.Reset()
+	defer failpointtest.Reset()
 	write(3, 4, 5)
 	<-died
 	if err := stop(); err == nil {

@@ -7,7 +7,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
@@ -80,7 +79,7 @@ func (r *deadLetter) unstarted(t *rkcyv1.Transaction, hints []*rkcyv1.Step) *rkc
 }
 
 func (r *deadLetter) checkVisit() {
-	if err := txnstate.CheckWire(r.visit.GetTxn()); err != nil && !failpoint.Off(failpoint.WireCheck) {
+	if err := txnstate.CheckWire(r.visit.GetTxn()); err != nil {
 		r.decodeErr = err
 		return
 	}

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint/failpointtest"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
@@ -130,7 +131,7 @@ func (w *redriveFixture) done(offset int64) string {
 // not parallel, because fail points are global.
 func TestRedriveInterrupted(t *testing.T) {
 	w := newRedriveFixture(t)
-	defer failpoint.Reset()
+	defer failpointtest.Reset()
 	for _, c := range []struct {
 		at            failpoint.Name
 		done, discard string
@@ -142,7 +143,7 @@ func TestRedriveInterrupted(t *testing.T) {
 	} {
 		key := string(c.at)
 		offset := w.send(w.names.DeadLetterTopic("alpha"), nil, marshal(t, abortedLetter(transaction(0, "alpha/"+key))))
-		failpoint.Set(c.at, 1, runtime.Goexit)
+		failpointtest.Set(c.at, 1, runtime.Goexit)
 		ended := make(chan struct{})
 		go func() {
 			defer close(ended)
@@ -178,7 +179,7 @@ func TestRedriveInterrupted(t *testing.T) {
 // first wins.
 func TestConcurrentRedriveAndDiscard(t *testing.T) {
 	w := newRedriveFixture(t)
-	defer failpoint.Reset()
+	defer failpointtest.Reset()
 	for name, c := range map[string]struct {
 		at      failpoint.Name // the point in ann's redrive at which bob acts
 		discard bool           // bob discards instead of redriving
@@ -194,7 +195,7 @@ func TestConcurrentRedriveAndDiscard(t *testing.T) {
 	} {
 		offset := w.send(w.names.DeadLetterTopic("alpha"), nil, marshal(t, abortedLetter(transaction(0, "alpha/"+name))))
 		bob := ""
-		failpoint.Set(c.at, 1, func() { bob = w.act("bob", c.discard, offset) })
+		failpointtest.Set(c.at, 1, func() { bob = w.act("bob", c.discard, offset) })
 		ann := w.act("ann", false, offset)
 		if !strings.HasPrefix(ann, c.ann) || !strings.HasPrefix(bob, c.bob) {
 			t.Errorf("%s: ann %q, want %q; bob %q, want %q", name, ann, c.ann, bob, c.bob)

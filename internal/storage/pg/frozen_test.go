@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint/failpointtest"
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
@@ -16,12 +17,12 @@ import (
 // A writer frozen in mid-transaction delays a takeover by only a few seconds, and writes nothing
 // when it resumes.
 func TestFrozenWriterLosesItsLocks(t *testing.T) {
-	defer failpoint.Reset()
+	defer failpointtest.Reset()
 	k := storagetest.NewKind()
 	cfg := Config{DSN: devpostgres.Test(t).NewDatabase(t), Mappings: storagetest.Mappings(k)}
 	frozen, next := readyAt(t, cfg), open(t, cfg)
 	there, wake := make(chan struct{}), make(chan struct{})
-	failpoint.Set(failpoint.DatabaseBeforeCommit, 1, func() { close(there); <-wake })
+	failpointtest.Set(failpoint.DatabaseBeforeCommit, 1, func() { close(there); <-wake })
 	ended := make(chan error, 1)
 	go func() {
 		ended <- frozen.Apply(t.Context(), update(0, storagetest.First, storagetest.Put(k.Thing("a", map[string]any{"user": "zombie"}), 1)))

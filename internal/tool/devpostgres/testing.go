@@ -8,7 +8,6 @@ import (
 	"os"
 	"strings"
 	"sync"
-	"testing"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -17,6 +16,15 @@ import (
 // EnvPostgres is the environment variable that makes tests use an existing server instead of
 // starting one. Its value is the URL of an account that can create databases.
 const EnvPostgres = "RKCY_TEST_POSTGRES"
+
+// TB is the part of testing.TB that this file needs. Programs link this package, so it must not import package testing.
+type TB interface {
+	Helper()
+	Context() context.Context
+	Cleanup(func())
+	Error(args ...any)
+	Fatal(args ...any)
+}
 
 // shared is the server shared by all tests in the process.
 var shared struct {
@@ -31,7 +39,7 @@ var shared struct {
 //
 // Without Main, the server still stops with the process on Linux, and the next temporary server
 // removes its directory.
-func Main(m *testing.M) int {
+func Main(m interface{ Run() int }) int {
 	code := m.Run()
 	if shared.server != nil {
 		if err := shared.server.Stop(); err != nil {
@@ -44,7 +52,7 @@ func Main(m *testing.M) int {
 
 // Test returns the server shared by all tests in the process. Tests must not stop it. Test fails t
 // if the server cannot be started.
-func Test(t testing.TB) *Server {
+func Test(t TB) *Server {
 	t.Helper()
 	shared.once.Do(func() {
 		if at := os.Getenv(EnvPostgres); at != "" {
@@ -60,18 +68,18 @@ func Test(t testing.TB) *Server {
 }
 
 // Own returns a dedicated server, which the test may stop, kill or pause.
-func Own(t testing.TB) *Server {
+func Own(t TB) *Server {
 	t.Helper()
 	return own(t, Config{})
 }
 
 // OwnSecure returns a dedicated server that accepts only TLS connections.
-func OwnSecure(t testing.TB, s Secure) *Server {
+func OwnSecure(t TB, s Secure) *Server {
 	t.Helper()
 	return own(t, Config{Secure: &s})
 }
 
-func own(t testing.TB, cfg Config) *Server {
+func own(t TB, cfg Config) *Server {
 	t.Helper()
 	s, err := Start(t.Context(), cfg)
 	if err != nil {
@@ -99,7 +107,7 @@ func given(dsn string) (*Server, error) {
 
 // NewDatabase returns the DSN of a fresh, empty database that is dropped when
 // the test ends.
-func (s *Server) NewDatabase(t testing.TB) string {
+func (s *Server) NewDatabase(t TB) string {
 	t.Helper()
 	name := "test_" + strings.ToLower(rand.Text()[:12])
 	if err := createDatabase(t.Context(), s.DSN(), name); err != nil {
