@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
+	"net/http"
 	"regexp"
 	"slices"
 	"strings"
@@ -46,6 +47,7 @@ type Application struct {
 	Services           []Service
 	Interceptors       []grpc.UnaryServerInterceptor
 	StreamInterceptors []grpc.StreamServerInterceptor
+	Wrap               func(http.Handler) http.Handler
 	Examples           map[string]string
 	Migrations         fs.FS
 	PlatformFile       []byte

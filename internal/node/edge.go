@@ -62,6 +62,7 @@ func (e *edgeRole) open() (err error) {
 	cfg.Concerns, cfg.Interceptors, cfg.StreamInterceptors = app.Concerns, app.Interceptors, app.StreamInterceptors
 	cfg.Clock, cfg.Logger, cfg.TracerProvider, cfg.MeterProvider = e.cfg.Now, e.cfg.Logger, e.cfg.TracerProvider, e.cfg.MeterProvider
 	cfg.Store = e.cfg.Store
+	cfg.Wrap = app.Wrap
 	readService := service.Definition{
 		Register: func(r grpc.ServiceRegistrar, _ txn.Runner) { edgev1.RegisterReadServiceServer(r, e.reads) }, OpenAPI: edgev1.ReadOpenAPI,
 	}

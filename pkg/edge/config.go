@@ -78,8 +78,8 @@ type Config struct {
 	// AccessLog selects the requests to log at level Info: "off", "failed", "all", or "1/N" for all
 	// failures and one in N successes. By default, all requests are logged at level Debug.
 	AccessLog string
-	// Wrap, if set, is middleware around the HTTP handler for the services. Use it to serve
-	// additional pages on the same address.
+	// Wrap, if set, is middleware around the HTTP handler for the methods, routes and pages. It runs before the edge
+	// authenticates or limits a request. It does not see the gRPC address, WebSockets or the health checks.
 	Wrap func(api http.Handler) http.Handler
 	// Authenticator, if set, identifies callers. The server rejects a caller that cannot be
 	// identified or whose role is too low, and an end user unless the method has the option end_users. If nil,

@@ -35,7 +35,7 @@
 // # Protocols
 //
 // A method with a google.api.http option is also served over HTTP. To receive a raw body, as from a webhook, add a
-// service.Route.
+// service.Route. For another error body, see [WithErrorWriter].
 // An envelope (rkcy.edge.v1.Envelope) names a method and carries its request. A frame is a list of
 // envelopes with one response each; it is not a transaction. Methods marked internal are rejected
 // on every protocol; only other servers can call them, through [Server.Tunnel].

@@ -164,9 +164,13 @@ func servicesOf(runner txn.Runner, definitions []service.Definition) []gateway.S
 			out[i].Register = func(r grpc.ServiceRegistrar) { d.Register(r, gateway.Runner{Runner: runner}) }
 		}
 		for _, r := range d.Routes {
-			route := gateway.Route{Pattern: r.Pattern, Public: r.Public}
-			if r.Handler != nil { // likewise
+			route := gateway.Route{Pattern: r.Pattern, EndUsers: r.EndUsers, Anonymous: r.Anonymous, Public: r.Public}
+			switch {
+			case r.Handler == nil: // likewise
+			case r.Public:
 				route.Handler = r.Handler(runner)
+			default:
+				route.Handler = r.Handler(gateway.Runner{Runner: runner, RequestOnly: true})
 			}
 			out[i].Routes = append(out[i].Routes, route)
 		}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"io/fs"
 	"log/slog"
+	"net/http"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -40,10 +41,14 @@ type Application struct {
 	// Interceptors wrap every call of a unary method at the edge: on every protocol, for each item of a batch, for
 	// schedules and sources, and for the platform's own methods. The first is the outermost. They run after the
 	// caller has been authorized, and can reject the request with a txn.Error. The visibility rules apply to the
-	// response that they return. They do not run in the portal.
+	// response that they return. They also wrap routes that are not public, whose request and response they see as
+	// empty messages. They do not run in the portal.
 	Interceptors []grpc.UnaryServerInterceptor
 	// StreamInterceptors is the equivalent of Interceptors for streaming methods.
 	StreamInterceptors []grpc.StreamServerInterceptor
+	// Wrap, if set, is middleware around the edge's HTTP handler; see edge.Config.Wrap. Clients can bypass it with gRPC
+	// or a WebSocket, so use Interceptors to restrict access.
+	Wrap func(http.Handler) http.Handler
 	// Examples holds example arguments for the help of the "edge …" commands, by method name:
 	// {"Deposit": "id=alice amount=100"}.
 	Examples map[string]string

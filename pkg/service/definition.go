@@ -33,14 +33,22 @@ type Definition struct {
 }
 
 // Route mounts an http.Handler on the HTTP address of an edge. The edge applies its limits on size, time and rate, and
-// has read the whole body before it calls the handler. Interceptors and visibility rules do not apply.
+// has read the whole body before it calls the handler. The handler gets the body and the query as they were sent.
+//
+// Unless it is Public, a route runs like a unary method: as its caller, within the interceptors, with the request's
+// idempotency key, and with at most one transaction that writes. Its response is sent when the handler returns.
+// The visibility rules do not apply to that response, so the handler must write only what the caller may see.
 type Route struct {
 	// Pattern is a pattern of http.ServeMux, such as "POST /webhooks/{provider}". It must not cover a method's path.
 	Pattern string
-	// Public opens the route to anyone, and the edge then ignores credentials. The handler must authenticate the request
-	// itself, because its transactions are trusted and have no caller. Other routes require the role submitter.
+	// EndUsers opens the route to end users who have signed in. By default, it requires the role submitter.
+	EndUsers bool
+	// Anonymous is like EndUsers, but makes the credentials optional. A request without any runs as an anonymous user.
+	Anonymous bool
+	// Public opens the route to anyone, and the edge then ignores credentials and the idempotency key. The handler must
+	// authenticate the request itself, because its transactions have no caller. It can run any number of them.
 	Public bool
-	// Handler returns the handler. The runner can run any function, even an internal one, and any number of them. It
-	// ignores the request's headers, such as Idempotency-Key. Pass it the request's context.
+	// Handler returns the handler, which must pass the request's context to the runner. The runner can run any
+	// function, even an internal one. See edge.WriteError for reporting its errors.
 	Handler func(txn.Runner) http.Handler
 }

@@ -265,7 +265,7 @@ func (c *connectCall) Flush() {
 	if !c.wroteHeader {
 		c.WriteHeader(http.StatusOK) // lets the recorder add its headers
 	}
-	// A writer from Config.Wrap may be unable to flush. That only delays the response.
+	// Middleware that holds the response back may be unable to flush. That only delays the response.
 	if err := http.NewResponseController(c.ResponseWriter).Flush(); c.writeErr == nil && !errors.Is(err, http.ErrNotSupported) {
 		c.writeErr = err
 	}

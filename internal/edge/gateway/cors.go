@@ -48,6 +48,11 @@ func (o *origins) crossOrigin(api http.Handler) http.Handler {
 		}
 		api.ServeHTTP(w, r)
 	})
+	return o.share(next)
+}
+
+// share lets pages from the allowed origins read the responses of next, and answers their preflight requests.
+func (o *origins) share(next http.Handler) http.Handler {
 	if len(o.pages) == 0 {
 		return next
 	}

@@ -7,7 +7,7 @@
 //	HTTP ─► identity, limits, body ─► route ─► trace, role ─────────┴─► other method: handler.go ──────┘
 //
 // See docs/design/edge.md#the-path-of-a-call. HTTP requests are routed by the methods' google.api.http options or,
-// for Connect and gRPC-Web, by their names. An application's own HTTP handlers take the same path; see mount.go.
+// for Connect and gRPC-Web, by their names. An application's own HTTP handlers take the same path; see mount_call.go.
 // A Gateway starts and drains these components:
 //
 //	httpHandler  HTTP routing, limits and JSON

@@ -41,7 +41,7 @@ type fastPath struct {
 // fastPathOf returns the fast path of a method, or nil if it has none.
 func (c *calls) fastPathOf(m *method) *fastPath {
 	generated, ok := m.impl.(rkcyimpl.Service)
-	if !ok || len(c.cfg.Interceptors) > 0 || c.cfg.Wrap != nil { // both can add values to the context
+	if !ok || len(c.cfg.Interceptors) > 0 { // they can add values to the context
 		return nil
 	}
 	runner, methods := generated.RkcyMethods()
@@ -63,6 +63,9 @@ func (c *calls) fastPathOf(m *method) *fastPath {
 func (c *calls) startFastPath(r *RequestCtx) *txnsubmit.Client {
 	s := r.method.fastPath
 	if s == nil || r.Submitted != nil || r.hasOptions() {
+		return nil
+	}
+	if c.cfg.Wrap != nil && r.conn.written != nil { // middleware can add values to the context of an HTTP request
 		return nil
 	}
 	client, err := s.runner.Client()

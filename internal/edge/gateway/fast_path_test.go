@@ -90,7 +90,7 @@ func newBench(t testing.TB, changes ...func(*Config)) *bench {
 	}
 	t.Cleanup(b.client.Close)
 	g, err := New(cfg, Service{Register: func(r grpc.ServiceRegistrar) {
-		rpgedge.Services()[0].Register(r, Runner{benchRunner{b.client}})
+		rpgedge.Services()[0].Register(r, Runner{Runner: benchRunner{b.client}})
 	}})
 	if err != nil {
 		t.Fatal(err)

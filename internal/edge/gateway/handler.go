@@ -106,6 +106,12 @@ func (c *calls) callHandler(r *RequestCtx) (st *status.Status) {
 		return c.withOptions(ctx, r, in, func(ctx context.Context, in any) (any, error) { return c.intercept(ctx, r, in, info, end) })
 	}
 	out, err := r.method.unary(r.method.impl, ctx, r.decodeRequest, around)
+	if err == nil && r.method.route {
+		written := routeCallOf(ctx)
+		r.Response = written.response
+		r.routeCode = written.code
+		return nil
+	}
 	if response, ok := out.(proto.Message); err == nil && ok && response.ProtoReflect().IsValid() {
 		r.Response, err = encodeBody(r.conn.codec, response, c.cfg.Logger)
 		err = r.method.responseError(err)

@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -122,9 +123,26 @@ type received struct {
 	timeout time.Duration // timeout for the method call
 }
 
-// bounded applies the edge's limits to a request: it admits it, sets deadlines and reads the size-limited body, and
-// then calls the next handler. Nothing is read for a request that is refused.
+// bounded is like boundedRaw for a request that the edge will decode.
 func (g *httpHandler) bounded(w http.ResponseWriter, r *http.Request, next func(received)) {
+	g.boundedRaw(w, r, func(in received) {
+		st := checkURL(r.URL)
+		_, isConnect := w.(*connectCall) // connect-go negotiates compression
+		if e := r.Header.Get("Content-Encoding"); e != "" && e != "identity" && !isConnect {
+			st = newStatus(codes.InvalidArgument, "", nil, "Content-Encoding %q is not supported; send the body uncompressed", e)
+		}
+		if st != nil {
+			g.admission.Budget(clientOf(r.Context(), r.RemoteAddr).account).Charge(budget.Bytes(len(in.body)))
+			fail(w, st)
+			return
+		}
+		next(in)
+	})
+}
+
+// boundedRaw applies the edge's limits to a request: it admits it, sets deadlines and reads the size-limited body, and
+// then calls the next handler. Nothing is read for a request that is refused.
+func (g *httpHandler) boundedRaw(w http.ResponseWriter, r *http.Request, next func(received)) {
 	who := clientOf(r.Context(), r.RemoteAddr).account
 	reservation, st := g.admission.Reserve(who, admission.Cost{admission.Requests: 1})
 	g.describeLimits(w.Header(), who, st == g.admission.Full(admission.Requests))
@@ -134,7 +152,7 @@ func (g *httpHandler) bounded(w http.ResponseWriter, r *http.Request, next func(
 		return
 	}
 	defer reservation.Release()
-	if st := checkRequest(r); st != nil {
+	if st := checkOwnHeaders(r.Header); st != nil {
 		fail(w, st)
 		return
 	}
@@ -168,10 +186,6 @@ func (g *httpHandler) bounded(w http.ResponseWriter, r *http.Request, next func(
 // readBody reads the request body, and fails if it exceeds MaxRequestBytes.
 func (g *httpHandler) readBody(w http.ResponseWriter, r *http.Request) ([]byte, *status.Status) {
 	limit := int64(g.cfg.MaxRequestBytes)
-	_, isConnect := w.(*connectCall) // connect-go negotiates compression
-	if e := r.Header.Get("Content-Encoding"); e != "" && e != "identity" && !isConnect {
-		return nil, newStatus(codes.InvalidArgument, "", nil, "Content-Encoding %q is not supported; send the body uncompressed", e)
-	}
 	if r.ContentLength > limit {
 		return nil, tooLarge(limit)
 	}
@@ -198,11 +212,13 @@ func tooLarge(limit int64) *status.Status {
 
 // checkRequest rejects a URL or header that is not valid in a protobuf message or gRPC metadata.
 func checkRequest(r *http.Request) *status.Status {
-	if st := checkURL(r.URL); st != nil {
-		return st
-	}
+	return cmp.Or(checkURL(r.URL), checkOwnHeaders(r.Header))
+}
+
+// checkOwnHeaders rejects a value of ownHeaders that is not valid in gRPC metadata.
+func checkOwnHeaders(h http.Header) *status.Status {
 	for _, name := range ownHeaders {
-		for _, v := range r.Header.Values(name) {
+		for _, v := range h.Values(name) {
 			if !printable(v) {
 				return notPrintable(name)
 			}

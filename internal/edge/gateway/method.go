@@ -45,6 +45,7 @@ type method struct {
 	tunneled      bool      // other edges may call it
 	readOnly      bool      // it has no side effects
 	subscription  bool      // the method is a subscription: a stream with no deadline
+	route         bool      // it stands for a Route, and is not in the methodTable
 	rules         []*httprule.Rule
 	paths         []*regexp.Regexp // path pattern of each rule
 	mask          *httprule.Mask

@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -14,6 +15,7 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/emptypb"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
@@ -25,9 +27,9 @@ import (
 
 // Route is an application's own HTTP handler. See service.Route.
 type Route struct {
-	Pattern string
-	Public  bool
-	Handler http.Handler
+	Pattern                     string
+	EndUsers, Anonymous, Public bool
+	Handler                     http.Handler
 }
 
 // withRoutes serves the routes of the services, and passes other requests to next.
@@ -60,20 +62,9 @@ func (g *httpHandler) mount(mux *http.ServeMux, route Route) (err error) {
 	if route.Handler == nil {
 		return errors.New("it has no Handler")
 	}
-	// The route is admitted, traced and measured like a method.
-	m := &method{
-		name: "/" + route.Pattern, shortName: route.Pattern, role: auth.Submitter, endUsers: route.Public, anonymous: route.Public,
-	}
-	g.observer.prepare(m)
-	var handler http.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if route.Public { // each address gets the limits of an anonymous user, whatever credentials it sends
-			r = r.WithContext(auth.WithPrincipal(r.Context(), auth.Principal{Kind: auth.KindAnonymous}))
-		}
-		g.bounded(w, r, func(in received) { g.serveRoute(w, r, m, route, in) })
-	})
-	// A public route grants nothing to a browser or a local caller, so it needs no check of the origin or the host either.
-	if origins := g.sockets.origins; !route.Public {
-		handler = origins.requireLocalHost(origins.crossOrigin(g.identity.authenticating(handler)))
+	if route.Public && (route.EndUsers || route.Anonymous) {
+		return errors.New("a Public route ignores credentials, so it cannot have EndUsers or Anonymous; " +
+			"to accept a token optionally, set only Anonymous")
 	}
 	defer func() {
 		if p := recover(); p != nil { // this is how ServeMux reports an invalid pattern, or a conflict
@@ -88,8 +79,36 @@ func (g *httpHandler) mount(mux *http.ServeMux, route Route) (err error) {
 	if hidden := g.methods.coveredBy(route.Pattern, host); hidden != nil {
 		return fmt.Errorf("it would hide the method %s; choose another path", hidden.name[1:])
 	}
-	mux.Handle(route.Pattern, handler)
+	mux.Handle(route.Pattern, g.handlerOf(route))
 	return nil
+}
+
+// handlerOf returns the handler of a route within the edge's checks.
+func (g *httpHandler) handlerOf(route Route) http.Handler {
+	verb, _, _ := strings.Cut(route.Pattern, " ")
+	empty := (*emptypb.Empty)(nil).ProtoReflect().Type()
+	m := &method{
+		name: "/" + route.Pattern, shortName: route.Pattern, route: true, role: auth.Submitter, input: empty, output: empty,
+		readOnly: verb == http.MethodGet || verb == http.MethodHead, anonymous: route.Public || route.Anonymous,
+	}
+	m.endUsers = m.anonymous || route.EndUsers
+	g.observer.prepare(m)
+	origins := g.sockets.origins
+	if route.Public {
+		// A public route grants nothing to a browser or a local caller, so it needs no check of the origin or the host.
+		return origins.share(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			// Each address gets the limits of an anonymous user, whatever credentials it sends.
+			r = r.WithContext(auth.WithPrincipal(r.Context(), auth.Principal{Kind: auth.KindAnonymous}))
+			g.boundedRaw(w, r, func(in received) { g.servePublicRoute(w, r, m, route, in) })
+		}))
+	}
+	m.unary = asMethod(m.name, route.Handler)
+	identity := *g.identity
+	identity.admitsAnonymous = route.Anonymous
+	serve := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		g.boundedRaw(w, r, func(in received) { g.serveRoute(w, r, m, in) })
+	})
+	return origins.requireLocalHost(origins.crossOrigin(identity.authenticating(serve)))
 }
 
 // coveredBy returns a method whose requests to a host match a pattern, or nil. It panics if the pattern is invalid.
@@ -108,8 +127,9 @@ func (t methodTable) coveredBy(pattern, host string) *method {
 	return nil
 }
 
-// serveRoute calls the handler of a route with a request that bounded has admitted.
-func (g *httpHandler) serveRoute(w http.ResponseWriter, r *http.Request, m *method, route Route, in received) {
+// servePublicRoute calls the handler of a public route with a request that has been admitted. The call is limited, traced
+// and measured like that of a method, but its transactions are independent of the request.
+func (g *httpHandler) servePublicRoute(w http.ResponseWriter, r *http.Request, m *method, route Route, in received) {
 	conn := g.httpConn(r.Context(), "", frame.JSON, r, nil) // the codec only estimates the memory of the body
 	conn.enclosed = true
 	call := &RequestCtx{conn: conn, method: m, Body: in.body, deadline: time.Now().Add(in.timeout)}
@@ -122,23 +142,24 @@ func (g *httpHandler) serveRoute(w http.ResponseWriter, r *http.Request, m *meth
 	ctx, cancel := g.newContext(call)
 	defer cancel()
 	ctx = txnctx.WithRequest(g.withLayers(ctx, call), m.shortName, call.client.name)
-	if route.Public { // an anonymous user could not run a transaction that writes
-		ctx = txn.WithCaller(ctx, txn.Caller{})
-	}
-	r = r.WithContext(ctx)
+	ctx = txn.WithCaller(ctx, txn.Caller{}) // the handler authenticates the request itself
+	r = r.WithContext(context.WithValue(ctx, errorMapperKey{}, g.errorMapper))
 	r.Body = io.NopCloser(bytes.NewReader(in.body))
 	route.Handler.ServeHTTP(w, r)
-	st = statusOfResponse(recorderOf(w))
+	st = nil
+	if rec := recorderOf(w); rec != nil { // Config.Wrap may have replaced both the writer and the context
+		call.routeCode = rec.code
+	}
 }
 
-// statusOfResponse returns the status under which the response of a route is counted, or nil if it is a success.
-func statusOfResponse(w *recorder) *status.Status {
+// code returns the code under which a finished call is counted.
+func (r *RequestCtx) code() codes.Code {
 	switch {
-	case w == nil || w.code < http.StatusBadRequest: // Config.Wrap may have replaced the writer
-		return nil
-	case w.code < http.StatusInternalServerError:
-		return status.New(codes.InvalidArgument, http.StatusText(w.code))
+	case r.Status != nil || r.routeCode < http.StatusBadRequest:
+		return r.Status.Code()
+	case r.routeCode < http.StatusInternalServerError:
+		return codes.InvalidArgument
 	default:
-		return status.New(codes.Internal, http.StatusText(w.code))
+		return codes.Internal
 	}
 }

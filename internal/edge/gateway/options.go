@@ -35,14 +35,27 @@ const maxReportedIDs = 10
 // Runner wraps a txn.Runner for use in request handlers. It applies the request's If-Match,
 // If-None-Match and Prefer headers to each transaction, and reports transaction IDs and instance
 // versions in the response headers. It lets a unary method run one transaction that writes.
-type Runner struct{ txn.Runner }
+type Runner struct {
+	txn.Runner
+	// RequestOnly refuses a context that belongs to no request, whose transaction would have no caller.
+	RequestOnly bool
+}
+
+// checkContext returns an error if step must not run in ctx.
+func (r Runner) checkContext(ctx context.Context, step txn.Step) error {
+	if r.RequestOnly && ctx.Value(requestOptionsKey{}) == nil {
+		return txn.Errorf(errcode.Internal,
+			"%s was not submitted: its context has no caller or idempotency key; derive it from the context of the route's request", step)
+	}
+	return checkTunneled(ctx, step)
+}
 
 // Unwrap returns the underlying runner.
 func (r Runner) Unwrap() txn.Runner { return r.Runner }
 
 // Run implements txn.Runner.
 func (r Runner) Run(ctx context.Context, step txn.Step) (*txn.Result, error) {
-	if err := checkTunneled(ctx, step); err != nil {
+	if err := r.checkContext(ctx, step); err != nil {
 		return nil, err
 	}
 	o, _ := ctx.Value(requestOptionsKey{}).(*requestOptions)
@@ -91,7 +104,7 @@ func (r Runner) run(ctx context.Context, o *requestOptions, step txn.Step) (resu
 
 // RunFor serves txn.Submit, whose transaction counts as the write of its request.
 func (r Runner) RunFor(ctx context.Context, step txn.Step, wait time.Duration) (*txn.Result, txn.ID, error) {
-	if err := checkTunneled(ctx, step); err != nil {
+	if err := r.checkContext(ctx, step); err != nil {
 		return nil, txn.ID{}, err
 	}
 	async, ok := r.Runner.(asyncRunner)
@@ -211,6 +224,8 @@ func withIdempotency(ctx context.Context, m *method, in any) (context.Context, e
 	case m.readOnly: // only validate the key: a retried read returns current data
 		_, err := txn.WithIdempotency(ctx, keys[0], nil)
 		return ctx, err
+	case m.route:
+		return txn.WithIdempotency(ctx, keys[0], routeCallOf(ctx).fingerprint(m))
 	}
 	fingerprint, err := fingerprintOf(ctx, m.name, in)
 	if err != nil {

@@ -152,6 +152,8 @@ type RequestCtx struct {
 	unsent *admission.Reservation
 	// collected is the sum of the calls of Reserve.
 	collected int
+	// routeCode is the HTTP status that the handler of a route has written, or 0.
+	routeCode int
 	// finished, if not nil, is closed when the call has finished.
 	finished chan struct{}
 	// txn and access describe the transaction of a call on the fast path.

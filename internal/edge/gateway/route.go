@@ -85,7 +85,7 @@ func newHTTPHandler(c *calls, s *sockets, services []Service, document func() []
 		return nil, err
 	}
 	if c.cfg.Wrap != nil {
-		g.api = c.cfg.Wrap(g.api)
+		g.api = withMiddleware(c.cfg.Wrap, g.api)
 	}
 	return g, nil
 }
@@ -256,11 +256,18 @@ func fail(w http.ResponseWriter, st *status.Status) {
 	writeStatus(w, httpCode(st), st)
 }
 
-// writeStatus writes a google.rpc.Status as JSON or, for a connectCall, in the call's protocol. It ignores write
-// errors, which mean that the client has disconnected.
+// writeStatus writes a google.rpc.Status as JSON, unless the call's protocol or the application has another format. It
+// ignores write errors, which mean that the client has disconnected.
 func writeStatus(w http.ResponseWriter, code int, st *status.Status) {
 	if c, ok := w.(*connectCall); ok {
 		c.reject(st)
+		return
+	}
+	if code == http.StatusUnauthorized {
+		w.Header().Set("WWW-Authenticate", "Bearer")
+	}
+	if app, ok := w.(*appWriter); ok && app.writeError != nil {
+		app.writeError(w, code, errorOf(st))
 		return
 	}
 	body, err := protojson.Marshal(st.Proto())
@@ -269,9 +276,6 @@ func writeStatus(w http.ResponseWriter, code int, st *status.Status) {
 		tidied.Reset()
 		fmt.Fprintf(&tidied, `{"code":%d,"message":"internal error"}`, codes.Internal)
 		code = http.StatusInternalServerError
-	}
-	if code == http.StatusUnauthorized {
-		w.Header().Set("WWW-Authenticate", "Bearer")
 	}
 	tidied.WriteByte('\n')
 	writeBody(w, code, "application/json", tidied.Bytes())

@@ -93,7 +93,7 @@ func traceparent(sc trace.SpanContext) string {
 
 // end ends the span of a finished call, and records its duration.
 func (o observer) end(r *RequestCtx) {
-	ctx, code := context.Background(), r.Status.Code()
+	ctx, code := context.Background(), r.code()
 	if code > codes.Unauthenticated { // a method can return any number
 		code = codes.Unknown
 	}
