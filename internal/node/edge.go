@@ -114,6 +114,7 @@ func (e *edgeRole) run(ctx, core context.Context, router *topology.Router, c *co
 		return fmt.Errorf("edge: %w", err)
 	}
 	defer session.Close()
+	e.processors.edge.Store(session)
 	e.server.SetServing(false)
 	c.supervise(core, "responses", session.Run)
 	if cache := e.reads.Members(); cache != nil {
@@ -202,6 +203,6 @@ type serviceRunner struct {
 }
 
 // Read implements postgres.Reader.
-func (r serviceRunner) Read(ctx context.Context, level storage.Consistency, fn func(postgres.Tx) error) error {
-	return r.database.Read(ctx, level, fn)
+func (r serviceRunner) Read(ctx context.Context, level storage.Consistency, fn func(postgres.Tx) error, concerns ...string) error {
+	return r.database.Read(ctx, level, fn, concerns...)
 }

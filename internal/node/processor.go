@@ -47,6 +47,8 @@ type processorRole struct {
 	// ownIndexes names the application's index Concerns.
 	ownIndexes []string
 
+	// edge is the session of the node's edge, or nil.
+	edge atomic.Pointer[submit.Session]
 	// current is nil while there is no processor.
 	current atomic.Pointer[processor.Processor]
 	pauses  atomic.Pointer[processor.PauseSet]
@@ -150,6 +152,15 @@ func (r *processorRole) submitLocal(
 	return foreign
 }
 
+// deliverRead implements processor.Config.DeliverRead.
+func (r *processorRole) deliverRead(reply txnstate.Reply) bool {
+	session := r.edge.Load()
+	if session == nil {
+		return false
+	}
+	return session.DeliverOwn(reply)
+}
+
 // start starts the components of the processor role.
 func (r *processorRole) start(ctx context.Context, p *process, names topology.Names, c *components) {
 	m := p.member
@@ -247,6 +258,7 @@ func (r *processorRole) config(m *member.Member, v *rkcyv1.PlatformVersion) proc
 		LoadTimeout:    r.cfg.LoadTimeout,
 		Tables:         r.targets[primary.GetName()],
 		Relay:          submit.Relay(r.peers),
+		DeliverRead:    r.deliverRead,
 		LogRouting:     func() bool { return m.State().Current.GetConfig().GetLogRouting() },
 		Workers:        int(limits.GetWorkers()),
 		CacheBytes:     quantity.Size(limits.GetCacheBytes()),

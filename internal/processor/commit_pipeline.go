@@ -127,7 +127,8 @@ func (pl *commitPipeline) acquire(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	pl.committer.Store(newCommitter(pl.member.base, journal, pl.member.fast, pl.member.bulk, pl.relay, pl.reporter.enqueue))
+	m := pl.member
+	pl.committer.Store(newCommitter(m.base, journal, m.fast, m.bulk, pl.relay, pl.reporter.enqueue, m.cfg.DeliverRead))
 	return nil
 }
 

@@ -15,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -76,6 +77,8 @@ type committer struct {
 	relay      *relay
 	// report passes the cut report of a batch to the cut topic. It must not block.
 	report func(*rkcyv1.CutReport)
+	// deliverRead is Config.DeliverRead.
+	deliverRead func(txnstate.Reply) bool
 
 	// ctx ends when the committer is closed or fails. Its cause is the failure.
 	ctx  context.Context //nolint:containedctx // this context sets the lifetime of all sends
@@ -120,8 +123,8 @@ type committedBatch struct {
 	batch *engine.Batch
 	// from is the journal offset after the batch.
 	from int64
-	// bytes is the size of the batch's journal record, capped at maxUndeliveredBytes. The batch holds that much of
-	// the semaphore committer.capacity until it is delivered.
+	// bytes is the size of the batch's journal record and its unrecorded responses, capped at maxUndeliveredBytes. The
+	// batch holds that much of the semaphore committer.capacity until it is delivered.
 	bytes int64
 	// relayed is the direct submission of the batch's messages, or nil.
 	relayed *relayCall
@@ -138,9 +141,10 @@ type committedBatch struct {
 
 func newCommitter(
 	ctx context.Context, journal *journal.Journal, fast, bulk *kafka.Producer, relay *relay, report func(*rkcyv1.CutReport),
+	deliverRead func(txnstate.Reply) bool,
 ) *committer {
 	c := &committer{
-		journal: journal, fast: fast, bulk: bulk, relay: relay, report: report, wake: make(chan struct{}, 1),
+		journal: journal, fast: fast, bulk: bulk, relay: relay, report: report, deliverRead: deliverRead, wake: make(chan struct{}, 1),
 		capacity:     semaphore.NewWeighted(maxUndeliveredBytes),
 		queued:       make(chan struct{}, 1),
 		released:     make(chan *engine.Effects, 8),
@@ -177,7 +181,8 @@ func (c *committer) commit(b *engine.Batch) error {
 	if !b.IsEmpty() { // an empty batch still passes through the stages, for its report or its checkpoint
 		b.Offset = c.journal.Next() // lets a takeover recognize an old commit that the Kafka client has appended again
 		value := b.Marshal(c.buffer[:0])
-		s.bytes = min(int64(len(value)), maxUndeliveredBytes) // a share above the semaphore's size could never be acquired
+		// A share above the semaphore's size could never be acquired.
+		s.bytes = min(int64(len(value)+b.UnrecordedBytes()), maxUndeliveredBytes)
 		// While the brokers take effects more slowly than commits, this blocks, and so bounds the memory.
 		if err := c.capacity.Acquire(c.ctx, s.bytes); err != nil {
 			return c.failure()
@@ -267,7 +272,7 @@ func (c *committer) respond(s *committedBatch) error {
 	if b.Report != nil { // like a response, it states that the markers so far are delivered
 		c.report(b.Report)
 	}
-	switch complete, certain := completeSubmissions(b); {
+	switch complete, certain := completeSubmissions(b, c.deliverRead); {
 	case !complete: // some edge has no call waiting here, and reads the response topic
 		setTimestamps(b.Responses)
 		s.responses = c.fast.Deliver(c.ctx, logrecord.Aggregate(b.Responses))

@@ -120,6 +120,9 @@ type Config struct {
 	// Relay submits messages to the processes that own their partitions, and reports for each record whether its
 	// commit was confirmed. It must return when ctx ends. Default: messages for other processes go through the log.
 	Relay func(ctx context.Context, records []logrecord.Record) (committed []bool)
+	// DeliverRead passes an unrecorded response to its edge if that is in this process, and reports whether it is. It
+	// must not block. Default: a response that no submission awaits goes through the log.
+	DeliverRead func(txnstate.Reply) bool
 	// LogRouting reports whether transactions must travel through the process topics; see engine.Input.LogRouting. It is
 	// called before each step of an engine. Default: false.
 	LogRouting func() bool
@@ -209,6 +212,9 @@ func (c Config) WithDefaults() Config {
 	}
 	if c.Position == nil {
 		c.Position = func() *storageapi.Position { return nil }
+	}
+	if c.DeliverRead == nil {
+		c.DeliverRead = func(txnstate.Reply) bool { return false }
 	}
 	if c.LogRouting == nil {
 		c.LogRouting = func() bool { return false }

@@ -260,17 +260,18 @@ func failSubmissions(b *engine.Batch, err error) {
 // completeSubmissions finishes the submissions of a committed batch whose messages are
 // acknowledged. Each edge receives its responses once, with its first submission. The results
 // report whether all responses of the batch were returned this way, and whether those are certain to arrive.
-func completeSubmissions(b *engine.Batch) (all, certain bool) {
-	if len(b.Submissions) == 0 {
-		return len(b.Replies) == 0, true
-	}
-	responses, certain := map[uint64][]txnstate.Reply{}, true
+//
+// An unrecorded response that has no submission to travel with is offered to the function local; see Config.DeliverRead.
+// Only if both routes fail does it stay in b.Responses. It needs no copy in the log, because its edge asks again.
+func completeSubmissions(b *engine.Batch, local func(txnstate.Reply) bool) (all, certain bool) {
+	responses := map[uint64][]txnstate.Reply{}
 	if len(b.Replies) > 0 { // usually one edge gets them all
 		responses[b.Replies[0].Edge] = make([]txnstate.Reply, 0, len(b.Replies))
 	}
 	for _, r := range b.Replies {
 		responses[r.Edge] = append(responses[r.Edge], r)
 	}
+	all, certain = true, true
 	for _, one := range b.Submissions {
 		s := submissionOf(one)
 		own := responses[s.edge]
@@ -281,5 +282,19 @@ func completeSubmissions(b *engine.Batch) (all, certain bool) {
 		delete(responses, s.edge)
 	}
 	b.Submissions = nil
-	return len(responses) == 0, certain
+
+	kept := b.Responses[:0]
+	for i, r := range b.Replies {
+		sent := responses[r.Edge] == nil
+		if r.Unrecorded && !sent {
+			sent = local(r)
+		}
+		if !r.Unrecorded || !sent {
+			kept = append(kept, b.Responses[i])
+		}
+		all = all && sent
+	}
+	clear(b.Responses[len(kept):])
+	b.Responses = kept
+	return all, certain
 }

@@ -75,10 +75,36 @@ func TestOnlyAwaitedLocalResultIsCertain(t *testing.T) {
 		s.Tag = s
 		s.settled.Store(c.abandoned)
 		b := &engine.Batch{
-			Submissions: []*engine.Submission{&s.Submission}, Effects: engine.Effects{Replies: []txnstate.Reply{{Edge: rigEdge}}},
+			Submissions: []*engine.Submission{&s.Submission},
+			Effects:     engine.Effects{Replies: []txnstate.Reply{{Edge: rigEdge}}, Responses: make([]logrecord.Record, 1)},
 		}
-		if all, certain := completeSubmissions(b); !all || certain != c.want {
+		if all, certain := completeSubmissions(b, nil); !all || certain != c.want {
 			t.Errorf("%+v: completeSubmissions = %t, %t", c, all, certain)
+		}
+	}
+}
+
+func TestUnrecordedResponseTakesLogOnlyWithoutAnotherRoute(t *testing.T) {
+	const tunneled, local, absent = 1, 2, 3
+	for _, c := range []struct {
+		reply       txnstate.Reply
+		all, logged bool
+	}{
+		{txnstate.Reply{Edge: tunneled, Unrecorded: true}, true, false},
+		{txnstate.Reply{Edge: local, Unrecorded: true}, true, false},
+		{txnstate.Reply{Edge: absent, Unrecorded: true}, false, true},
+		{txnstate.Reply{Edge: tunneled}, true, true},
+		{txnstate.Reply{Edge: local}, false, true},
+	} {
+		s := &submission{edge: tunneled, done: make(chan submissionResult, 1)}
+		s.Tag = s
+		b := &engine.Batch{
+			Submissions: []*engine.Submission{&s.Submission},
+			Effects:     engine.Effects{Replies: []txnstate.Reply{c.reply}, Responses: make([]logrecord.Record, 1)},
+		}
+		all, _ := completeSubmissions(b, func(r txnstate.Reply) bool { return r.Edge == local })
+		if logged := len(b.Responses) == 1; all != c.all || logged != c.logged {
+			t.Errorf("%+v: all = %t, logged = %t", c, all, logged)
 		}
 	}
 }

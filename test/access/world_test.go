@@ -397,7 +397,7 @@ func roleOf(m protoreflect.MethodDescriptor) auth.Role {
 	switch role := optionsOf(m).GetRole(); {
 	case role != edgev1.Role_ROLE_UNSPECIFIED:
 		return auth.Viewer + auth.Role(role-edgev1.Role_ROLE_VIEWER)
-	case httprule.IsReadOnly(m):
+	case httprule.IsSafe(m):
 		return auth.Viewer
 	}
 	return auth.Submitter

@@ -12,6 +12,7 @@ import (
 	"os/exec"
 	"runtime"
 	"strconv"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -20,6 +21,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc"
 
 	"github.com/rocketcycle/rocketcycle/examples/rpg/db"
 	"github.com/rocketcycle/rocketcycle/examples/rpg/edge"
@@ -35,6 +37,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
@@ -89,10 +94,15 @@ func platform(bootstrap, dsn string) platformfile.Config {
 }
 
 // serve runs a node until standard input ends. It prints the node's address, and then answers each line of input with
-// the number of allocations so far and their bytes.
+// the number of allocations so far and their bytes. For the line "query", followed by any Concerns, it first runs an SQL query.
 func serve() error {
+	var database postgres.Reader
+	app := application()
+	app.Services = append(app.Services, node.Service{
+		Register: func(_ grpc.ServiceRegistrar, r txn.Runner) { database = postgres.ReaderOf(r) },
+	})
 	n, err := node.New(node.Config{
-		Application: application(), Platform: platform(os.Getenv(envBootstrap), os.Getenv(envDSN)), Roles: node.AllRoles(),
+		Application: app, Platform: platform(os.Getenv(envBootstrap), os.Getenv(envDSN)), Roles: node.AllRoles(),
 		Logger: slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn})),
 	}.WithTestTimeouts())
 	if err != nil {
@@ -105,6 +115,12 @@ func serve() error {
 		<-n.Ready()
 		fmt.Println(n.GRPCAddr())
 		for in := bufio.NewScanner(os.Stdin); in.Scan(); {
+			if words := strings.Fields(in.Text()); len(words) > 0 {
+				if err := database.Read(ctx, storage.Acknowledged, func(postgres.Tx) error { return nil }, words[1:]...); err != nil {
+					fmt.Fprintln(os.Stderr, err)
+					return
+				}
+			}
 			var m runtime.MemStats
 			runtime.ReadMemStats(&m)
 			fmt.Println(m.Mallocs, m.TotalAlloc)
@@ -120,8 +136,8 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// startNode starts the child process. It returns the node's address, and a function that reads its counters.
-func startNode(t *testing.T, bootstrap, dsn string) (addr string, allocated func() (objects, bytes int64)) {
+// startNode starts the child process. It returns the node's address, and a function that sends it a line; see serve.
+func startNode(t *testing.T, bootstrap, dsn string) (addr string, ask func(line string) (objects, bytes int64)) {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), os.Args[0]) //nolint:gosec // runs this same executable
 	cmd.Env, cmd.Stderr = append(os.Environ(), envBootstrap+"="+bootstrap, envDSN+"="+dsn), t.Output()
@@ -134,8 +150,8 @@ func startNode(t *testing.T, bootstrap, dsn string) (addr string, allocated func
 	out := bufio.NewReader(pipe)
 	_, err = fmt.Fscanln(out, &addr)
 	must(t, err)
-	return addr, func() (objects, bytes int64) {
-		_, err := fmt.Fprintln(in)
+	return addr, func(line string) (objects, bytes int64) {
+		_, err := fmt.Fprintln(in, line)
 		must(t, err)
 		_, err = fmt.Fscanln(out, &objects, &bytes)
 		must(t, err)
@@ -143,13 +159,24 @@ func startNode(t *testing.T, bootstrap, dsn string) (addr string, allocated func
 	}
 }
 
-// countProduced returns the size of the record batches that the cluster receives, after compression.
-func countProduced(cluster *kfake.Cluster) *atomic.Int64 {
-	var bytes atomic.Int64
+// traffic is the size of the record batches that a cluster has received, after compression.
+type traffic struct {
+	// journal and state are the parts of total that went to those topics.
+	total, journal, state atomic.Int64
+}
+
+func countProduced(cluster *kfake.Cluster) *traffic {
+	var bytes traffic
 	cluster.ControlKey(kmsg.Produce.Int16(), func(r kmsg.Request) (kmsg.Response, error, bool) {
 		for _, topic := range r.(*kmsg.ProduceRequest).Topics {
 			for _, partition := range topic.Partitions {
-				bytes.Add(int64(len(partition.Records)))
+				n := int64(len(partition.Records))
+				bytes.total.Add(n)
+				if strings.Contains(topic.Topic, ".journal") {
+					bytes.journal.Add(n)
+				} else if strings.Contains(topic.Topic, ".state") {
+					bytes.state.Add(n)
+				}
 			}
 		}
 		return nil, nil, false
@@ -168,8 +195,15 @@ func concurrently(t *testing.T, n int, do func(i int) error) {
 	must(t, group.Wait())
 }
 
-// A keyed trade from the Go client stays within its limits on allocations in the node and on bytes written to Kafka.
-func TestStreamedTradeStaysWithinLimits(t *testing.T) {
+// rig is a running node.
+type rig struct {
+	game     rpgv1.RpgServiceClient
+	database *pgx.Conn
+	produced *traffic
+	ask      func(line string) (objects, bytes int64)
+}
+
+func TestCosts(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
 	cluster, dsn := kafkatest.Cluster(t, kfake.NumBrokers(1)), devpostgres.Test(t).NewDatabase(t)
@@ -180,7 +214,7 @@ func TestStreamedTradeStaysWithinLimits(t *testing.T) {
 	must(t, err)
 	_, err = update.Apply(ctx, "test")
 	must(t, err)
-	addr, allocated := startNode(t, bootstrap, dsn)
+	addr, ask := startNode(t, bootstrap, dsn)
 	conn, err := client.New(client.Config{Addrs: []string{addr}})
 	must(t, err)
 	defer conn.Close()
@@ -188,7 +222,14 @@ func TestStreamedTradeStaysWithinLimits(t *testing.T) {
 	must(t, err)
 	defer func() { _ = database.Close(ctx) }()
 
-	game, id := rpgv1.NewRpgServiceClient(conn), func(i int) string { return "c" + strconv.Itoa(characters+i%characters) }
+	r := &rig{game: rpgv1.NewRpgServiceClient(conn), database: database, produced: produced, ask: ask}
+	t.Run("Read", func(t *testing.T) { testReads(ctx, t, r) })
+	t.Run("Trade", func(t *testing.T) { testTrade(ctx, t, r) })
+}
+
+// A keyed trade from the Go client stays within its limits on allocations in the node and on bytes written to Kafka.
+func testTrade(ctx context.Context, t *testing.T, r *rig) {
+	game, id := r.game, func(i int) string { return "c" + strconv.Itoa(characters+i%characters) }
 	concurrently(t, characters, func(i int) error {
 		_, err := game.CreatePlayer(ctx, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: id(i), Username: "user" + id(i)}})
 		if err == nil {
@@ -212,21 +253,22 @@ func TestStreamedTradeStaysWithinLimits(t *testing.T) {
 		})
 		versions += 2 * n
 		for stored := 0; stored < versions; time.Sleep(50 * time.Millisecond) {
-			must(t, database.QueryRow(ctx, "SELECT coalesce(sum(rkcy_version), 0)::bigint FROM character").Scan(&stored))
+			const query = "SELECT coalesce(sum(rkcy_version), 0)::bigint FROM character WHERE id LIKE 'c%'"
+			must(t, r.database.QueryRow(ctx, query).Scan(&stored))
 		}
 	}
 	trade(trades / 4) // buffers and tables grow
-	objectsBefore, bytesBefore := allocated()
-	producedBefore := produced.Load()
+	objectsBefore, bytesBefore := r.ask("")
+	producedBefore := r.produced.total.Load()
 	trade(trades)
-	objects, bytes := allocated()
+	objects, bytes := r.ask("")
 	for _, c := range []struct {
 		what         string
 		total, limit int64
 	}{
 		{"allocations", objects - objectsBefore, maxAllocations},
 		{"allocated bytes", bytes - bytesBefore, maxHeapBytes},
-		{"bytes written to Kafka", produced.Load() - producedBefore, maxKafkaBytes},
+		{"bytes written to Kafka", r.produced.total.Load() - producedBefore, maxKafkaBytes},
 	} {
 		t.Logf("%s per trade: %d", c.what, c.total/trades)
 		if c.total <= 0 || c.total/trades > c.limit {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -202,10 +203,13 @@ func (l *load) start() {
 			for ctx.Err() == nil {
 				var o *operation
 				var err error
-				if key := l.newIdempotencyKey(i); key != "" {
-					o, err = l.doKeyed(ctx, i, rng, key, l.choose(rng))
+				steps := l.choose(rng)
+				// Most reads have no key, as from our clients, and are then unrecorded.
+				writes := slices.ContainsFunc(steps, func(s step) bool { return s.Command != commandLook })
+				if key := l.newIdempotencyKey(i); key != "" && (writes || rng.IntN(4) == 0) {
+					o, err = l.doKeyed(ctx, i, rng, key, steps)
 				} else {
-					o, err = l.do(i, l.edge(rng), l.choose(rng))
+					o, err = l.do(i, l.edge(rng), steps)
 				}
 				if err != nil {
 					l.mu.Lock()

@@ -2,7 +2,7 @@ import { type DescMethod, getOption, type Message } from "@bufbuild/protobuf";
 import { reflect } from "@bufbuild/protobuf/reflect";
 import { MethodOptions_IdempotencyLevel } from "@bufbuild/protobuf/wkt";
 import { http } from "./gen/google/api/annotations_pb.js";
-import { function$ } from "./gen/rkcy/v1/options_pb.js";
+import { Crud, crud, function$ } from "./gen/rkcy/v1/options_pb.js";
 
 /**
  * newIdempotencyKey returns a UUIDv7 for the given time, by which processors recognize a new or an expired key. The
@@ -29,9 +29,13 @@ export function isRandomKey(key: string): boolean {
   return /^(\{[^}]*\})?[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}#random$/.test(key);
 }
 
-/** isReadOnly reports whether a method is marked NO_SIDE_EFFECTS or has only GET bindings, as the edge defines it. */
+/**
+ * isReadOnly reports whether a method runs a read-only function or the built-in read, is marked NO_SIDE_EFFECTS, or has
+ * only GET bindings. The edge has the same definition.
+ */
 export function isReadOnly(method: DescMethod): boolean {
-  if (method.idempotency === MethodOptions_IdempotencyLevel.NO_SIDE_EFFECTS) {
+  const runsRead = getOption(method, function$).readOnly || getOption(method, crud) === Crud.READ;
+  if (runsRead || method.idempotency === MethodOptions_IdempotencyLevel.NO_SIDE_EFFECTS) {
     return true;
   }
   const rule = getOption(method, http);

@@ -34,7 +34,9 @@ type Batch struct {
 	// checkpoints to write.
 	Checkpoint bool
 
-	// parts lists the positions of the partitions that the batch has changed.
+	// needsAppend is set if the batch has changed a partition, or has a response.
+	needsAppend bool
+	// parts lists the positions that differ from those in earlier batches.
 	parts []position
 	// state lists the state records that changed in the batch. They are written only to the
 	// journal.
@@ -53,7 +55,7 @@ type Effects struct {
 	// earlier batches are delivered: a client's next request must not overtake a marker. They are not
 	// aggregated yet, because most are never sent.
 	Responses []logrecord.Record
-	// Replies contains the same responses, for direct delivery to edges that are waiting on a
+	// Replies contains the same responses in the same order, for direct delivery to edges that are waiting on a
 	// Submission. Like Responses, they must not be sent before the Messages are delivered.
 	Replies []txnstate.Reply
 
@@ -125,7 +127,31 @@ func (e *Effects) keep(raw []byte) []byte {
 
 // IsEmpty reports whether the batch needs no record in the journal. It can still have submissions,
 // state records and a report.
-func (b *Batch) IsEmpty() bool { return len(b.parts) == 0 }
+func (b *Batch) IsEmpty() bool { return !b.needsAppend }
+
+// recordedResponses returns the responses that belong in the journal.
+func (b *Batch) recordedResponses() []logrecord.Record {
+	if b.UnrecordedBytes() == 0 {
+		return b.Responses
+	}
+	var recorded []logrecord.Record
+	for i, r := range b.Replies {
+		if !r.Unrecorded {
+			recorded = append(recorded, b.Responses[i])
+		}
+	}
+	return recorded
+}
+
+// UnrecordedBytes returns the size of the responses that Marshal leaves out.
+func (b *Batch) UnrecordedBytes() (n int) {
+	for _, r := range b.Replies {
+		if r.Unrecorded {
+			n += len(r.Value)
+		}
+	}
+	return n
+}
 
 // position records how far a partition's input and output had advanced at the end of a batch.
 type position struct {

@@ -360,4 +360,7 @@ func (o *output) replyPosition(p *partition, r *rkcyv1.PositionRequest) {
 		})
 	}
 	o.reply(r.GetReplyTo(), response, nil)
+	if r.GetReplyTo().GetAsksAgain() {
+		o.keepOutOfJournal()
+	}
 }

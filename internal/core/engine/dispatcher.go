@@ -117,6 +117,13 @@ func (d *dispatcher) process(m *message) {
 		d.forwardRetired(p, *m.encoded())
 		return
 	}
+	if d.needsNoCommit(m) {
+		// The number is saved with the partition's next commit. Skipping it would split the range of the edge's numbers.
+		p.inbound.receive(&m.record, maxEdges, maxRanges)
+		d.out.origin = origin.Of(&m.record)
+		d.out.replyPosition(p, m.other.GetPositionRequest())
+		return
+	}
 	isNew := d.accept(m)
 	if !isNew {
 		return
@@ -129,7 +136,7 @@ func (d *dispatcher) process(m *message) {
 	}
 	// The message has used up its sequence number, so it will not come again. If it cannot be applied now, it has to be
 	// saved. It must not overtake the messages that were saved before it.
-	wait := d.out.mustPause() || len(p.deferred) > 0
+	wait := d.mustWait(p)
 	switch {
 	case d.needsLog(m, wait):
 		d.divertToLog(m)
@@ -143,6 +150,18 @@ func (d *dispatcher) process(m *message) {
 	}
 	d.leave()
 }
+
+// needsNoCommit reports whether m is a position request that can be answered without changing its partition. It does
+// no harm if the next owner forgets its sequence number, and answers a duplicate.
+func (d *dispatcher) needsNoCommit(m *message) bool {
+	if !m.other.GetPositionRequest().GetReplyTo().GetAsksAgain() || !isDirect(&m.record) || isRelayed(&m.record) {
+		return false
+	}
+	return !d.needsLog(m, d.mustWait(m.part))
+}
+
+// mustWait reports whether the batch cannot apply a new message for p.
+func (d *dispatcher) mustWait(p *partition) bool { return d.out.mustPause() || len(p.deferred) > 0 }
 
 // needsLog reports whether m is a direct request that has to go through the log after all. wait is true if the batch
 // cannot apply it.

@@ -223,8 +223,8 @@ func (in *inbound) inheritRequests(from *inbound) {
 }
 
 func (in *inbound) markDirty(writer uint64) {
-	// This is only a shortcut for the usual run of one writer. flush removes the other repeats.
-	if n := len(in.dirty); n == 0 || in.dirty[n-1] != writer {
+	// A partition that only answers position requests is not flushed, so repeats would pile up.
+	if !slices.Contains(in.dirty, writer) {
 		in.dirty = append(in.dirty, writer)
 	}
 }
@@ -233,7 +233,7 @@ func (in *inbound) markDirty(writer uint64) {
 // record is a deletion.
 func (in *inbound) flush(set func(key string, record *rkcyv1.StateRecord)) {
 	slices.Sort(in.dirty)
-	for _, writer := range slices.Compact(in.dirty) {
+	for _, writer := range in.dirty {
 		var record *rkcyv1.StateRecord
 		if r := in.record(writer); r != nil {
 			record = &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Received{Received: r}}

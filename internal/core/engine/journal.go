@@ -54,7 +54,7 @@ func (b *Batch) Marshal(to []byte) []byte {
 	list(3, b.state)
 	list(4, b.Changes)
 	list(5, b.Messages)
-	list(6, b.Responses)
+	list(6, b.recordedResponses())
 	w.Number(15, uint64(b.Offset)) //nolint:gosec // protobuf encodes signed integers this way
 	for _, topic := range topics {
 		start := w.Begin(2) // Text would omit an empty name and shift the later indexes

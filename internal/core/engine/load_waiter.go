@@ -18,8 +18,8 @@ import (
 // Each run can need different instances, so unlimited reloads could starve it.
 const maxReloads = 4
 
-// loadWaiter is a visit that waits for the database. It is a state record, but is in no lock queue, so it blocks no
-// transaction and plays no part in wait-die. When it resumes, it is admitted like a visit that has just arrived.
+// loadWaiter is a visit that waits for the database. It is in no lock queue, so it blocks no transaction and plays no
+// part in wait-die. When it resumes, it is admitted like a visit that has just arrived.
 type loadWaiter struct {
 	part  *partition
 	visit *rkcyv1.Visit
@@ -216,6 +216,9 @@ func (lw *loadWaiters) add(p *partition, v *rkcyv1.Visit, fetches []*fetch, need
 		f.waiters = append(f.waiters, w)
 	}
 	p.loads.add(w)
+	if txnstate.IsUnrecorded(v) { // if the worker dies, the edge asks again
+		return
+	}
 	p.state.Set(w.stateKey, &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{
 		Sequence: w.sequence, Visit: v, Key: key,
 	}}})

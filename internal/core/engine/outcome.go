@@ -30,7 +30,14 @@ func (o *output) replyTo(v *rkcyv1.Visit, r *rkcyv1.Response) {
 	}
 	o.reply(v.GetTxn().GetReplyTo(), r, calls)
 	o.handOverSuccess(v.GetTxn(), r)
+	if txnstate.IsUnrecorded(v) {
+		o.keepOutOfJournal()
+	}
 }
+
+// keepOutOfJournal marks the last reply as unrecorded. It still waits for the append of its batch, which proves that
+// this worker owned its partitions when the read ran.
+func (o *output) keepOutOfJournal() { o.effects.Replies[len(o.effects.Replies)-1].Unrecorded = true }
 
 // listedCalls returns the value of Response.calls for the transaction of v.
 func listedCalls(v *rkcyv1.Visit) []*rkcyv1.Step {
@@ -48,7 +55,8 @@ func listedCalls(v *rkcyv1.Visit) []*rkcyv1.Step {
 // rejections and retries continue during an outage, so nothing else would bound their records. If such a transaction
 // leaves a lock behind, an operator can abort it without proof.
 func (o *output) record(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response) {
-	if v.GetTxn().GetCall().GetFunction() == txnstate.LookupFunction { // no client knows its id
+	isLookup := v.GetTxn().GetCall().GetFunction() == txnstate.LookupFunction // no client knows its id
+	if isLookup || txnstate.IsUnrecorded(v) {
 		return
 	}
 	noEffect := r.GetError() != nil || len(r.GetOriginalTxnId()) > 0 || v.GetTxn().GetCall().GetAccess() == rkcyv1.Access_ACCESS_READ

@@ -38,6 +38,8 @@ type partition struct {
 	sequence uint64
 	// touched is set if the batch being built must record the position of the partition.
 	touched bool
+	// journaled is the position in the last batch that has recorded one.
+	journaled position
 
 	instances *cache.Table
 	// state is the log that persists the fields below it, from "locks" through "deferred".
@@ -98,7 +100,12 @@ func (p *partition) flush(b *Batch, number uint64) {
 	p.locks.SaveFresh()
 	p.inbound.flush(p.state.Set)
 	p.state.Flush(p.stateEmitter(&b.state, number))
-	b.parts = append(b.parts, p.position())
+	// A direct read leaves the position as it was. The next owner then finds it in an earlier commit, or in the
+	// checkpoint that covers that commit.
+	if p.journaled != p.position() {
+		p.journaled = p.position()
+		b.parts = append(b.parts, p.journaled)
+	}
 }
 
 // saveState adds the state records that the state topic lacks to b, a batch that will be followed by a

@@ -393,6 +393,11 @@ func (r *run) try(s *rkcyv1.Step) *txn.Error {
 	if err != nil {
 		return txnstate.StepError(err, s)
 	}
+	// The edge may have another version of the command. It sends a read more than once, which would repeat the write.
+	if !c.ReadOnly() && r.v.GetTxn().GetReplyTo().GetAsksAgain() {
+		return txnstate.StepError(txn.Errorf(errcode.FailedPrecondition,
+			"the command was submitted as read-only, but may write in this processor's version; upgrade the edge"), s)
+	}
 	// If earlier runs show that the function writes this instance, even its first read needs the exclusive lock. Two
 	// transactions that shared the lock could not both upgrade it, and one would restart.
 	firstCall := e.Committed == nil

@@ -88,6 +88,7 @@ func (cl *simCluster) appendFlight(w *simWorker, calm bool) bool {
 		b.Offset = w.next
 		value := b.Marshal(nil)
 		cl.sim.checker.checkSizes(b, value)
+		cl.sim.noteUnrecorded(b, value)
 		w.records = new(logrecord.SplitCommit(value, cmp.Or(f.bytes, len(value))))
 	}
 	for last := false; !last; {

@@ -160,6 +160,8 @@ func (ed *simEdge) send(x *simTxn, call txn.Step) {
 	ed.order = append(ed.order, x)
 	first := txnstate.FirstVisit(t, []string{"", "", "1", "2"}[x.id[3]%4], ed.sim)
 	first.CutNumber, first.CheckIdempotency = ed.knownCutNumber, x.key != ""
+	x.asksAgain = ed.allowsLoss(x, first)
+	t.ReplyTo.AsksAgain = x.asksAgain
 	if x.key != "" && x.id[3]%4 < 2 {
 		first.Target = nil
 	} else if x.key == "" && x.reversed && !x.saga && len(x.steps) > 1 {
@@ -325,7 +327,8 @@ func (ed *simEdge) requestPosition() {
 	tp := logrecord.TopicPartition{Topic: ed.sim.topic(c), Partition: ed.sim.rng.Int32N(ed.sim.count(c))}
 	ed.positionRequests = append(ed.positionRequests, simPositionRequest{tp: tp, clock: ed.sim.clock})
 	n := uint64(len(ed.positionRequests))
-	request := &rkcyv1.PositionRequest{Id: binary.BigEndian.AppendUint64(make([]byte, 8), n), ReplyTo: &rkcyv1.ReplyTo{}}
+	replyTo := &rkcyv1.ReplyTo{AsksAgain: !ed.sim.table}
+	request := &rkcyv1.PositionRequest{Id: binary.BigEndian.AppendUint64(make([]byte, 8), n), ReplyTo: replyTo}
 	ed.give(logrecord.Record{Topic: tp.Topic, Partition: tp.Partition, Value: ed.sim.marshal(&rkcyv1.ProcessRecord{
 		Kind: &rkcyv1.ProcessRecord_PositionRequest{PositionRequest: request},
 	})})

@@ -131,6 +131,7 @@ type sim struct {
 	fragments   simFragments
 	provider    simProvider
 	lethal      simLethal
+	unrecorded  simUnrecorded
 	// programs is nil unless the workload consists of random programs.
 	programs *simPrograms
 	// ledger is nil unless the workload consists of sagas that move money.
@@ -355,6 +356,8 @@ type simTxn struct {
 
 	// repeatOnly is Idempotency.repeat_only.
 	repeatOnly bool
+	// asksAgain is ReplyTo.asks_again.
+	asksAgain bool
 
 	caller    txn.Caller
 	saga      bool
@@ -861,6 +864,7 @@ func (cl *simCluster) batch(w *simWorker, calm bool) bool {
 	b := e.finish(calm || cl.sim.rng.IntN(4) == 0)
 	_, relayed := e.dispatcher.endBatch()
 	b.Submissions, w.taken = append(w.taken, relayed...), nil
+	cl.sim.answerEarly(b)
 	if b.IsEmpty() && len(b.StateRecords) == 0 && b.Report == nil {
 		e.commit()
 		cl.sim.edge.acknowledge(b)
@@ -932,6 +936,8 @@ func (s *sim) run(events int) {
 	// Let some compensations keep failing so that their sagas get stuck. A compensation that fails
 	// as unavailable would be retried forever.
 	maps.DeleteFunc(s.edge.reluctant, func(id txn.ID, code errcode.Code) bool { return code == errcode.Unavailable || id[15]%2 == 0 })
+	s.rest()
+	s.edge.askAgain()
 	s.rest()
 	s.ledger.checkConserved()
 	clear(s.edge.reluctant)

@@ -277,6 +277,8 @@ func (e *Engine) finish(checkpoint bool) *Batch {
 		}
 	}
 	b.Effects = e.out.finish()
+	// Even a response that has changed nothing needs an append. Without it, a former owner would answer from stale memory.
+	b.needsAppend = len(f.partitions) > 0 || len(b.Replies) > 0
 	e.loader.endBatch()
 	e.flights = append(e.flights, f)
 	return b

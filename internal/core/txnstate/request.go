@@ -64,8 +64,10 @@ func (rs Requests) Record() logrecord.Record {
 // Reply is a response on its way to an edge.
 type Reply struct {
 	Edge uint64
-	// Value is the encoded Response, as in the journal. It must not be modified.
+	// Value is the encoded Response. It must not be modified.
 	Value []byte
+	// Unrecorded is set if the response may be lost, because its edge asks again. It is not in the journal.
+	Unrecorded bool
 	// Committed, if not nil, has all that the edge needs from Value, and belongs to the edge. A worker sets it when it
 	// commits a transaction for the edge of its own process.
 	Committed *Committed

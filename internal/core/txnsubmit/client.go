@@ -56,6 +56,8 @@ type Config struct {
 	// RecordBytes returns the processors' current limit for a transaction with its results. A
 	// submitted transaction may have half that size. The default is txnlimit.MaxRecordBytes.
 	RecordBytes func() int
+	// RecordReads gives read-only transactions an outcome record, like all others.
+	RecordReads bool
 	// OnResponse, if not nil, is called by Deliver with each response, even if its caller
 	// has stopped waiting. It must not block or modify the response.
 	OnResponse func(*rkcyv1.Response)
@@ -120,8 +122,10 @@ type Client struct {
 	inFlight atomic.Int64
 	flow     flowGate
 
-	mu        sync.Mutex
-	waiting   map[txn.ID]*Call
+	mu      sync.Mutex
+	waiting map[txn.ID]*Call
+	// copies has the waiting calls that have asked again, by the ids of their copies.
+	copies    map[txn.ID]*Call
 	deadlines deadlines
 	// alarm is the one timer for all deadlines. It fires at alarmAt, unless that is zero.
 	alarm   *time.Timer
@@ -141,6 +145,7 @@ func New(cfg Config) (*Client, error) {
 		cfg:       cfg,
 		responses: sync.Pool{New: func() any { return &rkcyv1.Response{} }},
 		waiting:   map[txn.ID]*Call{},
+		copies:    map[txn.ID]*Call{},
 	}, nil
 }
 
@@ -163,7 +168,7 @@ func (c *Client) enter(call *Call) error {
 func (c *Client) take(id txn.ID) *Call {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	call := c.waiting[id]
+	call := cmp.Or(c.waiting[id], c.copies[id])
 	if call != nil {
 		c.remove(call)
 	}
@@ -173,6 +178,7 @@ func (c *Client) take(id txn.ID) *Call {
 // remove removes a waiting call. The caller holds c.mu.
 func (c *Client) remove(call *Call) {
 	delete(c.waiting, call.id)
+	c.stopAsking(call)
 	c.inFlight.Add(-1)
 	if !call.deadline.IsZero() {
 		heap.Remove(&c.deadlines, call.index)

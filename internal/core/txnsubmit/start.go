@@ -56,6 +56,7 @@ type Call struct {
 	index    int       // in Client.deadlines
 	// signature is zero unless the transaction writes and has an idempotency key.
 	signature txnctx.Signature
+	repeats   repeats
 }
 
 // firstVisit is a request with the parts of its visit, in one allocation. It is never reused, because a worker may still
@@ -90,6 +91,9 @@ func (c *Client) Start(ctx context.Context, call *Call, r *Request, w Waiter) er
 	}
 
 	*call = Call{client: c, id: f.id, waiter: w, blocked: call.blocked, deadline: r.Deadline, signature: f.signature}
+	if f.replyTo.GetAsksAgain() {
+		call.repeats.request = &f.Request
+	}
 	if r.keyed != nil {
 		call.blocked.key = f.idempotency.GetKey()
 	}
@@ -176,6 +180,7 @@ func (c *Client) route(f *firstVisit, partitionKey string) (err error) {
 	t := &f.txn
 	txnstate.InitFirstVisit(&f.visit, t, partitionKey, c.cfg.Router)
 	f.visit.CutNumber = c.cutNumber.Load()
+	f.replyTo.AsksAgain = !c.cfg.RecordReads && txnstate.MayAskAgain(&f.visit)
 	concern, key := txnstate.Destination(&f.visit, c.cfg.Router)
 	f.Topic, f.Partition, err = c.cfg.Router.Route(concern, key)
 	if err != nil {
@@ -210,6 +215,10 @@ func (c *Client) Flush() { c.cfg.Queue.Flush() }
 
 // Sent implements Receipt.
 func (call *Call) Sent(err error) {
+	// The pause begins only now. A read that is still queued for an overloaded worker must not be queued again.
+	if err == nil && call.repeats.request != nil {
+		call.client.askAgainLater(call)
+	}
 	if call.blocked != nil {
 		call.blocked.sent <- err
 	} else if err != nil {
@@ -237,7 +246,7 @@ func (call *Call) outcomeOf(r *rkcyv1.Response) (txn.Result, error) {
 		return txn.Result{}, errDiverged(r)
 	}
 	if r.GetError() != nil {
-		return txn.Result{}, txnstate.ErrorFromProto(r.GetError()).With(errdetail.TxnID, call.id.String())
+		return txn.Result{}, txnstate.ErrorFromProto(r.GetError()).With(errdetail.TxnID, txn.ID(r.GetTxnId()).String())
 	}
 	return txnstate.CommittedOf(r).Result, nil
 }

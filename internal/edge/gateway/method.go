@@ -189,7 +189,7 @@ func roleOf(m protoreflect.MethodDescriptor) auth.Role {
 	case edgev1.Role_ROLE_ADMIN:
 		return auth.Admin
 	case edgev1.Role_ROLE_UNSPECIFIED:
-		if httprule.IsReadOnly(m) {
+		if httprule.IsSafe(m) {
 			return auth.Viewer
 		}
 		return auth.Submitter

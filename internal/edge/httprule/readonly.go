@@ -10,12 +10,21 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 	"google.golang.org/protobuf/types/descriptorpb"
+
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// IsReadOnly reports whether a method is marked NO_SIDE_EFFECTS or has only GET bindings. Clients
+// IsReadOnly reports whether a method is safe, or only runs a read-only function or the built-in read. Clients
 // retry such a method without an idempotency key, so clients and the server must use the same
 // definition.
 func IsReadOnly(m protoreflect.MethodDescriptor) bool {
+	function, _ := proto.GetExtension(m.Options(), rkcyv1.E_Function).(*rkcyv1.FunctionOptions)
+	crud, _ := proto.GetExtension(m.Options(), rkcyv1.E_Crud).(rkcyv1.Crud)
+	return function.GetReadOnly() || crud == rkcyv1.Crud_READ || IsSafe(m)
+}
+
+// IsSafe reports whether a method is safe in the sense of HTTP: it is marked NO_SIDE_EFFECTS or has only GET bindings.
+func IsSafe(m protoreflect.MethodDescriptor) bool {
 	options, _ := m.Options().(*descriptorpb.MethodOptions)
 	if options.GetIdempotencyLevel() == descriptorpb.MethodOptions_NO_SIDE_EFFECTS {
 		return true

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/types/descriptorpb"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/httprule"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 type methodWithOptions struct {
@@ -36,6 +37,18 @@ func TestIsReadOnlyChecksEveryBinding(t *testing.T) {
 		}
 		if got := httprule.IsReadOnly(methodWithOptions{options: options}); got != c.want {
 			t.Errorf("%s: IsReadOnly = %v, want %v", name, got, c.want)
+		}
+	}
+}
+
+// Such a method needs no key, but is not safe: that would also open it to viewers.
+func TestMethodThatRunsReadIsReadOnlyWithoutGET(t *testing.T) {
+	function, crud := &descriptorpb.MethodOptions{}, &descriptorpb.MethodOptions{}
+	proto.SetExtension(function, rkcyv1.E_Function, &rkcyv1.FunctionOptions{ReadOnly: true})
+	proto.SetExtension(crud, rkcyv1.E_Crud, rkcyv1.Crud_READ)
+	for _, options := range []*descriptorpb.MethodOptions{function, crud} {
+		if m := (methodWithOptions{options: options}); !httprule.IsReadOnly(m) || httprule.IsSafe(m) {
+			t.Errorf("%v: IsReadOnly = %t, IsSafe = %t", options, httprule.IsReadOnly(m), httprule.IsSafe(m))
 		}
 	}
 }

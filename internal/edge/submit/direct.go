@@ -73,6 +73,15 @@ func (s *Session) submitDirectly(batches []txnstate.Requests, done func(int, err
 	}
 }
 
+// DeliverOwn delivers a reply from the processor of this process if it is for this session, and reports whether it is.
+func (s *Session) DeliverOwn(reply txnstate.Reply) bool {
+	if reply.Edge != s.cfg.Client.EdgeID {
+		return false
+	}
+	s.deliverReply(reply)
+	return true
+}
+
 func (s *Session) deliver(response []byte) { s.deliverReply(txnstate.Reply{Value: response}) }
 
 func (s *Session) deliverReply(reply txnstate.Reply) {

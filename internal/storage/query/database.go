@@ -37,8 +37,6 @@ const (
 	pollInterval = 10 * time.Millisecond
 	// knownTxns limits how many IDs of applied transactions are cached per Concern.
 	knownTxns = 16_384
-	// maxPositionRequests limits concurrent position requests.
-	maxPositionRequests = 64
 )
 
 // positions maps each partition to the sequence number of its last change.
@@ -108,8 +106,8 @@ func (f *Database) concern(name string) *concernState {
 	return c
 }
 
-// Read calls fn in a read-only transaction over all tables, with the given consistency.
-func (f *Database) Read(ctx context.Context, level storage.Consistency, fn func(postgres.Tx) error) error {
+// Read implements postgres.Reader.
+func (f *Database) Read(ctx context.Context, level storage.Consistency, fn func(postgres.Tx) error, concerns ...string) error {
 	if f.Target == nil {
 		return ErrNoDatabase()
 	}
@@ -117,13 +115,16 @@ func (f *Database) Read(ctx context.Context, level storage.Consistency, fn func(
 	if err := txnctx.RequestOf(ctx).ReadAnew(); err != nil {
 		return err
 	}
+	concerns, err := f.awaited(concerns)
+	if err != nil {
+		return err
+	}
 	switch level {
 	case storage.Eventual:
 	case storage.Acknowledged, storage.Snapshot:
-		config, _ := f.Published()
 		var g errgroup.Group
-		for _, c := range config.GetConcerns() {
-			g.Go(func() error { return f.Await(ctx, c.GetName(), nil) })
+		for _, name := range concerns {
+			g.Go(func() error { return f.Await(ctx, name, nil) })
 		}
 		if err := g.Wait(); err != nil {
 			return err
@@ -142,6 +143,25 @@ func (f *Database) Read(ctx context.Context, level storage.Consistency, fn func(
 		return txn.Errorf(errcode.Unavailable, "%s", txn.AsError(err).Message)
 	}
 	return err
+}
+
+// awaited returns the Concerns that a read waits for: the named ones, or all if it names none.
+func (f *Database) awaited(named []string) ([]string, error) {
+	config, _ := f.Published()
+	// A misspelled name would have no partitions, and the read would silently wait for nothing.
+	for _, name := range named {
+		if _, err := topology.ConcernOf(config, name); err != nil {
+			return nil, txn.Errorf(errcode.Internal, "a query cannot wait for Concern %q: %s", name, txn.AsError(err).Message)
+		}
+	}
+	if len(named) > 0 {
+		return named, nil
+	}
+	var all []string
+	for _, c := range config.GetConcerns() {
+		all = append(all, c.GetName())
+	}
+	return all, nil
 }
 
 // ErrNoDatabase returns the error for a query when there is no Target.
@@ -231,23 +251,17 @@ func (f *Database) positions(ctx context.Context, name string) (positions, error
 
 // ask requests the position of each partition of a Concern from its owner.
 func ask(ctx context.Context, client *txnsubmit.Client, router *topology.Router, concern string) (positions, error) {
-	var mu sync.Mutex
-	out, names := positions{}, router.Names()
-	g, ctx := errgroup.WithContext(ctx)
-	g.SetLimit(maxPositionRequests)
-	for i := range router.Partitions(concern) {
-		g.Go(func() error {
-			position, err := client.Position(ctx, names.ProcessTopic(concern), i)
-			if err != nil {
-				return fmt.Errorf("positions of %s: %w", concern, err)
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			out[storageapi.Partition{Concern: concern, Generation: names.Generation(concern), Partition: i}] = position.GetChanges()
-			return nil
-		})
+	names := router.Names()
+	responses, err := client.Positions(ctx, names.ProcessTopic(concern), router.Partitions(concern))
+	if err != nil {
+		return nil, fmt.Errorf("positions of %s: %w", concern, err)
 	}
-	return out, g.Wait()
+	out := positions{}
+	for _, r := range responses {
+		at := storageapi.Partition{Concern: concern, Generation: names.Generation(concern), Partition: r.GetPartition().GetPartition()}
+		out[at] = r.GetChanges()
+	}
+	return out, nil
 }
 
 func (c *concernState) has(ids []string) bool {

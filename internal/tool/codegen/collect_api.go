@@ -132,7 +132,7 @@ func (c *collector) rpc(m *protogen.Method) *rpcModel {
 		}
 	}
 	// Viewers may call a method without side effects, and clients retry it without an idempotency key.
-	if !readOnly && httprule.IsReadOnly(m.Desc) {
+	if !readOnly && httprule.IsSafe(m.Desc) {
 		c.errorf(m.Desc, "the rpc may write, but has only GET bindings or is marked NO_SIDE_EFFECTS; use POST, or make it read-only")
 	}
 	if r.internal && proto.HasExtension(options, annotations.E_Http) {

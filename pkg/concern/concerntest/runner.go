@@ -127,7 +127,10 @@ func NewRunner(t testing.TB, cfg Config) *Runner {
 		Concerns: checked, Functions: functions, Observer: observer, Logger: slog.New(slog.NewTextHandler(output{t}, nil)),
 	})
 	if err == nil {
-		r.client, err = txnsubmit.New(txnsubmit.Config{Router: r.memory, Sender: sender{r}, Now: r.Now, OnResponse: r.responded})
+		r.client, err = txnsubmit.New(txnsubmit.Config{
+			Router: r.memory, Sender: sender{r}, Now: r.Now, OnResponse: r.responded,
+			RecordReads: true, // a test may inspect the calls of a read
+		})
 	}
 	if err != nil {
 		t.Fatal(err)

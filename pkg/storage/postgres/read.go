@@ -18,10 +18,11 @@ type Tx = pgx.Tx
 // use.
 type Reader interface {
 	// Read calls fn with a read-only transaction whose queries all see the same snapshot.
-	// consistency specifies how fresh the snapshot must be. Errors from fn are returned unchanged.
+	// consistency specifies how fresh the snapshot must be. If concerns are named, Read waits only for the changes of
+	// those, which is cheaper; the other tables are as with storage.Eventual. Errors from fn are returned unchanged.
 	// Other errors are of type *txn.Error, with errcode.Unavailable if the database is unavailable or
 	// lags too far, or if storage.Snapshot finds rejected rows.
-	Read(ctx context.Context, consistency storage.Consistency, fn func(Tx) error) error
+	Read(ctx context.Context, consistency storage.Consistency, fn func(Tx) error, concerns ...string) error
 }
 
 // ReaderOf returns the Reader associated with the runner that an edge passes to its services. If
@@ -42,6 +43,6 @@ func ReaderOf(runner txn.Runner) Reader {
 
 type noReader struct{}
 
-func (noReader) Read(context.Context, storage.Consistency, func(Tx) error) error {
+func (noReader) Read(context.Context, storage.Consistency, func(Tx) error, ...string) error {
 	return txn.Errorf(errcode.Unimplemented, "this edge has no database to read from; in tests use platformtest with a DSN")
 }

@@ -823,7 +823,10 @@ type ReplyTo struct {
 	Edge uint64 `protobuf:"fixed64,2,opt,name=edge,proto3" json:"edge,omitempty"`
 	// True if half of the edge's capacity was in use when it submitted the transaction, which then fails instead of
 	// waiting for a paused partition.
-	Busy          bool `protobuf:"varint,3,opt,name=busy,proto3" json:"busy,omitempty"`
+	Busy bool `protobuf:"varint,3,opt,name=busy,proto3" json:"busy,omitempty"`
+	// The request only reads, and the edge sends it again if no response arrives: a transaction under a new ID. Unless
+	// it takes a lock, processors therefore save neither the request nor its response.
+	AsksAgain     bool `protobuf:"varint,4,opt,name=asks_again,json=asksAgain,proto3" json:"asks_again,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -875,6 +878,13 @@ func (x *ReplyTo) GetEdge() uint64 {
 func (x *ReplyTo) GetBusy() bool {
 	if x != nil {
 		return x.Busy
+	}
+	return false
+}
+
+func (x *ReplyTo) GetAsksAgain() bool {
+	if x != nil {
+		return x.AsksAgain
 	}
 	return false
 }
@@ -2999,7 +3009,7 @@ func (x *RecordHeader) GetValue() []byte {
 // batch. The effects are sent afterwards, by the worker or by the next owner of its partitions.
 type Commit struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The partitions that the batch touched.
+	// The partitions whose position differs from that in the writer's earlier commits.
 	Partitions []*CommittedPartition `protobuf:"bytes,1,rep,name=partitions,proto3" json:"partitions,omitempty"`
 	// Topic names. The topic fields of CommittedPartition and CommittedRecord index this list.
 	Topics []string `protobuf:"bytes,2,rep,name=topics,proto3" json:"topics,omitempty"`
@@ -5895,11 +5905,13 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\n" +
 	"other_than\x18\x02 \x03(\x04R\totherThan\x12\x16\n" +
 	"\x06exists\x18\x03 \x01(\bR\x06exists\x12\x16\n" +
-	"\x06absent\x18\x04 \x01(\bR\x06absent\"O\n" +
+	"\x06absent\x18\x04 \x01(\bR\x06absent\"n\n" +
 	"\aReplyTo\x12\x1c\n" +
 	"\tpartition\x18\x01 \x01(\x05R\tpartition\x12\x12\n" +
 	"\x04edge\x18\x02 \x01(\x06R\x04edge\x12\x12\n" +
-	"\x04busy\x18\x03 \x01(\bR\x04busy\"\xe3\x06\n" +
+	"\x04busy\x18\x03 \x01(\bR\x04busy\x12\x1d\n" +
+	"\n" +
+	"asks_again\x18\x04 \x01(\bR\tasksAgain\"\xe3\x06\n" +
 	"\vTransaction\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12$\n" +
 	"\x0esubmit_time_ms\x18\x02 \x01(\x03R\fsubmitTimeMs\x12\x1f\n" +

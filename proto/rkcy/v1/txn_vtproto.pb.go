@@ -187,6 +187,7 @@ func (m *ReplyTo) CloneVT() *ReplyTo {
 	r.Partition = m.Partition
 	r.Edge = m.Edge
 	r.Busy = m.Busy
+	r.AsksAgain = m.AsksAgain
 	if len(m.unknownFields) > 0 {
 		r.unknownFields = make([]byte, len(m.unknownFields))
 		copy(r.unknownFields, m.unknownFields)
@@ -2169,6 +2170,9 @@ func (this *ReplyTo) EqualVT(that *ReplyTo) bool {
 		return false
 	}
 	if this.Busy != that.Busy {
+		return false
+	}
+	if this.AsksAgain != that.AsksAgain {
 		return false
 	}
 	return string(this.unknownFields) == string(that.unknownFields)
@@ -5361,6 +5365,16 @@ func (m *ReplyTo) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	if m.unknownFields != nil {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
+	}
+	if m.AsksAgain {
+		i--
+		if m.AsksAgain {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
+		i--
+		dAtA[i] = 0x20
 	}
 	if m.Busy {
 		i--
@@ -10098,6 +10112,9 @@ func (m *ReplyTo) SizeVT() (n int) {
 	if m.Busy {
 		n += 2
 	}
+	if m.AsksAgain {
+		n += 2
+	}
 	n += len(m.unknownFields)
 	return n
 }
@@ -13359,6 +13376,26 @@ func (m *ReplyTo) UnmarshalVT(dAtA []byte) error {
 				}
 			}
 			m.Busy = bool(v != 0)
+		case 4:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field AsksAgain", wireType)
+			}
+			var v int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			m.AsksAgain = bool(v != 0)
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])

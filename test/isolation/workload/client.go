@@ -135,7 +135,7 @@ func (c *client) candidates(concern string, n int) (out []isolation.Object) {
 
 // chooseProgram returns a random program.
 func (c *client) chooseProgram() program {
-	p := program{Abort: c.rng.IntN(10) == 0}
+	p := program{Abort: c.rng.IntN(10) == 0, ReadOnly: c.rng.IntN(4) == 0}
 	for n := range 2 + c.rng.IntN(3) {
 		var i instruction
 		switch concern, kind := concerns[c.rng.IntN(len(concerns))], c.rng.IntN(7); {
@@ -149,7 +149,11 @@ func (c *client) chooseProgram() program {
 			i.Candidates = []isolation.Object{c.pick(concern)}
 		}
 		branch := n > 0 && c.rng.IntN(3) == 0
-		switch c.rng.IntN(6) {
+		action := c.rng.IntN(6)
+		if p.ReadOnly {
+			action = -1
+		}
+		switch action {
 		case 0, 1:
 			i.Value, i.Branch = c.keys.next(), branch
 		case 2: // read, and then write the same instance
@@ -175,7 +179,9 @@ func (c *client) interpret(ctx context.Context, p program) (steps []isolation.St
 	possible, conditional := p.writes()
 	c.keys.markConditional(conditional)
 	pending := c.recorder.Begin(c.id, possible...)
-	out, err := txn.Do(ctx, c.txns, txn.Invoke[*wrapperspb.BytesValue](interpreterFunction(), wrapperspb.Bytes(in)))
+	function := interpreterFunction()
+	function.ReadOnly = p.ReadOnly
+	out, err := txn.Do(ctx, c.txns, txn.Invoke[*wrapperspb.BytesValue](function, wrapperspb.Bytes(in)))
 	switch {
 	case err != nil:
 		pending.End(outcome(err))

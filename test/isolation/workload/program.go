@@ -19,6 +19,8 @@ type program struct {
 	Instructions []instruction
 	// Abort makes the function return an error after its last instruction.
 	Abort bool
+	// ReadOnly submits the program as a read-only function, which is unrecorded unless it takes a lock.
+	ReadOnly bool
 }
 
 // instruction reads or writes one instance.

@@ -49,6 +49,9 @@ func (w *Waiter) stateKey() string {
 
 // Enqueue adds a waiter and returns its entry.
 func (t *Table) Enqueue(w *Waiter) *Entry {
+	if txnstate.IsUnrecorded(w.Visit) { // if the worker dies, the edge asks again
+		return t.RestoreWaiter(w)
+	}
 	t.log.Set(w.stateKey(), &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{
 		Sequence: w.Sequence, Visit: w.Visit, Key: w.Key, Access: accessOf(w.Write), Placeholder: w.Placeholder,
 	}}})

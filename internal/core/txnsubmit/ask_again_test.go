@@ -1,0 +1,81 @@
+package txnsubmit
+
+import (
+	"bytes"
+	"context"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+func readStep() txn.Step {
+	s := oneStep()
+	s.Access = rkcyv1.Access_ACCESS_READ
+	return s
+}
+
+func TestUnansweredReadIsAskedAgainUnderNewID(t *testing.T) {
+	for answered := range 3 { // the response may belong to the original, or to any copy
+		synctest.Test(t, func(t *testing.T) {
+			c, log := newTestClient(t, nil)
+			began := time.Now()
+			var times []time.Duration
+			log.respond = func(context.Context, *rkcyv1.Visit) error {
+				times = append(times, time.Since(began))
+				if len(times) == 3 {
+					deliver(t, c, &rkcyv1.Response{TxnId: log.sent[answered].GetTxn().GetId(), Edge: 7, Version: 4})
+				}
+				return nil
+			}
+			if result, err := c.Run(t.Context(), readStep()); err != nil || result.Version != 4 {
+				t.Fatalf("got %v, %v", result, err)
+			}
+			time.Sleep(time.Hour)
+			if !slices.Equal(times, []time.Duration{0, time.Second, 3 * time.Second}) {
+				t.Fatalf("the read was sent after %v", times)
+			}
+			for i, v := range log.sent[1:] {
+				if bytes.Equal(v.GetTxn().GetId(), log.sent[i].GetTxn().GetId()) {
+					t.Errorf("copy %d has the id of its predecessor", i+1)
+				}
+			}
+			if c.InFlight() != 0 || len(c.copies) != 0 {
+				t.Errorf("%d calls and %d copies are left", c.InFlight(), len(c.copies))
+			}
+		})
+	}
+}
+
+func TestOnlyAwaitedReadWithoutKeyIsAskedAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		keyed, err := txn.WithIdempotency(t.Context(), "k", []byte("fingerprint"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		for name, run := range map[string]func(*Client){
+			"write":         func(c *Client) { _, _ = c.Run(t.Context(), oneStep()) },
+			"keyed read":    func(c *Client) { _, _ = c.Run(keyed, readStep()) },
+			"accepted read": func(c *Client) { _, _, _ = c.RunFor(t.Context(), readStep(), time.Minute) },
+		} {
+			queue := &confirmingQueue{}
+			c, _ := newTestClient(t, func(cfg *Config) { cfg.Queue = queue })
+			run(c)
+			if len(queue.requests) != 1 || queue.requests[0].Visit.GetTxn().GetReplyTo().GetAsksAgain() {
+				t.Errorf("%s: sent as %v", name, queue.requests)
+			}
+		}
+	})
+}
+
+// confirmingQueue keeps its requests, and confirms them.
+type confirmingQueue struct{ heldQueue }
+
+func (q *confirmingQueue) Add(ctx context.Context, r *txnstate.Request, receipt Receipt) {
+	q.heldQueue.Add(ctx, r, receipt)
+	receipt.Sent(nil)
+}
