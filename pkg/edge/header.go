@@ -35,8 +35,11 @@ const (
 	// opts in with txn.TypedStep.Final.
 	PreferKey = "prefer"
 	// LocationKey is a response header with the path at which to fetch the result of an
-	// asynchronous transaction.
+	// asynchronous transaction. A method can also set it, to the path of what it has created.
 	LocationKey = "location"
+	// HTTPCodeKey is a response header with which a hand-written method chooses its HTTP status, such as "201". The
+	// status must be listed in the method's option http_response. HTTP clients do not get the header itself.
+	HTTPCodeKey = "x-http-code"
 )
 
 // Paths that every server serves on its HTTP address.

@@ -22,6 +22,7 @@ func TestConstantsMatchTheImplementation(t *testing.T) {
 		{edge.IfNoneMatchKey, gateway.IfNoneMatchKey},
 		{edge.PreferKey, gateway.PreferKey},
 		{edge.LocationKey, gateway.LocationKey},
+		{edge.HTTPCodeKey, gateway.HTTPCodeKey},
 		{edge.SocketPath, gateway.SocketPath},
 		{auth.KindAnonymous, txnctx.AnonymousID},
 	} {

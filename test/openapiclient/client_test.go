@@ -101,7 +101,15 @@ func TestGeneratedClient(t *testing.T) {
 		Application: application(),
 		Configs:     map[string][]proto.Message{rpgv1.LimitsConcern: {&rpgv1.Limits{Id: "default", MaxCharactersPerPlayer: 3}}},
 	})
-	r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, p.HTTP()+"/openapi.json", nil)
+	t.Log(python(t, generateClient(t, lib, p.HTTP()), "play.py", p.HTTP()))
+	playOverConnect(t, lib, p.HTTP())
+	p.Verify()
+}
+
+// generateClient checks the OpenAPI document of the edge at url, and returns a PYTHONPATH with lib and the document's client.
+func generateClient(t *testing.T, lib, url string) string {
+	t.Helper()
+	r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, url+"/openapi.json", nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -125,9 +133,7 @@ func TestGeneratedClient(t *testing.T) {
 	if strings.Contains(said, "WARNING") || strings.Contains(said, "will not be generated") {
 		t.Errorf("parts of the document cannot be used:\n%s", said)
 	}
-	t.Log(python(t, lib+string(os.PathListSeparator)+dir, "play.py", p.HTTP()))
-	playOverConnect(t, lib, p.HTTP())
-	p.Verify()
+	return lib + string(os.PathListSeparator) + dir
 }
 
 // Negative control: the checker reports the errors in an invalid document.

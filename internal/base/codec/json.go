@@ -10,7 +10,9 @@ import (
 
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
+	"google.golang.org/protobuf/types/descriptorpb"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
@@ -29,8 +31,20 @@ const maxJSONAnys = 100
 // maskPath matches the paths of a FieldMask that survive the conversion to camel case and back.
 var maskPath = regexp.MustCompile(`^_?[a-z](_?[a-z]|\d|\._?[a-z])*$`)
 
-// CheckJSON returns an error if protojson cannot encode m. r and raw are the results of AppendReport for m. Unlike
-// protojson, it allocates only to look up the type of an Any.
+// MaxJSNumber is the magnitude up to which JavaScript's numbers can hold every integer.
+const MaxJSNumber = 1 << 53
+
+// ErrJSNumber is the error for a value beyond MaxJSNumber.
+var ErrJSNumber = errors.New("an integer with jstype = JS_NUMBER must be between -2^53 and 2^53, or clients would round it")
+
+// IsJSNumber reports whether a field is a 64-bit integer that clients get as a JSON number instead of a string.
+func IsJSNumber(fd protoreflect.FieldDescriptor) bool {
+	options, _ := fd.Options().(*descriptorpb.FieldOptions)
+	return options.GetJstype() == descriptorpb.FieldOptions_JS_NUMBER // compilers allow it only for those types
+}
+
+// CheckJSON returns an error if protojson cannot encode m, or if a JS_NUMBER is beyond MaxJSNumber. r and raw are the
+// results of AppendReport for m. Unlike protojson, it allocates only to look up the type of an Any.
 func (r Report) CheckJSON(m proto.Message, raw []byte) error {
 	if r.flags&mayLackJSON == 0 {
 		return nil
@@ -63,6 +77,10 @@ func (t *table) checkJSON(raw []byte, anys int) (at string, err error) {
 		switch {
 		case f.kind == kindMessage:
 			_, err = f.nested.checkJSON(r.Data, anys)
+		case f.jsNumber != 0 && f.kind == kindPacked:
+			err = checkJSNumbers(f.jsNumber, r.Data)
+		case f.jsNumber != 0:
+			err = checkJSNumbers(f.jsNumber, start[n:len(start)-len(r.Rest)])
 		case f.kind == kindString && !utf8.Valid(r.Data): // proto2 allows that
 			err = errors.New("a string must be valid UTF-8")
 		case t.name == fieldMaskName && !maskPath.Match(r.Data):
@@ -88,6 +106,32 @@ func (t *table) checkJSON(raw []byte, anys int) (at string, err error) {
 		err = checkAny(string(first.Data), second.Data, anys)
 	}
 	return "the message", err
+}
+
+// checkJSNumbers checks a sequence of encoded 64-bit integers.
+func checkJSNumbers(k protoreflect.Kind, raw []byte) error {
+	for len(raw) > 0 {
+		bits, n := protowire.ConsumeVarint(raw)
+		if k == protoreflect.Fixed64Kind || k == protoreflect.Sfixed64Kind {
+			bits, n = protowire.ConsumeFixed64(raw)
+		}
+		if n < 0 {
+			return protowire.ParseError(n)
+		}
+		v, least := int64(bits), int64(-MaxJSNumber)
+		switch k {
+		case protoreflect.Sint64Kind:
+			v = protowire.DecodeZigZag(bits)
+		case protoreflect.Uint64Kind, protoreflect.Fixed64Kind: // v is negative from 2^63 on
+			least = 0
+		default:
+		}
+		if v < least || v > MaxJSNumber {
+			return ErrJSNumber
+		}
+		raw = raw[n:]
+	}
+	return nil
 }
 
 func checkAny(url string, value []byte, anys int) error {

@@ -52,6 +52,8 @@ type field struct {
 	nested       *table // of a message
 	element      *field // of a list of numbers
 	name         protoreflect.Name
+	// jsNumber is the field's type if IsJSNumber is true for it, and 0 otherwise.
+	jsNumber protoreflect.Kind
 }
 
 // kind is a class of field types that the scanner treats alike. Values of the kinds below kindVarint have a length prefix.
@@ -156,6 +158,10 @@ func newTable(md protoreflect.MessageDescriptor, seen map[protoreflect.MessageDe
 		f := newField(fd)
 		if fd.Message() != nil {
 			f.nested = newTable(fd.Message(), seen)
+		}
+		if IsJSNumber(fd) {
+			f.jsNumber = fd.Kind()
+			t.flags |= mayLackJSON
 		}
 		if f.tag < 0x80 {
 			t.short[f.tag] = f

@@ -79,10 +79,13 @@ func (w *requestOptions) report(out, errs io.Writer, header metadata.MD, opts *o
 		}
 	}
 	id, at := header.Get(edge.TxnIDKey), header.Get(edge.LocationKey)
-	if len(id) == 0 || len(at) != 1 {
+	// A location alone does not mean that: the method may have set it to the path of what it has created.
+	isAsync := strings.HasPrefix(strings.Join(header.Get("preference-applied"), ""), "respond-async")
+	if len(id) == 0 || len(at) == 0 || !isAsync {
 		return false, nil
 	}
 	id = id[len(id)-1:] // only the last transaction can be pending
+	at = at[len(at)-1:]
 	if opts.json {
 		_, err = terminal.Fprintf(out, "{\"txn_id\":%q,\"location\":%q}\n", id[0], at[0])
 	} else {

@@ -20,6 +20,7 @@ func TestRequestOptionsReportHeaders(t *testing.T) {
 	}{
 		"nothing":      {requestOptions{}, metadata.Pairs("etag", `"3"`, "rkcy-txn-id", "t-1"), false, false, "", ""},
 		"the tag":      {requestOptions{showTag: true}, metadata.Pairs("etag", `"3"`), false, false, "", "etag: \"3\"\n"},
+		"own location": {requestOptions{}, metadata.Pairs("rkcy-txn-id", "t-1", "location", "/players/1"), false, false, "", ""},
 		"left":         {requestOptions{async: true}, left, false, true, "accepted: t-1\n", ""},
 		"left as JSON": {requestOptions{async: true}, left, true, true, `{"txn_id":"t-1","location":"/v1/txns/t-1"}`, ""},
 	} {

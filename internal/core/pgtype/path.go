@@ -1,6 +1,7 @@
 package pgtype
 
 import (
+	"cmp"
 	"fmt"
 	"regexp"
 	"slices"
@@ -64,15 +65,34 @@ func KeyParts(md protoreflect.MessageDescriptor) (parts []Path) {
 // them has that name.
 func PathsOf(md protoreflect.MessageDescriptor, path string) ([]Path, error) {
 	p, err := PathOf(md, path)
-	if parts := KeyParts(md); err != nil && len(parts) > 0 && string(parts[0].Field.Name()) == path {
+	if parts := KeyParts(md); err != nil && len(parts) > 0 && string(parts[0].Field.Name()) == protoPath(md, path) {
 		return parts, nil
 	}
 	return []Path{p}, err
 }
 
-// PathOf resolves a dotted field path in a Concern message, or the name of a part of its composite key.
+// protoPath replaces the JSON names in a dotted path with .proto names, which take precedence. It leaves unknown names
+// as they are.
+func protoPath(md protoreflect.MessageDescriptor, path string) string {
+	names := strings.Split(path, ".")
+	for i := 0; i < len(names) && md != nil; i++ {
+		fd := cmp.Or(md.Fields().ByName(protoreflect.Name(names[i])), md.Fields().ByJSONName(names[i]))
+		if fd == nil {
+			break
+		}
+		names[i] = string(fd.Name())
+		md = fd.Message()
+	}
+	return strings.Join(names, ".")
+}
+
+// PathOf resolves a dotted field path in a Concern message, or the name of a part of its composite key. The path may use
+// JSON names, but the result never does: visibility rules and stored JSON know only the .proto names.
 func PathOf(md protoreflect.MessageDescriptor, path string) (Path, error) {
 	parts := KeyParts(md)
+	if !slices.ContainsFunc(parts, func(p Path) bool { return p.Name == path }) {
+		path = protoPath(md, path)
+	}
 	for _, p := range parts {
 		if fd := md.Fields().ByName(protoreflect.Name(path)); p.Name == path && (fd == nil || fd == p.Field) {
 			return p, nil

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/edge/apijson"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 )
 
@@ -62,9 +63,14 @@ func decodeBody(format frame.Codec, m *method, body []byte, v any) error {
 	case len(bytes.TrimSpace(body)) == 0:
 		return nil // an empty message
 	}
-	if err := unmarshalJSON(body, in); err != nil {
+	err := unmarshalJSON(body, in)
+	if err == nil {
+		err = apijson.CheckNumbers(in)
+	}
+	if err != nil {
 		return newStatus(codes.InvalidArgument, "", nil, "%s", err).Err()
 	}
+	m.mask.Resolve(in)
 	m.mask.Fill(in, body)
 	return nil
 }

@@ -1,7 +1,6 @@
 package gateway
 
 import (
-	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -12,7 +11,6 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"github.com/grpc-ecosystem/grpc-gateway/v2/runtime"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -22,6 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/protowalk"
 	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/internal/edge/apijson"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -29,32 +28,15 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// jsonpb is the JSON encoding. It uses the field names of the .proto file and includes unset
-// fields.
-var jsonpb = runtime.JSONPb{MarshalOptions: protojson.MarshalOptions{UseProtoNames: true, EmitUnpopulated: true}}
-
-// marshalJSON encodes m as compact JSON. The whitespace in protojson's output varies between
-// builds.
-func marshalJSON(m proto.Message) ([]byte, error) {
-	raw, err := jsonpb.Marshal(m)
-	if err != nil {
-		return nil, err
-	}
-	var compact bytes.Buffer
-	compact.Grow(len(raw))
-	err = json.Compact(&compact, raw)
-	return compact.Bytes(), err
-}
-
-// marshalResponse is like marshalJSON, but an instance without a JSON form fails only its own row of a read or a list.
+// marshalResponse is like apijson.Marshal, but an instance without a JSON form fails only its own row of a read or a list.
 // Commands refuse such instances, but a stored one may hold an Any whose type only another release has.
 func marshalResponse(m proto.Message, logger *slog.Logger) ([]byte, error) {
-	raw, err := marshalJSON(m)
+	raw, err := apijson.Marshal(m)
 	if err == nil {
 		return raw, nil
 	}
 	fails := func(instance *anypb.Any) bool {
-		if _, err := marshalJSON(instance); err == nil {
+		if _, err := apijson.Marshal(instance); err == nil {
 			return false
 		}
 		if content, err := instance.UnmarshalNew(); err == nil {
@@ -81,7 +63,7 @@ func marshalResponse(m proto.Message, logger *slog.Logger) ([]byte, error) {
 		}
 		return true
 	})
-	return marshalJSON(m)
+	return apijson.Marshal(m)
 }
 
 // logWithoutJSON logs the key of m, if it is an instance without a JSON form.
@@ -90,7 +72,7 @@ func logWithoutJSON(logger *slog.Logger, m proto.Message) {
 		if options, _ := proto.GetExtension(fd.Options(), rkcyv1.E_Field).(*rkcyv1.FieldOptions); !options.GetKey() {
 			continue
 		}
-		if _, err := marshalJSON(m); err != nil {
+		if _, err := apijson.Marshal(m); err != nil {
 			logger.Error("an instance cannot be represented in JSON; update or delete it",
 				"type", proto.MessageName(m), "key", v.String(), "error", err)
 		}
@@ -114,7 +96,7 @@ func unmarshalJSON(data []byte, m proto.Message) error {
 		return err
 	}
 	md := m.ProtoReflect().Descriptor()
-	err := jsonpb.Unmarshal(data, m)
+	err := protojson.Unmarshal(data, m)
 	if err == nil {
 		return jsonfield.CheckNumbers(data, md)
 	}
@@ -150,7 +132,7 @@ func unknownField(tree any, md protoreflect.MessageDescriptor, path string) erro
 		if fd == nil {
 			names := make([]string, md.Fields().Len())
 			for i := range names {
-				names[i] = md.Fields().Get(i).TextName()
+				names[i] = apijson.Name(md.Fields().Get(i))
 			}
 			return fmt.Errorf("unknown field %q%s; the fields of %s are %s",
 				path+name, suggest.Hint(name, names), md.FullName(), strings.Join(names, ", "))

@@ -7,6 +7,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"go.opentelemetry.io/otel/metric"
@@ -49,6 +50,8 @@ type method struct {
 	rules         []*httprule.Rule
 	paths         []*regexp.Regexp // path pattern of each rule
 	mask          *httprule.Mask
+	response      *httprule.Response
+	warnHeader    sync.Once // see warnOnce
 
 	fastPath    *fastPath // nil if every call needs runHandler
 	spanOptions []trace.SpanStartOption
@@ -156,6 +159,11 @@ func newMethod(d protoreflect.MethodDescriptor) (*method, error) {
 	if m.subscription && (!d.IsStreamingServer() || d.IsStreamingClient()) {
 		return m, errors.New(m.name[1:] + " has the option subscription, but is not a server-streaming method")
 	}
+	response, err := httprule.ResponseOf(d)
+	if err != nil {
+		return m, fmt.Errorf("%s: %w", m.name[1:], err)
+	}
+	m.response = response
 	return m, nil
 }
 

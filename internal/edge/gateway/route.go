@@ -18,6 +18,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/apijson"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/edge/httprule"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
@@ -179,33 +180,36 @@ func (g *httpHandler) serveMethod(
 	ctx, cancel := context.WithTimeout(r.Context(), in.timeout)
 	defer cancel()
 	call := g.serveWeb(ctx, r, m, frame.JSON, in.body, decode)
-	setReturned(w.Header(), toMetadata(call.ResponseHeader))
+	set := toMetadata(call.ResponseHeader)
+	setReturned(w.Header(), set)
 	safe := r.Method == http.MethodGet || r.Method == http.MethodHead
 	switch st := call.Status; {
 	case st != nil && safe && reasonOf(st) == errreason.NotModified:
-		w.Header().Set("Cache-Control", cachePolicy)
+		g.setOwnHeaders(w.Header(), r, m, set, nil) // a cache replaces its stored Cache-Control with this one
 		w.WriteHeader(http.StatusNotModified)
 		return
 	case st != nil:
-		fail(w, st)
+		failAs(w, g.errorStatus(m, set, in.body, st), st)
 		return
 	}
-	code, body, err := http.StatusOK, call.Response, error(nil)
 	if pending := call.Pending(); pending != nil {
-		code = http.StatusAccepted
-		body, err = marshalJSON(pending)
-	} else {
-		body, err = rule.AnswerBody(body)
+		body, _ := apijson.Marshal(pending)               // cannot fail: it has only an ID and a path
+		w.Header().Set("Location", pending.GetLocation()) // the method may have set another before its write
+		writeBody(w, http.StatusAccepted, "application/json", body)
+		return
 	}
+	body, err := rule.AnswerBody(call.Response)
 	if err != nil {
 		g.cfg.Logger.ErrorContext(ctx, "cannot encode response", "method", m.name, "error", err)
 		fail(w, newStatus(codes.Internal, "", nil, "internal error"))
 		return
 	}
-	if w.Header().Get("Etag") != "" {
-		w.Header().Set("Cache-Control", cachePolicy)
+	g.setOwnHeaders(w.Header(), r, m, set, call.Response)
+	if code := g.successStatus(m, set); code == http.StatusNoContent {
+		w.WriteHeader(code)
+	} else {
+		writeBody(w, code, "application/json", body)
 	}
-	writeBody(w, code, "application/json", body)
 }
 
 func writeBody(w http.ResponseWriter, code int, contentType string, body []byte) {
@@ -242,7 +246,10 @@ func notAllowed(w http.ResponseWriter, r *http.Request, allowed []string) {
 }
 
 // fail writes st as an HTTP error response.
-func fail(w http.ResponseWriter, st *status.Status) {
+func fail(w http.ResponseWriter, st *status.Status) { failAs(w, httpCode(st), st) }
+
+// failAs is like fail, with the given HTTP status.
+func failAs(w http.ResponseWriter, code int, st *status.Status) {
 	st = complete(st)
 	if st.Code() == codes.OK { // cannot happen; an error must not look like success
 		st = newStatus(codes.Internal, "", nil, "internal error")
@@ -253,7 +260,7 @@ func fail(w http.ResponseWriter, st *status.Status) {
 	if after := retryAfter(st); after > 0 {
 		w.Header().Set("Retry-After", strconv.Itoa(after))
 	}
-	writeStatus(w, httpCode(st), st)
+	writeStatus(w, code, st)
 }
 
 // writeStatus writes a google.rpc.Status as JSON, unless the call's protocol or the application has another format. It

@@ -1,6 +1,7 @@
 package httprule
 
 import (
+	"cmp"
 	"encoding/json"
 	"maps"
 	"slices"
@@ -11,6 +12,7 @@ import (
 	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/jsonfield"
+	"github.com/rocketcycle/rocketcycle/internal/edge/apijson"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -77,6 +79,30 @@ func (m *Mask) Fill(in proto.Message, body []byte) {
 			m.Name(in, resource)
 			return
 		}
+	}
+}
+
+// Resolve replaces the JSON names in the mask that a client has sent with .proto names, which take precedence. It leaves
+// unknown names for the method to report.
+func (m *Mask) Resolve(in proto.Message) {
+	if m == nil || m.empty(in) {
+		return
+	}
+	mask := in.ProtoReflect().Mutable(m.Field).Message()
+	paths := mask.Mutable(pathsOf(mask)).List()
+	for i := range paths.Len() {
+		md, names := m.Resource.Message(), strings.Split(paths.Get(i).String(), ".")
+		for j := 0; j < len(names) && md != nil; j++ {
+			// In a body, protojson has converted the name to snake case, whatever the field is called.
+			camel := apijson.DefaultName(protoreflect.Name(names[j]))
+			fd := cmp.Or(md.Fields().ByTextName(names[j]), md.Fields().ByJSONName(names[j]), md.Fields().ByJSONName(camel))
+			if fd == nil {
+				break
+			}
+			names[j] = fd.TextName()
+			md = fd.Message()
+		}
+		paths.Set(i, protoreflect.ValueOfString(strings.Join(names, ".")))
 	}
 }
 

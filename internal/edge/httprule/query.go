@@ -11,6 +11,8 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/known/fieldmaskpb"
+
+	"github.com/rocketcycle/rocketcycle/internal/edge/apijson"
 )
 
 // find resolves a dotted path to a singular field and the message that contains it.
@@ -34,7 +36,7 @@ func find(m protoreflect.Message, path string) (protoreflect.Message, protorefle
 // addQuery adds the populated fields of m to query.
 func addQuery(query url.Values, prefix string, m protoreflect.Message) (err error) {
 	m.Range(func(fd protoreflect.FieldDescriptor, v protoreflect.Value) bool {
-		name := prefix + fd.TextName()
+		name := prefix + apijson.Name(fd)
 		add := func(name string, fd protoreflect.FieldDescriptor, v protoreflect.Value) {
 			var value string
 			if value, err = text(fd, v); err == nil {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/jsonfield"
 	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
+	"github.com/rocketcycle/rocketcycle/internal/edge/apijson"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -59,7 +60,12 @@ func (r *Rule) Read(in proto.Message, from Received, mask *Mask) error {
 		}
 		bound = append(bound, strings.Split(name, "."))
 	}
+	query := url.Values{}
 	for key, values := range from.URL.Query() {
+		// grpc-gateway prefers a .proto name to another field's json_name, unlike the body and the OpenAPI document.
+		name, _, _ := strings.Cut(key, "[")
+		resolved := canonical(m.Descriptor(), name) + key[len(name):]
+		query[resolved] = append(query[resolved], values...)
 		for _, text := range values {
 			if fd := fieldAt(m.Descriptor(), key); fd != nil {
 				if err := jsonfield.CheckText(fd, key, text); err != nil {
@@ -68,9 +74,13 @@ func (r *Rule) Read(in proto.Message, from Received, mask *Mask) error {
 			}
 		}
 	}
-	if err := runtime.PopulateQueryParameters(in, from.URL.Query(), utilities.NewDoubleArray(bound)); err != nil {
+	if err := runtime.PopulateQueryParameters(in, query, utilities.NewDoubleArray(bound)); err != nil {
 		return txn.Errorf(errcode.InvalidArgument, "%s", err)
 	}
+	if err := apijson.CheckNumbers(in); err != nil {
+		return txn.Errorf(errcode.InvalidArgument, "%s", err)
+	}
+	mask.Resolve(in)
 	switch {
 	case mask == nil || len(bytes.TrimSpace(from.Body)) == 0:
 	case r.Body == "*":
@@ -115,16 +125,16 @@ func (r *Rule) checkQuery(md protoreflect.MessageDescriptor, u *url.URL) error {
 	if u.RawQuery == "" {
 		return nil
 	}
-	known := map[string]bool{}
+	known := map[string]string{}
 	if r.Body != "*" {
-		r.parameters(known, md, "", 0)
+		r.parameters(known, md, "", "", 0)
 	}
 	for key := range u.Query() {
 		name, _, _ := strings.Cut(key, "[") // map fields are written as name[key]
-		if known[canonical(md, name)] {
+		if known[canonical(md, name)] != "" {
 			continue
 		}
-		names := slices.Sorted(maps.Keys(known))
+		names := slices.Sorted(maps.Values(known))
 		has := strings.Join(names, ", ")
 		if has == "" {
 			has = "none"
@@ -135,8 +145,8 @@ func (r *Rule) checkQuery(md protoreflect.MessageDescriptor, u *url.URL) error {
 	return nil
 }
 
-// parameters adds the names of the valid query parameters to the known set.
-func (r *Rule) parameters(known map[string]bool, md protoreflect.MessageDescriptor, prefix string, depth int) {
+// parameters adds the valid query parameters to known, which maps their .proto paths to those in the OpenAPI document.
+func (r *Rule) parameters(known map[string]string, md protoreflect.MessageDescriptor, prefix, shown string, depth int) {
 	const deepest = 5 // messages may be recursive
 	for i := range md.Fields().Len() {
 		fd := md.Fields().Get(i)
@@ -144,9 +154,9 @@ func (r *Rule) parameters(known map[string]bool, md protoreflect.MessageDescript
 		switch {
 		case name == r.Body || slices.Contains(r.Variables(), name) || depth > deepest:
 		case fd.Message() == nil || fd.IsMap() || isScalarMessage(fd.Message()):
-			known[name] = true
+			known[name] = shown + apijson.Name(fd)
 		case !fd.IsList():
-			r.parameters(known, fd.Message(), name+".", depth+1)
+			r.parameters(known, fd.Message(), name+".", shown+apijson.Name(fd)+".", depth+1)
 		}
 	}
 }

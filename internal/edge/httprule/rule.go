@@ -17,6 +17,8 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
+
+	"github.com/rocketcycle/rocketcycle/internal/edge/apijson"
 )
 
 // Rule is one HTTP binding of a method.
@@ -30,6 +32,8 @@ type Rule struct {
 	Body string
 
 	name, responseBody string
+	// responseMember is the JSON name of the field responseBody.
+	responseMember string
 }
 
 // Of returns the primary HTTP binding of a method, named as /package.Service/Method.
@@ -51,6 +55,11 @@ func All(method protoreflect.Descriptor) (out []*Rule) {
 	option, _ := proto.GetExtension(method.Options(), annotations.E_Http).(*annotations.HttpRule)
 	for _, o := range append([]*annotations.HttpRule{option}, option.GetAdditionalBindings()...) {
 		r := &Rule{name: string(method.FullName()), Body: o.GetBody(), responseBody: o.GetResponseBody()}
+		if m, ok := method.(protoreflect.MethodDescriptor); ok {
+			if fd := m.Output().Fields().ByTextName(r.responseBody); fd != nil {
+				r.responseMember = apijson.Name(fd)
+			}
+		}
 		switch p := o.GetPattern().(type) {
 		case *annotations.HttpRule_Get:
 			r.Verb, r.Path = http.MethodGet, p.Get
@@ -103,7 +112,7 @@ func (r *Rule) AnswerBody(answer []byte) ([]byte, error) {
 	}
 	fields := map[string]json.RawMessage{}
 	err := json.Unmarshal(answer, &fields)
-	return fields[r.responseBody], err
+	return fields[r.responseMember], err
 }
 
 // Request encodes a request message as an HTTP path with query, and a JSON body. body is nil if the

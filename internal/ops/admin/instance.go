@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -13,7 +14,6 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/jsonfield"
 	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -119,7 +119,7 @@ func (t Types) searchable(concern, text string) error {
 			if d == nil {
 				break
 			}
-			f := jsonfield.Of(d, name)
+			f := cmp.Or(d.Fields().ByTextName(name), d.Fields().ByJSONName(name)) // as in pgtype.PathOf
 			if f == nil {
 				break
 			}

@@ -46,6 +46,7 @@ func collect(files []*protogen.File) ([]*fileModel, error) {
 	for _, f := range files {
 		known := len(c.errs)
 		model := c.file(f)
+		c.camelCase(f, files)
 		if !f.Generate {
 			c.errs = c.errs[:known] // discard an imported file's errors; they are reported when that file is generated
 			continue

@@ -64,6 +64,7 @@ func (c *collector) api(s *protogen.Service, names goNames) *apiModel {
 			c.endUserResponse(m)
 		}
 		c.rejectHTTPBody(m)
+		c.httpResponse(m)
 	}
 	if !slices.ContainsFunc(s.Methods, generated) {
 		return nil

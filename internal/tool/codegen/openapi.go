@@ -5,10 +5,13 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
+	"net/http"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 
+	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protodesc"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -16,7 +19,11 @@ import (
 	"google.golang.org/protobuf/types/descriptorpb"
 	"google.golang.org/protobuf/types/pluginpb"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/edge/apijson"
+	"github.com/rocketcycle/rocketcycle/internal/edge/httprule"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -47,16 +54,20 @@ func media(of any) object {
 
 func ref(kind, name string) object { return object{"$ref": "#/components/" + kind + "/" + name} }
 
-// OpenAPI returns a generator that runs protoc-gen-openapiv3 and post-processes its documents. It
-// renames fields to their .proto names, and adds the edge's headers, error responses and examples
-// to each operation.
+// OpenAPI returns a generator that runs protoc-gen-openapiv3 and post-processes its documents. It describes fields as the
+// edge writes them, and adds the statuses, headers and examples to each operation.
 func OpenAPI(program compile.Generator) compile.Generator {
 	return func(ctx context.Context, request *pluginpb.CodeGeneratorRequest) ([]compile.File, error) {
-		files, err := program(ctx, request)
+		types, err := protodesc.NewFiles(&descriptorpb.FileDescriptorSet{File: request.GetProtoFile()})
 		if err != nil {
 			return nil, err
 		}
-		types, err := protodesc.NewFiles(&descriptorpb.FileDescriptorSet{File: request.GetProtoFile()})
+		request = proto.CloneOf(request)
+		for _, file := range request.GetProtoFile() {
+			source, _ := types.FindFileByPath(file.GetName()) // types was built from these files
+			compile.EachField(source.Messages(), file.GetMessageType(), asServed)
+		}
+		files, err := program(ctx, request)
 		if err != nil {
 			return nil, err
 		}
@@ -93,7 +104,6 @@ func finishOpenAPI(content string, source protoreflect.FileDescriptor, types *pr
 		d, err := types.FindDescriptorByName(protoreflect.FullName(name))
 		if md, ok := d.(protoreflect.MessageDescriptor); err == nil && ok {
 			schema, _ := schema.(object)
-			renameFields(schema, md)
 			markNull(schema, md)
 		}
 	}
@@ -125,16 +135,13 @@ const (
 	exampleTxn    = "019aab31-7c52-7d8e-9f3a-2b6c4d8e0f12"
 )
 
-// renameFields renames a schema's properties from their JSON names to their .proto names, because
-// the edge uses the .proto names in responses.
-func renameFields(schema object, md protoreflect.MessageDescriptor) {
-	properties, _ := schema["properties"].(object)
-	for i := range md.Fields().Len() {
-		fd := md.Fields().Get(i)
-		if p, ok := properties[fd.JSONName()]; ok && fd.JSONName() != fd.TextName() {
-			delete(properties, fd.JSONName())
-			properties[fd.TextName()] = p
-		}
+// asServed changes a field so that protobuf's standard JSON for it is what the edge writes. protoc-gen-openapiv3 then gets
+// it right in every place: properties, required fields, oneofs and parameters.
+func asServed(fd protoreflect.FieldDescriptor, field *descriptorpb.FieldDescriptorProto) {
+	field.JsonName = proto.String(apijson.Name(fd))
+	if codec.IsJSNumber(fd) { // the program describes a uint32 as an integer with the format int64, and no minimum
+		field.Type = descriptorpb.FieldDescriptorProto_TYPE_UINT32.Enum()
+		field.Options.Jstype = nil
 	}
 }
 
@@ -144,7 +151,7 @@ func markNull(schema object, md protoreflect.MessageDescriptor) {
 	properties, _ := schema["properties"].(object)
 	for i := range md.Fields().Len() {
 		fd := md.Fields().Get(i)
-		p, ok := properties[fd.TextName()].(object)
+		p, ok := properties[apijson.Name(fd)].(object)
 		if !ok || fd.Message() == nil || fd.IsList() || fd.IsMap() || fd.ContainingOneof() != nil {
 			continue
 		}
@@ -153,7 +160,7 @@ func markNull(schema object, md protoreflect.MessageDescriptor) {
 			delete(p, "description")
 			one["description"] = text
 		}
-		properties[fd.TextName()] = one
+		properties[apijson.Name(fd)] = one
 	}
 }
 
@@ -217,10 +224,13 @@ func finishOperation(doc, operation object, reads bool, source protoreflect.File
 	id, _ := operation["operationId"].(string)
 	service, name, _ := strings.Cut(binding.ReplaceAllString(id, ""), "_")
 	var options *edgev1.MethodOptions
+	declared := &httprule.Response{Status: http.StatusOK}
 	if s := source.Services().ByName(protoreflect.Name(service)); s != nil {
 		if m := s.Methods().ByName(protoreflect.Name(name)); m != nil {
-			body, _ := media(operation["requestBody"])["schema"].(object)
-			renameFields(body, m.Input())
+			var err error
+			if declared, err = httprule.ResponseOf(m); err != nil {
+				return err
+			}
 			if !binding.MatchString(id) {
 				options, _ = proto.GetExtension(m.Options(), edgev1.E_Method).(*edgev1.MethodOptions)
 			}
@@ -267,7 +277,55 @@ func finishOperation(doc, operation object, reads bool, source protoreflect.File
 			return fmt.Errorf("invalid example %s: %w", e.text, err)
 		}
 	}
+	declareResponses(responses, declared)
 	return nil
+}
+
+// declareResponses applies a method's own statuses and headers to the responses of its operation. The default status of
+// each code remains, because the edge's own errors keep it.
+func declareResponses(responses object, declared *httprule.Response) {
+	success := member(responses, "200")
+	delete(responses, "200")
+	for _, h := range declared.Headers {
+		header := object{"schema": object{"type": "string"}}
+		if h.Value != "" {
+			header["description"] = h.Value
+		}
+		member(success, "headers")[h.Name] = header
+	}
+	for _, status := range slices.Concat([]int{declared.Status}, declared.Others, slices.Collect(maps.Values(declared.Errors))) {
+		switch key := strconv.Itoa(status); {
+		case status == http.StatusNoContent:
+			responses[key] = object{"description": "The request has succeeded.", "headers": success["headers"]}
+		case status < http.StatusBadRequest:
+			responses[key] = success
+		case responses[key] == nil:
+			responses[key] = refusal(status, declared)
+		}
+	}
+}
+
+// refusal describes an error status that only the application uses.
+func refusal(status int, declared *httprule.Response) object {
+	text, code := "The application has refused the request.", codes.FailedPrecondition
+	var names []string
+	for _, c := range slices.Sorted(maps.Keys(declared.Errors)) {
+		if declared.Errors[c] == status {
+			names = append(names, errcode.Name(c))
+			_ = code.UnmarshalJSON([]byte(strconv.Quote(errcode.Name(c)))) // these codes have the same names in gRPC
+		}
+	}
+	description := text
+	if len(names) > 0 {
+		description += " The code is " + strings.Join(names, " or ") + "."
+	}
+	return object{
+		"description": description,
+		"headers":     headerRefs("Traceparent"),
+		"content": object{
+			"application/json": object{"schema": ref("schemas", statusSchema), "example": object{"code": int(code), "message": text}},
+		},
+	}
 }
 
 func headerRefs(names ...string) object {

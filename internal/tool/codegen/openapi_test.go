@@ -23,7 +23,7 @@ func TestOpenAPI(t *testing.T) {
 		message Thing { string first_name = 1; Thing inner_thing = 2; }`
 	operation := func(id string) string {
 		return `{"operationId":"` + id +
-			`","requestBody":{"content":{"application/json":{"schema":{"properties":{"firstName":{"type":"string"}}}}}},` +
+			`","requestBody":{"content":{"application/json":{"schema":{"properties":{"first_name":{"type":"string"}}}}}},` +
 			`"responses":{"200":{}}}`
 	}
 	for _, c := range []struct{ name, example, paths, want string }{
@@ -43,7 +43,7 @@ func TestOpenAPI(t *testing.T) {
 		}
 		files, err := codegen.OpenAPI(func(context.Context, *pluginpb.CodeGeneratorRequest) ([]compile.File, error) {
 			return []compile.File{{Name: "a.openapi.json", Content: `{"openapi":"3.1.0","paths":{` + c.paths + `},"components":{"schemas":{
-				"p.Thing":{"properties":{"firstName":{"type":"string"},"innerThing":{"$ref":"#/components/schemas/p.Thing"}}}}}}`}}, nil
+				"p.Thing":{"properties":{"first_name":{"type":"string"},"inner_thing":{"$ref":"#/components/schemas/p.Thing"}}}}}}`}}, nil
 		})(t.Context(), request)
 		if c.want != "" {
 			if err == nil || !strings.Contains(err.Error(), c.want) {

@@ -45,6 +45,7 @@ func targets() []target {
 		{"examples/tpcc/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{"test/cmd/bench/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{"test/access/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
+		{"test/openapiclient/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{"test/guide/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{"test/internal/sale/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{golden, []string{"go", "go-grpc", "openapiv3", "rkcy"}},

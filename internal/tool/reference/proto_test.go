@@ -19,8 +19,8 @@ func Proto(ctx context.Context, folder string) (string, error) {
 	b.WriteString("# Options of .proto files\n\n" +
 		"Made by `go test ./internal/tool/reference -update`; a test fails when this page is stale. " +
 		"Import `rkcy/v1/options.proto` for the options of\n" +
-		"[the model](../guide/model.md), and `rkcy/edge/v1/options.proto` for `(rkcy.edge.v1.method)`, " +
-		"which controls how [the edge](../guide/edge.md) serves an rpc.\n")
+		"[the model](../guide/model.md), and `rkcy/edge/v1/options.proto` for those " +
+		"that control how [the edge](../guide/edge.md) serves an API.\n")
 	for _, name := range []string{"rkcy/v1/options.proto", "rkcy/edge/v1/options.proto"} {
 		file, err := compiled(ctx, folder, name)
 		if err != nil {

@@ -111,6 +111,7 @@ func add(request *pluginpb.CodeGeneratorRequest, seen map[string]bool, fd protor
 	if err := proto.Unmarshal(raw, file); err != nil {
 		return err
 	}
+	EachField(fd.Messages(), file.GetMessageType(), markJSONName)
 	request.ProtoFile = append(request.ProtoFile, file)
 	return nil
 }

@@ -101,6 +101,8 @@ type MethodOptions struct {
 	RequestExample string `protobuf:"bytes,4,opt,name=request_example,json=requestExample,proto3" json:"request_example,omitempty"`
 	// Example response in JSON, for the OpenAPI document. Default: generated from the type.
 	ResponseExample string `protobuf:"bytes,5,opt,name=response_example,json=responseExample,proto3" json:"response_example,omitempty"`
+	// The status and headers of a unary method's response on the paths of its google.api.http option.
+	HttpResponse *HttpResponse `protobuf:"bytes,10,opt,name=http_response,json=httpResponse,proto3" json:"http_response,omitempty"`
 	// End users, who are authenticated but have no staff role, may call the method. The visibility rules of the
 	// Concerns then apply to its response. This option is independent of "role", which applies only to staff.
 	EndUsers      bool `protobuf:"varint,6,opt,name=end_users,json=endUsers,proto3" json:"end_users,omitempty"`
@@ -173,11 +175,230 @@ func (x *MethodOptions) GetResponseExample() string {
 	return ""
 }
 
+func (x *MethodOptions) GetHttpResponse() *HttpResponse {
+	if x != nil {
+		return x.HttpResponse
+	}
+	return nil
+}
+
 func (x *MethodOptions) GetEndUsers() bool {
 	if x != nil {
 		return x.EndUsers
 	}
 	return false
+}
+
+// HttpResponse shapes the HTTP response of a method. gRPC, Connect and WebSockets are not affected.
+type HttpResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Status of a success: 200, 201, or 204, which omits the body. Default: 200.
+	Status uint32 `protobuf:"varint,1,opt,name=status,proto3" json:"status,omitempty"`
+	// Statuses of the method's errors, by code. They take precedence over those of the file.
+	Errors *ErrorStatuses `protobuf:"bytes,2,opt,name=errors,proto3" json:"errors,omitempty"`
+	// Headers of a success, such as "Location: /v1/accounts/{id}". Braces name a field of the response. A name without
+	// a value declares a header that a hand-written method sets with grpc.SetHeader.
+	Headers []string `protobuf:"bytes,3,rep,name=headers,proto3" json:"headers,omitempty"`
+	// Further statuses, which a hand-written method can choose by setting the header x-http-code.
+	OtherStatuses []uint32 `protobuf:"varint,4,rep,packed,name=other_statuses,json=otherStatuses,proto3" json:"other_statuses,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HttpResponse) Reset() {
+	*x = HttpResponse{}
+	mi := &file_rkcy_edge_v1_options_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HttpResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HttpResponse) ProtoMessage() {}
+
+func (x *HttpResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_edge_v1_options_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HttpResponse.ProtoReflect.Descriptor instead.
+func (*HttpResponse) Descriptor() ([]byte, []int) {
+	return file_rkcy_edge_v1_options_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *HttpResponse) GetStatus() uint32 {
+	if x != nil {
+		return x.Status
+	}
+	return 0
+}
+
+func (x *HttpResponse) GetErrors() *ErrorStatuses {
+	if x != nil {
+		return x.Errors
+	}
+	return nil
+}
+
+func (x *HttpResponse) GetHeaders() []string {
+	if x != nil {
+		return x.Headers
+	}
+	return nil
+}
+
+func (x *HttpResponse) GetOtherStatuses() []uint32 {
+	if x != nil {
+		return x.OtherStatuses
+	}
+	return nil
+}
+
+// ErrorStatuses replaces the HTTP statuses of the codes with which an application refuses a request.
+type ErrorStatuses struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Default: 400. A body that is not JSON always gets 400.
+	InvalidArgument uint32 `protobuf:"varint,1,opt,name=invalid_argument,json=invalidArgument,proto3" json:"invalid_argument,omitempty"`
+	// Default: 400.
+	FailedPrecondition uint32 `protobuf:"varint,2,opt,name=failed_precondition,json=failedPrecondition,proto3" json:"failed_precondition,omitempty"`
+	// Default: 404.
+	NotFound uint32 `protobuf:"varint,3,opt,name=not_found,json=notFound,proto3" json:"not_found,omitempty"`
+	// Default: 409.
+	AlreadyExists uint32 `protobuf:"varint,4,opt,name=already_exists,json=alreadyExists,proto3" json:"already_exists,omitempty"`
+	// Default: 403.
+	PermissionDenied uint32 `protobuf:"varint,5,opt,name=permission_denied,json=permissionDenied,proto3" json:"permission_denied,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
+}
+
+func (x *ErrorStatuses) Reset() {
+	*x = ErrorStatuses{}
+	mi := &file_rkcy_edge_v1_options_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ErrorStatuses) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ErrorStatuses) ProtoMessage() {}
+
+func (x *ErrorStatuses) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_edge_v1_options_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ErrorStatuses.ProtoReflect.Descriptor instead.
+func (*ErrorStatuses) Descriptor() ([]byte, []int) {
+	return file_rkcy_edge_v1_options_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *ErrorStatuses) GetInvalidArgument() uint32 {
+	if x != nil {
+		return x.InvalidArgument
+	}
+	return 0
+}
+
+func (x *ErrorStatuses) GetFailedPrecondition() uint32 {
+	if x != nil {
+		return x.FailedPrecondition
+	}
+	return 0
+}
+
+func (x *ErrorStatuses) GetNotFound() uint32 {
+	if x != nil {
+		return x.NotFound
+	}
+	return 0
+}
+
+func (x *ErrorStatuses) GetAlreadyExists() uint32 {
+	if x != nil {
+		return x.AlreadyExists
+	}
+	return 0
+}
+
+func (x *ErrorStatuses) GetPermissionDenied() uint32 {
+	if x != nil {
+		return x.PermissionDenied
+	}
+	return 0
+}
+
+// FileOptions describes how edges serve the messages and methods of a file.
+type FileOptions struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// JSON responses use protobuf's standard names, such as firstName, for the fields of this file's messages. By default,
+	// they use the names in the file, such as first_name. All files of a package must agree.
+	CamelCase bool `protobuf:"varint,1,opt,name=camel_case,json=camelCase,proto3" json:"camel_case,omitempty"`
+	// HTTP statuses of the errors of this file's unary methods, by code.
+	Errors        *ErrorStatuses `protobuf:"bytes,2,opt,name=errors,proto3" json:"errors,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FileOptions) Reset() {
+	*x = FileOptions{}
+	mi := &file_rkcy_edge_v1_options_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FileOptions) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FileOptions) ProtoMessage() {}
+
+func (x *FileOptions) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_edge_v1_options_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FileOptions.ProtoReflect.Descriptor instead.
+func (*FileOptions) Descriptor() ([]byte, []int) {
+	return file_rkcy_edge_v1_options_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *FileOptions) GetCamelCase() bool {
+	if x != nil {
+		return x.CamelCase
+	}
+	return false
+}
+
+func (x *FileOptions) GetErrors() *ErrorStatuses {
+	if x != nil {
+		return x.Errors
+	}
+	return nil
 }
 
 var file_rkcy_edge_v1_options_proto_extTypes = []protoimpl.ExtensionInfo{
@@ -189,6 +410,22 @@ var file_rkcy_edge_v1_options_proto_extTypes = []protoimpl.ExtensionInfo{
 		Tag:           "bytes,51310,opt,name=method",
 		Filename:      "rkcy/edge/v1/options.proto",
 	},
+	{
+		ExtendedType:  (*descriptorpb.FileOptions)(nil),
+		ExtensionType: (*FileOptions)(nil),
+		Field:         51311,
+		Name:          "rkcy.edge.v1.file",
+		Tag:           "bytes,51311,opt,name=file",
+		Filename:      "rkcy/edge/v1/options.proto",
+	},
+	{
+		ExtendedType:  (*descriptorpb.FieldOptions)(nil),
+		ExtensionType: (*bool)(nil),
+		Field:         51312,
+		Name:          "rkcy.edge.v1.declares_json_name",
+		Tag:           "varint,51312,opt,name=declares_json_name",
+		Filename:      "rkcy/edge/v1/options.proto",
+	},
 }
 
 // Extension fields to descriptorpb.MethodOptions.
@@ -197,18 +434,50 @@ var (
 	E_Method = &file_rkcy_edge_v1_options_proto_extTypes[0]
 )
 
+// Extension fields to descriptorpb.FileOptions.
+var (
+	// optional rkcy.edge.v1.FileOptions file = 51311;
+	E_File = &file_rkcy_edge_v1_options_proto_extTypes[1]
+)
+
+// Extension fields to descriptorpb.FieldOptions.
+var (
+	// rkcy gen sets this on a field whose json_name equals protobuf's default. A descriptor does not otherwise show that
+	// such a name was declared.
+	//
+	// optional bool declares_json_name = 51312;
+	E_DeclaresJsonName = &file_rkcy_edge_v1_options_proto_extTypes[2]
+)
+
 var File_rkcy_edge_v1_options_proto protoreflect.FileDescriptor
 
 const file_rkcy_edge_v1_options_proto_rawDesc = "" +
 	"\n" +
-	"\x1arkcy/edge/v1/options.proto\x12\frkcy.edge.v1\x1a google/protobuf/descriptor.proto\"\xe8\x01\n" +
+	"\x1arkcy/edge/v1/options.proto\x12\frkcy.edge.v1\x1a google/protobuf/descriptor.proto\"\xa9\x02\n" +
 	"\rMethodOptions\x12\x1a\n" +
 	"\binternal\x18\x01 \x01(\bR\binternal\x12\"\n" +
 	"\fsubscription\x18\x02 \x01(\bR\fsubscription\x12&\n" +
 	"\x04role\x18\x03 \x01(\x0e2\x12.rkcy.edge.v1.RoleR\x04role\x12'\n" +
 	"\x0frequest_example\x18\x04 \x01(\tR\x0erequestExample\x12)\n" +
-	"\x10response_example\x18\x05 \x01(\tR\x0fresponseExample\x12\x1b\n" +
-	"\tend_users\x18\x06 \x01(\bR\bendUsers*d\n" +
+	"\x10response_example\x18\x05 \x01(\tR\x0fresponseExample\x12?\n" +
+	"\rhttp_response\x18\n" +
+	" \x01(\v2\x1a.rkcy.edge.v1.HttpResponseR\fhttpResponse\x12\x1b\n" +
+	"\tend_users\x18\x06 \x01(\bR\bendUsers\"\x9c\x01\n" +
+	"\fHttpResponse\x12\x16\n" +
+	"\x06status\x18\x01 \x01(\rR\x06status\x123\n" +
+	"\x06errors\x18\x02 \x01(\v2\x1b.rkcy.edge.v1.ErrorStatusesR\x06errors\x12\x18\n" +
+	"\aheaders\x18\x03 \x03(\tR\aheaders\x12%\n" +
+	"\x0eother_statuses\x18\x04 \x03(\rR\rotherStatuses\"\xdc\x01\n" +
+	"\rErrorStatuses\x12)\n" +
+	"\x10invalid_argument\x18\x01 \x01(\rR\x0finvalidArgument\x12/\n" +
+	"\x13failed_precondition\x18\x02 \x01(\rR\x12failedPrecondition\x12\x1b\n" +
+	"\tnot_found\x18\x03 \x01(\rR\bnotFound\x12%\n" +
+	"\x0ealready_exists\x18\x04 \x01(\rR\ralreadyExists\x12+\n" +
+	"\x11permission_denied\x18\x05 \x01(\rR\x10permissionDenied\"a\n" +
+	"\vFileOptions\x12\x1d\n" +
+	"\n" +
+	"camel_case\x18\x01 \x01(\bR\tcamelCase\x123\n" +
+	"\x06errors\x18\x02 \x01(\v2\x1b.rkcy.edge.v1.ErrorStatusesR\x06errors*d\n" +
 	"\x04Role\x12\x14\n" +
 	"\x10ROLE_UNSPECIFIED\x10\x00\x12\x0f\n" +
 	"\vROLE_VIEWER\x10\x01\x12\x12\n" +
@@ -216,7 +485,9 @@ const file_rkcy_edge_v1_options_proto_rawDesc = "" +
 	"\rROLE_OPERATOR\x10\x03\x12\x0e\n" +
 	"\n" +
 	"ROLE_ADMIN\x10\x04:U\n" +
-	"\x06method\x12\x1e.google.protobuf.MethodOptions\x18\xee\x90\x03 \x01(\v2\x1b.rkcy.edge.v1.MethodOptionsR\x06methodB>Z<github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1;edgev1b\x06proto3"
+	"\x06method\x12\x1e.google.protobuf.MethodOptions\x18\xee\x90\x03 \x01(\v2\x1b.rkcy.edge.v1.MethodOptionsR\x06method:M\n" +
+	"\x04file\x12\x1c.google.protobuf.FileOptions\x18\xef\x90\x03 \x01(\v2\x19.rkcy.edge.v1.FileOptionsR\x04file:M\n" +
+	"\x12declares_json_name\x12\x1d.google.protobuf.FieldOptions\x18\xf0\x90\x03 \x01(\bR\x10declaresJsonNameB>Z<github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1;edgev1b\x06proto3"
 
 var (
 	file_rkcy_edge_v1_options_proto_rawDescOnce sync.Once
@@ -231,21 +502,32 @@ func file_rkcy_edge_v1_options_proto_rawDescGZIP() []byte {
 }
 
 var file_rkcy_edge_v1_options_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_rkcy_edge_v1_options_proto_msgTypes = make([]protoimpl.MessageInfo, 1)
+var file_rkcy_edge_v1_options_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
 var file_rkcy_edge_v1_options_proto_goTypes = []any{
 	(Role)(0),                          // 0: rkcy.edge.v1.Role
 	(*MethodOptions)(nil),              // 1: rkcy.edge.v1.MethodOptions
-	(*descriptorpb.MethodOptions)(nil), // 2: google.protobuf.MethodOptions
+	(*HttpResponse)(nil),               // 2: rkcy.edge.v1.HttpResponse
+	(*ErrorStatuses)(nil),              // 3: rkcy.edge.v1.ErrorStatuses
+	(*FileOptions)(nil),                // 4: rkcy.edge.v1.FileOptions
+	(*descriptorpb.MethodOptions)(nil), // 5: google.protobuf.MethodOptions
+	(*descriptorpb.FileOptions)(nil),   // 6: google.protobuf.FileOptions
+	(*descriptorpb.FieldOptions)(nil),  // 7: google.protobuf.FieldOptions
 }
 var file_rkcy_edge_v1_options_proto_depIdxs = []int32{
 	0, // 0: rkcy.edge.v1.MethodOptions.role:type_name -> rkcy.edge.v1.Role
-	2, // 1: rkcy.edge.v1.method:extendee -> google.protobuf.MethodOptions
-	1, // 2: rkcy.edge.v1.method:type_name -> rkcy.edge.v1.MethodOptions
-	3, // [3:3] is the sub-list for method output_type
-	3, // [3:3] is the sub-list for method input_type
-	2, // [2:3] is the sub-list for extension type_name
-	1, // [1:2] is the sub-list for extension extendee
-	0, // [0:1] is the sub-list for field type_name
+	2, // 1: rkcy.edge.v1.MethodOptions.http_response:type_name -> rkcy.edge.v1.HttpResponse
+	3, // 2: rkcy.edge.v1.HttpResponse.errors:type_name -> rkcy.edge.v1.ErrorStatuses
+	3, // 3: rkcy.edge.v1.FileOptions.errors:type_name -> rkcy.edge.v1.ErrorStatuses
+	5, // 4: rkcy.edge.v1.method:extendee -> google.protobuf.MethodOptions
+	6, // 5: rkcy.edge.v1.file:extendee -> google.protobuf.FileOptions
+	7, // 6: rkcy.edge.v1.declares_json_name:extendee -> google.protobuf.FieldOptions
+	1, // 7: rkcy.edge.v1.method:type_name -> rkcy.edge.v1.MethodOptions
+	4, // 8: rkcy.edge.v1.file:type_name -> rkcy.edge.v1.FileOptions
+	9, // [9:9] is the sub-list for method output_type
+	9, // [9:9] is the sub-list for method input_type
+	7, // [7:9] is the sub-list for extension type_name
+	4, // [4:7] is the sub-list for extension extendee
+	0, // [0:4] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_edge_v1_options_proto_init() }
@@ -259,8 +541,8 @@ func file_rkcy_edge_v1_options_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_edge_v1_options_proto_rawDesc), len(file_rkcy_edge_v1_options_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   1,
-			NumExtensions: 1,
+			NumMessages:   4,
+			NumExtensions: 3,
 			NumServices:   0,
 		},
 		GoTypes:           file_rkcy_edge_v1_options_proto_goTypes,
