@@ -83,6 +83,8 @@ const (
 	RelayEpochs Switch = "relay-epochs"
 	// SizeLimits keeps a batch within the size of a commit.
 	SizeLimits Switch = "size-limits"
+	// Headroom keeps a transaction from starting in a batch that is almost full, where it would be split.
+	Headroom Switch = "headroom"
 	// Turns makes the transactions that have lost a conflict restart one at a time.
 	Turns Switch = "turns"
 	// AttemptTime gives a transaction the time at which its attempt starts, instead of that of its submission.

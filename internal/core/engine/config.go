@@ -106,10 +106,6 @@ type Config struct {
 	// Only tests set the remaining fields.
 
 	limits sizeLimits
-	// headroom is the part of a batch in which no transaction starts, so that the last one can finish. A transaction
-	// that is split keeps its locks until the next batch. Others would queue behind it, and fill that batch when they are
-	// woken, so that even a single worker would never get rid of its queues.
-	headroom int
 	// waitingBytes bounds the waiters of a partition, and timerBytes each room of its timers.
 	waitingBytes, timerBytes int64
 	// A partition keeps the scheduled calls that are due within callWindowMs in memory, up to callBytes.
@@ -142,7 +138,6 @@ func (c Config) withDefaults() Config {
 	c.callBytes = cmp.Or(c.callBytes, defaultCallBytes)
 	c.callWindowMs = cmp.Or(c.callWindowMs, defaultCallWindowMs)
 	c.turnMs = cmp.Or(c.turnMs, defaultTurnMs)
-	c.headroom = c.limits.record / 4
 	c.disabled = failpoint.Disabled()
 	if c.IdempotencyWindow == nil {
 		c.IdempotencyWindow = func() time.Duration { return defaults.IdempotencyWindow }

@@ -143,7 +143,7 @@ func TestLocalVisitDoesNotOvertakeLoadWaiter(t *testing.T) {
 	s := newStepper(t, 0)
 	s.Step(Input{Now: stepTime, Records: []logrecord.Record{s.request("Append", "a")}})
 	load := s.startLoad(s.database.Load("alpha", []string{"a"}).Instances)
-	s.out.bytes = s.env.cfg.limits.full() - s.env.cfg.headroom
+	s.out.bytes = s.env.cfg.limits.full() - s.env.cfg.headroom()
 	s.Step(Input{Now: stepTime, Loads: []*Load{load}})
 
 	later := &rkcyv1.ProcessRecord{}

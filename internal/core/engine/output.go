@@ -60,7 +60,7 @@ type output struct {
 
 // isFull reports whether the batch is so large that no new work may start. The transaction that is running still has
 // room to finish; see hasRoom.
-func (o *output) isFull() bool { return !o.hasRoom(o.env.cfg.headroom) }
+func (o *output) isFull() bool { return !o.hasRoom(o.env.cfg.headroom()) }
 
 // mustPause reports whether work that has not begun has to wait for the next batch.
 func (o *output) mustPause() bool { return o.isFull() && !o.env.cfg.disabled.Has(failpoint.SizeLimits) }

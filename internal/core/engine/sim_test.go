@@ -821,11 +821,11 @@ func (cl *simCluster) batch(w *simWorker, calm bool) bool {
 		if !calm && cl.sim.rng.IntN(40) == 0 { // the batch fills up, so visits and markers go through the log
 			// Without the headroom, even the simulation's small transactions are split.
 			left := cl.sim.rng.IntN(200)
-			e.env.cfg.headroom = 0
-			if left%4 == 0 {
-				e.env.cfg.headroom = e.env.cfg.limits.record / 4
+			e.env.cfg.disabled = cl.sim.bugs.disabled
+			if left%4 > 0 {
+				e.env.cfg.disabled = failpointtest.With(e.env.cfg.disabled, failpoint.Headroom)
 			}
-			e.out.bytes = max(e.out.bytes, e.env.cfg.limits.full()-e.env.cfg.headroom-left)
+			e.out.bytes = max(e.out.bytes, e.env.cfg.limits.full()-e.env.cfg.headroom()-left)
 		}
 		e.dispatcher.process(in)
 		cl.recordAttempts(e)

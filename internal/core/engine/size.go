@@ -69,6 +69,16 @@ const fieldOverhead = txnstate.FieldOverhead
 // maxReasonBytes is the length at which the reason and the key of a dead letter are truncated.
 const maxReasonBytes = 8 << 10
 
+// headroom returns the part of a batch in which no transaction starts, so that the last one can finish. A transaction
+// that is split keeps its locks until the next batch. Others would queue behind it, and fill that batch when they are
+// woken, so that even a single worker would never get rid of its queues.
+func (cfg *Config) headroom() int {
+	if cfg.disabled.Has(failpoint.Headroom) {
+		return 0
+	}
+	return cfg.limits.record / 4
+}
+
 // sizeOfLock returns an upper bound for the size of a lock's state record. change is nil for a shared lock.
 func (cfg *Config) sizeOfLock(key string, change *rkcyv1.Change) int {
 	const fixed = 80 // two copies of the transaction id, plus the numeric fields
