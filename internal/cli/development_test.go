@@ -10,8 +10,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-
-	"github.com/rocketcycle/rocketcycle/internal/testkit"
 )
 
 // request sends an HTTP request, and returns its status code and body as one string.
@@ -85,10 +83,10 @@ func TestEdgeServesAdminAPIAndTokensOnlyOnRequest(t *testing.T) {
 		t.Fatal(err)
 	}
 	var created struct{ Headers map[string]string }
-	testkit.Eventually(t, "a player is created", func() error {
-		out, err := command(t, "edge", "batch", "-f", requests, "--edge", public.at.GRPC).Output()
-		return errors.Join(err, json.Unmarshal(out, &created))
-	})
+	out, err := command(t, "edge", "batch", "-f", requests, "--edge", public.at.GRPC).Output()
+	if err = errors.Join(err, json.Unmarshal(out, &created)); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
 	run("COMMITTED", "txn", "cancel", created.Headers["rkcy-txn-id"], "--edge", portal.at.PortalGRPC)
 
 	for addr, want := range map[string]string{public.at.HTTP: "404 ", portal.at.Portal: "40", dev.at.HTTP: `200 {"token":"ey`} {

@@ -18,8 +18,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/metadata"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/cli"
@@ -239,7 +241,7 @@ func TestRunnerProcess(t *testing.T) {
 		// The restarted edge listens on the same address, and data written before the kill is still
 		// readable.
 		tries := 0
-		testkit.Eventually(t, role+" serves again", func() error { tries++; return g.create(fmt.Sprintf("%s%d", role, tries)) })
+		testkit.RetryOn(t, testkit.Outage, func() error { tries++; return g.create(fmt.Sprintf("%s%d", role, tries)) })
 		if _, err := g.client().ReadPlayer(t.Context(), &rpgv1.ReadPlayerRequest{Id: "before"}); err != nil {
 			t.Error(err)
 		}
@@ -359,7 +361,33 @@ func TestRolesRunAsSeparateProcesses(t *testing.T) {
 	}
 	<-one.done
 	tries := 0
-	testkit.Eventually(t, "others take over", func() error { tries++; return e.create(fmt.Sprintf("b%d", tries)) })
+	testkit.RetryOn(t, testkit.Outage, func() error { tries++; return e.create(fmt.Sprintf("b%d", tries)) })
+
+	// A trade crosses the edge and the processors, and the storage worker writes its result.
+	client := e.client()
+	for _, id := range []string{"payer", "payee"} {
+		c := &rpgv1.Character{Id: id, PlayerId: "a", Fullname: id, Currency: &rpgv1.Currency{Gold: 10}}
+		ctx := metadata.AppendToOutgoingContext(t.Context(), "idempotency-key", id)
+		testkit.RetryOn(t, testkit.Outage, func() error { // other partitions may still be moving
+			_, err := client.CreateCharacter(ctx, &rpgv1.CreateCharacterRequest{Character: c})
+			return err
+		})
+	}
+	if _, err := audit.Call(t.Context(), client.Trade, &rpgv1.TradeRequest{
+		Lhs: &rpgv1.TradeSide{CharacterId: "payer", Currency: &rpgv1.Currency{Gold: 3}}, Rhs: &rpgv1.TradeSide{CharacterId: "payee"},
+	}); err != nil {
+		t.Fatal(err)
+	}
+	conn, err := pgx.Connect(t.Context(), s.postgres)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close(t.Context())
+	testkit.Eventually(t, "the database has the trade", func() error {
+		const query = `SELECT FROM character payer, character payee WHERE payer.id = 'payer' AND payee.id = 'payee'
+			AND payer.currency ->> 'gold' = '7' AND payee.currency ->> 'gold' = '13'`
+		return conn.QueryRow(t.Context(), query).Scan()
+	})
 	if line := e.out.String(); !strings.Contains(line, "ready role=edge http=127.0.0.1:") {
 		t.Errorf("the edge says %q", line)
 	}

@@ -2,6 +2,7 @@ package testkit
 
 import (
 	"errors"
+	"regexp"
 	"testing"
 	"time"
 )
@@ -12,6 +13,8 @@ const Timeout = 3 * time.Minute
 
 // Eventually calls check until it returns nil. After Timeout, it fails the test with the last error. Like t.Fatal, it
 // must be called on the test's goroutine.
+//
+// check should only observe. To repeat an action, use RetryOn.
 func Eventually(t testing.TB, what string, check func() error) {
 	t.Helper()
 	start := time.Now()
@@ -41,3 +44,22 @@ func Until(t testing.TB, what string, holds func() bool) {
 		return nil
 	})
 }
+
+// RetryOn repeats an action while its error matches a regular expression, which names what the test is waiting out. Any
+// other error fails the test at once: a retry after every error would hide a bug that strikes only now and then.
+func RetryOn(t testing.TB, expected string, try func() error) {
+	t.Helper()
+	pattern := regexp.MustCompile(expected)
+	Eventually(t, "an attempt succeeds", func() error {
+		t.Helper()
+		err := try()
+		if err != nil && !pattern.MatchString(err.Error()) {
+			t.Fatalf("%v; want success, or an error that matches %q", err, expected)
+		}
+		return err
+	})
+}
+
+// Outage matches the errors of a request or a command whose server is down or does not answer in time. It is for RetryOn,
+// after a fault that the test has injected.
+const Outage = `(?i)unavailable|deadline.?exceeded|timed out|unreachable|exit status 4\b`

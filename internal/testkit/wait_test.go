@@ -46,3 +46,20 @@ func TestEventuallyFailsWithLastError(t *testing.T) {
 		}
 	})
 }
+
+func TestRetryOnFailsAtFirstUnexpectedError(t *testing.T) {
+	answers := []error{errors.New("locked"), errors.New("on fire"), nil}
+	r, done := &recorder{TB: t}, make(chan struct{})
+	go func() {
+		defer close(done)
+		testkit.RetryOn(r, "locked", func() error {
+			err := answers[0]
+			answers = answers[1:]
+			return err
+		})
+	}()
+	<-done
+	if !strings.HasPrefix(r.failure, "on fire") {
+		t.Errorf("the failure is %q", r.failure)
+	}
+}

@@ -4,7 +4,6 @@ import (
 	"testing"
 
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/anypb"
 
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
@@ -40,10 +39,8 @@ func TestAnonymousUserReadsOnlyWhatIsOpenToIt(t *testing.T) {
 				continue
 			}
 			for _, who := range []caller{anonymous, {label: "a forger", token: "forged"}} {
-				c, st := retry(func() (*call, *status.Status) {
-					c := &call{method: method(p.path), request: p.request(), enough: p.enough}
-					return c, w.send(t, via, who, c)
-				})
+				c := &call{method: method(p.path), request: p.request(), enough: p.enough}
+				st := w.send(t, via, who, c)
 				want := codes.OK
 				if who.token != "" || via.name == "shared stream" {
 					want = codes.Unauthenticated

@@ -426,13 +426,11 @@ func trustedTransactionCannotBeCanceled(t *testing.T, w *world) {
 // readHasNoStatus asks for the ID of the transaction with which the edge reads an invisible instance.
 func readHasNoStatus(t *testing.T, w *world) {
 	t.Helper()
-	c, st := retry(func() (*call, *status.Status) {
-		c := &call{
-			method:  method(edgev1.ReadService_Read_FullMethodName),
-			request: &edgev1.ReadRequest{Concern: officev1.NoteConcern, Keys: []string{"key1"}}, accepted: true,
-		}
-		return c, w.send(t, protocol{name: "WebSocket", send: sendSocket}, w.other, c)
-	})
+	c := &call{
+		method:  method(edgev1.ReadService_Read_FullMethodName),
+		request: &edgev1.ReadRequest{Concern: officev1.NoteConcern, Keys: []string{"key1"}}, accepted: true,
+	}
+	st := w.send(t, protocol{name: "WebSocket", send: sendSocket}, w.other, c)
 	id := incidental.FindString(c.received.String())
 	if st.Err() != nil || id == "" {
 		t.Fatalf("%v; want a transaction ID in %q", st.Err(), &c.received)

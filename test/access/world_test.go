@@ -166,26 +166,13 @@ func (w *world) send(t *testing.T, p protocol, who caller, c *call) *status.Stat
 // grpc calls a method on gRPC, and reads only the first message of a stream.
 func (w *world) grpc(t *testing.T, who caller, path string, request proto.Message, headers ...string) (*call, *status.Status) {
 	t.Helper()
-	return retry(func() (*call, *status.Status) {
-		c := &call{method: method(path), request: request, headers: headers, enough: first}
-		return c, w.send(t, protocols()[0], who, c)
-	})
+	c := &call{method: method(path), request: request, headers: headers, enough: first}
+	return c, w.send(t, protocols()[0], who, c)
 }
 
 // transient reports whether an overloaded machine can cause a status.
 func transient(st *status.Status) bool {
 	return st.Code() == codes.Unavailable || st.Code() == codes.DeadlineExceeded
-}
-
-// retry repeats a call, a few times at most, while its status is transient.
-func retry(attempt func() (*call, *status.Status)) (c *call, st *status.Status) {
-	for range 5 {
-		if c, st = attempt(); !transient(st) {
-			break
-		}
-		time.Sleep(time.Second)
-	}
-	return c, st
 }
 
 func first(string) bool { return true }
@@ -326,17 +313,14 @@ func (w *world) try(t *testing.T, m protoreflect.MethodDescriptor, p probe) {
 			if !w.administer && strings.HasPrefix(string(m.FullName()), "rkcy.") && who.Role >= roleOf(m) {
 				continue
 			}
-			c, st := retry(func() (*call, *status.Status) {
-				if request == nil {
-					request = p.request()
-				}
-				c := &call{method: m, request: request, enough: p.enough}
-				st := w.send(t, via, who, c)
-				if st.Code() == codes.OK || transient(st) {
-					request = nil
-				}
-				return c, st
-			})
+			if request == nil {
+				request = p.request()
+			}
+			c := &call{method: m, request: request, enough: p.enough}
+			st := w.send(t, via, who, c)
+			if st.Code() == codes.OK {
+				request = nil
+			}
 			admitted, problem := p.judge(m, who, st.Code())
 			for _, marker := range p.shows {
 				if admitted && who.sees(marker) && !c.has(marker) {

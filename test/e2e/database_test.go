@@ -91,7 +91,7 @@ func databaseAway(t *testing.T, away func(*devpostgres.Server) error) {
 	for i := range n {
 		s.awaitPlayer(id(i), "third", 3)
 	}
-	testkit.Eventually(t, "what was refused works again", func() error {
+	testkit.RetryOn(t, testkit.Outage, func() error {
 		_, err := c.ReadPlayer(t.Context(), &rpgv1.ReadPlayerRequest{Id: "outsider"})
 		return err
 	})
@@ -173,7 +173,7 @@ func TestServersDatabaseDownAtStart(t *testing.T) {
 	if err := s.database.Restart(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	testkit.Eventually(t, "the player is created", func() error {
+	testkit.RetryOn(t, testkit.Outage, func() error {
 		_, err := p.client().CreatePlayer(t.Context(), player("p1"))
 		return err
 	})

@@ -100,12 +100,7 @@ func (s *system) command(args ...string) result {
 // repartition applies a changed number of partitions.
 func (s *system) repartition() {
 	s.t.Helper()
-	testkit.Repartition(s.t, func() error {
-		if r := s.command("platform", "update"); r.code != 0 {
-			return fmt.Errorf("exit code %d\nstdout: %s\nstderr: %s", r.code, r.stdout, r.stderr)
-		}
-		return nil
-	})
+	s.command("platform", "update").want(s.t, 0)
 }
 
 // copyDatabase returns the DSN of a copy of the database, which no process may be using.

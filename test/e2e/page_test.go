@@ -284,12 +284,10 @@ func (p *gamePage) until(what, body string) {
 	})
 }
 
-// check runs a JavaScript function body. It returns "" if that returns true, and the page's text otherwise. Like a
-// player, it first clicks "Try again" if the page offers that, as it does when a request times out on a slow machine.
+// check runs a JavaScript function body. It returns "" if that returns true, and the page's text otherwise.
 func (p *gamePage) check(body string) string {
 	p.t.Helper()
-	const script = `document.querySelector("#activity .retry")?.click(); ` +
-		`(() => { %s })() ? "" : "the page shows: " + document.body.innerText`
+	const script = `(() => { %s })() ? "" : "the page shows: " + document.body.innerText`
 	return p.eval(fmt.Sprintf(script, body))
 }
 

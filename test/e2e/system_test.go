@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -19,6 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -231,7 +233,7 @@ func (s *system) verifyAtEnd(p *process, path string, env []string) {
 		if err == nil {
 			return
 		}
-		if cmd.ProcessState.ExitCode() == exitDifferent || time.Now().After(end) {
+		if !regexp.MustCompile(testkit.Outage).MatchString(err.Error()) || time.Now().After(end) {
 			s.t.Errorf("db verify at the end of the drill: %v", err)
 			return
 		}

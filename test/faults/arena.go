@@ -56,7 +56,7 @@ func newArena(t testing.TB, bootstrap, dsn string, change ...func(*site)) *arena
 		fn(&a.site)
 	}
 	// Retry, because freshly started brokers may be too slow for the suite's short timeouts.
-	testkit.Eventually(t, "topics and tables are created", func() error { return a.site.prepare(t.Context()) })
+	testkit.RetryOn(t, testkit.Outage, func() error { return a.site.prepare(t.Context()) })
 	a.oncall = oncall.Start(t)
 	a.oncall.SetStatus(a.site.status)
 	return a
@@ -109,13 +109,13 @@ func (a *arena) verifyDatabase() {
 	})
 }
 
-// awaitVerified repeats a run of "db verify" until it has completed. A difference fails the test at once.
+// awaitVerified repeats a run of "db verify" until the platform has recovered enough to complete it. A difference fails the test at once.
 func awaitVerified(t testing.TB, verify func() error) {
 	t.Helper()
 	if t.Failed() {
 		return
 	}
-	testkit.Eventually(t, "db verify completes", func() error {
+	testkit.RetryOn(t, testkit.Outage, func() error {
 		err := verify()
 		if err != nil && foundDifference.MatchString(err.Error()) {
 			t.Error(err)
@@ -147,7 +147,7 @@ func (a *arena) awaitCrossing() {
 func (a *arena) setRouting(routing string) {
 	a.t.Helper()
 	a.site.Routing = routing
-	testkit.Eventually(a.t, "the version is published", func() error { return a.site.prepare(a.t.Context()) })
+	testkit.RetryOn(a.t, testkit.Outage, func() error { return a.site.prepare(a.t.Context()) })
 }
 
 // Role sets to pass to launch.

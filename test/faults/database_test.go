@@ -86,7 +86,7 @@ func databaseFaults(a *arena, s *devpostgres.Server, through ...*link) []databas
 		return conn, tx
 	}
 	// Retry, because an outgoing connection may be using the server's port.
-	restart := func() { testkit.Eventually(t, "the database restarts", func() error { return s.Restart(ctx) }) }
+	restart := func() { testkit.RetryOn(t, "the port is taken", func() error { return s.Restart(ctx) }) }
 	slow := func(d time.Duration) {
 		for _, l := range through {
 			l.slow(d)

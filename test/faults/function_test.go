@@ -283,7 +283,7 @@ func (b *bank) open(gate string) {
 	if err := os.WriteFile(filepath.Join(b.dir, gate), nil, 0o600); err != nil {
 		b.t.Fatal(err)
 	}
-	testkit.Eventually(b.t, "the gate opens", func() error {
+	testkit.RetryOn(b.t, testkit.Outage, func() error {
 		_, err := call(b.t.Context(), b.running["edge"].connect(), []step{{Concern: counter, Key: gate, Command: txn.CommandCreate}})
 		if status.Code(err) == codes.AlreadyExists {
 			return nil

@@ -136,19 +136,12 @@ func (s *stadium) publish(settings string) {
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	testkit.Repartition(s.t, func() error {
-		out, err := s.command("platform", "update").CombinedOutput()
-		switch {
-		case err == nil:
-			s.t.Logf("platform update: %s", out)
-		case strings.Contains(string(out), "try again: processors pause"):
-			err = fmt.Errorf("%w\n%s", err, out)
-		default: // no fault is injected here, so only a missed pause is an excuse
-			s.t.Fatalf("platform update: %v\n%s", err, out)
-		}
-		s.awaitCalls(100)
-		return err
-	})
+	out, err := s.command("platform", "update").CombinedOutput()
+	if err != nil {
+		s.t.Fatalf("platform update: %v\n%s", err, out)
+	}
+	s.t.Logf("platform update: %s", out)
+	s.awaitCalls(100)
 }
 
 // wantRefusal runs a command, which must fail with the given reason.

@@ -199,7 +199,7 @@ func (w ward) awaitStatus(want string) {
 func hostile(t *testing.T) {
 	w := openWard(t)
 	defer w.finish()
-	testkit.Eventually(t, "the instance is created", func() error {
+	testkit.RetryOn(t, testkit.Outage, func() error {
 		_, err := call(t.Context(), w.edge.connect(), []step{{Concern: counter, Key: key(0), Command: txn.CommandCreate}})
 		if status.Code(err) == codes.AlreadyExists {
 			return nil

@@ -123,7 +123,7 @@ func openMarket(t *testing.T) *market {
 	for i := range perConcern {
 		accounts = append(accounts, step{Concern: left, Key: buyer(i), Command: txn.CommandCreate, Entry: entry{0, 1 << 40}.String()})
 	}
-	testkit.Eventually(t, "the buyers have accounts", func() error {
+	testkit.RetryOn(t, testkit.Outage, func() error {
 		_, err := call(t.Context(), m.running["edge"].connect(), accounts)
 		if status.Code(err) == codes.AlreadyExists {
 			return nil

@@ -201,7 +201,7 @@ func (s *soakRun) brokerFaults() []soakFault {
 		s.must(s.brokers.KillBroker(i))
 		return func() {
 			// Retry, because an outgoing connection may be using the broker's port.
-			testkit.Eventually(s.t, fmt.Sprintf("broker %d restarts", i+1), func() error {
+			testkit.RetryOn(s.t, "is in use by another process|BindException", func() error {
 				ctx, cancel := context.WithTimeout(s.t.Context(), 5*patience) // a JVM starts slowly on a busy machine
 				defer cancel()
 				return s.brokers.StartBroker(ctx, i)

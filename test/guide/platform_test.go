@@ -13,7 +13,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/rpg/logic"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
-	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
@@ -53,7 +52,7 @@ func platformOf(t *testing.T) txn.Runner {
 
 func create[R proto.Message](ctx context.Context, t *testing.T, runner txn.Runner, s txn.TypedStep[R]) {
 	t.Helper()
-	if err := audit.Retry(func() error { _, err := txn.Do(ctx, runner, s); return err }); err != nil {
+	if _, err := txn.Do(ctx, runner, s); err != nil {
 		t.Fatal(err)
 	}
 }

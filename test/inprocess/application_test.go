@@ -60,8 +60,6 @@ func application() node.Application {
 type world struct {
 	cfg    platformfile.Config
 	stream kafka.Config
-	// failedRepartitions counts the attempts that the repartition method had to repeat.
-	failedRepartitions int
 }
 
 // admin returns an admin service for the published configuration p.

@@ -125,7 +125,7 @@ func wantList(t *testing.T, runner txn.Runner, customer string, ids ...int64) {
 	for _, id := range ids {
 		want = append(want, shipment(id, "").GetId())
 	}
-	retry(t, func() (err error) {
+	awaitActive(t, func() (err error) {
 		got, err = list(t.Context(), runner, customer)
 		return err
 	})
@@ -134,14 +134,8 @@ func wantList(t *testing.T, runner txn.Runner, customer string, ids ...int64) {
 	}
 }
 
-// retry calls try until it succeeds. It fails the test at any error that is not transient.
-func retry(t *testing.T, try func() error) {
+// awaitActive repeats a transaction while it is refused because an index is still being built, or has not been closed.
+func awaitActive(t *testing.T, try func() error) {
 	t.Helper()
-	testkit.Eventually(t, "the call succeeds", func() error {
-		err := try()
-		if code := txn.CodeOf(err); err != nil && code != errcode.Unavailable && code != errcode.DeadlineExceeded {
-			t.Fatal(err)
-		}
-		return err
-	})
+	testkit.RetryOn(t, `the index \S+ is not active|until that index is closed`, try)
 }

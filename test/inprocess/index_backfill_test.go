@@ -19,6 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/indexed"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -198,13 +199,10 @@ func TestIndexIsAddedWithStandby(t *testing.T) {
 	conn, err := pgx.Connect(t.Context(), w.dsn)
 	w.must(err)
 	defer func() { _ = conn.Close(t.Context()) }()
-	retry(t, func() error {
+	testkit.Until(t, "the table has the row", func() bool {
 		var rows int
 		w.must(conn.QueryRow(t.Context(), "SELECT count(*) FROM "+newer.Concerns[0].Mapping.Table).Scan(&rows))
-		if rows != 1 {
-			return txn.Errorf(errcode.Unavailable, "the table has %d rows", rows)
-		}
-		return nil
+		return rows == 1
 	})
 	old.stop()
 	wantList(t, standby, "ann", 1)
@@ -244,7 +242,7 @@ func TestPublishedUniqueFieldCannotBeRemoved(t *testing.T) {
 		return err
 	}
 	p := w.start(app, node.AllRoles())
-	retry(t, func() error { return create(p, "a") })
+	awaitActive(t, func() error { return create(p, "a") })
 	if err := create(p, "b"); txn.CodeOf(err) != errcode.AlreadyExists {
 		t.Fatalf("a duplicate: %v", err)
 	}
@@ -262,5 +260,5 @@ func TestPublishedUniqueFieldCannotBeRemoved(t *testing.T) {
 	}
 
 	p = w.start(unique("type", func(*indexed.Ticket) string { return "" }), node.AllRoles())
-	retry(t, func() error { return create(p, "b") })
+	awaitActive(t, func() error { return create(p, "b") })
 }

@@ -76,16 +76,17 @@ func realmConcerns(realms, purses, guilds int32) []*platformv1.Concern {
 	}
 }
 
-// runKeyed runs a step with an idempotency key, and retries it until it succeeds.
-func runKeyed(t *testing.T, runner txn.Runner, key string, step txn.Step) (result *txn.Result) {
+// runKeyed runs a step with an idempotency key.
+func runKeyed(t *testing.T, runner txn.Runner, key string, step txn.Step) *txn.Result {
 	t.Helper()
-	retry(t, func() error {
-		ctx, err := txn.WithIdempotency(t.Context(), key, nil)
-		if err == nil {
-			result, err = runner.Run(ctx, step)
-		}
-		return err
-	})
+	ctx, err := txn.WithIdempotency(t.Context(), key, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	result, err := runner.Run(ctx, step)
+	if err != nil {
+		t.Fatal(err)
+	}
 	return result
 }
 
@@ -189,25 +190,15 @@ func TestTransactionWithinARealmStaysOnOneWorker(t *testing.T) {
 			}
 		}
 		for name, want := range transfers {
-			retry(t, func() error {
-				got, err := txn.Do(t.Context(), p, realm.RealmRead(name))
-				if err == nil && got.GetTransfers() != want {
-					t.Errorf("realm %s has had %d transfers, want %d", name, got.GetTransfers(), want)
-				}
-				return err
-			})
+			got, err := txn.Do(t.Context(), p, realm.RealmRead(name))
+			if err != nil || got.GetTransfers() != want {
+				t.Errorf("realm %s has had %d transfers, %v; want %d", name, got.GetTransfers(), err, want)
+			}
 		}
 	}
 	w.file = w.file.Clone()
 	w.file.Concerns = realmConcerns(3, 3, 3)
-	for attempt := 1; ; attempt++ { // a repartitioning gives up if the machine is too slow, and can then be repeated
-		err := w.tryCommand(app, "platform", "update")
-		if err == nil || attempt == 5 {
-			w.must(err)
-			break
-		}
-		t.Log(err)
-	}
+	w.command(app, "platform", "update")
 	checkRetries()
 	transfer("2", "2", "1")
 	w.command(app, "db", "backup", t.TempDir()) // waits until the database has every transaction

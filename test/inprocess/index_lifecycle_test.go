@@ -33,10 +33,10 @@ import (
 // awaitIndex waits until the state of an index satisfies a condition.
 func (w *depot) awaitIndex(name string, is func(*rkcyv1.IndexState) bool) {
 	w.t.Helper()
-	retry(w.t, func() error {
+	testkit.Eventually(w.t, "the state of "+name, func() error {
 		s, err := registry.Read(w.t.Context(), w.log, w.file.Names())
 		if err == nil && !is(s.Index(name)) {
-			return txn.Errorf(errcode.Unavailable, "the index is %v", s.Index(name))
+			return fmt.Errorf("the index is %v", s.Index(name))
 		}
 		return err
 	})
@@ -88,7 +88,7 @@ func TestIndexIsExactAcrossUpgradeAndRollback(t *testing.T) {
 			for ; !done.Load(); time.Sleep(10 * time.Millisecond) {
 				id, name := int64(c*each+rand.N(each)), names[rand.N(2)]
 				ctx, _ := txn.WithIdempotency(t.Context(), txn.NewID().String(), nil)
-				retry(t, func() error {
+				awaitActive(t, func() error {
 					_, err := txn.Do(ctx, front, indexed.ShipmentUpdate(shipment(id, name), "customer"))
 					return err
 				})
@@ -156,7 +156,7 @@ func TestDroppedIndexIsClosedByOwnerAndDeleted(t *testing.T) {
 	create := func() {
 		t.Helper()
 		shipments++
-		retry(t, func() error {
+		awaitActive(t, func() error {
 			_, err := txn.Do(t.Context(), standby, indexed.ShipmentCreate(shipment(shipments, "ann")))
 			return err
 		})
@@ -186,7 +186,7 @@ func TestDroppedIndexIsClosedByOwnerAndDeleted(t *testing.T) {
 	}
 	w.must(w.publish(with)) // the way back is still open
 	w.exec("DROP VIEW report")
-	retry(t, func() error { return deleteIndex(index) })
+	w.must(deleteIndex(index))
 	w.must(deleteIndex(index))
 	w.exec("DO $$ BEGIN ASSERT to_regclass('rkcy_" + index + "') IS NULL; END $$")
 	w.must(w.publish(without))
@@ -284,7 +284,7 @@ func TestFailedBuildAffectsOnlyItsIndex(t *testing.T) {
 	w := newDepot(t, older)
 	p := w.start(older, node.AllRoles())
 	put := func(ticket *indexed.Ticket) (err error) {
-		retry(t, func() error {
+		awaitActive(t, func() error {
 			if _, err = txn.Do(t.Context(), p, indexed.TicketUpsert(ticket, txn.AllFields)); txn.CodeOf(err) == errcode.Unavailable {
 				return err
 			}
@@ -333,7 +333,7 @@ func TestFailedBuildAffectsOnlyItsIndex(t *testing.T) {
 	w.must(put(&indexed.Ticket{Id: "b", Type: "idea"}))
 	w.must(put(&indexed.Ticket{Id: "c", Type: "task", Tag: []byte("x")}))
 	w.awaitIndex("ticket_type", inPhase(rkcyv1.IndexState_PHASE_ACTIVE))
-	retry(t, func() error {
+	awaitActive(t, func() error {
 		got, err := txn.Do(t.Context(), p, scan)
 		if err == nil && !slices.Equal(got.GetKeys(), []string{"a", "b", "c", "d"}) {
 			t.Errorf("the index lists %v", got.GetKeys())
@@ -363,7 +363,7 @@ func TestRecoveryRebuildsClosedIndex(t *testing.T) {
 			replaceLog(older)
 		}
 		p := w.start(older, node.AllRoles())
-		retry(t, func() error {
+		awaitActive(t, func() error {
 			_, err := txn.Do(t.Context(), p, indexed.ShipmentUpdate(shipment(1, customer), "customer"))
 			return err
 		})

@@ -177,7 +177,7 @@ func TestRandomRangesMatchSQL(t *testing.T) {
 			}
 			in, _ := json.Marshal(q) // cannot fail
 			var got *rkcyv1.IndexKeys
-			retry(t, func() (err error) {
+			awaitActive(t, func() (err error) {
 				got, err = txn.Do(t.Context(), p, txn.Invoke[*rkcyv1.IndexKeys](scan, wrapperspb.Bytes(in)))
 				return err
 			})

@@ -31,7 +31,7 @@ func TestRecoveryRebuildsIndexDeletedSinceBackup(t *testing.T) {
 	until := v.recoveryPoint()
 	v.must(v.deploy(0))
 	v.awaitIndex(priceIndex(1), inPhase(rkcyv1.IndexState_PHASE_DECLARED))
-	retry(t, func() error { return v.tryCommand(v.app(), "platform", "delete-index", priceIndex(1)) })
+	v.command(v.app(), "platform", "delete-index", priceIndex(1))
 	v.close()
 
 	v.replaceDatabase()

@@ -59,7 +59,7 @@ func TestIndexesSurviveRestoreAndRecovery(t *testing.T) {
 	p := w.start(app, node.AllRoles())
 	create := func(id int64, customer string) {
 		t.Helper()
-		retry(t, func() error {
+		awaitActive(t, func() error {
 			_, err := txn.Do(t.Context(), p, indexed.ShipmentCreate(shipment(id, customer)))
 			return err
 		})

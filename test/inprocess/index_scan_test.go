@@ -123,7 +123,7 @@ func TestVerifyAfterSlowLoad(t *testing.T) {
 	if err := conn.Close(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if err := <-done; err != nil && txn.CodeOf(err) != errcode.Unavailable { // the load may time out on a busy machine
+	if err := <-done; err != nil {
 		t.Fatal(err)
 	}
 	p.Verify()

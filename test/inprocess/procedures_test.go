@@ -13,7 +13,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -313,9 +312,6 @@ func (o *shift) repair() error {
 func (o *shift) repartition() error {
 	c := o.file.Concerns[0]
 	c.Partitions = new(c.GetPartitions()%3 + 1)
-	testkit.Repartition(o.t, func() error {
-		_, err := o.output(o.app(), "platform", "update")
-		return err
-	})
+	o.command(o.app(), "platform", "update")
 	return nil
 }

@@ -59,17 +59,10 @@ func (w *world) repartition(t *testing.T, ctx context.Context, n int) (*repartit
 	return w.repartitionWithProgress(t, ctx, n, func(line string) { t.Log(line) })
 }
 
-// repartitionWithProgress changes every Concern to n partitions, and retries after a timeout.
+// repartitionWithProgress changes every Concern to n partitions.
 func (w *world) repartitionWithProgress(t *testing.T, ctx context.Context, n int, progress func(string)) (*repartition.Result, error) {
 	t.Helper()
-	for {
-		done, err := repartition.Run(ctx, w.stream, w.cfg, w.prepare(t, ctx, n), "test", progress)
-		if !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil {
-			return done, err
-		}
-		w.failedRepartitions++
-		t.Logf("retrying on a slow machine: %v", err) // retrying is safe, because the failed attempt changed nothing
-	}
+	return repartition.Run(ctx, w.stream, w.cfg, w.prepare(t, ctx, n), "test", progress)
 }
 
 // bank generates a load whose effects can be verified: a trade leaves the total amount of gold
@@ -122,7 +115,7 @@ func (b *bank) run(ctx context.Context, t *testing.T, clients int) {
 		b.wg.Go(func() {
 			for ; ctx.Err() == nil; pace() {
 				x, y := rng.IntN(b.characters), rng.IntN(b.characters)
-				// On a slow machine, a failed repartitioning and its retry take longer than the default deadline.
+				// On a slow machine, a repartitioning takes longer than the default deadline.
 				request, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*time.Minute)
 				var err error
 				if rng.IntN(2) == 0 || x == y {
@@ -246,9 +239,7 @@ func TestRepartitionUnderLoadLosesNothing(t *testing.T) {
 	}
 	old := map[string]bool{} // whether each topic of the Concern "character" outlives the grace period
 	for _, c := range version.GetConfig().GetConcerns() {
-		// A failed attempt skips a number if it got as far as creating topics.
-		if skipped := int(c.GetGeneration()) - 3; skipped < 0 || skipped > w.failedRepartitions ||
-			len(c.GetRetired()) != 2 || c.GetPartitions() != 3 {
+		if c.GetGeneration() != 3 || len(c.GetRetired()) != 2 || c.GetPartitions() != 3 {
 			t.Fatalf("Concern %s has generation %d, %d partitions, %d former generations",
 				c.GetName(), c.GetGeneration(), c.GetPartitions(), len(c.GetRetired()))
 		}

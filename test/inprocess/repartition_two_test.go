@@ -1,8 +1,6 @@
 package inprocess
 
 import (
-	"context"
-	"errors"
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
@@ -22,7 +20,7 @@ func TestConcurrentRepartitionsHaveOneWinner(t *testing.T) {
 	w := newWorld(t)
 	w.start(t, node.Roles{Processor: true})
 	prepare := func(n int) *rollout.Update { return w.prepare(t, t.Context(), n) }
-	for rounds, timeouts := 0, 0; rounds < 3; {
+	for range 3 {
 		before := w.version(t)
 		updates := []*rollout.Update{prepare(5), prepare(6)}
 		errs := make(chan error, len(updates))
@@ -32,16 +30,12 @@ func TestConcurrentRepartitionsHaveOneWinner(t *testing.T) {
 				errs <- err
 			}()
 		}
-		won, timedOut := 0, false
+		won := 0
 		for range updates {
 			err := <-errs
 			switch {
 			case err == nil:
 				won++
-			case errors.Is(err, context.DeadlineExceeded) && timeouts < 2:
-				timeouts++
-				timedOut = true
-				t.Logf("one repartition timed out on a slow machine: %v", err)
 			case txn.CodeOf(err) != errcode.Aborted:
 				t.Errorf("one repartition failed with %v", err)
 			default:
@@ -49,13 +43,9 @@ func TestConcurrentRepartitionsHaveOneWinner(t *testing.T) {
 			}
 		}
 		now := w.version(t)
-		if timedOut && won == 0 && now == before {
-			continue // nothing was changed, so repeat the round
+		if won != 1 || now != before+1 {
+			t.Fatalf("%d won, and version %d follows on %d", won, now, before)
 		}
-		if timedOut || won != 1 || now != before+1 {
-			t.Fatalf("%d won (timeout: %t), and version %d follows on %d", won, timedOut, now, before)
-		}
-		rounds++
 		if _, err := w.repartition(t, t.Context(), 2); err != nil {
 			t.Fatal(err)
 		}

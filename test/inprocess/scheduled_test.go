@@ -71,11 +71,10 @@ func holdApplication() platform.Application {
 
 func promise(t *testing.T, runner txn.Runner, step int, amount int64) {
 	t.Helper()
-	retry(t, func() error {
-		_, err := txn.Do(t.Context(), runner, txn.Invoke[*account.Account](setHolds,
-			&account.Account{Id: strconv.Itoa(step), Balance: amount}))
-		return err
-	})
+	holds := &account.Account{Id: strconv.Itoa(step), Balance: amount}
+	if _, err := txn.Do(t.Context(), runner, txn.Invoke[*account.Account](setHolds, holds)); err != nil {
+		t.Fatal(err)
+	}
 }
 
 // awaitTotal waits until the account "total" has reached a balance, and fails if it exceeds that.

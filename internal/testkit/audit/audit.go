@@ -28,22 +28,15 @@ func IsSlowLoad(err error) bool {
 	return gateway.StatusOf(err).Code() == codes.Unavailable && strings.Contains(err.Error(), "the database ")
 }
 
-// Retry calls the given function, and repeats the call for up to a minute while it fails with an
-// error that satisfies IsSlowLoad. Use it for requests that create an instance or need an uncached
-// instance, since both query the database.
-func Retry(try func() error) error {
+// Call calls a gRPC method, and repeats the call for up to a minute while it fails because loading an instance
+// from the database timed out; see IsSlowLoad. It is only for real programs, whose limit for a load a test cannot raise.
+func Call[In, Out any](ctx context.Context, call func(context.Context, In, ...grpc.CallOption) (Out, error), in In) (out Out, err error) {
 	for end := time.Now().Add(time.Minute); ; time.Sleep(20 * time.Millisecond) {
-		if err := try(); !IsSlowLoad(err) || time.Now().After(end) {
-			return err
+		out, err = call(ctx, in)
+		if !IsSlowLoad(err) || time.Now().After(end) {
+			return out, err
 		}
 	}
-}
-
-// Call calls a gRPC method, and repeats the call for up to a minute while it fails because loading an instance
-// from the database timed out; see IsSlowLoad.
-func Call[In, Out any](ctx context.Context, call func(context.Context, In, ...grpc.CallOption) (Out, error), in In) (out Out, err error) {
-	err = Retry(func() (err error) { out, err = call(ctx, in); return err })
-	return out, err
 }
 
 // ReadAll calls fn for every record of a topic, partition by partition, skipping duplicates and

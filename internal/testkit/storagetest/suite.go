@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/proto"
@@ -352,13 +353,15 @@ func (s *suite) manyRows() {
 			Put(s.k.Thing(fmt.Sprintf("large%d", i), map[string]any{"raw": []byte(strings.Repeat("x", largeRowBytes))}), 1))
 	}
 	// A target may abort the transaction of a writer that seems frozen. On an overloaded machine, encoding these rows
-	// can take that long, so retry as a storage worker would.
+	// can take that long, so retry as a storage worker would. A quicker failure has another cause.
+	const frozenAfter = 5 * time.Second
 	for attempt := 1; ; attempt++ {
+		began := time.Now()
 		err := Write(s.Context(), s.target, batch(First, changes...))
 		if err == nil {
 			break
 		}
-		if errors.Is(err, storageapi.ErrPermanent) || attempt == 5 {
+		if time.Since(began) < frozenAfter || attempt == 5 {
 			s.Fatal(err)
 		}
 		s.Logf("attempt %d: %v", attempt, err)

@@ -107,7 +107,8 @@ func TestNewFromDatabase(t *testing.T) {
 	}
 }
 
-// request sends a request such as "GET /path" to an edge. It repeats the request while the edge is unavailable.
+// request sends a request such as "GET /path" to an edge. It repeats the request while a load from the database
+// times out, as it can on a busy machine.
 func request(t *testing.T, edge, line, body string) (status int, response string) {
 	t.Helper()
 	method, path, _ := strings.Cut(line, " ")
@@ -129,7 +130,8 @@ func request(t *testing.T, edge, line, body string) (status int, response string
 		if err = errors.Join(err, got.Body.Close()); err != nil {
 			t.Fatal(err)
 		}
-		if got.StatusCode != http.StatusServiceUnavailable && got.StatusCode != http.StatusGatewayTimeout || time.Now().After(deadline) {
+		slowLoad := got.StatusCode == http.StatusServiceUnavailable && strings.Contains(string(raw), "the database ")
+		if !slowLoad || time.Now().After(deadline) {
 			return got.StatusCode, string(raw)
 		}
 	}
