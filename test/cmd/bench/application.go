@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"strconv"
-	"time"
 
 	"github.com/rocketcycle/rocketcycle/examples/rpg/db"
 	"github.com/rocketcycle/rocketcycle/examples/rpg/edge"
@@ -19,27 +18,23 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/ops/otelexport"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	"github.com/rocketcycle/rocketcycle/test/internal/sale"
 )
 
 const (
 	platformName = "bench"
-	concernName  = "character"
 	targetName   = "main"
 )
 
 // Values of nodeConfig.App.
 const (
-	appRPG      = ""
-	appBank     = "bank"
-	appTPCC     = "tpcc"
-	appExchange = "exchange"
-	appSale     = "sale"
+	appRPG  = ""
+	appBank = "bank"
+	appTPCC = "tpcc"
+	appSale = "sale"
 	// appSaleByEvent is appSale with the event as its partition key.
 	appSaleByEvent = "sale by event"
 )
@@ -54,21 +49,18 @@ func application() node.Application {
 		},
 		ConfigConcerns: []concern.ConfigDefinition{rpgv1.NewLimitsConfig(logic.ValidateLimits)},
 		Services:       edge.Services(),
-		Functions:      []txn.Function{fundAll},
 		Migrations:     db.Migrations(),
 	}
 }
 
 // nodeConfig configures a platform node that runs in a child process.
 type nodeConfig struct {
-	App         string     `json:"app,omitempty"`
-	Bootstrap   string     `json:"bootstrap"`
-	DSN         string     `json:"dsn"`
-	Environment string     `json:"environment"`
-	Partitions  int        `json:"partitions"`
-	Workers     int        `json:"workers"`
-	CacheBytes  int64      `json:"cache_bytes"`
-	Roles       node.Roles `json:"roles"`
+	App         string `json:"app,omitempty"`
+	Bootstrap   string `json:"bootstrap"`
+	DSN         string `json:"dsn"`
+	Environment string `json:"environment"`
+	Partitions  int    `json:"partitions"`
+	CacheBytes  int64  `json:"cache_bytes"`
 	// Active is the number of active processors; 0 is the default.
 	Active int `json:"active,omitempty"`
 	// Routing is the platform file's setting; empty is the default.
@@ -76,36 +68,20 @@ type nodeConfig struct {
 	// Preload is the setting of all Concerns; nil is the default.
 	Preload *bool `json:"preload,omitempty"`
 
-	// Block is the time for which a withdrawal from a wallet blocks its worker.
-	Block time.Duration `json:"block_ns,omitempty"`
-
-	// Telemetry, if set, enables metrics and traces.
-	Telemetry *otelexport.Config `json:"telemetry,omitempty"`
-
-	// History is how long the history keeps completed transactions, or empty for the default.
-	History string `json:"history,omitempty"`
-
-	// JWKS, if set, is the file with the key set of the tokens that the edge requires.
-	JWKS string `json:"jwks,omitempty"`
 	// TokenKey, if set, is the file with the key of the development tokens that identify end users.
 	TokenKey string `json:"token_key,omitempty"`
 	// SkipLocked applies to the handwritten service; see pgxStadium.
 	SkipLocked bool `json:"skip_locked,omitempty"`
 
 	Settings map[string]string `json:"settings,omitempty"`
-	// Tunnel is the address at which the node accepts a transaction's first visit directly from a
-	// client. If it is empty, all requests go through Kafka.
-	Tunnel string `json:"tunnel,omitempty"`
 }
 
 func (c nodeConfig) application() node.Application {
 	switch c.App {
 	case appBank:
-		return bankApplication(c.Block)
+		return bankApplication()
 	case appTPCC:
 		return tpccApplication()
-	case appExchange:
-		return exchangeApplication()
 	case appSale: // the bursts take no payments
 		return node.Application(sale.Application(partner.Client{}))
 	case appSaleByEvent:
@@ -123,20 +99,6 @@ func (c nodeConfig) platform() platformfile.Config {
 			Name: new(d.Name), Partitions: new(cmp.Or(int32(c.Partitions), platformv1.Default_Concern_Partitions)), Preload: c.Preload,
 		})
 	}
-	edge := &platformv1.Edge{Http: new("127.0.0.1:0"), Grpc: new("127.0.0.1:0")}
-	if c.JWKS != "" {
-		edge.Auth = &platformv1.Auth{
-			Issuers: []*platformv1.Issuer{
-				{Url: new(tokenIssuer), Jwks: new(c.JWKS), Audience: new(platformName), RoleClaim: new("role")},
-			},
-		}
-		edge.Callers = []*platformv1.CallerLimit{ // checked, but never reached
-			{
-				Caller: new("user:*"), Rate: new(int32(1_000_000)), Concurrent: new(int32(1_000_000)), Share: new(int32(100)),
-				BudgetMs: new(int32(1_000_000)),
-			},
-		}
-	}
 	return app.Complete(platformfile.Config{File: &platformv1.File{
 		ActiveProcessors: new(strconv.Itoa(max(c.Active, 1))),
 		Routing:          new(cmp.Or(c.Routing, platformv1.Default_File_Routing)),
@@ -147,11 +109,9 @@ func (c nodeConfig) platform() platformfile.Config {
 		Concerns: concerns,
 		Storage: &platformv1.Storage{
 			Targets: []*platformv1.Target{{Name: new(targetName), Dsn: new(c.DSN)}},
-			History: new(cmp.Or(c.History, platformv1.Default_Storage_History)),
 		},
-		Edge: edge,
+		Edge: &platformv1.Edge{Http: new("127.0.0.1:0"), Grpc: new("127.0.0.1:0")},
 		Processor: &platformv1.Processor{
-			Workers:    new(cmp.Or(int32(c.Workers), platformv1.Default_Processor_Workers)),
 			CacheBytes: new(strconv.FormatInt(cmp.Or(c.CacheBytes, defaults.CacheBytes), 10)),
 		},
 	}})

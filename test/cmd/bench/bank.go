@@ -6,7 +6,6 @@ import (
 	_ "embed"
 	"math/rand/v2"
 	"strconv"
-	"sync/atomic"
 	"testing/fstest"
 	"time"
 
@@ -26,10 +25,10 @@ const walletTable = "CREATE TABLE wallet (realm integer, number integer, balance
 	"payments bigint NOT NULL, PRIMARY KEY (realm, number));"
 
 // bankApplication returns the application for the transfer workloads.
-func bankApplication(block time.Duration) node.Application {
+func bankApplication() node.Application {
 	return node.Application{
 		Name:       appBank,
-		Concerns:   []node.Concern{bankv1.NewAccount(account{}), bankv1.NewWallet(wallet{block, new(atomic.Int64)})},
+		Concerns:   []node.Concern{bankv1.NewAccount(account{}), bankv1.NewWallet(wallet{})},
 		Services:   []node.Service{bankv1.NewBank(bank{})},
 		Migrations: fstest.MapFS{"00001_tables.sql": {Data: []byte("-- +goose Up\n" + bankTables + walletTable)}},
 	}
@@ -57,20 +56,9 @@ func (account) Add(_ concern.Context, a *bankv1.Account, in *bankv1.Amount) (*ba
 	return a, addTo(&a.Balance, in)
 }
 
-// wallet blocks for the given time per withdrawal.
-type wallet struct {
-	block time.Duration
-	// owed is the time that remains to be slept. On shared cores a sleep ends late, which would not happen on a
-	// machine of its own, so the excess is deducted from the next ones.
-	owed *atomic.Int64
-}
+type wallet struct{}
 
-func (h wallet) Add(_ concern.Context, w *bankv1.Wallet, in *bankv1.Amount) (*bankv1.Wallet, error) {
-	if h.block > 0 && in.GetValue() < 0 {
-		began := time.Now()
-		time.Sleep(time.Duration(h.owed.Add(int64(h.block))))
-		h.owed.Add(-int64(time.Since(began)))
-	}
+func (wallet) Add(_ concern.Context, w *bankv1.Wallet, in *bankv1.Amount) (*bankv1.Wallet, error) {
 	w.Payments++
 	return w, addTo(&w.Balance, in)
 }

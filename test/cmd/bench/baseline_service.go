@@ -20,7 +20,6 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	exchangev1 "github.com/rocketcycle/rocketcycle/examples/exchange/proto/exchange/v1"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/base/heap"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
@@ -28,7 +27,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/testkit/muxtest"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
-	bankv1 "github.com/rocketcycle/rocketcycle/test/cmd/bench/proto/bank/v1"
 	stadiumv1 "github.com/rocketcycle/rocketcycle/test/internal/sale/proto/stadium/v1"
 )
 
@@ -36,11 +34,22 @@ import (
 const requestTable = `CREATE TABLE request (
 	key uuid PRIMARY KEY, fingerprint bytea NOT NULL, response text[] NOT NULL, at timestamptz NOT NULL DEFAULT now());`
 
+// baselineTable has the characters. Each currency is a column, and its constraint refuses an overdraft.
+const baselineTable = `CREATE TABLE IF NOT EXISTS bench_character (
+	id text PRIMARY KEY,
+	player_id text NOT NULL,
+	fullname text NOT NULL,
+	active boolean NOT NULL,
+	gold bigint NOT NULL CHECK (gold >= 0),
+	faction_0 bigint NOT NULL CHECK (faction_0 >= 0),
+	faction_1 bigint NOT NULL CHECK (faction_1 >= 0),
+	faction_2 bigint NOT NULL CHECK (faction_2 >= 0)
+)`
+
 // serviceSchema is the database of the handwritten service. A request takes one statement and one round trip, so its
-// row locks are held only within PostgreSQL. The functions update rows in key order to avoid deadlocks, and store the
+// row locks are held only within PostgreSQL. The function updates rows in key order to avoid deadlocks, and stores the
 // response under the idempotency key. A repeated key violates the primary key, which rolls the updates back.
 const serviceSchema = requestTable + baselineTable + `;
-CREATE TABLE account (id text PRIMARY KEY, balance bigint NOT NULL CHECK (balance >= 0));
 
 CREATE FUNCTION trade(key uuid, fingerprint bytea, lhs text, rhs text, g bigint, f bigint) RETURNS text[] LANGUAGE plpgsql AS $$
 DECLARE l bench_character; r bench_character; response text[];
@@ -55,41 +64,20 @@ BEGIN
 	response := ARRAY[l.player_id, l.fullname, l.gold::text, l.faction_0::text, r.player_id, r.fullname, r.gold::text, r.faction_0::text];
 	INSERT INTO request VALUES (key, fingerprint, response);
 	RETURN response;
-END $$;
-
-CREATE FUNCTION transfer(key uuid, fingerprint bytea, source text, target text, amount bigint) RETURNS text[] LANGUAGE plpgsql AS $$
-DECLARE s bigint; t bigint;
-BEGIN
-	IF source < target COLLATE "C" THEN
-		UPDATE account SET balance = balance - amount WHERE id = source RETURNING balance INTO STRICT s;
-		UPDATE account SET balance = balance + amount WHERE id = target RETURNING balance INTO STRICT t;
-	ELSE
-		UPDATE account SET balance = balance + amount WHERE id = target RETURNING balance INTO STRICT t;
-		UPDATE account SET balance = balance - amount WHERE id = source RETURNING balance INTO STRICT s;
-	END IF;
-	INSERT INTO request VALUES (key, fingerprint, ARRAY[t::text]);
-	RETURN ARRAY[t::text];
 END $$`
 
-// deployService starts the handwritten service on a new database, with the same rows as a dataset.
-func (r deployer) deployService(ctx context.Context, name string, data dataset) (_ *deployment, err error) {
+// deployService starts the handwritten service on a new database, with the same characters as a dataset.
+func (r *runner) deployService(ctx context.Context, name string, data dataset) (_ *deployment, err error) {
 	dsn, err := r.database(ctx, name+"-service-"+r.at.kind)
 	if err != nil {
 		return nil, err
 	}
-	table, balance, row := "account", "balance", "i::text, 1000000000"
-	if data.app == appRPG {
-		table, balance = "bench_character", "gold"
-		row = `'00000000-0000-7000-8000-' || lpad(i::text, 12, '0'), '00000000-0000-7000-9000-' || lpad((i / 10)::text, 12, '0'),
-			'Character ' || i, true, 1000000000, 1000000000, 0, 0`
-	}
-	data.insert = fmt.Sprintf("INSERT INTO %s SELECT %s FROM generate_series(0, $1::bigint - 1) AS i", table, row)
-	data.audit = fmt.Sprintf("SELECT (SELECT count(*) FROM request), sum(%s)::bigint FROM %s", balance, table)
-	schema := serviceSchema
-	if data.app == appExchange {
-		schema, data.insert, data.audit = requestTable+exchangeSchema, insertExchangeRows, auditExchangeRows
-	}
-	if err := execute(ctx, dsn, schema); err != nil {
+	data.insert = `INSERT INTO bench_character
+SELECT '00000000-0000-7000-8000-' || lpad(i::text, 12, '0'), '00000000-0000-7000-9000-' || lpad((i / 10)::text, 12, '0'),
+	'Character ' || i, true, 1000000000, 1000000000, 0, 0
+FROM generate_series(0, $1::bigint - 1) AS i`
+	data.audit = "SELECT (SELECT count(*) FROM request), sum(gold)::bigint FROM bench_character"
+	if err := execute(ctx, dsn, serviceSchema); err != nil {
 		return nil, err
 	}
 	d, err := r.newDeployment(ctx, sysService, dsn, nodeConfig{DSN: fmt.Sprintf("%s&pool_max_conns=%d", dsn, r.o.Conns)}, data)
@@ -124,12 +112,10 @@ func runService(ctx context.Context, cfg nodeConfig) error {
 	edgev1.RegisterClockServiceServer(server, gateway.Clock{Now: time.Now})
 	streamed, s := muxtest.Register(server), &pgxService{pool: pool}
 	rpgv1.RegisterRpgServiceServer(streamed, s)
-	bankv1.RegisterBankServer(streamed, s)
-	exchangev1.RegisterExchangeServer(streamed, s)
 	stadiumv1.RegisterStadiumServiceServer(streamed, &pgxStadium{pool: pool, tokens: tokens, skipLocked: cfg.SkipLocked})
 	done := make(chan error, 1)
 	go func() { done <- server.Serve(l) }()
-	err = serveChild(os.Stdin, os.Stdout, nodeReady{GRPC: l.Addr().String()}, childHooks{})
+	err = serveChild(os.Stdin, os.Stdout, nodeReady{GRPC: l.Addr().String()}, nil)
 	server.Stop()
 	return errors.Join(err, <-done)
 }
@@ -137,8 +123,6 @@ func runService(ctx context.Context, cfg nodeConfig) error {
 // pgxService implements the benchmarked methods directly on PostgreSQL.
 type pgxService struct {
 	rpgv1.UnimplementedRpgServiceServer
-	bankv1.UnimplementedBankServer
-	exchangev1.UnimplementedExchangeServer
 	pool *pgxpool.Pool
 }
 
@@ -178,15 +162,6 @@ func (s *pgxService) Trade(ctx context.Context, in *rpgv1.TradeRequest) (*rpgv1.
 		}
 	}
 	return &rpgv1.TradeResponse{Lhs: character(lhs.GetCharacterId(), row), Rhs: character(rhs.GetCharacterId(), row[4:])}, nil
-}
-
-// Transfer implements bankv1.BankServer.
-func (s *pgxService) Transfer(ctx context.Context, in *bankv1.TransferRequest) (*bankv1.Account, error) {
-	row, err := s.once(ctx, in, "SELECT transfer($1, $2, $3, $4, $5)", in.GetFrom(), in.GetTo(), in.GetAmount())
-	if err != nil {
-		return nil, err
-	}
-	return &bankv1.Account{Id: in.GetTo(), Balance: bigint(row[0])}, nil
 }
 
 // bigint parses a number that PostgreSQL has formatted.

@@ -23,5 +23,5 @@ func runBroker(ctx context.Context, cfg brokerConfig) error {
 		return err
 	}
 	defer b.Close()
-	return serveChild(os.Stdin, os.Stdout, brokerReady{Bootstrap: b.Bootstrap()}, childHooks{})
+	return serveChild(os.Stdin, os.Stdout, brokerReady{Bootstrap: b.Bootstrap()}, nil)
 }

@@ -26,7 +26,6 @@ import (
 type request struct {
 	Op   string `json:"op"`
 	File string `json:"file,omitempty"`
-	SQL  string `json:"sql,omitempty"`
 }
 
 // Values of request.Op.
@@ -34,8 +33,7 @@ const (
 	opUsage    = "usage"     // reply with the child's resource usage
 	opCPUStart = "cpu-start" // write a CPU profile to File until opCPUStop
 	opCPUStop  = "cpu-stop"
-	opMemory   = "memory"   // write the profile of allocations so far to File
-	opSnapshot = "snapshot" // nodes only: check that the query in request.SQL returns true in a database snapshot
+	opMemory   = "memory" // write the profile of allocations so far to File
 )
 
 // reply is a child's response to a request. A child also sends one unsolicited reply at startup, to
@@ -51,7 +49,6 @@ type usage struct {
 	AllocBytes   uint64        `json:"alloc_bytes"`
 	AllocObjects uint64        `json:"alloc_objects"`
 	RSSBytes     uint64        `json:"rss_bytes"`
-	PeakRSSBytes uint64        `json:"peak_rss_bytes"`
 	CPU          time.Duration `json:"cpu_ns"`
 	// GCSeconds is the garbage collector's part of BusySeconds, the time for which the Go scheduler's processors were
 	// not idle. The runtime updates both at the end of each collection.
@@ -59,20 +56,11 @@ type usage struct {
 	BusySeconds float64 `json:"busy_seconds"`
 	// Processor is set only for nodes.
 	Processor processor.Status `json:"processor"`
-
-	// activeCPU is set in the sum of a deployment. It is the part of CPU that the active processors have used.
-	activeCPU time.Duration
-}
-
-// childHooks implements the operations that only nodes support.
-type childHooks struct {
-	usage    func(*usage) // adds the processor's status
-	snapshot func(sql string) error
 }
 
 // serveChild is the main loop of a child process. It sends the initial reply, and then handles the
-// parent's requests until its input is closed.
-func serveChild(in io.Reader, out io.Writer, ready any, hooks childHooks) error {
+// parent's requests until its input is closed. addUsage, which can be nil, adds what only a node knows.
+func serveChild(in io.Reader, out io.Writer, ready any, addUsage func(*usage)) error {
 	enc := json.NewEncoder(out)
 	raw, err := json.Marshal(ready)
 	if err != nil {
@@ -88,7 +76,7 @@ func serveChild(in io.Reader, out io.Writer, ready any, hooks childHooks) error 
 			return err
 		}
 		var r reply
-		if err := answer(q, &r, hooks); err != nil {
+		if err := answer(q, &r, addUsage); err != nil {
 			r.Error = err.Error()
 		}
 		if err := enc.Encode(r); err != nil {
@@ -98,7 +86,7 @@ func serveChild(in io.Reader, out io.Writer, ready any, hooks childHooks) error 
 	return lines.Err()
 }
 
-func answer(q request, r *reply, hooks childHooks) error {
+func answer(q request, r *reply, addUsage func(*usage)) error {
 	switch q.Op {
 	case opUsage:
 		var m runtime.MemStats
@@ -112,13 +100,11 @@ func answer(q request, r *reply, hooks childHooks) error {
 		if err := u.readProcess(); err != nil {
 			return err
 		}
-		if hooks.usage != nil {
-			hooks.usage(u)
+		if addUsage != nil {
+			addUsage(u)
 		}
 		r.Usage = u
 		return nil
-	case opSnapshot:
-		return hooks.snapshot(q.SQL)
 	case opCPUStart:
 		f, err := os.Create(q.File)
 		if err != nil {

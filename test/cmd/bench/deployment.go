@@ -16,7 +16,6 @@ import (
 	"github.com/jackc/pgx/v5"
 	"google.golang.org/grpc"
 
-	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	edgeclient "github.com/rocketcycle/rocketcycle/pkg/edge/client"
 )
@@ -35,23 +34,14 @@ type dataset struct {
 	audit string
 }
 
-// deployer runs the workloads that measure deployments.
-type deployer struct {
-	*runner
-	network network
-}
-
-// run runs the selected workloads.
-func (r deployer) run(ctx context.Context) (err error) {
+// runWorkloads runs the selected workloads on the current broker.
+func (r *runner) runWorkloads(ctx context.Context) (err error) {
 	for _, w := range []struct {
 		name string
 		run  func(context.Context) error
 	}{
-		{wlService, r.service}, {wlCeiling, r.ceiling}, {wlPublished, r.published}, {wlLatency, r.latency},
-		{wlOverload, r.overload}, {wlIdle, r.idle}, {wlScale, r.scale}, {wlScaleOut, r.scaleOut}, {wlColocation, r.colocation},
-		{wlFailover, r.failover}, {wlMisses, r.misses}, {wlTPCC, r.tpcc}, {wlExchange, r.exchange}, {wlReplicated, r.replicated},
-		{wlSale, r.sale}, {wlDelayedSale, r.delayedSale}, {wlDelayedTrades, r.delayedTrades},
-		{wlRules, r.rules}, {wlBytes, r.bytes}, {wlBacklog, r.backlog}, {wlMemory, r.memory},
+		{wlService, r.service}, {wlOverload, r.overload}, {wlColocation, r.colocation}, {wlFailover, r.failover},
+		{wlTPCC, r.tpcc}, {wlSale, r.sale}, {wlBytes, r.bytes}, {wlDatabase, r.failing},
 		{wlHold, r.hold}, // last, because PostgreSQL's work on its large tables would slow down the baselines
 	} {
 		if r.o.has(w.name) {
@@ -62,9 +52,9 @@ func (r deployer) run(ctx context.Context) (err error) {
 }
 
 // deployment is a system as users run it: server processes that callers reach through gRPC with the Go client, which
-// gives each request an idempotency key. The servers are nodes with all roles, the handwritten service or the ceiling.
+// gives each request an idempotency key. The servers are nodes with all roles or the handwritten service.
 type deployment struct {
-	deployer
+	*runner
 	system string
 	cfg    nodeConfig
 	data   dataset
@@ -85,14 +75,14 @@ type server struct {
 
 // deploy creates a platform for a dataset. It does not start a node. The caller may change the configuration in edit,
 // which can be nil.
-func (r deployer) deploy(ctx context.Context, environment string, data dataset, edit func(*nodeConfig)) (*deployment, error) {
+func (r *runner) deploy(ctx context.Context, environment string, data dataset, edit func(*nodeConfig)) (*deployment, error) {
 	dsn, err := r.database(ctx, environment+"-"+r.at.kind)
 	if err != nil {
 		return nil, err
 	}
 	cfg := nodeConfig{
 		App: data.app, Bootstrap: r.at.bootstrap, DSN: dsn, Environment: environment, Partitions: r.o.partitionsFor(1),
-		CacheBytes: r.o.CacheBytes, Roles: node.AllRoles(), Settings: r.o.Kafka,
+		CacheBytes: r.o.CacheBytes, Settings: r.o.Kafka,
 	}
 	if edit != nil {
 		edit(&cfg)
@@ -121,12 +111,12 @@ func (r deployer) deploy(ctx context.Context, environment string, data dataset, 
 }
 
 // deployShared is like deploy, for a platform whose partitions several processors can share.
-func (r deployer) deployShared(ctx context.Context, environment string, data dataset) (*deployment, error) {
+func (r *runner) deployShared(ctx context.Context, environment string, data dataset) (*deployment, error) {
 	return r.deploy(ctx, environment+"-shared", data, func(c *nodeConfig) { c.Partitions = r.o.partitionsFor(2) })
 }
 
 // deployOne starts a platform with one node, which has the rows of a dataset in memory.
-func (r deployer) deployOne(ctx context.Context, environment string, data dataset) (*deployment, error) {
+func (r *runner) deployOne(ctx context.Context, environment string, data dataset) (*deployment, error) {
 	d, err := r.deploy(ctx, environment, data, nil)
 	if err != nil {
 		return nil, err
@@ -142,12 +132,12 @@ func (r deployer) deployOne(ctx context.Context, environment string, data datase
 }
 
 // newDeployment inserts the rows of a dataset into the database at dsn.
-func (r deployer) newDeployment(ctx context.Context, system, dsn string, cfg nodeConfig, data dataset) (*deployment, error) {
+func (r *runner) newDeployment(ctx context.Context, system, dsn string, cfg nodeConfig, data dataset) (*deployment, error) {
 	db, err := pgx.Connect(ctx, dsn)
 	if err != nil {
 		return nil, err
 	}
-	d := &deployment{deployer: r, system: system, cfg: r.network.route(cfg), data: data, db: db}
+	d := &deployment{runner: r, system: system, cfg: cfg, data: data, db: db}
 	if data.insert != "" {
 		_, err = db.Exec(ctx, data.insert, data.rows)
 	}
@@ -268,9 +258,6 @@ func (d *deployment) usage() (sum usage, err error) {
 		sum.AllocObjects += u.AllocObjects
 		sum.RSSBytes += u.RSSBytes
 		sum.CPU += u.CPU
-		if u.Processor.Partitions > 0 {
-			sum.activeCPU += u.CPU
-		}
 		sum.GCSeconds += u.GCSeconds
 		sum.BusySeconds += u.BusySeconds
 		p := &sum.Processor
@@ -286,11 +273,7 @@ func (d *deployment) usage() (sum usage, err error) {
 // operation returns the operation that makes a call through the caller's client.
 func (d *deployment) operation(c call) operation {
 	return func(ctx context.Context, caller int, rnd *rand.Rand) error {
-		var conn grpc.ClientConnInterface // the ceiling's calls bring their own
-		if len(d.conns) > 0 {
-			conn = d.conns[caller%len(d.conns)]
-		}
-		err := c(ctx, conn, rnd)
+		err := c(ctx, d.conns[caller%len(d.conns)], rnd)
 		if err == nil {
 			d.acknowledged.Add(1)
 		}
@@ -340,10 +323,10 @@ func (d *deployment) cell(ctx context.Context, workload string, inFlight int, c 
 	if err != nil {
 		return cell{}, err
 	}
-	var at [2]snapshot
+	var at [2]usage
 	name := d.profileName(fmt.Sprint(workload, " ", inFlight))
 	out, err := d.measure(ctx, d.at.kind, d.system, workload, inFlight, func(last bool) (err error) {
-		at[choose(last, 1, 0)].usage, err = d.usage()
+		at[choose(last, 1, 0)], err = d.usage()
 		return errors.Join(err, d.profile(d.servers[0].child, name, last))
 	}, d.operation(c))
 	if err == nil {
@@ -380,14 +363,6 @@ func zipf(rnd *rand.Rand, n int) int {
 	return int(rand.NewZipf(rnd, 1.5, 1, uint64(n-1)).Uint64()) //nolint:gosec // the values are small and not negative
 }
 
-// otherThan returns a uniform number below n that differs from a.
-func otherThan(rnd *rand.Rand, n, a int) int { return (a + 1 + rnd.IntN(n-1)) % n }
-
-func oneSideZipf(rnd *rand.Rand, n int) (a, b int) {
-	a = zipf(rnd, n)
-	return a, otherThan(rnd, n, a)
-}
-
 func bothSidesZipf(rnd *rand.Rand, n int) (a, b int) {
 	for a = zipf(rnd, n); ; {
 		if b = zipf(rnd, n); b != a {
@@ -396,10 +371,34 @@ func bothSidesZipf(rnd *rand.Rand, n int) (a, b int) {
 	}
 }
 
-func oneHotAccount(rnd *rand.Rand, n int) (a, b int) { return 0, otherThan(rnd, n, 0) }
-
 // record adds a ratio to the result. Its value is the median of the values of all rounds.
-func (r deployer) record(one ratio, values ...float64) {
+func (r *runner) record(one ratio, values ...float64) {
 	one.Broker = r.at.kind
-	r.result.Deployed = append(r.result.Deployed, one.over(values))
+	r.result.Ratios = append(r.result.Ratios, one.over(values).judged())
+}
+
+// openLoad runs an open-loop load for the duration of a measurement, and audits the database.
+func (d *deployment) openLoad(ctx context.Context, name string, rate, outstanding int, op operation) (measured, error) {
+	if err := d.profile(d.servers[0].child, d.profileName(name), false); err != nil {
+		return measured{}, err
+	}
+	m, err := openLoad(ctx, rate, outstanding, d.o.Seed, d.o.Duration, op)
+	if err := errors.Join(err, d.profile(d.servers[0].child, d.profileName(name), true)); err != nil {
+		return m, fmt.Errorf("%s at %d/s: %w", d.system, rate, err)
+	}
+	return m, d.audit(ctx)
+}
+
+// arrange changes the numbers of processes and of active processors, and warms them up with c.
+func (d *deployment) arrange(ctx context.Context, processes, active int, c call) error {
+	if err := d.resize(processes); err != nil {
+		return err
+	}
+	if err := d.activate(ctx, active); err != nil {
+		return err
+	}
+	if err := d.warmBroker(ctx, d, c); err != nil {
+		return err
+	}
+	return d.warm(ctx, 2*d.o.Warm, c)
 }

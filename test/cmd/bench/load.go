@@ -7,6 +7,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 )
 
 // operation performs one benchmarked request. caller identifies the calling goroutine, counting
@@ -191,4 +193,29 @@ func pair(rnd *rand.Rand, n int) (int, int) {
 		b++
 	}
 	return a, b
+}
+
+// maxOutstanding limits the unanswered requests of an open-loop load.
+const maxOutstanding = 2048
+
+// openLoad calls op at a fixed rate per second for the duration d, while fewer than outstanding calls are unanswered. A response
+// time counts from when the call was due, so it includes any delay in starting the call.
+func openLoad(ctx context.Context, rate, outstanding int, seed uint64, d time.Duration, op operation) (measured, error) {
+	calls, ctx := errgroup.WithContext(ctx)
+	calls.SetLimit(outstanding)
+	interval, began := time.Second/time.Duration(rate), time.Now()
+	took := make([]time.Duration, d/interval)
+	for i := 0; i < len(took) && ctx.Err() == nil; i++ {
+		due := began.Add(time.Duration(i) * interval)
+		time.Sleep(time.Until(due))
+		calls.Go(func() error {
+			err := op(ctx, i, rand.New(rand.NewPCG(seed, uint64(i)))) //nolint:gosec // a fixed seed makes the run reproducible
+			took[i] = time.Since(due)
+			return err
+		})
+	}
+	if err := calls.Wait(); err != nil {
+		return measured{}, err
+	}
+	return summary(took, time.Since(began))
 }

@@ -1,10 +1,10 @@
 // Command bench benchmarks the platform against handwritten baselines in a single run on one machine, and prints
 // the ratios.
 //
-//	make bench                       the default workloads, about an hour
-//	make bench BENCHFLAGS=-quick     a smoke test of the same workloads
-//	make bench-compare               the last run against the recorded one
-//	make bench-report                the chart and the table of the recorded run
+//	make bench                       all workloads
+//	make bench BENCHFLAGS=-quick     a smoke test of them
+//	make bench BENCHFLAGS=compare    the last run against the recorded one
+//	make bench BENCHFLAGS=report     the chart and the table of the recorded run
 //
 // docs/performance.md explains what is measured and how.
 package main
@@ -47,12 +47,6 @@ func command(ctx context.Context, args []string) error {
 			return runChild(ctx, args[1:], runService)
 		case "broker":
 			return runChild(ctx, args[1:], runBroker)
-		case "delay":
-			return runChild(ctx, args[1:], runDelay)
-		case "ceiling":
-			return runChild(ctx, args[1:], runCeiling)
-		case "storage":
-			return runChild(ctx, args[1:], runStorage)
 		}
 	}
 	heap.Tune(0)

@@ -6,7 +6,6 @@ import (
 	"flag"
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -17,26 +16,19 @@ import (
 
 // options configures a run. It is stored with the result.
 type options struct {
-	Workloads     []string      `json:"workloads"`
-	Brokers       []string      `json:"brokers"`
-	InFlight      []int         `json:"in_flight"`
-	Duration      time.Duration `json:"duration_ns"`
-	Warm          time.Duration `json:"warm_ns"`
-	BrokerWarm    time.Duration `json:"broker_warm_ns"`
-	Rounds        int           `json:"rounds"`
-	Seed          uint64        `json:"seed"`
-	Characters    int           `json:"characters"`
-	Partitions    int           `json:"partitions"`
-	Workers       int           `json:"workers"`
-	LogOnly       bool          `json:"log_only,omitempty"`
-	Conns         int           `json:"pgx_connections"`
-	CacheBytes    int64         `json:"cache_bytes"`
-	Changes       int           `json:"storage_changes"`
-	Takeover      int           `json:"takeover_instances"`
-	KeyedRequests int           `json:"keyed_requests"`
-	OpaqueKeys    bool          `json:"opaque_keys,omitempty"`
-	Quick         bool          `json:"quick"`
-	scalingSizes
+	Workloads  []string      `json:"workloads"`
+	Brokers    []string      `json:"brokers"`
+	InFlight   []int         `json:"in_flight"`
+	Duration   time.Duration `json:"duration_ns"`
+	Warm       time.Duration `json:"warm_ns"`
+	BrokerWarm time.Duration `json:"broker_warm_ns"`
+	Rounds     int           `json:"rounds"`
+	Seed       uint64        `json:"seed"`
+	Characters int           `json:"characters"`
+	Partitions int           `json:"partitions"`
+	Conns      int           `json:"pgx_connections"`
+	CacheBytes int64         `json:"cache_bytes"`
+	Quick      bool          `json:"quick"`
 	// Bursts names the bursts of the "sale" workload, and Buyers is the size of each.
 	Bursts []string `json:"bursts,omitempty"`
 	Buyers int      `json:"buyers,omitempty"`
@@ -45,116 +37,53 @@ type options struct {
 	Phase time.Duration `json:"phase_ns"`
 	// Hold is the duration of the "hold" workload.
 	Hold time.Duration `json:"hold_ns,omitempty"`
-	// Kafka holds librdkafka settings for the node and the load generator.
+	// Kafka holds librdkafka settings for the nodes.
 	Kafka map[string]string `json:"kafka_settings,omitempty"`
 
 	paths paths
 }
 
-// scalingSizes lists the numbers of instances, partitions and transaction steps that the scaling workloads measure.
-type scalingSizes struct {
-	Instances       []int `json:"instances"`
-	PartitionCounts []int `json:"partition_counts"`
-	Steps           []int `json:"steps"`
-}
-
 // paths names the files and directories that a run writes. They are not part of the result.
 type paths struct {
-	out, dataDir, plot     string
+	out, dataDir           string
 	cpuProfile, memProfile string
 }
 
-// The workloads that run on a deployment.
+// The workloads.
 const (
 	wlService    = "service"
-	wlCeiling    = "ceiling"
-	wlHold       = "hold"
 	wlOverload   = "overload"
-	wlIdle       = "idle"
-	wlScaleOut   = "scale-out"
-	wlPublished  = "published"
-	wlLatency    = "latency"
-	wlScale      = "scale"
 	wlColocation = "colocation"
 	wlFailover   = "failover"
-	wlMisses     = "misses"
 	wlTPCC       = "tpcc"
-	wlExchange   = "exchange"
-	wlReplicated = "replicated"
-	wlBytes      = "bytes"
-	wlBacklog    = "backlog"
-	wlMemory     = "memory"
-	wlRules      = "rules"
 	wlSale       = "sale"
-	// These two add the delay of a network to each round trip to the database and the broker.
-	wlDelayedSale   = "delayed-sale"
-	wlDelayedTrades = "delayed-trades"
+	wlBytes      = "bytes"
+	wlDatabase   = "database"
+	wlHold       = "hold"
 )
 
-// The workloads that measure one component.
-const (
-	wlPgx   = "pgx"
-	wlTrade = "trade"
-	wlHot   = "hot"
-	wlFund  = "fund"
-	wlRead  = "read"
-	wlSaga  = "saga"
-	wlSteps = "steps"
-	// wlDirect is the workload of direct reads. Selecting it measures both single-key and batched reads. The
-	// results of the batched reads are reported under the name wlDirectBatch.
-	wlDirect      = "direct"
-	wlDirectBatch = "direct batched"
-	// Each of the following workloads creates its own platform.
-	wlPartitions = "partitions"
-	wlInstances  = "instances"
-	wlDatabase   = "database"
-	wlTelemetry  = "telemetry"
-	wlHistory    = "history"
-	wlKeys       = "keys"
-	wlKeyVolume  = "key-volume"
-	wlSnapshot   = "snapshot"
-	wlStorage    = "storage"
-	wlLag        = "lag"
-	wlTakeover   = "takeover"
-	wlProcesses  = "processes"
-	wlTunnel     = "tunnel"
-	wlPush       = "push"
-	wlLive       = "live"
-)
+func knownWorkloads() []string {
+	return []string{wlService, wlOverload, wlColocation, wlFailover, wlTPCC, wlSale, wlBytes, wlDatabase, wlHold}
+}
 
 const (
 	brokerKafka    = "kafka"
 	brokerEmbedded = "embedded"
 )
 
-func defaultWorkloads() []string {
-	return []string{
-		wlHold, wlService, wlCeiling, wlPublished, wlLatency, wlOverload, wlIdle, wlScale, wlScaleOut, wlColocation,
-		wlFailover, wlMisses, wlTPCC, wlExchange, wlReplicated, wlSale, wlDelayedSale, wlDelayedTrades,
-		wlBacklog, wlPgx, wlDirect, wlDatabase, wlStorage, wlLag,
-	}
-}
-
-func knownWorkloads() []string {
-	return append(defaultWorkloads(), wlTrade, wlHot, wlFund, wlRead, wlSaga, wlSteps, wlPartitions, wlInstances,
-		wlRules, wlBytes, wlMemory,
-		wlTelemetry, wlHistory, wlKeys, wlKeyVolume, wlSnapshot, wlTakeover, wlProcesses, wlTunnel, wlPush, wlLive)
-}
-
-// The "hot" workload measures contention: hotInFlight callers trade among only hotCharacters
-// characters.
 const (
-	hotCharacters = 10
-	hotInFlight   = 64
+	// scaleInFlight is the number of callers of a full load.
+	scaleInFlight = 512
+	// hotInFlight is the number of callers of a moderate load, such as a warm-up.
+	hotInFlight = 64
 )
 
 func parseOptions(args []string) (options, error) {
 	var o options
-	var workloads, brokers, inFlight, settings, instances, partitionCounts, steps, burstList string
+	var workloads, brokers, inFlight, settings, burstList string
 	f := flag.NewFlagSet("bench", flag.ContinueOnError)
 	f.BoolVar(&o.Quick, "quick", false, "run a smoke test, with shorter measurements and less data")
-	f.StringVar(&workloads, "workloads", strings.Join(defaultWorkloads(), ","),
-		"comma-separated workloads to run, out of "+strings.Join(knownWorkloads(), ", "))
+	f.StringVar(&workloads, "workloads", strings.Join(knownWorkloads(), ","), "comma-separated workloads to run")
 	f.StringVar(&brokers, "brokers", brokerKafka,
 		"which broker to run the benchmark against: kafka (Apache Kafka), embedded (the development broker) or both")
 	f.StringVar(&inFlight, "in-flight", "1,64,512",
@@ -168,34 +97,17 @@ func parseOptions(args []string) (options, error) {
 	f.IntVar(&o.Characters, "characters", 1000, "number of game characters to create")
 	f.IntVar(&o.Partitions, "partitions", 0,
 		"number of partitions per Concern (default 1, as in the platform, or 4 where several workers are measured)")
-	f.IntVar(&o.Workers, "workers", 1, "number of workers in each processor")
-	f.BoolVar(&o.LogOnly, "log-only", false, "submit transactions through Kafka instead of sending them directly to the processor")
 	f.IntVar(&o.Conns, "pgx-connections", 32,
 		"maximum number of database connections for the baseline measurements, which use PostgreSQL directly through pgx")
 	f.Int64Var(&o.CacheBytes, "cache", 256<<20, "size of the processor's cache in bytes")
-	f.IntVar(&o.Changes, "changes", 0, "total number of changes that the \"storage\" workload writes to the database; "+
-		"each instance gets two. \"backlog\" makes a quarter as many trades (default 400000, or 60000 with -quick)")
-	f.IntVar(&o.Takeover, "takeover", 0,
-		"number of instances in the \"failover\" and \"takeover\" workloads (default 1000000, or 100000 with -quick)")
-	f.IntVar(&o.KeyedRequests, "keyed-requests", 0,
-		"number of requests with idempotency keys that the \"key-volume\" workload sends (default 2000000, or 50000 with -quick)")
-	f.BoolVar(&o.OpaqueKeys, "opaque-keys", false,
-		"use random UUIDs (version 4) as idempotency keys instead of time-ordered UUIDs (version 7)")
-	f.StringVar(&instances, "instances", "", "comma-separated database sizes to compare, as numbers of instances; each size "+
-		"is measured with a 1 MiB processor cache (default \"1000,100000,1000000,5000000\", or \"1000,20000\" with -quick)")
-	f.StringVar(&partitionCounts, "partition-counts", "4,64", "comma-separated partition counts to compare")
-	f.StringVar(&steps, "steps", "1,2,4,8,16", "comma-separated numbers of steps per transaction to compare")
 	f.DurationVar(&o.Phase, "phase", 0, "duration of each phase of the \"database\" workload, "+
 		"which measures response times before, during and after a database failure (default 8s, or 3s with -quick)")
 	f.DurationVar(&o.Hold, "hold", 0, "duration of the \"hold\" workload (default 5m, or 5s with -quick)")
 	f.StringVar(&burstList, "bursts", strings.Join(burstNames(), ","),
-		"comma-separated bursts of the \"sale\" and \"delayed-sale\" workloads")
+		"comma-separated bursts of the \"sale\" workload")
 	f.IntVar(&o.Buyers, "buyers", 0,
 		"number of buyers in a burst, of whom every 20th sends three requests (default 2000, or 200 with -quick)")
-	f.StringVar(&o.paths.plot, "plot", "",
-		"SVG file in which to plot the response times during a database failure (default: database.svg next to the result file)")
-	f.StringVar(&settings, "kafka-settings", "", "comma-separated librdkafka settings (name=value) for the platform "+
-		"process and the load generator; they do not apply to the ceiling")
+	f.StringVar(&settings, "kafka-settings", "", "comma-separated librdkafka settings (name=value) for the platform")
 	f.StringVar(&o.paths.out, "out", "build/bench", "directory in which to write the results")
 	f.StringVar(&o.paths.dataDir, "data-dir", "",
 		"directory in which the brokers and databases keep their data (default: a temporary directory)")
@@ -220,15 +132,6 @@ func parseOptions(args []string) (options, error) {
 	setDefault(&o.Hold, 5*time.Minute, 5*time.Second)
 	if o.Rounds <= 0 {
 		o.Rounds = choose(o.Quick, 1, 3)
-	}
-	if o.Changes == 0 {
-		o.Changes = choose(o.Quick, 60_000, 400_000)
-	}
-	if o.Takeover == 0 {
-		o.Takeover = choose(o.Quick, 100_000, 1_000_000)
-	}
-	if o.KeyedRequests <= 0 {
-		o.KeyedRequests = choose(o.Quick, 50_000, 2_000_000)
 	}
 	if o.Buyers <= 0 {
 		o.Buyers = choose(o.Quick, 200, 2000)
@@ -258,33 +161,12 @@ func parseOptions(args []string) (options, error) {
 		faults = append(faults, fmt.Errorf("-brokers is %q; use kafka, embedded or both", brokers))
 	}
 	setDefault(&o.Phase, 8*time.Second, 3*time.Second)
-	if instances == "" {
-		instances = choose(o.Quick, "1000,20000", "1000,100000,1000000,5000000")
-	}
-	if o.paths.plot == "" {
-		o.paths.plot = filepath.Join(o.paths.out, "database.svg")
-	}
-	for _, list := range []struct {
-		flag, text string
-		into       *[]int
-	}{
-		{"in-flight", inFlight, &o.InFlight}, {"instances", instances, &o.Instances},
-		{"partition-counts", partitionCounts, &o.PartitionCounts}, {"steps", steps, &o.Steps},
-	} {
-		for text := range strings.SplitSeq(list.text, ",") {
-			n, err := strconv.Atoi(text)
-			if err != nil || n < 1 {
-				faults = append(faults, fmt.Errorf("%s: %q is not a positive number", list.flag, text))
-			}
-			*list.into = append(*list.into, n)
+	for text := range strings.SplitSeq(inFlight, ",") {
+		n, err := strconv.Atoi(text)
+		if err != nil || n < 1 {
+			faults = append(faults, fmt.Errorf("-in-flight: %q is not a positive number", text))
 		}
-	}
-	if slices.Max(o.Steps)*stepsInFlight > o.Characters {
-		faults = append(faults, fmt.Errorf("-characters %d is too low for %d concurrent transactions of %d steps; raise it or lower -steps",
-			o.Characters, stepsInFlight, slices.Max(o.Steps)))
-	}
-	if !slices.IsSorted(o.Instances) || slices.Min(o.Instances) < hotInstances {
-		faults = append(faults, fmt.Errorf("-instances must list sizes in ascending order, each at least %d", hotInstances))
+		o.InFlight = append(o.InFlight, n)
 	}
 	for text := range strings.SplitSeq(settings, ",") {
 		name, value, ok := strings.Cut(text, "=")
@@ -298,13 +180,8 @@ func parseOptions(args []string) (options, error) {
 			o.Kafka[name] = value
 		}
 	}
-	if o.Characters < hotCharacters || o.Partitions < 0 || o.Workers < 1 || o.Conns < 1 || o.Changes < 2 || o.Takeover < 1 {
-		faults = append(faults, fmt.Errorf("-characters must be at least %d, -changes at least 2, "+
-			"-partitions at least 0, and -workers, -pgx-connections and -takeover at least 1", hotCharacters))
-	}
-	if o.Workers > o.partitionsFor(o.Workers) {
-		faults = append(faults, fmt.Errorf("-workers %d exceeds -partitions %d; each worker needs at least one partition",
-			o.Workers, o.partitionsFor(o.Workers)))
+	if o.Characters < 2 || o.Partitions < 0 || o.Conns < 1 {
+		faults = append(faults, errors.New("-characters must be at least 2, -partitions at least 0, and -pgx-connections at least 1"))
 	}
 	for _, dir := range []string{o.paths.cpuProfile, o.paths.memProfile, o.paths.out} {
 		if dir != "" {

@@ -51,9 +51,6 @@ func (r *result) headlines() (rows []headline) {
 		{"Trades", "hot keys", skewedTrade, scaleInFlight},
 		{"Trades", "uniform keys", uniformTrade, scaleInFlight},
 		{"Trades", "uniform, 1 caller", uniformTrade, 1},
-		{"Replicated trades", "hot keys", "replicated " + skewedTrade, scaleInFlight},
-		{"Replicated trades", "uniform keys", "replicated " + uniformTrade, scaleInFlight},
-		{"Exchange orders", "one market", "orders, 100000 resting", scaleInFlight},
 		{"TPC-C new orders", "64 callers", "TPC-C new orders", tpccTerminals},
 	} {
 		ours := r.repeats(brokerKafka, sysGRPC, w.workload, w.callers)
@@ -112,8 +109,8 @@ func rounded(rate float64) string {
 // readable on light and dark pages.
 func headlineChart(r *result, rows []headline) []byte {
 	const (
-		width, height             = 720, 450
-		margin, top, bottom       = 22, 84, 412
+		width, height             = 720, 310
+		margin, top, bottom       = 22, 84, 272
 		barLeft, barWidth, bar    = 200, 345, 17
 		bright, dim, ours, theirs = "#eef1f6", "#aab3c2", "#22d3a0", "#7f9cf5"
 	)

@@ -25,7 +25,7 @@ WHERE relkind = 'r' AND relname LIKE 'rkcy\_%' AND relname NOT IN ('rkcy_positio
 )
 
 // bytes measures what a keyed trade adds to Kafka and to the platform's own tables, at a light and at full load.
-func (r deployer) bytes(ctx context.Context) (err error) {
+func (r *runner) bytes(ctx context.Context) (err error) {
 	if r.at.kind != brokerKafka {
 		return errors.New("the workload reads the sizes of Apache Kafka's files; run it with -brokers kafka")
 	}

@@ -5,13 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"net/url"
 	"os"
+	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"time"
-
-	"github.com/rocketcycle/rocketcycle/internal/node"
 )
 
 const (
@@ -45,50 +44,38 @@ func phases() []string { return []string{"healthy", "slow", "down", "healthy aga
 
 // failing measures trades on the platform and on the baseline while their shared database server
 // becomes slow, goes down, and recovers.
-func (r *runner) failing(ctx context.Context, kind, bootstrap string) (err error) {
-	cfg, err := r.nodeConfig(ctx, wlDatabase, kind, bootstrap, node.AllRoles())
-	if err != nil {
-		return err
-	}
-	byHand, err := r.database(ctx, "byhand-"+kind)
-	if err != nil {
-		return err
-	}
-	dsn, err := url.Parse(cfg.DSN)
-	if err != nil {
-		return fmt.Errorf("the database address is not a URL: %w", err)
-	}
-	proxy, err := newPgProxy(dsn.Host)
+func (r *runner) failing(ctx context.Context) (err error) {
+	proxy, err := newPgProxy(r.pg.Addr())
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, proxy.close()) }()
-	through := func(address string) string {
-		u, _ := url.Parse(address) // the addresses have the same form as cfg.DSN, which was parsed above
-		u.Host = proxy.addr()
-		return u.String()
-	}
-	cfg.DSN = through(cfg.DSN)
-	b, err := newBaseline(ctx, through(byHand), failingInFlight, r.o.Characters)
-	if err != nil {
-		return err
-	}
-	defer b.pool.Close()
-	return r.with(ctx, cfg, kind, func(g *gameRun) error {
-		n := r.o.Characters
-		if err := createCharacters(ctx, g.client, n); err != nil {
+	n := r.o.Characters
+	return r.withService(ctx, wlDatabase, characters(n), func(ours, theirs *deployment) error {
+		for _, d := range []*deployment{ours, theirs} { // restart them behind the proxy
+			d.cfg.DSN = strings.Replace(d.cfg.DSN, r.pg.Addr(), proxy.addr(), 1)
+			if err := errors.Join(d.resize(0), d.resize(1)); err != nil {
+				return err
+			}
+		}
+		if err := ours.preloaded(ctx, n); err != nil {
 			return err
 		}
-		ours, theirs, bounds := r.failingLoad(ctx, proxy, tradeOp(g.client, n), b.tradeRowLocked(n))
-		r.phaseCells(kind, sysRocketcycle, ours, bounds)
-		r.phaseCells(kind, sysRowLocked, theirs, bounds)
-		if _, err := g.lag.drain(ctx); err != nil {
+		c := trade(pair, n)
+		if err := r.warmBroker(ctx, ours, c); err != nil {
 			return err
 		}
-		if err := errors.Join(checkSums(ctx, g.client, n), b.checkSums(ctx, n)); err != nil {
+		a, b, bounds := r.failingLoad(ctx, proxy, ours.operation(c), theirs.operation(c))
+		r.phaseCells(sysGRPC, a, bounds)
+		r.phaseCells(sysService, b, bounds)
+		failed := slices.DeleteFunc(slices.Clone(a), func(s timed) bool { return !s.failed })
+		r.record(ratio{Name: "trades that failed while the database did, and 1", Target: 1, Less: true, Absolute: true},
+			float64(len(failed)+1))
+		// The service is not audited, because a trade whose connection was cut may have committed.
+		if err := ours.audit(ctx); err != nil {
 			return err
 		}
-		return os.WriteFile(r.o.paths.plot, databasePlot(ours, theirs, bounds), 0o600)
+		return os.WriteFile(filepath.Join(r.o.paths.out, "database.svg"), databasePlot(a, b, bounds), 0o600)
 	})
 }
 
@@ -149,10 +136,10 @@ func (r *runner) failingLoad(ctx context.Context, proxy *pgProxy, ours, theirs o
 	return a, b, bounds
 }
 
-func (r *runner) phaseCells(kind, system string, samples []timed, bounds []time.Duration) {
+func (r *runner) phaseCells(system string, samples []timed, bounds []time.Duration) {
 	from := time.Duration(0)
 	for i, to := range bounds {
-		c := phaseCell{Broker: kind, System: system, Phase: phases()[i]}
+		c := phaseCell{Broker: r.at.kind, System: system, Phase: phases()[i]}
 		var took []time.Duration
 		for _, s := range samples {
 			switch {
@@ -170,7 +157,7 @@ func (r *runner) phaseCells(kind, system string, samples []timed, bounds []time.
 		}
 		r.result.Database = append(r.result.Database, c)
 		_, _ = fmt.Fprintf(os.Stderr, "%-10s %-17s %-16s %6d trades, p50 %.1f ms, p99 %.1f ms, %d failed\n",
-			kind, system, "database "+c.Phase, c.Ops, ms(c.P50), ms(c.P99), c.Failed)
+			c.Broker, system, "database "+c.Phase, c.Ops, ms(c.P50), ms(c.P99), c.Failed)
 		from = to
 	}
 }

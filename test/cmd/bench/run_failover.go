@@ -6,21 +6,17 @@ import (
 	"fmt"
 	"math"
 	"math/rand/v2"
-	"net/url"
 	"path/filepath"
 	"slices"
-	"sync/atomic"
 	"time"
-
-	"golang.org/x/sync/errgroup"
 )
 
 // failover measures how long callers wait when the active processor is stopped, when it is killed, and when its successor
 // is killed too, which starts the search for a handler that crashes. It uses three brokers and default settings. Both
 // processes have all roles, and all accounts in memory.
-func (r deployer) failover(ctx context.Context) (err error) {
+func (r *runner) failover(ctx context.Context) (err error) {
 	if r.at.kind == brokerKafka {
-		r.runner = new(*r.runner)
+		r = new(*r) // the other workloads keep their broker
 		r.at, err = startKafka(ctx, 3, filepath.Join(r.dir, wlFailover), r.logger)
 		if err != nil {
 			return err
@@ -59,8 +55,8 @@ func (r deployer) failover(ctx context.Context) (err error) {
 }
 
 // interruptAll starts a platform, and ends its active processor with each of the given functions in turn.
-func (r deployer) interruptAll(ctx context.Context, environment string, ends ...func(*child) error) (all []interruption, err error) {
-	const n = publishedAccounts
+func (r *runner) interruptAll(ctx context.Context, environment string, ends ...func(*child) error) (all []interruption, err error) {
+	const n = 100_000
 	d, err := r.deploy(ctx, environment, accounts(n), nil)
 	if err != nil {
 		return nil, err
@@ -154,77 +150,4 @@ func evaluateInterruption(samples []timed, signaled, ended time.Duration) interr
 		}
 	}
 	return interruption{firstWrite: firstWrite, longest: slowest.took, share: after / max(before, 1)}
-}
-
-const (
-	// missLatency is the delay of each database statement in the misses workload.
-	missLatency = 300 * time.Millisecond
-	// missCallers is the number of callers whose requests all miss the cache.
-	missCallers = 8
-)
-
-// misses measures transfers between cached accounts while the database is slow, with and without other callers whose
-// accounts are not cached.
-func (r deployer) misses(ctx context.Context) (err error) {
-	d, err := r.deploy(ctx, wlMisses, accounts(publishedAccounts), func(c *nodeConfig) { c.Preload = new(false) })
-	if err != nil {
-		return err
-	}
-	dsn, err := url.Parse(d.cfg.DSN)
-	if err != nil {
-		return err
-	}
-	proxy, err := newPgProxy(dsn.Host)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, proxy.close()) }()
-	defer d.close(ctx, &err)
-	dsn.Host = proxy.addr()
-	d.cfg.DSN = dsn.String()
-	cached := transfer(pair, hotInstances)
-	if err := d.arrange(ctx, 1, 1, cached); err != nil {
-		return err
-	}
-	if err := all(ctx, hotInstances/2, hotInFlight, func(ctx context.Context, i int) error { // cache every account that cached uses
-		return d.operation(transfer(func(*rand.Rand, int) (int, int) { return 2 * i, 2*i + 1 }, 0))(ctx, i, r.rnd(0))
-	}); err != nil {
-		return err
-	}
-	var cold atomic.Int64
-	missing := d.operation(transfer(func(*rand.Rand, int) (from, to int) {
-		to = hotInstances + int(cold.Add(2))
-		return to - 1, to
-	}, 0))
-	var ratios []float64
-	for range r.o.Rounds {
-		var rates [2]float64
-		for i, callers := range []int{0, missCallers} {
-			proxy.slow(missLatency)
-			stop := make(chan struct{})
-			both, running := errgroup.WithContext(ctx)
-			both.Go(func() error {
-				_, err := loadUntil(running, callers, stop, missing)
-				return err
-			})
-			both.Go(func() error {
-				defer close(stop)
-				c, err := d.measure(running, d.at.kind, sysGRPC, choose(i == 0, "slow database", "slow database, misses"),
-					hotInFlight, nil, d.operation(cached))
-				rates[i] = c.Rate
-				d.progress(c)
-				return err
-			})
-			err := both.Wait()
-			proxy.slow(0)
-			if err := errors.Join(err, d.audit(ctx)); err != nil {
-				return err
-			}
-		}
-		ratios = append(ratios, rates[1]/rates[0])
-	}
-	r.record(ratio{
-		Name: fmt.Sprintf("cached transfers, database latency %v: rate with misses / without", missLatency), Target: 0.9,
-	}, ratios...)
-	return nil
 }

@@ -66,7 +66,6 @@ func burstNames() (names []string) {
 // burstCell is the result of one burst. Its counters are sums over the servers.
 type burstCell struct {
 	Broker   string `json:"broker"`
-	Workload string `json:"workload"`
 	Burst    string `json:"burst"`
 	Requests int    `json:"requests"`
 	sale.Tally
@@ -82,10 +81,8 @@ type burstCell struct {
 // rate returns the commits per second.
 func (c burstCell) rate() float64 { return float64(c.Succeeded) / c.Seconds }
 
-func (r deployer) sale(ctx context.Context) error { return r.sell(ctx, wlSale) }
-
-// sell runs the selected bursts in turns, and records their ratios under the name of a workload.
-func (r deployer) sell(ctx context.Context, workload string) error {
+// sale runs the selected bursts in turns, and records their ratios.
+func (r *runner) sale(ctx context.Context) error {
 	if err := r.warmBrokerWithTrades(ctx); err != nil {
 		return err
 	}
@@ -95,23 +92,23 @@ func (r deployer) sell(ctx context.Context, workload string) error {
 			if !slices.Contains(r.o.Bursts, b.name) {
 				continue
 			}
-			c, err := r.runBurst(ctx, fmt.Sprintf("%s-%s-%d", workload, b.name, round), b)
+			c, err := r.runBurst(ctx, fmt.Sprintf("sale-%s-%d", b.name, round), b)
 			if err != nil {
 				return fmt.Errorf("%s: %w", b.name, err)
 			}
-			c.Broker, c.Workload, c.Burst = r.at.kind, workload, b.name
+			c.Broker, c.Burst = r.at.kind, b.name
 			rounds[b.name] = append(rounds[b.name], c)
 			r.result.Bursts = append(r.result.Bursts, c)
 			_, _ = fmt.Fprintf(os.Stderr, "%-10s %-12s %-10s %d of %d answered in %.2f s\n",
-				c.Broker, workload, b.name, c.Answered(), c.Requests, c.Seconds)
+				c.Broker, wlSale, b.name, c.Answered(), c.Requests, c.Seconds)
 		}
 	}
-	r.judgeBursts(workload, rounds)
+	r.judgeBursts(rounds)
 	return nil
 }
 
 // warmBrokerWithTrades is warmBroker for a workload that is too short to warm up the broker itself.
-func (r deployer) warmBrokerWithTrades(ctx context.Context) (err error) {
+func (r *runner) warmBrokerWithTrades(ctx context.Context) (err error) {
 	if r.at.kind != brokerKafka || r.at.warm {
 		return nil
 	}
@@ -124,7 +121,7 @@ func (r deployer) warmBrokerWithTrades(ctx context.Context) (err error) {
 }
 
 // runBurst measures a burst on a new deployment, so that it inherits nothing from an earlier one, and audits the tables.
-func (r deployer) runBurst(ctx context.Context, environment string, b burst) (_ burstCell, err error) {
+func (r *runner) runBurst(ctx context.Context, environment string, b burst) (_ burstCell, err error) {
 	keyFile := filepath.Join(r.dir, "token.key")
 	tokens, err := devtoken.LoadOrCreate(keyFile)
 	if err != nil {
@@ -162,7 +159,7 @@ func (r deployer) runBurst(ctx context.Context, environment string, b burst) (_ 
 }
 
 // deployStadium creates the deployment for a burst. It starts no server.
-func (r deployer) deployStadium(ctx context.Context, environment, keyFile string, b burst) (*deployment, error) {
+func (r *runner) deployStadium(ctx context.Context, environment, keyFile string, b burst) (*deployment, error) {
 	data := dataset{app: choose(b.byEvent, appSaleByEvent, appSale)}
 	if !b.baseline {
 		return r.deploy(ctx, environment, data, func(c *nodeConfig) {
@@ -286,7 +283,7 @@ func (d *deployment) deleteTopics(ctx context.Context) error {
 }
 
 // judgeBursts records the ratios of the bursts that have run, given the results of each by round.
-func (r deployer) judgeBursts(workload string, rounds map[string][]burstCell) {
+func (r *runner) judgeBursts(rounds map[string][]burstCell) {
 	for _, name := range burstNames() {
 		if len(rounds[name]) == 0 {
 			continue
@@ -297,9 +294,9 @@ func (r deployer) judgeBursts(workload string, rounds map[string][]burstCell) {
 			answered = min(answered, float64(c.Answered())/float64(c.Requests))
 			loads = max(loads, c.Loads)
 		}
-		r.record(ratio{Name: fmt.Sprintf("%s, %s: answered / requests", workload, name), Target: 1}, answered)
+		r.record(ratio{Name: fmt.Sprintf("sale, %s: answered / requests", name), Target: 1}, answered)
 		if name == "warm" {
-			r.record(ratio{Name: workload + ", warm: loads + 1", Target: 1, Less: true}, float64(loads+1))
+			r.record(ratio{Name: "sale, warm: loads + 1", Target: 1, Less: true}, float64(loads+1))
 		}
 	}
 	for _, c := range []struct {
@@ -325,7 +322,7 @@ func (r deployer) judgeBursts(workload string, rounds map[string][]burstCell) {
 			}
 		}
 		if len(values) > 0 {
-			name := fmt.Sprintf("%s, %s: %s / %s", workload, c.of, choose(c.byTime, "time", "commits per second"), c.against)
+			name := fmt.Sprintf("sale, %s: %s / %s", c.of, choose(c.byTime, "time", "commits per second"), c.against)
 			r.record(ratio{Name: name, Target: c.target, Less: c.byTime}, values...)
 		}
 	}
@@ -337,11 +334,11 @@ func printBursts(out io.Writer, cells []burstCell) error {
 		return nil
 	}
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', tabwriter.AlignRight)
-	_, _ = fmt.Fprintln(w, "workload\tbroker\tburst\trequests\tanswered\trefusals\tshed\ttimed out\tfailed\ttime s\tcommits/s\t"+
+	_, _ = fmt.Fprintln(w, "broker\tburst\trequests\tanswered\trefusals\tshed\ttimed out\tfailed\ttime s\tcommits/s\t"+
 		"server CPU s\trestarts\treplays\thops\tloads\t")
 	for _, c := range cells {
-		_, _ = fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%d\t%d\t%d\t%d\t%d\t%.2f\t%.0f\t%.2f\t%d\t%d\t%d\t%d\t\n",
-			c.Workload, c.Broker, c.Burst, c.Requests, c.Answered(), c.Refused, c.Shed, c.TimedOut, c.Failed, c.Seconds, c.rate(),
+		_, _ = fmt.Fprintf(w, "%s\t%s\t%d\t%d\t%d\t%d\t%d\t%d\t%.2f\t%.0f\t%.2f\t%d\t%d\t%d\t%d\t\n",
+			c.Broker, c.Burst, c.Requests, c.Answered(), c.Refused, c.Shed, c.TimedOut, c.Failed, c.Seconds, c.rate(),
 			c.CPUSeconds, c.Restarts, c.Replays, c.Hops, c.Loads)
 	}
 	if err := w.Flush(); err != nil {
@@ -349,7 +346,7 @@ func printBursts(out io.Writer, cells []burstCell) error {
 	}
 	for _, c := range cells {
 		for _, example := range c.Examples {
-			_, _ = fmt.Fprintf(out, "%s, %s: %s\n", c.Workload, c.Burst, example)
+			_, _ = fmt.Fprintf(out, "%s: %s\n", c.Burst, example)
 		}
 	}
 	return nil

@@ -89,16 +89,15 @@ func TestSaleAuditFindsDamage(t *testing.T) {
 
 // One round that collapses must not hide behind the others.
 func TestBurstRatiosReportTheWorstRound(t *testing.T) {
-	r := deployer{runner: &runner{result: &result{}, at: &broker{kind: brokerKafka}}}
+	r := &runner{result: &result{}, at: &broker{kind: brokerKafka}}
 	round := func(succeeded int, seconds float64) burstCell {
 		return burstCell{Requests: 100, Tally: sale.Tally{Succeeded: succeeded}, Seconds: seconds}
 	}
-	r.judgeBursts(wlSale, map[string][]burstCell{
+	r.judgeBursts(map[string][]burstCell{
 		"warm":    {round(100, 1), round(100, 1), round(100, 1)},
 		"restart": {round(100, 1.5), round(5, 30), round(100, 1.5)},
 		"keyed":   {round(100, 2), round(100, 2), round(100, 2)},
 	})
-	r.result.judge()
 	for name, want := range map[string]ratio{
 		"restart: answered / requests":     {Value: 0.05},
 		"restart: time / warm":             {Value: 1.5, Met: true},

@@ -2,20 +2,31 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"math/rand/v2"
-	"os"
-	"path/filepath"
 
 	"google.golang.org/grpc"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/testkit/pgstandby"
 )
 
-// publishedAccounts is the number of accounts in SpacetimeDB's transfer benchmark.
-const publishedAccounts = 100_000
+// startGold is the opening balance of each row, which is large enough that no request fails.
+const startGold = 1_000_000_000
+
+// characterID returns the id of character i. It has the same length as a generated id.
+func characterID(i int) string {
+	id := []byte("00000000-0000-7000-8000-000000000000") // Sprintf would take 4 % of the callers' time
+	for at := len(id) - 1; i > 0; at, i = at-1, i/10 {
+		id[at] += byte(i % 10)
+	}
+	return string(id)
+}
+
+// insertCharacters inserts $1 characters.
+const insertCharacters = `INSERT INTO character (id, player_id, fullname, active, currency, rkcy_version, rkcy_time)
+SELECT '00000000-0000-7000-8000-' || lpad(i::text, 12, '0'), '00000000-0000-7000-9000-' || lpad((i / 10)::text, 12, '0'),
+	'Character ' || i, true, '{"gold":"1000000000","faction_0":"1000000000"}', 1, now()
+FROM generate_series(0, $1::bigint - 1) AS i`
 
 // characters returns the dataset for trades in the rpg.
 func characters(n int) dataset {
@@ -39,9 +50,11 @@ func accounts(n int) dataset {
 func trade(pick picker, n int) call {
 	return func(ctx context.Context, conn grpc.ClientConnInterface, rnd *rand.Rand) error {
 		a, b := pick(rnd, n)
-		return tradeBetween(ctx, func(ctx context.Context, in *rpgv1.TradeRequest) (*rpgv1.TradeResponse, error) {
-			return rpgv1.NewRpgServiceClient(conn).Trade(ctx, in)
-		}, rnd, a, b)
+		_, err := rpgv1.NewRpgServiceClient(conn).Trade(ctx, &rpgv1.TradeRequest{
+			Lhs: &rpgv1.TradeSide{CharacterId: characterID(a), Currency: &rpgv1.Currency{Gold: 1 + rnd.Int64N(5)}},
+			Rhs: &rpgv1.TradeSide{CharacterId: characterID(b), Currency: &rpgv1.Currency{Faction_0: 1 + rnd.Int64N(3)}},
+		})
+		return err
 	}
 }
 
@@ -55,7 +68,7 @@ type comparison struct {
 }
 
 // withService starts a platform with one node and the handwritten service, both with the rows of a dataset in memory.
-func (r deployer) withService(ctx context.Context, name string, data dataset, f func(ours, theirs *deployment) error) (err error) {
+func (r *runner) withService(ctx context.Context, name string, data dataset, f func(ours, theirs *deployment) error) (err error) {
 	ours, err := r.deployOne(ctx, name, data)
 	if err != nil {
 		return err
@@ -69,15 +82,8 @@ func (r deployer) withService(ctx context.Context, name string, data dataset, f 
 	return f(ours, theirs)
 }
 
-// againstService compares the platform with the handwritten service in each workload.
-func (r deployer) againstService(ctx context.Context, name string, data dataset, workloads []comparison) error {
-	return r.withService(ctx, name, data, func(ours, theirs *deployment) error {
-		return r.alternate(ctx, ours, theirs, workloads)
-	})
-}
-
 // alternate measures each workload on two deployments in turn, and records the ratio of their rates.
-func (r deployer) alternate(ctx context.Context, ours, theirs *deployment, workloads []comparison) error {
+func (r *runner) alternate(ctx context.Context, ours, theirs *deployment, workloads []comparison) error {
 	if err := r.warmBroker(ctx, ours, workloads[0].call); err != nil {
 		return err
 	}
@@ -101,7 +107,7 @@ func (r deployer) alternate(ctx context.Context, ours, theirs *deployment, workl
 
 // warmBroker puts load on Apache Kafka if no platform has done so yet. Until the JVM has compiled the code that a
 // platform exercises, it takes much of a core for that.
-func (r deployer) warmBroker(ctx context.Context, d *deployment, c call) error {
+func (r *runner) warmBroker(ctx context.Context, d *deployment, c call) error {
 	if r.at.kind != brokerKafka || r.at.warm {
 		return nil
 	}
@@ -116,59 +122,14 @@ const (
 )
 
 // service compares trades in the rpg with the handwritten service.
-func (r deployer) service(ctx context.Context) error {
+func (r *runner) service(ctx context.Context) error {
 	n := r.o.Characters
 	var workloads []comparison
 	for _, inFlight := range r.o.InFlight {
 		workloads = append(workloads, comparison{uniformTrade, inFlight, trade(pair, n), choose(inFlight == scaleInFlight, 4.0, 0)})
 	}
-	return r.againstService(ctx, wlService, characters(n),
-		append(workloads, comparison{skewedTrade, scaleInFlight, trade(bothSidesZipf, n), 10}))
-}
-
-// published compares the workloads that SpacetimeDB and TigerBeetle publish results for with the handwritten service.
-func (r deployer) published(ctx context.Context) error {
-	const n = publishedAccounts
-	return r.againstService(ctx, wlPublished, accounts(n), []comparison{
-		{"transfer, uniform", scaleInFlight, transfer(pair, n), 3},
-		{"transfer, Zipf", scaleInFlight, transfer(bothSidesZipf, n), 10},
-		{"transfer, one hot account", scaleInFlight, transfer(oneHotAccount, n), 0},
-	})
-}
-
-// replicated compares the platform on three brokers with the handwritten service on PostgreSQL with a synchronous standby.
-// The platform writes to the same PostgreSQL.
-func (r deployer) replicated(ctx context.Context) (err error) {
-	if r.at.kind != brokerKafka {
-		return nil
-	}
-	own := deployer{runner: new(*r.runner)}
-	own.dir = filepath.Join(r.dir, wlReplicated)
-	if err := os.Mkdir(own.dir, 0o755); err != nil { //nolint:gosec // the database's user must be able to traverse the directory
-		return err
-	}
-	own.pg, err = startPostgres(ctx, own.dir, r.logger)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, own.pg.Stop()) }()
-	standby, err := pgstandby.Start(ctx, own.pg)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, standby.Stop()) }()
-	own.pgPID, err = postgresPID(own.dir)
-	if err != nil {
-		return err
-	}
-	own.at, err = startKafka(ctx, 3, own.dir, r.logger)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, own.at.stop()) }()
-	n := r.o.Characters
-	return own.againstService(ctx, wlReplicated, characters(n), []comparison{
-		{"replicated " + uniformTrade, scaleInFlight, trade(pair, n), 3},
-		{"replicated " + skewedTrade, scaleInFlight, trade(bothSidesZipf, n), 0},
+	workloads = append(workloads, comparison{skewedTrade, scaleInFlight, trade(bothSidesZipf, n), 10})
+	return r.withService(ctx, wlService, characters(n), func(ours, theirs *deployment) error {
+		return r.alternate(ctx, ours, theirs, workloads)
 	})
 }

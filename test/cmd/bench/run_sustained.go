@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -27,7 +28,7 @@ const (
 )
 
 // hold trades at full load without a pause, and follows the rate, the node's memory and the database's lag.
-func (r deployer) hold(ctx context.Context) (err error) {
+func (r *runner) hold(ctx context.Context) (err error) {
 	d, err := r.deployOne(ctx, wlHold, characters(r.o.Characters))
 	if err != nil {
 		return err
@@ -89,7 +90,7 @@ func (r deployer) hold(ctx context.Context) (err error) {
 }
 
 // overload offers twice the rate that scaleInFlight callers reach, through a client that does not retry.
-func (r deployer) overload(ctx context.Context) (err error) {
+func (r *runner) overload(ctx context.Context) (err error) {
 	d, err := r.deployOne(ctx, wlOverload, characters(r.o.Characters))
 	if err != nil {
 		return err
@@ -141,4 +142,9 @@ func (r deployer) overload(ctx context.Context) (err error) {
 	r.record(ratio{Name: "overload: committed trades per second / peak rate", Target: 0.8}, committed...)
 	r.record(ratio{Name: "overload: p50 of a rejection in ms", Target: 100, Less: true, Absolute: true}, waits...)
 	return nil
+}
+
+// through returns a call that uses conn instead of its deployment's client.
+func (c call) through(conn grpc.ClientConnInterface) call {
+	return func(ctx context.Context, _ grpc.ClientConnInterface, rnd *rand.Rand) error { return c(ctx, conn, rnd) }
 }

@@ -36,7 +36,7 @@ func tpccApplication() node.Application {
 }
 
 // tpcc compares the TPC-C example with go-tpc on PostgreSQL. Both start from copies of one database that go-tpc has loaded.
-func (r deployer) tpcc(ctx context.Context) (err error) {
+func (r *runner) tpcc(ctx context.Context) (err error) {
 	install := exec.CommandContext(ctx, "go", "install", goTPC)
 	install.Env = append(os.Environ(), "GOBIN="+r.dir)
 	if out, err := install.CombinedOutput(); err != nil {
@@ -116,9 +116,9 @@ func (d *deployment) orders(ctx context.Context, duration time.Duration) (cell, 
 	client, workload := tpccv1.NewTpccClient(d.conns[0]), "TPC-C new orders"
 	timer, cancel := context.WithTimeout(ctx, duration)
 	defer cancel()
-	var at [2]snapshot
+	var at [2]usage
 	sample := func(last bool) (err error) {
-		at[choose(last, 1, 0)].usage, err = d.usage()
+		at[choose(last, 1, 0)], err = d.usage()
 		return errors.Join(err, d.profile(d.servers[0].child, wlTPCC, last))
 	}
 	if err := sample(false); err != nil {
@@ -145,7 +145,7 @@ func (d *deployment) orders(ctx context.Context, duration time.Duration) (cell, 
 }
 
 // goTPC runs "go-tpc tpcc" on a database, and returns its output.
-func (r deployer) goTPC(ctx context.Context, dsn string, args ...string) (string, error) {
+func (r *runner) goTPC(ctx context.Context, dsn string, args ...string) (string, error) {
 	u, err := url.Parse(dsn)
 	if err != nil {
 		return "", err

@@ -2,17 +2,12 @@ package main
 
 import (
 	"bufio"
-	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 	"time"
-
-	"golang.org/x/sys/unix"
 )
 
 // readProcess fills in this process's memory and CPU use.
@@ -25,20 +20,14 @@ func (u *usage) readProcess() error {
 	lines := bufio.NewScanner(f)
 	for lines.Scan() {
 		name, value, _ := strings.Cut(lines.Text(), ":")
-		var into *uint64
-		switch name {
-		case "VmRSS":
-			into = &u.RSSBytes
-		case "VmHWM":
-			into = &u.PeakRSSBytes
-		default:
+		if name != "VmRSS" {
 			continue
 		}
 		n, err := strconv.ParseUint(strings.TrimSuffix(strings.TrimSpace(value), " kB"), 10, 64)
 		if err != nil {
 			return fmt.Errorf("%s of this process: %w", name, err)
 		}
-		*into = n << 10
+		u.RSSBytes = n << 10
 	}
 	if err := lines.Err(); err != nil {
 		return err
@@ -114,67 +103,4 @@ func loadAverage() float64 {
 	first, _, _ := strings.Cut(string(raw), " ")
 	load, _ := strconv.ParseFloat(first, 64)
 	return load
-}
-
-// splitCores runs f with PostgreSQL pinned to one half of the CPU cores, and the other given
-// processes pinned to the other half.
-func splitCores(postgres int, others []int, f func() error) error {
-	var all unix.CPUSet
-	if err := unix.SchedGetaffinity(0, &all); err != nil {
-		return err
-	}
-	if all.Count() < 2 {
-		return errors.ErrUnsupported
-	}
-	var halves [2]unix.CPUSet
-	for core, n := 0, 0; n < all.Count(); core++ {
-		if all.IsSet(core) {
-			halves[2*n/all.Count()].Set(core)
-			n++
-		}
-	}
-	pin := func(rest, database *unix.CPUSet) error {
-		threads, err := filepath.Glob("/proc/[0-9]*/task/*")
-		for _, path := range threads {
-			var pid, thread int
-			_, _ = fmt.Sscanf(path, "/proc/%d/task/%d", &pid, &thread)
-			cores := rest
-			if pid == postgres || statOf(pid).parent == postgres {
-				cores = database
-			} else if !slices.Contains(others, pid) {
-				continue
-			}
-			if e := unix.SchedSetaffinity(thread, cores); !errors.Is(e, unix.ESRCH) {
-				err = errors.Join(err, e)
-			}
-		}
-		return err
-	}
-	err := pin(&halves[0], &halves[1])
-	if err == nil {
-		err = f()
-	}
-	return errors.Join(err, pin(&all, &all))
-}
-
-// threadsAndConnections counts the threads of a process, and its connections to the port of a broker's address.
-func threadsAndConnections(pid int, broker string) (threads, connections int) {
-	dir := "/proc/" + strconv.Itoa(pid)
-	tasks, _ := filepath.Glob(dir + "/task/*")
-	files, _ := filepath.Glob(dir + "/fd/*")
-	open := map[string]bool{}
-	for _, file := range files {
-		if target, err := os.Readlink(file); err == nil {
-			open[target] = true
-		}
-	}
-	port, _ := strconv.Atoi(broker[strings.LastIndex(broker, ":")+1:])
-	table, _ := os.ReadFile(dir + "/net/tcp")
-	for line := range strings.Lines(string(table)) {
-		// The third field is the remote address, and the tenth the socket's inode.
-		if f := strings.Fields(line); len(f) > 9 && strings.HasSuffix(f[2], fmt.Sprintf(":%04X", port)) && open["socket:["+f[9]+"]"] {
-			connections++
-		}
-	}
-	return len(tasks), connections
 }

@@ -3,7 +3,6 @@
 package main
 
 import (
-	"errors"
 	"runtime"
 	"time"
 )
@@ -25,7 +24,3 @@ func cpuOf(int) time.Duration { return 0 }
 func cpuOfFamily(int) time.Duration { return 0 }
 
 func loadAverage() float64 { return 0 }
-
-func splitCores(int, []int, func() error) error { return errors.ErrUnsupported }
-
-func threadsAndConnections(int, string) (threads, connections int) { return 0, 0 }
