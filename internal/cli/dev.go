@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -41,6 +42,8 @@ type devLoop struct {
 	inputs buildInputs
 	// seen holds the sources of the last attempt.
 	seen sources
+	// built holds the sources of the program at output, and that file itself. It is nil if they are unknown.
+	built sources
 	// failed is the step that has ended the last attempt, if any, and failedAt the time of its last run.
 	failed   *DevStep
 	failedAt time.Time
@@ -55,7 +58,11 @@ type DevStep struct {
 	Run   func(*cobra.Command) error
 	// Optional means that the program is built even if the step fails.
 	Optional bool
+	// Check, if not nil, starts after each successful run. Nothing waits for it, and its error is only printed.
+	Check func(context.Context) error
 
+	// stopCheck ends the last check, and waits for that. It is nil before the first one.
+	stopCheck func()
 	// done holds the files that the last successful run has read.
 	done sources
 }
@@ -73,6 +80,8 @@ After each change, the command generates the code, builds the web page and the p
 and applies a migration for new tables, columns and indexes, and replaces the running program.
 The broker and PostgreSQL keep running. If a step other than the page fails, the previous
 program stays. After "kill -9", the program is built and started again.
+
+The program has no debug information, unless GOFLAGS sets -ldflags or -gcflags.
 
 Drafts are written to --migrations; review and commit them. A draft that needs a decision,
 such as for a renamed field, is not applied until you have edited it.
@@ -105,6 +114,9 @@ func (d *devLoop) run(ctx context.Context) error {
 	defer func() {
 		d.app.halt()
 		d.servers.halt()
+		for i := range d.steps {
+			d.steps[i].endCheck()
+		}
 	}()
 	for last := d.scan(); ctx.Err() == nil; time.Sleep(pollInterval) {
 		if d.servers.exited() {
@@ -115,7 +127,7 @@ func (d *devLoop) run(ctx context.Context) error {
 			if d.app.killed() {
 				d.printf("the program was killed; restarting it")
 				// The output may be a later build that has failed to start, so take all steps again.
-				d.seen = nil
+				d.seen, d.built = nil, nil
 			} else {
 				d.printf("the program has exited; waiting for a change")
 			}
@@ -142,17 +154,14 @@ func (d *devLoop) run(ctx context.Context) error {
 // update builds the sources and replaces the program.
 func (d *devLoop) update(ctx context.Context, now sources) error {
 	d.seen = now
-	if err := d.generate(now); err != nil {
+	if err := d.generate(ctx, now); err != nil {
 		return err
 	}
-	d.printf("building")
-	if err := d.watchBuild(ctx, now); err != nil {
-		return err
+	if d.needsBuild() {
+		if err := d.build(ctx, now); err != nil {
+			return err
+		}
 	}
-	if err := d.build(ctx); err != nil {
-		return fmt.Errorf("the build failed: %w", err)
-	}
-	d.printf("built %s", d.output)
 	if d.servers == nil {
 		servers := d.start(ctx, "servers", "--dev-servers")
 		if err := servers.await(ctx, servers.ready); err != nil {
@@ -176,7 +185,7 @@ func (d *devLoop) update(ctx context.Context, now sources) error {
 }
 
 // generate runs the steps whose files have changed.
-func (d *devLoop) generate(now sources) error {
+func (d *devLoop) generate(ctx context.Context, now sources) error {
 	d.failed = nil
 	for i := range d.steps {
 		step := &d.steps[i]
@@ -184,9 +193,11 @@ func (d *devLoop) generate(now sources) error {
 		if maps.Equal(read, step.done) {
 			continue
 		}
+		step.endCheck() // it reads the files that the step replaces
 		switch err := step.Run(d.cmd); {
 		case err == nil:
 			step.done = read
+			d.startCheck(ctx, step)
 		case step.Optional:
 			d.printf("%v", err)
 		default:
@@ -195,6 +206,30 @@ func (d *devLoop) generate(now sources) error {
 		}
 	}
 	return nil
+}
+
+// startCheck runs the check of a step, if it has one, in the background.
+func (d *devLoop) startCheck(ctx context.Context, step *DevStep) {
+	if step.Check == nil {
+		return
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	var running sync.WaitGroup
+	running.Go(func() {
+		if err := step.Check(ctx); err != nil && ctx.Err() == nil {
+			d.printf("%v", err)
+		}
+	})
+	step.stopCheck = func() {
+		cancel()
+		running.Wait()
+	}
+}
+
+func (s *DevStep) endCheck() {
+	if s.stopCheck != nil {
+		s.stopCheck()
+	}
 }
 
 // retryFailedStep causes another attempt once the failed step succeeds. The cause of a failure need not be among the
@@ -243,13 +278,56 @@ func (d *devLoop) stepReads(path string) bool {
 	return filepath.IsLocal(path) && slices.ContainsFunc(d.steps, func(s DevStep) bool { return s.Reads(path) })
 }
 
-func (d *devLoop) build(ctx context.Context) error {
-	cmd := exec.CommandContext(ctx, "go", "build", "-o", d.output, ".") //nolint:gosec // the user chooses the output
+// needsBuild reports whether anything has changed since the last build, other than migrations that are newer than it.
+// The program that runs here reads those from the directory. Its other commands use the embedded copies: they accept a
+// database with further migrations, as after a rollback, but not one that has applied another text than theirs.
+func (d *devLoop) needsBuild() bool {
+	now := d.scan().only(func(path string) bool {
+		_, embedded := d.built[path]
+		return embedded || filepath.Dir(path) != filepath.Clean(d.migrations) || filepath.Ext(path) != ".sql"
+	})
+	now.add(d.output, anyFile)
+	return d.built == nil || !maps.Equal(now, d.built)
+}
+
+// build writes the program to d.output.
+func (d *devLoop) build(ctx context.Context, beforeSteps sources) error {
+	d.printf("building")
+	d.built = nil
+	if err := d.watchBuild(ctx, beforeSteps); err != nil {
+		return err
+	}
+	goFlags, err := exec.CommandContext(ctx, "go", "env", "GOFLAGS").Output()
+	if err != nil {
+		return fmt.Errorf("go env: %w", err)
+	}
+	args := slices.Concat([]string{"build", "-o", d.output}, linkFlags(string(goFlags)), []string{"."})
+	cmd := exec.CommandContext(ctx, "go", args...) //nolint:gosec // the user chooses the output
+	// The linker keeps nearly all that it allocates, so collections only cost it time. The user's own value comes last, and wins.
+	cmd.Env = append([]string{"GOGC=400"}, os.Environ()...)
 	cmd.Stdout, cmd.Stderr = d.cmd.OutOrStdout(), d.cmd.ErrOrStderr()
 	// Interrupt the whole process group, because the go command does not stop its compilers.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGINT) }
-	return cmd.Run()
+	if err := cmd.Run(); err != nil {
+		return fmt.Errorf("the build failed: %w", err)
+	}
+	if now := d.scan(); maps.Equal(now, d.seen) { // otherwise, the build may have read either version of a file
+		now.add(d.output, anyFile)
+		d.built = now
+	}
+	d.printf("built %s", d.output)
+	return nil
+}
+
+// linkFlags returns the flags that omit the symbol table and the debug information, which take half of the linker's
+// time. Stack traces and profiles need neither. If GOFLAGS has flags for the linker, ours would replace them; if it has
+// some for the compiler, the user probably wants to debug.
+func linkFlags(goFlags string) []string {
+	if strings.Contains(goFlags, "-ldflags") || strings.Contains(goFlags, "-gcflags") {
+		return nil
+	}
+	return []string{"-ldflags=-s"}
 }
 
 // start runs the program in a child process, which outlives ctx until it is halted.

@@ -25,6 +25,8 @@ func (s sources) only(match func(path string) bool) sources {
 	return s
 }
 
+func anyFile(string) bool { return true }
+
 // editorFile matches the names of the backups, autosave files, locks and swap files of editors. A build may embed them,
 // but they are no reason to restart the program.
 var editorFile = regexp.MustCompile(`~$|^#.*#$|^\.#|^\..*\.sw.$`)
@@ -109,7 +111,7 @@ func (b buildInputs) scan(other func(path string) bool) sources {
 			for _, name := range names {
 				path := filepath.Join(dir, name)
 				if _, known := all[path]; !known {
-					all.add(path, func(string) bool { return true })
+					all.add(path, anyFile)
 				}
 			}
 		}

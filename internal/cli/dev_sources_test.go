@@ -86,3 +86,34 @@ func TestDevRepeatsFailedStepWithoutChange(t *testing.T) {
 		t.Errorf("the step ran %d times, and the next one never: %v", runs, err)
 	}
 }
+
+func TestDevSkipsBuildOnlyForNewMigrations(t *testing.T) {
+	for file, want := range map[string]bool{
+		"db/00002_new.sql": false, "db/00001_embedded.sql": true, "db/embed.go": true, "main.go": true, "build/app": true,
+	} {
+		t.Chdir(t.TempDir())
+		write := func(name, text string) {
+			if err := errors.Join(os.MkdirAll(filepath.Dir(name), 0o700), os.WriteFile(name, []byte(text), 0o600)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		for _, name := range []string{"main.go", "db/00001_embedded.sql", "build/app"} {
+			write(name, "")
+		}
+		d := &devLoop{output: "build/app", migrations: "./db"}
+		d.built = d.scan()
+		d.built.add(d.output, anyFile)
+		write(file, "changed")
+		if got := d.needsBuild(); got != want {
+			t.Errorf("a change of %s needs a build: %v, want %v", file, got, want)
+		}
+	}
+}
+
+func TestDevKeepsDebugInformationOnRequest(t *testing.T) {
+	for goFlags, want := range map[string]bool{"": false, "-mod=mod": false, "-gcflags=-N": true, "-ldflags=-X=main.v=1": true} {
+		if got := len(linkFlags(goFlags)) == 0; got != want {
+			t.Errorf("GOFLAGS=%s keeps it: %v, want %v", goFlags, got, want)
+		}
+	}
+}

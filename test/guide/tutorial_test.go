@@ -200,7 +200,8 @@ func (a *apprentice) saved(f Fence) {
 	if a.dev == nil || strings.HasSuffix(f.Path, "_test.go") {
 		return
 	}
-	if out := a.dev.Await(readyText, "is still running", "waiting for a change"); strings.Contains(out, "the page was not built") {
+	out := a.dev.Await(readyText, "is still running", "waiting for a change")
+	if strings.Contains(out, "the page was not built") || strings.Contains(out, "the page has errors") {
 		a.t.Errorf("%v: %s", f, out)
 	}
 }

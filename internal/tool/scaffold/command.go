@@ -21,7 +21,10 @@ import (
 
 // Commands returns the rkcy subcommands new, dev, gen, page, import and guard.
 func Commands() []*cobra.Command {
-	dev := cli.Dev(cli.DevStep{Reads: isProto, Run: regenerate}, cli.DevStep{Reads: isPageSource, Run: buildPage, Optional: true})
+	dev := cli.Dev(
+		cli.DevStep{Reads: isProto, Run: regenerate},
+		cli.DevStep{Reads: isPageSource, Run: buildPage, Check: checkPage, Optional: true},
+	)
 	return []*cobra.Command{newNew(), dev, newGen(), newPage(), newImport(), newGuard()}
 }
 

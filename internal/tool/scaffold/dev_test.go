@@ -144,6 +144,9 @@ func TestDev(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(s.dir, "db/migrations/00003_dev.sql"), []byte(rename), 0o600); err != nil {
 		t.Fatal(err)
 	}
+	if out := s.Await("the tables and the platform are up to date"); strings.Contains(out, "building") {
+		t.Error("a migration that the program has not embedded caused a build")
+	}
 	s.awaitReady()
 	s.post("/v1/accounts", `{"id":"dave","memo":"renamed"}`, "renamed")
 	if got := inProject(t, s.dir, nil, "build/ledger", "db", "sql",
@@ -204,7 +207,11 @@ func TestDevWithEmptyProject(t *testing.T) {
 
 	// The page's queries are checked against the types, and an error there does not stop the program.
 	s.edit("web/src/main.ts", "limit: 50", `orderBy: "colour"`)
-	if out := s.Await("ready http="); !strings.Contains(out, "colour") || !strings.Contains(out, "the page was not built") {
+	out := s.Await("ready http=")
+	if !strings.Contains(out, "colour") { // the check runs beside the build, and may end later
+		out += s.Await("colour")
+	}
+	if !strings.Contains(out, "the page has errors") {
 		t.Error("the unknown field was not reported")
 	}
 }

@@ -1,11 +1,14 @@
 package scaffold
 
 import (
+	"bytes"
+	"context"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -28,7 +31,8 @@ func newPage() *cobra.Command {
 		Use:   "page",
 		Short: "Build the web page of a project",
 		Long: `Build the web page in the directory web. The command installs the npm packages if necessary,
-writes the TypeScript client and types to web/src/gen, and runs "npm run build".
+writes the TypeScript client and types to web/src/gen, and runs "npm run build". It then
+checks the types with "npm run check", if package.json has that script.
 
 Without Node.js, it prints a notice and succeeds, because nothing else needs the page.`,
 		Args: noArguments,
@@ -36,7 +40,10 @@ Without Node.js, it prints a notice and succeeds, because nothing else needs the
 			if _, err := os.Stat(pageManifest); err != nil {
 				return usage(fmt.Errorf("%s not found; run this command in the root directory of a project with a page", pageManifest))
 			}
-			return buildPage(cmd)
+			if err := buildPage(cmd); err != nil {
+				return err
+			}
+			return checkPage(cmd.Context())
 		},
 	}
 }
@@ -52,9 +59,7 @@ func buildPage(cmd *cobra.Command) error {
 	if modified(pageManifest).IsZero() {
 		return nil
 	}
-	_, noNPM := exec.LookPath("npm")
-	noNode := exec.CommandContext(cmd.Context(), "node", "-e", "process.exit(parseInt(process.versions.node) < 20 ? 1 : 0)").Run()
-	if noNPM != nil || noNode != nil {
+	if !hasNode(cmd.Context()) {
 		cmd.PrintErrln("skipped the page, which needs Node.js 20 or newer with npm; everything else works without it")
 		return cmd.Context().Err()
 	}
@@ -76,6 +81,31 @@ func buildPage(cmd *cobra.Command) error {
 		return err
 	}
 	return npm(cmd, "run", "--silent", "build")
+}
+
+// checkPage checks the types of the page that buildPage has built. It is a step of its own because it takes seconds,
+// and the program needs only the bundle.
+func checkPage(ctx context.Context) error {
+	if modified(pageManifest).IsZero() || !hasNode(ctx) {
+		return ctx.Err()
+	}
+	run := exec.CommandContext(ctx, "npm", "run", "--silent", "--if-present", "check")
+	run.Dir = pageDir
+	// Interrupt the whole process group, or the compiler would outlive npm.
+	run.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	run.Cancel = func() error { return syscall.Kill(-run.Process.Pid, syscall.SIGINT) }
+	if out, err := run.CombinedOutput(); err != nil {
+		return fmt.Errorf("the page has errors: npm run check: %w\n%s", err, bytes.TrimSpace(out))
+	}
+	return nil
+}
+
+// hasNode reports whether Node.js 20 or newer and npm are installed.
+func hasNode(ctx context.Context) bool {
+	if _, err := exec.LookPath("npm"); err != nil {
+		return false
+	}
+	return exec.CommandContext(ctx, "node", "-e", "process.exit(parseInt(process.versions.node) < 20 ? 1 : 0)").Run() == nil
 }
 
 // modified returns the modification time of a file, or the zero time if it does not exist.
