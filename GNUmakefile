@@ -2,7 +2,7 @@
 
 BIN := build/bin
 GO ?= go
-# Flags for bench, such as -quick, -workloads service,scale or -brokers embedded; see docs/performance.md.
+# Flags for bench, such as -quick, -workloads service,sale or -brokers embedded; see docs/performance.md.
 BENCHFLAGS ?=
 
 .DEFAULT_GOAL := build
@@ -38,45 +38,33 @@ shop: build-shop ## run the shop example, with a fake payment provider and mail 
 exchange: build-exchange ## run the exchange example, with bots that trade
 	@$(BIN)/exchange bots & trap "kill $$! 2>/dev/null" EXIT; $(BIN)/exchange run --embedded
 
+.PHONY: testrun
+testrun:
+	$(GO) build -C test -ldflags=-s -o ../build/tools/testrun ./cmd/run
+
 .PHONY: test
-test: ## run the quick tests
-	$(GO) build -C test -o ../build/tools/testrun ./cmd/run
+test: testrun ## test core, storage and edge, the simulation, and a trade through real processes
 	build/tools/testrun
 
-.PHONY: check
-check: lint verify ## run what "make test" leaves out: lint, generated code, TypeScript, programs, browsers, the race detector, Apache Kafka
+.PHONY: check-sources
+check-sources: lint verify
 	GO=$(GO) tools/typescript.sh test
-	$(GO) build -C test -o ../build/tools/testrun ./cmd/run
+
+.PHONY: check
+check: check-sources testrun ## run what "make test" leaves out: lint, generated code, TypeScript, the other packages, programs, browsers, the race detector, Apache Kafka
 	build/tools/testrun check
 
 .PHONY: gate
 gate: ## run what continuous integration runs: build, test, check, 1,000 simulated seeds, and short scenarios on three brokers
 	CI=true $(MAKE) build
-	CI=true $(MAKE) test
-	CI=true $(MAKE) check
-	build/tools/testrun scenarios
+	CI=true $(MAKE) check-sources testrun
+	CI=true build/tools/testrun gate
 
 SLICE ?= all
 
 .PHONY: test-all
-test-all: ## run the full suite; SLICE=kafka-core runs one slice, SLICE=list lists them
-	$(GO) build -C test -o ../build/tools/testrun ./cmd/run
+test-all: testrun ## run the full suite; SLICE=kafka-core runs one slice, SLICE=list lists them
 	build/tools/testrun $(SLICE)
-
-.PHONY: drill
-drill: ## lose Kafka, restore a database and roll back releases under load, and check the data
-	$(MAKE) test-all SLICE='drill releases'
-
-.PHONY: simulate
-simulate: ## run the deterministic simulation with 10,000 seeds
-	$(GO) test ./internal/core/engine -run 'TestSimulation(Programs)?$$' -sim.seeds=10000 -v -timeout 30m
-
-DURATION ?= 5m
-SEED ?=
-
-.PHONY: check-isolation
-check-isolation: ## run the isolation checker against live processors for DURATION (5m); SEED repeats a run
-	$(GO) test -C test ./isolation -run 'TestWorkload$$|TestMissingLocksAreDetected$$' -v -timeout 0 -duration $(DURATION) $(if $(SEED),-seed $(SEED))
 
 FUZZTIME ?= 20s
 FUZZ ?=
@@ -95,24 +83,10 @@ SOAK ?= 15m
 soak: ## inject random faults into a platform on three Apache Kafka brokers for SOAK (15m), and check every invariant; SEED repeats a schedule
 	RKCY_CHAOS=all $(GO) test -C test ./faults -run 'TestChaos$$/^soak$$' -v -count=1 -timeout 0 -soak $(SOAK) $(if $(SEED),-seed $(SEED)) $(CHAOSFLAGS)
 
-.PHONY: check-leaks
-check-leaks: ## run a platform under steady load for SOAK (15m), and fail if memory, goroutines or open files grow
-	RKCY_CHAOS=all $(GO) test -C test ./faults -run 'TestChaos$$/^leaks$$' -v -count=1 -timeout 0 -leaks $(SOAK) $(if $(SEED),-seed $(SEED)) $(CHAOSFLAGS)
-
 .PHONY: bench
 bench: ## benchmark deployments on Apache Kafka against handwritten baselines
 	$(GO) build -C test -o ../$(BIN)/bench ./cmd/bench
 	$(BIN)/bench $(BENCHFLAGS)
-
-.PHONY: bench-compare
-bench-compare: ## compare the last "make bench" with the recorded run, and fail on a regression
-	$(GO) build -C test -o ../$(BIN)/bench ./cmd/bench
-	$(BIN)/bench compare
-
-.PHONY: bench-report
-bench-report: ## redraw the chart of the run in docs/bench, and print its table for docs/performance.md
-	$(GO) build -C test -o ../$(BIN)/bench ./cmd/bench
-	$(BIN)/bench report
 
 .PHONY: exchange-screenshot
 exchange-screenshot: ## regenerate the picture of the exchange in the README (needs Chromium and pngquant)
@@ -146,21 +120,15 @@ vuln: ## run govulncheck with the pinned database; VULNDB=latest uses the newest
 	$(if $(GOVULNDB),,build/tools/vulndb $(if $(VULNDB),-version $(VULNDB)) make build/vulndb)
 	build/tools/vulndb check build/tools/govulncheck $(or $(GOVULNDB),file://$(CURDIR)/build/vulndb) ./...
 
-.PHONY: check-docker
-check-docker: ## validate the Dockerfiles, compose file and alert rules; needs no Docker
+# The slice "deployment" runs this. It needs neither Docker nor a cluster.
+.PHONY: check-deployment
+check-deployment: build
 	./docker/check.sh
+	./deploy/check.sh
 
 .PHONY: check-compose
 check-compose: ## build the images and test the compose stack in a private container engine; needs root on Debian
 	./test/compose/check.sh
-
-.PHONY: check-deploy
-check-deploy: build ## validate the Kubernetes manifests and systemd units in deploy/; needs no cluster
-	./deploy/check.sh
-
-.PHONY: check-openapi
-check-openapi: ## validate the OpenAPI document, and test generated Python clients (OpenAPI, Connect) against a running platform
-	$(GO) test -C test ./openapiclient -v -count=1
 
 .PHONY: kafka
 kafka: ## start a local Apache Kafka from its jars (needs JDK 17 and Maven)

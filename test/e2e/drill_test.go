@@ -75,7 +75,7 @@ func (d *drill) begin() *process {
 func longDrill(t *testing.T) {
 	t.Helper()
 	if testing.Short() {
-		t.Skip(`run "make drill"`)
+		t.Skip(`run "make test-all SLICE=drill", or SLICE=releases`)
 	}
 	t.Parallel()
 }

@@ -1,6 +1,6 @@
 // Command run is the test runner for "make test", "make check", "make gate" and "make test-all".
 //
-//	make test                   the quick tests
+//	make test                   core, storage and edge, the simulation, and a trade
 //	make check                  what "make test" leaves out, the race detector and Apache Kafka
 //	make gate                   both, and short runs of the long tests
 //	make test-all               the full suite, slice by slice
@@ -70,7 +70,7 @@ func run(ctx context.Context, args []string) error {
 		g, ctx := errgroup.WithContext(ctx)
 		g.SetLimit(calls)
 		for _, c := range s.calls {
-			g.Go(func() error { return r.test(ctx, c, width, s.name == push.name) })
+			g.Go(func() error { return r.test(ctx, c, width, s.light()) })
 		}
 		err := g.Wait()
 		r.stopServers()

@@ -111,7 +111,7 @@ func TestSlicesRunEveryTest(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	short := slices.Concat(push.calls, check.calls)
+	short := slices.Concat(quick.calls, check.calls)
 	var full []call
 	for _, s := range all {
 		full = append(full, s.calls...)
@@ -127,7 +127,7 @@ func TestSlicesRunEveryTest(t *testing.T) {
 				return slices.DeleteFunc(slices.Clone(calls), func(c call) bool { return !c.runs(pkg, test) })
 			}
 			if len(running(short)) == 0 {
-				t.Errorf("%s: neither push nor check runs %s", pkg, test)
+				t.Errorf("%s: the gate does not run %s", pkg, test)
 			}
 			// The fault slices divide the subtests of TestChaos among them.
 			if n := len(running(full)); n != 1 && test != "TestChaos" {
@@ -152,14 +152,14 @@ func TestSlicesRunEveryTest(t *testing.T) {
 }
 
 // A call without packages would test the current directory, and a repeated package wastes time.
-func TestPushTestsEachPackageOnce(t *testing.T) {
+func TestQuickTestsEachPackageOnce(t *testing.T) {
 	t.Chdir("../../..")
 	names, err := packages()
 	if err != nil {
 		t.Fatal(err)
 	}
 	seen := map[string]bool{}
-	for i, c := range slices.Concat(push.calls, check.calls) {
+	for i, c := range slices.Concat(quick.calls, check.calls) {
 		tested := slices.DeleteFunc(c.command(names, 1), func(word string) bool { return !strings.HasPrefix(word, module) })
 		if len(tested) == 0 {
 			t.Errorf("%s tests no package", c.title())
@@ -170,7 +170,7 @@ func TestPushTestsEachPackageOnce(t *testing.T) {
 				t.Errorf("%s has two packages named %s, which go test -o rejects; give one its own call", c.title(), path.Base(name))
 			}
 			binaries[path.Base(name)] = true
-			if seen[name] && i < len(push.calls) {
+			if seen[name] && i < len(quick.calls) && name != module+"internal/cli" { // push and remainder divide its tests
 				t.Errorf("%s tests %s again", c.title(), name)
 			}
 			seen[name] = true

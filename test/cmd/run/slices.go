@@ -42,35 +42,53 @@ type call struct {
 	versions versions
 }
 
-// push and check together test every package with small workloads (-short). Long calls come first
+// push, remainder and check together test every package with small workloads (-short). Long calls come first
 // and short ones last, to keep the cores busy until the end. A call tests one package at a time on
 // two cores, so each package that takes long has its own. The first calls include some that start
 // no platform, because even an idle platform uses CPU time.
 //
-// push is "make test". It has the quick tests, which need no other program than PostgreSQL.
-var push = slice{"push", "the quick tests", once(
-	short("test/inprocess").skip(browserTests+"|"+procedureTests),
+// push is "make test". It has the unit tests of the code that every transaction passes, the simulation, and a trade
+// through real processes. Each binary that contains librdkafka takes three seconds to link, so add one only with reason.
+var push = slice{"push", "core, storage and edge, the simulation, and a trade", once(
+	short("internal/storage/writer"),
 	short("internal/storage/pg").skip(serverTests),
-	short("internal/cli").skip(processTests),
-	short("internal/storage/..."),
 	short("internal/core/engine/...").skip(variantTests),
-	short("internal/control/..."),
-	short("examples/rpg/..."),
-	short("pkg/platform/...", "pkg/storage/..."),
 	short("pkg/edge/..."),
-	short("internal/processor", "internal/kafka/...", "internal/ops/admin"),
-	short("examples/shop/...", "examples/exchange/..."),
-	short("test/guide").skip(consoleTests),
-	short("internal/tool/scaffold").skip(projectTests),
-	short("internal/tool/...").without(testTools...),
-	short("internal/edge/...", "internal/flows/...", "internal/core/logreader"),
-	short("test/...").without(checkedSuites...).without(testTools...),
-	short("internal/...").without(testTools...),
-	short("..."),
+	short("internal/processor"),
+	short("internal/cli").only(tradeTests),
+	short("internal/edge/..."),
+	short("internal/storage/..."),
+	short("internal/core/..."),
+	short("internal/base/...", "pkg/txn/...", "pkg/concern/..."),
 )}
 
-// check is "make check", apart from lint, generated code and TypeScript. It has the tests that push
-// leaves out, and repeats some of the others with the race detector or on Apache Kafka.
+// remainder is the first part of "make check". It has the other tests that need no other program than PostgreSQL.
+var remainder = slice{"remainder", "the quick tests of the other packages", slices.Concat(
+	[]call{short("internal/cli").skip(processTests + "|" + tradeTests)},
+	after(push,
+		short("test/inprocess").skip(browserTests+"|"+procedureTests),
+		short("internal/control/..."),
+		short("examples/rpg/..."),
+		short("pkg/platform/...", "pkg/storage/..."),
+		short("examples/shop/...", "examples/exchange/..."),
+		short("internal/kafka/...", "internal/ops/admin"),
+		short("test/guide").skip(consoleTests),
+		short("internal/tool/scaffold").skip(projectTests),
+		short("internal/tool/...").without(testTools...),
+		short("test/...").without(checkedSuites...).without(testTools...),
+		short("internal/...").without(testTools...),
+		short("..."),
+	),
+)}
+
+// quick is push and remainder as one slice, for "make gate". The cores then do not idle at the end of the first.
+// It starts with the longest calls of both.
+var quick = slice{"quick", "the quick tests", slices.Concat(
+	remainder.calls[:2], push.calls[:3], remainder.calls[2:6], push.calls[3:], remainder.calls[6:],
+)}
+
+// check is the second part of "make check". It has the tests that push and remainder
+// leave out, and repeats some of the others with the race detector or on Apache Kafka.
 var check = slice{"check", "programs, browsers, long procedures, random workloads, the race detector and Apache Kafka", []call{
 	short("test/e2e"),
 	short("test/inprocess").only(procedureTests),
@@ -91,17 +109,17 @@ var check = slice{"check", "programs, browsers, long procedures, random workload
 		"internal/core/txnsubmit", "internal/core/txnlimit"),
 }}
 
-// checkedSuites lists the packages that push leaves to check. They run other programs, or random
+// checkedSuites lists the packages that remainder leaves to check. They run other programs, or random
 // workloads on live platforms.
 var checkedSuites = []string{
 	"test/e2e", "test/isolation", "test/differential", "test/faults", "test/access", "test/openapiclient",
 }
 
-// testTools lists the packages that only support tests and builds. Push leaves them to check too, because a change to
+// testTools lists the packages that only support tests and builds. Remainder leaves them to check too, because a change to
 // the product seldom breaks them, and most of them take longer to link than to test.
 var testTools = []string{"test/cmd/...", "test/internal/...", "internal/testkit/...", "internal/tool/protogen"}
 
-// The tests of other packages that push leaves to check.
+// The tests of other packages that push and remainder leave to check.
 const (
 	browserTests = "^TestBrowser"                                                       // they run Chromium
 	consoleTests = "^Test(Console|ConsoleWithLogRouting|Shop|Exchange|ReadmeCommands)$" // they build and run the examples
@@ -116,8 +134,11 @@ const (
 	serverTests = "Pooler|TLS|DatabaseUnavailable|LargeTable|^Test(Dump|LoadAfterRestart|LoadWithSlowConnect|BlackHole|" +
 		"ShortDeadline|StandbyIsSkipped|PasswordFromEnvironment|FilesAreReadAgain|ListNeedsIndex|ConformanceWithGuards)"
 	// processTests, in internal/cli, start processes, or take a platform through a long procedure.
-	processTests = "Embedded|Repartition|^Test(Runner|ChildrenExit|RolesRunAs|EdgeCluster|EdgeListWatch|Eject|Replace|Update)"
+	processTests = "Embedded|Repartition|^Test(Runner|ChildrenExit|EdgeCluster|EdgeListWatch|Eject|Replace|Update)"
 )
+
+// tradeTests, in internal/cli, run each role in a process of its own.
+const tradeTests = "^TestRolesRunAsSeparateProcesses$"
 
 // once makes each call leave out the packages that an earlier call tests.
 func once(calls ...call) []call {
@@ -127,6 +148,11 @@ func once(calls ...call) []call {
 		taken = append(taken, c.packages...)
 	}
 	return calls
+}
+
+// after is like once, and also leaves out the packages of an earlier slice.
+func after(earlier slice, calls ...call) []call {
+	return once(slices.Concat(earlier.calls, calls)...)[len(earlier.calls):]
 }
 
 func short(packages ...string) call {
@@ -187,7 +213,7 @@ var sequential = []string{
 }
 
 // brokerClients lists the packages that depend most on a broker's behavior. The full suite tests them on Apache Kafka,
-// and push tests them on the embedded broker.
+// and the gate tests them on the embedded broker.
 var brokerClients = []string{
 	"internal/kafka/...", "internal/processor", "internal/storage/writer", "internal/storage/recovery",
 	"internal/storage/verify", "examples/rpg/sim",
@@ -255,7 +281,7 @@ var all = []slice{
 	{"drill", "disasters and operator mistakes, with their remedies", []call{plain("test/e2e").only(drills).skip(releases)}},
 	{"releases", "upgrades and rollbacks under load, and a job over a million instances", []call{plain("test/e2e").only(releases)}},
 	{"deployment", "vulnerabilities in dependencies, images, manifests and units",
-		[]call{{targets: []string{"vuln", "check-docker", "check-deploy"}}}},
+		[]call{{targets: []string{"vuln", "check-deployment"}}}},
 	{"compose", "the compose stack, in containers", []call{{targets: []string{"check-compose"}}}},
 }
 
@@ -317,7 +343,9 @@ func choose(names []string) (chosen []slice, err error) {
 		case name == "all":
 			chosen = append(chosen, all...)
 		case name == check.name:
-			chosen = append(chosen, check)
+			chosen = append(chosen, remainder, check)
+		case name == "gate":
+			chosen = append(chosen, quick, check, scenarios)
 		case name == scenarios.name:
 			chosen = append(chosen, scenarios)
 		case i >= 0:
@@ -329,15 +357,20 @@ func choose(names []string) (chosen []slice, err error) {
 	return chosen, nil
 }
 
-// routine reports whether s is push or check, rather than a part of the full suite.
-func (s slice) routine() bool { return s.name == push.name || s.name == check.name }
+// routine reports whether s belongs to "make test" or "make check", rather than to the full suite.
+func (s slice) routine() bool { return s.light() || s.name == check.name }
+
+// light reports whether the tests of s start few other programs, and mostly wait.
+func (s slice) light() bool {
+	return s.name == push.name || s.name == remainder.name || s.name == quick.name
+}
 
 // width returns how many calls run concurrently, and how many packages each call tests
 // concurrently. Tests spend most of their time waiting, so the product of the two may exceed the
 // number of cores. It is still limited, because even an idle platform uses 5 to 10% of a core: the
 // more platforms wait for a core, the more CPU time the same tests take.
 func (s slice) width() (calls, packages int) {
-	if s.name == push.name { // its tests start no other programs, and three calls leave the cores idle a third of the time
+	if s.light() { // three calls leave the cores idle a third of the time
 		return 6, max(runtime.GOMAXPROCS(0)/2, 1)
 	}
 	if s.routine() {

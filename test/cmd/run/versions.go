@@ -42,7 +42,7 @@ func (v versions) kafkaCalls() []call {
 func (v versions) postgresCalls() []call {
 	return v.require(
 		short("internal/storage/...", "internal/core/pgtype", "internal/core/storageapi", "pkg/storage/...", "internal/tool/importer").
-			without("internal/storage/history").skip(dumpTests).onKafka(),
+			skip(dumpTests).onKafka(),
 		plain("test/e2e").only("^TestServers(CommandLine|KillUnderLoad|DatabaseKill|Zombie)$").onKafka(),
 	)
 }
