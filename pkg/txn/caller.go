@@ -12,7 +12,9 @@ import (
 type Caller struct {
 	// ID identifies the caller among all kinds of credentials, as in "jwt:alice".
 	ID string
-	// Name is the value that owner fields hold for the caller, as in "alice".
+	// Name is the value that owner fields hold for the caller, as in "alice". It is empty for an anonymous user, whose ID
+	// is "anonymous". Only a method with the option anonymous has such callers, and it must not take them for the owner
+	// of an instance whose owner field is empty.
 	Name string
 	// Tenant is the tenant in the caller's token, or empty if it has none. It says nothing about memberships, except in
 	// the Visibility method of a rule that follows them, where it is the instance's tenant.

@@ -44,7 +44,7 @@ func WithExplain(ctx context.Context) context.Context {
 //
 // The key belongs to the caller in ctx, like a key in a request's header: another caller's use of it is unrelated. To
 // make a transaction take effect once among all callers, pass a context with the zero Caller (see [WithCaller]), and
-// a key that no client can choose.
+// a key that no client can choose. All anonymous users count as one caller, whose keys must be random UUIDs.
 //
 // A request may read freely, but has only one transaction that writes. Running that again in the same context is a retry,
 // and any other write fails. A retry must make the same write, with the same key and payload (but see TypedStep.Final).
@@ -62,6 +62,9 @@ func WithIdempotency(ctx context.Context, key string, fingerprint []byte) (conte
 			len(key), txnlimit.MaxIdempotencyKeyBytes)
 	case !utf8.ValidString(key):
 		return nil, Errorf(errcode.InvalidArgument, "the idempotency key is not valid UTF-8")
+	case !txnctx.MayUseKey(txnctx.CallerOf(ctx), key):
+		return nil, Errorf(errcode.InvalidArgument,
+			"the idempotency key %q could be guessed, and anonymous users share their keys; use a random UUID of version 4 or 7", key)
 	}
 	return txnctx.WithKey(ctx, key, fingerprint), nil
 }

@@ -266,7 +266,7 @@ func (w *world) callAll(t *testing.T, key string, probes []probe) {
 		t.Run(string(m.Name()), func(t *testing.T) {
 			own := slices.DeleteFunc(slices.Clone(probes), func(p probe) bool { return method(p.path) != m })
 			if len(own) == 0 {
-				if optionsOf(m).GetEndUsers() {
+				if optionsOf(m).GetEndUsers() || optionsOf(m).GetAnonymous() {
 					t.Fatal("the method is open to end users; add a probe that tries to get at another user's data through it")
 				}
 				own = []probe{

@@ -21,6 +21,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/examples/shop/partner"
 	shopv1 "github.com/rocketcycle/rocketcycle/examples/shop/proto/shop/v1"
+	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -39,7 +40,7 @@ func onEveryMethod(name string, prepare func(user string) (requests, error), pac
 			for i := range file.Services().Len() {
 				all := file.Services().Get(i).Methods()
 				for j := range all.Len() {
-					if proto.GetExtension(all.Get(j).Options(), edgev1.E_Method).(*edgev1.MethodOptions).GetEndUsers() {
+					if access.OpenToEndUsers(proto.GetExtension(all.Get(j).Options(), edgev1.E_Method).(*edgev1.MethodOptions)) {
 						methods = append(methods, all.Get(j))
 					}
 				}

@@ -7,6 +7,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -17,13 +18,16 @@ func CallerFrom(ctx context.Context) txn.Caller { return txn.Caller(txnctx.Calle
 // IsAnonymous reports whether c is an end user who has not signed in.
 func IsAnonymous(c txn.Caller) bool { return c.ID == txnctx.AnonymousID }
 
+// OpenToEndUsers reports whether end users may call a method with the given options, which may be nil.
+func OpenToEndUsers(o *edgev1.MethodOptions) bool { return o.GetEndUsers() || o.GetAnonymous() }
+
 // SeesTransaction reports whether c may learn about t, which may be nil. An end user sees only the transactions
-// that it has submitted.
+// that it has submitted, and an anonymous user none, because they all have the same identity.
 func SeesTransaction(c txn.Caller, t *rkcyv1.Transaction) bool {
-	return !c.EndUser || c.ID != "" && txnstate.CallerOf(t) == c
+	return !c.EndUser || c.ID != "" && !IsAnonymous(c) && txnstate.CallerOf(t) == c
 }
 
 // SeesResponse is like SeesTransaction for the transaction that r responds to.
 func SeesResponse(c txn.Caller, r *rkcyv1.Response) bool {
-	return !c.EndUser || c.ID != "" && bytes.Equal(r.GetSubmitter(), txnstate.Submitter(c))
+	return !c.EndUser || c.ID != "" && !IsAnonymous(c) && bytes.Equal(r.GetSubmitter(), txnstate.Submitter(c))
 }

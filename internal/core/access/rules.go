@@ -71,11 +71,14 @@ func NewRules(defs ...concern.Definition) (*Rules, error) {
 
 // Concern returns the rule of the named Concern. If there is no such Concern, the rule hides every instance.
 func (rs *Rules) Concern(name string) *Rule {
-	if rs == nil || rs.byConcern[name] == nil {
+	if !rs.Has(name) {
 		return &Rule{}
 	}
 	return rs.byConcern[name]
 }
+
+// Has reports whether the application has the named Concern.
+func (rs *Rules) Has(name string) bool { return rs != nil && rs.byConcern[name] != nil }
 
 // Memberships returns nil if the application has none.
 func (rs *Rules) Memberships() *Memberships {

@@ -57,6 +57,16 @@ func TestThrottlingAffectsOneCallerAndEndsOnTime(t *testing.T) {
 	})
 }
 
+func TestAnonymousUsersAreChargedByAddress(t *testing.T) {
+	run(t, func(t *testing.T, l *Ledger, _ Account) {
+		l.EndRun(&rkcyv1.Transaction{Caller: "anonymous:192.0.2.1"}, time.Now().Add(-3*time.Second), 0)
+		l.Adopt(&rkcyv1.Throttle{Caller: "anonymous:2001:db8::/64", UntilMs: time.Now().UnixMilli() + 3000})
+		wantWait(t, l.Account(Anonymous, "192.0.2.1", ""), 10*time.Second)
+		wantWait(t, l.Account(Anonymous, "2001:db8::/64", ""), 3*time.Second)
+		wantWait(t, l.Account(Anonymous, "192.0.2.2", ""), 0)
+	})
+}
+
 func TestMostSpecificLimitApplies(t *testing.T) {
 	run(t, func(t *testing.T, l *Ledger, _ Account) {
 		l.SetLimits([]*platformv1.CallerLimit{

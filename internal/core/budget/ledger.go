@@ -102,6 +102,21 @@ func (l *Ledger) Account(kind, name, tenant string) Account {
 	return Account{ledger: l, entry: entry{kind, name}, key: key}
 }
 
+// endUser is a message that names an end user: a Transaction or a Throttle.
+type endUser interface {
+	GetCaller() string
+	GetCallerName() string
+	GetCallerTenant() string
+}
+
+// accountOf returns the account that an edge has for the same end user.
+func (l *Ledger) accountOf(u endUser) Account {
+	if u.GetCallerName() == "" {
+		return l.Account(Anonymous, strings.TrimPrefix(u.GetCaller(), Anonymous+":"), "")
+	}
+	return l.Account(User, u.GetCallerName(), u.GetCallerTenant())
+}
+
 // rate returns the milliseconds per second of a caller, or 0 if it has no limit. l.mu must be held.
 func (l *Ledger) rate(e entry) int32 {
 	if rate, ok := l.rates[e]; ok {
@@ -125,7 +140,7 @@ func (l *Ledger) store(key uint64, b balance) {
 
 // BeginRun implements engine.Budgets.
 func (l *Ledger) BeginRun(t *rkcyv1.Transaction) (now time.Time, wait time.Duration) {
-	a := l.Account(User, t.GetCallerName(), t.GetCallerTenant())
+	a := l.accountOf(t)
 	now = time.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -143,7 +158,7 @@ func (l *Ledger) BeginRun(t *rkcyv1.Transaction) (now time.Time, wait time.Durat
 
 // EndRun implements engine.Budgets.
 func (l *Ledger) EndRun(t *rkcyv1.Transaction, began time.Time, bytes int) {
-	l.Account(User, t.GetCallerName(), t.GetCallerTenant()).charge(time.Since(began)+Bytes(bytes), maxRun)
+	l.accountOf(t).charge(time.Since(began)+Bytes(bytes), maxRun)
 }
 
 // Adopt throttles a caller whom a processor has throttled. It is idempotent.
@@ -152,7 +167,7 @@ func (l *Ledger) Adopt(d *rkcyv1.Throttle) {
 	if wait <= 0 { // a takeover has sent it again
 		return
 	}
-	a := l.Account(User, d.GetCallerName(), d.GetCallerTenant())
+	a := l.accountOf(d)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	b := l.balances[a.key]

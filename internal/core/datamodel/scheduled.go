@@ -57,6 +57,9 @@ func newScheduled(call *modelapi.Call, in *rkcyv1.SchedulePayload) *rkcyv1.Trans
 		SubmitTimeMs: nowMs, EffectiveTimeMs: dueMs, NotBeforeMs: dueMs, DeadlineMs: dueMs + quantity.CeilMs(txnstate.DefaultTimeout),
 		Scheduled: &rkcyv1.Scheduled{Concern: s.GetConcern(), Key: s.GetKey(), Name: cmp.Or(in.GetName(), id.String()), Saga: in.GetSaga()},
 	}
+	if parent.GetEndUser() { // an anonymous user's address is not a part of its txn.Caller
+		t.Caller = parent.GetCaller()
+	}
 	txnstate.SetCaller(t, txnstate.CallerOf(parent))
 	t.KeptRoles = txnstate.KeptRoles(v)
 	return t

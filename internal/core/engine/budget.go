@@ -81,7 +81,7 @@ func isOwed(v *rkcyv1.Visit) bool { return v.GetTxn().GetReplyTo() == nil || txn
 // time. It uses a separate reply, because nobody there may be waiting for the transaction.
 func (x *executor) throttle(v *rkcyv1.Visit, untilMs int64) {
 	t := v.GetTxn()
-	throttle := &rkcyv1.Throttle{CallerName: t.GetCallerName(), CallerTenant: t.GetCallerTenant(), UntilMs: untilMs}
+	throttle := &rkcyv1.Throttle{Caller: t.GetCaller(), CallerName: t.GetCallerName(), CallerTenant: t.GetCallerTenant(), UntilMs: untilMs}
 	if txnstate.IsAccepted(v) {
 		// The edge must accept no more until this one has had its next try, or the backlog would grow without limit.
 		throttle.UntilMs = driver.RetryTime(throttle.GetUntilMs(), v.GetAttempt())

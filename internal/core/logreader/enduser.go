@@ -24,7 +24,7 @@ func ForSubmitter(call *rkcyv1.Step) bool {
 		return call.GetAsCaller()
 	}
 	options, _ := proto.GetExtension(method.Options(), edgev1.E_Method).(*edgev1.MethodOptions)
-	return options.GetEndUsers() && !options.GetInternal()
+	return access.OpenToEndUsers(options) && !options.GetInternal()
 }
 
 // EndUserValue returns the part of a committed transaction's result that its submitter c may see, or nil. value

@@ -63,11 +63,31 @@ const RandomKeySuffix = "#random"
 // IsRandomKey reports whether an idempotency key consists of an optional tag in braces, a UUID and RandomKeySuffix.
 // No key that is scoped to a caller has that form.
 func IsRandomKey(key string) bool {
-	id, ok := strings.CutSuffix(key, RandomKeySuffix)
-	if strings.HasPrefix(id, "{") {
-		_, id, _ = strings.Cut(id, "}")
+	rest, hasSuffix := strings.CutSuffix(key, RandomKeySuffix)
+	if !hasSuffix {
+		return false
 	}
-	return ok && len(id) == 36 && uuid.Validate(id) == nil
+	_, ok := parseUUID(rest)
+	return ok
+}
+
+// MayUseKey reports whether c may use an idempotency key. Anonymous users share their keys, so whoever guessed a key could
+// read the response to another's request, or suppress it. They must use a UUID of a version that has enough random bits.
+func MayUseKey(c Caller, key string) bool {
+	if c.ID != AnonymousID {
+		return true
+	}
+	id, ok := parseUUID(strings.TrimSuffix(key, RandomKeySuffix))
+	return ok && id.Variant() == uuid.RFC4122 && (id.Version() == 4 || id.Version() == 7)
+}
+
+// parseUUID parses a UUID in its usual form, which may follow a tag in braces.
+func parseUUID(text string) (_ uuid.UUID, ok bool) {
+	if strings.HasPrefix(text, "{") {
+		_, text, _ = strings.Cut(text, "}")
+	}
+	id, err := uuid.Parse(text)
+	return id, len(text) == 36 && err == nil
 }
 
 // NewKey returns the given idempotency key of c, which must be valid. The fingerprint identifies the request's content,
@@ -93,7 +113,8 @@ func WithKey(ctx context.Context, key string, fingerprint []byte) context.Contex
 	return context.WithValue(ctx, requestKey{}, r)
 }
 
-// scopeOf returns what distinguishes c from other callers, or "" if it is anonymous.
+// scopeOf returns what distinguishes c from other callers, or "" if it is not authenticated. Anonymous users have one
+// scope: a retry may come from another address, and would otherwise take effect again.
 func scopeOf(c Caller) string {
 	if c.ID != "" && c.EndUser { // the same name can be another user in another tenant, or have had a staff role
 		return c.ID + "\t" + c.Tenant // names contain no tab

@@ -3,24 +3,33 @@ package txnstate
 import (
 	"crypto/sha256"
 	"encoding/binary"
+	"strings"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// SetCaller records the authenticated caller in t. It does nothing for the zero Caller.
+// SetCaller records the authenticated caller in t. It does nothing for the zero Caller. If t.Caller has the address
+// of an anonymous user, that stays, because the user's budget and quotas belong to it.
 func SetCaller(t *rkcyv1.Transaction, c txn.Caller) {
 	if c == (txn.Caller{}) {
 		return
 	}
-	t.Caller, t.CallerName, t.CallerTenant, t.EndUser = c.ID, c.Name, c.Tenant, c.EndUser
+	if c.ID != txnctx.AnonymousID || !strings.HasPrefix(t.GetCaller(), txnctx.AnonymousID+":") {
+		t.Caller = c.ID
+	}
+	t.CallerName, t.CallerTenant, t.EndUser = c.Name, c.Tenant, c.EndUser
 }
 
 // CallerOf returns the authenticated caller of t, or the zero Caller if it has none.
 func CallerOf(t *rkcyv1.Transaction) txn.Caller {
 	c := txn.Caller{Name: t.GetCallerName(), Tenant: t.GetCallerTenant(), EndUser: t.GetEndUser()}
-	if c.Name != "" { // otherwise the field holds a network address
+	switch {
+	case c.Name != "": // otherwise the field holds a network address
 		c.ID = t.GetCaller()
+	case c.EndUser:
+		c.ID = txnctx.AnonymousID
 	}
 	return c
 }

@@ -5,6 +5,7 @@ import (
 	"math"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -88,8 +89,15 @@ func HolderOf(call *rkcyv1.Transaction) *rkcyv1.Visit {
 	return &rkcyv1.Visit{Txn: call, Attempt: 1, Visit: HolderVisit}
 }
 
-// SubmitterOf returns Submitter for the caller of t, which is empty unless that is an end user.
-func SubmitterOf(t *rkcyv1.Transaction) string { return string(Submitter(CallerOf(t))) }
+// SubmitterOf returns Submitter for the caller of t, which is empty unless that is an end user. Anonymous users are told
+// apart by their addresses, so that one of them cannot use up the quotas of all.
+func SubmitterOf(t *rkcyv1.Transaction) string {
+	c := CallerOf(t)
+	if c.ID == txnctx.AnonymousID {
+		c.ID = t.GetCaller()
+	}
+	return string(Submitter(c))
+}
 
 // QuotaOf identifies the quota of UserCallBytes toward which the scheduled call t counts. It is empty if there is none.
 // The retries of an end user's deliveries have their own. A dead destination, which somebody else may have chosen,

@@ -75,7 +75,8 @@ type client struct {
 	account    admission.Caller
 	// untrusted is true if the client's requests count toward its memory: it is an end user, or needs no credentials.
 	untrusted bool
-	// name is the principal's ID or, if there is none, the IP address. The history records it.
+	// name is the principal's ID or, if there is none, the IP address. An anonymous user's has both. The history
+	// records it.
 	name string
 	// presented has the credentials, unless they were checked for an enclosing request or connection.
 	presented *auth.Credentials
@@ -94,7 +95,10 @@ func newClient(p auth.Principal, identified bool, caller txn.Caller, from string
 		principal: p, identified: identified, caller: caller,
 		account: admission.CallerOf(p, from), untrusted: caller.EndUser, name: p.ID(),
 	}
-	if c.name == "" {
+	switch {
+	case p.Kind == auth.KindAnonymous: // processors charge the budget of this name
+		c.name = c.account.String()
+	case c.name == "":
 		c.name, _, _ = net.SplitHostPort(from) // empty if the address is unknown
 	}
 	return c
@@ -196,7 +200,8 @@ func (i *identity) authorize(m *method, c *client) *status.Status {
 	case !p.Expires.IsZero() && i.Now().After(p.Expires): // a WebSocket has outlived its token
 		return newStatus(codes.Unauthenticated, "", nil, "%s", errCredentialsExpired)
 	case p.Kind == auth.KindAnonymous && !m.anonymous:
-		return newStatus(codes.Unauthenticated, "", nil, "credentials are missing; sign in to call %s", m.name[1:])
+		return newStatus(codes.Unauthenticated, "", nil,
+			"credentials are missing; sign in to call %s, which is not open to anonymous users", m.name[1:])
 	case p.EndUser() && !m.endUsers:
 		return newStatus(codes.PermissionDenied, errreason.Role, map[string]string{"required": m.role.String(), "role": p.Role.String()},
 			"%s is not open to end users, and %s has no staff role; it requires the role %s, or the method option end_users",

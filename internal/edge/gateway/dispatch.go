@@ -7,6 +7,7 @@ import (
 	"runtime/debug"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"google.golang.org/grpc"
@@ -43,6 +44,8 @@ type calls struct {
 	// directOnly is set if only loopback protects the server, so that it must refuse what a proxy forwards. Gateway.Serve
 	// sets it before serving.
 	directOnly bool
+	// warned is the set of methods and Concerns about which development mode has warned.
+	warned sync.Map
 }
 
 // dispatchFrame starts the calls of a frame, and returns without waiting for anything. It does not keep d.
@@ -209,8 +212,8 @@ func (c *calls) authenticate(r *RequestCtx) (st *status.Status) {
 
 // admit checks the role and the limits of an authenticated call, and makes its reservation. A subscription makes its own.
 func (c *calls) admit(r *RequestCtx) (st *status.Status) {
-	if c.directOnly && len(r.conn.header[forwardedFor]) > 0 { // over HTTP, ServeHTTP has checked that
-		return unexpectedProxy()
+	if st := c.checkProxy(r.conn.header[forwardedFor]); st != nil { // ServeHTTP does this itself, and removes the header
+		return st
 	}
 	if !r.conn.tunneled { // otherwise the application has chosen the method, after the other edge authorized its client
 		if st := c.identity.authorize(r.method, r.client); st != nil {
@@ -219,6 +222,7 @@ func (c *calls) admit(r *RequestCtx) (st *status.Status) {
 		if r.method.internal {
 			return r.method.internalError()
 		}
+		c.applyDevelopment(r)
 	}
 	if r.method.subscription {
 		return nil

@@ -10,6 +10,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
@@ -157,7 +158,7 @@ func (s *fastPath) prepare(r *RequestCtx, out *txnsubmit.Request) (ok bool) {
 	switch {
 	case key == "":
 		return len(inherited) == 0
-	case len(key) > txnlimit.MaxIdempotencyKeyBytes || !utf8.ValidString(key):
+	case len(key) > txnlimit.MaxIdempotencyKeyBytes || !utf8.ValidString(key), !txnctx.MayUseKey(txnctx.Caller(r.client.caller), key):
 		return false
 	case m.readOnly: // a retried read returns current data
 		return true

@@ -110,6 +110,9 @@ func (s *Gateway) register(list []Service) error {
 	edgev1.RegisterClockServiceServer(builtin, Clock{Now: s.calls.cfg.Clock})
 	for _, m := range services.methods {
 		s.calls.prepare(m)
+		if m.anonymous && !m.appliesRules { // the platform's own methods are open only as far as the rules are
+			s.calls.identity.admitsAnonymous = true
+		}
 	}
 	for _, m := range builtin.methods { // they do not count as requests, and the shared stream checks credentials itself
 		m.overGRPC = m.stream

@@ -34,6 +34,9 @@ func (c *calls) prepare(m *method) {
 	if !m.appliesRules {
 		around = append(around, c.filterStream)
 	}
+	if m.appliesRules && c.cfg.development() != nil {
+		around = append(around, c.watchConcerns)
+	}
 	handler := m.stream
 	for _, i := range slices.Backward(append(around, c.cfg.StreamInterceptors...)) {
 		next := handler
@@ -73,9 +76,10 @@ func (c *calls) callStream(r *RequestCtx, stream grpc.ServerStream, handler grpc
 	return nil
 }
 
-// newContext returns a context with the client, its budget, the trace and the deadline of r.
+// newContext returns a context with the client, its budget, the method's name, the trace and the deadline of r.
 func (c *calls) newContext(r *RequestCtx) (context.Context, context.CancelFunc) {
 	ctx := c.admission.NewContext(r.client.attach(r.conn.ctx), r.client.account)
+	ctx = txnctx.WithRequest(ctx, r.method.shortName, r.client.name)
 	if r.conn.peer != nil {
 		ctx = peer.NewContext(ctx, r.conn.peer)
 	}

@@ -32,8 +32,8 @@ const writeGrace = 10 * time.Second
 
 // ServeHTTP implements http.Handler.
 func (g *httpHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	if g.directOnly && r.Header.Get(forwardedFor) != "" {
-		fail(w, unexpectedProxy())
+	if st := g.checkProxy(r.Header.Values(forwardedFor)); st != nil {
+		fail(w, st)
 		return
 	}
 	g.proxies.address(r)

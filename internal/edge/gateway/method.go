@@ -145,12 +145,11 @@ func newMethod(d protoreflect.MethodDescriptor) (*method, error) {
 	options := optionsOf(d)
 	m := &method{
 		name: "/" + string(d.Parent().FullName()) + "/" + string(d.Name()), shortName: string(d.Name()), role: roleOf(d),
-		endUsers: options.GetEndUsers(), appliesRules: slices.Contains(platformPackages, d.ParentFile().Package()),
-		internal: options.GetInternal(), readOnly: httprule.IsReadOnly(d), subscription: options.GetSubscription(),
+		endUsers: access.OpenToEndUsers(options), anonymous: options.GetAnonymous(),
+		appliesRules: slices.Contains(platformPackages, d.ParentFile().Package()),
+		internal:     options.GetInternal(), readOnly: httprule.IsReadOnly(d), subscription: options.GetSubscription(),
 		input: messageType(d.Input()), output: messageType(d.Output()), rules: httprule.All(d), mask: httprule.MaskOf(d),
 	}
-	// These are the reads and subscriptions. An application's methods can rely on a caller who has a name.
-	m.anonymous = m.endUsers && d.ParentFile().Package() == "rkcy.edge.v1"
 	m.info = &grpc.StreamServerInfo{FullMethod: m.name, IsClientStream: d.IsStreamingClient(), IsServerStream: d.IsStreamingServer()}
 	m.tunneled = m.internal && !isGenerated(d) && !d.IsStreamingClient() && !d.IsStreamingServer()
 	for _, r := range m.rules {

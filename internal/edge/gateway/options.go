@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
@@ -167,7 +168,10 @@ func (c *calls) withOptions(ctx context.Context, r *RequestCtx, in any, next grp
 		ctx, cancel = context.WithTimeout(ctx, o.wait)
 		defer cancel()
 	}
-	ctx = txnctx.WithRequest(ctx, m.shortName, r.client.name)
+	if access.IsAnonymous(r.client.caller) { // it could not look up the outcome
+		o.async = false
+	}
+	c.warnOfClosedConcern(ctx, m, in)
 	out, err := next(context.WithValue(ctx, requestOptionsKey{}, o), in)
 	err = txnsubmit.ExplainedBy(ctx, err)
 	// Ask o whether a transaction continues asynchronously. The runner signals that with errAccepted, but the

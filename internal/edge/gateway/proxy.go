@@ -94,9 +94,12 @@ func (p proxies) peer(from *peer.Peer, hops []string) *peer.Peer {
 	return &client
 }
 
-// unexpectedProxy refuses a forwarded request to a server that relies on loopback. A proxy that it was not told about
-// would otherwise open it to everyone.
-func unexpectedProxy() *status.Status {
+// checkProxy refuses a request with X-Forwarded-For values if the server relies on loopback. A proxy that it was not
+// told about would otherwise open it to everyone.
+func (c *calls) checkProxy(hops []string) *status.Status {
+	if !c.directOnly || len(hops) == 0 {
+		return nil
+	}
 	return newStatus(codes.PermissionDenied, errreason.Origin, nil,
 		"the request has the header X-Forwarded-For, but a server without authentication accepts only local clients; "+
 			"set edge.auth, and list the proxy in edge.trusted_proxies")

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/edge/httprule"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -109,8 +110,8 @@ func (c *collector) rpc(m *protogen.Method) *rpcModel {
 	r := &rpcModel{Method: m, internal: edge.GetInternal()}
 	set := implementations(m)
 	readOnly := true
-	if r.internal && edge.GetEndUsers() {
-		c.errorf(m.Desc, "no client can call an internal rpc; remove \"internal\" or \"end_users\"")
+	if r.internal && access.OpenToEndUsers(edge) {
+		c.errorf(m.Desc, "no client can call an internal rpc; remove \"internal\", or \"end_users\" and \"anonymous\"")
 	}
 	switch {
 	case len(set) == 0:
@@ -128,8 +129,8 @@ func (c *collector) rpc(m *protogen.Method) *rpcModel {
 		if r.direct != nil {
 			readOnly = r.direct.readOnly()
 		}
-		if r.direct != nil && edge.GetEndUsers() {
-			c.endUserMethod(m, r.direct)
+		if r.direct != nil && access.OpenToEndUsers(edge) {
+			c.endUserMethod(m, r.direct, edge.GetAnonymous())
 		}
 	}
 	// Viewers may call a method without side effects, and clients retry it without an idempotency key.

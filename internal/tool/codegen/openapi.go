@@ -227,12 +227,16 @@ func finishOperation(doc, operation object, reads bool, source protoreflect.File
 	declared := &httprule.Response{Status: http.StatusOK}
 	if s := source.Services().ByName(protoreflect.Name(service)); s != nil {
 		if m := s.Methods().ByName(protoreflect.Name(name)); m != nil {
+			own, _ := proto.GetExtension(m.Options(), edgev1.E_Method).(*edgev1.MethodOptions)
+			if own.GetAnonymous() && !strings.HasPrefix(source.Path(), "rkcy/") { // a built-in read depends on its Concern
+				operation["security"] = []any{object{}, object{"bearer": []any{}}, object{"key": []any{}}} // credentials are optional
+			}
 			var err error
 			if declared, err = httprule.ResponseOf(m); err != nil {
 				return err
 			}
 			if !binding.MatchString(id) {
-				options, _ = proto.GetExtension(m.Options(), edgev1.E_Method).(*edgev1.MethodOptions)
+				options = own
 			}
 		}
 	}

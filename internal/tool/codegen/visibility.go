@@ -60,11 +60,17 @@ func (p *goPrinter) requireRole(c string) {
 }
 
 // endUserMethod checks that the Concern's rule gives a meaning to a crud or forward method for end users.
-func (c *collector) endUserMethod(m *protogen.Method, d *directModel) {
+func (c *collector) endUserMethod(m *protogen.Method, d *directModel, anonymous bool) {
 	rule, name := d.concern.visibility, d.concern.message.Desc.Name()
 	assigns := d.crud == rkcyv1.Crud_CREATE || d.crud == rkcyv1.Crud_UPDATE
 	switch {
 	case rule == nil: // already reported
+	case anonymous && !d.readOnly():
+		c.errorf(m.Desc, "the rpc writes, but anonymous users own no %s, so their calls would fail; "+
+			"use option (rkcy.v1.function), or replace \"anonymous\" with \"end_users\"", name)
+	case anonymous && !rule.Anonymous:
+		c.errorf(m.Desc, "the rpc is for anonymous users, but they see no %s, so their calls would fail; "+
+			"set public and anonymous in its visibility rule, or replace \"anonymous\" with \"end_users\"", name)
 	case !rule.Declared():
 		c.errorf(m.Desc, "the rpc is for end users, but %s has no visibility rule, so every call would fail; "+
 			"add one, as in option (rkcy.v1.concern).visibility = {owner: \"owner\"}, or remove \"end_users\"", name)
@@ -81,10 +87,13 @@ func (c *collector) endUserMethod(m *protogen.Method, d *directModel) {
 // field of the response is not checked, because it may be meant for staff alone.
 func (c *collector) endUserResponse(m *protogen.Method) {
 	edge, _ := proto.GetExtension(m.Desc.Options(), edgev1.E_Method).(*edgev1.MethodOptions)
-	if !edge.GetEndUsers() || edge.GetInternal() {
-		return
-	}
-	if options := concernOptions(m.Output); options != nil && options.GetVisibility() == nil {
+	options := concernOptions(m.Output)
+	switch {
+	case !access.OpenToEndUsers(edge), edge.GetInternal(), options == nil:
+	case edge.GetAnonymous() && !options.GetVisibility().GetAnonymous():
+		c.errorf(m.Desc, "the rpc is for anonymous users, but they see no %s, so their responses would be empty; "+
+			"set public and anonymous in its visibility rule, or return another message", m.Output.Desc.Name())
+	case options.GetVisibility() == nil:
 		c.errorf(m.Desc, "the rpc is for end users, but %s has no visibility rule, so every response would be empty; "+
 			"add one, as in option (rkcy.v1.concern).visibility = {owner: \"owner\"}, or return another message", m.Output.Desc.Name())
 	}

@@ -420,6 +420,7 @@ func TestInvalidVisibilityIsRejected(t *testing.T) {
 	}
 	const membership = `tenant: "org", user: "who", role: "realm"`
 	const open = "option (rkcy.edge.v1.method).end_users = true; "
+	const anonymous = "option (rkcy.edge.v1.method).anonymous = true; "
 	for text, want := range map[string]string{
 		rule(``):                              "shows no instance to any end user",
 		rule(`private: "total"`):              "shows no instance to any end user",
@@ -451,6 +452,11 @@ func TestInvalidVisibilityIsRejected(t *testing.T) {
 
 		source("", open+"option (rkcy.v1.function) = {};"): "every response would be empty",
 		source("", open): "every response would be empty",
+
+		source(`visibility: {public: true}`, anonymous):                                 "their responses would be empty",
+		source(`visibility: {public: true}`, anonymous+"option (rkcy.v1.crud) = READ;"): "they see no Cart, so their calls would fail",
+		source(`visibility: {public: true, anonymous: true, owner: "user"}`,
+			anonymous+"option (rkcy.v1.crud) = DELETE;"): "anonymous users own no Cart",
 
 		source("", "option (rkcy.v1.function) = {}; option (rkcy.edge.v1.method) = {internal: true, end_users: true};"): "" +
 			"no client can call an internal rpc",

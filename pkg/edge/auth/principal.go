@@ -20,8 +20,8 @@ const (
 	// file. The principal's Name is the name of the schedule or source.
 	KindSchedule = "schedule"
 	KindSource   = "source"
-	// KindAnonymous is an end user without credentials or a name, who can only read the Concerns that have the option
-	// visibility.anonymous.
+	// KindAnonymous is an end user without credentials or a name, who can use only the methods and Concerns that have
+	// the option anonymous.
 	KindAnonymous = "anonymous"
 )
 

@@ -920,7 +920,7 @@ type Transaction struct {
 	// edge.
 	Request string `protobuf:"bytes,14,opt,name=request,proto3" json:"request,omitempty"`
 	// The client that called the method: the ID of its principal if caller_name is set, and otherwise its network
-	// address. It is empty if unknown.
+	// address, which follows "anonymous:" for an anonymous user. It is empty if unknown.
 	Caller string `protobuf:"bytes,15,opt,name=caller,proto3" json:"caller,omitempty"`
 	// Marks accepted work: the submitter does not wait for the outcome and so cannot retry. During an
 	// outage, processors retry the transaction instead of failing it, and deadline_ms limits only a
@@ -5326,7 +5326,9 @@ type Throttle struct {
 	CallerName   string                 `protobuf:"bytes,1,opt,name=caller_name,json=callerName,proto3" json:"caller_name,omitempty"`
 	CallerTenant string                 `protobuf:"bytes,2,opt,name=caller_tenant,json=callerTenant,proto3" json:"caller_tenant,omitempty"`
 	// Time until which the edge should reject the user's requests, in Unix ms.
-	UntilMs       int64 `protobuf:"varint,3,opt,name=until_ms,json=untilMs,proto3" json:"until_ms,omitempty"`
+	UntilMs int64 `protobuf:"varint,3,opt,name=until_ms,json=untilMs,proto3" json:"until_ms,omitempty"`
+	// Transaction.caller, which tells anonymous users apart.
+	Caller        string `protobuf:"bytes,4,opt,name=caller,proto3" json:"caller,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5380,6 +5382,13 @@ func (x *Throttle) GetUntilMs() int64 {
 		return x.UntilMs
 	}
 	return 0
+}
+
+func (x *Throttle) GetCaller() string {
+	if x != nil {
+		return x.Caller
+	}
+	return ""
 }
 
 // CachedInstance is the state of an instance in a processor's cache.
@@ -6270,12 +6279,13 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\rstaff_message\x18\x1a \x01(\tR\fstaffMessage\x127\n" +
 	"\fflow_control\x18\x1b \x01(\v2\x14.rkcy.v1.FlowControlR\vflowControl\"(\n" +
 	"\vFlowControl\x12\x19\n" +
-	"\bdelay_ms\x18\x01 \x01(\x03R\adelayMs\"k\n" +
+	"\bdelay_ms\x18\x01 \x01(\x03R\adelayMs\"\x83\x01\n" +
 	"\bThrottle\x12\x1f\n" +
 	"\vcaller_name\x18\x01 \x01(\tR\n" +
 	"callerName\x12#\n" +
 	"\rcaller_tenant\x18\x02 \x01(\tR\fcallerTenant\x12\x19\n" +
-	"\buntil_ms\x18\x03 \x01(\x03R\auntilMs\"Z\n" +
+	"\buntil_ms\x18\x03 \x01(\x03R\auntilMs\x12\x16\n" +
+	"\x06caller\x18\x04 \x01(\tR\x06caller\"Z\n" +
 	"\x0eCachedInstance\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\fR\x05value\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x12\x18\n" +

@@ -158,8 +158,8 @@ func (q *Queue) Len() int { return len(q.all) + len(q.holders.byName) }
 // to be rejected.
 func (q *Queue) Bytes(in Room) int64 { return q.usage[in].bytes }
 
-// UserBytes returns the part of Bytes that belongs to an end user, as identified by txnstate.Submitter.
-func (q *Queue) UserBytes(in Room, user []byte) int64 { return q.usage[in].byUser[string(user)] }
+// UserBytes returns the part of Bytes that belongs to an end user, as identified by txnstate.SubmitterOf.
+func (q *Queue) UserBytes(in Room, user string) int64 { return q.usage[in].byUser[user] }
 
 // All returns all timers but the holders, in any order.
 func (q *Queue) All() iter.Seq[*Timer] { return maps.Values(q.all) }

@@ -105,7 +105,10 @@ type MethodOptions struct {
 	HttpResponse *HttpResponse `protobuf:"bytes,10,opt,name=http_response,json=httpResponse,proto3" json:"http_response,omitempty"`
 	// End users, who are authenticated but have no staff role, may call the method. The visibility rules of the
 	// Concerns then apply to its response. This option is independent of "role", which applies only to staff.
-	EndUsers      bool `protobuf:"varint,6,opt,name=end_users,json=endUsers,proto3" json:"end_users,omitempty"`
+	EndUsers bool `protobuf:"varint,6,opt,name=end_users,json=endUsers,proto3" json:"end_users,omitempty"`
+	// Anonymous users, who have no credentials, may call the method, and so may end users. An anonymous caller is an end
+	// user with an empty name, and owns nothing. Its idempotency keys must be random UUIDs.
+	Anonymous     bool `protobuf:"varint,7,opt,name=anonymous,proto3" json:"anonymous,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -185,6 +188,13 @@ func (x *MethodOptions) GetHttpResponse() *HttpResponse {
 func (x *MethodOptions) GetEndUsers() bool {
 	if x != nil {
 		return x.EndUsers
+	}
+	return false
+}
+
+func (x *MethodOptions) GetAnonymous() bool {
+	if x != nil {
+		return x.Anonymous
 	}
 	return false
 }
@@ -453,7 +463,7 @@ var File_rkcy_edge_v1_options_proto protoreflect.FileDescriptor
 
 const file_rkcy_edge_v1_options_proto_rawDesc = "" +
 	"\n" +
-	"\x1arkcy/edge/v1/options.proto\x12\frkcy.edge.v1\x1a google/protobuf/descriptor.proto\"\xa9\x02\n" +
+	"\x1arkcy/edge/v1/options.proto\x12\frkcy.edge.v1\x1a google/protobuf/descriptor.proto\"\xc7\x02\n" +
 	"\rMethodOptions\x12\x1a\n" +
 	"\binternal\x18\x01 \x01(\bR\binternal\x12\"\n" +
 	"\fsubscription\x18\x02 \x01(\bR\fsubscription\x12&\n" +
@@ -462,7 +472,8 @@ const file_rkcy_edge_v1_options_proto_rawDesc = "" +
 	"\x10response_example\x18\x05 \x01(\tR\x0fresponseExample\x12?\n" +
 	"\rhttp_response\x18\n" +
 	" \x01(\v2\x1a.rkcy.edge.v1.HttpResponseR\fhttpResponse\x12\x1b\n" +
-	"\tend_users\x18\x06 \x01(\bR\bendUsers\"\x9c\x01\n" +
+	"\tend_users\x18\x06 \x01(\bR\bendUsers\x12\x1c\n" +
+	"\tanonymous\x18\a \x01(\bR\tanonymous\"\x9c\x01\n" +
 	"\fHttpResponse\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x123\n" +
 	"\x06errors\x18\x02 \x01(\v2\x1b.rkcy.edge.v1.ErrorStatusesR\x06errors\x12\x18\n" +

@@ -500,8 +500,8 @@ const file_rkcy_edge_v1_read_proto_rawDesc = "" +
 	"\x13CONSISTENCY_SESSION\x10\x02\x12\x18\n" +
 	"\x14CONSISTENCY_EVENTUAL\x10\x032\xd3\x01\n" +
 	"\vReadService\x12[\n" +
-	"\x04Read\x12\x19.rkcy.edge.v1.ReadRequest\x1a\x1a.rkcy.edge.v1.ReadResponse\"\x1c\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\r:\x01*\"\b/v1/read\x90\x02\x01\x12g\n" +
-	"\x04List\x12\x19.rkcy.edge.v1.ListRequest\x1a\x1a.rkcy.edge.v1.ListResponse\"(\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x19\x12\x17/v1/instances/{concern}\x90\x02\x01B>Z<github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1;edgev1b\x06proto3"
+	"\x04Read\x12\x19.rkcy.edge.v1.ReadRequest\x1a\x1a.rkcy.edge.v1.ReadResponse\"\x1c\xf2\x86\x19\x028\x01\x82\xd3\xe4\x93\x02\r:\x01*\"\b/v1/read\x90\x02\x01\x12g\n" +
+	"\x04List\x12\x19.rkcy.edge.v1.ListRequest\x1a\x1a.rkcy.edge.v1.ListResponse\"(\xf2\x86\x19\x028\x01\x82\xd3\xe4\x93\x02\x19\x12\x17/v1/instances/{concern}\x90\x02\x01B>Z<github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1;edgev1b\x06proto3"
 
 var (
 	file_rkcy_edge_v1_read_proto_rawDescOnce sync.Once

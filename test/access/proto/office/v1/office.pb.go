@@ -648,7 +648,13 @@ const file_office_v1_office_proto_rawDesc = "" +
 	"\x06Remind\x12\x0e.office.v1.Ref\x1a\x0f.office.v1.Text\")ʆ\x19\x02\b\x01\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x17\"\x15/v1/notes/{id}:remind\x12O\n" +
 	"\x06IsPaid\x12\x0e.office.v1.Ref\x1a\x0f.office.v1.Text\"$\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x18\x12\x16/v1/profiles/{id}:paid\x12X\n" +
 	"\x06Follow\x12\x0e.office.v1.Ref\x1a\x12.office.v1.Dossier\"(\xf2\x86\x19\x04\x10\x010\x01\x82\xd3\xe4\x93\x02\x1a\x12\x18/v1/dossiers/{id}:follow0\x01\x12Q\n" +
-	"\fExportSalary\x12\x0e.office.v1.Ref\x1a\x0f.office.v1.Text\" \x82\xd3\xe4\x93\x02\x1a\x12\x18/v1/salaries/{id}:exportBIZGgithub.com/rocketcycle/rocketcycle/test/access/proto/office/v1;officev1b\x06proto3"
+	"\fExportSalary\x12\x0e.office.v1.Ref\x1a\x0f.office.v1.Text\" \x82\xd3\xe4\x93\x02\x1a\x12\x18/v1/salaries/{id}:export2\xd8\x02\n" +
+	"\x05Lobby\x12U\n" +
+	"\x06Browse\x12\x0e.office.v1.Ref\x1a\x12.office.v1.Dossier\"'ʆ\x19\x00\xf2\x86\x19\x028\x01\x82\xd3\xe4\x93\x02\x17\"\x15/v1/lobby/{id}:browse\x12M\n" +
+	"\x04Sign\x12\x0f.office.v1.Text\x1a\x0f.office.v1.Text\"#ʆ\x19\x00\xf2\x86\x19\x028\x01\x82\xd3\xe4\x93\x02\x13:\x01*\"\x0e/v1/lobby:sign\x12U\n" +
+	"\n" +
+	"SignByHand\x12\x0f.office.v1.Text\x1a\x0f.office.v1.Text\"%\xf2\x86\x19\x028\x01\x82\xd3\xe4\x93\x02\x19:\x01*\"\x14/v1/lobby:signByHand\x12R\n" +
+	"\x06Tamper\x12\x0e.office.v1.Ref\x1a\x0f.office.v1.Text\"'ʆ\x19\x00\xf2\x86\x19\x028\x01\x82\xd3\xe4\x93\x02\x17\"\x15/v1/lobby/{id}:tamperBIZGgithub.com/rocketcycle/rocketcycle/test/access/proto/office/v1;officev1b\x06proto3"
 
 var (
 	file_office_v1_office_proto_rawDescOnce sync.Once
@@ -700,22 +706,30 @@ var file_office_v1_office_proto_depIdxs = []int32{
 	5,  // 19: office.v1.Office.IsPaid:input_type -> office.v1.Ref
 	5,  // 20: office.v1.Office.Follow:input_type -> office.v1.Ref
 	5,  // 21: office.v1.Office.ExportSalary:input_type -> office.v1.Ref
-	6,  // 22: office.v1.ProfileCommands.Salary:output_type -> office.v1.Text
-	1,  // 23: office.v1.ProfileCommands.Raise:output_type -> office.v1.Profile
-	0,  // 24: office.v1.Office.CreateNote:output_type -> office.v1.Note
-	0,  // 25: office.v1.Office.ReadNote:output_type -> office.v1.Note
-	0,  // 26: office.v1.Office.UpdateNote:output_type -> office.v1.Note
-	0,  // 27: office.v1.Office.DeleteNote:output_type -> office.v1.Note
-	6,  // 28: office.v1.Office.ReadSalary:output_type -> office.v1.Text
-	1,  // 29: office.v1.Office.ShowProfile:output_type -> office.v1.Profile
-	8,  // 30: office.v1.Office.Gather:output_type -> office.v1.Dossier
-	1,  // 31: office.v1.Office.Negotiate:output_type -> office.v1.Profile
-	6,  // 32: office.v1.Office.Remind:output_type -> office.v1.Text
-	6,  // 33: office.v1.Office.IsPaid:output_type -> office.v1.Text
-	8,  // 34: office.v1.Office.Follow:output_type -> office.v1.Dossier
-	6,  // 35: office.v1.Office.ExportSalary:output_type -> office.v1.Text
-	22, // [22:36] is the sub-list for method output_type
-	8,  // [8:22] is the sub-list for method input_type
+	5,  // 22: office.v1.Lobby.Browse:input_type -> office.v1.Ref
+	6,  // 23: office.v1.Lobby.Sign:input_type -> office.v1.Text
+	6,  // 24: office.v1.Lobby.SignByHand:input_type -> office.v1.Text
+	5,  // 25: office.v1.Lobby.Tamper:input_type -> office.v1.Ref
+	6,  // 26: office.v1.ProfileCommands.Salary:output_type -> office.v1.Text
+	1,  // 27: office.v1.ProfileCommands.Raise:output_type -> office.v1.Profile
+	0,  // 28: office.v1.Office.CreateNote:output_type -> office.v1.Note
+	0,  // 29: office.v1.Office.ReadNote:output_type -> office.v1.Note
+	0,  // 30: office.v1.Office.UpdateNote:output_type -> office.v1.Note
+	0,  // 31: office.v1.Office.DeleteNote:output_type -> office.v1.Note
+	6,  // 32: office.v1.Office.ReadSalary:output_type -> office.v1.Text
+	1,  // 33: office.v1.Office.ShowProfile:output_type -> office.v1.Profile
+	8,  // 34: office.v1.Office.Gather:output_type -> office.v1.Dossier
+	1,  // 35: office.v1.Office.Negotiate:output_type -> office.v1.Profile
+	6,  // 36: office.v1.Office.Remind:output_type -> office.v1.Text
+	6,  // 37: office.v1.Office.IsPaid:output_type -> office.v1.Text
+	8,  // 38: office.v1.Office.Follow:output_type -> office.v1.Dossier
+	6,  // 39: office.v1.Office.ExportSalary:output_type -> office.v1.Text
+	8,  // 40: office.v1.Lobby.Browse:output_type -> office.v1.Dossier
+	6,  // 41: office.v1.Lobby.Sign:output_type -> office.v1.Text
+	6,  // 42: office.v1.Lobby.SignByHand:output_type -> office.v1.Text
+	6,  // 43: office.v1.Lobby.Tamper:output_type -> office.v1.Text
+	26, // [26:44] is the sub-list for method output_type
+	8,  // [8:26] is the sub-list for method input_type
 	8,  // [8:8] is the sub-list for extension type_name
 	8,  // [8:8] is the sub-list for extension extendee
 	0,  // [0:8] is the sub-list for field type_name
@@ -734,7 +748,7 @@ func file_office_v1_office_proto_init() {
 			NumEnums:      0,
 			NumMessages:   10,
 			NumExtensions: 0,
-			NumServices:   2,
+			NumServices:   3,
 		},
 		GoTypes:           file_office_v1_office_proto_goTypes,
 		DependencyIndexes: file_office_v1_office_proto_depIdxs,

@@ -926,3 +926,107 @@ func (s *officeEdge) RkcyMethods() (txn.Runner, map[string]rkcyimpl.Method) {
 		"Remind":      rkcyimpl.NewMethod(s.stepRemind, true),
 	}
 }
+
+// LobbyBrowse returns a step that calls the function Browse.
+//
+// Like Office.Gather.
+func LobbyBrowse(in *Ref) txn.TypedStep[*Dossier] {
+	return txn.Invoke[*Dossier](txn.Function{Name: "office.v1.Lobby.Browse"}, in)
+}
+
+// LobbySign returns a step that calls the function Sign.
+//
+// Adds the text to the ledger. Returns the new key and the caller.
+func LobbySign(in *Text) txn.TypedStep[*Text] {
+	return txn.Invoke[*Text](txn.Function{Name: "office.v1.Lobby.Sign"}, in)
+}
+
+// LobbyTamper returns a step that calls the function Tamper.
+//
+// Creates, updates and deletes a note as the caller. Returns the three codes.
+func LobbyTamper(in *Ref) txn.TypedStep[*Text] {
+	return txn.Invoke[*Text](txn.Function{Name: "office.v1.Lobby.Tamper"}, in)
+}
+
+// LobbyHandler implements Lobby. Its methods are called concurrently. A method that takes
+// a txn.Tx or a txn.Saga runs in a processor and must be deterministic. Any other method runs in an edge.
+type LobbyHandler interface {
+	// Like Office.Gather.
+	Browse(tx txn.Tx, in *Ref) (*Dossier, error)
+	// Adds the text to the ledger. Returns the new key and the caller.
+	Sign(tx txn.Tx, in *Text) (*Text, error)
+	// Runs Sign.
+	SignByHand(ctx context.Context, runner txn.Runner, in *Text) (*Text, error)
+	// Creates, updates and deletes a note as the caller. Returns the three codes.
+	Tamper(tx txn.Tx, in *Ref) (*Text, error)
+}
+
+// LobbyOpenAPI describes the HTTP mapping of Lobby.
+//
+//go:embed "office.openapi.json"
+var LobbyOpenAPI []byte
+
+// NewLobby returns the definition of Lobby, for Application.Services.
+// It panics if h is nil.
+func NewLobby(h LobbyHandler) service.Definition {
+	if h == nil {
+		panic("NewLobby: the handler is nil")
+	}
+	d := service.Definition{
+		Register: func(r grpc.ServiceRegistrar, runner txn.Runner) {
+			RegisterLobbyServer(r, &lobbyEdge{handler: h, runner: runner})
+		},
+		Descriptor: File_office_v1_office_proto.Services().ByName("Lobby"),
+		OpenAPI:    LobbyOpenAPI,
+	}
+	d.Functions = []txn.Function{
+		txn.NewFunction("office.v1.Lobby.Browse", h.Browse),
+		txn.NewFunction("office.v1.Lobby.Sign", h.Sign),
+		txn.NewFunction("office.v1.Lobby.Tamper", h.Tamper),
+	}
+	return d
+}
+
+// lobbyEdge implements LobbyServer.
+type lobbyEdge struct {
+	UnimplementedLobbyServer
+	handler LobbyHandler
+	runner  txn.Runner
+}
+
+func (s *lobbyEdge) Browse(ctx context.Context, in *Ref) (*Dossier, error) {
+	return rkcyimpl.Run(ctx, s.runner, s.stepBrowse, in)
+}
+
+func (*lobbyEdge) stepBrowse(in *Ref) (none txn.TypedStep[*Dossier], _ error) {
+	return LobbyBrowse(in), nil
+}
+
+func (s *lobbyEdge) Sign(ctx context.Context, in *Text) (*Text, error) {
+	return rkcyimpl.Run(ctx, s.runner, s.stepSign, in)
+}
+
+func (*lobbyEdge) stepSign(in *Text) (none txn.TypedStep[*Text], _ error) {
+	return LobbySign(in), nil
+}
+
+func (s *lobbyEdge) SignByHand(ctx context.Context, in *Text) (*Text, error) {
+	return s.handler.SignByHand(ctx, s.runner, in)
+}
+
+func (s *lobbyEdge) Tamper(ctx context.Context, in *Ref) (*Text, error) {
+	return rkcyimpl.Run(ctx, s.runner, s.stepTamper, in)
+}
+
+func (*lobbyEdge) stepTamper(in *Ref) (none txn.TypedStep[*Text], _ error) {
+	return LobbyTamper(in), nil
+}
+
+// RkcyMethods implements rkcyimpl.Service.
+func (s *lobbyEdge) RkcyMethods() (txn.Runner, map[string]rkcyimpl.Method) {
+	return s.runner, map[string]rkcyimpl.Method{
+		"Browse": rkcyimpl.NewMethod(s.stepBrowse, true),
+		"Sign":   rkcyimpl.NewMethod(s.stepSign, true),
+		"Tamper": rkcyimpl.NewMethod(s.stepTamper, true),
+	}
+}

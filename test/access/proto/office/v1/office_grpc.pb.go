@@ -701,3 +701,231 @@ var Office_ServiceDesc = grpc.ServiceDesc{
 	},
 	Metadata: "office/v1/office.proto",
 }
+
+const (
+	Lobby_Browse_FullMethodName     = "/office.v1.Lobby/Browse"
+	Lobby_Sign_FullMethodName       = "/office.v1.Lobby/Sign"
+	Lobby_SignByHand_FullMethodName = "/office.v1.Lobby/SignByHand"
+	Lobby_Tamper_FullMethodName     = "/office.v1.Lobby/Tamper"
+)
+
+// LobbyClient is the client API for Lobby service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// Lobby is open to anonymous users.
+type LobbyClient interface {
+	// Like Office.Gather.
+	Browse(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Dossier, error)
+	// Adds the text to the ledger. Returns the new key and the caller.
+	Sign(ctx context.Context, in *Text, opts ...grpc.CallOption) (*Text, error)
+	// Runs Sign.
+	SignByHand(ctx context.Context, in *Text, opts ...grpc.CallOption) (*Text, error)
+	// Creates, updates and deletes a note as the caller. Returns the three codes.
+	Tamper(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Text, error)
+}
+
+type lobbyClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewLobbyClient(cc grpc.ClientConnInterface) LobbyClient {
+	return &lobbyClient{cc}
+}
+
+func (c *lobbyClient) Browse(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Dossier, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Dossier)
+	err := c.cc.Invoke(ctx, Lobby_Browse_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *lobbyClient) Sign(ctx context.Context, in *Text, opts ...grpc.CallOption) (*Text, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Text)
+	err := c.cc.Invoke(ctx, Lobby_Sign_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *lobbyClient) SignByHand(ctx context.Context, in *Text, opts ...grpc.CallOption) (*Text, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Text)
+	err := c.cc.Invoke(ctx, Lobby_SignByHand_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *lobbyClient) Tamper(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Text, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Text)
+	err := c.cc.Invoke(ctx, Lobby_Tamper_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// LobbyServer is the server API for Lobby service.
+// All implementations must embed UnimplementedLobbyServer
+// for forward compatibility.
+//
+// Lobby is open to anonymous users.
+type LobbyServer interface {
+	// Like Office.Gather.
+	Browse(context.Context, *Ref) (*Dossier, error)
+	// Adds the text to the ledger. Returns the new key and the caller.
+	Sign(context.Context, *Text) (*Text, error)
+	// Runs Sign.
+	SignByHand(context.Context, *Text) (*Text, error)
+	// Creates, updates and deletes a note as the caller. Returns the three codes.
+	Tamper(context.Context, *Ref) (*Text, error)
+	mustEmbedUnimplementedLobbyServer()
+}
+
+// UnimplementedLobbyServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedLobbyServer struct{}
+
+func (UnimplementedLobbyServer) Browse(context.Context, *Ref) (*Dossier, error) {
+	return nil, status.Error(codes.Unimplemented, "method Browse not implemented")
+}
+func (UnimplementedLobbyServer) Sign(context.Context, *Text) (*Text, error) {
+	return nil, status.Error(codes.Unimplemented, "method Sign not implemented")
+}
+func (UnimplementedLobbyServer) SignByHand(context.Context, *Text) (*Text, error) {
+	return nil, status.Error(codes.Unimplemented, "method SignByHand not implemented")
+}
+func (UnimplementedLobbyServer) Tamper(context.Context, *Ref) (*Text, error) {
+	return nil, status.Error(codes.Unimplemented, "method Tamper not implemented")
+}
+func (UnimplementedLobbyServer) mustEmbedUnimplementedLobbyServer() {}
+func (UnimplementedLobbyServer) testEmbeddedByValue()               {}
+
+// UnsafeLobbyServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to LobbyServer will
+// result in compilation errors.
+type UnsafeLobbyServer interface {
+	mustEmbedUnimplementedLobbyServer()
+}
+
+func RegisterLobbyServer(s grpc.ServiceRegistrar, srv LobbyServer) {
+	// If the following call panics, it indicates UnimplementedLobbyServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&Lobby_ServiceDesc, srv)
+}
+
+func _Lobby_Browse_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(Ref)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LobbyServer).Browse(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Lobby_Browse_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LobbyServer).Browse(ctx, req.(*Ref))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Lobby_Sign_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(Text)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LobbyServer).Sign(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Lobby_Sign_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LobbyServer).Sign(ctx, req.(*Text))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Lobby_SignByHand_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(Text)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LobbyServer).SignByHand(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Lobby_SignByHand_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LobbyServer).SignByHand(ctx, req.(*Text))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Lobby_Tamper_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(Ref)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LobbyServer).Tamper(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Lobby_Tamper_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LobbyServer).Tamper(ctx, req.(*Ref))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// Lobby_ServiceDesc is the grpc.ServiceDesc for Lobby service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var Lobby_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "office.v1.Lobby",
+	HandlerType: (*LobbyServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "Browse",
+			Handler:    _Lobby_Browse_Handler,
+		},
+		{
+			MethodName: "Sign",
+			Handler:    _Lobby_Sign_Handler,
+		},
+		{
+			MethodName: "SignByHand",
+			Handler:    _Lobby_SignByHand_Handler,
+		},
+		{
+			MethodName: "Tamper",
+			Handler:    _Lobby_Tamper_Handler,
+		},
+	},
+	Streams:  []grpc.StreamDesc{},
+	Metadata: "office/v1/office.proto",
+}
