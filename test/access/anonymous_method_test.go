@@ -8,7 +8,6 @@ import (
 
 	"github.com/google/uuid"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/anypb"
 
@@ -71,10 +70,8 @@ func anonymousResponsesAreMasked(t *testing.T, w *world) {
 	t.Helper()
 	for _, via := range protocols() {
 		for _, who := range []caller{w.callers[0], {label: "a forger", token: "forged"}, w.other, w.owner} {
-			c, st := retry(func() (*call, *status.Status) {
-				c := &call{method: method(officev1.Lobby_Browse_FullMethodName), request: &officev1.Ref{Id: "key1"}}
-				return c, w.send(t, via, who, c) // it checks for the markers that who may not see
-			})
+			c := &call{method: method(officev1.Lobby_Browse_FullMethodName), request: &officev1.Ref{Id: "key1"}}
+			st := w.send(t, via, who, c) // it checks for the markers that who may not see
 			want := codes.OK
 			if who.token == "forged" || who.token == "" && via.name == "shared stream" {
 				want = codes.Unauthenticated

@@ -65,7 +65,8 @@ func (r *Rule) PrepareCreate(c txn.Caller, instance proto.Message) error {
 		return txn.Errorf(errcode.PermissionDenied, "end users may not create a %s", m.Descriptor().Name())
 	}
 	if IsAnonymous(c) {
-		return txn.Errorf(errcode.PermissionDenied, "an anonymous user owns nothing, so it may not create a %s; sign in", m.Descriptor().Name())
+		return txn.Errorf(errcode.PermissionDenied,
+			"an anonymous user owns nothing, so it may not create a %s; sign in", m.Descriptor().Name())
 	}
 	for i := range m.Descriptor().Fields().Len() {
 		if fd := m.Descriptor().Fields().Get(i); !r.isWritable(fd) && !r.isIdentity(fd) && m.Has(fd) {
