@@ -5,14 +5,14 @@ import importlib
 import sys
 
 import gameclient.models as m
-from gameclient import AuthenticatedClient
+from gameclient import AuthenticatedClient, Client
 
 client = AuthenticatedClient(base_url=sys.argv[1], token=sys.argv[2], timeout=60)
 paths = client.get_httpx_client().get("/openapi.json").json()["paths"]
 documented = {o["operationId"].lower(): o["responses"] for item in paths.values() for o in item.values() if "operationId" in o}
 
 
-def call(operation, code, headers=None, **arguments):
+def call(operation, code, headers=None, client=client, **arguments):
     """Calls an operation, checks its status and headers against the document, and returns the body."""
     module = importlib.import_module(f"gameclient.api.wallet_service.wallet_service_{operation}")
     response = module.sync_detailed(client=client, **arguments)
@@ -46,6 +46,10 @@ assert call("get_1", 200, id="w") == limits
 assert call("ensure", 201, {"Content-Language": "pt"}, id="v", opening_cents=7).balance_cents == 7
 assert call("ensure", 200, id="v", opening_cents=8).balance_cents == 7
 assert call("ensure", 451, id="refused-451").code == 7
+
+assert {} in paths["/wallets/{id}"]["get"]["security"] and "security" not in paths["/wallets/{id}"]["delete"]
+anonymous = Client(base_url=sys.argv[1], timeout=60)
+assert call("get", 200, {"Cache-Control": "public, max-age=60, s-maxage=600"}, client=anonymous, id="w") == wallet
 
 assert call("close", 204, id="w") is None
 assert call("get", 410, id="w").code == 5

@@ -81,9 +81,10 @@ func TestGeneratedClientWithResponseOptions(t *testing.T) {
 func TestResponseOptions(t *testing.T) {
 	p, token := startWallets(t)
 	const (
-		key      = "Idempotency-Key: "
-		replayed = "Idempotent-Replayed: true"
-		postings = "POST /wallets/w/postings"
+		key       = "Idempotency-Key: "
+		replayed  = "Idempotent-Replayed: true"
+		anonymous = "Authorization: "
+		postings  = "POST /wallets/w/postings"
 	)
 	user := "Authorization: Bearer " + p.Token(auth.Principal{Name: "bob"})
 	// The requests build on each other. An expected header without a value must be absent.
@@ -124,8 +125,12 @@ func TestResponseOptions(t *testing.T) {
 		{"none has committed", "GET /wallets/w", "", "", 200, `"balanceCents":15,`, "Cache-Control: private, max-age=60|X-Memo: a%20b"},
 
 		{"a private field", "GET /wallets/w", "", user, 200, `"memo":""`, "Cache-Control: private, max-age=60|X-Memo: "},
+		{
+			"a public response", "GET /wallets/w", "", anonymous, 200, `"memo":""`,
+			"Cache-Control: public, max-age=60, s-maxage=600|Vary: Authorization, X-Api-Key",
+		},
 		{"not modified", "GET /wallets/w", "", "If-None-Match: *", 304, "", "Cache-Control: private, max-age=60"},
-		{"an error is not cached", "GET /wallets/none", "", "", 410, `"code":5`, "Cache-Control: no-store"},
+		{"an error is not cached", "GET /wallets/none", "", anonymous, 410, `"code":5`, "Cache-Control: no-store"},
 		{"response_body", "GET /wallets/w/limits", "", "", 200, `{"perDay":1,"perYear":"2"}`, ""},
 		{"an instance in an Any", "POST /v1/read", `{"concern":"wallet","keys":["w"]}`, "", 200, `"balanceCents":15,`, ""},
 		{"Connect", "POST /wallet.v1.WalletService/Post", `{"walletId":"w"}`, "", 200, `{"newBalance":15,`, "X-Balance: "},
