@@ -28,6 +28,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/txntest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
@@ -151,13 +152,15 @@ func (s servers) submit(t *testing.T, wait time.Duration, step txn.Step) string 
 		t.Fatal(err)
 	}
 	defer producer.Close()
-	client, err := txnsubmit.New(txnsubmit.Config{Router: topology.NewRouter(version.GetConfig()), Sender: producer})
+	client, err := txnsubmit.New(txnsubmit.Config{Router: topology.NewRouter(version.GetConfig()), Sender: txntest.Delayer{Next: producer}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer client.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), wait)
 	defer cancel()
+	ctx = txntest.StartingAt(ctx, step.NotBefore)
+	step.NotBefore = time.Time{}
 	id, err := client.Submit(ctx, step)
 	if err != nil {
 		t.Fatal(err)

@@ -7,7 +7,7 @@ import (
 )
 
 // Caller is the authenticated client on whose behalf a transaction runs. It stays the same for the whole
-// transaction, even if that is delayed, redriven or a saga. The zero Caller means that the edge does not
+// transaction, even if that is scheduled, redriven or a saga. The zero Caller means that the edge does not
 // authenticate its clients, or that the transaction did not come from a client. Like staff, it is not restricted.
 type Caller struct {
 	// ID identifies the caller among all kinds of credentials, as in "jwt:alice".

@@ -88,12 +88,13 @@ type Result struct {
 // Submit submits a transaction and returns its id as soon as it is in the log. Use the id to look
 // up, await or watch the outcome.
 //
-// The transaction runs even if the processors or the database are down for a long time, and
-// TypedStep.At can delay it by months. The time that remains until the deadline of ctx becomes
-// the timeout of each attempt. It cannot check a precondition of the client's request, such as
-// If-Match, so it fails if there is one. Nor can it tell whether an earlier request had the same
-// idempotency key, in which case s does not run, and the id leads to the earlier outcome. Do not hand out a value that
-// you have generated for s. A unary method of an edge must promise that with TypedStep.Final, or Submit fails.
+// The transaction runs even if the processors or the database are down for a long time. The time that remains until the
+// deadline of ctx becomes the timeout of each attempt.
+//
+// Submit cannot check a precondition of the client's request, such as If-Match, so it fails if there is one. Nor can it
+// tell whether an earlier request had the same idempotency key, in which case s does not run, and the id leads to the
+// earlier outcome. Do not hand out a value that you have generated for s. A unary method of an edge must promise that
+// with TypedStep.Final, or Submit fails.
 //
 // Submit returns errcode.Unimplemented if runner can only run transactions synchronously. The
 // runners provided by the platform and its edges support Submit.

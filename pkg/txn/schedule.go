@@ -12,6 +12,8 @@ func (s Step) step() Step { return s }
 // given to TypedStep.At, or else right after the commit. A command or function that fails becomes a dead letter. A
 // saga that fails is compensated as usual, and leaves none.
 //
+// A hand-written method can run the step by itself, with [Do].
+//
 // call may also be an external command that is best effort. It runs as a saga with that one step, and its retries wait
 // in the database, like scheduled calls.
 //

@@ -54,7 +54,7 @@ type Step struct {
 	IsExternal bool
 	// Precondition is a requirement on the instance; see TypedStep.Require.
 	Precondition *Precondition
-	// NotBefore is the earliest time at which the step may start; see TypedStep.At.
+	// NotBefore is the time for which the step is to be scheduled; see TypedStep.At.
 	NotBefore time.Time
 	// AsCaller restricts a command to the rights of the transaction's caller; see TypedStep.AsCaller.
 	AsCaller bool
@@ -181,10 +181,9 @@ func (s TypedStep[R]) Near(partitionKey string) TypedStep[R] {
 	return s
 }
 
-// At returns a copy of s that [Do] or [Submit] delays until the given time, which is rounded up to a millisecond
-// and may be months away. Functions and handlers see that time as the current time. If the processors or the
-// database are down then, the transaction starts later. Its timeout applies to each attempt. Within a transaction, pass
-// the copy to [ScheduleCall]. Within a saga, use Saga.Sleep instead.
+// At returns a copy of s for [ScheduleCall] that starts at the given time, which is rounded up to a millisecond and may
+// be years away. Functions and handlers see that time as the current time, even if an outage makes the call late.
+// Nothing else accepts such a step. Within a saga, you can also use Saga.Sleep.
 func (s TypedStep[R]) At(start time.Time) TypedStep[R] {
 	s.NotBefore = start
 	return s

@@ -23,7 +23,7 @@ type Tx interface {
 	// ID returns the id of the transaction.
 	ID() ID
 	// Now returns the worker's time at the start of the current attempt, which does not decrease from one attempt to the
-	// next that the worker starts. A delayed or scheduled transaction gets its due time instead. In a saga function, Now
+	// next that the worker starts. A scheduled call gets its due time instead. In a saga function, Now
 	// starts at the submission, and advances only with Sleep and Await. The resolution is one millisecond.
 	Now() time.Time
 	// NewKey returns a new key in the format of a UUIDv7. It sorts after the keys that the function has generated

@@ -21,6 +21,7 @@ import (
 	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
@@ -407,13 +408,23 @@ func trustedTransactionCannotBeCanceled(t *testing.T, w *world) {
 	alice.Kind = auth.KindJWT
 	ctx, cancel := context.WithTimeout(txn.WithCaller(t.Context(), alice.Caller()), 2*time.Minute)
 	defer cancel()
-	fee, err := txn.Submit(ctx, w, officev1.LedgerCreate(&officev1.Ledger{Id: newKey()}).At(time.Now().Add(time.Hour)))
-	if err != nil {
+	key := newKey()
+	create := officev1.LedgerCreate(&officev1.Ledger{Id: key}).At(time.Now().Add(5 * time.Minute))
+	if _, err := txn.Do(ctx, w, txn.ScheduleCall(create.Concern, key, "fee", create)); err != nil {
 		t.Fatal(err)
 	}
+	var fee string
+	testkit.Until(t, "the call is listed", func() bool {
+		for _, waiting := range w.Waiting() {
+			if waiting.GetKey() == key {
+				fee = waiting.GetTxnId()
+			}
+		}
+		return fee != ""
+	})
 	for ; ctx.Err() == nil; time.Sleep(100 * time.Millisecond) { // a transaction in transit may not be found yet
 		_, st := w.grpc(t, w.owner, adminv1.TransactionService_CancelTransaction_FullMethodName,
-			&adminv1.CancelTransactionRequest{Id: fee.String()})
+			&adminv1.CancelTransactionRequest{Id: fee})
 		if st.Code() == codes.PermissionDenied {
 			return
 		} else if st.Code() != codes.NotFound {

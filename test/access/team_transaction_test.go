@@ -167,11 +167,9 @@ func TestScheduledCallsOutliveMembership(t *testing.T) {
 	})
 	r := newTeam(t, tick, begin)
 	concerntest.StartAs(t, r, teamUser("eddie"), invoke(begin)).Ok()
-	delayed := concerntest.StartAs(t, r, teamUser("eddie"), edit("acme/plan", "delayed").At(r.Now().Add(time.Minute)))
 	concerntest.Start(t, r, teamv1.MemberDelete("acme/eddie")).Ok()
 	r.Advance(time.Hour)
 	wantText(t, r, "acme/plan", strconv.Itoa(r.Now().Hour()))
-	delayed.Rejected(errcode.NotFound) // it was never checked, so it has kept no role
 	wantText(t, r, "evil/plan", "")
 	if failed := r.FailedCalls(); len(failed) != 1 {
 		t.Errorf("the failed calls are %q; want only the one in another tenant", failed)

@@ -158,7 +158,8 @@ func (s *sender) sendRequests() {
 	for _, start := range []time.Time{time.Unix(-1<<40, 0), time.Unix(1<<40, 0), time.Now().Add(24 * time.Hour)} {
 		m := s.def.New()
 		ordinary(m.ProtoReflect(), int(s.sent.Add(1)-1))
-		if _, err := txn.Submit(s.t.Context(), s.p, s.step(txn.CommandCreate, m, m).At(start)); err != nil {
+		create := s.step(txn.CommandCreate, m, m).At(start)
+		if _, err := txn.Do(s.t.Context(), s.p, txn.ScheduleCall(create.Concern, create.Key, "", create)); err != nil {
 			s.checkRefusal("start time", err)
 		}
 	}

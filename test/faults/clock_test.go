@@ -17,6 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/txntest"
 	"github.com/rocketcycle/rocketcycle/test/isolation"
 	"github.com/rocketcycle/rocketcycle/test/isolation/workload"
 )
@@ -181,13 +182,13 @@ func (l *load) submitDelayed(a *arena, after time.Duration) (ran func() error) {
 		l.t.Fatal(err)
 	}
 	defer producer.Close()
-	client, err := txnsubmit.New(txnsubmit.Config{Router: topology.NewRouter(version.GetConfig()), Sender: producer})
+	client, err := txnsubmit.New(txnsubmit.Config{Router: topology.NewRouter(version.GetConfig()), Sender: txntest.Delayer{Next: producer}})
 	if err != nil {
 		l.t.Fatal(err)
 	}
 	o := l.begin([]step{{Concern: counter, Key: key(0), Command: commandEnter, Entry: "1"}})
 	pending := l.recorder.Begin(clients+1, recorded(o)...)
-	if _, err := client.Submit(l.t.Context(), listOf(o.steps).At(time.Now().Add(after)).Step); err != nil {
+	if _, err := client.Submit(txntest.StartingAt(l.t.Context(), time.Now().Add(after)), listOf(o.steps).Step); err != nil {
 		l.t.Fatal(err)
 	}
 	return func() error {

@@ -195,18 +195,9 @@ func deadline(ctx context.Context, runner txn.Runner) error {
 	return err
 }
 
-func delayed(ctx context.Context, runner txn.Runner) error {
-	bonus := rpgv1.CharacterFund("brock", gold(10))
-	_, err := txn.Do(ctx, runner, bonus.At(time.Now().Add(time.Second))) // waits until it has run
-	return err
-}
-
 func reminder(ctx context.Context, runner txn.Runner) error {
 	bonus := rpgv1.CharacterFund("brock", gold(10))
-	id, err := txn.Submit(ctx, runner, bonus.At(time.Now().AddDate(0, 1, 0))) // returns as soon as it is in the log
-	if err == nil {
-		fmt.Println("in a month:", id)
-	}
+	_, err := txn.Do(ctx, runner, txn.ScheduleCall("character", "brock", "bonus", bonus.At(time.Now().AddDate(0, 1, 0))))
 	return err
 }
 
@@ -240,7 +231,6 @@ func TestTransactions(t *testing.T) {
 		{"no compensation", invoke(activate, &rpgv1.Character{Id: "brock", Active: true}, 0), 0, 0},
 		{"idempotency", idempotency, 10, 0},
 		{"deadline", deadline, 10, 0},
-		{"delayed", delayed, 10, 0},
 		{"reminder", reminder, 0, 0},
 		{"explained", explained, 0, 0},
 	} {

@@ -19,6 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/txntest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -30,7 +31,7 @@ func delayed(t *testing.T, w *scene, at time.Time) txn.ID {
 	t.Helper()
 	ctx, cancel := context.WithDeadline(t.Context(), at.Add(5*time.Minute))
 	defer cancel()
-	id, err := w.client.Submit(ctx, transfer("c1", "c2", 2).At(at).Step)
+	id, err := w.client.Submit(txntest.StartingAt(ctx, at), transfer("c1", "c2", 2).Step)
 	if err != nil {
 		t.Fatal(err)
 	}

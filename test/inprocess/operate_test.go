@@ -22,6 +22,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/txntest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -275,8 +276,8 @@ func TestBulkCancel(t *testing.T) {
 	w.cast(p)
 	o, ctx := p.operator(t), t.Context()
 	later := func(id string) string {
-		b := rpgv1.CharacterFund(id, &rpgv1.Funds{Currency: &rpgv1.Currency{Gold: 50}}).At(time.Now().Add(2 * time.Minute)).Step
-		wait, cancel := context.WithTimeout(ctx, 5*time.Minute)
+		b := rpgv1.CharacterFund(id, &rpgv1.Funds{Currency: &rpgv1.Currency{Gold: 50}}).Step
+		wait, cancel := context.WithTimeout(txntest.StartingAt(ctx, time.Now().Add(2*time.Minute)), 5*time.Minute)
 		defer cancel()
 		id1, err := w.client.Submit(wait, b)
 		if err != nil {
@@ -381,8 +382,8 @@ func TestBulkInterrupted(t *testing.T) {
 	w.cast(p)
 	o, ctx := p.operator(t), t.Context()
 	for range 2 {
-		b := rpgv1.CharacterFund("c1", &rpgv1.Funds{Currency: &rpgv1.Currency{Gold: 50}}).At(time.Now().Add(2 * time.Minute)).Step
-		wait, cancel := context.WithTimeout(ctx, 5*time.Minute)
+		b := rpgv1.CharacterFund("c1", &rpgv1.Funds{Currency: &rpgv1.Currency{Gold: 50}}).Step
+		wait, cancel := context.WithTimeout(txntest.StartingAt(ctx, time.Now().Add(2*time.Minute)), 5*time.Minute)
 		defer cancel()
 		if _, err := w.client.Submit(wait, b); err != nil {
 			t.Fatal(err)

@@ -42,7 +42,7 @@ func credit(concern string, amount int64) txn.TypedStep[*account.Account] {
 }
 
 // The older release meets everything that a newer one can leave in its own Concern: changes that the database lacks, a
-// lock, and delayed calls.
+// lock, and scheduled calls.
 func TestConcernSurvivesRollback(t *testing.T) {
 	older, newer := bankRelease("account", "vault"), bankRelease("account", "vault", "bonus")
 	// award moves 1 from the instance of a Concern to the bonus, which it locks first.
@@ -97,7 +97,7 @@ func TestConcernSurvivesRollback(t *testing.T) {
 	next := w.start(newer, node.Roles{Processor: true, Edge: true}, "account", "bonus") // nothing serves the vault, or writes the tables
 	create(next, "bonus")
 	do(next, txn.Invoke[*account.Account](award, &account.Account{Id: "account"}))
-	_, err = txn.Submit(t.Context(), next.Runner, credit("bonus", 100).At(time.Now().Add(time.Hour)))
+	_, err = txn.Do(t.Context(), next.Runner, txn.ScheduleCall("bonus", "a", "later", credit("bonus", 100).At(time.Now().Add(time.Hour))))
 	w.must(err)
 	_, err = txn.Submit(t.Context(), next.Runner, txn.Invoke[*account.Account](award, &account.Account{Id: "vault"}))
 	w.must(err)

@@ -28,6 +28,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/txntest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -100,7 +101,7 @@ func newScene(t testing.TB, options ...fileOption) *scene {
 	producer, err := kafka.NewProducer(w.stream)
 	if err == nil {
 		t.Cleanup(func() { producer.Close() })
-		w.client, err = txnsubmit.New(txnsubmit.Config{Router: topology.NewRouter(w.published), Sender: producer})
+		w.client, err = txnsubmit.New(txnsubmit.Config{Router: topology.NewRouter(w.published), Sender: txntest.Delayer{Next: producer}})
 	}
 	if err != nil {
 		t.Fatal(err)

@@ -24,12 +24,20 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/ops/admin"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/txntest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
@@ -168,12 +176,32 @@ func (w *site) fund(id string, amount int64) error {
 // later funds a character after five minutes. The returned channel receives the outcome.
 func (w *site) later(id string, amount int64) <-chan error {
 	w.t.Helper()
-	ctx, cancel := context.WithTimeout(w.t.Context(), 9*time.Minute)
-	b := rpgv1.CharacterFund(id, &rpgv1.Funds{Currency: coins(amount)}).At(time.Now().Add(5 * time.Minute)).Step
+	ctx, log := w.t.Context(), kafka.Config{Bootstrap: w.cfg.GetKafka().GetBootstrap()}
+	must := func(err error) {
+		w.t.Helper()
+		if err != nil {
+			w.t.Fatal(err)
+		}
+	}
+	version, err := registry.Current(ctx, log, w.cfg.Names())
+	must(err)
+	producer, err := kafka.NewProducer(log)
+	must(err)
+	defer producer.Close()
+	router := topology.NewRouter(version.GetConfig())
+	client, err := txnsubmit.New(txnsubmit.Config{Router: router, Sender: txntest.Delayer{Next: producer}})
+	must(err)
+	defer client.Close()
+	fund := rpgv1.CharacterFund(id, &rpgv1.Funds{Currency: coins(amount)})
+	submitted, err := client.Submit(txntest.StartingAt(ctx, time.Now().Add(5*time.Minute)), fund.Step)
+	must(err)
 	done := make(chan error, 1)
 	go func() {
-		defer cancel()
-		_, err := w.runner.Run(ctx, b)
+		txns := &admin.TransactionService{Platform: admin.New(admin.Config{Log: log, Router: router})}
+		s, err := txns.WaitTransaction(ctx, &adminv1.WaitTransactionRequest{Id: submitted.String()})
+		if s.GetError() != nil {
+			err = txnstate.ErrorFromProto(s.GetError())
+		}
 		done <- err
 	}()
 	return done

@@ -142,7 +142,6 @@ func TestAcceptedWorkWaitsForUnreadableRow(t *testing.T) {
 }
 
 func TestAcceptedWorkLeavesDeadLetterIfPlatformFailsIt(t *testing.T) {
-	fillTimers := func(c *Config) { c.timerBytes = -1 }
 	// The request is within the limit, but not together with the results of its calls.
 	shrink := func(c *Config) { c.limits.record = 600 }
 	many := strings.Repeat("Append ", 20)
@@ -152,7 +151,6 @@ func TestAcceptedWorkLeavesDeadLetterIfPlatformFailsIt(t *testing.T) {
 		configure func(*Config)
 		letters   int
 	}{
-		"timers are full":        {request{notBefore: time.Now().AddDate(100, 0, 0)}, "Append", fillTimers, 1},
 		"too large":              {request{accepted: true}, many, shrink, 1},
 		"too large, with caller": {request{}, many, shrink, 0},
 		"too large, saga":        {request{accepted: true, saga: true}, many, shrink, 1},

@@ -18,6 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/txntest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -116,7 +117,7 @@ func (x *table) submitCall(r request, call txn.Step) *simTxn {
 
 // build returns a transaction as an edge would submit it.
 func (x *table) build(id txn.ID, call txn.Step, timeout time.Duration) *rkcyv1.Transaction {
-	t, err := txnstate.NewTransaction(id, call, x.now, x.now.Add(timeout))
+	t, err := txntest.NewTransaction(id, call, x.now, x.now.Add(timeout))
 	if err != nil {
 		x.t.Fatal(err)
 	}

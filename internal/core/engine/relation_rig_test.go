@@ -18,6 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/txntest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -393,7 +394,7 @@ func (k *relationRig) submitCall(call txn.Step) txn.ID {
 	k.t.Helper()
 	k.clock++
 	id := txn.ID{14: byte(k.clock >> 8), 15: byte(k.clock)}
-	t, err := txnstate.NewTransaction(id, call, k.now, k.now.Add(time.Hour))
+	t, err := txntest.NewTransaction(id, call, k.now, k.now.Add(time.Hour))
 	k.must(err)
 	t.ReplyTo = &rkcyv1.ReplyTo{}
 	v := startNearFirstCall(t, k.functions, k)

@@ -13,6 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord/writerid"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/txntest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -150,7 +151,7 @@ func (ed *simEdge) send(x *simTxn, call txn.Step) {
 	if ed.sim.ledger != nil && ed.sim.rng.IntN(2) == 0 { // the deadline is to pass between two steps
 		timeout /= 10
 	}
-	t, err := txnstate.NewTransaction(x.id, call, ed.now(), ed.now().Add(timeout))
+	t, err := txntest.NewTransaction(x.id, call, ed.now(), ed.now().Add(timeout))
 	ed.sim.must(err)
 	txnstate.SetCaller(t, x.caller)
 	t.ReplyTo, x.payload = &rkcyv1.ReplyTo{}, t.GetCall().GetPayload()

@@ -26,29 +26,19 @@ func (p *partition) timerBytes() int64 {
 	return p.timers.Bytes(timers.Requested) + p.timers.Bytes(timers.Scheduled)
 }
 
+// isDelayed reports whether v has a start time, as a scheduled call and the retry of accepted work do. A client cannot
+// set one.
 func isDelayed(v *rkcyv1.Visit) bool { return v.GetTxn().GetNotBeforeMs() != 0 }
 
 // delay suspends the first visit of a transaction until its start time.
 func (x *executor) delay(p *partition, v *rkcyv1.Visit) {
-	env, startMs := x.env, v.GetTxn().GetNotBeforeMs()
-	switch {
-	case p.site.Cancelled(v): // check now, because the cancel request may expire before the start time
+	if p.site.Cancelled(v) { // check now, because the cancel request may expire before the start time
 		x.reject(p, v, txnstate.ErrCancelled(v))
-	case p.timers.Bytes(timers.RoomOf(v)) > env.timerLimit(p) && v.GetAttempt() == 1 && v.GetTxn().GetScheduled() == nil:
-		// Only new transactions are refused. A retry or a scheduled call has been promised to run.
-		env.stats.Shed++
-		err := txn.Errorf(errcode.ResourceExhausted,
-			"more than %d MiB of transactions are waiting for their start time, which is the limit of a partition; try again later",
-			env.timerLimit(p)>>20)
-		if startMs > env.nowMs {
-			x.reject(p, v, err)
-		} else { // the transaction is already due, and waits only because of the backlog after an outage
-			x.fail(p, v, driver.Transient, err)
-		}
-	default:
-		// The due time must not be 0, or the timer would be restored as a lock waiter.
-		x.out.suspend(p, &timers.Timer{Visit: v, DueMs: max(startMs, v.GetTxn().GetSubmitTimeMs())})
+		return
 	}
+	// No limit applies, because only retries and scheduled work have a start time, and they have been promised to run.
+	// The due time must not be 0, or the timer would be restored as a lock waiter.
+	x.out.suspend(p, &timers.Timer{Visit: v, DueMs: max(v.GetTxn().GetNotBeforeMs(), v.GetTxn().GetSubmitTimeMs())})
 }
 
 const (

@@ -90,29 +90,6 @@ func TestCancelOvertakesDelayedTransaction(t *testing.T) {
 	x.wantFree()
 }
 
-// The size of delayed transactions in memory is bounded, and one that finishes frees its share.
-func TestDelayedIsBounded(t *testing.T) {
-	x := newTable(t)
-	x.engines["alpha"].engine.env.cfg.timerBytes = 1
-	later := request{notBefore: x.now.Add(time.Minute)}
-	first := x.submitAs(later, "alpha/k0 Append")
-	second := x.submitAs(later, "alpha/k0 Append")
-	x.work("alpha")
-	wantCode(t, second, errcode.ResourceExhausted)
-	x.takeOver("alpha")
-	x.engines["alpha"].engine.env.cfg.timerBytes = 1
-	third := x.submitAs(later, "alpha/k0 Append")
-	x.work("alpha")
-	wantCode(t, third, errcode.ResourceExhausted)
-	x.now = later.notBefore
-	x.restAll()
-	wantCode(t, first, 0)
-	if n := x.part("alpha").timerBytes(); n != 0 {
-		t.Errorf("%d bytes are left", n)
-	}
-	x.wantFree()
-}
-
 // A delayed transaction that finds its instance locked waits like any other.
 func TestDelayedTransactionWaitsForLock(t *testing.T) {
 	x := newTable(t)

@@ -33,7 +33,7 @@ const (
 // beginCalls suspends a visit and requests its first call.
 func beginCalls(p driver.Partition, v *rkcyv1.Visit) driver.Next {
 	env, tx := p.Env(), v.GetTxn()
-	// Exempt a delayed transaction from the limit, because it was already counted against the limit
+	// Exempt a scheduled saga from the limit, because it was already counted against the limit
 	// when it was submitted.
 	admitted := tx.GetNotBeforeMs() != 0 && tx.GetEffectiveTimeMs() > tx.GetSubmitTimeMs()
 	if p.Timers().Bytes(timers.RoomOf(v)) > env.TimerBytes && txnstate.CanShed(v) && !admitted {

@@ -38,9 +38,9 @@ func SignatureOf(call *rkcyv1.Step, final bool) (out Signature) {
 	return out
 }
 
-// contentOf hashes the call of t with all its arguments, and its start time.
+// contentOf hashes the call of t with all its arguments.
 func contentOf(t *rkcyv1.Transaction) uint64 {
-	return xxhash.Sum64(codec.AppendTrusted(binary.AppendVarint(nil, t.GetNotBeforeMs()), t.GetCall()))
+	return xxhash.Sum64(codec.AppendTrusted(nil, t.GetCall()))
 }
 
 // FingerprintBytes is the length to which the SHA-256 hash of a request is truncated. Every keyed transaction stores one.

@@ -363,7 +363,7 @@ func TestRulesOfTransactions(t *testing.T) {
 	for message, f := range map[string]txn.Function{
 		`it is read-only, but calls counter "b" Add`: readOnly,
 		"call it from a saga":                        calling(add("b", 1).External()),
-		"cannot be delayed":                          calling(add("b", 1).At(time.Now())),
+		"can have a start time":                      calling(add("b", 1).At(time.Now())),
 		"only a saga can wait, or call a function":   calling(txn.Invoke[*number](calling(), nil)),
 		"About must precede the first call": body(func(tx txn.Tx) error {
 			txn.Call(tx, read("a"))

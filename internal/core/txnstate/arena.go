@@ -96,16 +96,6 @@ func (a *Arena) Messages() *[]proto.Message {
 	return &a.messages
 }
 
-// Bytes returns an empty slice with room for n bytes.
-func (a *Arena) Bytes(n int) []byte {
-	spare := a.spare()
-	if a == nil || n > cap(spare) {
-		return make([]byte, 0, n)
-	}
-	a.used += n
-	return spare[:0:n]
-}
-
 // Encode is like codec.AppendReport with an empty buffer. The encoding of an empty message is not nil.
 func (a *Arena) Encode(m proto.Message) ([]byte, codec.Report, error) {
 	spare := a.spare()

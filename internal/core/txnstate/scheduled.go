@@ -4,10 +4,12 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"math"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -65,7 +67,7 @@ const derivedVersion = 8
 // because it is all that a lock knows about its transaction.
 func WasScheduled(id txn.ID) bool { return id[6]>>4 == derivedVersion }
 
-// DueMs returns the time for which t was delayed or scheduled, or 0. Unlike Transaction.not_before_ms, it is not moved by
+// DueMs returns the time for which t was scheduled, or 0. Unlike Transaction.not_before_ms, it is not moved by
 // a late start, a retry or the waits of a saga.
 func DueMs(t *rkcyv1.Transaction) int64 {
 	id, _ := IDFromBytes(t.GetId())
@@ -80,10 +82,11 @@ func schedulePayload(name string, s txn.Step) (*rkcyv1.SchedulePayload, error) {
 	if s.ReadOnly() {
 		return nil, errors.New("the scheduled call is read-only, so it would have no effect")
 	}
-	startMs, err := notBeforeMs(s)
-	if err != nil {
-		return nil, errors.New(err.Message)
+	// A client may have chosen the time. If its milliseconds overflowed, the call could start at once.
+	if year := s.NotBefore.UTC().Year(); year < 1 || year > 9999 {
+		return nil, fmt.Errorf("the call starts in the year %d; use one from 1 to 9999", year)
 	}
+	startMs := quantity.CeilUnixMs(s.NotBefore) // negative for the zero time, which means at once
 	if s.IsExternal && s.Access != rkcyv1.Access_ACCESS_READ {
 		return nil, errors.New("an external command can be scheduled only if it has the option best_effort; " +
 			"schedule a saga that calls it")

@@ -21,8 +21,7 @@ import (
 
 // NewTransaction returns the transaction that runs s.
 //
-// The now and deadline arguments are truncated to milliseconds. The caller computes the deadline as if the
-// transaction started immediately; a delay is added to it. Errors have errcode.InvalidArgument.
+// The now and deadline arguments are truncated to milliseconds. Errors have errcode.InvalidArgument.
 func NewTransaction(id txn.ID, s txn.Step, now, deadline time.Time) (*rkcyv1.Transaction, error) {
 	t := &rkcyv1.Transaction{Id: id[:], Call: &rkcyv1.Step{}}
 	if err := InitTransaction(t, s, now, deadline); err != nil {
@@ -43,42 +42,17 @@ func InitTransaction(t *rkcyv1.Transaction, s txn.Step, now, deadline time.Time)
 	if s.Saga {
 		t.Mode = rkcyv1.Mode_MODE_SAGA
 	}
-	startMs, err := notBeforeMs(s)
-	if err != nil {
-		return err
-	}
-	t.NotBeforeMs = startMs
 	t.SubmitTimeMs = now.UnixMilli()
-	t.EffectiveTimeMs = max(t.GetSubmitTimeMs(), t.GetNotBeforeMs())
-	t.DeadlineMs = quantity.FloorUnixMs(deadline) + t.GetEffectiveTimeMs() - t.GetSubmitTimeMs()
+	t.EffectiveTimeMs = t.GetSubmitTimeMs()
+	t.DeadlineMs = quantity.FloorUnixMs(deadline)
 	if update, ok := s.Payload.(interface{ Schema() uint32 }); ok {
 		t.Schema = update.Schema()
 	}
-	s.Saga, s.NotBefore = false, time.Time{}
+	s.Saga = false // the mode says so; checkStep refuses a saga, which no function can call
 	if err := EncodeStep(t.GetCall(), &s, false); err != nil {
 		return err
 	}
 	return nil
-}
-
-// notBeforeMs returns s.NotBefore in Unix ms, or 0 if s is not delayed.
-func notBeforeMs(s txn.Step) (int64, *txn.Error) {
-	if s.NotBefore.IsZero() {
-		return 0, nil
-	}
-	// A client may have chosen the time. If its milliseconds overflowed, the call could start at once.
-	if year := s.NotBefore.UTC().Year(); year < 1 || year > 9999 {
-		return 0, txn.Errorf(errcode.InvalidArgument, "the call starts in the year %d; use one from 1 to 9999", year)
-	}
-	return quantity.CeilUnixMs(s.NotBefore), nil
-}
-
-// Delay returns how long s must still wait before it may start, or 0 if it is not delayed.
-func Delay(s txn.Step, now time.Time) time.Duration {
-	if s.NotBefore.IsZero() {
-		return 0
-	}
-	return max(s.NotBefore.Sub(now), 0)
 }
 
 // EncodeStep validates s and stores it in the empty message out. The saga argument is true if a saga makes the call.
@@ -124,7 +98,7 @@ func checkStep(out *rkcyv1.Step, s *txn.Step, saga bool) error {
 	case s.Saga:
 		return errors.New("a saga cannot be a step of another function; call it as an ordinary Go function from a saga")
 	case !s.NotBefore.IsZero():
-		return errors.New("a call within a function cannot be delayed; pass it to ScheduleCall, or use Sleep in a saga")
+		return errors.New("only a scheduled call can have a start time; pass the step to ScheduleCall, or use Sleep in a saga")
 	case s.IsExternal && !saga:
 		return errors.New("an external call cannot be rolled back or run under a lock; call it from a saga function")
 	case saga && s.Access != rkcyv1.Access_ACCESS_READ && s.Compensation == "" && !s.NoCompensation:

@@ -26,6 +26,7 @@ func TestNewTransactionRejectsInvalidSteps(t *testing.T) {
 		spoil func(*txn.Step)
 		want  string
 	}{
+		"a start time":         {func(s *txn.Step) { s.NotBefore = time.UnixMilli(5000) }, "pass the step to ScheduleCall"},
 		"no concern":           {func(s *txn.Step) { s.Concern = "" }, "a Concern and a command"},
 		"no command":           {func(s *txn.Step) { s.Command = "" }, "a Concern and a command"},
 		"function and command": {func(s *txn.Step) { s.Function = "f" }, "both a function and a command"},
@@ -56,20 +57,22 @@ func TestNewTransactionRejectsInvalidSteps(t *testing.T) {
 	}
 }
 
-func TestTimesOfTransactionAreRoundedTowardSafety(t *testing.T) {
-	at := func(microseconds int64) time.Time { return time.UnixMicro(microseconds) }
-	got, err := NewTransaction(txn.ID{1}, txn.Step{Function: "f", NotBefore: at(1_000_200)}, at(1_000_700), at(2_000_700))
-	if err != nil || got.GetSubmitTimeMs() != 1000 || got.GetEffectiveTimeMs() != 1001 || got.GetDeadlineMs() != 2001 {
+func TestTimesAreRoundedTowardSafety(t *testing.T) {
+	got, err := NewTransaction(txn.ID{1}, txn.Step{Function: "f"}, time.UnixMicro(1_000_700), time.UnixMicro(2_000_700))
+	if err != nil || got.GetSubmitTimeMs() != 1000 || got.GetEffectiveTimeMs() != 1000 || got.GetDeadlineMs() != 2000 {
 		t.Errorf("got %v, %v", got, err)
+	}
+	for start, want := range map[time.Time]int64{time.UnixMicro(1_000_200): 1001, {}: 0} {
+		if call, err := schedulePayload("n", txn.Step{Function: "f", NotBefore: start}); err != nil || call.GetNotBeforeMs() != want {
+			t.Errorf("%v: got %v, %v; want %d", start, call, err, want)
+		}
 	}
 }
 
 // A client may choose the time with a Timestamp, whose seconds overflow as milliseconds: 1<<62 would start at once.
 func TestStartTimeOutOfRangeIsRefused(t *testing.T) {
-	now := time.UnixMilli(1000)
 	for _, seconds := range []int64{1 << 62, 1<<63/1000 - 1, 1 << 40, -1 << 62} {
-		got, err := NewTransaction(txn.ID{1}, txn.Step{Function: "f", NotBefore: time.Unix(seconds, 0)}, now, now.Add(time.Minute))
-		if txn.CodeOf(err) != errcode.InvalidArgument {
+		if got, err := schedulePayload("n", txn.Step{Function: "f", NotBefore: time.Unix(seconds, 0)}); err == nil {
 			t.Errorf("%d s: got %v, %v", seconds, got, err)
 		}
 	}
@@ -78,10 +81,10 @@ func TestStartTimeOutOfRangeIsRefused(t *testing.T) {
 func TestNewTransactionCarriesItsStep(t *testing.T) {
 	id, p := txn.ID{1}, &txn.Precondition{Exists: true}
 	got, err := newTransaction(txn.Step{
-		Function: "f", Saga: true, Payload: &rkcyv1.Visit{Attempt: 5}, Precondition: p, NotBefore: time.UnixMilli(5000),
+		Function: "f", Saga: true, Payload: &rkcyv1.Visit{Attempt: 5}, Precondition: p,
 	})
 	want := &rkcyv1.Transaction{
-		Id: id[:], SubmitTimeMs: 1000, DeadlineMs: 6000, EffectiveTimeMs: 5000, NotBeforeMs: 5000, Mode: rkcyv1.Mode_MODE_SAGA,
+		Id: id[:], SubmitTimeMs: 1000, DeadlineMs: 2000, EffectiveTimeMs: 1000, Mode: rkcyv1.Mode_MODE_SAGA,
 		Call: &rkcyv1.Step{Function: "f", Payload: []byte{0x10, 5}, Precondition: p},
 	}
 	if err != nil || !proto.Equal(got, want) {

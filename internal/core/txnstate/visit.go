@@ -359,6 +359,10 @@ func DeadlineMs(v *rkcyv1.Visit) int64 {
 	return v.GetTxn().GetDeadlineMs()
 }
 
+// TimeoutWithin returns how long work may take if its caller waits for the given time. It is a little less, so that the
+// caller still learns why the work has failed, and that it had no effect.
+func TimeoutWithin(wait time.Duration) time.Duration { return wait - Reserve(wait) }
+
 // Reserve returns the part of a timeout that a wait must leave for what follows it.
 func Reserve(timeout time.Duration) time.Duration { return min(timeout/10, time.Second) }
 

@@ -71,10 +71,6 @@ type Config struct {
 // so only a quarter is kept for other instances.
 func InstanceShare(maxInFlight int) int { return max(16, maxInFlight-maxInFlight/4) }
 
-// timeoutWithin returns the timeout of a transaction whose caller waits for the given time. It is a little shorter, so
-// that the caller of a transaction that expires in a queue learns that it had no effect.
-func timeoutWithin(wait time.Duration) time.Duration { return wait - txnstate.Reserve(wait) }
-
 // WithDefaults returns c with zero values replaced by their defaults.
 func (c Config) WithDefaults() Config {
 	c.Capacity = cmp.Or(c.Capacity, defaults.RequestsInFlight)

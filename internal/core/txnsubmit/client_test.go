@@ -272,48 +272,16 @@ func TestClientDeadlines(t *testing.T) {
 	})
 }
 
-// The timeout of a delayed transaction counts from its start, however distant that is.
-func TestClientDelays(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c, log := newTestClient(t, nil)
-		delayed := func(delay time.Duration) txn.Step { return txntest.Thing("Do", "k").At(time.Now().Add(delay)).Step }
-		minute, cancel := context.WithTimeout(t.Context(), time.Minute)
-		defer cancel()
-		const months = 200 * 24 * time.Hour
-		for _, delay := range []time.Duration{-time.Hour, 0, 10 * time.Minute, months} {
-			for ctx, most := range map[context.Context]time.Duration{t.Context(): 30 * time.Second, minute: time.Minute} {
-				submitted := time.Now()
-				if _, err := c.Submit(ctx, delayed(delay)); err != nil {
-					t.Fatalf("%v: %v", delay, err)
-				}
-				start := submitted.Add(max(delay, 0))
-				sent := log.sent[len(log.sent)-1].GetTxn()
-				if !time.UnixMilli(sent.GetDeadlineMs()).Equal(start.Add(most)) || !time.UnixMilli(sent.GetEffectiveTimeMs()).Equal(start) {
-					t.Errorf("%v: deadline %v and effective time %v after the submission", delay,
-						time.UnixMilli(sent.GetDeadlineMs()).Sub(submitted), time.UnixMilli(sent.GetEffectiveTimeMs()).Sub(submitted))
-				}
-			}
-		}
-		// Run fails immediately if the context would expire before the start.
-		before := len(log.sent)
-		if _, err := c.Run(minute, delayed(time.Minute)); txn.CodeOf(err) != errcode.InvalidArgument || len(log.sent) != before {
-			t.Errorf("a wait that ends before the start: %v, %d sent", err, len(log.sent)-before)
-		}
-		// RunFor does not need the outcome, so it accepts the same delay.
-		if result, id, err := c.RunFor(minute, delayed(months), time.Second); result != nil || id == (txn.ID{}) || err != nil {
-			t.Errorf("waited for a second: %v, %v, %v", result, id, err)
-		}
-		log.respond = func(_ context.Context, v *rkcyv1.Visit) error {
-			go func() {
-				time.Sleep(months + time.Second) // synctest's fake clock
-				deliver(t, c, &rkcyv1.Response{TxnId: v.GetTxn().GetId(), Edge: 7})
-			}()
-			return nil
-		}
-		if _, err := c.Run(t.Context(), delayed(months)); err != nil {
-			t.Errorf("waited for months: %v", err)
-		}
-	})
+// A scheduled function derives its secret from that of the transaction that schedules it. Without one, its random numbers
+// would follow from an id that the client knows.
+func TestSchedulingStepHasSecret(t *testing.T) {
+	c, log := newTestClient(t, nil)
+	if _, err := c.Submit(t.Context(), txn.ScheduleCall("thing", "k", "n", txntest.Thing("Do", "k")).Step); err != nil {
+		t.Fatal(err)
+	}
+	if len(log.sent[0].GetTxn().GetSecret()) == 0 {
+		t.Error("the transaction has no secret")
+	}
 }
 
 func TestClientReportsBusyEdgeAndCloses(t *testing.T) {

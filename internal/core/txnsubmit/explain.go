@@ -22,7 +22,6 @@ import (
 // step. If the transaction is read-only, explain returns its result. Otherwise it returns
 // an error containing all descriptions collected so far, which stops the request.
 func (c *Client) explain(ctx context.Context, e *txnctx.Explanation, s txn.Step) (*txn.Result, txn.ID, error) {
-	s.NotBefore = time.Time{}
 	b := newBlockedCall()
 	result, outcome := c.await(ctx, b, s, waitMode{rollBack: true})
 	t, r := b.txn, b.received()

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"strings"
 	"testing"
-	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -64,7 +63,7 @@ func TestExplainDescribesCalls(t *testing.T) {
 3. name "n" create: writes; added for "thing/k"
 would commit; it was rolled back
 `},
-		{explained(t, take.At(time.Now().Add(time.Hour)).Step, errRolledBack), `transaction of one command
+		{explained(t, take.Step, errRolledBack), `transaction of one command
 1. thing "k" take at things[1]: writes
 would commit; it was rolled back
 `},

@@ -3,7 +3,6 @@ package txnsubmit
 import (
 	"bytes"
 	"context"
-	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
@@ -115,7 +114,6 @@ func (c *Client) recheckRead(ctx context.Context, s txn.Step, key string, stored
 
 // tryAgain makes a dry run of a write, which must not be a saga: that would stop before its first step, and so prove nothing.
 func (c *Client) tryAgain(ctx context.Context, s txn.Step) (now outcome) {
-	s.NotBefore = time.Time{}
 	now.result, now.err = c.DryRun(ctx, s)
 	return now
 }

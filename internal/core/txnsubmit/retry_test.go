@@ -75,11 +75,10 @@ func (k *bank) credit(ctx context.Context, key string, n int64) (*account.Accoun
 }
 
 func (k *bank) submit(ctx context.Context, key string, delay time.Duration) (txn.ID, error) {
-	step := credit(key, 1)
 	if delay > 0 {
-		step = step.At(k.Now().Add(delay))
+		return txn.Submit(ctx, k, txn.ScheduleCall(account.AccountConcern, key, "", credit(key, 1).At(k.Now().Add(delay))))
 	}
-	return txn.Submit(ctx, k, step)
+	return txn.Submit(ctx, k, credit(key, 1))
 }
 
 // call runs k.body as a transaction function.
@@ -388,13 +387,14 @@ func TestUserReadsNothingNewAfterOutdatedRead(t *testing.T) {
 	}
 }
 
-func TestUserRetryDoesNotWaitForDelayedWrite(t *testing.T) {
+func TestUserRetryDoesNotWaitForScheduledCall(t *testing.T) {
 	k := newBank(t)
 	start := k.Now()
 	for i := range 2 {
 		ctx := k.userRequest("K")
 		k.wantBalance(ctx, "b", 0)
-		if _, err := txn.Submit(ctx, k, credit("a", 1).At(start.Add(time.Hour))); err != nil || k.Now().Sub(start) > time.Minute {
+		later := txn.ScheduleCall(account.AccountConcern, "a", "", credit("a", 1).At(start.Add(time.Hour)))
+		if _, err := txn.Submit(ctx, k, later); err != nil || k.Now().Sub(start) > time.Minute {
 			t.Fatalf("attempt %d ends after %v with %v", i, k.Now().Sub(start), err)
 		}
 		k.ok(k.credit(t.Context(), "b", 1))

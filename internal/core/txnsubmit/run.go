@@ -7,7 +7,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -22,7 +21,7 @@ func (c *Client) Submit(ctx context.Context, s txn.Step) (txn.ID, error) {
 }
 
 // Run submits a transaction and waits for its outcome. Processors abort it shortly before the
-// deadline of ctx. A transaction that is delayed past that deadline is rejected.
+// deadline of ctx.
 //
 // If ctx is done before the response arrives, the error has errcode.DeadlineExceeded or
 // errcode.Cancelled, the transaction id, and errdetail.OutcomeUnknown.
@@ -187,26 +186,17 @@ func (c *Client) timeouts(ctx context.Context, s txn.Step, w waitMode) (timeout,
 	if ctx.Err() != nil {
 		return 0, 0, notSubmitted(ctx.Err())
 	}
-	var delay time.Duration
-	if w.awaitsOutcome() {
-		delay = txnstate.Delay(s, c.cfg.Now())
-	}
 	deadline, ok := ctx.Deadline()
 	if !ok {
-		patience = delay + c.cfg.DefaultTimeout + 2*time.Second
+		patience = c.cfg.DefaultTimeout + 2*time.Second
 		if s.Saga { // its external calls extend its deadline
 			patience += txn.DefaultWithin
 		}
 		return c.cfg.DefaultTimeout, patience, nil
 	}
 	timeout = time.Until(deadline)
-	if 0 < timeout && timeout <= delay {
-		return 0, 0, txn.Errorf(errcode.InvalidArgument,
-			"the transaction starts in %v, but the caller waits only %v; submit it without waiting, or use a longer timeout",
-			delay.Round(time.Millisecond), timeout.Round(time.Millisecond))
-	}
 	if w.awaitsOutcome() {
-		timeout = timeoutWithin(timeout)
+		timeout = txnstate.TimeoutWithin(timeout)
 	}
 	return timeout, 0, nil
 }

@@ -113,7 +113,7 @@ func (c *Client) Start(ctx context.Context, call *Call, r *Request, w Waiter) er
 func (c *Client) build(ctx context.Context, f *firstVisit, r *Request) error {
 	timeout := r.timeout
 	if !r.Deadline.IsZero() {
-		timeout = timeoutWithin(time.Until(r.Deadline))
+		timeout = txnstate.TimeoutWithin(time.Until(r.Deadline))
 	}
 	if timeout <= 0 {
 		return notSubmitted(context.DeadlineExceeded)
@@ -129,7 +129,8 @@ func (c *Client) build(ctx context.Context, f *firstVisit, r *Request) error {
 	if r.Step.Payload == nil {
 		f.step.Payload = bytes.Clone(r.Payload)
 	}
-	if r.Step.Function != "" {
+	// The secret seeds Tx.Rand. A scheduled call derives its own from it.
+	if r.Step.Function != "" || r.Step.Command == txn.CommandSchedule {
 		t.Secret = f.secret[:]
 		_, _ = rand.Read(f.secret[:]) // never fails
 	}

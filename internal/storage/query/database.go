@@ -179,8 +179,7 @@ func (f *Database) Await(ctx context.Context, name string, after []string) error
 	}
 	timeout := catchUpTimeout
 	if deadline, ok := ctx.Deadline(); ok { // end the wait in time to tell the caller its cause
-		left := time.Until(deadline)
-		timeout = min(timeout, left-txnstate.Reserve(left))
+		timeout = min(timeout, txnstate.TimeoutWithin(time.Until(deadline)))
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()

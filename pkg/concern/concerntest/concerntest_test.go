@@ -378,11 +378,6 @@ func TestRunnerClock(t *testing.T) {
 	if took := r.Now().Sub(began); took != 700*time.Millisecond { // the sum of three backoffs: 100, 200 and 400 ms
 		t.Errorf("undone after %v", took)
 	}
-	began = r.Now()
-	if _, err = txn.Do(t.Context(), r, saga.StockTake("a", &saga.Order{Pieces: 1}).At(began.Add(10*time.Second))); err != nil ||
-		r.Now().Sub(began) != 10*time.Second {
-		t.Errorf("%v after %v", err, r.Now().Sub(began))
-	}
 	// A request's deadline is relative to the runner's clock.
 	r.Advance(1000 * time.Hour)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

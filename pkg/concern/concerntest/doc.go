@@ -20,7 +20,7 @@
 //	concerntest.Start(t, r, bankv1.BankTransfer(&bankv1.TransferRequest{From: "alice", To: "bob", Amount: 3})).
 //		Ok().Calls(`account "alice" Debit`, `account "bob" Credit`)
 //
-// The clock is simulated, so tests never sleep. Scheduled calls, and transactions that [Start] has left delayed,
+// The clock is simulated, so tests never sleep. Scheduled calls, and sagas that [Start] has left
 // sleeping or waiting, continue when Runner.Advance reaches their time. The clock moves by itself only to a retry, and
 // while Runner.Run waits for its own transaction.
 //

@@ -146,7 +146,7 @@ func (r *Runner) Run(ctx context.Context, step txn.Step) (*txn.Result, error) {
 
 // RunFor submits a transaction and waits up to the given duration for its outcome. It returns the transaction's
 // ID, and a nil result if it stopped waiting first. An edge calls it for asynchronous requests. Even if the
-// result is nil, the transaction has ended, unless it is delayed, or is a saga that sleeps or awaits an instance.
+// result is nil, the transaction has ended, unless it is a saga that sleeps or awaits an instance.
 func (r *Runner) RunFor(ctx context.Context, step txn.Step, wait time.Duration) (*txn.Result, txn.ID, error) {
 	return r.client.RunFor(ctx, step, wait)
 }

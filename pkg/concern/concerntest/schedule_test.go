@@ -48,7 +48,11 @@ func (p *planner) schedule(name string, call txn.Step, delay time.Duration) {
 func TestClockWaitsForAdvance(t *testing.T) {
 	p := newPlanner(t)
 	p.schedule("rent", payStep(3).Step, time.Minute)
-	delayed := concerntest.Start(t, p.Runner, payStep(1).At(p.Now().Add(time.Hour))).Waiting()
+	later := payStep(1).At(p.Now().Add(time.Hour))
+	if _, err := txn.Do(t.Context(), p.Runner, later); txn.CodeOf(err) != errcode.InvalidArgument {
+		t.Errorf("a step with a start time was run without being scheduled: %v", err)
+	}
+	concerntest.Start(t, p.Runner, txn.ScheduleCall("account", "alice", "bonus", later)).Ok() // it needs no function
 	if now := p.Now(); !now.Equal(concerntest.Epoch()) {
 		t.Errorf("the clock has moved to %v", now)
 	}
@@ -57,7 +61,6 @@ func TestClockWaitsForAdvance(t *testing.T) {
 	p.Advance(time.Millisecond)
 	wantBalances(t, p.Runner, 7, 3)
 	p.Advance(time.Hour)
-	delayed.Ok()
 	wantBalances(t, p.Runner, 6, 4)
 }
 

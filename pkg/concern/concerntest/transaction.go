@@ -36,7 +36,7 @@ type progress struct {
 	calls  []string
 }
 
-// Start runs a function or a command until it has ended. It also returns if the step is delayed, or is a saga that
+// Start runs a function or a command until it has ended. It also returns if the step is a saga that
 // sleeps or awaits an instance.
 func Start[R proto.Message](t testing.TB, r *Runner, step txn.TypedStep[R]) *Transaction[R] {
 	return StartAs(t, r, txn.Caller{}, step)
@@ -138,7 +138,7 @@ func (x *Transaction[R]) Rejected(code errcode.Code, words ...string) *Transacti
 	return x
 }
 
-// Waiting asserts that the transaction is delayed, or is a saga that sleeps or awaits an instance.
+// Waiting asserts that the transaction is a saga that sleeps or awaits an instance.
 func (x *Transaction[R]) Waiting() *Transaction[R] {
 	x.t.Helper()
 	if p := x.progress(); p.result != nil || p.err != nil {

@@ -41,7 +41,7 @@ func TestNothingSeesTimeBeforeItsDueTime(t *testing.T) {
 	})
 	p := newPlanner(t, closing, waiting)
 	p.schedule("close", txn.Invoke[*account.Amount](closing, amount(1)).Step, duration)
-	concerntest.Start(t, p.Runner, txn.Invoke[*account.Amount](closing, amount(2)).At(end))
+	concerntest.Start(t, p.Runner, txn.ScheduleCall("account", "bob", "", txn.Invoke[*account.Amount](closing, amount(2)).At(end)))
 	concerntest.Start(t, p.Runner, txn.Invoke[*account.Amount](waiting, amount(4)))
 	concerntest.Start(t, p.Runner, txn.Invoke[*account.Amount](waiting, amount(8)))
 	p.Advance(duration)

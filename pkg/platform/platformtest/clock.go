@@ -7,7 +7,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 )
 
-// Clock is a manually advanced clock. It controls effective times, deadlines, delayed starts,
+// Clock is a manually advanced clock. It controls effective times, deadlines, scheduled calls,
 // schedules, the sleeps and waits of sagas, and the backoff of compensations. Leases, sessions and client
 // timeouts use real time. It is safe for concurrent use.
 type Clock struct {

@@ -434,25 +434,22 @@ func TestClock(t *testing.T) {
 	}
 	remove()
 
-	// A delayed transaction waits until the test advances the clock.
-	step := account.AccountCredit("1", amount(1)).At(clock.Now().Add(5 * time.Minute)).Step
-	done := make(chan error, 1)
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
-	defer cancel()
-	go func() {
-		_, err := p.Run(ctx, step)
-		done <- err
-	}()
-	for len(p.Waiting()) == 0 {
-		select {
-		case err := <-done:
-			t.Fatalf("it did not wait: %v", err)
-		default:
-		}
-	}
+	// A scheduled call waits until the test advances the clock.
+	remove = p.Inject(account.AccountConcern, "Credit", func(ctx concern.Context) error {
+		seen <- ctx.EffectiveTime()
+		return nil
+	})
+	credit := account.AccountCredit("1", amount(1)).At(clock.Now().Add(5 * time.Minute))
+	_, err := txn.Do(within(t), p, txn.ScheduleCall(account.AccountConcern, "1", "bonus", credit))
+	must(t, err)
 	p.Idle() // Idle does not wait for timers
+	if len(seen) > 0 || len(p.Waiting()) != 1 {
+		t.Fatalf("it did not wait: %v", p.Waiting())
+	}
 	clock.Advance(5 * time.Minute)
-	must(t, <-done)
+	<-seen
+	remove()
+	p.Idle()
 
 	// A failed compensation is retried when the clock reaches its retry time.
 	_, err := txn.Do(within(t), p, txnfunc.List(saga.StockCreate(&saga.Stock{Id: "a", Pieces: 1}).Step,
