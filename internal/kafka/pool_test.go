@@ -134,9 +134,9 @@ func TestSharedAdminLastsUntilItsLastUserCloses(t *testing.T) {
 func TestRecordOrCancellationEndsLongPoll(t *testing.T) {
 	t.Parallel()
 	b, ctx := newFixture(t, 1), within(t, time.Minute)
-	f := must[*kafka.Fetcher](t)(kafka.NewFetcher(b.cfg))
-	defer func() { noError(t, f.Close()) }()
-	noError(t, f.Start(b.tp(0), 0))
+	f := must[*kafka.Follower](t)(kafka.NewFollower(b.cfg, kafka.FollowerConfig{}))
+	defer f.Close()
+	noError(t, f.Start(map[logrecord.TopicPartition]int64{b.tp(0): 0}))
 	for _, v := range numbered(3) {
 		b.p.Deliver(ctx, []logrecord.Record{b.record(0, v)})
 		if got := must[[]logrecord.Record](t)(f.Poll(ctx, 1, time.Hour)); len(got) != 1 || ctx.Err() != nil {

@@ -160,43 +160,55 @@ func (r *Reader) ReadUntil(
 		return 0, err
 	}
 	defer func() { _ = r.c.Unassign() }()
-	var records []logrecord.Record // the inner records of one message; usually just one
-	var lastErr error              // more informative than the context's error
+	read := boundedRead{end: end, fn: fn}
+	var lastErr error // more informative than the context's error
 	for {
 		if err := ctx.Err(); err != nil {
 			return 0, fmt.Errorf("kafka: read %s[%d] to %d at %s: %w",
 				tp.Topic, tp.Partition, end, r.cfg.Bootstrap, errors.Join(err, lastErr))
 		}
-		switch e := r.c.poll(ctx, idleWait).(type) {
-		case *kafka.Message:
-			at := int64(e.TopicPartition.Offset)
-			// Offsets have gaps after compaction or deletion, so the record before end may never arrive.
-			if at >= end {
-				return at, nil
-			}
-			records = recordOf(e).SplitTo(records[:0])
-			for _, rec := range records {
-				if err := fn(rec); err != nil {
-					return 0, err
-				}
-			}
-			if at+1 >= end {
-				return end, nil
-			}
-		case kafka.PartitionEOF:
-			// An earlier end may come from a deposed leader. The caller knows of later records, so keep waiting for
-			// them.
-			if int64(e.Offset) >= end {
-				return int64(e.Offset), nil
-			}
-		case kafka.Error:
+		event := r.c.poll(ctx, idleWait)
+		if e, failed := event.(kafka.Error); failed {
 			if e.IsFatal() || IsDenied(e) {
 				return 0, fmt.Errorf("kafka: read %s[%d]: %w", tp.Topic, tp.Partition, denied(e))
 			}
 			lastErr = e
 			r.cfg.Logger.Debug("reader", "error", e)
+		} else if reached, done, err := read.take(event); done {
+			return reached, err
 		}
 	}
+}
+
+// boundedRead decides when a read of one partition has reached its end.
+type boundedRead struct {
+	end int64
+	fn  func(logrecord.Record) error
+	// records is a buffer for the inner records of one message; usually just one.
+	records []logrecord.Record
+}
+
+// take handles an event of the partition. If done is true, the other results are those of Reader.ReadUntil.
+func (r *boundedRead) take(event kafka.Event) (reached int64, done bool, _ error) {
+	switch e := event.(type) {
+	case *kafka.Message:
+		at := int64(e.TopicPartition.Offset)
+		// Offsets have gaps after compaction or deletion, so the record before end may never arrive.
+		if at >= r.end {
+			return at, true, nil
+		}
+		r.records = recordOf(e).SplitTo(r.records[:0])
+		for _, rec := range r.records {
+			if err := r.fn(rec); err != nil {
+				return 0, true, err
+			}
+		}
+		return r.end, at+1 >= r.end, nil
+	case kafka.PartitionEOF:
+		// An earlier end may come from a deposed leader. The caller knows of later records, so keep waiting for them.
+		return int64(e.Offset), int64(e.Offset) >= r.end, nil
+	}
+	return 0, false, nil
 }
 
 // firstOffset returns the start offset for a new client. With OffsetBeginning, a client that does

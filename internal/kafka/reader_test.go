@@ -177,7 +177,7 @@ func TestCloseAbandonsAHungClient(t *testing.T) {
 	b := newFixture(t, 1)
 	b.cfg.Extra = map[string]string{"group.id": kafkatest.Name(t, "g")} // BlockClose joins the group
 	ctx := within(t, 2*time.Minute)
-	f := must[*kafka.Follower](t)(kafka.NewFollower(b.cfg))
+	f := must[*kafka.Follower](t)(kafka.NewFollower(b.cfg, kafka.FollowerConfig{}))
 	blocked, release := context.WithCancel(ctx)
 	defer release()
 	noError(t, f.BlockClose(blocked, b.topic))

@@ -45,18 +45,16 @@ type SharedReader struct {
 	waiting []*sharedRead
 	// located is the set of topics that were passed to lookUpLeaders.
 	located map[string]bool
-	// records is a buffer for the inner records of one message.
-	records []logrecord.Record
 	// lastErr is the last error that the client has reported during the running reads, or nil.
 	lastErr error
 }
 
 // sharedRead is one call of Reader.ReadUntil.
 type sharedRead struct {
-	ctx       context.Context //nolint:containedctx // the read runs on another goroutine than its caller
-	tp        logrecord.TopicPartition
-	from, end int64
-	fn        func(logrecord.Record) error
+	ctx  context.Context //nolint:containedctx // the read runs on another goroutine than its caller
+	tp   logrecord.TopicPartition
+	from int64
+	boundedRead
 
 	// reached and err are the result. They are valid once done is closed.
 	reached int64
@@ -109,7 +107,7 @@ func (s *SharedReader) open() (err error) {
 func (s *SharedReader) readUntil(
 	ctx context.Context, tp logrecord.TopicPartition, from, end int64, fn func(logrecord.Record) error,
 ) (int64, error) {
-	r := &sharedRead{ctx: ctx, tp: tp, from: from, end: end, fn: fn, done: make(chan struct{})}
+	r := &sharedRead{ctx: ctx, tp: tp, from: from, boundedRead: boundedRead{end: end, fn: fn}, done: make(chan struct{})}
 	select {
 	case s.requests <- r:
 	case <-s.closed:
@@ -206,15 +204,12 @@ func (s *SharedReader) poll() {
 }
 
 func (s *SharedReader) handle(event kafka.Event) {
+	var tp logrecord.TopicPartition
 	switch e := event.(type) {
 	case *kafka.Message:
-		if r := s.running[logrecord.TopicPartition{Topic: *e.TopicPartition.Topic, Partition: e.TopicPartition.Partition}]; r != nil {
-			s.deliver(r, e)
-		}
+		tp = logrecord.TopicPartition{Topic: *e.TopicPartition.Topic, Partition: e.TopicPartition.Partition}
 	case kafka.PartitionEOF:
-		if r := s.running[logrecord.TopicPartition{Topic: *e.Topic, Partition: e.Partition}]; r != nil && int64(e.Offset) >= r.end {
-			s.finish(r, int64(e.Offset), nil)
-		}
+		tp = logrecord.TopicPartition{Topic: *e.Topic, Partition: e.Partition}
 	case kafka.Error:
 		if e.IsFatal() || IsDenied(e) { // the event does not name the partition
 			s.failAll(fmt.Errorf("kafka: read: %w", denied(e)))
@@ -222,25 +217,10 @@ func (s *SharedReader) handle(event kafka.Event) {
 		s.lastErr = e
 		s.cfg.Logger.Debug("reader", "error", e)
 	}
-}
-
-// deliver passes the records of a message to its read.
-func (s *SharedReader) deliver(r *sharedRead, m *kafka.Message) {
-	at := int64(m.TopicPartition.Offset)
-	if at >= r.end {
-		s.finish(r, at, nil)
-		return
-	}
-	s.records = recordOf(m).SplitTo(s.records[:0])
-	defer clear(s.records)
-	for _, rec := range s.records {
-		if err := r.fn(rec); err != nil {
-			s.finish(r, 0, err)
-			return
+	if r := s.running[tp]; r != nil { // otherwise the event was fetched before its read ended
+		if reached, done, err := r.take(event); done {
+			s.finish(r, reached, err)
 		}
-	}
-	if at+1 >= r.end {
-		s.finish(r, r.end, nil)
 	}
 }
 

@@ -40,12 +40,13 @@ func newCommittingWorker(t *testing.T) (*worker, *committer) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w.member.input, err = kafka.NewFetcher(r.cfg)
+	w.member.input, err = kafka.NewFollower(r.cfg, kafka.FollowerConfig{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		if err := errors.Join(w.member.group.Close(), w.member.input.Close()); err != nil {
+		w.member.input.Close()
+		if err := w.member.group.Close(); err != nil {
 			t.Error(err)
 		}
 	})

@@ -22,7 +22,7 @@ type member struct {
 	// group is shared by all workers, which use it only to commit offsets.
 	group *kafka.Group
 	// input reads the running process partitions. Only the worker goroutine starts and stops them.
-	input *kafka.Fetcher
+	input *kafka.Follower
 	admin *kafka.Admin
 	// fast produces the records that a caller waits for: journal records, messages and responses.
 	fast *kafka.Producer

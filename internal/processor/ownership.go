@@ -223,7 +223,7 @@ func (w *worker) adopt() {
 		if err == nil {
 			w.engine.Adopt(claim)
 			w.fetched[tp] = claim.First.Next
-			err = w.member.input.Start(tp, claim.First.Next)
+			err = w.member.input.Start(map[logrecord.TopicPartition]int64{tp: claim.First.Next})
 		}
 		// An epoch claim whose outcome is unknown may have begun an epoch, so the restore has to read the checkpoint again.
 		if err != nil {

@@ -154,10 +154,6 @@ type Config struct {
 	StateRecords int
 	// IdempotencyWindow returns how long idempotency records are kept. Default 24 h.
 	IdempotencyWindow func() time.Duration
-	// IdempotencyBytes bounds the size of a partition's idempotency records whose transactions are
-	// still running or that the database has not stored yet. Beyond it, new keys are rejected.
-	// Default 64 MiB.
-	IdempotencyBytes int64
 	// ConfigSet returns the current instances of config Concerns. It is called before each step of
 	// an engine. Default: none.
 	ConfigSet func() *concern.ConfigSet
@@ -264,8 +260,7 @@ func (c Config) Validate() error {
 	if len(c.Concerns) == 0 {
 		errs = append(errs, errors.New("at least one Concern is required in Config.Concerns"))
 	}
-	if c.Workers < 0 || c.HandlerTimeout < 0 || c.BatchMax < 0 || c.CacheBytes < 0 || c.UnflushedBytes < 0 || c.StateRecords < 0 ||
-		c.IdempotencyBytes < 0 {
+	if c.Workers < 0 || c.HandlerTimeout < 0 || c.BatchMax < 0 || c.CacheBytes < 0 || c.UnflushedBytes < 0 || c.StateRecords < 0 {
 		errs = append(errs, errors.New("the worker count, handler timeout and size limits must not be negative"))
 	}
 	seen := map[string]bool{}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -208,7 +209,9 @@ func (s *standby) appliedOffsets(ctx context.Context, m *member) map[logrecord.T
 // start creates the missing copies of the partitions whose applied offsets are given.
 func (s *standby) start(applied map[logrecord.TopicPartition]logrecord.AppliedOffset) (err error) {
 	if s.follower == nil {
-		s.follower, err = kafka.NewBulkFollower(s.p.cfg.Stream, standbyFetchWait)
+		s.follower, err = kafka.NewFollower(s.p.cfg.Stream, kafka.FollowerConfig{
+			Share: 2, Gather: standbyFetchWait, PollBytes: standbyBatchBytes,
+		})
 		if err != nil {
 			return err
 		}
@@ -238,25 +241,12 @@ func (s *standby) start(applied map[logrecord.TopicPartition]logrecord.AppliedOf
 func (s *standby) isFull() bool { return s.status().UnflushedBytes > s.p.cfg.CacheBytes }
 
 // read applies new records to the copies until the given time.
-func (s *standby) read(ctx context.Context, until time.Time) (err error) {
-	var records []logrecord.Record
+func (s *standby) read(ctx context.Context, until time.Time) error {
 	for s.follower != nil && !s.isFull() && ctx.Err() == nil && time.Now().Before(until) {
-		clear(records)
-		records = records[:0]
-		size := 0
-		// Only the first poll waits. The others collect what has arrived, so that the lock and the trimming are paid
-		// once per batch.
-		for wait := min(time.Until(until)+time.Millisecond, standbyFetchWait); size < standbyBatchBytes; wait = 0 {
-			n := len(records)
-			if records, err = s.follower.Poll(records, max(wait, 0)); err != nil {
-				return fmt.Errorf("read the state and storage topics: %w", err)
-			}
-			if len(records) == n {
-				break
-			}
-			for _, rec := range records[n:] {
-				size += rec.Size()
-			}
+		// Take all that has arrived, so that the lock and the trimming are paid once per batch.
+		records, err := s.follower.Poll(ctx, math.MaxInt, min(time.Until(until)+time.Millisecond, standbyFetchWait))
+		if err != nil {
+			return fmt.Errorf("read the state and storage topics: %w", err)
 		}
 		if len(records) > 0 {
 			s.apply(records)

@@ -2,7 +2,6 @@ package processor
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"sync"
@@ -137,10 +136,10 @@ func (w *worker) newEngine() *engine.Engine {
 		Paused:   func(concern string, partition int32) bool { return w.paused.Has(concern, partition) },
 		Concerns: w.p.served, ResponseTopic: w.cfg.ResponseTopic, History: w.cfg.History, TraceCalls: w.cfg.TraceCalls,
 		Router: w.cfg.Router, BatchRecords: w.cfg.BatchMax, CacheBytes: w.cfg.CacheBytes / n,
-		UnflushedBytes:   max(w.cfg.UnflushedBytes/n, 1), // 0 would select the default
-		StateRecords:     w.cfg.StateRecords,
-		RecordBytes:      txnlimit.RecordBytes(w.cfg.Stream.MaxMessageBytes),
-		IdempotencyBytes: w.cfg.IdempotencyBytes, IdempotencyWindow: w.cfg.IdempotencyWindow, MinShares: minShares,
+		UnflushedBytes:    max(w.cfg.UnflushedBytes/n, 1), // 0 would select the default
+		StateRecords:      w.cfg.StateRecords,
+		RecordBytes:       txnlimit.RecordBytes(w.cfg.Stream.MaxMessageBytes),
+		IdempotencyWindow: w.cfg.IdempotencyWindow, MinShares: minShares,
 		Watchdog: &w.watchdog, Observer: w.recorder.observer(),
 		OnMiss: w.p.telemetry.onMiss(), Logger: w.cfg.Logger,
 	})
@@ -188,11 +187,11 @@ func (w *worker) run(ctx context.Context) (err error) {
 		return fmt.Errorf("processor: %w", err)
 	}
 	defer w.member.bulk.Close()
-	w.member.input, err = kafka.NewFetcher(w.cfg.Stream)
+	w.member.input, err = kafka.NewFollower(w.cfg.Stream, kafka.FollowerConfig{})
 	if err != nil {
 		return fmt.Errorf("processor: %w", err)
 	}
-	defer func() { err = errors.Join(err, w.member.input.Close()) }()
+	defer w.member.input.Close()
 	w.member.wg.Go(func() { w.member.input.Prepare(ctx, w.p.processTopics()) })
 	w.member.wg.Go(w.poller.run)
 	defer func() {

@@ -28,8 +28,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/txntest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
 // backup runs "db backup", requires success, and returns the directory.
@@ -266,8 +266,7 @@ func TestDrillPrimaryLost(t *testing.T) {
 		case 1:
 			_, err = p.client().Trade(metadata.AppendToOutgoingContext(async, "idempotency-key", "async "+own.payer), request)
 		case 2:
-			_, err = client.Submit(t.Context(),
-				txn.ScheduleCall("character", own.payer, "", rpgv1.RpgServiceTrade(request).At(time.Now().Add(time.Second))).Step)
+			_, err = client.Submit(txntest.StartingAt(t.Context(), time.Now().Add(time.Second)), rpgv1.RpgServiceTrade(request).Step)
 		}
 		if err != nil {
 			t.Fatalf("the trade of %s was not accepted: %v", own.payer, err)

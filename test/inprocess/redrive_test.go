@@ -379,7 +379,7 @@ func TestRedrivenMarkerReleasesLock(t *testing.T) {
 	}
 	// Act as the older processor, which dead-letters the marker.
 	process := logrecord.TopicPartition{Topic: names.ProcessTopic("character"), Partition: at.Partition}
-	input, err := kafka.NewFetcher(w.stream)
+	input, err := kafka.NewFollower(w.stream, kafka.FollowerConfig{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -393,7 +393,7 @@ func TestRedrivenMarkerReleasesLock(t *testing.T) {
 	}); err != nil {
 		t.Fatal(err)
 	}
-	if err := input.Start(process, checkpoint.GetNext()); err != nil {
+	if err := input.Start(map[logrecord.TopicPartition]int64{process: checkpoint.GetNext()}); err != nil {
 		t.Fatal(err)
 	}
 	testkit.Until(t, "the record is dead-lettered", func() bool {
@@ -433,9 +433,7 @@ func TestRedrivenMarkerReleasesLock(t *testing.T) {
 		return deadLettered
 	})
 	producer.Close()
-	if err := input.Close(); err != nil {
-		t.Fatal(err)
-	}
+	input.Close()
 	w.start(node.Roles{Processor: true}, "character")
 	held := func() bool {
 		list, err := o.ListTransactions(ctx, &adminv1.ListTransactionsRequest{Concern: "character", States: []string{"prepared"}})

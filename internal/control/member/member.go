@@ -176,7 +176,7 @@ func (m *Member) apply(s *registry.State) {
 	if s.FencedMember(id) != nil || edge != 0 && s.FencedEdge(edge) != nil {
 		m.Evict(errFenced())
 	}
-	if version, _ := s.Acknowledged(id, ""); s.Has(id) && version < s.Current.GetVersion() {
+	if version, _ := s.Acknowledged(id); s.Has(id) && version < s.Current.GetVersion() {
 		select {
 		case <-m.unacknowledged: // superseded by s
 		default:
@@ -197,7 +197,7 @@ func (m *Member) Acknowledge(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case s := <-m.unacknowledged:
-			if err := m.membership.Acknowledge(ctx, s.Current.GetVersion(), "", s.Next); err != nil {
+			if err := m.membership.Acknowledge(ctx, s.Current.GetVersion(), s.Next); err != nil {
 				select {
 				case m.unacknowledged <- s: // retry, unless a newer state has arrived
 				default:

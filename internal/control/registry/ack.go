@@ -13,12 +13,6 @@ import (
 // AckQuery selects the acknowledgements to check or wait for.
 type AckQuery struct {
 	Version uint64
-	// Phase selects one phase of a multi-phase change. If it is empty, the query selects the plain
-	// acknowledgement, which says that the member is using the version.
-	Phase string
-	// Roles limits the query to members with any of these roles. If empty, all members are
-	// included.
-	Roles []string
 	// Timeout limits AwaitAcks. It defaults to 10 s.
 	Timeout time.Duration
 	// Author is the name recorded in the fence, if AwaitAcks fences any members.
@@ -86,10 +80,7 @@ func CheckAcks(ctx context.Context, admin *kafka.Admin, log kafka.Config, names 
 	}
 	report := &AckReport{}
 	for _, m := range s.Members() {
-		if len(q.Roles) > 0 && !slices.ContainsFunc(q.Roles, func(r string) bool { return slices.Contains(m.GetRoles(), r) }) {
-			continue
-		}
-		version, _ := s.Acknowledged(m.GetId(), q.Phase)
+		version, _ := s.Acknowledged(m.GetId())
 		switch {
 		case !alive[m.GetId()]:
 			if m.GetEdge() != 0 {

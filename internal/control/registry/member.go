@@ -108,16 +108,16 @@ func (m *Membership) announced() bool {
 	}
 }
 
-// Acknowledge records that the member is using a version, or has completed a phase of it, and has
+// Acknowledge records that the member is using a version, and has
 // read the platform topic up to offset.
-func (m *Membership) Acknowledge(ctx context.Context, version uint64, phase string, offset int64) error {
+func (m *Membership) Acknowledge(ctx context.Context, version uint64, offset int64) error {
 	select {
 	case <-m.joined:
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 	return m.append(ctx, keyAck, &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Acknowledgement{
-		Acknowledgement: &rkcyv1.Acknowledgement{Member: m.ID(), Version: version, Phase: phase, Offset: offset},
+		Acknowledgement: &rkcyv1.Acknowledgement{Member: m.ID(), Version: version, Offset: offset},
 	}})
 }
 

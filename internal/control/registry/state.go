@@ -50,7 +50,7 @@ type State struct {
 	TakeoversEnd int64
 
 	members   map[string]*rkcyv1.Member
-	acks      map[ackKey]*rkcyv1.Acknowledgement
+	acks      map[string]*rkcyv1.Acknowledgement
 	schedules []*rkcyv1.ScheduleState // in the order of the published configuration
 	// indexes holds the states that differ from the initial ones; see Indexes. It is replaced, not modified.
 	indexes []*rkcyv1.IndexState
@@ -66,8 +66,6 @@ type State struct {
 	// records counts the records since the last snapshot.
 	records int
 }
-
-type ackKey struct{ member, phase string }
 
 // Version returns a published version, or nil if the state does not retain it.
 func (s *State) Version(number uint64) *rkcyv1.PlatformVersion {
@@ -93,10 +91,10 @@ func (s *State) Member(id string) *rkcyv1.Member { return s.members[id] }
 // Has reports whether Members includes the member with this ID. s may be nil.
 func (s *State) Has(member string) bool { return s != nil && s.members[member] != nil }
 
-// Acknowledged returns the newest version that a member has acknowledged in a phase, and the offset
+// Acknowledged returns the newest version that a member has acknowledged, and the offset
 // up to which it had read the topic. Both are 0 if it has acknowledged none.
-func (s *State) Acknowledged(member, phase string) (version uint64, offset int64) {
-	a := s.acks[ackKey{member, phase}]
+func (s *State) Acknowledged(member string) (version uint64, offset int64) {
+	a := s.acks[member]
 	return a.GetVersion(), a.GetOffset()
 }
 
@@ -165,7 +163,7 @@ type stateBuilder struct {
 }
 
 func newStateBuilder(logger *slog.Logger) *stateBuilder {
-	return &stateBuilder{logger: logger, state: &State{members: map[string]*rkcyv1.Member{}, acks: map[ackKey]*rkcyv1.Acknowledgement{}}}
+	return &stateBuilder{logger: logger, state: &State{members: map[string]*rkcyv1.Member{}, acks: map[string]*rkcyv1.Acknowledgement{}}}
 }
 
 // add applies a record. It returns false if the record was ignored.
@@ -217,7 +215,7 @@ func (b *stateBuilder) record(r logrecord.Record, m *rkcyv1.PlatformRecord) bool
 		s.applyMember(k.Member)
 	case *rkcyv1.PlatformRecord_Acknowledgement:
 		a := k.Acknowledgement
-		key := ackKey{a.GetMember(), a.GetPhase()}
+		key := a.GetMember()
 		// A late record must not take back a newer acknowledgement, or leave one behind for a member that is gone.
 		if have := s.acks[key]; s.members[a.GetMember()] == nil || have.GetVersion() > a.GetVersion() || have.GetOffset() > a.GetOffset() {
 			return false
@@ -270,7 +268,7 @@ func (s *State) applyMember(m *rkcyv1.Member) {
 
 func (s *State) removeMember(member string) {
 	delete(s.members, member)
-	maps.DeleteFunc(s.acks, func(k ackKey, _ *rkcyv1.Acknowledgement) bool { return k.member == member })
+	delete(s.acks, member)
 }
 
 // Values of Operation.Action for the operations that change the platform's behavior, in addition to being
@@ -352,7 +350,7 @@ func stateOf(p *rkcyv1.PlatformSnapshot) *State {
 	s := &State{
 		Next: p.GetOffset() + 1, base: p.GetOffset(), Versions: p.GetVersions(), Operations: p.GetOperations(),
 		Pauses: p.GetPauses(), Fences: p.GetFences(), schedules: p.GetSchedules(),
-		members: map[string]*rkcyv1.Member{}, acks: map[ackKey]*rkcyv1.Acknowledgement{},
+		members: map[string]*rkcyv1.Member{}, acks: map[string]*rkcyv1.Acknowledgement{},
 		decided: p.GetDecidedAnnouncement(), starts: p.GetReaderStarts(),
 		Mismatches: p.GetMismatches(), Obligations: p.GetObligations(), indexes: p.GetIndexes(), TakeoversEnd: p.GetTakeoversEnd(),
 	}
@@ -363,7 +361,7 @@ func stateOf(p *rkcyv1.PlatformSnapshot) *State {
 		s.members[m.GetId()] = m
 	}
 	for _, a := range p.GetAcknowledgements() {
-		s.acks[ackKey{a.GetMember(), a.GetPhase()}] = a
+		s.acks[a.GetMember()] = a
 	}
 	return s
 }

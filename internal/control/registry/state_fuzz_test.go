@@ -43,7 +43,7 @@ func FuzzStateBuilder(f *testing.F) {
 			t.Errorf("%d versions, %d operations", len(s.Versions), len(s.Operations))
 		}
 		for _, m := range s.Members() {
-			s.Acknowledged(m.GetId(), "")
+			s.Acknowledged(m.GetId())
 		}
 		again := stateOf(s.snapshot(time.UnixMilli(0), func(string) bool { return true }))
 		if again.Current.GetVersion() != s.Current.GetVersion() || len(again.Pauses) != len(s.Pauses) {

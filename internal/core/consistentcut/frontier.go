@@ -48,7 +48,7 @@ func Decode(raw []byte) (*Frontier, error) {
 		return nil, fmt.Errorf("decode the frontier: %w", err)
 	}
 	for _, p := range f.state.GetPartitions() {
-		f.index[partitionOf(p.GetReport())] = p
+		f.index[PartitionOf(p.GetReport())] = p
 	}
 	return f, nil
 }
@@ -74,7 +74,7 @@ func checksum(value []byte) uint32 { return crc32.Checksum(value, crc32.MakeTabl
 func (f *Frontier) Changes() iter.Seq2[storageapi.Partition, uint64] {
 	return func(yield func(storageapi.Partition, uint64) bool) {
 		for _, p := range f.state.GetPartitions() {
-			if !yield(partitionOf(p.GetReport()), p.GetReport().GetChanges()) {
+			if !yield(PartitionOf(p.GetReport()), p.GetReport().GetChanges()) {
 				return
 			}
 		}
@@ -95,7 +95,7 @@ func (f *Frontier) IndexRevision() (revision uint64) {
 func (f *Frontier) Uses(revision uint64, concerns ...string) bool {
 	for p := range f.current() {
 		r := p.GetReport()
-		if slices.Contains(concerns, r.GetConcern()) && r.GetIndexRevision() < revision && !f.Idle(partitionOf(r)) {
+		if slices.Contains(concerns, r.GetConcern()) && r.GetIndexRevision() < revision && !f.Idle(PartitionOf(r)) {
 			return false
 		}
 	}
@@ -128,7 +128,7 @@ func (f *Frontier) Unresolved() map[Attempt]storageapi.Partition {
 	all := map[Attempt]storageapi.Partition{}
 	for p := range f.current() {
 		for _, a := range p.GetReport().GetUnresolved().GetAttempts() {
-			all[Attempt{idOf(a.GetTxnId()), a.GetNumber()}] = partitionOf(p.GetReport())
+			all[Attempt{idOf(a.GetTxnId()), a.GetNumber()}] = PartitionOf(p.GetReport())
 		}
 	}
 	return all
@@ -197,10 +197,10 @@ func (f *Frontier) advanceReleased(end uint64) {
 // update applies the report of one partition, which closes the cut numbers before cutNumber.
 func (f *Frontier) update(r *rkcyv1.PartitionReport, cutNumber, end uint64) error {
 	// An unknown partition may be the first of a new generation. retire may then also add it.
-	if f.index[partitionOf(r)] == nil {
+	if f.index[PartitionOf(r)] == nil {
 		f.retire(r)
 	}
-	p := f.index[partitionOf(r)]
+	p := f.index[PartitionOf(r)]
 	if p == nil { // its first owner
 		p = f.insert(&rkcyv1.FrontierPartition{Report: r, Closed: end, Resolved: end})
 	}
@@ -290,7 +290,7 @@ func (f *Frontier) retire(r *rkcyv1.PartitionReport) {
 }
 
 func (f *Frontier) insert(p *rkcyv1.FrontierPartition) *rkcyv1.FrontierPartition {
-	f.index[partitionOf(p.GetReport())], f.state.Partitions = p, append(f.state.Partitions, p)
+	f.index[PartitionOf(p.GetReport())], f.state.Partitions = p, append(f.state.Partitions, p)
 	return p
 }
 
@@ -323,6 +323,7 @@ func (f *Frontier) closedBefore(offset int64) uint64 {
 	return 0
 }
 
-func partitionOf(r *rkcyv1.PartitionReport) storageapi.Partition {
+// PartitionOf returns the partition that a report describes.
+func PartitionOf(r *rkcyv1.PartitionReport) storageapi.Partition {
 	return storageapi.Partition{Concern: r.GetConcern(), Generation: r.GetGeneration(), Partition: r.GetPartition()}
 }

@@ -23,7 +23,7 @@ func Members(list []*rkcyv1.Member, s *registry.State, alive map[string]bool) []
 			Alive: alive[m.GetId()],
 		}
 		if s != nil {
-			a.Version, _ = s.Acknowledged(m.GetId(), "")
+			a.Version, _ = s.Acknowledged(m.GetId())
 		}
 		out = append(out, a)
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
+	"github.com/rocketcycle/rocketcycle/internal/core/consistentcut"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -52,7 +53,7 @@ func (b *flowBoard) report(r *rkcyv1.CutReport) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, own := range r.GetPartitions() {
-		p := storageapi.Partition{Concern: own.GetConcern(), Generation: own.GetGeneration(), Partition: own.GetPartition()}
+		p := consistentcut.PartitionOf(own)
 		before, known := b.reported[p]
 		b.reported[p] = max(before, own.GetChanges())
 		if known { // otherwise the number covers the partition's whole past

@@ -98,7 +98,7 @@ func newSession(w *Writer, at storageapi.Position) (*session, error) {
 	if err != nil {
 		return nil, err
 	}
-	follower, err := kafka.NewFollower(w.cfg.Stream)
+	follower, err := kafka.NewFollower(w.cfg.Stream, kafka.FollowerConfig{Share: 4})
 	if err != nil {
 		return nil, err
 	}
@@ -285,13 +285,15 @@ func (s *session) unapplied() (n uint64) {
 	return n
 }
 
-// covered returns the number of changes by which u advances the applied offsets, including those that it leaves out
-// because later ones overwrite them.
-func (s *session) covered(u *storageapi.Update) (n uint64) {
+// covered returns the number of changes by which u advances the target, in all and by Concern.
+func (s *session) covered(u *storageapi.Update) (n uint64, byConcern map[string]uint64) {
+	byConcern = map[string]uint64{}
 	for p, at := range u.To.Applied {
-		n += at.Number - min(at.Number, s.position.Applied[p].Number)
+		changes := at.Number - min(at.Number, s.position.Applied[p].Number)
+		n += changes
+		byConcern[p.Concern] += changes
 	}
-	return n
+	return n, byConcern
 }
 
 // follow starts to read the partitions that have become relevant, and stops reading those that are
@@ -350,7 +352,7 @@ func (s *session) read() (err error) {
 		case s.cut == nil: // no cut needs a change, so take only what has arrived
 			wait = 0
 		}
-		s.polled, err = s.follower.Poll(s.polled[:0], wait)
+		s.polled, err = s.follower.Poll(context.Background(), 1, wait)
 		if err != nil || len(s.polled) == 0 {
 			return err
 		}
@@ -372,7 +374,7 @@ func (s *session) readAhead() (stop func()) {
 	reading.Go(func() {
 		// Stay below maxReadAhead, at which follow discards the fetched records.
 		for !stopped.Load() && s.readErr == nil && s.collector.Bytes() < maxReadAhead*3/4 {
-			s.polled, s.readErr = s.follower.Poll(s.polled[:0], readAheadWait)
+			s.polled, s.readErr = s.follower.Poll(context.Background(), 1, readAheadWait)
 			if len(s.polled) > 0 {
 				s.readErr = s.collect()
 			}

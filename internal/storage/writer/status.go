@@ -71,13 +71,8 @@ func (w *Writer) Status(concern string) Status {
 	return s
 }
 
-// count adds the successful update u to each Concern's Batches and Changes. before holds the target's applied
-// offsets from before u.
-func (b *statusBoard) count(before map[storageapi.Partition]storageapi.AppliedOffset, u *storageapi.Update) {
-	changes := map[string]uint64{}
-	for p, at := range u.To.Applied {
-		changes[p.Concern] += at.Number - before[p].Number
-	}
+// count adds a successful update to each Concern's Batches and Changes.
+func (b *statusBoard) count(changes map[string]uint64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for concern, n := range changes {

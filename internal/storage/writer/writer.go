@@ -308,7 +308,8 @@ func (w *Writer) work(ctx context.Context) error {
 	}
 	w.recovered()
 	u := s.update
-	w.status.count(s.position.Applied, u)
+	_, changes := s.covered(u)
+	w.status.count(changes)
 	err := s.applied()
 	s.backlog.drop(s.position.Applied)
 	w.stage(u.To.Applied)                             // even if the session ends, because the update has been written
@@ -430,7 +431,8 @@ func (w *Writer) apply(ctx context.Context, u *storageapi.Update) error {
 		case <-applyCtx.Done():
 		}
 	})()
-	changes, began := w.session.covered(u), time.Now()
+	changes, _ := w.session.covered(u)
+	began := time.Now()
 	w.flow.beginUpdate(changes, w.size.fixedCost)
 	stop := w.session.readAhead()
 	err := w.cfg.Target.Apply(applyCtx, *u)
