@@ -4,9 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
-	"log/slog"
 	"maps"
-	"math/rand/v2"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -23,7 +21,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
-	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
@@ -65,26 +62,16 @@ func (s *system) submitter() *txnsubmit.Client {
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	router := topology.NewRouter(version.GetConfig())
-	session, err := submit.Open(submit.Config{
-		Log: s.stream(), ResponseTopic: router.Names().ResponseTopic(), ResponsePartitions: router.Config().GetResponsePartitions(),
-		Client: txnsubmit.Config{Router: router, EdgeID: rand.Uint64()}, Logger: slog.New(slog.DiscardHandler),
-	})
+	producer, err := kafka.NewProducer(s.stream())
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	ended := make(chan error, 1)
-	go func() { ended <- session.Run(s.t.Context()) }()
-	select {
-	case <-session.Ready():
-	case err := <-ended:
+	s.t.Cleanup(producer.Close)
+	client, err := txnsubmit.New(txnsubmit.Config{Router: topology.NewRouter(version.GetConfig()), Sender: txntest.Delayer{Next: producer}})
+	if err != nil {
 		s.t.Fatal(err)
 	}
-	s.t.Cleanup(func() {
-		<-ended
-		session.Close()
-	})
-	return session.Client()
+	return client
 }
 
 // wantEmpty requires that the primary database has no tables.

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -52,7 +53,7 @@ func Read(ctx context.Context, log kafka.Config, names topology.Names, fn func(*
 	defer admin.Close()
 	topics, err := admin.Topics(ctx)
 	if err != nil {
-		return unavailable(err)
+		return registry.Unavailable(err)
 	}
 	if _, exists := topics[names.ConfigTopic()]; !exists {
 		return txn.Errorf(errcode.NotFound, "topic %s does not exist; create it with the command \"platform update\"", names.ConfigTopic())
@@ -78,7 +79,7 @@ func readAll(
 		return nil
 	})
 	if err != nil {
-		return at, unavailable(err)
+		return at, registry.Unavailable(err)
 	}
 	return at, nil
 }
@@ -142,9 +143,6 @@ func (d Definition) Decode(v *rkcyv1.ConfigVersion) (Set, error) {
 	}
 	return set, nil
 }
-
-// unavailable wraps a broker error as errcode.Unavailable.
-func unavailable(err error) error { return txn.Errorf(errcode.Unavailable, "%w", err) }
 
 // Follow reads the config topic to its end and calls fn with the resulting state. It then calls fn
 // with each new state until ctx is done, and returns nil. fn runs on the caller's goroutine. An

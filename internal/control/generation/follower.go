@@ -80,7 +80,7 @@ func UnlessPaused(ctx context.Context, pauses Pauses, name string, run func(cont
 // awaitPaused returns when the reader's pause state equals paused, or ctx is done.
 func awaitPaused(ctx context.Context, pauses Pauses, name string, paused bool) {
 	for {
-		changed := pauses.PausesChanged()
+		changed := pauses.PausesChanged() // before the check, so that a change in between is not missed
 		if pauses.TargetPaused(name) == paused {
 			return
 		}

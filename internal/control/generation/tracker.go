@@ -63,7 +63,7 @@ func (t *Tracker) Update(v *rkcyv1.PlatformVersion) {
 	if v.GetVersion() <= t.version.GetVersion() {
 		return
 	}
-	if !Same(t.version.GetConfig(), v.GetConfig()) {
+	if !Same(t.version.GetConfig(), v.GetConfig()) { // the repartition has published, so its outcome need not be awaited
 		t.repartition = ""
 	}
 	t.version = v
@@ -72,7 +72,7 @@ func (t *Tracker) Update(v *rkcyv1.PlatformVersion) {
 
 // WatchRepartitions follows the announcements of repartitions until ctx is done.
 func (t *Tracker) WatchRepartitions(ctx context.Context, log kafka.Config, names topology.Names) error {
-	err := registry.FollowRepartitions(ctx, log, names, nil, t.announce)
+	err := registry.FollowRepartitions(ctx, log, names, t.announce)
 	if err == nil && ctx.Err() == nil {
 		return errors.New("the reader of repartition announcements stopped unexpectedly")
 	}
@@ -86,7 +86,7 @@ func (t *Tracker) announce(op *rkcyv1.Operation) {
 	switch {
 	case op.GetOutcome() == "":
 		t.repartition, t.leaseEnd = op.GetId(), time.Now().Add(registry.RepartitionLease)
-	case op.GetId() == t.repartition:
+	case op.GetId() == t.repartition: // the late outcome of an earlier one must not end the wait
 		t.repartition = ""
 	}
 	t.notifyLocked()
@@ -126,6 +126,7 @@ func (t *Tracker) Run(ctx context.Context, logger *slog.Logger, process func(con
 func (t *Tracker) awaitRepartition(ctx context.Context, v *rkcyv1.PlatformVersion) {
 	for {
 		current, lease, changed := t.snapshot()
+		// Same looks only at the Concerns of its first argument, so the second call finds one that was added.
 		if lease > 0 || !Same(v.GetConfig(), current.GetConfig()) || !Same(current.GetConfig(), v.GetConfig()) ||
 			topology.MessageBytes(v.GetConfig()) != topology.MessageBytes(current.GetConfig()) {
 			return

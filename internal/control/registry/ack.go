@@ -83,7 +83,7 @@ func CheckAcks(ctx context.Context, admin *kafka.Admin, log kafka.Config, names 
 		version, _ := s.Acknowledged(m.GetId())
 		switch {
 		case !alive[m.GetId()]:
-			if m.GetEdge() != 0 {
+			if m.GetEdge() != 0 { // a frozen processor or storage worker is fenced by the takeover of its work
 				report.Dead = append(report.Dead, m)
 			}
 		case version >= q.Version:

@@ -28,7 +28,7 @@ const staleAfter = 5 * time.Minute
 
 // Announce appends an operation to the platform topic and returns its offset.
 func Announce(ctx context.Context, log kafka.Config, names topology.Names, op *rkcyv1.Operation) (int64, error) {
-	return appendRecord(ctx, log, names, "operation", &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Operation{Operation: op}})
+	return appendRecord(ctx, log, names, keyOperation, &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Operation{Operation: op}})
 }
 
 // appendRecord appends m to the platform topic under the given key, and returns the offset of the record.
@@ -105,9 +105,8 @@ func (f *RepartitionFence) Decide(ctx context.Context, announcement int64) (*Sta
 }
 
 // FollowRepartitions calls fn with the announcement and the outcome of each repartitioning, until
-// ctx is done. It starts with the records that are younger than RepartitionLease. The callback
-// named started is called once the reader is following the end of the topic.
-func FollowRepartitions(ctx context.Context, log kafka.Config, names topology.Names, started func(), fn func(*rkcyv1.Operation)) error {
+// ctx is done. It starts with the records that are younger than RepartitionLease.
+func FollowRepartitions(ctx context.Context, log kafka.Config, names topology.Names, fn func(*rkcyv1.Operation)) error {
 	reader, err := kafka.NewReader(log)
 	if err != nil {
 		return err
@@ -115,14 +114,11 @@ func FollowRepartitions(ctx context.Context, log kafka.Config, names topology.Na
 	defer reader.Close()
 	take := func(r logrecord.Record) *rkcyv1.Operation {
 		m := &rkcyv1.PlatformRecord{}
-		if string(r.Key) == platformKey || proto.Unmarshal(r.Value, m) != nil || m.GetOperation() == nil {
+		// A version is not a PlatformRecord, but might decode as one.
+		if string(r.Key) == platformKey || proto.Unmarshal(r.Value, m) != nil || m.GetOperation().GetAction() != ActionRepartition {
 			return nil
 		}
-		op := m.GetOperation()
-		if op.GetAction() == ActionRepartition {
-			return op
-		}
-		return nil
+		return m.GetOperation()
 	}
 	at := logrecord.TopicPartition{Topic: names.PlatformTopic()}
 	next, err := reader.ReadTo(ctx, at, kafka.OffsetBeginning, func(r logrecord.Record) error {
@@ -134,7 +130,7 @@ func FollowRepartitions(ctx context.Context, log kafka.Config, names topology.Na
 	if err != nil {
 		return Unavailable(err)
 	}
-	return reader.Follow(ctx, at, next, started, func(r logrecord.Record) {
+	return reader.Follow(ctx, at, next, nil, func(r logrecord.Record) {
 		if op := take(r); op != nil {
 			fn(op)
 		}

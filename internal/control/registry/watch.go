@@ -92,7 +92,7 @@ func (b *stateBuilder) read(ctx context.Context, reader *kafka.Reader, names top
 	if err != nil {
 		return Unavailable(err)
 	}
-	b.state.Next = max(b.state.Next, next)
+	b.state.Next = max(b.state.Next, next) // the last offsets may have no record
 	return nil
 }
 
@@ -125,6 +125,7 @@ func Watch(ctx context.Context, log kafka.Config, names topology.Names, fn func(
 	var seen uint64
 	return Follow(ctx, log, names, func(s *State) {
 		for _, v := range s.Versions {
+			// The first call skips the history. Later ones skip nothing, even if a snapshot brings several versions at once.
 			if v.GetVersion() > seen && (seen > 0 || v == s.Current) {
 				seen = v.GetVersion()
 				fn(v)
@@ -163,10 +164,11 @@ func Publish(ctx context.Context, log kafka.Config, version *rkcyv1.PlatformVers
 		return err
 	}
 	won := s.Version(version.GetVersion())
+	// A failed write may have arrived anyway, so its error counts only if no version has that number.
 	if sendErr != nil && won.GetVersion() != version.GetVersion() {
 		return fmt.Errorf("publish version %d: %w", version.GetVersion(), sendErr)
 	}
-	if won == nil && version.GetAnnouncement() != 0 {
+	if won == nil && version.GetAnnouncement() != 0 { // an abort of the repartitioning precedes the record, and voids it
 		return txn.Errorf(errcode.Aborted, "processors resumed before version %d was published", version.GetVersion())
 	}
 	if !proto.Equal(won, version) {

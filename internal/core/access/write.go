@@ -46,6 +46,7 @@ func (r *Rule) isIdentity(fd protoreflect.FieldDescriptor) bool {
 
 // isWritable reports whether an end user who may change an instance may set a field.
 func (r *Rule) isWritable(fd protoreflect.FieldDescriptor) bool {
+	// Without an owner, no end user sees the private fields, and one who cannot read a field must not overwrite it.
 	return (r.writable == nil || slices.Contains(r.writable, fd)) && (!r.tenantOnly() || !slices.Contains(r.Private, fd))
 }
 
@@ -149,6 +150,7 @@ func (r *Rule) CheckChange(c txn.Caller, before, after proto.Message) error {
 			return errField(fd, "end users may not change the field %s of a %s", fd.Name(), m.Descriptor().Name())
 		}
 	}
+	// Other fields can decide the level too. A caller must not plant an instance in someone else's view.
 	if !r.MayWrite(c, r.Level(c, after)) {
 		return txn.Errorf(errcode.PermissionDenied, "the %s would not belong to the caller", m.Descriptor().Name())
 	}

@@ -115,6 +115,7 @@ func New(def concern.Definition) (*Concern, error) {
 		if err != nil {
 			return nil, err
 		}
+		// An index follows its source, so no application may write it.
 		maps.DeleteFunc(s.byName, func(name string, _ *Command) bool { return name != txn.CommandRead && name != txnstate.CommandRepair })
 	}
 	members, err := access.NewMemberships(&def)
@@ -142,6 +143,7 @@ func New(def concern.Definition) (*Concern, error) {
 	for _, own := range def.Commands {
 		opaque := own.NewResult().ProtoReflect().Descriptor() != def.New().ProtoReflect().Descriptor()
 		if own.External != nil {
+			// The call leaves the instance as it is. The saga's driver makes it, so running it as a command is an error.
 			o := own.External.WithDefaults()
 			s.byName[own.Name] = &Command{
 				Name: own.Name, readOnly: true, opaqueResult: opaque, External: &o, own: own, run: misplaced(own.Name),
@@ -150,6 +152,7 @@ func New(def concern.Definition) (*Concern, error) {
 		}
 		s.byName[own.Name] = &Command{Name: own.Name, readOnly: own.ReadOnly, opaqueResult: opaque, run: s.own(own)}
 	}
+	// An undo skips ValidateCreate, which might refuse an instance that was valid when it was stored.
 	s.restore = &Command{Name: txn.CommandCreate, concern: s, run: s.creator(nil)}
 	for _, c := range s.byName {
 		c.concern = s
@@ -216,7 +219,7 @@ func (s *Concern) creator(validate func(concern.Context, proto.Message) error) r
 
 // decodeNew returns the instance that a create command is to store.
 func (s *Concern) decodeNew(ctx concern.Context, instance proto.Message, payload []byte) (proto.Message, error) {
-	if instance != nil && s.Definition.Taken != nil {
+	if instance != nil && s.Definition.Taken != nil { // the entry of a unique field, whose error names the field instead
 		return nil, s.Definition.Taken(ctx)
 	}
 	if instance != nil {
@@ -253,7 +256,7 @@ func (s *Concern) update(ctx concern.Context, instance proto.Message, payload []
 		return nil, nil, err
 	}
 	after := codec.Clone(instance)
-	if len(change.GetPaths()) == 0 {
+	if len(change.GetPaths()) == 0 { // the whole instance is replaced
 		after = in
 		if s.Definition.KeyOf(in) != ctx.Key() {
 			return nil, nil, txn.Errorf(errcode.InvalidArgument, "the key of a %s cannot be changed (the update changes %q to %q)",
@@ -290,7 +293,7 @@ func setPath(dst, src protoreflect.Message, path string) error {
 		return setPath(dst.Mutable(fd).Message(), src.Get(fd).Message(), rest)
 	case src.Has(fd):
 		dst.Set(fd, src.Get(fd))
-	default:
+	default: // as in a FieldMask, a path without a value clears its field
 		dst.Clear(fd)
 	}
 	return nil

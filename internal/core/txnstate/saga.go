@@ -61,6 +61,7 @@ func checkSaga(v *rkcyv1.Visit) error {
 		return errors.New("only a saga that has started can have the progress of a saga")
 	case n > txnlimit.MaxSagaSteps:
 		return fmt.Errorf("the saga has %d steps; at most %d are allowed", n, txnlimit.MaxSagaSteps)
+	// The position may be n, between two steps. While the saga is undone, it names the step to compensate next.
 	case int(s.GetPosition()) > n, Undoing(v) && !NeedsUndo(SagaStep(v)), s.GetUndoStep() && !Undoing(v):
 		return fmt.Errorf("the saga has %d steps, and cannot be at step %d", n, s.GetPosition()+1)
 	}
@@ -68,6 +69,7 @@ func checkSaga(v *rkcyv1.Visit) error {
 		if i < int(s.GetPosition()) && step.GetResult() == nil {
 			return fmt.Errorf("step %d of the saga is complete, but has no result", i+1)
 		}
+		// A sleep is the only step that has neither a function nor a command.
 		if step.GetFunction() == "" && (step.GetWait() == nil || step.GetCommand() != "") {
 			if err := checkCommand(step); err != nil {
 				return fmt.Errorf("step %d of the saga: %w", i+1, err)
@@ -93,6 +95,7 @@ func compensationOf(s *rkcyv1.Step) *rkcyv1.Step {
 
 // TookEffect reports whether a step of a saga has, or may have, taken effect.
 func TookEffect(s *rkcyv1.Step) bool {
+	// An external call that has failed without a response is uncertain: the other service may have acted on it.
 	r := s.GetResult()
 	return r != nil && !r.GetUndone() && (r.GetError() == nil || r.GetUncertain())
 }
@@ -142,7 +145,7 @@ func Stuck(v *rkcyv1.Visit, cause *txn.Error) *rkcyv1.Response {
 	if IsHalted(v) {
 		return sagaFailure(v, ErrorToProto(cause), map[string]string{errdetail.Saga: errdetail.SagaStuck})
 	}
-	if Undoing(v) {
+	if Undoing(v) { // the caller gets the error that began the rollback, with the cause as a detail
 		return sagaFailure(v, proto.CloneOf(v.GetSaga().GetUndo()),
 			map[string]string{errdetail.Saga: errdetail.SagaStuck, errdetail.CompensationError: cause.Error()})
 	}

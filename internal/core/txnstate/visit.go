@@ -82,6 +82,7 @@ func CheckVisit(v *rkcyv1.Visit) error {
 	case v.GetCheckIdempotency() && (t.GetIdempotency().GetKey() == "" || v.GetVisit() != 0):
 		return errors.New("an idempotency check requires a key and must be the first visit")
 	case t.GetIdempotency().GetReplace() && t.GetCall().GetAccess() != rkcyv1.Access_ACCESS_READ:
+		// A write that replaced its record would take effect a second time.
 		return errors.New("only a read can replace an idempotency record")
 	case t.GetReplyTo().GetPartition() < 0:
 		return fmt.Errorf("reply partition %d is negative", t.GetReplyTo().GetPartition())
@@ -109,7 +110,7 @@ func CheckVisit(v *rkcyv1.Visit) error {
 		return err
 	}
 	target := Target(v)
-	if v.GetCheckIdempotency() && target == nil {
+	if v.GetCheckIdempotency() && target == nil { // the function starts where its key is checked
 		return nil
 	}
 	if err := checkInstance(target); err != nil {
@@ -236,10 +237,10 @@ func FirstVisit(t *rkcyv1.Transaction, partitionKey string, router Router) *rkcy
 // InitFirstVisit is like FirstVisit, but fills in the empty visit v.
 func InitFirstVisit(v *rkcyv1.Visit, t *rkcyv1.Transaction, partitionKey string, router Router) {
 	v.Txn, v.Attempt, v.CheckIdempotency = t, 1, t.GetIdempotency() != nil
-	if t.GetCall().GetFunction() == "" {
+	if t.GetCall().GetFunction() == "" { // a command names its own instance
 		return
 	}
-	if partitionKey != "" && !strings.Contains(partitionKey, "}") {
+	if partitionKey != "" && !strings.Contains(partitionKey, "}") { // a brace would end the tag early
 		if key := CoordinatorKey("{" + partitionKey + "}"); txnlimit.CheckKey(key) == nil { // routed like a tag
 			v.Target = Place(router.IdempotencyCoordinator(), key)
 		}
@@ -288,11 +289,15 @@ func ExpectsWrite(v *rkcyv1.Visit, s *rkcyv1.Step) bool {
 // version of the instance, or 0 if it does not exist.
 func CheckPrecondition(s *rkcyv1.Step, version uint64) *txn.Error {
 	p := s.GetPrecondition()
-	switch {
-	case p == nil,
-		(len(p.GetVersions()) == 0 || version > 0 && slices.Contains(p.GetVersions(), version)) &&
-			(version == 0 || !slices.Contains(p.GetOtherThan(), version)) &&
-			(!p.GetExists() || version > 0) && (!p.GetAbsent() || version == 0):
+	if p == nil {
+		return nil
+	}
+	// As with If-Match and If-None-Match, a missing instance has no version, even if a client lists 0.
+	exists := version > 0
+	matches := len(p.GetVersions()) == 0 || exists && slices.Contains(p.GetVersions(), version)
+	excluded := exists && slices.Contains(p.GetOtherThan(), version)
+	wrongPresence := exists && p.GetAbsent() || !exists && p.GetExists()
+	if matches && !excluded && !wrongPresence {
 		return nil
 	}
 	is := fmt.Sprintf("has version %d", version)

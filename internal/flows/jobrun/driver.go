@@ -224,7 +224,7 @@ func (p *pass) fetch(ctx context.Context) error {
 				p.rows = append(p.rows, row{f.GetKey(), true})
 			})
 	}
-	if s.GetLast() == "" {
+	if s.GetLast() == "" { // the first fetch fixes the last key, so that new instances cannot keep the job running
 		extent, err := p.Database.Extent(ctx, concern.Name, p.filter.condition)
 		if err != nil {
 			return err
@@ -245,6 +245,7 @@ func (p *pass) fetch(ctx context.Context) error {
 		return err
 	}
 	return p.Database.Range(ctx, concern.Name, s.GetCursor(), s.GetLast(), func(key string, value []byte) {
+		// A row that cannot be decoded counts as a match, so that it is not skipped unnoticed.
 		m := concern.New()
 		p.rows = append(p.rows, row{key, p.Job.Filter == "" || proto.Unmarshal(value, m) != nil || p.filter.matches(m)})
 	})
@@ -287,11 +288,12 @@ func (p *pass) step(ctx context.Context) error {
 		p.size = max(len(keys)/2, 1) // also after a timeout, for which the batch may have been too large
 	}
 	switch {
-	case len(keys) == 0 || overtaken || isTransient(e):
+	case len(keys) == 0 || overtaken || isTransient(e): // no instance is to blame
 		return err
-	case len(keys) > 1:
+	case len(keys) > 1: // the next step tries half of them
 		return nil
 	}
+	// The only instance of the batch has failed. Record that in a batch without keys, which moves the cursor past it.
 	next.Failed, next.Streak = next.GetFailed()+1, p.state.GetStreak()+1
 	if next.GetStreak() >= maxStreak {
 		next.State, next.Problem = jobv1.Job_STATE_PAUSED, fmt.Sprintf("%d instances in a row have failed", next.GetStreak())
@@ -306,7 +308,7 @@ func (p *pass) step(ctx context.Context) error {
 
 // isTransient reports whether a batch has failed because of the platform, so that the job should wait.
 func isTransient(e *txn.Error) bool {
-	if e.Details[detailInstance] != "" {
+	if e.Details[detailInstance] != "" { // the job's own function has failed, whatever the code
 		return false
 	}
 	deploying := e.Code == errcode.Unimplemented || e.Details[detailSelection] != ""

@@ -76,7 +76,7 @@ func (d *driver) build(ctx context.Context, x *rkcyv1.IndexState) (cutNumber uin
 	}
 	b := &builder{driver: d, index: x, runner: runner}
 	left, err := pg.CountDifferences(ctx, d.Target, x.GetName())
-	if err == nil && left > 0 {
+	if err == nil && left > 0 { // an earlier builder was interrupted
 		x.Total = max(x.GetTotal(), left)
 		x.Done = x.GetTotal() - left
 		err = b.correctAll(ctx)
@@ -96,7 +96,7 @@ func (d *driver) build(ctx context.Context, x *rkcyv1.IndexState) (cutNumber uin
 			return 0, violation{c.Violation}
 		case c.Differences == 0:
 			return c.CutNumber, nil
-		case c.Differences >= fewest:
+		case c.Differences >= fewest: // corrections follow the processors' instances, so they cannot match a row that was edited
 			futile++
 		}
 		fewest = min(fewest, c.Differences)

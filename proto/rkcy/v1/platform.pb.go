@@ -1825,8 +1825,6 @@ type Acknowledgement struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Member  string                 `protobuf:"bytes,1,opt,name=member,proto3" json:"member,omitempty"`
 	Version uint64                 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
-	// If the version is rolled out in several phases, the phase that the member has completed.
-	Phase string `protobuf:"bytes,3,opt,name=phase,proto3" json:"phase,omitempty"`
 	// The member has applied all records of the platform topic before this offset.
 	Offset        int64 `protobuf:"varint,4,opt,name=offset,proto3" json:"offset,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1875,13 +1873,6 @@ func (x *Acknowledgement) GetVersion() uint64 {
 		return x.Version
 	}
 	return 0
-}
-
-func (x *Acknowledgement) GetPhase() string {
-	if x != nil {
-		return x.Phase
-	}
-	return ""
 }
 
 func (x *Acknowledgement) GetOffset() int64 {
@@ -2716,11 +2707,10 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\n" +
 	"partitions\x18\x03 \x03(\x05R\n" +
 	"partitions\x12\x19\n" +
-	"\bsince_ms\x18\a \x01(\x03R\asinceMs\"q\n" +
+	"\bsince_ms\x18\a \x01(\x03R\asinceMs\"[\n" +
 	"\x0fAcknowledgement\x12\x16\n" +
 	"\x06member\x18\x01 \x01(\tR\x06member\x12\x18\n" +
-	"\aversion\x18\x02 \x01(\x04R\aversion\x12\x14\n" +
-	"\x05phase\x18\x03 \x01(\tR\x05phase\x12\x16\n" +
+	"\aversion\x18\x02 \x01(\x04R\aversion\x12\x16\n" +
 	"\x06offset\x18\x04 \x01(\x03R\x06offset\"\xc1\x02\n" +
 	"\tOperation\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x17\n" +

@@ -899,7 +899,7 @@ type Transaction struct {
 	SubmitTimeMs int64 `protobuf:"varint,2,opt,name=submit_time_ms,json=submitTimeMs,proto3" json:"submit_time_ms,omitempty"`
 	// Time after which the transaction is aborted, in Unix ms.
 	DeadlineMs int64 `protobuf:"varint,3,opt,name=deadline_ms,json=deadlineMs,proto3" json:"deadline_ms,omitempty"`
-	// The time of submission or, if the transaction is delayed or scheduled, its due time, in Unix ms. Functions and
+	// The time of submission or, if the transaction is scheduled, its due time, in Unix ms. Functions and
 	// handlers see it unless Visit.time_ms is set.
 	EffectiveTimeMs int64    `protobuf:"varint,4,opt,name=effective_time_ms,json=effectiveTimeMs,proto3" json:"effective_time_ms,omitempty"`
 	Mode            Mode     `protobuf:"varint,5,opt,name=mode,proto3,enum=rkcy.v1.Mode" json:"mode,omitempty"`
@@ -934,7 +934,7 @@ type Transaction struct {
 	CallerName string `protobuf:"bytes,19,opt,name=caller_name,json=callerName,proto3" json:"caller_name,omitempty"`
 	// Tenant of the authenticated caller; empty if it has none.
 	CallerTenant string `protobuf:"bytes,20,opt,name=caller_tenant,json=callerTenant,proto3" json:"caller_tenant,omitempty"`
-	// The caller has no staff role, so visibility rules apply. It requires protocol version 2.
+	// The caller has no staff role, so visibility rules apply.
 	EndUser bool `protobuf:"varint,21,opt,name=end_user,json=endUser,proto3" json:"end_user,omitempty"`
 	// Set if a function has scheduled the transaction.
 	Scheduled *Scheduled `protobuf:"bytes,22,opt,name=scheduled,proto3" json:"scheduled,omitempty"`

@@ -52,7 +52,7 @@ func (o *Once) Take(r *logrecord.Record) bool {
 	if !n.set.Add(r.Sequence) {
 		return false
 	}
-	if s := &n.set; len(s.runs) > maxRuns {
+	if s := &n.set; len(s.runs) > maxRuns { // give up the oldest gap
 		s.runs[1].first = s.runs[0].first
 		s.runs = s.runs[1:]
 	}
@@ -76,7 +76,7 @@ func (n *Newest) Take(r *logrecord.Record) bool {
 	if r.Sequence == 0 {
 		return true
 	}
-	if r.Sequence < n.sequences[string(r.Key)] {
+	if r.Sequence < n.sequences[string(r.Key)] { // it was sent again after a crash, and would undo a later record
 		return false
 	}
 	if n.sequences == nil {
@@ -131,7 +131,7 @@ func (s *State) Take(r *logrecord.Record) (accepted, ended bool) {
 	accepted = s.newest.Take(r)
 	p := s.parts[r.Sequence]
 	switch {
-	case string(r.Key) == SnapshotKey && p == nil:
+	case string(r.Key) == SnapshotKey && p == nil: // a repeated start must not discard the records seen so far
 		record := &rkcyv1.StateRecord{}
 		if proto.Unmarshal(r.Value, record) != nil {
 			return false, false // the processor reports malformed records
@@ -148,6 +148,7 @@ func (s *State) Take(r *logrecord.Record) (accepted, ended bool) {
 	if p == nil || len(p.seen) < p.records {
 		return accepted, false
 	}
+	// The snapshot is complete. It repeats every live key with its own version, so all older versions have ended.
 	s.floor = r.Sequence
 	maps.DeleteFunc(s.parts, func(version uint64, _ *part) bool { return version <= s.floor })
 	maps.DeleteFunc(s.newest.sequences, func(_ string, number uint64) bool { return number < s.floor })
