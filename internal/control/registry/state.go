@@ -382,10 +382,8 @@ func (s *State) snapshot(since time.Time, isAlive func(id string) bool) *rkcyv1.
 		}
 	}
 	for _, m := range p.GetMembers() {
-		for key, a := range s.acks {
-			if key.member == m.GetId() {
-				p.Acknowledgements = append(p.Acknowledgements, a)
-			}
+		if a := s.acks[m.GetId()]; a != nil {
+			p.Acknowledgements = append(p.Acknowledgements, a)
 		}
 	}
 	for _, op := range s.Operations {

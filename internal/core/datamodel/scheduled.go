@@ -90,9 +90,6 @@ func claim(call *modelapi.Call, out *modelapi.Effect) error {
 
 func decodeSchedule(call *modelapi.Call) (*rkcyv1.SchedulePayload, error) {
 	in, command := &rkcyv1.SchedulePayload{}, call.Step.GetCommand()
-	if call.Visit.GetTxn().GetCall().GetFunction() == "" { // only a function has a secret to derive another one from
-		return nil, txn.Errorf(errcode.InvalidArgument, "only a function can call %s; to delay a transaction, submit it with At", command)
-	}
 	if err := decodePayload(call.Step.GetPayload(), "payload", command, in); err != nil {
 		return nil, err
 	}

@@ -142,7 +142,6 @@ func TestInvalidCallsAreNotScheduled(t *testing.T) {
 	} {
 		p.run(func(tx txn.Tx, _ account.AccountCalls) { tx.Call(step) }).Rejected(errcode.InvalidArgument, want)
 	}
-	concerntest.Start(t, p.Runner, txn.ScheduleCall("account", "bob", "n", payStep(1))).Rejected(errcode.InvalidArgument, "only a function")
 }
 
 func TestUpsertAndEnsure(t *testing.T) {
