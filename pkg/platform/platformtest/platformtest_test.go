@@ -452,7 +452,7 @@ func TestClock(t *testing.T) {
 	p.Idle()
 
 	// A failed compensation is retried when the clock reaches its retry time.
-	_, err := txn.Do(within(t), p, txnfunc.List(saga.StockCreate(&saga.Stock{Id: "a", Pieces: 1}).Step,
+	_, err = txn.Do(within(t), p, txnfunc.List(saga.StockCreate(&saga.Stock{Id: "a", Pieces: 1}).Step,
 		saga.StockCreate(&saga.Stock{Id: "b"}).Step))
 	must(t, err)
 	var tries sync.WaitGroup
@@ -467,6 +467,7 @@ func TestClock(t *testing.T) {
 		return txn.Errorf(errcode.FailedPrecondition, "not yet")
 	})
 	one := &saga.Order{Pieces: 1}
+	done := make(chan error, 1)
 	go func() {
 		_, err := txn.Do(within(t), p, txnfunc.SagaList(saga.StockTake("a", one).Step, saga.StockTake("b", one).Step))
 		done <- err

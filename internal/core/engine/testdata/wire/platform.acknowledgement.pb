@@ -1,2 +1,2 @@
-
-memberphase 
+
+member 
