@@ -64,6 +64,7 @@ type Operand<V> = V extends bigint ? bigint | number : V extends Timestamp ? Tim
 type Condition<F> = F extends Entry<infer Path, infer V>
   ? | Entry<`${Path} isSet`, boolean>
     | ([V] extends [Comparable] ? Entry<Path | `${Path} ${"!=" | "<" | "<=" | ">" | ">="}`, Operand<V>> : never)
+    | ([V] extends [Comparable] ? Entry<`${Path} in`, readonly Operand<V>[]> : never)
     | (V extends string ? Entry<`${Path} startsWith`, string> : never)
     | (V extends (infer Element extends Scalar)[] ? Entry<`${Path} contains`, Operand<Element>> : never)
   : never;
@@ -130,6 +131,11 @@ function conditionText(schema: DescMessage, key: string, value: unknown): string
     case ">":
     case ">=":
       return `${path} ${operator || "="} "${escaped(key, value)}"`;
+    case "in":
+      if (!Array.isArray(value)) {
+        throw invalid(`"${key}" must be an array`);
+      }
+      return `${path} IN (${Array.from(value, (one) => `"${escaped(key, one)}"`).join(", ")})`;
     case "startsWith":
       return `${path} = "${escaped(key, value)}*"`;
     case "contains":
@@ -140,7 +146,7 @@ function conditionText(schema: DescMessage, key: string, value: unknown): string
       }
       return value ? `${path}:*` : `NOT ${path}:*`;
     default:
-      throw invalid(`"${key}" has an unknown operator; use none for equality, or one of != < <= > >= startsWith contains isSet`);
+      throw invalid(`"${key}" has an unknown operator; use none for equality, or one of != < <= > >= in startsWith contains isSet`);
   }
 }
 

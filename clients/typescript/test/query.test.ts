@@ -12,6 +12,7 @@ test("filters and orders are translated into the edge's syntax", () => {
     [{}, ""],
     [{ owner: 'a" OR \\ b*' }, String.raw`owner = "a\" OR \\ b\*"`],
     [{ "owner startsWith": "*\\" }, String.raw`owner = "\*\\*"`],
+    [{ "owner in": ['a", "b', "*"], "balance in": [] }, String.raw`owner IN ("a\", \"b", "\*") AND balance IN ()`],
     [{ "tags contains": "*" }, String.raw`tags:"\*"`],
     [{ active: false, kind: Account_Kind.SAVINGS }, 'active = "false" AND kind = "1"'],
     [{ "balance >": -1, "balance <=": 2n ** 60n }, 'balance > "-1" AND balance <= "1152921504606846976"'],
@@ -37,6 +38,8 @@ test("an invalid query fails without a request", async (t) => {
     { filter: { owner: JSON.parse('["a"]') } },
     { filter: { openedAt: new Date(NaN) } },
     { filter: { "owner isSet": JSON.parse('"false"') } },
+    { filter: { "owner in": JSON.parse('"a"') } },
+    { filter: { "owner in": JSON.parse("[null]") } },
     { filter: { $or: [] } },
     { filter: { $not: {} } },
     // @ts-expect-error

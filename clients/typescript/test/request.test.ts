@@ -35,7 +35,7 @@ test("a lost response is retried at the next edge with the same key and request"
 
 test("only methods with side effects get a key, and the caller's key is kept", async (t) => {
   const { client, calls } = await setup(t);
-  const keyOf = async (method: "deposit" | "unbound" | "get" | "check", headers?: HeadersInit) => {
+  const keyOf = async (method: "deposit" | "unbound" | "get" | "check" | "inspect", headers?: HeadersInit) => {
     const result = client.service(Bank)[method]({}, { headers });
     const call = await calls.next();
     call.send(AccountSchema, {});
@@ -44,6 +44,7 @@ test("only methods with side effects get a key, and the caller's key is kept", a
   };
   assert.equal(await keyOf("get"), undefined);
   assert.equal(await keyOf("check"), undefined);
+  assert.equal(await keyOf("inspect"), undefined);
   assert.match((await keyOf("unbound")) ?? "", uuidV7);
   assert.match((await keyOf("deposit", { "Idempotency-Key": "" })) ?? "", uuidV7);
   assert.equal(await keyOf("deposit", { "Idempotency-Key": "mine" }), "mine");

@@ -17,7 +17,7 @@ const others = [
   ...(["raw", "maybeRaw", "right", "time", "span", "object", "anything", "boxedRaw"] as const),
   ...(["raws", "times", "children", "labels", "child"] as const),
 ];
-const comparisons = ["", " !=", " <", " <=", " >", " >="] as const;
+const comparisons = ["", " !=", " <", " <=", " >", " >=", " in"] as const;
 
 type Depth = "" | "child." | "child.child." | "child.child.child.";
 type Ordered = `${Depth}${keyof typeof texts | keyof typeof scalars}` | "time";
@@ -33,7 +33,8 @@ true satisfies Same<Extract<OrderBy<typeof SampleSchema>, string>, `${Ordered}${
 
 /** line returns the conditions on a field, and its order if it has one. */
 function line(path: string, operators: readonly string[], value?: unknown): string {
-  const filter = Object.fromEntries([[`${path} isSet`, true], ...operators.map((operator) => [path + operator, value])]);
+  const conditions = operators.map((operator) => [path + operator, operator === " in" ? [value] : value]);
+  const filter = Object.fromEntries([[`${path} isSet`, true], ...conditions]);
   const text = queryText(SampleSchema, { filter, orderBy: operators.includes(" <") ? `${path} desc` : [] } as Query<typeof SampleSchema>);
   return `${text.filter};${text.orderBy}\n`;
 }

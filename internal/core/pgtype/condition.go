@@ -14,9 +14,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-// Condition is a parsed filter, or a part of one. The grammar is a subset of AIP-160. Package pg compiles a Condition
-// to SQL, and Filter evaluates it in memory. The parser alone decides what is valid: both accept all that it returns,
-// with the one exception of Operand.checkComparable.
+// Condition is a parsed filter, or a part of one. The grammar is a subset of AIP-160, plus IN. Package pg compiles a
+// Condition to SQL, and Filter evaluates it in memory. The parser alone decides what is valid: both accept all that it
+// returns, with the one exception of Operand.checkComparable.
 type Condition struct {
 	// Operator is one of the constants below, or one of = != < <= > >=.
 	Operator string
@@ -26,7 +26,9 @@ type Condition struct {
 	Path Path
 	// Value is the literal in PostgreSQL's input format, and Literal is its text in the filter.
 	Value, Literal string
-	// Not negates Null, Nonzero, Prefix and Contains.
+	// Values holds the literals of In, in the format of Value. It is not empty.
+	Values []string
+	// Not negates Null, Nonzero, Prefix, Contains and In.
 	Not bool
 }
 
@@ -42,11 +44,15 @@ const (
 	Prefix = "*"
 	// Contains tests whether a list or an array has the value as an element.
 	Contains = ":"
+	// In tests whether a field equals one of the values.
+	In = "IN"
 )
 
 const (
-	maxFilterBytes = 8 << 10
-	maxFilterDepth = 50
+	// maxFilterValues limits the values of all lists after IN together. maxFilterBytes has room for that many UUIDs.
+	maxFilterValues = 500
+	maxFilterBytes  = 32 << 10
+	maxFilterDepth  = 50
 )
 
 var (
@@ -84,6 +90,7 @@ type filterParser struct {
 	message protoreflect.MessageDescriptor
 	tokens  []filterToken
 	depth   int
+	values  int       // the number of values after IN so far
 	now     time.Time // zero if the filter cannot have relative times
 }
 
@@ -104,7 +111,7 @@ func (t filterToken) resemblesPresenceTest() bool {
 }
 
 func filterTokens(s string) (out []filterToken, err error) {
-	const signs = "()=!<>:"
+	const signs = "()=!<>:,"
 	for s = strings.TrimSpace(s); s != ""; s = strings.TrimLeft(s, " \t\r\n") {
 		switch c := s[0]; {
 		case c == '"' || c == '\'':
@@ -206,6 +213,13 @@ func (f *filterParser) term(not bool) (Condition, error) {
 
 func (f *filterParser) restriction(not bool) (none Condition, _ error) {
 	t := f.tokens
+	if len(t) > 1 && t[0].word && !t[0].prefix {
+		f.tokens = t[1:]
+		negative := f.next("NOT")
+		if f.next(In) {
+			return f.membership(t[0].text, not != negative)
+		}
+	}
 	if len(t) < 3 || !t[0].word || t[0].prefix || t[1].word || t[1].quoted || !t[2].word && !t[2].quoted {
 		have := "its end"
 		if len(t) > 0 {
@@ -215,20 +229,18 @@ func (f *filterParser) restriction(not bool) (none Condition, _ error) {
 	}
 	name, operator, value := t[0].text, t[1].text, t[2]
 	f.tokens = t[3:]
-	paths, err := PathsOf(f.message, name)
+	paths, err := f.paths(name)
 	switch {
-	case strings.HasPrefix(name, "-"): // AIP-160 has this form too. Suggesting the field's name would select the opposite rows.
-		return none, fmt.Errorf("%s: write NOT instead of a minus sign to negate a comparison", name)
 	case err != nil:
 		return none, err
 	case operator != ":" && opposites[operator] == "":
-		return none, fmt.Errorf("%s %s: unknown operator; use one of : = != < <= > >=", name, operator)
+		return none, fmt.Errorf("%s %s: unknown operator; use one of : = != < <= > >= IN", name, operator)
 	case len(paths) > 1:
 		return compareKey(paths, negated(operator, not), value)
 	case operator == ":":
 		return paths[0].has(value, not)
 	case paths[0].IsText() && value.resemblesPresenceTest():
-		return none, fmt.Errorf(`%[1]s: write %[1]s:* to test whether the field is set, or "null" or "\*" to compare with that text`, name)
+		return none, errPresenceTest(name)
 	}
 	if err := paths[0].Ordered(); err != nil {
 		return none, fmt.Errorf("%w; use : to search for a list element", err)
@@ -242,6 +254,87 @@ func (f *filterParser) restriction(not bool) (none Condition, _ error) {
 		return paths[0].compareRelative(negated(operator, not), value.text, f.now)
 	}
 	return paths[0].compare(negated(operator, not), value.text)
+}
+
+func errPresenceTest(name string) error {
+	return fmt.Errorf(`%[1]s: write %[1]s:* to test whether the field is set, or "null" or "\*" to compare with that text`, name)
+}
+
+// paths returns the paths of the field that begins a comparison.
+func (f *filterParser) paths(name string) ([]Path, error) {
+	// AIP-160 has this form too. Suggesting the field's name would select the opposite rows.
+	if strings.HasPrefix(name, "-") {
+		return nil, fmt.Errorf("%s: write NOT instead of a minus sign to negate a comparison", name)
+	}
+	return PathsOf(f.message, name)
+}
+
+// membership parses the list after IN. The result means the same as comparing the field with each value by "=", and
+// joining those comparisons by OR.
+func (f *filterParser) membership(name string, not bool) (none Condition, _ error) {
+	paths, err := f.paths(name)
+	if err != nil {
+		return none, err
+	}
+	p := paths[0]
+	if len(paths) > 1 {
+		return none, fmt.Errorf("%s has several parts, so it does not allow IN; compare a part instead, such as %s", name, p.Name)
+	}
+	if err := p.Ordered(); err != nil {
+		return none, fmt.Errorf("%w; use : to search for a list element", err)
+	}
+	values, err := f.list(name)
+	if err != nil {
+		return none, err
+	}
+	in, orUnset := Condition{Operator: In, Path: p, Not: not}, false
+	for _, value := range values {
+		if p.IsText() && value.resemblesPresenceTest() {
+			return none, errPresenceTest(name)
+		}
+		if value.prefix {
+			return none, fmt.Errorf(`%s IN (%s*): IN cannot match a prefix; write \* in quotes for an asterisk`, name, value.text)
+		}
+		// The third possible result is a constant, for a time that no instance can have.
+		switch equal, err := p.compare("=", value.text); {
+		case err != nil:
+			return none, err
+		case equal.Operator == "=":
+			in.Values = append(in.Values, equal.Value)
+		case equal.Operator == Null:
+			orUnset = true
+		}
+	}
+	if len(in.Values) == 0 {
+		in = p.constant(not)
+	}
+	if orUnset {
+		return Condition{Operator: negated(Or, not), Terms: []Condition{in, {Operator: Null, Path: p, Not: not}}}, nil
+	}
+	return in, nil
+}
+
+// list parses values in parentheses, separated by commas. There may be none, so that a list can come from data.
+func (f *filterParser) list(name string) (values []filterToken, _ error) {
+	malformed := fmt.Errorf(`%[1]s IN needs a list of values, as in %[1]s IN ("a", "b")`, name)
+	if !f.next("(") {
+		return nil, malformed
+	}
+	for !f.next(")") {
+		if len(values) > 0 && !f.next(",") {
+			return nil, malformed
+		}
+		if len(f.tokens) == 0 || !f.tokens[0].word && !f.tokens[0].quoted {
+			return nil, malformed
+		}
+		values = append(values, f.tokens[0])
+		f.tokens = f.tokens[1:]
+	}
+	f.values += len(values)
+	if f.values > maxFilterValues {
+		return nil, fmt.Errorf("it has %d values after IN; at most %d are allowed", f.values, maxFilterValues)
+	}
+	return values, nil
 }
 
 // constant returns a condition on the path that has the same result for all instances.

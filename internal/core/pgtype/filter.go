@@ -34,16 +34,18 @@ type Filter struct {
 	Paths []Path
 	// Equalities lists conditions that every matching instance meets.
 	Equalities []Equality
+	// Listed is the number of values after IN.
+	Listed int
 
 	matches predicate
 }
 
 type predicate = func(protoreflect.Message) bool
 
-// Equality is the condition that Operand.Value returns a value, which can be the key of a map.
+// Equality is the condition that Operand.Value returns one of some values, which can be the keys of a map.
 type Equality struct {
 	*Operand
-	Want any
+	Want []any
 }
 
 // NewFilter parses a filter on the fields of a Concern's message. It fails if only PostgreSQL can evaluate it.
@@ -104,23 +106,47 @@ func (f *Filter) compile(md protoreflect.MessageDescriptor, c Condition, require
 			return strings.HasPrefix(text, c.Value) != c.Not
 		}, nil
 	}
+	if c.Operator == In {
+		f.Listed += len(c.Values)
+		return f.compileIn(o, c.Values, c.Not, required)
+	}
+	if c.Operator == "=" || c.Operator == "!=" {
+		return f.compileIn(o, []string{c.Value}, c.Operator == "!=", required)
+	}
 	want, err := o.parse(c.Value)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", c.Path.Name, err)
 	}
-	if c.Operator == "=" && required && o.field.domain != domainFloat { // NaN cannot be the key of a map
-		f.Equalities = append(f.Equalities, Equality{o, want})
-	}
 	accepts := map[string][3]bool{ // for less, equal and greater
-		"=": {false, true, false}, "!=": {true, false, true},
 		"<": {true, false, false}, "<=": {true, true, false}, ">": {false, false, true}, ">=": {false, true, true},
 	}[c.Operator]
 	return func(m protoreflect.Message) bool {
 		v := o.Value(m)
-		if v == nil { // see Path.Unset
-			return c.Operator == "!="
+		return v != nil && accepts[1+o.field.compare(v, want)] // for nil, see Path.Unset
+	}, nil
+}
+
+// compileIn returns the predicate that an operand equals one of the literals or, if not is true, none of them.
+func (f *Filter) compileIn(o *Operand, literals []string, not, required bool) (predicate, error) {
+	want := make([]any, len(literals))
+	for i, literal := range literals {
+		var err error
+		want[i], err = o.parse(literal)
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", o.Name, err)
 		}
-		return accepts[1+o.field.compare(v, want)]
+	}
+	slices.SortFunc(want, o.field.compare)
+	if !not && required && o.field.domain != domainFloat { // NaN cannot be the key of a map
+		f.Equalities = append(f.Equalities, Equality{o, want})
+	}
+	return func(m protoreflect.Message) bool {
+		v := o.Value(m)
+		if v == nil { // see Path.Unset
+			return not
+		}
+		_, found := slices.BinarySearchFunc(want, v, o.field.compare)
+		return found != not
 	}, nil
 }
 

@@ -53,7 +53,10 @@ func (w *window) terms() (terms []term) {
 		return terms
 	case len(w.Filter.Equalities) > 0:
 		e := w.Filter.Equalities[0]
-		return []term{{e.Name, e.Value, e.Want}}
+		for _, value := range e.Want {
+			terms = append(terms, term{e.Name, e.Value, value})
+		}
+		return terms
 	case w.audience.EndUser && w.rule.Tenant != nil:
 		return []term{ruleTerm(w.rule.ListScope(w.audience))}
 	}

@@ -28,6 +28,8 @@ const (
 	maxBytes = 4 << 20
 	// entryBytes estimates the memory of an entry, apart from the encoded size of its row.
 	entryBytes = 400
+	// literalBytes estimates the memory of a value after IN, which has its own set of windows in the index.
+	literalBytes = 300
 	// minReserve is the number of rows that a window keeps beyond its limit, in addition to a quarter of that limit.
 	minReserve = 32
 	// updatesPerCore limits the updates per second that one window sends, after a burst of burstUpdates. Writing one
@@ -155,8 +157,9 @@ func (w *window) fitting() (n int, exceeded bool) {
 	return len(w.entries), false
 }
 
-// bytes estimates the memory of the entries, as if no other window shared their rows.
+// bytes estimates the memory of the filter's lists and of the entries, as if no other window shared their rows.
 func (w *window) bytes() (n int) {
+	n = w.Filter.Listed * literalBytes
 	for _, e := range w.entries {
 		n += entryBytes + e.size
 	}

@@ -205,6 +205,8 @@ func models() []model {
 		{"", "", 0, all, byKey},
 		{"active = true AND player_id = p", "", 0, func(c *character) bool { return c.GetActive() && c.GetPlayerId() == "p" }, byKey},
 		{"", "currency.gold", 3, all, byGold},
+		{"owner IN (bob, nobody, ann, bob)", "currency.gold", 5,
+			func(c *character) bool { return c.GetOwner() == "ann" || c.GetOwner() == "bob" }, byGold},
 		{"owner != bob", "currency.gold desc", 10, func(c *character) bool { return c.GetOwner() != "bob" },
 			func(a, b *character) int { return cmp.Or(cmp.Compare(gold(b), gold(a)), byKey(a, b)) }},
 		{"active = true AND currency.gold < 60", "currency.gold", 1,

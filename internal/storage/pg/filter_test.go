@@ -162,8 +162,18 @@ func randomFilter(rng *rand.Rand, columns []modelColumn, rows []modelRow, depth 
 	}
 	c := pick(rng, columns)
 	literal := pick(rng, slices.Concat(c.stored, c.literals))
-	escaped := strings.NewReplacer(`\`, `\\`, `"`, `\"`, "*", `\*`).Replace(literal)
-	switch kind := rng.IntN(20); {
+	escape := strings.NewReplacer(`\`, `\\`, `"`, `\"`, "*", `\*`).Replace
+	escaped := escape(literal)
+	switch kind := rng.IntN(24); {
+	case kind >= 20:
+		var values, quoted []string
+		for range rng.IntN(5) {
+			value := pick(rng, slices.Concat(c.stored, c.literals))
+			values, quoted = append(values, value), append(quoted, `"`+escape(value)+`"`)
+		}
+		return c.name + " IN (" + strings.Join(quoted, ", ") + ")", func(r modelRow) truth {
+			return truthOf(slices.ContainsFunc(values, func(value string) bool { return c.compare(c.of(r), value) == 0 }))
+		}
 	case kind == 0:
 		key := pick(rng, rows).key()
 		return "key = " + key, func(r modelRow) truth { return truthOf(r.key() == key) }

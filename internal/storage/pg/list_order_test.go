@@ -254,7 +254,7 @@ func TestTimestampFilterInMemory(t *testing.T) {
 			t.Fatalf("%s: %v, want %v", text, err, want)
 		}
 		for _, e := range f.Equalities {
-			if e.Value(set) != e.Want {
+			if e.Value(set) != e.Want[0] {
 				t.Errorf("%s: equal times are different keys of a map", text)
 			}
 		}

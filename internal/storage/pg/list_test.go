@@ -155,7 +155,13 @@ func TestListRejectsInvalidRequests(t *testing.T) {
 		"the field is not a list of scalars":       {Filter: "user:x"},
 		"nests deeper":                             {Filter: strings.Repeat("(", 60) + "a"},
 		"at most 1024 are allowed":                 {OrderBy: strings.Repeat(" ", 2000)},
-		"at most 8192 are allowed":                 {Filter: strings.Repeat("x", 9000)},
+		"at most 32768 are allowed":                {Filter: strings.Repeat("x", 40_000)},
+		"501 values after IN; at most 500":         {Filter: "big IN (1) OR big IN (" + strings.Repeat("1,", 499) + "1)"},
+		"user IN needs a list":                     {Filter: "user IN (a b)"},
+		"big IN needs a list":                      {Filter: "big IN (1,)"},
+		"id IN needs a list":                       {Filter: "id IN (a"},
+		"IN cannot match a prefix":                 {Filter: "user IN (a*)"},
+		"id: write id:* to test":                   {Filter: "id IN (a, null)"},
 		"no column can hold":                       {Filter: "user = \"a\x00*\""},
 		"order_by: Thing has no field \"x\"":       {OrderBy: "x"},
 		"order_by: \"\" must be a field name":      {OrderBy: "user,"},
@@ -268,7 +274,7 @@ func TestListNeedsIndex(t *testing.T) {
 	target := readyAt(t, Config{DSN: dsn, Mappings: []storage.Mapping{storagetest.NewKind().Mapping("thing", "thing")}})
 	fillThings(t, target, dsn, map[string]string{
 		"id": "i::text", "user": "'u' || i % 1000", "order": "i % 5000", "double": "i", "flag": "i % 2 = 0",
-		"huge": "i", "parts": "'{}'",
+		"huge": "i", "maybe_big": "i", "parts": "'{}'",
 	})
 	list := func(in pglist.Request) (*pglist.Page, error) {
 		in.Concern, in.PageSize = "thing", 10
@@ -280,13 +286,14 @@ func TestListNeedsIndex(t *testing.T) {
 	for _, in := range []pglist.Request{
 		{}, {OrderBy: "id desc"}, {Filter: "id = 77"}, {Filter: "user = u7"},
 		{Filter: "user = u7 AND order = 7", OrderBy: "double"}, {Filter: "flag = true"},
+		{Filter: "user IN (u7, u8)", OrderBy: "double"},
 	} {
 		if _, err := list(in); err != nil {
 			t.Errorf("%+v: %v", in, err)
 		}
 	}
 	for _, in := range []pglist.Request{
-		{Filter: "order = 7"}, {OrderBy: "double desc"}, {Filter: "flag = true", OrderBy: "huge desc, double"},
+		{Filter: "maybe_big IN (7, 8)", OrderBy: "maybe_real"}, {Filter: "order = 7"}, {OrderBy: "double desc"}, {Filter: "flag = true", OrderBy: "huge desc, double"},
 		{Filter: "real > 5"}, {Filter: "user = zz*"},
 		{Filter: "words:x"}, {Filter: "part.n = 7"}, {Filter: "order = 7 OR unsigned = 7"},
 	} {

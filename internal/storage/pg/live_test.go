@@ -35,7 +35,7 @@ func inMemory(t *testing.T, target *Target, s pgtype.Selection) (out []string) {
 		if s.Filter.Matches(m.ProtoReflect()) {
 			out, sortKeys[i.Key] = append(out, i.Key), s.Sorter.Key(i.Key, m.ProtoReflect())
 			for _, e := range s.Filter.Equalities {
-				if got := e.Value(m.ProtoReflect()); got != e.Want {
+				if got := e.Value(m.ProtoReflect()); !slices.Contains(e.Want, got) {
 					t.Errorf("%s matches %s, although its %s is %#v instead of %#v", i.Key, s.Where, e.Name, got, e.Want)
 				}
 			}
@@ -106,6 +106,8 @@ func TestSelectionAgreesWithSQLOnFieldKinds(t *testing.T) {
 		";": "abc", "id = a;": "a", `user != "";id desc`: "ba", "user = u* AND flag = false;": "b", "big <= -05;": "a",
 		"huge > 08;huge desc": "ba", "color = COLOR_RED;": "a", ";color desc, flag": "abc", "maybe_int = 0;": "ac",
 		"maybe_int:*;": "ab", `maybe_text = "";`: "ac", "NOT part:*;": "c", "user:*;": "ab",
+		"maybe_int IN (3, 0);": "abc", "maybe_int NOT IN (3);": "ac", "id IN ();": "", "NOT id IN (a,c);": "b",
+		"id IN (" + strings.Repeat(`"0192f0c1-7c4e-7000-8000-000000000000", `, 499) + "c);": "c",
 		"part.n > 0;": "a", ";part.n desc": "abc", // SQL does not see inside the part of b
 	} {
 		filter, orderBy, _ := strings.Cut(query, ";")

@@ -37,6 +37,8 @@ type filter struct {
 	// equal holds the fields that the filter fixes to a single value, and others the remaining
 	// compared fields. Both are candidates for an index.
 	equal, others []field
+	// among holds the fields of others that the filter restricts to a list of values.
+	among []field
 	// named holds every field that the filter mentions.
 	named []field
 }
@@ -96,6 +98,8 @@ func (f *filter) compile(c pgtype.Condition) string {
 		sql = at.isSet()
 	case pgtype.Contains:
 		sql = f.contains(at, c.Value)
+	case pgtype.In:
+		sql = f.in(at, c.Values, c.Not)
 	default:
 		sql = f.compare(at, c.Operator, c.Value)
 	}
@@ -111,13 +115,14 @@ func (f *filter) join(c pgtype.Condition) string {
 	if len(c.Terms) == 0 {
 		return strconv.FormatBool(c.Operator == pgtype.And)
 	}
-	equal, parts := len(f.equal), make([]string, len(c.Terms))
+	equal, among, parts := len(f.equal), len(f.among), make([]string, len(c.Terms))
 	for i, term := range c.Terms {
 		parts[i] = f.compile(term)
 	}
 	if c.Operator == pgtype.Or { // a disjunction does not fix any field to one value
 		f.others = append(f.others, f.equal[equal:]...)
 		f.equal = f.equal[:equal]
+		f.among = f.among[:among]
 	}
 	return "(" + strings.Join(parts, " "+c.Operator+" ") + ")"
 }
@@ -140,22 +145,48 @@ func (f field) isZero(text string) bool {
 	return strings.TrimRight(text, " ") == strings.Trim(f.Zero, "'") // character(n) ignores trailing spaces
 }
 
+// literalType returns the type of the values with which the field is compared.
+func (f field) literalType() string {
+	if f.Type == pgtype.Smallint {
+		return pgtype.Integer // the range of the field
+	}
+	return f.Type
+}
+
+// in returns the condition that a field has one of the values. It may be NULL instead of false. not is true if the
+// caller negates it.
+func (f *filter) in(at field, values []string, not bool) string {
+	f.others = append(f.others, at)
+	if !not {
+		f.among = append(f.among, at)
+	}
+	items := make([]*string, len(values))
+	for i := range values {
+		items[i] = &values[i]
+	}
+	// One parameter gives lists of all lengths the same prepared statement. It is not cast from text like the others,
+	// because PostgreSQL would parse the array again for each row.
+	f.args = append(f.args, pgtype.FormatArray(items))
+	operand := fmt.Sprintf("ANY($%d::%s[])", len(f.args), pgtable.CastType(at.literalType()))
+	if slices.ContainsFunc(values, at.isZero) { // as in compare
+		return comparison(at.SQL, "=", operand, at.Type)
+	}
+	return f.equals(at, operand)
+}
+
 // compare compiles a comparison.
 func (f *filter) compare(at field, operator, text string) string {
-	typ := at.Type
-	if typ == pgtype.Smallint {
-		typ = pgtype.Integer // the range of the field
-	}
+	operand := f.arg(text, at.literalType())
 	if operator != "=" {
 		f.others = append(f.others, at)
 	} else {
 		f.equal = append(f.equal, at)
 		// An unset field equals the zero value too, so that comparison needs the COALESCE below.
 		if !at.isZero(text) {
-			return f.equals(at, text, typ)
+			return f.equals(at, operand)
 		}
 	}
-	sql := f.comparison(at.SQL, operator, text, typ)
+	sql := comparison(at.SQL, operator, operand, at.Type)
 	// An unset time differs from every literal, whereas SQL's != would yield NULL.
 	if at.Unset && operator == "!=" {
 		sql = fmt.Sprintf("(%s OR %s IS NULL)", sql, at.Bare)
@@ -163,12 +194,13 @@ func (f *filter) compare(at field, operator, text string) string {
 	return sql
 }
 
-// equals returns the condition that a field is set to a value. That needs no COALESCE, so a plain column index applies.
-func (f *filter) equals(at field, text, typ string) string {
-	sql := f.comparison(at.indexed(true), "=", text, typ)
+// equals returns the condition that a field is set, and equals an operand. That needs no COALESCE, so a plain column
+// index applies.
+func (f *filter) equals(at field, operand string) string {
+	sql := comparison(at.indexed(true), "=", operand, at.Type)
 	listed := slices.ContainsFunc(f.table.Mapping.Indexes, func(index string) bool { return strings.Contains(index, at.SQL) })
 	if listed && at.indexed(true) != at.SQL { // the index of a list option has COALESCE around each optional field
-		sql = and(sql, f.comparison(at.SQL, "=", text, typ))
+		sql = and(sql, comparison(at.SQL, "=", operand, at.Type))
 	}
 	return sql
 }
@@ -178,9 +210,9 @@ func (f *filter) fixes(p pgtype.Path) bool {
 	return slices.ContainsFunc(f.equal, func(at field) bool { return at.indexed(true) == p.SQL })
 }
 
-// comparison returns the condition that compares an expression with a literal of the given type. Text compares bytewise.
-func (f *filter) comparison(sql, operator, text, typ string) string {
-	collation, rest := pgtype.Collation(typ), " "+operator+" "+f.arg(text, typ)
+// comparison returns the condition that compares an expression of the given type with an operand. Text compares bytewise.
+func comparison(sql, operator, operand, typ string) string {
+	collation, rest := pgtype.Collation(typ), " "+operator+" "+operand
 	if operator == "=" && collation != "" {
 		// An index serves only conditions with its own collation, and those of an imported table have that of their column.
 		return "(" + sql + rest + " AND " + sql + collation + rest + ")"

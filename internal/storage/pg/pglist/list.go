@@ -35,8 +35,8 @@ const pageBytes = 2 << 20
 const (
 	maxOrderBytes = 1 << 10
 	maxOrderTerms = 16
-	// maxRepeatedComparisons limits the comparisons in all subqueries, each of which repeats the filter. It is about as
-	// many as the longest filter has, whose prepared statement takes 2 MiB of PostgreSQL's memory.
+	// maxRepeatedComparisons limits the comparisons in all subqueries, each of which repeats the filter. A prepared
+	// statement with that many takes 2 MiB of PostgreSQL's memory.
 	maxRepeatedComparisons = 1200
 )
 

@@ -156,12 +156,13 @@ func (f *filter) guesses() bool {
 // index returns the CREATE INDEX statements for the list: one for each owner field that can select a row, or else
 // a single one.
 func (q *Query) index() string {
+	equal := slices.Concat(q.filter.equal, q.filter.among)
 	if len(q.scope.owners) == 0 {
-		return q.indexOn(q.filter.equal)
+		return q.indexOn(equal)
 	}
 	statements := make([]string, len(q.scope.owners))
 	for i, owner := range q.scope.owners {
-		statements[i] = q.indexOn(append([]field{owner}, q.filter.equal...))
+		statements[i] = q.indexOn(append([]field{owner}, equal...))
 	}
 	return strings.Join(statements, " ")
 }

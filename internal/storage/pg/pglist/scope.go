@@ -156,7 +156,7 @@ func (q *Query) matches(at field, value string) string {
 	if typ := pgtable.CastType(at.Type); typ != pgtype.Text && typ != "character varying" {
 		q.scope.inexact = true
 	}
-	return q.filter.equals(at, text, at.Type)
+	return q.filter.equals(at, q.filter.arg(text, at.Type))
 }
 
 // visible returns the page that an end user gets, given the rows that q has read. If the scope is inexact, it reads
