@@ -303,8 +303,9 @@ func (d *devLoop) build(ctx context.Context, beforeSteps sources) error {
 	}
 	args := slices.Concat([]string{"build", "-o", d.output}, linkFlags(string(goFlags)), []string{"."})
 	cmd := exec.CommandContext(ctx, "go", args...) //nolint:gosec // the user chooses the output
-	// The linker keeps nearly all that it allocates, so collections only cost it time. The user's own value comes last, and wins.
-	cmd.Env = append([]string{"GOGC=400"}, os.Environ()...)
+	// The linker keeps nearly all that it allocates, so collections only cost it time. The user's own values
+	// come last, and win.
+	cmd.Env = append([]string{"GOGC=off", "GOMEMLIMIT=1GiB"}, os.Environ()...)
 	cmd.Stdout, cmd.Stderr = d.cmd.OutOrStdout(), d.cmd.ErrOrStderr()
 	// Interrupt the whole process group, because the go command does not stop its compilers.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
@@ -326,6 +327,9 @@ func (d *devLoop) build(ctx context.Context, beforeSteps sources) error {
 func linkFlags(goFlags string) []string {
 	if strings.Contains(goFlags, "-ldflags") || strings.Contains(goFlags, "-gcflags") {
 		return nil
+	}
+	if _, err := exec.LookPath("ld.gold"); err == nil { // it is faster than the default linker
+		return []string{"-ldflags=-s -extldflags=-fuse-ld=gold"}
 	}
 	return []string{"-ldflags=-s"}
 }
@@ -349,7 +353,7 @@ func (d *devLoop) start(ctx context.Context, role string, args ...string) *child
 func (d *devLoop) printf(format string, args ...any) {
 	d.outputs.mu.Lock()
 	defer d.outputs.mu.Unlock()
-	_, _ = terminal.Fprintf(d.outputs.out, "dev     | %s\n", terminal.Lines(fmt.Sprintf(format, args...)))
+	_, _ = fmt.Fprintf(d.outputs.out, "dev     | %s\n", terminal.Lines(fmt.Sprintf(format, args...)))
 }
 
 // await waits until a child has reached a stage. If it returns an error, the child has exited.

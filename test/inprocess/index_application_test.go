@@ -137,5 +137,5 @@ func wantList(t *testing.T, runner txn.Runner, customer string, ids ...int64) {
 // awaitActive repeats a transaction while it is refused because an index is still being built, or has not been closed.
 func awaitActive(t *testing.T, try func() error) {
 	t.Helper()
-	testkit.RetryOn(t, `the index \S+ is not active|until that index is closed`, try)
+	testkit.RetryOn(t, `the index \S+ is (not active|being built)|until that index is closed`, try)
 }

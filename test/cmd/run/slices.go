@@ -389,7 +389,7 @@ func (c call) command(packages []string, width int) []string {
 	if len(c.targets) > 0 {
 		return append([]string{"make", "-s"}, c.targets...)
 	}
-	args := []string{goTool(), "test", "-C=" + c.dir(), fmt.Sprint("-p=", width), "-parallel=4", "-timeout=60m", "-vet=off", "-ldflags=-s"}
+	args := []string{goTool(), "test", "-C=" + c.dir(), fmt.Sprint("-p=", width), "-parallel=4", "-timeout=60m", "-vet=off", linkFlags()}
 	var tested []string
 	for _, pattern := range c.packages {
 		for _, name := range packages {
@@ -402,6 +402,14 @@ func (c call) command(packages []string, width int) []string {
 		args = append(args, "-o="+c.binaryDir()+"/")
 	}
 	return slices.Concat(args, tested, c.flags, c.choice) // the packages must precede any flags of the test binary
+}
+
+// linkFlags strips the binaries, and selects the linker gold if it is installed, which is faster than the default one.
+func linkFlags() string {
+	if _, err := exec.LookPath("ld.gold"); err == nil {
+		return "-ldflags=-s -extldflags=-fuse-ld=gold"
+	}
+	return "-ldflags=-s"
 }
 
 // binaryDir returns the directory for the call's test binaries, relative to c.dir().
