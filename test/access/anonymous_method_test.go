@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/anypb"
 
+	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -61,7 +62,7 @@ func TestAnonymousMethods(t *testing.T) {
 	t.Run("keys must be random", func(t *testing.T) { anonymousKeysMustBeRandom(t, w) })
 	t.Run("a key takes effect once", func(t *testing.T) { anonymousKeyTakesEffectOnce(t, w) })
 	t.Run("transactions cannot be looked up", func(t *testing.T) { anonymousTransactionsCannotBeLookedUp(t, w) })
-	t.Run("the Go client needs no configuration", func(t *testing.T) { anonymousGoClientWrites(t, w) })
+	t.Run("the Go client and the commands need no configuration", func(t *testing.T) { anonymousClientsWrite(t, w) })
 }
 
 var signMethods = []string{officev1.Lobby_Sign_FullMethodName, officev1.Lobby_SignByHand_FullMethodName}
@@ -174,7 +175,7 @@ func anonymousTransactionsCannotBeLookedUp(t *testing.T, w *world) {
 	}
 }
 
-func anonymousGoClientWrites(t *testing.T, w *world) {
+func anonymousClientsWrite(t *testing.T, w *world) {
 	t.Helper()
 	conn, err := client.New(client.Config{Addrs: []string{w.Conn().Target()}})
 	if err != nil {
@@ -185,5 +186,13 @@ func anonymousGoClientWrites(t *testing.T, w *world) {
 		if err := conn.Invoke(t.Context(), path, &officev1.Text{}, &officev1.Text{}); err != nil {
 			t.Errorf("%s: %v", path, err)
 		}
+	}
+	var output strings.Builder
+	service := officev1.File_office_v1_office_proto.Services().ByName("Lobby")
+	command := edgecmd.New(edgecmd.Config{App: "office", Service: service, DefaultAddr: w.Conn().Target()})
+	command.SetArgs([]string{"sign", "value=hello"})
+	command.SetOut(&output)
+	if err := command.ExecuteContext(t.Context()); err != nil || !strings.Contains(output.String(), "ID:anonymous") {
+		t.Errorf("the command: %v, %s", err, &output)
 	}
 }

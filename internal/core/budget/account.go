@@ -62,6 +62,16 @@ func (a Account) Check() error {
 	return nil
 }
 
+// Prepay charges for work that has not begun, or returns the error Exhausted. It needs a quarter of the budget to be
+// left. If it could overdraw the budget, the request that has just paid would be refused at its next query.
+func (a Account) Prepay(cost time.Duration) error {
+	if wait := a.charge(0, 0) - window*3/4; wait > 0 {
+		return Exhausted(wait)
+	}
+	a.Charge(cost)
+	return nil
+}
+
 // Pace charges for a message of a stream, and waits until half of the budget is left. Streams thus slow down instead
 // of failing, and leave the other half for requests.
 func (a Account) Pace(ctx context.Context, bytes int) error {

@@ -30,6 +30,8 @@ const (
 	KeyPrice = 100 * time.Microsecond
 	// ConnectionPrice is for replacing a connection to the database.
 	ConnectionPrice = 10 * time.Millisecond
+	// PasswordPrice is for hashing a password.
+	PasswordPrice = 50 * time.Millisecond
 
 	messagePrice = 35 * time.Microsecond
 	bytePrice    = 50 * time.Nanosecond

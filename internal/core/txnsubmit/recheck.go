@@ -190,19 +190,24 @@ func (c *Client) LookUpWrite(ctx context.Context) (committed *txn.Error, _ error
 	case errdetail.KeptEffects(details):
 		return errCommitted(id), nil
 	case details[errdetail.Outcome] == errdetail.OutcomeUnknown:
-		return errEarlierWrite(id, "may still take effect", errdetail.OutcomeUnknown), nil
+		return errEarlierWrite(id, "may still take effect", changedSince, errdetail.OutcomeUnknown), nil
 	}
 	return nil, nil //nolint:nilnil,nilerr // the write has failed without effect
 }
 
 // errCommitted returns the error of a retry that cannot be completed, although its write has taken effect.
-func errCommitted(id txn.ID) *txn.Error {
-	return errEarlierWrite(id, "has committed", errdetail.OutcomeKept)
+func errCommitted(id txn.ID) *txn.Error { return ErrCommitted(id, changedSince) }
+
+const changedSince = "the caller's rights or the data have changed since"
+
+// ErrCommitted is like errCommitted for any reason.
+func ErrCommitted(id txn.ID, reason string) *txn.Error {
+	return errEarlierWrite(id, "has committed", reason, errdetail.OutcomeKept)
 }
 
-func errEarlierWrite(id txn.ID, state, outcome string) *txn.Error {
+func errEarlierWrite(id txn.ID, state, reason, outcome string) *txn.Error {
 	return txn.Errorf(errcode.FailedPrecondition,
 		"an earlier request with this idempotency key ran transaction %v, which %s; its response cannot be repeated, "+
-			"because the caller's rights or the data have changed since; do not send the request again with a new key", id, state).
+			"because %s; with a new key, the request could take effect again", id, state, reason).
 		With(errdetail.TxnID, id.String()).With(errdetail.Outcome, outcome)
 }

@@ -18,7 +18,7 @@ func TestFingerprint(t *testing.T) {
 	sent := &rkcyv1.Visit{Attempt: 1}
 	take := func(method string, m proto.Message, more ...string) []byte {
 		t.Helper()
-		out, err := fingerprintOf(metadata.NewIncomingContext(t.Context(), metadata.Pairs(more...)), method, m)
+		out, err := fingerprintOf(metadata.NewIncomingContext(t.Context(), metadata.Pairs(more...)), method, m, false)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -50,7 +50,7 @@ func TestIdempotencyKeysOfRequests(t *testing.T) {
 		"two": {[]string{"k", "l"}, errcode.InvalidArgument}, "long": {[]string{string(make([]byte, 257))}, errcode.InvalidArgument},
 	} {
 		ctx := metadata.NewIncomingContext(context.Background(), metadata.MD{IdempotencyKey: c.keys})
-		if _, err := withIdempotency(ctx, &method{}, &rkcyv1.Visit{}); txn.CodeOf(err) != c.want {
+		if _, err := withIdempotency(ctx, &method{}, &rkcyv1.Visit{}, false); txn.CodeOf(err) != c.want {
 			t.Errorf("%s: got %v", name, err)
 		}
 	}
@@ -59,7 +59,7 @@ func TestIdempotencyKeysOfRequests(t *testing.T) {
 func TestExplainRequiresOperator(t *testing.T) {
 	for role, want := range map[auth.Role]errcode.Code{auth.Submitter: errcode.PermissionDenied, auth.Operator: 0} {
 		ctx := auth.WithPrincipal(metadata.NewIncomingContext(t.Context(), metadata.Pairs(ExplainKey, "true")), auth.Principal{Role: role})
-		if _, err := withIdempotency(ctx, &method{}, &rkcyv1.Empty{}); txn.CodeOf(err) != want {
+		if _, err := withIdempotency(ctx, &method{}, &rkcyv1.Empty{}, false); txn.CodeOf(err) != want {
 			t.Errorf("%v: got %v, want code %v", role, err, want)
 		}
 	}

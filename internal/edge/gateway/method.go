@@ -20,11 +20,13 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 	"google.golang.org/protobuf/types/dynamicpb"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/protowalk"
 	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/edge/httprule"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/sensitive"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -42,6 +44,7 @@ type method struct {
 	endUsers      bool      // end users may call it
 	anonymous     bool      // so may anonymous users
 	appliesRules  bool      // it is a method of the platform, which applies the visibility rules itself
+	takesPassword bool      // its request has a field for a password
 	internal      bool      // clients may not call it
 	tunneled      bool      // other edges may call it
 	readOnly      bool      // it has no side effects
@@ -150,6 +153,7 @@ func newMethod(d protoreflect.MethodDescriptor) (*method, error) {
 		internal:     options.GetInternal(), readOnly: httprule.IsReadOnly(d), subscription: options.GetSubscription(),
 		input: messageType(d.Input()), output: messageType(d.Output()), rules: httprule.All(d), mask: httprule.MaskOf(d),
 	}
+	m.takesPassword = protowalk.HasField(d.Input(), sensitive.Password)
 	m.info = &grpc.StreamServerInfo{FullMethod: m.name, IsClientStream: d.IsStreamingClient(), IsServerStream: d.IsStreamingServer()}
 	m.tunneled = m.internal && !isGenerated(d) && !d.IsStreamingClient() && !d.IsStreamingServer()
 	for _, r := range m.rules {

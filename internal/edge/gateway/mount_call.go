@@ -100,8 +100,13 @@ func (g *httpHandler) serveRoute(w http.ResponseWriter, r *http.Request, m *meth
 }
 
 // fingerprint returns the fingerprint of the request. The edge does not know its format, so it hashes the bytes.
-func (c *routeCall) fingerprint(m *method) []byte {
+// For the same reason, it can leave out a password only together with the whole body and query.
+func (c *routeCall) fingerprint(m *method, hasPassword bool) []byte {
 	r := c.request
+	if hasPassword {
+		sum := fingerprint(m.name, []byte(r.Method+"\n"+r.URL.EscapedPath()), nil)
+		return sum[:]
+	}
 	target := strings.Join([]string{r.Method, r.URL.RequestURI(), r.Header.Get(IfMatchKey), r.Header.Get(IfNoneMatchKey)}, "\n")
 	sum := fingerprint(m.name, []byte(target), c.body)
 	return sum[:]

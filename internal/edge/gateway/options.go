@@ -12,6 +12,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
+	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
@@ -100,6 +101,9 @@ func (r Runner) run(ctx context.Context, o *requestOptions, step txn.Step) (resu
 	if async, ok := r.Runner.(asyncRunner); ok && o.isAsync(ctx, step) {
 		return o.runAsync(ctx, async, step)
 	}
+	if o.hasPassword {
+		return r.runWithPassword(ctx, step)
+	}
 	return r.Runner.Run(ctx, step)
 }
 
@@ -142,6 +146,7 @@ type requestOptions struct {
 	async                bool
 	hasWait              bool
 	wait                 time.Duration
+	hasPassword          bool
 	effects              effects
 
 	mu      sync.Mutex
@@ -155,7 +160,8 @@ type requestOptionsKey struct{}
 // withOptions calls next with the options in the request's headers, and sets the matching response headers.
 func (c *calls) withOptions(ctx context.Context, r *RequestCtx, in any, next grpc.UnaryHandler) (any, error) {
 	m := r.method
-	ctx, err := withIdempotency(ctx, m, in)
+	public, hasPassword := m.withoutPasswords(ctx, in)
+	ctx, err := withIdempotency(ctx, m, public, hasPassword)
 	if err != nil {
 		return nil, err
 	}
@@ -167,6 +173,12 @@ func (c *calls) withOptions(ctx context.Context, r *RequestCtx, in any, next grp
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, o.wait)
 		defer cancel()
+	}
+	o.hasPassword = hasPassword
+	if hasPassword { // the method will hash it, which nothing else measures
+		if err := budget.From(ctx).Prepay(budget.PasswordPrice); err != nil {
+			return nil, err
+		}
 	}
 	if access.IsAnonymous(r.client.caller) { // it could not look up the outcome
 		o.async = false
@@ -209,8 +221,8 @@ func setHeader(ctx context.Context, key, value string) {
 	_ = grpc.SetHeader(ctx, metadata.Pairs(key, value))
 }
 
-// withIdempotency applies the request's idempotency key and explain flag to ctx.
-func withIdempotency(ctx context.Context, m *method, in any) (context.Context, error) {
+// withIdempotency applies the request's idempotency key and explain flag to ctx. in is the request without its passwords.
+func withIdempotency(ctx context.Context, m *method, in any, hasPassword bool) (context.Context, error) {
 	if on := metadata.ValueFromIncomingContext(ctx, ExplainKey); len(on) == 1 && on[0] == "true" {
 		// An explanation shows everything that a function has read, even if the function then denies the request.
 		if p, ok := auth.PrincipalFrom(ctx); ok && p.Role < auth.Operator {
@@ -229,9 +241,9 @@ func withIdempotency(ctx context.Context, m *method, in any) (context.Context, e
 		_, err := txn.WithIdempotency(ctx, keys[0], nil)
 		return ctx, err
 	case m.route:
-		return txn.WithIdempotency(ctx, keys[0], routeCallOf(ctx).fingerprint(m))
+		return txn.WithIdempotency(ctx, keys[0], routeCallOf(ctx).fingerprint(m, hasPassword))
 	}
-	fingerprint, err := fingerprintOf(ctx, m.name, in)
+	fingerprint, err := fingerprintOf(ctx, m.name, in, hasPassword)
 	if err != nil {
 		return nil, err
 	}
@@ -239,8 +251,11 @@ func withIdempotency(ctx context.Context, m *method, in any) (context.Context, e
 }
 
 // fingerprintOf returns the fingerprint of a decoded request.
-func fingerprintOf(ctx context.Context, method string, in any) ([]byte, error) {
+func fingerprintOf(ctx context.Context, method string, in any, hasPassword bool) ([]byte, error) {
 	var conditions, body []byte
+	if hasPassword { // otherwise the same request without a password would get this one's stored result
+		conditions = []byte("password")
+	}
 	for _, key := range []string{IfMatchKey, IfNoneMatchKey} {
 		for _, v := range metadata.ValueFromIncomingContext(ctx, key) {
 			conditions = append(conditions, key+v+"\x00"...)

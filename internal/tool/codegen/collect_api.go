@@ -9,8 +9,10 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/protowalk"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/edge/httprule"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/sensitive"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -64,6 +66,9 @@ func (c *collector) api(s *protogen.Service, names goNames) *apiModel {
 		if !generated(m) || proto.HasExtension(m.Desc.Options(), rkcyv1.E_Function) {
 			c.endUserResponse(m)
 		}
+		if generated(m) {
+			c.rejectPassword(m)
+		}
 		c.rejectHTTPBody(m)
 		c.httpResponse(m)
 	}
@@ -102,6 +107,19 @@ func (c *collector) rejectHTTPBody(m *protogen.Method) {
 	if hasBody(m.Input) || hasBody(m.Output) {
 		c.errorf(m.Desc, "google.api.HttpBody is not supported; to read or write a raw body, add an http.Handler to the service's Routes")
 	}
+}
+
+// rejectPassword reports an error if the request of a function or a command has a password.
+func (c *collector) rejectPassword(m *protogen.Method) {
+	protowalk.HasField(m.Input.Desc, func(fd protoreflect.FieldDescriptor) bool {
+		found := sensitive.Password(fd)
+		if found {
+			c.errorf(m.Desc, "the request is written to Kafka, but its field %s is a password; take it in a hand-written rpc, "+
+				"and pass on only a slow hash. If the field holds a hash, or a secret that must be stored, rename it, as in %s_hash",
+				fd.FullName(), fd.Name())
+		}
+		return found
+	})
 }
 
 func (c *collector) rpc(m *protogen.Method) *rpcModel {

@@ -89,6 +89,7 @@ func (c *collector) method(m *protogen.Method, concern *concernModel) {
 			return
 		}
 	}
+	c.rejectPassword(m)
 	options, _ := proto.GetExtension(m.Desc.Options(), rkcyv1.E_Command).(*rkcyv1.CommandOptions)
 	cmd := commandModel{method: m, options: options, readOnly: options.GetReadOnly()}
 	if options.GetNoCompensation() {

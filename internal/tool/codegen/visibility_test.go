@@ -453,6 +453,8 @@ func TestInvalidVisibilityIsRejected(t *testing.T) {
 		source("", open+"option (rkcy.v1.function) = {};"): "every response would be empty",
 		source("", open): "every response would be empty",
 
+		strings.Replace(source("", "option (rkcy.v1.function) = {};"), "realm", "new_password", 1): "Cart.new_password is a password",
+
 		source(`visibility: {public: true}`, anonymous):                                 "their responses would be empty",
 		source(`visibility: {public: true}`, anonymous+"option (rkcy.v1.crud) = READ;"): "they see no Cart, so their calls would fail",
 		source(`visibility: {public: true, anonymous: true, owner: "user"}`,

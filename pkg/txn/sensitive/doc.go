@@ -4,6 +4,6 @@
 //	safe, err := sensitive.Masked(customer)
 //	slog.Info("signed up", "customer", safe) // a sensitive field shows as (masked)
 //
-// A field is sensitive if it has the option (rkcy.v1.field).sensitive or debug_redact. The platform masks such fields
-// in its own output, so an application needs this package only for the messages that it logs itself.
+// A field is sensitive if it has the option (rkcy.v1.field).sensitive or debug_redact, or if it is a [Password]. The
+// platform masks such fields in its own output, so an application needs this package only for the messages that it logs itself.
 package sensitive

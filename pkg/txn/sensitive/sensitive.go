@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 	"encoding/json"
 	"fmt"
+	"strings"
 
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
@@ -17,14 +18,30 @@ import (
 // MaskText is shown in place of the value of a sensitive field.
 const MaskText = "(masked)"
 
-// Field reports whether fd has the sensitive option or protobuf's debug_redact option. The values
+// Password reports whether fd holds a password as its user has typed it: it is text or bytes, and its name ends in
+// "password" or "passphrase", but contains neither "hash" nor "crypt". An edge stores nothing that depends on its value.
+func Password(fd protoreflect.FieldDescriptor) bool {
+	name := strings.ToLower(string(fd.Name()))
+	if !strings.HasSuffix(name, "password") && !strings.HasSuffix(name, "passphrase") {
+		return false
+	}
+	if strings.Contains(name, "hash") || strings.Contains(name, "crypt") {
+		return false
+	}
+	if m := fd.Message(); m != nil {
+		return m.FullName() == "google.protobuf.StringValue" || m.FullName() == "google.protobuf.BytesValue"
+	}
+	return fd.Kind() == protoreflect.StringKind || fd.Kind() == protoreflect.BytesKind
+}
+
+// Field reports whether fd has the sensitive option or protobuf's debug_redact option, or is a [Password]. The values
 // of such fields are hidden from logs, traces and operators.
 func Field(fd protoreflect.FieldDescriptor) bool {
 	if options, ok := fd.Options().(*descriptorpb.FieldOptions); ok && options.GetDebugRedact() {
 		return true
 	}
 	own, _ := proto.GetExtension(fd.Options(), rkcyv1.E_Field).(*rkcyv1.FieldOptions)
-	return own.GetSensitive()
+	return own.GetSensitive() || Password(fd)
 }
 
 // Masked converts m to a tree of values for encoding/json, with the field names of the .proto file.
