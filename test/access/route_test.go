@@ -178,6 +178,7 @@ func TestRoutes(t *testing.T) {
 			w.post(t, who, "/anyone/create?other", id, key, http.StatusBadRequest, "idempotency_key")
 			w.post(t, w.outsider, "/anyone/create", id, key, http.StatusConflict, "") // it gets no stored response
 		}
+		w.post(t, anonymous, "/anyone/create", "guessable", "1", http.StatusBadRequest, "UUID")
 		w.post(t, anonymous, "/public/create", "hook", "1", http.StatusOK, "created")
 		w.post(t, anonymous, "/public/create", "hook", "1", http.StatusConflict, "")
 	})

@@ -203,9 +203,12 @@ func (i *identity) authorize(m *method, c *client) *status.Status {
 		return newStatus(codes.Unauthenticated, "", nil,
 			"credentials are missing; sign in to call %s, which is not open to anonymous users", m.name[1:])
 	case p.EndUser() && !m.endUsers:
+		option := "the method option end_users"
+		if m.route {
+			option = "Route.EndUsers"
+		}
 		return newStatus(codes.PermissionDenied, errreason.Role, map[string]string{"required": m.role.String(), "role": p.Role.String()},
-			"%s is not open to end users, and %s has no staff role; it requires the role %s, or the method option end_users",
-			m.name[1:], p.ID(), m.role)
+			"%s is not open to end users, and %s has no staff role; it requires the role %s, or %s", m.name[1:], p.ID(), m.role, option)
 	case !p.EndUser() && p.Role < m.role:
 		return newStatus(codes.PermissionDenied, errreason.Role, map[string]string{"required": m.role.String(), "role": p.Role.String()},
 			"%s requires the role %s; %s has the role %s", m.name[1:], m.role, p.ID(), p.Role)

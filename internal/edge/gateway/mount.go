@@ -92,6 +92,9 @@ func (g *httpHandler) handlerOf(route Route) http.Handler {
 		readOnly: verb == http.MethodGet || verb == http.MethodHead, anonymous: route.Public || route.Anonymous,
 	}
 	m.endUsers = m.anonymous || route.EndUsers
+	if m.endUsers && m.readOnly { // a viewer may read whatever an end user may
+		m.role = auth.Viewer
+	}
 	g.observer.prepare(m)
 	origins := g.sockets.origins
 	if route.Public {
@@ -99,6 +102,7 @@ func (g *httpHandler) handlerOf(route Route) http.Handler {
 		return origins.share(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			// Each address gets the limits of an anonymous user, whatever credentials it sends.
 			r = r.WithContext(auth.WithPrincipal(r.Context(), auth.Principal{Kind: auth.KindAnonymous}))
+			exposeAll(w.Header())
 			g.boundedRaw(w, r, func(in received) { g.servePublicRoute(w, r, m, route, in) })
 		}))
 	}
@@ -106,9 +110,17 @@ func (g *httpHandler) handlerOf(route Route) http.Handler {
 	identity := *g.identity
 	identity.admitsAnonymous = route.Anonymous
 	serve := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		exposeAll(w.Header())
 		g.boundedRaw(w, r, func(in received) { g.serveRoute(w, r, m, in) })
 	})
 	return origins.requireLocalHost(origins.crossOrigin(identity.authenticating(serve)))
+}
+
+// exposeAll lets a page read every header of a route's response, because a route does not declare its own.
+func exposeAll(h http.Header) {
+	if h.Get(exposeHeaders) != "" { // the request is from an allowed origin
+		h.Set(exposeHeaders, "*")
+	}
 }
 
 // coveredBy returns a method whose requests to a host match a pattern, or nil. It panics if the pattern is invalid.

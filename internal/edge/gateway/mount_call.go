@@ -93,6 +93,7 @@ func (g *httpHandler) serveRoute(w http.ResponseWriter, r *http.Request, m *meth
 		fail(w, call.Status)
 		return
 	}
+	limitCaching(w.Header(), r)
 	w.WriteHeader(cmp.Or(c.code, http.StatusOK))
 	if len(call.Response) > 0 {
 		_, _ = w.Write(call.Response) //nolint:gosec // the application's own response

@@ -143,7 +143,7 @@ func TestRouteGetsRequestAsSentAndHasCORS(t *testing.T) {
 			t.Errorf("%s: got %q, want %q", path, got, want)
 		}
 		if preflight.Get("Access-Control-Allow-Origin") != origin || header.Get("Access-Control-Allow-Origin") != origin ||
-			strings.Join(header.Values("Vary"), ",") != "Origin,Accept" {
+			strings.Join(header.Values("Vary"), ",") != "Origin,Accept" || header.Get("Access-Control-Expose-Headers") != "*" {
 			t.Errorf("%s: the headers are %v, and then %v", path, preflight, header)
 		}
 	}
@@ -171,6 +171,26 @@ func TestRouteLimitsEachUserOfOneAddress(t *testing.T) {
 			if got, _ := send(t, http.MethodGet, e.URL()+"/anyone", "", header...); !strings.HasPrefix(got, want) {
 				t.Errorf("%q: got %s, want %s", name, got, want)
 			}
+		}
+	}
+}
+
+func TestRouteIsNotCachedAcrossUsers(t *testing.T) {
+	cached := func(txn.Runner) http.Handler {
+		return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("Cache-Control", "public, max-age=60") })
+	}
+	e := edgetest.Start(t, edgetest.Config{
+		Runner: newPlayers(t), RequireCredentials: true,
+		Services: withRoutes(service.Route{Pattern: "GET /anyone", Anonymous: true, Handler: cached}),
+	})
+	if _, header := send(t, http.MethodGet, e.URL()+"/anyone", ""); header.Get("Cache-Control") != "public, max-age=60" {
+		t.Errorf("without a token: %v", header)
+	}
+	for _, role := range []auth.Role{auth.None, auth.Viewer} {
+		token := "Bearer " + e.Token(auth.Principal{Name: "ann", Role: role})
+		_, header := send(t, http.MethodGet, e.URL()+"/anyone", "", "Authorization", token)
+		if header.Get("Cache-Control") != "private, max-age=60" {
+			t.Errorf("with the role %v: %v", role, header)
 		}
 	}
 }
