@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/proto"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
@@ -290,8 +291,10 @@ func TestACLs(t *testing.T) {
 	}}); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := c.FundCharacter(t.Context(), &rpgv1.FundCharacterRequest{Id: "c1", Currency: &rpgv1.Currency{Gold: 13}}); err == nil {
-		t.Error("the handler did not panic") // the test needs the panic to produce a dead letter
+	// The handler panics. The request is asynchronous, so its dead letter can be redriven.
+	async := metadata.AppendToOutgoingContext(t.Context(), "prefer", "respond-async, wait=60")
+	if _, err := c.FundCharacter(async, &rpgv1.FundCharacterRequest{Id: "c1", Currency: &rpgv1.Currency{Gold: 13}}); err == nil {
+		t.Error("the handler did not panic")
 	}
 	operator := adminv1.NewPlatformServiceClient(conn)
 	testkit.Eventually(t, "the database has everything", func() error {
@@ -340,7 +343,7 @@ func TestACLs(t *testing.T) {
 	g.as("admin")
 	g.shows(t, "", "status")
 	g.want(t, 0, nil, "dead-letters", "list")
-	g.want(t, 0, nil, "platform", "audit")
+	g.want(t, 0, nil, "platform", "show", "--audit")
 	g.as("process")
 	g.removeProcessor(t)
 	refused, log := g.denied(log)

@@ -47,14 +47,13 @@ func adminCommands() []adminCommand {
 				"IN FLIGHT: in_flight, BUDGET USED %: budget_used, LIMIT: limit, EDGE: edge"), empty: "no recent callers",
 		},
 		{
+			use: "status", mode: "schedules", method: "PlatformService.ListSchedules", examples: []string{""}, timeout: short,
+			watch: true, table: columns(scheduleTable), empty: "the platform file has no schedules",
+		},
+		{
 			use: "watch", method: "PlatformService.WatchRecords",
 			examples: []string{"", "--details --concern {c} --key ID --since 10m", "--since 1h --once --json"},
 			reveals:  true, note: routingNote, text: printerFor(printRecord),
-		},
-		{
-			use: "log decode TOPIC PARTITION OFFSET", method: "PlatformService.ReadRecords",
-			examples: []string{"{c}.process 0 1234", "{c}.storage 0 0 --count 10 --json"}, timeout: short,
-			reveals: true, text: printerFor(printRecords),
 		},
 		{
 			use: "platform pause [CONCERN [PARTITION]]", method: "PlatformService.Pause",
@@ -74,19 +73,9 @@ func adminCommands() []adminCommand {
 			table: columns("CONCERN: concern, KEY: key, CHANGE: id, ERROR: error"), empty: "no other changes are failing",
 		},
 		{
-			use: "schedule list", method: "PlatformService.ListSchedules", examples: []string{""}, timeout: short,
-			watch: true, table: columns(scheduleTable), empty: "the platform file has no schedules",
-		},
-		{
 			use: "schedule run SCHEDULE", method: "PlatformService.RunSchedule",
 			examples: []string{`nightly-report --reason "the prices were wrong"`}, timeout: short,
 			table: columns(scheduleTable),
-		},
-		{
-			use: "platform audit", method: "PlatformService.ListAudit",
-			examples: []string{"", "--since 24h --json"}, timeout: short,
-			table: columns("TIME: time_ms, AUTHOR: author, ACTION: action, REASON: reason, SUBJECT: subject outcome"),
-			empty: "the audit log is empty",
 		},
 		{
 			use: "dead-letters list", method: "PlatformService.ListDeadLetters", examples: []string{"--since 24h"},
@@ -102,12 +91,12 @@ func adminCommands() []adminCommand {
 			use: "dead-letters redrive [CONCERN [OFFSET...]]", method: "PlatformService.Redrive",
 			examples: []string{
 				"--all --dry-run", `{c} 17 --wait --reason "handler fixed"`,
-				`{c} --error "division by zero" --rate 5 --reason "handler fixed"`,
+				`{c} --error "division by zero" --reason "handler fixed"`,
 			}, timeout: 10 * time.Minute, table: columns(outcomeTable), empty: "no dead letter matches",
 		},
 		{
 			use: "dead-letters discard [CONCERN [OFFSET...]]", method: "PlatformService.Discard",
-			examples: []string{`{c} 17 --reason "sent again by the client"`}, without: "checked",
+			examples: []string{`{c} 17 --reason "done by hand"`}, without: "checked",
 			timeout: 10 * time.Minute, table: columns(outcomeTable), empty: "no dead letter matches",
 		},
 		{
@@ -192,18 +181,19 @@ func adminCommands() []adminCommand {
 		{
 			use: "platform show", mode: "history", method: "PlatformService.ListVersions", examples: []string{""}, timeout: short,
 			table: columns("VERSION: version.version, TIME: version.time_ms, AUTHOR: version.author, REASON: " +
-				"version.reason, ROLLBACK TO: version.rollback_to?, CHANGES: changes"), empty: "nothing was published",
+				"version.reason, CHANGES: changes"), empty: "nothing was published",
+		},
+		{
+			use: "platform show", mode: "audit", method: "PlatformService.ListAudit",
+			examples: []string{"", "--since 24h --json"}, timeout: short,
+			table: columns("TIME: time_ms, AUTHOR: author, ACTION: action, REASON: reason, SUBJECT: subject outcome"),
+			empty: "the audit log is empty",
 		},
 		{
 			use: "platform update", method: "PlatformService.UpdatePlatform",
 			examples: []string{"--dry-run", `-f platform.yaml --expected-version 3 --reason "more partitions"`},
 			timeout:  2 * time.Minute, databases: true, publishes: true, prepare: withFile, text: printerFor(printUpdate),
 			failure: updateFailure,
-		},
-		{
-			use: "platform rollback VERSION", method: "PlatformService.RollbackPlatform",
-			examples: []string{"3 --dry-run", `3 --reason "too few replicas"`}, timeout: 2 * time.Minute,
-			text: printerFor(printUpdate), failure: updateFailure,
 		},
 	}
 }

@@ -142,11 +142,8 @@ func (o adminCommand) command(app node.Application, comments edgecmd.Comments) *
 	fields := edgecmd.NewFields(cmd, m, comments, without...)
 	request := edgecmd.NewMessage(m.Input())
 	fields.Complete(func(field string) []string {
-		switch field {
-		case "concern":
+		if field == "concern" {
 			return app.ConcernNames()
-		case "topic":
-			return shortTopics(app.ConcernNames())
 		}
 		return admin.Values(request, field)
 	})
@@ -362,17 +359,6 @@ func printSummary(out io.Writer, in, response proto.Message) {
 	if more, ok := response.(interface{ GetMore() bool }); ok && more.GetMore() {
 		_, _ = terminal.Fprintf(out, "stopped at --limit or --timeout; run the command again for the rest\n")
 	}
-}
-
-// shortTopics returns the abbreviated topic names that "log decode" accepts.
-func shortTopics(concerns []string) []string {
-	out := []string{"platform", "config", "response"}
-	for _, c := range concerns {
-		for _, kind := range []string{"process", "state", "storage", "dead-letter"} {
-			out = append(out, c+"."+kind)
-		}
-	}
-	return out
 }
 
 // adminComments returns the comments of the admin services. Parsing them takes about 10 ms.

@@ -180,12 +180,6 @@ func printRecord(w io.Writer, r *adminv1.WatchedRecord) {
 	}
 }
 
-func printRecords(w io.Writer, out *adminv1.ReadRecordsResponse) {
-	for _, r := range out.GetRecords() {
-		printRecord(w, r)
-	}
-}
-
 func printDeadLetter(w io.Writer, e *adminv1.DeadLetter) {
 	p := func(format string, args ...any) { _, _ = terminal.Fprintf(w, format+"\n", args...) }
 	p("%s %d, dead-lettered %s: %s", e.GetConcern(), e.GetOffset(), formatTime(e.GetTimeMs()), e.GetReason())

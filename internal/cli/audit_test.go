@@ -31,20 +31,17 @@ func TestOperatorActionsAreAudited(t *testing.T) {
 		{[]string{"--reason"}, []string{"txn", "cancel", "--all"}},
 		{[]string{`did you mean "player"`}, []string{"txn", "retry", "--concern", "plaier", "--dry-run"}},
 		{[]string{"use 1 to 10000"}, []string{"txn", "cancel", "--all", "--dry-run", "--limit", "-2"}},
-		{[]string{`VERSION: "zero" is not a whole number`}, []string{"platform", "rollback", "zero"}},
 		{[]string{"whole number between 0"}, []string{"platform", "update", "--expected-version", "-7"}},
 		{[]string{"is negative"}, []string{"platform", "update", "--ack-timeout", "-1s"}},
-		{[]string{"takes VERSION"}, []string{"platform", "rollback"}},
-		{[]string{"--since"}, []string{"platform", "audit", "--since", "yesterday"}},
+		{[]string{"--since"}, []string{"platform", "show", "--audit", "--since", "yesterday"}},
 		{[]string{"out of range; use 1 to"}, []string{"instance", "show", "--history", "character", "c1", "--limit", "-1"}},
 	} {
 		s.wantArgs(t, 2, c.words, c.args)
 	}
 	s.want(t, 3, []string{"is not paused; currently paused: nothing"}, "platform", "resume", "player", "--reason", "x")
-	s.want(t, 3, []string{"version 1 is already the published version"}, "platform", "rollback", "1")
 	s.want(t, 3, []string{"version 7 is expected, but version 1 is published"}, "platform", "update", "--expected-version", "7")
-	s.want(t, 0, []string{"update"}, "platform", "audit") // the rejected requests are not in the audit log
-	if out := s.want(t, 0, nil, "platform", "audit", "--json").out; strings.Count(out, `"id"`) != 1 {
+	s.want(t, 0, []string{"update"}, "platform", "show", "--audit") // the rejected requests are not in the audit log
+	if out := s.want(t, 0, nil, "platform", "show", "--audit", "--json").out; strings.Count(out, `"id"`) != 1 {
 		t.Errorf("audit: %s", out)
 	}
 
@@ -78,18 +75,18 @@ func TestOperatorActionsAreAudited(t *testing.T) {
 	longer.want(t, 0, []string{"done: version 2", "acknowledged by 1 member"}, "platform", "update",
 		"--reason", "more time", "--ack-timeout", "1m")
 	s.want(t, 0, []string{"retention.dead_letter: 60d instead of 30d"}, "platform", "show", "--history")
-	s.want(t, 0, []string{"done: version 3", "acknowledged by 1 member"}, "platform", "rollback", "1",
+	s.want(t, 0, []string{"done: version 3", "acknowledged by 1 member"}, "platform", "update",
 		"--reason", "too long", "--ack-timeout", "1m")
 	s.want(t, 3, []string{"version 9 not found; the available versions are 1 to 3"}, "platform", "show", "--version", "9")
-	s.want(t, 0, []string{"ROLLBACK TO", "too long", "more time"}, "platform", "show", "--history")
-	s.want(t, 0, []string{"rollback", "version 3, back to 1", "pause", "Concern character", "bad release", "hot"},
-		"platform", "audit", "--since", "1h")
+	s.want(t, 0, []string{"too long", "more time"}, "platform", "show", "--history")
+	s.want(t, 0, []string{"update", "version 3", "pause", "Concern character", "bad release", "hot"},
+		"platform", "show", "--audit", "--since", "1h")
 	s.want(t, 0, []string{"no transaction matches"}, "txn", "cancel", "--all", "--reason", "none")
 	s.want(t, 0, []string{"dry run"}, "txn", "retry", "--all", "--dry-run")
 	s.want(t, 0, []string{"the change feed has no changes"}, "instance", "show", "--history", "character", "c1")
 	audit := decodeJSON[struct {
 		Entries []struct{ Action, Author, Reason string }
-	}](t, s.want(t, 0, nil, "platform", "audit", "--json").out)
+	}](t, s.want(t, 0, nil, "platform", "show", "--audit", "--json").out)
 	var actions []string
 	for _, e := range audit.Entries {
 		if e.Author == "" {
@@ -97,24 +94,24 @@ func TestOperatorActionsAreAudited(t *testing.T) {
 		}
 		actions = append(actions, e.Action)
 	}
-	if got, want := fmt.Sprint(actions), "[rollback update resume resume pause pause update]"; got != want {
+	if got, want := fmt.Sprint(actions), "[update update resume resume pause pause update]"; got != want {
 		t.Errorf("audit %s, want %s", got, want)
 	}
 
-	s.want(t, 0, []string{"has no schedules"}, "schedule", "list")
+	s.want(t, 0, []string{"has no schedules"}, "status", "--schedules")
 	paid := s.rewrite(t, "concerns:",
 		`schedules: [{name: salary, cron: "@daily", method: rpg.v1.RpgService/FundCharacter, request: {id: c1}}]
 concerns:`)
 	paid.want(t, 0, []string{"add schedule salary: rpg.v1.RpgService/FundCharacter at @daily in UTC"}, "platform",
 		"update", "--ack-timeout", "1m")
-	paid.want(t, 0, []string{"salary", "waiting", "@daily: UTC"}, "schedule", "list")
+	paid.want(t, 0, []string{"salary", "waiting", "@daily: UTC"}, "status", "--schedules")
 	paid.want(t, 2, []string{`did you mean "salary"`}, "schedule", "run", "salery", "--reason", "x")
 	paid.want(t, 2, []string{"--reason"}, "schedule", "run", "salary")
 	paid.want(t, 0, []string{"schedule salary", "no money"}, "platform", "pause", "--schedule", "salary", "--reason", "no money")
-	paid.want(t, 0, []string{"paused"}, "schedule", "list")
+	paid.want(t, 0, []string{"paused"}, "status", "--schedules")
 	paid.want(t, 0, []string{"salary"}, "schedule", "run", "salary", "--reason", "money")
 	paid.want(t, 0, []string{"nothing is paused"}, "platform", "resume", "--schedule", "salary", "--reason", "money")
-	paid.want(t, 0, []string{"run", "schedule salary"}, "platform", "audit")
+	paid.want(t, 0, []string{"run", "schedule salary"}, "platform", "show", "--audit")
 }
 
 // wantArgs is like want, but puts the common flags before a "--" in args.

@@ -192,7 +192,7 @@ func connectClient(
 ) (client backup.Client, closeClient func(), err error) {
 	router := topology.NewRouter(published)
 	session, err := submit.Open(submit.Config{
-		Log: log, ResponseTopic: router.Names().ResponseTopic(), ResponsePartitions: published.GetResponsePartitions(), Logger: log.Logger,
+		Log: log, ResponseTopic: router.Names().ResponseTopic(), Logger: log.Logger,
 		Client: txnsubmit.Config{Router: router, EdgeID: rand.Uint64(), DefaultTimeout: timeout}, //nolint:gosec // the ID is not a secret
 	})
 	if err != nil {

@@ -134,8 +134,7 @@ kafka:
     token_url: %s/token
     username: hosted-admin
     password_file: %q
-    scope: log
-    token_parameters: {audience: kafka}
+    token_parameters: {scope: log, audience: kafka}
     extensions: {logicalCluster: one}
 `, h.postgres, cluster.SASLBootstrap(), ca.CertFile, issuer.URL, secret), 0o600))
 	h.want(t, 0, nil, "platform", "acls", "--apply", "--set", "kafka.security.username=root")
@@ -146,7 +145,8 @@ kafka:
 // would refuse is refused before anything is published or deleted.
 func TestHostedKafka(t *testing.T) {
 	h := newHostedKafka(t)
-	h.want(t, 3, []string{"invalid_client", "kafka.security"}, "platform", "show", "--set", "kafka.security.scope=other")
+	h.want(t, 3, []string{"invalid_client", "kafka.security"}, "platform", "show",
+		"--set", "kafka.security.token_parameters={scope: other}")
 
 	t.Log("install, with minimum segments")
 	h.restrict("segment.bytes 52428800 1073741824", "segment.ms 14400000 604800000")
@@ -176,9 +176,8 @@ func TestHostedKafka(t *testing.T) {
 	h.want(t, 0, nil, "platform", "update", "--set", "concerns.player.partitions=2")
 	root := cli.New(next)
 	root.SetOut(t.Output())
-	root.SetArgs([]string{"platform", "update", "--set", "kafka.segment_time=4h", "-f", h.rewrite(t, "token_url", "# token_url").file})
+	root.SetArgs([]string{"platform", "update", "-f", h.rewrite(t, "token_url", "# token_url").file})
 	h.check(root.ExecuteContext(t.Context()))
-	wantSegments("268435456 14400000")
 
 	t.Log("roll it back, without any segment settings")
 	h.restrict("segment.bytes", "segment.ms", "retention.ms")

@@ -113,6 +113,7 @@ func (s servers) nodeOf(t *testing.T, a node.Application, roles node.Roles, conc
 	cfg.Edge.AdminApi = new(true)
 	n, err = node.New(node.Config{
 		Application: a, Platform: cfg, Roles: roles, Concerns: concerns, Logger: slog.New(slog.NewTextHandler(t.Output(), nil)),
+		HandlerTimeout: 4 * time.Minute, // so that it does not end a stall that a test is waiting to see
 	}.WithTestTimeouts())
 	if err != nil {
 		t.Fatal(err)
@@ -331,21 +332,16 @@ func TestInspectionCommands(t *testing.T) {
 	if len(all) < 3 {
 		t.Errorf("%d records of the transaction", len(all))
 	}
-	s.want(t, 0, []string{`"gold": "100"`, "change"}, "log", "decode", "character.storage", fmt.Sprint(change.Partition),
-		fmt.Sprint(change.Offset))
-	s.want(t, 0, []string{`"what":"version"`, `"player_username"`}, "log", "decode", "platform", "0", "0", "--json")
-	s.want(t, 3, []string{"no record at offset 12345"}, "log", "decode", "character.storage", "0", "12345")
-	s.want(t, 3, []string{"partitions 0 to 1"}, "log", "decode", "character.storage", "7", "0")
-	s.want(t, 2, []string{"did you mean"}, "log", "decode", "charactr.storage", "0", "0")
-	s.want(t, 2, []string{`"nothing" is not a topic`}, "log", "decode", "nothing", "0", "0")
 
 	// The dead-letter commands show the transaction whose handler panicked.
 	s.want(t, 0, []string{"thirteen", "c1", ".character.process."}, "dead-letters", "list")
 	s.want(t, 0, []string{"no dead letters"}, "dead-letters", "list", "--concern", "player")
 	s.want(t, 0, []string{`"command": "Fund"`, `"gold": "13"`, "handler panicked"}, "dead-letters", "show", "character", "0")
 	s.want(t, 3, nil, "dead-letters", "show", "player", "0")
-	s.want(t, 0, []string{"aborted"}, "dead-letters", "list")
-	s.want(t, 0, []string{"0", "redriven", "dry run: nothing was done"}, "dead-letters", "redrive", "--all", "--dry-run")
+	s.want(t, 0, []string{"rejected", "the client got the error"}, "dead-letters", "redrive", "character", "0", "--dry-run")
+	s.submit(t, time.Minute, rpgv1.CharacterFund("c1", &rpgv1.Funds{Currency: &rpgv1.Currency{Gold: 13}}).Step)
+	s.shows(t, "aborted", "dead-letters", "list")
+	s.want(t, 0, []string{"1", "redriven", "dry run: nothing was done"}, "dead-letters", "redrive", "--all", "--dry-run")
 	s.want(t, 3, []string{"no dead letter at offset 7"}, "dead-letters", "redrive", "character", "7", "--reason", "fixed")
 	s.want(t, 2, []string{"--reason"}, "dead-letters", "redrive", "character", "0")
 	s.want(t, 2, []string{"did you mean"}, "dead-letters", "redrive", "charactr", "0", "--reason", "fixed")
@@ -353,14 +349,14 @@ func TestInspectionCommands(t *testing.T) {
 	s.want(t, 0, []string{"redriven", "aborted", "panicked", "done, audit entry"}, "dead-letters", "redrive",
 		"character", "--error", "THIRTEEN", "--wait", "--reason", "fixed?")
 	again := decodeJSON[struct{ Items []map[string]any }](t, s.want(t, 0, nil, "dead-letters", "redrive", "character",
-		"0", "--reason", "again", "--json").out)
+		"1", "--reason", "again", "--json").out)
 	if len(again.Items) != 1 || again.Items[0]["outcome"] != "rejected" ||
 		!strings.Contains(fmt.Sprint(again.Items[0]["error"]), "already redriven by") {
 		t.Errorf("redriven again: %v", again)
 	}
 	s.want(t, 0, []string{"discarded", "done, audit entry"}, "dead-letters", "discard", "character", "--reason", "13 is no amount")
 	s.want(t, 0, []string{"redriven", "discarded", "thirteen"}, "dead-letters", "list")
-	s.want(t, 0, []string{"redrive", "fixed?", "1 redriven", "discard", "13 is no amount"}, "platform", "audit")
+	s.want(t, 0, []string{"redrive", "fixed?", "1 redriven", "discard", "13 is no amount"}, "platform", "show", "--audit")
 
 	// With direct routing, the players' processor makes all the calls that it can before a transaction moves on.
 	s = s.rewrite(t, "routing: log\n", "")

@@ -94,12 +94,12 @@ func New(app node.Application) *cobra.Command {
 	root := newRoot(app.Name, app.Name+", an application on Rocketcycle", longHelp(app.Name))
 	root.CompletionOptions.HiddenDefaultCmd = true // longHelp mentions it
 	platform, db, instance := newPlatform(app), newDatabase(app), group("instance", "Inspect, repair and erase instances")
-	log := group("log", "Decode Kafka records, or recover from the loss of the log")
+	log := group("log", "Recover from the loss of the log")
 	db.AddCommand(newBackup(app), newVerify(app))
 	instance.AddCommand(newRepair(app), newErase(app))
 	log.AddCommand(newRecover(app))
 	root.AddCommand(newRun(app), platform, db, newTransactions(app), instance, log,
-		group("dead-letters", "List, redrive and discard dead letters"), group("schedule", "List and run schedules"))
+		group("dead-letters", "List, redrive and discard dead letters"), group("schedule", "Run a schedule"))
 	modes := map[string][]mode{"platform resume": {{"rejected-rows", newRetryRejected(app)}}}
 	if len(app.ConfigConcerns) > 0 {
 		root.AddCommand(newConfig(app))

@@ -14,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -50,18 +51,16 @@ func versionLines(version *rkcyv1.PlatformVersion) []string {
 	lines := []string{
 		fmt.Sprintf("%s in %s, version %d, published %s by %s", p.GetName(), p.GetEnvironment(), version.GetVersion(),
 			time.UnixMilli(version.GetTimeMs()).Format(time.RFC3339), version.GetAuthor()),
-		fmt.Sprintf("replicas %d, of which %d in sync; %d response partitions",
-			p.GetReplicationFactor(), p.GetMinInsyncReplicas(), p.GetResponsePartitions()),
+		fmt.Sprintf("replicas %d, of which %d in sync", p.GetReplicationFactor(), topology.MinInsyncReplicas(p)),
 	}
 	if p.GetDevelopment() {
 		lines = append(lines, "development platform: \"platform replace\" may delete it")
 	}
 	for _, c := range p.GetConcerns() {
 		lines = append(lines,
-			fmt.Sprintf("Concern %-20s %4d partitions, generation %04d; retention: process %v, storage %v, dead letters %v",
+			fmt.Sprintf("Concern %-20s %4d partitions, generation %04d; retention: storage %v, dead letters %v",
 				c.GetName(), c.GetPartitions(), c.GetGeneration(),
-				quantity.RetentionText(c.GetProcessRetentionMs()), quantity.RetentionText(c.GetStorageRetentionMs()),
-				quantity.RetentionText(c.GetDeadLetterRetentionMs())))
+				quantity.RetentionText(c.GetStorageRetentionMs()), quantity.RetentionText(c.GetDeadLetterRetentionMs())))
 	}
 	for _, l := range p.GetCallers() {
 		lines = append(lines, fmt.Sprintf("caller %-21s %s", l.GetCaller(), rollout.CallerLimitText(l)))

@@ -14,7 +14,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// changed is the JSON output of "platform update" and "platform rollback".
+// changed is the JSON output of "platform update".
 type changed struct {
 	Platform, Environment, Result string
 	Version                       int `json:",string"`
@@ -81,7 +81,7 @@ func TestPlatformCommandsPrintJSON(t *testing.T) {
 	if c := s.change(t, 0, "update"); c.Result != "nothing_to_do" || c.Version != 1 || len(c.Actions) != 0 {
 		t.Errorf("once more: %+v", c)
 	}
-	if r := s.want(t, 3, []string{"there is no version 7"}, "platform", "rollback", "7", "--json"); strings.Contains(r.out, "{") {
+	if r := s.want(t, 3, nil, "platform", "update", "--expected-version", "7", "--json"); strings.Contains(r.out, "{") {
 		t.Errorf("a rejected command printed an object: %s", r.out)
 	}
 	s.node(t, node.AllRoles())
@@ -96,19 +96,14 @@ func TestPlatformCommandsPrintJSON(t *testing.T) {
 	}); i < 0 {
 		t.Errorf("no topic is changed: %+v", c.Actions)
 	}
-	s.want(t, 0, []string{"retention: process 7d, storage 7d, dead letters 60d", "storage targets: main"}, "platform", "show")
-	if c := s.change(t, 0, "rollback", "1", "--ack-timeout", "1m"); c.Result != "published" || c.Version != 3 || len(c.Acknowledged) != 1 {
+	s.want(t, 0, []string{"retention: storage 7d, dead letters 60d", "storage targets: main"}, "platform", "show")
+	if c := s.change(t, 0, "update", "--ack-timeout", "1m"); c.Result != "published" || c.Version != 3 || len(c.Acknowledged) != 1 {
 		t.Errorf("a rollback: %+v", c)
 	}
 	history := decodeJSON[struct {
-		Versions []struct {
-			Version struct {
-				RollbackTo string `json:"rollback_to"`
-			}
-			Changes []string
-		}
+		Versions []struct{ Changes []string }
 	}](t, s.want(t, 0, nil, "platform", "show", "--history", "--json").out).Versions
-	if len(history) != 3 || history[0].Version.RollbackTo != "1" || len(history[2].Changes) == 0 {
+	if len(history) != 3 || len(history[2].Changes) == 0 {
 		t.Errorf("history: %+v", history)
 	}
 	more := s.rewrite(t, "partitions: 2}", "partitions: 3}")
@@ -121,7 +116,7 @@ func TestPlatformCommandsPrintJSON(t *testing.T) {
 		Config  struct {
 			Concerns []struct{ Partitions int }
 		}
-	}](t, s.want(t, 0, []string{`"min_insync_replicas":1`}, "platform", "show", "--json").out)
+	}](t, s.want(t, 0, []string{`"replication_factor":1`}, "platform", "show", "--json").out)
 	if shown.Version != "4" || shown.Config.Concerns[0].Partitions != 3 {
 		t.Errorf("show: %+v", shown)
 	}
@@ -161,6 +156,6 @@ func TestUpdateFencesUnacknowledgedMember(t *testing.T) {
 	join("numb", 8) // an already fenced process is not reported again
 	s.want(t, 4, []string{
 		"done: version 3", "not acknowledged: numb", "fenced: transactions from numb", "1 member did not acknowledge it in time",
-	}, "platform", "rollback", "1", "--ack-timeout", "100ms")
-	s.want(t, 0, []string{"fence", "deaf", "version 2 was not acknowledged"}, "platform", "audit")
+	}, "platform", "update", "--ack-timeout", "100ms")
+	s.want(t, 0, []string{"fence", "deaf", "version 2 was not acknowledged"}, "platform", "show", "--audit")
 }

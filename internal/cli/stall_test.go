@@ -60,7 +60,7 @@ func (s servers) awaitStatus(t *testing.T, code int, words ...string) {
 
 func TestStatusReportsBlockedHandler(t *testing.T) {
 	t.Parallel()
-	s, c, _ := healthyPlatform(t, "processor: {handler_timeout: 4m}") // the timeout would end the stall
+	s, c, _ := healthyPlatform(t)
 	id, blocked := "blocked-"+txn.NewID().String(), make(chan struct{})
 	if _, err := c.CreateCharacter(t.Context(),
 		&rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{Id: id, PlayerId: "p1", Fullname: "Brock"}}); err != nil {

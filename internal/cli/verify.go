@@ -347,8 +347,7 @@ func (f *platformFlags) withVerifier(
 // withClient runs the callback with a client that submits transactions through the log.
 func (l *platformAccess) withClient(ctx context.Context, do func(*txnsubmit.Client) error) error {
 	session, err := submit.Open(submit.Config{
-		Log: l.log, ResponseTopic: l.router.Names().ResponseTopic(),
-		ResponsePartitions: l.router.Config().GetResponsePartitions(), Logger: l.log.Logger,
+		Log: l.log, ResponseTopic: l.router.Names().ResponseTopic(), Logger: l.log.Logger,
 		Client: txnsubmit.Config{Router: l.router, EdgeID: rand.Uint64()}, //nolint:gosec // the ID is not a secret
 	})
 	if err != nil {

@@ -126,8 +126,8 @@ func (a *Admin) negotiate(verb string, specs []TopicSpec, send func([]TopicSpec)
 			}
 		}
 		if omitted != nil && len(done) > before {
-			a.cfg.Logger.Warn("the brokers refuse optional topic settings, so their own values apply; "+
-				"see kafka.segment_bytes and kafka.segment_time", "settings", omitted, "topics", len(done)-before)
+			a.cfg.Logger.Warn("the brokers refuse optional topic settings, so their own values apply",
+				"settings", omitted, "topics", len(done)-before)
 		}
 		specs = slices.DeleteFunc(slices.Clone(specs), func(s TopicSpec) bool { return refusals[s.Name] == nil })
 		if err != nil || len(specs) == 0 {
@@ -137,5 +137,5 @@ func (a *Admin) negotiate(verb string, specs []TopicSpec, send func([]TopicSpec)
 	// The other topics usually have the same cause.
 	return done, txn.Errorf(errcode.FailedPrecondition, "%w to %s topic %s: %w; the platform cannot do without that, so ask their "+
 		"operator to allow it, or change it in the platform file if it is a partition count, replication_factor, "+
-		"min_insync_replicas, or the retention of dead letters or events", ErrRefused, verb, specs[0].Name, refusals[specs[0].Name])
+		"or the retention of dead letters or events", ErrRefused, verb, specs[0].Name, refusals[specs[0].Name])
 }

@@ -33,9 +33,9 @@ type Security struct {
 
 	// The remaining fields are for OAUTHBEARER.
 
-	// TokenURL is an OAuth 2.0 token endpoint, for which Username and Password are the client credentials. Scope lists
-	// the scopes to request, separated by spaces, and TokenParameters holds any other parameters of the request.
-	TokenURL, Scope string
+	// TokenURL is an OAuth 2.0 token endpoint, for which Username and Password are the client credentials.
+	// TokenParameters holds the other parameters of the request, such as scope.
+	TokenURL        string
 	TokenParameters map[string]string
 	// Token provides the tokens if TokenURL is empty.
 	Token TokenFunc
@@ -81,8 +81,8 @@ func (s Security) Validate() error {
 		errorf("a client certificate and its private key must be set together")
 	}
 	switch {
-	case s.Mechanism != mechanismOAuth && (s.TokenURL+s.Scope != "" || len(s.TokenParameters)+len(s.Extensions) > 0):
-		errorf("token_url, scope, token_parameters and extensions need the mechanism %s", mechanismOAuth)
+	case s.Mechanism != mechanismOAuth && (s.TokenURL != "" || len(s.TokenParameters)+len(s.Extensions) > 0):
+		errorf("token_url, token_parameters and extensions need the mechanism %s", mechanismOAuth)
 	case !s.usesSASL() && s.Password+s.PasswordFile+s.Mechanism != "":
 		errorf("a password or mechanism is set without a user name")
 	case !s.usesSASL():

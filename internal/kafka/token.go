@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"net/url"
-	"strings"
 	"sync"
 	"time"
 
@@ -141,7 +140,7 @@ func (s Security) fetchToken(ctx context.Context) (string, time.Time, error) {
 		return "", time.Time{}, err
 	}
 	client := clientcredentials.Config{
-		ClientID: s.Username, ClientSecret: secret, TokenURL: s.TokenURL, Scopes: strings.Fields(s.Scope), EndpointParams: url.Values{},
+		ClientID: s.Username, ClientSecret: secret, TokenURL: s.TokenURL, EndpointParams: url.Values{},
 	}
 	for name, value := range s.TokenParameters {
 		client.EndpointParams.Set(name, value)

@@ -72,6 +72,8 @@ type Config struct {
 	SendTimeout time.Duration
 	// LoadTimeout bounds a read of instances from the database. The default is 2 s.
 	LoadTimeout time.Duration
+	// HandlerTimeout bounds the run of a command handler or a function. The default is 30 s.
+	HandlerTimeout time.Duration
 	// OpenTarget opens a storage target. The default opens PostgreSQL at the target's DSN.
 	OpenTarget func(*platformv1.Target) (Target, error)
 	// Now returns the current time as transactions see it. Tests can replace it. The default is

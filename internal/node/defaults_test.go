@@ -21,9 +21,7 @@ func TestDefaultsAgree(t *testing.T) {
 	for name, values := range map[string][]any{
 		"workers":            {int(file.GetProcessor().GetWorkers()), processor.Workers},
 		"idempotency_window": {quantity.Duration(file.GetIdempotencyWindow()), processor.IdempotencyWindow()},
-		"handler_timeout":    {quantity.Duration(file.GetProcessor().GetHandlerTimeout()), processor.HandlerTimeout},
 		"cache_bytes":        {quantity.Size(file.GetProcessor().GetCacheBytes()), processor.CacheBytes},
-		"max_request_bytes":  {int(quantity.Size(file.GetEdge().GetMaxRequestBytes())), server.MaxRequestBytes},
 		"max_message_bytes":  {int(quantity.Size(file.GetKafka().GetMaxMessageBytes())), defaults.MessageBytes},
 		"max_in_flight":      {int(file.GetEdge().GetMaxInFlight()), server.MaxInFlight},
 		"request timeout": {server.DefaultTimeout,

@@ -84,7 +84,7 @@ func (p *process) sessionConfig(router *topology.Router) submit.Config {
 	types := p.cfg.Application.Types()
 	return submit.Config{
 		Log: p.cfg.log(), ResponseTopic: router.Names().ResponseTopic(),
-		ResponsePartitions: router.Config().GetResponsePartitions(), Logger: p.cfg.Logger,
+		Logger: p.cfg.Logger,
 		Client: txnsubmit.Config{
 			Router: router, Describe: types.Describe,
 			RecordBytes: router.RecordBytes, Now: p.cfg.Now,

@@ -262,7 +262,7 @@ func (r *processorRole) config(m *member.Member, v *rkcyv1.PlatformVersion) proc
 		LogRouting:     func() bool { return m.State().Current.GetConfig().GetLogRouting() },
 		Workers:        int(limits.GetWorkers()),
 		CacheBytes:     quantity.Size(limits.GetCacheBytes()),
-		HandlerTimeout: quantity.Duration(limits.GetHandlerTimeout()),
+		HandlerTimeout: r.cfg.HandlerTimeout,
 		SessionTimeout: r.cfg.SessionTimeout,
 		Lease:          r.cfg.Lease,
 		StateRecords:   r.cfg.StateRecords,

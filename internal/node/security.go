@@ -7,7 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -74,9 +73,9 @@ func (s Security) Close() {
 func (s Security) Edge(e *platformv1.Edge) edge.Config {
 	c := edge.Config{
 		HTTPAddr: e.GetHttp(), GRPCAddr: e.GetGrpc(),
-		MaxRequestBytes: int(quantity.Size(e.GetMaxRequestBytes())), MaxInFlight: int(e.GetMaxInFlight()),
+		MaxInFlight:    int(e.GetMaxInFlight()),
 		AllowedOrigins: e.GetAllowedOrigins(), TrustedProxies: e.GetTrustedProxies(),
-		AccessLog: e.GetAccessLog(), DrainDelay: drainDelay(e),
+		DrainDelay: drainDelay(e),
 	}
 	if s.dev != nil {
 		c.Authenticator = s.dev

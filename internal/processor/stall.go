@@ -179,7 +179,7 @@ func (w *worker) currentStalls(now time.Time) (out []Stall) {
 				Partition: tp, Kind: health.HandlerBlocked,
 				Cause: fmt.Sprintf("the worker is blocked in %s (transaction %s)", h.name(), h.id),
 				Remedy: "fix the handler or function: it must not block, loop or make many slow calls; " +
-					"the worker ends it after processor.handler_timeout",
+					"the worker ends it after the handler timeout",
 			}})
 		}
 	}

@@ -13,7 +13,7 @@ const maxAbandoned = 8
 
 // The reasons for abandoning a handler or function.
 var (
-	errTimedOut = errors.New("it did not return within processor.handler_timeout")
+	errTimedOut = errors.New("it did not return within the handler timeout")
 	errGoexit   = errors.New("it called runtime.Goexit")
 )
 
@@ -49,7 +49,7 @@ func (w *worker) supervise(ctx context.Context) error {
 			w.abandon(h, errTimedOut)
 		}
 		if n := w.watchdog.abandoned.Load(); n >= maxAbandoned {
-			return fmt.Errorf("%d handlers or functions have exceeded processor.handler_timeout and are still running; "+
+			return fmt.Errorf("%d handlers or functions have exceeded the handler timeout and are still running; "+
 				"restart the process", n)
 		}
 	}

@@ -374,7 +374,7 @@ func TestDrillErase(t *testing.T) {
 		&rpgv1.ReadCharacterRequest{Id: "partner"}); partner.GetCurrency().GetGold() != 2 {
 		t.Errorf("the partner is %v (%v), want 2 gold", partner, err)
 	}
-	if r := d.command("platform", "audit").want(t, 0, "ticket 4711"); strings.Contains(r.stdout, personal) {
+	if r := d.command("platform", "show", "--audit").want(t, 0, "ticket 4711"); strings.Contains(r.stdout, personal) {
 		t.Errorf("the audit log has the text:\n%s", r.stdout)
 	}
 	p.stop()
@@ -424,7 +424,7 @@ func TestDrillRecoverAfterErase(t *testing.T) {
 		t.Errorf("the recovery reports an erasure that the backup has been through:\n%s", r.stdout)
 	}
 	p = d.start()
-	d.command("platform", "audit", "--json").want(t, 0, kept, undone)
+	d.command("platform", "show", "--audit", "--json").want(t, 0, kept, undone)
 	d.wantRed("recover --settle erasure-" + undone)
 	d.command("instance", "erase", "--check", undone).want(t, exitRefused, "brings back erased data")
 

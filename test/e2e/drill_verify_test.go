@@ -142,7 +142,7 @@ func TestDrillRowUpdatedByHand(t *testing.T) {
 		d.repair("character", id, "log").want(t, 0, "done, transaction")
 		d.awaitIndexes("character")
 		d.command("status").want(t, 0)
-		d.command("platform", "audit").want(t, 0, "repair", "edited by hand", "written by transaction")
+		d.command("platform", "show", "--audit").want(t, 0, "repair", "edited by hand", "written by transaction")
 		d.command("instance", "show", "character", id).want(t, 0, "up to date")
 	})
 	d.checkAcrossRestart(p)
@@ -415,7 +415,7 @@ INSERT INTO player SELECT * FROM saved; DROP TABLE saved`)
 	d.wantRed("verify player")
 	d.command("db", "verify", "player", "--acknowledge", "all are repaired").want(t, 0, "no differences")
 	d.command("status").want(t, 0)
-	d.command("platform", "audit").want(t, 0, "all are repaired")
+	d.command("platform", "show", "--audit").want(t, 0, "all are repaired")
 	p.stop()
 }
 

@@ -194,7 +194,7 @@ UNION ALL SELECT 'frozen', 0, 1, now()`, accounts)); err != nil {
 		t.Fatal(err)
 	}
 	run("instance", "job", "start", "--failed", "bonus", "--reason", "thawed").want(t, 0, fmt.Sprintf("%d applied, 0 failed", accounts+1))
-	run("platform", "audit").want(t, 0, "retry job", "thawed")
+	run("platform", "show", "--audit").want(t, 0, "retry job", "thawed")
 	testkit.Eventually(t, "each account has one bonus", func() error {
 		var once, sum int
 		err := db.QueryRow(t.Context(),

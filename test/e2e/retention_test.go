@@ -175,7 +175,7 @@ ANALYZE tree`, rows))
 		}
 	}
 	testkit.Eventually(t, "the schedule's run ends", func() error {
-		if out := run("schedule", "list").stdout; !strings.Contains(out, "waiting") {
+		if out := run("status", "--schedules").stdout; !strings.Contains(out, "waiting") {
 			return fmt.Errorf("the schedule is %s", out)
 		}
 		return nil

@@ -8,6 +8,7 @@ import (
 
 	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
+	"google.golang.org/grpc/metadata"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
@@ -25,7 +26,9 @@ func TestBrowserPages(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.broken.Store(true)
-	if err := w.fund(heroes[2], 7); err == nil {
+	// The request is asynchronous, so its dead letter can be redriven.
+	async := metadata.AppendToOutgoingContext(t.Context(), "prefer", "respond-async, wait=60")
+	if _, err := w.game.FundCharacter(async, &rpgv1.FundCharacterRequest{Id: heroes[2], Currency: &rpgv1.Currency{Gold: 7}}); err == nil {
 		t.Fatal("a handler that panics answered")
 	}
 	w.broken.Store(false)
@@ -144,7 +147,7 @@ func TestBrowserPages(t *testing.T) {
 	p.button("main", "Preview changes")
 	p.shows("The file would be rejected")
 	file := fmt.Sprintf("name: %s\nenvironment: %s\nconcerns:\n  - {name: player, partitions: 2}\n"+
-		"  - {name: character, partitions: 4, retention: {process: 48h}}\n"+
+		"  - {name: character, partitions: 4, retention: {storage: 48h}}\n"+
 		"storage: {targets: [{name: main, role: primary}]}\n"+
 		"schedules: [{name: salary, cron: %q, method: rpg.v1.RpgService/FundCharacter}]\n",
 		w.cfg.GetName(), w.cfg.GetEnvironment(), w.cfg.GetSchedules()[0].GetCron())
@@ -161,7 +164,7 @@ func TestBrowserPages(t *testing.T) {
 	p.visit("#/platform/history")
 	p.shows("version 2", "two days are enough", "Compare")
 	p.await("the versions are compared",
-		"[...document.querySelectorAll('.diff th')].some((th) => th.textContent.includes('character.process_retention_ms'))")
+		"[...document.querySelectorAll('.diff th')].some((th) => th.textContent.includes('character.storage_retention_ms'))")
 	p.inspect("platform-history")
 	p.visit("#/platform/audit")
 	p.shows("redrive", "offsets=0", "the purse is fixed", "two days are enough")
@@ -350,7 +353,7 @@ func TestBrowserRoles(t *testing.T) {
 	}
 	for path, body := range map[string]string{
 		"/v1/platform:pause":               `{"scope":{"concern":"character"},"reason":"why not"}`,
-		"/v1/platform:rollback":            `{"version":"1","reason":"why not"}`,
+		"/v1/platform:update":              `{"file":"","reason":"why not"}`,
 		"/v1/platform/transactions:cancel": `{"filter":{},"reason":"why not"}`, "/v1/platform/dead-letters:redrive": `{"reason":"why not"}`,
 		"/v1/platform/transactions:retry": `{"filter":{},"reason":"why not"}`,
 	} {
@@ -376,8 +379,8 @@ func TestBrowserRoles(t *testing.T) {
 	p.press(kb.Enter)
 	p.await("the Concern is resumed", "!document.querySelector('dialog') && "+
 		"!document.querySelector('main .callout.warn') && document.querySelector('main').innerText.includes('Pause')")
-	if code := ask("/v1/platform:rollback", `{"version":"1","reason":"why not"}`); code != http.StatusForbidden {
-		t.Errorf("a rollback by an operator: %d", code)
+	if code := ask("/v1/platform:update", `{"file":"","reason":"why not"}`); code != http.StatusForbidden {
+		t.Errorf("an update by an operator: %d", code)
 	}
 
 	// A search that a bulk action cannot honor must not offer to cancel everything.

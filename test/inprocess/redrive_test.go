@@ -4,11 +4,8 @@ import (
 	"bytes"
 	"context"
 	"fmt"
-	"net/http"
 	"runtime"
-	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -23,6 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -54,232 +52,85 @@ func redriven(r *adminv1.RedriveResponse) string {
 	return strings.Join(out, ", ")
 }
 
-// After a handler is fixed, its dead letters are redriven once, in order, as new transactions. If a
-// dead letter is skipped, the response gives the reason.
+// awaitDeadLetters waits until there are n dead letters, and returns them, newest first.
+func awaitDeadLetters(t *testing.T, o adminv1.PlatformServiceClient, n int) (all []*adminv1.DeadLetter) {
+	t.Helper()
+	testkit.Until(t, fmt.Sprintf("there are %d dead letters", n), func() bool {
+		list, err := o.ListDeadLetters(t.Context(), &adminv1.ListDeadLettersRequest{})
+		all = list.GetDeadLetters()
+		return err == nil && len(all) == n
+	})
+	return all
+}
+
+// After a handler is fixed, asynchronous work is redriven once, and keeps its idempotency key. A request whose client got
+// the error is not redriven, and neither is a discarded one.
 func TestRedrive(t *testing.T) {
 	t.Parallel()
 	w := newScene(t)
 	p := w.start(node.AllRoles())
 	w.cast(p)
 	o, ctx := p.operator(t), t.Context()
-	w.broken.Store(true)
-	// The second trade spends the gold from the first, so it fails if they are reordered.
-	for _, b := range []txn.Step{transfer("c1", "c2", 50).Step, transfer("c2", "c1", 150).Step} {
-		if _, err := p.runner.Run(ctx, b); txn.AsError(err).Code != errcode.Internal {
-			t.Fatal(err)
-		}
-	}
-	w.wantGold(p, 100, 100)
-	list, err := o.ListDeadLetters(ctx, &adminv1.ListDeadLettersRequest{})
-	if err != nil || len(list.GetDeadLetters()) != 2 {
-		t.Fatal(list, err)
-	}
-	offsets := []int64{list.GetDeadLetters()[1].GetOffset(), list.GetDeadLetters()[0].GetOffset()}
-	slices.Sort(offsets)
-	for _, e := range list.GetDeadLetters() {
-		if e.GetConcern() != "character" || e.GetDisposition() != "aborted" || e.GetRedriveState() != "" {
-			t.Errorf("%v", e)
-		}
-	}
-	do := func(in *adminv1.RedriveRequest) *adminv1.RedriveResponse {
+	keyed := func() context.Context { return txnctx.WithKey(ctx, "first", nil) }
+	submit := func(ctx context.Context, step txn.TypedStep[*rkcyv1.ResultList], n int) *adminv1.DeadLetter {
 		t.Helper()
-		out, err := o.Redrive(ctx, in)
-		if err != nil {
+		if _, err := txn.Submit(ctx, p.runner, step); err != nil {
 			t.Fatal(err)
+		}
+		return awaitDeadLetters(t, o, n)[0]
+	}
+	redrive := func(in *adminv1.RedriveRequest, format string, args ...any) *adminv1.RedriveResponse {
+		t.Helper()
+		in.Concern, in.Reason = "character", "fixed"
+		out, err := o.Redrive(ctx, in)
+		if want := fmt.Sprintf(format, args...); err != nil || redriven(out) != want {
+			t.Fatalf("got %v (error: %v), want %s", out, err, want)
 		}
 		return out
 	}
-	want := func(out *adminv1.RedriveResponse, format string, args ...any) {
-		t.Helper()
-		if got := redriven(out); got != fmt.Sprintf(format, args...) {
-			t.Fatalf("%s, want %s: %v", got, fmt.Sprintf(format, args...), out)
-		}
-	}
-	want(do(&adminv1.RedriveRequest{DryRun: true}), "%d redriven, %d redriven", offsets[0], offsets[1])
-	out := do(&adminv1.RedriveRequest{Concern: "character", Offsets: offsets[1:], Reason: "fixed"})
-	want(out, "%d postponed", offsets[1])
-	if why := out.GetItems()[0].GetError(); !strings.Contains(why, fmt.Sprintf("older dead letter character %d also", offsets[0])) {
-		t.Error(why)
-	}
-	// The handler is still broken, so the first trade is dead-lettered again, and the second is
-	// postponed.
-	out = do(&adminv1.RedriveRequest{All: true, Reason: "fixed?", Wait: true, Rate: 1000})
-	want(out, "%d redriven aborted, %d postponed", offsets[0], offsets[1])
-	again := out.GetItems()[0].GetTxnId()
-	w.wantGold(p, 100, 100)
-	list, err = o.ListDeadLetters(ctx, &adminv1.ListDeadLettersRequest{})
-	if err != nil || len(list.GetDeadLetters()) != 3 {
-		t.Fatal(list, err)
-	}
-	at := slices.IndexFunc(list.GetDeadLetters(), func(e *adminv1.DeadLetter) bool { return e.GetTxnId() == again })
-	if at < 0 {
-		t.Fatalf("the redriven transaction is missing from the list: %v", list)
-	}
-	first := list.GetDeadLetters()[at].GetOffset()
-
-	w.broken.Store(false)
-	out = do(&adminv1.RedriveRequest{All: true, Reason: "fixed", Wait: true, Rate: 1000})
-	want(out, "%d redriven committed, %d redriven committed", first, offsets[1])
-	w.wantGold(p, 200, 0)
-	want(do(&adminv1.RedriveRequest{All: true, Reason: "again"}), "")
-	out = do(&adminv1.RedriveRequest{Concern: "character", Offsets: []int64{offsets[1]}, Reason: "again"})
-	want(out, "%d rejected", offsets[1])
-	if why := out.GetItems()[0].GetError(); !strings.Contains(why, "already redriven by") {
-		t.Error(why)
-	}
-	w.wantGold(p, 200, 0)
-	one, err := o.GetDeadLetter(ctx, &adminv1.GetDeadLetterRequest{Concern: "character", Offset: offsets[1]})
-	if err != nil || one.GetRedriveState() != "redriven" || one.GetDisposition() != "aborted" {
-		t.Errorf("%v %v", one, err)
-	}
-	audit, err := o.ListAudit(ctx, &adminv1.ListAuditRequest{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	var told []string
-	for _, e := range audit.GetEntries() {
-		if e.GetAction() == "redrive" {
-			told = append(told, e.GetReason()+": "+e.GetOutcome())
-		}
-	}
-	slices.Reverse(told)
-	if wanted := []string{
-		"fixed: 1 postponed", "fixed?: 1 redriven, 1 postponed", "fixed: 2 redriven", "again: 1 rejected",
-	}; !slices.Equal(told, wanted) {
-		t.Errorf("the audit log has %q, want %q", told, wanted)
-	}
-}
-
-// Invalid requests and dead letters that cannot be redriven are rejected. A discarded dead letter
-// no longer blocks later ones.
-func TestRedriveRejectsInvalidRequests(t *testing.T) {
-	t.Parallel()
-	w := newScene(t)
-	p := w.start(node.AllRoles())
-	w.cast(p)
-	o, ctx := p.operator(t), t.Context()
-	producer, err := kafka.NewProducer(w.stream)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer producer.Close()
-	at := logrecord.PartitionFor([]byte("c1"), 3)
-	if err := producer.Send(ctx, w.cfg.Names().ProcessTopic("character"), at, []byte("c1"), []byte("\xff\xffrubbish")); err != nil {
-		t.Fatal(err)
-	}
-	testkit.Until(t, "the invalid record is dead-lettered", func() bool { // poll, because a later transaction may overtake the bad record
-		list, err := o.ListDeadLetters(ctx, &adminv1.ListDeadLettersRequest{})
-		return err == nil && len(list.GetDeadLetters()) == 1
-	})
 	w.broken.Store(true)
-	credit := rpgv1.CharacterCreditFunds("c1", &rpgv1.Funds{Currency: &rpgv1.Currency{Gold: 7}}).Step
-	if _, err := p.runner.Run(ctx, credit); err == nil {
-		t.Fatal("did not panic")
+	if _, err := p.runner.Run(ctx, transfer("c1", "c2", 1).Step); txn.CodeOf(err) != errcode.Internal {
+		t.Fatal(err)
 	}
+	returned := awaitDeadLetters(t, o, 1)[0].GetOffset()
+	redrive(&adminv1.RedriveRequest{Offsets: []int64{returned}}, "%d rejected", returned)
+	discarded := submit(ctx, transfer("c1", "c2", 2), 2).GetOffset()
+	if _, err := o.Discard(ctx, &adminv1.RedriveRequest{All: true, Reason: "not wanted"}); err != nil {
+		t.Fatal(err)
+	}
+	// The handler is still broken, so the first trade is dead-lettered again.
+	first := submit(keyed(), transfer("c1", "c2", 50), 3).GetOffset()
+	redrive(&adminv1.RedriveRequest{Wait: true}, "%d redriven aborted", first)
+	again := awaitDeadLetters(t, o, 4)[0].GetOffset()
+	// The second trade spends the gold from the first, so it fails if they are reordered.
+	second := submit(ctx, transfer("c2", "c1", 150), 5).GetOffset()
+
 	w.broken.Store(false)
-	list, err := o.ListDeadLetters(ctx, &adminv1.ListDeadLettersRequest{})
-	if err != nil || len(list.GetDeadLetters()) != 2 || list.GetDeadLetters()[1].GetDisposition() != "unreadable" {
-		t.Fatal(list, err)
+	redrive(&adminv1.RedriveRequest{DryRun: true}, "%d redriven, %d redriven", again, second)
+	w.wantGold(p, 100, 100)
+	redrive(&adminv1.RedriveRequest{Wait: true}, "%d redriven committed, %d redriven committed", again, second)
+	redrive(&adminv1.RedriveRequest{}, "")
+	redrive(&adminv1.RedriveRequest{Offsets: []int64{discarded, second}}, "%d rejected, %d rejected", discarded, second)
+	if _, err := p.runner.Run(keyed(), transfer("c1", "c2", 50).Step); err != nil {
+		t.Errorf("a retry does not get the outcome of the redrive: %v", err)
 	}
-	rubbish := list.GetDeadLetters()[1].GetOffset()
-	_, err = o.Redrive(ctx, &adminv1.RedriveRequest{Concern: "character", Offsets: []int64{999}, DryRun: true})
-	wantCode(t, err, codes.NotFound)
+	w.wantGold(p, 200, 0)
+
+	audit, err := o.ListAudit(ctx, &adminv1.ListAuditRequest{})
+	if err != nil || audit.GetEntries()[0].GetAction() != "redrive" || audit.GetEntries()[0].GetOutcome() != "2 rejected" {
+		t.Errorf("the audit log is %v (error: %v)", audit, err)
+	}
 	for name, in := range map[string]*adminv1.RedriveRequest{
-		"no reason":                   {},
-		"a Concern that there is not": {Concern: "charakter", DryRun: true},
-		"offsets of nothing":          {Offsets: []int64{1}, DryRun: true},
-		"a limit":                     {Limit: -1, DryRun: true},
-		"a rate":                      {Rate: 10_000, DryRun: true},
-		"a deadline":                  {DeadlineMs: 1, DryRun: true},
-		"an offset":                   {Concern: "player", Offsets: []int64{-1}, DryRun: true},
+		"no reason":                 {All: true},
+		"an unknown Concern":        {Concern: "charakter", DryRun: true},
+		"offsets without a Concern": {Offsets: []int64{1}, DryRun: true},
+		"a negative limit":          {Limit: -1, DryRun: true},
+		"a negative offset":         {Concern: "player", Offsets: []int64{-1}, DryRun: true},
 	} {
 		if _, err := o.Redrive(ctx, in); status.Code(err) != codes.InvalidArgument {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	if code, body := p.ask(t, http.MethodPost, "/v1/platform/dead-letters:redrive"); code != http.StatusBadRequest ||
-		!strings.Contains(fmt.Sprint(body), "reason") {
-		t.Errorf("%d %v", code, body)
-	}
-	out, err := o.Redrive(ctx, &adminv1.RedriveRequest{All: true, Reason: "fixed"})
-	if err != nil || len(out.GetItems()) != 2 ||
-		out.GetItems()[0].GetOutcome() != "postponed" && out.GetItems()[1].GetOutcome() != "postponed" {
-		t.Fatal(out, err)
-	}
-	for _, i := range out.GetItems() {
-		if i.GetOffset() == rubbish && (i.GetOutcome() != "rejected" || !strings.Contains(i.GetError(), "still cannot be read")) {
-			t.Errorf("%v", i)
-		}
-	}
-	w.wantGold(p, 100, 100)
-	out, err = o.Discard(ctx, &adminv1.RedriveRequest{Concern: "character", Offsets: []int64{rubbish}, Reason: "rubbish"})
-	if err != nil || redriven(out) != fmt.Sprintf("%d discarded", rubbish) {
-		t.Fatal(out, err)
-	}
-	out, err = o.Redrive(ctx, &adminv1.RedriveRequest{All: true, Reason: "fixed", Wait: true})
-	if err != nil || len(out.GetItems()) != 1 || out.GetItems()[0].GetState() != adminv1.TransactionStatus_STATE_COMMITTED {
-		t.Fatal(out, err)
-	}
-	w.wantGold(p, 107, 100)
-	out, err = o.Discard(ctx, &adminv1.RedriveRequest{
-		Concern: "character", Offsets: []int64{out.GetItems()[0].GetOffset()}, Reason: "too late",
-	})
-	if err != nil || len(out.GetItems()) != 1 || out.GetItems()[0].GetOutcome() != "rejected" {
-		t.Errorf("%v %v", out, err)
-	}
-}
-
-// Concurrent redrives of the same dead letters run each one once.
-func TestConcurrentRedrivesRunOnce(t *testing.T) {
-	t.Parallel()
-	w := newScene(t)
-	p := w.start(node.AllRoles())
-	w.cast(p)
-	o, ctx := p.operator(t), t.Context()
-	w.broken.Store(true)
-	const records = 5
-	for range records {
-		if _, err := p.runner.Run(ctx, transfer("c1", "c2", 10).Step); err == nil {
-			t.Fatal("did not panic")
-		}
-	}
-	w.broken.Store(false)
-	var wg sync.WaitGroup
-	done := make([]*adminv1.RedriveResponse, 3)
-	for n := range done {
-		wg.Go(func() {
-			for try := 0; try < 20; try++ {
-				out, err := o.Redrive(ctx, &adminv1.RedriveRequest{All: true, Reason: "fixed", Wait: true, Rate: 1000})
-				if err == nil {
-					done[n] = out
-					return
-				}
-				if status.Code(err) != codes.Aborted && status.Code(err) != codes.Unavailable {
-					t.Error(err)
-					return
-				}
-				time.Sleep(200 * time.Millisecond)
-			}
-		})
-	}
-	wg.Wait()
-	testkit.Until(t, "all are redriven", func() bool {
-		list, err := o.ListDeadLetters(ctx, &adminv1.ListDeadLettersRequest{})
-		if err != nil {
-			return false
-		}
-		n := 0
-		for _, e := range list.GetDeadLetters() {
-			if e.GetRedriveState() == "redriven" {
-				n++
-			}
-		}
-		if n < records {
-			_, _ = o.Redrive(ctx, &adminv1.RedriveRequest{All: true, Reason: "fixed", Wait: true, Rate: 1000})
-		}
-		return n == records && len(list.GetDeadLetters()) == records
-	})
-	w.wantGold(p, 100-10*records, 100+10*records)
 }
 
 // A redrive that is interrupted at any point and then repeated runs the transaction once. This test
@@ -297,9 +148,10 @@ func TestRedriveInterrupted(t *testing.T) {
 	defer failpointtest.Reset()
 	for i, at := range []failpoint.Name{failpoint.RedriveBefore, failpoint.RedriveRecorded, failpoint.RedriveSent} {
 		w.broken.Store(true)
-		if _, err := p.runner.Run(ctx, transfer("c1", "c2", 10).Step); err == nil {
-			t.Fatal("did not panic")
+		if _, err := txn.Submit(ctx, p.runner, transfer("c1", "c2", 10)); err != nil {
+			t.Fatal(err)
 		}
+		awaitDeadLetters(t, o, i+1)
 		w.broken.Store(false)
 		failpointtest.Set(at, 1, runtime.Goexit)
 		ended := make(chan struct{})
@@ -310,7 +162,7 @@ func TestRedriveInterrupted(t *testing.T) {
 		}()
 		<-ended
 		for try := range 2 { // the second redrive must find nothing to do
-			out, err := o.Redrive(ctx, &adminv1.RedriveRequest{All: true, Reason: "fixed", Wait: true, Rate: 1000})
+			out, err := o.Redrive(ctx, &adminv1.RedriveRequest{All: true, Reason: "fixed", Wait: true})
 			if err != nil || len(out.GetItems()) != 1-try ||
 				try == 0 && out.GetItems()[0].GetState() != adminv1.TransactionStatus_STATE_COMMITTED {
 				t.Fatalf("%s: %v, %v", at, out, err)

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
-	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
 	"github.com/rocketcycle/rocketcycle/internal/node"
@@ -106,10 +105,6 @@ func TestConcernSurvivesRollback(t *testing.T) {
 
 	w.file, w.ahead = oldFile, 2*time.Hour
 	w.must(w.publish(older))
-	rollback, err := rollout.PrepareRollback(t.Context(), w.log, w.file.Names(), 1)
-	w.must(err)
-	_, err = rollback.Apply(t.Context(), "test")
-	w.must(err)
 	old = w.start(older, node.AllRoles())
 	do(old, credit("account", 10))
 	awaitBalances([3]int64{9, 0, 1})

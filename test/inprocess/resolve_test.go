@@ -359,7 +359,7 @@ func TestResolveFollowsTheOutcomeRecord(t *testing.T) {
 
 	// The outcome record is in a storage topic, which keeps it while the lock holds back the database.
 	id = w.loseCommitMarker()
-	w.deleteAll(w.cfg.Names().ResponseTopic(), w.operator.Router.Config().GetResponsePartitions())
+	w.deleteAll(w.cfg.Names().ResponseTopic(), 1)
 	w.resolve(id, "abort", "has a recorded outcome that contradicts")
 	w.resolve(id, "", "committed")
 	w.wantBalances(80, 120)

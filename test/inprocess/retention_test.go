@@ -100,7 +100,7 @@ func TestRetentionKeepsOnlyNeededRecords(t *testing.T) {
 		Logger:    slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelWarn})),
 	}, allActive)
 	w.concerns(func(c *platformv1.Concern) {
-		c.Retention = &platformv1.Retention{Process: new("1h"), Storage: new("1d"), DeadLetter: new("1h")}
+		c.Retention = &platformv1.Retention{Storage: new("1d"), DeadLetter: new("1h")}
 	})
 	w.cfg.Storage.Targets = append(w.cfg.GetStorage().GetTargets(), &platformv1.Target{
 		Name: new("copy"), Role: new("secondary"), Dsn: new(devpostgres.Test(t).NewDatabase(t)),

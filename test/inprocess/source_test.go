@@ -453,7 +453,7 @@ func TestRedrivenSourceRecordTakesEffectOnce(t *testing.T) {
 	redrives := logrecord.TopicPartition{Topic: w.cfg.Names().SourceTopic()}
 	redriveAll := func(want int) {
 		t.Helper()
-		out, err := w.operator.Redrive(t.Context(), &adminv1.RedriveRequest{All: true, Reason: "fixed", Wait: true, Rate: 1000})
+		out, err := w.operator.Redrive(t.Context(), &adminv1.RedriveRequest{All: true, Reason: "fixed"})
 		if err != nil || strings.Count(redriven(out), "redriven") != want {
 			t.Fatalf("got %v, %v; want %d redrives", out, err, want)
 		}
@@ -466,12 +466,12 @@ func TestRedrivenSourceRecordTakesEffectOnce(t *testing.T) {
 		})
 	}
 
-	// After a panic, both the processor and the source write a dead letter.
+	// After a panic, both the processor and the source write a dead letter. Only the source's is redriven.
 	w.broken.Store(true)
 	w.pay(1)
 	w.reaches(w.tp, 1)
 	w.broken.Store(false)
-	redriveAll(2)
+	redriveAll(1)
 	w.reaches(redrives, 1)
 	w.wantGold(w.game, 101, 100)
 

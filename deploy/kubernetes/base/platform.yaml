@@ -3,7 +3,6 @@
 name: rpg
 environment: prod
 replication_factor: 3
-min_insync_replicas: 2
 # The other replicas in process.yaml are standbys.
 active_processors: 1
 

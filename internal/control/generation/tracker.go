@@ -122,17 +122,13 @@ func (t *Tracker) Run(ctx context.Context, logger *slog.Logger, process func(con
 }
 
 // awaitRepartition returns when a repartition starts, a generation of v is retired, a Concern is added, the
-// message limit changes, the response topic grows, or ctx is done.
+// message limit changes, or ctx is done.
 func (t *Tracker) awaitRepartition(ctx context.Context, v *rkcyv1.PlatformVersion) {
 	for {
 		current, lease, changed := t.snapshot()
 		// Same looks only at the Concerns of its first argument, so the second call finds one that was added.
 		if lease > 0 || !Same(v.GetConfig(), current.GetConfig()) || !Same(current.GetConfig(), v.GetConfig()) ||
 			topology.MessageBytes(v.GetConfig()) != topology.MessageBytes(current.GetConfig()) {
-			return
-		}
-		// A running producer would reject the responses for a new partition until it next refreshes its metadata.
-		if v.GetConfig().GetResponsePartitions() != current.GetConfig().GetResponsePartitions() {
 			return
 		}
 		select {

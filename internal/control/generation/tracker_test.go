@@ -52,11 +52,6 @@ func TestTrackerStopsProcessorDuringRepartition(t *testing.T) {
 			{"a third repartition starts", start("d"), 0},
 			{"its lease expires", func() { time.Sleep(registry.RepartitionLease) }, 3},
 			{"a new generation without an announcement", publish(4, 2), 4},
-			{"the response topic grows", func() {
-				v := version(5, 2)
-				v.Config.ResponsePartitions++
-				tracker.Update(v)
-			}, 5},
 		} {
 			step.event()
 			synctest.Wait()

@@ -53,7 +53,7 @@ func (w *Worker) TrimTopics(ctx context.Context, now time.Time) {
 	for _, c := range w.cfg.Router.Config().GetConcerns() {
 		trim(kafka.Retention{
 			Topic: names.ProcessTopic(c.GetName()), Partitions: c.GetPartitions(), Groups: []string{names.ProcessGroup()},
-		}, c.GetProcessRetentionMs())
+		}, topology.ProcessRetentionMs(c))
 		changes := kafka.Retention{Topic: names.StorageTopic(c.GetName()), Partitions: c.GetPartitions()}
 		for _, reader := range readers(w.targets(), c) {
 			changes.Groups = append(changes.Groups, names.ReaderGroup(c, reader))
@@ -65,7 +65,7 @@ func (w *Worker) TrimTopics(ctx context.Context, now time.Time) {
 		reports.Groups = append(reports.Groups, names.TargetGroup(target))
 	}
 	trim(reports, topology.CutRetentionMs(w.cfg.Router.Config()))
-	replies := kafka.Retention{Topic: names.ResponseTopic(), Partitions: w.cfg.Router.Config().GetResponsePartitions(), NoReaders: true}
+	replies := kafka.Retention{Topic: names.ResponseTopic(), Partitions: 1, NoReaders: true}
 	trim(replies, quantity.CeilMs(topology.ResponseRetention))
 }
 

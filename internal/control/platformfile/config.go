@@ -236,28 +236,21 @@ func (c Config) Security() kafka.Security {
 	return kafka.Security{
 		CAFile: s.GetCa(), CertFile: s.GetCert(), KeyFile: s.GetKey(),
 		Username: s.GetUsername(), Password: c.password, PasswordFile: s.GetPasswordFile(), Mechanism: s.GetMechanism(),
-		TokenURL: s.GetTokenUrl(), Scope: s.GetScope(), TokenParameters: s.GetTokenParameters(),
+		TokenURL: s.GetTokenUrl(), TokenParameters: s.GetTokenParameters(),
 		Extensions: s.GetExtensions(), Token: c.token, Tokens: c.tokens,
 	}
 }
 
 // Proto returns the part of the configuration that is published, because all processes must agree
-// on it. Server addresses and per-process limits are omitted. The replication settings are 0 if the
-// file does not set them.
+// on it. Server addresses and per-process limits are omitted. The replication factor is 0 if the
+// file does not set it.
 func (c Config) Proto() *rkcyv1.PlatformConfig {
 	p := &rkcyv1.PlatformConfig{
-		Name: c.GetName(), Environment: c.GetEnvironment(), ResponsePartitions: c.GetEdge().GetResponsePartitions(),
-		ReplicationFactor: c.GetReplicationFactor(), MinInsyncReplicas: c.GetMinInsyncReplicas(),
+		Name: c.GetName(), Environment: c.GetEnvironment(), ReplicationFactor: c.GetReplicationFactor(),
 		Development: c.GetDevelopment(), Schedules: c.GetSchedules(), Sources: c.GetSources(),
 		Callers: c.GetEdge().GetCallers(), IdempotencyWindowMs: quantity.RetentionMs(c.GetIdempotencyWindow()),
 		MaxMessageBytes: quantity.Size(c.GetKafka().GetMaxMessageBytes()), ActiveProcessors: c.activeProcessors(),
 		LogRouting: c.GetRouting() == topology.RoutingLog,
-	}
-	if size := c.GetKafka().GetSegmentBytes(); size != "" {
-		p.SegmentBytes = quantity.Size(size)
-	}
-	if age := c.GetKafka().GetSegmentTime(); age != "" {
-		p.SegmentMs = quantity.RetentionMs(age)
 	}
 	for _, k := range c.GetConcerns() {
 		r, d := k.GetRetention(), c.definitions[k.GetName()]
@@ -265,8 +258,7 @@ func (c Config) Proto() *rkcyv1.PlatformConfig {
 		published := &rkcyv1.ConcernConfig{
 			Name: k.GetName(), Partitions: k.GetPartitions(), Generation: topology.FirstGeneration,
 			IndexOf: d.indexOf, IndexLayout: d.indexLayout, PartitionKey: partitionKey, Visibility: c.visibility[k.GetName()],
-			ProcessRetentionMs: quantity.RetentionMs(r.GetProcess()), StorageRetentionMs: quantity.RetentionMs(r.GetStorage()),
-			DeadLetterRetentionMs: quantity.RetentionMs(r.GetDeadLetter()),
+			StorageRetentionMs: quantity.RetentionMs(r.GetStorage()), DeadLetterRetentionMs: quantity.RetentionMs(r.GetDeadLetter()),
 		}
 		for _, h := range d.changeHandlers {
 			published.ChangeHandlers = append(published.ChangeHandlers, proto.CloneOf(h))

@@ -20,19 +20,19 @@ import (
 )
 
 const goodJSON = `{
-	"name": "rpg", "environment": "test", "replication_factor": 3, "min_insync_replicas": 2,
+	"name": "rpg", "environment": "test", "replication_factor": 3,
 	"kafka": {"bootstrap": "one:9092, two:9092", "extra": {"security.protocol": "SASL_SSL", "socket.keepalive.enable": true}},
 	"concerns": [
-		{"name": "player", "partitions": 8, "retention": {"process": "2d", "storage": "forever", "dead_letter": "1h30m"}},
+		{"name": "player", "partitions": 8, "retention": {"storage": "forever", "dead_letter": "1h30m"}},
 		{"name": "character"}
 	],
 	"storage": {"targets": [
 		{"name": "main", "dsn": "postgres:\/\/rpg:secret@db:5432\/rpg"},
 		{"name": "report", "role": "secondary", "dsn": "host=other dbname=rpg"}
 	]},
-	"edge": {"response_partitions": 4, "http": ":8080", "grpc": "0.0.0.0:9090",
-		"max_request_bytes": 524288, "max_in_flight": 100,
-		"allowed_origins": ["https://game.example"], "access_log": "1/100",
+	"edge": {"http": ":8080", "grpc": "0.0.0.0:9090",
+		"max_in_flight": 100,
+		"allowed_origins": ["https://game.example"],
 		"trusted_proxies": ["10.0.0.0/8", "::1"]},
 	"processor": {"cache_bytes": "1GiB", "workers": 4}
 }`
@@ -45,14 +45,14 @@ func TestParse(t *testing.T) {
 				t.Fatal(err)
 			}
 			want := &platformv1.File{
-				Name: new("rpg"), Environment: new("test"), ReplicationFactor: new(int32(3)), MinInsyncReplicas: new(int32(2)),
+				Name: new("rpg"), Environment: new("test"), ReplicationFactor: new(int32(3)),
 				Kafka: &platformv1.Kafka{Bootstrap: new("one:9092, two:9092"), Security: &platformv1.Security{}, Extra: map[string]string{
 					"security.protocol": "SASL_SSL", "socket.keepalive.enable": "true",
 				}},
 				Concerns: []*platformv1.Concern{
 					{
 						Name: new("player"), Partitions: new(int32(8)),
-						Retention: &platformv1.Retention{Process: new("2d"), Storage: new("forever"), DeadLetter: new("1h30m")},
+						Retention: &platformv1.Retention{Storage: new("forever"), DeadLetter: new("1h30m")},
 					},
 					{Name: new("character")},
 				},
@@ -61,9 +61,9 @@ func TestParse(t *testing.T) {
 					{Name: new("report"), Role: new("secondary"), Dsn: new("host=other dbname=rpg")},
 				}},
 				Edge: &platformv1.Edge{
-					ResponsePartitions: new(int32(4)), Http: new(":8080"), Grpc: new("0.0.0.0:9090"),
-					MaxRequestBytes: new("524288"), MaxInFlight: new(int32(100)),
-					AllowedOrigins: []string{"https://game.example"}, AccessLog: new("1/100"),
+					Http: new(":8080"), Grpc: new("0.0.0.0:9090"),
+					MaxInFlight:    new(int32(100)),
+					AllowedOrigins: []string{"https://game.example"},
 					TrustedProxies: []string{"10.0.0.0/8", "::1"},
 					Tls:            &platformv1.Tls{}, Auth: &platformv1.Auth{},
 				},
@@ -103,8 +103,8 @@ func TestParseReportsAllErrors(t *testing.T) {
 	const text = `name: RPG
 enviroment: dev
 environment: 5
-replication_factor: 2
-min_insync_replicas: 3
+replication_factor: 0x7fffffffff
+idempotency_window: 1s
 kafka:
   bootstrap: nowhere
   extra:
@@ -116,7 +116,7 @@ concerns:
   - name: player
     partitions: 5000
     retention:
-      process: 1s
+      dead_letter: 1s
       storage: soon
   - partitions: 1.5
   - name: platform
@@ -130,12 +130,9 @@ storage:
       dsn: verysecret
     - {name: a, role: primary}
 edge:
-  response_partitions: 0x7fffffffff
   http: here
-  max_request_bytes: 3MiB
   max_in_flight: -1
   allowed_origins: ["game.example"]
-  access_log: some
   trusted_proxies: [10.0.0.1, "10.0.0.0/99"]
   callers:
     - {caller: everybody, rate: 0}
@@ -153,14 +150,15 @@ processor: 7
 		`dir/platform.yaml:1: name: "RPG" is not valid; expected 1 to 30 lower-case letters, digits and hyphens, a letter first`,
 		`:2: enviroment: unknown field (did you mean "environment"?); valid fields are name, environment, replication_factor,`,
 		`:3: environment: "5" is not valid`,
-		`:5: min_insync_replicas: 3 is more than replication_factor 2`,
+		`:4: replication_factor: 549755813887 is not a whole number of type int32`,
+		`:5: idempotency_window: 1s is out of range; expected 1h to 365d`,
 		`:7: kafka.bootstrap: "nowhere" is not an address`,
 		`:9: kafka.extra.acks: is set by the platform`,
 		`:10: kafka.extra.list: found a list, expected text`,
 		`:13: concerns[0].partitions: "many" is not a whole number`,
 		`:14: concerns[1].name: "player" is already the name of concerns[0]`,
 		`:15: concerns[1].partitions: 5000 is out of range; expected 1 to 4096`,
-		`:17: concerns[1].retention.process: 1s is out of range; expected 1h to forever`,
+		`:17: concerns[1].retention.dead_letter: 1s is out of range; expected 60s to forever`,
 		`:18: concerns[1].retention.storage: "soon" is not a duration`,
 		`:19: concerns[2].partitions: 1.5 is not a whole number`,
 		`:19: concerns[2].name: is missing`,
@@ -170,26 +168,23 @@ processor: 7
 		`:28: storage.targets[1].dsn: is not a connection string`,
 		`:29: storage.targets[2].name: "a" is already the name of storage.targets[0]`,
 		`:29: storage.targets[2].role: is a second primary`,
-		`:31: edge.response_partitions: 549755813887 is not a whole number of type int32`,
-		`:32: edge.http: "here" is not an address`,
-		`:33: edge.max_request_bytes: 3MiB is out of range; expected 1KiB to 2MiB`,
-		`:34: edge.max_in_flight: -1 is out of range`,
-		`:35: edge.allowed_origins[0]: "game.example" is not an origin; expected scheme://host[:port]`,
-		`:36: edge.access_log: "some" is not a valid mode; use off, failed, all`,
-		`:37: edge.trusted_proxies[1]: "10.0.0.0/99" is not an IP address or a range`,
-		`:39: edge.callers[0].caller: "everybody" is not valid; expected "*", or a user, anonymous, tenant, jwt, key`,
-		`:39: edge.callers[0].rate: 0 is out of range`,
-		`:40: edge.callers[1].caller: "2001:db8::1" is not an IPv4 address or an IPv6 /64 network such as 2001:db8::/64`,
-		`:40: edge.callers[1].share: 101 is out of range; expected 1 to 100`,
-		`:41: edge.callers[2].burst: requires a rate; set rate in the same entry, or remove burst`,
-		`:42: edge.callers[3].caller: "address:2001:db8::/64" already has an entry`,
-		`:43: processor: found a number, expected the fields cache_bytes, workers, handler_timeout`,
+		`:31: edge.http: "here" is not an address`,
+		`:32: edge.max_in_flight: -1 is out of range`,
+		`:33: edge.allowed_origins[0]: "game.example" is not an origin; expected scheme://host[:port]`,
+		`:34: edge.trusted_proxies[1]: "10.0.0.0/99" is not an IP address or a range`,
+		`:36: edge.callers[0].caller: "everybody" is not valid; expected "*", or a user, anonymous, tenant, jwt, key`,
+		`:36: edge.callers[0].rate: 0 is out of range`,
+		`:37: edge.callers[1].caller: "2001:db8::1" is not an IPv4 address or an IPv6 /64 network such as 2001:db8::/64`,
+		`:37: edge.callers[1].share: 101 is out of range; expected 1 to 100`,
+		`:38: edge.callers[2].burst: requires a rate; set rate in the same entry, or remove burst`,
+		`:39: edge.callers[3].caller: "address:2001:db8::/64" already has an entry`,
+		`:40: processor: found a number, expected the fields cache_bytes, workers`,
 	} {
 		if !strings.Contains(err.Error(), want) {
 			t.Errorf("not reported: %s", want)
 		}
 	}
-	if len(faults) != 34 {
+	if len(faults) != 32 {
 		t.Errorf("%d faults", len(faults))
 	}
 	if strings.Contains(err.Error(), "secret") {
@@ -260,9 +255,9 @@ func TestUnreadableFiles(t *testing.T) {
 }
 
 func TestAnchors(t *testing.T) {
-	c, err := platformfile.Parse([]byte("name: x\nconcerns:\n  - name: a\n    retention: &r {process: 1d}\n"+
+	c, err := platformfile.Parse([]byte("name: x\nconcerns:\n  - name: a\n    retention: &r {storage: 1d}\n"+
 		"  - name: b\n    retention: *r\n"), "x.yaml")
-	if err != nil || c.GetConcerns()[1].GetRetention().GetProcess() != "1d" {
+	if err != nil || c.GetConcerns()[1].GetRetention().GetStorage() != "1d" {
 		t.Errorf("%+v %v", c.Concerns, err)
 	}
 }

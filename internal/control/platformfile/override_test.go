@@ -79,7 +79,7 @@ func TestInvalidOverrideNamesItsOrigin(t *testing.T) {
 			`use player, player_name, 0, 1, or 2 to add one`,
 		"concerns.0.partitions=0":         "--set: concerns[0].partitions: 0 is out of range",
 		"concerns.2.partitions=1":         "--set: concerns[2].name: is missing",
-		"concerns.0.retention.process=x":  "--set: concerns[0].retention.process: ",
+		"concerns.0.retention.storage=x":  "--set: concerns[0].retention.storage: ",
 		"RKCY_KAFKA_USERNAME=x":           `RKCY_KAFKA_USERNAME: kafka has no key "username"`,
 		"RKCY_KAFKA_EXTRA_LINGER_MS=1":    `RKCY_KAFKA_EXTRA_LINGER_MS: kafka.extra has no key "linger_ms"; set it as a whole`,
 		"RKCY_KAKFA_BOOTSTRAP=x:1":        `(did you mean "kafka.bootstrap"?)`,

@@ -14,47 +14,44 @@ import (
 )
 
 // Export converts a published configuration to a platform file in JSON. It is the inverse of Config.Proto, so the file
-// has no addresses, credentials or per-process settings, and nothing that the application adds. The role of a target
-// is not published, so the caller names the primary.
-func Export(p *rkcyv1.PlatformConfig, primary string) ([]byte, error) {
+// has no addresses, credentials or per-process settings, and nothing that the application adds. c is the file that the application has
+// completed. It tells which target is the primary, and which indexes the application still has.
+func (c Config) Export(p *rkcyv1.PlatformConfig) ([]byte, error) {
 	duration := func(ms int64) *string { return new(quantity.RetentionText(ms)) }
 	f := &platformv1.File{
 		Name: new(p.GetName()), Environment: new(p.GetEnvironment()), Development: new(p.GetDevelopment()),
-		ReplicationFactor: new(p.GetReplicationFactor()), MinInsyncReplicas: new(p.GetMinInsyncReplicas()),
+		ReplicationFactor: new(p.GetReplicationFactor()),
 		IdempotencyWindow: duration(p.GetIdempotencyWindowMs()), Schedules: p.GetSchedules(), Sources: p.GetSources(),
-		Edge:    &platformv1.Edge{ResponsePartitions: new(p.GetResponsePartitions()), Callers: p.GetCallers()},
+		Edge:    &platformv1.Edge{Callers: p.GetCallers()},
 		Storage: &platformv1.Storage{}, ActiveProcessors: new(topology.ActiveProcessorsText(p)), Routing: new(topology.Routing(p)),
 	}
 	if p.GetActiveProcessors() != 1 { // the exceptions are not published, but the version's file must have had these
 		f.WithoutPartitionKey = topology.WithoutPartitionKey(p)
 	}
 	f.Kafka = &platformv1.Kafka{MaxMessageBytes: new(strconv.Itoa(topology.MessageBytes(p)))}
-	if p.GetSegmentBytes() != 0 {
-		f.Kafka.SegmentBytes = new(strconv.FormatInt(p.GetSegmentBytes(), 10))
-	}
-	if p.GetSegmentMs() != 0 {
-		f.Kafka.SegmentTime = duration(p.GetSegmentMs())
-	}
 	if len(p.GetEventTopics()) > 0 {
 		f.Events = &platformv1.Events{Topics: p.GetEventTopics()}
 	}
-	entry := func(name string, c *rkcyv1.ConcernConfig) *platformv1.Concern {
-		return &platformv1.Concern{Name: &name, Partitions: new(c.GetPartitions()), Retention: &platformv1.Retention{
-			Process: duration(c.GetProcessRetentionMs()), Storage: duration(c.GetStorageRetentionMs()),
-			DeadLetter: duration(c.GetDeadLetterRetentionMs()),
+	entry := func(name string, k *rkcyv1.ConcernConfig) *platformv1.Concern {
+		return &platformv1.Concern{Name: &name, Partitions: new(k.GetPartitions()), Retention: &platformv1.Retention{
+			Storage: duration(k.GetStorageRetentionMs()), DeadLetter: duration(k.GetDeadLetterRetentionMs()),
 		}}
 	}
-	for _, c := range p.GetConcerns() {
-		own := entry(c.GetName(), c)
-		// The application adds its indexes with the settings of their Concerns. An index that it has dropped would
-		// come back as an ordinary Concern if the file listed it.
-		if of, err := topology.ConcernOf(p, c.GetIndexOf()); err != nil || !proto.Equal(own, entry(c.GetName(), of)) {
-			f.Concerns = append(f.Concerns, own)
+	for _, k := range p.GetConcerns() {
+		own := entry(k.GetName(), k)
+		if of, err := topology.ConcernOf(p, k.GetIndexOf()); err == nil {
+			// A program refuses a file that lists an index which it has dropped. So list an index only if the application
+			// still has it, and if it needs an entry: the application adds it with the settings of its Concern.
+			dropped := c.definitions[k.GetName()].indexOf == ""
+			if dropped || proto.Equal(own, entry(k.GetName(), of)) {
+				continue
+			}
 		}
+		f.Concerns = append(f.Concerns, own)
 	}
 	for _, name := range p.GetStorageTargets() {
 		role := "secondary"
-		if name == primary {
+		if name == c.Primary().GetName() {
 			role = RolePrimary
 		}
 		f.Storage.Targets = append(f.Storage.Targets, &platformv1.Target{Name: &name, Role: &role})
@@ -69,8 +66,6 @@ func (c Config) WithPublishedCounts(p *rkcyv1.PlatformConfig) Config {
 		return c
 	}
 	c = c.Clone()
-	c.Edge = cmp.Or(c.Edge, &platformv1.Edge{})
-	c.Edge.ResponsePartitions = cmp.Or(c.Edge.ResponsePartitions, new(p.GetResponsePartitions()))
 	for _, t := range c.GetEvents().GetTopics() {
 		for _, have := range p.GetEventTopics() {
 			if have.GetName() == t.GetName() {

@@ -16,19 +16,18 @@ name: shop
 environment: test
 development: true
 replication_factor: 3
-min_insync_replicas: 2
 idempotency_window: 36h
 active_processors: all
 routing: log
 concerns:
-  - {name: stock, partitions: 8, retention: {process: 2d, storage: forever, dead_letter: 1h30m}}
+  - {name: stock, partitions: 8, retention: {storage: forever, dead_letter: 1h30m}}
   - {name: order}
   - {name: stock_by_size, partitions: 2}
 storage:
   targets:
     - {name: main, dsn: "postgres://shop:secret@db/shop"}
     - {name: copy, role: secondary}
-edge: {response_partitions: 4, callers: [{caller: "*", rate: 10}]}
+edge: {callers: [{caller: "*", rate: 10}]}
 schedules: [{name: nightly, cron: "0 3 * * *", method: shop.v1.Shop/Close, request: {days: 3, note: "a: b"}}]
 sources: [{name: deliveries, topic: deliveries, method: shop.v1.Shop/Deliver, from: earliest}]
 events: {topics: [{name: orders}]}
@@ -41,7 +40,9 @@ events: {topics: [{name: orders}]}
 			WithChangeHandler("order", "mail", false).WithChangeHandler("order", "index", true)
 	}
 	original = complete(original)
-	text, err := platformfile.Export(original.WithIndex("dropped", "order", "").Proto(), "main")
+	// The application has dropped two published indexes, one of which had a partition count of its own.
+	published := original.WithIndex("dropped", "order", "").WithConcern("resized").WithIndex("resized", "stock", "").Proto()
+	text, err := original.Export(published)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -79,7 +80,7 @@ func TestOmittedCountsKeepThePublishedOnes(t *testing.T) {
 		return c.WithConcern("a").WithIndex("same", "a", "").WithIndex("own", "a", "").WithEventTopic("e")
 	}
 	published := complete("concerns: [{name: a, partitions: 4}, {name: own, partitions: 7}]\n" +
-		"edge: {response_partitions: 3}\nevents: {topics: [{name: e, partitions: 9}]}").Proto()
+		"events: {topics: [{name: e, partitions: 9}]}").Proto()
 	published.IdempotencyCoordinator = "a"
 	for text, want := range map[string]string{
 		"":                                       "map[a:4 added:4 keyed:4 own:7 plain:1 same:4]",
@@ -92,8 +93,8 @@ func TestOmittedCountsKeepThePublishedOnes(t *testing.T) {
 		for _, c := range p.GetConcerns() {
 			got[c.GetName()] = c.GetPartitions()
 		}
-		if fmt.Sprint(got) != want || p.GetResponsePartitions() != 3 || p.GetEventTopics()[0].GetPartitions() != 9 {
-			t.Errorf("%q: got %v, want %s, 3 response partitions and 9 for events", text, p, want)
+		if fmt.Sprint(got) != want || p.GetEventTopics()[0].GetPartitions() != 9 {
+			t.Errorf("%q: got %v, want %s and 9 for events", text, p, want)
 		}
 	}
 }

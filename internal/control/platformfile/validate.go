@@ -20,7 +20,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/protofile"
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
-	"github.com/rocketcycle/rocketcycle/internal/base/telemetry"
 	"github.com/rocketcycle/rocketcycle/internal/base/weborigin"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
@@ -108,9 +107,6 @@ func (k *checker) errorf(path, format string, args ...any) {
 func (c Config) check() protofile.Faults {
 	k := &checker{source: c.source}
 	k.message(c.ProtoReflect(), "")
-	if least, copies := c.GetMinInsyncReplicas(), c.GetReplicationFactor(); copies > 0 && least > copies {
-		k.errorf("min_insync_replicas", "%d is more than replication_factor %d, so nothing could ever be written", least, copies)
-	}
 	k.kafka(c)
 	k.concerns(c.GetConcerns())
 	k.cutReport(c)
@@ -400,9 +396,6 @@ func (k *checker) dsn(path, dsn string) {
 func (k *checker) edge(e *platformv1.Edge) {
 	k.address("edge.http", e.GetHttp(), true)
 	k.address("edge.grpc", e.GetGrpc(), true)
-	if _, err := telemetry.ParseAccessLogMode(e.GetAccessLog()); err != nil {
-		k.errorf("edge.access_log", "%v", err)
-	}
 	for i, o := range e.GetAllowedOrigins() {
 		if o != "*" && !weborigin.Valid(o) {
 			k.errorf(fmt.Sprintf("edge.allowed_origins[%d]", i), "%q is not an origin; expected scheme://host[:port] or \"*\"", o)
@@ -427,7 +420,7 @@ func (k *checker) edge(e *platformv1.Edge) {
 		}
 		kind, from, _ := strings.Cut(callers[i], ":")
 		if l.BudgetMs != nil && kind != budget.User && kind != budget.Anonymous {
-			k.errorf(path+".budget_ms", "applies only to end users and anonymous users; limit other callers with rate, concurrent or share")
+			k.errorf(path+".budget_ms", "applies only to end users and anonymous users; limit other callers with rate or share")
 		} else if l.GetBudgetMs() > 0 && l.BudgetMs != nil && l.Rate == nil {
 			k.errorf(path+".budget_ms", "needs a rate next to it, because an entry replaces the default rate; "+
 				"to keep that, add rate: 100, burst: 500")

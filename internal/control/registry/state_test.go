@@ -43,7 +43,7 @@ func state(t *testing.T, log kafka.Config, names topology.Names) *registry.State
 func TestConcurrentPublishersHaveOneWinner(t *testing.T) {
 	log := kafkatest.Config(t)
 	name := kafkatest.Name(t, "operators")
-	text := "name: " + name + "\nedge: {response_partitions: 3}\nconcerns:\n  - {name: player, partitions: 2}\n"
+	text := "name: " + name + "\nconcerns:\n  - {name: player, partitions: 2}\n"
 	registrytest.Update(t, log, text)
 	for round := range 3 {
 		const operators = 4
@@ -111,42 +111,6 @@ func TestExpectedVersion(t *testing.T) {
 	}
 	if s := state(t, log, registrytest.Parse(t, registrytest.Small).Names()); s.Current.GetVersion() != 2 {
 		t.Errorf("the platform is at %d", s.Current.GetVersion())
-	}
-}
-
-func TestRollback(t *testing.T) {
-	log := registrytest.Broker(t, 1)
-	names := registrytest.Parse(t, registrytest.Small).Names()
-	if _, err := rollout.PrepareRollback(t.Context(), log, names, 1); txn.CodeOf(err) != errcode.NotFound {
-		t.Errorf("nothing is published: %v", err)
-	}
-	registrytest.Update(t, log, registrytest.Small)
-	registrytest.Update(t, log, strings.Replace(registrytest.Small, "partitions: 2", "partitions: 2, retention: {dead_letter: 1d}", 1))
-	u, err := rollout.PrepareRollback(t.Context(), log, names, 1)
-	if err != nil {
-		t.Fatal(err)
-	}
-	u.Reason = "too short"
-	v, err := u.Apply(t.Context(), "tester")
-	if err != nil {
-		t.Fatal(err)
-	}
-	s := state(t, log, names)
-	if v.GetVersion() != 3 || v.GetRollbackTo() != 1 || v.GetReason() != "too short" ||
-		!proto.Equal(v.GetConfig(), s.Version(1).GetConfig()) {
-		t.Errorf("%v", v)
-	}
-	registrytest.Update(t, log, registrytest.Small+"  - {name: guild}\n")
-	if u, err := rollout.PrepareRollback(t.Context(), log, names, 2); err != nil ||
-		len(u.Wanted.GetConcerns()) != len(v.GetConfig().GetConcerns())+1 {
-		t.Errorf("a rollback must keep the newer Concern: %v, %v", u, err)
-	}
-	for version, want := range map[uint64]string{
-		4: "is already the published version", 9: "there is no version 9; versions 1 to 4 are available",
-	} {
-		if _, err := rollout.PrepareRollback(t.Context(), log, names, version); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%d: %v", version, err)
-		}
 	}
 }
 

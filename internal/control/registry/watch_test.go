@@ -16,7 +16,7 @@ import (
 // process would conclude that it has stopped receiving records.
 func TestFollowersReachTheEnd(t *testing.T) {
 	log := kafkatest.Config(t)
-	text := "name: " + kafkatest.Name(t, "taken") + "\nedge: {response_partitions: 3}\nconcerns:\n  - {name: player, partitions: 2"
+	text := "name: " + kafkatest.Name(t, "taken") + "\nconcerns:\n  - {name: player, partitions: 2"
 	registrytest.Update(t, log, text+"}\n")
 	names := registrytest.Parse(t, text+"}\n").Names()
 	seen := make(chan *registry.State, 100)

@@ -15,9 +15,9 @@ concerns:
 storage:
   targets: [{name: main}]
 `), "platform.yaml")
-	fmt.Println(cfg.GetEnvironment(), cfg.GetConcerns()[0].GetRetention().GetProcess(), cfg.GetEdge().GetMaxRequestBytes(), err)
+	fmt.Println(cfg.GetEnvironment(), cfg.GetConcerns()[0].GetRetention().GetStorage(), cfg.GetProcessor().GetCacheBytes(), err)
 	// Output:
-	// dev 7d 1MiB <nil>
+	// dev 7d 256MiB <nil>
 }
 
 // All errors are reported together, with their positions.

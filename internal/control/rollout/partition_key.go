@@ -8,8 +8,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -35,26 +33,6 @@ func checkKeyChange(have, want *rkcyv1.ConcernConfig) error {
 			"use the release with the published definition, or two updates", have.GetName(), from, to)
 	}
 	return topology.CheckPartitionKey(have, want.GetPartitionKey())
-}
-
-// checkRollbackWorkers is platformfile.Config.CheckWorkers for a rollback to the configuration old, which has no file. The
-// files of both versions have accepted their own Concerns, but a rollback also keeps those that were added in between.
-func checkRollbackWorkers(current, old *rkcyv1.PlatformConfig) error {
-	if old.GetActiveProcessors() == 1 || current.GetActiveProcessors() != 1 {
-		return nil
-	}
-	added := slices.DeleteFunc(topology.WithoutPartitionKey(current), func(name string) bool {
-		_, err := topology.ConcernOf(old, name)
-		return err == nil
-	})
-	if len(added) == 0 {
-		return nil
-	}
-	return txn.Errorf(errcode.FailedPrecondition,
-		"that version has active_processors: %s, but these were added since, and have no partition key: %s; "+
-			"publish its settings with \"platform update\" instead, "+
-			"and keep one active processor or list the names in without_partition_key",
-		topology.ActiveProcessorsText(old), strings.Join(added, ", "))
 }
 
 // forfeitedKeys returns a line for the plan if an update creates or divides Concerns that will have several partitions, but

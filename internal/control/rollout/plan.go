@@ -85,9 +85,9 @@ func Plan(current *rkcyv1.PlatformVersion, wanted *rkcyv1.PlatformConfig, topics
 	var actions, alter []Action
 	for _, spec := range topology.Topics(wanted) {
 		n, exists := topics[spec.Name]
-		// No key maps to a journal, and a request names the partition for its response. Those topics can therefore grow in
-		// place, and surplus partitions are harmless. A count of 0 is unknown.
-		growsInPlace := spec.Name == names.JournalTopic() || spec.Name == names.ResponseTopic()
+		// No key maps to a journal, so that topic can grow in place, and surplus partitions are harmless. A count of 0
+		// is unknown.
+		growsInPlace := spec.Name == names.JournalTopic()
 		if published := have[spec.Name].Partitions; exists && growsInPlace && (n == 0 || n >= published) {
 			if max(n, published) < spec.Partitions {
 				actions = append(actions, Action{Kind: ActionAddPartitions, Topic: spec})
@@ -170,12 +170,7 @@ func compare(current, wanted *rkcyv1.PlatformConfig) (changes []string, errs []e
 	}
 	keep("name", current.GetName(), wanted.GetName())
 	keep("environment", current.GetEnvironment(), wanted.GetEnvironment())
-	change("edge.response_partitions", current.GetResponsePartitions(), wanted.GetResponsePartitions())
-	if have, want := current.GetResponsePartitions(), wanted.GetResponsePartitions(); want < have {
-		errs = append(errs, fmt.Errorf("edge.response_partitions cannot be lowered from %d to %d; omit it to keep the number", have, want))
-	}
 	keep("replication_factor", current.GetReplicationFactor(), wanted.GetReplicationFactor())
-	change("min_insync_replicas", current.GetMinInsyncReplicas(), wanted.GetMinInsyncReplicas())
 	change("idempotency_window", quantity.RetentionText(quantity.CeilMs(topology.IdempotencyWindow(current))),
 		quantity.RetentionText(quantity.CeilMs(topology.IdempotencyWindow(wanted))))
 	if have, want := topology.MessageBytes(current), topology.MessageBytes(wanted); have != want {
@@ -193,14 +188,6 @@ func compare(current, wanted *rkcyv1.PlatformConfig) (changes []string, errs []e
 		}
 	}
 	change("routing", topology.Routing(current), topology.Routing(wanted))
-	orDefault := func(n int64, unit string) string {
-		if n == 0 {
-			return "the default"
-		}
-		return fmt.Sprint(n, " ", unit)
-	}
-	change("kafka.segment_bytes", orDefault(current.GetSegmentBytes(), "bytes"), orDefault(wanted.GetSegmentBytes(), "bytes"))
-	change("kafka.segment_time", orDefault(current.GetSegmentMs(), "ms"), orDefault(wanted.GetSegmentMs(), "ms"))
 	change("development", current.GetDevelopment(), wanted.GetDevelopment())
 	for _, have := range current.GetConcerns() {
 		if topology.DeletedIndex(wanted, have.GetName()) != nil { // it is among the repartitionings
@@ -226,8 +213,6 @@ func compare(current, wanted *rkcyv1.PlatformConfig) (changes []string, errs []e
 		}
 		field := func(name string) string { return "concerns[" + have.GetName() + "]." + name }
 		change(field("partition_key"), topology.PartitionerOf(have), topology.PartitionerOf(want))
-		change(field("retention.process"), quantity.RetentionText(have.GetProcessRetentionMs()),
-			quantity.RetentionText(want.GetProcessRetentionMs()))
 		change(field("retention.storage"), quantity.RetentionText(have.GetStorageRetentionMs()),
 			quantity.RetentionText(want.GetStorageRetentionMs()))
 		change(field("retention.dead_letter"), quantity.RetentionText(have.GetDeadLetterRetentionMs()),
@@ -369,9 +354,6 @@ func CallerLimitText(l *platformv1.CallerLimit) string {
 	if l.Burst != nil {
 		text += fmt.Sprintf(", %d at once", l.GetBurst())
 	}
-	if l.Concurrent != nil {
-		text += fmt.Sprintf(", %d concurrent", l.GetConcurrent())
-	}
 	if l.GetBudgetMs() == 0 {
 		text += ", any cost"
 	} else if l.BudgetMs != nil {
@@ -399,7 +381,7 @@ func addition(c *rkcyv1.ConcernConfig) string {
 }
 
 // resolve returns the wanted configuration, completed with the values that the file does not
-// determine: the replication defaults, the idempotency coordinator, the generations and the start
+// determine: the replication factor, the idempotency coordinator, the generations and the start
 // times of change handlers. It also checks the result against the cluster.
 func resolve(
 	wanted *rkcyv1.PlatformConfig, current *rkcyv1.PlatformConfig, brokers int, topics map[string]int,
@@ -409,15 +391,6 @@ func resolve(
 		p.ReplicationFactor = current.GetReplicationFactor()
 		if p.ReplicationFactor == 0 {
 			p.ReplicationFactor = int32(min(3, brokers)) //nolint:gosec // the value is at most 3
-		}
-	}
-	if p.MinInsyncReplicas == 0 {
-		p.MinInsyncReplicas = current.GetMinInsyncReplicas()
-		if p.MinInsyncReplicas == 0 {
-			p.MinInsyncReplicas = 1
-			if p.ReplicationFactor >= 3 {
-				p.MinInsyncReplicas = 2
-			}
 		}
 	}
 	p.LogId, p.Recovered = cmp.Or(current.GetLogId(), uuid.NewString()), current.GetRecovered()
@@ -461,10 +434,6 @@ func resolve(
 	}
 	if int(p.GetReplicationFactor()) > brokers {
 		errs = append(errs, fmt.Errorf("replication_factor is %d, but there are only %d brokers", p.GetReplicationFactor(), brokers))
-	}
-	if p.GetMinInsyncReplicas() > p.GetReplicationFactor() {
-		errs = append(errs, fmt.Errorf("min_insync_replicas is %d, but there are only %d replicas",
-			p.GetMinInsyncReplicas(), p.GetReplicationFactor()))
 	}
 	return p, errors.Join(errs...)
 }

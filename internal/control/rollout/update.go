@@ -14,8 +14,6 @@ import (
 	"slices"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
@@ -42,8 +40,7 @@ type Update struct {
 	// Time is the new version's timestamp. It may be changed before Apply.
 	Time time.Time
 
-	log        kafka.Config
-	rollbackTo uint64
+	log kafka.Config
 }
 
 // PrepareUpdate compares cfg with the state of the brokers and plans the update, without changing
@@ -86,35 +83,6 @@ func FirstConfig(ctx context.Context, admin *kafka.Admin, cfg platformfile.Confi
 		return nil, txn.Errorf(errcode.FailedPrecondition, "%w", err)
 	}
 	return config, nil
-}
-
-// PrepareRollback plans an update that publishes the configuration of an earlier version as a new
-// version.
-func PrepareRollback(ctx context.Context, log kafka.Config, names topology.Names, version uint64) (*Update, error) {
-	u, err := prepare(ctx, log, names, func(s *registry.State) (*rkcyv1.PlatformConfig, error) {
-		switch v := s.Version(version); {
-		case s.Current == nil:
-			return nil, txn.Errorf(errcode.NotFound,
-				"platform %s has no configuration in environment %s, so there is nothing to roll back to",
-				names.Platform, names.Environment)
-		case v == nil:
-			return nil, txn.Errorf(errcode.NotFound, "there is no version %d; versions %d to %d are available",
-				version, s.Versions[0].GetVersion(), s.Current.GetVersion())
-		case v == s.Current:
-			return nil, txn.Errorf(errcode.FailedPrecondition, "version %d is already the published version", version)
-		default:
-			p := proto.CloneOf(v.GetConfig())
-			p.ResponsePartitions = s.Current.GetConfig().GetResponsePartitions() // the topic cannot shrink
-			p.Concerns = slices.DeleteFunc(p.Concerns, func(c *rkcyv1.ConcernConfig) bool {
-				return topology.DeletedIndex(s.Current.GetConfig(), c.GetName()) != nil
-			})
-			return p, checkRollbackWorkers(s.Current.GetConfig(), p)
-		}
-	})
-	if u != nil {
-		u.rollbackTo = version
-	}
-	return u, err
 }
 
 // Expect returns an Aborted error unless the given version is the published one. Version 0 means
@@ -300,7 +268,7 @@ func (u *Update) Apply(ctx context.Context, author string) (*rkcyv1.PlatformVers
 	if publish {
 		version = &rkcyv1.PlatformVersion{
 			Version: u.Current.GetVersion() + 1, Config: u.Wanted, TimeMs: quantity.FloorUnixMs(u.Time), Author: author,
-			Reason: u.Reason, RollbackTo: u.rollbackTo,
+			Reason: u.Reason,
 		}
 		if err := recheck(); err != nil {
 			return nil, err

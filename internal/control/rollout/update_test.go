@@ -59,7 +59,7 @@ func TestUpdate(t *testing.T) {
 	for name, n := range map[string]int{
 		names.ProcessTopic("player"): 2, names.StateTopic("player"): 2, names.StorageTopic("player"): 2,
 		names.DeadLetterTopic("player"): 1, names.JournalTopic(): 2,
-		names.ResponseTopic(): 3, names.PlatformTopic(): 1, names.ConfigTopic(): 1, names.CutTopic(): 1, names.SlotTopic(1): 1,
+		names.ResponseTopic(): 1, names.PlatformTopic(): 1, names.ConfigTopic(): 1, names.CutTopic(): 1, names.SlotTopic(1): 1,
 	} {
 		if topics[name] != n {
 			t.Errorf("%s has %d partitions, want %d", name, topics[name], n)
@@ -76,10 +76,9 @@ func TestUpdate(t *testing.T) {
 		t.Errorf("second: %v\n%v", v, u.Actions)
 	}
 	// Caller limits can be added as well.
-	const callers = "  - {name: guild}\nedge: {response_partitions: 3, callers: [%s]}\n"
-	without := strings.Replace(registrytest.Small, "edge: {response_partitions: 3}\n", "", 1)
-	registrytest.Update(t, log, without+fmt.Sprintf(callers, `{caller: "*", rate: 5, share: 10}, {caller: "key:ci"}`))
-	u, v = registrytest.Update(t, log, without+fmt.Sprintf(callers, `{caller: "*", rate: 5, burst: 9}`))
+	const callers = "  - {name: guild}\nedge: {callers: [%s]}\n"
+	registrytest.Update(t, log, registrytest.Small+fmt.Sprintf(callers, `{caller: "*", rate: 5, share: 10}, {caller: "key:ci"}`))
+	u, v = registrytest.Update(t, log, registrytest.Small+fmt.Sprintf(callers, `{caller: "*", rate: 5, burst: 9}`))
 	if text := fmt.Sprint(u.Actions); len(v.GetConfig().GetCallers()) != 1 || text != "[publish version 4: "+
 		"edge.callers[*]: 5 requests per second, 9 at once instead of 5 requests per second, share 10 %; "+
 		"edge.callers[key:ci]: no specific limit instead of any rate]" {
@@ -120,31 +119,15 @@ func TestUpdateExtendsJournalTopic(t *testing.T) {
 	}
 }
 
-func TestResponseTopicGrowsAndOutlastsRollback(t *testing.T) {
-	log := registrytest.Broker(t, 1)
-	admin := must[*kafka.Admin](t)(kafka.NewAdmin(log))
-	defer admin.Close()
-	registrytest.Update(t, log, registrytest.Small)
-	_, v := registrytest.Update(t, log, strings.Replace(registrytest.Small, "response_partitions: 3", "response_partitions: 5", 1))
-	names := topology.NewNames(v.GetConfig())
-	if n := must[map[string]int](t)(admin.Topics(t.Context()))[names.ResponseTopic()]; n != 5 || v.GetVersion() != 2 {
-		t.Errorf("%d partitions in version %d, want 5 in version 2", n, v.GetVersion())
-	}
-	back := must[*rollout.Update](t)(rollout.PrepareRollback(t.Context(), log, names, 1))
-	if n := back.Wanted.GetResponsePartitions(); n != 5 {
-		t.Errorf("a rollback publishes %d partitions, want 5", n)
-	}
-}
-
 // All disallowed changes are reported together, before any action runs.
 func TestUpdateRejectsIrreversibleChanges(t *testing.T) {
 	log := registrytest.Broker(t, 1)
 	registrytest.Update(t, log, registrytest.Small+"  - {name: guild}\n")
 	_, err := rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t,
-		"name: rpg\nedge: {response_partitions: 2}\nconcerns:\n"+
+		"name: rpg\nreplication_factor: 2\nconcerns:\n"+
 			"  - {name: player, partitions: 3, retention: {dead_letter: 1d}}\n  - {name: clan}\n"))
 	for _, want := range []string{
-		"edge.response_partitions cannot be lowered from 3 to 2",
+		"replication_factor",
 		"Concern guild cannot be removed",
 	} {
 		if txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), want) {
@@ -182,28 +165,6 @@ func TestUpdateRefusesWorkersWithoutPartitionKeys(t *testing.T) {
 	_, err := rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t, file))
 	if txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), "no partition key: player, item.") {
 		t.Errorf("got %v", err)
-	}
-}
-
-func TestRollbackRefusesWorkersForNewConcernWithoutPartitionKey(t *testing.T) {
-	log := registrytest.Broker(t, 1)
-	const file, two = "name: rpg\nconcerns:\n  - {name: player, partitions: 2}\n", "active_processors: 2\nwithout_partition_key: [all]\n"
-	rollBack := func() error {
-		_, err := rollout.PrepareRollback(t.Context(), log, registrytest.Parse(t, file).Names(), 1)
-		return err
-	}
-	registrytest.Update(t, log, file+two)
-	registrytest.Update(t, log, file)
-	if err := rollBack(); err != nil {
-		t.Errorf("with the same Concerns: %v", err)
-	}
-	registrytest.Update(t, log, file+"  - {name: item}\n")
-	if err := rollBack(); txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), "no partition key: item;") {
-		t.Errorf("with a new Concern: %v", err)
-	}
-	registrytest.Update(t, log, file+"  - {name: item}\n"+two)
-	if err := rollBack(); err != nil {
-		t.Errorf("after a file has accepted it: %v", err)
 	}
 }
 
@@ -291,7 +252,7 @@ func TestPlanDoesNotReplaceDeletedLogTopics(t *testing.T) {
 
 func TestReplicationIsChosenByTheCluster(t *testing.T) {
 	_, v := registrytest.Update(t, registrytest.Broker(t, 3), registrytest.Small)
-	if c := v.GetConfig(); c.GetReplicationFactor() != 3 || c.GetMinInsyncReplicas() != 2 {
+	if c := v.GetConfig(); c.GetReplicationFactor() != 3 || topology.MinInsyncReplicas(c) != 2 {
 		t.Errorf("%v", c)
 	}
 }

@@ -83,7 +83,7 @@ func TestIdempotencyCoordinatorStays(t *testing.T) {
 	if home := topology.NewRouter(first.GetConfig()).IdempotencyCoordinator(); home != "player" {
 		t.Errorf("at first %q", home)
 	}
-	_, second := registrytest.Update(t, log, "name: rpg\nedge: {response_partitions: 3}\nconcerns:\n"+
+	_, second := registrytest.Update(t, log, "name: rpg\nconcerns:\n"+
 		"  - {name: ally, partitions: 2}\n  - {name: player, partitions: 2}\n")
 	if home := topology.NewRouter(second.GetConfig()).IdempotencyCoordinator(); home != "player" || second.GetVersion() != 2 {
 		t.Errorf("then %q, version %d", home, second.GetVersion())

@@ -45,16 +45,10 @@ func Topics(p *rkcyv1.PlatformConfig) []kafka.TopicSpec {
 			"retention.ms":        "-1",
 			"retention.bytes":     "-1",
 			"max.message.bytes":   strconv.Itoa(MessageBytes(p)),
-			"min.insync.replicas": strconv.Itoa(int(p.GetMinInsyncReplicas())),
+			"min.insync.replicas": strconv.Itoa(MinInsyncReplicas(p)),
 			"segment.bytes":       strconv.Itoa(largeSegment),
 		}
 		maps.Copy(all, config)
-		if p.GetSegmentBytes() != 0 {
-			all[kafka.SettingSegmentBytes] = strconv.FormatInt(p.GetSegmentBytes(), 10)
-		}
-		if p.GetSegmentMs() != 0 && all[kafka.SettingSegmentMs] != "" {
-			all[kafka.SettingSegmentMs] = strconv.FormatInt(p.GetSegmentMs(), 10)
-		}
 		return kafka.TopicSpec{Name: name, Partitions: int(partitions), Replication: int(p.GetReplicationFactor()), Config: all}
 	}
 	roll := strconv.FormatInt(quantity.CeilMs(workingRoll), 10)
@@ -68,7 +62,7 @@ func Topics(p *rkcyv1.PlatformConfig) []kafka.TopicSpec {
 		spec(n.JournalTopic(), JournalCount(p), map[string]string{"segment.bytes": strconv.Itoa(journalSegment), "segment.ms": roll}),
 		// Trimmed by maintenance, along with the storage topics.
 		spec(n.CutTopic(), 1, segmentRoll(CutRetentionMs(p))),
-		spec(n.ResponseTopic(), p.GetResponsePartitions(), expiry(quantity.CeilMs(ResponseRetention))),
+		spec(n.ResponseTopic(), 1, expiry(quantity.CeilMs(ResponseRetention))),
 	}
 	if len(p.GetSources()) > 0 {
 		specs = append(specs, spec(n.SourceTopic(), 1, expiry(quantity.CeilMs(sourceRetention))))
@@ -76,7 +70,7 @@ func Topics(p *rkcyv1.PlatformConfig) []kafka.TopicSpec {
 	for _, c := range p.GetConcerns() {
 		specs = append(specs,
 			// Trimmed by maintenance, once the processors have read the records.
-			spec(n.ProcessTopic(c.GetName()), c.GetPartitions(), segmentRoll(c.GetProcessRetentionMs())),
+			spec(n.ProcessTopic(c.GetName()), c.GetPartitions(), segmentRoll(ProcessRetentionMs(c))),
 			// Trimmed by the partition's owner, after a snapshot.
 			spec(n.StateTopic(c.GetName()), c.GetPartitions(),
 				map[string]string{"segment.bytes": strconv.Itoa(stateSegment), "segment.ms": roll}),
@@ -89,6 +83,19 @@ func Topics(p *rkcyv1.PlatformConfig) []kafka.TopicSpec {
 		specs = append(specs, spec(t.GetName(), t.GetPartitions(), expiry(quantity.RetentionMs(t.GetRetention()))))
 	}
 	return slices.Clip(specs)
+}
+
+// MinInsyncReplicas returns the number of replicas that must have a record before it is acknowledged: a majority.
+func MinInsyncReplicas(p *rkcyv1.PlatformConfig) int { return int(p.GetReplicationFactor())/2 + 1 }
+
+// ProcessRetentionMs returns how long a Concern's process topic keeps the records that have been processed. Only
+// operators read those, so a week is enough. They must not outlast the changes, or they would delay an erasure.
+func ProcessRetentionMs(c *rkcyv1.ConcernConfig) int64 {
+	week := quantity.CeilMs(7 * quantity.Day)
+	if c.GetStorageRetentionMs() <= 0 { // unlimited
+		return week
+	}
+	return min(c.GetStorageRetentionMs(), week)
 }
 
 // CutRetentionMs returns the retention of the cut topic in ms, or -1 if it is unlimited. It is the
@@ -128,7 +135,7 @@ func RetentionMs(p *rkcyv1.PlatformConfig, topic string) int64 {
 	for _, c := range p.GetConcerns() {
 		switch topic {
 		case n.ProcessTopic(c.GetName()):
-			return c.GetProcessRetentionMs()
+			return ProcessRetentionMs(c)
 		case n.StorageTopic(c.GetName()):
 			return c.GetStorageRetentionMs()
 		case n.DeadLetterTopic(c.GetName()):

@@ -30,8 +30,7 @@ const (
 	KindStorage Kind = "storage"
 	// KindDeadLetter topics hold records that could not be processed.
 	KindDeadLetter Kind = "dead-letter"
-	// KindResponse is the topic of transaction outcomes. The edge.response_partitions setting of the platform file is its
-	// partition count; if there are more edges than partitions, some edges share a partition.
+	// KindResponse is the topic of transaction outcomes.
 	KindResponse Kind = "response"
 	// KindSource is the topic of redriven source records.
 	KindSource Kind = "source"

@@ -27,8 +27,17 @@ func dispositionOf(v *rkcyv1.Visit) rkcyv1.Disposition {
 	case txnstate.HasEffects(v): // it is intact, and only in the wrong partition; see rejectInvalid
 		return rkcyv1.Disposition_DISPOSITION_UNFINISHED
 	default:
+		return dispositionWithoutEffect(v)
+	}
+}
+
+// dispositionWithoutEffect returns the disposition of a transaction that ends without effect. Only accepted work may be
+// redriven. Any other has a client that gets the error, and a redrive would double a retry with another key or with none.
+func dispositionWithoutEffect(v *rkcyv1.Visit) rkcyv1.Disposition {
+	if txnstate.IsAccepted(v) {
 		return rkcyv1.Disposition_DISPOSITION_ABORTED
 	}
+	return rkcyv1.Disposition_DISPOSITION_RETURNED
 }
 
 // deadLetterRecord copies an input record to the dead-letter topic.
@@ -75,18 +84,15 @@ func (o *output) deadLetterStep(p *partition, v *rkcyv1.Visit, s *rkcyv1.Step, r
 	key = cmp.Or(s.GetKey(), key) // a function has no key of its own
 	letter := &rkcyv1.DeadLetter{
 		Topic: p.tp.Topic, Partition: p.tp.Partition, Offset: p.offset, Reason: reason, TxnId: v.GetTxn().GetId(),
-		Key: []byte(key), TimeMs: o.env.nowMs, Calls: txnstate.Outline(v.GetSteps()),
+		Key: []byte(key), TimeMs: o.env.nowMs, Disposition: o.env.cfg.driverOf(v).Disposition(v),
 	}
-	for _, h := range v.GetHints() { // redrives are ordered by their instances
-		if indexOfInstance(v.GetSteps(), h) < 0 {
-			letter.Calls = append(letter.Calls, h)
-		}
+	if letter.GetDisposition() == rkcyv1.Disposition_DISPOSITION_ABORTED {
+		letter.Disposition = dispositionWithoutEffect(v)
 	}
-	letter.Disposition = o.env.cfg.driverOf(v).Disposition(v)
-	if letter.GetDisposition() == rkcyv1.Disposition_DISPOSITION_ABORTED { // a redrive would repeat the effects of any other
+	if letter.GetDisposition() == rkcyv1.Disposition_DISPOSITION_ABORTED { // no other can be redriven
 		letter.Txn = v.GetTxn()
 	}
-	if proto.Size(letter.GetTxn())+proto.Size(s) > o.env.cfg.limits.record { // drop the step's payload; the transaction determines it
+	if proto.Size(letter.GetTxn())+proto.Size(s) > o.env.cfg.limits.record { // drop the step's payload
 		s = &rkcyv1.Step{
 			Function: s.GetFunction(), Concern: s.GetConcern(), Key: s.GetKey(), Command: s.GetCommand(), Access: s.GetAccess(),
 		}
@@ -137,5 +143,5 @@ func deadLetterVisit(x *executor, p *partition, v *rkcyv1.Visit, reason string) 
 	step := cmp.Or(txnstate.Unit(v), v.GetTxn().GetCall())
 	x.out.deadLetterStep(p, v, step, reason)
 	x.fail(p, v, driver.Fatal, txnstate.StepError(txn.Errorf(errcode.Internal,
-		"the %s; fix it, then redrive the dead letter or retry the saga", reason), step))
+		"the %s; fix it, then repeat the request, redrive the dead letter or retry the saga", reason), step))
 }

@@ -39,11 +39,16 @@ func (x *table) wantDispositions(concern string, want ...rkcyv1.Disposition) []*
 	return all
 }
 
-// After a panic in an isolated transaction, the dead letter has the whole transaction. It is safe
-// to redrive because nothing took effect.
-func TestDeadLetterKeepsTransaction(t *testing.T) {
+// After a panic in accepted work, the dead letter has the whole transaction. It is safe to redrive because nothing
+// took effect. A transaction whose client gets the error cannot be redriven.
+func TestDeadLetterKeepsOnlyTransactionWithoutClient(t *testing.T) {
 	x := newTable(t)
-	s := x.send(time.Hour, "alpha/k0 Append", "beta/k0 Panic", "alpha/k1 Append <0")
+	x.send(time.Hour, "alpha/k0 Panic")
+	x.restAll()
+	if q := x.wantDispositions("alpha", rkcyv1.Disposition_DISPOSITION_RETURNED)[0]; q.GetTxn() != nil {
+		t.Errorf("the dead letter of a client's request has %v", q.GetTxn())
+	}
+	s := x.submitAs(request{accepted: true}, "alpha/k0 Append", "beta/k0 Panic", "alpha/k1 Append <0")
 	x.restAll()
 	wantCode(t, s, errcode.Internal)
 	q := x.wantDispositions("beta", rkcyv1.Disposition_DISPOSITION_ABORTED)[0]
@@ -62,7 +67,7 @@ func TestDeadLetterKeepsTransaction(t *testing.T) {
 // them.
 func TestDeadLettersOfSagas(t *testing.T) {
 	x := newTable(t)
-	first := x.submitAs(request{saga: true}, "alpha/k0 Panic noundo")
+	first := x.submitAs(request{saga: true, accepted: true}, "alpha/k0 Panic noundo")
 	x.restAll()
 	wantCode(t, first, errcode.Internal)
 	x.submitAs(request{saga: true}, "alpha/k0 Append", "beta/k0 Panic noundo")
@@ -103,7 +108,7 @@ func TestDeadLettersOfRecords(t *testing.T) {
 		Topic: topic, Value: x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}}),
 	}})
 	x.restAll()
-	x.wantDispositions("alpha", rkcyv1.Disposition_DISPOSITION_UNREADABLE, rkcyv1.Disposition_DISPOSITION_ABORTED)
+	x.wantDispositions("alpha", rkcyv1.Disposition_DISPOSITION_UNREADABLE, rkcyv1.Disposition_DISPOSITION_RETURNED)
 }
 
 // elsewhere is a router that maps the instances of beta to a partition without an owner.

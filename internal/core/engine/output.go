@@ -149,7 +149,7 @@ func (o *output) reply(to *rkcyv1.ReplyTo, r *rkcyv1.Response, calls []*rkcyv1.S
 	w.Fixed64(responseEdge, to.GetEdge())
 	value := o.use(o.appendCalls(w.Bytes, calls, complete), nil)
 	o.replied.response, o.replied.raw = r, value[:shared]
-	response := o.newRecord(o.env.cfg.ResponseTopic, to.GetPartition(), r.GetTxnId(), value)
+	response := o.newRecord(o.env.cfg.ResponseTopic, 0, r.GetTxnId(), value)
 	response.Aggregatable = true
 	o.effects.Responses = append(o.effects.Responses, response)
 	o.effects.Replies = append(o.effects.Replies, txnstate.Reply{Edge: to.GetEdge(), Value: value})

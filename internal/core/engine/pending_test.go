@@ -86,7 +86,7 @@ func (ch *simChecker) checkPending() (errs []error) {
 func (x *table) loseLog() {
 	x.t.Helper()
 	x.database.persistEverything()
-	r := Recovery{Concerns: map[string]*Concern{}, Coordinator: "alpha", ResponsePartitions: 1, Bounds: &rkcyv1.IdempotencyBounds{}}
+	r := Recovery{Concerns: map[string]*Concern{}, Coordinator: "alpha", Bounds: &rkcyv1.IdempotencyBounds{}}
 	r.Pending = slices.Collect(maps.Values(x.database.pending))
 	r.Calls = map[string]*rkcyv1.CallCursor{}
 	for _, call := range x.database.calls.All() {

@@ -24,8 +24,6 @@ type Recovery struct {
 	Concerns map[string]*Concern
 	// Coordinator is the Concern that coordinates idempotency keys.
 	Coordinator string
-	// ResponsePartitions is the partition count of the response topic.
-	ResponsePartitions int32
 	// Bounds summarizes the idempotency keys in the database, and must cover all of them. A partition skips
 	// the database lookup for a key outside the bounds, so it would treat a used key that they omit as new.
 	Bounds *rkcyv1.IdempotencyBounds
@@ -127,8 +125,5 @@ func (r Recovery) resumed(v *rkcyv1.Visit) (*rkcyv1.Visit, error) {
 	v = proto.CloneOf(v)
 	v.CutNumber, v.Txn.Accepted = 0, true
 	txnstate.ForgetMarkers(v) // the locks and cut numbers of the old log do not exist in the new one
-	if to := v.GetTxn().GetReplyTo(); to != nil {
-		to.Partition %= r.ResponsePartitions // the new response topic may have fewer partitions
-	}
 	return v, nil
 }

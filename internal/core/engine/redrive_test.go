@@ -28,7 +28,7 @@ func TestRedriveSupersedesFailure(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			x := newTable(t)
-			original := x.submitAs(keyed, "alpha/k0 Panic")
+			original := x.submitAs(request{key: keyed.key, print: "a", accepted: true}, "alpha/k0 Panic")
 			x.restAll()
 			wantCode(t, original, errcode.Internal)
 			settle(x)
@@ -46,6 +46,15 @@ func TestRedriveSupersedesFailure(t *testing.T) {
 			x.wantPaths(second, 1, "alpha/k0")
 		})
 	}
+}
+
+// If a retry has taken effect since the failure, a redrive only gets its outcome.
+func TestRedriveAfterRetryHasNoEffect(t *testing.T) {
+	x := newTable(t)
+	retry := x.runKeyed(keyed.key)
+	wantCode(t, retry, 0)
+	wantRepeat(t, x.runRedrive(keyed.key, 1, x.now, "alpha/k0 Append"), retry)
+	x.wantPaths(retry, 1, "alpha/k0")
 }
 
 // A key without a record is unused only if the record cannot have expired. The age of a UUIDv7 does not matter.

@@ -201,9 +201,6 @@ func (x *executor) rejectInvalid(p *partition, v *rkcyv1.Visit, cause error) {
 		return at.GetTopic() == "" || at.GetPartition() < 0
 	})
 	v.Turns = nil // they may be as invalid, and expire anyway
-	if v.GetTxn().GetReplyTo().GetPartition() < 0 {
-		v.Txn.ReplyTo = nil
-	}
 	err := txn.AsError(cause)
 	if err.Code != errcode.Unimplemented { // that error names its remedy, an upgrade; any other is not the fault of the client
 		err = txn.Errorf(errcode.Internal, "invalid transaction: %w", cause)

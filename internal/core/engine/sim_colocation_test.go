@@ -92,7 +92,7 @@ func TestRecoveryPlacesByPartitionKey(t *testing.T) {
 		Concerns: map[string]*Concern{
 			"alpha": {Topics: Topics{Process: "process", State: "state"}, Partitions: partitions, Partitioner: 1},
 		},
-		Coordinator: "alpha", ResponsePartitions: 1, Bounds: &rkcyv1.IdempotencyBounds{},
+		Coordinator: "alpha", Bounds: &rkcyv1.IdempotencyBounds{},
 	}
 	for realm := range partitions {
 		tx, err := txnstate.NewTransaction(txn.ID{15: byte(realm + 1)},

@@ -266,7 +266,7 @@ func (p *simPrograms) recoverFromCut() {
 	db, cut := &s.database, s.database.writer.cutNumber
 	s.say("the log is lost, and the platform recovers from cut number %d", cut)
 	r := Recovery{
-		Concerns: map[string]*Concern{}, Coordinator: s.IdempotencyCoordinator(), ResponsePartitions: 1,
+		Concerns: map[string]*Concern{}, Coordinator: s.IdempotencyCoordinator(),
 		Bounds: &rkcyv1.IdempotencyBounds{},
 	}
 	for _, c := range s.concerns {

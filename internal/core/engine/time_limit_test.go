@@ -81,12 +81,12 @@ func TestRunEndsAtTheTimeLimit(t *testing.T) {
 	x, calls := newTimedTable(t)
 	s := x.submitFunc(request{}, slowCalls(2000))
 	x.rest()
-	wantFunctionError(t, s, errcode.Internal, "handler_timeout")
+	wantFunctionError(t, s, errcode.Internal, "handler timeout")
 	if *calls != 300 {
 		t.Errorf("%d calls have run", *calls)
 	}
 	x.wantPaths(s, 0, "alpha/k0")
-	x.wantDispositions("alpha", rkcyv1.Disposition_DISPOSITION_ABORTED)
+	x.wantDispositions("alpha", rkcyv1.Disposition_DISPOSITION_RETURNED)
 	x.wantFree()
 }
 

@@ -25,10 +25,10 @@ func (x *table) rewrite(concern string, wire uint32) {
 }
 
 // A transaction that needs a newer protocol version is rejected at its first visit, with an error
-// that names the remedy. Its record is dead-lettered so that it can be redriven.
+// that names the remedy. Its record is dead-lettered, so that accepted work can be redriven.
 func TestNewerTransactionIsRejected(t *testing.T) {
 	x := newTable(t)
-	for _, r := range []request{{}, {saga: true}, {key: "k"}} {
+	for _, r := range []request{{}, {saga: true}, {key: "k", accepted: true}} {
 		s := x.submitAs(r, "alpha/k0 Append", "beta/k0 Append")
 		x.rewrite("alpha", txnstate.WireVersion+1)
 		x.restAll()
@@ -39,8 +39,8 @@ func TestNewerTransactionIsRejected(t *testing.T) {
 		x.wantPaths(s, 0, "alpha/k0", "beta/k0")
 	}
 	x.wantFree()
-	for _, q := range x.wantDispositions("alpha", rkcyv1.Disposition_DISPOSITION_ABORTED,
-		rkcyv1.Disposition_DISPOSITION_ABORTED, rkcyv1.Disposition_DISPOSITION_ABORTED) {
+	for _, q := range x.wantDispositions("alpha", rkcyv1.Disposition_DISPOSITION_RETURNED,
+		rkcyv1.Disposition_DISPOSITION_RETURNED, rkcyv1.Disposition_DISPOSITION_ABORTED) {
 		r := &rkcyv1.ProcessRecord{}
 		if err := proto.Unmarshal(q.GetValue(), r); err != nil || r.GetVisit().GetTxn().GetCall().GetFunction() == "" {
 			t.Errorf("%v %v", r, err)

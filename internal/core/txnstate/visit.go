@@ -84,8 +84,6 @@ func CheckVisit(v *rkcyv1.Visit) error {
 	case t.GetIdempotency().GetReplace() && t.GetCall().GetAccess() != rkcyv1.Access_ACCESS_READ:
 		// A write that replaced its record would take effect a second time.
 		return errors.New("only a read can replace an idempotency record")
-	case t.GetReplyTo().GetPartition() < 0:
-		return fmt.Errorf("reply partition %d is negative", t.GetReplyTo().GetPartition())
 	case t.GetCall().GetResult() != nil || t.GetCall().GetWait() != nil:
 		return errors.New("the call of a transaction cannot have a result or wait")
 	case t.GetCall().GetFunction() == "":

@@ -126,7 +126,6 @@ func TestCheckVisit(t *testing.T) {
 		"hint without Concern":      func(v *rkcyv1.Visit) { v.Hints[0].Concern = "" },
 		"empty constraint":          func(v *rkcyv1.Visit) { v.Constraints = []*rkcyv1.Step{{}} },
 		"idempotency without a key": func(v *rkcyv1.Visit) { v.Visit, v.CheckIdempotency = 0, true },
-		"bad reply partition":       func(v *rkcyv1.Visit) { v.Txn.ReplyTo.Partition = -1 },
 		"participant without topic": func(v *rkcyv1.Visit) { v.Participants[0].Topic = "" },
 		"bad participant":           func(v *rkcyv1.Visit) { v.Participants[0].Partition = -1 },
 	} {

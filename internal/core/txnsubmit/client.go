@@ -42,8 +42,6 @@ type Config struct {
 	Queue Queue
 	// Sender is required unless Queue is set.
 	Sender Sender
-	// ReplyPartition is the partition of the response topic that receives this client's responses.
-	ReplyPartition int32
 	// EdgeID distinguishes this client's responses from others in the same partition. It should be
 	// random.
 	EdgeID uint64

@@ -47,7 +47,7 @@ func (l *fakeLog) Send(ctx context.Context, topic string, partition int32, key, 
 func newTestClient(t *testing.T, change func(*Config)) (*Client, *fakeLog) {
 	t.Helper()
 	log := &fakeLog{}
-	cfg := Config{Router: txntest.OneTopic{}, Sender: log, EdgeID: 7, ReplyPartition: 3}
+	cfg := Config{Router: txntest.OneTopic{}, Sender: log, EdgeID: 7}
 	if change != nil {
 		change(&cfg)
 	}
@@ -115,7 +115,7 @@ func TestClientRun(t *testing.T) {
 	if got, err := step.Result(res); err != nil || got.GetAttempt() != 9 {
 		t.Errorf("%v, %v", got, err)
 	}
-	if sent.GetAttempt() != 1 || sent.GetTxn().GetReplyTo().GetPartition() != 3 || sent.GetTxn().GetReplyTo().GetEdge() != 7 {
+	if sent.GetAttempt() != 1 || sent.GetTxn().GetReplyTo().GetEdge() != 7 {
 		t.Errorf("sent %v", sent)
 	}
 	if err := txnstate.CheckVisit(sent); err != nil {

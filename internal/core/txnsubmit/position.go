@@ -63,7 +63,7 @@ func (c *Client) positions(ctx context.Context, topic string, first, end int32, 
 // queuePosition queues a position request for the next Flush.
 func (c *Client) queuePosition(ctx context.Context, topic string, partition int32, keys []string) (*blockedCall, error) {
 	id := txn.NewID()
-	replyTo := &rkcyv1.ReplyTo{Partition: c.cfg.ReplyPartition, Edge: c.cfg.EdgeID, AsksAgain: true}
+	replyTo := &rkcyv1.ReplyTo{Edge: c.cfg.EdgeID, AsksAgain: true}
 	request := &rkcyv1.PositionRequest{Id: id[:], ReplyTo: replyTo, Keys: keys}
 	value, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_PositionRequest{PositionRequest: request}})
 	if err != nil {

@@ -137,7 +137,6 @@ func (c *Client) build(ctx context.Context, f *firstVisit, r *Request) error {
 	t.Accepted = !r.mode.awaitsOutcome()
 	t.Explain = r.mode.rollBack
 	t.ReplyTo = &f.replyTo
-	f.replyTo.Partition = c.cfg.ReplyPartition
 	f.replyTo.Edge = c.cfg.EdgeID
 
 	t.Request, t.Caller = r.Method, r.From

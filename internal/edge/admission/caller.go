@@ -135,18 +135,6 @@ func (e *entry) isIdle(now time.Time) bool {
 // cannot be paced like WebSockets, because a backend's stream carries the calls of many users.
 const userStreams = 8
 
-// maximum returns how much of a resource the caller may have however empty the edge is, or 0 if there is no such limit.
-func (e *entry) maximum(r Resource) int {
-	switch {
-	case r == Streams && e.who.isEndUser():
-		return userStreams
-	case r == Bytes, r == ListBytes:
-		return 0
-	default:
-		return int(e.limit.GetConcurrent())
-	}
-}
-
 // decayingCounter is a counter that decays exponentially with a time constant of one minute.
 type decayingCounter struct {
 	n  float64

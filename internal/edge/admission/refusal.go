@@ -64,9 +64,7 @@ func (t *Table) statusOf(r refusal) *status.Status {
 		wait = r.wait
 	case r.kind == overMaximum:
 		cause = fmt.Sprintf("the caller has %d %s, its maximum", r.has, d.unit)
-		if r.resource == Streams {
-			remedy = "Plain calls need no shared stream"
-		}
+		remedy = "Plain calls need no shared stream"
 	case r.shortage:
 		cause = fmt.Sprintf("the caller has %d %s, its share while the edge is short of memory", r.has, d.unit)
 		remedy = "The edge needs more memory, or fewer clients"

@@ -199,7 +199,7 @@ func (r *Reservation) checkCaller(e *entry, d demand, now time.Time) refusal {
 		if d.more[of] == 0 || has == 0 || r.isSmall(of, d) {
 			continue
 		}
-		if maximum := e.maximum(of); maximum > 0 && has >= maximum {
+		if of == Streams && e.who.isEndUser() && has >= userStreams {
 			return refusal{kind: overMaximum, limit: e.limit, resource: of, has: has}
 		}
 		share := (r.free(of) + has) * e.share / 100

@@ -232,19 +232,19 @@ func TestEndUsersAreLimitedByDefault(t *testing.T) {
 }
 
 func TestEndUsersAreChargedToTheirTenant(t *testing.T) {
-	f := newFixture(t, 1000, &platformv1.CallerLimit{Caller: new("user:*"), Concurrent: new(int32(3))},
-		&platformv1.CallerLimit{Caller: new("tenant:*"), Concurrent: new(int32(5))})
-	alice := f.want("user:alice@acme", 10, 3, overMaximum)
-	bob := f.want("user:bob@acme", 10, 2, overMaximum)
-	other := f.want("user:alice@other", 10, 3, overMaximum)
-	if limited := f.Usage().Limited; limited["user:*"] != 2 || limited["tenant:*"] != 1 {
+	f := newFixture(t, 1000, &platformv1.CallerLimit{Caller: new("user:*"), Share: new(int32(1))},
+		&platformv1.CallerLimit{Caller: new("tenant:*"), Share: new(int32(2))})
+	alice := f.want("user:alice@acme", 20, 10, overShare)
+	bob := slices.Concat(f.want("user:bob@acme", 20, 9, overShare), f.want("user:carol@acme", 20, 1, overShare))
+	other := f.want("user:alice@other", 20, 9, overShare)
+	if limited := f.Usage().Limited; limited["user:*"] != 3 || limited["tenant:*"] != 1 {
 		t.Errorf("the refusals are counted as %v", limited)
 	}
 	release(slices.Concat(alice, bob, other))
 	// A user that outlives the entry of its tenant joins the new entry.
 	delete(f.callers, named("tenant:acme"))
-	f.want("tenant:acme", 4, 4, "")
-	f.want("user:alice@acme", 10, 1, overMaximum)
+	f.want("tenant:acme", 19, 19, "")
+	f.want("user:alice@acme", 10, 1, overShare)
 }
 
 func TestCallerOf(t *testing.T) {

@@ -20,7 +20,7 @@ import (
 func TestPlatformMethodsDeclareRoles(t *testing.T) {
 	acting := map[string]auth.Role{
 		"CancelTransaction": auth.Operator, "RetryTransaction": auth.Operator,
-		"UpdatePlatform": auth.Admin, "RollbackPlatform": auth.Admin, "ResolveTransaction": auth.Admin,
+		"UpdatePlatform": auth.Admin, "ResolveTransaction": auth.Admin,
 		"CancelTransactions": auth.Operator, "RetryTransactions": auth.Operator, "Pause": auth.Operator,
 		"Resume": auth.Operator, "Redrive": auth.Operator, "Discard": auth.Operator,
 	}

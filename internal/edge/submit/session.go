@@ -19,12 +19,10 @@ import (
 // Config configures a Session.
 type Config struct {
 	Log kafka.Config
-	// Client configures the transaction client. The session sets its Queue and ReplyPartition.
+	// Client configures the transaction client. The session sets its Queue.
 	Client txnsubmit.Config
 	// ResponseTopic is the name of the response topic.
 	ResponseTopic string
-	// ResponsePartitions is the number of partitions of the response topic.
-	ResponsePartitions int32
 	// Owners enables direct submission. If it is nil, every record goes to the log.
 	Owners *Owners
 	Logger *slog.Logger
@@ -47,9 +45,8 @@ type Session struct {
 // Open returns a session. It succeeds even if the brokers are unavailable. The caller must call Run
 // and wait for Ready before it uses the client.
 func Open(cfg Config) (*Session, error) {
-	replies := int32(cfg.Client.EdgeID % uint64(cfg.ResponsePartitions)) //nolint:gosec // the value is less than ResponsePartitions
 	s := &Session{
-		cfg: cfg, responses: logrecord.TopicPartition{Topic: cfg.ResponseTopic, Partition: replies},
+		cfg: cfg, responses: logrecord.TopicPartition{Topic: cfg.ResponseTopic},
 		ready: make(chan struct{}), next: -1,
 	}
 	var owner txnsubmit.Owner
@@ -69,7 +66,6 @@ func Open(cfg Config) (*Session, error) {
 	}
 	s.queue = txnsubmit.NewAggregator(producer, owner)
 	cfg.Client.Queue = s.queue
-	cfg.Client.ReplyPartition = replies
 	s.client, err = txnsubmit.New(cfg.Client)
 	if err != nil {
 		s.queue.Close()

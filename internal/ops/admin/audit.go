@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/google/uuid"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -74,14 +76,10 @@ func auditEntries(s *registry.State) (out []*adminv1.AuditEntry) {
 	}
 	for _, e := range versionEntries(s) {
 		v := e.GetVersion()
-		entry := &adminv1.AuditEntry{
+		out = append(out, &adminv1.AuditEntry{
 			Id: fmt.Sprintf("version-%d", v.GetVersion()), TimeMs: v.GetTimeMs(), Author: v.GetAuthor(), Action: "update",
 			Subject: fmt.Sprintf("version %d", v.GetVersion()), Reason: v.GetReason(), Outcome: strings.Join(e.GetChanges(), "; "),
-		}
-		if v.GetRollbackTo() > 0 {
-			entry.Action, entry.Subject = "rollback", fmt.Sprintf("version %d, back to %d", v.GetVersion(), v.GetRollbackTo())
-		}
-		out = append(out, entry)
+		})
 	}
 	for i, f := range s.Fences {
 		out = append(out, &adminv1.AuditEntry{
@@ -90,4 +88,40 @@ func auditEntries(s *registry.State) (out []*adminv1.AuditEntry) {
 		})
 	}
 	return out
+}
+
+// nonFilterFields are the request fields that control how an operation runs rather than which items
+// it selects.
+var nonFilterFields = map[protoreflect.Name]bool{
+	"dry_run": true, "reason": true, "limit": true, "wait": true, "all": true, "page_size": true, "page_token": true,
+}
+
+// filterText formats the filter of a request for the audit log.
+func filterText(in proto.Message) string {
+	var parts []string
+	m := in.ProtoReflect()
+	for i := range m.Descriptor().Fields().Len() {
+		fd := m.Descriptor().Fields().Get(i)
+		if !m.Has(fd) || nonFilterFields[fd.Name()] {
+			continue
+		}
+		name, value := string(fd.Name()), m.Get(fd).String()
+		switch {
+		case fd.IsList():
+			var items []string
+			for j := range m.Get(fd).List().Len() {
+				items = append(items, m.Get(fd).List().Get(j).String())
+			}
+			value = strings.Join(items, ",")
+		case name == "since_ms" || name == "until_ms":
+			value = timeText(m.Get(fd).Int())
+		case strings.HasSuffix(name, "_ms"):
+			value = (time.Duration(m.Get(fd).Int()) * time.Millisecond).String()
+		}
+		parts = append(parts, strings.TrimSuffix(name, "_ms")+"="+value)
+	}
+	if len(parts) == 0 {
+		return "all"
+	}
+	return strings.Join(parts, " ")
 }

@@ -99,42 +99,6 @@ func checkNamed[M interface{ GetName() string }](platform, kind string, list []M
 	return txn.Errorf(errcode.InvalidArgument, "platform %s has no %s %q%s", platform, kind, name, suggest.Hint(name, known))
 }
 
-// topic expands a short topic name, such as "player.storage", to the full name. It also accepts the
-// full name of one of the platform's topics.
-func (c catalog) topic(name string) (string, error) {
-	names := c.router.Names()
-	platform, environment, _, _, _, full := topology.ParseTopic(name)
-	if p := c.router.Config(); full && platform == p.GetName() && environment == p.GetEnvironment() {
-		return name, nil
-	}
-	switch name {
-	case "platform":
-		return names.PlatformTopic(), nil
-	case "config":
-		return names.ConfigTopic(), nil
-	case "response":
-		return names.ResponseTopic(), nil
-	}
-	concern, kind, dotted := strings.Cut(name, ".")
-	if dotted {
-		if _, err := c.concern(concern); err != nil {
-			return "", err
-		}
-	}
-	switch topology.Kind(kind) { //nolint:exhaustive // other kinds do not belong to a Concern
-	case topology.KindProcess:
-		return names.ProcessTopic(concern), nil
-	case topology.KindState:
-		return names.StateTopic(concern), nil
-	case topology.KindStorage:
-		return names.StorageTopic(concern), nil
-	case topology.KindDeadLetter:
-		return names.DeadLetterTopic(concern), nil
-	}
-	return "", invalid("topic", "%q is not a topic of this platform; use a full topic name, platform, config, "+
-		"response, or CONCERN.KIND with the kind process, state, storage or dead-letter", name)
-}
-
 // watched returns the partitions to read for a watch request, based on the topic kinds that it
 // selects. It includes a retired generation's topic if existing has its partition count.
 func (c catalog) watched(in *adminv1.WatchRecordsRequest, existing map[string]int) []logrecord.TopicPartition {
@@ -157,7 +121,7 @@ func (c catalog) watched(in *adminv1.WatchRecordsRequest, existing map[string]in
 		}
 		add(topology.KindDeadLetter, names.DeadLetterTopic(k.GetName()), 1)
 	}
-	add(topology.KindResponse, names.ResponseTopic(), p.GetResponsePartitions())
+	add(topology.KindResponse, names.ResponseTopic(), 1)
 	return tps
 }
 

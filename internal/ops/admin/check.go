@@ -7,11 +7,9 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -23,11 +21,6 @@ const (
 	// defaultBulk and maxBulk limit the number of transactions or records in one request.
 	defaultBulk = 1000
 	maxBulk     = 10_000
-	// defaultRate and maxRate limit the number of dead letters redriven per second.
-	defaultRate = 10
-	maxRate     = 1000
-	// maxDeadline is the longest timeout of a redriven transaction.
-	maxDeadline = 10 * time.Minute
 	// MaxReason is the maximum length of a reason in the audit log, in bytes.
 	MaxReason = 1000
 )
@@ -80,15 +73,8 @@ func Check(in proto.Message) error {
 		if len(in.GetOffsets()) > 0 && in.GetConcern() == "" {
 			return invalid("offsets", "offsets require the Concern whose dead-letter topic they refer to")
 		}
-		if ms := in.GetDeadlineMs(); ms != 0 && (ms < 1000 || ms > quantity.CeilMs(maxDeadline)) {
-			return invalid("deadline_ms", "%v is out of range; use 1s to %v", time.Duration(ms)*time.Millisecond, maxDeadline)
-		}
 		return firstError(notNegative("offsets", in.GetOffsets()...),
-			requireFilter(filtered || in.GetDryRun(), in.GetAll()), within("limit", int64(in.GetLimit()), maxBulk),
-			within("rate", int64(in.GetRate()), maxRate), requireReason(in))
-	case *adminv1.ReadRecordsRequest:
-		return firstError(notNegative("partition", int64(in.GetPartition())), notNegative("offset", in.GetOffset()),
-			within("count", int64(in.GetCount()), maxBulk))
+			requireFilter(filtered || in.GetDryRun(), in.GetAll()), within("limit", int64(in.GetLimit()), maxBulk), requireReason(in))
 	case *adminv1.WatchRecordsRequest:
 		return firstError(checkOnce(in.GetOnce(), in.GetSinceMs() > 0 || in.GetTxnId() != ""),
 			oneOf("kinds", in.GetKinds(), recordKinds...), transactionID("txn_id", in.GetTxnId()))

@@ -3,27 +3,16 @@ package admin
 import (
 	"cmp"
 	"context"
-	"errors"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
-	"github.com/rocketcycle/rocketcycle/internal/core/logrecord/order"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/storage/kafkalog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
-)
-
-// Values of DeadLetter.redrive_state.
-const (
-	stateRedriven  = "redriven"
-	stateDiscarded = "discarded"
-	// stateRedriving means that a redrive has started, but has not yet recorded that it sent the
-	// dead letter. If the redrive was interrupted, the operator must repeat it.
-	stateRedriving = "redriving"
 )
 
 // deadLetterAPI lists, redrives and discards the records of the dead-letter topics.
@@ -42,11 +31,10 @@ func (s *deadLetterAPI) ListDeadLetters(ctx context.Context, in *adminv1.ListDea
 	if err != nil {
 		return nil, err
 	}
+	concerns := s.selectConcerns(in.GetConcern())
 	var tps []logrecord.TopicPartition
-	for _, c := range s.Router.Config().GetConcerns() {
-		if in.GetConcern() == "" || in.GetConcern() == c.GetName() {
-			tps = append(tps, logrecord.TopicPartition{Topic: s.Router.Names().DeadLetterTopic(c.GetName())})
-		}
+	for _, concern := range concerns {
+		tps = append(tps, logrecord.TopicPartition{Topic: s.Router.Names().DeadLetterTopic(concern)})
 	}
 	log, err := s.openLog()
 	if err != nil {
@@ -63,13 +51,25 @@ func (s *deadLetterAPI) ListDeadLetters(ctx context.Context, in *adminv1.ListDea
 	}
 	defer reader.Close()
 	var all []*adminv1.DeadLetter
-	for tp, begin := range span.From {
-		// Ask for one extra dead letter, to find out whether a next page exists.
-		own, err := newestDeadLetters(ctx, reader, NewDecoder(s.Types), tp, begin, span.Until[tp], strings.ToLower(in.GetError()), newest+1)
-		if err != nil {
-			return nil, err
+	decoder := NewDecoder(s.Types)
+	for i, tp := range tps {
+		begin, end := span.From[tp], span.Until[tp]
+		// The newest are at the end of the topic, so read ever larger parts of that end until there are enough. One
+		// more than requested shows whether a next page exists. Notes follow their dead letters, so none is missed.
+		for back := int64(4 * (newest + 1)); begin < end; back *= 8 {
+			l := s.logOf(concerns[i], max(begin, end-back))
+			l.newest = newest + 1
+			l.keep = func(r *deadLetter) bool { return r.hasReason(in.GetError()) }
+			if err := l.read(ctx, reader, end); err != nil {
+				return nil, err
+			}
+			if len(l.letters) > newest || end-back <= begin {
+				for _, r := range l.letters {
+					all = append(all, r.describe(decoder.Brief(r.record)))
+				}
+				break
+			}
 		}
-		all = append(all, own...)
 	}
 	slices.SortFunc(all, func(a, b *adminv1.DeadLetter) int {
 		return cmp.Or(cmp.Compare(b.GetTimeMs(), a.GetTimeMs()), cmp.Compare(a.GetConcern(), b.GetConcern()),
@@ -80,70 +80,6 @@ func (s *deadLetterAPI) ListDeadLetters(ctx context.Context, in *adminv1.ListDea
 	return out, err
 }
 
-// asDeadLetter converts a record of a dead-letter topic, even if it could not be decoded.
-func (e *Record) asDeadLetter() *adminv1.DeadLetter {
-	if e.deadLetter != nil {
-		return e.deadLetter
-	}
-	return &adminv1.DeadLetter{
-		Concern: e.GetConcern(), Offset: e.GetOffset(), TimeMs: e.GetTimeMs(), Reason: e.GetText(), Record: e.GetRecord(),
-	}
-}
-
-// applyRedriveState updates a dead letter, which may be nil, with the state in a redrive note. (A
-// redrive note is a record in the dead-letter topic that marks a dead letter as redriven or
-// discarded.) The first note sets the state; a later note can only change it from redriving to
-// redriven.
-func applyRedriveState(on *adminv1.DeadLetter, what string) {
-	if on != nil && (on.GetRedriveState() == "" || on.GetRedriveState() == stateRedriving && what == stateRedriven) {
-		on.RedriveState = what
-	}
-}
-
-// newestDeadLetters returns the most recent dead letters in tp whose reason, in lower case, contains the
-// given text. It reads ever larger ranges from the end of the partition until it has as many matches as the
-// last parameter requests, and may return more than that. The records that mark a dead letter as redriven or
-// discarded always follow it in the partition, so they are read too, and the returned redrive states are
-// complete.
-func newestDeadLetters(
-	ctx context.Context, reader *kafka.Reader, d *Decoder, tp logrecord.TopicPartition, from, until int64,
-	reason string, newest int,
-) ([]*adminv1.DeadLetter, error) {
-	for back := int64(4 * newest); ; back *= 8 {
-		begin := max(from, until-back)
-		var list []*adminv1.DeadLetter
-		at := map[int64]*adminv1.DeadLetter{}
-		var once order.Once
-		if _, err := reader.ReadUntil(ctx, tp, begin, until, func(r logrecord.Record) error {
-			if !once.Take(&r) {
-				return nil
-			}
-			e := d.Brief(r)
-			if e.noteTarget >= 0 {
-				applyRedriveState(at[e.noteTarget], e.GetWhat())
-				return nil
-			}
-			q := e.asDeadLetter()
-			if !strings.Contains(strings.ToLower(q.GetReason()), reason) {
-				return nil
-			}
-			list, at[q.GetOffset()] = append(list, q), q
-			if len(list) >= 2*newest {
-				for _, old := range list[:newest] {
-					delete(at, old.GetOffset())
-				}
-				list = slices.Clone(list[newest:])
-			}
-			return nil
-		}); err != nil {
-			return nil, kafkalog.Unavailable(err)
-		}
-		if begin == from || len(list) >= newest {
-			return list, nil
-		}
-	}
-}
-
 // GetDeadLetter implements adminv1.PlatformServiceServer.
 func (s *deadLetterAPI) GetDeadLetter(ctx context.Context, in *adminv1.GetDeadLetterRequest) (*adminv1.DeadLetter, error) {
 	if err := Check(in); err != nil {
@@ -152,36 +88,51 @@ func (s *deadLetterAPI) GetDeadLetter(ctx context.Context, in *adminv1.GetDeadLe
 	if _, err := s.catalog.concern(in.GetConcern()); err != nil {
 		return nil, err
 	}
-	tp := logrecord.TopicPartition{Topic: s.Router.Names().DeadLetterTopic(in.GetConcern())}
-	_, end, err := s.bounds(ctx, tp)
-	if err != nil {
-		return nil, err
-	}
 	reader, err := kafka.NewReader(s.Log)
 	if err != nil {
 		return nil, err
 	}
 	defer reader.Close()
-	var found *adminv1.DeadLetter
-	decoder := NewDecoder(s.Types)
-	_, err = reader.ReadUntil(ctx, tp, in.GetOffset(), end, func(r logrecord.Record) error {
-		if found != nil {
-			if e := decoder.Brief(r); e.noteTarget == in.GetOffset() {
-				applyRedriveState(found, e.GetWhat())
-			}
-			return nil
-		}
-		if e := decoder.Decode(r); r.Offset == in.GetOffset() && e.noteTarget < 0 {
-			found = e.asDeadLetter()
-			return nil
-		}
-		return errEnough
-	})
-	switch {
-	case err != nil && !errors.Is(err, errEnough):
-		return nil, kafkalog.Unavailable(err)
-	case found == nil:
-		return nil, txn.Errorf(errcode.NotFound, "Concern %s has no dead letter at offset %d", in.GetConcern(), in.GetOffset())
+	l := s.logOf(in.GetConcern(), in.GetOffset())
+	l.keep = func(r *deadLetter) bool { return r.record.Offset == in.GetOffset() }
+	if err := l.read(ctx, reader, 0); err != nil {
+		return nil, err
 	}
-	return found, nil
+	r := l.at(in.GetOffset())
+	if r == nil {
+		return nil, errNoDeadLetter(in.GetConcern(), in.GetOffset())
+	}
+	return r.describe(NewDecoder(s.Types).Decode(r.record)), nil
+}
+
+// selectConcerns returns the named Concern, or all of them if the name is empty.
+func (s *deadLetterAPI) selectConcerns(name string) (names []string) {
+	for _, c := range s.Router.Config().GetConcerns() {
+		if name == "" || name == c.GetName() {
+			names = append(names, c.GetName())
+		}
+	}
+	return names
+}
+
+func errNoDeadLetter(concern string, offset int64) error {
+	return txn.Errorf(errcode.NotFound, "Concern %s has no dead letter at offset %d", concern, offset).With(errdetail.Concern, concern)
+}
+
+// hasReason reports whether the reason of r contains a text, ignoring case.
+func (r *deadLetter) hasReason(text string) bool {
+	return strings.Contains(strings.ToLower(r.message.GetReason()), strings.ToLower(text))
+}
+
+// describe returns r as the API shows it. e is its decoded record.
+func (r *deadLetter) describe(e *Record) *adminv1.DeadLetter {
+	m := r.message
+	return &adminv1.DeadLetter{
+		Concern: r.concern, Offset: e.GetOffset(), TimeMs: e.GetTimeMs(), TxnId: e.GetTxnId(), Key: e.GetKey(), Record: e.GetRecord(),
+		Reason:      cmp.Or(m.GetReason(), e.GetText()), // the latter says why a record is malformed
+		Function:    cmp.Or(m.GetTxn().GetCall().GetFunction(), failedStep(m).GetFunction()),
+		SourceTopic: m.GetTopic(), SourcePartition: m.GetPartition(), SourceOffset: m.GetOffset(),
+		Disposition:  strings.ToLower(strings.TrimPrefix(m.GetDisposition().String(), "DISPOSITION_")),
+		RedriveState: redriveState(r.decision),
+	}
 }

@@ -21,16 +21,11 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Record is a decoded record from any of the platform's topics.
+// Record is a decoded record of a Concern's topic, or of the response topic.
 type Record struct {
 	*adminv1.WatchedRecord
 	// instances lists the instances that the transaction visits, if they are known.
 	instances []instance
-	// deadLetter is set if the record is a dead letter.
-	deadLetter *adminv1.DeadLetter
-	// noteTarget is the offset of the dead letter that a redrive note refers to, or -1 if the
-	// record is not a note.
-	noteTarget int64
 }
 
 type instance struct{ concern, key string }
@@ -77,17 +72,14 @@ func (d *Decoder) Brief(r logrecord.Record) *Record {
 
 // Decode decodes a record. It never fails: a malformed record is described as "undecodable".
 func (d *Decoder) Decode(r logrecord.Record) *Record {
-	e := &Record{
-		WatchedRecord: &adminv1.WatchedRecord{TimeMs: ms(r.Time), Topic: r.Topic, Partition: r.Partition, Offset: r.Offset},
-		noteTarget:    -1,
-	}
+	e := &Record{WatchedRecord: &adminv1.WatchedRecord{TimeMs: ms(r.Time), Topic: r.Topic, Partition: r.Partition, Offset: r.Offset}}
 	_, _, concern, kind, _, ok := topology.ParseTopic(r.Topic)
 	if !ok {
 		e.What, e.Text = "undecodable", "the topic does not belong to a platform"
 		return e
 	}
 	e.Kind = string(kind)
-	if kind != topology.KindResponse && kind != topology.KindPlatform && kind != topology.KindConfig {
+	if kind != topology.KindResponse {
 		e.Concern = concern
 	}
 	switch kind {
@@ -144,75 +136,10 @@ func (d *Decoder) Decode(r logrecord.Record) *Record {
 		if d.unmarshal(e, r.Value, m) {
 			d.response(e, m)
 		}
-	case topology.KindPlatform:
-		if string(r.Key) != "config" {
-			d.platformRecord(e, r)
-			break
-		}
-		m := &rkcyv1.PlatformVersion{}
-		if d.unmarshal(e, r.Value, m) {
-			e.What, e.Text = "version", fmt.Sprintf("%d, by %s", m.GetVersion(), m.GetAuthor())
-			d.expand(e, m)
-		}
-	case topology.KindConfig:
-		m := &rkcyv1.ConfigVersion{}
-		if d.unmarshal(e, r.Value, m) {
-			e.What, e.Text = "version", fmt.Sprintf("%d: %d instances of %s, by %s",
-				m.GetVersion(), len(m.GetInstances()), m.GetConcern(), m.GetAuthor())
-			d.expand(e, m)
-		}
 	default:
 		e.What, e.Text = "undecodable", fmt.Sprintf("unknown topic kind %q", kind)
 	}
 	return e
-}
-
-// platformRecord describes a record of the platform topic that is not a published version.
-func (d *Decoder) platformRecord(e *Record, r logrecord.Record) {
-	m := &rkcyv1.PlatformRecord{}
-	if !d.unmarshal(e, r.Value, m) {
-		return
-	}
-	switch k := m.GetKind().(type) {
-	case *rkcyv1.PlatformRecord_Member:
-		e.What, e.Key, e.Text = "member", k.Member.GetId(), strings.Join(k.Member.GetRoles(), ", ")
-		if k.Member.GetGone() {
-			e.Text = "has stopped"
-		}
-	case *rkcyv1.PlatformRecord_Acknowledgement:
-		e.What, e.Key, e.Text = "acknowledgement", k.Acknowledgement.GetMember(), fmt.Sprintf("version %d", k.Acknowledgement.GetVersion())
-	case *rkcyv1.PlatformRecord_Operation:
-		e.What, e.Key = "operation", k.Operation.GetId()
-		e.Text = fmt.Sprintf("%s %s, by %s: %s", k.Operation.GetAction(), k.Operation.GetSubject(),
-			k.Operation.GetAuthor(), k.Operation.GetReason())
-		if k.Operation.GetAction() == "" {
-			e.Text = "outcome: " + k.Operation.GetOutcome()
-		}
-	case *rkcyv1.PlatformRecord_Fence:
-		e.What, e.Text = "fence", fmt.Sprintf("%d edges, by %s", len(k.Fence.GetEdges()), k.Fence.GetAuthor())
-	case *rkcyv1.PlatformRecord_Snapshot:
-		e.What, e.Text = "snapshot", "repeats all live records of the topic"
-	case *rkcyv1.PlatformRecord_RepartitionAbort:
-		e.What, e.Text = "repartition_abort", fmt.Sprintf("aborts repartitionings announced up to offset %d",
-			k.RepartitionAbort.GetAnnouncement())
-	case *rkcyv1.PlatformRecord_ReaderStart:
-		e.What, e.Key = "reader_start", k.ReaderStart.GetGroup()
-		e.Text = fmt.Sprintf("has committed offsets in partitions %v of %s", k.ReaderStart.GetPartitions(), k.ReaderStart.GetTopic())
-	case *rkcyv1.PlatformRecord_Obligation:
-		e.What, e.Key, e.Text = "obligation", k.Obligation.GetId(), k.Obligation.GetCause()
-	case *rkcyv1.PlatformRecord_Index:
-		e.What, e.Key, e.Text = "index", k.Index.GetName(), k.Index.GetPhase().String()
-	case *rkcyv1.PlatformRecord_Takeover:
-		e.What, e.Text = "takeover", fmt.Sprintf("reported at offset %d of the cut topic", k.Takeover)
-	case *rkcyv1.PlatformRecord_Run:
-		e.What, e.Key, e.Text = "run", k.Run.GetSchedule(), fmt.Sprintf("%s, attempt %d", k.Run.GetId(), k.Run.GetAttempt())
-		if k.Run.GetEndedMs() > 0 {
-			e.Text += ", has ended"
-		}
-	default:
-		e.What, e.Text = "undecodable", "unknown kind of platform record"
-	}
-	d.expand(e, m)
 }
 
 func (d *Decoder) unmarshal(e *Record, value []byte, m proto.Message) bool {
@@ -401,25 +328,12 @@ func (d *Decoder) deadLetter(e *Record, m *rkcyv1.DeadLetter) {
 	d.expand(e, m)
 	e.Key = text(m.GetKey())
 	if note := m.GetRedrive(); note != nil {
-		e.What, e.TxnId, e.noteTarget = stateRedriving, idText(note.GetTxnId()), note.GetOffset()
-		switch {
-		case note.GetDiscarded():
-			e.What = stateDiscarded
-		case note.GetSent():
-			e.What = stateRedriven
-		}
+		e.What, e.TxnId = redriveState(note), idText(note.GetTxnId())
 		e.Text = fmt.Sprintf("the record at offset %d, by %s: %s", note.GetOffset(), note.GetAuthor(), note.GetReason())
 		return
 	}
 	e.What, e.TxnId = "dead_letter", idText(m.GetTxnId())
 	e.Text = fmt.Sprintf("%s[%d]@%d: %s", m.GetTopic(), m.GetPartition(), m.GetOffset(), m.GetReason())
-	e.deadLetter = &adminv1.DeadLetter{
-		Function: cmp.Or(m.GetTxn().GetCall().GetFunction(), failedStep(m).GetFunction()),
-		Concern:  e.GetConcern(), Offset: e.GetOffset(), TimeMs: e.GetTimeMs(), TxnId: e.GetTxnId(), Key: e.GetKey(),
-		Reason: m.GetReason(), Record: e.GetRecord(),
-		SourceTopic: m.GetTopic(), SourcePartition: m.GetPartition(), SourceOffset: m.GetOffset(),
-		Disposition: strings.ToLower(strings.TrimPrefix(m.GetDisposition().String(), "DISPOSITION_")),
-	}
 }
 
 func accessText(a rkcyv1.Access) string {

@@ -158,21 +158,16 @@ func TestDecodeRecorded(t *testing.T) {
 	for _, file := range files {
 		kind := map[string]topology.Kind{
 			"process": topology.KindProcess, "state": topology.KindState, "change": topology.KindStorage, "response": topology.KindResponse,
-			"dead_letter": topology.KindDeadLetter, "platform": topology.KindPlatform, "version": topology.KindPlatform,
-			"config": topology.KindConfig,
+			"dead_letter": topology.KindDeadLetter,
 		}[strings.Split(filepath.Base(file), ".")[0]]
 		if kind == "" {
-			continue // a payload, not a record
-		}
-		key := "k"
-		if strings.HasPrefix(filepath.Base(file), "version.") {
-			key = "config" // this key marks a published version
+			continue // a payload, or a record that no command shows
 		}
 		raw, err := os.ReadFile(file)
 		if err != nil {
 			t.Fatal(err)
 		}
-		e := NewDecoder(types()).Decode(logrecord.Record{Topic: topic(kind), Key: []byte(key), Value: raw})
+		e := NewDecoder(types()).Decode(logrecord.Record{Topic: topic(kind), Key: []byte("k"), Value: raw})
 		if e.GetWhat() == "undecodable" || e.GetWhat() == "" || e.GetRecord() == nil {
 			t.Errorf("%s: %q %q", file, e.GetWhat(), e.GetText())
 		}

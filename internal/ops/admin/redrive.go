@@ -10,11 +10,8 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
-	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
-	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -34,45 +31,32 @@ const (
 	OutcomeDiscarded = stateDiscarded
 	// OutcomeRejected means that the dead letter cannot be redriven or discarded.
 	OutcomeRejected = "rejected"
-	// outcomePostponed means that an older dead letter of the same instance must be handled first.
-	outcomePostponed = "postponed"
 )
 
-func redriveDefaults(in *adminv1.RedriveRequest) *adminv1.RedriveRequest {
-	in = proto.CloneOf(in)
-	in.Limit = cmp.Or(in.GetLimit(), defaultBulk)
-	in.Rate = cmp.Or(in.GetRate(), defaultRate)
-	in.DeadlineMs = cmp.Or(in.GetDeadlineMs(), quantity.CeilMs(txnstate.DefaultTimeout))
-	return in
-}
-
-// selectDeadLetters returns the dead letters that a request selects, oldest first. Dead letters
-// that were already redriven or discarded are included only if the request lists their offsets. It
-// returns an error if a listed offset is not that of a dead letter.
-func selectDeadLetters(in *adminv1.RedriveRequest, all []*deadLetter) ([]*deadLetter, error) {
-	var out []*deadLetter
-	missing := slices.Clone(in.GetOffsets())
-	for _, q := range all {
-		named := slices.Contains(in.GetOffsets(), q.offset)
-		over := q.decision != nil && (!q.unconfirmed() || !q.pending())
-		if in.GetConcern() != "" && q.concern != in.GetConcern() || len(in.GetOffsets()) > 0 && !named ||
-			len(in.GetOffsets()) == 0 && over {
-			continue
+// selectDeadLetters returns the dead letters of l that a request selects.
+func selectDeadLetters(in *adminv1.RedriveRequest, l *deadLetterLog) (out []*deadLetter, err error) {
+	named := map[*deadLetter]bool{}
+	for _, offset := range in.GetOffsets() {
+		r := l.at(offset)
+		if r == nil {
+			return nil, errNoDeadLetter(l.concern, offset)
 		}
-		missing = slices.DeleteFunc(missing, func(n int64) bool { return n == q.offset })
-		at := q.message.GetTimeMs()
-		if in.GetKey() != "" && string(q.message.GetKey()) != in.GetKey() || at < in.GetSinceMs() ||
-			in.GetUntilMs() > 0 && at > in.GetUntilMs() ||
-			!strings.Contains(strings.ToLower(q.message.GetReason()), strings.ToLower(in.GetError())) {
-			continue
+		named[r] = true
+	}
+	for _, r := range l.letters {
+		// An operator who names a dead letter is told why it is rejected. A filter skips those that need no action, or
+		// they would fill the limit of every request.
+		wanted := named[r]
+		if len(named) == 0 {
+			wanted = r.isOpen() && r.message.GetDisposition() != rkcyv1.Disposition_DISPOSITION_RETURNED
 		}
-		out = append(out, q)
+		at := r.message.GetTimeMs()
+		inRange := at >= in.GetSinceMs() && (in.GetUntilMs() == 0 || at <= in.GetUntilMs())
+		hasKey := in.GetKey() == "" || string(r.message.GetKey()) == in.GetKey()
+		if wanted && inRange && hasKey && r.hasReason(in.GetError()) {
+			out = append(out, r)
+		}
 	}
-	if len(missing) > 0 {
-		return nil, txn.Errorf(errcode.NotFound, "Concern %s has no dead letter at offset %d", in.GetConcern(), missing[0]).
-			With(errdetail.Concern, in.GetConcern())
-	}
-	slices.SortFunc(out, (*deadLetter).compare)
 	return out, nil
 }
 
@@ -102,8 +86,7 @@ func (s *deadLetterAPI) redrive(ctx context.Context, in *adminv1.RedriveRequest,
 		ctx, cancel = context.WithDeadline(ctx, at.Add(-min(responseReserve, time.Until(at)/4)))
 		defer cancel()
 	}
-	in = redriveDefaults(in)
-	d := &redriver{cfg: s.Config, in: in, discard: discard, out: &adminv1.RedriveResponse{}, log: newDeadLetterLog(s.Router.Config())}
+	d := &redriver{cfg: s.Config, in: in, discard: discard, out: &adminv1.RedriveResponse{}, logs: map[string]*deadLetterLog{}}
 	var err error
 	d.reader, err = kafka.NewReader(s.Log)
 	if err != nil {
@@ -115,17 +98,23 @@ func (s *deadLetterAPI) redrive(ctx context.Context, in *adminv1.RedriveRequest,
 		return nil, err
 	}
 	defer d.producer.Close()
-	if err := d.log.read(ctx, d.reader); err != nil {
-		return nil, err
+	var selected []*deadLetter
+	for _, concern := range s.selectConcerns(in.GetConcern()) {
+		// Read from the beginning, because a named offset may be a later copy of a dead letter that is already decided.
+		l := s.logOf(concern, kafka.OffsetBeginning)
+		if err := l.read(ctx, d.reader, 0); err != nil {
+			return nil, err
+		}
+		own, err := selectDeadLetters(in, l)
+		if err != nil {
+			return nil, err
+		}
+		d.logs[concern] = l
+		selected = append(selected, own...)
 	}
-	in.Offsets = d.log.originalOffsets(in.GetConcern(), in.GetOffsets())
-	selected, err := selectDeadLetters(in, d.log.all)
-	if err != nil {
-		return nil, err
-	}
-	d.out.More = len(selected) > int(in.GetLimit())
-	if d.out.More {
-		selected = selected[:in.GetLimit()]
+	slices.SortStableFunc(selected, func(a, b *deadLetter) int { return cmp.Compare(a.message.GetTimeMs(), b.message.GetTimeMs()) })
+	if limit := int(cmp.Or(in.GetLimit(), defaultBulk)); len(selected) > limit {
+		selected, d.out.More = selected[:limit], true
 	}
 	if in.GetDryRun() || len(selected) == 0 {
 		return d.out, d.run(ctx, selected)
@@ -160,18 +149,9 @@ type redriver struct {
 	in       *adminv1.RedriveRequest
 	discard  bool
 	out      *adminv1.RedriveResponse
-	log      *deadLetterLog
+	logs     map[string]*deadLetterLog // by Concern
 	reader   *kafka.Reader
 	producer *kafka.Producer
-	lastSend time.Time // time of the most recent send, for the rate limit
-}
-
-func (d *redriver) planner() redrivePlanner {
-	return redrivePlanner{router: d.cfg.Router, now: d.cfg.Now(), timeout: d.deadline(), checked: d.in.GetChecked()}
-}
-
-func (d *redriver) deadline() time.Duration {
-	return time.Duration(d.in.GetDeadlineMs()) * time.Millisecond
 }
 
 func (d *redriver) summary() string {
@@ -180,7 +160,7 @@ func (d *redriver) summary() string {
 		n[i.GetOutcome()]++
 	}
 	var parts []string
-	for _, o := range []string{OutcomeRedriven, OutcomeDiscarded, OutcomeRejected, outcomePostponed} {
+	for _, o := range []string{OutcomeRedriven, OutcomeDiscarded, OutcomeRejected} {
 		if n[o] > 0 {
 			parts = append(parts, fmt.Sprintf("%d %s", n[o], o))
 		}
@@ -192,96 +172,61 @@ func (d *redriver) summary() string {
 }
 
 func (d *redriver) run(ctx context.Context, selected []*deadLetter) error {
-	sent := map[int]txn.ID{}
 	for _, r := range selected {
 		if ctx.Err() != nil {
 			d.out.More = true
 			break
 		}
-		item, id, err := d.handle(ctx, r)
-		if err != nil {
+		item := &adminv1.RedriveItem{Concern: r.concern, Offset: r.record.Offset, Outcome: OutcomeRedriven}
+		id, rejection, err := d.handle(ctx, r)
+		switch {
+		case err != nil:
 			return err
+		case rejection != nil:
+			item.Outcome, item.Error = OutcomeRejected, rejection.Error()
+		case d.discard:
+			item.Outcome = OutcomeDiscarded
+		case id != (txn.ID{}):
+			item.TxnId = id.String()
 		}
 		d.out.Items = append(d.out.Items, item)
-		if item.GetOutcome() == OutcomeRedriven && id != (txn.ID{}) {
-			sent[len(d.out.Items)-1] = id
-		}
-	}
-	if !d.in.GetWait() || d.in.GetDryRun() {
-		return nil
-	}
-	for i, item := range d.out.GetItems() {
-		if id, ok := sent[i]; ok && ctx.Err() == nil {
-			state, failure, err := d.awaitOutcome(ctx, id)
-			if err != nil {
+		if item.GetTxnId() != "" && d.in.GetWait() && !d.in.GetDryRun() {
+			if err := d.awaitOutcome(ctx, id, item); err != nil {
 				return err
-			}
-			item.State = state
-			if failure != nil {
-				item.Error = failure.Error()
 			}
 		}
 	}
 	return nil
 }
 
-// handle redrives or discards one dead letter, and returns the ID of the resulting transaction, if
-// any. An error aborts the whole request.
-func (d *redriver) handle(ctx context.Context, r *deadLetter) (*adminv1.RedriveItem, txn.ID, error) {
-	item := &adminv1.RedriveItem{Concern: r.concern, Offset: r.offset, Outcome: OutcomeDiscarded}
-	withOutcome := func(outcome string, why *txn.Error) (*adminv1.RedriveItem, txn.ID, error) {
-		item.Outcome, item.Error = outcome, why.Error()
-		return item, txn.ID{}, nil
+// handle redrives or discards one dead letter, and returns the ID of the resulting transaction, if any. A rejection
+// concerns only this dead letter, and an error ends the whole request.
+//
+// It appends a note with the decision, sends the records, and appends a second note that confirms the send. The
+// decision comes first so that nothing is sent for a dead letter that someone else discards meanwhile. The send is safe
+// to repeat; see docs/design/flows.md#dead-letters.
+func (d *redriver) handle(ctx context.Context, r *deadLetter) (id txn.ID, rejection *txn.Error, err error) {
+	note := &rkcyv1.Redrive{
+		Offset: r.record.Offset, Writer: r.record.Writer, Sequence: r.record.Sequence,
+		Discarded: d.discard, Author: d.cfg.Author(ctx), Reason: d.in.GetReason(),
 	}
-	note := &rkcyv1.Redrive{Offset: r.offset, Discarded: d.discard, Author: d.cfg.Author(ctx), Reason: d.in.GetReason()}
-	id := txn.ID{}
-	if d.discard {
-		if r.decision != nil {
-			return withOutcome(OutcomeRejected, r.errDecided())
+	// An unconfirmed redrive may have been sent, so it can be repeated, but not discarded.
+	if !r.isOpen() || d.discard && r.decision != nil {
+		return id, r.errDecided(), nil
+	}
+	var send delivery
+	if !d.discard {
+		planner := redrivePlanner{router: d.cfg.Router, now: d.cfg.Now(), checked: d.in.GetChecked()}
+		if send, rejection = planner.prepare(r); rejection != nil {
+			return id, rejection, nil
 		}
-	} else {
-		s, why := d.planner().prepare(r)
-		if why != nil {
-			return withOutcome(OutcomeRejected, why)
-		}
-		postponed, err := d.awaitPredecessors(ctx, r)
-		if err != nil {
-			return item, id, err
-		}
-		if postponed != nil {
-			return withOutcome(outcomePostponed, postponed)
-		}
-		item.Outcome = OutcomeRedriven
-		if id = s.id; id != (txn.ID{}) {
-			item.TxnId = id.String()
-		}
-		if s.isNew {
-			note.TxnId = id[:]
+		if send.id != (txn.ID{}) {
+			note.TxnId = send.id[:]
 		}
 	}
 	if d.in.GetDryRun() {
-		note.Sent = true
-		r.applyNote(note, 0, d.cfg.Now().UnixMilli())
-		return item, id, nil
+		return send.id, nil, nil
 	}
-	why, err := d.execute(ctx, r, note)
-	if why != nil {
-		return withOutcome(OutcomeRejected, why)
-	}
-	return item, id, err
-}
-
-// execute appends a redrive note to the dead-letter topic, sends the record, and appends a second
-// note that confirms the send. If several requests handle the same dead letter concurrently, the
-// request whose note comes first in the topic wins. The send is safe to repeat; see
-// docs/design/flows.md#dead-letters.
-func (d *redriver) execute(ctx context.Context, r *deadLetter, note *rkcyv1.Redrive) (rejection *txn.Error, err error) {
-	if pause := time.Second/time.Duration(d.in.GetRate()) - time.Since(d.lastSend); pause > 0 {
-		if supervise.Sleep(ctx, pause) != nil {
-			return nil, txn.Errorf(errcode.DeadlineExceeded, "the deadline passed before dead letter %s was sent", r.name())
-		}
-	}
-	d.lastSend = time.Now()
 	// Once the redrive has started, finish it even if the caller has stopped waiting.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), sendTimeout)
 	defer cancel()
@@ -289,146 +234,66 @@ func (d *redriver) execute(ctx context.Context, r *deadLetter, note *rkcyv1.Redr
 	if r.decision == nil {
 		at, err := d.appendNote(ctx, r, note)
 		if err != nil {
-			return nil, err
+			return id, nil, err
 		}
-		if r.decisionOffset != at {
-			return r.errDecided(), nil
+		if r.decisionOffset != at { // another operator's note came first
+			return id, r.errDecided(), nil
 		}
 	}
 	if d.discard {
-		return nil, nil
+		return id, nil, nil
 	}
 	failpoint.Hit(failpoint.RedriveRecorded)
-	s, rejection := d.planner().prepare(r)
-	if rejection != nil {
-		return rejection, nil
-	}
-	if _, err := d.producer.Deliver(ctx, s.records).Wait(ctx); err != nil {
-		return nil, kafkalog.Unavailable(fmt.Errorf(
+	if _, err := d.producer.Deliver(ctx, send.records).Wait(ctx); err != nil {
+		return id, nil, kafkalog.Unavailable(fmt.Errorf(
 			"dead letter %s may or may not have been sent; it is safe to redrive it again: %w", r.name(), err))
 	}
 	failpoint.Hit(failpoint.RedriveSent)
 	note.Sent = true
 	_, err = d.appendNote(ctx, r, note)
-	return nil, err
+	return send.id, nil, err
 }
 
-// appendNote appends a redrive note and returns its offset. It then reads the topic up to that
-// offset, so that all earlier notes are known.
-func (d *redriver) appendNote(ctx context.Context, r *deadLetter, note *rkcyv1.Redrive) (at int64, err error) {
-	rec, err := d.planner().noteRecord(r, note)
-	if err != nil {
-		return 0, err
+// errDecided returns the error for a dead letter that already has a note.
+func (r *deadLetter) errDecided() *txn.Error {
+	what := "already " + redriveState(r.decision) + " by %s: %s"
+	if r.isOpen() {
+		what = "a redrive by %s is not confirmed yet: %s; if it was interrupted, it is safe to redrive the dead letter again"
 	}
-	last, err := d.producer.Deliver(ctx, []logrecord.Record{rec}).Wait(ctx)
+	return txn.Errorf(errcode.FailedPrecondition, what, r.decision.GetAuthor(), r.decision.GetReason()).With(errdetail.Concern, r.concern)
+}
+
+// appendNote appends a note and returns its offset. It then reads the topic up to that offset, so that all earlier
+// notes are known.
+func (d *redriver) appendNote(ctx context.Context, r *deadLetter, note *rkcyv1.Redrive) (at int64, err error) {
+	value, err := proto.Marshal(&rkcyv1.DeadLetter{Key: r.message.GetKey(), TimeMs: d.cfg.Now().UnixMilli(), Redrive: note})
+	if err != nil {
+		return 0, txn.Errorf(errcode.InvalidArgument, "encoding the redrive note: %w", err)
+	}
+	l := d.logs[r.concern]
+	last, err := d.producer.Deliver(ctx, []logrecord.Record{{Topic: l.topic.Topic, Key: r.message.GetKey(), Value: value}}).Wait(ctx)
 	if err != nil {
 		return 0, kafkalog.Unavailable(fmt.Errorf(
 			"the redrive record for dead letter %s may or may not have been written; try again: %w", r.name(), err))
 	}
-	at = last[logrecord.TopicPartition{Topic: rec.Topic}]
-	return at, d.log.readPast(ctx, d.reader, rec.Topic, at+1)
+	return last[l.topic], l.read(ctx, d.reader, last[l.topic]+1)
 }
 
-// awaitPredecessors waits for the outcomes of the older dead letters that share an instance with r
-// and have been redriven. If r must be postponed, it returns the reason.
-func (d *redriver) awaitPredecessors(ctx context.Context, r *deadLetter) (postponed *txn.Error, err error) {
-	for waited := map[*deadLetter]bool{}; ; {
-		after, postponed := d.planner().predecessors(d.log.all, r)
-		if postponed != nil || d.in.GetDryRun() {
-			return postponed, nil
-		}
-		more := false
-		for _, o := range after {
-			if waited[o] {
-				continue
-			}
-			waited[o] = true
-			if id, ok := o.redrivenTransaction(); ok {
-				more = true
-				if postponed, err := d.awaitPredecessor(ctx, r, o, id); postponed != nil || err != nil {
-					return postponed, err
-				}
-			}
-		}
-		if !more {
-			return nil, nil
-		}
-		// Read the new dead letters, because a redriven transaction may have failed again.
-		if err := d.log.read(ctx, d.reader); err != nil {
-			return nil, err
-		}
-	}
-}
-
-// awaitPredecessor waits for transaction id to end. That transaction is the redrive of earlier, a dead
-// letter older than r. If r must be postponed, awaitPredecessor returns the reason.
-func (d *redriver) awaitPredecessor(ctx context.Context, r, earlier *deadLetter, id txn.ID) (postponed *txn.Error, err error) {
-	state, _, err := d.awaitOutcome(ctx, id)
-	switch old := d.cfg.Now().Sub(time.UnixMilli(earlier.updateMs)) > maxDeadline+sendTimeout; {
-	case err != nil:
-		return nil, err
-	case state == adminv1.TransactionStatus_STATE_COMMITTED, state == adminv1.TransactionStatus_STATE_ABORTED:
-	case state == adminv1.TransactionStatus_STATE_UNKNOWN && old: // the earlier redrive's deadline has passed, and its response has expired
-	default:
-		return txn.Errorf(errcode.FailedPrecondition, "the older dead letter %s involves the same instance and was "+
-			"redriven as transaction %v, which has no outcome yet (it is %s); try again later",
-			earlier.name(), id, StateText(state)).With(errdetail.Concern, r.concern), nil
-	}
-	return nil, nil
-}
-
-// awaitOutcome waits for a redriven transaction to end, until its deadline has passed. It returns the
-// transaction's state, the transaction's error, and any error in reading the log.
-func (d *redriver) awaitOutcome(ctx context.Context, id txn.ID) (adminv1.TransactionStatus_State, error, error) {
+// awaitOutcome waits for a redriven transaction to end, until its deadline has passed, and adds its state to item.
+func (d *redriver) awaitOutcome(ctx context.Context, id txn.ID, item *adminv1.RedriveItem) error {
 	log, err := d.cfg.openLog()
 	if err != nil {
-		return 0, nil, err
+		return err
 	}
 	defer log.close()
-	log.maxWait = d.deadline() + itemWait
+	log.maxWait = txnstate.DefaultTimeout + itemWait
 	t, err := log.await(ctx, id)
 	if err != nil {
-		return 0, nil, err
+		return err
 	}
+	item.State = statusState(t.State())
 	if failure := txnstate.StaffError(t.Outcome.Response); failure != nil {
-		return statusState(t.State()), txnstate.ErrorFromProto(failure), nil
+		item.Error = txnstate.ErrorFromProto(failure).Error()
 	}
-	return statusState(t.State()), nil, nil
-}
-
-// nonFilterFields are the request fields that control how an operation runs rather than which items
-// it selects.
-var nonFilterFields = map[protoreflect.Name]bool{
-	"dry_run": true, "reason": true, "limit": true, "rate": true, "deadline_ms": true, "wait": true, "all": true,
-	"page_size": true, "page_token": true,
-}
-
-// filterText formats the filter of a request for the audit log.
-func filterText(in proto.Message) string {
-	var parts []string
-	m := in.ProtoReflect()
-	for i := range m.Descriptor().Fields().Len() {
-		fd := m.Descriptor().Fields().Get(i)
-		if !m.Has(fd) || nonFilterFields[fd.Name()] {
-			continue
-		}
-		name, value := string(fd.Name()), m.Get(fd).String()
-		switch {
-		case fd.IsList():
-			var items []string
-			for j := range m.Get(fd).List().Len() {
-				items = append(items, m.Get(fd).List().Get(j).String())
-			}
-			value = strings.Join(items, ",")
-		case name == "since_ms" || name == "until_ms":
-			value = timeText(m.Get(fd).Int())
-		case strings.HasSuffix(name, "_ms"):
-			value = (time.Duration(m.Get(fd).Int()) * time.Millisecond).String()
-		}
-		parts = append(parts, strings.TrimSuffix(name, "_ms")+"="+value)
-	}
-	if len(parts) == 0 {
-		return "all"
-	}
-	return strings.Join(parts, " ")
+	return nil
 }

@@ -44,17 +44,13 @@ func FuzzDeadLetterLog(f *testing.F) {
 	}
 	f.Add(own)
 	f.Fuzz(func(t *testing.T, value []byte) {
-		l, p := newDeadLetterLog(testConfig()), testPlan()
+		l, p := emptyLog(), testPlan()
 		for offset := range int64(2) {
 			l.add(logrecord.Record{Topic: "rkcy.game.test.alpha.dead-letter.0001", Offset: offset, Value: value})
 		}
-		for _, r := range l.all {
+		for _, r := range l.letters {
 			s, refusal := p.prepare(r)
-			if (s == nil) == (refusal == nil) {
-				t.Fatalf("%v and %v", s, refusal)
-			}
-			p.predecessors(l.all, r)
-			if s == nil {
+			if refusal != nil {
 				continue
 			}
 			if len(s.records) == 0 {

@@ -28,7 +28,7 @@ func testConfig() *rkcyv1.PlatformConfig {
 var deadLetterTime = time.UnixMilli(1_800_000_000_000)
 
 func testPlan() redrivePlanner {
-	return redrivePlanner{router: topology.NewRouter(testConfig()), now: deadLetterTime.Add(time.Hour), timeout: time.Minute}
+	return redrivePlanner{router: topology.NewRouter(testConfig()), now: deadLetterTime.Add(time.Hour)}
 }
 
 // transaction returns a transaction whose function calls the given instances, each written as "concern/key".
@@ -37,7 +37,7 @@ func transaction(after int64, on ...string) *rkcyv1.Transaction {
 	id := txn.NewID()
 	t := &rkcyv1.Transaction{
 		Id: id[:], SubmitTimeMs: 1000 + after, DeadlineMs: 2000, EffectiveTimeMs: 1000, NotBeforeMs: 1500,
-		ReplyTo: &rkcyv1.ReplyTo{Partition: 2, Edge: 7}, Headers: map[string]string{"traceparent": "x"},
+		ReplyTo: &rkcyv1.ReplyTo{Edge: 7}, Headers: map[string]string{"traceparent": "x"},
 		Call: &rkcyv1.Step{Function: "Append", Payload: []byte(strings.Join(on, ","))},
 	}
 	return t
@@ -73,7 +73,7 @@ func visitRecord(t *testing.T, v *rkcyv1.Visit) []byte {
 func abortedLetter(t *rkcyv1.Transaction) *rkcyv1.DeadLetter {
 	return &rkcyv1.DeadLetter{
 		Disposition: rkcyv1.Disposition_DISPOSITION_ABORTED, Txn: t, TxnId: t.GetId(),
-		TimeMs: deadLetterTime.UnixMilli(), Reason: "handler panicked", Calls: callsOf(t),
+		TimeMs: deadLetterTime.UnixMilli(), Reason: "handler panicked",
 	}
 }
 
@@ -83,6 +83,16 @@ func unreadableLetter(key string, value []byte) *rkcyv1.DeadLetter {
 		TimeMs: deadLetterTime.UnixMilli(), Reason: "not a process record",
 		Topic: "rkcy.game.test.alpha.process.0002", Partition: 3,
 	}
+}
+
+// newDeadLetter returns q as if it had been read from a Concern's topic.
+func newDeadLetter(concern string, offset int64, q *rkcyv1.DeadLetter) *deadLetter {
+	at := logrecord.Record{Topic: topology.NewNames(testConfig()).DeadLetterTopic(concern), Offset: offset}
+	return &deadLetter{concern: concern, record: at, message: q}
+}
+
+func emptyLog() *deadLetterLog {
+	return (&Config{Router: topology.NewRouter(testConfig())}).logOf("alpha", 0)
 }
 
 func TestRedrivenIDDependsOnLocation(t *testing.T) {
@@ -123,7 +133,7 @@ func TestAbortedTransactionRestartsWithNewID(t *testing.T) {
 			t.Fatalf("%s: %v", name, err)
 		}
 		want := RedrivenID("rkcy.game.test.beta.dead-letter.0001", 9, deadLetterTime.UnixMilli())
-		if !s.isNew || s.id != want || len(s.records) != 1 {
+		if s.id != want || len(s.records) != 1 {
 			t.Fatalf("%s: %+v", name, s)
 		}
 		topic, partition, _ := p.router.Route(p.router.IdempotencyCoordinator(), want.String())
@@ -144,7 +154,7 @@ func TestAbortedTransactionRestartsWithNewID(t *testing.T) {
 		}
 		if v.GetAttempt() != 1 || v.GetVisit() != 0 || len(v.GetParticipants()) > 0 || txn.ID(got.GetId()) != want ||
 			got.GetSubmitTimeMs() != was.GetSubmitTimeMs() ||
-			got.GetDeadlineMs() != p.now.Add(time.Minute).UnixMilli() || got.GetEffectiveTimeMs() != p.now.UnixMilli() ||
+			got.GetDeadlineMs() != p.now.Add(txnstate.DefaultTimeout).UnixMilli() || got.GetEffectiveTimeMs() != p.now.UnixMilli() ||
 			got.GetNotBeforeMs() != 0 || !got.GetAccepted() ||
 			got.GetIdempotency() != nil || !proto.Equal(got.GetCall(), was.GetCall()) || got.GetReplyTo().GetEdge() != 0 {
 			t.Errorf("%s: %v", name, v)
@@ -232,7 +242,6 @@ func TestRedriveOfLateRetryRequiresCheck(t *testing.T) {
 
 func TestPrepareRejectsUnsafeDeadLetters(t *testing.T) {
 	p := testPlan()
-	gone := abortedLetter(transaction(0, "alpha/a", "gamma/g"))
 	broken := abortedLetter(transaction(0, "alpha/a"))
 	broken.Txn.Call = nil
 	next := transaction(0, "alpha/a")
@@ -242,6 +251,7 @@ func TestPrepareRejectsUnsafeDeadLetters(t *testing.T) {
 		want string
 	}{
 		"of the next version": {abortedLetter(next), fmt.Sprintf("needs version %d of the protocol", txnstate.WireVersion+1)},
+		"of a client":         {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_RETURNED}, "only work that has no client"},
 		"undone":              {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_UNDOING}, "undone"},
 		"compensating":        {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_UNFINISHED}, "txn retry"},
 		"partially undone":    {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE}, "would repeat them"},
@@ -255,23 +265,12 @@ func TestPrepareRejectsUnsafeDeadLetters(t *testing.T) {
 			Disposition: rkcyv1.Disposition_DISPOSITION_ABORTED,
 			Value:       marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Outcome{Outcome: &rkcyv1.Outcome{}}}),
 		}, "no transaction"},
-		"a Concern gone":   {gone, "gamma"},
 		"a broken plan":    {broken, "cannot be read"},
 		"an invalid visit": {unreadableLetter("a", visitRecord(t, &rkcyv1.Visit{Txn: transaction(0, "alpha/a")})), "attempt is 0"},
 	} {
 		if s, err := p.prepare(newDeadLetter("alpha", 0, c.q)); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: %v, %v; want %q", name, s, err, c.want)
 		}
-	}
-	r := newDeadLetter("alpha", 0, abortedLetter(transaction(0, "alpha/a")))
-	r.decision = &rkcyv1.Redrive{Author: "ann", Reason: "fixed", Sent: true}
-	if _, err := p.prepare(r); err == nil || err.Code != errcode.FailedPrecondition ||
-		!strings.Contains(err.Error(), "redriven by ann: fixed") {
-		t.Error(err)
-	}
-	r.decision.Discarded = true
-	if _, err := p.prepare(r); err == nil || !strings.Contains(err.Error(), "discarded by ann") {
-		t.Error(err)
 	}
 }
 
@@ -325,139 +324,70 @@ func TestUnreadableRecordIsResentUnchanged(t *testing.T) {
 				t.Errorf("%s: the record was modified", name)
 			}
 		}
-		if !slices.Equal(at, c.want) || s.id != c.id || s.isNew {
+		if !slices.Equal(at, c.want) || s.id != c.id {
 			t.Errorf("%s: %+v, want %v of %v", name, s, c.want, c.id)
 		}
 	}
 }
 
-func TestOlderDeadLettersOfAnInstanceGoFirst(t *testing.T) {
-	p := testPlan()
-	young := newDeadLetter("alpha", 0, abortedLetter(transaction(9, "alpha/a", "beta/b")))
-	old := newDeadLetter("beta", 5, abortedLetter(transaction(1, "beta/b")))
-	other := newDeadLetter("beta", 1, abortedLetter(transaction(0, "alpha/z")))
-	cut := newDeadLetter("alpha", 2, &rkcyv1.DeadLetter{
-		Disposition: rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE,
-		Value:       visitRecord(t, &rkcyv1.Visit{Txn: transaction(0, "alpha/a"), Attempt: 1}),
-	})
-	all := []*deadLetter{young, old, other, cut}
-	if _, postponed := p.predecessors(all, young); postponed == nil ||
-		!strings.Contains(postponed.Error(), `older dead letter beta 5 also involves beta "b"`) {
-		t.Error(postponed)
-	}
-	if after, postponed := p.predecessors(all, old); postponed != nil || len(after) > 0 {
-		t.Error("the oldest dead letter was postponed", after, postponed)
-	}
-	old.decision = &rkcyv1.Redrive{TxnId: bytes.Repeat([]byte{1}, 16), Sent: true}
-	if after, postponed := p.predecessors(all, young); postponed != nil || !slices.Equal(after, []*deadLetter{old}) {
-		t.Errorf("after %v, held %v", after, postponed)
-	}
-	if id, ok := old.redrivenTransaction(); !ok || id != txn.ID(old.decision.GetTxnId()) {
-		t.Errorf("it became %v, %v", id, ok)
-	}
-	old.decision.Discarded = true
-	if after, postponed := p.predecessors(all, young); postponed != nil || len(after) > 0 {
-		t.Error("postponed by a discarded dead letter", after, postponed)
-	}
-	// An unreadable record is ordered by its key and its timestamp.
-	garbage := newDeadLetter("alpha", 7, unreadableLetter("a", []byte("\xff")))
-	later := abortedLetter(transaction(0, "alpha/a"))
-	later.Txn.SubmitTimeMs = deadLetterTime.UnixMilli() + 1
-	if _, postponed := p.predecessors([]*deadLetter{garbage}, newDeadLetter("alpha", 8, later)); postponed == nil ||
-		!strings.Contains(postponed.Error(), "alpha 7") {
-		t.Error("not postponed by an older unreadable record", postponed)
-	}
-	came := unreadableLetter("a", []byte("\xff"))
-	came.RecordTimeMs = later.Txn.SubmitTimeMs + 1 // the record's own timestamp takes precedence
-	if _, postponed := p.predecessors([]*deadLetter{newDeadLetter("alpha", 7, came)}, newDeadLetter("alpha", 8, later)); postponed != nil {
-		t.Error("postponed by a younger record", postponed)
-	}
-	if _, postponed := p.predecessors([]*deadLetter{garbage}, young); postponed != nil {
-		t.Error("postponed by a younger unreadable record", postponed)
-	}
-	// A transaction that becomes a dead letter again keeps its age.
-	again := newDeadLetter("beta", 11, abortedLetter(old.message.GetTxn()))
-	if _, postponed := p.predecessors(append(all, again), young); postponed == nil || !strings.Contains(postponed.Error(), "beta 11") {
-		t.Error(postponed)
-	}
-}
-
-// A duplicated dead letter is redriven once, whichever offset the request names.
+// The copies of a dead letter share one decision and one redrive, even after the first copy has expired.
 func TestDuplicateDeadLetterIsRedrivenOnce(t *testing.T) {
-	l := newDeadLetterLog(testConfig())
-	topic := "rkcy.game.test.alpha.dead-letter.0001"
-	put := func(offset int64, writer, number uint64, value []byte) {
-		l.add(logrecord.Record{Topic: topic, Offset: offset, Value: value, Writer: writer, Sequence: number})
+	letter := marshal(t, abortedLetter(transaction(0, "alpha/a")))
+	records := []logrecord.Record{
+		{Offset: 0, Writer: 7, Sequence: 1, Value: letter},
+		{Offset: 1, Writer: 7, Sequence: 2, Value: letter},
+		{Offset: 2, Writer: 7, Sequence: 1, Value: letter},
+		{Offset: 3, Value: marshal(t, &rkcyv1.DeadLetter{Redrive: &rkcyv1.Redrive{Offset: 0, Writer: 7, Sequence: 1}})},
 	}
-	one, two := marshal(t, abortedLetter(transaction(0, "alpha/a"))), marshal(t, abortedLetter(transaction(1, "alpha/a")))
-	put(0, 7, 1, one)
-	put(1, 7, 2, two)
-	put(2, 7, 1, one)
-	put(3, 8, 1, two)
-	note, err := testPlan().noteRecord(l.byOffset["alpha"][2], &rkcyv1.Redrive{Author: "ann"})
-	if err != nil {
-		t.Fatal(err)
+	var ids []txn.ID
+	for expired := range 2 {
+		l := emptyLog()
+		for _, r := range records[expired:] {
+			l.add(r)
+		}
+		if len(l.letters) != 2 || l.at(2).decision == nil || l.at(1).decision != nil {
+			t.Fatalf("with %d expired records: %+v", expired, l)
+		}
+		d, err := testPlan().prepare(l.at(2))
+		if err != nil {
+			t.Fatal(err)
+		}
+		ids = append(ids, d.id)
 	}
-	put(4, 0, 0, note.Value)
-	if len(l.all) != 3 || l.all[0].decision == nil || l.all[1].decision != nil || l.all[2].decision != nil ||
-		l.byOffset["alpha"][2] != l.all[0] ||
-		!slices.Equal(l.originalOffsets("alpha", []int64{2, 3, 9}), []int64{0, 3, 9}) {
-		t.Errorf("%+v", l)
+	if ids[0] != ids[1] {
+		t.Errorf("the copies are redriven as %v", ids)
 	}
 }
 
 func TestFirstRedriveNoteDecides(t *testing.T) {
-	l := newDeadLetterLog(testConfig())
-	topic := "rkcy.game.test.alpha.dead-letter.0001"
-	put := func(offset int64, value []byte) { l.add(logrecord.Record{Topic: topic, Offset: offset, Value: value}) }
-	put(0, marshal(t, abortedLetter(transaction(0, "alpha/a"))))
-	put(1, []byte("\xff\xff"))
-	put(2, marshal(t, abortedLetter(transaction(1, "alpha/a"))))
-	p := testPlan()
-	note := func(offset int64, n *rkcyv1.Redrive) {
-		t.Helper()
-		r, err := p.noteRecord(l.all[0], n)
-		if err != nil || r.Topic != topic {
-			t.Fatal(r, err)
+	l := emptyLog()
+	put := func(q *rkcyv1.DeadLetter) { l.add(logrecord.Record{Offset: l.next, Value: marshal(t, q)}) }
+	put(abortedLetter(transaction(0, "alpha/a")))
+	put(&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_RETURNED})
+	put(abortedLetter(transaction(1, "alpha/a")))
+	put(abortedLetter(transaction(2, "alpha/a")))
+	for _, c := range []struct {
+		note *rkcyv1.Redrive
+		want string
+	}{
+		{&rkcyv1.Redrive{Author: "ann"}, stateRedriving},
+		{&rkcyv1.Redrive{Author: "bob", Discarded: true}, stateRedriving},
+		{&rkcyv1.Redrive{Author: "bob", Sent: true}, stateRedriven}, // any author can confirm the send
+		{&rkcyv1.Redrive{Author: "bob", Discarded: true}, stateRedriven},
+		{&rkcyv1.Redrive{Offset: 3, Author: "ann", Discarded: true}, stateDiscarded},
+		{&rkcyv1.Redrive{Offset: 3, Author: "bob", Sent: true}, stateDiscarded},
+	} {
+		put(&rkcyv1.DeadLetter{Redrive: c.note})
+		if got := l.at(c.note.GetOffset()).decision; got.GetAuthor() != "ann" || redriveState(got) != c.want {
+			t.Errorf("after %v, the decision is %v, want %s", c.note, got, c.want)
 		}
-		put(offset, r.Value)
-	}
-	want := func(author string, begun bool) {
-		t.Helper()
-		if r := l.all[0]; r.decision.GetAuthor() != author || r.decision.GetDiscarded() || r.unconfirmed() != begun ||
-			r.decisionOffset != 3 {
-			t.Errorf("%+v", r)
-		}
-	}
-	note(3, &rkcyv1.Redrive{Author: "ann"})
-	note(4, &rkcyv1.Redrive{Author: "bob", Discarded: true})
-	note(5, &rkcyv1.Redrive{Author: "bob"})
-	want("ann", true)
-	note(6, &rkcyv1.Redrive{Author: "bob", Sent: true}) // any author can confirm the send
-	note(7, &rkcyv1.Redrive{Author: "bob", Discarded: true})
-	want("ann", false)
-	note(8, &rkcyv1.Redrive{Offset: 77, Author: "bob", Discarded: true})
-	if len(l.all) != 2 || l.all[1].decision != nil || l.next[topic] != 9 {
-		t.Errorf("%+v", l)
-	}
-	selected := func(r *adminv1.RedriveRequest) (out []int64) {
-		t.Helper()
-		qs, err := selectDeadLetters(r, l.all)
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, q := range qs {
-			out = append(out, q.offset)
-		}
-		return out
 	}
 	for _, c := range []struct {
 		r    *adminv1.RedriveRequest
 		want []int64
 	}{
 		{&adminv1.RedriveRequest{}, []int64{2}},
-		{&adminv1.RedriveRequest{Concern: "alpha", Offsets: []int64{2, 0}}, []int64{0, 2}},
-		{&adminv1.RedriveRequest{Concern: "beta"}, nil},
+		{&adminv1.RedriveRequest{Offsets: []int64{2, 0, 1}}, []int64{0, 1, 2}},
 		{&adminv1.RedriveRequest{Error: "HANDLER"}, []int64{2}},
 		{&adminv1.RedriveRequest{Error: "other"}, nil},
 		{&adminv1.RedriveRequest{SinceMs: deadLetterTime.UnixMilli() + 1}, nil},
@@ -465,13 +395,17 @@ func TestFirstRedriveNoteDecides(t *testing.T) {
 		{&adminv1.RedriveRequest{SinceMs: deadLetterTime.UnixMilli(), UntilMs: deadLetterTime.UnixMilli()}, []int64{2}},
 		{&adminv1.RedriveRequest{Key: "b"}, nil},
 	} {
-		if got := selected(c.r); !slices.Equal(got, c.want) {
-			t.Errorf("%+v names %v, want %v", c.r, got, c.want)
+		selected, err := selectDeadLetters(c.r, l)
+		var got []int64
+		for _, r := range selected {
+			got = append(got, r.record.Offset)
+		}
+		if err != nil || !slices.Equal(got, c.want) {
+			t.Errorf("%+v selects %v (error: %v), want %v", c.r, got, err, c.want)
 		}
 	}
-	if _, err := selectDeadLetters(&adminv1.RedriveRequest{Concern: "alpha", Offsets: []int64{0, 1}}, l.all); err == nil ||
-		!strings.Contains(err.Error(), "at offset 1") {
-		t.Error(err)
+	if _, err := selectDeadLetters(&adminv1.RedriveRequest{Offsets: []int64{0, 4}}, l); txn.CodeOf(err) != errcode.NotFound {
+		t.Errorf("the offset of a note gives %v", err)
 	}
 }
 
@@ -491,8 +425,8 @@ func TestUnconfirmedRedriveIsRepeatedIdentically(t *testing.T) {
 		"a marker":      {unreadableLetter("m", marker), true},
 	} {
 		r := newDeadLetter("alpha", 4, c.q)
-		r.applyNote(&rkcyv1.Redrive{Author: "ann"}, 5, p.now.UnixMilli())
-		at := func(after time.Duration) (*delivery, *txn.Error) {
+		r.applyNote(&rkcyv1.Redrive{Offset: 4, Author: "ann"}, 5)
+		at := func(after time.Duration) (delivery, *txn.Error) {
 			later := p
 			later.now = p.now.Add(after)
 			return later.prepare(r)
@@ -509,18 +443,12 @@ func TestUnconfirmedRedriveIsRepeatedIdentically(t *testing.T) {
 			a.Sequence != b.Sequence || (a.Sequence == 0) != c.idempotent {
 			t.Errorf("%s: %+v, then %+v", name, first, again)
 		}
-		young := newDeadLetter("alpha", 6, abortedLetter(transaction(deadLetterTime.UnixMilli(), "alpha/a")))
-		young.instances = r.instances
-		if _, postponed := p.predecessors([]*deadLetter{r, young}, young); postponed == nil ||
-			!strings.Contains(postponed.Error(), "its redrive is not confirmed") {
-			t.Errorf("%s is overtaken: %v", name, postponed)
-		}
 	}
 }
 
 func TestRedriveRejectsRecordAboveMessageLimit(t *testing.T) {
 	large := transaction(0, "alpha/a")
-	r := &deadLetter{concern: "alpha", message: abortedLetter(large), visit: &rkcyv1.Visit{Txn: large}}
+	r := newDeadLetter("alpha", 0, abortedLetter(large))
 	large.Call.Payload = make([]byte, 1<<20)
 	plan, config := testPlan(), testConfig()
 	if _, err := plan.prepare(r); err != nil {
@@ -540,13 +468,4 @@ func visitIn(t *testing.T, r logrecord.Record) *rkcyv1.Visit {
 		t.Fatal(err)
 	}
 	return m.GetVisit()
-}
-
-func TestRedriveOrdersByCallsOfFunction(t *testing.T) {
-	letter := abortedLetter(transaction(0, "alpha/a"))
-	letter.Calls = []*rkcyv1.Step{{Concern: "beta", Key: "b", Command: "Append"}}
-	older, newer := newDeadLetter("alpha", 1, letter), newDeadLetter("beta", 1, abortedLetter(transaction(1, "beta/b")))
-	if _, postponed := testPlan().predecessors([]*deadLetter{older, newer}, newer); postponed == nil {
-		t.Error("the newer dead letter is not postponed")
-	}
 }

@@ -11,12 +11,10 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
-	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // redriveFixture is a platform with one Concern, alpha, that has one partition and no processor.
@@ -83,7 +81,7 @@ func (w *redriveFixture) act(author string, discard bool, offset int64) string {
 		do = w.Discard
 	}
 	out, err := do(withAuthor(w.Context(), author), &adminv1.RedriveRequest{
-		Reason: "test", Concern: "alpha", Offsets: []int64{offset}, Rate: maxRate,
+		Reason: "test", Concern: "alpha", Offsets: []int64{offset},
 	})
 	if err != nil || len(out.Items) != 1 {
 		w.Errorf("%+v, %v", out, err)
@@ -159,7 +157,7 @@ func TestRedriveInterrupted(t *testing.T) {
 				t.Errorf("%s: then discarded: %s", c.at, got)
 			}
 		}
-		all, err := w.Redrive(withAuthor(t.Context(), "bob"), &adminv1.RedriveRequest{Reason: "test", All: true, Rate: maxRate})
+		all, err := w.Redrive(withAuthor(t.Context(), "bob"), &adminv1.RedriveRequest{Reason: "test", All: true})
 		if err != nil || len(all.Items) != 1 || all.Items[0].Offset != offset || all.Items[0].Outcome != OutcomeRedriven {
 			t.Errorf("%s: then redriven: %+v, %v", c.at, all, err)
 		}
@@ -206,32 +204,19 @@ func TestConcurrentRedriveAndDiscard(t *testing.T) {
 	}
 }
 
-// A redrive waits for the outcome of an older redriven transaction on the same instance.
-func TestRedriveWaitsForOlderTransaction(t *testing.T) {
-	t.Parallel()
-	w := newRedriveFixture(t)
-	names := w.names
-	first, second := transaction(1, "alpha/a"), transaction(2, "alpha/a")
-	for _, in := range []*rkcyv1.Transaction{first, second} {
-		w.send(names.DeadLetterTopic("alpha"), nil, marshal(t, unreadableLetter("a", visitRecord(t, &rkcyv1.Visit{Txn: in, Attempt: 1}))))
+func TestDiscardedDeadLetterIsNeverSent(t *testing.T) {
+	w := newRedriveFixture(t) // not parallel, because other tests set fail points
+	offset := w.send(w.names.DeadLetterTopic("alpha"), nil, marshal(t, abortedLetter(transaction(0, "alpha/a"))))
+	if got := w.act("ann", true, offset); got != "discarded " {
+		t.Fatal(got)
 	}
-	redrive := func(want ...string) {
-		t.Helper()
-		out, err := w.Redrive(t.Context(), &adminv1.RedriveRequest{Reason: "test", All: true, DeadlineMs: 1000, Rate: maxRate})
-		if err != nil || len(out.Items) != len(want) {
-			t.Fatalf("%+v, %v", out, err)
-		}
-		for i, item := range out.Items {
-			if item.Outcome != want[i] {
-				t.Errorf("record %d is %s, want %s: %s", item.Offset, item.Outcome, want[i], item.Error)
-			}
-		}
+	if got := w.act("bob", false, offset); !strings.HasPrefix(got, "rejected FAILED_PRECONDITION: already discarded by ann") {
+		t.Error(got)
 	}
-	redrive(OutcomeRedriven, outcomePostponed) // no processor is running, so the first transaction never ends
-	var block idempotency.Builder
-	block.Add(idempotency.Digest{}, nil, marshal(t, &rkcyv1.Response{
-		TxnId: first.GetId(), EndedMs: 1, Error: &rkcyv1.Error{Code: rkcyv1.Code_CODE_DEADLINE_EXCEEDED},
-	}))
-	w.send(names.StorageTopic("alpha"), []byte{0}, marshal(t, &rkcyv1.Change{Outcomes: block.Finish(1)}))
-	redrive(OutcomeRedriven)
+	if all, err := w.Redrive(t.Context(), &adminv1.RedriveRequest{Reason: "test", All: true}); err != nil || len(all.GetItems()) > 0 {
+		t.Errorf("a redrive of all: %v, %v", all, err)
+	}
+	if times, _ := w.sent("a"); times > 0 {
+		t.Errorf("it was sent %d times", times)
+	}
 }

@@ -82,7 +82,7 @@ func (s *versionAPI) UpdatePlatform(ctx context.Context, in *adminv1.UpdatePlatf
 	if err != nil {
 		return nil, err
 	}
-	out, err := s.publish(ctx, u, in, in.ExpectedVersion, in.AckTimeoutMs)
+	out, err := s.publish(ctx, u, in)
 	if err != nil || u.Current == nil {
 		return out, err
 	}
@@ -102,26 +102,15 @@ func (s *versionAPI) UpdatePlatform(ctx context.Context, in *adminv1.UpdatePlatf
 	return out, nil
 }
 
-// RollbackPlatform implements adminv1.PlatformServiceServer.
-func (s *versionAPI) RollbackPlatform(ctx context.Context, in *adminv1.RollbackPlatformRequest) (*adminv1.UpdatePlatformResponse, error) {
-	u, err := rollout.PrepareRollback(ctx, s.Log, s.Router.Names(), in.GetVersion())
-	if err != nil {
-		return nil, err
-	}
-	return s.publish(ctx, u, in, in.ExpectedVersion, in.AckTimeoutMs)
-}
-
 // ackTimeout is the default time to wait for processes to acknowledge a new version.
 const ackTimeout = 10 * time.Second
 
-// publish applies a prepared update and waits for the processes to acknowledge it. If expected is
-// not nil, it must equal the current version. If ackMs is not nil, it overrides ackTimeout.
-func (s *versionAPI) publish(ctx context.Context, u *rollout.Update, in interface {
-	GetDryRun() bool
-	GetReason() string
-}, expected *uint64, ackMs *int64) (*adminv1.UpdatePlatformResponse, error) {
-	if expected != nil {
-		if err := u.Expect(*expected); err != nil {
+// publish applies a prepared update and waits for the processes to acknowledge it.
+func (s *versionAPI) publish(
+	ctx context.Context, u *rollout.Update, in *adminv1.UpdatePlatformRequest,
+) (*adminv1.UpdatePlatformResponse, error) {
+	if in.ExpectedVersion != nil {
+		if err := u.Expect(in.GetExpectedVersion()); err != nil {
 			return nil, err
 		}
 	}
@@ -162,8 +151,8 @@ func (s *versionAPI) publish(ctx context.Context, u *rollout.Update, in interfac
 	}
 	out.Result, out.Version = "published", v.GetVersion()
 	timeout := ackTimeout
-	if ackMs != nil {
-		timeout = time.Duration(*ackMs) * time.Millisecond
+	if in.AckTimeoutMs != nil {
+		timeout = time.Duration(in.GetAckTimeoutMs()) * time.Millisecond
 	}
 	if timeout <= 0 {
 		return out, nil

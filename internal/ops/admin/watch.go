@@ -3,7 +3,6 @@ package admin
 import (
 	"cmp"
 	"context"
-	"errors"
 	"maps"
 	"slices"
 	"time"
@@ -19,98 +18,14 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/kafkalog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
-// errEnough stops a read early, once enough records have been found.
-var errEnough = errors.New("enough records have been read")
-
-// topicAPI reads and follows the records of the platform's topics.
+// topicAPI follows the records of the platform's topics.
 type topicAPI struct {
 	*Config
 	catalog catalog
 	audit   *AuditLog
-}
-
-// ReadRecords implements adminv1.PlatformServiceServer.
-func (s *topicAPI) ReadRecords(ctx context.Context, in *adminv1.ReadRecordsRequest) (*adminv1.ReadRecordsResponse, error) {
-	if err := Check(in); err != nil {
-		return nil, err
-	}
-	topic, err := s.catalog.topic(in.GetTopic())
-	if err != nil {
-		return nil, err
-	}
-	tp := logrecord.TopicPartition{Topic: topic, Partition: in.GetPartition()}
-	low, end, err := s.bounds(ctx, tp)
-	if err != nil {
-		return nil, err
-	}
-	if in.GetOffset() < low || in.GetOffset() >= end {
-		return nil, txn.Errorf(errcode.NotFound, "no record at offset %d: %s[%d] has offsets %d to %d",
-			in.GetOffset(), tp.Topic, tp.Partition, low, end-1)
-	}
-	reader, err := kafka.NewReader(s.Log)
-	if err != nil {
-		return nil, err
-	}
-	defer reader.Close()
-	out := &adminv1.ReadRecordsResponse{}
-	decoder, left, next := NewDecoder(s.Types), max(in.GetCount(), 1), int64(-1)
-	_, err = reader.ReadUntil(ctx, tp, in.GetOffset(), end, func(r logrecord.Record) error {
-		if next < 0 && r.Offset != in.GetOffset() && left == 1 {
-			next = r.Offset
-			return errEnough
-		}
-		next = r.Offset
-		out.Records = append(out.Records, decoder.Decode(r).WatchedRecord)
-		if r.Next() == r.Offset {
-			return nil // more records share this offset
-		}
-		left--
-		if left == 0 {
-			return errEnough
-		}
-		return nil
-	})
-	switch {
-	case err != nil && !errors.Is(err, errEnough):
-		return nil, kafkalog.Unavailable(err)
-	case len(out.GetRecords()) == 0 && next >= 0:
-		return nil, txn.Errorf(errcode.NotFound, "no record at offset %d; the next record is at offset %d", in.GetOffset(), next)
-	case len(out.GetRecords()) == 0:
-		return nil, txn.Errorf(errcode.NotFound, "no record at or after offset %d", in.GetOffset())
-	}
-	return out, nil
-}
-
-// bounds returns the low and high watermarks of a partition.
-func (c *Config) bounds(ctx context.Context, tp logrecord.TopicPartition) (low, end int64, err error) {
-	admin, err := kafka.NewAdmin(c.Log)
-	if err != nil {
-		return 0, 0, err
-	}
-	defer admin.Close()
-	topics, err := admin.Topics(ctx)
-	if err != nil {
-		return 0, 0, kafkalog.Unavailable(err)
-	}
-	switch n, exists := topics[tp.Topic]; {
-	case !exists:
-		return 0, 0, txn.Errorf(errcode.NotFound, "topic %s does not exist", tp.Topic)
-	case n > 0 && int(tp.Partition) >= n:
-		return 0, 0, txn.Errorf(errcode.NotFound, "topic %s has only partitions 0 to %d", tp.Topic, n-1)
-	}
-	lows, err := admin.LowWatermarks(ctx, []logrecord.TopicPartition{tp})
-	if err != nil {
-		return 0, 0, kafkalog.Unavailable(err)
-	}
-	ends, err := admin.EndOffsets(ctx, []logrecord.TopicPartition{tp})
-	if err != nil {
-		return 0, 0, kafkalog.Unavailable(err)
-	}
-	return lows[tp], ends[tp], nil
 }
 
 // maxTrackedTransactions limits the number of transactions that a recordFilter remembers.

@@ -128,7 +128,7 @@ func (j *judge) checkReplicas() {
 	}
 	cause := fmt.Sprintf("topic %s has %d of %d replicas in sync", worst, inSync, p.GetReplicationFactor())
 	const remedy = "start the brokers that have its replicas, or assign others with kafka-reassign-partitions"
-	if inSync < int(p.GetMinInsyncReplicas()) {
+	if inSync < topology.MinInsyncReplicas(p) {
 		j.report(health.TopicUnavailable, cause+", so nothing can be written to it", remedy)
 	} else {
 		j.report(health.ReplicasBehind, cause, remedy)
@@ -144,7 +144,7 @@ func (j *judge) checkDurability() {
 	}
 	configs := j.settings.value
 	j.reportUnchecked("durability", j.settings.err)
-	need, unflushed := int(p.GetMinInsyncReplicas()), ""
+	need, unflushed := topology.MinInsyncReplicas(p), ""
 	for _, topic := range slices.Sorted(maps.Keys(configs)) {
 		if have, err := strconv.Atoi(configs[topic]["min.insync.replicas"]); err == nil && have < need {
 			j.report(health.TopicSettings, fmt.Sprintf("topic %s has min.insync.replicas=%d, but needs %d", topic, have, need),
@@ -157,6 +157,6 @@ func (j *judge) checkDurability() {
 	if need <= 1 && unflushed != "" {
 		j.report(health.Durability, "one replica suffices to acknowledge a record, and topic "+unflushed+" is not flushed to disk first, "+
 			"so a power loss can lose acknowledged transactions",
-			"use three brokers with min_insync_replicas 2, or start the brokers with log.flush.interval.messages=1")
+			"use three brokers with replication_factor 3, or start the brokers with log.flush.interval.messages=1")
 	}
 }

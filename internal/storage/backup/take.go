@@ -180,7 +180,7 @@ func (cfg Config) readLog(ctx context.Context, log storageapi.Log) (*registry.St
 		return nil, nil, txn.Errorf(errcode.FailedPrecondition, "the brokers do not have the log of the database, %v", log)
 	}
 	files := map[string][]byte{}
-	files[platformFile], err = platformfile.Export(published, cfg.Platform.Primary().GetName())
+	files[platformFile], err = cfg.Platform.Export(published)
 	if err != nil {
 		return nil, nil, err
 	}

@@ -100,7 +100,7 @@ func Check(ctx context.Context, cfg Config, id string) (Report, error) {
 		at = created
 	case op.GetAction() != action:
 		return Report{}, txn.Errorf(errcode.NotFound,
-			`the audit log has no erasure with the ID %s; see "platform audit", or run "instance erase" again`, id)
+			`the audit log has no erasure with the ID %s; see "platform show --audit", or run "instance erase" again`, id)
 	case !strings.HasPrefix(op.GetOutcome(), outcomeDone):
 		return Report{}, txn.Errorf(errcode.FailedPrecondition, `erasure %s did not finish; run "instance erase" again`, id)
 	}
@@ -233,7 +233,7 @@ func topicLifetimes(config *rkcyv1.PlatformConfig, existing []string, settings m
 		switch kind {
 		case topology.KindCut, topology.KindConfig, topology.KindSlot: // they have no data of instances
 		case topology.KindProcess:
-			lifetimes[topic] = period(c.GetProcessRetentionMs())
+			lifetimes[topic] = period(topology.ProcessRetentionMs(c))
 		case topology.KindStorage:
 			lifetimes[topic] = period(c.GetStorageRetentionMs())
 		case topology.KindState:

@@ -62,7 +62,7 @@ func trade(t testing.TB, id txn.ID, caller, from, to string, failure *rkcyv1.Err
 	own, err := proto.Marshal(&rkcyv1.Transaction{
 		Id: id[:], SubmitTimeMs: id.Time().UnixMilli(), DeadlineMs: id.Time().UnixMilli() + 30_000,
 		EffectiveTimeMs: id.Time().UnixMilli(), Request: "Trade", Caller: caller,
-		ReplyTo: &rkcyv1.ReplyTo{Partition: 3, Edge: 1 << 60},
+		ReplyTo: &rkcyv1.ReplyTo{Edge: 1 << 60},
 		Call:    &rkcyv1.Step{Function: "rpg.v1.RpgService.Trade", Payload: []byte(from + to)},
 	})
 	if err != nil {

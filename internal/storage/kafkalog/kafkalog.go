@@ -88,7 +88,7 @@ func LayoutOf(p *rkcyv1.PlatformConfig) *logreader.Layout {
 		}
 	}
 	layout := logreader.NewLayout(append(topics, logreader.Topic{
-		Name: names.ResponseTopic(), Kind: logreader.KindResponse, Partitions: p.GetResponsePartitions(),
+		Name: names.ResponseTopic(), Kind: logreader.KindResponse, Partitions: 1,
 	})...)
 	layout.Retired, layout.CutTopic = retired, names.CutTopic()
 	return layout

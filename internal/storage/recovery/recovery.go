@@ -438,7 +438,7 @@ func (p *Plan) initialState(
 ) ([]logrecord.Record, error) {
 	r := engine.Recovery{
 		Concerns: map[string]*engine.Concern{}, Coordinator: p.config.GetIdempotencyCoordinator(),
-		ResponsePartitions: p.config.GetResponsePartitions(), Bounds: bounds,
+		Bounds: bounds,
 	}
 	if !p.discards() {
 		r.Calls = calls

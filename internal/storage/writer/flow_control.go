@@ -192,7 +192,7 @@ func (w *Writer) isUpdating(ctx context.Context) bool {
 	return ok && t.IsUpdating(ctx)
 }
 
-// notifyEdges writes a notice to each partition of the response topic, one of which every edge follows.
+// notifyEdges writes a notice to the response topic, which every edge follows.
 func (w *Writer) notifyEdges(ctx context.Context, producer *kafka.Producer, delay time.Duration) error {
 	value, err := proto.Marshal(&rkcyv1.Response{
 		TxnId: make([]byte, len(txn.ID{})), FlowControl: &rkcyv1.FlowControl{DelayMs: quantity.CeilMs(delay)},
@@ -200,12 +200,8 @@ func (w *Writer) notifyEdges(ctx context.Context, producer *kafka.Producer, dela
 	if err != nil {
 		return err
 	}
-	var notices []logrecord.Record
-	for p := range w.cfg.Published().GetResponsePartitions() {
-		notices = append(notices, logrecord.Record{Topic: w.names.ResponseTopic(), Partition: p, Value: value})
-	}
 	ctx, cancel := context.WithTimeout(ctx, flowTimeout)
 	defer cancel()
-	_, err = producer.Deliver(ctx, notices).Wait(ctx)
+	_, err = producer.Deliver(ctx, []logrecord.Record{{Topic: w.names.ResponseTopic(), Value: value}}).Wait(ctx)
 	return err
 }

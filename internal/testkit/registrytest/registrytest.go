@@ -23,7 +23,6 @@ const Good = `
 name: rpg # what it is called
 environment: test
 replication_factor: 3
-min_insync_replicas: 2
 kafka:
   bootstrap: "one:9092, two:9092"
   extra:
@@ -32,7 +31,7 @@ kafka:
 concerns:
   - name: player
     partitions: 8
-    retention: {process: 2d, storage: forever, dead_letter: 1h30m}
+    retention: {storage: forever, dead_letter: 1h30m}
   - name: character
 storage:
   targets:
@@ -40,13 +39,10 @@ storage:
       dsn: postgres://rpg:secret@db:5432/rpg
     - {name: report, role: secondary, dsn: "host=other dbname=rpg"}
 edge:
-  response_partitions: 4
   http: :8080
   grpc: 0.0.0.0:9090
-  max_request_bytes: 524288
   max_in_flight: 100
   allowed_origins: ["https://game.example"]
-  access_log: 1/100
   trusted_proxies: [10.0.0.0/8, "::1"]
 processor:
   cache_bytes: 1GiB
@@ -78,7 +74,7 @@ func Parse(t *testing.T, text string) platformfile.Config {
 }
 
 // Small is a platform file with one Concern.
-const Small = "name: rpg\nedge: {response_partitions: 3}\nconcerns:\n  - {name: player, partitions: 2}\n"
+const Small = "name: rpg\nconcerns:\n  - {name: player, partitions: 2}\n"
 
 // Update applies a platform file.
 func Update(t *testing.T, log kafka.Config, text string) (*rollout.Update, *rkcyv1.PlatformVersion) {

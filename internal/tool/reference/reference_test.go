@@ -106,7 +106,7 @@ func TestConfiguration(t *testing.T) {
 	upToDate(t, "configuration.md", page,
 		"| `concerns[].partitions` | number | `1` | 1 to 4096 | ",
 		"| `processor.cache_bytes` | size | `256MiB` | 1MiB to 1TiB | ",
-		"| `processor.handler_timeout` | duration | `30s` | 1s to 4m | ",
+		"| `idempotency_window` | duration | `24h` | 1h to 365d | ",
 		"| `concerns[].retention.dead_letter` | duration | `30d` | 60s to forever | ",
 		"| `storage.targets[].role` | text | `primary` | primary, secondary | ")
 	for _, line := range strings.Split(page, "\n") {

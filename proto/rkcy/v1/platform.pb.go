@@ -94,8 +94,6 @@ type PlatformVersion struct {
 	Author  string          `protobuf:"bytes,4,opt,name=author,proto3" json:"author,omitempty"`
 	// The reason that the author gave.
 	Reason string `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`
-	// For a rollback, the version whose configuration was restored.
-	RollbackTo uint64 `protobuf:"varint,6,opt,name=rollback_to,json=rollbackTo,proto3" json:"rollback_to,omitempty"`
 	// If a repartitioning publishes this version, the offset at which that repartitioning was
 	// announced in the platform topic; otherwise 0. Readers ignore the version if the repartitioning
 	// was aborted before the version was written.
@@ -172,13 +170,6 @@ func (x *PlatformVersion) GetReason() string {
 	return ""
 }
 
-func (x *PlatformVersion) GetRollbackTo() uint64 {
-	if x != nil {
-		return x.RollbackTo
-	}
-	return 0
-}
-
 func (x *PlatformVersion) GetAnnouncement() int64 {
 	if x != nil {
 		return x.Announcement
@@ -195,14 +186,11 @@ func (x *PlatformVersion) GetTopicIds() map[string]string {
 
 // PlatformConfig is the part of the platform file on which all processes must agree.
 type PlatformConfig struct {
-	state       protoimpl.MessageState `protogen:"open.v1"`
-	Name        string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Environment string                 `protobuf:"bytes,2,opt,name=environment,proto3" json:"environment,omitempty"`
-	Concerns    []*ConcernConfig       `protobuf:"bytes,3,rep,name=concerns,proto3" json:"concerns,omitempty"`
-	// Number of partitions of the response topic.
-	ResponsePartitions int32 `protobuf:"varint,4,opt,name=response_partitions,json=responsePartitions,proto3" json:"response_partitions,omitempty"`
-	ReplicationFactor  int32 `protobuf:"varint,5,opt,name=replication_factor,json=replicationFactor,proto3" json:"replication_factor,omitempty"`
-	MinInsyncReplicas  int32 `protobuf:"varint,6,opt,name=min_insync_replicas,json=minInsyncReplicas,proto3" json:"min_insync_replicas,omitempty"`
+	state             protoimpl.MessageState `protogen:"open.v1"`
+	Name              string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Environment       string                 `protobuf:"bytes,2,opt,name=environment,proto3" json:"environment,omitempty"`
+	Concerns          []*ConcernConfig       `protobuf:"bytes,3,rep,name=concerns,proto3" json:"concerns,omitempty"`
+	ReplicationFactor int32                  `protobuf:"varint,5,opt,name=replication_factor,json=replicationFactor,proto3" json:"replication_factor,omitempty"`
 	// Size of the largest message that the brokers accept, in bytes. All size limits derive from it.
 	MaxMessageBytes int64 `protobuf:"varint,24,opt,name=max_message_bytes,json=maxMessageBytes,proto3" json:"max_message_bytes,omitempty"`
 	// Names of the storage targets, sorted. A change is retained until all of them have applied it.
@@ -228,10 +216,6 @@ type PlatformConfig struct {
 	ActiveProcessors int32 `protobuf:"varint,25,opt,name=active_processors,json=activeProcessors,proto3" json:"active_processors,omitempty"`
 	// Transactions travel through the process topics, even if there is a direct route.
 	LogRouting bool `protobuf:"varint,28,opt,name=log_routing,json=logRouting,proto3" json:"log_routing,omitempty"`
-	// If not 0, the segment.bytes of every topic.
-	SegmentBytes int64 `protobuf:"varint,31,opt,name=segment_bytes,json=segmentBytes,proto3" json:"segment_bytes,omitempty"`
-	// If not 0, the segment.ms of every topic.
-	SegmentMs int64 `protobuf:"varint,32,opt,name=segment_ms,json=segmentMs,proto3" json:"segment_ms,omitempty"`
 	// The index Concerns that have been deleted, oldest first. They have no partitions, only retired
 	// generations, and their names cannot be used again.
 	DeletedIndexes []*ConcernConfig `protobuf:"bytes,35,rep,name=deleted_indexes,json=deletedIndexes,proto3" json:"deleted_indexes,omitempty"`
@@ -290,23 +274,9 @@ func (x *PlatformConfig) GetConcerns() []*ConcernConfig {
 	return nil
 }
 
-func (x *PlatformConfig) GetResponsePartitions() int32 {
-	if x != nil {
-		return x.ResponsePartitions
-	}
-	return 0
-}
-
 func (x *PlatformConfig) GetReplicationFactor() int32 {
 	if x != nil {
 		return x.ReplicationFactor
-	}
-	return 0
-}
-
-func (x *PlatformConfig) GetMinInsyncReplicas() int32 {
-	if x != nil {
-		return x.MinInsyncReplicas
 	}
 	return 0
 }
@@ -402,20 +372,6 @@ func (x *PlatformConfig) GetLogRouting() bool {
 	return false
 }
 
-func (x *PlatformConfig) GetSegmentBytes() int64 {
-	if x != nil {
-		return x.SegmentBytes
-	}
-	return 0
-}
-
-func (x *PlatformConfig) GetSegmentMs() int64 {
-	if x != nil {
-		return x.SegmentMs
-	}
-	return 0
-}
-
 func (x *PlatformConfig) GetDeletedIndexes() []*ConcernConfig {
 	if x != nil {
 		return x.DeletedIndexes
@@ -432,8 +388,6 @@ type ConcernConfig struct {
 	// Generation of the Concern's topics. It starts at 1 and increases when the partition count
 	// changes.
 	Generation uint32 `protobuf:"varint,3,opt,name=generation,proto3" json:"generation,omitempty"`
-	// Retention of process records, in ms.
-	ProcessRetentionMs int64 `protobuf:"varint,4,opt,name=process_retention_ms,json=processRetentionMs,proto3" json:"process_retention_ms,omitempty"`
 	// Retention of storage records, in ms; -1 for unlimited. A record is never deleted before every
 	// target has applied it.
 	StorageRetentionMs int64 `protobuf:"varint,5,opt,name=storage_retention_ms,json=storageRetentionMs,proto3" json:"storage_retention_ms,omitempty"`
@@ -508,13 +462,6 @@ func (x *ConcernConfig) GetPartitions() int32 {
 func (x *ConcernConfig) GetGeneration() uint32 {
 	if x != nil {
 		return x.Generation
-	}
-	return 0
-}
-
-func (x *ConcernConfig) GetProcessRetentionMs() int64 {
-	if x != nil {
-		return x.ProcessRetentionMs
 	}
 	return 0
 }
@@ -2522,27 +2469,23 @@ var File_rkcy_v1_platform_proto protoreflect.FileDescriptor
 
 const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\n" +
-	"\x16rkcy/v1/platform.proto\x12\arkcy.v1\x1a\x1brkcy/platform/v1/file.proto\x1a\x11rkcy/v1/txn.proto\"\xec\x02\n" +
+	"\x16rkcy/v1/platform.proto\x12\arkcy.v1\x1a\x1brkcy/platform/v1/file.proto\x1a\x11rkcy/v1/txn.proto\"\xcb\x02\n" +
 	"\x0fPlatformVersion\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12/\n" +
 	"\x06config\x18\x02 \x01(\v2\x17.rkcy.v1.PlatformConfigR\x06config\x12\x17\n" +
 	"\atime_ms\x18\x03 \x01(\x03R\x06timeMs\x12\x16\n" +
 	"\x06author\x18\x04 \x01(\tR\x06author\x12\x16\n" +
-	"\x06reason\x18\x05 \x01(\tR\x06reason\x12\x1f\n" +
-	"\vrollback_to\x18\x06 \x01(\x04R\n" +
-	"rollbackTo\x12\"\n" +
+	"\x06reason\x18\x05 \x01(\tR\x06reason\x12\"\n" +
 	"\fannouncement\x18\a \x01(\x03R\fannouncement\x12C\n" +
 	"\ttopic_ids\x18\b \x03(\v2&.rkcy.v1.PlatformVersion.TopicIdsEntryR\btopicIds\x1a;\n" +
 	"\rTopicIdsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xde\a\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb9\x06\n" +
 	"\x0ePlatformConfig\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12 \n" +
 	"\venvironment\x18\x02 \x01(\tR\venvironment\x122\n" +
-	"\bconcerns\x18\x03 \x03(\v2\x16.rkcy.v1.ConcernConfigR\bconcerns\x12/\n" +
-	"\x13response_partitions\x18\x04 \x01(\x05R\x12responsePartitions\x12-\n" +
-	"\x12replication_factor\x18\x05 \x01(\x05R\x11replicationFactor\x12.\n" +
-	"\x13min_insync_replicas\x18\x06 \x01(\x05R\x11minInsyncReplicas\x12*\n" +
+	"\bconcerns\x18\x03 \x03(\v2\x16.rkcy.v1.ConcernConfigR\bconcerns\x12-\n" +
+	"\x12replication_factor\x18\x05 \x01(\x05R\x11replicationFactor\x12*\n" +
 	"\x11max_message_bytes\x18\x18 \x01(\x03R\x0fmaxMessageBytes\x12'\n" +
 	"\x0fstorage_targets\x18\a \x03(\tR\x0estorageTargets\x12 \n" +
 	"\vdevelopment\x18\b \x01(\bR\vdevelopment\x127\n" +
@@ -2557,11 +2500,8 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\trecovered\x18\x13 \x01(\bR\trecovered\x12+\n" +
 	"\x11active_processors\x18\x19 \x01(\x05R\x10activeProcessors\x12\x1f\n" +
 	"\vlog_routing\x18\x1c \x01(\bR\n" +
-	"logRouting\x12#\n" +
-	"\rsegment_bytes\x18\x1f \x01(\x03R\fsegmentBytes\x12\x1d\n" +
-	"\n" +
-	"segment_ms\x18  \x01(\x03R\tsegmentMs\x12?\n" +
-	"\x0fdeleted_indexes\x18# \x03(\v2\x16.rkcy.v1.ConcernConfigR\x0edeletedIndexes\"\xa1\x04\n" +
+	"logRouting\x12?\n" +
+	"\x0fdeleted_indexes\x18# \x03(\v2\x16.rkcy.v1.ConcernConfigR\x0edeletedIndexes\"\xef\x03\n" +
 	"\rConcernConfig\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1e\n" +
 	"\n" +
@@ -2570,7 +2510,6 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\n" +
 	"generation\x18\x03 \x01(\rR\n" +
 	"generation\x120\n" +
-	"\x14process_retention_ms\x18\x04 \x01(\x03R\x12processRetentionMs\x120\n" +
 	"\x14storage_retention_ms\x18\x05 \x01(\x03R\x12storageRetentionMs\x127\n" +
 	"\x18dead_letter_retention_ms\x18\x06 \x01(\x03R\x15deadLetterRetentionMs\x124\n" +
 	"\aretired\x18\a \x03(\v2\x1a.rkcy.v1.RetiredGenerationR\aretired\x12E\n" +

@@ -273,8 +273,10 @@ const (
 	Disposition_DISPOSITION_UNSPECIFIED Disposition = 0
 	// The record could not be decoded and had no effect.
 	Disposition_DISPOSITION_UNREADABLE Disposition = 1
-	// The transaction was aborted and had no effect.
+	// Work that has no client was aborted, and had no effect.
 	Disposition_DISPOSITION_ABORTED Disposition = 2
+	// The transaction had no effect, and the error was returned to its client, which decides whether to retry.
+	Disposition_DISPOSITION_RETURNED Disposition = 6
 	// The transaction is a saga whose earlier steps are being undone.
 	Disposition_DISPOSITION_UNDOING Disposition = 3
 	// The saga has not ended: it tries the step or the compensation again, or is stuck.
@@ -293,6 +295,7 @@ var (
 		0: "DISPOSITION_UNSPECIFIED",
 		1: "DISPOSITION_UNREADABLE",
 		2: "DISPOSITION_ABORTED",
+		6: "DISPOSITION_RETURNED",
 		3: "DISPOSITION_UNDOING",
 		4: "DISPOSITION_UNFINISHED",
 		5: "DISPOSITION_PARTIALLY_UNDONE",
@@ -303,6 +306,7 @@ var (
 		"DISPOSITION_UNSPECIFIED":      0,
 		"DISPOSITION_UNREADABLE":       1,
 		"DISPOSITION_ABORTED":          2,
+		"DISPOSITION_RETURNED":         6,
 		"DISPOSITION_UNDOING":          3,
 		"DISPOSITION_UNFINISHED":       4,
 		"DISPOSITION_PARTIALLY_UNDONE": 5,
@@ -817,9 +821,7 @@ func (x *Precondition) GetAbsent() bool {
 // ReplyTo is the address of the edge that waits for a response.
 type ReplyTo struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Partition of the response topic.
-	Partition int32 `protobuf:"varint,1,opt,name=partition,proto3" json:"partition,omitempty"`
-	// ID of the edge process, since several edges can share a partition.
+	// ID of the edge process. All edges read the same response topic.
 	Edge uint64 `protobuf:"fixed64,2,opt,name=edge,proto3" json:"edge,omitempty"`
 	// True if half of the edge's capacity was in use when it submitted the transaction, which then fails instead of
 	// waiting for a paused partition.
@@ -859,13 +861,6 @@ func (x *ReplyTo) ProtoReflect() protoreflect.Message {
 // Deprecated: Use ReplyTo.ProtoReflect.Descriptor instead.
 func (*ReplyTo) Descriptor() ([]byte, []int) {
 	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *ReplyTo) GetPartition() int32 {
-	if x != nil {
-		return x.Partition
-	}
-	return 0
 }
 
 func (x *ReplyTo) GetEdge() uint64 {
@@ -5469,7 +5464,7 @@ type DeadLetter struct {
 	// Time at which the record was dead-lettered, in Unix ms.
 	TimeMs      int64       `protobuf:"varint,8,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	Disposition Disposition `protobuf:"varint,9,opt,name=disposition,proto3,enum=rkcy.v1.Disposition" json:"disposition,omitempty"`
-	// The transaction as submitted, if it ended without effect.
+	// The transaction as submitted, if it can be redriven.
 	Txn *Transaction `protobuf:"bytes,10,opt,name=txn,proto3" json:"txn,omitempty"`
 	// If set, this record is not a dead letter but a decision about an earlier one.
 	Redrive *Redrive `protobuf:"bytes,11,opt,name=redrive,proto3" json:"redrive,omitempty"`
@@ -5478,8 +5473,6 @@ type DeadLetter struct {
 	// Name of the source, if the record came from one. key and value are then copied unchanged from
 	// the source's topic.
 	Source string `protobuf:"bytes,13,opt,name=source,proto3" json:"source,omitempty"`
-	// If a handler or function failed, the calls that its transaction had made or was known to make, in the form of Step.calls.
-	Calls []*Step `protobuf:"bytes,14,rep,name=calls,proto3" json:"calls,omitempty"`
 	// The content-type header of a source's record, which determines how value is decoded.
 	ContentType string `protobuf:"bytes,15,opt,name=content_type,json=contentType,proto3" json:"content_type,omitempty"`
 	// For a source's record, the run that failed. In the topic of redriven source records, the run to make.
@@ -5609,13 +5602,6 @@ func (x *DeadLetter) GetSource() string {
 	return ""
 }
 
-func (x *DeadLetter) GetCalls() []*Step {
-	if x != nil {
-		return x.Calls
-	}
-	return nil
-}
-
 func (x *DeadLetter) GetContentType() string {
 	if x != nil {
 		return x.ContentType
@@ -5636,14 +5622,18 @@ type Redrive struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Offset of the dead letter.
 	Offset int64 `protobuf:"varint,1,opt,name=offset,proto3" json:"offset,omitempty"`
-	// ID of the new transaction; empty if the record is resent unchanged or discarded.
+	// ID of the transaction that the redrive starts or continues, if any.
 	TxnId     []byte `protobuf:"bytes,2,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
 	Discarded bool   `protobuf:"varint,3,opt,name=discarded,proto3" json:"discarded,omitempty"`
 	Author    string `protobuf:"bytes,4,opt,name=author,proto3" json:"author,omitempty"`
 	Reason    string `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`
 	// True once the brokers have acknowledged the redriven records. Until a Redrive with this flag is
 	// written, it is unknown whether those records are in the log.
-	Sent          bool `protobuf:"varint,6,opt,name=sent,proto3" json:"sent,omitempty"`
+	Sent bool `protobuf:"varint,6,opt,name=sent,proto3" json:"sent,omitempty"`
+	// The writer and the sequence number of the dead letter, which its duplicates share. They identify it if a reader has
+	// only a duplicate, for example because the first copy has expired.
+	Writer        uint64 `protobuf:"fixed64,7,opt,name=writer,proto3" json:"writer,omitempty"`
+	Sequence      uint64 `protobuf:"varint,8,opt,name=sequence,proto3" json:"sequence,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5718,6 +5708,20 @@ func (x *Redrive) GetSent() bool {
 		return x.Sent
 	}
 	return false
+}
+
+func (x *Redrive) GetWriter() uint64 {
+	if x != nil {
+		return x.Writer
+	}
+	return 0
+}
+
+func (x *Redrive) GetSequence() uint64 {
+	if x != nil {
+		return x.Sequence
+	}
+	return 0
 }
 
 // UpdatePayload is the payload of the built-in update and upsert commands.
@@ -5914,9 +5918,8 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\n" +
 	"other_than\x18\x02 \x03(\x04R\totherThan\x12\x16\n" +
 	"\x06exists\x18\x03 \x01(\bR\x06exists\x12\x16\n" +
-	"\x06absent\x18\x04 \x01(\bR\x06absent\"n\n" +
-	"\aReplyTo\x12\x1c\n" +
-	"\tpartition\x18\x01 \x01(\x05R\tpartition\x12\x12\n" +
+	"\x06absent\x18\x04 \x01(\bR\x06absent\"P\n" +
+	"\aReplyTo\x12\x12\n" +
 	"\x04edge\x18\x02 \x01(\x06R\x04edge\x12\x12\n" +
 	"\x04busy\x18\x03 \x01(\bR\x04busy\x12\x1d\n" +
 	"\n" +
@@ -6289,7 +6292,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x0eCachedInstance\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\fR\x05value\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x12\x18\n" +
-	"\amissing\x18\x03 \x01(\bR\amissing\"\x8d\x04\n" +
+	"\amissing\x18\x03 \x01(\bR\amissing\"\xe8\x03\n" +
 	"\n" +
 	"DeadLetter\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
@@ -6305,17 +6308,18 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	" \x01(\v2\x14.rkcy.v1.TransactionR\x03txn\x12*\n" +
 	"\aredrive\x18\v \x01(\v2\x10.rkcy.v1.RedriveR\aredrive\x12$\n" +
 	"\x0erecord_time_ms\x18\f \x01(\x03R\frecordTimeMs\x12\x16\n" +
-	"\x06source\x18\r \x01(\tR\x06source\x12#\n" +
-	"\x05calls\x18\x0e \x03(\v2\r.rkcy.v1.StepR\x05calls\x12!\n" +
+	"\x06source\x18\r \x01(\tR\x06source\x12!\n" +
 	"\fcontent_type\x18\x0f \x01(\tR\vcontentType\x121\n" +
-	"\aattempt\x18\x10 \x01(\v2\x17.rkcy.v1.RedriveAttemptR\aattempt\"\x9a\x01\n" +
+	"\aattempt\x18\x10 \x01(\v2\x17.rkcy.v1.RedriveAttemptR\aattempt\"\xce\x01\n" +
 	"\aRedrive\x12\x16\n" +
 	"\x06offset\x18\x01 \x01(\x03R\x06offset\x12\x15\n" +
 	"\x06txn_id\x18\x02 \x01(\fR\x05txnId\x12\x1c\n" +
 	"\tdiscarded\x18\x03 \x01(\bR\tdiscarded\x12\x16\n" +
 	"\x06author\x18\x04 \x01(\tR\x06author\x12\x16\n" +
 	"\x06reason\x18\x05 \x01(\tR\x06reason\x12\x12\n" +
-	"\x04sent\x18\x06 \x01(\bR\x04sent\";\n" +
+	"\x04sent\x18\x06 \x01(\bR\x04sent\x12\x16\n" +
+	"\x06writer\x18\a \x01(\x06R\x06writer\x12\x1a\n" +
+	"\bsequence\x18\b \x01(\x04R\bsequence\";\n" +
 	"\rUpdatePayload\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\fR\x05value\x12\x14\n" +
 	"\x05paths\x18\x02 \x03(\tR\x05paths\"c\n" +
@@ -6350,11 +6354,12 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x06Origin\x12\x16\n" +
 	"\x12ORIGIN_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eORIGIN_CREATED\x10\x01\x12\x13\n" +
-	"\x0fORIGIN_REPLACED\x10\x02*\xe7\x01\n" +
+	"\x0fORIGIN_REPLACED\x10\x02*\x81\x02\n" +
 	"\vDisposition\x12\x1b\n" +
 	"\x17DISPOSITION_UNSPECIFIED\x10\x00\x12\x1a\n" +
 	"\x16DISPOSITION_UNREADABLE\x10\x01\x12\x17\n" +
-	"\x13DISPOSITION_ABORTED\x10\x02\x12\x17\n" +
+	"\x13DISPOSITION_ABORTED\x10\x02\x12\x18\n" +
+	"\x14DISPOSITION_RETURNED\x10\x06\x12\x17\n" +
 	"\x13DISPOSITION_UNDOING\x10\x03\x12\x1a\n" +
 	"\x16DISPOSITION_UNFINISHED\x10\x04\x12 \n" +
 	"\x1cDISPOSITION_PARTIALLY_UNDONE\x10\x05\x12\x19\n" +
@@ -6541,15 +6546,14 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	4,  // 91: rkcy.v1.DeadLetter.disposition:type_name -> rkcy.v1.Disposition
 	12, // 92: rkcy.v1.DeadLetter.txn:type_name -> rkcy.v1.Transaction
 	63, // 93: rkcy.v1.DeadLetter.redrive:type_name -> rkcy.v1.Redrive
-	6,  // 94: rkcy.v1.DeadLetter.calls:type_name -> rkcy.v1.Step
-	18, // 95: rkcy.v1.DeadLetter.attempt:type_name -> rkcy.v1.RedriveAttempt
-	43, // 96: rkcy.v1.RepairPayload.after:type_name -> rkcy.v1.Instance
-	43, // 97: rkcy.v1.RepairPayload.before:type_name -> rkcy.v1.Instance
-	98, // [98:98] is the sub-list for method output_type
-	98, // [98:98] is the sub-list for method input_type
-	98, // [98:98] is the sub-list for extension type_name
-	98, // [98:98] is the sub-list for extension extendee
-	0,  // [0:98] is the sub-list for field type_name
+	18, // 94: rkcy.v1.DeadLetter.attempt:type_name -> rkcy.v1.RedriveAttempt
+	43, // 95: rkcy.v1.RepairPayload.after:type_name -> rkcy.v1.Instance
+	43, // 96: rkcy.v1.RepairPayload.before:type_name -> rkcy.v1.Instance
+	97, // [97:97] is the sub-list for method output_type
+	97, // [97:97] is the sub-list for method input_type
+	97, // [97:97] is the sub-list for extension type_name
+	97, // [97:97] is the sub-list for extension extendee
+	0,  // [0:97] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_txn_proto_init() }

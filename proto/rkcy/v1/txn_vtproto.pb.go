@@ -184,7 +184,6 @@ func (m *ReplyTo) CloneVT() *ReplyTo {
 		return (*ReplyTo)(nil)
 	}
 	r := new(ReplyTo)
-	r.Partition = m.Partition
 	r.Edge = m.Edge
 	r.Busy = m.Busy
 	r.AsksAgain = m.AsksAgain
@@ -1811,13 +1810,6 @@ func (m *DeadLetter) CloneVT() *DeadLetter {
 		copy(tmpBytes, rhs)
 		r.Value = tmpBytes
 	}
-	if rhs := m.Calls; rhs != nil {
-		tmpContainer := make([]*Step, len(rhs))
-		for k, v := range rhs {
-			tmpContainer[k] = v.CloneVT()
-		}
-		r.Calls = tmpContainer
-	}
 	if len(m.unknownFields) > 0 {
 		r.unknownFields = make([]byte, len(m.unknownFields))
 		copy(r.unknownFields, m.unknownFields)
@@ -1839,6 +1831,8 @@ func (m *Redrive) CloneVT() *Redrive {
 	r.Author = m.Author
 	r.Reason = m.Reason
 	r.Sent = m.Sent
+	r.Writer = m.Writer
+	r.Sequence = m.Sequence
 	if rhs := m.TxnId; rhs != nil {
 		tmpBytes := make([]byte, len(rhs))
 		copy(tmpBytes, rhs)
@@ -2162,9 +2156,6 @@ func (this *ReplyTo) EqualVT(that *ReplyTo) bool {
 	if this == that {
 		return true
 	} else if this == nil || that == nil {
-		return false
-	}
-	if this.Partition != that.Partition {
 		return false
 	}
 	if this.Edge != that.Edge {
@@ -4739,23 +4730,6 @@ func (this *DeadLetter) EqualVT(that *DeadLetter) bool {
 	if this.Source != that.Source {
 		return false
 	}
-	if len(this.Calls) != len(that.Calls) {
-		return false
-	}
-	for i, vx := range this.Calls {
-		vy := that.Calls[i]
-		if p, q := vx, vy; p != q {
-			if p == nil {
-				p = &Step{}
-			}
-			if q == nil {
-				q = &Step{}
-			}
-			if !p.EqualVT(q) {
-				return false
-			}
-		}
-	}
 	if this.ContentType != that.ContentType {
 		return false
 	}
@@ -4794,6 +4768,12 @@ func (this *Redrive) EqualVT(that *Redrive) bool {
 		return false
 	}
 	if this.Sent != that.Sent {
+		return false
+	}
+	if this.Writer != that.Writer {
+		return false
+	}
+	if this.Sequence != that.Sequence {
 		return false
 	}
 	return string(this.unknownFields) == string(that.unknownFields)
@@ -5395,11 +5375,6 @@ func (m *ReplyTo) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		binary.LittleEndian.PutUint64(dAtA[i:], uint64(m.Edge))
 		i--
 		dAtA[i] = 0x11
-	}
-	if m.Partition != 0 {
-		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Partition))
-		i--
-		dAtA[i] = 0x8
 	}
 	return len(dAtA) - i, nil
 }
@@ -9615,18 +9590,6 @@ func (m *DeadLetter) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i--
 		dAtA[i] = 0x7a
 	}
-	if len(m.Calls) > 0 {
-		for iNdEx := len(m.Calls) - 1; iNdEx >= 0; iNdEx-- {
-			size, err := m.Calls[iNdEx].MarshalToSizedBufferVT(dAtA[:i])
-			if err != nil {
-				return 0, err
-			}
-			i -= size
-			i = protohelpers.EncodeVarint(dAtA, i, uint64(size))
-			i--
-			dAtA[i] = 0x72
-		}
-	}
 	if len(m.Source) > 0 {
 		i -= len(m.Source)
 		copy(dAtA[i:], m.Source)
@@ -9746,6 +9709,17 @@ func (m *Redrive) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	if m.unknownFields != nil {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
+	}
+	if m.Sequence != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Sequence))
+		i--
+		dAtA[i] = 0x40
+	}
+	if m.Writer != 0 {
+		i -= 8
+		binary.LittleEndian.PutUint64(dAtA[i:], uint64(m.Writer))
+		i--
+		dAtA[i] = 0x39
 	}
 	if m.Sent {
 		i--
@@ -10114,9 +10088,6 @@ func (m *ReplyTo) SizeVT() (n int) {
 	}
 	var l int
 	_ = l
-	if m.Partition != 0 {
-		n += 1 + protohelpers.SizeOfVarint(uint64(m.Partition))
-	}
 	if m.Edge != 0 {
 		n += 9
 	}
@@ -11948,12 +11919,6 @@ func (m *DeadLetter) SizeVT() (n int) {
 	if l > 0 {
 		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
 	}
-	if len(m.Calls) > 0 {
-		for _, e := range m.Calls {
-			l = e.SizeVT()
-			n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
-		}
-	}
 	l = len(m.ContentType)
 	if l > 0 {
 		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
@@ -11992,6 +11957,12 @@ func (m *Redrive) SizeVT() (n int) {
 	}
 	if m.Sent {
 		n += 2
+	}
+	if m.Writer != 0 {
+		n += 9
+	}
+	if m.Sequence != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.Sequence))
 	}
 	n += len(m.unknownFields)
 	return n
@@ -13342,25 +13313,6 @@ func (m *ReplyTo) UnmarshalVT(dAtA []byte) error {
 			return fmt.Errorf("proto: ReplyTo: illegal tag %d (wire type %d)", fieldNum, wire)
 		}
 		switch fieldNum {
-		case 1:
-			if wireType != 0 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Partition", wireType)
-			}
-			m.Partition = 0
-			for shift := uint(0); ; shift += 7 {
-				if shift >= 64 {
-					return protohelpers.ErrIntOverflow
-				}
-				if iNdEx >= l {
-					return io.ErrUnexpectedEOF
-				}
-				b := dAtA[iNdEx]
-				iNdEx++
-				m.Partition |= int32(b&0x7F) << shift
-				if b < 0x80 {
-					break
-				}
-			}
 		case 2:
 			if wireType != 1 {
 				return fmt.Errorf("proto: wrong wireType = %d for field Edge", wireType)
@@ -24193,40 +24145,6 @@ func (m *DeadLetter) UnmarshalVT(dAtA []byte) error {
 			}
 			m.Source = string(dAtA[iNdEx:postIndex])
 			iNdEx = postIndex
-		case 14:
-			if wireType != 2 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Calls", wireType)
-			}
-			var msglen int
-			for shift := uint(0); ; shift += 7 {
-				if shift >= 64 {
-					return protohelpers.ErrIntOverflow
-				}
-				if iNdEx >= l {
-					return io.ErrUnexpectedEOF
-				}
-				b := dAtA[iNdEx]
-				iNdEx++
-				msglen |= int(b&0x7F) << shift
-				if b < 0x80 {
-					break
-				}
-			}
-			if msglen < 0 {
-				return protohelpers.ErrInvalidLength
-			}
-			postIndex := iNdEx + msglen
-			if postIndex < 0 {
-				return protohelpers.ErrInvalidLength
-			}
-			if postIndex > l {
-				return io.ErrUnexpectedEOF
-			}
-			m.Calls = append(m.Calls, &Step{})
-			if err := m.Calls[len(m.Calls)-1].UnmarshalVT(dAtA[iNdEx:postIndex]); err != nil {
-				return err
-			}
-			iNdEx = postIndex
 		case 15:
 			if wireType != 2 {
 				return fmt.Errorf("proto: wrong wireType = %d for field ContentType", wireType)
@@ -24503,6 +24421,35 @@ func (m *Redrive) UnmarshalVT(dAtA []byte) error {
 				}
 			}
 			m.Sent = bool(v != 0)
+		case 7:
+			if wireType != 1 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Writer", wireType)
+			}
+			m.Writer = 0
+			if (iNdEx + 8) > l {
+				return io.ErrUnexpectedEOF
+			}
+			m.Writer = uint64(binary.LittleEndian.Uint64(dAtA[iNdEx:]))
+			iNdEx += 8
+		case 8:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Sequence", wireType)
+			}
+			m.Sequence = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.Sequence |= uint64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])

@@ -314,88 +314,6 @@ func (x *UpdatePlatformRequest) GetAckTimeoutMs() int64 {
 	return 0
 }
 
-type RollbackPlatformRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The version whose configuration to restore.
-	Version uint64 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
-	// Fail unless this version is the published one; 0 expects no published version.
-	ExpectedVersion *uint64 `protobuf:"varint,2,opt,name=expected_version,json=expectedVersion,proto3,oneof" json:"expected_version,omitempty"`
-	// Show the actions without performing them.
-	DryRun bool `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
-	// Reason to record in the audit log.
-	Reason string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
-	// How long to wait for all processes to acknowledge the new version, in ms (default 10s); 0 does
-	// not wait.
-	AckTimeoutMs  *int64 `protobuf:"varint,5,opt,name=ack_timeout_ms,json=ackTimeoutMs,proto3,oneof" json:"ack_timeout_ms,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RollbackPlatformRequest) Reset() {
-	*x = RollbackPlatformRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[5]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RollbackPlatformRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RollbackPlatformRequest) ProtoMessage() {}
-
-func (x *RollbackPlatformRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[5]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RollbackPlatformRequest.ProtoReflect.Descriptor instead.
-func (*RollbackPlatformRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{5}
-}
-
-func (x *RollbackPlatformRequest) GetVersion() uint64 {
-	if x != nil {
-		return x.Version
-	}
-	return 0
-}
-
-func (x *RollbackPlatformRequest) GetExpectedVersion() uint64 {
-	if x != nil && x.ExpectedVersion != nil {
-		return *x.ExpectedVersion
-	}
-	return 0
-}
-
-func (x *RollbackPlatformRequest) GetDryRun() bool {
-	if x != nil {
-		return x.DryRun
-	}
-	return false
-}
-
-func (x *RollbackPlatformRequest) GetReason() string {
-	if x != nil {
-		return x.Reason
-	}
-	return ""
-}
-
-func (x *RollbackPlatformRequest) GetAckTimeoutMs() int64 {
-	if x != nil && x.AckTimeoutMs != nil {
-		return *x.AckTimeoutMs
-	}
-	return 0
-}
-
 type UpdatePlatformResponse struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Platform    string                 `protobuf:"bytes,1,opt,name=platform,proto3" json:"platform,omitempty"`
@@ -425,7 +343,7 @@ type UpdatePlatformResponse struct {
 
 func (x *UpdatePlatformResponse) Reset() {
 	*x = UpdatePlatformResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[6]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -437,7 +355,7 @@ func (x *UpdatePlatformResponse) String() string {
 func (*UpdatePlatformResponse) ProtoMessage() {}
 
 func (x *UpdatePlatformResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[6]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -450,7 +368,7 @@ func (x *UpdatePlatformResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdatePlatformResponse.ProtoReflect.Descriptor instead.
 func (*UpdatePlatformResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{6}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *UpdatePlatformResponse) GetPlatform() string {
@@ -549,7 +467,7 @@ type ReleaseCheck struct {
 
 func (x *ReleaseCheck) Reset() {
 	*x = ReleaseCheck{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[7]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -561,7 +479,7 @@ func (x *ReleaseCheck) String() string {
 func (*ReleaseCheck) ProtoMessage() {}
 
 func (x *ReleaseCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[7]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -574,7 +492,7 @@ func (x *ReleaseCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseCheck.ProtoReflect.Descriptor instead.
 func (*ReleaseCheck) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{7}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ReleaseCheck) GetConflicts() []string {
@@ -635,7 +553,7 @@ type PlatformAction struct {
 
 func (x *PlatformAction) Reset() {
 	*x = PlatformAction{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[8]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -647,7 +565,7 @@ func (x *PlatformAction) String() string {
 func (*PlatformAction) ProtoMessage() {}
 
 func (x *PlatformAction) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[8]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -660,7 +578,7 @@ func (x *PlatformAction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlatformAction.ProtoReflect.Descriptor instead.
 func (*PlatformAction) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{8}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *PlatformAction) GetKind() string {
@@ -725,7 +643,7 @@ type Repartition struct {
 
 func (x *Repartition) Reset() {
 	*x = Repartition{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[9]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -737,7 +655,7 @@ func (x *Repartition) String() string {
 func (*Repartition) ProtoMessage() {}
 
 func (x *Repartition) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[9]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -750,7 +668,7 @@ func (x *Repartition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Repartition.ProtoReflect.Descriptor instead.
 func (*Repartition) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{9}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Repartition) GetPauseMs() int64 {
@@ -777,7 +695,7 @@ type GetStatusRequest struct {
 
 func (x *GetStatusRequest) Reset() {
 	*x = GetStatusRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[10]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -789,7 +707,7 @@ func (x *GetStatusRequest) String() string {
 func (*GetStatusRequest) ProtoMessage() {}
 
 func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[10]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -802,7 +720,7 @@ func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetStatusRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{10}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *GetStatusRequest) GetDeep() bool {
@@ -843,7 +761,7 @@ type PlatformStatus struct {
 
 func (x *PlatformStatus) Reset() {
 	*x = PlatformStatus{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[11]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -855,7 +773,7 @@ func (x *PlatformStatus) String() string {
 func (*PlatformStatus) ProtoMessage() {}
 
 func (x *PlatformStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[11]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -868,7 +786,7 @@ func (x *PlatformStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlatformStatus.ProtoReflect.Descriptor instead.
 func (*PlatformStatus) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{11}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *PlatformStatus) GetPlatform() string {
@@ -1007,7 +925,7 @@ type SourceStatus struct {
 
 func (x *SourceStatus) Reset() {
 	*x = SourceStatus{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[12]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1019,7 +937,7 @@ func (x *SourceStatus) String() string {
 func (*SourceStatus) ProtoMessage() {}
 
 func (x *SourceStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[12]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1032,7 +950,7 @@ func (x *SourceStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SourceStatus.ProtoReflect.Descriptor instead.
 func (*SourceStatus) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{12}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *SourceStatus) GetName() string {
@@ -1093,7 +1011,7 @@ type DatabaseStatus struct {
 
 func (x *DatabaseStatus) Reset() {
 	*x = DatabaseStatus{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[13]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1105,7 +1023,7 @@ func (x *DatabaseStatus) String() string {
 func (*DatabaseStatus) ProtoMessage() {}
 
 func (x *DatabaseStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[13]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1118,7 +1036,7 @@ func (x *DatabaseStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DatabaseStatus.ProtoReflect.Descriptor instead.
 func (*DatabaseStatus) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{13}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *DatabaseStatus) GetTarget() string {
@@ -1165,7 +1083,7 @@ type Worker struct {
 
 func (x *Worker) Reset() {
 	*x = Worker{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[14]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1177,7 +1095,7 @@ func (x *Worker) String() string {
 func (*Worker) ProtoMessage() {}
 
 func (x *Worker) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[14]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1190,7 +1108,7 @@ func (x *Worker) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Worker.ProtoReflect.Descriptor instead.
 func (*Worker) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{14}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Worker) GetClient() string {
@@ -1257,7 +1175,7 @@ type WorkerLoad struct {
 
 func (x *WorkerLoad) Reset() {
 	*x = WorkerLoad{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[15]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1269,7 +1187,7 @@ func (x *WorkerLoad) String() string {
 func (*WorkerLoad) ProtoMessage() {}
 
 func (x *WorkerLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[15]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1282,7 +1200,7 @@ func (x *WorkerLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkerLoad.ProtoReflect.Descriptor instead.
 func (*WorkerLoad) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{15}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *WorkerLoad) GetTimeMs() int64 {
@@ -1376,7 +1294,7 @@ type HotInstance struct {
 
 func (x *HotInstance) Reset() {
 	*x = HotInstance{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[16]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1388,7 +1306,7 @@ func (x *HotInstance) String() string {
 func (*HotInstance) ProtoMessage() {}
 
 func (x *HotInstance) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[16]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1401,7 +1319,7 @@ func (x *HotInstance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotInstance.ProtoReflect.Descriptor instead.
 func (*HotInstance) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{16}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *HotInstance) GetConcern() string {
@@ -1436,7 +1354,7 @@ type ConcernStatus struct {
 
 func (x *ConcernStatus) Reset() {
 	*x = ConcernStatus{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[17]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1448,7 +1366,7 @@ func (x *ConcernStatus) String() string {
 func (*ConcernStatus) ProtoMessage() {}
 
 func (x *ConcernStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[17]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1461,7 +1379,7 @@ func (x *ConcernStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConcernStatus.ProtoReflect.Descriptor instead.
 func (*ConcernStatus) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{17}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ConcernStatus) GetName() string {
@@ -1505,7 +1423,7 @@ type PartitionStatus struct {
 
 func (x *PartitionStatus) Reset() {
 	*x = PartitionStatus{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[18]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1517,7 +1435,7 @@ func (x *PartitionStatus) String() string {
 func (*PartitionStatus) ProtoMessage() {}
 
 func (x *PartitionStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[18]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1530,7 +1448,7 @@ func (x *PartitionStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartitionStatus.ProtoReflect.Descriptor instead.
 func (*PartitionStatus) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{18}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *PartitionStatus) GetPartition() int32 {
@@ -1599,7 +1517,7 @@ type StorageStatus struct {
 
 func (x *StorageStatus) Reset() {
 	*x = StorageStatus{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[19]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1611,7 +1529,7 @@ func (x *StorageStatus) String() string {
 func (*StorageStatus) ProtoMessage() {}
 
 func (x *StorageStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[19]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1624,7 +1542,7 @@ func (x *StorageStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StorageStatus.ProtoReflect.Descriptor instead.
 func (*StorageStatus) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{19}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *StorageStatus) GetConcern() string {
@@ -1699,7 +1617,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[20]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1711,7 +1629,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[20]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1724,7 +1642,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{20}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Member) GetId() string {
@@ -1807,7 +1725,7 @@ type ResolveTransactionRequest struct {
 
 func (x *ResolveTransactionRequest) Reset() {
 	*x = ResolveTransactionRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[21]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1819,7 +1737,7 @@ func (x *ResolveTransactionRequest) String() string {
 func (*ResolveTransactionRequest) ProtoMessage() {}
 
 func (x *ResolveTransactionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[21]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1832,7 +1750,7 @@ func (x *ResolveTransactionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveTransactionRequest.ProtoReflect.Descriptor instead.
 func (*ResolveTransactionRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{21}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ResolveTransactionRequest) GetId() string {
@@ -1886,7 +1804,7 @@ type ResolveTransactionResponse struct {
 
 func (x *ResolveTransactionResponse) Reset() {
 	*x = ResolveTransactionResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[22]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1898,7 +1816,7 @@ func (x *ResolveTransactionResponse) String() string {
 func (*ResolveTransactionResponse) ProtoMessage() {}
 
 func (x *ResolveTransactionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[22]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1911,7 +1829,7 @@ func (x *ResolveTransactionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveTransactionResponse.ProtoReflect.Descriptor instead.
 func (*ResolveTransactionResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{22}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ResolveTransactionResponse) GetResult() string {
@@ -1960,7 +1878,7 @@ type ListTransactionsRequest struct {
 
 func (x *ListTransactionsRequest) Reset() {
 	*x = ListTransactionsRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[23]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1972,7 +1890,7 @@ func (x *ListTransactionsRequest) String() string {
 func (*ListTransactionsRequest) ProtoMessage() {}
 
 func (x *ListTransactionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[23]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1985,7 +1903,7 @@ func (x *ListTransactionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransactionsRequest.ProtoReflect.Descriptor instead.
 func (*ListTransactionsRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{23}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ListTransactionsRequest) GetStates() []string {
@@ -2067,7 +1985,7 @@ type ListTransactionsResponse struct {
 
 func (x *ListTransactionsResponse) Reset() {
 	*x = ListTransactionsResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[24]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2079,7 +1997,7 @@ func (x *ListTransactionsResponse) String() string {
 func (*ListTransactionsResponse) ProtoMessage() {}
 
 func (x *ListTransactionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[24]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2092,7 +2010,7 @@ func (x *ListTransactionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransactionsResponse.ProtoReflect.Descriptor instead.
 func (*ListTransactionsResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{24}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ListTransactionsResponse) GetTransactions() []*WaitingTransaction {
@@ -2161,7 +2079,7 @@ type SearchTransactionsRequest struct {
 
 func (x *SearchTransactionsRequest) Reset() {
 	*x = SearchTransactionsRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[25]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2173,7 +2091,7 @@ func (x *SearchTransactionsRequest) String() string {
 func (*SearchTransactionsRequest) ProtoMessage() {}
 
 func (x *SearchTransactionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[25]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2186,7 +2104,7 @@ func (x *SearchTransactionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SearchTransactionsRequest.ProtoReflect.Descriptor instead.
 func (*SearchTransactionsRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{25}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SearchTransactionsRequest) GetKey() string {
@@ -2299,7 +2217,7 @@ type SearchTransactionsResponse struct {
 
 func (x *SearchTransactionsResponse) Reset() {
 	*x = SearchTransactionsResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[26]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2311,7 +2229,7 @@ func (x *SearchTransactionsResponse) String() string {
 func (*SearchTransactionsResponse) ProtoMessage() {}
 
 func (x *SearchTransactionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[26]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2324,7 +2242,7 @@ func (x *SearchTransactionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SearchTransactionsResponse.ProtoReflect.Descriptor instead.
 func (*SearchTransactionsResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{26}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SearchTransactionsResponse) GetTransactions() []*Activity {
@@ -2358,7 +2276,7 @@ type InstanceName struct {
 
 func (x *InstanceName) Reset() {
 	*x = InstanceName{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[27]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2370,7 +2288,7 @@ func (x *InstanceName) String() string {
 func (*InstanceName) ProtoMessage() {}
 
 func (x *InstanceName) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[27]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2383,7 +2301,7 @@ func (x *InstanceName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceName.ProtoReflect.Descriptor instead.
 func (*InstanceName) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{27}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *InstanceName) GetConcern() string {
@@ -2432,7 +2350,7 @@ type Activity struct {
 
 func (x *Activity) Reset() {
 	*x = Activity{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[28]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2444,7 +2362,7 @@ func (x *Activity) String() string {
 func (*Activity) ProtoMessage() {}
 
 func (x *Activity) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[28]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2457,7 +2375,7 @@ func (x *Activity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Activity.ProtoReflect.Descriptor instead.
 func (*Activity) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{28}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Activity) GetTxnId() string {
@@ -2569,7 +2487,7 @@ type ActivityStep struct {
 
 func (x *ActivityStep) Reset() {
 	*x = ActivityStep{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[29]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2581,7 +2499,7 @@ func (x *ActivityStep) String() string {
 func (*ActivityStep) ProtoMessage() {}
 
 func (x *ActivityStep) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[29]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2594,7 +2512,7 @@ func (x *ActivityStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivityStep.ProtoReflect.Descriptor instead.
 func (*ActivityStep) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{29}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ActivityStep) GetConcern() string {
@@ -2638,7 +2556,7 @@ type FollowTransactionsRequest struct {
 
 func (x *FollowTransactionsRequest) Reset() {
 	*x = FollowTransactionsRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[30]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2650,7 +2568,7 @@ func (x *FollowTransactionsRequest) String() string {
 func (*FollowTransactionsRequest) ProtoMessage() {}
 
 func (x *FollowTransactionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[30]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2663,7 +2581,7 @@ func (x *FollowTransactionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowTransactionsRequest.ProtoReflect.Descriptor instead.
 func (*FollowTransactionsRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{30}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *FollowTransactionsRequest) GetStates() []string {
@@ -2717,7 +2635,7 @@ type TraceTransactionRequest struct {
 
 func (x *TraceTransactionRequest) Reset() {
 	*x = TraceTransactionRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[31]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2729,7 +2647,7 @@ func (x *TraceTransactionRequest) String() string {
 func (*TraceTransactionRequest) ProtoMessage() {}
 
 func (x *TraceTransactionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[31]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2742,7 +2660,7 @@ func (x *TraceTransactionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TraceTransactionRequest.ProtoReflect.Descriptor instead.
 func (*TraceTransactionRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{31}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *TraceTransactionRequest) GetId() string {
@@ -2798,7 +2716,7 @@ type TransactionTrace struct {
 
 func (x *TransactionTrace) Reset() {
 	*x = TransactionTrace{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[32]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2810,7 +2728,7 @@ func (x *TransactionTrace) String() string {
 func (*TransactionTrace) ProtoMessage() {}
 
 func (x *TransactionTrace) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[32]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2823,7 +2741,7 @@ func (x *TransactionTrace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransactionTrace.ProtoReflect.Descriptor instead.
 func (*TransactionTrace) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{32}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *TransactionTrace) GetTxnId() string {
@@ -3030,7 +2948,7 @@ type TracedStep struct {
 
 func (x *TracedStep) Reset() {
 	*x = TracedStep{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[33]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3042,7 +2960,7 @@ func (x *TracedStep) String() string {
 func (*TracedStep) ProtoMessage() {}
 
 func (x *TracedStep) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[33]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3055,7 +2973,7 @@ func (x *TracedStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TracedStep.ProtoReflect.Descriptor instead.
 func (*TracedStep) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{33}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *TracedStep) GetConcern() string {
@@ -3230,7 +3148,7 @@ type BulkRequest struct {
 
 func (x *BulkRequest) Reset() {
 	*x = BulkRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[34]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3242,7 +3160,7 @@ func (x *BulkRequest) String() string {
 func (*BulkRequest) ProtoMessage() {}
 
 func (x *BulkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[34]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3255,7 +3173,7 @@ func (x *BulkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BulkRequest.ProtoReflect.Descriptor instead.
 func (*BulkRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{34}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *BulkRequest) GetFilter() *ListTransactionsRequest {
@@ -3311,7 +3229,7 @@ type BulkResponse struct {
 
 func (x *BulkResponse) Reset() {
 	*x = BulkResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[35]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3323,7 +3241,7 @@ func (x *BulkResponse) String() string {
 func (*BulkResponse) ProtoMessage() {}
 
 func (x *BulkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[35]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3336,7 +3254,7 @@ func (x *BulkResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BulkResponse.ProtoReflect.Descriptor instead.
 func (*BulkResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{35}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *BulkResponse) GetItems() []*BulkItem {
@@ -3386,7 +3304,7 @@ type BulkItem struct {
 
 func (x *BulkItem) Reset() {
 	*x = BulkItem{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[36]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3398,7 +3316,7 @@ func (x *BulkItem) String() string {
 func (*BulkItem) ProtoMessage() {}
 
 func (x *BulkItem) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[36]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3411,7 +3329,7 @@ func (x *BulkItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BulkItem.ProtoReflect.Descriptor instead.
 func (*BulkItem) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{36}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *BulkItem) GetTxnId() string {
@@ -3452,7 +3370,7 @@ type ListDeadLettersRequest struct {
 
 func (x *ListDeadLettersRequest) Reset() {
 	*x = ListDeadLettersRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[37]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3464,7 +3382,7 @@ func (x *ListDeadLettersRequest) String() string {
 func (*ListDeadLettersRequest) ProtoMessage() {}
 
 func (x *ListDeadLettersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[37]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3477,7 +3395,7 @@ func (x *ListDeadLettersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDeadLettersRequest.ProtoReflect.Descriptor instead.
 func (*ListDeadLettersRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{37}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ListDeadLettersRequest) GetConcern() string {
@@ -3525,7 +3443,7 @@ type ListDeadLettersResponse struct {
 
 func (x *ListDeadLettersResponse) Reset() {
 	*x = ListDeadLettersResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[38]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3537,7 +3455,7 @@ func (x *ListDeadLettersResponse) String() string {
 func (*ListDeadLettersResponse) ProtoMessage() {}
 
 func (x *ListDeadLettersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[38]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3550,7 +3468,7 @@ func (x *ListDeadLettersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDeadLettersResponse.ProtoReflect.Descriptor instead.
 func (*ListDeadLettersResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{38}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ListDeadLettersResponse) GetDeadLetters() []*DeadLetter {
@@ -3596,7 +3514,7 @@ type DeadLetter struct {
 
 func (x *DeadLetter) Reset() {
 	*x = DeadLetter{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[39]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3608,7 +3526,7 @@ func (x *DeadLetter) String() string {
 func (*DeadLetter) ProtoMessage() {}
 
 func (x *DeadLetter) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[39]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3621,7 +3539,7 @@ func (x *DeadLetter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadLetter.ProtoReflect.Descriptor instead.
 func (*DeadLetter) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{39}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *DeadLetter) GetConcern() string {
@@ -3726,7 +3644,7 @@ type GetDeadLetterRequest struct {
 
 func (x *GetDeadLetterRequest) Reset() {
 	*x = GetDeadLetterRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[40]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3738,7 +3656,7 @@ func (x *GetDeadLetterRequest) String() string {
 func (*GetDeadLetterRequest) ProtoMessage() {}
 
 func (x *GetDeadLetterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[40]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3751,7 +3669,7 @@ func (x *GetDeadLetterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetDeadLetterRequest.ProtoReflect.Descriptor instead.
 func (*GetDeadLetterRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{40}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *GetDeadLetterRequest) GetConcern() string {
@@ -3790,11 +3708,7 @@ type RedriveRequest struct {
 	Reason string `protobuf:"bytes,8,opt,name=reason,proto3" json:"reason,omitempty"`
 	// Maximum number of dead letters (default 1000).
 	Limit int32 `protobuf:"varint,9,opt,name=limit,proto3" json:"limit,omitempty"`
-	// Maximum number of redrives per second (default 10).
-	Rate int32 `protobuf:"varint,10,opt,name=rate,proto3" json:"rate,omitempty"`
-	// Timeout of each new transaction, in ms (default 30s).
-	DeadlineMs int64 `protobuf:"varint,11,opt,name=deadline_ms,json=deadlineMs,proto3" json:"deadline_ms,omitempty"`
-	// Wait for each transaction to end, and show its outcome.
+	// Wait for each transaction to end before sending the next, and show its outcome.
 	Wait bool `protobuf:"varint,12,opt,name=wait,proto3" json:"wait,omitempty"`
 	// Select all dead letters; required if there is no filter.
 	All bool `protobuf:"varint,13,opt,name=all,proto3" json:"all,omitempty"`
@@ -3806,7 +3720,7 @@ type RedriveRequest struct {
 
 func (x *RedriveRequest) Reset() {
 	*x = RedriveRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[41]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3818,7 +3732,7 @@ func (x *RedriveRequest) String() string {
 func (*RedriveRequest) ProtoMessage() {}
 
 func (x *RedriveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[41]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3831,7 +3745,7 @@ func (x *RedriveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveRequest.ProtoReflect.Descriptor instead.
 func (*RedriveRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{41}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *RedriveRequest) GetConcern() string {
@@ -3897,20 +3811,6 @@ func (x *RedriveRequest) GetLimit() int32 {
 	return 0
 }
 
-func (x *RedriveRequest) GetRate() int32 {
-	if x != nil {
-		return x.Rate
-	}
-	return 0
-}
-
-func (x *RedriveRequest) GetDeadlineMs() int64 {
-	if x != nil {
-		return x.DeadlineMs
-	}
-	return 0
-}
-
 func (x *RedriveRequest) GetWait() bool {
 	if x != nil {
 		return x.Wait
@@ -3945,7 +3845,7 @@ type RedriveResponse struct {
 
 func (x *RedriveResponse) Reset() {
 	*x = RedriveResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[42]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3957,7 +3857,7 @@ func (x *RedriveResponse) String() string {
 func (*RedriveResponse) ProtoMessage() {}
 
 func (x *RedriveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[42]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3970,7 +3870,7 @@ func (x *RedriveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveResponse.ProtoReflect.Descriptor instead.
 func (*RedriveResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{42}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RedriveResponse) GetItems() []*RedriveItem {
@@ -3998,14 +3898,13 @@ type RedriveItem struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Concern string                 `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
 	Offset  int64                  `protobuf:"varint,2,opt,name=offset,proto3" json:"offset,omitempty"`
-	// One of "redriven", "discarded", "rejected" (the dead letter cannot be redriven) and "postponed"
-	// (an older dead letter for the same instance comes first).
+	// One of "redriven", "discarded" and "rejected".
 	Outcome string `protobuf:"bytes,3,opt,name=outcome,proto3" json:"outcome,omitempty"`
 	// ID of the new transaction.
 	TxnId string `protobuf:"bytes,4,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
 	// State of the new transaction, if wait was set.
 	State TransactionStatus_State `protobuf:"varint,5,opt,name=state,proto3,enum=rkcy.admin.v1.TransactionStatus_State" json:"state,omitempty"`
-	// Why the redrive was rejected or postponed, or the error of the new transaction.
+	// Why the redrive was rejected, or the error of the new transaction.
 	Error         string `protobuf:"bytes,6,opt,name=error,proto3" json:"error,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4013,7 +3912,7 @@ type RedriveItem struct {
 
 func (x *RedriveItem) Reset() {
 	*x = RedriveItem{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[43]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4025,7 +3924,7 @@ func (x *RedriveItem) String() string {
 func (*RedriveItem) ProtoMessage() {}
 
 func (x *RedriveItem) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[43]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4038,7 +3937,7 @@ func (x *RedriveItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveItem.ProtoReflect.Descriptor instead.
 func (*RedriveItem) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{43}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *RedriveItem) GetConcern() string {
@@ -4091,7 +3990,7 @@ type ListSchedulesRequest struct {
 
 func (x *ListSchedulesRequest) Reset() {
 	*x = ListSchedulesRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[44]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4103,7 +4002,7 @@ func (x *ListSchedulesRequest) String() string {
 func (*ListSchedulesRequest) ProtoMessage() {}
 
 func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[44]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4116,7 +4015,7 @@ func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesRequest.ProtoReflect.Descriptor instead.
 func (*ListSchedulesRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{44}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{43}
 }
 
 type ListSchedulesResponse struct {
@@ -4128,7 +4027,7 @@ type ListSchedulesResponse struct {
 
 func (x *ListSchedulesResponse) Reset() {
 	*x = ListSchedulesResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[45]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4140,7 +4039,7 @@ func (x *ListSchedulesResponse) String() string {
 func (*ListSchedulesResponse) ProtoMessage() {}
 
 func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[45]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4153,7 +4052,7 @@ func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesResponse.ProtoReflect.Descriptor instead.
 func (*ListSchedulesResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{45}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ListSchedulesResponse) GetSchedules() []*ScheduleStatus {
@@ -4174,7 +4073,7 @@ type RunScheduleRequest struct {
 
 func (x *RunScheduleRequest) Reset() {
 	*x = RunScheduleRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[46]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4186,7 +4085,7 @@ func (x *RunScheduleRequest) String() string {
 func (*RunScheduleRequest) ProtoMessage() {}
 
 func (x *RunScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[46]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4199,7 +4098,7 @@ func (x *RunScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunScheduleRequest.ProtoReflect.Descriptor instead.
 func (*RunScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{46}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *RunScheduleRequest) GetSchedule() string {
@@ -4239,7 +4138,7 @@ type ScheduleStatus struct {
 
 func (x *ScheduleStatus) Reset() {
 	*x = ScheduleStatus{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[47]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4251,7 +4150,7 @@ func (x *ScheduleStatus) String() string {
 func (*ScheduleStatus) ProtoMessage() {}
 
 func (x *ScheduleStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[47]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4264,7 +4163,7 @@ func (x *ScheduleStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleStatus.ProtoReflect.Descriptor instead.
 func (*ScheduleStatus) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{47}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ScheduleStatus) GetName() string {
@@ -4348,7 +4247,7 @@ type Scope struct {
 
 func (x *Scope) Reset() {
 	*x = Scope{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[48]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4360,7 +4259,7 @@ func (x *Scope) String() string {
 func (*Scope) ProtoMessage() {}
 
 func (x *Scope) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[48]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4373,7 +4272,7 @@ func (x *Scope) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Scope.ProtoReflect.Descriptor instead.
 func (*Scope) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{48}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Scope) GetConcern() string {
@@ -4422,7 +4321,7 @@ type PauseRequest struct {
 
 func (x *PauseRequest) Reset() {
 	*x = PauseRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[49]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4434,7 +4333,7 @@ func (x *PauseRequest) String() string {
 func (*PauseRequest) ProtoMessage() {}
 
 func (x *PauseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[49]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4447,7 +4346,7 @@ func (x *PauseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRequest.ProtoReflect.Descriptor instead.
 func (*PauseRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{49}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *PauseRequest) GetScope() *Scope {
@@ -4476,7 +4375,7 @@ type PauseResponse struct {
 
 func (x *PauseResponse) Reset() {
 	*x = PauseResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[50]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4488,7 +4387,7 @@ func (x *PauseResponse) String() string {
 func (*PauseResponse) ProtoMessage() {}
 
 func (x *PauseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[50]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4501,7 +4400,7 @@ func (x *PauseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseResponse.ProtoReflect.Descriptor instead.
 func (*PauseResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{50}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *PauseResponse) GetPauses() []*PauseState {
@@ -4530,7 +4429,7 @@ type PauseState struct {
 
 func (x *PauseState) Reset() {
 	*x = PauseState{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[51]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4542,7 +4441,7 @@ func (x *PauseState) String() string {
 func (*PauseState) ProtoMessage() {}
 
 func (x *PauseState) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[51]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4555,7 +4454,7 @@ func (x *PauseState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseState.ProtoReflect.Descriptor instead.
 func (*PauseState) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{51}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *PauseState) GetScope() *Scope {
@@ -4599,7 +4498,7 @@ type SkipRequest struct {
 
 func (x *SkipRequest) Reset() {
 	*x = SkipRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[52]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4611,7 +4510,7 @@ func (x *SkipRequest) String() string {
 func (*SkipRequest) ProtoMessage() {}
 
 func (x *SkipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[52]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4624,7 +4523,7 @@ func (x *SkipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SkipRequest.ProtoReflect.Descriptor instead.
 func (*SkipRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{52}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *SkipRequest) GetChangeHandler() string {
@@ -4658,7 +4557,7 @@ type SkipResponse struct {
 
 func (x *SkipResponse) Reset() {
 	*x = SkipResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[53]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4670,7 +4569,7 @@ func (x *SkipResponse) String() string {
 func (*SkipResponse) ProtoMessage() {}
 
 func (x *SkipResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[53]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4683,7 +4582,7 @@ func (x *SkipResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SkipResponse.ProtoReflect.Descriptor instead.
 func (*SkipResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{53}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *SkipResponse) GetFailing() []*SkippableChange {
@@ -4705,7 +4604,7 @@ type SkippableChange struct {
 
 func (x *SkippableChange) Reset() {
 	*x = SkippableChange{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[54]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4717,7 +4616,7 @@ func (x *SkippableChange) String() string {
 func (*SkippableChange) ProtoMessage() {}
 
 func (x *SkippableChange) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[54]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4730,7 +4629,7 @@ func (x *SkippableChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SkippableChange.ProtoReflect.Descriptor instead.
 func (*SkippableChange) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{54}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *SkippableChange) GetConcern() string {
@@ -4774,7 +4673,7 @@ type ListAuditRequest struct {
 
 func (x *ListAuditRequest) Reset() {
 	*x = ListAuditRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[55]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4786,7 +4685,7 @@ func (x *ListAuditRequest) String() string {
 func (*ListAuditRequest) ProtoMessage() {}
 
 func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[55]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4799,7 +4698,7 @@ func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{55}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ListAuditRequest) GetSinceMs() int64 {
@@ -4833,7 +4732,7 @@ type ListAuditResponse struct {
 
 func (x *ListAuditResponse) Reset() {
 	*x = ListAuditResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[56]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4845,7 +4744,7 @@ func (x *ListAuditResponse) String() string {
 func (*ListAuditResponse) ProtoMessage() {}
 
 func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[56]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4858,7 +4757,7 @@ func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditResponse.ProtoReflect.Descriptor instead.
 func (*ListAuditResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{56}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ListAuditResponse) GetEntries() []*AuditEntry {
@@ -4894,7 +4793,7 @@ type AuditEntry struct {
 
 func (x *AuditEntry) Reset() {
 	*x = AuditEntry{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[57]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4906,7 +4805,7 @@ func (x *AuditEntry) String() string {
 func (*AuditEntry) ProtoMessage() {}
 
 func (x *AuditEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[57]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4919,7 +4818,7 @@ func (x *AuditEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditEntry.ProtoReflect.Descriptor instead.
 func (*AuditEntry) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{57}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *AuditEntry) GetId() string {
@@ -4992,7 +4891,7 @@ type ListInstancesRequest struct {
 
 func (x *ListInstancesRequest) Reset() {
 	*x = ListInstancesRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[58]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5004,7 +4903,7 @@ func (x *ListInstancesRequest) String() string {
 func (*ListInstancesRequest) ProtoMessage() {}
 
 func (x *ListInstancesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[58]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5017,7 +4916,7 @@ func (x *ListInstancesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListInstancesRequest.ProtoReflect.Descriptor instead.
 func (*ListInstancesRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{58}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ListInstancesRequest) GetConcern() string {
@@ -5082,7 +4981,7 @@ type ListInstancesResponse struct {
 
 func (x *ListInstancesResponse) Reset() {
 	*x = ListInstancesResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[59]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5094,7 +4993,7 @@ func (x *ListInstancesResponse) String() string {
 func (*ListInstancesResponse) ProtoMessage() {}
 
 func (x *ListInstancesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[59]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5107,7 +5006,7 @@ func (x *ListInstancesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListInstancesResponse.ProtoReflect.Descriptor instead.
 func (*ListInstancesResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{59}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ListInstancesResponse) GetInstances() []*ListedInstance {
@@ -5149,7 +5048,7 @@ type InstanceTable struct {
 
 func (x *InstanceTable) Reset() {
 	*x = InstanceTable{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[60]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5161,7 +5060,7 @@ func (x *InstanceTable) String() string {
 func (*InstanceTable) ProtoMessage() {}
 
 func (x *InstanceTable) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[60]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5174,7 +5073,7 @@ func (x *InstanceTable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceTable.ProtoReflect.Descriptor instead.
 func (*InstanceTable) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{60}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *InstanceTable) GetFields() []*InstanceField {
@@ -5217,7 +5116,7 @@ type InstanceField struct {
 
 func (x *InstanceField) Reset() {
 	*x = InstanceField{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[61]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5229,7 +5128,7 @@ func (x *InstanceField) String() string {
 func (*InstanceField) ProtoMessage() {}
 
 func (x *InstanceField) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[61]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5242,7 +5141,7 @@ func (x *InstanceField) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceField.ProtoReflect.Descriptor instead.
 func (*InstanceField) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{61}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *InstanceField) GetPath() string {
@@ -5270,7 +5169,7 @@ type ListedInstance struct {
 
 func (x *ListedInstance) Reset() {
 	*x = ListedInstance{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[62]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5282,7 +5181,7 @@ func (x *ListedInstance) String() string {
 func (*ListedInstance) ProtoMessage() {}
 
 func (x *ListedInstance) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[62]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5295,7 +5194,7 @@ func (x *ListedInstance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListedInstance.ProtoReflect.Descriptor instead.
 func (*ListedInstance) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{62}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ListedInstance) GetKey() string {
@@ -5329,7 +5228,7 @@ type ShowInstanceRequest struct {
 
 func (x *ShowInstanceRequest) Reset() {
 	*x = ShowInstanceRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[63]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5341,7 +5240,7 @@ func (x *ShowInstanceRequest) String() string {
 func (*ShowInstanceRequest) ProtoMessage() {}
 
 func (x *ShowInstanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[63]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5354,7 +5253,7 @@ func (x *ShowInstanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShowInstanceRequest.ProtoReflect.Descriptor instead.
 func (*ShowInstanceRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{63}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ShowInstanceRequest) GetConcern() string {
@@ -5393,7 +5292,7 @@ type InstanceView struct {
 
 func (x *InstanceView) Reset() {
 	*x = InstanceView{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[64]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5405,7 +5304,7 @@ func (x *InstanceView) String() string {
 func (*InstanceView) ProtoMessage() {}
 
 func (x *InstanceView) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[64]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5418,7 +5317,7 @@ func (x *InstanceView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceView.ProtoReflect.Descriptor instead.
 func (*InstanceView) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{64}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *InstanceView) GetConcern() string {
@@ -5514,7 +5413,7 @@ type DatabaseRow struct {
 
 func (x *DatabaseRow) Reset() {
 	*x = DatabaseRow{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[65]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5526,7 +5425,7 @@ func (x *DatabaseRow) String() string {
 func (*DatabaseRow) ProtoMessage() {}
 
 func (x *DatabaseRow) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[65]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5539,7 +5438,7 @@ func (x *DatabaseRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DatabaseRow.ProtoReflect.Descriptor instead.
 func (*DatabaseRow) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{65}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *DatabaseRow) GetTarget() string {
@@ -5590,7 +5489,7 @@ type InstanceHistoryRequest struct {
 
 func (x *InstanceHistoryRequest) Reset() {
 	*x = InstanceHistoryRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[66]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5602,7 +5501,7 @@ func (x *InstanceHistoryRequest) String() string {
 func (*InstanceHistoryRequest) ProtoMessage() {}
 
 func (x *InstanceHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[66]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5615,7 +5514,7 @@ func (x *InstanceHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceHistoryRequest.ProtoReflect.Descriptor instead.
 func (*InstanceHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{66}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *InstanceHistoryRequest) GetConcern() string {
@@ -5658,7 +5557,7 @@ type InstanceHistoryResponse struct {
 
 func (x *InstanceHistoryResponse) Reset() {
 	*x = InstanceHistoryResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[67]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5670,7 +5569,7 @@ func (x *InstanceHistoryResponse) String() string {
 func (*InstanceHistoryResponse) ProtoMessage() {}
 
 func (x *InstanceHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[67]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5683,7 +5582,7 @@ func (x *InstanceHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceHistoryResponse.ProtoReflect.Descriptor instead.
 func (*InstanceHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{67}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *InstanceHistoryResponse) GetChanges() []*InstanceChange {
@@ -5726,7 +5625,7 @@ type InstanceChange struct {
 
 func (x *InstanceChange) Reset() {
 	*x = InstanceChange{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[68]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5738,7 +5637,7 @@ func (x *InstanceChange) String() string {
 func (*InstanceChange) ProtoMessage() {}
 
 func (x *InstanceChange) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[68]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5751,7 +5650,7 @@ func (x *InstanceChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceChange.ProtoReflect.Descriptor instead.
 func (*InstanceChange) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{68}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *InstanceChange) GetOffset() int64 {
@@ -5810,121 +5709,6 @@ func (x *InstanceChange) GetGeneration() uint32 {
 	return 0
 }
 
-type ReadRecordsRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// A full topic name; one of platform, config and response; or CONCERN.KIND for the current
-	// generation, where KIND is process, state, storage or dead-letter.
-	Topic     string `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
-	Partition int32  `protobuf:"varint,2,opt,name=partition,proto3" json:"partition,omitempty"`
-	Offset    int64  `protobuf:"varint,3,opt,name=offset,proto3" json:"offset,omitempty"`
-	// Number of offsets to read, each of which can hold several records (default 1).
-	Count         int32 `protobuf:"varint,4,opt,name=count,proto3" json:"count,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ReadRecordsRequest) Reset() {
-	*x = ReadRecordsRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[69]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ReadRecordsRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ReadRecordsRequest) ProtoMessage() {}
-
-func (x *ReadRecordsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[69]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ReadRecordsRequest.ProtoReflect.Descriptor instead.
-func (*ReadRecordsRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{69}
-}
-
-func (x *ReadRecordsRequest) GetTopic() string {
-	if x != nil {
-		return x.Topic
-	}
-	return ""
-}
-
-func (x *ReadRecordsRequest) GetPartition() int32 {
-	if x != nil {
-		return x.Partition
-	}
-	return 0
-}
-
-func (x *ReadRecordsRequest) GetOffset() int64 {
-	if x != nil {
-		return x.Offset
-	}
-	return 0
-}
-
-func (x *ReadRecordsRequest) GetCount() int32 {
-	if x != nil {
-		return x.Count
-	}
-	return 0
-}
-
-type ReadRecordsResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Records       []*WatchedRecord       `protobuf:"bytes,1,rep,name=records,proto3" json:"records,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ReadRecordsResponse) Reset() {
-	*x = ReadRecordsResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[70]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ReadRecordsResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ReadRecordsResponse) ProtoMessage() {}
-
-func (x *ReadRecordsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[70]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ReadRecordsResponse.ProtoReflect.Descriptor instead.
-func (*ReadRecordsResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{70}
-}
-
-func (x *ReadRecordsResponse) GetRecords() []*WatchedRecord {
-	if x != nil {
-		return x.Records
-	}
-	return nil
-}
-
 type WatchRecordsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Show only transactions that touch this Concern.
@@ -5949,7 +5733,7 @@ type WatchRecordsRequest struct {
 
 func (x *WatchRecordsRequest) Reset() {
 	*x = WatchRecordsRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[71]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5961,7 +5745,7 @@ func (x *WatchRecordsRequest) String() string {
 func (*WatchRecordsRequest) ProtoMessage() {}
 
 func (x *WatchRecordsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[71]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5974,7 +5758,7 @@ func (x *WatchRecordsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRecordsRequest.ProtoReflect.Descriptor instead.
 func (*WatchRecordsRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{71}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *WatchRecordsRequest) GetConcern() string {
@@ -6053,7 +5837,7 @@ type WatchedRecord struct {
 
 func (x *WatchedRecord) Reset() {
 	*x = WatchedRecord{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[72]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6065,7 +5849,7 @@ func (x *WatchedRecord) String() string {
 func (*WatchedRecord) ProtoMessage() {}
 
 func (x *WatchedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[72]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6078,7 +5862,7 @@ func (x *WatchedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchedRecord.ProtoReflect.Descriptor instead.
 func (*WatchedRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{72}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *WatchedRecord) GetTimeMs() int64 {
@@ -6177,14 +5961,6 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\achanges\x18\x02 \x03(\tR\achanges\"\xdf\x01\n" +
 	"\x15UpdatePlatformRequest\x12\x12\n" +
 	"\x04file\x18\x01 \x01(\tR\x04file\x12.\n" +
-	"\x10expected_version\x18\x02 \x01(\x04H\x00R\x0fexpectedVersion\x88\x01\x01\x12\x17\n" +
-	"\adry_run\x18\x03 \x01(\bR\x06dryRun\x12\x16\n" +
-	"\x06reason\x18\x04 \x01(\tR\x06reason\x12)\n" +
-	"\x0eack_timeout_ms\x18\x05 \x01(\x03H\x01R\fackTimeoutMs\x88\x01\x01B\x13\n" +
-	"\x11_expected_versionB\x11\n" +
-	"\x0f_ack_timeout_ms\"\xe7\x01\n" +
-	"\x17RollbackPlatformRequest\x12\x18\n" +
-	"\aversion\x18\x01 \x01(\x04R\aversion\x12.\n" +
 	"\x10expected_version\x18\x02 \x01(\x04H\x00R\x0fexpectedVersion\x88\x01\x01\x12\x17\n" +
 	"\adry_run\x18\x03 \x01(\bR\x06dryRun\x12\x16\n" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\x12)\n" +
@@ -6504,7 +6280,7 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\bfunction\x18\r \x01(\tR\bfunction\"H\n" +
 	"\x14GetDeadLetterRequest\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x16\n" +
-	"\x06offset\x18\x02 \x01(\x03R\x06offset\"\xde\x02\n" +
+	"\x06offset\x18\x02 \x01(\x03R\x06offset\"\xa9\x02\n" +
 	"\x0eRedriveRequest\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x18\n" +
 	"\aoffsets\x18\x02 \x03(\x03R\aoffsets\x12\x10\n" +
@@ -6515,10 +6291,6 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\adry_run\x18\a \x01(\bR\x06dryRun\x12\x16\n" +
 	"\x06reason\x18\b \x01(\tR\x06reason\x12\x14\n" +
 	"\x05limit\x18\t \x01(\x05R\x05limit\x12\x12\n" +
-	"\x04rate\x18\n" +
-	" \x01(\x05R\x04rate\x12\x1f\n" +
-	"\vdeadline_ms\x18\v \x01(\x03R\n" +
-	"deadlineMs\x12\x12\n" +
 	"\x04wait\x18\f \x01(\bR\x04wait\x12\x10\n" +
 	"\x03all\x18\r \x01(\bR\x03all\x12\x18\n" +
 	"\achecked\x18\x0e \x01(\bR\achecked\"r\n" +
@@ -6666,14 +6438,7 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\achanges\x18\a \x03(\tR\achanges\x12\x1e\n" +
 	"\n" +
 	"generation\x18\b \x01(\rR\n" +
-	"generation\"v\n" +
-	"\x12ReadRecordsRequest\x12\x14\n" +
-	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
-	"\tpartition\x18\x02 \x01(\x05R\tpartition\x12\x16\n" +
-	"\x06offset\x18\x03 \x01(\x03R\x06offset\x12\x14\n" +
-	"\x05count\x18\x04 \x01(\x05R\x05count\"M\n" +
-	"\x13ReadRecordsResponse\x126\n" +
-	"\arecords\x18\x01 \x03(\v2\x1c.rkcy.admin.v1.WatchedRecordR\arecords\"\xd9\x01\n" +
+	"generation\"\xd9\x01\n" +
 	"\x13WatchRecordsRequest\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x15\n" +
@@ -6695,12 +6460,11 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\x03key\x18\t \x01(\tR\x03key\x12\x12\n" +
 	"\x04text\x18\n" +
 	" \x01(\tR\x04text\x12.\n" +
-	"\x06record\x18\v \x01(\v2\x16.google.protobuf.ValueR\x06record2\x81\x1b\n" +
+	"\x06record\x18\v \x01(\v2\x16.google.protobuf.ValueR\x06record2\x81\x19\n" +
 	"\x0fPlatformService\x12`\n" +
 	"\vGetPlatform\x12!.rkcy.admin.v1.GetPlatformRequest\x1a\x18.rkcy.v1.PlatformVersion\"\x14\x82\xd3\xe4\x93\x02\x0e\x12\f/v1/platform\x12v\n" +
 	"\fListVersions\x12\".rkcy.admin.v1.ListVersionsRequest\x1a#.rkcy.admin.v1.ListVersionsResponse\"\x1d\x82\xd3\xe4\x93\x02\x17\x12\x15/v1/platform/versions\x12\x83\x01\n" +
-	"\x0eUpdatePlatform\x12$.rkcy.admin.v1.UpdatePlatformRequest\x1a%.rkcy.admin.v1.UpdatePlatformResponse\"$\xf2\x86\x19\x02\x18\x04\x82\xd3\xe4\x93\x02\x18:\x01*\"\x13/v1/platform:update\x12\x89\x01\n" +
-	"\x10RollbackPlatform\x12&.rkcy.admin.v1.RollbackPlatformRequest\x1a%.rkcy.admin.v1.UpdatePlatformResponse\"&\xf2\x86\x19\x02\x18\x04\x82\xd3\xe4\x93\x02\x1a:\x01*\"\x15/v1/platform:rollback\x12h\n" +
+	"\x0eUpdatePlatform\x12$.rkcy.admin.v1.UpdatePlatformRequest\x1a%.rkcy.admin.v1.UpdatePlatformResponse\"$\xf2\x86\x19\x02\x18\x04\x82\xd3\xe4\x93\x02\x18:\x01*\"\x13/v1/platform:update\x12h\n" +
 	"\tGetStatus\x12\x1f.rkcy.admin.v1.GetStatusRequest\x1a\x1d.rkcy.admin.v1.PlatformStatus\"\x1b\x82\xd3\xe4\x93\x02\x15\x12\x13/v1/platform/status\x12\x86\x01\n" +
 	"\x10ListTransactions\x12&.rkcy.admin.v1.ListTransactionsRequest\x1a'.rkcy.admin.v1.ListTransactionsResponse\"!\x82\xd3\xe4\x93\x02\x1b\x12\x19/v1/platform/transactions\x12\x93\x01\n" +
 	"\x12SearchTransactions\x12(.rkcy.admin.v1.SearchTransactionsRequest\x1a).rkcy.admin.v1.SearchTransactionsResponse\"(\x82\xd3\xe4\x93\x02\"\x12 /v1/platform/transactions:search\x12\x89\x01\n" +
@@ -6721,8 +6485,7 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\tListAudit\x12\x1f.rkcy.admin.v1.ListAuditRequest\x1a .rkcy.admin.v1.ListAuditResponse\"\x1a\x82\xd3\xe4\x93\x02\x14\x12\x12/v1/platform/audit\x12\x84\x01\n" +
 	"\rListInstances\x12#.rkcy.admin.v1.ListInstancesRequest\x1a$.rkcy.admin.v1.ListInstancesResponse\"(\x82\xd3\xe4\x93\x02\"\x12 /v1/platform/instances/{concern}\x12\x7f\n" +
 	"\fShowInstance\x12\".rkcy.admin.v1.ShowInstanceRequest\x1a\x1b.rkcy.admin.v1.InstanceView\".\x82\xd3\xe4\x93\x02(\x12&/v1/platform/instances/{concern}/{key}\x12\x98\x01\n" +
-	"\x0fInstanceHistory\x12%.rkcy.admin.v1.InstanceHistoryRequest\x1a&.rkcy.admin.v1.InstanceHistoryResponse\"6\x82\xd3\xe4\x93\x020\x12./v1/platform/instances/{concern}/{key}/history\x12r\n" +
-	"\vReadRecords\x12!.rkcy.admin.v1.ReadRecordsRequest\x1a\".rkcy.admin.v1.ReadRecordsResponse\"\x1c\x82\xd3\xe4\x93\x02\x16\x12\x14/v1/platform/records\x12|\n" +
+	"\x0fInstanceHistory\x12%.rkcy.admin.v1.InstanceHistoryRequest\x1a&.rkcy.admin.v1.InstanceHistoryResponse\"6\x82\xd3\xe4\x93\x020\x12./v1/platform/instances/{concern}/{key}/history\x12|\n" +
 	"\fWatchRecords\x12\".rkcy.admin.v1.WatchRecordsRequest\x1a\x1c.rkcy.admin.v1.WatchedRecord\"(\xf2\x86\x19\x02\x10\x01\x82\xd3\xe4\x93\x02\x1c\x12\x1a/v1/platform/records:watch0\x01B@Z>github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1;adminv1b\x06proto3"
 
 var (
@@ -6737,221 +6500,213 @@ func file_rkcy_admin_v1_platform_proto_rawDescGZIP() []byte {
 	return file_rkcy_admin_v1_platform_proto_rawDescData
 }
 
-var file_rkcy_admin_v1_platform_proto_msgTypes = make([]protoimpl.MessageInfo, 76)
+var file_rkcy_admin_v1_platform_proto_msgTypes = make([]protoimpl.MessageInfo, 73)
 var file_rkcy_admin_v1_platform_proto_goTypes = []any{
 	(*GetPlatformRequest)(nil),         // 0: rkcy.admin.v1.GetPlatformRequest
 	(*ListVersionsRequest)(nil),        // 1: rkcy.admin.v1.ListVersionsRequest
 	(*ListVersionsResponse)(nil),       // 2: rkcy.admin.v1.ListVersionsResponse
 	(*VersionEntry)(nil),               // 3: rkcy.admin.v1.VersionEntry
 	(*UpdatePlatformRequest)(nil),      // 4: rkcy.admin.v1.UpdatePlatformRequest
-	(*RollbackPlatformRequest)(nil),    // 5: rkcy.admin.v1.RollbackPlatformRequest
-	(*UpdatePlatformResponse)(nil),     // 6: rkcy.admin.v1.UpdatePlatformResponse
-	(*ReleaseCheck)(nil),               // 7: rkcy.admin.v1.ReleaseCheck
-	(*PlatformAction)(nil),             // 8: rkcy.admin.v1.PlatformAction
-	(*Repartition)(nil),                // 9: rkcy.admin.v1.Repartition
-	(*GetStatusRequest)(nil),           // 10: rkcy.admin.v1.GetStatusRequest
-	(*PlatformStatus)(nil),             // 11: rkcy.admin.v1.PlatformStatus
-	(*SourceStatus)(nil),               // 12: rkcy.admin.v1.SourceStatus
-	(*DatabaseStatus)(nil),             // 13: rkcy.admin.v1.DatabaseStatus
-	(*Worker)(nil),                     // 14: rkcy.admin.v1.Worker
-	(*WorkerLoad)(nil),                 // 15: rkcy.admin.v1.WorkerLoad
-	(*HotInstance)(nil),                // 16: rkcy.admin.v1.HotInstance
-	(*ConcernStatus)(nil),              // 17: rkcy.admin.v1.ConcernStatus
-	(*PartitionStatus)(nil),            // 18: rkcy.admin.v1.PartitionStatus
-	(*StorageStatus)(nil),              // 19: rkcy.admin.v1.StorageStatus
-	(*Member)(nil),                     // 20: rkcy.admin.v1.Member
-	(*ResolveTransactionRequest)(nil),  // 21: rkcy.admin.v1.ResolveTransactionRequest
-	(*ResolveTransactionResponse)(nil), // 22: rkcy.admin.v1.ResolveTransactionResponse
-	(*ListTransactionsRequest)(nil),    // 23: rkcy.admin.v1.ListTransactionsRequest
-	(*ListTransactionsResponse)(nil),   // 24: rkcy.admin.v1.ListTransactionsResponse
-	(*SearchTransactionsRequest)(nil),  // 25: rkcy.admin.v1.SearchTransactionsRequest
-	(*SearchTransactionsResponse)(nil), // 26: rkcy.admin.v1.SearchTransactionsResponse
-	(*InstanceName)(nil),               // 27: rkcy.admin.v1.InstanceName
-	(*Activity)(nil),                   // 28: rkcy.admin.v1.Activity
-	(*ActivityStep)(nil),               // 29: rkcy.admin.v1.ActivityStep
-	(*FollowTransactionsRequest)(nil),  // 30: rkcy.admin.v1.FollowTransactionsRequest
-	(*TraceTransactionRequest)(nil),    // 31: rkcy.admin.v1.TraceTransactionRequest
-	(*TransactionTrace)(nil),           // 32: rkcy.admin.v1.TransactionTrace
-	(*TracedStep)(nil),                 // 33: rkcy.admin.v1.TracedStep
-	(*BulkRequest)(nil),                // 34: rkcy.admin.v1.BulkRequest
-	(*BulkResponse)(nil),               // 35: rkcy.admin.v1.BulkResponse
-	(*BulkItem)(nil),                   // 36: rkcy.admin.v1.BulkItem
-	(*ListDeadLettersRequest)(nil),     // 37: rkcy.admin.v1.ListDeadLettersRequest
-	(*ListDeadLettersResponse)(nil),    // 38: rkcy.admin.v1.ListDeadLettersResponse
-	(*DeadLetter)(nil),                 // 39: rkcy.admin.v1.DeadLetter
-	(*GetDeadLetterRequest)(nil),       // 40: rkcy.admin.v1.GetDeadLetterRequest
-	(*RedriveRequest)(nil),             // 41: rkcy.admin.v1.RedriveRequest
-	(*RedriveResponse)(nil),            // 42: rkcy.admin.v1.RedriveResponse
-	(*RedriveItem)(nil),                // 43: rkcy.admin.v1.RedriveItem
-	(*ListSchedulesRequest)(nil),       // 44: rkcy.admin.v1.ListSchedulesRequest
-	(*ListSchedulesResponse)(nil),      // 45: rkcy.admin.v1.ListSchedulesResponse
-	(*RunScheduleRequest)(nil),         // 46: rkcy.admin.v1.RunScheduleRequest
-	(*ScheduleStatus)(nil),             // 47: rkcy.admin.v1.ScheduleStatus
-	(*Scope)(nil),                      // 48: rkcy.admin.v1.Scope
-	(*PauseRequest)(nil),               // 49: rkcy.admin.v1.PauseRequest
-	(*PauseResponse)(nil),              // 50: rkcy.admin.v1.PauseResponse
-	(*PauseState)(nil),                 // 51: rkcy.admin.v1.PauseState
-	(*SkipRequest)(nil),                // 52: rkcy.admin.v1.SkipRequest
-	(*SkipResponse)(nil),               // 53: rkcy.admin.v1.SkipResponse
-	(*SkippableChange)(nil),            // 54: rkcy.admin.v1.SkippableChange
-	(*ListAuditRequest)(nil),           // 55: rkcy.admin.v1.ListAuditRequest
-	(*ListAuditResponse)(nil),          // 56: rkcy.admin.v1.ListAuditResponse
-	(*AuditEntry)(nil),                 // 57: rkcy.admin.v1.AuditEntry
-	(*ListInstancesRequest)(nil),       // 58: rkcy.admin.v1.ListInstancesRequest
-	(*ListInstancesResponse)(nil),      // 59: rkcy.admin.v1.ListInstancesResponse
-	(*InstanceTable)(nil),              // 60: rkcy.admin.v1.InstanceTable
-	(*InstanceField)(nil),              // 61: rkcy.admin.v1.InstanceField
-	(*ListedInstance)(nil),             // 62: rkcy.admin.v1.ListedInstance
-	(*ShowInstanceRequest)(nil),        // 63: rkcy.admin.v1.ShowInstanceRequest
-	(*InstanceView)(nil),               // 64: rkcy.admin.v1.InstanceView
-	(*DatabaseRow)(nil),                // 65: rkcy.admin.v1.DatabaseRow
-	(*InstanceHistoryRequest)(nil),     // 66: rkcy.admin.v1.InstanceHistoryRequest
-	(*InstanceHistoryResponse)(nil),    // 67: rkcy.admin.v1.InstanceHistoryResponse
-	(*InstanceChange)(nil),             // 68: rkcy.admin.v1.InstanceChange
-	(*ReadRecordsRequest)(nil),         // 69: rkcy.admin.v1.ReadRecordsRequest
-	(*ReadRecordsResponse)(nil),        // 70: rkcy.admin.v1.ReadRecordsResponse
-	(*WatchRecordsRequest)(nil),        // 71: rkcy.admin.v1.WatchRecordsRequest
-	(*WatchedRecord)(nil),              // 72: rkcy.admin.v1.WatchedRecord
-	nil,                                // 73: rkcy.admin.v1.PlatformAction.SettingsEntry
-	nil,                                // 74: rkcy.admin.v1.PlatformStatus.WaitingEntry
-	nil,                                // 75: rkcy.admin.v1.WorkerLoad.WaitingEntry
-	(*v1.PlatformVersion)(nil),         // 76: rkcy.v1.PlatformVersion
-	(*WaitingTransaction)(nil),         // 77: rkcy.admin.v1.WaitingTransaction
-	(*v1.Problem)(nil),                 // 78: rkcy.v1.Problem
-	(*v1.Error)(nil),                   // 79: rkcy.v1.Error
-	(*structpb.Value)(nil),             // 80: google.protobuf.Value
-	(TransactionStatus_State)(0),       // 81: rkcy.admin.v1.TransactionStatus.State
-	(*v1.ScheduleRun)(nil),             // 82: rkcy.v1.ScheduleRun
+	(*UpdatePlatformResponse)(nil),     // 5: rkcy.admin.v1.UpdatePlatformResponse
+	(*ReleaseCheck)(nil),               // 6: rkcy.admin.v1.ReleaseCheck
+	(*PlatformAction)(nil),             // 7: rkcy.admin.v1.PlatformAction
+	(*Repartition)(nil),                // 8: rkcy.admin.v1.Repartition
+	(*GetStatusRequest)(nil),           // 9: rkcy.admin.v1.GetStatusRequest
+	(*PlatformStatus)(nil),             // 10: rkcy.admin.v1.PlatformStatus
+	(*SourceStatus)(nil),               // 11: rkcy.admin.v1.SourceStatus
+	(*DatabaseStatus)(nil),             // 12: rkcy.admin.v1.DatabaseStatus
+	(*Worker)(nil),                     // 13: rkcy.admin.v1.Worker
+	(*WorkerLoad)(nil),                 // 14: rkcy.admin.v1.WorkerLoad
+	(*HotInstance)(nil),                // 15: rkcy.admin.v1.HotInstance
+	(*ConcernStatus)(nil),              // 16: rkcy.admin.v1.ConcernStatus
+	(*PartitionStatus)(nil),            // 17: rkcy.admin.v1.PartitionStatus
+	(*StorageStatus)(nil),              // 18: rkcy.admin.v1.StorageStatus
+	(*Member)(nil),                     // 19: rkcy.admin.v1.Member
+	(*ResolveTransactionRequest)(nil),  // 20: rkcy.admin.v1.ResolveTransactionRequest
+	(*ResolveTransactionResponse)(nil), // 21: rkcy.admin.v1.ResolveTransactionResponse
+	(*ListTransactionsRequest)(nil),    // 22: rkcy.admin.v1.ListTransactionsRequest
+	(*ListTransactionsResponse)(nil),   // 23: rkcy.admin.v1.ListTransactionsResponse
+	(*SearchTransactionsRequest)(nil),  // 24: rkcy.admin.v1.SearchTransactionsRequest
+	(*SearchTransactionsResponse)(nil), // 25: rkcy.admin.v1.SearchTransactionsResponse
+	(*InstanceName)(nil),               // 26: rkcy.admin.v1.InstanceName
+	(*Activity)(nil),                   // 27: rkcy.admin.v1.Activity
+	(*ActivityStep)(nil),               // 28: rkcy.admin.v1.ActivityStep
+	(*FollowTransactionsRequest)(nil),  // 29: rkcy.admin.v1.FollowTransactionsRequest
+	(*TraceTransactionRequest)(nil),    // 30: rkcy.admin.v1.TraceTransactionRequest
+	(*TransactionTrace)(nil),           // 31: rkcy.admin.v1.TransactionTrace
+	(*TracedStep)(nil),                 // 32: rkcy.admin.v1.TracedStep
+	(*BulkRequest)(nil),                // 33: rkcy.admin.v1.BulkRequest
+	(*BulkResponse)(nil),               // 34: rkcy.admin.v1.BulkResponse
+	(*BulkItem)(nil),                   // 35: rkcy.admin.v1.BulkItem
+	(*ListDeadLettersRequest)(nil),     // 36: rkcy.admin.v1.ListDeadLettersRequest
+	(*ListDeadLettersResponse)(nil),    // 37: rkcy.admin.v1.ListDeadLettersResponse
+	(*DeadLetter)(nil),                 // 38: rkcy.admin.v1.DeadLetter
+	(*GetDeadLetterRequest)(nil),       // 39: rkcy.admin.v1.GetDeadLetterRequest
+	(*RedriveRequest)(nil),             // 40: rkcy.admin.v1.RedriveRequest
+	(*RedriveResponse)(nil),            // 41: rkcy.admin.v1.RedriveResponse
+	(*RedriveItem)(nil),                // 42: rkcy.admin.v1.RedriveItem
+	(*ListSchedulesRequest)(nil),       // 43: rkcy.admin.v1.ListSchedulesRequest
+	(*ListSchedulesResponse)(nil),      // 44: rkcy.admin.v1.ListSchedulesResponse
+	(*RunScheduleRequest)(nil),         // 45: rkcy.admin.v1.RunScheduleRequest
+	(*ScheduleStatus)(nil),             // 46: rkcy.admin.v1.ScheduleStatus
+	(*Scope)(nil),                      // 47: rkcy.admin.v1.Scope
+	(*PauseRequest)(nil),               // 48: rkcy.admin.v1.PauseRequest
+	(*PauseResponse)(nil),              // 49: rkcy.admin.v1.PauseResponse
+	(*PauseState)(nil),                 // 50: rkcy.admin.v1.PauseState
+	(*SkipRequest)(nil),                // 51: rkcy.admin.v1.SkipRequest
+	(*SkipResponse)(nil),               // 52: rkcy.admin.v1.SkipResponse
+	(*SkippableChange)(nil),            // 53: rkcy.admin.v1.SkippableChange
+	(*ListAuditRequest)(nil),           // 54: rkcy.admin.v1.ListAuditRequest
+	(*ListAuditResponse)(nil),          // 55: rkcy.admin.v1.ListAuditResponse
+	(*AuditEntry)(nil),                 // 56: rkcy.admin.v1.AuditEntry
+	(*ListInstancesRequest)(nil),       // 57: rkcy.admin.v1.ListInstancesRequest
+	(*ListInstancesResponse)(nil),      // 58: rkcy.admin.v1.ListInstancesResponse
+	(*InstanceTable)(nil),              // 59: rkcy.admin.v1.InstanceTable
+	(*InstanceField)(nil),              // 60: rkcy.admin.v1.InstanceField
+	(*ListedInstance)(nil),             // 61: rkcy.admin.v1.ListedInstance
+	(*ShowInstanceRequest)(nil),        // 62: rkcy.admin.v1.ShowInstanceRequest
+	(*InstanceView)(nil),               // 63: rkcy.admin.v1.InstanceView
+	(*DatabaseRow)(nil),                // 64: rkcy.admin.v1.DatabaseRow
+	(*InstanceHistoryRequest)(nil),     // 65: rkcy.admin.v1.InstanceHistoryRequest
+	(*InstanceHistoryResponse)(nil),    // 66: rkcy.admin.v1.InstanceHistoryResponse
+	(*InstanceChange)(nil),             // 67: rkcy.admin.v1.InstanceChange
+	(*WatchRecordsRequest)(nil),        // 68: rkcy.admin.v1.WatchRecordsRequest
+	(*WatchedRecord)(nil),              // 69: rkcy.admin.v1.WatchedRecord
+	nil,                                // 70: rkcy.admin.v1.PlatformAction.SettingsEntry
+	nil,                                // 71: rkcy.admin.v1.PlatformStatus.WaitingEntry
+	nil,                                // 72: rkcy.admin.v1.WorkerLoad.WaitingEntry
+	(*v1.PlatformVersion)(nil),         // 73: rkcy.v1.PlatformVersion
+	(*WaitingTransaction)(nil),         // 74: rkcy.admin.v1.WaitingTransaction
+	(*v1.Problem)(nil),                 // 75: rkcy.v1.Problem
+	(*v1.Error)(nil),                   // 76: rkcy.v1.Error
+	(*structpb.Value)(nil),             // 77: google.protobuf.Value
+	(TransactionStatus_State)(0),       // 78: rkcy.admin.v1.TransactionStatus.State
+	(*v1.ScheduleRun)(nil),             // 79: rkcy.v1.ScheduleRun
 }
 var file_rkcy_admin_v1_platform_proto_depIdxs = []int32{
 	3,  // 0: rkcy.admin.v1.ListVersionsResponse.versions:type_name -> rkcy.admin.v1.VersionEntry
-	76, // 1: rkcy.admin.v1.VersionEntry.version:type_name -> rkcy.v1.PlatformVersion
-	8,  // 2: rkcy.admin.v1.UpdatePlatformResponse.actions:type_name -> rkcy.admin.v1.PlatformAction
-	20, // 3: rkcy.admin.v1.UpdatePlatformResponse.acknowledged:type_name -> rkcy.admin.v1.Member
-	20, // 4: rkcy.admin.v1.UpdatePlatformResponse.missing:type_name -> rkcy.admin.v1.Member
-	20, // 5: rkcy.admin.v1.UpdatePlatformResponse.fenced:type_name -> rkcy.admin.v1.Member
-	9,  // 6: rkcy.admin.v1.UpdatePlatformResponse.repartition:type_name -> rkcy.admin.v1.Repartition
-	7,  // 7: rkcy.admin.v1.UpdatePlatformResponse.check:type_name -> rkcy.admin.v1.ReleaseCheck
-	73, // 8: rkcy.admin.v1.PlatformAction.settings:type_name -> rkcy.admin.v1.PlatformAction.SettingsEntry
-	14, // 9: rkcy.admin.v1.PlatformStatus.workers:type_name -> rkcy.admin.v1.Worker
-	17, // 10: rkcy.admin.v1.PlatformStatus.concerns:type_name -> rkcy.admin.v1.ConcernStatus
-	19, // 11: rkcy.admin.v1.PlatformStatus.storage:type_name -> rkcy.admin.v1.StorageStatus
-	20, // 12: rkcy.admin.v1.PlatformStatus.members:type_name -> rkcy.admin.v1.Member
-	51, // 13: rkcy.admin.v1.PlatformStatus.pauses:type_name -> rkcy.admin.v1.PauseState
-	77, // 14: rkcy.admin.v1.PlatformStatus.oldest_open:type_name -> rkcy.admin.v1.WaitingTransaction
-	78, // 15: rkcy.admin.v1.PlatformStatus.problems:type_name -> rkcy.v1.Problem
-	74, // 16: rkcy.admin.v1.PlatformStatus.waiting:type_name -> rkcy.admin.v1.PlatformStatus.WaitingEntry
-	13, // 17: rkcy.admin.v1.PlatformStatus.databases:type_name -> rkcy.admin.v1.DatabaseStatus
-	12, // 18: rkcy.admin.v1.PlatformStatus.sources:type_name -> rkcy.admin.v1.SourceStatus
-	15, // 19: rkcy.admin.v1.Worker.loads:type_name -> rkcy.admin.v1.WorkerLoad
-	16, // 20: rkcy.admin.v1.WorkerLoad.hottest:type_name -> rkcy.admin.v1.HotInstance
-	75, // 21: rkcy.admin.v1.WorkerLoad.waiting:type_name -> rkcy.admin.v1.WorkerLoad.WaitingEntry
-	77, // 22: rkcy.admin.v1.WorkerLoad.oldest_open:type_name -> rkcy.admin.v1.WaitingTransaction
-	18, // 23: rkcy.admin.v1.ConcernStatus.partitions:type_name -> rkcy.admin.v1.PartitionStatus
-	77, // 24: rkcy.admin.v1.ResolveTransactionResponse.at:type_name -> rkcy.admin.v1.WaitingTransaction
-	77, // 25: rkcy.admin.v1.ListTransactionsResponse.transactions:type_name -> rkcy.admin.v1.WaitingTransaction
-	28, // 26: rkcy.admin.v1.SearchTransactionsResponse.transactions:type_name -> rkcy.admin.v1.Activity
-	27, // 27: rkcy.admin.v1.SearchTransactionsResponse.instances:type_name -> rkcy.admin.v1.InstanceName
-	29, // 28: rkcy.admin.v1.Activity.steps:type_name -> rkcy.admin.v1.ActivityStep
-	79, // 29: rkcy.admin.v1.Activity.error:type_name -> rkcy.v1.Error
-	79, // 30: rkcy.admin.v1.TransactionTrace.error:type_name -> rkcy.v1.Error
-	33, // 31: rkcy.admin.v1.TransactionTrace.steps:type_name -> rkcy.admin.v1.TracedStep
-	72, // 32: rkcy.admin.v1.TransactionTrace.records:type_name -> rkcy.admin.v1.WatchedRecord
-	80, // 33: rkcy.admin.v1.TransactionTrace.payload:type_name -> google.protobuf.Value
-	80, // 34: rkcy.admin.v1.TransactionTrace.response:type_name -> google.protobuf.Value
-	79, // 35: rkcy.admin.v1.TracedStep.error:type_name -> rkcy.v1.Error
-	80, // 36: rkcy.admin.v1.TracedStep.payload:type_name -> google.protobuf.Value
-	80, // 37: rkcy.admin.v1.TracedStep.result:type_name -> google.protobuf.Value
-	80, // 38: rkcy.admin.v1.TracedStep.before:type_name -> google.protobuf.Value
-	80, // 39: rkcy.admin.v1.TracedStep.after:type_name -> google.protobuf.Value
-	33, // 40: rkcy.admin.v1.TracedStep.calls:type_name -> rkcy.admin.v1.TracedStep
-	23, // 41: rkcy.admin.v1.BulkRequest.filter:type_name -> rkcy.admin.v1.ListTransactionsRequest
-	36, // 42: rkcy.admin.v1.BulkResponse.items:type_name -> rkcy.admin.v1.BulkItem
-	81, // 43: rkcy.admin.v1.BulkItem.state:type_name -> rkcy.admin.v1.TransactionStatus.State
-	79, // 44: rkcy.admin.v1.BulkItem.error:type_name -> rkcy.v1.Error
-	39, // 45: rkcy.admin.v1.ListDeadLettersResponse.dead_letters:type_name -> rkcy.admin.v1.DeadLetter
-	80, // 46: rkcy.admin.v1.DeadLetter.record:type_name -> google.protobuf.Value
-	43, // 47: rkcy.admin.v1.RedriveResponse.items:type_name -> rkcy.admin.v1.RedriveItem
-	81, // 48: rkcy.admin.v1.RedriveItem.state:type_name -> rkcy.admin.v1.TransactionStatus.State
-	47, // 49: rkcy.admin.v1.ListSchedulesResponse.schedules:type_name -> rkcy.admin.v1.ScheduleStatus
-	82, // 50: rkcy.admin.v1.ScheduleStatus.runs:type_name -> rkcy.v1.ScheduleRun
-	48, // 51: rkcy.admin.v1.PauseRequest.scope:type_name -> rkcy.admin.v1.Scope
-	51, // 52: rkcy.admin.v1.PauseResponse.pauses:type_name -> rkcy.admin.v1.PauseState
-	48, // 53: rkcy.admin.v1.PauseState.scope:type_name -> rkcy.admin.v1.Scope
-	54, // 54: rkcy.admin.v1.SkipResponse.failing:type_name -> rkcy.admin.v1.SkippableChange
-	57, // 55: rkcy.admin.v1.ListAuditResponse.entries:type_name -> rkcy.admin.v1.AuditEntry
-	62, // 56: rkcy.admin.v1.ListInstancesResponse.instances:type_name -> rkcy.admin.v1.ListedInstance
-	60, // 57: rkcy.admin.v1.ListInstancesResponse.table:type_name -> rkcy.admin.v1.InstanceTable
-	61, // 58: rkcy.admin.v1.InstanceTable.fields:type_name -> rkcy.admin.v1.InstanceField
-	80, // 59: rkcy.admin.v1.ListedInstance.instance:type_name -> google.protobuf.Value
-	80, // 60: rkcy.admin.v1.InstanceView.committed:type_name -> google.protobuf.Value
-	77, // 61: rkcy.admin.v1.InstanceView.holders:type_name -> rkcy.admin.v1.WaitingTransaction
-	77, // 62: rkcy.admin.v1.InstanceView.queue:type_name -> rkcy.admin.v1.WaitingTransaction
-	65, // 63: rkcy.admin.v1.InstanceView.databases:type_name -> rkcy.admin.v1.DatabaseRow
-	80, // 64: rkcy.admin.v1.DatabaseRow.row:type_name -> google.protobuf.Value
-	68, // 65: rkcy.admin.v1.InstanceHistoryResponse.changes:type_name -> rkcy.admin.v1.InstanceChange
-	80, // 66: rkcy.admin.v1.InstanceChange.instance:type_name -> google.protobuf.Value
-	72, // 67: rkcy.admin.v1.ReadRecordsResponse.records:type_name -> rkcy.admin.v1.WatchedRecord
-	80, // 68: rkcy.admin.v1.WatchedRecord.record:type_name -> google.protobuf.Value
-	0,  // 69: rkcy.admin.v1.PlatformService.GetPlatform:input_type -> rkcy.admin.v1.GetPlatformRequest
-	1,  // 70: rkcy.admin.v1.PlatformService.ListVersions:input_type -> rkcy.admin.v1.ListVersionsRequest
-	4,  // 71: rkcy.admin.v1.PlatformService.UpdatePlatform:input_type -> rkcy.admin.v1.UpdatePlatformRequest
-	5,  // 72: rkcy.admin.v1.PlatformService.RollbackPlatform:input_type -> rkcy.admin.v1.RollbackPlatformRequest
-	10, // 73: rkcy.admin.v1.PlatformService.GetStatus:input_type -> rkcy.admin.v1.GetStatusRequest
-	23, // 74: rkcy.admin.v1.PlatformService.ListTransactions:input_type -> rkcy.admin.v1.ListTransactionsRequest
-	25, // 75: rkcy.admin.v1.PlatformService.SearchTransactions:input_type -> rkcy.admin.v1.SearchTransactionsRequest
-	30, // 76: rkcy.admin.v1.PlatformService.FollowTransactions:input_type -> rkcy.admin.v1.FollowTransactionsRequest
-	31, // 77: rkcy.admin.v1.PlatformService.TraceTransaction:input_type -> rkcy.admin.v1.TraceTransactionRequest
-	34, // 78: rkcy.admin.v1.PlatformService.CancelTransactions:input_type -> rkcy.admin.v1.BulkRequest
-	34, // 79: rkcy.admin.v1.PlatformService.RetryTransactions:input_type -> rkcy.admin.v1.BulkRequest
-	21, // 80: rkcy.admin.v1.PlatformService.ResolveTransaction:input_type -> rkcy.admin.v1.ResolveTransactionRequest
-	37, // 81: rkcy.admin.v1.PlatformService.ListDeadLetters:input_type -> rkcy.admin.v1.ListDeadLettersRequest
-	40, // 82: rkcy.admin.v1.PlatformService.GetDeadLetter:input_type -> rkcy.admin.v1.GetDeadLetterRequest
-	41, // 83: rkcy.admin.v1.PlatformService.Redrive:input_type -> rkcy.admin.v1.RedriveRequest
-	41, // 84: rkcy.admin.v1.PlatformService.Discard:input_type -> rkcy.admin.v1.RedriveRequest
-	44, // 85: rkcy.admin.v1.PlatformService.ListSchedules:input_type -> rkcy.admin.v1.ListSchedulesRequest
-	46, // 86: rkcy.admin.v1.PlatformService.RunSchedule:input_type -> rkcy.admin.v1.RunScheduleRequest
-	49, // 87: rkcy.admin.v1.PlatformService.Pause:input_type -> rkcy.admin.v1.PauseRequest
-	49, // 88: rkcy.admin.v1.PlatformService.Resume:input_type -> rkcy.admin.v1.PauseRequest
-	52, // 89: rkcy.admin.v1.PlatformService.Skip:input_type -> rkcy.admin.v1.SkipRequest
-	55, // 90: rkcy.admin.v1.PlatformService.ListAudit:input_type -> rkcy.admin.v1.ListAuditRequest
-	58, // 91: rkcy.admin.v1.PlatformService.ListInstances:input_type -> rkcy.admin.v1.ListInstancesRequest
-	63, // 92: rkcy.admin.v1.PlatformService.ShowInstance:input_type -> rkcy.admin.v1.ShowInstanceRequest
-	66, // 93: rkcy.admin.v1.PlatformService.InstanceHistory:input_type -> rkcy.admin.v1.InstanceHistoryRequest
-	69, // 94: rkcy.admin.v1.PlatformService.ReadRecords:input_type -> rkcy.admin.v1.ReadRecordsRequest
-	71, // 95: rkcy.admin.v1.PlatformService.WatchRecords:input_type -> rkcy.admin.v1.WatchRecordsRequest
-	76, // 96: rkcy.admin.v1.PlatformService.GetPlatform:output_type -> rkcy.v1.PlatformVersion
-	2,  // 97: rkcy.admin.v1.PlatformService.ListVersions:output_type -> rkcy.admin.v1.ListVersionsResponse
-	6,  // 98: rkcy.admin.v1.PlatformService.UpdatePlatform:output_type -> rkcy.admin.v1.UpdatePlatformResponse
-	6,  // 99: rkcy.admin.v1.PlatformService.RollbackPlatform:output_type -> rkcy.admin.v1.UpdatePlatformResponse
-	11, // 100: rkcy.admin.v1.PlatformService.GetStatus:output_type -> rkcy.admin.v1.PlatformStatus
-	24, // 101: rkcy.admin.v1.PlatformService.ListTransactions:output_type -> rkcy.admin.v1.ListTransactionsResponse
-	26, // 102: rkcy.admin.v1.PlatformService.SearchTransactions:output_type -> rkcy.admin.v1.SearchTransactionsResponse
-	28, // 103: rkcy.admin.v1.PlatformService.FollowTransactions:output_type -> rkcy.admin.v1.Activity
-	32, // 104: rkcy.admin.v1.PlatformService.TraceTransaction:output_type -> rkcy.admin.v1.TransactionTrace
-	35, // 105: rkcy.admin.v1.PlatformService.CancelTransactions:output_type -> rkcy.admin.v1.BulkResponse
-	35, // 106: rkcy.admin.v1.PlatformService.RetryTransactions:output_type -> rkcy.admin.v1.BulkResponse
-	22, // 107: rkcy.admin.v1.PlatformService.ResolveTransaction:output_type -> rkcy.admin.v1.ResolveTransactionResponse
-	38, // 108: rkcy.admin.v1.PlatformService.ListDeadLetters:output_type -> rkcy.admin.v1.ListDeadLettersResponse
-	39, // 109: rkcy.admin.v1.PlatformService.GetDeadLetter:output_type -> rkcy.admin.v1.DeadLetter
-	42, // 110: rkcy.admin.v1.PlatformService.Redrive:output_type -> rkcy.admin.v1.RedriveResponse
-	42, // 111: rkcy.admin.v1.PlatformService.Discard:output_type -> rkcy.admin.v1.RedriveResponse
-	45, // 112: rkcy.admin.v1.PlatformService.ListSchedules:output_type -> rkcy.admin.v1.ListSchedulesResponse
-	45, // 113: rkcy.admin.v1.PlatformService.RunSchedule:output_type -> rkcy.admin.v1.ListSchedulesResponse
-	50, // 114: rkcy.admin.v1.PlatformService.Pause:output_type -> rkcy.admin.v1.PauseResponse
-	50, // 115: rkcy.admin.v1.PlatformService.Resume:output_type -> rkcy.admin.v1.PauseResponse
-	53, // 116: rkcy.admin.v1.PlatformService.Skip:output_type -> rkcy.admin.v1.SkipResponse
-	56, // 117: rkcy.admin.v1.PlatformService.ListAudit:output_type -> rkcy.admin.v1.ListAuditResponse
-	59, // 118: rkcy.admin.v1.PlatformService.ListInstances:output_type -> rkcy.admin.v1.ListInstancesResponse
-	64, // 119: rkcy.admin.v1.PlatformService.ShowInstance:output_type -> rkcy.admin.v1.InstanceView
-	67, // 120: rkcy.admin.v1.PlatformService.InstanceHistory:output_type -> rkcy.admin.v1.InstanceHistoryResponse
-	70, // 121: rkcy.admin.v1.PlatformService.ReadRecords:output_type -> rkcy.admin.v1.ReadRecordsResponse
-	72, // 122: rkcy.admin.v1.PlatformService.WatchRecords:output_type -> rkcy.admin.v1.WatchedRecord
-	96, // [96:123] is the sub-list for method output_type
-	69, // [69:96] is the sub-list for method input_type
-	69, // [69:69] is the sub-list for extension type_name
-	69, // [69:69] is the sub-list for extension extendee
-	0,  // [0:69] is the sub-list for field type_name
+	73, // 1: rkcy.admin.v1.VersionEntry.version:type_name -> rkcy.v1.PlatformVersion
+	7,  // 2: rkcy.admin.v1.UpdatePlatformResponse.actions:type_name -> rkcy.admin.v1.PlatformAction
+	19, // 3: rkcy.admin.v1.UpdatePlatformResponse.acknowledged:type_name -> rkcy.admin.v1.Member
+	19, // 4: rkcy.admin.v1.UpdatePlatformResponse.missing:type_name -> rkcy.admin.v1.Member
+	19, // 5: rkcy.admin.v1.UpdatePlatformResponse.fenced:type_name -> rkcy.admin.v1.Member
+	8,  // 6: rkcy.admin.v1.UpdatePlatformResponse.repartition:type_name -> rkcy.admin.v1.Repartition
+	6,  // 7: rkcy.admin.v1.UpdatePlatformResponse.check:type_name -> rkcy.admin.v1.ReleaseCheck
+	70, // 8: rkcy.admin.v1.PlatformAction.settings:type_name -> rkcy.admin.v1.PlatformAction.SettingsEntry
+	13, // 9: rkcy.admin.v1.PlatformStatus.workers:type_name -> rkcy.admin.v1.Worker
+	16, // 10: rkcy.admin.v1.PlatformStatus.concerns:type_name -> rkcy.admin.v1.ConcernStatus
+	18, // 11: rkcy.admin.v1.PlatformStatus.storage:type_name -> rkcy.admin.v1.StorageStatus
+	19, // 12: rkcy.admin.v1.PlatformStatus.members:type_name -> rkcy.admin.v1.Member
+	50, // 13: rkcy.admin.v1.PlatformStatus.pauses:type_name -> rkcy.admin.v1.PauseState
+	74, // 14: rkcy.admin.v1.PlatformStatus.oldest_open:type_name -> rkcy.admin.v1.WaitingTransaction
+	75, // 15: rkcy.admin.v1.PlatformStatus.problems:type_name -> rkcy.v1.Problem
+	71, // 16: rkcy.admin.v1.PlatformStatus.waiting:type_name -> rkcy.admin.v1.PlatformStatus.WaitingEntry
+	12, // 17: rkcy.admin.v1.PlatformStatus.databases:type_name -> rkcy.admin.v1.DatabaseStatus
+	11, // 18: rkcy.admin.v1.PlatformStatus.sources:type_name -> rkcy.admin.v1.SourceStatus
+	14, // 19: rkcy.admin.v1.Worker.loads:type_name -> rkcy.admin.v1.WorkerLoad
+	15, // 20: rkcy.admin.v1.WorkerLoad.hottest:type_name -> rkcy.admin.v1.HotInstance
+	72, // 21: rkcy.admin.v1.WorkerLoad.waiting:type_name -> rkcy.admin.v1.WorkerLoad.WaitingEntry
+	74, // 22: rkcy.admin.v1.WorkerLoad.oldest_open:type_name -> rkcy.admin.v1.WaitingTransaction
+	17, // 23: rkcy.admin.v1.ConcernStatus.partitions:type_name -> rkcy.admin.v1.PartitionStatus
+	74, // 24: rkcy.admin.v1.ResolveTransactionResponse.at:type_name -> rkcy.admin.v1.WaitingTransaction
+	74, // 25: rkcy.admin.v1.ListTransactionsResponse.transactions:type_name -> rkcy.admin.v1.WaitingTransaction
+	27, // 26: rkcy.admin.v1.SearchTransactionsResponse.transactions:type_name -> rkcy.admin.v1.Activity
+	26, // 27: rkcy.admin.v1.SearchTransactionsResponse.instances:type_name -> rkcy.admin.v1.InstanceName
+	28, // 28: rkcy.admin.v1.Activity.steps:type_name -> rkcy.admin.v1.ActivityStep
+	76, // 29: rkcy.admin.v1.Activity.error:type_name -> rkcy.v1.Error
+	76, // 30: rkcy.admin.v1.TransactionTrace.error:type_name -> rkcy.v1.Error
+	32, // 31: rkcy.admin.v1.TransactionTrace.steps:type_name -> rkcy.admin.v1.TracedStep
+	69, // 32: rkcy.admin.v1.TransactionTrace.records:type_name -> rkcy.admin.v1.WatchedRecord
+	77, // 33: rkcy.admin.v1.TransactionTrace.payload:type_name -> google.protobuf.Value
+	77, // 34: rkcy.admin.v1.TransactionTrace.response:type_name -> google.protobuf.Value
+	76, // 35: rkcy.admin.v1.TracedStep.error:type_name -> rkcy.v1.Error
+	77, // 36: rkcy.admin.v1.TracedStep.payload:type_name -> google.protobuf.Value
+	77, // 37: rkcy.admin.v1.TracedStep.result:type_name -> google.protobuf.Value
+	77, // 38: rkcy.admin.v1.TracedStep.before:type_name -> google.protobuf.Value
+	77, // 39: rkcy.admin.v1.TracedStep.after:type_name -> google.protobuf.Value
+	32, // 40: rkcy.admin.v1.TracedStep.calls:type_name -> rkcy.admin.v1.TracedStep
+	22, // 41: rkcy.admin.v1.BulkRequest.filter:type_name -> rkcy.admin.v1.ListTransactionsRequest
+	35, // 42: rkcy.admin.v1.BulkResponse.items:type_name -> rkcy.admin.v1.BulkItem
+	78, // 43: rkcy.admin.v1.BulkItem.state:type_name -> rkcy.admin.v1.TransactionStatus.State
+	76, // 44: rkcy.admin.v1.BulkItem.error:type_name -> rkcy.v1.Error
+	38, // 45: rkcy.admin.v1.ListDeadLettersResponse.dead_letters:type_name -> rkcy.admin.v1.DeadLetter
+	77, // 46: rkcy.admin.v1.DeadLetter.record:type_name -> google.protobuf.Value
+	42, // 47: rkcy.admin.v1.RedriveResponse.items:type_name -> rkcy.admin.v1.RedriveItem
+	78, // 48: rkcy.admin.v1.RedriveItem.state:type_name -> rkcy.admin.v1.TransactionStatus.State
+	46, // 49: rkcy.admin.v1.ListSchedulesResponse.schedules:type_name -> rkcy.admin.v1.ScheduleStatus
+	79, // 50: rkcy.admin.v1.ScheduleStatus.runs:type_name -> rkcy.v1.ScheduleRun
+	47, // 51: rkcy.admin.v1.PauseRequest.scope:type_name -> rkcy.admin.v1.Scope
+	50, // 52: rkcy.admin.v1.PauseResponse.pauses:type_name -> rkcy.admin.v1.PauseState
+	47, // 53: rkcy.admin.v1.PauseState.scope:type_name -> rkcy.admin.v1.Scope
+	53, // 54: rkcy.admin.v1.SkipResponse.failing:type_name -> rkcy.admin.v1.SkippableChange
+	56, // 55: rkcy.admin.v1.ListAuditResponse.entries:type_name -> rkcy.admin.v1.AuditEntry
+	61, // 56: rkcy.admin.v1.ListInstancesResponse.instances:type_name -> rkcy.admin.v1.ListedInstance
+	59, // 57: rkcy.admin.v1.ListInstancesResponse.table:type_name -> rkcy.admin.v1.InstanceTable
+	60, // 58: rkcy.admin.v1.InstanceTable.fields:type_name -> rkcy.admin.v1.InstanceField
+	77, // 59: rkcy.admin.v1.ListedInstance.instance:type_name -> google.protobuf.Value
+	77, // 60: rkcy.admin.v1.InstanceView.committed:type_name -> google.protobuf.Value
+	74, // 61: rkcy.admin.v1.InstanceView.holders:type_name -> rkcy.admin.v1.WaitingTransaction
+	74, // 62: rkcy.admin.v1.InstanceView.queue:type_name -> rkcy.admin.v1.WaitingTransaction
+	64, // 63: rkcy.admin.v1.InstanceView.databases:type_name -> rkcy.admin.v1.DatabaseRow
+	77, // 64: rkcy.admin.v1.DatabaseRow.row:type_name -> google.protobuf.Value
+	67, // 65: rkcy.admin.v1.InstanceHistoryResponse.changes:type_name -> rkcy.admin.v1.InstanceChange
+	77, // 66: rkcy.admin.v1.InstanceChange.instance:type_name -> google.protobuf.Value
+	77, // 67: rkcy.admin.v1.WatchedRecord.record:type_name -> google.protobuf.Value
+	0,  // 68: rkcy.admin.v1.PlatformService.GetPlatform:input_type -> rkcy.admin.v1.GetPlatformRequest
+	1,  // 69: rkcy.admin.v1.PlatformService.ListVersions:input_type -> rkcy.admin.v1.ListVersionsRequest
+	4,  // 70: rkcy.admin.v1.PlatformService.UpdatePlatform:input_type -> rkcy.admin.v1.UpdatePlatformRequest
+	9,  // 71: rkcy.admin.v1.PlatformService.GetStatus:input_type -> rkcy.admin.v1.GetStatusRequest
+	22, // 72: rkcy.admin.v1.PlatformService.ListTransactions:input_type -> rkcy.admin.v1.ListTransactionsRequest
+	24, // 73: rkcy.admin.v1.PlatformService.SearchTransactions:input_type -> rkcy.admin.v1.SearchTransactionsRequest
+	29, // 74: rkcy.admin.v1.PlatformService.FollowTransactions:input_type -> rkcy.admin.v1.FollowTransactionsRequest
+	30, // 75: rkcy.admin.v1.PlatformService.TraceTransaction:input_type -> rkcy.admin.v1.TraceTransactionRequest
+	33, // 76: rkcy.admin.v1.PlatformService.CancelTransactions:input_type -> rkcy.admin.v1.BulkRequest
+	33, // 77: rkcy.admin.v1.PlatformService.RetryTransactions:input_type -> rkcy.admin.v1.BulkRequest
+	20, // 78: rkcy.admin.v1.PlatformService.ResolveTransaction:input_type -> rkcy.admin.v1.ResolveTransactionRequest
+	36, // 79: rkcy.admin.v1.PlatformService.ListDeadLetters:input_type -> rkcy.admin.v1.ListDeadLettersRequest
+	39, // 80: rkcy.admin.v1.PlatformService.GetDeadLetter:input_type -> rkcy.admin.v1.GetDeadLetterRequest
+	40, // 81: rkcy.admin.v1.PlatformService.Redrive:input_type -> rkcy.admin.v1.RedriveRequest
+	40, // 82: rkcy.admin.v1.PlatformService.Discard:input_type -> rkcy.admin.v1.RedriveRequest
+	43, // 83: rkcy.admin.v1.PlatformService.ListSchedules:input_type -> rkcy.admin.v1.ListSchedulesRequest
+	45, // 84: rkcy.admin.v1.PlatformService.RunSchedule:input_type -> rkcy.admin.v1.RunScheduleRequest
+	48, // 85: rkcy.admin.v1.PlatformService.Pause:input_type -> rkcy.admin.v1.PauseRequest
+	48, // 86: rkcy.admin.v1.PlatformService.Resume:input_type -> rkcy.admin.v1.PauseRequest
+	51, // 87: rkcy.admin.v1.PlatformService.Skip:input_type -> rkcy.admin.v1.SkipRequest
+	54, // 88: rkcy.admin.v1.PlatformService.ListAudit:input_type -> rkcy.admin.v1.ListAuditRequest
+	57, // 89: rkcy.admin.v1.PlatformService.ListInstances:input_type -> rkcy.admin.v1.ListInstancesRequest
+	62, // 90: rkcy.admin.v1.PlatformService.ShowInstance:input_type -> rkcy.admin.v1.ShowInstanceRequest
+	65, // 91: rkcy.admin.v1.PlatformService.InstanceHistory:input_type -> rkcy.admin.v1.InstanceHistoryRequest
+	68, // 92: rkcy.admin.v1.PlatformService.WatchRecords:input_type -> rkcy.admin.v1.WatchRecordsRequest
+	73, // 93: rkcy.admin.v1.PlatformService.GetPlatform:output_type -> rkcy.v1.PlatformVersion
+	2,  // 94: rkcy.admin.v1.PlatformService.ListVersions:output_type -> rkcy.admin.v1.ListVersionsResponse
+	5,  // 95: rkcy.admin.v1.PlatformService.UpdatePlatform:output_type -> rkcy.admin.v1.UpdatePlatformResponse
+	10, // 96: rkcy.admin.v1.PlatformService.GetStatus:output_type -> rkcy.admin.v1.PlatformStatus
+	23, // 97: rkcy.admin.v1.PlatformService.ListTransactions:output_type -> rkcy.admin.v1.ListTransactionsResponse
+	25, // 98: rkcy.admin.v1.PlatformService.SearchTransactions:output_type -> rkcy.admin.v1.SearchTransactionsResponse
+	27, // 99: rkcy.admin.v1.PlatformService.FollowTransactions:output_type -> rkcy.admin.v1.Activity
+	31, // 100: rkcy.admin.v1.PlatformService.TraceTransaction:output_type -> rkcy.admin.v1.TransactionTrace
+	34, // 101: rkcy.admin.v1.PlatformService.CancelTransactions:output_type -> rkcy.admin.v1.BulkResponse
+	34, // 102: rkcy.admin.v1.PlatformService.RetryTransactions:output_type -> rkcy.admin.v1.BulkResponse
+	21, // 103: rkcy.admin.v1.PlatformService.ResolveTransaction:output_type -> rkcy.admin.v1.ResolveTransactionResponse
+	37, // 104: rkcy.admin.v1.PlatformService.ListDeadLetters:output_type -> rkcy.admin.v1.ListDeadLettersResponse
+	38, // 105: rkcy.admin.v1.PlatformService.GetDeadLetter:output_type -> rkcy.admin.v1.DeadLetter
+	41, // 106: rkcy.admin.v1.PlatformService.Redrive:output_type -> rkcy.admin.v1.RedriveResponse
+	41, // 107: rkcy.admin.v1.PlatformService.Discard:output_type -> rkcy.admin.v1.RedriveResponse
+	44, // 108: rkcy.admin.v1.PlatformService.ListSchedules:output_type -> rkcy.admin.v1.ListSchedulesResponse
+	44, // 109: rkcy.admin.v1.PlatformService.RunSchedule:output_type -> rkcy.admin.v1.ListSchedulesResponse
+	49, // 110: rkcy.admin.v1.PlatformService.Pause:output_type -> rkcy.admin.v1.PauseResponse
+	49, // 111: rkcy.admin.v1.PlatformService.Resume:output_type -> rkcy.admin.v1.PauseResponse
+	52, // 112: rkcy.admin.v1.PlatformService.Skip:output_type -> rkcy.admin.v1.SkipResponse
+	55, // 113: rkcy.admin.v1.PlatformService.ListAudit:output_type -> rkcy.admin.v1.ListAuditResponse
+	58, // 114: rkcy.admin.v1.PlatformService.ListInstances:output_type -> rkcy.admin.v1.ListInstancesResponse
+	63, // 115: rkcy.admin.v1.PlatformService.ShowInstance:output_type -> rkcy.admin.v1.InstanceView
+	66, // 116: rkcy.admin.v1.PlatformService.InstanceHistory:output_type -> rkcy.admin.v1.InstanceHistoryResponse
+	69, // 117: rkcy.admin.v1.PlatformService.WatchRecords:output_type -> rkcy.admin.v1.WatchedRecord
+	93, // [93:118] is the sub-list for method output_type
+	68, // [68:93] is the sub-list for method input_type
+	68, // [68:68] is the sub-list for extension type_name
+	68, // [68:68] is the sub-list for extension extendee
+	0,  // [0:68] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_admin_v1_platform_proto_init() }
@@ -6961,15 +6716,14 @@ func file_rkcy_admin_v1_platform_proto_init() {
 	}
 	file_rkcy_admin_v1_admin_proto_init()
 	file_rkcy_admin_v1_platform_proto_msgTypes[4].OneofWrappers = []any{}
-	file_rkcy_admin_v1_platform_proto_msgTypes[5].OneofWrappers = []any{}
-	file_rkcy_admin_v1_platform_proto_msgTypes[48].OneofWrappers = []any{}
+	file_rkcy_admin_v1_platform_proto_msgTypes[47].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_admin_v1_platform_proto_rawDesc), len(file_rkcy_admin_v1_platform_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   76,
+			NumMessages:   73,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

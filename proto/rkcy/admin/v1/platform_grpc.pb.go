@@ -25,7 +25,6 @@ const (
 	PlatformService_GetPlatform_FullMethodName        = "/rkcy.admin.v1.PlatformService/GetPlatform"
 	PlatformService_ListVersions_FullMethodName       = "/rkcy.admin.v1.PlatformService/ListVersions"
 	PlatformService_UpdatePlatform_FullMethodName     = "/rkcy.admin.v1.PlatformService/UpdatePlatform"
-	PlatformService_RollbackPlatform_FullMethodName   = "/rkcy.admin.v1.PlatformService/RollbackPlatform"
 	PlatformService_GetStatus_FullMethodName          = "/rkcy.admin.v1.PlatformService/GetStatus"
 	PlatformService_ListTransactions_FullMethodName   = "/rkcy.admin.v1.PlatformService/ListTransactions"
 	PlatformService_SearchTransactions_FullMethodName = "/rkcy.admin.v1.PlatformService/SearchTransactions"
@@ -47,7 +46,6 @@ const (
 	PlatformService_ListInstances_FullMethodName      = "/rkcy.admin.v1.PlatformService/ListInstances"
 	PlatformService_ShowInstance_FullMethodName       = "/rkcy.admin.v1.PlatformService/ShowInstance"
 	PlatformService_InstanceHistory_FullMethodName    = "/rkcy.admin.v1.PlatformService/InstanceHistory"
-	PlatformService_ReadRecords_FullMethodName        = "/rkcy.admin.v1.PlatformService/ReadRecords"
 	PlatformService_WatchRecords_FullMethodName       = "/rkcy.admin.v1.PlatformService/WatchRecords"
 )
 
@@ -69,11 +67,6 @@ type PlatformServiceClient interface {
 	// no effect. If two updates run concurrently, one succeeds and the other fails with
 	// ABORTED.
 	UpdatePlatform(ctx context.Context, in *UpdatePlatformRequest, opts ...grpc.CallOption) (*UpdatePlatformResponse, error)
-	// Publish an earlier configuration as a new version.
-	//
-	// A rollback is rejected if it would undo an irreversible change, such as the addition
-	// of a Concern.
-	RollbackPlatform(ctx context.Context, in *RollbackPlatformRequest, opts ...grpc.CallOption) (*UpdatePlatformResponse, error)
 	// Show partition owners, lag and problems.
 	//
 	// The status includes the owner and the number of unprocessed records of each partition,
@@ -131,8 +124,9 @@ type PlatformServiceClient interface {
 	// skipped. Its disposition determines whether it can be redriven after the cause is
 	// fixed:
 	//
-	// - aborted: the transaction had no effect. It can be redriven as a new transaction.
+	// - aborted: scheduled, asynchronous or sourced work had no effect. It can be run again.
 	// - unreadable: the record could not be decoded. It can be resent unchanged.
+	// - returned: the transaction had no effect, and its client got the error.
 	// - undoing, unfinished, partially_undone: part of a saga that had effects.
 	// - uncertain: a request or source record that may already have taken effect.
 	// - lost: the brokers lost messages between two partitions.
@@ -143,13 +137,10 @@ type PlatformServiceClient interface {
 	GetDeadLetter(ctx context.Context, in *GetDeadLetterRequest, opts ...grpc.CallOption) (*DeadLetter, error)
 	// Process dead letters again.
 	//
-	// An aborted transaction runs from the start as a new transaction, with new generated keys
-	// and without an idempotency key. Its caller has received an error, so first check that the
-	// request was not sent again. An unreadable record is resent unchanged.
-	//
-	// Dead letters that share an instance are redriven one at a time, oldest first. A dead
-	// letter is postponed until all older ones for its instance are redriven or discarded.
-	// For a function, only the instances that it had called or was expected to call count.
+	// Only work that has no client can be redriven, because a client that gets an error retries by
+	// itself. An aborted transaction runs from the start as a new transaction, with its original
+	// idempotency key, so it has no effect if a retry has had one. An unreadable record is resent
+	// unchanged. Dead letters are sent oldest first.
 	//
 	// Each dead letter is redriven at most once; a repeated failure creates a new dead
 	// letter. If a redrive was interrupted, the state is "redriving", and it is safe to
@@ -157,8 +148,7 @@ type PlatformServiceClient interface {
 	Redrive(ctx context.Context, in *RedriveRequest, opts ...grpc.CallOption) (*RedriveResponse, error)
 	// Discard dead letters, so that they are never redriven.
 	//
-	// A discarded dead letter no longer delays the redrive of newer ones for the same instance. The
-	// records remain until their retention expires. This cannot be undone.
+	// The records remain until their retention expires. This cannot be undone.
 	Discard(ctx context.Context, in *RedriveRequest, opts ...grpc.CallOption) (*RedriveResponse, error)
 	// List the schedules and their latest runs.
 	//
@@ -210,8 +200,6 @@ type PlatformServiceClient interface {
 	ShowInstance(ctx context.Context, in *ShowInstanceRequest, opts ...grpc.CallOption) (*InstanceView, error)
 	// List the changes of an instance in the change feed, newest first.
 	InstanceHistory(ctx context.Context, in *InstanceHistoryRequest, opts ...grpc.CallOption) (*InstanceHistoryResponse, error)
-	// Decode the records at an offset, including payloads and instances.
-	ReadRecords(ctx context.Context, in *ReadRecordsRequest, opts ...grpc.CallOption) (*ReadRecordsResponse, error)
 	// Follow the log and show each record as it is written.
 	//
 	// With "routing: log" in the platform file, a transaction can be seen moving from topic to topic.
@@ -254,16 +242,6 @@ func (c *platformServiceClient) UpdatePlatform(ctx context.Context, in *UpdatePl
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(UpdatePlatformResponse)
 	err := c.cc.Invoke(ctx, PlatformService_UpdatePlatform_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *platformServiceClient) RollbackPlatform(ctx context.Context, in *RollbackPlatformRequest, opts ...grpc.CallOption) (*UpdatePlatformResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(UpdatePlatformResponse)
-	err := c.cc.Invoke(ctx, PlatformService_RollbackPlatform_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -489,16 +467,6 @@ func (c *platformServiceClient) InstanceHistory(ctx context.Context, in *Instanc
 	return out, nil
 }
 
-func (c *platformServiceClient) ReadRecords(ctx context.Context, in *ReadRecordsRequest, opts ...grpc.CallOption) (*ReadRecordsResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(ReadRecordsResponse)
-	err := c.cc.Invoke(ctx, PlatformService_ReadRecords_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
 func (c *platformServiceClient) WatchRecords(ctx context.Context, in *WatchRecordsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchedRecord], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	stream, err := c.cc.NewStream(ctx, &PlatformService_ServiceDesc.Streams[1], PlatformService_WatchRecords_FullMethodName, cOpts...)
@@ -536,11 +504,6 @@ type PlatformServiceServer interface {
 	// no effect. If two updates run concurrently, one succeeds and the other fails with
 	// ABORTED.
 	UpdatePlatform(context.Context, *UpdatePlatformRequest) (*UpdatePlatformResponse, error)
-	// Publish an earlier configuration as a new version.
-	//
-	// A rollback is rejected if it would undo an irreversible change, such as the addition
-	// of a Concern.
-	RollbackPlatform(context.Context, *RollbackPlatformRequest) (*UpdatePlatformResponse, error)
 	// Show partition owners, lag and problems.
 	//
 	// The status includes the owner and the number of unprocessed records of each partition,
@@ -598,8 +561,9 @@ type PlatformServiceServer interface {
 	// skipped. Its disposition determines whether it can be redriven after the cause is
 	// fixed:
 	//
-	// - aborted: the transaction had no effect. It can be redriven as a new transaction.
+	// - aborted: scheduled, asynchronous or sourced work had no effect. It can be run again.
 	// - unreadable: the record could not be decoded. It can be resent unchanged.
+	// - returned: the transaction had no effect, and its client got the error.
 	// - undoing, unfinished, partially_undone: part of a saga that had effects.
 	// - uncertain: a request or source record that may already have taken effect.
 	// - lost: the brokers lost messages between two partitions.
@@ -610,13 +574,10 @@ type PlatformServiceServer interface {
 	GetDeadLetter(context.Context, *GetDeadLetterRequest) (*DeadLetter, error)
 	// Process dead letters again.
 	//
-	// An aborted transaction runs from the start as a new transaction, with new generated keys
-	// and without an idempotency key. Its caller has received an error, so first check that the
-	// request was not sent again. An unreadable record is resent unchanged.
-	//
-	// Dead letters that share an instance are redriven one at a time, oldest first. A dead
-	// letter is postponed until all older ones for its instance are redriven or discarded.
-	// For a function, only the instances that it had called or was expected to call count.
+	// Only work that has no client can be redriven, because a client that gets an error retries by
+	// itself. An aborted transaction runs from the start as a new transaction, with its original
+	// idempotency key, so it has no effect if a retry has had one. An unreadable record is resent
+	// unchanged. Dead letters are sent oldest first.
 	//
 	// Each dead letter is redriven at most once; a repeated failure creates a new dead
 	// letter. If a redrive was interrupted, the state is "redriving", and it is safe to
@@ -624,8 +585,7 @@ type PlatformServiceServer interface {
 	Redrive(context.Context, *RedriveRequest) (*RedriveResponse, error)
 	// Discard dead letters, so that they are never redriven.
 	//
-	// A discarded dead letter no longer delays the redrive of newer ones for the same instance. The
-	// records remain until their retention expires. This cannot be undone.
+	// The records remain until their retention expires. This cannot be undone.
 	Discard(context.Context, *RedriveRequest) (*RedriveResponse, error)
 	// List the schedules and their latest runs.
 	//
@@ -677,8 +637,6 @@ type PlatformServiceServer interface {
 	ShowInstance(context.Context, *ShowInstanceRequest) (*InstanceView, error)
 	// List the changes of an instance in the change feed, newest first.
 	InstanceHistory(context.Context, *InstanceHistoryRequest) (*InstanceHistoryResponse, error)
-	// Decode the records at an offset, including payloads and instances.
-	ReadRecords(context.Context, *ReadRecordsRequest) (*ReadRecordsResponse, error)
 	// Follow the log and show each record as it is written.
 	//
 	// With "routing: log" in the platform file, a transaction can be seen moving from topic to topic.
@@ -705,9 +663,6 @@ func (UnimplementedPlatformServiceServer) ListVersions(context.Context, *ListVer
 }
 func (UnimplementedPlatformServiceServer) UpdatePlatform(context.Context, *UpdatePlatformRequest) (*UpdatePlatformResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method UpdatePlatform not implemented")
-}
-func (UnimplementedPlatformServiceServer) RollbackPlatform(context.Context, *RollbackPlatformRequest) (*UpdatePlatformResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method RollbackPlatform not implemented")
 }
 func (UnimplementedPlatformServiceServer) GetStatus(context.Context, *GetStatusRequest) (*PlatformStatus, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetStatus not implemented")
@@ -771,9 +726,6 @@ func (UnimplementedPlatformServiceServer) ShowInstance(context.Context, *ShowIns
 }
 func (UnimplementedPlatformServiceServer) InstanceHistory(context.Context, *InstanceHistoryRequest) (*InstanceHistoryResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method InstanceHistory not implemented")
-}
-func (UnimplementedPlatformServiceServer) ReadRecords(context.Context, *ReadRecordsRequest) (*ReadRecordsResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method ReadRecords not implemented")
 }
 func (UnimplementedPlatformServiceServer) WatchRecords(*WatchRecordsRequest, grpc.ServerStreamingServer[WatchedRecord]) error {
 	return status.Error(codes.Unimplemented, "method WatchRecords not implemented")
@@ -849,24 +801,6 @@ func _PlatformService_UpdatePlatform_Handler(srv interface{}, ctx context.Contex
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(PlatformServiceServer).UpdatePlatform(ctx, req.(*UpdatePlatformRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _PlatformService_RollbackPlatform_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(RollbackPlatformRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(PlatformServiceServer).RollbackPlatform(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: PlatformService_RollbackPlatform_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(PlatformServiceServer).RollbackPlatform(ctx, req.(*RollbackPlatformRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1242,24 +1176,6 @@ func _PlatformService_InstanceHistory_Handler(srv interface{}, ctx context.Conte
 	return interceptor(ctx, in, info, handler)
 }
 
-func _PlatformService_ReadRecords_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(ReadRecordsRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(PlatformServiceServer).ReadRecords(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: PlatformService_ReadRecords_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(PlatformServiceServer).ReadRecords(ctx, req.(*ReadRecordsRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
 func _PlatformService_WatchRecords_Handler(srv interface{}, stream grpc.ServerStream) error {
 	m := new(WatchRecordsRequest)
 	if err := stream.RecvMsg(m); err != nil {
@@ -1289,10 +1205,6 @@ var PlatformService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "UpdatePlatform",
 			Handler:    _PlatformService_UpdatePlatform_Handler,
-		},
-		{
-			MethodName: "RollbackPlatform",
-			Handler:    _PlatformService_RollbackPlatform_Handler,
 		},
 		{
 			MethodName: "GetStatus",
@@ -1373,10 +1285,6 @@ var PlatformService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "InstanceHistory",
 			Handler:    _PlatformService_InstanceHistory_Handler,
-		},
-		{
-			MethodName: "ReadRecords",
-			Handler:    _PlatformService_ReadRecords_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

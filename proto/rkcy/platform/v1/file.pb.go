@@ -133,11 +133,9 @@ type File struct {
 	Name *string `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
 	// Name of the environment. It is part of every topic name.
 	Environment *string `protobuf:"bytes,2,opt,name=environment,def=dev" json:"environment,omitempty"`
-	// Number of replicas of each topic. Default: 3, or the number of brokers if there are fewer.
+	// Number of replicas of each topic. A record is acknowledged once a majority of them has it. Default: 3, or the
+	// number of brokers if there are fewer.
 	ReplicationFactor *int32 `protobuf:"varint,3,opt,name=replication_factor,json=replicationFactor" json:"replication_factor,omitempty"`
-	// Number of replicas that must have a record before it is acknowledged. Default: 2 with three or
-	// more replicas, otherwise 1.
-	MinInsyncReplicas *int32 `protobuf:"varint,4,opt,name=min_insync_replicas,json=minInsyncReplicas" json:"min_insync_replicas,omitempty"`
 	Kafka             *Kafka `protobuf:"bytes,5,opt,name=kafka" json:"kafka,omitempty"`
 	// A Concern with default settings needs no entry.
 	Concerns  []*Concern `protobuf:"bytes,6,rep,name=concerns" json:"concerns,omitempty"`
@@ -223,13 +221,6 @@ func (x *File) GetEnvironment() string {
 func (x *File) GetReplicationFactor() int32 {
 	if x != nil && x.ReplicationFactor != nil {
 		return *x.ReplicationFactor
-	}
-	return 0
-}
-
-func (x *File) GetMinInsyncReplicas() int32 {
-	if x != nil && x.MinInsyncReplicas != nil {
-		return *x.MinInsyncReplicas
 	}
 	return 0
 }
@@ -338,14 +329,8 @@ type Kafka struct {
 	// topic. A transaction may have 20% of this size when it is submitted, and an instance 10%.
 	// Lowering it requires that all processes are stopped.
 	MaxMessageBytes *string `protobuf:"bytes,4,opt,name=max_message_bytes,json=maxMessageBytes,def=10MiB" json:"max_message_bytes,omitempty"`
-	// The segment.bytes of every topic. If the brokers refuse the value, theirs applies. Default: 64MiB to
-	// 256MiB, depending on the topic.
-	SegmentBytes *string `protobuf:"bytes,5,opt,name=segment_bytes,json=segmentBytes" json:"segment_bytes,omitempty"`
-	// The segment.ms of every topic. A deleted record can stay on the brokers' disks for that long. If they
-	// refuse the value, theirs applies. Default: a quarter of the topic's retention.
-	SegmentTime   *string `protobuf:"bytes,6,opt,name=segment_time,json=segmentTime" json:"segment_time,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 // Default values for Kafka fields.
@@ -411,20 +396,6 @@ func (x *Kafka) GetMaxMessageBytes() string {
 	return Default_Kafka_MaxMessageBytes
 }
 
-func (x *Kafka) GetSegmentBytes() string {
-	if x != nil && x.SegmentBytes != nil {
-		return *x.SegmentBytes
-	}
-	return ""
-}
-
-func (x *Kafka) GetSegmentTime() string {
-	if x != nil && x.SegmentTime != nil {
-		return *x.SegmentTime
-	}
-	return ""
-}
-
 // Security configures TLS and authentication for connections to the brokers. Environment variables
 // override these fields, so processes that share a file can use different credentials.
 type Security struct {
@@ -445,9 +416,7 @@ type Security struct {
 	Mechanism *string `protobuf:"bytes,6,opt,name=mechanism" json:"mechanism,omitempty"`
 	// For OAUTHBEARER, the https URL of an OAuth 2.0 or OIDC token endpoint that accepts client credentials.
 	TokenUrl *string `protobuf:"bytes,7,opt,name=token_url,json=tokenUrl" json:"token_url,omitempty"`
-	// The scopes to request from `token_url`, separated by spaces.
-	Scope *string `protobuf:"bytes,8,opt,name=scope" json:"scope,omitempty"`
-	// Further parameters of the request to `token_url`, such as audience or resource.
+	// Further parameters of the request to `token_url`, such as scope, audience or resource.
 	TokenParameters map[string]string `protobuf:"bytes,10,rep,name=token_parameters,json=tokenParameters" json:"token_parameters,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// For OAUTHBEARER, the SASL extensions, such as Confluent Cloud's logicalCluster and identityPoolId.
 	Extensions    map[string]string `protobuf:"bytes,9,rep,name=extensions" json:"extensions,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
@@ -530,13 +499,6 @@ func (x *Security) GetMechanism() string {
 func (x *Security) GetTokenUrl() string {
 	if x != nil && x.TokenUrl != nil {
 		return *x.TokenUrl
-	}
-	return ""
-}
-
-func (x *Security) GetScope() string {
-	if x != nil && x.Scope != nil {
-		return *x.Scope
 	}
 	return ""
 }
@@ -708,10 +670,9 @@ func (x *ExternalCommand) GetMaxCalls() int32 {
 // Retention sets the retention periods of a Concern's topics.
 type Retention struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Retention of requests and markers. Unprocessed records are kept longer.
-	Process *string `protobuf:"bytes,1,opt,name=process,def=7d" json:"process,omitempty"`
 	// Retention of the change feed, and so the maximum age of a backup that can catch up. Changes that
-	// a storage target or a change handler still needs are kept longer.
+	// a storage target or a change handler still needs are kept longer. Processed requests and markers
+	// are kept for the same time, but at most for 7 days.
 	Storage *string `protobuf:"bytes,2,opt,name=storage,def=7d" json:"storage,omitempty"`
 	// Retention of dead letters.
 	DeadLetter    *string `protobuf:"bytes,3,opt,name=dead_letter,json=deadLetter,def=30d" json:"dead_letter,omitempty"`
@@ -721,7 +682,6 @@ type Retention struct {
 
 // Default values for Retention fields.
 const (
-	Default_Retention_Process    = string("7d")
 	Default_Retention_Storage    = string("7d")
 	Default_Retention_DeadLetter = string("30d")
 )
@@ -756,13 +716,6 @@ func (*Retention) Descriptor() ([]byte, []int) {
 	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{6}
 }
 
-func (x *Retention) GetProcess() string {
-	if x != nil && x.Process != nil {
-		return *x.Process
-	}
-	return Default_Retention_Process
-}
-
 func (x *Retention) GetStorage() string {
 	if x != nil && x.Storage != nil {
 		return *x.Storage
@@ -786,19 +739,14 @@ type Storage struct {
 	History *string `protobuf:"bytes,2,opt,name=history,def=30d" json:"history,omitempty"`
 	// Keep the payload and the result of every call in the history. By default, they are kept only for transactions that
 	// fail. The request, the response and the names of the calls are always kept.
-	TraceCalls *bool `protobuf:"varint,3,opt,name=trace_calls,json=traceCalls" json:"trace_calls,omitempty"`
-	// Delay new writes while the primary database is working, but falls more than about three seconds behind. Without
-	// this, writes keep their speed until `processor.cache_bytes` is full, but lists fail once the database lags by ten
-	// seconds. A change takes effect when the storage workers restart.
-	FlowControl   *bool `protobuf:"varint,4,opt,name=flow_control,json=flowControl,def=1" json:"flow_control,omitempty"`
+	TraceCalls    *bool `protobuf:"varint,3,opt,name=trace_calls,json=traceCalls" json:"trace_calls,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 // Default values for Storage fields.
 const (
-	Default_Storage_History     = string("30d")
-	Default_Storage_FlowControl = bool(true)
+	Default_Storage_History = string("30d")
 )
 
 func (x *Storage) Reset() {
@@ -850,13 +798,6 @@ func (x *Storage) GetTraceCalls() bool {
 		return *x.TraceCalls
 	}
 	return false
-}
-
-func (x *Storage) GetFlowControl() bool {
-	if x != nil && x.FlowControl != nil {
-		return *x.FlowControl
-	}
-	return Default_Storage_FlowControl
 }
 
 // Target is a database.
@@ -932,15 +873,10 @@ func (x *Target) GetRole() string {
 // Edge configures the addresses, limits and security of the edges.
 type Edge struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Number of partitions of the response topic. If there are more edges than partitions, some edges
-	// share a partition. If it is omitted, the published number is kept.
-	ResponsePartitions *int32 `protobuf:"varint,1,opt,name=response_partitions,json=responsePartitions,def=1" json:"response_partitions,omitempty"`
 	// HTTP listen address, as host:port. Port 0 picks a free port.
 	Http *string `protobuf:"bytes,2,opt,name=http,def=127.0.0.1:11370" json:"http,omitempty"`
 	// gRPC listen address, as host:port. Port 0 picks a free port.
 	Grpc *string `protobuf:"bytes,3,opt,name=grpc,def=127.0.0.1:11371" json:"grpc,omitempty"`
-	// Maximum size of a request. A request above 2MiB would not fit in a record.
-	MaxRequestBytes *string `protobuf:"bytes,4,opt,name=max_request_bytes,json=maxRequestBytes,def=1MiB" json:"max_request_bytes,omitempty"`
 	// Maximum number of concurrent requests per edge. Further requests are rejected.
 	MaxInFlight *int32 `protobuf:"varint,5,opt,name=max_in_flight,json=maxInFlight,def=4096" json:"max_in_flight,omitempty"`
 	// Origins from which browsers may make cross-origin requests, as scheme://host[:port], or "*" for
@@ -950,9 +886,6 @@ type Edge struct {
 	// Proxies whose X-Forwarded-For header is trusted, as addresses or CIDR ranges such as
 	// 10.0.0.0/8. Each must set that header, so never list a TCP load balancer.
 	TrustedProxies []string `protobuf:"bytes,8,rep,name=trusted_proxies,json=trustedProxies" json:"trusted_proxies,omitempty"`
-	// Which requests to log at level Info: off, failed, all, or 1/N for all failures and one in N
-	// successes. Default: all requests, at level Debug.
-	AccessLog *string `protobuf:"bytes,9,opt,name=access_log,json=accessLog" json:"access_log,omitempty"`
 	// Enables TLS for the edge and the portal.
 	Tls *Tls `protobuf:"bytes,11,opt,name=tls" json:"tls,omitempty"`
 	// Authenticates the callers of the edge and the portal. Without `keys` or `issuers`, every caller
@@ -969,11 +902,9 @@ type Edge struct {
 
 // Default values for Edge fields.
 const (
-	Default_Edge_ResponsePartitions = int32(1)
-	Default_Edge_Http               = string("127.0.0.1:11370")
-	Default_Edge_Grpc               = string("127.0.0.1:11371")
-	Default_Edge_MaxRequestBytes    = string("1MiB")
-	Default_Edge_MaxInFlight        = int32(4096)
+	Default_Edge_Http        = string("127.0.0.1:11370")
+	Default_Edge_Grpc        = string("127.0.0.1:11371")
+	Default_Edge_MaxInFlight = int32(4096)
 )
 
 func (x *Edge) Reset() {
@@ -1006,13 +937,6 @@ func (*Edge) Descriptor() ([]byte, []int) {
 	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{9}
 }
 
-func (x *Edge) GetResponsePartitions() int32 {
-	if x != nil && x.ResponsePartitions != nil {
-		return *x.ResponsePartitions
-	}
-	return Default_Edge_ResponsePartitions
-}
-
 func (x *Edge) GetHttp() string {
 	if x != nil && x.Http != nil {
 		return *x.Http
@@ -1025,13 +949,6 @@ func (x *Edge) GetGrpc() string {
 		return *x.Grpc
 	}
 	return Default_Edge_Grpc
-}
-
-func (x *Edge) GetMaxRequestBytes() string {
-	if x != nil && x.MaxRequestBytes != nil {
-		return *x.MaxRequestBytes
-	}
-	return Default_Edge_MaxRequestBytes
 }
 
 func (x *Edge) GetMaxInFlight() int32 {
@@ -1053,13 +970,6 @@ func (x *Edge) GetTrustedProxies() []string {
 		return x.TrustedProxies
 	}
 	return nil
-}
-
-func (x *Edge) GetAccessLog() string {
-	if x != nil && x.AccessLog != nil {
-		return *x.AccessLog
-	}
-	return ""
 }
 
 func (x *Edge) GetTls() *Tls {
@@ -1105,9 +1015,6 @@ type CallerLimit struct {
 	// Percentage that the caller may use of what other callers leave free, of each of an edge's concurrent requests,
 	// WebSockets, subscriptions and memory. Default: 5 for an end user, 2 for an anonymous one, and otherwise 100.
 	Share *int32 `protobuf:"varint,4,opt,name=share" json:"share,omitempty"`
-	// Maximum number of the caller's requests in progress. The same maximum applies separately to its
-	// WebSockets and to its subscriptions. Default: unlimited.
-	Concurrent *int32 `protobuf:"varint,5,opt,name=concurrent" json:"concurrent,omitempty"`
 	// For end users and anonymous users: the milliseconds of work that the caller may cause per second, at each
 	// edge and at each processor. It can save up for 20 seconds. 0 means no limit.
 	BudgetMs      *int32 `protobuf:"varint,6,opt,name=budget_ms,json=budgetMs,def=100" json:"budget_ms,omitempty"`
@@ -1174,13 +1081,6 @@ func (x *CallerLimit) GetBurst() int32 {
 func (x *CallerLimit) GetShare() int32 {
 	if x != nil && x.Share != nil {
 		return *x.Share
-	}
-	return 0
-}
-
-func (x *CallerLimit) GetConcurrent() int32 {
-	if x != nil && x.Concurrent != nil {
-		return *x.Concurrent
 	}
 	return 0
 }
@@ -1424,19 +1324,15 @@ type Processor struct {
 	// Number of workers per process, each of which owns a share of the process's partitions. A
 	// transaction within one worker needs no locks and no messages, so use more than one only if
 	// a single worker cannot use all cores.
-	Workers *int32 `protobuf:"varint,2,opt,name=workers,def=1" json:"workers,omitempty"`
-	// Maximum time that a command handler may run, and a function with all its calls. Both block all
-	// partitions of their worker. A transaction that times out is dead-lettered.
-	HandlerTimeout *string `protobuf:"bytes,14,opt,name=handler_timeout,json=handlerTimeout,def=30s" json:"handler_timeout,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	Workers       *int32 `protobuf:"varint,2,opt,name=workers,def=1" json:"workers,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 // Default values for Processor fields.
 const (
-	Default_Processor_CacheBytes     = string("256MiB")
-	Default_Processor_Workers        = int32(1)
-	Default_Processor_HandlerTimeout = string("30s")
+	Default_Processor_CacheBytes = string("256MiB")
+	Default_Processor_Workers    = int32(1)
 )
 
 func (x *Processor) Reset() {
@@ -1481,13 +1377,6 @@ func (x *Processor) GetWorkers() int32 {
 		return *x.Workers
 	}
 	return Default_Processor_Workers
-}
-
-func (x *Processor) GetHandlerTimeout() string {
-	if x != nil && x.HandlerTimeout != nil {
-		return *x.HandlerTimeout
-	}
-	return Default_Processor_HandlerTimeout
 }
 
 // Schedule calls a method of the application at the times of a cron expression.
@@ -1867,14 +1756,12 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\x04size\x18\x04 \x01(\tR\x04size\x12\x15\n" +
 	"\x06one_of\x18\x05 \x03(\tR\x05oneOf\x12\x18\n" +
 	"\apattern\x18\x06 \x01(\tR\apattern\x12\x12\n" +
-	"\x04form\x18\a \x01(\tR\x04form\"\xf4\b\n" +
+	"\x04form\x18\a \x01(\tR\x04form\"\xb4\b\n" +
 	"\x04File\x12p\n" +
 	"\x04name\x18\x01 \x01(\tB\\\xf2\x86\x19X\b\x012\x14[a-z][a-z0-9-]{0,29}:>1 to 30 lower-case letters, digits and hyphens, a letter firstR\x04name\x12\x83\x01\n" +
 	"\venvironment\x18\x02 \x01(\t:\x03devB\\\xf2\x86\x19X\b\x012\x14[a-z][a-z0-9-]{0,29}:>1 to 30 lower-case letters, digits and hyphens, a letter firstR\venvironment\x12=\n" +
 	"\x12replication_factor\x18\x03 \x01(\x05B\x0e\xf2\x86\x19\n" +
-	"\x12\b1 to 100R\x11replicationFactor\x12>\n" +
-	"\x13min_insync_replicas\x18\x04 \x01(\x05B\x0e\xf2\x86\x19\n" +
-	"\x12\b1 to 100R\x11minInsyncReplicas\x12-\n" +
+	"\x12\b1 to 100R\x11replicationFactor\x12-\n" +
 	"\x05kafka\x18\x05 \x01(\v2\x17.rkcy.platform.v1.KafkaR\x05kafka\x125\n" +
 	"\bconcerns\x18\x06 \x03(\v2\x19.rkcy.platform.v1.ConcernR\bconcerns\x123\n" +
 	"\astorage\x18\a \x01(\v2\x19.rkcy.platform.v1.StorageR\astorage\x12*\n" +
@@ -1889,18 +1776,16 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"1h to 365dR\x11idempotencyWindow\x12\x81\x01\n" +
 	"\x11active_processors\x18\x12 \x01(\t:\x011BQ\xf2\x86\x19M2\x13all|[1-9][0-9]{0,3}:6a number from 1 to the largest partition count, or allR\x10activeProcessors\x123\n" +
 	"\arouting\x18\x15 \x01(\t:\x06directB\x11\xf2\x86\x19\r*\x06direct*\x03logR\arouting\x122\n" +
-	"\x15without_partition_key\x18\x16 \x03(\tR\x13withoutPartitionKey\"\x8a\x03\n" +
+	"\x15without_partition_key\x18\x16 \x03(\tR\x13withoutPartitionKey\"\x9c\x02\n" +
 	"\x05Kafka\x12\x1c\n" +
 	"\tbootstrap\x18\x01 \x01(\tR\tbootstrap\x126\n" +
 	"\bsecurity\x18\x02 \x01(\v2\x1a.rkcy.platform.v1.SecurityR\bsecurity\x128\n" +
 	"\x05extra\x18\x03 \x03(\v2\".rkcy.platform.v1.Kafka.ExtraEntryR\x05extra\x12I\n" +
-	"\x11max_message_bytes\x18\x04 \x01(\t:\x0510MiBB\x16\xf2\x86\x19\x12\"\x101000000 to 10MiBR\x0fmaxMessageBytes\x128\n" +
-	"\rsegment_bytes\x18\x05 \x01(\tB\x13\xf2\x86\x19\x0f\"\r16MiB to 1GiBR\fsegmentBytes\x122\n" +
-	"\fsegment_time\x18\x06 \x01(\tB\x0f\xf2\x86\x19\v\x1a\t1m to 30dR\vsegmentTime\x1a8\n" +
+	"\x11max_message_bytes\x18\x04 \x01(\t:\x0510MiBB\x16\xf2\x86\x19\x12\"\x101000000 to 10MiBR\x0fmaxMessageBytes\x1a8\n" +
 	"\n" +
 	"ExtraEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xfd\x03\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xe7\x03\n" +
 	"\bSecurity\x12\x0e\n" +
 	"\x02ca\x18\x01 \x01(\tR\x02ca\x12\x12\n" +
 	"\x04cert\x18\x02 \x01(\tR\x04cert\x12\x10\n" +
@@ -1908,8 +1793,7 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\busername\x18\x04 \x01(\tR\busername\x12#\n" +
 	"\rpassword_file\x18\x05 \x01(\tR\fpasswordFile\x12\x1c\n" +
 	"\tmechanism\x18\x06 \x01(\tR\tmechanism\x12\x1b\n" +
-	"\ttoken_url\x18\a \x01(\tR\btokenUrl\x12\x14\n" +
-	"\x05scope\x18\b \x01(\tR\x05scope\x12Z\n" +
+	"\ttoken_url\x18\a \x01(\tR\btokenUrl\x12Z\n" +
 	"\x10token_parameters\x18\n" +
 	" \x03(\v2/.rkcy.platform.v1.Security.TokenParametersEntryR\x0ftokenParameters\x12J\n" +
 	"\n" +
@@ -1931,45 +1815,36 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\x11external_commands\x18\t \x03(\v2!.rkcy.platform.v1.ExternalCommandR\x10externalCommands\"c\n" +
 	"\x0fExternalCommand\x12\x1a\n" +
 	"\x04name\x18\x01 \x01(\tB\x06\xf2\x86\x19\x02\b\x01R\x04name\x124\n" +
-	"\tmax_calls\x18\x02 \x01(\x05:\x041000B\x11\xf2\x86\x19\r\x12\v1 to 100000R\bmaxCalls\"\xad\x01\n" +
+	"\tmax_calls\x18\x02 \x01(\x05:\x041000B\x11\xf2\x86\x19\r\x12\v1 to 100000R\bmaxCalls\"z\n" +
 	"\tRetention\x121\n" +
-	"\aprocess\x18\x01 \x01(\t:\x027dB\x13\xf2\x86\x19\x0f\x1a\r1h to foreverR\aprocess\x121\n" +
 	"\astorage\x18\x02 \x01(\t:\x027dB\x13\xf2\x86\x19\x0f\x1a\r1d to foreverR\astorage\x12:\n" +
 	"\vdead_letter\x18\x03 \x01(\t:\x0330dB\x14\xf2\x86\x19\x10\x1a\x0e60s to foreverR\n" +
-	"deadLetter\"\xbb\x01\n" +
+	"deadLetter\"\x92\x01\n" +
 	"\aStorage\x122\n" +
 	"\atargets\x18\x01 \x03(\v2\x18.rkcy.platform.v1.TargetR\atargets\x122\n" +
 	"\ahistory\x18\x02 \x01(\t:\x0330dB\x13\xf2\x86\x19\x0f\x1a\r0s to foreverR\ahistory\x12\x1f\n" +
 	"\vtrace_calls\x18\x03 \x01(\bR\n" +
-	"traceCalls\x12'\n" +
-	"\fflow_control\x18\x04 \x01(\b:\x04trueR\vflowControl\"\xc3\x01\n" +
+	"traceCalls\"\xc3\x01\n" +
 	"\x06Target\x12p\n" +
 	"\x04name\x18\x01 \x01(\tB\\\xf2\x86\x19X\b\x012\x14[a-z][a-z0-9-]{0,29}:>1 to 30 lower-case letters, digits and hyphens, a letter firstR\x04name\x12\x10\n" +
 	"\x03dsn\x18\x03 \x01(\tR\x03dsn\x125\n" +
-	"\x04role\x18\x04 \x01(\t:\aprimaryB\x18\xf2\x86\x19\x14*\aprimary*\tsecondaryR\x04role\"\xb5\x04\n" +
-	"\x04Edge\x12C\n" +
-	"\x13response_partitions\x18\x01 \x01(\x05:\x011B\x0f\xf2\x86\x19\v\x12\t1 to 4096R\x12responsePartitions\x12#\n" +
+	"\x04role\x18\x04 \x01(\t:\aprimaryB\x18\xf2\x86\x19\x14*\aprimary*\tsecondaryR\x04role\"\x8b\x03\n" +
+	"\x04Edge\x12#\n" +
 	"\x04http\x18\x02 \x01(\t:\x0f127.0.0.1:11370R\x04http\x12#\n" +
-	"\x04grpc\x18\x03 \x01(\t:\x0f127.0.0.1:11371R\x04grpc\x12D\n" +
-	"\x11max_request_bytes\x18\x04 \x01(\t:\x041MiBB\x12\xf2\x86\x19\x0e\"\f1KiB to 2MiBR\x0fmaxRequestBytes\x12<\n" +
+	"\x04grpc\x18\x03 \x01(\t:\x0f127.0.0.1:11371R\x04grpc\x12<\n" +
 	"\rmax_in_flight\x18\x05 \x01(\x05:\x044096B\x12\xf2\x86\x19\x0e\x12\f1 to 1000000R\vmaxInFlight\x12'\n" +
 	"\x0fallowed_origins\x18\a \x03(\tR\x0eallowedOrigins\x12'\n" +
-	"\x0ftrusted_proxies\x18\b \x03(\tR\x0etrustedProxies\x12\x1d\n" +
-	"\n" +
-	"access_log\x18\t \x01(\tR\taccessLog\x12'\n" +
+	"\x0ftrusted_proxies\x18\b \x03(\tR\x0etrustedProxies\x12'\n" +
 	"\x03tls\x18\v \x01(\v2\x15.rkcy.platform.v1.TlsR\x03tls\x12*\n" +
 	"\x04auth\x18\f \x01(\v2\x16.rkcy.platform.v1.AuthR\x04auth\x127\n" +
 	"\acallers\x18\x0e \x03(\v2\x1d.rkcy.platform.v1.CallerLimitR\acallers\x12\x1b\n" +
-	"\tadmin_api\x18\x0f \x01(\bR\badminApi\"\xdb\x03\n" +
+	"\tadmin_api\x18\x0f \x01(\bR\badminApi\"\xa7\x03\n" +
 	"\vCallerLimit\x12\xe9\x01\n" +
 	"\x06caller\x18\x01 \x01(\tB\xd0\x01\xf2\x86\x19\xcb\x01\b\x012P\\*|(user|anonymous|tenant|jwt|key|certificate|address|schedule|source):\\S(.*\\S)?:u\"*\", or a user, anonymous, tenant, jwt, key, certificate, address, schedule or source, as in \"tenant:acme\" or \"key:*\"R\x06caller\x12&\n" +
 	"\x04rate\x18\x02 \x01(\x05B\x12\xf2\x86\x19\x0e\x12\f1 to 1000000R\x04rate\x12(\n" +
 	"\x05burst\x18\x03 \x01(\x05B\x12\xf2\x86\x19\x0e\x12\f1 to 1000000R\x05burst\x12$\n" +
 	"\x05share\x18\x04 \x01(\x05B\x0e\xf2\x86\x19\n" +
-	"\x12\b1 to 100R\x05share\x122\n" +
-	"\n" +
-	"concurrent\x18\x05 \x01(\x05B\x12\xf2\x86\x19\x0e\x12\f1 to 1000000R\n" +
-	"concurrent\x124\n" +
+	"\x12\b1 to 100R\x05share\x124\n" +
 	"\tbudget_ms\x18\x06 \x01(\x05:\x03100B\x12\xf2\x86\x19\x0e\x12\f0 to 1000000R\bbudgetMs\"H\n" +
 	"\x03Tls\x12\x12\n" +
 	"\x04cert\x18\x01 \x01(\tR\x04cert\x12\x10\n" +
@@ -1990,14 +1865,12 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\n" +
 	"RolesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb3\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"u\n" +
 	"\tProcessor\x12;\n" +
 	"\vcache_bytes\x18\x01 \x01(\t:\x06256MiBB\x12\xf2\x86\x19\x0e\"\f1MiB to 1TiBR\n" +
 	"cacheBytes\x12+\n" +
 	"\aworkers\x18\x02 \x01(\x05:\x011B\x0e\xf2\x86\x19\n" +
-	"\x12\b1 to 256R\aworkers\x12<\n" +
-	"\x0fhandler_timeout\x18\x0e \x01(\t:\x0330sB\x0e\xf2\x86\x19\n" +
-	"\x1a\b1s to 4mR\x0ehandlerTimeout\"\xb2\x03\n" +
+	"\x12\b1 to 256R\aworkers\"\xb2\x03\n" +
 	"\bSchedule\x12p\n" +
 	"\x04name\x18\x01 \x01(\tB\\\xf2\x86\x19X\b\x012\x14[a-z][a-z0-9-]{0,62}:>1 to 63 lower-case letters, digits and hyphens, a letter firstR\x04name\x12:\n" +
 	"\x04cron\x18\x02 \x01(\tB&\xf2\x86\x19\"\b\x01:\x1efive fields, as in \"0 3 * * *\"R\x04cron\x12 \n" +

@@ -1,13 +1,19 @@
-ç
-nameenvironment,
-name (0: (2B
+ñ
+nameenvironmentS
+name(0: (2B
 
-name (0:storage_targets@Jidempotency_coordinatorR?
+nameJindex_ofRindex_layoutXx¢
+visibility(:storage_targets@Jidempotency_coordinatorRD
 namecron	time_zone"method*
 
 
 kv2
-time_field:missedZ#
-nametopicmethod"format*fromr
-caller z
-name	retentionàílog_idò"author*reason08
+time_field:missedBjobZ#
+nametopicmethod"format*fromr
+caller 0z
+name	retentionàílog_idò¿»‡öS
+name(0: (2B
+
+nameJindex_ofRindex_layoutXx¢
+visibility"author*reason8B
+kv

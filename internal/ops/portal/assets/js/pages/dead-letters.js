@@ -9,12 +9,13 @@ import { act, allConcerns } from '../session.js';
 import { once, paged, section } from '../poll.js';
 
 const dispositions = {
-  aborted: 'The transaction was aborted and had no effect. It can be redriven as a new transaction.', unreadable: 'The record could not be decoded and had no effect. It can be resent unchanged.',
+  aborted: 'The work had no effect, and has no client that could retry it. It can be redriven as a new transaction.',
+  returned: 'The transaction had no effect. Its client got the error, and decides whether to retry.', unreadable: 'The record could not be decoded and had no effect. It can be resent unchanged.',
   undoing: 'The earlier steps of its saga are being undone.', unfinished: 'Its saga tries the step again, or is stuck.', partially_undone: 'Its saga failed, and some of its effects remain.',
 };
 
 const address = (e) => `#/dead-letters/${segment(e.concern)}/${e.offset}`;
-const hadNoEffect = (e) => e.disposition === 'aborted' || e.disposition === 'unreadable';
+const hadNoEffect = (e) => ['aborted', 'unreadable', 'returned'].includes(e.disposition);
 
 export function deadLetters(r) {
   if (r.parts.length === 2) return section((signal) => get(`/v1/platform/dead-letters/${r.parts.map(segment).join('/')}`, {}, { signal }), one, once);
@@ -46,10 +47,10 @@ export function deadLetters(r) {
 
 function actions(list) {
   const open = list.filter((e) => !e.redrive_state);
-  const unfinished = list.filter((e) => !e.redrive_state || e.redrive_state === 'redriving');
+  const unfinished = list.filter((e) => e.disposition !== 'returned' && (!e.redrive_state || e.redrive_state === 'redriving'));
   const why = list.length ? null : 'Choose records first.';
   return [act('Redrive…', 'operator', () => redrive(unfinished),
-    { tone: 'primary', why: why ?? (unfinished.length ? null : 'Already redriven or discarded.'), icon: icon('retry') }),
+    { tone: 'primary', why: why ?? (unfinished.length ? null : 'Already redriven, discarded or returned to the client.'), icon: icon('retry') }),
     act('Discard…', 'operator', () => discard(open), { why: why ?? (open.length ? null : 'A redrive or a discard has already begun.') })];
 }
 
@@ -63,7 +64,7 @@ async function byConcern(list, path, more) {
 
 // outcomes lists the results of a dry run.
 function outcomes(items) {
-  return h('ul', { class: 'outcomes' }, items.slice(0, 30).map((i) => h('li', null, badge(i.outcome === 'redriven' ? 'can run again' : i.outcome, i.outcome === 'rejected' ? 'bad' : i.outcome === 'postponed' ? 'warn' : 'good'), ' ', h('span', { class: 'mono' }, `${i.concern}@${i.offset}`), i.error ? h('div', { class: 'muted small' }, i.error) : null)));
+  return h('ul', { class: 'outcomes' }, items.slice(0, 30).map((i) => h('li', null, badge(i.outcome === 'redriven' ? 'can run again' : i.outcome, i.outcome === 'rejected' ? 'bad' : 'good'), ' ', h('span', { class: 'mono' }, `${i.concern}@${i.offset}`), i.error ? h('div', { class: 'muted small' }, i.error) : null)));
 }
 
 function redrive(list) {

@@ -24,9 +24,9 @@ export function platform(r) {
 
 function configuration(v) {
   const c = v.config;
-  return h('div', null, facts(['Version', badge(v.version, 'info')], ['Published', when(v.time_ms)], ['By', v.author], v.reason ? ['Reason', v.reason] : null, ['Environment', c.environment], ['Response partitions', num(c.response_partitions)], ['Replication', `${c.replication_factor}, ${c.min_insync_replicas} in sync`], ['Storage targets', c.storage_targets.map((t) => chip(t))]),
-    card('Concerns', { flush: true }, table('Concerns', ['Concern', 'Partitions', 'Generation', 'Process retention', 'Storage retention', 'Dead-letter retention'],
-      c.concerns.map((k) => h('tr', null, h('td', null, h('b', null, k.name), k.name === c.idempotency_coordinator ? [' ', chip('idempotency keys', 'Its partitions store the idempotency records')] : null), h('td', { class: 'num mono' }, k.partitions), h('td', { class: 'num mono' }, k.generation), h('td', null, keep(k.process_retention_ms)), h('td', null, keep(k.storage_retention_ms)), h('td', null, keep(k.dead_letter_retention_ms)))))),
+  return h('div', null, facts(['Version', badge(v.version, 'info')], ['Published', when(v.time_ms)], ['By', v.author], v.reason ? ['Reason', v.reason] : null, ['Environment', c.environment], ['Replicas', num(c.replication_factor)], ['Storage targets', c.storage_targets.map((t) => chip(t))]),
+    card('Concerns', { flush: true }, table('Concerns', ['Concern', 'Partitions', 'Generation', 'Storage retention', 'Dead-letter retention'],
+      c.concerns.map((k) => h('tr', null, h('td', null, h('b', null, k.name), k.name === c.idempotency_coordinator ? [' ', chip('idempotency keys', 'Its partitions store the idempotency records')] : null), h('td', { class: 'num mono' }, k.partitions), h('td', { class: 'num mono' }, k.generation), h('td', null, keep(k.storage_retention_ms)), h('td', null, keep(k.dead_letter_retention_ms)))))),
     card('As published', { actions: copyButton(JSON.stringify(v, null, 2), 'Copy as JSON') }, tree(c)));
 }
 
@@ -47,8 +47,7 @@ function history(res) {
   if (versions.length > 1) compare();
   return h('div', null, versions.length > 1 ? card('Compare', { actions: [select('From', options, from, (v) => { from = v; compare(); }), h('span', { class: 'muted' }, 'and'), select('To', options, to, (v) => { to = v; compare(); })] }, result) : null,
     h('ol', { class: 'changes' }, res.versions.map(({ version: v, changes }) => h('li', null,
-      h('div', { class: 'step-head' }, badge(`version ${v.version}`, v.version === current ? 'good' : 'info'), Number(v.rollback_to) ? chip(`back to ${v.rollback_to}`) : null, h('b', null, v.author), h('span', { class: 'muted' }, v.reason), h('div', { class: 'spring' }), h('span', { class: 'muted small' }, when(v.time_ms)),
-        v.version === current ? null : act('Roll back…', 'admin', () => rollback(v.version, current), { small: true })),
+      h('div', { class: 'step-head' }, badge(`version ${v.version}`, v.version === current ? 'good' : 'info'), h('b', null, v.author), h('span', { class: 'muted' }, v.reason), h('div', { class: 'spring' }), h('span', { class: 'muted small' }, when(v.time_ms))),
       changes.length ? h('ul', { class: 'plain' }, changes.map((c) => h('li', null, c))) : h('p', { class: 'muted small' }, Number(v.version) === 1 ? 'The first version.' : 'The previous version is no longer available.')))));
 }
 // named turns arrays of named objects into objects keyed by name, so that diff can match their
@@ -61,13 +60,6 @@ function named(v) {
 
 const actions = (res) => (res.actions.length ? h('ul', { class: 'plain' }, res.actions.map((a) => h('li', null, a.text))) : h('p', { class: 'muted' }, 'Nothing would change.'));
 
-function rollback(version, current) {
-  confirm({
-    title: `Publish version ${version} again?`, action: 'Roll back', tone: 'danger', text: 'Its configuration becomes a new version.',
-    preview: async () => actions(await post('/v1/platform:rollback', { version, dry_run: true })),
-    run: async (reason) => { const res = await post('/v1/platform:rollback', { version, expected_version: current, reason, ack_timeout_ms: '5000' }); return said(res); },
-  });
-}
 const said = (res) => `Version ${res.version} is published${res.missing.length ? `; ${plural(res.missing.length, 'member')} did not acknowledge` : ''}`;
 
 function change(current) {
@@ -93,6 +85,6 @@ function change(current) {
 
 function audit(res) {
   return h('div', null, res.entries.length ? card(null, { flush: true }, table('Audit log', ['When', 'Who', 'Action', 'On', 'Reason', 'Outcome'],
-    res.entries.map((e) => h('tr', null, h('td', { class: 'nowrap muted' }, when(e.time_ms)), h('td', { class: 'mono' }, e.author), h('td', null, badge(e.action, ['pause', 'fence', 'cancel', 'rollback'].includes(e.action) ? 'warn' : 'info')), h('td', null, e.subject), h('td', { class: 'reason' }, e.reason || '—'), h('td', { class: 'muted small wide-only' }, e.outcome || '—')))))
+    res.entries.map((e) => h('tr', null, h('td', { class: 'nowrap muted' }, when(e.time_ms)), h('td', { class: 'mono' }, e.author), h('td', null, badge(e.action, ['pause', 'fence', 'cancel'].includes(e.action) ? 'warn' : 'info')), h('td', null, e.subject), h('td', { class: 'reason' }, e.reason || '—'), h('td', { class: 'muted small wide-only' }, e.outcome || '—')))))
     : empty('inbox', 'The audit log is empty'));
 }

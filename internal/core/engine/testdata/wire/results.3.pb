@@ -1,0 +1,4 @@
+
+:
+valuemessage
+kv (08Berror"key(
