@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -100,7 +101,7 @@ func aclsOf(cfg platformfile.Config, roles []string, principals map[string]strin
 	}
 	var acls []kafka.ACL
 	for _, r := range roles {
-		acls = append(acls, rollout.ACLs(cfg, r, firstOf(principals[r], "User:"+cfg.GetName()+"-"+r))...)
+		acls = append(acls, rollout.ACLs(cfg, r, cmp.Or(principals[r], "User:"+cfg.GetName()+"-"+r))...)
 	}
 	return acls, nil
 }
@@ -133,7 +134,7 @@ func writeACLs(out io.Writer, bootstrap string, acls []kafka.ACL) error {
 		}
 		if _, err := terminal.Fprintf(out,
 			"kafka-acls --bootstrap-server %s --command-config admin.properties --add --allow-principal '%s'%s\n",
-			firstOf(bootstrap, "HOST:PORT"), c.Principal, flags); err != nil {
+			cmp.Or(bootstrap, "HOST:PORT"), c.Principal, flags); err != nil {
 			return err
 		}
 	}

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"maps"
@@ -31,7 +32,7 @@ func printFields(w io.Writer, out proto.Message) { _ = edgecmd.WriteText(w, out)
 
 // printUpdate prints the actions and the result of publishing a version.
 func printUpdate(w io.Writer, u *adminv1.UpdatePlatformResponse) {
-	p := func(format string, args ...any) { _, _ = terminal.Fprintf(w, format+"\n", args...) }
+	p := linePrinter(w)
 	for _, a := range u.GetActions() {
 		p("%s", a.GetText())
 	}
@@ -91,7 +92,7 @@ func memberText(m *adminv1.Member) string {
 }
 
 func printStatus(w io.Writer, s *adminv1.PlatformStatus) {
-	p := func(format string, args ...any) { _, _ = terminal.Fprintf(w, format+"\n", args...) }
+	p := linePrinter(w)
 	p("%s in %s, version %d, published %s by %s; %s", s.GetPlatform(), s.GetEnvironment(), s.GetVersion(),
 		formatTime(s.GetPublishedMs()), s.GetAuthor(), plural(int(s.GetBrokers()), "broker"))
 	p("")
@@ -101,7 +102,7 @@ func printStatus(w io.Writer, s *adminv1.PlatformStatus) {
 	p("PARTITION\tOWNER\tLAG")
 	for _, c := range s.GetConcerns() {
 		for _, part := range c.GetPartitions() {
-			p("%s[%d]\t%s\t%s", c.GetName(), part.GetPartition(), firstOf(part.GetOwner(), "none"),
+			p("%s[%d]\t%s\t%s", c.GetName(), part.GetPartition(), cmp.Or(part.GetOwner(), "none"),
 				formatCount(part.GetLag(), part.GetExact()))
 		}
 	}
@@ -165,9 +166,9 @@ func printPlatform(w io.Writer, v *rkcyv1.PlatformVersion) {
 
 // printRecord writes a record as a line, and its content below it.
 func printRecord(w io.Writer, r *adminv1.WatchedRecord) {
-	place := fmt.Sprintf("%s[%d]@%d", firstOf(r.GetConcern(), "platform"), r.GetPartition(), r.GetOffset())
+	place := fmt.Sprintf("%s[%d]@%d", cmp.Or(r.GetConcern(), "platform"), r.GetPartition(), r.GetOffset())
 	line := fmt.Sprintf("%s %-8s %-24s %-11s %s", formatTimeMillis(r.GetTimeMs()), r.GetKind(), place, r.GetWhat(),
-		firstOf(r.GetTxnId(), "-"))
+		cmp.Or(r.GetTxnId(), "-"))
 	if r.GetKey() != "" {
 		line += fmt.Sprintf(" %q", r.GetKey())
 	}
@@ -181,19 +182,19 @@ func printRecord(w io.Writer, r *adminv1.WatchedRecord) {
 }
 
 func printDeadLetter(w io.Writer, e *adminv1.DeadLetter) {
-	p := func(format string, args ...any) { _, _ = terminal.Fprintf(w, format+"\n", args...) }
+	p := linePrinter(w)
 	p("%s %d, dead-lettered %s: %s", e.GetConcern(), e.GetOffset(), formatTime(e.GetTimeMs()), e.GetReason())
 	p("from %s[%d]@%d, transaction %s, key %q", e.GetSourceTopic(), e.GetSourcePartition(), e.GetSourceOffset(),
-		firstOf(e.GetTxnId(), "none"), e.GetKey())
+		cmp.Or(e.GetTxnId(), "none"), e.GetKey())
 	if e.GetFunction() != "" {
 		p("function: %s", e.GetFunction())
 	}
-	p("disposition: %s; redrive: %s", e.GetDisposition(), firstOf(e.GetRedriveState(), "nothing"))
+	p("disposition: %s; redrive: %s", e.GetDisposition(), cmp.Or(e.GetRedriveState(), "nothing"))
 	_, _ = io.WriteString(w, indentedJSON(e.GetRecord(), "    ")+"\n")
 }
 
 func printInstance(w io.Writer, s *adminv1.InstanceView) {
-	p := func(format string, args ...any) { _, _ = terminal.Fprintf(w, format+"\n", args...) }
+	p := linePrinter(w)
 	p("%s %q, partition %d", s.GetConcern(), s.GetKey(), s.GetPartition())
 	switch {
 	case s.GetSource() == "feed" && s.GetCommitted() == nil:
@@ -342,7 +343,7 @@ func printActivity(w io.Writer, t *adminv1.Activity) {
 		add(&commands, s.GetCommand())
 		add(&instances, s.GetConcern()+" "+s.GetKey())
 	}
-	text := firstOf(t.GetRequest(), firstOf(t.GetFunction(), strings.Join(commands, "+")))
+	text := cmp.Or(t.GetRequest(), t.GetFunction(), strings.Join(commands, "+"))
 	if f := t.GetFunction(); f != text && f != "" && !strings.HasSuffix(f, "."+text) {
 		text += " (" + f + ")"
 	}
@@ -376,7 +377,7 @@ func printNodes(w io.Writer, out *adminv1.ListNodesResponse) {
 			self = "(this edge)"
 		}
 		_, _ = terminal.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", n.GetId(), strings.Join(n.GetRoles(), ","),
-			firstOf(n.GetGrpc(), "-"), firstOf(n.GetHttp(), "-"), firstOf(n.GetTunnel(), "-"), firstOf(n.GetGossip(), "-"), self)
+			cmp.Or(n.GetGrpc(), "-"), cmp.Or(n.GetHttp(), "-"), cmp.Or(n.GetTunnel(), "-"), cmp.Or(n.GetGossip(), "-"), self)
 	}
 }
 
@@ -389,4 +390,9 @@ func write(out io.Writer, asJSON bool, v any, text func(io.Writer)) error {
 	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
 	text(w)
 	return w.Flush()
+}
+
+// linePrinter returns a function that prints a line to w. It ignores errors, so w should be a buffer, whose Flush reports them.
+func linePrinter(w io.Writer) func(format string, args ...any) {
+	return func(format string, args ...any) { _, _ = terminal.Fprintf(w, format+"\n", args...) }
 }

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -167,7 +168,7 @@ see "db restore" and "log recover".`,
 					Dir: args[0], Log: log, Platform: cfg, Target: target, ConfigConcerns: configDefinitions(app),
 					Wait: wait, Progress: progressOf(cmd),
 					Connect: func(ctx context.Context, published *rkcyv1.PlatformConfig) (backup.Client, func(), error) {
-						return connectClient(ctx, log, published, wait)
+						return connectClient(ctx, log, topology.NewRouter(published), wait)
 					},
 				})
 				if err != nil {
@@ -186,11 +187,10 @@ see "db restore" and "log recover".`,
 }
 
 // connectClient returns a transaction client that reads its responses until ctx is done or closeClient
-// is called.
+// is called. timeout is that of its transactions, or 0 for the default.
 func connectClient(
-	ctx context.Context, log kafka.Config, published *rkcyv1.PlatformConfig, timeout time.Duration,
-) (client backup.Client, closeClient func(), err error) {
-	router := topology.NewRouter(published)
+	ctx context.Context, log kafka.Config, router *topology.Router, timeout time.Duration,
+) (client *txnsubmit.Client, closeClient func(), err error) {
 	session, err := submit.Open(submit.Config{
 		Log: log, ResponseTopic: router.Names().ResponseTopic(), Logger: log.Logger,
 		Client: txnsubmit.Config{Router: router, EdgeID: rand.Uint64(), DefaultTimeout: timeout}, //nolint:gosec // the ID is not a secret
@@ -200,7 +200,18 @@ func connectClient(
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	var reader sync.WaitGroup
-	reader.Go(func() { supervise.Run(ctx, log.Logger, "responses", session.Run) })
+	// A failure at the start, such as a missing ACL, is the command's error. After a later one, the session reads on.
+	failed := make(chan error, 1)
+	reader.Go(func() {
+		supervise.Run(ctx, log.Logger, "responses", func(ctx context.Context) error {
+			err := session.Run(ctx)
+			select {
+			case failed <- cmp.Or(err, ctx.Err()):
+			default:
+			}
+			return err
+		})
+	})
 	closeClient = func() {
 		cancel()
 		reader.Wait()
@@ -209,10 +220,15 @@ func connectClient(
 	select {
 	case <-session.Ready():
 		return session.Client(), closeClient, nil
+	case err = <-failed:
+		err = registry.Unavailable(err)
 	case <-ctx.Done():
-		closeClient()
-		return nil, nil, txn.Errorf(errcode.Unavailable, "topic %s cannot be read: %w", router.Names().ResponseTopic(), ctx.Err())
+		err = registry.Unavailable(context.Cause(ctx))
+	case <-time.After(publishedTimeout):
+		err = txn.Errorf(errcode.Unavailable, "the response topic cannot be read within %v; check \"status\"", publishedTimeout)
 	}
+	closeClient()
+	return nil, nil, err
 }
 
 func newDatabaseRestore(app node.Application) *cobra.Command {

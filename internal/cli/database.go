@@ -11,7 +11,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
-	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
@@ -23,12 +22,7 @@ import (
 )
 
 func newDatabase(app node.Application) *cobra.Command {
-	cmd := &cobra.Command{
-		Use:   "db",
-		Short: "Migrate, verify, back up and restore the databases (storage targets)",
-		Args:  cobra.ArbitraryArgs,
-		RunE:  edgecmd.Group,
-	}
+	cmd := group("db", "Migrate, verify, back up and restore the databases (storage targets)")
 	cmd.AddCommand(mergeModes(mode{"", newMigrate(app)}, mode{"check", newSchemaCheck(app)}),
 		newDraft(app), newGrants(app), newDatabaseRestore(app), newSQL(app), newEject(app))
 	return cmd
@@ -258,6 +252,29 @@ func (t targetSession) printf(format string, args ...any) {
 	_, _ = terminal.Fprintf(t.out, "%s: "+format+"\n", append([]any{t.name}, args...)...)
 }
 
+// withTarget opens a storage target for the duration of a call, and adds its name to the error of that call.
+func withTarget(app node.Application, t *platformv1.Target, logger *slog.Logger, out io.Writer, do func(targetSession) error) error {
+	target, err := openTarget(app, t, logger)
+	if err != nil {
+		return err
+	}
+	defer target.Close()
+	if err := do(targetSession{target, t.GetName(), t.GetDsn(), logger, out}); err != nil {
+		return fmt.Errorf("storage target %s: %w", t.GetName(), err)
+	}
+	return nil
+}
+
+// eachTarget calls withTarget for each storage target, until one fails.
+func eachTarget(app node.Application, cfg platformfile.Config, logger *slog.Logger, out io.Writer, do func(targetSession) error) error {
+	for _, t := range cfg.GetStorage().GetTargets() {
+		if err := withTarget(app, t, logger, out, do); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // targetCommand returns a command that runs the callback once for each storage target. If the every
 // parameter is true, it continues after a failure; otherwise it stops at the first one.
 func targetCommand(app node.Application, use, short string, every bool, do func(context.Context, targetSession) error) *cobra.Command {
@@ -279,17 +296,10 @@ func targetCommand(app node.Application, use, short string, every bool, do func(
 					if t.GetDsn() == "" {
 						return cfg.CheckServers()
 					}
-					target, err := openTarget(app, t, logger)
-					if err != nil {
-						return err
-					}
-					err = do(ctx, targetSession{target, t.GetName(), t.GetDsn(), logger, cmd.OutOrStdout()})
-					target.Close()
-					if err != nil {
-						errs = append(errs, fmt.Errorf("storage target %s: %w", t.GetName(), err))
-						if !every {
-							break
-						}
+					err := withTarget(app, t, logger, cmd.OutOrStdout(), func(s targetSession) error { return do(ctx, s) })
+					errs = append(errs, err)
+					if err != nil && !every {
+						break
 					}
 				}
 				return errors.Join(errs...)

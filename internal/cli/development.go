@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"path/filepath"
 	"time"
@@ -26,7 +27,7 @@ func (f *runFlags) develop(cfg *platformfile.Config, dir string) {
 	if cfg.Authenticates() || !node.OnLoopback(e.GetHttp()) || !node.OnLoopback(e.GetGrpc()) || len(e.GetTrustedProxies()) > 0 {
 		return
 	}
-	f.devKey = firstOf(f.devKey, filepath.Join(dir, devKeyFile))
+	f.devKey = cmp.Or(f.devKey, filepath.Join(dir, devKeyFile))
 	if e.AdminApi == nil {
 		e.AdminApi = new(true)
 	}

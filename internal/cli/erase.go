@@ -138,7 +138,7 @@ func (f *eraseFlags) run(ctx context.Context, out io.Writer, l *platformAccess) 
 
 func (f *eraseFlags) print(out io.Writer, program string, r *erasure.Result) error {
 	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
-	line := func(format string, args ...any) { _, _ = terminal.Fprintf(w, format+"\n", args...) } // Flush reports the error
+	line := linePrinter(w)
 	if f.check == "" {
 		verb := "erased"
 		if f.request.DryRun {

@@ -156,17 +156,13 @@ func (c *jobCommand) list(ctx context.Context, client *txnsubmit.Client, jobs []
 
 // control sends the request, records it in the audit log, and follows the job.
 func (c *jobCommand) control(ctx context.Context, l *platformAccess, client *txnsubmit.Client, j *jobrun.Job) error {
-	auditor := admin.New(admin.Config{Log: l.log, Router: l.router, Author: func(context.Context) string { return author() }})
-	op, err := auditor.Begin(ctx, c.reason, c.request.GetAction()+" job", j.Name, nil)
-	if err != nil {
-		return err
-	}
-	s, err := txn.Do(ctx, client, j.Control(&c.request))
-	if err != nil {
-		_ = auditor.End(ctx, op, "failed: "+txn.AsError(err).Message) // the first error matters more
-		return txn.AsError(err)
-	}
-	if err := auditor.End(ctx, op, jobText(s)); err != nil {
+	var s *jobv1.Job
+	if _, err := l.auditLog().Run(ctx, c.reason, c.request.GetAction()+" job", j.Name, func() (_ string, err error) {
+		if s, err = txn.Do(ctx, client, j.Control(&c.request)); err != nil {
+			return "", txn.AsError(err)
+		}
+		return jobText(s), nil
+	}); err != nil {
 		return err
 	}
 	if !c.follows || c.detach {
@@ -182,7 +178,7 @@ func (c *jobCommand) control(ctx context.Context, l *platformAccess, client *txn
 			}
 			if now, err := jobrun.Read(ctx, client, j.Name); err == nil {
 				s = now
-			} else if !txnstate.MayRunAgain(txnstate.ErrorToProto(txn.AsError(err))) {
+			} else if !txnstate.MayRunAgain(txnstate.ErrorToProto(txn.AsError(err))) { // the job outlasts an outage
 				return nil, err
 			}
 		}

@@ -6,7 +6,6 @@ import (
 	"io"
 	"slices"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
@@ -15,7 +14,7 @@ const maxHotRows = 5
 
 // printLoad prints the load of the workers, and their hottest instances.
 func printLoad(w io.Writer, loads []*adminv1.WorkerLoad) {
-	p := func(format string, args ...any) { _, _ = terminal.Fprintf(w, format+"\n", args...) }
+	p := linePrinter(w)
 	if len(loads) == 0 {
 		return
 	}

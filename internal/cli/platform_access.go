@@ -17,6 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/ops/admin"
@@ -143,7 +144,7 @@ func (l *platformAccess) withLiveRouter(ctx context.Context, do func(context.Con
 	var failure error
 	following.Go(func() {
 		failure = registry.Watch(ctx, l.log, l.router.Names(), func(v *rkcyv1.PlatformVersion) {
-			if v.GetVersion() > l.version.GetVersion() {
+			if v.GetVersion() > l.version.GetVersion() { // the watch begins with versions that the router has passed
 				l.router.Update(v.GetConfig())
 			}
 		})
@@ -152,7 +153,7 @@ func (l *platformAccess) withLiveRouter(ctx context.Context, do func(context.Con
 	err := do(ctx)
 	stop(nil)
 	following.Wait()
-	if failure != nil {
+	if failure != nil { // it has cancelled the callback, whose error is only a consequence
 		return failure
 	}
 	return err
@@ -188,6 +189,21 @@ func (l *platformAccess) admin() (s *admin.Service, done func(), err error) {
 		cfg.Types = cfg.Types.Revealed()
 	}
 	return admin.New(cfg), done, nil
+}
+
+// auditLog returns the audit log, with the user of this command as the author.
+func (l *platformAccess) auditLog() *admin.AuditLog {
+	return admin.New(admin.Config{Log: l.log, Router: l.router, Author: func(context.Context) string { return author() }}).AuditLog
+}
+
+// withClient runs the callback with a client that submits transactions through the log.
+func (l *platformAccess) withClient(ctx context.Context, do func(*txnsubmit.Client) error) error {
+	client, closeClient, err := connectClient(ctx, l.log, l.router, 0)
+	if err != nil {
+		return err
+	}
+	defer closeClient()
+	return do(client)
 }
 
 // checkFile implements admin.Config.CheckFile.

@@ -101,24 +101,20 @@ func (f *buildIndexFlags) run(ctx context.Context, out io.Writer, l *platformAcc
 	if f.pace.GetPaused() {
 		outcome += ", unless it is a rebuild that has yet to begin"
 	}
-	auditor := admin.New(admin.Config{Log: l.log, Router: l.router, Author: func(context.Context) string { return author() }})
-	op, err := auditor.Begin(ctx, f.reason, "build index", index, nil)
-	if err != nil {
-		return err
-	}
-	err = registry.SetIndexPace(ctx, l.log, l.router.Names(), index, &f.pace)
-	if err == nil && f.again {
+	if f.again {
 		outcome = "index " + index + " is marked as stale; " + outcome
-		err = markStale(ctx, l, index)
 	}
+	id, err := l.auditLog().Run(ctx, f.reason, "build index", index, func() (string, error) {
+		// The pace comes first, so that a rebuild never starts at full speed.
+		if err := registry.SetIndexPace(ctx, l.log, l.router.Names(), index, &f.pace); err != nil || !f.again {
+			return outcome, err
+		}
+		return outcome, markStale(ctx, l, index)
+	})
 	if err != nil {
-		_ = auditor.End(ctx, op, "failed") // the first error matters more
 		return err
 	}
-	if err := auditor.End(ctx, op, outcome); err != nil {
-		return err
-	}
-	return write(out, f.json, buildIndexResult{op.GetId()}, func(w io.Writer) { _, _ = terminal.Fprintf(w, "%s\n", outcome) })
+	return write(out, f.json, buildIndexResult{id}, func(w io.Writer) { _, _ = terminal.Fprintf(w, "%s\n", outcome) })
 }
 
 func markStale(ctx context.Context, l *platformAccess, index string) error {
@@ -231,17 +227,13 @@ func deleteIndex(ctx context.Context, app node.Application, cfg platformfile.Con
 
 // dropIndexTables calls pg.Target.DropIndex for each storage target, and reports whether any of them had the table.
 func dropIndexTables(ctx context.Context, app node.Application, cfg platformfile.Config, index string, dryRun bool) (found bool, _ error) {
-	for _, t := range cfg.GetStorage().GetTargets() {
-		target, err := openTarget(app, t, nil)
+	err := eachTarget(app, cfg, nil, io.Discard, func(t targetSession) error {
+		had, err := t.DropIndex(ctx, index, dryRun)
 		if err != nil {
-			return false, err
-		}
-		had, err := target.DropIndex(ctx, index, dryRun)
-		target.Close()
-		if err != nil {
-			return false, fmt.Errorf("drop the table of %s in storage target %s: %w", index, t.GetName(), pgclient.Describe(err))
+			return fmt.Errorf("drop the table of %s: %w", index, pgclient.Describe(err))
 		}
 		found = found || had
-	}
-	return found, nil
+		return nil
+	})
+	return found, err
 }

@@ -17,16 +17,13 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 func newPlatformReplace(app node.Application) *cobra.Command {
-	var file fileFlags
-	var logs logFlags
-	var yes, asJSON bool
+	var f platformFlags
+	var yes bool
 	var reason string
-	var timeout time.Duration
 	cmd := &cobra.Command{
 		Use:   "replace",
 		Short: "Delete a development platform with all its data, and recreate it from the platform file",
@@ -43,24 +40,24 @@ prompt. If you use --json, you must also pass --yes.`,
 			"  %[1]s platform replace --yes --reason \"new data model\"", app.Name),
 		Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if asJSON && !yes {
+			if f.json && !yes {
 				return usagef("--json cannot prompt for confirmation; confirm with --yes")
 			}
-			cfg, brokers, err := brokersOf(cmd, app, &file, &logs)
+			cfg, brokers, err := brokersOf(cmd, app, &f.file, &f.logs)
 			if err := checkConcerns(app, cfg, err); err != nil {
 				return err
 			}
 			if err := cfg.CheckServers(); err != nil {
 				return err // replace empties every database, so it needs all their addresses
 			}
-			ctx, cancel := context.WithTimeout(cmd.Context(), timeout)
+			ctx, cancel := context.WithTimeout(cmd.Context(), f.timeout)
 			defer cancel()
 			removal, err := rollout.PrepareRemoval(ctx, brokers, cfg.Names())
 			if err != nil {
 				return err
 			}
 			out := cmd.OutOrStdout()
-			if asJSON {
+			if f.json {
 				out = io.Discard
 			}
 			if _, err := terminal.Fprintf(out,
@@ -76,7 +73,7 @@ prompt. If you use --json, you must also pass --yes.`,
 				}
 			}
 			// The time at the prompt must not count, or the command could time out halfway.
-			ctx, cancel = context.WithTimeout(cmd.Context(), timeout)
+			ctx, cancel = context.WithTimeout(cmd.Context(), f.timeout)
 			defer cancel()
 			if removal, err = rollout.PrepareRemoval(ctx, brokers, cfg.Names()); err != nil { // a process may have started
 				return err
@@ -84,6 +81,7 @@ prompt. If you use --json, you must also pass --yes.`,
 			if err := checkReplacement(ctx, brokers, cfg, removal); err != nil {
 				return err
 			}
+			// The databases go first. If that fails, the old version still allows the command to be repeated.
 			if err := emptyTargets(ctx, app, cfg); err != nil {
 				return err
 			}
@@ -99,7 +97,7 @@ prompt. If you use --json, you must also pass --yes.`,
 			if err != nil {
 				return err
 			}
-			if asJSON {
+			if f.json {
 				return terminal.WriteJSON(cmd.OutOrStdout(), replaceResultOf(cfg, removal, version))
 			}
 			_, err = terminal.Fprintf(out, "done: version %d of %s in %s is published, and the old data is deleted\n",
@@ -107,12 +105,9 @@ prompt. If you use --json, you must also pass --yes.`,
 			return err
 		},
 	}
-	file.add(cmd, app)
-	logs.add(cmd, "error")
+	f.add(cmd, app, 2*time.Minute)
 	cmd.Flags().BoolVar(&yes, "yes", false, "skip the confirmation prompt")
-	cmd.Flags().BoolVar(&asJSON, "json", false, "print the result as JSON")
 	cmd.Flags().StringVar(&reason, "reason", "", "reason to record in the audit log")
-	cmd.Flags().DurationVar(&timeout, "timeout", 2*time.Minute, "time limit for the command")
 	return cmd
 }
 
@@ -169,20 +164,10 @@ func checkReplacement(ctx context.Context, brokers kafka.Config, cfg platformfil
 
 // emptyTargets deletes the rows of all storage targets, after it has checked that each one allows that.
 func emptyTargets(ctx context.Context, app node.Application, cfg platformfile.Config) error {
-	for _, step := range []func(*pg.Target, context.Context) error{(*pg.Target).CanEmpty, (*pg.Target).Empty} {
-		for _, t := range cfg.GetStorage().GetTargets() {
-			target, err := openTarget(app, t, nil)
-			if err != nil {
-				return err
-			}
-			err = step(target, ctx)
-			target.Close()
-			if err != nil {
-				return fmt.Errorf("storage target %s: %w", t.GetName(), err)
-			}
-		}
+	if err := eachTarget(app, cfg, nil, io.Discard, func(t targetSession) error { return t.CanEmpty(ctx) }); err != nil {
+		return err
 	}
-	return nil
+	return eachTarget(app, cfg, nil, io.Discard, func(t targetSession) error { return t.Empty(ctx) })
 }
 
 // confirm prompts the user to type name, and returns an error for any other input.

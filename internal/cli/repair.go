@@ -8,7 +8,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/ops/admin"
 	"github.com/rocketcycle/rocketcycle/internal/storage/verify"
@@ -102,7 +101,7 @@ func (f *repairFlags) run(ctx context.Context, out io.Writer, types admin.Types,
 		result.Audit, result.Transaction = audit, id.String()
 	}
 	return write(out, f.json, result, func(w io.Writer) {
-		p := func(format string, args ...any) { _, _ = terminal.Fprintf(w, format+"\n", args...) }
+		p := linePrinter(w)
 		printDifferences(w, result.Differences)
 		if len(result.Differences) == 0 {
 			p("nothing differs, but the state is written again, so that no standby keeps another one")

@@ -129,12 +129,3 @@ func firstConcern(app node.Application) string {
 	}
 	return app.Concerns[0].Name
 }
-
-func firstOf(values ...string) string {
-	for _, v := range values {
-		if v != "" {
-			return v
-		}
-	}
-	return ""
-}

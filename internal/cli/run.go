@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -230,7 +231,7 @@ func run(ctx context.Context, app node.Application, f runFlags, roles node.Roles
 		if os.Getenv(platformfile.EnvKafkaBootstrap) != "" {
 			_, _ = terminal.Fprintf(errOut, "ignoring %s, because --embedded starts its own broker\n", platformfile.EnvKafkaBootstrap)
 		}
-		f.file.postgres = firstOf(f.file.postgres, os.Getenv(platformfile.EnvPostgresDSN))
+		f.file.postgres = cmp.Or(f.file.postgres, os.Getenv(platformfile.EnvPostgresDSN))
 		f.develop(&cfg, f.dataDir)
 		servers, err := startEmbedded(ctx, app, f, logger, errOut)
 		if err != nil {
@@ -335,30 +336,22 @@ func prepare(
 	if err != nil {
 		return fmt.Errorf("platform update: %w", err)
 	}
-	for _, t := range cfg.GetStorage().GetTargets() {
-		target, err := openTarget(app, t, logger)
-		if err != nil {
+	if err := eachTarget(app, cfg, logger, out, func(t targetSession) error {
+		if drafts != "" {
+			if err := t.draftMissing(ctx, app, drafts); err != nil {
+				return err
+			}
+		}
+		t.out = io.Discard
+		if err := t.migrate(ctx, app); err != nil {
 			return err
 		}
-		if drafts != "" {
-			err = targetSession{target, t.GetName(), t.GetDsn(), logger, out}.draftMissing(ctx, app, drafts)
+		for _, warning := range t.warnings(ctx) {
+			logger.Warn("the database does not fully suit the program", "target", t.name, "reason", warning)
 		}
-		if err == nil {
-			err = targetSession{target, t.GetName(), t.GetDsn(), logger, io.Discard}.migrate(ctx, app)
-		}
-		if err == nil {
-			warnings, _ := pg.Warnings(ctx, target) // the program runs either way
-			for _, warning := range warnings {
-				logger.Warn("the database may reject a row", "target", t.GetName(), "reason", warning)
-			}
-			for _, warning := range pg.CallWarnings(ctx, target) {
-				logger.Warn("pending calls may not run", "target", t.GetName(), "reason", warning)
-			}
-		}
-		target.Close()
-		if err != nil {
-			return fmt.Errorf("migrate storage target %s: %w", t.GetName(), err)
-		}
+		return nil
+	}); err != nil {
+		return fmt.Errorf("migrate %w", err)
 	}
 	if len(update.Actions) == 0 { // planning again would only delay the start
 		return nil

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -62,7 +63,7 @@ func writeRows(w io.Writer, table []column, rows []protoreflect.Message) {
 			}
 			text := strings.Join(words, ": ")
 			if i < len(table)-1 {
-				text = firstOf(text, "-") // keep the column count fixed for scripts
+				text = cmp.Or(text, "-") // keep the column count fixed for scripts
 			}
 			_, _ = terminal.Fprintf(w, "%s"+end(i, table), text)
 		}
@@ -98,7 +99,7 @@ func messages[M proto.Message](list []M) []protoreflect.Message {
 // message or timestamp.
 func fieldText(m protoreflect.Message, path string) string {
 	if one, other, either := strings.Cut(path, "|"); either {
-		return firstOf(fieldText(m, one), fieldText(m, other))
+		return cmp.Or(fieldText(m, one), fieldText(m, other))
 	}
 	if path, optional := strings.CutSuffix(path, "?"); optional {
 		text := fieldText(m, path)

@@ -5,12 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"os"
 	"slices"
 	"strings"
-	"sync"
-	"time"
 
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
@@ -18,9 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
-	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
-	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/ops/admin"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
@@ -28,7 +23,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/verify"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -196,7 +190,7 @@ func (f *platformFlags) verify(
 		return failure
 	}
 	if err := write(cmd.OutOrStdout(), f.json, result, func(w io.Writer) {
-		p := func(format string, args ...any) { _, _ = terminal.Fprintf(w, format+"\n", args...) }
+		p := linePrinter(w)
 		p("CONCERN\tTARGET\tCHECKED\tUNCHECKED\tCACHED\tDIFFERENT")
 		for _, t := range result.Tables {
 			p("%s\t%s\t%d\t%d\t%d\t%d", t.Concern, t.Target, t.Checked, t.Unchecked, t.Cached, t.Different)
@@ -342,31 +336,6 @@ func (f *platformFlags) withVerifier(
 			return do(ctx, v, names)
 		})
 	})
-}
-
-// withClient runs the callback with a client that submits transactions through the log.
-func (l *platformAccess) withClient(ctx context.Context, do func(*txnsubmit.Client) error) error {
-	session, err := submit.Open(submit.Config{
-		Log: l.log, ResponseTopic: l.router.Names().ResponseTopic(), Logger: l.log.Logger,
-		Client: txnsubmit.Config{Router: l.router, EdgeID: rand.Uint64()}, //nolint:gosec // the ID is not a secret
-	})
-	if err != nil {
-		return err
-	}
-	defer session.Close()
-	ctx, stop := context.WithCancelCause(ctx)
-	var reading sync.WaitGroup
-	defer reading.Wait()
-	defer stop(nil)
-	reading.Go(func() { stop(session.Run(ctx)) })
-	select {
-	case <-session.Ready():
-		return do(session.Client())
-	case <-ctx.Done():
-		return registry.Unavailable(context.Cause(ctx))
-	case <-time.After(publishedTimeout):
-		return txn.Errorf(errcode.Unavailable, "the response topic cannot be read within %v; check \"status\"", publishedTimeout)
-	}
 }
 
 // progressBar draws the progress of a command on one line of a terminal.

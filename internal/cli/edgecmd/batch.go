@@ -250,6 +250,7 @@ func (b *batch) run(ctx context.Context) error {
 			window = append(window, done)
 			running.Go(func() { done <- b.call(ctx, conn, next) })
 		}
+		// Take the results in order, so that the output is always a prefix from which --resume can continue.
 		r := <-window[0]
 		window = window[1:]
 		if r.concernsAll() {
@@ -337,6 +338,7 @@ func (b *batch) show(i int, r result) error {
 	}
 	if r.err != nil {
 		st := status.Convert(r.err)
+		// The interrupted run may have sent this write. Unless the error is the stored outcome of its key, it proves nothing.
 		if i < b.doubted && !httprule.IsReadOnly(b.methods[i]) && !outcome.IsRecorded(st) {
 			st = outcome.Unknown(st)
 		}

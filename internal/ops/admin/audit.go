@@ -43,6 +43,20 @@ func (a *AuditLog) End(ctx context.Context, op *rkcyv1.Operation, outcome string
 	return a.append(ctx, &rkcyv1.Operation{Id: op.GetId(), Outcome: outcome})
 }
 
+// Run calls do between Begin and End, and returns the ID of the entry. The outcome is the result of do, or else its error.
+func (a *AuditLog) Run(ctx context.Context, reason, action, subject string, do func() (outcome string, err error)) (id string, err error) {
+	op, err := a.Begin(ctx, reason, action, subject, nil)
+	if err != nil {
+		return "", err
+	}
+	outcome, err := do()
+	if err != nil {
+		_ = a.End(ctx, op, "failed: "+err.Error()) // the first error matters more
+		return "", err
+	}
+	return op.GetId(), a.End(ctx, op, outcome)
+}
+
 func (a *AuditLog) append(ctx context.Context, op *rkcyv1.Operation) error {
 	err := registry.Append(ctx, a.cfg.Log, a.cfg.Router.Names(),
 		"operation", &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Operation{Operation: op}})

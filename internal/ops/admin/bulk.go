@@ -19,7 +19,7 @@ const itemWait = 5 * time.Second
 // CancelTransactions implements adminv1.PlatformServiceServer.
 func (s *transactionAPI) CancelTransactions(ctx context.Context, in *adminv1.BulkRequest) (*adminv1.BulkResponse, error) {
 	eligible := func(w *adminv1.WaitingTransaction) bool {
-		return w.GetState() != logreader.StateStuck && w.GetReason() == ""
+		return w.GetState() != logreader.StateStuck && w.GetReason() == "" // with a reason, its saga is being undone already
 	}
 	return s.bulk(ctx, in, "cancel", eligible, (*platformLog).cancel)
 }

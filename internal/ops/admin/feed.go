@@ -118,6 +118,8 @@ func (f changeFeed) start(ctx context.Context, reader *kafka.Reader, p feedParti
 		})
 		return n, err
 	}
+	// An offset holds any number of changes, but the difference of two sequence numbers counts them. Halve the range until
+	// that count is within the limit, or until the range is too short to exceed it.
 	least, limit := max(begin, p.end-f.cfg.MaxFeed), f.cfg.MaxFeed*changesPerOffset
 	for ; (p.end-least)*logrecord.MaxAggregateRecords > limit; least = (least + p.end + 1) / 2 {
 		first, firstErr := sequenceAt(least)
@@ -183,7 +185,7 @@ func (f changeFeed) lastChange(ctx context.Context, concern, key string, from in
 		for end, back := p.end, int64(100); out.offset < 0 && end > begin; back *= 10 {
 			least := max(begin, end-back)
 			err := readChanges(ctx, reader, p.at, key, least, end, func(r logrecord.Record, c *rkcyv1.Change) {
-				if !newest.Take(&r) {
+				if !newest.Take(&r) { // after a takeover, old changes appear again behind newer ones
 					return
 				}
 				out.offset, out.txnID, out.instance = r.Offset, idText(c.GetTxnId()), c.GetAfter()
@@ -230,7 +232,7 @@ func (f changeFeed) appliedOffset(ctx context.Context, concern, key string) (int
 	if err != nil {
 		return 0, kafkalog.Unavailable(err)
 	}
-	if !positions[tp].IsGenuine() {
+	if !positions[tp].IsGenuine() { // an offset that a tool has set says nothing about the database
 		return kafka.OffsetBeginning, nil
 	}
 	if positions[tp].CutNumber() < topology.BaseCut(c) {

@@ -62,6 +62,7 @@ func (s *controlAPI) pausePartitions(ctx context.Context, reason string, scope *
 	if err != nil {
 		return nil, err
 	}
+	// Note the end before pausing, or the report of a quick release could be missed.
 	next, err := brokers.EndOffsets(ctx, []logrecord.TopicPartition{reports})
 	if err != nil {
 		return nil, kafkalog.Unavailable(err)
@@ -74,6 +75,7 @@ func (s *controlAPI) pausePartitions(ctx context.Context, reason string, scope *
 	if err != nil {
 		return nil, err
 	}
+	// A partition that was paused already has no owner to release it, so no report is awaited for it.
 	served := map[int32]bool{}
 	for i := range s.Router.Partitions(scope.GetConcern()) {
 		if (scope.GetPartition() < 0 || i == scope.GetPartition()) && before.Paused(scope.GetConcern(), i) == nil {
@@ -187,7 +189,7 @@ func (s *controlAPI) Skip(ctx context.Context, in *adminv1.SkipRequest) (*adminv
 		return nil, err
 	}
 	at := slices.IndexFunc(failing, func(c *adminv1.SkippableChange) bool { return c.GetId() == in.GetId() })
-	if at < 0 {
+	if at < 0 { // a mistyped ID must not skip a change that has yet to be tried
 		return nil, txn.Errorf(errcode.FailedPrecondition,
 			"change handler %q is not failing on change %q; the status lists the changes that can be skipped",
 			in.GetChangeHandler(), in.GetId())

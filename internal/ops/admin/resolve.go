@@ -87,16 +87,12 @@ func (s *transactionAPI) ResolveTransaction(
 	if in.GetDryRun() {
 		return r.run(ctx, in)
 	}
-	op, err := s.audit.Begin(ctx, in.GetReason(), actionResolve, "transaction "+r.id.String(), nil)
-	if err != nil {
-		return nil, err
-	}
-	out, err := r.run(ctx, in)
-	if err != nil {
-		_ = s.audit.End(ctx, op, err.Error()) // return the original error, even if End fails too
-		return nil, err
-	}
-	return out, s.audit.End(ctx, op, out.GetResult())
+	var out *adminv1.ResolveTransactionResponse
+	_, err = s.audit.Run(ctx, in.GetReason(), actionResolve, "transaction "+r.id.String(), func() (_ string, err error) {
+		out, err = r.run(ctx, in)
+		return out.GetResult(), err
+	})
+	return out, err
 }
 
 func (r *resolution) run(ctx context.Context, in *adminv1.ResolveTransactionRequest) (*adminv1.ResolveTransactionResponse, error) {
@@ -107,7 +103,7 @@ func (r *resolution) run(ctx context.Context, in *adminv1.ResolveTransactionRequ
 	switch chosen := in.GetCommit() || in.GetAbort(); {
 	case len(r.waits) == 0:
 		return out, nil
-	case r.recorded():
+	case r.recorded(): // the log outranks the operator, whose choice is compared with it below
 	case chosen:
 		if err := r.force(ctx, in); err != nil {
 			return nil, err
@@ -408,7 +404,7 @@ func (r *resolution) checkChoice(commit bool) error {
 	switch _, change := r.subject(); {
 	case !commit && change != nil:
 		return r.reject("has committed", "choose --commit")
-	case commit && change == nil && r.stored.retained:
+	case commit && change == nil && r.stored.retained: // a missing change proves nothing if it may have expired
 		return r.reject("has not committed", "choose --abort")
 	}
 	return nil
@@ -461,7 +457,7 @@ func (r *resolution) decide(ctx context.Context, in *adminv1.ResolveTransactionR
 		r.decision.End(attempt, &rkcyv1.Marker{Attempt: attempt, CutNumber: change.GetCutNumber()})
 	case r.saga:
 		r.decision.End(attempt)
-	default:
+	default: // an isolated transaction commits at most once, so all its attempts abort
 		r.decision.End(math.MaxUint32)
 	}
 	// This error keeps the idempotency key in use, so that a retry of the request cannot repeat the saga's steps.
@@ -471,7 +467,7 @@ func (r *resolution) decide(ctx context.Context, in *adminv1.ResolveTransactionR
 			With(errdetail.Outcome, errdetail.OutcomeKept)
 		r.addEvidence("the saga cannot continue, and its completed steps are not undone")
 	}
-	if r.saga && len(r.unproven()) > 0 {
+	if r.saga && len(r.unproven()) > 0 { // the saga must not end while other attempts still need a choice
 		return nil
 	}
 	r.decision.Response, r.forced = &rkcyv1.Response{TxnId: r.id[:], Error: txnstate.ErrorToProto(failure)}, true
@@ -594,12 +590,10 @@ func (r *resolution) runUnattended(ctx context.Context) (err error) {
 	if err = r.readWaits(ctx); err != nil || len(r.waits) == 0 || !r.recorded() {
 		return err
 	}
-	op, err := r.service.audit.Begin(ctx, "a lock has outlived its transaction", actionResolve, "transaction "+r.id.String(), nil)
-	if err != nil {
-		return err
-	}
-	if _, err := r.send(ctx); err != nil {
-		return err
-	}
-	return r.service.audit.End(ctx, op, r.result())
+	_, err = r.service.audit.Run(ctx, "a lock has outlived its transaction", actionResolve, "transaction "+r.id.String(),
+		func() (string, error) {
+			_, err := r.send(ctx)
+			return r.result(), err
+		})
+	return err
 }

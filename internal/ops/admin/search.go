@@ -80,6 +80,7 @@ func (s *transactionAPI) SearchTransactions(
 			out.Instances = append(out.Instances, &adminv1.InstanceName{Concern: i.Concern, Key: i.Key})
 		}
 	}
+	// The database cannot search the encoded payloads, so filter its pages here until one page of results is full.
 	for {
 		found, next, err := s.History.Search(ctx, q)
 		if err != nil {
@@ -89,6 +90,7 @@ func (s *transactionAPI) SearchTransactions(
 			if s.Types.containsText(e, in.GetText()) {
 				out.Transactions = append(out.Transactions, endedActivity(e))
 			}
+			// The token names the last entry that was examined, so the next page begins with the rest of this one.
 			if len(out.GetTransactions()) == size && (i < len(found)-1 || next != (history.Place{})) {
 				out.NextPageToken = strconv.FormatInt(quantity.FloorUnixMs(e.Ended), 10) + "." + e.ID.String()
 				return out, nil

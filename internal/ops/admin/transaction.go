@@ -158,16 +158,14 @@ func (s *TransactionService) audited(
 	if err := checkReasonLength(in); err != nil {
 		return nil, err
 	}
-	op, err := s.Platform.Begin(ctx, in.GetReason(), action, "transaction "+id.String(), nil)
-	if err != nil {
-		return nil, err
-	}
-	t, err := s.Platform.withLog(ctx, id, fn)
-	if err != nil {
-		_ = s.Platform.End(ctx, op, err.Error()) // return the original error, even if End fails too
-		return nil, err
-	}
-	return t, s.Platform.End(ctx, op, "it is "+StateText(statusState(t.State())))
+	var t *logreader.Transaction
+	_, err := s.Platform.Run(ctx, in.GetReason(), action, "transaction "+id.String(), func() (_ string, err error) {
+		if t, err = s.Platform.withLog(ctx, id, fn); err != nil {
+			return "", err
+		}
+		return "it is " + StateText(statusState(t.State())), nil
+	})
+	return t, err
 }
 
 // statusState converts the state of a transaction or a wait to the coarser states of a

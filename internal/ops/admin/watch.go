@@ -49,6 +49,7 @@ func (f *recordFilter) wants(e *Record) bool {
 		own = concern == "" || e.GetConcern() == concern ||
 			slices.ContainsFunc(e.instances, func(i instance) bool { return i.concern == concern })
 	}
+	// The other records of a transaction, such as its response, do not name the instance, so remember its ID.
 	if own && e.GetTxnId() != "" && !f.transactions[e.GetTxnId()] {
 		if len(f.order) == maxTrackedTransactions {
 			delete(f.transactions, f.order[0])
@@ -75,6 +76,7 @@ func (s *topicAPI) WatchRecords(in *adminv1.WatchRecordsRequest, out grpc.Server
 	defer log.Close()
 	ctx := out.Context()
 	var existing map[string]int
+	// Old records may be in the topics of a retired generation, unless maintenance has deleted those.
 	if readsHistory := in.GetSinceMs() > 0 || in.GetTxnId() != ""; readsHistory && len(log.Layout().Retired) > 0 {
 		if existing, err = log.Topics(ctx); err != nil {
 			return err
@@ -99,6 +101,7 @@ func (s *topicAPI) WatchRecords(in *adminv1.WatchRecordsRequest, out grpc.Server
 		byTime(batch)
 		for _, r := range batch {
 			next[logrecord.TopicPartition{Topic: r.Topic, Partition: r.Partition}] = r.Next()
+			// A state record has the version of its batch in place of a sequence number, so it may share that with others.
 			if _, _, _, kind, _, _ := topology.ParseTopic(r.Topic); kind != topology.KindState && !once.Take(&r) {
 				continue
 			}
@@ -118,6 +121,7 @@ func (s *topicAPI) WatchRecords(in *adminv1.WatchRecordsRequest, out grpc.Server
 		return flush()
 	}
 	for {
+		// Follow returns once this layout is outdated. Take it before the partitions, or a version in between would be missed.
 		layout := log.Layout()
 		if err := switchPartitions(ctx, log, s.catalog.watched(in, nil), next, take); err != nil {
 			return err
@@ -164,7 +168,7 @@ func watchRange(
 	if in.GetSinceMs() > 0 {
 		return reader.Since(ctx, tps, time.UnixMilli(in.GetSinceMs()))
 	}
-	if id, err := txn.ParseID(in.GetTxnId()); err == nil {
+	if id, err := txn.ParseID(in.GetTxnId()); err == nil { // an ID has the time of its submission, by the clock of an edge
 		return reader.Since(ctx, tps, id.Time().Add(-logreader.ClockSkew))
 	}
 	all, err := reader.Since(ctx, tps, time.Time{})

@@ -157,6 +157,7 @@ func groupLag(
 	}
 	out := make(map[logrecord.TopicPartition]int64, len(tps))
 	for _, tp := range tps {
+		// A group that has never committed has a negative offset.
 		out[tp] = max(ends[tp]-max(committed[tp], 0), 0)
 	}
 	return out, nil
