@@ -164,7 +164,7 @@ func servicesOf(runner txn.Runner, definitions []service.Definition) []gateway.S
 			out[i].Register = func(r grpc.ServiceRegistrar) { d.Register(r, gateway.Runner{Runner: runner}) }
 		}
 		for _, r := range d.Routes {
-			route := gateway.Route{Pattern: r.Pattern, EndUsers: r.EndUsers, Anonymous: r.Anonymous, Public: r.Public}
+			route := gateway.Route{Pattern: r.Pattern, EndUsers: r.EndUsers, Anonymous: r.Anonymous, Public: r.Public, Password: r.Password}
 			switch {
 			case r.Handler == nil: // likewise
 			case r.Public:

@@ -70,6 +70,7 @@ func officeWithRoutes() platform.Application {
 		{Pattern: "POST /staff/{action}", Handler: act},
 		{Pattern: "POST /users/{action}", EndUsers: true, Handler: act},
 		{Pattern: "POST /anyone/{action}", Anonymous: true, Handler: act},
+		{Pattern: "POST /secret/{action}", Anonymous: true, Password: true, Handler: act},
 		{Pattern: "POST /public/{action}", Public: true, Handler: act},
 	}
 	app.Wrap = func(next http.Handler) http.Handler {
@@ -181,6 +182,15 @@ func TestRoutes(t *testing.T) {
 		w.post(t, anonymous, "/anyone/create", "guessable", "1", http.StatusBadRequest, "UUID")
 		w.post(t, anonymous, "/public/create", "hook", "1", http.StatusOK, "created")
 		w.post(t, anonymous, "/public/create", "hook", "1", http.StatusConflict, "")
+	})
+
+	// If the fingerprint covered the password, the second request would be refused as a different one.
+	t.Run("a password is not in the fingerprint", func(t *testing.T) {
+		for i, target := range []string{"/secret/create?pin=", "/anyone/create?password="} {
+			id, key := fmt.Sprint("secret", i), uuid.NewString()
+			w.post(t, anonymous, target+"1234", id, key, http.StatusOK, "created")
+			w.post(t, anonymous, target+"4321", id, key, http.StatusBadRequest, `"outcome":"kept"`)
+		}
 	})
 
 	t.Run("a request has one write", func(t *testing.T) {

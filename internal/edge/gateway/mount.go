@@ -29,6 +29,7 @@ import (
 type Route struct {
 	Pattern                     string
 	EndUsers, Anonymous, Public bool
+	Password                    bool
 	Handler                     http.Handler
 }
 
@@ -92,6 +93,7 @@ func (g *httpHandler) handlerOf(route Route) http.Handler {
 		readOnly: verb == http.MethodGet || verb == http.MethodHead, anonymous: route.Public || route.Anonymous,
 	}
 	m.endUsers = m.anonymous || route.EndUsers
+	m.takesPassword = route.Password
 	if m.endUsers && m.readOnly { // a viewer may read whatever an end user may
 		m.role = auth.Viewer
 	}

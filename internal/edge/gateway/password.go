@@ -22,7 +22,7 @@ import (
 // withoutPasswords returns a request of m without its passwords, and whether it had any. It does not modify in.
 func (m *method) withoutPasswords(ctx context.Context, in any) (_ any, found bool) {
 	if m.route { // in is empty
-		return in, routeCallOf(ctx).hasPassword()
+		return in, m.takesPassword || routeCallOf(ctx).hasPassword()
 	}
 	request, ok := in.(proto.Message)
 	if !ok || !m.takesPassword {
