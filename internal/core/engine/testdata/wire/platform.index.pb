@@ -1,2 +1,3 @@
-R
-name (2failure:of@H
+R'
+name (2failure:of@HP
+Z

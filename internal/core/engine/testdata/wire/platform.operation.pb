@@ -1,3 +1,5 @@
-W
+‘
 idauthor"action*subject2reason:outcomeB%
-concerntarget"schedule*source
+concerntarget"schedule*sourceJ(
+concerntarget"keys*index2parentR
+concernkey

@@ -1,3 +1,3 @@
-B;
+B>
 %
-concerntarget"schedule*sourcegrouptopic"*
+concerntarget"schedule*sourcegrouptopic"*2

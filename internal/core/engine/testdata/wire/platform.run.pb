@@ -1,8 +1,8 @@
-2|
+2ƒ
 scheduleid"member(08Btxn_idJmessage
-kvR?
+kvRD
 namecron	time_zone"method*
 
 
 kv2
-time_field:missed
+time_field:missedBjobX

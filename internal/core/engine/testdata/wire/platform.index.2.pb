@@ -1,3 +1,0 @@
-R'
-name (2failure:of@HP
-Z

@@ -1,3 +1,0 @@
-B>
-%
-concerntarget"schedule*sourcegrouptopic"*2

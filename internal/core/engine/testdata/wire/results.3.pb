@@ -1,4 +1,0 @@
-
-:
-valuemessage
-kv (08Berror"key(
