@@ -42,7 +42,7 @@ func unknownTransaction(out proto.Message) error {
 	if id == "" {
 		return nil
 	}
-	return txn.Errorf(errcode.NotFound, "transaction %s not found (it may have expired)", id)
+	return txn.Errorf(errcode.NotFound, "transaction %s not found (it may have expired, or have only read)", id)
 }
 
 // unfinishedTransaction is like unknownTransaction, but also returns an error if a wait has timed out.

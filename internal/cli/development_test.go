@@ -73,7 +73,7 @@ func TestEdgeServesAdminAPIAndTokensOnlyOnRequest(t *testing.T) {
 	if !strings.Contains(document, `"/v1/txns/{id}"`) {
 		t.Error("the public OpenAPI document lacks the status of a transaction")
 	}
-	run("not found (it may have expired)", "txn", "show", "--status", id, "--edge", public.at.GRPC)
+	run("not found (it may have expired, or have only read)", "txn", "show", "--status", id, "--edge", public.at.GRPC)
 	run("Give the portal's gRPC address", "txn", "cancel", id, "--edge", public.at.GRPC)
 	run("Give the portal's gRPC address", "status", "--nodes", "--edge", public.at.GRPC)
 	run("ROLES", "status", "--nodes", "--edge", portal.at.PortalGRPC)

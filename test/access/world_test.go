@@ -330,9 +330,9 @@ func (w *world) try(t *testing.T, m protoreflect.MethodDescriptor, p probe) {
 			if problem != "" {
 				t.Errorf("{%.200v} on %s as %s: %s; the status is %v", c.request, via.name, who.label, problem, st.Err())
 			}
-			// The status of the caller's own transactions must show no more than the response.
+			// The status of the caller's own transactions must show no more than the response. A read has none.
 			for _, id := range c.header.Get("rkcy-txn-id") {
-				if who.EndUser() {
+				if who.EndUser() && !httprule.IsReadOnly(m) {
 					w.followUp(t, who, id)
 				}
 			}
