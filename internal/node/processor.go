@@ -205,10 +205,11 @@ func (r *processorRole) followConfigs(ctx context.Context, names topology.Names,
 		definitions = append(definitions, configset.Definition(d))
 	}
 	err := configset.Follow(ctx, r.cfg.log(), names, definitions, func(s *configset.State) {
-		var set *concern.ConfigSet
+		set := &concern.ConfigSet{}
 		for _, name := range slices.Sorted(maps.Keys(s.Sets)) {
 			set = set.With(s.Version, name, s.Sets[name].Instances)
 		}
+		set.Position = s.Position
 		r.configs.Store(set)
 		loaded()
 		r.cfg.Logger.Info("loaded the config Concerns", "version", s.Version)

@@ -4,11 +4,13 @@ import (
 	"context"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/live"
 	"github.com/rocketcycle/rocketcycle/internal/edge/push"
-	"github.com/rocketcycle/rocketcycle/internal/edge/reads"
 	"github.com/rocketcycle/rocketcycle/internal/storage/kafkalog"
 	"github.com/rocketcycle/rocketcycle/internal/storage/query"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -27,9 +29,15 @@ func (e *edgeRole) newPush() *push.Service {
 		Members:      e.reads.Members(),
 		InstanceType: types.InstanceName,
 		Lists:        lists,
-		Current: func(ctx context.Context, concern, key string) (uint64, []byte, error) {
-			instance, err := reads.ThroughLog(ctx, &e.runner, concern, key)
-			return instance.GetVersion(), instance.GetValue(), err
+		Run: func(ctx context.Context, step txn.Step, why rkcyv1.LiveRun) (*txn.Result, *rkcyv1.ReadSet, error) {
+			client, err := e.runner.Client()
+			if err != nil {
+				return nil, nil, err
+			}
+			return client.RunLive(ctx, step, why)
+		},
+		OpenQuery: func(ctx context.Context, in *edgev1.SubscribeQueryRequest) (*gateway.Query, error) {
+			return e.gateway.OpenQuery(ctx, in) // the gateway is created after its services
 		},
 	})
 }

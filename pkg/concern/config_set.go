@@ -12,13 +12,15 @@ import (
 type ConfigSet struct {
 	// Version is the version of the latest record in the snapshot.
 	Version uint64
-	sets    map[string]map[string]proto.Message
+	// Position is the latest version that was read. It exceeds Version if this program could not use the last ones.
+	Position uint64
+	sets     map[string]map[string]proto.Message
 }
 
 // With returns a copy of s, which may be nil, with the instances of one config Concern replaced.
 // The caller must not modify instances afterwards.
 func (s *ConfigSet) With(version uint64, concern string, instances map[string]proto.Message) *ConfigSet {
-	next := &ConfigSet{Version: version, sets: map[string]map[string]proto.Message{}}
+	next := &ConfigSet{Version: version, Position: version, sets: map[string]map[string]proto.Message{}}
 	if s != nil {
 		for name, set := range s.sets {
 			next.sets[name] = set
@@ -31,7 +33,7 @@ func (s *ConfigSet) With(version uint64, concern string, instances map[string]pr
 // ConfigOf returns a copy of an instance of a config Concern, and whether it exists. It panics if M
 // is the wrong type.
 func ConfigOf[M proto.Message](c Context, concern, key string) (m M, ok bool) {
-	if c.config == nil {
+	if c.readConfig() == nil {
 		return m, false
 	}
 	found, ok := c.config.sets[concern][key]

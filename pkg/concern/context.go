@@ -28,10 +28,36 @@ func (c Context) WithCaller(caller txn.Caller) Context {
 	return c
 }
 
+// A Tracker is told when a handler uses an input that a live query must follow. Applications do not need one.
+type Tracker interface {
+	// UsedCaller is called when the handler asks for its caller.
+	UsedCaller()
+	// UsedConfig is called with ConfigSet.Position when the handler reads the configuration.
+	UsedConfig(position uint64)
+}
+
+// WithTracker returns a Context that reports to the given Tracker.
+func (c Context) WithTracker(t Tracker) Context {
+	c.tracker = t
+	return c
+}
+
+// readConfig returns the config Concerns, or nil if there are none. Even that is a result, which a first version changes.
+func (c Context) readConfig() *ConfigSet {
+	if c.tracker != nil {
+		var position uint64
+		if c.config != nil {
+			position = c.config.Position
+		}
+		c.tracker.UsedConfig(position)
+	}
+	return c.config
+}
+
 // ConfigVersion returns the version of the configuration that the handler sees, or 0 if there is
 // none.
 func (c Context) ConfigVersion() uint64 {
-	if c.config == nil {
+	if c.readConfig() == nil {
 		return 0
 	}
 	return c.config.Version
@@ -47,6 +73,7 @@ type Context struct {
 	caller    txn.Caller
 	config    *ConfigSet
 	events    *[]proto.Message
+	tracker   Tracker
 }
 
 // NewContext returns a Context.
@@ -59,7 +86,12 @@ func (c Context) TxnID() txn.ID { return c.txnID }
 
 // Caller returns the authenticated client on whose behalf the transaction runs. It need not own the instance,
 // because a function may call commands on any instance.
-func (c Context) Caller() txn.Caller { return c.caller }
+func (c Context) Caller() txn.Caller {
+	if c.tracker != nil {
+		c.tracker.UsedCaller()
+	}
+	return c.caller
+}
 
 // Concern returns the name of the Concern.
 func (c Context) Concern() string { return c.concern }

@@ -43,7 +43,14 @@ func (profiles) Visibility(c txn.Caller, p *officev1.Profile) concern.Level {
 	return concern.Full
 }
 
-func (profiles) Salary(_ concern.Context, p *officev1.Profile, _ *officev1.Text) (*officev1.Text, error) {
+func (profiles) Salary(ctx concern.Context, p *officev1.Profile, in *officev1.Text) (*officev1.Text, error) {
+	switch in.GetValue() { // see office.Ask
+	case "setting":
+		setting, _ := officev1.SettingOf(ctx, "currency")
+		return &officev1.Text{Value: setting.GetValue()}, nil
+	case "handler's caller":
+		return &officev1.Text{Value: ctx.Caller().Name}, nil
+	}
 	return &officev1.Text{Value: p.GetSalary()}, nil
 }
 
@@ -193,6 +200,14 @@ func officeProbes(t *testing.T, w *world) []probe {
 				others: codes.PermissionDenied, outsider: codes.NotFound,
 			},
 			{path: officev1.Office_ShowProfile_FullMethodName, request: ref, shows: shared},
+			{path: officev1.Office_Ask_FullMethodName, request: ref},
+			{path: queryMethod, request: fixed(queryOf(officev1.Office_ShowProfile_FullMethodName, "key1")), shows: shared, enough: first},
+			{path: queryMethod, request: fixed(queryOf(officev1.Office_ReadNote_FullMethodName, "key1")), shows: own, enough: first},
+			{path: queryMethod, request: fixed(queryOf(officev1.Office_ReadSalary_FullMethodName, "key1")), shows: own, enough: first},
+			{
+				path: queryMethod, request: fixed(queryOf(officev1.Office_ExportSalary_FullMethodName, "key1")),
+				owner: codes.PermissionDenied, others: codes.PermissionDenied,
+			},
 			{path: officev1.Office_Gather_FullMethodName, request: ref, shows: all},
 			{
 				path: officev1.Office_Negotiate_FullMethodName, request: ref, shows: own,
@@ -231,10 +246,6 @@ func invisibleLooksMissing(t *testing.T, w *world) {
 			return summary(c, st, key)
 		}
 		got, want := probe(invisible), probe("key0")
-		// A subscription starts at the end of its partition, to which the outcomes of earlier probes are still being added.
-		for i := 0; i < 3 && got != want && path == edgev1.PushService_Subscribe_FullMethodName; i++ {
-			got, want = probe(invisible), probe("key0")
-		}
 		if got != want {
 			t.Errorf("%s %v as %s:\ninvisible: %s\nmissing:   %s", path, headers, who.label, got, want)
 		}
@@ -252,6 +263,7 @@ func invisibleLooksMissing(t *testing.T, w *world) {
 				compare(who, officev1.Office_ShowProfile_FullMethodName, "key2", ref, headers...)
 			}
 		}
+		compare(who, queryMethod, "key1", func(key string) proto.Message { return queryOf(officev1.Office_ReadNote_FullMethodName, key) })
 		for of, key := range map[string]string{officev1.NoteConcern: "key1", officev1.ProfileConcern: "key2"} {
 			for level := range edgev1.Consistency_name {
 				compare(who, edgev1.ReadService_Read_FullMethodName, key, func(key string) proto.Message {

@@ -165,6 +165,7 @@ func teamProbes() []probe {
 			shows: admins, others: denied, enough: first,
 		},
 		{path: teamv1.Team_ReadInvoice_FullMethodName, request: acme, shows: admins, others: codes.NotFound},
+		{path: queryMethod, request: fixed(queryOf(teamv1.Team_ReadInvoice_FullMethodName, "acme")), shows: admins, enough: first},
 		{path: teamv1.Team_Gather_FullMethodName, request: acme, shows: both},
 		{path: teamv1.Team_Follow_FullMethodName, request: acme, shows: both},
 		{
@@ -250,7 +251,7 @@ func TestTeamDuringFailover(t *testing.T) {
 	w.wantShutOut(t, who)
 }
 
-// followEverywhere starts a subscription and a live list on every protocol. The result waits until all have ended.
+// followEverywhere starts a subscription, a live query and a live list on every protocol. The result waits until all have ended.
 func (w *world) followEverywhere(t *testing.T, who caller) (ended func(want codes.Code)) {
 	t.Helper()
 	var started sync.WaitGroup
@@ -259,6 +260,7 @@ func (w *world) followEverywhere(t *testing.T, who caller) (ended func(want code
 		for path, request := range map[string]proto.Message{
 			watchMethod: &edgev1.SubscribeRequest{Concern: teamv1.InvoiceConcern, Key: "acme"},
 			liveMethod:  &edgev1.SubscribeListRequest{Concern: teamv1.DocConcern, Filter: ofAcme},
+			queryMethod: queryOf(teamv1.Team_ReadInvoice_FullMethodName, "acme"),
 		} {
 			if !via.carries(method(path)) {
 				continue

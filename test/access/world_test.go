@@ -26,6 +26,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+	officev1 "github.com/rocketcycle/rocketcycle/test/access/proto/office/v1"
 )
 
 func TestMain(m *testing.M) { os.Exit(platformtest.Main(m)) }
@@ -286,6 +287,9 @@ func (w *world) callAll(t *testing.T, key string, probes []probe) {
 // filled returns a message in which each string field, down to the given depth, has the given value. A field named
 // reason is too long, so that an operator's request is rejected after it has been authorized.
 func filled(d protoreflect.MessageDescriptor, value string, depth int) proto.Message {
+	if d == method(queryMethod).Input() { // it must name a method, and this one requires a user
+		return queryOf(officev1.Office_ReadNote_FullMethodName, value)
+	}
 	m := dynamicpb.NewMessage(d)
 	for i := range d.Fields().Len() {
 		switch fd := d.Fields().Get(i); {

@@ -95,32 +95,20 @@ export class EdgeClient implements Transport {
 
   /**
    * Yields the current state of an instance and then each new state once: undefined if it is absent. A slow consumer skips
-   * to the latest state. The stream resumes at any edge, or restarts from the current state if its position has expired.
+   * to the latest state. The stream resumes at any edge.
    */
   async *subscribe<Desc extends DescMessage>(
     schema: Desc,
     key: string,
     options?: FollowOptions,
   ): AsyncGenerator<Row<MessageShape<Desc>> | undefined, void, undefined> {
-    const request = { concern: concernName(schema), key, after: "" };
+    const request = { concern: concernName(schema), key };
     let last: InstanceEvent | undefined;
-    for (;;) {
-      try {
-        for await (const event of this.#streams.follow(PushService.method.subscribe, (heartbeatMs) => ({ ...request, heartbeatMs }), options)) {
-          request.after = event.position || request.after;
-          const hasState = event.kind === InstanceEvent_Kind.CURRENT || event.kind === InstanceEvent_Kind.CHANGED;
-          // A reopened stream can start with the state that the last one ended with. An end user's always restarts.
-          if (hasState && !(last && sameState(last, event))) {
-            last = event;
-            yield event.instance && toRow(schema, { ...event, key });
-          }
-        }
-        return;
-      } catch (error) {
-        if (!(error instanceof EdgeError) || error.code !== Code.OutOfRange || request.after === "") {
-          throw error;
-        }
-        request.after = "";
+    for await (const event of this.#streams.follow(PushService.method.subscribe, (heartbeatMs) => ({ ...request, heartbeatMs }), options)) {
+      // A reopened stream can start with the state that the last one ended with.
+      if (event.kind !== InstanceEvent_Kind.HEARTBEAT && !(last && sameState(last, event))) {
+        last = event;
+        yield event.instance && toRow(schema, { ...event, key });
       }
     }
   }

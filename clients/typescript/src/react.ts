@@ -1,5 +1,4 @@
 import type { DescMessage, MessageShape } from "@bufbuild/protobuf";
-import { Code } from "@connectrpc/connect";
 import { useCallback, useEffect, useMemo, useRef, useSyncExternalStore } from "react";
 import type { EdgeClient } from "./client.js";
 import type { Row } from "./concern.js";
@@ -90,21 +89,15 @@ async function followInstance<Desc extends DescMessage>(
   let row: Row<MessageShape<Desc>> | undefined;
   const onRetry = (error: EdgeError) => publish({ state: loaded ? "reconnecting" : "loading", row, error });
   const onOpen = () => loaded && publish({ state: "live", row });
-  for (;;) {
-    let received = false;
-    try {
-      for await (row of edge.subscribe(schema, key, { signal, onRetry, onOpen })) {
-        loaded = received = true;
-        publish({ state: "live", row });
-      }
-      return publish({ state: "closed", row });
-    } catch (thrown) {
-      const error = thrown as EdgeError;
-      // An end user's subscription ends after it has reported a deletion or a new owner.
-      if (!received || (error.code !== Code.NotFound && error.reason !== "OWNER_CHANGED")) {
-        return publish({ ...ending(error), row: revokes(error) ? undefined : row });
-      }
+  try {
+    for await (row of edge.subscribe(schema, key, { signal, onRetry, onOpen })) {
+      loaded = true;
+      publish({ state: "live", row });
     }
+    publish({ state: "closed", row });
+  } catch (thrown) {
+    const error = thrown as EdgeError;
+    publish({ ...ending(error), row: revokes(error) ? undefined : row });
   }
 }
 

@@ -164,9 +164,9 @@ export async function follow(client: EdgeClient, options?: FollowOptions): Promi
   }
 }
 
-/** Returns the event for a change to an account. Its position is its version. */
+/** Returns the event for a change to an account. */
 export function change(version: number) {
-  return { kind: InstanceEvent_Kind.CHANGED, position: String(version), version: BigInt(version), instance: account(0) };
+  return { kind: InstanceEvent_Kind.CHANGED, version: BigInt(version), instance: account(0) };
 }
 
 /** lastChange is the event that ends `follow`. */

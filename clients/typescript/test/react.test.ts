@@ -83,7 +83,7 @@ test("useLiveList keeps one stream open in strict mode, and never shows the rows
 test("useInstance follows an instance through a reconnect, a deletion and a revocation", async (t) => {
   const { client, calls } = await setup(t);
   const { shown, render } = mount(t, (key) => useInstanceText(client, key));
-  const current = { kind: Instance.CURRENT, position: "p1", version: 1n, instance: account(5) };
+  const current = { kind: Instance.CURRENT, version: 1n, instance: account(5) };
   render("a");
   let call = await calls.next();
   call.send(InstanceEventSchema, current);
@@ -91,17 +91,14 @@ test("useInstance follows an instance through a reconnect, a deletion and a revo
 
   call.drop();
   assert.equal(await shown.next(), "reconnecting 5");
-  (await calls.next()).fail({ code: Code.OutOfRange, reason: "POSITION_EXPIRED" });
   call = await calls.next();
   call.send(InstanceEventSchema, current);
   assert.equal(await shown.next(), "live 5");
 
-  call.send(InstanceEventSchema, { kind: Instance.CHANGED, position: "p2" });
-  call.fail({ code: Code.NotFound });
+  call.send(InstanceEventSchema, { kind: Instance.CHANGED });
   assert.equal(await shown.next(), "live absent");
-  call = await calls.next();
   assert.equal(call.input(SubscribeRequestSchema).key, "a");
-  call.send(InstanceEventSchema, { ...current, position: "p3", instance: account(6) });
+  call.send(InstanceEventSchema, { ...current, instance: account(6) });
   assert.equal(await shown.next(), "live 6");
 
   call.fail({ code: Code.PermissionDenied });

@@ -67,8 +67,8 @@ test("a proxy's own page is a transport failure, for a request and for a stream"
     const outcome = failure(follow(client));
     (await calls.next()).page(status);
     const reopened = await calls.next();
-    reopened.fail({ code: Code.PermissionDenied, reason: "OWNER_CHANGED" });
-    assert.deepEqual([reopened.edge, (await outcome).reason], [0, "OWNER_CHANGED"]);
+    reopened.fail({ code: Code.PermissionDenied, reason: "ROLE" });
+    assert.deepEqual([reopened.edge, (await outcome).reason], [0, "ROLE"]);
   }
 });
 

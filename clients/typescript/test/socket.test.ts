@@ -93,8 +93,8 @@ test("streams share a WebSocket, which closes after the last one", async (t) => 
   const cancel = await socket.frames.next();
   assert.deepEqual([cancel, (await results[0]).code], [first.requestId, Code.Canceled]);
   assert.equal(socket.readyState, FakeSocket.OPEN);
-  socket.fail(second, Code.PermissionDenied, "OWNER_CHANGED");
-  assert.equal((await results[1]).reason, "OWNER_CHANGED");
+  socket.fail(second, Code.PermissionDenied, "ROLE");
+  assert.equal((await results[1]).reason, "ROLE");
   assert.deepEqual([socket.readyState, sockets.values.length], [3, 0]);
 });
 
@@ -107,7 +107,7 @@ test("a stream resumes after its WebSocket breaks or its token expires", async (
     const socket = await sockets.next();
     const request = await socket.request();
     urls.push(socket.url);
-    assert.deepEqual([socket.protocols[1], fromBinary(SubscribeRequestSchema, request.body).after], [`rkcy.bearer.${token}`, position > 1 ? String(position - 1) : ""]);
+    assert.deepEqual([socket.protocols[1], fromBinary(SubscribeRequestSchema, request.body).key], [`rkcy.bearer.${token}`, "a"]);
     socket.event(request, closeCode ? change(position) : lastChange);
     socket.close(closeCode);
   }
@@ -123,7 +123,7 @@ test("a failed handshake falls back to a request, which reveals the cause", asyn
   assert.equal((await result).code, Code.Unauthenticated);
 });
 
-test("unread events are bounded, and none is lost", async (t) => {
+test("unread events are bounded, and the stream then resumes", async (t) => {
   const { client } = await start(t);
   const result = follow(client);
   let socket = await sockets.next();
@@ -133,7 +133,7 @@ test("unread events are bounded, and none is lost", async (t) => {
   }
   socket = await sockets.next();
   request = await socket.request();
-  assert.equal(fromBinary(SubscribeRequestSchema, request.body).after, "4096");
+  assert.equal(fromBinary(SubscribeRequestSchema, request.body).key, "a");
   socket.event(request, lastChange);
   await result;
 });

@@ -23,7 +23,7 @@ test("a stream that ends within a message resumes at the next edge", async (t) =
   next = states.next();
   first.response.end(new Uint8Array([0, 0, 0])); // a truncated message
   const second = await calls.next();
-  assert.deepEqual([second.edge, second.input(SubscribeRequestSchema).after], [1, "7"]);
+  assert.equal(second.edge, 1);
   second.send(InstanceEventSchema, change(9));
   assert.equal((await next).value?.version, 9n);
   await states.return();
@@ -32,16 +32,16 @@ test("a stream that ends within a message resumes at the next edge", async (t) =
 test("a permanent error ends a stream", async (t) => {
   const { client, calls } = await setup(t);
   const result = failure(follow(client));
-  (await calls.next()).fail({ code: Code.PermissionDenied, reason: "OWNER_CHANGED" });
-  assert.equal((await result).reason, "OWNER_CHANGED");
+  (await calls.next()).fail({ code: Code.PermissionDenied, reason: "ROLE" });
+  assert.equal((await result).reason, "ROLE");
 });
 
-test("a subscription resumes, and restarts if its position has expired", async (t) => {
+test("a subscription resumes after temporary errors", async (t) => {
   const { client, calls } = await setup(t, { attempts: 1 });
   const states = client.subscribe(AccountSchema, "a");
   let next = states.next();
   let call = await calls.next();
-  call.send(InstanceEventSchema, { kind: Instance.CURRENT, position: "p1" }, { kind: Instance.GAP }, { kind: Instance.CHANGED, position: "p2", version: 3n, instance: account(5) });
+  call.send(InstanceEventSchema, { kind: Instance.CURRENT }, { kind: Instance.CHANGED, version: 3n, instance: account(5) });
   assert.deepEqual(await next, { done: false, value: undefined });
   assert.equal((await states.next()).value?.value.balance, 5n);
   next = states.next();
@@ -52,12 +52,9 @@ test("a subscription resumes, and restarts if its position has expired", async (
   ]) {
     call.fail(error);
     call = await calls.next();
-    assert.equal(call.input(SubscribeRequestSchema).after, "p2");
+    assert.equal(call.input(SubscribeRequestSchema).key, "a");
   }
-  call.fail({ code: Code.OutOfRange, reason: "POSITION_EXPIRED" });
-  call = await calls.next();
-  assert.equal(call.input(SubscribeRequestSchema).after, "");
-  call.send(InstanceEventSchema, { kind: Instance.CURRENT, position: "p9", version: 4n, instance: account(6) });
+  call.send(InstanceEventSchema, { kind: Instance.CURRENT, version: 4n, instance: account(6) });
   assert.equal((await next).value?.version, 4n);
   await Promise.all([once(call.response, "close"), states.return()]);
 });
@@ -233,10 +230,10 @@ test("a subscription yields each state once, although every stream starts with t
     })(),
   );
   // The last instance was deleted and created again while the client was away, so it has the same version.
-  for (const [i, balance] of [undefined, undefined, 5, 5, 6].entries()) {
+  for (const balance of [undefined, undefined, 5, 5, 6]) {
     const call = await calls.next();
     const state = balance === undefined ? {} : { version: 1n, instance: account(balance) };
-    call.send(InstanceEventSchema, { kind: Instance.CURRENT, position: `p${i}`, ...state }, { kind: Instance.HEARTBEAT });
+    call.send(InstanceEventSchema, { kind: Instance.CURRENT, ...state }, { kind: Instance.HEARTBEAT });
     call.fail({ code: Code.Unavailable });
   }
   (await calls.next()).fail({ code: Code.PermissionDenied });
@@ -326,11 +323,11 @@ test("a live list and a subscription outlast a proxy's 404 page, and try each UR
   const states = client.subscribe(AccountSchema, "a");
   const first = states.next();
   call = await calls.next();
-  call.send(InstanceEventSchema, { kind: Instance.CURRENT, position: "p1" });
+  call.send(InstanceEventSchema, { kind: Instance.CURRENT });
   await first;
   const second = states.next();
   call = await outage(call, second);
-  call.send(InstanceEventSchema, { kind: Instance.CHANGED, position: "p2", version: 1n, instance: account(5) });
+  call.send(InstanceEventSchema, { kind: Instance.CHANGED, version: 1n, instance: account(5) });
   assert.equal((await second).value?.value.balance, 5n);
 });
 

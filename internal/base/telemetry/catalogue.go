@@ -105,6 +105,11 @@ func Catalogue() []Metric {
 		{"rkcy.edge.nodes", gauge, "{node}", edge, nil, "Nodes known through gossip, including this one; 0 if gossip is off."},
 		{"rkcy.edge.remote_reads", counter, "{instance}", edge, nil,
 			"Instances read directly from another node instead of through the log."},
+		{"rkcy.live_queries", gauge, "{query}", edge, nil,
+			"Live queries, including subscriptions to one instance. Subscribers who share their runs count as one."},
+		{"rkcy.live_query.runs", counter, "{run}", edge, nil, "Runs of live queries that have had an outcome."},
+		{"rkcy.live_query.runs.unchanged", counter, "{run}", edge, nil,
+			"Runs that had the same outcome as the one before. Many mean that a query reads more than its response needs."},
 		{"rkcy.source.lag", gauge, "{record}", edge, labels(LabelSource),
 			"Unprocessed records of a source, counted in offsets. All edges report the same value."},
 

@@ -21,6 +21,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/internal/edge/httprule"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
@@ -234,6 +235,10 @@ func addMethod(root *cobra.Command, cfg Config, opts *options, m protoreflect.Me
 	if cfg.batch { // only the application's service supports these options
 		wanted.add(cmd)
 	}
+	var watching bool
+	if cfg.batch && httprule.IsReadOnly(m) {
+		cmd.Flags().BoolVar(&watching, "watch", false, "keep running, and print the response again whenever it changes")
+	}
 	cmd.Args = cobra.ArbitraryArgs
 	cmd.ValidArgsFunction = func(_ *cobra.Command, args []string, word string) ([]string, cobra.ShellCompDirective) {
 		return complete(m.Input(), args, word)
@@ -246,6 +251,10 @@ func addMethod(root *cobra.Command, cfg Config, opts *options, m protoreflect.Me
 		target, err := address(cfg, opts)
 		if err != nil {
 			return err
+		}
+		path := fmt.Sprintf("/%s/%s", m.Parent().FullName(), m.Name())
+		if watching {
+			return watchQuery(cmd, target, path, request, opts, cfg)
 		}
 		ctx := cmd.Context()
 		if ctx == nil {
@@ -278,7 +287,7 @@ func addMethod(root *cobra.Command, cfg Config, opts *options, m protoreflect.Me
 		}
 		header := metadata.MD{}
 		answer := NewMessage(m.Output())
-		err = call(ctx, target, fmt.Sprintf("/%s/%s", m.Parent().FullName(), m.Name()), request, answer, opts, cfg, grpc.Header(&header))
+		err = call(ctx, target, path, request, answer, opts, cfg, grpc.Header(&header))
 		if plan, ok := planOf(err); ok && opts.json {
 			return show(cmd.OutOrStdout(),
 				&structpb.Struct{Fields: map[string]*structpb.Value{"explanation": structpb.NewStringValue(plan)}}, opts)

@@ -98,6 +98,8 @@ func topic(names topology.Names) logrecord.TopicPartition {
 type State struct {
 	// Version is the latest version included in the state.
 	Version uint64
+	// Position is the latest version that Follow has read, including those that it has skipped.
+	Position uint64
 	// Sets maps Concern names to their instances.
 	Sets map[string]Set
 }
@@ -145,7 +147,7 @@ func (d Definition) Decode(v *rkcyv1.ConfigVersion) (Set, error) {
 }
 
 // Follow reads the config topic to its end and calls fn with the resulting state. It then calls fn
-// with each new state until ctx is done, and returns nil. fn runs on the caller's goroutine. An
+// after each new version until ctx is done, and returns nil. fn runs on the caller's goroutine. An
 // unusable version is logged and leaves the Concern's set unchanged. Versions of Concerns that are
 // not in definitions are skipped.
 func Follow(ctx context.Context, log kafka.Config, names topology.Names, definitions []Definition, fn func(*State)) error {
@@ -160,27 +162,28 @@ func Follow(ctx context.Context, log kafka.Config, names topology.Names, definit
 	}
 	defer reader.Close()
 	state := &State{}
-	take := func(v *rkcyv1.ConfigVersion) bool {
+	take := func(v *rkcyv1.ConfigVersion) {
 		d, ok := byName[v.GetConcern()]
 		if !ok {
 			log.Logger.Debug("ignoring a version of an unknown config Concern", "concern", v.GetConcern(), "version", v.GetVersion())
-			return false
+			return
 		}
 		set, err := d.Decode(v)
 		if err != nil {
 			log.Logger.Error("a published set of a config Concern cannot be used; keeping the previous set",
 				"concern", v.GetConcern(), "version", v.GetVersion(), "author", v.GetAuthor(), "error", err)
-			return false
+			return
 		}
 		state = state.with(v, set)
-		return true
 	}
-	at, err := readAll(ctx, log, reader, names, func(v *rkcyv1.ConfigVersion) { take(v) })
+	at, err := readAll(ctx, log, reader, names, take)
+	report := func() { fn(&State{Version: state.Version, Position: at.chain.latest, Sets: state.Sets}) }
 	if err == nil {
-		fn(state)
+		report()
 		err = reader.Follow(ctx, topic(names), at.offset, nil, func(r logrecord.Record) {
-			if v := at.chain.next(r); v != nil && take(v) {
-				fn(state)
+			if v := at.chain.next(r); v != nil {
+				take(v)
+				report()
 			}
 		})
 	}

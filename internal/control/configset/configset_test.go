@@ -270,6 +270,11 @@ func TestFollow(t *testing.T) {
 	}))
 	send(t, log, names, marshal(&rkcyv1.ConfigVersion{Version: 4, Concern: "limits", Instances: []*rkcyv1.ConfigInstance{{Key: "a"}}}))
 	send(t, log, names, marshal(&rkcyv1.ConfigVersion{Version: 5, Concern: "not ours"}))
+	for position := uint64(3); position <= 5; position++ {
+		if s := <-early; s.Version != 2 || s.Position != position {
+			t.Errorf("version %d at position %d, want 2 at %d", s.Version, s.Position, position)
+		}
+	}
 	late, lateDone := follow()
 	next(late, 2, 2)
 	if v := replace(t, log, names, d, "- id: c\n", "ben"); v.GetVersion() != 6 {

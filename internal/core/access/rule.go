@@ -245,6 +245,12 @@ func (r *Rule) CheckKey(key string) *txn.Error {
 // Declared reports whether the Concern has a rule. If not, end users see none of its instances.
 func (r *Rule) Declared() bool { return r.Public || len(r.Owner) > 0 || r.Tenant != nil || r.Custom }
 
+// ShowsAllUsersTheSame reports whether what a signed-in end user sees of an instance cannot depend on who it is.
+func (r *Rule) ShowsAllUsersTheSame() bool {
+	ownersSeeMore := len(r.Owner) > 0 && (!r.Public || len(r.Private) > 0)
+	return r.Tenant == nil && !r.Custom && !ownersSeeMore
+}
+
 // OwnersOnly reports whether an end user sees only the instances that name it in an owner field.
 func (r *Rule) OwnersOnly() bool { return len(r.Owner) > 0 && !r.Public }
 

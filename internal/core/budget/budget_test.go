@@ -170,3 +170,42 @@ func TestChargingDoesNotAllocate(t *testing.T) {
 		t.Errorf("%v allocations", n)
 	}
 }
+
+func rerun(endUser bool) *rkcyv1.Transaction {
+	t := transaction()
+	t.Live, t.EndUser = rkcyv1.LiveRun_LIVE_RUN_AGAIN, endUser
+	return t
+}
+
+func TestRerunsGetAFifthOfTheProcessor(t *testing.T) {
+	run(t, func(t *testing.T, l *Ledger, _ Account) {
+		var busy time.Duration
+		for start := time.Now(); time.Since(start) < 100*time.Second; {
+			if err := l.AdmitRerun(rerun(false)); err != nil {
+				time.Sleep(RerunWaitOf(err))
+				continue
+			}
+			began, _ := l.BeginRun(rerun(false))
+			time.Sleep(10 * time.Millisecond)
+			l.EndRun(rerun(false), began, 0)
+			busy += 10 * time.Millisecond
+		}
+		if busy < 19*time.Second || busy > 20*time.Second {
+			t.Errorf("reruns took %v of 100 s", busy)
+		}
+	})
+}
+
+func TestRerunsCannotOverdrawABudget(t *testing.T) {
+	run(t, func(t *testing.T, l *Ledger, ann Account) {
+		for range 10 { // all were admitted before the first was charged
+			l.EndRun(rerun(true), time.Now().Add(-time.Second), 0)
+		}
+		if _, wait := l.BeginRun(transaction()); wait != 0 || ann.Used() != 75 {
+			t.Errorf("a request must wait for %v, and %d%% of the budget are used", wait, ann.Used())
+		}
+		if err := l.AdmitRerun(rerun(true)); err == nil || WaitOf(err) != 5*time.Second {
+			t.Errorf("got %v, want a pause until half of the budget is left", err)
+		}
+	})
+}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/base/semaphore"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -61,6 +62,8 @@ type Ledger struct {
 	// balances is indexed by Account.key. A budget that is full needs no balance.
 	balances map[uint64]balance
 	sweepAt  int
+	// rerunsFullAt is like balance.fullAt for the share of all reruns of live queries.
+	rerunsFullAt time.Duration
 }
 
 // entry is CallerLimit.caller, split at its colon.
@@ -142,8 +145,11 @@ func (l *Ledger) store(key uint64, b balance) {
 
 // BeginRun implements engine.Budgets.
 func (l *Ledger) BeginRun(t *rkcyv1.Transaction) (now time.Time, wait time.Duration) {
-	a := l.accountOf(t)
 	now = time.Now()
+	if txnstate.IsRerun(t) { // AdmitRerun decides, and never makes the edge refuse the caller's requests
+		return now, 0
+	}
+	a := l.accountOf(t)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	b, id := l.balances[a.key], txn.ID(t.GetId())
@@ -160,7 +166,12 @@ func (l *Ledger) BeginRun(t *rkcyv1.Transaction) (now time.Time, wait time.Durat
 
 // EndRun implements engine.Budgets.
 func (l *Ledger) EndRun(t *rkcyv1.Transaction, began time.Time, bytes int) {
-	l.accountOf(t).charge(time.Since(began)+Bytes(bytes), maxRun)
+	cost := time.Since(began) + Bytes(bytes)
+	if txnstate.IsRerun(t) {
+		l.chargeRerun(t, cost)
+		return
+	}
+	l.accountOf(t).charge(cost, maxRun)
 }
 
 // Adopt throttles a caller whom a processor has throttled. It is idempotent.
@@ -187,8 +198,10 @@ func Exhausted(wait time.Duration) *txn.Error {
 }
 
 // WaitOf returns the time to wait if e comes from Exhausted, and otherwise 0.
-func WaitOf(e *txn.Error) time.Duration {
-	if e.Code != errcode.ResourceExhausted || e.Details["kind"] != "budget" || errdetail.Final(e.Details) {
+func WaitOf(e *txn.Error) time.Duration { return waitOf(e, "budget") }
+
+func waitOf(e *txn.Error, kind string) time.Duration {
+	if e.Code != errcode.ResourceExhausted || e.Details["kind"] != kind || errdetail.Final(e.Details) {
 		return 0
 	}
 	ms, _ := strconv.ParseInt(e.Details[errdetail.RetryAfter], 10, 64)

@@ -246,5 +246,5 @@ func (s *Concern) Context(v *rkcyv1.Visit, key string, config any) concern.Conte
 	set, _ := config.(*concern.ConfigSet)
 	effective := time.UnixMilli(txnstate.EffectiveTimeMs(v)).UTC()
 	return concern.NewContext(txn.ID(v.GetTxn().GetId()), s.Definition.Name, key, effective).
-		WithConfig(set).WithCaller(txnstate.CallerOf(v.GetTxn()))
+		WithConfig(set).WithCaller(txnstate.CallerOf(v.GetTxn())).WithTracker(txnstate.TrackerOf(v))
 }

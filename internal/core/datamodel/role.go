@@ -24,6 +24,7 @@ func readRole(members *access.Memberships) func(*modelapi.Call, *modelapi.Effect
 	return func(call *modelapi.Call, out *modelapi.Effect) error {
 		key := call.Step.GetKey()
 		out.Result = []byte{}
+		txnstate.TrackerOf(call.Visit).UsedCaller()
 		// RequireRole joins any two strings. A row with an empty user must not make all anonymous users members.
 		if key == members.Key(members.Tenant.In(key), call.Visit.GetTxn().GetCallerName()) {
 			out.Result = txnctx.RoleResult(members.RoleIn(call.Instance.Committed), txnstate.KeptRole(call.Visit, key))
@@ -73,6 +74,10 @@ func (s *Concern) tenantOf(step *rkcyv1.Step, instance proto.Message) string {
 // known yet, the caller has none, and needs is the step that reads it.
 func (s *Concern) callerAt(v *rkcyv1.Visit, step *rkcyv1.Step, instance proto.Message) (c txn.Caller, needs *rkcyv1.Step) {
 	c = txnstate.CallerOf(v.GetTxn())
+	// Every decision of a rule in a transaction starts here, so no live query can depend on one unnoticed.
+	if c.EndUser && !cmp.Or(s.indexedRule, s.rule).ShowsAllUsersTheSame() {
+		txnstate.TrackerOf(v).UsedCaller()
+	}
 	if !s.followsMembers(v) {
 		return c, nil
 	}

@@ -16,6 +16,8 @@ import (
 type Budgets interface {
 	// BeginRun returns the current time and, if t should not run, the time for which its caller stays over budget.
 	BeginRun(t *rkcyv1.Transaction) (now time.Time, wait time.Duration)
+	// AdmitRerun returns the error with which to refuse the rerun of a live query, or nil.
+	AdmitRerun(t *rkcyv1.Transaction) *txn.Error
 	// EndRun charges the caller for the time since began, and for the bytes that t has added to the batch.
 	EndRun(t *rkcyv1.Transaction, began time.Time, bytes int)
 }
@@ -34,7 +36,8 @@ type charge struct {
 
 func (x *executor) beginCharge(v *rkcyv1.Visit) charge {
 	budgets, t := x.env.cfg.Budgets, v.GetTxn()
-	if budgets == nil || !t.GetEndUser() { // staff and services have no budget
+	// Staff and services have no budget, but their reruns count toward the share of live queries.
+	if budgets == nil || !t.GetEndUser() && !txnstate.IsRerun(t) {
 		return charge{}
 	}
 	began, wait := budgets.BeginRun(t)
@@ -45,6 +48,15 @@ func (x *executor) endCharge(c charge) {
 	if c.txn != nil {
 		x.env.cfg.Budgets.EndRun(c.txn, c.began, x.out.bytes-c.batchBytes)
 	}
+}
+
+// checkRerun returns an error if v is the rerun of a live query, and has to yield to requests. A run that has made calls may
+// finish, or the work on them would be wasted.
+func (x *executor) checkRerun(v *rkcyv1.Visit) *txn.Error {
+	if !txnstate.IsRerun(v.GetTxn()) || len(v.GetSteps()) > 0 || x.env.cfg.Budgets == nil {
+		return nil
+	}
+	return x.env.cfg.Budgets.AdmitRerun(v.GetTxn())
 }
 
 // chargeRetry charges for a transient failure of v. Accepted work is then written again for its next try, as a timer

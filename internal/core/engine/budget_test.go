@@ -21,6 +21,8 @@ func (d *fixedThrottle) BeginRun(*rkcyv1.Transaction) (time.Time, time.Duration)
 	return time.Time{}, d.wait
 }
 
+func (*fixedThrottle) AdmitRerun(*rkcyv1.Transaction) *txn.Error { return nil }
+
 func (d *fixedThrottle) EndRun(_ *rkcyv1.Transaction, _ time.Time, bytes int) {
 	d.runs++
 	d.bytes += bytes

@@ -123,7 +123,7 @@ func (m *message) hasSuccessor() bool {
 // explanations need more of the response, and are rare.
 func (o *output) handOverSuccess(t *rkcyv1.Transaction, r *rkcyv1.Response) {
 	local := o.localEdge != 0 && t.GetReplyTo().GetEdge() == o.localEdge
-	plain := r.GetError() == nil && len(r.GetOriginalTxnId()) == 0 && !t.GetExplain()
+	plain := r.GetError() == nil && len(r.GetOriginalTxnId()) == 0 && !t.GetExplain() && r.GetReads() == nil
 	if !local || !plain {
 		return
 	}

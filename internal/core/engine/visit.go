@@ -28,6 +28,10 @@ const (
 // visit continues a transaction whose visit is due, and is not blocked by a lock.
 func (x *executor) visit(p *partition, v *rkcyv1.Visit) {
 	x.out.origin.Follow(v)
+	if err := x.checkRerun(v); err != nil {
+		x.fail(p, v, driver.Transient, err)
+		return
+	}
 	// The budget is checked at every visit, not just the first. Otherwise a burst of transactions could all pass while
 	// they wait for a load or a lock, and only then become expensive.
 	cost := x.beginCharge(v)

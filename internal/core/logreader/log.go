@@ -73,6 +73,8 @@ type Layout struct {
 	// CutTopic names the topic of cut reports, which has one partition. It is not among the other topics, because it
 	// has no records of transactions.
 	CutTopic string
+	// ConfigTopic names the topic of the config Concerns, of which the same is true.
+	ConfigTopic string
 }
 
 // Retired is the storage topic of a generation that a repartitioning has replaced at the time Until.

@@ -120,7 +120,7 @@ type Outcome struct {
 // Run runs the function that v's unit calls (see txnstate.Unit), and replays the calls recorded in v. It passes new
 // calls to host. The unit must be the call of a function.
 func (s Set) Run(v *rkcyv1.Visit, host Host) Outcome {
-	t := &tx{txn: v.GetTxn(), call: txnstate.Unit(v), host: host, nowMs: txnstate.EffectiveTimeMs(v)}
+	t := &tx{txn: v.GetTxn(), call: txnstate.Unit(v), host: host, nowMs: txnstate.EffectiveTimeMs(v), tracker: txnstate.TrackerOf(v)}
 	if saga := v.GetSaga(); saga != nil { // each step and each compensation has its own keys and random numbers
 		t.scope = 2*saga.GetPosition() + 1
 		if txnstate.Undoing(v) {

@@ -37,6 +37,8 @@ type instance struct{ concern, key string }
 // tx is one run of a function. It implements txn.Saga.
 type tx struct {
 	txn *rkcyv1.Transaction
+	// tracker is nil unless the function runs as a live query.
+	tracker *txnstate.Tracker
 	// call names the function, and holds its request and precondition.
 	call *rkcyv1.Step
 	// host is nil in a saga, whose new calls are added to collected instead.
@@ -128,7 +130,12 @@ func (t *tx) ID() txn.ID { return txn.ID(t.txn.GetId()) }
 
 func (t *tx) Now() time.Time { return time.UnixMilli(t.nowMs).UTC() }
 
-func (t *tx) Caller() txn.Caller { return txnstate.CallerOf(t.txn) }
+func (t *tx) Caller() txn.Caller {
+	if t.tracker != nil && t.owner.admits() {
+		t.tracker.UsedCaller()
+	}
+	return txnstate.CallerOf(t.txn)
+}
 
 func (t *tx) Version() int { return t.version }
 
@@ -145,6 +152,7 @@ func (t *tx) NewKey() string {
 	if !t.owner.admits() {
 		return ""
 	}
+	t.refuseIfLive("NewKey")
 	t.source.keys++
 	if t.source.keys > maxKeys {
 		t.stop(Invalid, txnstate.ErrTooMany(maxKeys,
@@ -168,10 +176,21 @@ func (t *tx) Rand() *rand.Rand {
 	if !t.owner.admits() {
 		return rand.New(&rand.PCG{}) //nolint:gosec // the run fails, or has ended
 	}
+	t.refuseIfLive("Rand")
 	if t.source.random == nil {
 		t.source.random = rand.New(rand.NewChaCha8(t.seed(0))) //nolint:gosec // replays must repeat the sequence
 	}
 	return t.source.random
+}
+
+// refuseIfLive stops a live query that asks for randomness. Each run would have another result, and so would reveal every
+// change of what it has read.
+func (t *tx) refuseIfLive(method string) {
+	if t.tracker != nil {
+		t.stop(Invalid, txn.Errorf(errcode.FailedPrecondition,
+			"function %s cannot be a live query, because it uses %s; pass a seed or a key in the request, or call it without subscribing",
+			t.call.GetFunction(), method).With(txnstate.DetailNotLive, "true"))
+	}
 }
 
 // isNewKey reports whether the key of s is, or has as a part, a generated key that no committed instance can have.

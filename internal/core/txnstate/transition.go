@@ -88,6 +88,9 @@ func response(v *rkcyv1.Visit, r *rkcyv1.Response) *rkcyv1.Response {
 		r.Submitter = Submitter(CallerOf(v.GetTxn()))
 		concealError(v, r)
 	}
+	if IsLive(v.GetTxn()) {
+		r.Reads = readSetOf(v)
+	}
 	call := v.GetTxn().GetCall()
 	r.Function, r.Concern, r.Command = call.GetFunction(), call.GetConcern(), call.GetCommand()
 	r.AsCaller = call.GetAsCaller() && v.GetTxn().GetEndUser()

@@ -54,6 +54,8 @@ type waitMode struct {
 	rollBack bool
 	// replace, if not empty, is the key of the idempotency record that a read replaces.
 	replace string
+	// live is the value of Transaction.live.
+	live rkcyv1.LiveRun
 }
 
 // awaitsOutcome reports whether the caller waits for as long as it can. Otherwise the transaction is accepted work: no

@@ -136,6 +136,7 @@ func (c *Client) build(ctx context.Context, f *firstVisit, r *Request) error {
 	}
 	t.Accepted = !r.mode.awaitsOutcome()
 	t.Explain = r.mode.rollBack
+	t.Live = r.mode.live
 	t.ReplyTo = &f.replyTo
 	f.replyTo.Edge = c.cfg.EdgeID
 

@@ -19,7 +19,7 @@ const (
 	Probes
 	// Bytes is the memory of unsent responses, and of the requests of end users.
 	Bytes
-	// ListBytes is the memory of end users' live lists. They last for hours, and so must not displace responses.
+	// ListBytes is the memory of end users' live lists and live queries. They last for hours, and so must not displace responses.
 	ListBytes
 	// Methods counts running methods, for which a stopping edge waits. It has no limit. It differs from Requests because
 	// a method can outlast its HTTP request.
@@ -53,6 +53,6 @@ func (r Resource) describe() description {
 		Subscriptions: {"subscriptions", "subscriptions", errreason.TooManySubscriptions},
 		Probes:        {"probes", "health and reflection calls", errreason.TooManySubscriptions},
 		Bytes:         {"memory", "bytes of requests and unread responses", errreason.Overloaded},
-		ListBytes:     {"list_memory", "bytes of live lists", errreason.Overloaded},
+		ListBytes:     {"list_memory", "bytes of live lists and live queries", errreason.Overloaded},
 	}[r]
 }

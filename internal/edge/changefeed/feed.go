@@ -18,18 +18,21 @@ const (
 	maxHold = 5 * time.Second
 )
 
-// Feed reads all partitions of one storage topic, or the cut topic. It ends if the Concern is repartitioned, or if it would otherwise
+// Feed reads all partitions of one topic. It ends if the Concern is repartitioned, or if it would otherwise
 // miss a record. Its methods are safe for concurrent use.
 type Feed struct {
 	set        *Set
 	topic      string
+	concern    string
 	partitions int32
 	users      int
 
 	ctx context.Context //nolint:containedctx // it sets the lifetime of the feed
 	end context.CancelCauseFunc
-	// started is closed once next has been set.
+	// started is closed once next and number have been set.
 	started chan struct{}
+	// number counts the feeds of the set that have started, up to this one.
+	number uint64
 
 	// lock is held to deliver a batch, and to add or remove a follower. Unlike mu, it may be held during a read.
 	lock      chan struct{}
@@ -49,7 +52,7 @@ type follower struct {
 
 func newFeed(s *Set, topic string, partitions int32) *Feed {
 	f := &Feed{
-		set: s, topic: topic, partitions: partitions,
+		set: s, topic: topic, concern: s.log.Layout().Topic(topic).Concern, partitions: partitions,
 		started: make(chan struct{}), lock: make(chan struct{}, 1), followers: map[*follower]bool{},
 	}
 	f.ctx, f.end = context.WithCancelCause(s.ctx)
@@ -62,13 +65,15 @@ func (f *Feed) Done() <-chan struct{} { return f.ctx.Done() }
 // Err returns the reason why the feed has ended, or nil.
 func (f *Feed) Err() error { return context.Cause(f.ctx) }
 
-// Next returns the feed's offset in a partition. The records before it are in the log, and none of the others has been
-// passed on yet.
-func (f *Feed) Next(tp logrecord.TopicPartition) int64 {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return f.next[tp]
-}
+// AfterEnd calls fn on a goroutine of its own when the feed ends, like context.AfterFunc.
+func (f *Feed) AfterEnd(fn func()) (stop func() bool) { return context.AfterFunc(f.ctx, fn) }
+
+// Concern returns the Concern whose changes the feed reads, or "" if its topic is not a storage topic.
+func (f *Feed) Concern() string { return f.concern }
+
+// Covers reports whether the feed passes on every record that was written after Set.Started returned the given number,
+// until it ends.
+func (f *Feed) Covers(started uint64) bool { return f.number <= started }
 
 // End asks the brokers for the end offsets of the feed's topic.
 func (f *Feed) End(ctx context.Context) (logreader.Offsets, error) {
@@ -89,6 +94,7 @@ func (f *Feed) run() (err error) {
 	if err != nil {
 		return err
 	}
+	f.number = f.set.started.Add(1)
 	close(f.started)
 	for err == nil && f.ctx.Err() == nil {
 		layout := f.set.log.Layout()

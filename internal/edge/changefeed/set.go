@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
@@ -29,6 +30,7 @@ type Set struct {
 	ctx     context.Context //nolint:containedctx // it sets the lifetime of all feeds
 	stop    context.CancelFunc
 	running sync.WaitGroup
+	started atomic.Uint64
 
 	// mu guards feeds, and the field users of each feed.
 	mu    sync.Mutex
@@ -54,16 +56,22 @@ func (s *Set) Close() {
 // CutTopic returns the name of the cut topic.
 func (s *Set) CutTopic() string { return s.log.Layout().CutTopic }
 
+// ConfigTopic returns the name of the config topic.
+func (s *Set) ConfigTopic() string { return s.log.Layout().ConfigTopic }
+
+// Started returns the number of feeds that have started so far; see Feed.Covers.
+func (s *Set) Started() uint64 { return s.started.Load() }
+
 // partitionsOf returns 0 if the layout lacks the topic.
 func partitionsOf(layout *logreader.Layout, topic string) int32 {
-	if topic == layout.CutTopic {
+	if topic == layout.CutTopic || topic == layout.ConfigTopic {
 		return 1
 	}
 	return layout.Topic(topic).Partitions
 }
 
-// Acquire returns the feed of a storage topic or of the cut topic, and starts one if none is running. If it succeeds,
-// the caller must call Release on the feed.
+// Acquire returns the feed of a storage topic, the cut topic or the config topic, and starts one if none is running. If it
+// succeeds, the caller must call Release on the feed.
 func (s *Set) Acquire(ctx context.Context, topic string) (*Feed, error) {
 	f, err := s.use(topic)
 	if err != nil {
@@ -98,7 +106,8 @@ func (s *Set) use(topic string) (*Feed, error) {
 		s.running.Go(func() {
 			f.end(f.run())
 			if err := f.Err(); !errors.Is(err, context.Canceled) && !errors.Is(err, ErrMoved) {
-				s.logger.Warn("cannot follow a topic; its subscriptions and live lists must resume", "topic", topic, "error", err)
+				s.logger.Warn(
+					"cannot follow a topic; its live queries run again, and its live lists must resume", "topic", topic, "error", err)
 			}
 		})
 	}

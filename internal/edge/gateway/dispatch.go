@@ -210,8 +210,8 @@ func (c *calls) authenticate(r *RequestCtx) (st *status.Status) {
 	return nil
 }
 
-// admit checks the role and the limits of an authenticated call, and makes its reservation. A subscription makes its own.
-func (c *calls) admit(r *RequestCtx) (st *status.Status) {
+// permit checks that the client of an authenticated call may call its method.
+func (c *calls) permit(r *RequestCtx) *status.Status {
 	if st := c.checkProxy(r.conn.header[forwardedFor]); st != nil { // ServeHTTP does this itself, and removes the header
 		return st
 	}
@@ -224,8 +224,13 @@ func (c *calls) admit(r *RequestCtx) (st *status.Status) {
 		}
 		c.applyDevelopment(r)
 	}
-	if r.method.subscription {
-		return nil
+	return nil
+}
+
+// admit checks the role and the limits of an authenticated call, and makes its reservation. A subscription makes its own.
+func (c *calls) admit(r *RequestCtx) (st *status.Status) {
+	if st := c.permit(r); st != nil || r.method.subscription {
+		return st
 	}
 	cost := admission.Cost{admission.Methods: 1}
 	if !r.conn.enclosed {

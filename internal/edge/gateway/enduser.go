@@ -40,6 +40,9 @@ func (c *calls) mask(r *RequestCtx, resolve access.Resolver, response proto.Mess
 // resolverOf returns the resolver for the response of r, which may be nil. A write has committed by then, so its response
 // waits for a membership as long as the client does.
 func (c *calls) resolverOf(ctx context.Context, r *RequestCtx) access.Resolver {
+	if r.resolve != nil {
+		return r.resolve
+	}
 	if r.method.readOnly {
 		return c.members.Resolver(ctx)
 	}

@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
@@ -143,7 +144,9 @@ type RequestCtx struct {
 	// message is the layer that the call shares with others of its frame, or nil.
 	message *message
 	// decode, if not nil, decodes the request in place of Body.
-	decode          func(any) error
+	decode func(any) error
+	// resolve, if not nil, finds the caller's roles for the response in place of the cache.
+	resolve         access.Resolver
 	start, deadline time.Time
 	span            trace.Span // nil if the call has no trace
 	// reservation is what the call was admitted with. finish releases it.

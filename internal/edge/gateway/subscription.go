@@ -38,7 +38,7 @@ func newSubscriptions(c *calls) *subscriptions {
 
 func reconnect() *status.Status {
 	return retriable(newStatus(codes.Unavailable, errreason.Reconnect, nil,
-		"the edge is stopping; reconnect to any edge and resume from the position of the last event"))
+		"the edge is stopping; subscribe again at any edge"))
 }
 
 // connectionOf returns the peer address of a call.
@@ -89,7 +89,7 @@ func (w *subscriptions) intercept(srv any, stream grpc.ServerStream, info *grpc.
 			<-ended
 		}
 		return newStatus(codes.ResourceExhausted, errreason.SlowReader, nil,
-			"the client read nothing for %v; resume from the position of the last event and read faster", w.slowReader).Err()
+			"the client read nothing for %v; subscribe again, and read faster", w.slowReader).Err()
 	case <-w.drain.Done():
 		last := make(<-chan time.Time)
 		if remote {

@@ -98,7 +98,7 @@ type entry struct {
 func newWindow(s pgtype.Selection, limit int, rules *access.Rules, caller txn.Caller) *window {
 	w := &window{query: query{s.Where, s.OrderBy, limit, caller}, Selection: s, rule: rules.Concern(s.Concern), level: access.Shared}
 	w.subscribers = map[*subscriber]struct{}{}
-	w.pace = rate.NewLimiter(rate.Limit(updatesPerCore*runtime.GOMAXPROCS(0)), burstUpdates)
+	w.pace = NewPace()
 	w.need, w.capacity = limit, limit+limit/4+minReserve
 	if limit == 0 { // one more row than a list may have proves that it is too large
 		w.need, w.capacity = maxRows+1, maxRows+1
@@ -198,4 +198,9 @@ func errTooLarge() error {
 		st = detailed
 	}
 	return st.Err()
+}
+
+// NewPace returns the limiter with which the subscribers of one list or query take turns.
+func NewPace() *rate.Limiter {
+	return rate.NewLimiter(rate.Limit(updatesPerCore*runtime.GOMAXPROCS(0)), burstUpdates)
 }

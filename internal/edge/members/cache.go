@@ -150,12 +150,10 @@ func (c *Cache) resolve(
 	}
 	c.mu.Unlock()
 
-	// The read must not inherit the values of the request, such as its idempotency key.
-	clean, cancel := context.WithTimeout(context.Background(), timeout)
+	clean, cancel := detached(ctx, timeout)
 	defer cancel()
-	defer context.AfterFunc(ctx, cancel)()
 	for clean.Err() == nil {
-		l, own := c.share(clean, key) //nolint:contextcheck // see above
+		l, own := c.share(clean, key)
 		if own {
 			budget.From(ctx).Charge(budget.KeyPrice)
 		}
@@ -168,6 +166,17 @@ func (c *Cache) resolve(
 		}
 	}
 	return caller, errUnknown()
+}
+
+// detached returns the context for a read on behalf of a request. It ends with the request, but must not inherit its
+// values, such as its idempotency key.
+func detached(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
+	clean, cancel := context.WithTimeout(context.Background(), timeout)
+	stop := context.AfterFunc(ctx, cancel)
+	return clean, func() {
+		stop()
+		cancel()
+	}
 }
 
 // share returns a finished lookup that began less than a lifetime before the call, or nil if ctx ends first. own is true if
@@ -283,11 +292,14 @@ func errUnknown() error {
 	return txn.Errorf(errcode.Unavailable, "the caller's membership cannot be confirmed; try again")
 }
 
+// ErrRemoved ends a stream whose caller has been removed from a tenant.
+var ErrRemoved error = txn.Errorf(errcode.PermissionDenied, "you are no longer a member of this tenant")
+
 // errChanged returns the error of a stream whose caller now has another role. Clients resume after UNAVAILABLE, and then see
 // what that role allows.
 func errChanged(role string) error {
 	if role == "" {
-		return txn.Errorf(errcode.PermissionDenied, "you are no longer a member of this tenant")
+		return ErrRemoved
 	}
 	return txn.Errorf(errcode.Unavailable, "the caller's role has changed; resume the stream")
 }

@@ -8,27 +8,41 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// Stream is a subscription or a live list. It depends on at most one membership, and ends when that changes or can no longer be
+// maxFollowed limits the memberships on which one stream depends. The edge reads each of them four times per second.
+const maxFollowed = 1000
+
+// Stream is a live query or a live list. It ends when a membership on which it depends changes, or can no longer be
 // confirmed. Only the stream's handler may call its methods.
 type Stream struct {
 	cache  *Cache
 	send   func(any) error
 	cancel context.CancelFunc
-	// caller is the result of the last call of follow, and entry is its membership, or nil.
 	caller txn.Caller
-	entry  *entry
+	// followed has the memberships on which the stream depends, by tenant.
+	followed map[string]dependency
 	// err is the reason why the cache has ended the stream.
 	err error
+}
+
+type dependency struct {
+	*entry
+	// used is true if the stream has asked for the membership since the last call of Sweep.
+	used bool
 }
 
 // Serve calls handler, which must send through the Stream and return when its context is done. c may be nil.
 func (c *Cache) Serve(ctx context.Context, send func(any) error, handler func(context.Context, *Stream) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	s := &Stream{cache: c, send: send, cancel: cancel, caller: access.CallerFrom(ctx)}
-	defer s.leave()
+	s := &Stream{cache: c, send: send, cancel: cancel, caller: access.CallerFrom(ctx), followed: map[string]dependency{}}
+	defer func() {
+		for tenant := range s.followed {
+			s.leave(tenant)
+		}
+	}()
 	err := handler(ctx, s)
 	if ended := s.check(); ended != nil {
 		return ended
@@ -37,19 +51,18 @@ func (c *Cache) Serve(ctx context.Context, send func(any) error, handler func(co
 }
 
 // Resolve is an access.Resolver. The stream then depends on the caller's membership in the instance's tenant.
-func (s *Stream) Resolve(ctx context.Context, rule *access.Rule, instance proto.Message) (txn.Caller, error) {
-	if rule.Members == nil || instance == nil {
-		return s.caller, nil
+func (s *Stream) Resolve(ctx context.Context, rule *access.Rule, instance proto.Message) (_ txn.Caller, err error) {
+	caller := s.caller
+	if !caller.EndUser || rule.Members == nil || instance == nil {
+		return caller, nil
 	}
 	tenant := rule.TenantOf(instance)
-	if s.entry != nil && tenant == s.caller.Tenant {
-		return s.caller, nil
-	}
-	caller, err := s.cache.resolve(ctx, rule, tenant, time.Now(), readTimeout)
-	if err != nil {
+	if d, ok := s.followed[tenant]; ok {
+		caller.Tenant, caller.Role = tenant, d.role
+	} else if caller, err = s.cache.resolve(ctx, rule, tenant, time.Now(), readTimeout); err != nil {
 		return caller, err
 	}
-	return caller, s.follow(caller)
+	return caller, s.follow(ctx, tenant, caller.Role)
 }
 
 // ResolveList is like Cache.ResolveList. The stream then depends on that membership.
@@ -58,40 +71,81 @@ func (s *Stream) ResolveList(ctx context.Context, rule *access.Rule, filter stri
 	if err != nil || !caller.EndUser || rule.Members == nil {
 		return caller, err
 	}
-	return caller, s.follow(caller)
+	return caller, s.follow(ctx, caller.Tenant, caller.Role)
 }
 
-// follow makes the stream depend on the membership of a caller that has just been resolved.
-func (s *Stream) follow(caller txn.Caller) error {
-	s.leave()
-	s.caller = caller
-	c := s.cache
-	key := c.members.Key(caller.Tenant, caller.Name)
-	if key == "" {
+// Confirm makes the stream depend on a membership that a transaction has read. It fails if the role has changed since.
+func (s *Stream) Confirm(ctx context.Context, key, role string) error {
+	if s.cache == nil || !s.caller.EndUser {
 		return nil
 	}
+	tenant := s.cache.members.Tenant.In(key)
+	if key != s.cache.members.Key(tenant, s.caller.Name) { // it is not the caller's
+		return nil
+	}
+	return s.follow(ctx, tenant, role)
+}
+
+// Sweep ends the stream's dependence on the memberships for which it has not asked since the last call.
+func (s *Stream) Sweep() {
+	for tenant, d := range s.followed {
+		if d.used {
+			s.followed[tenant] = dependency{entry: d.entry}
+		} else {
+			s.leave(tenant)
+		}
+	}
+}
+
+// follow makes the stream depend on the caller's having a role in a tenant, or none.
+func (s *Stream) follow(ctx context.Context, tenant, role string) error {
+	c := s.cache
+	key := c.members.Key(tenant, s.caller.Name)
+	d, known := s.followed[tenant]
+	switch {
+	case key == "":
+		return nil
+	case known && d.role == role:
+		s.followed[tenant] = dependency{d.entry, true}
+		return nil
+	case !known && len(s.followed) >= maxFollowed:
+		return txn.Errorf(errcode.FailedPrecondition,
+			"the response involves more than %d tenants, the limit of a live query; ask for less at once", maxFollowed)
+	}
+	// A transaction can have seen a newer role than the cache. An old entry could expire before Run has read it again.
+	c.mu.Lock()
+	e := c.entries[key]
+	usable := e != nil && e.role == role && time.Since(e.asked) < lifetime-2*refreshInterval
+	c.mu.Unlock()
+	if !usable {
+		clean, cancel := detached(ctx, readTimeout)
+		defer cancel()
+		c.share(clean, key)
+	}
+	s.leave(tenant)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	e := c.entries[key]
-	if !e.isFresh() || e.role != caller.Role { // the read was slow, or another one has overtaken it
+	e = c.entries[key]
+	if !e.isFresh() || e.role != role { // the read was slow, or the role has changed meanwhile
 		return errUnknown()
 	}
 	if e.streams == nil {
 		e.streams = map[*Stream]struct{}{}
 	}
 	e.streams[s] = struct{}{}
-	s.entry = e
+	s.followed[tenant] = dependency{e, true}
 	return nil
 }
 
-func (s *Stream) leave() {
-	if s.entry == nil {
+func (s *Stream) leave(tenant string) {
+	d, ok := s.followed[tenant]
+	if !ok {
 		return
 	}
 	s.cache.mu.Lock()
 	defer s.cache.mu.Unlock()
-	delete(s.entry.streams, s)
-	s.entry = nil
+	delete(d.streams, s)
+	delete(s.followed, tenant)
 }
 
 // Send sends a message, unless the stream has ended.
@@ -110,8 +164,10 @@ func (s *Stream) check() error {
 	}
 	s.cache.mu.Lock()
 	defer s.cache.mu.Unlock()
-	if s.entry != nil && !s.entry.isFresh() {
-		s.end(errUnknown())
+	for _, d := range s.followed {
+		if !d.isFresh() {
+			s.end(errUnknown())
+		}
 	}
 	return s.err
 }

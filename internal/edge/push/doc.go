@@ -1,17 +1,8 @@
-// Package push streams instance changes to clients. It implements
-// rkcy.edge.v1.PushService:
+// Package push implements rkcy.edge.v1.PushService. It checks the requests, sends the heartbeats, and shows each
+// subscriber what it may see of the two kinds of live data:
 //
-//	service := push.New(push.Config{...})
-//	server, err := edge.NewServer(cfg, runner, service.Service(), ...)
-//	...
-//	service.Start(log)  // once the log can be read
-//	defer service.Close()
+//	change feeds ─┬─► live queries (package livequery) ─► SubscribeQuery, Subscribe
+//	              └─► live lists (package live) ────────► SubscribeList
 //
-// All events are derived from the log, so every edge reports the same events:
-//
-//	change feed ─► instances ─► topic ─► subscriber
-//
-// An event sent to many clients is encoded once. Package live serves the live lists, from the same feeds.
-//
-// The package imports edge, txn and logreader. It must access the log only through the Log interface.
+// It must access the log only through the Log interface.
 package push

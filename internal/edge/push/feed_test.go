@@ -9,7 +9,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
@@ -72,6 +71,7 @@ func (s shared) write(version uint64) {
 		}
 		return raw
 	}
+	s.log.processor.store("k", &rkcyv1.Instance{Version: version})
 	s.log.number(changes, []byte("k"), encode(&rkcyv1.Change{Key: "k", After: &rkcyv1.Instance{Version: version}}), version)
 	s.log.append(reports, nil, encode(&rkcyv1.CutReport{
 		CutNumber: version - 1, Partitions: []*rkcyv1.PartitionReport{{Concern: "a", Changes: version}},
@@ -146,7 +146,9 @@ func TestBacklogOfListDoesNotDelaySubscription(t *testing.T) {
 		s.write(1)
 		s.log.endless = 2 // for the changes and the reports
 		want := s.list()
-		began, w := time.Now(), s.subscribe()
+		began := time.Now()
+		w := subscribe(t, s.service, &edgev1.SubscribeRequest{Concern: "a", Key: "k"})
+		w.want("CURRENT 1")
 		s.write(2)
 		w.want("CHANGED 2")
 		if time.Since(began) > time.Second {
@@ -168,21 +170,5 @@ func TestListGetsChangesWrittenWhileItCatchesUp(t *testing.T) {
 			s.write(2)
 		}
 		s.list()("version 1", "version 2")
-	})
-}
-
-func TestSubscriptionEndsIfRecordsWereDeleted(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := newShared(t, emptyDatabase{})
-		w := s.subscribe()
-		s.log.mu.Lock()
-		s.log.first[changes] = 1
-		s.log.mu.Unlock()
-		s.write(1)
-		s.write(2)
-		w.ends(codes.Unavailable, "UNAVAILABLE")
-		w = s.subscribe()
-		s.write(3)
-		w.want("CHANGED 3")
 	})
 }

@@ -21,15 +21,18 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 var changes, reports = logrecord.TopicPartition{Topic: "a.storage"}, logrecord.TopicPartition{Topic: "cut"}
 
+var configs = logrecord.TopicPartition{Topic: "config"}
+
 // fakeLog is an in-memory log.
 type fakeLog struct {
+	// processor has the instances whose changes the log gets.
+	processor processor
+
 	mu      sync.Mutex
 	records map[logrecord.TopicPartition][]logrecord.Record
 	first   logreader.Offsets
 	// storage is the current partition for changes.
 	storage logrecord.TopicPartition
-	// asked, if set, runs once at the end of the next call to Changes.
-	asked func()
 	// afterRead, if set, runs once at the end of the next call to Read.
 	afterRead   func()
 	more        chan struct{} // closed and replaced on every append
@@ -38,9 +41,8 @@ type fakeLog struct {
 	layouts     map[*logreader.Layout]chan struct{} // the value of moved for each layout
 	unavailable error
 	follows     int
-	// endless is the number of upcoming reads that will block until they are canceled. The reading
-	// field counts the reads in progress, and the most field records its highest value.
-	endless, reading, most int
+	// endless is the number of upcoming reads that will block until they are canceled.
+	endless int
 }
 
 func newLog() *fakeLog {
@@ -63,24 +65,25 @@ func (l *fakeLog) number(p logrecord.TopicPartition, key, value []byte, number u
 	l.more = make(chan struct{})
 }
 
+// change commits a version of an instance, and then writes it to the log. Version 0 is a deletion.
 func (l *fakeLog) change(t testing.TB, key string, version uint64) {
 	t.Helper()
-	l.numbered(t, key, version, 0)
+	instance := &rkcyv1.Instance{Version: version, Value: []byte{byte(version)}}
+	l.processor.store(key, instance)
+	l.flush(t, key, instance)
 }
 
-func (l *fakeLog) numbered(t testing.TB, key string, version, number uint64) {
+// flush writes a change to the log.
+func (l *fakeLog) flush(t testing.TB, key string, instance *rkcyv1.Instance) {
 	t.Helper()
-	id := txn.NewID()
-	raw, err := proto.Marshal(&rkcyv1.Change{
-		Key: key, TxnId: id[:], After: &rkcyv1.Instance{Version: version, Value: []byte{byte(version)}},
-	})
+	raw, err := proto.Marshal(&rkcyv1.Change{Key: key, After: instance})
 	if err != nil {
 		t.Fatal(err)
 	}
 	l.mu.Lock()
 	at := l.storage
 	l.mu.Unlock()
-	l.number(at, []byte(key), raw, number)
+	l.append(at, []byte(key), raw)
 }
 
 // move moves the changes of Concern "a" to another partition. A running Follow does not notice the
@@ -96,10 +99,6 @@ func (l *fakeLog) move() (notice func()) {
 
 func (l *fakeLog) Changes(concern, _ string) (logrecord.TopicPartition, error) {
 	l.mu.Lock()
-	if asked := l.asked; asked != nil {
-		l.asked = nil
-		defer asked()
-	}
 	defer l.mu.Unlock()
 	if concern != "a" {
 		return logrecord.TopicPartition{}, txn.Errorf(errcode.Unimplemented, "no Concern %q", concern)
@@ -163,18 +162,11 @@ func (l *fakeLog) Read(ctx context.Context, from, until logreader.Offsets, fn fu
 		defer l.afterRead()
 		l.afterRead = nil
 	}
-	l.reading++
-	l.most = max(l.most, l.reading)
 	endless := l.endless > 0
 	if endless {
 		l.endless--
 	}
 	l.mu.Unlock()
-	defer func() {
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		l.reading--
-	}()
 	if endless {
 		<-ctx.Done()
 		return nil
@@ -188,7 +180,8 @@ func (l *fakeLog) Layout() *logreader.Layout {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.layouts[l.layout] != l.moved {
-		l.layout = logreader.NewLayout(logreader.Topic{Name: l.storage.Topic, Kind: logreader.KindStorage, Partitions: 1})
+		l.layout = logreader.NewLayout(logreader.Topic{Name: l.storage.Topic, Kind: logreader.KindStorage, Concern: "a", Partitions: 1})
+		l.layout.ConfigTopic = configs.Topic
 		l.layout.CutTopic, l.layouts[l.layout] = reports.Topic, l.moved
 	}
 	return l.layout

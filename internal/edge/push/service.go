@@ -8,12 +8,14 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/reflect/protoreflect"
-	"google.golang.org/protobuf/types/known/anypb"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/live"
+	"github.com/rocketcycle/rocketcycle/internal/edge/livequery"
 	"github.com/rocketcycle/rocketcycle/internal/edge/members"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -21,15 +23,8 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-const (
-	// lookupTimeout bounds an offset lookup or a read of an instance.
-	lookupTimeout = 15 * time.Second
-	// scanPermits limits concurrent scans of the log.
-	scanPermits = 4
-	// catchUpTimeout bounds a subscription's scan of the log, including the wait for a permit. It can
-	// be short because the client can resubscribe from the current state.
-	catchUpTimeout = 10 * time.Second
-)
+// lookupTimeout bounds an offset lookup or a read of an instance.
+const lookupTimeout = 15 * time.Second
 
 // Log is the source of all events. Its methods must be safe for concurrent use.
 type Log interface {
@@ -47,15 +42,13 @@ type Config struct {
 	Rules *access.Rules
 	// Members is nil unless the rules follow memberships.
 	Members *members.Cache
-	// Current reads an instance, regardless of the caller. The result must reflect every transaction
-	// committed before the call. Version 0 means that the instance does not exist.
-	Current func(ctx context.Context, concern, key string) (version uint64, value []byte, err error)
+	// Run runs the transactions of live queries.
+	Run livequery.Runner
+	// OpenQuery is the method of the edge's gateway.
+	OpenQuery func(context.Context, *edgev1.SubscribeQueryRequest) (*gateway.Query, error)
 	// Lists configures the live lists. Its Rules and Logger are ignored in favor of those of this Config.
-	Lists live.Config
-	// MessagesPerSecond limits the total message rate across all subscribers of one instance. Above
-	// the limit, changes are coalesced and each event reports how many were skipped. Default 2000.
-	MessagesPerSecond int
-	Logger            *slog.Logger
+	Lists  live.Config
+	Logger *slog.Logger
 }
 
 // Service implements edgev1.PushServiceServer. Its methods are safe for concurrent
@@ -67,16 +60,14 @@ type Service struct {
 }
 
 type hubs struct {
-	instances  *instances
+	feeds      *changefeed.Set
+	queries    *livequery.Hub
 	lists      *live.Hub
 	heartbeats *heartbeats
 }
 
 // New returns a service that rejects calls until Start is called.
 func New(cfg Config) *Service {
-	if cfg.MessagesPerSecond == 0 {
-		cfg.MessagesPerSecond = 2000
-	}
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
@@ -86,15 +77,30 @@ func New(cfg Config) *Service {
 
 // Start connects the service to the log, which is read only on demand. It must be called once.
 func (s *Service) Start(log Log) {
-	h := newInstances(log, s.cfg)
-	s.hubs.Store(&hubs{instances: h, lists: live.New(s.cfg.Lists, h.feeds), heartbeats: newHeartbeats(log)})
+	h := &hubs{heartbeats: newHeartbeats(log)}
+	h.feeds = changefeed.NewSet(log, s.cfg.Logger, func(feed *changefeed.Feed, batch []logrecord.Record) { h.queries.Take(feed, batch) })
+	h.queries = livequery.New(livequery.Config{Run: s.cfg.Run, Feeds: h.feeds, Topic: func(concern string) (string, error) {
+		at, err := log.Changes(concern, "")
+		return at.Topic, err
+	}})
+	h.lists = live.New(s.cfg.Lists, h.feeds)
+	s.hubs.Store(h)
+}
+
+// QueryStats returns the statistics of the live queries.
+func (s *Service) QueryStats() livequery.Stats {
+	if h := s.hubs.Load(); h != nil {
+		return h.queries.Stats()
+	}
+	return livequery.Stats{}
 }
 
 // Close stops reading the log. Streams that are still running fail.
 func (s *Service) Close() {
 	if h := s.hubs.Load(); h != nil {
 		h.lists.Close()
-		h.instances.feeds.Close()
+		h.queries.Close()
+		h.feeds.Close()
 		h.heartbeats.close()
 	}
 }
@@ -112,9 +118,4 @@ func (s *Service) Service() service.Definition {
 		Register: func(r grpc.ServiceRegistrar, _ txn.Runner) { edgev1.RegisterPushServiceServer(r, s) },
 		OpenAPI:  edgev1.PushOpenAPI,
 	}
-}
-
-// message wraps a serialized message in an Any.
-func message(name protoreflect.FullName, value []byte) *anypb.Any {
-	return &anypb.Any{TypeUrl: "type.googleapis.com/" + string(name), Value: value}
 }

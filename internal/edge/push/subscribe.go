@@ -2,147 +2,113 @@ package push
 
 import (
 	"context"
+	"errors"
 
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/types/known/anypb"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
-	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
-	"github.com/rocketcycle/rocketcycle/internal/edge/live"
-	"github.com/rocketcycle/rocketcycle/internal/edge/members"
+	"github.com/rocketcycle/rocketcycle/internal/edge/livequery"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Subscribe implements edgev1.PushServiceServer.
+// Subscribe implements edgev1.PushServiceServer. It follows the built-in read of the instance as a live query.
 func (s *Service) Subscribe(in *edgev1.SubscribeRequest, out grpc.ServerStreamingServer[edgev1.InstanceEvent]) error {
 	h, err := s.started()
 	if err != nil {
 		return err
 	}
-	if edgev1.SubscribeRequest_Content_name[int32(in.GetContent())] == "" {
-		return txn.Errorf(errcode.InvalidArgument, "unknown content value %d; use STATE or VERSION", in.GetContent())
-	}
-	caller := access.CallerFrom(out.Context())
-	if err := s.cfg.Rules.CheckOpen(caller, in.GetConcern()); err != nil {
-		return err
-	}
-	at := address{key: in.GetKey()}
-	at.TopicPartition, err = s.partition(h, in)
-	if err != nil {
+	if err := s.checkSubscription(access.CallerFrom(out.Context()), in); err != nil {
 		return err
 	}
 	beat := h.heartbeats.start(in.GetHeartbeatMs(), func() error {
 		return out.Send(&edgev1.InstanceEvent{Kind: edgev1.InstanceEvent_HEARTBEAT})
 	})
-	if caller.EndUser {
-		return s.cfg.Members.Serve(out.Context(), out.SendMsg, func(ctx context.Context, stream *members.Stream) error {
-			v := &viewer{hub: h.instances, caller: caller, in: in, stream: stream}
-			return v.subscribe(ctx, at, beat)
-		})
-	}
-	return h.instances.subscribe(out.Context(), in, at, beat, out.SendMsg)
-}
-
-func (s *Service) partition(h *hubs, in *edgev1.SubscribeRequest) (logrecord.TopicPartition, error) {
-	if in.GetConcern() == "" || s.cfg.InstanceType(in.GetConcern()) == "" {
-		return logrecord.TopicPartition{}, txn.Errorf(errcode.Unimplemented, "unknown Concern %q", in.GetConcern())
-	}
-	if err := txnlimit.CheckKey(in.GetKey()); err != nil {
-		return logrecord.TopicPartition{}, txn.Errorf(errcode.InvalidArgument, "%w", err)
-	}
-	if err := s.cfg.Rules.Concern(in.GetConcern()).CheckKey(in.GetKey()); err != nil {
-		return logrecord.TopicPartition{}, err
-	}
-	return h.instances.log.Changes(in.GetConcern(), in.GetKey())
-}
-
-// subscribe streams an instance's changes, without restrictions, until ctx is done or an error occurs.
-func (h *instances) subscribe(
-	ctx context.Context, in *edgev1.SubscribeRequest, at address, beat live.Heartbeat, send func(any) error,
-) error {
-	of := in.GetConcern()
-	var after int64
-	if in.GetAfter() != "" {
-		offset, ok, err := parsePosition(at.TopicPartition, in.GetAfter())
+	kind := edgev1.InstanceEvent_CURRENT
+	return s.follow(out, h, beat, func(ctx context.Context, sub *subscriber) error {
+		result, err := s.read(ctx, sub, in)
 		if err != nil {
 			return err
 		}
-		if !ok {
-			return positionExpired()
+		event, err := s.view(ctx, sub, in, result)
+		if err != nil {
+			return err
 		}
-		after = offset + 1
+		if isNews, err := sub.note(event); !isNews {
+			return err
+		}
+		event.Kind = kind
+		kind = edgev1.InstanceEvent_CHANGED
+		return sub.stream.Send(result.Prepare(event))
+	})
+}
+
+func (s *Service) checkSubscription(caller txn.Caller, in *edgev1.SubscribeRequest) error {
+	if edgev1.SubscribeRequest_Content_name[int32(in.GetContent())] == "" {
+		return txn.Errorf(errcode.InvalidArgument, "unknown content value %d; use STATE or VERSION", in.GetContent())
 	}
-	s, from, err := h.join(ctx, of, at)
-	if err != nil {
+	if err := s.cfg.Rules.CheckOpen(caller, in.GetConcern()); err != nil {
 		return err
 	}
-	defer h.leave(s)
-
-	publish := func(c *change, missed uint64) error {
-		if missed > 0 {
-			gap := &edgev1.InstanceEvent{Kind: edgev1.InstanceEvent_GAP, Position: in.GetAfter(), Missed: missed}
-			if err := send(gateway.Prepare(gap)); err != nil {
-				return err
-			}
-		}
-		in.After = c.position
-		if in.GetContent() == edgev1.SubscribeRequest_VERSION {
-			return send(c.brief)
-		}
-		return send(c.full)
+	if in.GetConcern() == "" || s.cfg.InstanceType(in.GetConcern()) == "" {
+		return txn.Errorf(errcode.Unimplemented, "unknown Concern %q", in.GetConcern())
 	}
-	seen := uint64(0) // the version sent in the CURRENT event, if any
-	if in.GetAfter() == "" {
-		if seen, err = h.current(ctx, in, position(at.TopicPartition, from-1), send); err != nil {
-			return err
-		}
-	} else {
-		last, n, err := h.since(ctx, of, at, after, from)
-		if err != nil {
-			return err
-		}
-		if last != nil {
-			err = publish(last, n-1)
-		} else {
-			err = beat.Send() // tells the client that it is up to date
-		}
-		if err != nil {
-			return err
-		}
+	if err := txnlimit.CheckKey(in.GetKey()); err != nil {
+		return txn.Errorf(errcode.InvalidArgument, "%w", err)
 	}
-	// Skip changes from before the subscriber joined. Such a change may still be waiting for
-	// publication, but the events sent above already cover it.
-	after = max(after, from)
-	for {
-		c, missed, err := h.wait(ctx, s, seen, beat)
-		if err != nil {
-			return err
-		}
-		if c.offset < after {
-			continue // the client already has this change
-		}
-		seen = 0
-		if err := publish(c, missed); err != nil {
-			return err
-		}
+	if err := s.cfg.Rules.Concern(in.GetConcern()).CheckKey(in.GetKey()); err != nil {
+		return err
 	}
+	return nil
 }
 
-// current sends the instance's current state and returns its version.
-func (h *instances) current(ctx context.Context, in *edgev1.SubscribeRequest, position string, send func(any) error) (uint64, error) {
-	look, cancel := context.WithTimeout(ctx, lookupTimeout)
+// read returns the latest state of the instance. The read has no caller, so that all subscribers share it.
+func (s *Service) read(ctx context.Context, sub *subscriber, in *edgev1.SubscribeRequest) (*livequery.Result, error) {
+	trusted, cancel := context.WithTimeout(txn.WithCaller(ctx, txn.Caller{}), lookupTimeout)
 	defer cancel()
-	version, value, err := h.cfg.Current(look, in.GetConcern(), in.GetKey())
-	if err != nil {
-		return 0, err
+	result, err := sub.watcher.Latest(trusted,
+		txn.Step{Concern: in.GetConcern(), Key: in.GetKey(), Command: txn.CommandRead, Access: rkcyv1.Access_ACCESS_READ})
+	if err == nil && result.Failure != nil && txn.CodeOf(result.Failure) != errcode.NotFound {
+		err = result.Failure
 	}
-	e := &edgev1.InstanceEvent{Kind: edgev1.InstanceEvent_CURRENT, Position: position, Version: version}
-	if version > 0 && in.GetContent() == edgev1.SubscribeRequest_STATE {
-		e.Instance = message(h.cfg.InstanceType(in.GetConcern()), value)
+	if _, ours := errors.AsType[*txn.Error](err); !ours || !access.CallerFrom(ctx).EndUser {
+		return result, err
 	}
-	in.After = position
-	return version, send(e)
+	public, withheld := access.ReadError(in.GetConcern(), err)
+	if withheld && ctx.Err() == nil {
+		s.cfg.Logger.WarnContext(ctx, "an end user's read has failed", "concern", in.GetConcern(), "error", err)
+	}
+	return nil, public
+}
+
+// view returns what the caller may see of a state. A hidden instance gives the same event as a missing one.
+func (s *Service) view(
+	ctx context.Context, sub *subscriber, in *edgev1.SubscribeRequest, state *livequery.Result,
+) (*edgev1.InstanceEvent, error) {
+	if state.Failure != nil {
+		return &edgev1.InstanceEvent{}, nil
+	}
+	value := state.Value
+	if access.CallerFrom(ctx).EndUser {
+		rule := s.cfg.Rules.Concern(in.GetConcern())
+		instance := rule.Decode(value)
+		caller, err := sub.stream.Resolve(ctx, rule, instance)
+		if err != nil {
+			return nil, err
+		}
+		var level access.Level
+		value, level = s.cfg.Rules.View(caller, in.GetConcern(), instance)
+		if level == access.None {
+			return &edgev1.InstanceEvent{}, nil
+		}
+	}
+	event := &edgev1.InstanceEvent{Version: state.Version}
+	if in.GetContent() == edgev1.SubscribeRequest_STATE {
+		event.Instance = &anypb.Any{TypeUrl: "type.googleapis.com/" + string(s.cfg.InstanceType(in.GetConcern())), Value: value}
+	}
+	return event, nil
 }

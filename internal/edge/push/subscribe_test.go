@@ -3,21 +3,23 @@ package push_test
 import (
 	"context"
 	"fmt"
-	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/push"
-	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 type subscription struct {
@@ -65,9 +67,6 @@ func (w *subscription) want(list ...string) {
 	for _, want := range list {
 		e := w.next()
 		got := fmt.Sprintf("%v %d", e.GetKind(), e.GetVersion())
-		if e.GetMissed() > 0 {
-			got += fmt.Sprintf(" missed %d", e.GetMissed())
-		}
 		if got != want {
 			w.t.Fatalf("got %q (%v), want %q", got, e, want)
 		}
@@ -97,355 +96,258 @@ func (w *subscription) ends(code codes.Code, reason string) {
 	}
 }
 
-// state is the instance that Config.Current returns.
-type state struct {
-	mu      sync.Mutex
-	version uint64
-	// before, if set, is called before each read.
-	before func()
+// followed is a service in a synctest bubble, with one subscriber of the instance "k", which has version 1.
+type followed struct {
+	*subscription
+	log     *fakeLog
+	service *push.Service
 }
 
-func (s *state) read(context.Context, string, string) (uint64, []byte, error) {
-	if s.before != nil {
-		s.before()
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.version, []byte{byte(s.version)}, nil
+func withSubscriber(t *testing.T, test func(t *testing.T, f followed)) {
+	t.Helper()
+	synctest.Test(t, func(t *testing.T) {
+		f := followed{log: newLog()}
+		f.service = newService(t, f.log, nil)
+		f.log.change(t, "k", 1)
+		f.subscription = f.join(t, "k")
+		f.want("CURRENT 1")
+		if n := f.log.processor.takeRuns(); n != 2 {
+			t.Fatalf("the first subscription has caused %d runs, want one before its feed has started and one after", n)
+		}
+		test(t, f)
+	})
 }
 
-func TestSubscribe(t *testing.T) {
-	log, now := newLog(), &state{version: 2}
-	log.change(t, "k", 1)
-	log.change(t, "k", 2)
-	// A change between subscribing and the initial read is delivered only once.
-	now.before = func() {
-		log.change(t, "k", 3)
-		now.mu.Lock()
-		now.version = 3
-		now.mu.Unlock()
-		now.before = nil
-	}
-	s := newService(t, log, func(c *push.Config) { c.Current = now.read })
-	w := subscribe(t, s, &edgev1.SubscribeRequest{Concern: "a", Key: "k"})
-	w.want("CURRENT 3")
-	if string(w.last.GetInstance().GetValue()) != "\x03" ||
-		w.last.GetInstance().GetTypeUrl() != "type.googleapis.com/google.protobuf.StringValue" {
-		t.Errorf("%v", w.last)
-	}
-	log.change(t, "other", 7)
-	log.change(t, "k", 4)
-	w.want("CHANGED 4")
-	if string(w.last.GetInstance().GetValue()) != "\x04" || w.last.GetTxnId() == "" || w.last.GetTime() == nil {
-		t.Errorf("%v", w.last)
-	}
-	log.change(t, "k", 0) // deleted
-	w.want("CHANGED 0")
-	if w.last.GetInstance() != nil {
-		t.Errorf("%v", w.last)
-	}
-	log.change(t, "k", 1) // recreated
-	w.want("CHANGED 1")
-	position := w.last.GetPosition()
-	brief := subscribe(t, s, &edgev1.SubscribeRequest{Concern: "a", Key: "k", Content: edgev1.SubscribeRequest_VERSION, After: position})
-	brief.want("HEARTBEAT 0")
-	log.change(t, "k", 2)
-	brief.want("CHANGED 2")
-	w.want("CHANGED 2")
-	if brief.last.GetInstance() != nil || w.last.GetInstance() == nil {
-		t.Errorf("%v\n%v", brief.last, w.last)
-	}
-	brief.stop()
-	brief.ends(codes.Canceled, "CANCELLED")
-	w.stop()
-	w.ends(codes.Canceled, "CANCELLED")
-
-	// A client that resumes gets the last change and the number of changes skipped.
-	log.change(t, "k", 3)
-	log.change(t, "k", 4)
-	log.change(t, "k", 5)
-	w = subscribe(t, s, &edgev1.SubscribeRequest{Concern: "a", Key: "k", After: position})
-	w.want("GAP 0 missed 3", "CHANGED 5")
-	log.change(t, "k", 6)
-	w.want("CHANGED 6")
-	end := subscribe(t, s, &edgev1.SubscribeRequest{Concern: "a", Key: "k", After: w.last.GetPosition()})
-	end.want("HEARTBEAT 0")
-	log.change(t, "k", 7)
-	end.want("CHANGED 7")
+func (f followed) join(t *testing.T, key string) *subscription {
+	return subscribe(t, f.service, &edgev1.SubscribeRequest{Concern: "a", Key: key})
 }
 
-// Changes included in the initial read are neither delivered nor counted as missed, even if they
-// were coalesced with later changes.
-func TestSubscribeSkipsChangesInInitialRead(t *testing.T) {
-	for name, test := range map[string]struct {
-		changes []uint64 // versions written during the read; 0 is a deletion
-		read    uint64
-		want    []string
-	}{
-		"all are in what was read":  {changes: []uint64{3, 4}, read: 4, want: []string{"CHANGED 5"}},
-		"one is":                    {changes: []uint64{3, 4}, read: 3, want: []string{"CHANGED 4"}},
-		"none is":                   {changes: []uint64{3, 4}, read: 2, want: []string{"GAP 0 missed 1", "CHANGED 4"}},
-		"it was deleted and remade": {changes: []uint64{3, 0, 1}, read: 3, want: []string{"GAP 0 missed 2", "CHANGED 1"}},
-	} {
+func (f followed) wantRuns(want int) {
+	f.t.Helper()
+	if got := f.log.processor.takeRuns(); got != want {
+		f.t.Errorf("got %d runs, want %d", got, want)
+	}
+}
+
+// duringNextRun calls fn once a run has read its instance, and before it ends.
+func (f followed) duringNextRun(fn func()) {
+	f.log.processor.setAfter(func(context.Context, *txn.Result, *rkcyv1.ReadSet) error {
+		f.log.processor.setAfter(func(context.Context, *txn.Result, *rkcyv1.ReadSet) error {
+			time.Sleep(time.Millisecond) // or a subscriber could skip the result of this run
+			return nil
+		})
+		fn()
+		time.Sleep(100 * time.Millisecond) // the feed passes everything on
+		return nil
+	})
+}
+
+func TestSubscriptionFollowsDeletionAndCreation(t *testing.T) {
+	withSubscriber(t, func(t *testing.T, f followed) {
+		for _, version := range []uint64{2, 0, 3} {
+			f.log.change(t, "other", version)
+			f.log.change(t, "k", version)
+			f.want(fmt.Sprint("CHANGED ", version))
+			f.wantRuns(1)
+		}
+	})
+}
+
+func TestChangeBetweenRunAndRegistrationIsNotMissed(t *testing.T) {
+	for name, others := range map[string]int{"alone": 0, "among more than the edge remembers": 1 << 16} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				log, now := newLog(), &state{version: test.read}
-				now.before = func() {
-					for _, version := range test.changes {
-						log.change(t, "k", version)
-						time.Sleep(2 * time.Second) // publish each change separately
+			withSubscriber(t, func(t *testing.T, f followed) {
+				f.duringNextRun(func() {
+					f.log.change(t, "new", 1)
+					for range others {
+						f.log.append(changes, []byte("other"), nil)
 					}
-				}
-				s := newService(t, log, func(c *push.Config) { c.Current = now.read })
-				w := subscribe(t, s, &edgev1.SubscribeRequest{Concern: "a", Key: "k"})
-				w.want(fmt.Sprint("CURRENT ", test.read))
-				synctest.Wait()
-				if test.read == 4 {
-					log.change(t, "k", 5)
-				}
-				w.want(test.want...)
-				w.stop()
-				w.ends(codes.Canceled, "CANCELLED")
+				})
+				f.join(t, "new").want("CURRENT 0", "CHANGED 1")
 			})
 		})
 	}
 }
 
-// A duplicate or late change does not replace a newer one.
-func TestSubscribeIgnoresDuplicateChanges(t *testing.T) {
-	log, now := newLog(), &state{version: 1}
-	s := newService(t, log, func(c *push.Config) { c.Current = now.read })
-	w := subscribe(t, s, &edgev1.SubscribeRequest{Concern: "a", Key: "k"})
-	w.want("CURRENT 1")
-	position := w.last.GetPosition()
-	for version := uint64(2); version <= 4; version++ {
-		log.numbered(t, "k", version, 10+version)
-		w.want(fmt.Sprint("CHANGED ", version))
-		log.numbered(t, "k", 2, 12)
-	}
-	w = subscribe(t, s, &edgev1.SubscribeRequest{Concern: "a", Key: "k", After: position})
-	w.want("GAP 0 missed 2", "CHANGED 4")
-}
-
-// Changes may share an offset, and then only the last has a position from which a client can resume.
-func TestSubscribePublishesLastChangeOfOffset(t *testing.T) {
-	log, other, now := newLog(), newLog(), &state{version: 1}
-	s := newService(t, log, func(c *push.Config) { c.Current, c.MessagesPerSecond = now.read, 1 })
-	w := subscribe(t, s, &edgev1.SubscribeRequest{Concern: "a", Key: "k"})
-	w.want("CURRENT 1")
-	other.change(t, "k", 2)
-	other.change(t, "k", 3)
-	log.mu.Lock()
-	log.records[changes] = logrecord.AggregateChanges(other.records[changes])
-	log.mu.Unlock()
-	log.change(t, "another", 1) // wakes the feed
-	if got := w.next(); got.GetVersion() != 3 && got.GetKind() != edgev1.InstanceEvent_GAP || got.GetMissed() != 1 {
-		t.Errorf("the first event is %v, want version 3 after one missed change", got)
-	}
-}
-
-// A slow client gets the latest change and a count of the skipped ones, without holding up other
-// clients.
-func TestSubscribeSlowReader(t *testing.T) {
-	log, now := newLog(), &state{}
-	s := newService(t, log, func(c *push.Config) {
-		c.Current = now.read
-		c.MessagesPerSecond = 1_000_000
+func TestChangeBeforeFeedHasStartedIsNotMissed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := followed{log: newLog()}
+		f.service = newService(t, f.log, nil)
+		f.duringNextRun(func() { f.log.change(t, "k", 1) })
+		f.join(t, "k").want("CURRENT 0", "CHANGED 1")
 	})
-	in := func() *edgev1.SubscribeRequest { return &edgev1.SubscribeRequest{Concern: "a", Key: "k"} }
-	slow, quick := subscribe(t, s, in()), subscribe(t, s, in())
-	slow.want("CURRENT 0")
-	quick.want("CURRENT 0")
-	missed := 0
-	for i := 1; i <= 20; i++ {
-		log.change(t, "k", uint64(i))               //nolint:gosec // the value is too small to overflow
-		for quick.next().GetVersion() < uint64(i) { //nolint:gosec // the value is too small to overflow
+}
+
+func TestChangeThatRunHasSeenCausesNoOther(t *testing.T) {
+	withSubscriber(t, func(t *testing.T, f followed) {
+		latest := &rkcyv1.Instance{Version: 3}
+		f.log.processor.store("k", latest)
+		f.duringNextRun(func() { f.log.flush(t, "k", latest) })
+		f.log.flush(t, "k", &rkcyv1.Instance{Version: 2})
+		f.want("CHANGED 3")
+		f.wantRuns(1)
+		f.log.flush(t, "k", latest) // as after a takeover
+		f.wantRuns(0)
+	})
+}
+
+func TestSubscribersShareRuns(t *testing.T) {
+	withSubscriber(t, func(t *testing.T, f followed) {
+		all := []*subscription{f.subscription}
+		for range 300 {
+			all = append(all, f.join(t, "k"))
 		}
-	}
-	seen := 0
-	for slow.next().GetVersion() < 20 {
-		if slow.last.GetKind() == edgev1.InstanceEvent_GAP {
-			missed += int(slow.last.GetMissed()) //nolint:gosec // the value is too small to overflow
-		} else {
-			seen++
-			missed += int(slow.last.GetMissed()) //nolint:gosec // the value is too small to overflow
+		for _, s := range all[1:] {
+			s.want("CURRENT 1")
 		}
-	}
-	missed += int(slow.last.GetMissed()) //nolint:gosec // the value is too small to overflow
-	seen++
-	if missed == 0 || seen+missed != 20 {
-		t.Errorf("%d changes delivered and %d reported as missed, want a total of 20", seen, missed)
+		f.log.processor.takeRuns()
+		before := f.service.QueryStats()
+		f.log.change(t, "k", 2)
+		for _, s := range all {
+			s.want("CHANGED 2")
+		}
+		f.wantRuns(1)
+		f.log.flush(t, "k", &rkcyv1.Instance{Version: 1})
+		f.wantRuns(1)
+		if got := f.service.QueryStats(); got.Queries != 1 || got.Runs != before.Runs+2 || got.Unchanged != before.Unchanged+1 {
+			t.Errorf("got %+v after %+v, want two more runs of one query, and one that has changed nothing", got, before)
+		}
+		for _, s := range all {
+			s.stop()
+		}
+		synctest.Wait()
+		if got := f.service.QueryStats().Queries; got != 0 {
+			t.Errorf("%d queries have outlived their subscribers", got)
+		}
+	})
+}
+
+// The newcomer may have seen version 3 at another edge, although neither this edge's feed nor the running run has.
+func TestNewSubscriberGetsNoEarlierRun(t *testing.T) {
+	withSubscriber(t, func(t *testing.T, f followed) {
+		joined := make(chan *subscription, 1)
+		f.duringNextRun(func() {
+			f.log.processor.store("k", &rkcyv1.Instance{Version: 3})
+			joined <- f.join(t, "k")
+		})
+		f.log.change(t, "k", 2)
+		(<-joined).want("CURRENT 3")
+	})
+}
+
+func TestSlowSubscriberSkipsToLatestState(t *testing.T) {
+	withSubscriber(t, func(t *testing.T, f followed) {
+		for version := range uint64(5) {
+			f.log.change(t, "k", version+2)
+			time.Sleep(time.Second)
+		}
+		f.want("CHANGED 2", "CHANGED 6") // the first was being sent
+	})
+}
+
+func TestGapInFeedCausesRun(t *testing.T) {
+	withSubscriber(t, func(t *testing.T, f followed) {
+		f.log.mu.Lock()
+		f.log.first[changes] = 2
+		f.log.mu.Unlock()
+		f.log.change(t, "k", 2)
+		f.log.change(t, "other", 1)
+		f.want("CHANGED 2")
+		f.log.change(t, "k", 3)
+		f.want("CHANGED 3")
+	})
+}
+
+func TestSubscriptionOutlastsRepartitioning(t *testing.T) {
+	withSubscriber(t, func(t *testing.T, f followed) {
+		notice := f.log.move()
+		f.log.change(t, "k", 2)
+		notice()
+		f.want("CHANGED 2")
+		f.log.change(t, "k", 3)
+		f.want("CHANGED 3")
+	})
+}
+
+func TestFailedRerunIsRepeatedWithoutError(t *testing.T) {
+	noShare := txn.Errorf(errcode.ResourceExhausted, "no time").With("kind", "reruns").With(errdetail.RetryAfter, "250")
+	for _, refusal := range []error{txn.Errorf(errcode.Unavailable, "no owner"), txn.Errorf(errcode.DeadlineExceeded, "late"), noShare} {
+		withSubscriber(t, func(t *testing.T, f followed) {
+			f.log.processor.setAfter(func(context.Context, *txn.Result, *rkcyv1.ReadSet) error { return refusal })
+			f.log.change(t, "k", 2)
+			time.Sleep(4 * time.Second)
+			if n := f.log.processor.takeRuns(); n < 2 || n > 25 {
+				t.Errorf("after %v: %d runs in 5 s", refusal, n)
+			}
+			f.log.processor.setAfter(nil)
+			f.want("CHANGED 2")
+		})
 	}
 }
 
-// With many subscribers, changes are coalesced and events report the number skipped.
-func TestSubscribeCoalescesAboveRateLimit(t *testing.T) {
-	log, now := newLog(), &state{}
-	s := newService(t, log, func(c *push.Config) {
-		c.Current = now.read
-		c.MessagesPerSecond = 20
+func TestStuckRerunsDoNotHoldUpOthers(t *testing.T) {
+	withSubscriber(t, func(t *testing.T, f followed) {
+		const stuck = 100
+		for i := range stuck {
+			f.join(t, fmt.Sprint(i)).want("CURRENT 0")
+		}
+		f.log.processor.takeRuns()
+		f.log.processor.setAfter(func(ctx context.Context, result *txn.Result, _ *rkcyv1.ReadSet) error {
+			if result.Version == 1 {
+				<-ctx.Done()
+				return txn.Errorf(errcode.DeadlineExceeded, "late")
+			}
+			return nil
+		})
+		for i := range stuck {
+			f.log.change(t, fmt.Sprint(i), 1)
+		}
+		synctest.Wait()
+		if n := len(f.log.processor.runs); n != 64 {
+			t.Errorf("%d reruns are in flight, want 64", n)
+		}
+		began := time.Now()
+		f.log.change(t, "k", 2)
+		f.want("CHANGED 2")
+		if took := time.Since(began); took > time.Second {
+			t.Errorf("the change took %v", took)
+		}
 	})
-	var all []*subscription
-	for range 10 { // two messages per second each
-		w := subscribe(t, s, &edgev1.SubscribeRequest{Concern: "a", Key: "k"})
-		w.want("CURRENT 0")
-		all = append(all, w)
-	}
-	log.change(t, "k", 1) // delivered immediately
-	for _, w := range all {
-		w.want("CHANGED 1")
-	}
-	// If the machine stalls, the changes are far enough apart to be delivered one by one, so repeat
-	// until some are coalesced.
-	last, left := uint64(1), uint64(0)
-	for round := 0; left == 0; round++ {
-		if round == 20 {
-			t.Fatal("changes were never coalesced")
+}
+
+func TestRunWithOutdatedConfigIsDiscarded(t *testing.T) {
+	withSubscriber(t, func(t *testing.T, f followed) {
+		var known atomic.Uint64 // the processor's version, which is also the result
+		f.log.processor.setAfter(func(_ context.Context, result *txn.Result, reads *rkcyv1.ReadSet) error {
+			result.Version = known.Load()
+			reads.Config = new(result.Version)
+			reads.Instances, reads.Versions = []uint64{txnstate.ConfigHash}, []uint64{result.Version}
+			return nil
+		})
+		publish := func(version uint64) {
+			raw, _ := proto.Marshal(&rkcyv1.ConfigVersion{Version: version})
+			f.log.append(configs, nil, raw)
 		}
-		for range 5 {
-			last++
-			log.change(t, "k", last)
-		}
-		for _, w := range all {
-			delivered, missed := uint64(0), uint64(0)
-			for w.last.GetVersion() < last {
-				e := w.next()
-				missed += e.GetMissed()
-				if e.GetKind() == edgev1.InstanceEvent_CHANGED {
-					delivered++
-					// Count only the changes that were coalesced into a CHANGED event. Changes
-					// reported by a GAP event don't count, because a gap only shows that this
-					// reader was slow.
-					left += e.GetMissed()
-				}
-			}
-			if delivered+missed != 5 {
-				t.Errorf("%d changes delivered and %d reported as missed, want a total of 5", delivered, missed)
-			}
-		}
-	}
+		publish(1)
+		publish(2)
+		publish(2) // it has lost a race
+		known.Store(1)
+		s := f.join(t, "configured")
+		time.Sleep(2 * time.Second)
+		known.Store(2)
+		s.want("CURRENT 2")
+		known.Store(1) // a standby that lags has taken over
+		publish(3)
+		time.Sleep(2 * time.Second)
+		known.Store(3)
+		s.want("CHANGED 3")
+	})
 }
 
 func TestSubscribeRejectsInvalidRequests(t *testing.T) {
-	log, now := newLog(), &state{}
-	s := newService(t, log, func(c *push.Config) {
-		c.Current = now.read
-		kind := c.InstanceType
-		c.InstanceType = func(of string) (name protoreflect.FullName) {
-			if of == "a" {
-				name = kind(of)
-			}
-			return name
-		}
-	})
+	s := newService(t, newLog(), nil)
 	ask := func(in *edgev1.SubscribeRequest) *subscription { return subscribe(t, s, in) }
 	ask(&edgev1.SubscribeRequest{Concern: "b", Key: "k"}).ends(codes.Unimplemented, "UNIMPLEMENTED")
 	ask(&edgev1.SubscribeRequest{Concern: "a"}).ends(codes.InvalidArgument, "INVALID_ARGUMENT")
 	ask(&edgev1.SubscribeRequest{Concern: "a", Key: "k", Content: 9}).ends(codes.InvalidArgument, "INVALID_ARGUMENT")
-	for _, after := range []string{"x", "1", "00000000-x", "00000000--2", "0-1"} {
-		ask(&edgev1.SubscribeRequest{Concern: "a", Key: "k", After: after}).ends(codes.InvalidArgument, "INVALID_ARGUMENT")
-	}
-	log.change(t, "k", 1)
-	w := ask(&edgev1.SubscribeRequest{Concern: "a", Key: "k"})
-	w.want("CURRENT 0")
-	log.change(t, "k", 2)
-	w.want("CHANGED 2")
-	position := w.last.GetPosition()
-	ask(&edgev1.SubscribeRequest{Concern: "a", Key: "k", After: "00000000-1"}).ends(codes.OutOfRange, push.ReasonPositionExpired)
-	ask(&edgev1.SubscribeRequest{Concern: "a", Key: "k", After: position[:9] + "99"}).ends(codes.OutOfRange, push.ReasonPositionExpired)
-	log.mu.Lock()
-	log.first[changes] = 9
-	log.mu.Unlock()
-	ask(&edgev1.SubscribeRequest{Concern: "a", Key: "k", After: position}).ends(codes.OutOfRange, push.ReasonPositionExpired)
-
-	// Repartition the Concern.
-	log.mu.Lock()
-	log.storage = logrecord.TopicPartition{Topic: "a.storage.2"}
-	close(log.moved)
-	log.moved = make(chan struct{})
-	log.mu.Unlock()
-	w.ends(codes.Unavailable, errreason.Reconnect)
-	ask(&edgev1.SubscribeRequest{Concern: "a", Key: "k", After: position}).ends(codes.OutOfRange, push.ReasonPositionExpired)
-	w = ask(&edgev1.SubscribeRequest{Concern: "a", Key: "k"})
-	w.want("CURRENT 0")
-	log.change(t, "k", 3)
-	w.want("CHANGED 3")
-}
-
-// A subscription ends when its instance moves, even if other subscriptions start before the feed
-// notices, or if the move happens while it is starting.
-func TestSubscribeEndsWhenInstanceMoves(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		log := newLog()
-		s := newService(t, log, nil)
-		defer s.Close()
-		ask := func(key string) *subscription {
-			return subscribe(t, s, &edgev1.SubscribeRequest{Concern: "a", Key: key})
-		}
-		first := ask("k")
-		first.want("CURRENT 0")
-		notice := log.move()
-		other := ask("l") // its partition is not being read yet
-		other.want("CURRENT 0")
-		notice()
-		first.ends(codes.Unavailable, errreason.Reconnect)
-
-		// This client is not receiving, so its subscription keeps the feed running.
-		log.change(t, "l", 1)
-		synctest.Wait()
-		log.asked = func() {
-			log.move()()
-			synctest.Wait()
-		}
-		late := ask("m")
-		late.ends(codes.Unavailable, errreason.Reconnect)
-		other.want("CHANGED 1")
-		other.ends(codes.Unavailable, errreason.Reconnect)
-	})
-}
-
-// Catch-up reads are limited in duration and concurrency. A client that is too far behind must
-// start over; the others get the changes they missed.
-func TestSubscribeLimitsCatchUpReads(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		log, now := newLog(), &state{}
-		s := newService(t, log, func(c *push.Config) { c.Current = now.read })
-		defer s.Close()
-		for v := range 3 {
-			log.change(t, "k", uint64(v+1)) //nolint:gosec // the value is too small to overflow
-		}
-		first := subscribe(t, s, &edgev1.SubscribeRequest{Concern: "a", Key: "k"})
-		first.want("CURRENT 0")
-		last := first.last.GetPosition()
-		beginning := last[:len(last)-1] + "0" // positions are easy to forge
-		const clients = 20
-		log.endless = clients
-		var all []*subscription
-		for range clients {
-			all = append(all, subscribe(t, s, &edgev1.SubscribeRequest{Concern: "a", Key: "k", After: beginning}))
-		}
-		synctest.Wait()
-		// A client that is up to date does not wait for the other clients' catch-up reads.
-		back := subscribe(t, s, &edgev1.SubscribeRequest{Concern: "a", Key: "k", After: last})
-		back.want("HEARTBEAT 0")
-		log.change(t, "k", 4)
-		back.want("CHANGED 4")
-		for _, w := range all {
-			w.ends(codes.OutOfRange, push.ReasonPositionExpired)
-		}
-		if log.most > 4 {
-			t.Errorf("%d clients read the log at once", log.most)
-		}
-		log.endless = 0
-		all = nil
-		for range clients {
-			all = append(all, subscribe(t, s, &edgev1.SubscribeRequest{Concern: "a", Key: "k", After: last}))
-		}
-		for _, w := range all {
-			w.want("CHANGED 4")
-			w.stop()
-		}
-		first.stop()
-		back.stop()
-	})
 }

@@ -1,14 +1,11 @@
 package push_test
 
 import (
-	"context"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
@@ -24,7 +21,6 @@ type owned struct {
 	t       *testing.T
 	log     *fakeLog
 	service *push.Service
-	current atomic.Pointer[rkcyv1.Instance]
 }
 
 const secret = "SECRET"
@@ -39,41 +35,20 @@ func newOwned(t *testing.T, public bool) *owned {
 		t.Fatal(err)
 	}
 	o := &owned{t: t, log: newLog()}
-	o.service = newService(t, o.log, func(c *push.Config) {
-		c.Rules = rules
-		c.Current = func(context.Context, string, string) (uint64, []byte, error) {
-			now := o.current.Load()
-			return now.GetVersion(), now.GetValue(), nil
-		}
-	})
+	o.service = newService(t, o.log, func(c *push.Config) { c.Rules = rules })
 	return o
 }
 
-func (o *owned) marshal(m proto.Message) []byte {
-	raw, err := proto.Marshal(m)
+// set changes the instance, and waits until that is published. Version 0 is a deletion.
+func (o *owned) set(version uint64, owner string) {
+	value, err := proto.Marshal(&rkcyv1.UniqueEntry{Owner: owner, Value: secret})
 	if err != nil {
 		o.t.Fatal(err)
 	}
-	return raw
-}
-
-// announce appends a change to the log, and waits until it is published. Version 0 is a deletion.
-func (o *owned) announce(version uint64, owner string) {
-	id := txn.NewID()
-	o.log.append(changes, []byte("k"), o.marshal(&rkcyv1.Change{Key: "k", TxnId: id[:], After: o.instance(version, owner)}))
+	instance := &rkcyv1.Instance{Version: version, Value: value}
+	o.log.processor.store("k", instance)
+	o.log.flush(o.t, "k", instance)
 	time.Sleep(2 * time.Second)
-}
-
-func (o *owned) instance(version uint64, owner string) *rkcyv1.Instance {
-	if version == 0 {
-		return &rkcyv1.Instance{}
-	}
-	return &rkcyv1.Instance{Version: version, Value: o.marshal(&rkcyv1.UniqueEntry{Owner: owner, Value: secret})}
-}
-
-func (o *owned) set(version uint64, owner string) {
-	o.current.Store(o.instance(version, owner))
-	o.announce(version, owner)
 }
 
 func (o *owned) subscribe(name string, in *edgev1.SubscribeRequest) *subscription {
@@ -81,12 +56,11 @@ func (o *owned) subscribe(name string, in *edgev1.SubscribeRequest) *subscriptio
 	return subscribeAs(o.t, o.service, txn.Caller{ID: "jwt:" + name, Name: name, EndUser: true}, in)
 }
 
-// sees checks the next event, and whether it has the private field and, for a change, the transaction's ID.
+// sees checks the next event, and whether it has the private field.
 func (w *subscription) sees(event string, full bool) {
 	w.t.Helper()
 	w.want(event)
-	if strings.Contains(string(w.last.GetInstance().GetValue()), secret) != full ||
-		(w.last.GetTxnId() != "") != (full && strings.HasPrefix(event, "CHANGED")) {
+	if strings.Contains(string(w.last.GetInstance().GetValue()), secret) != full {
 		w.t.Errorf("%v; want private data: %v", w.last, full)
 	}
 }
@@ -109,13 +83,12 @@ func TestSubscribersOfOneChangeGetTheirOwnViews(t *testing.T) {
 			o.set(uint64(i)+2, []string{"ann", "bob"}[i])
 		}
 		ann.sees("CHANGED 3", false)
-		ann.ends(codes.PermissionDenied, push.ReasonOwnerChanged)
 		bob.sees("CHANGED 3", true)
 		brief.sees("CHANGED 3", false)
 	})
 }
 
-func TestSubscriptionEndsAlikeForTransferAndDeletion(t *testing.T) {
+func TestTransferLooksLikeDeletion(t *testing.T) {
 	var last []*edgev1.InstanceEvent
 	for _, version := range []uint64{2, 0} {
 		synctest.Test(t, func(t *testing.T) {
@@ -126,7 +99,8 @@ func TestSubscriptionEndsAlikeForTransferAndDeletion(t *testing.T) {
 			o.set(version, "bob")
 			ann.sees("CHANGED 0", false)
 			last = append(last, ann.last)
-			ann.ends(codes.NotFound, "NOT_FOUND")
+			o.set(3, "ann")
+			ann.sees("CHANGED 3", true)
 		})
 	}
 	if len(last) == 2 && !proto.Equal(last[0], last[1]) {
@@ -139,37 +113,12 @@ func TestInvisibleChangesProduceNoEvents(t *testing.T) {
 		o := newOwned(t, false)
 		o.set(1, "ann")
 		bob := o.subscribe("bob", &edgev1.SubscribeRequest{Content: edgev1.SubscribeRequest_VERSION})
-		synctest.Wait() // bob reads nothing yet, so the following changes are skipped
+		bob.sees("CURRENT 0", false)
 		o.set(2, "ann")
 		o.set(0, "")
 		o.set(1, "ann")
-		bob.sees("CURRENT 0", false)
-		position := bob.last.GetPosition()
 		o.set(2, "ann")
-
-		resumed := o.subscribe("bob", &edgev1.SubscribeRequest{After: position})
-		synctest.Wait()
-		o.set(3, "ann")
-		o.set(4, "bob")
-		resumed.sees("CURRENT 0", false)
-		resumed.sees("CHANGED 4", true) // without a GAP
-		bob.want("CHANGED 4")
-
-		// A former owner gets nothing from the time in which it owned the instance.
-		o.subscribe("ann", &edgev1.SubscribeRequest{After: position}).sees("CURRENT 0", false)
-	})
-}
-
-// The feed can deliver changes of an earlier instance with the same key after the current state has been read.
-func TestOlderChangeDoesNotEndSubscription(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		o := newOwned(t, false)
-		o.current.Store(o.instance(1, "ann"))
-		ann := o.subscribe("ann", &edgev1.SubscribeRequest{})
-		ann.sees("CURRENT 1", true)
-		o.announce(7, "bob")
-		o.announce(0, "")
-		o.set(2, "ann")
-		ann.sees("CHANGED 2", true)
+		o.set(3, "bob")
+		bob.want("CHANGED 3")
 	})
 }

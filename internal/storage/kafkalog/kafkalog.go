@@ -90,7 +90,9 @@ func LayoutOf(p *rkcyv1.PlatformConfig) *logreader.Layout {
 	layout := logreader.NewLayout(append(topics, logreader.Topic{
 		Name: names.ResponseTopic(), Kind: logreader.KindResponse, Partitions: 1,
 	})...)
-	layout.Retired, layout.CutTopic = retired, names.CutTopic()
+	layout.Retired = retired
+	layout.CutTopic = names.CutTopic()
+	layout.ConfigTopic = names.ConfigTopic()
 	return layout
 }
 

@@ -71,6 +71,9 @@ type Runner struct {
 	config  *concern.ConfigSet
 	now     time.Time
 	changes []Change
+	// changedAt has the value of changeCount at the last change of each instance, by its hash.
+	changedAt   map[uint64]uint64
+	changeCount uint64
 	// failedCalls holds the result of the next call of FailedCalls.
 	failedCalls []string
 	// submitted holds every transaction that the client has sent, by id.
@@ -91,7 +94,7 @@ func NewRunner(t testing.TB, cfg Config) *Runner {
 	if cfg.Now.IsZero() {
 		cfg.Now = Epoch()
 	}
-	r := &Runner{t: t, now: quantity.FloorTime(cfg.Now), submitted: map[txn.ID]*submission{}}
+	r := &Runner{t: t, now: quantity.FloorTime(cfg.Now), submitted: map[txn.ID]*submission{}, changedAt: map[uint64]uint64{}}
 	var checked []concern.Definition
 	for _, d := range cfg.Concerns {
 		d = datamodel.WithReferrers(d, cfg.Concerns)
@@ -222,6 +225,7 @@ func (r *Runner) work(advance func(due time.Time) bool) error {
 			}
 		}
 		for _, c := range r.memory.Changes() {
+			r.noteChange(txnstate.InstanceHash(c.Concern, c.GetKey()))
 			if c.Concern == jobrun.ConcernName {
 				continue
 			}
@@ -367,6 +371,7 @@ func (r *Runner) Configure(d concern.ConfigDefinition, instances ...proto.Messag
 	}
 	r.config = r.config.With(version, d.Name, configured(r.t, d, instances))
 	r.memory.Configure(r.config)
+	r.noteChange(txnstate.ConfigHash)
 }
 
 func configured(t testing.TB, d concern.ConfigDefinition, instances []proto.Message) map[string]proto.Message {

@@ -42,6 +42,7 @@ type game struct {
 	before func(n int) error
 	after  []string // ReadRequest.after of the last read
 	wait   func(id string) (*adminv1.TransactionStatus, error)
+	query  func(*edgev1.SubscribeQueryRequest, grpc.ServerStreamingServer[edgev1.QueryEvent]) error
 	follow func(*edgev1.SubscribeRequest, grpc.ServerStreamingServer[edgev1.InstanceEvent]) error
 	list   func(*edgev1.SubscribeListRequest, grpc.ServerStreamingServer[edgev1.ListEvent]) error
 }
@@ -109,6 +110,10 @@ func (g *game) WaitTransaction(_ context.Context, in *adminv1.WaitTransactionReq
 
 func (g *game) Subscribe(in *edgev1.SubscribeRequest, out grpc.ServerStreamingServer[edgev1.InstanceEvent]) error {
 	return g.follow(in, out)
+}
+
+func (g *game) SubscribeQuery(in *edgev1.SubscribeQueryRequest, out grpc.ServerStreamingServer[edgev1.QueryEvent]) error {
+	return g.query(in, out)
 }
 
 func (g *game) SubscribeList(in *edgev1.SubscribeListRequest, out grpc.ServerStreamingServer[edgev1.ListEvent]) error {
@@ -437,39 +442,6 @@ func TestOutcomeRepeatsTheWait(t *testing.T) {
 	}
 	if _, err := c.Outcome(t.Context(), "gone"); status.Code(err) != codes.NotFound {
 		t.Errorf("unknown: %v", err)
-	}
-}
-
-// A subscription resumes from its position, or restarts if the position has expired.
-func TestSubscribeResumes(t *testing.T) {
-	g, n := &game{}, 0
-	var asked []string
-	g.follow = func(in *edgev1.SubscribeRequest, out grpc.ServerStreamingServer[edgev1.InstanceEvent]) error {
-		asked = append(asked, in.GetAfter())
-		n++
-		switch n {
-		case 1:
-			_ = out.Send(&edgev1.InstanceEvent{Kind: edgev1.InstanceEvent_CURRENT, Position: "a"})
-			return status.Error(codes.Unavailable, "the edge stops")
-		case 2:
-			return status.Error(codes.OutOfRange, "too old")
-		case 3:
-			_ = out.Send(&edgev1.InstanceEvent{Kind: edgev1.InstanceEvent_CURRENT, Position: "b", Version: 3})
-		}
-		<-out.Context().Done()
-		return out.Context().Err()
-	}
-	c := connect(t, serve(t, g))
-	ctx, cancel := context.WithCancel(t.Context())
-	var got []string
-	err := c.Subscribe(ctx, &edgev1.SubscribeRequest{Concern: "player", Key: "p"}, func(e *edgev1.InstanceEvent) error {
-		if got = append(got, e.GetPosition()); len(got) == 2 {
-			cancel()
-		}
-		return nil
-	})
-	if status.Code(err) != codes.Canceled || !slices.Equal(got, []string{"a", "b"}) || !slices.Equal(asked, []string{"", "a", ""}) {
-		t.Errorf("%v, told %q, asked %q", err, got, asked)
 	}
 }
 

@@ -5,31 +5,22 @@ import (
 	"io"
 	"net"
 	"slices"
-	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/types/known/anypb"
 
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// change returns an event whose position is its version, and which has about the given size in bytes.
+// change returns an event that has about the given size in bytes.
 func change(version uint64, size int) *edgev1.InstanceEvent {
-	return &edgev1.InstanceEvent{
-		Kind: edgev1.InstanceEvent_CHANGED, Version: version, Position: strconv.FormatUint(version, 10), TxnId: strings.Repeat("x", size),
-	}
-}
-
-// after returns the version after which a subscription resumes, or 0.
-func after(in *edgev1.SubscribeRequest) uint64 {
-	version, _ := strconv.ParseUint(in.GetAfter(), 10, 64)
-	return version
+	return &edgev1.InstanceEvent{Kind: edgev1.InstanceEvent_CHANGED, Version: version, Instance: &anypb.Any{Value: make([]byte, size)}}
 }
 
 // A blocked receiver does not delay the client's other requests and streams. When it continues, it
@@ -38,7 +29,7 @@ func TestSlowReceiverDoesNotBlockOtherCalls(t *testing.T) {
 	const last = 1000
 	g := &game{}
 	g.follow = func(in *edgev1.SubscribeRequest, out grpc.ServerStreamingServer[edgev1.InstanceEvent]) error {
-		for p := after(in) + 1; p <= last; p++ {
+		for p := uint64(1); p <= last; p++ {
 			e := change(p, 1024)
 			if err := out.Send(e); err != nil {
 				return err
@@ -89,9 +80,10 @@ func TestSlowReceiverDoesNotBlockOtherCalls(t *testing.T) {
 // A receiver that blocks until the edge ends its stream still receives the remaining events.
 func TestSlowReceiverResumesAfterDisconnect(t *testing.T) {
 	const last = 400
+	var received atomic.Uint64
 	g, cut, once := &game{}, make(chan struct{}), sync.Once{}
 	g.follow = func(in *edgev1.SubscribeRequest, out grpc.ServerStreamingServer[edgev1.InstanceEvent]) error {
-		for p := after(in) + 1; p <= last; p++ { // more than the socket buffers hold
+		for p := received.Load() + 1; p <= last; p++ { // more than the socket buffers hold
 			if err := out.Send(change(p, 64<<10)); err != nil {
 				once.Do(func() { close(cut) })
 				return err
@@ -115,6 +107,7 @@ func TestSlowReceiverResumesAfterDisconnect(t *testing.T) {
 			t.Errorf("position %d, want %d", e.GetVersion(), next)
 		}
 		next = e.GetVersion() + 1
+		received.Store(e.GetVersion())
 		return nil
 	})
 	if err != nil || next != last+1 {
@@ -186,8 +179,9 @@ func newMute(t *testing.T, to string) *mute {
 // The client detects a silent edge and resumes its subscription on the next one.
 func TestSilentEdge(t *testing.T) {
 	g := &game{}
+	var received atomic.Bool
 	g.follow = func(in *edgev1.SubscribeRequest, out grpc.ServerStreamingServer[edgev1.InstanceEvent]) error {
-		if after(in) == 0 {
+		if !received.Load() {
 			if err := out.Send(change(1, 0)); err != nil {
 				return err
 			}
@@ -212,6 +206,7 @@ func TestSilentEdge(t *testing.T) {
 		if got = append(got, e.GetVersion()); len(got) > 1 {
 			return nil
 		}
+		received.Store(true)
 		// A late pong may already have caused a failover.
 		if one.used.Load() > two.used.Load() {
 			close(one.silent)

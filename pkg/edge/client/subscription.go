@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc"
@@ -18,36 +19,61 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// Subscribe calls fn with the current state of an instance and then with each change, until ctx
-// ends or fn returns an error. If the edge fails, Subscribe resumes at any edge, however long that takes. If the missed
-// changes are no longer available, it restarts from the current state. It skips a CURRENT event
-// that repeats the last state, unless the request asks only for versions, which cannot show that.
-func (c *Client) Subscribe(ctx context.Context, in *edgev1.SubscribeRequest, fn func(*edgev1.InstanceEvent) error) error {
-	in = proto.CloneOf(in)
-	var last *edgev1.InstanceEvent // holds a copy of the last state, because fn may modify its event
-	for {
-		err := follow(ctx, c, edgev1.PushServiceClient.Subscribe, in, in.GetHeartbeatMs(), func(e *edgev1.InstanceEvent) error {
-			if e.GetPosition() != "" {
-				in.After = e.GetPosition()
-			}
-			switch kind := e.GetKind(); {
-			case kind == edgev1.InstanceEvent_HEARTBEAT:
-				return nil
-			case kind != edgev1.InstanceEvent_GAP && in.GetContent() == edgev1.SubscribeRequest_STATE:
-				// The version is not enough, because it can repeat after a recovery has lost changes.
-				state := &edgev1.InstanceEvent{Version: e.GetVersion(), Instance: proto.CloneOf(e.GetInstance())}
-				if kind == edgev1.InstanceEvent_CURRENT && proto.Equal(state, last) {
-					return nil
-				}
-				last = state
-			}
-			return fn(e)
-		})
-		if status.Code(err) != codes.OutOfRange || in.GetAfter() == "" {
-			return err
-		}
-		in.After = ""
+// SubscribeQuery follows a generated method that only reads, such as a function with the option read_only. It calls fn
+// with the method's response, and again whenever a change makes that differ, until ctx ends or fn returns an error. method
+// has the form /package.Service/Method.
+//
+// If the method fails, for example with NotFound, fn gets that status as its second argument, and the subscription
+// continues. If the edge fails, SubscribeQuery resumes at any edge, however long that takes. No response is older than the
+// one before.
+func SubscribeQuery[Out proto.Message](
+	ctx context.Context, c *Client, method string, in proto.Message, fn func(response Out, failure error) error,
+) error {
+	body, err := proto.Marshal(in)
+	if err != nil {
+		return status.Errorf(codes.InvalidArgument, "the request cannot be encoded: %v", err)
 	}
+	request := &edgev1.SubscribeQueryRequest{Request: body}
+	request.Service, request.Method, _ = strings.Cut(strings.TrimPrefix(method, "/"), "/")
+	var last *edgev1.QueryEvent
+	return follow(ctx, c, edgev1.PushServiceClient.SubscribeQuery, request, 0, func(e *edgev1.QueryEvent) error {
+		if e.GetHeartbeat() || proto.Equal(e, last) { // a resumed stream can start with what the last one ended with
+			return nil
+		}
+		last = e
+		var none Out
+		if e.GetError() != nil {
+			return fn(none, status.ErrorProto(e.GetError()))
+		}
+		decoded, err := e.GetResponse().UnmarshalNew()
+		if err != nil {
+			return status.Errorf(codes.Internal, "the response of %s cannot be decoded: %v", method, err)
+		}
+		response, ok := decoded.(Out)
+		if !ok {
+			return status.Errorf(codes.InvalidArgument, "%s returns a %T, but the callback takes a %T", method, decoded, none)
+		}
+		return fn(response, nil)
+	})
+}
+
+// Subscribe calls fn with the current state of an instance and then with each new one, until ctx ends or fn returns an
+// error. It resumes like SubscribeQuery. It skips an event that repeats the last state, unless the request asks only for
+// versions, which cannot show that.
+func (c *Client) Subscribe(ctx context.Context, in *edgev1.SubscribeRequest, fn func(*edgev1.InstanceEvent) error) error {
+	var last *edgev1.InstanceEvent // holds a copy of the last state, because fn may modify its event
+	return follow(ctx, c, edgev1.PushServiceClient.Subscribe, in, in.GetHeartbeatMs(), func(e *edgev1.InstanceEvent) error {
+		if e.GetKind() == edgev1.InstanceEvent_HEARTBEAT {
+			return nil
+		}
+		// The version is not enough, because it can repeat after a recovery has lost changes.
+		state := &edgev1.InstanceEvent{Version: e.GetVersion(), Instance: proto.CloneOf(e.GetInstance())}
+		if in.GetContent() == edgev1.SubscribeRequest_STATE && proto.Equal(state, last) {
+			return nil
+		}
+		last = state
+		return fn(e)
+	})
 }
 
 // SubscribeList calls fn with the rows of a live list, in order, and again after each update, until ctx ends or fn
@@ -82,7 +108,7 @@ type streamMethod[In, Event any] func(
 var errSilent = status.Error(codes.Unavailable, "the stream has no heartbeats")
 
 // follow opens a stream, passes its events to the handle function, and reopens the stream after
-// failures. Either open or handle must store the position from which to resume in the request (in).
+// failures. open may change the request (in), to say where to resume.
 func follow[In, Event any](
 	ctx context.Context, c *Client, open streamMethod[In, Event], in *In, heartbeatMs uint32, handle func(*Event) error,
 ) error {

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/anypb"
+	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -44,8 +45,8 @@ func play[In, E any](streams ...played[E]) func(*In, grpc.ServerStreamingServer[
 func TestSubscribeReportsEachStateOnce(t *testing.T) {
 	var streams []played[edgev1.InstanceEvent]
 	// The last instance was deleted and created again while the client was away, so it has the same version.
-	for i, value := range []string{"", "", "a", "a", "b"} {
-		e := &edgev1.InstanceEvent{Kind: edgev1.InstanceEvent_CURRENT, Position: fmt.Sprint(i)}
+	for _, value := range []string{"", "", "a", "a", "b"} {
+		e := &edgev1.InstanceEvent{Kind: edgev1.InstanceEvent_CURRENT}
 		if value != "" {
 			e.Version, e.Instance = 1, &anypb.Any{Value: []byte(value)}
 		}
@@ -59,6 +60,28 @@ func TestSubscribeReportsEachStateOnce(t *testing.T) {
 		return nil
 	})
 	if want := []string{"", "a", "b"}; status.Code(err) != codes.Aborted || !slices.Equal(got, want) {
+		t.Errorf("got %q and %v, want %q", got, err, want)
+	}
+}
+
+func TestSubscribeQueryReportsEachOutcomeOnce(t *testing.T) {
+	type stream = played[edgev1.QueryEvent]
+	response := func(text string) *edgev1.QueryEvent {
+		packed, _ := anypb.New(wrapperspb.String(text))
+		return &edgev1.QueryEvent{Response: packed}
+	}
+	missing := &edgev1.QueryEvent{Error: status.New(codes.NotFound, "not yet").Proto()}
+	c := connect(t, serve(t, &game{query: play[edgev1.SubscribeQueryRequest](
+		stream{[]*edgev1.QueryEvent{missing, {Heartbeat: true}}, codes.Unavailable},
+		stream{[]*edgev1.QueryEvent{missing, response("a")}, codes.Unavailable},
+		stream{[]*edgev1.QueryEvent{response("a"), response("b")}, codes.PermissionDenied},
+	)}))
+	var got []string
+	err := client.SubscribeQuery(t.Context(), c, "/a.B/C", wrapperspb.String(""), func(out *wrapperspb.StringValue, failure error) error {
+		got = append(got, fmt.Sprint(status.Code(failure), out.GetValue()))
+		return nil
+	})
+	if want := []string{"NotFound", "OKa", "OKb"}; status.Code(err) != codes.PermissionDenied || !slices.Equal(got, want) {
 		t.Errorf("got %q and %v, want %q", got, err, want)
 	}
 }

@@ -212,6 +212,58 @@ func (Access) EnumDescriptor() ([]byte, []int) {
 	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{2}
 }
 
+// LiveRun says why a live query runs.
+type LiveRun int32
+
+const (
+	LiveRun_LIVE_RUN_NONE LiveRun = 0
+	// A new subscriber waits for the result, so the run counts as a request of that subscriber.
+	LiveRun_LIVE_RUN_FIRST LiveRun = 1
+	// Something that the query has read has changed. The run yields to requests.
+	LiveRun_LIVE_RUN_AGAIN LiveRun = 2
+)
+
+// Enum value maps for LiveRun.
+var (
+	LiveRun_name = map[int32]string{
+		0: "LIVE_RUN_NONE",
+		1: "LIVE_RUN_FIRST",
+		2: "LIVE_RUN_AGAIN",
+	}
+	LiveRun_value = map[string]int32{
+		"LIVE_RUN_NONE":  0,
+		"LIVE_RUN_FIRST": 1,
+		"LIVE_RUN_AGAIN": 2,
+	}
+)
+
+func (x LiveRun) Enum() *LiveRun {
+	p := new(LiveRun)
+	*p = x
+	return p
+}
+
+func (x LiveRun) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (LiveRun) Descriptor() protoreflect.EnumDescriptor {
+	return file_rkcy_v1_txn_proto_enumTypes[3].Descriptor()
+}
+
+func (LiveRun) Type() protoreflect.EnumType {
+	return &file_rkcy_v1_txn_proto_enumTypes[3]
+}
+
+func (x LiveRun) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use LiveRun.Descriptor instead.
+func (LiveRun) EnumDescriptor() ([]byte, []int) {
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{3}
+}
+
 // Origin relates a change to the instance that had the same key before it.
 type Origin int32
 
@@ -249,11 +301,11 @@ func (x Origin) String() string {
 }
 
 func (Origin) Descriptor() protoreflect.EnumDescriptor {
-	return file_rkcy_v1_txn_proto_enumTypes[3].Descriptor()
+	return file_rkcy_v1_txn_proto_enumTypes[4].Descriptor()
 }
 
 func (Origin) Type() protoreflect.EnumType {
-	return &file_rkcy_v1_txn_proto_enumTypes[3]
+	return &file_rkcy_v1_txn_proto_enumTypes[4]
 }
 
 func (x Origin) Number() protoreflect.EnumNumber {
@@ -262,7 +314,7 @@ func (x Origin) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Origin.Descriptor instead.
 func (Origin) EnumDescriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{3}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{4}
 }
 
 // Disposition describes what happened to the transaction of a dead letter, and so determines
@@ -326,11 +378,11 @@ func (x Disposition) String() string {
 }
 
 func (Disposition) Descriptor() protoreflect.EnumDescriptor {
-	return file_rkcy_v1_txn_proto_enumTypes[4].Descriptor()
+	return file_rkcy_v1_txn_proto_enumTypes[5].Descriptor()
 }
 
 func (Disposition) Type() protoreflect.EnumType {
-	return &file_rkcy_v1_txn_proto_enumTypes[4]
+	return &file_rkcy_v1_txn_proto_enumTypes[5]
 }
 
 func (x Disposition) Number() protoreflect.EnumNumber {
@@ -339,7 +391,7 @@ func (x Disposition) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Disposition.Descriptor instead.
 func (Disposition) EnumDescriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{4}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{5}
 }
 
 // Error describes why a transaction or a request failed.
@@ -939,6 +991,8 @@ type Transaction struct {
 	// The roles that the caller had when it scheduled this call. The call uses them instead of the current
 	// memberships.
 	KeptRoles []*KeptRole `protobuf:"bytes,30,rep,name=kept_roles,json=keptRoles,proto3" json:"kept_roles,omitempty"`
+	// Set if the transaction is a run of a live query. Its response then has "reads".
+	Live LiveRun `protobuf:"varint,31,opt,name=live,proto3,enum=rkcy.v1.LiveRun" json:"live,omitempty"`
 	// 16 random bytes that seed the keys and random numbers of a function; empty if "call" is a command. Whoever knows
 	// them can predict those values, so no API returns them, and Response.txn omits them.
 	Secret        []byte `protobuf:"bytes,100,opt,name=secret,proto3" json:"secret,omitempty"`
@@ -1130,9 +1184,108 @@ func (x *Transaction) GetKeptRoles() []*KeptRole {
 	return nil
 }
 
+func (x *Transaction) GetLive() LiveRun {
+	if x != nil {
+		return x.Live
+	}
+	return LiveRun_LIVE_RUN_NONE
+}
+
 func (x *Transaction) GetSecret() []byte {
 	if x != nil {
 		return x.Secret
+	}
+	return nil
+}
+
+// ReadSet is everything on which the outcome of a live query's run depends, apart from its request and its time.
+type ReadSet struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The Concerns of the instances.
+	Concerns []string `protobuf:"bytes,1,rep,name=concerns,proto3" json:"concerns,omitempty"`
+	// The hash of each instance's Concern and key, in ascending order. An instance need not exist. A list of an index
+	// is represented by its root.
+	Instances []uint64 `protobuf:"fixed64,2,rep,packed,name=instances,proto3" json:"instances,omitempty"`
+	// The version that the run has seen of each of those instances; 0 if it does not exist, or the version is unknown.
+	Versions []uint64 `protobuf:"varint,3,rep,packed,name=versions,proto3" json:"versions,omitempty"`
+	// The run might have ended differently for another caller of the same kind: staff, end user or anonymous user.
+	Caller bool `protobuf:"varint,4,opt,name=caller,proto3" json:"caller,omitempty"`
+	// Set if a handler has read a config Concern: the lowest version up to which its processor had read the config topic.
+	Config *uint64 `protobuf:"varint,5,opt,name=config,proto3,oneof" json:"config,omitempty"`
+	// The caller's memberships that the run has read. The role is empty if the caller is not a member.
+	Roles         []*KeptRole `protobuf:"bytes,6,rep,name=roles,proto3" json:"roles,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReadSet) Reset() {
+	*x = ReadSet{}
+	mi := &file_rkcy_v1_txn_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReadSet) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReadSet) ProtoMessage() {}
+
+func (x *ReadSet) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_v1_txn_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReadSet.ProtoReflect.Descriptor instead.
+func (*ReadSet) Descriptor() ([]byte, []int) {
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *ReadSet) GetConcerns() []string {
+	if x != nil {
+		return x.Concerns
+	}
+	return nil
+}
+
+func (x *ReadSet) GetInstances() []uint64 {
+	if x != nil {
+		return x.Instances
+	}
+	return nil
+}
+
+func (x *ReadSet) GetVersions() []uint64 {
+	if x != nil {
+		return x.Versions
+	}
+	return nil
+}
+
+func (x *ReadSet) GetCaller() bool {
+	if x != nil {
+		return x.Caller
+	}
+	return false
+}
+
+func (x *ReadSet) GetConfig() uint64 {
+	if x != nil && x.Config != nil {
+		return *x.Config
+	}
+	return 0
+}
+
+func (x *ReadSet) GetRoles() []*KeptRole {
+	if x != nil {
+		return x.Roles
 	}
 	return nil
 }
@@ -1149,7 +1302,7 @@ type KeptRole struct {
 
 func (x *KeptRole) Reset() {
 	*x = KeptRole{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[8]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1161,7 +1314,7 @@ func (x *KeptRole) String() string {
 func (*KeptRole) ProtoMessage() {}
 
 func (x *KeptRole) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[8]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1174,7 +1327,7 @@ func (x *KeptRole) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptRole.ProtoReflect.Descriptor instead.
 func (*KeptRole) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{8}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *KeptRole) GetKey() string {
@@ -1214,7 +1367,7 @@ type Scheduled struct {
 
 func (x *Scheduled) Reset() {
 	*x = Scheduled{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[9]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1226,7 +1379,7 @@ func (x *Scheduled) String() string {
 func (*Scheduled) ProtoMessage() {}
 
 func (x *Scheduled) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[9]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1239,7 +1392,7 @@ func (x *Scheduled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Scheduled.ProtoReflect.Descriptor instead.
 func (*Scheduled) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{9}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Scheduled) GetConcern() string {
@@ -1306,7 +1459,7 @@ type SchedulePayload struct {
 
 func (x *SchedulePayload) Reset() {
 	*x = SchedulePayload{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[10]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1318,7 +1471,7 @@ func (x *SchedulePayload) String() string {
 func (*SchedulePayload) ProtoMessage() {}
 
 func (x *SchedulePayload) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[10]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1331,7 +1484,7 @@ func (x *SchedulePayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulePayload.ProtoReflect.Descriptor instead.
 func (*SchedulePayload) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{10}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *SchedulePayload) GetName() string {
@@ -1374,7 +1527,7 @@ type CallChange struct {
 
 func (x *CallChange) Reset() {
 	*x = CallChange{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[11]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1386,7 +1539,7 @@ func (x *CallChange) String() string {
 func (*CallChange) ProtoMessage() {}
 
 func (x *CallChange) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[11]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1399,7 +1552,7 @@ func (x *CallChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallChange.ProtoReflect.Descriptor instead.
 func (*CallChange) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{11}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *CallChange) GetName() string {
@@ -1442,7 +1595,7 @@ type Idempotency struct {
 
 func (x *Idempotency) Reset() {
 	*x = Idempotency{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[12]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1454,7 +1607,7 @@ func (x *Idempotency) String() string {
 func (*Idempotency) ProtoMessage() {}
 
 func (x *Idempotency) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[12]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1467,7 +1620,7 @@ func (x *Idempotency) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Idempotency.ProtoReflect.Descriptor instead.
 func (*Idempotency) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{12}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Idempotency) GetKey() string {
@@ -1535,7 +1688,7 @@ type RedriveAttempt struct {
 
 func (x *RedriveAttempt) Reset() {
 	*x = RedriveAttempt{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[13]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1547,7 +1700,7 @@ func (x *RedriveAttempt) String() string {
 func (*RedriveAttempt) ProtoMessage() {}
 
 func (x *RedriveAttempt) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[13]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1560,7 +1713,7 @@ func (x *RedriveAttempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveAttempt.ProtoReflect.Descriptor instead.
 func (*RedriveAttempt) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{13}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RedriveAttempt) GetNumber() uint32 {
@@ -1603,7 +1756,7 @@ type StepResult struct {
 
 func (x *StepResult) Reset() {
 	*x = StepResult{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[14]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1615,7 +1768,7 @@ func (x *StepResult) String() string {
 func (*StepResult) ProtoMessage() {}
 
 func (x *StepResult) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[14]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1628,7 +1781,7 @@ func (x *StepResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepResult.ProtoReflect.Descriptor instead.
 func (*StepResult) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{14}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *StepResult) GetValue() []byte {
@@ -1699,7 +1852,7 @@ type Participant struct {
 
 func (x *Participant) Reset() {
 	*x = Participant{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[15]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1711,7 +1864,7 @@ func (x *Participant) String() string {
 func (*Participant) ProtoMessage() {}
 
 func (x *Participant) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[15]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1724,7 +1877,7 @@ func (x *Participant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Participant.ProtoReflect.Descriptor instead.
 func (*Participant) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{15}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Participant) GetTopic() string {
@@ -1794,14 +1947,16 @@ type Visit struct {
 	InPlace bool `protobuf:"varint,19,opt,name=in_place,json=inPlace,proto3" json:"in_place,omitempty"`
 	// The time that the unit sees, in Unix ms: that of the worker on which its attempt has made the first call. It is 0
 	// for a delayed or scheduled transaction, and for an external call.
-	TimeMs        int64 `protobuf:"varint,20,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
+	TimeMs int64 `protobuf:"varint,20,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
+	// In the run of a live query, the fields "caller" and "config" so far. The other fields follow from the steps.
+	Reads         *ReadSet `protobuf:"bytes,21,opt,name=reads,proto3" json:"reads,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Visit) Reset() {
 	*x = Visit{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[16]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1813,7 +1968,7 @@ func (x *Visit) String() string {
 func (*Visit) ProtoMessage() {}
 
 func (x *Visit) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[16]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1826,7 +1981,7 @@ func (x *Visit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Visit.ProtoReflect.Descriptor instead.
 func (*Visit) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{16}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Visit) GetTxn() *Transaction {
@@ -1962,6 +2117,13 @@ func (x *Visit) GetTimeMs() int64 {
 	return 0
 }
 
+func (x *Visit) GetReads() *ReadSet {
+	if x != nil {
+		return x.Reads
+	}
+	return nil
+}
+
 // Saga is the progress of a saga.
 type Saga struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1994,7 +2156,7 @@ type Saga struct {
 
 func (x *Saga) Reset() {
 	*x = Saga{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[17]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2006,7 +2168,7 @@ func (x *Saga) String() string {
 func (*Saga) ProtoMessage() {}
 
 func (x *Saga) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[17]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2019,7 +2181,7 @@ func (x *Saga) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Saga.ProtoReflect.Descriptor instead.
 func (*Saga) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{17}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Saga) GetSteps() []*Step {
@@ -2110,7 +2272,7 @@ type SentMarker struct {
 
 func (x *SentMarker) Reset() {
 	*x = SentMarker{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[18]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2122,7 +2284,7 @@ func (x *SentMarker) String() string {
 func (*SentMarker) ProtoMessage() {}
 
 func (x *SentMarker) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[18]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2135,7 +2297,7 @@ func (x *SentMarker) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SentMarker.ProtoReflect.Descriptor instead.
 func (*SentMarker) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{18}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *SentMarker) GetTo() *Participant {
@@ -2165,7 +2327,7 @@ type Cancel struct {
 
 func (x *Cancel) Reset() {
 	*x = Cancel{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[19]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2177,7 +2339,7 @@ func (x *Cancel) String() string {
 func (*Cancel) ProtoMessage() {}
 
 func (x *Cancel) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[19]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2190,7 +2352,7 @@ func (x *Cancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cancel.ProtoReflect.Descriptor instead.
 func (*Cancel) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{19}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Cancel) GetTxnId() []byte {
@@ -2220,7 +2382,7 @@ type Retry struct {
 
 func (x *Retry) Reset() {
 	*x = Retry{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[20]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2232,7 +2394,7 @@ func (x *Retry) String() string {
 func (*Retry) ProtoMessage() {}
 
 func (x *Retry) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[20]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2245,7 +2407,7 @@ func (x *Retry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Retry.ProtoReflect.Descriptor instead.
 func (*Retry) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{20}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Retry) GetTxnId() []byte {
@@ -2276,7 +2438,7 @@ type Outcome struct {
 
 func (x *Outcome) Reset() {
 	*x = Outcome{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[21]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2288,7 +2450,7 @@ func (x *Outcome) String() string {
 func (*Outcome) ProtoMessage() {}
 
 func (x *Outcome) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[21]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2301,7 +2463,7 @@ func (x *Outcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcome.ProtoReflect.Descriptor instead.
 func (*Outcome) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{21}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Outcome) GetKey() string {
@@ -2341,7 +2503,7 @@ type Marker struct {
 
 func (x *Marker) Reset() {
 	*x = Marker{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[22]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2353,7 +2515,7 @@ func (x *Marker) String() string {
 func (*Marker) ProtoMessage() {}
 
 func (x *Marker) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[22]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2366,7 +2528,7 @@ func (x *Marker) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Marker.ProtoReflect.Descriptor instead.
 func (*Marker) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{22}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Marker) GetTxnId() []byte {
@@ -2425,7 +2587,7 @@ type ProcessRecord struct {
 
 func (x *ProcessRecord) Reset() {
 	*x = ProcessRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[23]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2437,7 +2599,7 @@ func (x *ProcessRecord) String() string {
 func (*ProcessRecord) ProtoMessage() {}
 
 func (x *ProcessRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[23]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2450,7 +2612,7 @@ func (x *ProcessRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProcessRecord.ProtoReflect.Descriptor instead.
 func (*ProcessRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{23}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ProcessRecord) GetKind() isProcessRecord_Kind {
@@ -2613,7 +2775,7 @@ type LocalVisit struct {
 
 func (x *LocalVisit) Reset() {
 	*x = LocalVisit{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[24]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2625,7 +2787,7 @@ func (x *LocalVisit) String() string {
 func (*LocalVisit) ProtoMessage() {}
 
 func (x *LocalVisit) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[24]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2638,7 +2800,7 @@ func (x *LocalVisit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocalVisit.ProtoReflect.Descriptor instead.
 func (*LocalVisit) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{24}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *LocalVisit) GetTxnId() []byte {
@@ -2673,7 +2835,7 @@ type End struct {
 
 func (x *End) Reset() {
 	*x = End{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[25]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2685,7 +2847,7 @@ func (x *End) String() string {
 func (*End) ProtoMessage() {}
 
 func (x *End) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[25]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2698,7 +2860,7 @@ func (x *End) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use End.ProtoReflect.Descriptor instead.
 func (*End) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{25}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *End) GetTxnId() []byte {
@@ -2725,7 +2887,7 @@ type PositionRequest struct {
 
 func (x *PositionRequest) Reset() {
 	*x = PositionRequest{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[26]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2737,7 +2899,7 @@ func (x *PositionRequest) String() string {
 func (*PositionRequest) ProtoMessage() {}
 
 func (x *PositionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[26]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2750,7 +2912,7 @@ func (x *PositionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PositionRequest.ProtoReflect.Descriptor instead.
 func (*PositionRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{26}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *PositionRequest) GetId() []byte {
@@ -2785,7 +2947,7 @@ type Barrier struct {
 
 func (x *Barrier) Reset() {
 	*x = Barrier{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[27]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2797,7 +2959,7 @@ func (x *Barrier) String() string {
 func (*Barrier) ProtoMessage() {}
 
 func (x *Barrier) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[27]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2810,7 +2972,7 @@ func (x *Barrier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Barrier.ProtoReflect.Descriptor instead.
 func (*Barrier) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{27}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Barrier) GetOffset() int64 {
@@ -2833,7 +2995,7 @@ type AggregatedRecord struct {
 
 func (x *AggregatedRecord) Reset() {
 	*x = AggregatedRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[28]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2845,7 +3007,7 @@ func (x *AggregatedRecord) String() string {
 func (*AggregatedRecord) ProtoMessage() {}
 
 func (x *AggregatedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[28]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2858,7 +3020,7 @@ func (x *AggregatedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AggregatedRecord.ProtoReflect.Descriptor instead.
 func (*AggregatedRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{28}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *AggregatedRecord) GetRecords() []*InnerRecord {
@@ -2884,7 +3046,7 @@ type InnerRecord struct {
 
 func (x *InnerRecord) Reset() {
 	*x = InnerRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[29]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2896,7 +3058,7 @@ func (x *InnerRecord) String() string {
 func (*InnerRecord) ProtoMessage() {}
 
 func (x *InnerRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[29]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2909,7 +3071,7 @@ func (x *InnerRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InnerRecord.ProtoReflect.Descriptor instead.
 func (*InnerRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{29}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *InnerRecord) GetKey() []byte {
@@ -2958,7 +3120,7 @@ type RecordHeader struct {
 
 func (x *RecordHeader) Reset() {
 	*x = RecordHeader{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[30]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2970,7 +3132,7 @@ func (x *RecordHeader) String() string {
 func (*RecordHeader) ProtoMessage() {}
 
 func (x *RecordHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[30]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2983,7 +3145,7 @@ func (x *RecordHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordHeader.ProtoReflect.Descriptor instead.
 func (*RecordHeader) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{30}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *RecordHeader) GetKey() string {
@@ -3025,7 +3187,7 @@ type Commit struct {
 
 func (x *Commit) Reset() {
 	*x = Commit{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3037,7 +3199,7 @@ func (x *Commit) String() string {
 func (*Commit) ProtoMessage() {}
 
 func (x *Commit) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3050,7 +3212,7 @@ func (x *Commit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Commit.ProtoReflect.Descriptor instead.
 func (*Commit) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{31}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Commit) GetPartitions() []*CommittedPartition {
@@ -3117,7 +3279,7 @@ type CommittedPartition struct {
 
 func (x *CommittedPartition) Reset() {
 	*x = CommittedPartition{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[32]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3129,7 +3291,7 @@ func (x *CommittedPartition) String() string {
 func (*CommittedPartition) ProtoMessage() {}
 
 func (x *CommittedPartition) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[32]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3142,7 +3304,7 @@ func (x *CommittedPartition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommittedPartition.ProtoReflect.Descriptor instead.
 func (*CommittedPartition) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{32}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *CommittedPartition) GetTopic() uint32 {
@@ -3194,7 +3356,7 @@ type CommittedRecord struct {
 
 func (x *CommittedRecord) Reset() {
 	*x = CommittedRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3206,7 +3368,7 @@ func (x *CommittedRecord) String() string {
 func (*CommittedRecord) ProtoMessage() {}
 
 func (x *CommittedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3219,7 +3381,7 @@ func (x *CommittedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommittedRecord.ProtoReflect.Descriptor instead.
 func (*CommittedRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{33}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *CommittedRecord) GetTopic() uint32 {
@@ -3284,7 +3446,7 @@ type Snapshot struct {
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3296,7 +3458,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3309,7 +3471,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{34}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Snapshot) GetRecords() uint32 {
@@ -3335,7 +3497,7 @@ type Received struct {
 
 func (x *Received) Reset() {
 	*x = Received{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3347,7 +3509,7 @@ func (x *Received) String() string {
 func (*Received) ProtoMessage() {}
 
 func (x *Received) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3360,7 +3522,7 @@ func (x *Received) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Received.ProtoReflect.Descriptor instead.
 func (*Received) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{35}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Received) GetWriter() uint64 {
@@ -3443,7 +3605,7 @@ type MessageStream struct {
 
 func (x *MessageStream) Reset() {
 	*x = MessageStream{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3455,7 +3617,7 @@ func (x *MessageStream) String() string {
 func (*MessageStream) ProtoMessage() {}
 
 func (x *MessageStream) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3468,7 +3630,7 @@ func (x *MessageStream) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MessageStream.ProtoReflect.Descriptor instead.
 func (*MessageStream) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{36}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *MessageStream) GetLast() uint64 {
@@ -3499,7 +3661,7 @@ type RequestSet struct {
 
 func (x *RequestSet) Reset() {
 	*x = RequestSet{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3511,7 +3673,7 @@ func (x *RequestSet) String() string {
 func (*RequestSet) ProtoMessage() {}
 
 func (x *RequestSet) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3524,7 +3686,7 @@ func (x *RequestSet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestSet.ProtoReflect.Descriptor instead.
 func (*RequestSet) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{37}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *RequestSet) GetRanges() []uint64 {
@@ -3557,7 +3719,7 @@ type Instance struct {
 
 func (x *Instance) Reset() {
 	*x = Instance{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3569,7 +3731,7 @@ func (x *Instance) String() string {
 func (*Instance) ProtoMessage() {}
 
 func (x *Instance) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3582,7 +3744,7 @@ func (x *Instance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Instance.ProtoReflect.Descriptor instead.
 func (*Instance) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{38}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Instance) GetValue() []byte {
@@ -3635,7 +3797,7 @@ type Lock struct {
 
 func (x *Lock) Reset() {
 	*x = Lock{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3647,7 +3809,7 @@ func (x *Lock) String() string {
 func (*Lock) ProtoMessage() {}
 
 func (x *Lock) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3660,7 +3822,7 @@ func (x *Lock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lock.ProtoReflect.Descriptor instead.
 func (*Lock) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{39}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Lock) GetTxnId() []byte {
@@ -3767,7 +3929,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3779,7 +3941,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3792,7 +3954,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{40}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Event) GetType() string {
@@ -3847,7 +4009,7 @@ type SuspendedVisit struct {
 
 func (x *SuspendedVisit) Reset() {
 	*x = SuspendedVisit{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3859,7 +4021,7 @@ func (x *SuspendedVisit) String() string {
 func (*SuspendedVisit) ProtoMessage() {}
 
 func (x *SuspendedVisit) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3872,7 +4034,7 @@ func (x *SuspendedVisit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuspendedVisit.ProtoReflect.Descriptor instead.
 func (*SuspendedVisit) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{41}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *SuspendedVisit) GetSequence() uint64 {
@@ -3957,7 +4119,7 @@ type CallState struct {
 
 func (x *CallState) Reset() {
 	*x = CallState{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3969,7 +4131,7 @@ func (x *CallState) String() string {
 func (*CallState) ProtoMessage() {}
 
 func (x *CallState) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3982,7 +4144,7 @@ func (x *CallState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallState.ProtoReflect.Descriptor instead.
 func (*CallState) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{42}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *CallState) GetSinceMs() int64 {
@@ -4032,7 +4194,7 @@ type Delivery struct {
 
 func (x *Delivery) Reset() {
 	*x = Delivery{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4044,7 +4206,7 @@ func (x *Delivery) String() string {
 func (*Delivery) ProtoMessage() {}
 
 func (x *Delivery) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4057,7 +4219,7 @@ func (x *Delivery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Delivery.ProtoReflect.Descriptor instead.
 func (*Delivery) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{43}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Delivery) GetCall() *Step {
@@ -4101,7 +4263,7 @@ type IdempotencyRecord struct {
 
 func (x *IdempotencyRecord) Reset() {
 	*x = IdempotencyRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4113,7 +4275,7 @@ func (x *IdempotencyRecord) String() string {
 func (*IdempotencyRecord) ProtoMessage() {}
 
 func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4126,7 +4288,7 @@ func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotencyRecord.ProtoReflect.Descriptor instead.
 func (*IdempotencyRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{44}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *IdempotencyRecord) GetKey() string {
@@ -4214,7 +4376,7 @@ type OutcomeBlock struct {
 
 func (x *OutcomeBlock) Reset() {
 	*x = OutcomeBlock{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4226,7 +4388,7 @@ func (x *OutcomeBlock) String() string {
 func (*OutcomeBlock) ProtoMessage() {}
 
 func (x *OutcomeBlock) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4239,7 +4401,7 @@ func (x *OutcomeBlock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutcomeBlock.ProtoReflect.Descriptor instead.
 func (*OutcomeBlock) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{45}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *OutcomeBlock) GetDigests() []byte {
@@ -4303,7 +4465,7 @@ type IdempotencyBounds struct {
 
 func (x *IdempotencyBounds) Reset() {
 	*x = IdempotencyBounds{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4315,7 +4477,7 @@ func (x *IdempotencyBounds) String() string {
 func (*IdempotencyBounds) ProtoMessage() {}
 
 func (x *IdempotencyBounds) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4328,7 +4490,7 @@ func (x *IdempotencyBounds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotencyBounds.ProtoReflect.Descriptor instead.
 func (*IdempotencyBounds) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{46}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *IdempotencyBounds) GetHorizonMs() int64 {
@@ -4370,7 +4532,7 @@ type WaitingRetry struct {
 
 func (x *WaitingRetry) Reset() {
 	*x = WaitingRetry{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4382,7 +4544,7 @@ func (x *WaitingRetry) String() string {
 func (*WaitingRetry) ProtoMessage() {}
 
 func (x *WaitingRetry) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4395,7 +4557,7 @@ func (x *WaitingRetry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitingRetry.ProtoReflect.Descriptor instead.
 func (*WaitingRetry) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{47}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *WaitingRetry) GetTxnId() []byte {
@@ -4434,7 +4596,7 @@ type StateRecord struct {
 
 func (x *StateRecord) Reset() {
 	*x = StateRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4446,7 +4608,7 @@ func (x *StateRecord) String() string {
 func (*StateRecord) ProtoMessage() {}
 
 func (x *StateRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4459,7 +4621,7 @@ func (x *StateRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StateRecord.ProtoReflect.Descriptor instead.
 func (*StateRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{48}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *StateRecord) GetKind() isStateRecord_Kind {
@@ -4639,7 +4801,7 @@ type CallCursor struct {
 
 func (x *CallCursor) Reset() {
 	*x = CallCursor{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4651,7 +4813,7 @@ func (x *CallCursor) String() string {
 func (*CallCursor) ProtoMessage() {}
 
 func (x *CallCursor) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[49]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4664,7 +4826,7 @@ func (x *CallCursor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallCursor.ProtoReflect.Descriptor instead.
 func (*CallCursor) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{49}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *CallCursor) GetDueMs() int64 {
@@ -4724,7 +4886,7 @@ type Checkpoint struct {
 
 func (x *Checkpoint) Reset() {
 	*x = Checkpoint{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4736,7 +4898,7 @@ func (x *Checkpoint) String() string {
 func (*Checkpoint) ProtoMessage() {}
 
 func (x *Checkpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[50]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4749,7 +4911,7 @@ func (x *Checkpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Checkpoint.ProtoReflect.Descriptor instead.
 func (*Checkpoint) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{50}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Checkpoint) GetEpoch() uint64 {
@@ -4852,7 +5014,7 @@ type PoisonCandidate struct {
 
 func (x *PoisonCandidate) Reset() {
 	*x = PoisonCandidate{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4864,7 +5026,7 @@ func (x *PoisonCandidate) String() string {
 func (*PoisonCandidate) ProtoMessage() {}
 
 func (x *PoisonCandidate) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[51]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4877,7 +5039,7 @@ func (x *PoisonCandidate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoisonCandidate.ProtoReflect.Descriptor instead.
 func (*PoisonCandidate) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{51}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *PoisonCandidate) GetTxnId() []byte {
@@ -4924,7 +5086,7 @@ type Deferred struct {
 
 func (x *Deferred) Reset() {
 	*x = Deferred{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4936,7 +5098,7 @@ func (x *Deferred) String() string {
 func (*Deferred) ProtoMessage() {}
 
 func (x *Deferred) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[52]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4949,7 +5111,7 @@ func (x *Deferred) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deferred.ProtoReflect.Descriptor instead.
 func (*Deferred) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{52}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Deferred) GetSequence() uint64 {
@@ -5045,14 +5207,16 @@ type Response struct {
 	// The message of "error" as staff see it, if parts of it are concealed from the end user who submitted the transaction.
 	StaffMessage string `protobuf:"bytes,26,opt,name=staff_message,json=staffMessage,proto3" json:"staff_message,omitempty"`
 	// If set, the reply comes from the primary's storage worker and is addressed to all edges. txn_id is all zeros.
-	FlowControl   *FlowControl `protobuf:"bytes,27,opt,name=flow_control,json=flowControl,proto3" json:"flow_control,omitempty"`
+	FlowControl *FlowControl `protobuf:"bytes,27,opt,name=flow_control,json=flowControl,proto3" json:"flow_control,omitempty"`
+	// Set if Transaction.live is.
+	Reads         *ReadSet `protobuf:"bytes,28,opt,name=reads,proto3" json:"reads,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Response) Reset() {
 	*x = Response{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[53]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5064,7 +5228,7 @@ func (x *Response) String() string {
 func (*Response) ProtoMessage() {}
 
 func (x *Response) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[53]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5077,7 +5241,7 @@ func (x *Response) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Response.ProtoReflect.Descriptor instead.
 func (*Response) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{53}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Response) GetTxnId() []byte {
@@ -5269,6 +5433,13 @@ func (x *Response) GetFlowControl() *FlowControl {
 	return nil
 }
 
+func (x *Response) GetReads() *ReadSet {
+	if x != nil {
+		return x.Reads
+	}
+	return nil
+}
+
 // FlowControl tells the edges that the primary database has a backlog. Jobs and index builds yield while it applies.
 type FlowControl struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -5280,7 +5451,7 @@ type FlowControl struct {
 
 func (x *FlowControl) Reset() {
 	*x = FlowControl{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5292,7 +5463,7 @@ func (x *FlowControl) String() string {
 func (*FlowControl) ProtoMessage() {}
 
 func (x *FlowControl) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[54]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5305,7 +5476,7 @@ func (x *FlowControl) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FlowControl.ProtoReflect.Descriptor instead.
 func (*FlowControl) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{54}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *FlowControl) GetDelayMs() int64 {
@@ -5330,7 +5501,7 @@ type Throttle struct {
 
 func (x *Throttle) Reset() {
 	*x = Throttle{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[55]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5342,7 +5513,7 @@ func (x *Throttle) String() string {
 func (*Throttle) ProtoMessage() {}
 
 func (x *Throttle) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[55]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5355,7 +5526,7 @@ func (x *Throttle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Throttle.ProtoReflect.Descriptor instead.
 func (*Throttle) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{55}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Throttle) GetCallerName() string {
@@ -5400,7 +5571,7 @@ type CachedInstance struct {
 
 func (x *CachedInstance) Reset() {
 	*x = CachedInstance{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[56]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5412,7 +5583,7 @@ func (x *CachedInstance) String() string {
 func (*CachedInstance) ProtoMessage() {}
 
 func (x *CachedInstance) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[56]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5425,7 +5596,7 @@ func (x *CachedInstance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CachedInstance.ProtoReflect.Descriptor instead.
 func (*CachedInstance) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{56}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *CachedInstance) GetValue() []byte {
@@ -5483,7 +5654,7 @@ type DeadLetter struct {
 
 func (x *DeadLetter) Reset() {
 	*x = DeadLetter{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[57]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5495,7 +5666,7 @@ func (x *DeadLetter) String() string {
 func (*DeadLetter) ProtoMessage() {}
 
 func (x *DeadLetter) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[57]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5508,7 +5679,7 @@ func (x *DeadLetter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadLetter.ProtoReflect.Descriptor instead.
 func (*DeadLetter) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{57}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *DeadLetter) GetTopic() string {
@@ -5640,7 +5811,7 @@ type Redrive struct {
 
 func (x *Redrive) Reset() {
 	*x = Redrive{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[58]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5652,7 +5823,7 @@ func (x *Redrive) String() string {
 func (*Redrive) ProtoMessage() {}
 
 func (x *Redrive) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[58]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5665,7 +5836,7 @@ func (x *Redrive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Redrive.ProtoReflect.Descriptor instead.
 func (*Redrive) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{58}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Redrive) GetOffset() int64 {
@@ -5737,7 +5908,7 @@ type UpdatePayload struct {
 
 func (x *UpdatePayload) Reset() {
 	*x = UpdatePayload{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[59]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5749,7 +5920,7 @@ func (x *UpdatePayload) String() string {
 func (*UpdatePayload) ProtoMessage() {}
 
 func (x *UpdatePayload) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[59]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5762,7 +5933,7 @@ func (x *UpdatePayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdatePayload.ProtoReflect.Descriptor instead.
 func (*UpdatePayload) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{59}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *UpdatePayload) GetValue() []byte {
@@ -5794,7 +5965,7 @@ type RepairPayload struct {
 
 func (x *RepairPayload) Reset() {
 	*x = RepairPayload{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[60]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5806,7 +5977,7 @@ func (x *RepairPayload) String() string {
 func (*RepairPayload) ProtoMessage() {}
 
 func (x *RepairPayload) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[60]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5819,7 +5990,7 @@ func (x *RepairPayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairPayload.ProtoReflect.Descriptor instead.
 func (*RepairPayload) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{60}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *RepairPayload) GetAfter() *Instance {
@@ -5845,7 +6016,7 @@ type Empty struct {
 
 func (x *Empty) Reset() {
 	*x = Empty{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[61]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5857,7 +6028,7 @@ func (x *Empty) String() string {
 func (*Empty) ProtoMessage() {}
 
 func (x *Empty) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[61]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5870,7 +6041,7 @@ func (x *Empty) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Empty.ProtoReflect.Descriptor instead.
 func (*Empty) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{61}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{62}
 }
 
 var File_rkcy_v1_txn_proto protoreflect.FileDescriptor
@@ -5923,7 +6094,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x04edge\x18\x02 \x01(\x06R\x04edge\x12\x12\n" +
 	"\x04busy\x18\x03 \x01(\bR\x04busy\x12\x1d\n" +
 	"\n" +
-	"asks_again\x18\x04 \x01(\bR\tasksAgain\"\xe3\x06\n" +
+	"asks_again\x18\x04 \x01(\bR\tasksAgain\"\x89\a\n" +
 	"\vTransaction\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12$\n" +
 	"\x0esubmit_time_ms\x18\x02 \x01(\x03R\fsubmitTimeMs\x12\x1f\n" +
@@ -5950,11 +6121,20 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\tscheduled\x18\x16 \x01(\v2\x12.rkcy.v1.ScheduledR\tscheduled\x12\x16\n" +
 	"\x06schema\x18\x17 \x01(\aR\x06schema\x120\n" +
 	"\n" +
-	"kept_roles\x18\x1e \x03(\v2\x11.rkcy.v1.KeptRoleR\tkeptRoles\x12\x16\n" +
+	"kept_roles\x18\x1e \x03(\v2\x11.rkcy.v1.KeptRoleR\tkeptRoles\x12$\n" +
+	"\x04live\x18\x1f \x01(\x0e2\x10.rkcy.v1.LiveRunR\x04live\x12\x16\n" +
 	"\x06secret\x18d \x01(\fR\x06secret\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"0\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc8\x01\n" +
+	"\aReadSet\x12\x1a\n" +
+	"\bconcerns\x18\x01 \x03(\tR\bconcerns\x12\x1c\n" +
+	"\tinstances\x18\x02 \x03(\x06R\tinstances\x12\x1a\n" +
+	"\bversions\x18\x03 \x03(\x04R\bversions\x12\x16\n" +
+	"\x06caller\x18\x04 \x01(\bR\x06caller\x12\x1b\n" +
+	"\x06config\x18\x05 \x01(\x04H\x00R\x06config\x88\x01\x01\x12'\n" +
+	"\x05roles\x18\x06 \x03(\v2\x11.rkcy.v1.KeptRoleR\x05rolesB\t\n" +
+	"\a_config\"0\n" +
 	"\bKeptRole\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x12\n" +
 	"\x04role\x18\x02 \x01(\tR\x04role\"\xc3\x01\n" +
@@ -6001,7 +6181,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x05retry\x18\b \x01(\v2\x12.rkcy.v1.CallStateR\x05retry\"A\n" +
 	"\vParticipant\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
-	"\tpartition\x18\x02 \x01(\x05R\tpartition\"\xa2\x05\n" +
+	"\tpartition\x18\x02 \x01(\x05R\tpartition\"\xca\x05\n" +
 	"\x05Visit\x12&\n" +
 	"\x03txn\x18\x01 \x01(\v2\x14.rkcy.v1.TransactionR\x03txn\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x14\n" +
@@ -6025,7 +6205,8 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\thot_hints\x18\x11 \x01(\rR\bhotHints\x12*\n" +
 	"\x05turns\x18\x12 \x03(\v2\x14.rkcy.v1.ParticipantR\x05turns\x12\x19\n" +
 	"\bin_place\x18\x13 \x01(\bR\ainPlace\x12\x17\n" +
-	"\atime_ms\x18\x14 \x01(\x03R\x06timeMs\"\xd7\x02\n" +
+	"\atime_ms\x18\x14 \x01(\x03R\x06timeMs\x12&\n" +
+	"\x05reads\x18\x15 \x01(\v2\x10.rkcy.v1.ReadSetR\x05reads\"\xd7\x02\n" +
 	"\x04Saga\x12#\n" +
 	"\x05steps\x18\x01 \x03(\v2\r.rkcy.v1.StepR\x05steps\x12\x1a\n" +
 	"\bposition\x18\x02 \x01(\rR\bposition\x12\x18\n" +
@@ -6250,7 +6431,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x03R\x06offset\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12\x14\n" +
-	"\x05value\x18\x04 \x01(\fR\x05value\"\xf3\x06\n" +
+	"\x05value\x18\x04 \x01(\fR\x05value\"\x9b\a\n" +
 	"\bResponse\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12\x12\n" +
 	"\x04edge\x18\x02 \x01(\x06R\x04edge\x12$\n" +
@@ -6280,7 +6461,8 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\aoutline\x18\x18 \x01(\bR\aoutline\x12-\n" +
 	"\bthrottle\x18\x19 \x01(\v2\x11.rkcy.v1.ThrottleR\bthrottle\x12#\n" +
 	"\rstaff_message\x18\x1a \x01(\tR\fstaffMessage\x127\n" +
-	"\fflow_control\x18\x1b \x01(\v2\x14.rkcy.v1.FlowControlR\vflowControl\"(\n" +
+	"\fflow_control\x18\x1b \x01(\v2\x14.rkcy.v1.FlowControlR\vflowControl\x12&\n" +
+	"\x05reads\x18\x1c \x01(\v2\x10.rkcy.v1.ReadSetR\x05reads\"(\n" +
 	"\vFlowControl\x12\x19\n" +
 	"\bdelay_ms\x18\x01 \x01(\x03R\adelayMs\"\x83\x01\n" +
 	"\bThrottle\x12\x1f\n" +
@@ -6350,7 +6532,11 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x06Access\x12\x10\n" +
 	"\fACCESS_WRITE\x10\x00\x12\x0f\n" +
 	"\vACCESS_READ\x10\x01\x12\x0f\n" +
-	"\vACCESS_NONE\x10\x02*I\n" +
+	"\vACCESS_NONE\x10\x02*D\n" +
+	"\aLiveRun\x12\x11\n" +
+	"\rLIVE_RUN_NONE\x10\x00\x12\x12\n" +
+	"\x0eLIVE_RUN_FIRST\x10\x01\x12\x12\n" +
+	"\x0eLIVE_RUN_AGAIN\x10\x02*I\n" +
 	"\x06Origin\x12\x16\n" +
 	"\x12ORIGIN_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eORIGIN_CREATED\x10\x01\x12\x13\n" +
@@ -6378,182 +6564,188 @@ func file_rkcy_v1_txn_proto_rawDescGZIP() []byte {
 	return file_rkcy_v1_txn_proto_rawDescData
 }
 
-var file_rkcy_v1_txn_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_rkcy_v1_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 64)
+var file_rkcy_v1_txn_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
+var file_rkcy_v1_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 65)
 var file_rkcy_v1_txn_proto_goTypes = []any{
 	(Code)(0),                  // 0: rkcy.v1.Code
 	(Mode)(0),                  // 1: rkcy.v1.Mode
 	(Access)(0),                // 2: rkcy.v1.Access
-	(Origin)(0),                // 3: rkcy.v1.Origin
-	(Disposition)(0),           // 4: rkcy.v1.Disposition
-	(*Error)(nil),              // 5: rkcy.v1.Error
-	(*Step)(nil),               // 6: rkcy.v1.Step
-	(*Wait)(nil),               // 7: rkcy.v1.Wait
-	(*StepList)(nil),           // 8: rkcy.v1.StepList
-	(*ResultList)(nil),         // 9: rkcy.v1.ResultList
-	(*Precondition)(nil),       // 10: rkcy.v1.Precondition
-	(*ReplyTo)(nil),            // 11: rkcy.v1.ReplyTo
-	(*Transaction)(nil),        // 12: rkcy.v1.Transaction
-	(*KeptRole)(nil),           // 13: rkcy.v1.KeptRole
-	(*Scheduled)(nil),          // 14: rkcy.v1.Scheduled
-	(*SchedulePayload)(nil),    // 15: rkcy.v1.SchedulePayload
-	(*CallChange)(nil),         // 16: rkcy.v1.CallChange
-	(*Idempotency)(nil),        // 17: rkcy.v1.Idempotency
-	(*RedriveAttempt)(nil),     // 18: rkcy.v1.RedriveAttempt
-	(*StepResult)(nil),         // 19: rkcy.v1.StepResult
-	(*Participant)(nil),        // 20: rkcy.v1.Participant
-	(*Visit)(nil),              // 21: rkcy.v1.Visit
-	(*Saga)(nil),               // 22: rkcy.v1.Saga
-	(*SentMarker)(nil),         // 23: rkcy.v1.SentMarker
-	(*Cancel)(nil),             // 24: rkcy.v1.Cancel
-	(*Retry)(nil),              // 25: rkcy.v1.Retry
-	(*Outcome)(nil),            // 26: rkcy.v1.Outcome
-	(*Marker)(nil),             // 27: rkcy.v1.Marker
-	(*ProcessRecord)(nil),      // 28: rkcy.v1.ProcessRecord
-	(*LocalVisit)(nil),         // 29: rkcy.v1.LocalVisit
-	(*End)(nil),                // 30: rkcy.v1.End
-	(*PositionRequest)(nil),    // 31: rkcy.v1.PositionRequest
-	(*Barrier)(nil),            // 32: rkcy.v1.Barrier
-	(*AggregatedRecord)(nil),   // 33: rkcy.v1.AggregatedRecord
-	(*InnerRecord)(nil),        // 34: rkcy.v1.InnerRecord
-	(*RecordHeader)(nil),       // 35: rkcy.v1.RecordHeader
-	(*Commit)(nil),             // 36: rkcy.v1.Commit
-	(*CommittedPartition)(nil), // 37: rkcy.v1.CommittedPartition
-	(*CommittedRecord)(nil),    // 38: rkcy.v1.CommittedRecord
-	(*Snapshot)(nil),           // 39: rkcy.v1.Snapshot
-	(*Received)(nil),           // 40: rkcy.v1.Received
-	(*MessageStream)(nil),      // 41: rkcy.v1.MessageStream
-	(*RequestSet)(nil),         // 42: rkcy.v1.RequestSet
-	(*Instance)(nil),           // 43: rkcy.v1.Instance
-	(*Lock)(nil),               // 44: rkcy.v1.Lock
-	(*Event)(nil),              // 45: rkcy.v1.Event
-	(*SuspendedVisit)(nil),     // 46: rkcy.v1.SuspendedVisit
-	(*CallState)(nil),          // 47: rkcy.v1.CallState
-	(*Delivery)(nil),           // 48: rkcy.v1.Delivery
-	(*IdempotencyRecord)(nil),  // 49: rkcy.v1.IdempotencyRecord
-	(*OutcomeBlock)(nil),       // 50: rkcy.v1.OutcomeBlock
-	(*IdempotencyBounds)(nil),  // 51: rkcy.v1.IdempotencyBounds
-	(*WaitingRetry)(nil),       // 52: rkcy.v1.WaitingRetry
-	(*StateRecord)(nil),        // 53: rkcy.v1.StateRecord
-	(*CallCursor)(nil),         // 54: rkcy.v1.CallCursor
-	(*Checkpoint)(nil),         // 55: rkcy.v1.Checkpoint
-	(*PoisonCandidate)(nil),    // 56: rkcy.v1.PoisonCandidate
-	(*Deferred)(nil),           // 57: rkcy.v1.Deferred
-	(*Response)(nil),           // 58: rkcy.v1.Response
-	(*FlowControl)(nil),        // 59: rkcy.v1.FlowControl
-	(*Throttle)(nil),           // 60: rkcy.v1.Throttle
-	(*CachedInstance)(nil),     // 61: rkcy.v1.CachedInstance
-	(*DeadLetter)(nil),         // 62: rkcy.v1.DeadLetter
-	(*Redrive)(nil),            // 63: rkcy.v1.Redrive
-	(*UpdatePayload)(nil),      // 64: rkcy.v1.UpdatePayload
-	(*RepairPayload)(nil),      // 65: rkcy.v1.RepairPayload
-	(*Empty)(nil),              // 66: rkcy.v1.Empty
-	nil,                        // 67: rkcy.v1.Error.DetailsEntry
-	nil,                        // 68: rkcy.v1.Transaction.HeadersEntry
+	(LiveRun)(0),               // 3: rkcy.v1.LiveRun
+	(Origin)(0),                // 4: rkcy.v1.Origin
+	(Disposition)(0),           // 5: rkcy.v1.Disposition
+	(*Error)(nil),              // 6: rkcy.v1.Error
+	(*Step)(nil),               // 7: rkcy.v1.Step
+	(*Wait)(nil),               // 8: rkcy.v1.Wait
+	(*StepList)(nil),           // 9: rkcy.v1.StepList
+	(*ResultList)(nil),         // 10: rkcy.v1.ResultList
+	(*Precondition)(nil),       // 11: rkcy.v1.Precondition
+	(*ReplyTo)(nil),            // 12: rkcy.v1.ReplyTo
+	(*Transaction)(nil),        // 13: rkcy.v1.Transaction
+	(*ReadSet)(nil),            // 14: rkcy.v1.ReadSet
+	(*KeptRole)(nil),           // 15: rkcy.v1.KeptRole
+	(*Scheduled)(nil),          // 16: rkcy.v1.Scheduled
+	(*SchedulePayload)(nil),    // 17: rkcy.v1.SchedulePayload
+	(*CallChange)(nil),         // 18: rkcy.v1.CallChange
+	(*Idempotency)(nil),        // 19: rkcy.v1.Idempotency
+	(*RedriveAttempt)(nil),     // 20: rkcy.v1.RedriveAttempt
+	(*StepResult)(nil),         // 21: rkcy.v1.StepResult
+	(*Participant)(nil),        // 22: rkcy.v1.Participant
+	(*Visit)(nil),              // 23: rkcy.v1.Visit
+	(*Saga)(nil),               // 24: rkcy.v1.Saga
+	(*SentMarker)(nil),         // 25: rkcy.v1.SentMarker
+	(*Cancel)(nil),             // 26: rkcy.v1.Cancel
+	(*Retry)(nil),              // 27: rkcy.v1.Retry
+	(*Outcome)(nil),            // 28: rkcy.v1.Outcome
+	(*Marker)(nil),             // 29: rkcy.v1.Marker
+	(*ProcessRecord)(nil),      // 30: rkcy.v1.ProcessRecord
+	(*LocalVisit)(nil),         // 31: rkcy.v1.LocalVisit
+	(*End)(nil),                // 32: rkcy.v1.End
+	(*PositionRequest)(nil),    // 33: rkcy.v1.PositionRequest
+	(*Barrier)(nil),            // 34: rkcy.v1.Barrier
+	(*AggregatedRecord)(nil),   // 35: rkcy.v1.AggregatedRecord
+	(*InnerRecord)(nil),        // 36: rkcy.v1.InnerRecord
+	(*RecordHeader)(nil),       // 37: rkcy.v1.RecordHeader
+	(*Commit)(nil),             // 38: rkcy.v1.Commit
+	(*CommittedPartition)(nil), // 39: rkcy.v1.CommittedPartition
+	(*CommittedRecord)(nil),    // 40: rkcy.v1.CommittedRecord
+	(*Snapshot)(nil),           // 41: rkcy.v1.Snapshot
+	(*Received)(nil),           // 42: rkcy.v1.Received
+	(*MessageStream)(nil),      // 43: rkcy.v1.MessageStream
+	(*RequestSet)(nil),         // 44: rkcy.v1.RequestSet
+	(*Instance)(nil),           // 45: rkcy.v1.Instance
+	(*Lock)(nil),               // 46: rkcy.v1.Lock
+	(*Event)(nil),              // 47: rkcy.v1.Event
+	(*SuspendedVisit)(nil),     // 48: rkcy.v1.SuspendedVisit
+	(*CallState)(nil),          // 49: rkcy.v1.CallState
+	(*Delivery)(nil),           // 50: rkcy.v1.Delivery
+	(*IdempotencyRecord)(nil),  // 51: rkcy.v1.IdempotencyRecord
+	(*OutcomeBlock)(nil),       // 52: rkcy.v1.OutcomeBlock
+	(*IdempotencyBounds)(nil),  // 53: rkcy.v1.IdempotencyBounds
+	(*WaitingRetry)(nil),       // 54: rkcy.v1.WaitingRetry
+	(*StateRecord)(nil),        // 55: rkcy.v1.StateRecord
+	(*CallCursor)(nil),         // 56: rkcy.v1.CallCursor
+	(*Checkpoint)(nil),         // 57: rkcy.v1.Checkpoint
+	(*PoisonCandidate)(nil),    // 58: rkcy.v1.PoisonCandidate
+	(*Deferred)(nil),           // 59: rkcy.v1.Deferred
+	(*Response)(nil),           // 60: rkcy.v1.Response
+	(*FlowControl)(nil),        // 61: rkcy.v1.FlowControl
+	(*Throttle)(nil),           // 62: rkcy.v1.Throttle
+	(*CachedInstance)(nil),     // 63: rkcy.v1.CachedInstance
+	(*DeadLetter)(nil),         // 64: rkcy.v1.DeadLetter
+	(*Redrive)(nil),            // 65: rkcy.v1.Redrive
+	(*UpdatePayload)(nil),      // 66: rkcy.v1.UpdatePayload
+	(*RepairPayload)(nil),      // 67: rkcy.v1.RepairPayload
+	(*Empty)(nil),              // 68: rkcy.v1.Empty
+	nil,                        // 69: rkcy.v1.Error.DetailsEntry
+	nil,                        // 70: rkcy.v1.Transaction.HeadersEntry
 }
 var file_rkcy_v1_txn_proto_depIdxs = []int32{
-	0,  // 0: rkcy.v1.Error.code:type_name -> rkcy.v1.Code
-	67, // 1: rkcy.v1.Error.details:type_name -> rkcy.v1.Error.DetailsEntry
-	2,  // 2: rkcy.v1.Step.access:type_name -> rkcy.v1.Access
-	19, // 3: rkcy.v1.Step.result:type_name -> rkcy.v1.StepResult
-	10, // 4: rkcy.v1.Step.precondition:type_name -> rkcy.v1.Precondition
-	7,  // 5: rkcy.v1.Step.wait:type_name -> rkcy.v1.Wait
-	6,  // 6: rkcy.v1.Step.calls:type_name -> rkcy.v1.Step
-	6,  // 7: rkcy.v1.StepList.steps:type_name -> rkcy.v1.Step
-	19, // 8: rkcy.v1.ResultList.results:type_name -> rkcy.v1.StepResult
-	1,  // 9: rkcy.v1.Transaction.mode:type_name -> rkcy.v1.Mode
-	11, // 10: rkcy.v1.Transaction.reply_to:type_name -> rkcy.v1.ReplyTo
-	6,  // 11: rkcy.v1.Transaction.call:type_name -> rkcy.v1.Step
-	68, // 12: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
-	17, // 13: rkcy.v1.Transaction.idempotency:type_name -> rkcy.v1.Idempotency
-	14, // 14: rkcy.v1.Transaction.scheduled:type_name -> rkcy.v1.Scheduled
-	13, // 15: rkcy.v1.Transaction.kept_roles:type_name -> rkcy.v1.KeptRole
-	5,  // 16: rkcy.v1.Scheduled.failure:type_name -> rkcy.v1.Error
-	6,  // 17: rkcy.v1.SchedulePayload.call:type_name -> rkcy.v1.Step
-	20, // 18: rkcy.v1.Idempotency.coordinator:type_name -> rkcy.v1.Participant
-	18, // 19: rkcy.v1.Idempotency.redrive:type_name -> rkcy.v1.RedriveAttempt
-	5,  // 20: rkcy.v1.StepResult.error:type_name -> rkcy.v1.Error
-	47, // 21: rkcy.v1.StepResult.retry:type_name -> rkcy.v1.CallState
-	12, // 22: rkcy.v1.Visit.txn:type_name -> rkcy.v1.Transaction
-	6,  // 23: rkcy.v1.Visit.steps:type_name -> rkcy.v1.Step
-	20, // 24: rkcy.v1.Visit.participants:type_name -> rkcy.v1.Participant
-	22, // 25: rkcy.v1.Visit.saga:type_name -> rkcy.v1.Saga
-	6,  // 26: rkcy.v1.Visit.target:type_name -> rkcy.v1.Step
-	6,  // 27: rkcy.v1.Visit.constraints:type_name -> rkcy.v1.Step
-	6,  // 28: rkcy.v1.Visit.upgrades:type_name -> rkcy.v1.Step
-	6,  // 29: rkcy.v1.Visit.hints:type_name -> rkcy.v1.Step
-	20, // 30: rkcy.v1.Visit.turns:type_name -> rkcy.v1.Participant
-	6,  // 31: rkcy.v1.Saga.steps:type_name -> rkcy.v1.Step
-	5,  // 32: rkcy.v1.Saga.undo:type_name -> rkcy.v1.Error
-	23, // 33: rkcy.v1.Saga.commits:type_name -> rkcy.v1.SentMarker
-	0,  // 34: rkcy.v1.Saga.halted:type_name -> rkcy.v1.Code
-	20, // 35: rkcy.v1.SentMarker.to:type_name -> rkcy.v1.Participant
-	27, // 36: rkcy.v1.SentMarker.marker:type_name -> rkcy.v1.Marker
-	58, // 37: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
-	23, // 38: rkcy.v1.Outcome.markers:type_name -> rkcy.v1.SentMarker
-	21, // 39: rkcy.v1.ProcessRecord.visit:type_name -> rkcy.v1.Visit
-	27, // 40: rkcy.v1.ProcessRecord.marker:type_name -> rkcy.v1.Marker
-	26, // 41: rkcy.v1.ProcessRecord.outcome:type_name -> rkcy.v1.Outcome
-	24, // 42: rkcy.v1.ProcessRecord.cancel:type_name -> rkcy.v1.Cancel
-	25, // 43: rkcy.v1.ProcessRecord.retry:type_name -> rkcy.v1.Retry
-	31, // 44: rkcy.v1.ProcessRecord.position_request:type_name -> rkcy.v1.PositionRequest
-	32, // 45: rkcy.v1.ProcessRecord.barrier:type_name -> rkcy.v1.Barrier
-	30, // 46: rkcy.v1.ProcessRecord.end:type_name -> rkcy.v1.End
-	29, // 47: rkcy.v1.ProcessRecord.local_visit:type_name -> rkcy.v1.LocalVisit
-	11, // 48: rkcy.v1.PositionRequest.reply_to:type_name -> rkcy.v1.ReplyTo
-	34, // 49: rkcy.v1.AggregatedRecord.records:type_name -> rkcy.v1.InnerRecord
-	35, // 50: rkcy.v1.InnerRecord.headers:type_name -> rkcy.v1.RecordHeader
-	37, // 51: rkcy.v1.Commit.partitions:type_name -> rkcy.v1.CommittedPartition
-	38, // 52: rkcy.v1.Commit.state:type_name -> rkcy.v1.CommittedRecord
-	38, // 53: rkcy.v1.Commit.changes:type_name -> rkcy.v1.CommittedRecord
-	38, // 54: rkcy.v1.Commit.messages:type_name -> rkcy.v1.CommittedRecord
-	38, // 55: rkcy.v1.Commit.responses:type_name -> rkcy.v1.CommittedRecord
-	35, // 56: rkcy.v1.CommittedRecord.headers:type_name -> rkcy.v1.RecordHeader
-	41, // 57: rkcy.v1.Received.stream:type_name -> rkcy.v1.MessageStream
-	42, // 58: rkcy.v1.Received.requests:type_name -> rkcy.v1.RequestSet
-	2,  // 59: rkcy.v1.Lock.access:type_name -> rkcy.v1.Access
-	43, // 60: rkcy.v1.Lock.intent:type_name -> rkcy.v1.Instance
-	45, // 61: rkcy.v1.Lock.events:type_name -> rkcy.v1.Event
-	3,  // 62: rkcy.v1.Lock.origin:type_name -> rkcy.v1.Origin
-	16, // 63: rkcy.v1.Lock.calls:type_name -> rkcy.v1.CallChange
-	21, // 64: rkcy.v1.SuspendedVisit.visit:type_name -> rkcy.v1.Visit
-	2,  // 65: rkcy.v1.SuspendedVisit.access:type_name -> rkcy.v1.Access
-	47, // 66: rkcy.v1.SuspendedVisit.call:type_name -> rkcy.v1.CallState
-	58, // 67: rkcy.v1.SuspendedVisit.outcome:type_name -> rkcy.v1.Response
-	6,  // 68: rkcy.v1.Delivery.call:type_name -> rkcy.v1.Step
-	47, // 69: rkcy.v1.Delivery.retry:type_name -> rkcy.v1.CallState
-	58, // 70: rkcy.v1.IdempotencyRecord.outcome:type_name -> rkcy.v1.Response
-	52, // 71: rkcy.v1.IdempotencyRecord.waiters:type_name -> rkcy.v1.WaitingRetry
-	51, // 72: rkcy.v1.OutcomeBlock.bounds:type_name -> rkcy.v1.IdempotencyBounds
-	11, // 73: rkcy.v1.WaitingRetry.reply_to:type_name -> rkcy.v1.ReplyTo
-	44, // 74: rkcy.v1.StateRecord.lock:type_name -> rkcy.v1.Lock
-	46, // 75: rkcy.v1.StateRecord.suspended_visit:type_name -> rkcy.v1.SuspendedVisit
-	49, // 76: rkcy.v1.StateRecord.idempotency_record:type_name -> rkcy.v1.IdempotencyRecord
-	24, // 77: rkcy.v1.StateRecord.cancel:type_name -> rkcy.v1.Cancel
-	40, // 78: rkcy.v1.StateRecord.received:type_name -> rkcy.v1.Received
-	39, // 79: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
-	57, // 80: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
-	55, // 81: rkcy.v1.StateRecord.checkpoint:type_name -> rkcy.v1.Checkpoint
-	51, // 82: rkcy.v1.StateRecord.idempotency_bounds:type_name -> rkcy.v1.IdempotencyBounds
-	54, // 83: rkcy.v1.StateRecord.call_cursor:type_name -> rkcy.v1.CallCursor
-	56, // 84: rkcy.v1.Checkpoint.poison_candidates:type_name -> rkcy.v1.PoisonCandidate
-	5,  // 85: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
-	20, // 86: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
-	61, // 87: rkcy.v1.Response.cached:type_name -> rkcy.v1.CachedInstance
-	27, // 88: rkcy.v1.Response.commits:type_name -> rkcy.v1.Marker
-	60, // 89: rkcy.v1.Response.throttle:type_name -> rkcy.v1.Throttle
-	59, // 90: rkcy.v1.Response.flow_control:type_name -> rkcy.v1.FlowControl
-	4,  // 91: rkcy.v1.DeadLetter.disposition:type_name -> rkcy.v1.Disposition
-	12, // 92: rkcy.v1.DeadLetter.txn:type_name -> rkcy.v1.Transaction
-	63, // 93: rkcy.v1.DeadLetter.redrive:type_name -> rkcy.v1.Redrive
-	18, // 94: rkcy.v1.DeadLetter.attempt:type_name -> rkcy.v1.RedriveAttempt
-	43, // 95: rkcy.v1.RepairPayload.after:type_name -> rkcy.v1.Instance
-	43, // 96: rkcy.v1.RepairPayload.before:type_name -> rkcy.v1.Instance
-	97, // [97:97] is the sub-list for method output_type
-	97, // [97:97] is the sub-list for method input_type
-	97, // [97:97] is the sub-list for extension type_name
-	97, // [97:97] is the sub-list for extension extendee
-	0,  // [0:97] is the sub-list for field type_name
+	0,   // 0: rkcy.v1.Error.code:type_name -> rkcy.v1.Code
+	69,  // 1: rkcy.v1.Error.details:type_name -> rkcy.v1.Error.DetailsEntry
+	2,   // 2: rkcy.v1.Step.access:type_name -> rkcy.v1.Access
+	21,  // 3: rkcy.v1.Step.result:type_name -> rkcy.v1.StepResult
+	11,  // 4: rkcy.v1.Step.precondition:type_name -> rkcy.v1.Precondition
+	8,   // 5: rkcy.v1.Step.wait:type_name -> rkcy.v1.Wait
+	7,   // 6: rkcy.v1.Step.calls:type_name -> rkcy.v1.Step
+	7,   // 7: rkcy.v1.StepList.steps:type_name -> rkcy.v1.Step
+	21,  // 8: rkcy.v1.ResultList.results:type_name -> rkcy.v1.StepResult
+	1,   // 9: rkcy.v1.Transaction.mode:type_name -> rkcy.v1.Mode
+	12,  // 10: rkcy.v1.Transaction.reply_to:type_name -> rkcy.v1.ReplyTo
+	7,   // 11: rkcy.v1.Transaction.call:type_name -> rkcy.v1.Step
+	70,  // 12: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
+	19,  // 13: rkcy.v1.Transaction.idempotency:type_name -> rkcy.v1.Idempotency
+	16,  // 14: rkcy.v1.Transaction.scheduled:type_name -> rkcy.v1.Scheduled
+	15,  // 15: rkcy.v1.Transaction.kept_roles:type_name -> rkcy.v1.KeptRole
+	3,   // 16: rkcy.v1.Transaction.live:type_name -> rkcy.v1.LiveRun
+	15,  // 17: rkcy.v1.ReadSet.roles:type_name -> rkcy.v1.KeptRole
+	6,   // 18: rkcy.v1.Scheduled.failure:type_name -> rkcy.v1.Error
+	7,   // 19: rkcy.v1.SchedulePayload.call:type_name -> rkcy.v1.Step
+	22,  // 20: rkcy.v1.Idempotency.coordinator:type_name -> rkcy.v1.Participant
+	20,  // 21: rkcy.v1.Idempotency.redrive:type_name -> rkcy.v1.RedriveAttempt
+	6,   // 22: rkcy.v1.StepResult.error:type_name -> rkcy.v1.Error
+	49,  // 23: rkcy.v1.StepResult.retry:type_name -> rkcy.v1.CallState
+	13,  // 24: rkcy.v1.Visit.txn:type_name -> rkcy.v1.Transaction
+	7,   // 25: rkcy.v1.Visit.steps:type_name -> rkcy.v1.Step
+	22,  // 26: rkcy.v1.Visit.participants:type_name -> rkcy.v1.Participant
+	24,  // 27: rkcy.v1.Visit.saga:type_name -> rkcy.v1.Saga
+	7,   // 28: rkcy.v1.Visit.target:type_name -> rkcy.v1.Step
+	7,   // 29: rkcy.v1.Visit.constraints:type_name -> rkcy.v1.Step
+	7,   // 30: rkcy.v1.Visit.upgrades:type_name -> rkcy.v1.Step
+	7,   // 31: rkcy.v1.Visit.hints:type_name -> rkcy.v1.Step
+	22,  // 32: rkcy.v1.Visit.turns:type_name -> rkcy.v1.Participant
+	14,  // 33: rkcy.v1.Visit.reads:type_name -> rkcy.v1.ReadSet
+	7,   // 34: rkcy.v1.Saga.steps:type_name -> rkcy.v1.Step
+	6,   // 35: rkcy.v1.Saga.undo:type_name -> rkcy.v1.Error
+	25,  // 36: rkcy.v1.Saga.commits:type_name -> rkcy.v1.SentMarker
+	0,   // 37: rkcy.v1.Saga.halted:type_name -> rkcy.v1.Code
+	22,  // 38: rkcy.v1.SentMarker.to:type_name -> rkcy.v1.Participant
+	29,  // 39: rkcy.v1.SentMarker.marker:type_name -> rkcy.v1.Marker
+	60,  // 40: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
+	25,  // 41: rkcy.v1.Outcome.markers:type_name -> rkcy.v1.SentMarker
+	23,  // 42: rkcy.v1.ProcessRecord.visit:type_name -> rkcy.v1.Visit
+	29,  // 43: rkcy.v1.ProcessRecord.marker:type_name -> rkcy.v1.Marker
+	28,  // 44: rkcy.v1.ProcessRecord.outcome:type_name -> rkcy.v1.Outcome
+	26,  // 45: rkcy.v1.ProcessRecord.cancel:type_name -> rkcy.v1.Cancel
+	27,  // 46: rkcy.v1.ProcessRecord.retry:type_name -> rkcy.v1.Retry
+	33,  // 47: rkcy.v1.ProcessRecord.position_request:type_name -> rkcy.v1.PositionRequest
+	34,  // 48: rkcy.v1.ProcessRecord.barrier:type_name -> rkcy.v1.Barrier
+	32,  // 49: rkcy.v1.ProcessRecord.end:type_name -> rkcy.v1.End
+	31,  // 50: rkcy.v1.ProcessRecord.local_visit:type_name -> rkcy.v1.LocalVisit
+	12,  // 51: rkcy.v1.PositionRequest.reply_to:type_name -> rkcy.v1.ReplyTo
+	36,  // 52: rkcy.v1.AggregatedRecord.records:type_name -> rkcy.v1.InnerRecord
+	37,  // 53: rkcy.v1.InnerRecord.headers:type_name -> rkcy.v1.RecordHeader
+	39,  // 54: rkcy.v1.Commit.partitions:type_name -> rkcy.v1.CommittedPartition
+	40,  // 55: rkcy.v1.Commit.state:type_name -> rkcy.v1.CommittedRecord
+	40,  // 56: rkcy.v1.Commit.changes:type_name -> rkcy.v1.CommittedRecord
+	40,  // 57: rkcy.v1.Commit.messages:type_name -> rkcy.v1.CommittedRecord
+	40,  // 58: rkcy.v1.Commit.responses:type_name -> rkcy.v1.CommittedRecord
+	37,  // 59: rkcy.v1.CommittedRecord.headers:type_name -> rkcy.v1.RecordHeader
+	43,  // 60: rkcy.v1.Received.stream:type_name -> rkcy.v1.MessageStream
+	44,  // 61: rkcy.v1.Received.requests:type_name -> rkcy.v1.RequestSet
+	2,   // 62: rkcy.v1.Lock.access:type_name -> rkcy.v1.Access
+	45,  // 63: rkcy.v1.Lock.intent:type_name -> rkcy.v1.Instance
+	47,  // 64: rkcy.v1.Lock.events:type_name -> rkcy.v1.Event
+	4,   // 65: rkcy.v1.Lock.origin:type_name -> rkcy.v1.Origin
+	18,  // 66: rkcy.v1.Lock.calls:type_name -> rkcy.v1.CallChange
+	23,  // 67: rkcy.v1.SuspendedVisit.visit:type_name -> rkcy.v1.Visit
+	2,   // 68: rkcy.v1.SuspendedVisit.access:type_name -> rkcy.v1.Access
+	49,  // 69: rkcy.v1.SuspendedVisit.call:type_name -> rkcy.v1.CallState
+	60,  // 70: rkcy.v1.SuspendedVisit.outcome:type_name -> rkcy.v1.Response
+	7,   // 71: rkcy.v1.Delivery.call:type_name -> rkcy.v1.Step
+	49,  // 72: rkcy.v1.Delivery.retry:type_name -> rkcy.v1.CallState
+	60,  // 73: rkcy.v1.IdempotencyRecord.outcome:type_name -> rkcy.v1.Response
+	54,  // 74: rkcy.v1.IdempotencyRecord.waiters:type_name -> rkcy.v1.WaitingRetry
+	53,  // 75: rkcy.v1.OutcomeBlock.bounds:type_name -> rkcy.v1.IdempotencyBounds
+	12,  // 76: rkcy.v1.WaitingRetry.reply_to:type_name -> rkcy.v1.ReplyTo
+	46,  // 77: rkcy.v1.StateRecord.lock:type_name -> rkcy.v1.Lock
+	48,  // 78: rkcy.v1.StateRecord.suspended_visit:type_name -> rkcy.v1.SuspendedVisit
+	51,  // 79: rkcy.v1.StateRecord.idempotency_record:type_name -> rkcy.v1.IdempotencyRecord
+	26,  // 80: rkcy.v1.StateRecord.cancel:type_name -> rkcy.v1.Cancel
+	42,  // 81: rkcy.v1.StateRecord.received:type_name -> rkcy.v1.Received
+	41,  // 82: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
+	59,  // 83: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
+	57,  // 84: rkcy.v1.StateRecord.checkpoint:type_name -> rkcy.v1.Checkpoint
+	53,  // 85: rkcy.v1.StateRecord.idempotency_bounds:type_name -> rkcy.v1.IdempotencyBounds
+	56,  // 86: rkcy.v1.StateRecord.call_cursor:type_name -> rkcy.v1.CallCursor
+	58,  // 87: rkcy.v1.Checkpoint.poison_candidates:type_name -> rkcy.v1.PoisonCandidate
+	6,   // 88: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
+	22,  // 89: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
+	63,  // 90: rkcy.v1.Response.cached:type_name -> rkcy.v1.CachedInstance
+	29,  // 91: rkcy.v1.Response.commits:type_name -> rkcy.v1.Marker
+	62,  // 92: rkcy.v1.Response.throttle:type_name -> rkcy.v1.Throttle
+	61,  // 93: rkcy.v1.Response.flow_control:type_name -> rkcy.v1.FlowControl
+	14,  // 94: rkcy.v1.Response.reads:type_name -> rkcy.v1.ReadSet
+	5,   // 95: rkcy.v1.DeadLetter.disposition:type_name -> rkcy.v1.Disposition
+	13,  // 96: rkcy.v1.DeadLetter.txn:type_name -> rkcy.v1.Transaction
+	65,  // 97: rkcy.v1.DeadLetter.redrive:type_name -> rkcy.v1.Redrive
+	20,  // 98: rkcy.v1.DeadLetter.attempt:type_name -> rkcy.v1.RedriveAttempt
+	45,  // 99: rkcy.v1.RepairPayload.after:type_name -> rkcy.v1.Instance
+	45,  // 100: rkcy.v1.RepairPayload.before:type_name -> rkcy.v1.Instance
+	101, // [101:101] is the sub-list for method output_type
+	101, // [101:101] is the sub-list for method input_type
+	101, // [101:101] is the sub-list for extension type_name
+	101, // [101:101] is the sub-list for extension extendee
+	0,   // [0:101] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_txn_proto_init() }
@@ -6561,7 +6753,8 @@ func file_rkcy_v1_txn_proto_init() {
 	if File_rkcy_v1_txn_proto != nil {
 		return
 	}
-	file_rkcy_v1_txn_proto_msgTypes[23].OneofWrappers = []any{
+	file_rkcy_v1_txn_proto_msgTypes[8].OneofWrappers = []any{}
+	file_rkcy_v1_txn_proto_msgTypes[24].OneofWrappers = []any{
 		(*ProcessRecord_Visit)(nil),
 		(*ProcessRecord_Marker)(nil),
 		(*ProcessRecord_Outcome)(nil),
@@ -6572,13 +6765,13 @@ func file_rkcy_v1_txn_proto_init() {
 		(*ProcessRecord_End)(nil),
 		(*ProcessRecord_LocalVisit)(nil),
 	}
-	file_rkcy_v1_txn_proto_msgTypes[35].OneofWrappers = []any{
+	file_rkcy_v1_txn_proto_msgTypes[36].OneofWrappers = []any{
 		(*Received_Stream)(nil),
 		(*Received_Requests)(nil),
 		(*Received_Evicted)(nil),
 	}
-	file_rkcy_v1_txn_proto_msgTypes[39].OneofWrappers = []any{}
-	file_rkcy_v1_txn_proto_msgTypes[48].OneofWrappers = []any{
+	file_rkcy_v1_txn_proto_msgTypes[40].OneofWrappers = []any{}
+	file_rkcy_v1_txn_proto_msgTypes[49].OneofWrappers = []any{
 		(*StateRecord_Lock)(nil),
 		(*StateRecord_SuspendedVisit)(nil),
 		(*StateRecord_IdempotencyRecord)(nil),
@@ -6595,8 +6788,8 @@ func file_rkcy_v1_txn_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_v1_txn_proto_rawDesc), len(file_rkcy_v1_txn_proto_rawDesc)),
-			NumEnums:      5,
-			NumMessages:   64,
+			NumEnums:      6,
+			NumMessages:   65,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

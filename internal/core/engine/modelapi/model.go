@@ -43,7 +43,8 @@ type Command interface {
 
 // Call is the input of Execute. It is valid only until Execute returns.
 type Call struct {
-	// Visit carries the transaction, and Step names the command and holds its payload. Both are read-only.
+	// Visit carries the transaction, and Step names the command and holds its payload. Both are read-only, except
+	// through txnstate.TrackerOf.
 	Visit *rkcyv1.Visit
 	Step  *rkcyv1.Step
 	// Instance is the instance that Step names.

@@ -4,16 +4,16 @@
 // 	protoc        (unknown)
 // source: rkcy/edge/v1/push.proto
 
-// Live notifications about instances.
+// Live queries and live lists.
 
 package edgev1
 
 import (
 	_ "google.golang.org/genproto/googleapis/api/annotations"
+	status "google.golang.org/genproto/googleapis/rpc/status"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	anypb "google.golang.org/protobuf/types/known/anypb"
-	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
@@ -71,7 +71,7 @@ func (x SubscribeRequest_Content) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use SubscribeRequest_Content.Descriptor instead.
 func (SubscribeRequest_Content) EnumDescriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{0, 0}
+	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{2, 0}
 }
 
 type InstanceEvent_Kind int32
@@ -80,12 +80,9 @@ const (
 	InstanceEvent_KIND_UNSPECIFIED InstanceEvent_Kind = 0
 	// The state at the start of the subscription.
 	InstanceEvent_CURRENT InstanceEvent_Kind = 1
-	// The instance has changed.
+	// The latest state. A client that falls behind skips those in between.
 	InstanceEvent_CHANGED InstanceEvent_Kind = 2
-	// Changes were skipped because the client fell behind. The next event has the latest state.
-	InstanceEvent_GAP InstanceEvent_Kind = 3
-	// The stream is alive. No other field is set. This is also the first event of a resumed stream
-	// that has missed nothing.
+	// The stream is alive. No other field is set.
 	InstanceEvent_HEARTBEAT InstanceEvent_Kind = 4
 )
 
@@ -95,14 +92,12 @@ var (
 		0: "KIND_UNSPECIFIED",
 		1: "CURRENT",
 		2: "CHANGED",
-		3: "GAP",
 		4: "HEARTBEAT",
 	}
 	InstanceEvent_Kind_value = map[string]int32{
 		"KIND_UNSPECIFIED": 0,
 		"CURRENT":          1,
 		"CHANGED":          2,
-		"GAP":              3,
 		"HEARTBEAT":        4,
 	}
 )
@@ -131,7 +126,153 @@ func (x InstanceEvent_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use InstanceEvent_Kind.Descriptor instead.
 func (InstanceEvent_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{1, 0}
+	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{3, 0}
+}
+
+type SubscribeQueryRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The full name of the service, such as shop.v1.ShopService.
+	Service string `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	// The name of the method, such as ShowCart.
+	Method string `protobuf:"bytes,2,opt,name=method,proto3" json:"method,omitempty"`
+	// The method's request in the binary encoding.
+	Request []byte `protobuf:"bytes,3,opt,name=request,proto3" json:"request,omitempty"`
+	// The method's request as JSON, in place of "request".
+	Json string `protobuf:"bytes,4,opt,name=json,proto3" json:"json,omitempty"`
+	// The interval between heartbeats, limited to the range 250 to 15,000. Default 15,000.
+	HeartbeatMs   uint32 `protobuf:"varint,5,opt,name=heartbeat_ms,json=heartbeatMs,proto3" json:"heartbeat_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SubscribeQueryRequest) Reset() {
+	*x = SubscribeQueryRequest{}
+	mi := &file_rkcy_edge_v1_push_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SubscribeQueryRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SubscribeQueryRequest) ProtoMessage() {}
+
+func (x *SubscribeQueryRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_edge_v1_push_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SubscribeQueryRequest.ProtoReflect.Descriptor instead.
+func (*SubscribeQueryRequest) Descriptor() ([]byte, []int) {
+	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *SubscribeQueryRequest) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *SubscribeQueryRequest) GetMethod() string {
+	if x != nil {
+		return x.Method
+	}
+	return ""
+}
+
+func (x *SubscribeQueryRequest) GetRequest() []byte {
+	if x != nil {
+		return x.Request
+	}
+	return nil
+}
+
+func (x *SubscribeQueryRequest) GetJson() string {
+	if x != nil {
+		return x.Json
+	}
+	return ""
+}
+
+func (x *SubscribeQueryRequest) GetHeartbeatMs() uint32 {
+	if x != nil {
+		return x.HeartbeatMs
+	}
+	return 0
+}
+
+// QueryEvent is an outcome of a live query, or a heartbeat. Exactly one field is set.
+type QueryEvent struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The method's response, without what the caller may not see.
+	Response *anypb.Any `protobuf:"bytes,1,opt,name=response,proto3" json:"response,omitempty"`
+	// The error with which the method has failed, such as NOT_FOUND. The stream continues, because a
+	// change can turn the error into a response.
+	Error *status.Status `protobuf:"bytes,2,opt,name=error,proto3" json:"error,omitempty"`
+	// The stream is alive.
+	Heartbeat     bool `protobuf:"varint,3,opt,name=heartbeat,proto3" json:"heartbeat,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *QueryEvent) Reset() {
+	*x = QueryEvent{}
+	mi := &file_rkcy_edge_v1_push_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *QueryEvent) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*QueryEvent) ProtoMessage() {}
+
+func (x *QueryEvent) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_edge_v1_push_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use QueryEvent.ProtoReflect.Descriptor instead.
+func (*QueryEvent) Descriptor() ([]byte, []int) {
+	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *QueryEvent) GetResponse() *anypb.Any {
+	if x != nil {
+		return x.Response
+	}
+	return nil
+}
+
+func (x *QueryEvent) GetError() *status.Status {
+	if x != nil {
+		return x.Error
+	}
+	return nil
+}
+
+func (x *QueryEvent) GetHeartbeat() bool {
+	if x != nil {
+		return x.Heartbeat
+	}
+	return false
 }
 
 type SubscribeRequest struct {
@@ -139,9 +280,6 @@ type SubscribeRequest struct {
 	Concern string                   `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
 	Key     string                   `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
 	Content SubscribeRequest_Content `protobuf:"varint,3,opt,name=content,proto3,enum=rkcy.edge.v1.SubscribeRequest_Content" json:"content,omitempty"`
-	// Position of the last event received; the stream resumes after it. If empty, the stream starts
-	// with the current state. The stream of an end user always starts with the current state.
-	After string `protobuf:"bytes,4,opt,name=after,proto3" json:"after,omitempty"`
 	// The interval between HEARTBEAT events, limited to the range 250 to 15,000. Default 15,000.
 	HeartbeatMs   uint32 `protobuf:"varint,5,opt,name=heartbeat_ms,json=heartbeatMs,proto3" json:"heartbeat_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -150,7 +288,7 @@ type SubscribeRequest struct {
 
 func (x *SubscribeRequest) Reset() {
 	*x = SubscribeRequest{}
-	mi := &file_rkcy_edge_v1_push_proto_msgTypes[0]
+	mi := &file_rkcy_edge_v1_push_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -162,7 +300,7 @@ func (x *SubscribeRequest) String() string {
 func (*SubscribeRequest) ProtoMessage() {}
 
 func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_edge_v1_push_proto_msgTypes[0]
+	mi := &file_rkcy_edge_v1_push_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -175,7 +313,7 @@ func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeRequest.ProtoReflect.Descriptor instead.
 func (*SubscribeRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{0}
+	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *SubscribeRequest) GetConcern() string {
@@ -199,13 +337,6 @@ func (x *SubscribeRequest) GetContent() SubscribeRequest_Content {
 	return SubscribeRequest_STATE
 }
 
-func (x *SubscribeRequest) GetAfter() string {
-	if x != nil {
-		return x.After
-	}
-	return ""
-}
-
 func (x *SubscribeRequest) GetHeartbeatMs() uint32 {
 	if x != nil {
 		return x.HeartbeatMs
@@ -217,25 +348,16 @@ func (x *SubscribeRequest) GetHeartbeatMs() uint32 {
 type InstanceEvent struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Kind  InstanceEvent_Kind     `protobuf:"varint,1,opt,name=kind,proto3,enum=rkcy.edge.v1.InstanceEvent_Kind" json:"kind,omitempty"`
-	// Pass this as SubscribeRequest.after to resume after this event.
-	Position string `protobuf:"bytes,2,opt,name=position,proto3" json:"position,omitempty"`
-	// 0 if the instance does not exist.
-	Version  uint64     `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
-	Instance *anypb.Any `protobuf:"bytes,4,opt,name=instance,proto3" json:"instance,omitempty"`
-	// For CHANGED: the transaction that made the change. An end user gets it only for instances that it
-	// sees in full.
-	TxnId string `protobuf:"bytes,5,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
-	// For CHANGED: the time of the change.
-	Time *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=time,proto3" json:"time,omitempty"`
-	// For GAP: the number of skipped changes.
-	Missed        uint64 `protobuf:"varint,7,opt,name=missed,proto3" json:"missed,omitempty"`
+	// 0 if the instance does not exist, or the caller may not see it.
+	Version       uint64     `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
+	Instance      *anypb.Any `protobuf:"bytes,4,opt,name=instance,proto3" json:"instance,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *InstanceEvent) Reset() {
 	*x = InstanceEvent{}
-	mi := &file_rkcy_edge_v1_push_proto_msgTypes[1]
+	mi := &file_rkcy_edge_v1_push_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -247,7 +369,7 @@ func (x *InstanceEvent) String() string {
 func (*InstanceEvent) ProtoMessage() {}
 
 func (x *InstanceEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_edge_v1_push_proto_msgTypes[1]
+	mi := &file_rkcy_edge_v1_push_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -260,7 +382,7 @@ func (x *InstanceEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceEvent.ProtoReflect.Descriptor instead.
 func (*InstanceEvent) Descriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{1}
+	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *InstanceEvent) GetKind() InstanceEvent_Kind {
@@ -268,13 +390,6 @@ func (x *InstanceEvent) GetKind() InstanceEvent_Kind {
 		return x.Kind
 	}
 	return InstanceEvent_KIND_UNSPECIFIED
-}
-
-func (x *InstanceEvent) GetPosition() string {
-	if x != nil {
-		return x.Position
-	}
-	return ""
 }
 
 func (x *InstanceEvent) GetVersion() uint64 {
@@ -289,27 +404,6 @@ func (x *InstanceEvent) GetInstance() *anypb.Any {
 		return x.Instance
 	}
 	return nil
-}
-
-func (x *InstanceEvent) GetTxnId() string {
-	if x != nil {
-		return x.TxnId
-	}
-	return ""
-}
-
-func (x *InstanceEvent) GetTime() *timestamppb.Timestamp {
-	if x != nil {
-		return x.Time
-	}
-	return nil
-}
-
-func (x *InstanceEvent) GetMissed() uint64 {
-	if x != nil {
-		return x.Missed
-	}
-	return 0
 }
 
 type SubscribeListRequest struct {
@@ -336,7 +430,7 @@ type SubscribeListRequest struct {
 
 func (x *SubscribeListRequest) Reset() {
 	*x = SubscribeListRequest{}
-	mi := &file_rkcy_edge_v1_push_proto_msgTypes[2]
+	mi := &file_rkcy_edge_v1_push_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -348,7 +442,7 @@ func (x *SubscribeListRequest) String() string {
 func (*SubscribeListRequest) ProtoMessage() {}
 
 func (x *SubscribeListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_edge_v1_push_proto_msgTypes[2]
+	mi := &file_rkcy_edge_v1_push_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -361,7 +455,7 @@ func (x *SubscribeListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeListRequest.ProtoReflect.Descriptor instead.
 func (*SubscribeListRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{2}
+	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *SubscribeListRequest) GetConcern() string {
@@ -429,7 +523,7 @@ type ListEvent struct {
 
 func (x *ListEvent) Reset() {
 	*x = ListEvent{}
-	mi := &file_rkcy_edge_v1_push_proto_msgTypes[3]
+	mi := &file_rkcy_edge_v1_push_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -441,7 +535,7 @@ func (x *ListEvent) String() string {
 func (*ListEvent) ProtoMessage() {}
 
 func (x *ListEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_edge_v1_push_proto_msgTypes[3]
+	mi := &file_rkcy_edge_v1_push_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -454,7 +548,7 @@ func (x *ListEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEvent.ProtoReflect.Descriptor instead.
 func (*ListEvent) Descriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{3}
+	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ListEvent) GetRemoved() []string {
@@ -504,7 +598,7 @@ type ListRow struct {
 
 func (x *ListRow) Reset() {
 	*x = ListRow{}
-	mi := &file_rkcy_edge_v1_push_proto_msgTypes[4]
+	mi := &file_rkcy_edge_v1_push_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -516,7 +610,7 @@ func (x *ListRow) String() string {
 func (*ListRow) ProtoMessage() {}
 
 func (x *ListRow) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_edge_v1_push_proto_msgTypes[4]
+	mi := &file_rkcy_edge_v1_push_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -529,7 +623,7 @@ func (x *ListRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRow.ProtoReflect.Descriptor instead.
 func (*ListRow) Descriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{4}
+	return file_rkcy_edge_v1_push_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ListRow) GetKey() string {
@@ -571,29 +665,34 @@ var File_rkcy_edge_v1_push_proto protoreflect.FileDescriptor
 
 const file_rkcy_edge_v1_push_proto_rawDesc = "" +
 	"\n" +
-	"\x17rkcy/edge/v1/push.proto\x12\frkcy.edge.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x19google/protobuf/any.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1arkcy/edge/v1/options.proto\"\xdc\x01\n" +
+	"\x17rkcy/edge/v1/push.proto\x12\frkcy.edge.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x19google/protobuf/any.proto\x1a\x17google/rpc/status.proto\x1a\x1arkcy/edge/v1/options.proto\"\x9a\x01\n" +
+	"\x15SubscribeQueryRequest\x12\x18\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x12\x16\n" +
+	"\x06method\x18\x02 \x01(\tR\x06method\x12\x18\n" +
+	"\arequest\x18\x03 \x01(\fR\arequest\x12\x12\n" +
+	"\x04json\x18\x04 \x01(\tR\x04json\x12!\n" +
+	"\fheartbeat_ms\x18\x05 \x01(\rR\vheartbeatMs\"\x86\x01\n" +
+	"\n" +
+	"QueryEvent\x120\n" +
+	"\bresponse\x18\x01 \x01(\v2\x14.google.protobuf.AnyR\bresponse\x12(\n" +
+	"\x05error\x18\x02 \x01(\v2\x12.google.rpc.StatusR\x05error\x12\x1c\n" +
+	"\theartbeat\x18\x03 \x01(\bR\theartbeat\"\xc6\x01\n" +
 	"\x10SubscribeRequest\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12@\n" +
-	"\acontent\x18\x03 \x01(\x0e2&.rkcy.edge.v1.SubscribeRequest.ContentR\acontent\x12\x14\n" +
-	"\x05after\x18\x04 \x01(\tR\x05after\x12!\n" +
+	"\acontent\x18\x03 \x01(\x0e2&.rkcy.edge.v1.SubscribeRequest.ContentR\acontent\x12!\n" +
 	"\fheartbeat_ms\x18\x05 \x01(\rR\vheartbeatMs\"!\n" +
 	"\aContent\x12\t\n" +
 	"\x05STATE\x10\x00\x12\v\n" +
-	"\aVERSION\x10\x01\"\xdc\x02\n" +
+	"\aVERSION\x10\x01\"\xd8\x01\n" +
 	"\rInstanceEvent\x124\n" +
-	"\x04kind\x18\x01 \x01(\x0e2 .rkcy.edge.v1.InstanceEvent.KindR\x04kind\x12\x1a\n" +
-	"\bposition\x18\x02 \x01(\tR\bposition\x12\x18\n" +
+	"\x04kind\x18\x01 \x01(\x0e2 .rkcy.edge.v1.InstanceEvent.KindR\x04kind\x12\x18\n" +
 	"\aversion\x18\x03 \x01(\x04R\aversion\x120\n" +
-	"\binstance\x18\x04 \x01(\v2\x14.google.protobuf.AnyR\binstance\x12\x15\n" +
-	"\x06txn_id\x18\x05 \x01(\tR\x05txnId\x12.\n" +
-	"\x04time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x16\n" +
-	"\x06missed\x18\a \x01(\x04R\x06missed\"N\n" +
+	"\binstance\x18\x04 \x01(\v2\x14.google.protobuf.AnyR\binstance\"E\n" +
 	"\x04Kind\x12\x14\n" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\v\n" +
 	"\aCURRENT\x10\x01\x12\v\n" +
-	"\aCHANGED\x10\x02\x12\a\n" +
-	"\x03GAP\x10\x03\x12\r\n" +
+	"\aCHANGED\x10\x02\x12\r\n" +
 	"\tHEARTBEAT\x10\x04\"\x9b\x02\n" +
 	"\x14SubscribeListRequest\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x16\n" +
@@ -616,8 +715,9 @@ const file_rkcy_edge_v1_push_proto_rawDesc = "" +
 	"\x05index\x18\x02 \x01(\rR\x05index\x12\x1a\n" +
 	"\bposition\x18\x03 \x01(\tR\bposition\x12\x18\n" +
 	"\aversion\x18\x04 \x01(\x04R\aversion\x120\n" +
-	"\binstance\x18\x05 \x01(\v2\x14.google.protobuf.AnyR\binstance2\x97\x02\n" +
-	"\vPushService\x12\x83\x01\n" +
+	"\binstance\x18\x05 \x01(\v2\x14.google.protobuf.AnyR\binstance2\xa5\x03\n" +
+	"\vPushService\x12\x8b\x01\n" +
+	"\x0eSubscribeQuery\x12#.rkcy.edge.v1.SubscribeQueryRequest\x1a\x18.rkcy.edge.v1.QueryEvent\"8\xf2\x86\x19\x04\x10\x018\x01\x82\xd3\xe4\x93\x02*\x12(/v1/queries/{service}/{method}:subscribe0\x01\x12\x83\x01\n" +
 	"\tSubscribe\x12\x1e.rkcy.edge.v1.SubscribeRequest\x1a\x1b.rkcy.edge.v1.InstanceEvent\"7\xf2\x86\x19\x04\x10\x018\x01\x82\xd3\xe4\x93\x02)\x12'/v1/instances/{concern}/{key}:subscribe0\x01\x12\x81\x01\n" +
 	"\rSubscribeList\x12\".rkcy.edge.v1.SubscribeListRequest\x1a\x17.rkcy.edge.v1.ListEvent\"1\xf2\x86\x19\x04\x10\x018\x01\x82\xd3\xe4\x93\x02#\x12!/v1/instances/{concern}:subscribe0\x01B>Z<github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1;edgev1b\x06proto3"
 
@@ -634,36 +734,41 @@ func file_rkcy_edge_v1_push_proto_rawDescGZIP() []byte {
 }
 
 var file_rkcy_edge_v1_push_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_rkcy_edge_v1_push_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_rkcy_edge_v1_push_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_rkcy_edge_v1_push_proto_goTypes = []any{
 	(SubscribeRequest_Content)(0), // 0: rkcy.edge.v1.SubscribeRequest.Content
 	(InstanceEvent_Kind)(0),       // 1: rkcy.edge.v1.InstanceEvent.Kind
-	(*SubscribeRequest)(nil),      // 2: rkcy.edge.v1.SubscribeRequest
-	(*InstanceEvent)(nil),         // 3: rkcy.edge.v1.InstanceEvent
-	(*SubscribeListRequest)(nil),  // 4: rkcy.edge.v1.SubscribeListRequest
-	(*ListEvent)(nil),             // 5: rkcy.edge.v1.ListEvent
-	(*ListRow)(nil),               // 6: rkcy.edge.v1.ListRow
-	nil,                           // 7: rkcy.edge.v1.SubscribeListRequest.AfterEntry
-	(*anypb.Any)(nil),             // 8: google.protobuf.Any
-	(*timestamppb.Timestamp)(nil), // 9: google.protobuf.Timestamp
+	(*SubscribeQueryRequest)(nil), // 2: rkcy.edge.v1.SubscribeQueryRequest
+	(*QueryEvent)(nil),            // 3: rkcy.edge.v1.QueryEvent
+	(*SubscribeRequest)(nil),      // 4: rkcy.edge.v1.SubscribeRequest
+	(*InstanceEvent)(nil),         // 5: rkcy.edge.v1.InstanceEvent
+	(*SubscribeListRequest)(nil),  // 6: rkcy.edge.v1.SubscribeListRequest
+	(*ListEvent)(nil),             // 7: rkcy.edge.v1.ListEvent
+	(*ListRow)(nil),               // 8: rkcy.edge.v1.ListRow
+	nil,                           // 9: rkcy.edge.v1.SubscribeListRequest.AfterEntry
+	(*anypb.Any)(nil),             // 10: google.protobuf.Any
+	(*status.Status)(nil),         // 11: google.rpc.Status
 }
 var file_rkcy_edge_v1_push_proto_depIdxs = []int32{
-	0, // 0: rkcy.edge.v1.SubscribeRequest.content:type_name -> rkcy.edge.v1.SubscribeRequest.Content
-	1, // 1: rkcy.edge.v1.InstanceEvent.kind:type_name -> rkcy.edge.v1.InstanceEvent.Kind
-	8, // 2: rkcy.edge.v1.InstanceEvent.instance:type_name -> google.protobuf.Any
-	9, // 3: rkcy.edge.v1.InstanceEvent.time:type_name -> google.protobuf.Timestamp
-	7, // 4: rkcy.edge.v1.SubscribeListRequest.after:type_name -> rkcy.edge.v1.SubscribeListRequest.AfterEntry
-	6, // 5: rkcy.edge.v1.ListEvent.rows:type_name -> rkcy.edge.v1.ListRow
-	8, // 6: rkcy.edge.v1.ListRow.instance:type_name -> google.protobuf.Any
-	2, // 7: rkcy.edge.v1.PushService.Subscribe:input_type -> rkcy.edge.v1.SubscribeRequest
-	4, // 8: rkcy.edge.v1.PushService.SubscribeList:input_type -> rkcy.edge.v1.SubscribeListRequest
-	3, // 9: rkcy.edge.v1.PushService.Subscribe:output_type -> rkcy.edge.v1.InstanceEvent
-	5, // 10: rkcy.edge.v1.PushService.SubscribeList:output_type -> rkcy.edge.v1.ListEvent
-	9, // [9:11] is the sub-list for method output_type
-	7, // [7:9] is the sub-list for method input_type
-	7, // [7:7] is the sub-list for extension type_name
-	7, // [7:7] is the sub-list for extension extendee
-	0, // [0:7] is the sub-list for field type_name
+	10, // 0: rkcy.edge.v1.QueryEvent.response:type_name -> google.protobuf.Any
+	11, // 1: rkcy.edge.v1.QueryEvent.error:type_name -> google.rpc.Status
+	0,  // 2: rkcy.edge.v1.SubscribeRequest.content:type_name -> rkcy.edge.v1.SubscribeRequest.Content
+	1,  // 3: rkcy.edge.v1.InstanceEvent.kind:type_name -> rkcy.edge.v1.InstanceEvent.Kind
+	10, // 4: rkcy.edge.v1.InstanceEvent.instance:type_name -> google.protobuf.Any
+	9,  // 5: rkcy.edge.v1.SubscribeListRequest.after:type_name -> rkcy.edge.v1.SubscribeListRequest.AfterEntry
+	8,  // 6: rkcy.edge.v1.ListEvent.rows:type_name -> rkcy.edge.v1.ListRow
+	10, // 7: rkcy.edge.v1.ListRow.instance:type_name -> google.protobuf.Any
+	2,  // 8: rkcy.edge.v1.PushService.SubscribeQuery:input_type -> rkcy.edge.v1.SubscribeQueryRequest
+	4,  // 9: rkcy.edge.v1.PushService.Subscribe:input_type -> rkcy.edge.v1.SubscribeRequest
+	6,  // 10: rkcy.edge.v1.PushService.SubscribeList:input_type -> rkcy.edge.v1.SubscribeListRequest
+	3,  // 11: rkcy.edge.v1.PushService.SubscribeQuery:output_type -> rkcy.edge.v1.QueryEvent
+	5,  // 12: rkcy.edge.v1.PushService.Subscribe:output_type -> rkcy.edge.v1.InstanceEvent
+	7,  // 13: rkcy.edge.v1.PushService.SubscribeList:output_type -> rkcy.edge.v1.ListEvent
+	11, // [11:14] is the sub-list for method output_type
+	8,  // [8:11] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_edge_v1_push_proto_init() }
@@ -678,7 +783,7 @@ func file_rkcy_edge_v1_push_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_edge_v1_push_proto_rawDesc), len(file_rkcy_edge_v1_push_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   6,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -4,7 +4,7 @@
 // - protoc             (unknown)
 // source: rkcy/edge/v1/push.proto
 
-// Live notifications about instances.
+// Live queries and live lists.
 
 package edgev1
 
@@ -21,23 +21,27 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	PushService_Subscribe_FullMethodName     = "/rkcy.edge.v1.PushService/Subscribe"
-	PushService_SubscribeList_FullMethodName = "/rkcy.edge.v1.PushService/SubscribeList"
+	PushService_SubscribeQuery_FullMethodName = "/rkcy.edge.v1.PushService/SubscribeQuery"
+	PushService_Subscribe_FullMethodName      = "/rkcy.edge.v1.PushService/Subscribe"
+	PushService_SubscribeList_FullMethodName  = "/rkcy.edge.v1.PushService/SubscribeList"
 )
 
 // PushServiceClient is the client API for PushService service.
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// PushService streams the changes to instances and to lists of them. A disconnected
-// client can resume on any edge from the position of its last event.
+// PushService streams results that stay up to date. A disconnected client can resume
+// at any edge, and never gets an older result than it had.
 //
 // Once a stream has started, it carries a heartbeat every 15 s, so that proxies keep it open
 // and a client can tell a quiet stream from a dead one. An edge that cannot reach Kafka sends none.
 type PushServiceClient interface {
-	// Streams the current state of an instance, and then each change. A client that falls behind
-	// receives the number of skipped changes, followed by the latest one. For an end user, the stream
-	// ends when the instance is deleted, becomes invisible, or no longer belongs to that user.
+	// Streams the response of a generated method that only reads, and then each different response that
+	// a change causes. The method's own options decide who may subscribe. A client that falls behind
+	// skips to the latest response.
+	SubscribeQuery(ctx context.Context, in *SubscribeQueryRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[QueryEvent], error)
+	// Streams the current state of an instance, and then each new one. It is a live query that reads
+	// only this instance.
 	Subscribe(ctx context.Context, in *SubscribeRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[InstanceEvent], error)
 	// Streams the instances of a Concern that match a filter, in order, and then each change to that
 	// list. The changes of a transaction arrive in one update.
@@ -52,9 +56,28 @@ func NewPushServiceClient(cc grpc.ClientConnInterface) PushServiceClient {
 	return &pushServiceClient{cc}
 }
 
+func (c *pushServiceClient) SubscribeQuery(ctx context.Context, in *SubscribeQueryRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[QueryEvent], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &PushService_ServiceDesc.Streams[0], PushService_SubscribeQuery_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[SubscribeQueryRequest, QueryEvent]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type PushService_SubscribeQueryClient = grpc.ServerStreamingClient[QueryEvent]
+
 func (c *pushServiceClient) Subscribe(ctx context.Context, in *SubscribeRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[InstanceEvent], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &PushService_ServiceDesc.Streams[0], PushService_Subscribe_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &PushService_ServiceDesc.Streams[1], PushService_Subscribe_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -73,7 +96,7 @@ type PushService_SubscribeClient = grpc.ServerStreamingClient[InstanceEvent]
 
 func (c *pushServiceClient) SubscribeList(ctx context.Context, in *SubscribeListRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListEvent], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &PushService_ServiceDesc.Streams[1], PushService_SubscribeList_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &PushService_ServiceDesc.Streams[2], PushService_SubscribeList_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -94,15 +117,18 @@ type PushService_SubscribeListClient = grpc.ServerStreamingClient[ListEvent]
 // All implementations must embed UnimplementedPushServiceServer
 // for forward compatibility.
 //
-// PushService streams the changes to instances and to lists of them. A disconnected
-// client can resume on any edge from the position of its last event.
+// PushService streams results that stay up to date. A disconnected client can resume
+// at any edge, and never gets an older result than it had.
 //
 // Once a stream has started, it carries a heartbeat every 15 s, so that proxies keep it open
 // and a client can tell a quiet stream from a dead one. An edge that cannot reach Kafka sends none.
 type PushServiceServer interface {
-	// Streams the current state of an instance, and then each change. A client that falls behind
-	// receives the number of skipped changes, followed by the latest one. For an end user, the stream
-	// ends when the instance is deleted, becomes invisible, or no longer belongs to that user.
+	// Streams the response of a generated method that only reads, and then each different response that
+	// a change causes. The method's own options decide who may subscribe. A client that falls behind
+	// skips to the latest response.
+	SubscribeQuery(*SubscribeQueryRequest, grpc.ServerStreamingServer[QueryEvent]) error
+	// Streams the current state of an instance, and then each new one. It is a live query that reads
+	// only this instance.
 	Subscribe(*SubscribeRequest, grpc.ServerStreamingServer[InstanceEvent]) error
 	// Streams the instances of a Concern that match a filter, in order, and then each change to that
 	// list. The changes of a transaction arrive in one update.
@@ -117,6 +143,9 @@ type PushServiceServer interface {
 // pointer dereference when methods are called.
 type UnimplementedPushServiceServer struct{}
 
+func (UnimplementedPushServiceServer) SubscribeQuery(*SubscribeQueryRequest, grpc.ServerStreamingServer[QueryEvent]) error {
+	return status.Error(codes.Unimplemented, "method SubscribeQuery not implemented")
+}
 func (UnimplementedPushServiceServer) Subscribe(*SubscribeRequest, grpc.ServerStreamingServer[InstanceEvent]) error {
 	return status.Error(codes.Unimplemented, "method Subscribe not implemented")
 }
@@ -143,6 +172,17 @@ func RegisterPushServiceServer(s grpc.ServiceRegistrar, srv PushServiceServer) {
 	}
 	s.RegisterService(&PushService_ServiceDesc, srv)
 }
+
+func _PushService_SubscribeQuery_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(SubscribeQueryRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(PushServiceServer).SubscribeQuery(m, &grpc.GenericServerStream[SubscribeQueryRequest, QueryEvent]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type PushService_SubscribeQueryServer = grpc.ServerStreamingServer[QueryEvent]
 
 func _PushService_Subscribe_Handler(srv interface{}, stream grpc.ServerStream) error {
 	m := new(SubscribeRequest)
@@ -174,6 +214,11 @@ var PushService_ServiceDesc = grpc.ServiceDesc{
 	HandlerType: (*PushServiceServer)(nil),
 	Methods:     []grpc.MethodDesc{},
 	Streams: []grpc.StreamDesc{
+		{
+			StreamName:    "SubscribeQuery",
+			Handler:       _PushService_SubscribeQuery_Handler,
+			ServerStreams: true,
+		},
 		{
 			StreamName:    "Subscribe",
 			Handler:       _PushService_Subscribe_Handler,

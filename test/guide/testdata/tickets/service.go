@@ -62,6 +62,15 @@ func (s Service) BuyWhenFree(saga txn.Saga, in *pb.BuyRequest) (*pb.Seat, error)
 	return s.Buy(saga, in)
 }
 
+func (Service) Availability(tx txn.Tx, in *pb.AvailabilityRequest) (*pb.Offer, error) {
+	show, err := pb.Shows(tx).Read(in.GetShowId()).Get()
+	if err != nil {
+		return nil, err
+	}
+	free, err := pb.Seats(tx).Available(show.GetId()).Count().Get()
+	return &pb.Offer{Title: show.GetTitle(), FreeSeats: int32(free)}, err
+}
+
 func (Service) Report(ctx context.Context, runner txn.Runner, in *pb.ReportRequest) (*pb.Sales, error) {
 	show, err := txn.Do(ctx, runner, pb.ShowRead(in.GetShowId()))
 	if err != nil {

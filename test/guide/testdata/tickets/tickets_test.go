@@ -62,6 +62,20 @@ func TestBuyWhenFreeWaits(t *testing.T) {
 	saga.Ok()
 }
 
+func TestAvailabilityFollowsReservations(t *testing.T) {
+	r := newRunner(t)
+	offer := concerntest.Watch(t, r, pb.TicketsServiceAvailability(&pb.AvailabilityRequest{ShowId: "hamlet"}))
+	concerntest.StartAs(t, r, ann, pb.TicketsServiceReserve(&pb.ReserveRequest{ShowId: "hamlet", Count: 1})).Ok()
+	if got, err := offer.Value(); err != nil || got.GetFreeSeats() != 0 || !offer.Changed() || !offer.Shared() {
+		t.Errorf("got %v, %v", got, err)
+	}
+}
+
+func watchOffer(ctx context.Context, c *client.Client, draw func(*pb.Offer, error) error) error {
+	request := &pb.AvailabilityRequest{ShowId: "hamlet"}
+	return client.SubscribeQuery(ctx, c, pb.TicketsService_Availability_FullMethodName, request, draw)
+}
+
 func TestOnlyStaffCreateSeats(t *testing.T) {
 	e := edgetest.Start(t, edgetest.Config{
 		Services: application().Services, Runner: newRunner(t), RequireCredentials: true,

@@ -631,7 +631,7 @@ const file_office_v1_office_proto_rawDesc = "" +
 	"\x0fProfileCommands\x122\n" +
 	"\x06Salary\x12\x0f.office.v1.Text\x1a\x0f.office.v1.Text\"\x06\xba\x86\x19\x02\b\x01\x12,\n" +
 	"\x05Raise\x12\x0f.office.v1.Text\x1a\x12.office.v1.Profile\x1a\r\xb2\x86\x19\t\n" +
-	"\aProfile2\x9f\b\n" +
+	"\aProfile2\xd8\b\n" +
 	"\x06Office\x12N\n" +
 	"\n" +
 	"CreateNote\x12\x0f.office.v1.Note\x1a\x0f.office.v1.Note\"\x1eІ\x19\x01\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x0e:\x01*\"\t/v1/notes\x12M\n" +
@@ -642,15 +642,17 @@ const file_office_v1_office_proto_rawDesc = "" +
 	"DeleteNote\x12\x0e.office.v1.Ref\x1a\x0f.office.v1.Note\" І\x19\x04\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x10*\x0e/v1/notes/{id}\x12`\n" +
 	"\n" +
 	"ReadSalary\x12\x0e.office.v1.Ref\x1a\x0f.office.v1.Text\"1چ\x19\x0eProfile.Salary\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x13\x12\x11/v1/salaries/{id}\x12X\n" +
-	"\vShowProfile\x12\x0e.office.v1.Ref\x1a\x12.office.v1.Profile\"%ʆ\x19\x02\x10\x01\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x13\x12\x11/v1/profiles/{id}\x12Q\n" +
+	"\vShowProfile\x12\x0e.office.v1.Ref\x1a\x12.office.v1.Profile\"%ʆ\x19\x02\x10\x01\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x13\x12\x11/v1/profiles/{id}\x127\n" +
+	"\x03Ask\x12\x0e.office.v1.Ref\x1a\x0f.office.v1.Text\"\x0fʆ\x19\x02\x10\x01\xf2\x86\x19\x020\x01\x90\x02\x01\x12Q\n" +
 	"\x06Gather\x12\x0e.office.v1.Ref\x1a\x12.office.v1.Dossier\"#ʆ\x19\x00\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x13\"\x11/v1/dossiers/{id}\x12^\n" +
 	"\tNegotiate\x12\x0e.office.v1.Ref\x1a\x12.office.v1.Profile\"-ʆ\x19\x00\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x1d\"\x1b/v1/profiles/{id}:negotiate\x12T\n" +
 	"\x06Remind\x12\x0e.office.v1.Ref\x1a\x0f.office.v1.Text\")ʆ\x19\x02\b\x01\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x17\"\x15/v1/notes/{id}:remind\x12O\n" +
 	"\x06IsPaid\x12\x0e.office.v1.Ref\x1a\x0f.office.v1.Text\"$\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x18\x12\x16/v1/profiles/{id}:paid\x12X\n" +
 	"\x06Follow\x12\x0e.office.v1.Ref\x1a\x12.office.v1.Dossier\"(\xf2\x86\x19\x04\x10\x010\x01\x82\xd3\xe4\x93\x02\x1a\x12\x18/v1/dossiers/{id}:follow0\x01\x12Q\n" +
-	"\fExportSalary\x12\x0e.office.v1.Ref\x1a\x0f.office.v1.Text\" \x82\xd3\xe4\x93\x02\x1a\x12\x18/v1/salaries/{id}:export2\xd8\x02\n" +
+	"\fExportSalary\x12\x0e.office.v1.Ref\x1a\x0f.office.v1.Text\" \x82\xd3\xe4\x93\x02\x1a\x12\x18/v1/salaries/{id}:export2\x92\x03\n" +
 	"\x05Lobby\x12U\n" +
-	"\x06Browse\x12\x0e.office.v1.Ref\x1a\x12.office.v1.Dossier\"'ʆ\x19\x00\xf2\x86\x19\x028\x01\x82\xd3\xe4\x93\x02\x17\"\x15/v1/lobby/{id}:browse\x12M\n" +
+	"\x06Browse\x12\x0e.office.v1.Ref\x1a\x12.office.v1.Dossier\"'ʆ\x19\x00\xf2\x86\x19\x028\x01\x82\xd3\xe4\x93\x02\x17\"\x15/v1/lobby/{id}:browse\x128\n" +
+	"\aInquire\x12\x0e.office.v1.Ref\x1a\x0f.office.v1.Text\"\fʆ\x19\x02\x10\x01\xf2\x86\x19\x028\x01\x12M\n" +
 	"\x04Sign\x12\x0f.office.v1.Text\x1a\x0f.office.v1.Text\"#ʆ\x19\x00\xf2\x86\x19\x028\x01\x82\xd3\xe4\x93\x02\x13:\x01*\"\x0e/v1/lobby:sign\x12U\n" +
 	"\n" +
 	"SignByHand\x12\x0f.office.v1.Text\x1a\x0f.office.v1.Text\"%\xf2\x86\x19\x028\x01\x82\xd3\xe4\x93\x02\x19:\x01*\"\x14/v1/lobby:signByHand\x12R\n" +
@@ -700,36 +702,40 @@ var file_office_v1_office_proto_depIdxs = []int32{
 	5,  // 13: office.v1.Office.DeleteNote:input_type -> office.v1.Ref
 	5,  // 14: office.v1.Office.ReadSalary:input_type -> office.v1.Ref
 	5,  // 15: office.v1.Office.ShowProfile:input_type -> office.v1.Ref
-	5,  // 16: office.v1.Office.Gather:input_type -> office.v1.Ref
-	5,  // 17: office.v1.Office.Negotiate:input_type -> office.v1.Ref
-	5,  // 18: office.v1.Office.Remind:input_type -> office.v1.Ref
-	5,  // 19: office.v1.Office.IsPaid:input_type -> office.v1.Ref
-	5,  // 20: office.v1.Office.Follow:input_type -> office.v1.Ref
-	5,  // 21: office.v1.Office.ExportSalary:input_type -> office.v1.Ref
-	5,  // 22: office.v1.Lobby.Browse:input_type -> office.v1.Ref
-	6,  // 23: office.v1.Lobby.Sign:input_type -> office.v1.Text
-	6,  // 24: office.v1.Lobby.SignByHand:input_type -> office.v1.Text
-	5,  // 25: office.v1.Lobby.Tamper:input_type -> office.v1.Ref
-	6,  // 26: office.v1.ProfileCommands.Salary:output_type -> office.v1.Text
-	1,  // 27: office.v1.ProfileCommands.Raise:output_type -> office.v1.Profile
-	0,  // 28: office.v1.Office.CreateNote:output_type -> office.v1.Note
-	0,  // 29: office.v1.Office.ReadNote:output_type -> office.v1.Note
-	0,  // 30: office.v1.Office.UpdateNote:output_type -> office.v1.Note
-	0,  // 31: office.v1.Office.DeleteNote:output_type -> office.v1.Note
-	6,  // 32: office.v1.Office.ReadSalary:output_type -> office.v1.Text
-	1,  // 33: office.v1.Office.ShowProfile:output_type -> office.v1.Profile
-	8,  // 34: office.v1.Office.Gather:output_type -> office.v1.Dossier
-	1,  // 35: office.v1.Office.Negotiate:output_type -> office.v1.Profile
-	6,  // 36: office.v1.Office.Remind:output_type -> office.v1.Text
-	6,  // 37: office.v1.Office.IsPaid:output_type -> office.v1.Text
-	8,  // 38: office.v1.Office.Follow:output_type -> office.v1.Dossier
-	6,  // 39: office.v1.Office.ExportSalary:output_type -> office.v1.Text
-	8,  // 40: office.v1.Lobby.Browse:output_type -> office.v1.Dossier
-	6,  // 41: office.v1.Lobby.Sign:output_type -> office.v1.Text
-	6,  // 42: office.v1.Lobby.SignByHand:output_type -> office.v1.Text
-	6,  // 43: office.v1.Lobby.Tamper:output_type -> office.v1.Text
-	26, // [26:44] is the sub-list for method output_type
-	8,  // [8:26] is the sub-list for method input_type
+	5,  // 16: office.v1.Office.Ask:input_type -> office.v1.Ref
+	5,  // 17: office.v1.Office.Gather:input_type -> office.v1.Ref
+	5,  // 18: office.v1.Office.Negotiate:input_type -> office.v1.Ref
+	5,  // 19: office.v1.Office.Remind:input_type -> office.v1.Ref
+	5,  // 20: office.v1.Office.IsPaid:input_type -> office.v1.Ref
+	5,  // 21: office.v1.Office.Follow:input_type -> office.v1.Ref
+	5,  // 22: office.v1.Office.ExportSalary:input_type -> office.v1.Ref
+	5,  // 23: office.v1.Lobby.Browse:input_type -> office.v1.Ref
+	5,  // 24: office.v1.Lobby.Inquire:input_type -> office.v1.Ref
+	6,  // 25: office.v1.Lobby.Sign:input_type -> office.v1.Text
+	6,  // 26: office.v1.Lobby.SignByHand:input_type -> office.v1.Text
+	5,  // 27: office.v1.Lobby.Tamper:input_type -> office.v1.Ref
+	6,  // 28: office.v1.ProfileCommands.Salary:output_type -> office.v1.Text
+	1,  // 29: office.v1.ProfileCommands.Raise:output_type -> office.v1.Profile
+	0,  // 30: office.v1.Office.CreateNote:output_type -> office.v1.Note
+	0,  // 31: office.v1.Office.ReadNote:output_type -> office.v1.Note
+	0,  // 32: office.v1.Office.UpdateNote:output_type -> office.v1.Note
+	0,  // 33: office.v1.Office.DeleteNote:output_type -> office.v1.Note
+	6,  // 34: office.v1.Office.ReadSalary:output_type -> office.v1.Text
+	1,  // 35: office.v1.Office.ShowProfile:output_type -> office.v1.Profile
+	6,  // 36: office.v1.Office.Ask:output_type -> office.v1.Text
+	8,  // 37: office.v1.Office.Gather:output_type -> office.v1.Dossier
+	1,  // 38: office.v1.Office.Negotiate:output_type -> office.v1.Profile
+	6,  // 39: office.v1.Office.Remind:output_type -> office.v1.Text
+	6,  // 40: office.v1.Office.IsPaid:output_type -> office.v1.Text
+	8,  // 41: office.v1.Office.Follow:output_type -> office.v1.Dossier
+	6,  // 42: office.v1.Office.ExportSalary:output_type -> office.v1.Text
+	8,  // 43: office.v1.Lobby.Browse:output_type -> office.v1.Dossier
+	6,  // 44: office.v1.Lobby.Inquire:output_type -> office.v1.Text
+	6,  // 45: office.v1.Lobby.Sign:output_type -> office.v1.Text
+	6,  // 46: office.v1.Lobby.SignByHand:output_type -> office.v1.Text
+	6,  // 47: office.v1.Lobby.Tamper:output_type -> office.v1.Text
+	28, // [28:48] is the sub-list for method output_type
+	8,  // [8:28] is the sub-list for method input_type
 	8,  // [8:8] is the sub-list for extension type_name
 	8,  // [8:8] is the sub-list for extension extendee
 	0,  // [0:8] is the sub-list for field type_name

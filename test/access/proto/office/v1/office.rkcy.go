@@ -734,6 +734,13 @@ func OfficeShowProfile(in *Ref) txn.TypedStep[*Profile] {
 	return txn.Invoke[*Profile](txn.Function{Name: "office.v1.Office.ShowProfile", ReadOnly: true}, in)
 }
 
+// OfficeAsk returns a step that calls the function Ask.
+//
+// Answers the question that the id names, without checking the caller.
+func OfficeAsk(in *Ref) txn.TypedStep[*Text] {
+	return txn.Invoke[*Text](txn.Function{Name: "office.v1.Office.Ask", ReadOnly: true}, in)
+}
+
 // OfficeGather returns a step that calls the function Gather.
 //
 // Returns the instance of each Concern that has the id, without checking the caller.
@@ -760,6 +767,8 @@ func OfficeRemind(in *Ref) txn.TypedStep[*Text] {
 type OfficeHandler interface {
 	// Returns a profile, without checking the caller.
 	ShowProfile(tx txn.Tx, in *Ref) (*Profile, error)
+	// Answers the question that the id names, without checking the caller.
+	Ask(tx txn.Tx, in *Ref) (*Text, error)
 	// Returns the instance of each Concern that has the id, without checking the caller.
 	Gather(tx txn.Tx, in *Ref) (*Dossier, error)
 	// Calls Profile.Raise, without checking the caller.
@@ -797,11 +806,13 @@ func NewOffice(h OfficeHandler) service.Definition {
 			return txn.Call(tx, NoteCreate(service.WithKey(tx, in, "id")).AsCaller()).Get()
 		}),
 		txn.NewFunction("office.v1.Office.ShowProfile", h.ShowProfile),
+		txn.NewFunction("office.v1.Office.Ask", h.Ask),
 		txn.NewFunction("office.v1.Office.Gather", h.Gather),
 		txn.NewFunction("office.v1.Office.Negotiate", h.Negotiate),
 		txn.NewSaga("office.v1.Office.Remind", h.Remind),
 	}
 	d.Functions[1].ReadOnly = true // ShowProfile
+	d.Functions[2].ReadOnly = true // Ask
 	return d
 }
 
@@ -876,6 +887,14 @@ func (*officeEdge) stepShowProfile(in *Ref) (none txn.TypedStep[*Profile], _ err
 	return OfficeShowProfile(in), nil
 }
 
+func (s *officeEdge) Ask(ctx context.Context, in *Ref) (*Text, error) {
+	return rkcyimpl.Run(ctx, s.runner, s.stepAsk, in)
+}
+
+func (*officeEdge) stepAsk(in *Ref) (none txn.TypedStep[*Text], _ error) {
+	return OfficeAsk(in), nil
+}
+
 func (s *officeEdge) Gather(ctx context.Context, in *Ref) (*Dossier, error) {
 	return rkcyimpl.Run(ctx, s.runner, s.stepGather, in)
 }
@@ -921,6 +940,7 @@ func (s *officeEdge) RkcyMethods() (txn.Runner, map[string]rkcyimpl.Method) {
 		"DeleteNote":  rkcyimpl.NewMethod(s.stepDeleteNote, false),
 		"ReadSalary":  rkcyimpl.NewMethod(s.stepReadSalary, false),
 		"ShowProfile": rkcyimpl.NewMethod(s.stepShowProfile, true),
+		"Ask":         rkcyimpl.NewMethod(s.stepAsk, true),
 		"Gather":      rkcyimpl.NewMethod(s.stepGather, true),
 		"Negotiate":   rkcyimpl.NewMethod(s.stepNegotiate, true),
 		"Remind":      rkcyimpl.NewMethod(s.stepRemind, true),
@@ -932,6 +952,13 @@ func (s *officeEdge) RkcyMethods() (txn.Runner, map[string]rkcyimpl.Method) {
 // Like Office.Gather.
 func LobbyBrowse(in *Ref) txn.TypedStep[*Dossier] {
 	return txn.Invoke[*Dossier](txn.Function{Name: "office.v1.Lobby.Browse"}, in)
+}
+
+// LobbyInquire returns a step that calls the function Inquire.
+//
+// Like Office.Ask.
+func LobbyInquire(in *Ref) txn.TypedStep[*Text] {
+	return txn.Invoke[*Text](txn.Function{Name: "office.v1.Lobby.Inquire", ReadOnly: true}, in)
 }
 
 // LobbySign returns a step that calls the function Sign.
@@ -953,6 +980,8 @@ func LobbyTamper(in *Ref) txn.TypedStep[*Text] {
 type LobbyHandler interface {
 	// Like Office.Gather.
 	Browse(tx txn.Tx, in *Ref) (*Dossier, error)
+	// Like Office.Ask.
+	Inquire(tx txn.Tx, in *Ref) (*Text, error)
 	// Adds the text to the ledger. Returns the new key and the caller.
 	Sign(tx txn.Tx, in *Text) (*Text, error)
 	// Runs Sign.
@@ -981,9 +1010,11 @@ func NewLobby(h LobbyHandler) service.Definition {
 	}
 	d.Functions = []txn.Function{
 		txn.NewFunction("office.v1.Lobby.Browse", h.Browse),
+		txn.NewFunction("office.v1.Lobby.Inquire", h.Inquire),
 		txn.NewFunction("office.v1.Lobby.Sign", h.Sign),
 		txn.NewFunction("office.v1.Lobby.Tamper", h.Tamper),
 	}
+	d.Functions[1].ReadOnly = true // Inquire
 	return d
 }
 
@@ -1000,6 +1031,14 @@ func (s *lobbyEdge) Browse(ctx context.Context, in *Ref) (*Dossier, error) {
 
 func (*lobbyEdge) stepBrowse(in *Ref) (none txn.TypedStep[*Dossier], _ error) {
 	return LobbyBrowse(in), nil
+}
+
+func (s *lobbyEdge) Inquire(ctx context.Context, in *Ref) (*Text, error) {
+	return rkcyimpl.Run(ctx, s.runner, s.stepInquire, in)
+}
+
+func (*lobbyEdge) stepInquire(in *Ref) (none txn.TypedStep[*Text], _ error) {
+	return LobbyInquire(in), nil
 }
 
 func (s *lobbyEdge) Sign(ctx context.Context, in *Text) (*Text, error) {
@@ -1025,8 +1064,9 @@ func (*lobbyEdge) stepTamper(in *Ref) (none txn.TypedStep[*Text], _ error) {
 // RkcyMethods implements rkcyimpl.Service.
 func (s *lobbyEdge) RkcyMethods() (txn.Runner, map[string]rkcyimpl.Method) {
 	return s.runner, map[string]rkcyimpl.Method{
-		"Browse": rkcyimpl.NewMethod(s.stepBrowse, true),
-		"Sign":   rkcyimpl.NewMethod(s.stepSign, true),
-		"Tamper": rkcyimpl.NewMethod(s.stepTamper, true),
+		"Browse":  rkcyimpl.NewMethod(s.stepBrowse, true),
+		"Inquire": rkcyimpl.NewMethod(s.stepInquire, true),
+		"Sign":    rkcyimpl.NewMethod(s.stepSign, true),
+		"Tamper":  rkcyimpl.NewMethod(s.stepTamper, true),
 	}
 }

@@ -171,6 +171,7 @@ const (
 	Office_DeleteNote_FullMethodName   = "/office.v1.Office/DeleteNote"
 	Office_ReadSalary_FullMethodName   = "/office.v1.Office/ReadSalary"
 	Office_ShowProfile_FullMethodName  = "/office.v1.Office/ShowProfile"
+	Office_Ask_FullMethodName          = "/office.v1.Office/Ask"
 	Office_Gather_FullMethodName       = "/office.v1.Office/Gather"
 	Office_Negotiate_FullMethodName    = "/office.v1.Office/Negotiate"
 	Office_Remind_FullMethodName       = "/office.v1.Office/Remind"
@@ -190,6 +191,8 @@ type OfficeClient interface {
 	ReadSalary(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Text, error)
 	// Returns a profile, without checking the caller.
 	ShowProfile(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Profile, error)
+	// Answers the question that the id names, without checking the caller.
+	Ask(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Text, error)
 	// Returns the instance of each Concern that has the id, without checking the caller.
 	Gather(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Dossier, error)
 	// Calls Profile.Raise, without checking the caller.
@@ -266,6 +269,16 @@ func (c *officeClient) ShowProfile(ctx context.Context, in *Ref, opts ...grpc.Ca
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Profile)
 	err := c.cc.Invoke(ctx, Office_ShowProfile_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *officeClient) Ask(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Text, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Text)
+	err := c.cc.Invoke(ctx, Office_Ask_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -352,6 +365,8 @@ type OfficeServer interface {
 	ReadSalary(context.Context, *Ref) (*Text, error)
 	// Returns a profile, without checking the caller.
 	ShowProfile(context.Context, *Ref) (*Profile, error)
+	// Answers the question that the id names, without checking the caller.
+	Ask(context.Context, *Ref) (*Text, error)
 	// Returns the instance of each Concern that has the id, without checking the caller.
 	Gather(context.Context, *Ref) (*Dossier, error)
 	// Calls Profile.Raise, without checking the caller.
@@ -391,6 +406,9 @@ func (UnimplementedOfficeServer) ReadSalary(context.Context, *Ref) (*Text, error
 }
 func (UnimplementedOfficeServer) ShowProfile(context.Context, *Ref) (*Profile, error) {
 	return nil, status.Error(codes.Unimplemented, "method ShowProfile not implemented")
+}
+func (UnimplementedOfficeServer) Ask(context.Context, *Ref) (*Text, error) {
+	return nil, status.Error(codes.Unimplemented, "method Ask not implemented")
 }
 func (UnimplementedOfficeServer) Gather(context.Context, *Ref) (*Dossier, error) {
 	return nil, status.Error(codes.Unimplemented, "method Gather not implemented")
@@ -539,6 +557,24 @@ func _Office_ShowProfile_Handler(srv interface{}, ctx context.Context, dec func(
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Office_Ask_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(Ref)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(OfficeServer).Ask(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Office_Ask_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(OfficeServer).Ask(ctx, req.(*Ref))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Office_Gather_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(Ref)
 	if err := dec(in); err != nil {
@@ -672,6 +708,10 @@ var Office_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _Office_ShowProfile_Handler,
 		},
 		{
+			MethodName: "Ask",
+			Handler:    _Office_Ask_Handler,
+		},
+		{
 			MethodName: "Gather",
 			Handler:    _Office_Gather_Handler,
 		},
@@ -704,6 +744,7 @@ var Office_ServiceDesc = grpc.ServiceDesc{
 
 const (
 	Lobby_Browse_FullMethodName     = "/office.v1.Lobby/Browse"
+	Lobby_Inquire_FullMethodName    = "/office.v1.Lobby/Inquire"
 	Lobby_Sign_FullMethodName       = "/office.v1.Lobby/Sign"
 	Lobby_SignByHand_FullMethodName = "/office.v1.Lobby/SignByHand"
 	Lobby_Tamper_FullMethodName     = "/office.v1.Lobby/Tamper"
@@ -717,6 +758,8 @@ const (
 type LobbyClient interface {
 	// Like Office.Gather.
 	Browse(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Dossier, error)
+	// Like Office.Ask.
+	Inquire(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Text, error)
 	// Adds the text to the ledger. Returns the new key and the caller.
 	Sign(ctx context.Context, in *Text, opts ...grpc.CallOption) (*Text, error)
 	// Runs Sign.
@@ -737,6 +780,16 @@ func (c *lobbyClient) Browse(ctx context.Context, in *Ref, opts ...grpc.CallOpti
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Dossier)
 	err := c.cc.Invoke(ctx, Lobby_Browse_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *lobbyClient) Inquire(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Text, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Text)
+	err := c.cc.Invoke(ctx, Lobby_Inquire_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -781,6 +834,8 @@ func (c *lobbyClient) Tamper(ctx context.Context, in *Ref, opts ...grpc.CallOpti
 type LobbyServer interface {
 	// Like Office.Gather.
 	Browse(context.Context, *Ref) (*Dossier, error)
+	// Like Office.Ask.
+	Inquire(context.Context, *Ref) (*Text, error)
 	// Adds the text to the ledger. Returns the new key and the caller.
 	Sign(context.Context, *Text) (*Text, error)
 	// Runs Sign.
@@ -799,6 +854,9 @@ type UnimplementedLobbyServer struct{}
 
 func (UnimplementedLobbyServer) Browse(context.Context, *Ref) (*Dossier, error) {
 	return nil, status.Error(codes.Unimplemented, "method Browse not implemented")
+}
+func (UnimplementedLobbyServer) Inquire(context.Context, *Ref) (*Text, error) {
+	return nil, status.Error(codes.Unimplemented, "method Inquire not implemented")
 }
 func (UnimplementedLobbyServer) Sign(context.Context, *Text) (*Text, error) {
 	return nil, status.Error(codes.Unimplemented, "method Sign not implemented")
@@ -844,6 +902,24 @@ func _Lobby_Browse_Handler(srv interface{}, ctx context.Context, dec func(interf
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(LobbyServer).Browse(ctx, req.(*Ref))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Lobby_Inquire_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(Ref)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LobbyServer).Inquire(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Lobby_Inquire_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LobbyServer).Inquire(ctx, req.(*Ref))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -912,6 +988,10 @@ var Lobby_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Browse",
 			Handler:    _Lobby_Browse_Handler,
+		},
+		{
+			MethodName: "Inquire",
+			Handler:    _Lobby_Inquire_Handler,
 		},
 		{
 			MethodName: "Sign",

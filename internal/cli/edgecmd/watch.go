@@ -9,9 +9,13 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/genproto/googleapis/rpc/code"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -22,6 +26,61 @@ func watchList(cmd *cobra.Command, addr string, in *edgev1.SubscribeListRequest,
 			return usagef("--%s does not apply to a live list; remove it or --watch", name)
 		}
 	}
+	var shown []*edgev1.ListRow
+	return watch(cmd, addr, opts, cfg, func(ctx context.Context, conn *client.Client, updated func(error) error) error {
+		return conn.SubscribeList(ctx, in, func(rows []*edgev1.ListRow) error {
+			update := difference(shown, rows)
+			shown = rows
+			return updated(showUpdate(cmd.OutOrStdout(), update, len(rows), opts))
+		})
+	})
+}
+
+// watchQuery is like watchList for the responses of a method. An error of the method is printed too, and does not end the command.
+func watchQuery(cmd *cobra.Command, addr, method string, in proto.Message, opts *options, cfg Config) error {
+	for _, name := range []string{"idempotency-key", "if-match", "if-none-match", "async", "wait", "show-etag", "consistency", "after"} {
+		if cmd.Flags().Changed(name) {
+			return usagef("--%s does not apply to a live query; remove it or --watch", name)
+		}
+	}
+	out := cmd.OutOrStdout()
+	return watch(cmd, addr, opts, cfg, func(ctx context.Context, conn *client.Client, updated func(error) error) error {
+		return client.SubscribeQuery(ctx, conn, method, in, func(response proto.Message, failure error) error {
+			return updated(showOutcome(out, response, failure, opts))
+		})
+	})
+}
+
+// showOutcome prints a response or an error of a live query. With --json, each is an object on its own line.
+func showOutcome(out io.Writer, response proto.Message, failure error, opts *options) error {
+	st := status.Convert(failure)
+	switch {
+	case opts.json:
+		name := "response"
+		if failure != nil {
+			name, response = "error", st.Proto()
+		}
+		raw, err := protojson.MarshalOptions{UseProtoNames: true, EmitUnpopulated: true}.Marshal(response)
+		if err != nil {
+			return err
+		}
+		return terminal.WriteJSON(out, map[string]json.RawMessage{name: raw})
+	case failure != nil:
+		_, err := terminal.Fprintf(out, "error: %s: %s\n---\n", code.Code(st.Code()), st.Message())
+		return err
+	}
+	if err := WriteText(out, response); err != nil {
+		return err
+	}
+	_, err := io.WriteString(out, "---\n")
+	return err
+}
+
+// watch runs a subscription until the command is interrupted. subscribe passes the error from printing each update through updated.
+func watch(
+	cmd *cobra.Command, addr string, opts *options, cfg Config,
+	subscribe func(ctx context.Context, conn *client.Client, updated func(error) error) error,
+) error {
 	warned := false // of the current outage
 	conn, err := newClient(addr, cfg, func(cause error) {
 		if !warned {
@@ -39,13 +98,11 @@ func watchList(cmd *cobra.Command, addr string, in *edgev1.SubscribeListRequest,
 		ctx, cancel = context.WithTimeout(ctx, opts.timeout)
 		defer cancel()
 	}
-	var shown []*edgev1.ListRow
 	var showErr error
-	err = conn.SubscribeList(ctx, in, func(rows []*edgev1.ListRow) error {
-		showErr = showUpdate(cmd.OutOrStdout(), difference(shown, rows), len(rows), opts)
-		shown = rows
+	err = subscribe(ctx, conn, func(err error) error {
+		showErr = err
 		warned = false
-		return showErr
+		return err
 	})
 	interrupted := cmd.Context().Err() != nil // the normal way to end the command
 	if err == nil || showErr != nil || interrupted {

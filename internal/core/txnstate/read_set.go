@@ -1,0 +1,93 @@
+package txnstate
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/cespare/xxhash/v2"
+
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// The response to the run of a live query says what the run has depended on. See docs/design/live-queries.md#read-sets.
+
+// DetailNotLive is set in the error of a function that cannot be a live query.
+const DetailNotLive = "not_live"
+
+// ConfigHash stands for the config Concerns among the instances of a read set.
+const ConfigHash = 0
+
+// InstanceHash identifies an instance in a read set. A collision only causes a run that changes nothing.
+func InstanceHash(concern, key string) uint64 {
+	return 31*xxhash.Sum64String(concern) + xxhash.Sum64String(key)
+}
+
+// IsLive reports whether t is a run of a live query.
+func IsLive(t *rkcyv1.Transaction) bool { return t.GetLive() != rkcyv1.LiveRun_LIVE_RUN_NONE }
+
+// IsRerun reports whether t is a run of a live query for which no new subscriber waits.
+func IsRerun(t *rkcyv1.Transaction) bool { return t.GetLive() == rkcyv1.LiveRun_LIVE_RUN_AGAIN }
+
+// Tracker notes in a visit the inputs that leave no trace in its steps. It implements concern.Tracker. A nil Tracker notes
+// nothing.
+type Tracker rkcyv1.ReadSet
+
+// TrackerOf returns nil unless v is a run of a live query.
+func TrackerOf(v *rkcyv1.Visit) *Tracker {
+	if !IsLive(v.GetTxn()) {
+		return nil
+	}
+	if v.Reads == nil {
+		v.Reads = &rkcyv1.ReadSet{}
+	}
+	return (*Tracker)(v.Reads)
+}
+
+// UsedCaller notes that the run may depend on who its caller is.
+func (t *Tracker) UsedCaller() {
+	if t != nil {
+		t.Caller = true
+	}
+}
+
+// UsedConfig notes that the run depends on the config Concerns, as of the given version.
+func (t *Tracker) UsedConfig(version uint64) {
+	if t != nil && (t.Config == nil || version < *t.Config) { // processors switch to a new version independently
+		t.Config = new(version)
+	}
+}
+
+// readSetOf returns the read set of the attempt that ends with v. A call counts even if it has failed, because its instance
+// may be created or changed so that it succeeds.
+func readSetOf(v *rkcyv1.Visit) *rkcyv1.ReadSet {
+	out := &rkcyv1.ReadSet{Caller: v.GetReads().GetCaller()}
+	versions := make(map[uint64]uint64, len(v.GetSteps()))
+	add := func(hash, version uint64) {
+		// An instance that the caller may not see has version 0 in some calls, and two instances can have one hash.
+		if other, ok := versions[hash]; ok && other != version {
+			version = 0
+		}
+		versions[hash] = version
+	}
+	if noted := v.GetReads(); noted != nil && noted.Config != nil {
+		out.Config = noted.Config
+		add(ConfigHash, noted.GetConfig())
+	}
+	for _, s := range v.GetSteps() {
+		add(InstanceHash(s.GetConcern(), s.GetKey()), s.GetResult().GetVersion())
+		if !slices.Contains(out.Concerns, s.GetConcern()) {
+			out.Concerns = append(out.Concerns, s.GetConcern())
+		}
+		if s.GetCommand() == txn.CommandRole && s.GetResult() != nil {
+			role, _ := txnctx.RolesIn(s.GetResult().GetValue())
+			out.Roles = append(out.Roles, &rkcyv1.KeptRole{Key: s.GetKey(), Role: role})
+		}
+	}
+	out.Instances = slices.Sorted(maps.Keys(versions))
+	for _, hash := range out.Instances {
+		out.Versions = append(out.Versions, versions[hash])
+	}
+	return out
+}

@@ -1,0 +1,136 @@
+package livequery
+
+import (
+	"bytes"
+	"context"
+	"sync"
+	"sync/atomic"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// maxReruns limits the reruns that an edge has in flight. The others wait in the order in which they became due.
+const maxReruns = 64
+
+// Runner runs a transaction; see txnsubmit.Client.RunLive.
+type Runner func(ctx context.Context, step txn.Step, why rkcyv1.LiveRun) (*txn.Result, *rkcyv1.ReadSet, error)
+
+// Config configures a Hub.
+type Config struct {
+	Run Runner
+	// Feeds must pass their records to Hub.Take.
+	Feeds *changefeed.Set
+	// Topic returns the current storage topic of a Concern.
+	Topic func(concern string) (string, error)
+}
+
+// Stats describes the work of a Hub.
+type Stats struct {
+	// Queries is the number of queries now. Subscribers who share their runs have one together.
+	Queries int
+	// Runs counts the runs that have had an outcome, and Unchanged those whose outcome was that of the run before.
+	Runs, Unchanged uint64
+}
+
+// Hub runs the live queries of one edge. Its methods are safe for concurrent use.
+type Hub struct {
+	cfg     Config
+	ctx     context.Context //nolint:containedctx // it sets the lifetime of all queries
+	stop    context.CancelFunc
+	running sync.WaitGroup
+	// reruns is a semaphore.
+	reruns chan struct{}
+	// active counts the queries whose goroutine runs.
+	active atomic.Int64
+
+	// mu guards the fields below, and those that are marked in each query and Watcher.
+	mu      sync.Mutex
+	queries map[queryKey]*query
+	watches watches
+	configs *configs // nil until a run has read a config Concern
+	stats   Stats
+}
+
+// New returns a Hub, which uses the feeds only on demand. The caller must call Close.
+func New(cfg Config) *Hub {
+	h := &Hub{cfg: cfg, reruns: make(chan struct{}, maxReruns), queries: map[queryKey]*query{}}
+	h.ctx, h.stop = context.WithCancel(context.Background())
+	return h
+}
+
+// Close ends all queries, and releases their feeds.
+func (h *Hub) Close() {
+	h.mu.Lock()
+	h.stop()
+	h.mu.Unlock()
+	h.running.Wait()
+}
+
+// Stats returns the current statistics.
+func (h *Hub) Stats() Stats {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	s := h.stats
+	s.Queries = int(h.active.Load())
+	return s
+}
+
+// Take notes the changes that a feed has read. It does not block.
+func (h *Hub) Take(feed *changefeed.Feed, batch []logrecord.Record) {
+	// Without a query, no run is in flight, and any later one sees these changes.
+	if feed.Concern() == "" || h.active.Load() == 0 {
+		return
+	}
+	changes := make([]change, 0, len(batch))
+	decoded := &rkcyv1.Change{}
+	for i := range batch {
+		if bytes.IndexByte(batch[i].Key, 0) >= 0 { // only the key of an internal record has a NUL
+			continue
+		}
+		c := change{instance: txnstate.InstanceHash(feed.Concern(), string(batch[i].Key))}
+		if codec.Unmarshal(batch[i].Value, decoded) == nil { // otherwise version 0 makes the queries run
+			c.version = decoded.GetAfter().GetVersion()
+		}
+		changes = append(changes, c)
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, c := range changes {
+		h.watches.note(c)
+	}
+}
+
+// join adds a watcher to the query for its call, and starts that if there is none. Unless personal is set, it may be
+// a query that all callers of the same kind share. mu must be held.
+func (h *Hub) join(w *Watcher, step txn.Step, personal bool) {
+	if h.ctx.Err() != nil {
+		w.fail(errStopping())
+		return
+	}
+	key := personalKey(w.call, w.caller)
+	if h.queries[key] == nil && !personal {
+		key = sharedKey(w.call, w.caller)
+	}
+	q := h.queries[key]
+	if q == nil {
+		ctx, cancel := context.WithCancel(h.ctx) //nolint:gosec // the last watcher calls it
+		q = newQuery(h, key, step, cancel)
+		h.queries[key] = q
+		h.active.Add(1)
+		h.running.Go(func() {
+			defer h.active.Add(-1)
+			q.serve(ctx)
+		})
+	}
+	q.add(w)
+}
+
+func errStopping() error {
+	return txn.Errorf(errcode.Unavailable, "the edge is stopping; subscribe again at another edge")
+}

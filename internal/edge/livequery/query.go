@@ -1,0 +1,244 @@
+package livequery
+
+import (
+	"context"
+	"math"
+	"time"
+
+	"golang.org/x/time/rate"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
+	"github.com/rocketcycle/rocketcycle/internal/core/access"
+	"github.com/rocketcycle/rocketcycle/internal/core/budget"
+	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
+	"github.com/rocketcycle/rocketcycle/internal/edge/live"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// slowRun is the time after which a rerun no longer counts toward maxReruns. It then waits for a failover, a lock or the
+// database, and must not hold up the queries that need none of them.
+const slowRun = time.Second
+
+// queryKey identifies the watchers that share their runs.
+type queryKey struct {
+	call callID
+	// caller has only the kind of the callers, unless the query is personal.
+	caller   txn.Caller
+	personal bool
+}
+
+func personalKey(call callID, c txn.Caller) queryKey { return queryKey{call, c, true} }
+
+func sharedKey(call callID, c txn.Caller) queryKey {
+	kind := txn.Caller{EndUser: c.EndUser}
+	if access.IsAnonymous(c) {
+		kind.ID = c.ID
+	}
+	return queryKey{call: call, caller: kind}
+}
+
+// query runs one step for its watchers, one run at a time. It is in one of three states:
+//
+//	current ── a change, or a feed ends ──► stale ── its turn ──► running ──► current or stale
+//
+// A watcher without a result, a newcomer, makes it run at once.
+type query struct {
+	hub    *Hub
+	step   txn.Step
+	cancel context.CancelFunc
+	// wake gets a value when the query becomes stale, or gets a newcomer.
+	wake chan struct{}
+	// pace spreads the events of the watchers over time.
+	pace *rate.Limiter
+
+	// These belong to the query's goroutine.
+	feeds map[string]heldFeed // by Concern
+	// timeout limits a run.
+	timeout supervise.Backoff
+	// memory counts toward the share of owner.
+	memory admission.Reservation
+	owner  *Watcher
+
+	// hub.mu guards the remaining fields.
+	key queryKey
+	// watchers includes the newcomers.
+	watchers, newcomers map[*Watcher]struct{}
+	// begun counts the runs.
+	begun uint64
+	// result is nil until the first run has ended.
+	result *Result
+	stale  bool
+	// watching is nil unless the query is current.
+	watching []watch
+}
+
+func newQuery(h *Hub, key queryKey, step txn.Step, cancel context.CancelFunc) *query {
+	return &query{
+		hub: h, key: key, step: step, cancel: cancel, wake: make(chan struct{}, 1), pace: live.NewPace(),
+		feeds: map[string]heldFeed{}, timeout: supervise.Backoff{Min: minTimeout, Max: maxTimeout, Last: minTimeout},
+		watchers: map[*Watcher]struct{}{}, newcomers: map[*Watcher]struct{}{},
+	}
+}
+
+// add adds a watcher, which gets the result of the next run. hub.mu must be held, as for remove, invalidate and unwatch.
+func (q *query) add(w *Watcher) {
+	w.query, w.joined = q, q.begun
+	q.watchers[w] = struct{}{}
+	if w.result != nil { // it comes from a query that can no longer be shared, and has not asked for this run
+		q.invalidate()
+		return
+	}
+	q.newcomers[w] = struct{}{}
+	signal(q.wake)
+}
+
+func (q *query) remove(w *Watcher) {
+	w.query = nil
+	delete(q.watchers, w)
+	delete(q.newcomers, w)
+	if len(q.watchers) == 0 {
+		q.unlist()
+		q.cancel()
+	}
+}
+
+// unlist keeps further watchers from joining.
+func (q *query) unlist() {
+	if q.hub.queries[q.key] == q {
+		delete(q.hub.queries, q.key)
+	}
+}
+
+// invalidate makes the query run again.
+func (q *query) invalidate() {
+	if !q.stale {
+		q.stale = true
+		q.unwatch()
+		signal(q.wake)
+	}
+}
+
+func (q *query) unwatch() {
+	q.hub.watches.remove(q.watching)
+	q.watching = nil
+}
+
+// serve runs the query whenever that is due, until ctx is done.
+func (q *query) serve(ctx context.Context) {
+	defer q.close()
+	retry := supervise.Backoff{Min: 20 * time.Millisecond, Max: time.Second}
+	for ctx.Err() == nil {
+		var err error
+		switch newcomer, stale := q.due(); {
+		case newcomer != nil:
+			err = q.run(ctx, newcomer, rkcyv1.LiveRun_LIVE_RUN_FIRST)
+		case stale:
+			err = q.rerun(ctx)
+		default:
+			q.sleep(ctx, math.MaxInt64)
+		}
+		if err == nil {
+			retry.Reset()
+		} else {
+			q.sleep(ctx, retry.Next())
+		}
+	}
+}
+
+// due returns any newcomer, and whether the query is stale.
+func (q *query) due() (newcomer *Watcher, stale bool) {
+	q.hub.mu.Lock()
+	defer q.hub.mu.Unlock()
+	select {
+	case <-q.wake: // the results tell the same
+	default:
+	}
+	for w := range q.newcomers {
+		return w, q.stale
+	}
+	return nil, q.stale
+}
+
+// sleep waits for the given time, and reports whether nothing has interrupted it.
+func (q *query) sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-time.After(d):
+		return true
+	case <-q.wake:
+	case <-ctx.Done():
+	}
+	return false
+}
+
+// rerun waits for the query's turn, and runs it. It may also return without having run, for example for a newcomer.
+func (q *query) rerun(ctx context.Context) error {
+	select {
+	case q.hub.reruns <- struct{}{}:
+	case <-q.wake:
+		return nil
+	case <-ctx.Done():
+		return nil
+	}
+	pause, err := q.useTurn(ctx)
+	if pause > 0 {
+		q.sleep(ctx, pause)
+	}
+	return err
+}
+
+// useTurn runs the query, and releases its place in hub.reruns. If no watcher can pay for that, it returns the time until one can.
+func (q *query) useTurn(ctx context.Context) (pause time.Duration, _ error) {
+	release := func() { <-q.hub.reruns }
+	for {
+		payer, pause := q.payer()
+		if payer == nil {
+			release()
+			return pause, nil
+		}
+		slow := time.AfterFunc(slowRun, release)
+		err := q.run(ctx, payer, rkcyv1.LiveRun_LIVE_RUN_AGAIN)
+		if released := !slow.Stop(); released {
+			return 0, err
+		}
+		// While the processor has no time for reruns, the query keeps its turn. The others then do not even try.
+		var wait time.Duration
+		if err != nil {
+			wait = budget.RerunWaitOf(txn.AsError(err))
+		}
+		if wait == 0 || !q.sleep(ctx, wait) {
+			release()
+			return 0, err
+		}
+	}
+}
+
+// payer returns a watcher that has more than half of its budget, or else the time until one has. The order of the map
+// spreads the cost among the watchers.
+func (q *query) payer() (_ *Watcher, pause time.Duration) {
+	q.hub.mu.Lock()
+	defer q.hub.mu.Unlock()
+	pause = math.MaxInt64
+	for w := range q.watchers {
+		wait := w.account.PauseTime()
+		if wait == 0 {
+			return w, 0
+		}
+		pause = min(pause, wait)
+	}
+	return nil, pause
+}
+
+// close releases all that the query holds.
+func (q *query) close() {
+	for concern := range q.feeds {
+		q.releaseFeed(concern)
+	}
+	q.memory.Release()
+	q.hub.mu.Lock()
+	defer q.hub.mu.Unlock()
+	q.unwatch()
+	for w := range q.watchers { // there are some only if the hub is closing
+		w.fail(errStopping())
+	}
+}

@@ -1,0 +1,286 @@
+package livequery
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/core/budget"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
+	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// A run that takes longer than its timeout is repeated with twice as much, so a slow function still ends.
+const minTimeout, maxTimeout = 5 * time.Second, 30 * time.Second
+
+// errAgain means that a run has had an outcome that cannot be used.
+var errAgain = errors.New("the query has to run again")
+
+// start describes the moment before a run.
+type start struct {
+	origin
+	// number counts the runs of the query, including this one.
+	number uint64
+	// position is that of the hub's recent changes, and feeds the result of changefeed.Set.Started.
+	position, feeds uint64
+}
+
+// heldFeed is a feed that a query has acquired.
+type heldFeed struct {
+	*changefeed.Feed
+	stop func() bool
+}
+
+// run runs the query as the caller of a watcher, publishes the result, and watches what the run has read. If it returns an
+// error, the query is stale.
+func (q *query) run(ctx context.Context, payer *Watcher, why rkcyv1.LiveRun) (err error) {
+	h := q.hub
+	at, ok := q.begin(payer)
+	if !ok {
+		return nil
+	}
+	defer func() {
+		if err != nil {
+			h.mu.Lock()
+			defer h.mu.Unlock()
+			q.stale = true
+		}
+	}()
+	result, reads, err := q.execute(ctx, at.origin, why)
+	if err != nil {
+		return q.handleRefusal(payer, why, err)
+	}
+	if err := q.publish(at, result, reads); err != nil {
+		return err
+	}
+	return q.watch(ctx, at, reads)
+}
+
+// begin starts a run, unless its payer has left meanwhile.
+func (q *query) begin(payer *Watcher) (_ start, ok bool) {
+	h := q.hub
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if payer.query != q {
+		return start{}, false
+	}
+	q.unwatch()
+	q.stale = false
+	q.begun++
+	return start{origin: payer.origin, number: q.begun, position: h.watches.position, feeds: h.cfg.Feeds.Started()}, true
+}
+
+// execute runs the transaction. It returns an error if that has had no outcome, or one that depends on more than its reads.
+func (q *query) execute(ctx context.Context, o origin, why rkcyv1.LiveRun) (*Result, *rkcyv1.ReadSet, error) {
+	ctx, cancel := context.WithTimeout(ctx, q.timeout.Last)
+	defer cancel()
+	done, reads, err := q.hub.cfg.Run(txnctx.WithRequest(txn.WithCaller(ctx, o.caller), o.method, o.from), q.step, why)
+	result := &Result{Roles: reads.GetRoles()}
+	if err != nil {
+		// The id differs in each run, and belongs to the payer. A read has no outcome about which to be in doubt.
+		failure := txn.AsError(err).With(errdetail.TxnID, "") // a copy
+		delete(failure.Details, errdetail.TxnID)
+		delete(failure.Details, errdetail.Outcome)
+		if txnstate.MayRunAgain(txnstate.ErrorToProto(failure)) {
+			return nil, nil, failure
+		}
+		result.Failure = failure
+	} else {
+		result.Value, result.Version = bytes.Clone(done.Value), done.Version // it shares the memory of other responses
+	}
+	if err == nil && reads == nil || len(reads.GetVersions()) != len(reads.GetInstances()) {
+		return nil, nil, txn.Errorf(errcode.Unavailable, "the processor has not said what %s has read; upgrade it", q.step)
+	}
+	if reads != nil && reads.Config != nil {
+		// Processors learn of a new version at different times, so the next run could otherwise go back to an older one.
+		latest, err := q.hub.latestConfig(ctx)
+		if err != nil {
+			return nil, nil, txn.Errorf(errcode.Unavailable, "%w", err)
+		}
+		if reads.GetConfig() < latest {
+			return nil, nil, errAgain
+		}
+	}
+	return result, reads, nil
+}
+
+// handleRefusal reacts to an error of execute, and returns it if the next run should wait.
+func (q *query) handleRefusal(payer *Watcher, why rkcyv1.LiveRun, err error) error {
+	refusal := txn.AsError(err)
+	switch {
+	case errors.Is(err, errAgain), refusal.Code == errcode.Cancelled:
+	case refusal.Code == errcode.DeadlineExceeded:
+		q.timeout.Next()
+	case why == rkcyv1.LiveRun_LIVE_RUN_FIRST:
+		// The run was this newcomer's request. The others try for themselves, because it may just be over budget.
+		q.hub.mu.Lock()
+		defer q.hub.mu.Unlock()
+		if payer.query == q {
+			payer.fail(err)
+		}
+		if len(q.newcomers) > 0 {
+			signal(q.wake)
+		}
+	case budget.WaitOf(refusal) > 0:
+		payer.account.Pause(budget.WaitOf(refusal)) // so its other queries pause too, without being refused first
+	}
+	return err
+}
+
+// publish passes the result of a run to the watchers that may have it.
+func (q *query) publish(at start, result *Result, reads *rkcyv1.ReadSet) error {
+	h := q.hub
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if reads.GetCaller() && !q.key.personal {
+		q.makePersonal(at.caller)
+	}
+	h.stats.Runs++
+	if q.result != nil && sameOutcome(q.result, result) {
+		h.stats.Unchanged++
+		if q.result.Version == result.Version && slices.EqualFunc(q.result.Roles, result.Roles, sameRole) {
+			result = q.result
+		}
+	}
+	// The value is in memory twice, as a result and as an event.
+	if reserved := q.reserve(2*len(result.Value) + watchBytes*len(reads.GetInstances())); !reserved {
+		return errAgain
+	}
+	q.result = result
+	// No change can help a function that must not be live, or a request that has reached no processor.
+	refused := result.Failure != nil && (reads == nil || txn.AsError(result.Failure).Details[txnstate.DetailNotLive] != "")
+	for w := range q.watchers {
+		switch {
+		case w.joined >= at.number: // it may have seen a later state, at another edge or in a response
+		case refused:
+			w.fail(result.Failure)
+		case w.result != result:
+			w.result = result
+			delete(q.newcomers, w)
+			signal(w.wake)
+		}
+	}
+	return nil
+}
+
+// makePersonal leaves the query to the caller of a run that has depended on its caller. Each other caller gets a query
+// of its own. hub.mu must be held, as for reserve.
+func (q *query) makePersonal(caller txn.Caller) {
+	h := q.hub
+	q.unlist()
+	q.key = personalKey(q.key.call, caller)
+	if h.queries[q.key] == nil && len(q.watchers) > 0 { // without watchers, it has ended
+		h.queries[q.key] = q
+	}
+	for w := range q.watchers {
+		if w.caller != caller {
+			q.remove(w)
+			h.join(w, q.step, true)
+		}
+	}
+}
+
+// reserve counts the query's memory toward the share of one watcher. If that has no room, reserve ends it.
+func (q *query) reserve(size int) (reserved bool) {
+	if _, stays := q.watchers[q.owner]; !stays {
+		q.memory.Release()
+		q.memory, q.owner = admission.Reservation{}, nil
+		for w := range q.watchers {
+			q.memory, q.owner = w.memory, w
+			break
+		}
+	}
+	refusal := q.memory.Resize(admission.ListBytes, size)
+	if refusal != nil {
+		q.owner.fail(refusal.Err())
+	}
+	return refusal == nil
+}
+
+func sameOutcome(a, b *Result) bool {
+	if a.Failure == nil || b.Failure == nil {
+		return a.Failure == nil && b.Failure == nil && bytes.Equal(a.Value, b.Value)
+	}
+	x, y := txn.AsError(a.Failure), txn.AsError(b.Failure)
+	return x.Code == y.Code && x.Message == y.Message && maps.Equal(x.Details, y.Details)
+}
+
+func sameRole(a, b *rkcyv1.KeptRole) bool { return proto.Equal(a, b) }
+
+// watch makes the query current, unless it may have missed a change since its run began.
+func (q *query) watch(ctx context.Context, at start, reads *rkcyv1.ReadSet) error {
+	h := q.hub
+	covered := true
+	for _, concern := range reads.GetConcerns() {
+		feed, err := q.feedOf(ctx, concern)
+		switch {
+		case errors.Is(err, changefeed.ErrMoved):
+			return err
+		case txn.CodeOf(err) == errcode.Unimplemented: // the run has failed at a Concern that does not exist
+			continue
+		case err != nil:
+			q.failAll(txn.Errorf(errcode.Unavailable, "cannot follow the changes, and the edge's log has the cause; subscribe again"))
+			return err
+		}
+		covered = covered && feed.Covers(at.feeds)
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	q.stale = q.stale || !covered || h.watches.changedSince(at.position, reads)
+	if !q.stale {
+		q.watching = h.watches.add(q, reads)
+	}
+	return nil
+}
+
+// feedOf returns a running feed of a Concern. The query keeps it even if its next run does not need it, because starting one
+// costs a consumer and a run.
+func (q *query) feedOf(ctx context.Context, concern string) (*changefeed.Feed, error) {
+	h := q.hub
+	if held, ok := q.feeds[concern]; ok {
+		if held.Err() == nil {
+			return held.Feed, nil
+		}
+		q.releaseFeed(concern)
+	}
+	topic, err := h.cfg.Topic(concern)
+	if err != nil {
+		return nil, err
+	}
+	feed, err := h.cfg.Feeds.Acquire(ctx, topic)
+	if err != nil {
+		return nil, err
+	}
+	// After a gap or a repartitioning, nobody knows what has changed.
+	q.feeds[concern] = heldFeed{feed, feed.AfterEnd(func() {
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		q.invalidate()
+	})}
+	return feed, nil
+}
+
+func (q *query) releaseFeed(concern string) {
+	q.feeds[concern].stop()
+	q.feeds[concern].Release()
+	delete(q.feeds, concern)
+}
+
+func (q *query) failAll(err error) {
+	q.hub.mu.Lock()
+	defer q.hub.mu.Unlock()
+	for w := range q.watchers {
+		w.fail(err)
+	}
+}

@@ -1,0 +1,200 @@
+package push_test
+
+import (
+	"context"
+	"log/slog"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/rocketcycle/rocketcycle/internal/core/access"
+	"github.com/rocketcycle/rocketcycle/internal/core/budget"
+	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
+	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
+	"github.com/rocketcycle/rocketcycle/internal/edge/live"
+	"github.com/rocketcycle/rocketcycle/internal/edge/livequery"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// callers is a hub in a synctest bubble, whose watchers follow one function as different callers.
+type callers struct {
+	t         *testing.T
+	log       *fakeLog
+	hub       *livequery.Hub
+	admission *admission.Table
+}
+
+const listBytes = 1 << 20
+
+func withCallers(t *testing.T, test func(t *testing.T, c callers)) {
+	t.Helper()
+	synctest.Test(t, func(t *testing.T) {
+		c := callers{t: t, log: newLog(), admission: admission.NewTable(admission.Config{
+			Now: time.Now, Capacity: admission.Cost{admission.ListBytes: listBytes},
+			Limits: []*platformv1.CallerLimit{{Caller: new("user:*"), BudgetMs: new(int32(100))}},
+		})}
+		feeds := changefeed.NewSet(c.log, slog.New(slog.DiscardHandler),
+			func(f *changefeed.Feed, batch []logrecord.Record) { c.hub.Take(f, batch) })
+		defer feeds.Close()
+		c.hub = livequery.New(livequery.Config{
+			Run: c.log.processor.run, Feeds: feeds, Topic: func(string) (string, error) { return changes.Topic, nil },
+		})
+		defer c.hub.Close()
+		c.log.change(t, "k", 1)
+		test(t, c)
+	})
+}
+
+func user(name string) auth.Principal { return auth.Principal{Kind: auth.KindJWT, Name: name} }
+
+func (c callers) budgetOf(p auth.Principal) budget.Account {
+	return c.admission.Budget(admission.CallerOf(p, ""))
+}
+
+// watch returns a function that returns the first value, and then each next one.
+func (c callers) watch(p auth.Principal) (next func() (string, error)) {
+	ctx := c.admission.NewContext(auth.WithPrincipal(c.t.Context(), p), admission.CallerOf(p, ""))
+	w := c.hub.NewWatcher(ctx)
+	step := txn.Step{Concern: "a", Key: "k", Command: txn.CommandRead, Access: rkcyv1.Access_ACCESS_READ}
+	started := false
+	return func() (string, error) {
+		ctx, cancel := context.WithTimeout(ctx, time.Minute)
+		defer cancel()
+		if started {
+			if err := w.Wait(ctx, live.Heartbeat{}); err != nil {
+				return "", err
+			}
+		}
+		started = true
+		result, err := w.Latest(ctx, step)
+		if err != nil {
+			return "", err
+		}
+		return string(result.Value), nil
+	}
+}
+
+func (c callers) want(next func() (string, error), want string) {
+	c.t.Helper()
+	if got, err := next(); got != want || err != nil {
+		c.t.Fatalf("got %q, %v; want %q", got, err, want)
+	}
+}
+
+func TestQueryIsSharedUntilItUsesItsCaller(t *testing.T) {
+	withCallers(t, func(t *testing.T, c callers) {
+		c.log.processor.setAfter(func(ctx context.Context, result *txn.Result, reads *rkcyv1.ReadSet) error {
+			caller := access.CallerFrom(ctx)
+			switch {
+			case result.Version > 1:
+				result.Value, reads.Caller = []byte(caller.Name), true
+			case access.IsAnonymous(caller):
+				result.Value = []byte("for anonymous users")
+			case caller.EndUser:
+				result.Value = []byte("for users")
+			default:
+				result.Value = []byte("for staff")
+			}
+			return nil
+		})
+		ann, annAgain, bob := c.watch(user("ann")), c.watch(user("ann")), c.watch(user("bob"))
+		c.want(ann, "for users")
+		c.want(annAgain, "for users")
+		c.want(bob, "for users")
+		c.want(c.watch(auth.Principal{Kind: auth.KindAnonymous}), "for anonymous users")
+		c.want(c.watch(auth.Principal{Kind: auth.KindJWT, Name: "ops", Role: auth.Viewer}), "for staff")
+		if n := c.hub.Stats().Queries; n != 3 {
+			t.Errorf("got %d queries, want one for each kind of caller", n)
+		}
+		c.log.processor.takeRuns()
+		c.log.change(t, "k", 2)
+		c.want(ann, "ann")
+		c.want(annAgain, "ann")
+		c.want(bob, "bob")
+		if n := c.log.processor.takeRuns(); n != 4 {
+			t.Errorf("got %d runs, want one for each caller", n)
+		}
+		c.want(c.watch(user("cat")), "cat")
+	})
+}
+
+func TestRerunsPauseAtHalfOfTheBudget(t *testing.T) {
+	withCallers(t, func(t *testing.T, c callers) {
+		var payer atomic.Value
+		c.log.processor.setAfter(func(ctx context.Context, _ *txn.Result, _ *rkcyv1.ReadSet) error {
+			payer.Store(access.CallerFrom(ctx).Name)
+			return nil
+		})
+		ann := c.watch(user("ann"))
+		c.want(ann, "\x01")
+		c.log.processor.takeRuns()
+		c.budgetOf(user("ann")).Charge(1500 * time.Millisecond) // of 2 s, which refill in 20 s
+		began := time.Now()
+		c.log.change(t, "k", 2)
+		c.want(ann, "\x02")
+		if took := time.Since(began); took != 5*time.Second {
+			t.Errorf("the rerun has waited for %v, want 5 s", took)
+		}
+
+		// One subscriber's budget does not delay the others.
+		bob := c.watch(user("bob"))
+		c.want(bob, "\x02")
+		c.budgetOf(user("ann")).Charge(time.Second)
+		began = time.Now()
+		c.log.change(t, "k", 3)
+		c.want(ann, "\x03")
+		if took := time.Since(began); took != 0 || payer.Load() != "bob" {
+			t.Errorf("%s has paid for the rerun after %v", payer.Load(), took)
+		}
+	})
+}
+
+func TestNewcomerOverBudgetFailsAlone(t *testing.T) {
+	withCallers(t, func(t *testing.T, c callers) {
+		c.log.processor.setAfter(func(ctx context.Context, _ *txn.Result, _ *rkcyv1.ReadSet) error {
+			if access.CallerFrom(ctx).Name == "mallory" {
+				return budget.Exhausted(time.Second)
+			}
+			return nil
+		})
+		ann := c.watch(user("ann"))
+		c.want(ann, "\x01")
+		if _, err := c.watch(user("mallory"))(); err == nil || budget.WaitOf(txn.AsError(err)) == 0 {
+			t.Errorf("got %v, want the refusal", err)
+		}
+		c.log.change(t, "k", 2)
+		c.want(ann, "\x02")
+	})
+}
+
+func TestReadSetsCountTowardMemory(t *testing.T) {
+	withCallers(t, func(t *testing.T, c callers) {
+		c.log.processor.setAfter(func(_ context.Context, result *txn.Result, reads *rkcyv1.ReadSet) error {
+			if result.Version > 1 {
+				reads.Instances, reads.Versions = make([]uint64, listBytes/100), make([]uint64, listBytes/100)
+			}
+			return nil
+		})
+		reserved := func() int {
+			synctest.Wait()
+			return c.admission.Usage().Reserved[admission.ListBytes]
+		}
+		ann := c.watch(user("ann"))
+		c.want(ann, "\x01")
+		if n := reserved(); n < 100 {
+			t.Errorf("the query has reserved %d bytes", n)
+		}
+		c.log.change(t, "k", 2)
+		if _, err := ann(); status.Code(err) != codes.ResourceExhausted || reserved() != 0 {
+			t.Errorf("got %v, and %d bytes are reserved; want RESOURCE_EXHAUSTED and none", err, reserved())
+		}
+	})
+}
