@@ -185,7 +185,8 @@ func (p redrivePlanner) restart(r *deadLetter) (d delivery, err error) {
 		return d, err
 	}
 	if key := t.GetIdempotency(); key != nil {
-		if key.Redrive, err = p.nextAttempt(key.GetRedrive(), p.effectlessUntil(r, rejected)); err != nil {
+		key.Redrive, err = p.nextAttempt(key.GetRedrive(), p.effectlessUntil(r, rejected))
+		if err != nil {
 			return d, err
 		}
 	}
@@ -251,7 +252,8 @@ func (p redrivePlanner) resendUnkeyed(r *deadLetter, txnID []byte) (d delivery, 
 	known := r.message.GetTopic() == topic && was >= 0 && was < p.router.Partitions(r.concern)
 	for n := range p.router.Partitions(r.concern) {
 		if n == was || !known {
-			d.records = append(d.records, logrecord.Record{Topic: topic, Partition: n, Key: r.message.GetKey(), Value: r.message.GetValue()})
+			out := logrecord.Record{Topic: topic, Partition: n, Key: r.message.GetKey(), Value: r.message.GetValue()}
+			d.records = append(d.records, out)
 		}
 	}
 	return d, nil
@@ -264,7 +266,8 @@ func (p redrivePlanner) toSource(r *deadLetter) (d delivery, err error) {
 	if !slices.ContainsFunc(p.router.Config().GetSources(), func(s *platformv1.Source) bool { return s.GetName() == q.GetSource() }) {
 		return d, fmt.Errorf("the platform file no longer has the source %s", q.GetSource())
 	}
-	if q.Attempt, err = p.nextAttempt(q.GetAttempt(), q.GetAttempt().GetSinceMs()); err != nil {
+	q.Attempt, err = p.nextAttempt(q.GetAttempt(), q.GetAttempt().GetSinceMs())
+	if err != nil {
 		return d, err
 	}
 	value, err := proto.Marshal(q)
