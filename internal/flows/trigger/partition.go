@@ -24,7 +24,7 @@ type partition struct {
 	from int64
 	// next is the offset of the next record to process.
 	next int64
-	// jobs holds the records that have been read but whose offsets are not committed yet, in order.
+	// jobs holds the records that have been read but whose offsets are not committed yet, in order; see dropFinished.
 	jobs []*job
 	// These two fields describe the records that a previous owner may already have submitted: the
 	// offset at which those records end, and the earliest time at which any of them was submitted.
@@ -70,6 +70,27 @@ func newPartition(at kafka.Position) *partition {
 	return p
 }
 
+// dropFinished forgets the finished jobs that position does not need. A record can be retried for hours while those with
+// other keys go on, so it also keeps only the last of each series of finished jobs behind an unfinished one.
+func (p *partition) dropFinished() {
+	kept := p.jobs[:0]
+	for _, t := range p.jobs {
+		switch last := len(kept) - 1; {
+		case t.done && last < 0:
+			p.last = fingerprintOf(t.Record)
+		case t.done && kept[last].done:
+			if kept[last].firstAttempt.Before(t.firstAttempt) { // the next owner would submit the whole series again
+				t.firstAttempt = kept[last].firstAttempt
+			}
+			kept[last] = t
+		default:
+			kept = append(kept, t)
+		}
+	}
+	clear(p.jobs[len(kept):])
+	p.jobs = kept
+}
+
 // position returns the position to commit, at which the next owner must start. The metadata is never empty,
 // unlike that of an offset that an external tool has reset, and has two parts. If records after the position may
 // already have been submitted, the first part holds the offset at which they end and the time of the earliest
@@ -84,7 +105,7 @@ func (p *partition) position() kafka.Position {
 			firstAttempt = t.firstAttempt
 		}
 	}
-	if p.next < p.until {
+	if p.next < p.until { // some of the previous owner's records have not been read again yet
 		firstAttempt = p.firstAttempt
 	}
 	if !firstAttempt.IsZero() {

@@ -49,14 +49,8 @@ func (r *Runner) ServeSources(ctx context.Context) {
 	workers := map[string]worker{}
 	var running sync.WaitGroup
 	defer running.Wait()
-	tick := time.NewTicker(scheduleInterval)
-	defer tick.Stop()
-	for last := (*registry.State)(nil); ctx.Err() == nil; {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
+	var last *registry.State
+	for supervise.Sleep(ctx, scheduleInterval) == nil {
 		state, wanted := r.State(), map[string]*platformv1.Source{}
 		if state == last {
 			continue
@@ -306,7 +300,7 @@ func (s *source) admit(records []logrecord.Record) (out []*job) {
 			continue // the partition was revoked, or the record was reread after a start or a pause
 		}
 		t := &job{Record: r, partition: p, firstAttempt: now}
-		if r.Offset < p.until {
+		if r.Offset < p.until { // the previous owner may have submitted it, so its key is as old as that attempt
 			t.firstAttempt = p.firstAttempt
 		}
 		p.next = r.Offset + 1
@@ -327,9 +321,7 @@ func (s *source) commit() error {
 	s.mu.Lock()
 	at := map[logrecord.TopicPartition]kafka.Position{}
 	for tp, p := range s.parts {
-		for len(p.jobs) > 0 && p.jobs[0].done {
-			p.last, p.jobs = fingerprintOf(p.jobs[0].Record), p.jobs[1:]
-		}
+		p.dropFinished()
 		if now := p.position(); now != p.committed {
 			at[tp] = now
 		}
@@ -373,7 +365,7 @@ func (s *source) finish(t *job) *job {
 	defer s.mu.Unlock()
 	s.inFlight--
 	key := string(t.Key)
-	t.done = t.partition.ctx.Err() == nil
+	t.done = t.partition.ctx.Err() == nil // an interrupted call may not have taken effect
 	if key == "" {
 		return nil
 	}
