@@ -72,11 +72,10 @@ func (b *flowBoard) setPosition(applied map[storageapi.Partition]storageapi.Appl
 	}
 }
 
-// beginUpdate records the start of an update with the given number of changes. fixedCost is updateSizer.fixedCost.
-func (b *flowBoard) beginUpdate(changes uint64, fixedCost time.Duration) {
+// beginUpdate records the start of an update with the given number of changes.
+func (b *flowBoard) beginUpdate(changes uint64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.next.fixedCost = fixedCost
 	if !b.failing {
 		b.next.inProgress, b.began = changes, time.Now()
 	}
@@ -100,7 +99,7 @@ func (b *flowBoard) endUpdate(u *storageapi.Update, changes uint64, err error) {
 func (b *flowBoard) take() (s flowSample, began time.Time) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	s, b.next = b.next, flowSample{inProgress: b.next.inProgress, fixedCost: b.next.fixedCost}
+	s, b.next = b.next, flowSample{inProgress: b.next.inProgress}
 	for p, reported := range b.reported {
 		s.unapplied += reported - min(reported, b.written[p])
 	}

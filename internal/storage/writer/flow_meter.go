@@ -34,7 +34,7 @@ func delayFor(backlog time.Duration) time.Duration {
 	return time.Duration(min(float64(minDelay)*math.Exp2(doublings), float64(maxDelay)))
 }
 
-// flowSample describes the time since the previous sample. All its integers count changes.
+// flowSample describes the time since the previous sample. All its numbers count changes.
 type flowSample struct {
 	// committed is the number that processors have reported in that time, and applied the number that has been written.
 	committed, applied uint64
@@ -42,8 +42,6 @@ type flowSample struct {
 	unapplied uint64
 	// inProgress is the size of the update on which the database is working, or 0.
 	inProgress uint64
-	// fixedCost is updateSizer.fixedCost.
-	fixedCost time.Duration
 }
 
 // flowMeter estimates the backlog of a database. It leaves out the changes that were committed during an outage, so that
@@ -109,14 +107,11 @@ func (m *flowMeter) observe(now time.Time, s flowSample) time.Duration {
 		m.busy = 0
 		// A sudden slowdown can leave minutes of work. Holding writes at maxDelay for that long would be an outage, so
 		// the excess is forgiven too.
-		limit := maxOwed + 2*s.fixedCost // the update in progress, and the next
-		m.owed = min(m.owed, limit.Seconds()*m.changes/max(m.seconds, 1e-6))
+		m.owed = min(m.owed, maxOwed.Seconds()*m.changes/max(m.seconds, 1e-6))
 	}
-	// Fewer writes would not shorten the fixed part of an update, so that is no reason to delay them.
-	seconds := max(m.secondsOwed(float64(s.inProgress))-s.fixedCost.Seconds(), 0)
 	// The speed may have been measured on a small update, or during a hiccup. So that such an error cannot stop the
 	// writes, the backlog also depends on how long changes have actually waited.
-	seconds = min(seconds, 2*m.age(now).Seconds())
+	seconds := min(m.secondsOwed(float64(s.inProgress)), 2*m.age(now).Seconds())
 	m.backlog = time.Duration(seconds * float64(time.Second))
 	return m.backlog
 }

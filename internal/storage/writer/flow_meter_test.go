@@ -78,7 +78,6 @@ func (m *overloadModel) run(d time.Duration) (r overloadResult) {
 		if m.now%flowInterval == 0 {
 			s := m.sample
 			s.unapplied = uint64(countWrites(m.unapplied))
-			s.fixedCost = m.size.fixedCost
 			if !m.down {
 				s.inProgress = uint64(countWrites(m.unapplied[:m.groups]))
 			}
@@ -187,24 +186,13 @@ func TestFlowControlLetsAnOverloadedDatabaseCatchUpAfterAnOutage(t *testing.T) {
 	}
 }
 
-// Neither smaller updates nor fewer writes help a database whose commits are slow.
-func TestWritesKeepTheirRateIfTheCostIsPerUpdate(t *testing.T) {
-	for _, perUpdate := range []time.Duration{3 * time.Second, 5 * time.Second, 8 * time.Second} {
-		m := newOverloadModel(512, 1000, 20_000)
-		m.perUpdate = perUpdate
-		m.run(2 * time.Minute)
-		if r := m.run(2 * time.Minute); r.rate < 990 || r.maxLag > 3*perUpdate {
-			t.Errorf("%v per update: %+v, want 1,000 writes per second, and the lag of two updates", perUpdate, r)
-		}
-	}
-}
-
-func TestFlowControlActsDespiteACostPerUpdate(t *testing.T) {
-	m := newOverloadModel(512, 3000, 1000)
+// Smaller updates must not reduce the throughput of a database whose commits are slow.
+func TestUpdatesStayLargeIfTheCostIsPerUpdate(t *testing.T) {
+	m := newOverloadModel(512, 1000, 20_000)
 	m.perUpdate = 3 * time.Second
-	m.run(5 * time.Minute)
-	if r := m.run(5 * time.Minute); r.rate < 200 || r.maxLag > 30*time.Second {
-		t.Errorf("%+v, want a bounded lag while writes continue", r)
+	m.run(time.Minute)
+	if r := m.run(time.Minute); r.rate < 750 {
+		t.Errorf("%+v, want most of the 1,000 writes per second", r)
 	}
 }
 
@@ -215,19 +203,5 @@ func TestUpdatesGrowWhileTheDatabaseLags(t *testing.T) {
 	m.down = false
 	if r := m.run(time.Minute); r.maxUpdate < shortUpdateTime || r.maxUpdate > slowUpdateTime {
 		t.Errorf("the longest update took %v, want about %v", r.maxUpdate, updateTime)
-	}
-}
-
-// A database that slows down just as the updates shrink seems to have a cost per update.
-func TestNoiseIsNotTakenForACostPerUpdate(t *testing.T) {
-	z := updateSizer{limit: 6000}
-	z.succeeded(z.limit, 3*time.Second)
-	var took time.Duration
-	for range 10 {
-		took = time.Duration(z.limit) * time.Millisecond //nolint:gosec // the limit is small
-		z.succeeded(z.limit, took)
-	}
-	if took > slowUpdateTime {
-		t.Errorf("updates take %v, of which %v counts as fixed", took, z.fixedCost)
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -68,18 +69,12 @@ func (g *Guard) Poll(ctx context.Context) error {
 
 // Run calls Poll once a second, until ctx ends or Poll finds proof that the process must stop.
 func (g *Guard) Run(ctx context.Context) error {
-	tick := time.NewTicker(positionInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-tick.C:
-		}
+	for supervise.Sleep(ctx, positionInterval) == nil {
 		// Ignore errShort: a deposed partition leader can report a stale end offset, so it does not prove that
 		// records were lost. It prevents a process from starting, but must not stop a running one.
 		if err := g.Poll(ctx); err != nil && !errors.Is(err, errShort) {
 			return err
 		}
 	}
+	return nil
 }

@@ -21,14 +21,7 @@ func (w *Writer) watchRejected(ctx context.Context) {
 	var known []storageapi.RejectedRow
 	var retry time.Time
 	pauses := supervise.Backoff{Min: rejectedInterval, Max: maxRetryInterval}
-	tick := time.NewTicker(rejectedInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
+	for supervise.Sleep(ctx, rejectedInterval) == nil {
 		read := w.cfg.Target.RejectedRows
 		if len(known) > 0 && time.Now().After(retry) { // a retry writes, so unlike the check it backs off
 			read = w.cfg.Target.RetryRejected

@@ -19,12 +19,6 @@ type updateSizer struct {
 	limit uint64
 	// doublings is the number of times that the timeout has been doubled since the last successful update.
 	doublings int
-	// fixedCost is the part of an update's time that smaller updates have failed to save, as with a distant synchronous
-	// standby or a slow statement trigger. It is usually zero. Only the time beyond it decides the size.
-	fixedCost time.Duration
-	// lastChanges and lastTime describe the last successful update.
-	lastChanges uint64
-	lastTime    time.Duration
 	// slowChanges and slowTime describe the last update if it has lowered the limit, and are otherwise zero.
 	slowChanges uint64
 	slowTime    time.Duration
@@ -32,24 +26,14 @@ type updateSizer struct {
 
 // succeeded adapts the limit to the time that an update has taken.
 func (z *updateSizer) succeeded(changes uint64, took time.Duration) {
-	next := updateSizer{limit: z.limit, fixedCost: min(z.fixedCost, took), lastChanges: changes, lastTime: took}
-	if z.lastChanges > 0 && changes >= 2*z.lastChanges && took > z.lastTime {
-		// Noise can look like a fixed cost, which would then keep the updates too long. A much larger update shows how
-		// much of the last one's time was due to its changes.
-		variable := time.Duration(float64(took-z.lastTime) * float64(z.lastChanges) / float64(changes-z.lastChanges))
-		next.fixedCost = min(next.fixedCost, max(z.lastTime-variable, 0))
-	}
-	took -= next.fixedCost
 	fitting := func(d time.Duration) uint64 {
 		return uint64(float64(changes) * d.Seconds() / max(took.Seconds(), 1e-6))
 	}
-	savedNothing := took > z.slowTime*4/5 && took < z.slowTime*5/4
+	next := updateSizer{limit: z.limit}
 	switch {
-	case savedNothing && changes <= z.slowChanges*2/3:
-		// The cost is per update, so small updates only reduce the throughput. The cost per change is still unknown.
-		next.fixedCost += min(took, z.slowTime)
-		next.limit = max(2*z.slowChanges, firstUpdateChanges)
-	case savedNothing: // the update could not become smaller, so only a larger one can show where the time goes
+	case took > z.slowTime*4/5 && took < z.slowTime*5/4:
+		// A lower limit has saved no time, so the cost is per update, as with a distant synchronous standby. Lowering it
+		// further would only reduce the throughput.
 		next.limit = 2 * z.slowChanges
 	case took > slowUpdateTime:
 		next.limit = fitting(shortUpdateTime)

@@ -1,6 +1,7 @@
 package writer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -71,27 +72,13 @@ func (c Config) WithDefaults() Config {
 	if c.State == nil {
 		c.State = func() *registry.State { return &registry.State{} }
 	}
-	if c.BatchMax == 0 {
-		c.BatchMax = 100_000
-	}
-	if c.BatchBytes == 0 {
-		c.BatchBytes = 32 << 20
-	}
-	if c.Linger == 0 {
-		c.Linger = 100 * time.Millisecond
-	}
-	if c.StopTimeout == 0 {
-		c.StopTimeout = 5 * time.Second
-	}
-	if c.ApplyTimeout == 0 {
-		c.ApplyTimeout = 30 * time.Second
-	}
-	if c.RetryMax == 0 {
-		c.RetryMax = 2 * time.Second
-	}
-	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
-	}
+	c.BatchMax = cmp.Or(c.BatchMax, 100_000)
+	c.BatchBytes = cmp.Or(c.BatchBytes, 32<<20)
+	c.Linger = cmp.Or(c.Linger, 100*time.Millisecond)
+	c.StopTimeout = cmp.Or(c.StopTimeout, 5*time.Second)
+	c.ApplyTimeout = cmp.Or(c.ApplyTimeout, 30*time.Second)
+	c.RetryMax = cmp.Or(c.RetryMax, 2*time.Second)
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	return c
 }
 
@@ -433,7 +420,7 @@ func (w *Writer) apply(ctx context.Context, u *storageapi.Update) error {
 	})()
 	changes, _ := w.session.covered(u)
 	began := time.Now()
-	w.flow.beginUpdate(changes, w.size.fixedCost)
+	w.flow.beginUpdate(changes)
 	stop := w.session.readAhead()
 	err := w.cfg.Target.Apply(applyCtx, *u)
 	took, timedOut := time.Since(began), applyCtx.Err() != nil
@@ -445,7 +432,8 @@ func (w *Writer) apply(ctx context.Context, u *storageapi.Update) error {
 		return nil
 	}
 	// An update that is refused at once, for what it contains, or by a database that is down, would fail at any size.
-	refused := errors.Is(err, storageapi.ErrPermanent) || errors.Is(err, storageapi.ErrStale) || took < time.Second && !timedOut
+	atOnce := took < time.Second && !timedOut
+	refused := atOnce || errors.Is(err, storageapi.ErrPermanent) || errors.Is(err, storageapi.ErrStale)
 	if refused || !w.targetAnswers(ctx) {
 		return err
 	}
