@@ -39,10 +39,10 @@ SELECT lpad(i::text, 32, '0')::uuid, r, false, 1, now() FROM generate_series(%d,
 
 	execute(t, target.cfg.DSN,
 		"INSERT INTO rkcy_rejected (concern, key, generation, partition, change, reason) VALUES ('guild', 'k', 1, 0, '', '')")
-	if _, err := target.List(t.Context(), in); txn.CodeOf(err) != errcode.FailedPrecondition {
+	if _, err := target.List(t.Context(), in); txn.CodeOf(err) != errcode.Unavailable {
 		t.Errorf("with a rejected row: %v", err)
 	}
-	if _, _, err := target.Matches(t.Context(), in.Concern, all, in.After, in.Last); txn.CodeOf(err) != errcode.FailedPrecondition {
+	if _, _, err := target.Matches(t.Context(), in.Concern, all, in.After, in.Last); txn.CodeOf(err) != errcode.Unavailable {
 		t.Errorf("Matches with a rejected row: %v", err)
 	}
 }

@@ -10,7 +10,6 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pglist"
-	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -51,8 +50,8 @@ func TestCompleteReadFailsWhileRowIsRejected(t *testing.T) {
 		return called, err
 	}
 	bisect(t, target, batch(storagetest.First, named(k, "a", "rude")))
-	if called, err := read(true); called || txn.CodeOf(err) != errcode.FailedPrecondition || !errors.Is(err, pgtable.ErrRejectedRows) {
-		t.Errorf("a complete read ran: %v, and returned %v; want FailedPrecondition", called, err)
+	if called, err := read(true); called || txn.CodeOf(err) != errcode.Unavailable {
+		t.Errorf("a complete read ran: %v, and returned %v; want Unavailable, whose message an edge withholds from end users", called, err)
 	}
 	if called, err := read(false); !called || err != nil {
 		t.Errorf("a plain read ran: %v, and returned %v", called, err)

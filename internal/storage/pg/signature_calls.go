@@ -27,6 +27,8 @@ type CallCheck struct {
 	Notes []string
 	// Irreversible describes the calls that it could make, and that the previous release would misread.
 	Irreversible []string
+	// blocked has the names, as SQL literals, of the changed signatures that have calls.
+	blocked []string
 }
 
 // CheckCalls compares the program with the scheduled calls, delayed transactions and running sagas in the database.
@@ -40,10 +42,14 @@ func CheckCalls(ctx context.Context, t *Target) (out CallCheck, err error) {
 		return out, pgclient.SchemaError(err)
 	}
 	lackingNames, moved := changedNames(models, t.cfg.Mappings)
-	lacking = append(lacking, lackingNames...)
 	// No call can be pending of something that is new.
 	diffs = slices.DeleteFunc(diffs, func(d *signatureDiff) bool { return d.recorded.messages == nil })
-	if len(diffs)+len(lacking)+len(moved) == 0 {
+	return compareCalls(ctx, t, diffs, append(lacking, lackingNames...), moved)
+}
+
+// compareCalls looks for the pending calls that need changed signatures, names that the program lacks, or moved names.
+func compareCalls(ctx context.Context, t *Target, diffs []*signatureDiff, lacking, moved []string) (out CallCheck, _ error) {
+	if len(diffs)+len(lacking)+len(moved) == 0 { // the usual case, which saves reading every pending call
 		return out, nil
 	}
 	calls, err := countCalls(ctx, t, diffs)
@@ -55,8 +61,16 @@ func CheckCalls(ctx context.Context, t *Target) (out CallCheck, err error) {
 			out.Conflicts = append(out.Conflicts, fmt.Sprintf("this program lacks %s, which has %s; %s", name, pendingText(n), untilEnded))
 		}
 	}
-	out.Conflicts = append(out.Conflicts, calls.explainMoved(moved)...)
+	for _, name := range moved {
+		if n := calls.all[name]; n > 0 {
+			out.Conflicts = append(out.Conflicts, fmt.Sprintf(
+				"%s has another number now, so the update mask of %s would overwrite the wrong field; %s", name, pendingText(n), untilEnded))
+		}
+	}
 	for _, d := range diffs {
+		if calls.all[d.name] > 0 {
+			out.blocked = append(out.blocked, "'"+strings.ReplaceAll(d.name, "'", "''")+"'")
+		}
 		changes := d.misread
 		// After a rollback, the running release and its hotfixes cannot be expected to reserve the next one's numbers.
 		if !d.isAccepted() {
@@ -88,32 +102,21 @@ func CallWarnings(ctx context.Context, t *Target) []string {
 
 // misreadCalls returns the incompatible changes of the signatures and names that are in use. It leaves out what a
 // rollback also does, which is to lack a function, a command, a field or a role.
-func misreadCalls(ctx context.Context, t *Target, models *pgtable.RecordedModels) (problems []string, err error) {
+func misreadCalls(ctx context.Context, t *Target, models *pgtable.RecordedModels) ([]string, error) {
 	diffs, _, err := diffSignatures(ctx, t.pool, t.cfg.Signatures)
 	if err != nil {
 		return nil, err
 	}
 	diffs = slices.DeleteFunc(diffs, func(d *signatureDiff) bool { return len(d.misread) == 0 })
-	_, moved := changedNames(models, t.cfg.Mappings)
-	if len(diffs)+len(moved) == 0 {
-		return nil, nil
-	}
-	calls, err := countCalls(ctx, t, nil)
-	if err != nil {
-		return nil, err
-	}
-	var blocked []string
 	for _, d := range diffs {
-		problems = append(problems, calls.explain(d, d.misread)...)
-		if calls.all[d.name] > 0 {
-			blocked = append(blocked, "'"+strings.ReplaceAll(d.name, "'", "''")+"'")
-		}
+		d.unreserved = nil
 	}
-	problems = append(problems, calls.explainMoved(moved)...)
-	if len(blocked) > 0 {
-		problems = append(problems, fmt.Sprintf(afterRestore, strings.Join(blocked, ", ")))
+	_, moved := changedNames(models, t.cfg.Mappings)
+	check, err := compareCalls(ctx, t, diffs, nil, moved)
+	if len(check.blocked) > 0 {
+		check.Conflicts = append(check.Conflicts, fmt.Sprintf(afterRestore, strings.Join(check.blocked, ", ")))
 	}
-	return problems, nil
+	return check.Conflicts, err
 }
 
 // afterRestore names the way out of a deadlock: only a running program can apply the log that ends the calls of a backup.
@@ -143,18 +146,6 @@ func (c callCounts) explain(d *signatureDiff, changes []string) (problems []stri
 			problems = append(problems, d.name+": "+change)
 		} else if n := c.all[d.name]; n > 0 {
 			problems = append(problems, fmt.Sprintf("%s has %s: %s; or %s", d.name, pendingText(n), change, untilEnded))
-		}
-	}
-	return problems
-}
-
-// explainMoved returns a problem for each of the moved names that the mask of a pending update has.
-func (c callCounts) explainMoved(moved []string) (problems []string) {
-	for _, name := range moved {
-		if n := c.all[name]; n > 0 {
-			problems = append(problems, fmt.Sprintf(
-				"%s has another number now, so the update mask of %s would overwrite the wrong field; %s",
-				name, pendingText(n), untilEnded))
 		}
 	}
 	return problems

@@ -4,7 +4,6 @@ package query
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"strings"
 	"sync"
@@ -21,7 +20,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pglist"
-	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -137,12 +135,7 @@ func (f *Database) Read(ctx context.Context, level storage.Consistency, fn func(
 		return err
 	}
 	defer done()
-	err = f.Target.Read(ctx, level == storage.Snapshot, fn)
-	if errors.Is(err, pgtable.ErrRejectedRows) {
-		// The client is not at fault, and the message is for operators. With this code, an edge withholds it from end users.
-		return txn.Errorf(errcode.Unavailable, "%s", txn.AsError(err).Message)
-	}
-	return err
+	return f.Target.Read(ctx, level == storage.Snapshot, fn)
 }
 
 // awaited returns the Concerns that a read waits for: the named ones, or all if it names none.

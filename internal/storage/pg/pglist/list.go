@@ -56,7 +56,7 @@ type Lister struct {
 }
 
 // Read calls fn with a read-only transaction that sees one state of the database. If complete is
-// true, it fails with errcode.FailedPrecondition if that state has rejected rows.
+// true, it fails with errcode.Unavailable if that state has rejected rows.
 func (l *Lister) Read(ctx context.Context, complete bool, fn func(pgx.Tx) error) error {
 	return l.Binding.InSnapshot(ctx, l.DB, l.Own, complete, fn)
 }

@@ -64,11 +64,8 @@ func (b *Binding) QueueCheck(work *pgx.Batch, set *Set) {
 	})
 }
 
-// ErrRejectedRows is in the error of a read that needs complete tables, while they lack a committed change.
-var ErrRejectedRows = errors.New("the database has rejected the rows")
-
 // InSnapshot calls fn with a read-only transaction that sees one state of the database, which has passed QueueCheck. If
-// complete is true, it fails with errcode.FailedPrecondition if that state has rejected rows.
+// complete is true, it fails with errcode.Unavailable if that state has rejected rows.
 func (b *Binding) InSnapshot(ctx context.Context, db *pgxpool.Pool, set *Set, complete bool, fn func(pgx.Tx) error) error {
 	tx, err := db.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly})
 	if err != nil {
@@ -82,9 +79,9 @@ func (b *Binding) InSnapshot(ctx context.Context, db *pgxpool.Pool, set *Set, co
 			if err := row.Scan(&n); err != nil || n == 0 {
 				return err
 			}
-			return txn.Errorf(errcode.FailedPrecondition,
-				"%w of %d instances, so its tables may contain parts of transactions; the command \"status\" lists those rows",
-				ErrRejectedRows, n)
+			// The client is not at fault, and the message is for operators. With this code, an edge withholds it from end users.
+			return txn.Errorf(errcode.Unavailable, "the database has rejected the rows of %d instances, "+
+				"so its tables may contain parts of transactions; the command \"status\" lists those rows", n)
 		})
 	}
 	if err = tx.SendBatch(ctx, work).Close(); err != nil {
