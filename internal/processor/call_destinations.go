@@ -56,7 +56,7 @@ func (ds *destinations) do(key string, retry bool, call func(waited bool) (succe
 	case !accepted:
 		return false
 	case kind == probeCall:
-		go func() {
+		go func() { // it waits outside the queue, or probes could take all slots
 			ds.probeSlots <- struct{}{}
 			ds.queue.do(func(waited bool) {
 				ds.finish(id, kind, call(waited))
@@ -101,7 +101,7 @@ func (ds *destinations) finish(id uint64, kind callKind, succeeded bool) {
 	if ds.unfinished[id] == 0 {
 		delete(ds.unfinished, id)
 	}
-	if len(ds.succeeded) == maxDestinations {
+	if len(ds.succeeded) == maxDestinations { // after that, admit judges a destination as after a takeover
 		clear(ds.succeeded)
 	}
 	ds.succeeded[id] = succeeded

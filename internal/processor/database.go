@@ -237,14 +237,7 @@ func (d *database) offer(l engine.Offer) {
 // pollAppliedOffsets periodically reads the primary target's applied offsets for the owned
 // partitions from its consumer group, until ctx ends.
 func (d *database) pollAppliedOffsets(ctx context.Context) {
-	tick := time.NewTicker(d.member.cfg.AppliedOffsetInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
+	for supervise.Sleep(ctx, d.member.cfg.AppliedOffsetInterval) == nil {
 		processOf := map[logrecord.TopicPartition]logrecord.TopicPartition{}
 		for _, tp := range d.member.ownedPartitions() {
 			if c := d.member.p.served[tp.Topic]; c.Retired == nil { // a retired partition has no changes to evict

@@ -184,19 +184,10 @@ type Config struct {
 
 // WithDefaults returns c with defaults in place of zero values.
 func (c Config) WithDefaults() Config {
-	def := func(v *int, d int) {
-		if *v == 0 {
-			*v = d
-		}
-	}
-	def(&c.Workers, defaults.Workers)
-	def(&c.BatchMax, defaults.BatchMax)
-	if c.CacheBytes == 0 {
-		c.CacheBytes = defaults.CacheBytes
-	}
-	if c.UnflushedBytes == 0 {
-		c.UnflushedBytes = c.CacheBytes
-	}
+	c.Workers = cmp.Or(c.Workers, defaults.Workers)
+	c.BatchMax = cmp.Or(c.BatchMax, defaults.BatchMax)
+	c.CacheBytes = cmp.Or(c.CacheBytes, defaults.CacheBytes)
+	c.UnflushedBytes = cmp.Or(c.UnflushedBytes, c.CacheBytes)
 	if c.ConfigSet == nil {
 		c.ConfigSet = func() *concern.ConfigSet { return nil }
 	}
@@ -224,24 +215,12 @@ func (c Config) WithDefaults() Config {
 	if c.IdempotencyWindow == nil {
 		c.IdempotencyWindow = func() time.Duration { return defaults.IdempotencyWindow }
 	}
-	if c.LoadTimeout == 0 {
-		c.LoadTimeout = defaults.LoadTimeout
-	}
-	if c.HandlerTimeout == 0 {
-		c.HandlerTimeout = defaults.HandlerTimeout
-	}
-	if c.AppliedOffsetInterval == 0 {
-		c.AppliedOffsetInterval = 500 * time.Millisecond
-	}
-	if c.SessionTimeout == 0 {
-		c.SessionTimeout = defaults.SessionTimeout
-	}
-	if c.Lease == 0 {
-		c.Lease = defaultLease
-	}
-	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
-	}
+	c.LoadTimeout = cmp.Or(c.LoadTimeout, defaults.LoadTimeout)
+	c.HandlerTimeout = cmp.Or(c.HandlerTimeout, defaults.HandlerTimeout)
+	c.AppliedOffsetInterval = cmp.Or(c.AppliedOffsetInterval, 500*time.Millisecond)
+	c.SessionTimeout = cmp.Or(c.SessionTimeout, defaults.SessionTimeout)
+	c.Lease = cmp.Or(c.Lease, defaultLease)
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	if c.Now == nil {
 		c.Now = time.Now
 	}

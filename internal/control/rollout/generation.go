@@ -2,14 +2,12 @@ package rollout
 
 import (
 	"fmt"
-	"strings"
+	"slices"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -76,22 +74,12 @@ func setGeneration(p *rkcyv1.PlatformConfig, c, have *rkcyv1.ConcernConfig, topi
 	}
 	c.Retired = append(c.Retired, &rkcyv1.RetiredGeneration{Generation: have.GetGeneration(), Partitions: have.GetPartitions()})
 	n := topology.NewNames(p)
-	for {
-		c.Generation++
-		free := true
-		for _, kind := range topology.GenerationKinds() {
-			if _, exists := topics[n.Of(c.GetName(), kind, c.Generation)]; exists {
-				free = false
-			}
-		}
-		if free {
-			return
-		}
+	exists := func(kind topology.Kind) bool {
+		_, found := topics[n.Of(c.GetName(), kind, c.Generation)]
+		return found
 	}
-}
-
-func errNeedsRepartition(list []Repartition) error {
-	return txn.Errorf(errcode.FailedPrecondition,
-		"%s: a partition count can be changed only with the command \"platform update\"; nothing was changed",
-		strings.Join(RepartitionTexts(list), "; "))
+	c.Generation++
+	for slices.ContainsFunc(topology.GenerationKinds(), exists) {
+		c.Generation++
+	}
 }

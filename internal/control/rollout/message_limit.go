@@ -240,6 +240,7 @@ func (s *sizeScan) partition(ctx context.Context, c *rkcyv1.ConcernConfig, retir
 	if err != nil {
 		return err
 	}
+	// The state topic is complete only up to its checkpoint. The journal has the rest.
 	for _, r := range tail.State {
 		if r.Topic == state.Topic && r.Partition == partition {
 			if err := apply(r); err != nil {
@@ -259,7 +260,7 @@ func (s *sizeScan) partition(ctx context.Context, c *rkcyv1.ConcernConfig, retir
 		}
 	}
 	next := checkpoint.Follow(process, of(topology.KindStorage), tail, nil).Next
-	if ends := retired.GetProcessEnds(); int(partition) < len(ends) {
+	if ends := retired.GetProcessEnds(); int(partition) < len(ends) { // the repartitioning has moved the earlier records
 		next = max(next, ends[partition])
 	}
 	_, err = s.reader.ReadTo(ctx, process, next, func(r logrecord.Record) error {
@@ -357,6 +358,5 @@ func visitOf(r logrecord.Record) *rkcyv1.Visit {
 // transaction has no calls, locks or effects yet, and is not asynchronous, delayed or redriven, so a
 // caller is waiting and can retry it.
 func isRequest(v *rkcyv1.Visit) bool {
-	return len(v.GetSteps())+len(v.GetParticipants()) == 0 && !txnstate.HasEffects(v) && !v.GetTxn().GetAccepted() &&
-		v.GetTxn().GetNotBeforeMs() == 0
+	return len(v.GetSteps()) == 0 && txnstate.CanShed(v) && !txnstate.IsAccepted(v)
 }

@@ -65,9 +65,9 @@ func (a Action) String() string {
 			settings = append(settings, name+"="+a.Topic.Config[name])
 		}
 		return fmt.Sprintf("change topic %s: %s", a.Topic.Name, strings.Join(settings, ", "))
-	case ActionPublish:
+	default:
+		return fmt.Sprintf("publish version %d: %s", a.Version, strings.Join(a.Changes, "; "))
 	}
-	return fmt.Sprintf("publish version %d: %s", a.Version, strings.Join(a.Changes, "; "))
 }
 
 // Plan returns the ordered actions that turn the current platform into the wanted one. current is
@@ -104,7 +104,7 @@ func Plan(current *rkcyv1.PlatformVersion, wanted *rkcyv1.PlatformConfig, topics
 			})
 		// A count of 0 means that the topic currently has no leader. Partitions that were added to a
 		// published topic cannot be removed, so they are tolerated.
-		case n != 0 && (n < spec.Partitions || n > spec.Partitions && have[spec.Name].Partitions != spec.Partitions):
+		case n != 0 && n < spec.Partitions, n > spec.Partitions && have[spec.Name].Partitions != spec.Partitions:
 			if len(errs) == 0 { // otherwise an earlier error is the likely cause
 				errs = append(errs, fmt.Errorf("topic %s exists with %d partitions, but the configuration needs %d; %s",
 					spec.Name, n, spec.Partitions, partitionsRemedy(spec, n, have[spec.Name].Name != "")))
@@ -118,6 +118,7 @@ func Plan(current *rkcyv1.PlatformVersion, wanted *rkcyv1.PlatformConfig, topics
 	if err := errors.Join(errs...); err != nil {
 		return nil, txn.Errorf(errcode.FailedPrecondition, "%w", err)
 	}
+	// A topic must exist before the version that names it. Update.Apply says why settings come last.
 	if len(changes) > 0 {
 		actions = append(actions, Action{Kind: ActionPublish, Version: current.GetVersion() + 1, Changes: changes})
 	}
@@ -387,12 +388,8 @@ func resolve(
 	wanted *rkcyv1.PlatformConfig, current *rkcyv1.PlatformConfig, brokers int, topics map[string]int,
 ) (*rkcyv1.PlatformConfig, error) {
 	p := proto.CloneOf(wanted)
-	if p.ReplicationFactor == 0 {
-		p.ReplicationFactor = current.GetReplicationFactor()
-		if p.ReplicationFactor == 0 {
-			p.ReplicationFactor = int32(min(3, brokers)) //nolint:gosec // the value is at most 3
-		}
-	}
+	// The published values precede the defaults, so that adding a broker does not change what the same file means.
+	p.ReplicationFactor = cmp.Or(p.ReplicationFactor, current.GetReplicationFactor(), int32(min(3, brokers))) //nolint:gosec // at most 3
 	p.LogId, p.Recovered = cmp.Or(current.GetLogId(), uuid.NewString()), current.GetRecovered()
 	p.IdempotencyCoordinator = current.GetIdempotencyCoordinator()
 	if p.IdempotencyCoordinator == "" {
@@ -413,7 +410,7 @@ func resolve(
 		}
 		for i, own := range c.GetChangeHandlers() {
 			if old := topology.ChangeHandlerOf(have, own.GetName()); old != nil {
-				c.ChangeHandlers[i] = old
+				c.ChangeHandlers[i] = old // it keeps the start that it was given when it was added
 				continue
 			}
 			own.SinceMs = time.Now().UnixMilli()

@@ -3,6 +3,7 @@ package rollout
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -85,13 +86,8 @@ func PrepareDeletion(ctx context.Context, log kafka.Config, names topology.Names
 		}
 	}
 	if len(running) > 0 {
-		var who []string
-		for client := range running {
-			who = append(who, client)
-		}
-		slices.Sort(who)
 		return nil, txn.Errorf(errcode.FailedPrecondition, "processes of platform %s are still running: %s; stop them first",
-			names.Platform, strings.Join(who, ", "))
+			names.Platform, strings.Join(slices.Sorted(maps.Keys(running)), ", "))
 	}
 	return r, nil
 }
@@ -124,7 +120,7 @@ func (r *Removal) CheckReplacement(ctx context.Context, next *rkcyv1.PlatformCon
 				continue
 			}
 			seen[shape] = true
-			spec.Name = standIn(spec.Name)
+			spec.Name = standIn(spec.Name) // the brokers do not examine a topic that already exists
 		}
 		specs = append(specs, spec)
 	}

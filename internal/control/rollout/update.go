@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
@@ -146,7 +147,7 @@ func prepare(
 	case resolveErr == nil:
 		return nil, planErr // already has an error code
 	}
-	if e, ok := errors.AsType[*txn.Error](planErr); ok {
+	if e, ok := errors.AsType[*txn.Error](planErr); ok { // its code would appear in the middle of the joined message
 		planErr = errors.New(e.Message)
 	}
 	return nil, txn.Errorf(errcode.FailedPrecondition, "%w", errors.Join(resolveErr, planErr))
@@ -220,7 +221,9 @@ func (u *Update) restoreSettings(ctx context.Context, admin *kafka.Admin) error 
 // new message limit, because that requires writing to the brokers.
 func (u *Update) Check() error {
 	if r := u.Repartitions(); len(r) > 0 {
-		return errNeedsRepartition(r)
+		return txn.Errorf(errcode.FailedPrecondition,
+			"%s: a partition count can be changed only with the command \"platform update\"; nothing was changed",
+			strings.Join(RepartitionTexts(r), "; "))
 	}
 	return nil
 }

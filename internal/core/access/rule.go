@@ -119,7 +119,7 @@ func Parse(message protoreflect.MessageDescriptor, v *rkcyv1.Visibility) (*Rule,
 	if !slices.Equal(v.GetWritable(), []string{txn.AllFields}) {
 		r.writable = p.fields("writable", v.GetWritable())
 	}
-	if len(p.errs) == 0 && !r.Declared() {
+	if len(p.errs) == 0 && !r.Declared() { // a misspelled field would otherwise be reported twice
 		p.errorf("visibility shows no instance to any end user; set public, owner, tenant or custom, or remove the option")
 	}
 	if r.Anonymous && (!r.Public || r.Tenant != nil) {
@@ -311,6 +311,7 @@ func (r *Rule) declaredLevel(c txn.Caller, m protoreflect.Message) Level {
 	switch {
 	case IsAnonymous(c) && !r.Anonymous: // the instance is nested in one that anonymous users see
 		return None
+	// A caller without a tenant or a name must not match the instances in which that field is empty.
 	case r.Tenant != nil && (c.Tenant == "" || !r.Admits(c.Role) || r.TenantColumn.Of(m) != c.Tenant):
 		if r.HoldsMemberships() && c.Name != "" && r.Members.User.Of(m) == c.Name { // or users could not find their tenants
 			return Shared
@@ -320,7 +321,7 @@ func (r *Rule) declaredLevel(c txn.Caller, m protoreflect.Message) Level {
 		return Full
 	case r.Public, r.Tenant != nil && len(r.Owner) == 0:
 		return Shared
-	case r.Custom && len(r.Owner) == 0:
+	case r.Custom && len(r.Owner) == 0: // the predicate decides alone, and can only lower this level
 		return Full
 	}
 	return None

@@ -136,7 +136,7 @@ type resolution struct {
 }
 
 func (v viewer) levelOf(rule *Rule, instance proto.Message) Level {
-	if v.resolution != nil && v.err == nil {
+	if v.resolution != nil && v.err == nil { // after an error, FilterResolving discards the result
 		v.Caller, v.err = v.resolve.Caller(v.Caller, rule, instance)
 	}
 	return rule.Level(v.Caller, instance)
@@ -245,7 +245,7 @@ func (rs *Rules) filterFields(c viewer, m protoreflect.Message, p *plan, changed
 			continue
 		}
 		value, replace := rs.filterField(c, m, fd)
-		if replace && !changed {
+		if replace && !changed { // m belongs to the caller, and may be in a cache
 			m, changed = copyWithout(m, nil), true
 		}
 		if replace && value.IsValid() {
@@ -313,6 +313,7 @@ func (rs *Rules) filterAny(c viewer, m protoreflect.Message) (out protoreflect.M
 	if inner, _ = rs.filter(c, inner); inner == nil {
 		return nil, true
 	}
+	// Even if nothing was filtered, the original bytes may have unknown fields, which a newer program may keep private.
 	raw, err := proto.MarshalOptions{Deterministic: true}.Marshal(inner.Interface())
 	if err != nil {
 		return nil, true

@@ -21,6 +21,7 @@ func (r *Rule) Terms(message protoreflect.MessageDescriptor) (terms []string) {
 	add(!r.Declared(), hidden)
 	add(r.Public, "+public")
 	add(r.Anonymous, "+anonymous")
+	// The tenant or the predicate takes the owner's place. Without this term, removing the last owner would look stricter.
 	add(r.Declared() && !r.Public && len(r.Owner) == 0, "+unowned")
 	add(r.Custom, "-custom")
 	if m := r.Members; m != nil { // another column for the tenant, or another field for the role, makes other users members
@@ -50,9 +51,11 @@ const hidden = "-all"
 // Looser returns the terms by which a rule allows end users more than another one. If message is not nil, it is the
 // first rule's, and the fields that it lacks do not count as exposed, because a program never shows or changes those.
 func Looser(terms, than []string, message protoreflect.MessageDescriptor) (by []string) {
+	// Terms never returns an empty list, so that is a rule that was not published, and cannot be compared.
 	if len(terms) == 0 || len(than) == 0 || slices.Contains(terms, hidden) {
 		return nil
 	}
+	// A rule is looser by each grant that it adds, and by each restriction that it drops.
 	for _, term := range terms {
 		kind, _, _ := strings.Cut(term[1:], ":")
 		allRoles := strings.HasSuffix(kind, "roles") && !slices.Contains(than, "-"+kind) // the other rule grants it to every role

@@ -118,7 +118,7 @@ func (r *Rule) PrepareUpdate(instance proto.Message, paths []string) ([]string, 
 			}
 		}
 	}
-	if len(paths) == 0 {
+	if len(paths) == 0 { // an update without paths would replace the whole instance
 		return nil, txn.Errorf(errcode.PermissionDenied, "end users may not set any field of a %s", m.Descriptor().Name())
 	}
 	for _, path := range paths {
@@ -132,8 +132,7 @@ func (r *Rule) PrepareUpdate(instance proto.Message, paths []string) ([]string, 
 			return nil, txn.Errorf(errcode.InvalidArgument, "a %s has no field %q", m.Descriptor().Name(), name).With(errdetail.Field, path)
 		case !r.isWritable(fd) && !r.isIdentity(fd):
 			return nil, errNotWritable(fd)
-		case fd.ContainingOneof() == nil:
-		default: // setting a member of a oneof clears the current one
+		case fd.ContainingOneof() != nil: // setting a member of a oneof clears the current one
 			if current := m.WhichOneof(fd.ContainingOneof()); current != nil && current != fd && !r.isWritable(current) {
 				return nil, errNotWritable(fd)
 			}

@@ -37,7 +37,7 @@ func (a Account) charge(cost, limit time.Duration) time.Duration {
 	}
 	now, b := time.Since(l.start), l.balances[a.key]
 	b.fullAt = max(b.fullAt, now)
-	if cost > 0 {
+	if cost > 0 { // merely reading a budget must not add a balance to the ledger
 		b.fullAt += min(cost*1000/time.Duration(rate), limit)
 		l.store(a.key, b)
 	}

@@ -142,15 +142,13 @@ func New(def concern.Definition) (*Concern, error) {
 	}
 	for _, own := range def.Commands {
 		opaque := own.NewResult().ProtoReflect().Descriptor() != def.New().ProtoReflect().Descriptor()
+		c := &Command{Name: own.Name, readOnly: own.ReadOnly, opaqueResult: opaque, run: s.own(own)}
 		if own.External != nil {
 			// The call leaves the instance as it is. The saga's driver makes it, so running it as a command is an error.
-			o := own.External.WithDefaults()
-			s.byName[own.Name] = &Command{
-				Name: own.Name, readOnly: true, opaqueResult: opaque, External: &o, own: own, run: misplaced(own.Name),
-			}
-			continue
+			c.External, c.own = new(own.External.WithDefaults()), own
+			c.readOnly, c.run = true, misplaced(own.Name)
 		}
-		s.byName[own.Name] = &Command{Name: own.Name, readOnly: own.ReadOnly, opaqueResult: opaque, run: s.own(own)}
+		s.byName[own.Name] = c
 	}
 	// An undo skips ValidateCreate, which might refuse an instance that was valid when it was stored.
 	s.restore = &Command{Name: txn.CommandCreate, concern: s, run: s.creator(nil)}

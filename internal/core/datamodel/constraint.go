@@ -47,10 +47,9 @@ func (s *Concern) noteCommitted(w *modelapi.Copy) {
 }
 
 // constrain returns the steps that enforce the constraints of a changed instance, given the constrained values of its
-// committed state. For a changed
-// unique field, they reserve the new value and release the old one. For a changed reference, a step
-// reads the referenced instance, and fails if it does not exist. For a deleted instance, a step reads
-// each list of its children, and fails unless that is empty. See docs/design/indexes.md#relations.
+// committed state. For a changed unique field, they reserve the new value and release the old one. For a changed reference,
+// a step reads the referenced instance, and fails if it does not exist. For a deleted instance, a step reads each list of
+// its children, and fails unless that is empty. See docs/design/indexes.md#relations.
 func (s *Concern) constrain(phases *modelapi.Indexes, key string, before []string, after proto.Message) (out []*rkcyv1.Step, _ error) {
 	for i, u := range s.Definition.Unique {
 		old, now := before[i], ""

@@ -53,12 +53,12 @@ func (c *Command) Execute(call *modelapi.Call, out *modelapi.Effect) (abort *txn
 			return abort
 		}
 	}
+	readsStored := c.Name == txn.CommandRead && w.Current.GetVersion() > 0 && !s.Definition.Mapping.InsertOnly
 	var err error
 	switch {
 	case p.denial != nil:
 		err = p.denial
-	case c.Name == txn.CommandRead && w.Current.GetVersion() > 0 && !s.Definition.Mapping.InsertOnly &&
-		(!p.restricted || p.level == access.Full):
+	case readsStored && (!p.restricted || p.level == access.Full):
 		out.Result = w.Current.GetValue() // the stored bytes need no decoding
 	case c.raw != nil:
 		// Damage aborts the transaction. As an error of the call, the function could handle it and commit.
@@ -215,6 +215,7 @@ func (s *Concern) write(
 	change.Origin = w.Change.GetOrigin()
 	if value != nil {
 		after.Value, after.Version = value, last+1 // the version increases only once per transaction
+		// The storage worker needs the origin, because an existing row may belong to a deleted instance or to another program.
 		if w.Current.GetVersion() == 0 && repair == nil {
 			change.Origin = rkcyv1.Origin_ORIGIN_CREATED
 			if w.Committed.GetVersion() > 0 { // the transaction has deleted another instance with this key

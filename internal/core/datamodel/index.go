@@ -89,7 +89,8 @@ func (s *Concern) updateIndexes(
 		x := &s.Definition.Indexes[i]
 		was, oldOrder := before[i].value, before[i].order
 		is, newOrder := IndexPosition(x, after)
-		if was == is && bytes.Equal(oldOrder, newOrder) || !phases.Maintains(x.Name) {
+		unmoved := was == is && bytes.Equal(oldOrder, newOrder)
+		if unmoved || !phases.Maintains(x.Name) {
 			continue
 		}
 		wasListed := isListable(was, oldOrder)
@@ -98,7 +99,8 @@ func (s *Concern) updateIndexes(
 		}
 		// An instance that makes the build fail can still be written. No other one may join it, because the build may
 		// have passed that one already.
-		if is == "" || !wasListed && was != "" && !isListable(is, newOrder) && !phases.IsActive(x.Name) {
+		staysUnlistable := was != "" && !wasListed && !isListable(is, newOrder)
+		if is == "" || staysUnlistable && !phases.IsActive(x.Name) {
 			continue
 		}
 		if err := txnlimit.CheckKey(is); err != nil {
@@ -248,7 +250,7 @@ func (s *Concern) scanList(call *modelapi.Call) (*rkcyv1.IndexKeys, error) {
 	}
 	// The next transaction usually takes the next entry, as from a queue, and would have to wait for a load of its own.
 	missed := err != nil
-	if !missed {
+	if !missed { // after an error, Keys may be shorter than n
 		missed = call.Cache.Prefetch(s.traits.Source, out.Keys[n-1])
 	}
 	if missed && in.GetDescending() {

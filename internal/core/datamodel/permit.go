@@ -51,15 +51,16 @@ func (s *Concern) permit(v *rkcyv1.Visit, c *Command, step *rkcyv1.Step, instanc
 	case s.Definition.IndexOf != nil:
 		p.denial = s.checkScan(caller, step)
 		return p
-	case c.Name == txn.CommandCreate:
+	case c.Name == txn.CommandCreate: // before the level, which is None for the instance that does not exist yet
 		p.payload, err = s.prepareCreate(caller, p.payload)
 	case s.Definition.Mapping.InsertOnly:
 		err = s.errInsertOnly()
-	case level == access.None:
+	case level == access.None: // any other error would reveal that the hidden instance exists
 		err = s.missing(step.GetKey())
 	case s.rule.Members != nil && !c.readOnly && !s.rule.MayWrite(caller, level):
 		err = txn.Errorf(errcode.PermissionDenied, "a member with the role %s may not run %s on %s %q",
 			caller.Role, c.Name, name, step.GetKey())
+	// An external command only reads its instance, but acts on the owner's behalf at another service.
 	case (!c.readOnly || c.External != nil) && !s.rule.MayWrite(caller, level):
 		err = txn.Errorf(errcode.PermissionDenied, "%s %q does not belong to the caller, who may therefore not run %s on it",
 			name, step.GetKey(), c.Name)
@@ -117,7 +118,7 @@ func (s *Concern) runRestricted(
 		if err := s.rule.CheckChange(p.caller, instance, after); err != nil {
 			return nil, nil, err
 		}
-		p.level = s.rule.Level(p.caller, after)
+		p.level = s.rule.Level(p.caller, after) // the result is the new instance, and is masked as such
 	}
 	return after, s.maskResult(c, result, p), nil
 }

@@ -102,7 +102,9 @@ func keepUnknown(s *Concern, stored *rkcyv1.Instance, after proto.Message, resto
 	before, _ := s.decode(stored, "") // cannot fail: the command has decoded it
 	size := codec.Size(after)
 	lost := eachPair(before.ProtoReflect(), after.ProtoReflect(), false, copyUnknown)
-	if lost == nil && codec.Size(after) != size && (!restore && hasUnknown(before) || duplicates(before, after)) {
+	copied := codec.Size(after) != size
+	forbidden := copied && !restore && hasUnknown(before) // reserved fields may always be copied
+	if lost == nil && (forbidden || copied && duplicates(before, after)) {
 		lost = after.ProtoReflect().Descriptor()
 	}
 	return errNewer(s, lost)

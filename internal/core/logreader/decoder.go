@@ -62,7 +62,7 @@ func (d *Decoder) decodeState(topic Topic, r *logrecord.Record, fn func(*Entry))
 		delete(p.owners, key)
 	}
 	current, snapshotComplete := p.order.Take(r)
-	if snapshotComplete {
+	if snapshotComplete { // a snapshot has no tombstones, so the waits that it omits have ended
 		for key := range p.owners {
 			if p.order.Ended(key) {
 				release(key)

@@ -48,7 +48,7 @@ func (r Reader) Lookup(ctx context.Context, id txn.ID) (*Lookup, error) {
 		return nil, err
 	}
 	recorded := r.History != nil && r.addHistory(ctx, l.outcomes()) == nil && !r.HistoryOff
-	if l.outcome.Rank() >= RankAborted {
+	if l.outcome.Rank() >= RankAborted { // a lower rank can still be outranked by a record that the database lacks
 		return l, nil
 	}
 	tps := slices.Collect(maps.Keys(l.next))

@@ -126,7 +126,7 @@ func (v *WaitView[T]) catchUp(ctx context.Context, r Reader, s Range, inspect fu
 	}
 	reading, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
-	grace := time.AfterFunc(minRead, func() { context.AfterFunc(ctx, cancel) })
+	grace := time.AfterFunc(minRead, func() { context.AfterFunc(ctx, cancel) }) // only then can ctx end the read
 	defer grace.Stop()
 
 	maps.Copy(s.From, v.next) // Scan skips the partitions for which s has no end

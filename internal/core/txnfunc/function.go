@@ -194,7 +194,7 @@ func (s Set) run(t *tx) (out Outcome) {
 				State: Panicked, Panic: value, Stack: debug.Stack(),
 				Err: txn.Errorf(errcode.Internal, "function %s panicked", name),
 			}
-		} else if value != nil {
+		} else if value != nil { // tx.count ends a loop this way, and a function may trip over a result that it was denied
 			out = t.outcome(nil, nil)
 		}
 		if t.owner.shared.Load() {

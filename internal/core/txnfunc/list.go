@@ -53,7 +53,7 @@ func invokeList(f txn.Function, steps []txn.Step) txn.TypedStep[*rkcyv1.ResultLi
 	return txn.Invoke[*rkcyv1.ResultList](f, in)
 }
 
-// invalidList is the payload of a list with an invalid step; see txnstate.EncodePayload.
+// invalidList is the payload of a list with an invalid step; see txnstate.EncodeStep.
 type invalidList struct {
 	proto.Message
 	index int

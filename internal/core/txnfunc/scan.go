@@ -50,6 +50,7 @@ func (t *tx) checkScans(steps []*rkcyv1.Step, out Outcome) Outcome {
 		}
 		for j, s := range steps {
 			switch before := replayed[s] > 0 && replayed[s] < replayed[scan]; {
+			// Only the function's own writes matter, and only if they have changed sides: j < i is the recorded order.
 			case s.GetOwner() != "" || s.GetAccess() == rkcyv1.Access_ACCESS_READ || before == (j < i):
 			case listed[txnstate.OwnerOf(s.GetConcern(), s.GetKey())]:
 				return Outcome{

@@ -489,7 +489,7 @@ func (t *tx) Sleep(d time.Duration) error {
 	c := t.newCall()
 	if t.count() {
 		s := &rkcyv1.Step{Access: rkcyv1.Access_ACCESS_READ, Wait: &rkcyv1.Wait{DurationMs: max(quantity.CeilMs(d), 0)}}
-		t.isNewKey(s)
+		t.isNewKey(s) // for its effect: after a wait, no generated key counts as new
 		t.add(c, s, nil)
 	}
 	_, err := c.Get()
@@ -508,6 +508,7 @@ func (t *tx) Await(read txn.Step, timeout time.Duration, ready func([]byte) bool
 	value, err := c.Get()
 	t.nowMs = max(t.nowMs, c.step.GetResult().GetTimeMs())
 	switch {
+	// The wait is over unless the instance is missing, or is not ready. Any other error, such as a timeout, is its result.
 	case t.stopped != nil, err == nil && t.isReady(ready, value), err != nil && txn.CodeOf(err) != errcode.NotFound:
 		return value, err
 	case t.unmatched > 0:

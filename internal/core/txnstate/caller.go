@@ -40,6 +40,7 @@ func Submitter(c txn.Caller) []byte {
 		return nil
 	}
 	var room [128]byte
+	// The length keeps an ID and a tenant from colliding with another pair that joins to the same text.
 	sum := sha256.Sum256(append(append(binary.AppendUvarint(room[:0], uint64(len(c.ID))), c.ID...), c.Tenant...))
 	return sum[:16]
 }

@@ -70,7 +70,7 @@ func ErrorToProto(e *txn.Error) *rkcyv1.Error {
 		e = e.With(detailStaffCause, cause)
 	}
 	p := &rkcyv1.Error{Code: e.Code, Message: truncate(e.Message, maxErrorMessage)}
-	for _, k := range slices.Sorted(maps.Keys(e.Details)) {
+	for _, k := range slices.Sorted(maps.Keys(e.Details)) { // sorted, so that every run keeps the same details
 		if p.Details == nil {
 			p.Details = map[string]string{}
 		}

@@ -56,7 +56,7 @@ func InitTransaction(t *rkcyv1.Transaction, s txn.Step, now, deadline time.Time)
 }
 
 // EncodeStep validates s and stores it in the empty message out. The saga argument is true if a saga makes the call.
-// The payload is encoded as by EncodePayload.
+// It drops the unknown fields of the payload, except those of an instance, and rejects text that cannot be stored.
 func EncodeStep(out *rkcyv1.Step, s *txn.Step, saga bool) *txn.Error {
 	_, err := (*Arena)(nil).encodeStep(out, s, saga, false)
 	return err
@@ -115,13 +115,6 @@ func checkStep(out *rkcyv1.Step, s *txn.Step, saga bool) error {
 		return errors.New("a step cannot call both a function and a command")
 	}
 	return nil
-}
-
-// EncodePayload serializes the payload of a step, which may be nil. It drops unknown fields, except those of an
-// instance, and returns an error for text that cannot be stored.
-func EncodePayload(m proto.Message) ([]byte, error) {
-	_, raw, err := (*Arena)(nil).encodePayload(m, false)
-	return raw, err
 }
 
 func (a *Arena) encodePayload(m proto.Message, keepUnknown bool) (encoded proto.Message, raw []byte, _ error) {

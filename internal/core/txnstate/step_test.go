@@ -100,7 +100,7 @@ func TestPayloadsDropUnknownFields(t *testing.T) {
 		t.Fatal(err)
 	}
 	in.ProtoReflect().SetUnknown(protowire.AppendVarint(protowire.AppendTag(nil, 1000, protowire.VarintType), 1))
-	if got, err := EncodePayload(in); err != nil || !bytes.Equal(got, want) {
+	if _, got, err := (*Arena)(nil).encodePayload(in, false); err != nil || !bytes.Equal(got, want) {
 		t.Errorf("the payload is %x, %v; want %x", got, err, want)
 	}
 	//nolint:forcetypeassert // a panic would fail the test

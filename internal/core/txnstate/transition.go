@@ -26,6 +26,7 @@ func Restart(v *rkcyv1.Visit) *rkcyv1.Visit {
 	}
 	next := Resumable(v)
 	next.Attempt++
+	// The ID of a change includes its visit number, so a saga, whose earlier steps have committed, must not reuse one.
 	if next.GetSaga() != nil {
 		next.Visit++
 	} else {

@@ -21,7 +21,7 @@ import (
 // Request describes a transaction to submit.
 type Request struct {
 	Step txn.Step
-	// If Step.Payload is nil, Payload is the payload, as txnstate.EncodePayload would return it.
+	// If Step.Payload is nil, Payload is the payload, as txnstate.EncodeStep would encode it.
 	Payload []byte
 	// Deadline ends the wait for the transaction, which processors abort shortly before.
 	Deadline time.Time

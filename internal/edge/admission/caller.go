@@ -103,7 +103,7 @@ func (e *entry) setLimit(l *platformv1.CallerLimit, now time.Time) {
 		e.bucket = rate.NewLimiter(rate.Limit(l.GetRate()), burst)
 		return
 	}
-	e.bucket.SetLimitAt(now, rate.Limit(l.GetRate()))
+	e.bucket.SetLimitAt(now, rate.Limit(l.GetRate())) // a new bucket would be full, so each update would grant another burst
 	e.bucket.SetBurstAt(now, burst)
 }
 

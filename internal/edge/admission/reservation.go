@@ -202,7 +202,7 @@ func (r *Reservation) checkCaller(e *entry, d demand, now time.Time) refusal {
 		if of == Streams && e.who.isEndUser() && has >= userStreams {
 			return refusal{kind: overMaximum, limit: e.limit, resource: of, has: has}
 		}
-		share := (r.free(of) + has) * e.share / 100
+		share := (r.free(of) + has) * e.share / 100 // of what the other callers leave free
 		if shortage {
 			share /= shortageDivisor
 		}

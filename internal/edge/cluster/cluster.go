@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -9,10 +10,10 @@ import (
 	"strconv"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/memberlist"
+	"golang.org/x/time/rate"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -48,7 +49,7 @@ type Cluster struct {
 	closed    bool // Close was called; the node's metadata announces that it is leaving
 	shutDown  bool // memberlist has shut down; later events are ignored
 
-	lastWarning atomic.Int64 // time of the last warning about a rejected node, in Unix ms
+	warnings rate.Sometimes // limits the warnings about rejected nodes, which keep announcing themselves
 }
 
 // leaveWait bounds the wait for a metadata update or leave message to be broadcast.
@@ -67,6 +68,7 @@ func Open(cfg Config) (*Cluster, error) {
 		return nil, txn.Errorf(errcode.InvalidArgument, "%w", err)
 	}
 	c := &Cluster{cfg: cfg, nodes: map[string]Node{}, followers: map[*follower]struct{}{}}
+	c.warnings.Interval = 10 * time.Second
 	m := memberlist.DefaultLANConfig()
 	m.Name, m.Label = cfg.ID, cfg.Label
 	m.BindAddr, m.BindPort, _ = splitAddr(cfg.Listen)
@@ -152,9 +154,10 @@ func (c *Cluster) Close() error {
 	}
 	c.closed = true
 	for f := range c.followers {
-		f.end()
+		f.signal()
 	}
 	c.mu.Unlock()
+	// The metadata goes first, because only it tells the others that this is no failure; see meta.Leaving.
 	if err := errors.Join(c.list.UpdateNode(leaveWait), c.list.Leave(leaveWait)); err != nil {
 		c.cfg.Logger.Info("cluster: cannot announce that this node is leaving; other nodes will detect it as failed", "error", err)
 	}
@@ -215,7 +218,7 @@ func (c *Cluster) sorted(want func(Node) bool) []Node {
 			out = append(out, n)
 		}
 	}
-	slices.SortFunc(out, func(a, b Node) int { return strings.Compare(a.Role+"\x00"+a.ID, b.Role+"\x00"+b.ID) })
+	slices.SortFunc(out, func(a, b Node) int { return cmp.Or(cmp.Compare(a.Role, b.Role), cmp.Compare(a.ID, b.ID)) })
 	return out
 }
 

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -48,18 +49,10 @@ type Config struct {
 
 // WithDefaults returns the configuration with defaults in place of zero values.
 func (c Config) WithDefaults() Config {
-	if c.ID == "" {
-		c.ID = uuid.NewString()
-	}
-	if c.Listen == "" {
-		c.Listen = "127.0.0.1:0"
-	}
-	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
-	}
-	if c.probeInterval == 0 {
-		c.probeInterval = time.Second
-	}
+	c.ID = cmp.Or(c.ID, uuid.NewString())
+	c.Listen = cmp.Or(c.Listen, "127.0.0.1:0")
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
+	c.probeInterval = cmp.Or(c.probeInterval, time.Second)
 	return c
 }
 
@@ -122,10 +115,7 @@ type meta struct {
 
 func (c Config) meta(leaving bool) []byte {
 	m := meta{Role: c.Role, ReplicaSets: c.ReplicaSets, Tunnel: c.Tunnel, HTTP: c.HTTP, GRPC: c.GRPC, CutOff: c.cutOff, Leaving: leaving}
-	raw, err := json.Marshal(m)
-	if err != nil { // cannot happen: meta holds only strings and bools
-		return nil
-	}
+	raw, _ := json.Marshal(m) // cannot fail: meta holds only strings and bools
 	return raw
 }
 

@@ -4,8 +4,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"sync"
-	"time"
 
 	"github.com/hashicorp/memberlist"
 )
@@ -45,9 +43,6 @@ func (c *Cluster) Follow(ctx context.Context, f func(Event)) {
 	for _, n := range c.sorted(func(Node) bool { return true }) {
 		own.add(Event{Join, n})
 	}
-	if c.closed {
-		own.end()
-	}
 	c.followers[own] = struct{}{}
 	c.mu.Unlock()
 	defer func() {
@@ -56,11 +51,14 @@ func (c *Cluster) Follow(ctx context.Context, f func(Event)) {
 		c.mu.Unlock()
 	}()
 	for {
-		batch, ended := own.take()
+		c.mu.Lock()
+		batch, closed := own.queue, c.closed
+		own.queue = nil
+		c.mu.Unlock()
 		for _, e := range batch {
 			f(e)
 		}
-		if ended {
+		if closed {
 			return
 		}
 		select {
@@ -72,25 +70,14 @@ func (c *Cluster) Follow(ctx context.Context, f func(Event)) {
 }
 
 // follower queues the undelivered events of one Follow call. The queue is unbounded, but it grows
-// by only one event per membership change.
+// by only one event per membership change. Cluster.mu guards it.
 type follower struct {
-	mu    sync.Mutex
 	queue []Event
-	ended bool
 	wake  chan struct{}
 }
 
 func (f *follower) add(e Event) {
-	f.mu.Lock()
 	f.queue = append(f.queue, e)
-	f.mu.Unlock()
-	f.signal()
-}
-
-func (f *follower) end() {
-	f.mu.Lock()
-	f.ended = true
-	f.mu.Unlock()
 	f.signal()
 }
 
@@ -99,14 +86,6 @@ func (f *follower) signal() {
 	case f.wake <- struct{}{}:
 	default:
 	}
-}
-
-func (f *follower) take() ([]Event, bool) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	batch := f.queue
-	f.queue = nil
-	return batch, f.ended
 }
 
 // events receives membership changes from memberlist.
@@ -137,7 +116,7 @@ func (e events) publish(kind Kind, n *memberlist.Node) {
 	c.cfg.Logger.Info("cluster", "event", kind.String(), "node", node.ID, "role", node.Role, "addr", node.Addr)
 	c.mu.Unlock()
 	if kind == Leave || kind == Fail {
-		c.own.forget(node.ID)
+		c.own.forget(node.ID) // without c.mu, because ownership.receive takes the two locks in the other order
 	}
 }
 
@@ -170,9 +149,8 @@ func (g guard) NotifyAlive(n *memberlist.Node) error {
 	if err == nil && len(n.Name) > maxID {
 		err = fmt.Errorf("node ID has %d bytes; at most %d are allowed", len(n.Name), maxID)
 	}
-	if last, now := g.c.lastWarning.Load(), time.Now().UnixMilli(); err != nil && now-last > 10_000 &&
-		g.c.lastWarning.CompareAndSwap(last, now) {
-		g.c.cfg.Logger.Warn("cluster: rejected a node", "addr", n.Address(), "reason", err)
+	if err != nil {
+		g.c.warnings.Do(func() { g.c.cfg.Logger.Warn("cluster: rejected a node", "addr", n.Address(), "reason", err) })
 	}
 	return err
 }

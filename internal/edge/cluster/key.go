@@ -1,11 +1,11 @@
 package cluster
 
 import (
-	"bufio"
 	"bytes"
 	"crypto/rand"
 	"encoding/base64"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/hashicorp/memberlist"
@@ -26,9 +26,8 @@ func NewKey() string {
 // node, and finally remove the old key.
 func ParseKeys(file []byte) ([][]byte, error) {
 	var keys [][]byte
-	lines := bufio.NewScanner(bytes.NewReader(file))
-	for n := 1; lines.Scan(); n++ {
-		text, _, _ := strings.Cut(lines.Text(), "#")
+	for i, line := range strings.Split(string(file), "\n") {
+		text, _, _ := strings.Cut(line, "#")
 		if text = strings.TrimSpace(text); text == "" {
 			continue
 		}
@@ -38,12 +37,9 @@ func ParseKeys(file []byte) ([][]byte, error) {
 		}
 		if err != nil {
 			// Do not quote the line, which may contain a secret.
-			return nil, txn.Errorf(errcode.InvalidArgument, "key file: line %d is not a key of 16, 24 or 32 bytes in base64", n)
+			return nil, txn.Errorf(errcode.InvalidArgument, "key file: line %d is not a key of 16, 24 or 32 bytes in base64", i+1)
 		}
 		keys = append(keys, key)
-	}
-	if err := lines.Err(); err != nil {
-		return nil, txn.Errorf(errcode.InvalidArgument, "key file: %w", err)
 	}
 	if len(keys) == 0 {
 		return nil, txn.Errorf(errcode.InvalidArgument, "key file: no key found; the file must contain at least one key")
@@ -67,20 +63,11 @@ func (c *Cluster) SetKeys(keys [][]byte) error {
 		return fmt.Errorf("cluster: %w", err)
 	}
 	for _, old := range c.keys.GetKeys() {
-		if !containsKey(keys, old) {
+		if !slices.ContainsFunc(keys, func(key []byte) bool { return bytes.Equal(key, old) }) {
 			if err := c.keys.RemoveKey(old); err != nil {
 				return fmt.Errorf("cluster: %w", err)
 			}
 		}
 	}
 	return nil
-}
-
-func containsKey(keys [][]byte, key []byte) bool {
-	for _, k := range keys {
-		if bytes.Equal(k, key) {
-			return true
-		}
-	}
-	return false
 }

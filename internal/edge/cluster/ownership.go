@@ -3,6 +3,7 @@ package cluster
 import (
 	"encoding/json"
 	"maps"
+	"slices"
 	"sync"
 
 	"github.com/hashicorp/memberlist"
@@ -62,6 +63,7 @@ func (o *ownership) set(partitions map[string][]int32, nowMs int64) {
 	defer o.mu.Unlock()
 	o.epoch = max(o.epoch+1, nowMs)
 	for key := range o.announcements {
+		// A topic that was given up needs an empty announcement. Others would keep one that was merely deleted here.
 		if _, kept := partitions[key.topic]; key.node == o.self && key.topic != noteTopic && !kept {
 			o.announce(announcement{Node: o.self, Topic: key.topic, Epoch: o.epoch})
 		}
@@ -102,10 +104,12 @@ func (o *ownership) receive(c announcement) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	key := announcementKey{c.Node, c.Topic}
-	if c.Node == o.self || c.Node == "" || len(c.Bits) > max(MaxNote, maxPartitions/8) || c.Epoch <= o.announcements[key].Epoch {
+	malformed := c.Node == "" || len(c.Bits) > max(MaxNote, maxPartitions/8)
+	known := c.Node == o.self || c.Epoch <= o.announcements[key].Epoch // passing it on again would never end
+	if malformed || known {
 		return
 	}
-	if _, known := o.announcements[key]; !known && len(o.announcements) >= maxAnnouncements {
+	if _, replaces := o.announcements[key]; !replaces && len(o.announcements) >= maxAnnouncements {
 		// An announcement can arrive before its node has joined, so announcements of non-members
 		// are evicted only when the table is full.
 		maps.DeleteFunc(o.announcements, func(k announcementKey, _ announcement) bool { return k.node != o.self && !o.alive(k.node) })
@@ -120,11 +124,7 @@ func (o *ownership) receive(c announcement) {
 func (o *ownership) forget(node string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	for key := range o.announcements {
-		if key.node == node {
-			delete(o.announcements, key)
-		}
-	}
+	maps.DeleteFunc(o.announcements, func(key announcementKey, _ announcement) bool { return key.node == node })
 }
 
 // owner returns the live node that most recently announced the partition, or "" if there is none.
@@ -149,18 +149,9 @@ func (o *ownership) owner(topic string, partition int32) (node string, epoch int
 // all returns the announcements of all live nodes.
 func (o *ownership) all() []announcement {
 	o.mu.Lock()
-	var out []announcement
-	for _, c := range o.announcements {
-		out = append(out, c)
-	}
+	out := slices.Collect(maps.Values(o.announcements))
 	o.mu.Unlock()
-	kept := out[:0]
-	for _, c := range out {
-		if o.alive(c.Node) {
-			kept = append(kept, c)
-		}
-	}
-	return kept
+	return slices.DeleteFunc(out, func(c announcement) bool { return !o.alive(c.Node) })
 }
 
 // broadcast is an encoded announcement queued for broadcast.
@@ -206,10 +197,7 @@ func (d delegate) GetBroadcasts(overhead, limit int) [][]byte {
 
 // LocalState implements memberlist.Delegate.
 func (d delegate) LocalState(bool) []byte {
-	raw, err := json.Marshal(d.c.own.all())
-	if err != nil { // cannot happen: all fields are encodable
-		return nil
-	}
+	raw, _ := json.Marshal(d.c.own.all()) // cannot fail: all fields are encodable
 	return raw
 }
 

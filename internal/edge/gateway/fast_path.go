@@ -174,7 +174,7 @@ func (r *RequestCtx) givenUp() bool {
 	return r.canceled != nil || r.conn.ctx.Err() != nil
 }
 
-// canonicalBody returns the request as txnstate.EncodePayload would encode it, and whether it is valid.
+// canonicalBody returns the request as txnstate.EncodeStep would encode it, and whether it is valid.
 func (r *RequestCtx) canonicalBody() ([]byte, bool) {
 	body := r.Body
 	if r.decode != nil || r.conn.codec != frame.Proto {

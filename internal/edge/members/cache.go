@@ -184,7 +184,7 @@ func detached(ctx context.Context, timeout time.Duration) (context.Context, cont
 func (c *Cache) share(ctx context.Context, key string) (l *lookup, own bool) {
 	c.mu.Lock()
 	l = c.lookups[key]
-	own = l == nil || time.Since(l.asked) >= lifetime
+	own = l == nil || time.Since(l.asked) >= lifetime // the result of an older one could predate a removal by too long
 	if own {
 		l = &lookup{asked: time.Now(), done: make(chan struct{})}
 		c.lookups[key] = l
@@ -259,14 +259,7 @@ func (c *Cache) drop(key string, err error) {
 func (c *Cache) Run(ctx context.Context) {
 	var reads sync.WaitGroup
 	defer reads.Wait()
-	tick := time.NewTicker(refreshInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
+	for supervise.Sleep(ctx, refreshInterval) == nil {
 		if keys := c.followed(); len(keys) > 0 {
 			reads.Go(func() { // one slow key must not delay the next read of all the others
 				limited, cancel := context.WithTimeout(ctx, lifetime)

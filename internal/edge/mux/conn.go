@@ -174,6 +174,7 @@ func (c *Conn) read(ctx context.Context) error {
 		if err == nil {
 			envelopes, cancels, err = c.decoder.Split(c.envelopes[:0], data)
 		}
+		// A malformed frame is paced too, or a flood of them would be free.
 		if err := c.pace(ctx, len(envelopes)+len(cancels), len(data)); err != nil {
 			return err
 		}
@@ -215,7 +216,7 @@ func (c *Conn) take(envelopes [][]byte, cancels []string, size int) {
 	clear(envelopes)
 	clear(calls)
 	c.envelopes, c.calls = envelopes, calls
-	for _, id := range cancels {
+	for _, id := range cancels { // after Dispatch, which sets Work, because a frame may cancel its own requests
 		c.cancel(id)
 	}
 }

@@ -76,13 +76,9 @@ func NewClient(cfg Config, find func(id string) (addr string, ok bool)) (*Client
 	}
 	c := &Client{cfg: cfg, creds: insecure.NewCredentials(), find: find, tls: id != nil, peers: map[string]*peer{}}
 	if id != nil {
-		c.creds = newTLS(id)
+		c.creds = grpccredentials.NewTLS(id.client())
 	}
 	return c, nil
-}
-
-func newTLS(id *identity) grpccredentials.TransportCredentials {
-	return grpccredentials.NewTLS(id.client())
 }
 
 // Close closes all connections.
@@ -174,6 +170,7 @@ func (c *Client) outcome(id string, err error) error {
 	code := status.Code(err)
 	timedOut := code == codes.DeadlineExceeded
 	c.mu.Lock()
+	// Only a timeout needs a backoff. Other failures are quick, but each call to a frozen node would wait for its deadline.
 	if p := c.peers[id]; p != nil && timedOut {
 		pause := p.backoff.Next()
 		p.until = time.Now().Add(pause/2 + rand.N(pause)) //nolint:gosec // jitter needs no secure randomness

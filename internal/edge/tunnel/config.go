@@ -1,6 +1,7 @@
 package tunnel
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -31,21 +32,11 @@ type Config struct {
 
 // WithDefaults returns the configuration with defaults in place of zero values.
 func (c Config) WithDefaults() Config {
-	if c.Listen == "" {
-		c.Listen = "127.0.0.1:0"
-	}
-	if c.MaxInFlight == 0 {
-		c.MaxInFlight = 1024
-	}
-	if c.MaxAnswerBytes == 0 {
-		c.MaxAnswerBytes = 64 << 20
-	}
-	if c.Drain == 0 {
-		c.Drain = 2 * time.Second
-	}
-	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
-	}
+	c.Listen = cmp.Or(c.Listen, "127.0.0.1:0")
+	c.MaxInFlight = cmp.Or(c.MaxInFlight, 1024)
+	c.MaxAnswerBytes = cmp.Or(c.MaxAnswerBytes, 64<<20)
+	c.Drain = cmp.Or(c.Drain, 2*time.Second)
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	return c
 }
 
@@ -55,13 +46,7 @@ func (c Config) secured() bool { return c.CertFile != "" }
 // Validate reports all errors in the configuration.
 func (c Config) Validate() error {
 	var errs []error
-	files := 0
-	for _, f := range []string{c.CertFile, c.KeyFile, c.CAFile} {
-		if f != "" {
-			files++
-		}
-	}
-	if files != 0 && files != 3 {
+	if (c.KeyFile != "") != c.secured() || (c.CAFile != "") != c.secured() {
 		errs = append(errs, errors.New("the certificate, key and CA files must be set together"))
 	}
 	if c.Name == "" {
@@ -77,7 +62,7 @@ func (c Config) Validate() error {
 	case ip.IsUnspecified():
 		errs = append(errs,
 			fmt.Errorf("listen: %s is a wildcard address; use an address at which other nodes can reach this machine", host))
-	case files == 0 && !ip.IsLoopback():
+	case !c.secured() && !ip.IsLoopback():
 		errs = append(errs, fmt.Errorf("listen: %s is not a loopback address, so certificate, key and CA files are required", host))
 	}
 	if err := errors.Join(errs...); err != nil {

@@ -49,12 +49,13 @@ type submitCall struct {
 func (s *Submitter) Submit(id string, records []*edgev1.TunnelRecord, done func(i int, refused bool, err error)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if s.nodes == nil {
+		s.nodes = map[string]*submitQueue{}
+	}
 	for i, r := range records {
 		q := s.nodes[id]
 		if q == nil {
-			if q = (&submitQueue{}); s.nodes == nil {
-				s.nodes = map[string]*submitQueue{}
-			}
+			q = &submitQueue{}
 			s.nodes[id] = q
 		}
 		size := codec.Size(r)
@@ -92,6 +93,7 @@ func (s *Submitter) drain(id string, q *submitQueue) {
 			refused, failure = s.call(id, node, c.records)
 		}
 		for i, done := range c.done {
+			// A call that was never made counts as refused. After one that has failed, the node may still commit the record.
 			done(failure == nil && (refused == nil || refused[i]), failure)
 		}
 	}

@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 
+	"google.golang.org/grpc/credentials"
+
 	"github.com/rocketcycle/rocketcycle/internal/testkit/devtls"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -76,7 +78,7 @@ func TestTLSAcceptsOnlyNodesOfSamePlatform(t *testing.T) {
 	}
 	id.name = "rpg.test" // trusts the server, but presents a certificate for rpg.prod
 	impostor := dial(t, ours.node("again", "rpg.test"), d)
-	impostor.creds = newTLS(id)
+	impostor.creds = credentials.NewTLS(id.client())
 	if _, err := impostor.Read(within(t), "a", Read{Keys: []string{"k"}}); txn.CodeOf(err) != errcode.Unavailable || asked != 1 {
 		t.Errorf("a node of another platform calls: %v", err)
 	}

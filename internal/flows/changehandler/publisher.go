@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -148,6 +149,7 @@ func (p *Publisher) poll(ctx context.Context, admin *kafka.Admin) error {
 		}
 		events = append(events, own...)
 	}
+	// Without events the commit can wait, because reading those changes again is harmless.
 	if len(events) == 0 && time.Since(p.lastCommit) < commitInterval {
 		return nil
 	}
@@ -155,7 +157,7 @@ func (p *Publisher) poll(ctx context.Context, admin *kafka.Admin) error {
 	at := map[logrecord.TopicPartition]kafka.Position{}
 	for tp, part := range p.parts {
 		metadata := Metadata{Sequence: part.sequence}
-		if part.read < part.until {
+		if part.read < part.until { // the next owner must skip the changes before the start too
 			metadata.Next = part.until
 		}
 		if now := (kafka.Position{Offset: part.read, Metadata: metadata.String()}); now != p.committed[tp] {
@@ -170,9 +172,7 @@ func (p *Publisher) poll(ctx context.Context, admin *kafka.Admin) error {
 	if err != nil {
 		return err
 	}
-	for tp, now := range at {
-		p.committed[tp] = now
-	}
+	maps.Copy(p.committed, at)
 	var gaps []string
 	for tp, part := range p.parts {
 		if gap := part.gap(tp); gap != "" {

@@ -57,11 +57,8 @@ func (r *Registry) frame(ctx context.Context, topic string, m protoreflect.Messa
 		r.ids[key] = id
 	}
 	var path []int64
-	for d := protoreflect.Descriptor(m); ; d = d.Parent() {
-		if _, ok := d.(protoreflect.MessageDescriptor); !ok {
-			break
-		}
-		path = append([]int64{int64(d.Index())}, path...)
+	for d := m; d != nil; d, _ = d.Parent().(protoreflect.MessageDescriptor) {
+		path = slices.Insert(path, 0, int64(d.Index()))
 	}
 	out := binary.BigEndian.AppendUint32([]byte{0}, uint32(id)) //nolint:gosec // IDs are not negative
 	if len(path) == 1 && path[0] == 0 {
@@ -168,13 +165,7 @@ func withoutOptions(file protoreflect.FileDescriptor) *descriptorpb.FileDescript
 	}
 	messages(f.GetMessageType(), file.Messages())
 	stripEnumOptions(f.GetEnumType())
-	var needed []string
-	for _, path := range f.GetDependency() {
-		if used[path] {
-			needed = append(needed, path)
-		}
-	}
-	f.Dependency = needed
+	f.Dependency = slices.DeleteFunc(f.Dependency, func(path string) bool { return !used[path] })
 	return f
 }
 

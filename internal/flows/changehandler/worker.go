@@ -163,7 +163,7 @@ func (w *Worker) Revoked(tps []logrecord.TopicPartition, lost bool) {
 	for _, p := range stopping {
 		p.drain(time.Until(deadline))
 	}
-	if !lost {
+	if !lost { // otherwise the next owner may have committed later positions already
 		w.commit(stopping)
 	}
 	for _, tp := range tps {
@@ -329,18 +329,12 @@ func (c Config) resolve(
 		metadata, err = ParseMetadata(at.Metadata)
 	case at.Offset >= 0:
 		at.Offset, metadata, err = c.startAtOffset(ctx, admin, tp, at.Offset)
+	case c.All:
+		at.Offset, metadata, err = c.startAtOffset(ctx, admin, tp, low)
 	default:
-		since, err := admin.OffsetsSince(ctx, []logrecord.TopicPartition{tp}, c.Since)
-		if err != nil {
-			return at, metadata, err
-		}
-		from := low
-		if !c.All {
-			from = max(low, since[tp])
-		}
-		at.Offset, metadata, err = c.startAtOffset(ctx, admin, tp, from)
-		if err != nil {
-			return at, metadata, err
+		var since map[logrecord.TopicPartition]int64
+		if since, err = admin.OffsetsSince(ctx, []logrecord.TopicPartition{tp}, c.Since); err == nil {
+			at.Offset, metadata, err = c.startAtOffset(ctx, admin, tp, max(low, since[tp]))
 		}
 	}
 	if err == nil && at.Offset < low {
@@ -389,6 +383,8 @@ func (c Config) startAtOffset(ctx context.Context, admin *kafka.Admin, tp logrec
 		}
 		return nil
 	})
+	// A run is a series of consecutive numbers. Going backward, each that contains the current number lowers it. One that
+	// does not is a late duplicate of older changes, or has come ahead of a missing one.
 	number := known.Number
 	for _, r := range slices.Backward(runs) {
 		if r.first <= number && number <= r.last {

@@ -178,6 +178,7 @@ func (j *Job) control(tx txn.Tx, in *jobv1.Control) (*jobv1.Job, error) {
 		return s, nil // it must wait, or has had its run. A write would void the batch in progress
 	case scheduled, action == "start" && in.GetRun() == s.GetRun()+1 && !active:
 		s = j.begin(s, in, tx.Now())
+	// The request is a repeat of one that has taken effect, so at most the rate and the batch size change.
 	case action == "start" && in.GetRun() == s.GetRun() && running, action == "retry" && running && s.GetRetrying():
 	case action == "pause" && active:
 		s.State = jobv1.Job_STATE_PAUSED

@@ -170,14 +170,16 @@ func stripSchemaID(value []byte, asJSON bool) ([]byte, error) {
 	if asJSON {
 		return value, nil
 	}
-	for more, first := int64(1), true; more > 0; more-- {
-		number, n := binary.Varint(value)
-		if n <= 0 || number < 0 || first && number > int64(len(value)) {
+	length, n := binary.Varint(value) // of the path
+	for ; n > 0 && length > 0; length-- {
+		value = value[n:]
+		var index int64
+		if index, n = binary.Varint(value); index < 0 {
 			return nil, errTruncated
 		}
-		if value = value[n:]; first { // the first number is the length of the path
-			more, first = 1+number, false
-		}
 	}
-	return value, nil
+	if n <= 0 || length < 0 {
+		return nil, errTruncated
+	}
+	return value[n:], nil
 }

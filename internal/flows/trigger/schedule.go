@@ -37,7 +37,6 @@ const (
 // leases a run by appending a record to the platform topic; the first record for an attempt wins.
 type schedules struct {
 	runner *Runner
-	log    kafka.Config
 	// state is the latest state that was checked.
 	state *registry.State
 	// next holds the time at which each schedule is next due, computed from the state field.
@@ -61,16 +60,9 @@ type lease struct {
 
 // ServeSchedules runs the published schedules until ctx is done.
 func (r *Runner) ServeSchedules(ctx context.Context) error {
-	s := &schedules{runner: r, log: r.Log, next: map[string]time.Time{}, leases: map[string]lease{}, running: map[string]bool{}}
+	s := &schedules{runner: r, next: map[string]time.Time{}, leases: map[string]lease{}, running: map[string]bool{}}
 	defer s.calls.Wait()
-	tick := time.NewTicker(scheduleInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-tick.C:
-		}
+	for supervise.Sleep(ctx, scheduleInterval) == nil {
 		state := r.State()
 		if state != s.state {
 			s.state, s.next = state, map[string]time.Time{}
@@ -79,6 +71,7 @@ func (r *Runner) ServeSchedules(ctx context.Context) error {
 			s.check(ctx, c)
 		}
 	}
+	return nil
 }
 
 // check starts a schedule's run if this edge has its lease. It requests the lease of a run that is
@@ -105,7 +98,7 @@ func (s *schedules) check(ctx context.Context, c *platformv1.Schedule) {
 		return
 	case open.GetMember() != "" && !s.isDead(ctx, open.GetMember()):
 		return
-	default:
+	default: // its edge has died, or no edge has had it yet. The same ID keeps a repeated call idempotent
 		run.Id, run.PlannedMs, run.Attempt = open.GetId(), open.GetPlannedMs(), open.GetAttempt()+1
 	}
 	request := s.leases[name]
@@ -142,11 +135,10 @@ func (s *schedules) isDead(ctx context.Context, member string) bool {
 	}
 	if time.Since(s.aliveAt) > s.runner.SessionTimeout/2 {
 		s.aliveAt, s.alive = time.Now(), nil
-		if admin, err := kafka.NewAdmin(s.log); err == nil {
+		if admin, err := kafka.NewAdmin(s.runner.Log); err == nil {
 			defer admin.Close()
-			s.alive, err = registry.Alive(ctx, admin, s.runner.Names)
-			if err != nil {
-				s.alive = nil
+			if alive, err := registry.Alive(ctx, admin, s.runner.Names); err == nil {
+				s.alive = alive
 			}
 		}
 	}
@@ -155,7 +147,7 @@ func (s *schedules) isDead(ctx context.Context, member string) bool {
 }
 
 func (s *schedules) append(ctx context.Context, r *rkcyv1.ScheduleRun) error {
-	return registry.Append(ctx, s.log, s.runner.Names, "run", &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Run{Run: r}})
+	return registry.Append(ctx, s.runner.Log, s.runner.Names, "run", &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Run{Run: r}})
 }
 
 // start starts a run, unless it is already in progress.

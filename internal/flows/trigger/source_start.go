@@ -42,6 +42,7 @@ func (s *source) start(ctx context.Context) error {
 	first := map[logrecord.TopicPartition]kafka.Position{}
 	var guarded []int32
 	for tp, p := range parts {
+		// Commit before RecordStart. After that, a missing offset counts as lost, so a crash in between would stall the source.
 		if !p.committed.IsGenuine() {
 			p.committed = p.position()
 			first[tp] = p.committed
@@ -133,7 +134,7 @@ func (s *source) place(p *partition, tp logrecord.TopicPartition, first []int64,
 	case p.topicID != "" && p.topicID != s.topicID:
 		return fmt.Errorf("topic %s was deleted and recreated after group %s had reached offset %d of partition %d",
 			tp.Topic, s.guard.Group, p.next, tp.Partition)
-	case p.next >= 0:
+	case p.next >= 0: // the group has an offset
 	case int(tp.Partition) >= len(first):
 		p.next = 0 // the partition was added after the source began, so all its records are new
 	case s.GetFrom() == "latest":

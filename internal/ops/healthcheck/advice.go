@@ -40,8 +40,9 @@ func (f *facts) loads(m kafka.GroupMember) (loads []*adminv1.WorkerLoad) {
 		for _, tp := range topology.SlotPartitions(m.Partitions, names.ProcessTopic(c.GetName()), c.GetPartitions()) {
 			tp.Topic = names.StateTopic(c.GetName())
 			load := registry.DecodeLoad(f.positions.leases[tp].Metadata)
-			if name := load.GetWorker(); (name == m.ClientID || strings.HasPrefix(name, m.ClientID+"#")) &&
-				load.GetTimeMs() > newest[name].GetTimeMs() {
+			name := load.GetWorker()
+			own := name == m.ClientID || strings.HasPrefix(name, m.ClientID+"#") // otherwise it is a former owner's last report
+			if own && load.GetTimeMs() > newest[name].GetTimeMs() {
 				newest[name], latestMs = load, max(latestMs, load.GetTimeMs())
 			}
 		}
@@ -134,7 +135,9 @@ func addWorker(p *rkcyv1.PlatformConfig, s *adminv1.PlatformStatus, update strin
 	var processors int32
 	standby := false
 	for _, w := range s.GetWorkers() { // each is a processor, which can have several workers
-		if standby = standby || w.GetStandby(); !w.GetStandby() {
+		if w.GetStandby() {
+			standby = true
+		} else {
 			processors++
 		}
 	}

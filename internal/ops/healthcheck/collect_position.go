@@ -139,6 +139,7 @@ func (col *collector) readPositions(ctx context.Context, group string, tps []log
 		if isHandler {
 			metadata, _ = changehandler.ParseMetadata(at[tp].Metadata)
 		}
+		// One failing change holds back a handler's offset. That is reported as a failure, and the later changes are no lag.
 		col.positions.committed[group][tp] = max(at[tp].Offset, metadata.Next)
 		if at[tp].Metadata != "" || !isHandler && at[tp].Offset < 0 { // a new target has no offset, and must apply all changes
 			col.positions.appliedSequence[group][tp] = metadata.Sequence

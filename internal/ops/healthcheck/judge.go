@@ -166,7 +166,7 @@ func (j *judge) concern(s *adminv1.PlatformStatus, name string, owners map[logre
 		if ps.GetOwner() == "" && len(s.GetWorkers()) > 0 {
 			orphans = append(orphans, tp.Partition)
 		}
-		if committed[tp] >= 0 && committed[tp] < low[tp] {
+		if committed[tp] >= 0 && committed[tp] < low[tp] { // a negative offset means that none has been committed
 			j.report(health.DataLoss, fmt.Sprintf("%s[%d]: records were deleted before they were processed: "+
 				"the log starts at offset %d, but the processors are at %d",
 				name, tp.Partition, low[tp], committed[tp]), "follow the runbook partition-stalled, section data_loss").Concern = name

@@ -22,7 +22,7 @@ func (j *judge) checkReports() {
 		partition       int32 // -1: all partitions
 	}
 	reported := map[subject]bool{}
-	for _, generic := range []bool{false, true} {
+	for _, generic := range []bool{false, true} { // the specific reports first, because they suppress generic ones
 		for _, m := range j.state.Members() {
 			for _, s := range m.GetProblems() {
 				if !j.alive[m.GetId()] || health.NoProgress.Is(s) != generic || j.knowsBetter(s) {

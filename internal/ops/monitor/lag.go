@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -45,18 +46,13 @@ func (m *Monitor) WatchLag(ctx context.Context) error {
 		return err
 	}
 	defer admin.Close()
-	tick := time.NewTicker(lagInterval)
-	defer tick.Stop()
-	for {
+	for ctx.Err() == nil {
 		if err := m.measureLag(ctx, admin); err != nil && ctx.Err() == nil {
 			m.cfg.Logger.Debug("cannot read offsets for the lag metrics", "error", err)
 		}
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-tick.C:
-		}
+		_ = supervise.Sleep(ctx, lagInterval)
 	}
+	return nil
 }
 
 func (m *Monitor) measureLag(ctx context.Context, admin *kafka.Admin) error {

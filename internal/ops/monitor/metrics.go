@@ -2,11 +2,9 @@ package monitor
 
 import (
 	"strconv"
-	"strings"
 	"time"
 
 	"go.opentelemetry.io/otel/attribute"
-	"google.golang.org/grpc/codes"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/telemetry"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
@@ -132,7 +130,7 @@ func (m *Monitor) observeProcessor(i *telemetry.Instruments, current *processor.
 // codeLabel returns the label value of an error code.
 func codeLabel(c errcode.Code) string {
 	if c == 0 {
-		return strings.ToUpper(codes.OK.String())
+		return "OK"
 	}
 	return errcode.Name(c)
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -60,17 +61,11 @@ func (m *Monitor) WatchProgress(ctx context.Context) error {
 		return err
 	}
 	defer admin.Close()
-	tick := time.NewTicker(progressInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-tick.C:
-		}
+	for supervise.Sleep(ctx, progressInterval) == nil {
 		stalls := m.progress.Sample(ctx, admin)
 		m.unmoved.Store(&stalls)
 	}
+	return nil
 }
 
 // groups returns the consumer groups to watch. It includes only the groups that the node's roles

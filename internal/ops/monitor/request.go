@@ -74,7 +74,8 @@ func (w *requestWatch) sample(ctx context.Context, s gateway.Status, now time.Ti
 	}
 	w.seen = s
 
-	wanted := w.suspected.After(w.probed) || w.found.Cause != "" && now.Sub(w.suspected) < suspicionLife
+	stillFailing := w.found.Cause != "" && now.Sub(w.suspected) < suspicionLife
+	wanted := w.suspected.After(w.probed) || stillFailing
 	if wanted && now.Sub(w.probed) >= probeInterval {
 		limited, cancel := context.WithTimeout(ctx, probeInterval)
 		w.probed, w.found = now, w.probe(limited)

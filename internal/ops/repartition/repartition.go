@@ -171,7 +171,8 @@ func (r *Change) Apply(ctx context.Context) (*Result, error) {
 	}
 	outcome = fmt.Sprintf("version %d", done.Version.GetVersion())
 	r.alter(ctx)
-	return done, r.awaitResume(ctx, done)
+	r.awaitResume(ctx, done)
+	return done, nil
 }
 
 // checkSuperseded returns an error if another repartitioning was announced after this one and has
@@ -247,9 +248,6 @@ func (r *Change) alter(ctx context.Context) {
 			settings[a.Topic.Name] = a.Topic.Config
 		}
 	}
-	if len(settings) == 0 {
-		return
-	}
 	if err := r.admin.AlterTopics(ctx, settings); err != nil {
 		r.progress(fmt.Sprintf("the settings of %d topics could not be changed; maintenance will apply them later: %v", len(settings), err))
 	}
@@ -285,20 +283,19 @@ func (r *Change) prepare(ctx context.Context) error {
 		return err
 	}
 	r.state, err = registry.Read(ctx, r.log, r.old)
-	if err == nil {
-		if current := r.state.Current; current.GetVersion() != r.update.Current.GetVersion() {
-			err = errOutdated(current)
-		}
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		err = r.checkPauses()
+	if current := r.state.Current; current.GetVersion() != r.update.Current.GetVersion() {
+		return errOutdated(current)
 	}
-	if err == nil {
-		r.hadProcessors = slices.ContainsFunc(r.state.Members(), func(m *rkcyv1.Member) bool {
-			return alive[m.GetId()] && slices.Contains(m.GetRoles(), registry.RoleProcess)
-		})
-		r.producer, err = kafka.NewProducer(r.log)
+	if err := r.checkPauses(); err != nil {
+		return err
 	}
+	r.hadProcessors = slices.ContainsFunc(r.state.Members(), func(m *rkcyv1.Member) bool {
+		return alive[m.GetId()] && slices.Contains(m.GetRoles(), registry.RoleProcess)
+	})
+	r.producer, err = kafka.NewProducer(r.log)
 	return err
 }
 
@@ -332,9 +329,7 @@ func (r *Change) own(ctx context.Context) (err error) {
 			return // the topics of this old generation have been deleted
 		}
 		r.topics[topics.Process] = topics
-		for i := range partitions {
-			r.all = append(r.all, logrecord.TopicPartition{Topic: topics.Process, Partition: i})
-		}
+		r.all = append(r.all, logrecord.Partitions(topics.Process, partitions)...)
 	}
 	for _, c := range r.update.Current.GetConfig().GetConcerns() {
 		add(c.GetName(), c.GetGeneration(), c.GetPartitions())
@@ -502,11 +497,7 @@ func (r *Change) moveConcern(
 	ctx context.Context, m rollout.Repartition, config *rkcyv1.PlatformConfig, settled map[logrecord.TopicPartition]engine.Settled,
 ) (*concernMove, engine.Moved, error) {
 	from, to := r.topicsOf(m.Concern, m.FromGeneration), r.topicsOf(m.Concern, m.Generation)
-	storage, process := make([]logrecord.TopicPartition, m.FromPartitions), make([]logrecord.TopicPartition, m.FromPartitions)
-	for i := range storage {
-		storage[i] = logrecord.TopicPartition{Topic: from.Storage, Partition: int32(i)} //nolint:gosec // the value is below FromPartitions
-		process[i] = logrecord.TopicPartition{Topic: from.Process, Partition: int32(i)} //nolint:gosec // the value is below FromPartitions
-	}
+	storage, process := logrecord.Partitions(from.Storage, m.FromPartitions), logrecord.Partitions(from.Process, m.FromPartitions)
 	applied, err := r.admin.GroupPositions(ctx, r.old.TargetGroup(r.cfg.Primary().GetName()), storage)
 	if err != nil {
 		return nil, engine.Moved{}, err

@@ -19,9 +19,9 @@ const resumeTimeout = 30 * time.Second
 // awaitResume waits until processing has resumed on every partition, and sets done.Pause. A
 // partition that has been assigned may still be restoring, so awaitResume appends a no-op record to
 // each partition and waits for the group's offset to advance.
-func (r *Change) awaitResume(ctx context.Context, done *Result) error {
+func (r *Change) awaitResume(ctx context.Context, done *Result) {
 	if !r.hadProcessors {
-		return nil
+		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, resumeTimeout)
 	defer cancel()
@@ -35,7 +35,7 @@ func (r *Change) awaitResume(ctx context.Context, done *Result) error {
 		if err == nil {
 			left = slices.DeleteFunc(left, func(tp logrecord.TopicPartition) bool { return at[tp] > r.offsets[tp] })
 		}
-		if ctx.Err() == nil {
+		if ctx.Err() == nil { // the end of the wait says nothing about the brokers
 			failure = err
 		}
 		_ = supervise.Sleep(ctx, 10*time.Millisecond)
@@ -49,7 +49,6 @@ func (r *Change) awaitResume(ctx context.Context, done *Result) error {
 		r.progress(fmt.Sprintf("processing has not resumed yet on %s[%d] and %d other partitions",
 			left[0].Topic, left[0].Partition, len(left)-1))
 	}
-	return nil
 }
 
 // activePartitions returns the process partitions that are not paused.

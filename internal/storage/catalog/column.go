@@ -17,7 +17,7 @@ func (r *reviewer) columns() {
 			r.add(Fatal, "", "make it an ordinary column", "column %s is generated in a way that the platform does not know", c.Name)
 		case !r.maps(c.Name):
 			r.omitted(c)
-		case slices.Contains(key, c.Name):
+		case slices.Contains(key, c.Name): // reviewed by reviewer.key
 		case c.Identity == "a", c.Generated != "":
 			r.add(Fatal, "", "remove its field", "column %s is GENERATED ALWAYS, so the platform cannot write it", c.Name)
 		case c.Sequence != "":

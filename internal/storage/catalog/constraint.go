@@ -75,13 +75,14 @@ func managed(u *Use) bool { return u != nil && !u.InsertOnly }
 func (r *reviewer) foreignKey(k Constraint) {
 	parent := r.find(k.Schema, k.Table)
 	owned := slices.ContainsFunc(k.Columns, r.maps) && !r.InsertOnly
+	deletesRows := k.OnDelete == "c" && !r.InsertOnly // even through a column that has no field
 	// If the platform deletes the parents, their rule referenced_by applies, and the target never cascades.
-	if !managed(parent) && (k.OnDelete == "c" && !r.InsertOnly || owned && acts(k.OnDelete)) {
+	if !managed(parent) && (deletesRows || owned && acts(k.OnDelete)) {
 		r.add(Acceptable, k.Name, "change the foreign key to ON DELETE NO ACTION",
 			"foreign key %s makes PostgreSQL change rows of %s when a row of %s is deleted, bypassing the platform",
 			k.Name, r.Table.Name, k.Table)
 	}
-	if !slices.ContainsFunc(k.Columns, func(name string) bool { return !r.staysNull(name) }) {
+	if !slices.ContainsFunc(k.Columns, func(name string) bool { return !r.staysNull(name) }) { // a key of only NULLs refers to nothing
 		return
 	}
 	columns, why, remedy := r.reference(k, parent)
@@ -91,6 +92,7 @@ func (r *reviewer) foreignKey(k Constraint) {
 	}
 	r.enforce(k.Name, "foreign key "+k.Name,
 		&rkcyv1.ConcernOptions{Reference: []*rkcyv1.Reference{{Column: columns, Concern: parent.Message}}})
+	// MATCH FULL also rejects a mix of NULLs and values, which a reference would accept.
 	if k.Match == "f" && len(columns) > 1 && r.Table.anyNullable(columns) {
 		quoted := make([]string, len(columns))
 		for i, name := range columns {
@@ -177,6 +179,7 @@ func (r *reviewer) leadsBack(from Use, seen map[*Table]bool) bool {
 func (r *reviewer) referrers() {
 	key := r.keyColumns()
 	for _, k := range r.Table.Referrers {
+		// A cascade would delete the rows of the platform's own instances, so it counts like any other foreign key.
 		if !k.Yields || managed(r.find(k.Schema, k.Table)) {
 			r.enforce(k.Name, fmt.Sprintf("foreign key %s of table %s", k.Name, k.Table),
 				&rkcyv1.ConcernOptions{ReferencedBy: []string{k.Name}})

@@ -32,9 +32,10 @@ func (r *reviewer) indexes() {
 // cannotConflict reports whether a unique index holds for all rows that the platform writes.
 func (r *reviewer) cannotConflict(x Index) bool {
 	exact := slices.DeleteFunc(slices.Clone(x.Columns), func(name string) bool { return slices.Contains(x.Inexact, name) })
-	if key := r.keyColumns(); len(key) > 0 && subset(key, exact) {
+	if key := r.keyColumns(); len(key) > 0 && subset(key, exact) { // no two instances have the same key
 		return true
 	}
+	// NULLs do not conflict with each other.
 	if !x.NullsNotDistinct && x.Where == "" && !slices.ContainsFunc(x.Columns, func(name string) bool { return !r.staysNull(name) }) {
 		return true
 	}
@@ -48,6 +49,7 @@ func (r *reviewer) cannotConflict(x Index) bool {
 // unique adds the rules for a unique index, and reports whether the platform can enforce it.
 func (r *reviewer) unique(x Index) bool {
 	where := x.Where
+	// The index of one partition is like a partial index whose predicate is the partition's bound.
 	if i := slices.IndexFunc(r.Table.Parts, func(p Part) bool { return p.Name == x.Partition }); i > 0 && r.Table.Parts[i].Bound != "" {
 		if where = r.Table.Parts[i].Bound; x.Where != "" {
 			where = "(" + where + " AND " + x.Where + ")"

@@ -129,7 +129,7 @@ func (r *reviewer) partitions() {
 			r.add(Acceptable, p.Name, "add a DEFAULT partition or the missing hash partitions",
 				"%s has no partition for some values, and PostgreSQL would reject such a row after the commit", p.Name)
 		}
-		if i == 0 && p.Bound != "" {
+		if i == 0 && p.Bound != "" { // the table is itself a partition, so no row is routed elsewhere
 			r.check(p.Name, "the bound of partition "+p.Name, p.Bound, "use the partitioned table instead")
 		}
 		for _, name := range p.NotNull {

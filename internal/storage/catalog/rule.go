@@ -102,6 +102,7 @@ func (r Rule) missing(types map[string]string, declared *rkcyv1.ConcernOptions) 
 	}
 	for _, want := range r.Option.GetUnique() {
 		if !slices.ContainsFunc(declared.GetUnique(), func(x *rkcyv1.Unique) bool {
+			// Uniqueness of fewer columns, or among more rows, is stricter.
 			return subset(x.GetColumn(), want.GetColumn()) && (x.GetNullsNotDistinct() || !want.GetNullsNotDistinct()) &&
 				(x.GetWhere() == "" || pgtype.SameCheck(x.GetWhere(), want.GetWhere(), types))
 		}) {

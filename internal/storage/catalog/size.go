@@ -37,19 +37,24 @@ func (r *reviewer) entrySize(x Index, unique bool) {
 	if x.Method == "hash" || !infallible(exprs) { // the latter has a rule of its own
 		return
 	}
-	if x.Method != "btree" && r.documentSize(x.Name, what, exprs) || x.Method == "gin" {
+	isDocument := false
+	if x.Method != "btree" {
+		isDocument = r.documentSize(x.Name, what, exprs)
+	}
+	if isDocument || x.Method == "gin" {
 		exprs = "" // the entries are words or hashes
 	}
 	var columns []string
 	for _, name := range slices.Concat(x.Columns, x.Included) {
 		switch c := r.Table.Column(name); {
 		case name == "", !storesValue(x, c):
-		case c.Generated != "" && pgtype.MaxSize(c.Type, false) > room:
+		case c.Generated != "" && pgtype.MaxSize(c.Type, false) > room: // its size follows from the columns of its expression
 			exprs += ", " + c.Default
 		default:
 			columns = append(columns, name)
 		}
 	}
+	// Constants and digests take a fixed part of the entry. The columns that remain must fit into the rest.
 	for _, text := range constant.FindAllStringSubmatch(exprs, -1) {
 		room -= len(text[1])
 	}

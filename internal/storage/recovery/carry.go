@@ -62,7 +62,7 @@ func merge(saved, brokers *rkcyv1.PlatformSnapshot, sameLog bool) *rkcyv1.Platfo
 		saved = brokers
 	}
 	proto.Merge(out, saved)
-	out.Offset = 0
+	out.Offset = 0 // it refers to the old platform topic
 	if sameLog {
 		return out
 	}

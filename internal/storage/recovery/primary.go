@@ -43,7 +43,7 @@ func (p *Plan) readPrimary(ctx context.Context) (err error) {
 	}
 	at, err := target.Position(ctx)
 	switch want := b.Position(); {
-	case err != nil, at.Log != want.Log, at.CutNumber < want.CutNumber:
+	case err != nil, at.Log != want.Log, at.CutNumber < want.CutNumber: // the database has something other than this backup
 		return refusal
 	case at.CutNumber > want.CutNumber && !p.cfg.Replay:
 		return txn.Errorf(errcode.FailedPrecondition, "the database is at %s, so it is more recent than the backup at %s; "+

@@ -137,6 +137,7 @@ func (p *goPrinter) indexMethods() {
 		var fields, names, parameters []string
 		for i, f := range x.parsed.By {
 			name := camelCase(f.Name, false)
+			// The parameter must be no keyword, and must not shadow a name that the method's signature or body uses.
 			if !token.IsIdentifier(name) || types.Universe.Lookup(name) != nil || slices.Contains(taken, name) ||
 				slices.Contains(names, name) {
 				name = "by" + strconv.Itoa(i+1) + "_" + name

@@ -223,24 +223,24 @@ var failures = map[string]string{
 func finishOperation(doc, operation object, reads bool, source protoreflect.FileDescriptor) error {
 	id, _ := operation["operationId"].(string)
 	service, name, _ := strings.Cut(binding.ReplaceAllString(id, ""), "_")
+	ofPlatform := strings.HasPrefix(source.Path(), "rkcy/")
 	var options *edgev1.MethodOptions
 	declared := &httprule.Response{Status: http.StatusOK}
 	if s := source.Services().ByName(protoreflect.Name(service)); s != nil {
 		if m := s.Methods().ByName(protoreflect.Name(name)); m != nil {
 			own, _ := proto.GetExtension(m.Options(), edgev1.E_Method).(*edgev1.MethodOptions)
-			if own.GetAnonymous() && !strings.HasPrefix(source.Path(), "rkcy/") { // a built-in read depends on its Concern
+			if own.GetAnonymous() && !ofPlatform { // a built-in read depends on its Concern
 				operation["security"] = []any{object{}, object{"bearer": []any{}}, object{"key": []any{}}} // credentials are optional
 			}
 			var err error
 			if declared, err = httprule.ResponseOf(m); err != nil {
 				return err
 			}
-			if !binding.MatchString(id) {
+			if !binding.MatchString(id) { // the examples fit only the first binding, because another may have another body
 				options = own
 			}
 		}
 	}
-	ofPlatform := strings.HasPrefix(source.Path(), "rkcy/")
 	responses := member(operation, "responses")
 	for code, failure := range failures {
 		if reads && (code == "409" || code == "413") || ofPlatform && code == "412" {
@@ -360,7 +360,7 @@ func exemplify(doc object, of any, text string) error {
 
 // exampleOf returns an example value for a schema. name is the field name.
 func exampleOf(doc, schema object, name string, depth int) any {
-	const deepest = 5
+	const deepest = 5 // a message can contain itself
 	if to, ok := schema["$ref"].(string); ok {
 		schema, _ = member(doc, "components", "schemas")[strings.TrimPrefix(to, "#/components/schemas/")].(object)
 	}

@@ -89,7 +89,7 @@ func (c *concernModel) partitionPart(columns []string) int {
 	if i == 0 && len(columns) == 1 {
 		return int(logrecord.WholeKey)
 	}
-	return i + 1
+	return i + 1 // columns count from 1, and 0 means that there is no partition key
 }
 
 // ownPartitionKey returns the partition key of the Concern itself.

@@ -54,6 +54,7 @@ func partNames(columns []string) []string {
 	words, shared := make([][]string, len(columns)), true
 	for i, column := range columns {
 		words[i] = columnWord.FindAllString(column, -1)
+		// The rest must begin with a letter to be an identifier. Words are alphanumeric, and digits sort before letters.
 		shared = shared && len(words[i]) > 1 && words[i][0] == words[0][0] && words[i][1][0] > '9'
 	}
 	var names []string
@@ -65,7 +66,7 @@ func partNames(columns []string) []string {
 		if name == "" || name[0] <= '9' {
 			name = "Part" + name
 		}
-		for name == "String" || slices.Contains(names, name) {
+		for name == "String" || slices.Contains(names, name) { // the key type has a method String
 			name += "_"
 		}
 		names = append(names, name)

@@ -1,6 +1,7 @@
 package cache
 
 import (
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -120,15 +121,8 @@ func (v *View) committed(key string) (_ item, pending bool) {
 // span returns the time between the oldest and the newest of the transactions, according to the
 // timestamps in their ids.
 func span(ids []txn.ID) time.Duration {
-	oldest, newest := ids[0].Time(), ids[0].Time()
-	for _, id := range ids {
-		if at := id.Time(); at.Before(oldest) {
-			oldest = at
-		} else if at.After(newest) {
-			newest = at
-		}
-	}
-	return newest.Sub(oldest)
+	byTime := func(a, b txn.ID) int { return a.Time().Compare(b.Time()) }
+	return slices.MaxFunc(ids, byTime).Time().Sub(slices.MinFunc(ids, byTime).Time())
 }
 
 // StillMissing reports whether an instance has stayed out of the view since the lookup that returned
