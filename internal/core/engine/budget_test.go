@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -15,13 +16,15 @@ import (
 type fixedThrottle struct {
 	wait        time.Duration
 	runs, bytes int
+	// refusal is the answer to every rerun of a live query.
+	refusal *txn.Error
 }
 
 func (d *fixedThrottle) BeginRun(*rkcyv1.Transaction) (time.Time, time.Duration) {
 	return time.Time{}, d.wait
 }
 
-func (*fixedThrottle) AdmitRerun(*rkcyv1.Transaction) *txn.Error { return nil }
+func (d *fixedThrottle) AdmitRerun(*rkcyv1.Transaction) *txn.Error { return d.refusal }
 
 func (d *fixedThrottle) EndRun(_ *rkcyv1.Transaction, _ time.Time, bytes int) {
 	d.runs++
@@ -76,6 +79,32 @@ func TestCallerOverBudgetIsRefusedButAcceptedWorkRuns(t *testing.T) {
 	x.advance(time.Minute)
 	wantCode(t, accepted, 0)
 	wantCode(t, retry, 0)
+	x.wantFree()
+}
+
+func TestRerunOfStaffIsChargedAndYieldsUntilItHasBegun(t *testing.T) {
+	x, throttle := newTable(t), &fixedThrottle{}
+	x.cache("alpha/k0", "beta/k0")
+	for _, e := range x.engines {
+		e.engine.env.cfg.Budgets = throttle
+	}
+	run := func(why rkcyv1.LiveRun) *simTxn {
+		return x.submitAs(request{live: why}, "alpha/k0 read", "beta/k0 read")
+	}
+	begun := run(rkcyv1.LiveRun_LIVE_RUN_AGAIN)
+	x.work("alpha")
+	throttle.refusal = txn.Errorf(errcode.ResourceExhausted, "no time for reruns")
+	refused, first := run(rkcyv1.LiveRun_LIVE_RUN_AGAIN), run(rkcyv1.LiveRun_LIVE_RUN_FIRST)
+	x.rest()
+	wantCode(t, begun, 0)
+	wantCode(t, refused, errcode.ResourceExhausted)
+	wantCode(t, first, 0)
+	if throttle.runs != 2 {
+		t.Errorf("%d visits were charged, want the two of the rerun that has begun", throttle.runs)
+	}
+	if reads := begun.response.GetReads(); len(reads.GetInstances()) != 2 || !slices.Equal(reads.GetConcerns(), []string{"alpha", "beta"}) {
+		t.Errorf("got the read set %v, want the instances of both workers", reads)
+	}
 	x.wantFree()
 }
 
