@@ -39,7 +39,7 @@ It connects with the Kafka credentials from the platform file or the environment
 credentials must have permission to alter ACLs.
 
 The admin role is for the admin process and for commands that change the platform:
-update, rollback, replace, repartitioning and dead-letters redrive.`,
+update, replace, repartitioning and dead-letters redrive.`,
 		Example: fmt.Sprintf("  %[1]s platform acls\n  %[1]s platform acls --role edge --principal edge=User:CN=edge --json\n"+
 			"  %[1]s platform acls --apply", app.Name),
 		Args: noArgs,

@@ -2,6 +2,7 @@ package inprocess
 
 import (
 	"context"
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -119,6 +120,27 @@ func TestSchedule(t *testing.T) {
 	if err != nil || c.GetCurrency().GetGold() != 105 {
 		t.Errorf("after five runs: %v, %v", c, err)
 	}
+}
+
+// Nobody retries a run whose handler has panicked, so an operator can redrive it.
+func TestFailedRunOfScheduleIsRedriven(t *testing.T) {
+	t.Parallel()
+	w := newScene(t)
+	p := w.start(node.AllRoles())
+	w.cast(p)
+	o := operator{t, p.operator(t)}
+	w.broken.Store(true)
+	if _, err := o.RunSchedule(t.Context(), &adminv1.RunScheduleRequest{Schedule: "salary", Reason: "test"}); err != nil {
+		t.Fatal(err)
+	}
+	o.await("failure", func(s *adminv1.ScheduleStatus) bool { return s.GetState() == "failed" })
+	offset := awaitDeadLetters(t, o, 1)[0].GetOffset()
+	w.broken.Store(false)
+	out, err := o.Redrive(t.Context(), &adminv1.RedriveRequest{All: true, Wait: true, Reason: "fixed"})
+	if want := fmt.Sprint(offset, " redriven committed"); err != nil || redriven(out) != want {
+		t.Fatalf("got %v (error: %v), want %s", out, err, want)
+	}
+	w.wantGold(p, 101, 100)
 }
 
 // If the edge that executes a scheduled run stops, another edge continues the run, and it takes

@@ -31,10 +31,16 @@ func dispositionOf(v *rkcyv1.Visit) rkcyv1.Disposition {
 	}
 }
 
-// dispositionWithoutEffect returns the disposition of a transaction that ends without effect. Only accepted work may be
-// redriven. Any other has a client that gets the error, and a redrive would double a retry with another key or with none.
+// scheduleCaller is how the ID of a caller begins if it is a schedule of the platform file.
+const scheduleCaller = "schedule:"
+
+// dispositionWithoutEffect returns the disposition of a transaction that ends without effect. It cannot be redriven if a
+// client gets the error, because a redrive would double a retry with another key or with none.
 func dispositionWithoutEffect(v *rkcyv1.Visit) rkcyv1.Disposition {
-	if txnstate.IsAccepted(v) {
+	// A schedule waits for the outcome like a client, but never repeats a run that has failed. A manual run cannot
+	// replace it, because its request has another time.
+	fromSchedule := strings.HasPrefix(txnstate.CallerOf(v.GetTxn()).ID, scheduleCaller)
+	if txnstate.IsAccepted(v) || fromSchedule {
 		return rkcyv1.Disposition_DISPOSITION_ABORTED
 	}
 	return rkcyv1.Disposition_DISPOSITION_RETURNED
