@@ -94,13 +94,16 @@ type deadLetterLog struct {
 	byID    map[letterID]*deadLetter
 	// duplicates maps the offset of each later copy to its dead letter.
 	duplicates map[int64]*deadLetter
+	// orphans holds the state of the dead letters of which only notes have been read, because the first copy has
+	// expired or precedes the part that is read. A duplicate may still follow, and must not count as undecided.
+	orphans map[letterID]*deadLetter
 }
 
 // logOf returns an empty log that starts reading at an offset.
 func (c *Config) logOf(concern string, from int64) *deadLetterLog {
 	return &deadLetterLog{
 		concern: concern, topic: logrecord.TopicPartition{Topic: c.Router.Names().DeadLetterTopic(concern)}, next: from,
-		byID: map[letterID]*deadLetter{}, duplicates: map[int64]*deadLetter{},
+		byID: map[letterID]*deadLetter{}, duplicates: map[int64]*deadLetter{}, orphans: map[letterID]*deadLetter{},
 	}
 }
 
@@ -129,13 +132,14 @@ func (l *deadLetterLog) add(r logrecord.Record) {
 		letter.message.Reset() // it is listed, but without a disposition it can only be discarded
 	}
 	if note := letter.message.GetRedrive(); note != nil {
-		if of := l.byID[idOf(note.GetWriter(), note.GetSequence(), note.GetOffset())]; of != nil {
-			of.applyNote(note, r.Offset)
-		}
+		l.subjectOf(note).applyNote(note, r.Offset)
 		return
 	}
 	if l.keep != nil && !l.keep(letter) {
 		return
+	}
+	if earlier := l.orphans[id]; earlier != nil {
+		letter.decision, letter.decisionOffset = earlier.decision, earlier.decisionOffset
 	}
 	l.letters = append(l.letters, letter)
 	l.byID[id] = letter
@@ -144,6 +148,18 @@ func (l *deadLetterLog) add(r logrecord.Record) {
 		delete(l.byID, idOf(oldest.Writer, oldest.Sequence, oldest.Offset))
 		l.letters = l.letters[1:]
 	}
+}
+
+// subjectOf returns the dead letter that a note is about, or its entry in l.orphans.
+func (l *deadLetterLog) subjectOf(note *rkcyv1.Redrive) *deadLetter {
+	id := idOf(note.GetWriter(), note.GetSequence(), note.GetOffset())
+	if of := l.byID[id]; of != nil {
+		return of
+	}
+	if l.orphans[id] == nil {
+		l.orphans[id] = &deadLetter{}
+	}
+	return l.orphans[id]
 }
 
 // at returns the dead letter that has a copy at an offset, or nil.

@@ -359,6 +359,19 @@ func TestDuplicateDeadLetterIsRedrivenOnce(t *testing.T) {
 	}
 }
 
+// A writer that has crashed can append a dead letter again after an operator has decided about it.
+func TestDecisionCoversLaterDuplicateOfExpiredDeadLetter(t *testing.T) {
+	for _, note := range []*rkcyv1.Redrive{{Discarded: true}, {Sent: true}} {
+		note.Offset, note.Writer, note.Sequence = 4, 7, 1
+		l := emptyLog()
+		l.add(logrecord.Record{Offset: 5, Value: marshal(t, &rkcyv1.DeadLetter{Redrive: note})})
+		l.add(logrecord.Record{Offset: 6, Writer: 7, Sequence: 1, Value: marshal(t, abortedLetter(transaction(0, "alpha/a")))})
+		if got, want := redriveState(l.at(6).decision), redriveState(note); got != want {
+			t.Errorf("the duplicate has the state %q, want %q", got, want)
+		}
+	}
+}
+
 func TestFirstRedriveNoteDecides(t *testing.T) {
 	l := emptyLog()
 	put := func(q *rkcyv1.DeadLetter) { l.add(logrecord.Record{Offset: l.next, Value: marshal(t, q)}) }
