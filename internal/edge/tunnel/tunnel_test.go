@@ -233,6 +233,34 @@ func TestRelay(t *testing.T) {
 	}
 }
 
+// The records of one frame reach a node in one call, whatever their partitions.
+func TestSubmitSendsFrameInOneCall(t *testing.T) {
+	var calls atomic.Int64
+	addr, _ := serve(t, Config{}, fake{submit: func(in *edgev1.TunnelSubmitRequest) ([][]byte, []bool, error) {
+		calls.Add(1)
+		return nil, make([]bool, len(in.GetRecords())), nil
+	}})
+	d := &directory{}
+	d.Store("a", addr)
+	s := &Submitter{Client: dial(t, Config{}, d), Wait: time.Minute}
+	var records []*edgev1.TunnelRecord
+	for partition := range int32(100) {
+		records = append(records, &edgev1.TunnelRecord{Partition: partition})
+	}
+	var wg sync.WaitGroup
+	wg.Add(len(records))
+	s.Submit("a", records, func(i int, refused bool, err error) {
+		defer wg.Done()
+		if refused || err != nil {
+			t.Errorf("record %d: refused %v, %v", i, refused, err)
+		}
+	})
+	wg.Wait()
+	if n := calls.Load(); n != 1 {
+		t.Errorf("the frame took %d calls", n)
+	}
+}
+
 // Records submitted while calls are in flight share the next call, and each gets its own result.
 func TestSubmitSharesCalls(t *testing.T) {
 	const records = 40
