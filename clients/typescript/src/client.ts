@@ -11,7 +11,8 @@ import { ClockService } from "./gen/rkcy/edge/v1/clock_pb.js";
 import { type InstanceEvent, InstanceEvent_Kind, PushService } from "./gen/rkcy/edge/v1/push_pb.js";
 import { Consistency, ReadService } from "./gen/rkcy/edge/v1/read_pb.js";
 import { newIdempotencyKey } from "./idempotency.js";
-import { LiveList, type LiveQuery } from "./live-list.js";
+import { LiveList, type LiveListQuery } from "./live-list.js";
+import { LiveQuery } from "./live-query.js";
 import { type Query, queryText } from "./query.js";
 import { send } from "./request.js";
 import { Session } from "./session.js";
@@ -89,8 +90,17 @@ export class EdgeClient implements Transport {
   }
 
   /** Follows the instances that a query selects, such as `{ orderBy: "score desc", limit: 10 }`. */
-  liveList<Desc extends DescMessage>(schema: Desc, query: LiveQuery<Desc> = {}, options: { signal?: AbortSignal } = {}): LiveList<Desc> {
+  liveList<Desc extends DescMessage>(schema: Desc, query: LiveListQuery<Desc> = {}, options: { signal?: AbortSignal } = {}): LiveList<Desc> {
     return new LiveList(this.#streams, schema, query, options.signal);
+  }
+
+  /** Follows the response of a read-only method, which the edge runs again whenever something that it has read changes. */
+  liveQuery<I extends DescMessage, O extends DescMessage>(
+    method: DescMethodUnary<I, O>,
+    request: MessageInitShape<I>,
+    options: { signal?: AbortSignal } = {},
+  ): LiveQuery<O> {
+    return new LiveQuery(this.#streams, method, request, options.signal);
   }
 
   /**
@@ -163,7 +173,7 @@ export class EdgeClient implements Transport {
     return send(this.#edges, this.session, this.#clock, { method, signal, timeoutMs, header, input, contextValues });
   }
 
-  /** Implements Transport. Unlike `subscribe` and `liveList`, it does not reopen a broken stream. */
+  /** Implements Transport. Unlike `subscribe`, `liveList` and `liveQuery`, it does not reopen a broken stream. */
   async stream<I extends DescMessage, O extends DescMessage>(
     method: DescMethodStreaming<I, O>,
     signal: AbortSignal | undefined,

@@ -1,6 +1,7 @@
 import { durationMs } from "@bufbuild/protobuf/wkt";
 import { Code, ConnectError } from "@connectrpc/connect";
 import { ErrorInfoSchema, RetryInfoSchema } from "./gen/google/rpc/error_details_pb.js";
+import type { Status } from "./gen/google/rpc/status_pb.js";
 import { Code as TxnCode, type Error as TxnError } from "./gen/rkcy/v1/txn_pb.js";
 
 /** The reasons that are more specific than a code. Any other error from an edge has its code's name as the reason. */
@@ -146,4 +147,11 @@ const txnCodes: Record<TxnCode, Code> = {
 export function fromTxnError(error: TxnError): EdgeError {
   const info = { desc: ErrorInfoSchema, value: { reason: TxnCode[error.code] ?? "INTERNAL", metadata: error.details } };
   return new EdgeError(new ConnectError(error.message, txnCodes[error.code] ?? Code.Internal, undefined, [info]));
+}
+
+/** fromStatus converts an error in a frame of a WebSocket or in an event. */
+export function fromStatus(status: Status, headers?: HeadersInit): ConnectError {
+  const error = new ConnectError(status.message, status.code, headers);
+  error.details = status.details.map(({ typeUrl, value }) => ({ type: typeUrl.slice(typeUrl.lastIndexOf("/") + 1), value }));
+  return error;
 }

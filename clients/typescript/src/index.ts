@@ -6,7 +6,9 @@ export { EdgeError, fromTxnError, isRecorded, type Reason, UnknownOutcomeError }
 export { type TransactionStatus, TransactionStatus_State } from "./gen/rkcy/admin/v1/admin_pb.js";
 export { Consistency } from "./gen/rkcy/edge/v1/read_pb.js";
 export { joinKey, splitKey } from "./key.js";
-export type { ListSnapshot, LiveList, LiveQuery, LiveState } from "./live-list.js";
+export type { ListSnapshot, LiveList, LiveListQuery } from "./live-list.js";
+export type { LiveQuery, QuerySnapshot } from "./live-query.js";
+export type { LiveState } from "./live.js";
 export type { Filter, OrderBy } from "./query.js";
 export type { Session } from "./session.js";
 export type { FollowOptions } from "./streams.js";

@@ -1,10 +1,13 @@
-import type { DescMessage, MessageShape } from "@bufbuild/protobuf";
+import type { DescMessage, DescMethodUnary, MessageInitShape, MessageShape } from "@bufbuild/protobuf";
 import { useCallback, useEffect, useMemo, useRef, useSyncExternalStore } from "react";
 import type { EdgeClient } from "./client.js";
 import type { Row } from "./concern.js";
 import type { EdgeError } from "./errors.js";
-import { ending, type ListSnapshot, type LiveQuery, type LiveState, revokes } from "./live-list.js";
+import { type ListSnapshot, type LiveListQuery, loadingList } from "./live-list.js";
+import { loadingQuery, type QuerySnapshot } from "./live-query.js";
+import { Live, type LiveState, type Status } from "./live.js";
 import { queryText } from "./query.js";
+import { snapshot as copy } from "./request.js";
 
 /** InstanceSnapshot is the state of a subscription to an instance at one time. It never changes. */
 export interface InstanceSnapshot<T> {
@@ -15,7 +18,6 @@ export interface InstanceSnapshot<T> {
   readonly error?: EdgeError;
 }
 
-const loadingList: ListSnapshot<never> = { state: "loading", rows: [] };
 const loadingInstance: InstanceSnapshot<never> = { state: "loading", row: undefined };
 
 /**
@@ -29,19 +31,12 @@ const loadingInstance: InstanceSnapshot<never> = { state: "loading", row: undefi
 export function useLiveList<Desc extends DescMessage>(
   edge: EdgeClient,
   schema: Desc,
-  query: LiveQuery<Desc> | undefined,
+  query: LiveListQuery<Desc> | undefined,
 ): ListSnapshot<MessageShape<Desc>> {
   const text = query && identify(schema, query);
   const limit = query?.limit || undefined;
   const id = text && JSON.stringify([schema.typeName, text, limit]);
-  const snapshot = useSubscription<ListSnapshot<MessageShape<Desc>>>(edge, id, loadingList, (publish, signal) => {
-    edge.liveList(schema, query, { signal }).subscribe((next) => {
-      // The first snapshot is no news. Rendering it would make a query that changes with each render loop without a pause.
-      if (next.state !== "loading" || next.error) {
-        publish(next);
-      }
-    });
-  });
+  const snapshot = useSubscription<ListSnapshot<MessageShape<Desc>>>(edge, id, loadingList, () => edge.liveList(schema, query));
 
   // The rows that the component has last shown for this filter.
   const shown = useMemo(() => ({ rows: snapshot.rows }), [edge, schema, text?.filter]);
@@ -54,11 +49,44 @@ export function useLiveList<Desc extends DescMessage>(
 }
 
 /** identify returns the text of a query, or why it has none. An invalid query must fail its list, and not the render. */
-function identify<Desc extends DescMessage>(schema: Desc, query: LiveQuery<Desc>): { filter?: string; error?: string } {
+function identify<Desc extends DescMessage>(schema: Desc, query: LiveListQuery<Desc>): { filter?: string; error?: string } {
   try {
     return queryText(schema, query);
   } catch (error) {
     return { error: String(error) };
+  }
+}
+
+/**
+ * useLiveQuery follows the response of a read-only method while the component is mounted. The request is compared by
+ * value, so it can be an object literal. While it is undefined, the state stays "loading" and nothing is requested.
+ * The result never has the response to another request. Components with equal requests share one subscription.
+ */
+export function useLiveQuery<I extends DescMessage, O extends DescMessage>(
+  edge: EdgeClient,
+  method: DescMethodUnary<I, O>,
+  request: MessageInitShape<I> | undefined,
+): QuerySnapshot<MessageShape<O>> {
+  const id = request && `${method.parent.typeName}/${method.name} ${requestText(method.input, request)}`;
+  return useSubscription<QuerySnapshot<MessageShape<O>>>(edge, id, loadingQuery, () => edge.liveQuery(method, request!));
+}
+
+/** requestText returns the same text for equal requests. An invalid request must fail its query, and not the render. */
+function requestText<I extends DescMessage>(schema: I, request: MessageInitShape<I>): string {
+  // The binary encoding would depend on the order of a map's keys, and the standard JSON needs a registry for an Any.
+  const canonical = (_: string, value: unknown) => {
+    if (typeof value === "bigint" || (typeof value === "number" && !Number.isFinite(value))) {
+      return String(value);
+    }
+    if (typeof value === "object" && value !== null && !Array.isArray(value)) {
+      return Object.fromEntries(Object.entries(value).sort(([a], [b]) => (a < b ? -1 : 1)));
+    }
+    return value;
+  };
+  try {
+    return JSON.stringify(copy(schema, request), canonical);
+  } catch (error) {
+    return String(error);
   }
 }
 
@@ -73,53 +101,41 @@ export function useInstance<Desc extends DescMessage>(
   key: string | undefined,
 ): InstanceSnapshot<MessageShape<Desc>> {
   const id = key === undefined ? undefined : JSON.stringify([schema.typeName, key]);
-  return useSubscription<InstanceSnapshot<MessageShape<Desc>>>(edge, id, loadingInstance, (publish, signal) => {
-    void followInstance(edge, schema, key!, publish, signal);
+  return useSubscription<InstanceSnapshot<MessageShape<Desc>>>(edge, id, loadingInstance, () => liveInstance(edge, schema, key!));
+}
+
+function liveInstance<Desc extends DescMessage>(edge: EdgeClient, schema: Desc, key: string): Live<InstanceSnapshot<MessageShape<Desc>>> {
+  return new Live<InstanceSnapshot<MessageShape<Desc>>>(loadingInstance, undefined, async (publish, options) => {
+    let latest: InstanceSnapshot<MessageShape<Desc>> | undefined;
+    const onOpen = () => latest && publish(latest); // subscribe does not yield the same state again
+    for await (const row of edge.subscribe(schema, key, { ...options, onOpen })) {
+      latest = { state: "live", row };
+      publish(latest);
+    }
   });
 }
 
-async function followInstance<Desc extends DescMessage>(
-  edge: EdgeClient,
-  schema: Desc,
-  key: string,
-  publish: (snapshot: InstanceSnapshot<MessageShape<Desc>>) => void,
-  signal: AbortSignal,
-): Promise<void> {
-  let loaded = false;
-  let row: Row<MessageShape<Desc>> | undefined;
-  const onRetry = (error: EdgeError) => publish({ state: loaded ? "reconnecting" : "loading", row, error });
-  const onOpen = () => loaded && publish({ state: "live", row });
-  try {
-    for await (row of edge.subscribe(schema, key, { signal, onRetry, onOpen })) {
-      loaded = true;
-      publish({ state: "live", row });
-    }
-    publish({ state: "closed", row });
-  } catch (thrown) {
-    const error = thrown as EdgeError;
-    publish({ ...ending(error), row: revokes(error) ? undefined : row });
-  }
-}
-
-/** Shared is a subscription, with a listener for each component that uses it. */
+/** Shared is a subscription, with the number of components that use it. */
 interface Shared {
-  snapshot: { readonly state: LiveState };
-  readonly listeners: Set<() => void>;
-  readonly controller: AbortController;
+  readonly live: Pick<Live<Status>, "snapshot" | "subscribe" | "close">;
+  users: number;
 }
 
 /** Each client's subscriptions, by ID. Clients share nothing, because they may belong to different users. */
 const subscriptions = new WeakMap<EdgeClient, Map<string, Shared>>();
 
 /**
- * useSubscription returns the latest snapshot of the subscription with the ID, which must determine what `follow` does.
- * It calls `follow` when React subscribes, and never while rendering: React may discard a render without any cleanup.
+ * useSubscription returns the latest snapshot of the subscription with the ID, which must determine what `open` does.
+ * It calls `open` when React subscribes, and never while rendering: React may discard a render without any cleanup.
+ *
+ * `initial` must be the very object with which the subscription starts. React would otherwise render again after
+ * subscribing, and a query that changes with each render would loop without a pause.
  */
-function useSubscription<Snapshot extends Shared["snapshot"]>(
+function useSubscription<Snapshot extends Status>(
   edge: EdgeClient,
   id: string | undefined,
   initial: Snapshot,
-  follow: (publish: (snapshot: Snapshot) => void, signal: AbortSignal) => void,
+  open: () => Live<Snapshot>,
 ): Snapshot {
   const subscribe = (changed: () => void) => {
     if (id === undefined) {
@@ -127,32 +143,27 @@ function useSubscription<Snapshot extends Shared["snapshot"]>(
     }
     const byId = subscriptions.get(edge) ?? new Map<string, Shared>();
     subscriptions.set(edge, byId);
-    const shared = byId.get(id) ?? { snapshot: initial, listeners: new Set(), controller: new AbortController() };
-    shared.listeners.add(changed);
-    if (!byId.has(id)) {
-      byId.set(id, shared);
-      const publish = (next: Snapshot) => {
-        shared.snapshot = next;
-        shared.listeners.forEach((listener) => listener());
-      };
-      follow(publish, shared.controller.signal);
-    }
+    const shared = byId.get(id) ?? { live: open(), users: 0 };
+    byId.set(id, shared);
+    shared.users++;
+    const unsubscribe = shared.live.subscribe(changed);
     const endIfUnused = () => {
-      if (shared.listeners.size === 0 && byId.get(id) === shared) {
+      if (shared.users === 0 && byId.get(id) === shared) {
         byId.delete(id);
-        shared.controller.abort();
+        shared.live.close();
       }
     };
     return () => {
-      shared.listeners.delete(changed);
-      if (shared.snapshot.state === "failed") {
+      unsubscribe();
+      shared.users--;
+      if (shared.live.snapshot().state === "failed") {
         endIfUnused(); // mounting again is the way to retry
       } else {
         queueMicrotask(endIfUnused); // a component that replaces this one subscribes next, and has rendered the snapshot
       }
     };
   };
-  const current = () => (subscriptions.get(edge)?.get(id ?? "")?.snapshot as Snapshot | undefined) ?? initial;
+  const current = () => (subscriptions.get(edge)?.get(id ?? "")?.live.snapshot() as Snapshot | undefined) ?? initial;
   const snapshot = useSyncExternalStore(useCallback(subscribe, [edge, id]), current, () => initial);
   useRestartWarning(edge, id, snapshot.state);
   return snapshot;
@@ -162,13 +173,13 @@ function useSubscription<Snapshot extends Shared["snapshot"]>(
 const maxRestarts = 20;
 
 /** useRestartWarning warns if a component keeps replacing its subscription before it has shown a result. */
-function useRestartWarning(edge: EdgeClient, id: string | undefined, state: LiveState): void {
+function useRestartWarning(edge: EdgeClient, id: string | undefined, state: Status["state"]): void {
   const restarts = useRef(0);
   useEffect(() => {
     restarts.current = id !== undefined && state === "loading" ? restarts.current + 1 : 0;
     if (restarts.current === maxRestarts) {
       console.warn(
-        `rocketcycle: the arguments of useLiveList or useInstance have changed ${maxRestarts} times without a result, last to ${id}. ` +
+        `rocketcycle: the arguments of useLiveList, useLiveQuery or useInstance have changed ${maxRestarts} times without a result, last to ${id}. ` +
           "If each render makes a new value, such as new Date() or a new client, it never loads; keep the value in useState.",
       );
     }

@@ -1,8 +1,7 @@
 import { create, type DescMessage, type DescMethodStreaming, type DescMethodUnary, fromBinary, type MessageInitShape, type MessageShape, toBinary } from "@bufbuild/protobuf";
 import { durationFromMs } from "@bufbuild/protobuf/wkt";
 import { Code, ConnectError, type UnaryResponse } from "@connectrpc/connect";
-import { type EdgeError, localError } from "./errors.js";
-import type { Status } from "./gen/google/rpc/status_pb.js";
+import { type EdgeError, fromStatus, localError } from "./errors.js";
 import { ClientFrameSchema, type Response, ServerFrameSchema } from "./gen/rkcy/edge/v1/envelope_pb.js";
 import type { Scope } from "./scope.js";
 
@@ -268,10 +267,4 @@ export class Socket {
       }
     }
   }
-}
-
-function fromStatus(status: Status, headers: HeadersInit): ConnectError {
-  const error = new ConnectError(status.message, status.code, headers);
-  error.details = status.details.map(({ typeUrl, value }) => ({ type: typeUrl.slice(typeUrl.lastIndexOf("/") + 1), value }));
-  return error;
 }

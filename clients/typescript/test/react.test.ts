@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { type TestContext, test } from "node:test";
+import { fromBinary } from "@bufbuild/protobuf";
 import { Window } from "happy-dom";
 import { createElement, StrictMode, useEffect, useState } from "react";
 import { createRoot } from "react-dom/client";
@@ -9,13 +10,15 @@ import {
   InstanceEvent_Kind as Instance,
   InstanceEventSchema,
   ListEventSchema,
+  QueryEventSchema,
   SubscribeListRequestSchema,
+  SubscribeQueryRequestSchema,
   SubscribeRequestSchema,
 } from "../src/gen/rkcy/edge/v1/push_pb.js";
 import { Code, type EdgeClient } from "../src/index.js";
-import { useInstance, useLiveList } from "../src/react.js";
+import { useInstance, useLiveList, useLiveQuery } from "../src/react.js";
 import { account, type Call, Queue, setup } from "./fake.js";
-import { AccountSchema } from "./gen/test_pb.js";
+import { AccountSchema, Bank } from "./gen/test_pb.js";
 
 const window = new Window();
 Object.assign(globalThis, { window });
@@ -48,6 +51,12 @@ function useListText(client: EdgeClient, owner: string | undefined): string {
 function useInstanceText(client: EdgeClient, key: string | undefined): string {
   const { state, row } = useInstance(client, AccountSchema, key);
   return `${state} ${row?.value.balance ?? "absent"}`;
+}
+
+function useQueryText(client: EdgeClient, id: string | undefined): string {
+  const { state, value, error } = useLiveQuery(client, Bank.method.inspect, id === undefined ? undefined : { id });
+  const cause = error && state !== "loading" ? Code[error.code] : "none";
+  return `${id} ${state} ${value?.balance ?? cause}`;
 }
 
 function sendList(call: Call, key: string): void {
@@ -105,6 +114,67 @@ test("useInstance follows an instance through a reconnect, a deletion and a revo
   assert.equal(await shown.next(), "failed absent");
 });
 
+test("useLiveQuery follows a function through its error, a reconnect and a revocation", async (t) => {
+  const { client, calls } = await setup(t);
+  const { shown, render } = mount(t, (id) => useQueryText(client, id));
+  const notFound = { error: { code: Code.NotFound, message: "no such account" } };
+  render("a");
+  let call = await calls.next();
+  const { service, method, request } = call.input(SubscribeQueryRequestSchema);
+  assert.deepEqual([service, method, fromBinary(AccountSchema, request).id], ["bank.v1.Bank", "Inspect", "a"]);
+  call.send(QueryEventSchema, { heartbeat: true }, notFound);
+  assert.deepEqual([await shown.next(), await shown.next()], ["a loading none", "a rejected NotFound"]);
+
+  for (const [event, meanwhile, text] of [
+    [notFound, "a reconnecting Unavailable", "a rejected NotFound"],
+    [{ response: account(5) }, "a reconnecting Unavailable", "a live 5"],
+    [{ response: account(5) }, "a reconnecting 5", "a live 5"],
+  ] as const) {
+    call.drop();
+    assert.equal(await shown.next(), meanwhile);
+    call = await calls.next();
+    call.send(QueryEventSchema, event);
+    assert.equal(await shown.next(), text);
+  }
+
+  call.send(QueryEventSchema, notFound);
+  assert.equal(await shown.next(), "a rejected NotFound");
+  call.send(QueryEventSchema, { response: account(6) });
+  assert.equal(await shown.next(), "a live 6");
+
+  render("b");
+  assert.equal(await shown.next(), "b loading none");
+  call = await calls.next();
+  call.send(QueryEventSchema, { response: account(7) });
+  assert.equal(await shown.next(), "b live 7");
+  call.fail({ code: Code.PermissionDenied });
+  assert.equal(await shown.next(), "b failed PermissionDenied");
+});
+
+test("useLiveQuery subscribes again only for a request with another meaning", async (t) => {
+  const { client, calls } = await setup(t);
+  const requests = {
+    first: { balance: 1n, labels: { a: "1", b: "2" }, interestRate: Infinity },
+    equal: { interestRate: Infinity, labels: { b: "2", a: "1" }, balance: 1n, owner: "", tags: [] },
+    other: { balance: 1n, labels: { a: "1", b: "2" }, interestRate: -Infinity },
+    invalid: { balance: 1n << 64n },
+  };
+  const { shown, render } = mount(t, (name) => `${name} ${useLiveQuery(client, Bank.method.inspect, requests[name as keyof typeof requests]).state}`);
+  render(undefined);
+  assert.equal(await shown.next(), "undefined loading");
+  render("first");
+  const call = await calls.next();
+  call.send(QueryEventSchema, { response: account(5) });
+  assert.deepEqual([await shown.next(), await shown.next()], ["first loading", "first live"]);
+  render("equal");
+  assert.equal(await shown.next(), "equal live");
+  render("other");
+  await Promise.all([once(call.response, "close"), calls.next()]);
+  assert.equal(await shown.next(), "other loading");
+  render("invalid");
+  assert.deepEqual([await shown.next(), await shown.next()], ["invalid loading", "invalid failed"]);
+});
+
 test("useInstance ends its stream when the component unmounts", async (t) => {
   const { client, calls } = await setup(t);
   const { render, root } = mount(t, (key) => useInstanceText(client, key));
@@ -119,6 +189,7 @@ test("components share a subscription until the last one unmounts, and it outlas
   const hooks = [
     [useInstanceText, "live 5", (call: Call) => call.send(InstanceEventSchema, { kind: Instance.CURRENT, instance: account(5) })],
     [useListText, "a live b", (call: Call) => sendList(call, "b")],
+    [useQueryText, "a live 5", (call: Call) => call.send(QueryEventSchema, { response: account(5) })],
   ] as const;
   for (const [useText, live, send] of hooks) {
     const views = Array.from({ length: 120 }, () => mount(t, (key) => useText(client, key)));
@@ -175,6 +246,7 @@ test("a hook whose arguments change with each render warns, and does not render 
   const hooks = [
     () => useLiveList(client, AccountSchema, { filter: { "openedAt >": new Date(++renders) } }),
     () => useInstance(client, AccountSchema, String(++renders)),
+    () => useLiveQuery(client, Bank.method.inspect, { balance: BigInt(++renders) }),
   ];
   for (const useUnsettled of hooks) {
     const { shown, render, root } = mount(t, (argument) => `${argument} ${useUnsettled().state}`);
@@ -208,6 +280,6 @@ test("a query that keeps its time loads, and causes no warning however often it 
 
 test("the hooks render on a server", async (t) => {
   const { client } = await setup(t);
-  const View = () => `${useListText(client, "alice")}, ${useInstanceText(client, "a")}`;
-  assert.equal(renderToString(createElement(View)), "alice loading, loading absent");
+  const View = () => `${useListText(client, "alice")}, ${useInstanceText(client, "a")}, ${useQueryText(client, "a")}`;
+  assert.equal(renderToString(createElement(View)), "alice loading, loading absent, a loading none");
 });

@@ -6,6 +6,7 @@ import {
   InstanceEvent_Kind as Instance,
   InstanceEventSchema,
   ListEventSchema,
+  QueryEventSchema,
   SubscribeListRequestSchema,
   SubscribeRequestSchema,
 } from "../src/gen/rkcy/edge/v1/push_pb.js";
@@ -343,4 +344,33 @@ test("a stream follows no redirect, and can be closed after a garbage collection
   gc!();
   list.close();
   await once(call.response, "close");
+});
+
+test("a live query renews its token, and keeps its value if the new stream starts with an equal one", async (t) => {
+  const { client, calls } = await setup(t, { token: ({ refresh }) => (refresh ? "new" : "old") });
+  const query = client.liveQuery(Bank.method.inspect, { id: "a" });
+  const states: string[] = [];
+  query.subscribe(({ state }) => states.push(state));
+  let call = await calls.next();
+  call.send(QueryEventSchema, { response: account(5) });
+  const value = await query.until();
+
+  call.fail({ code: Code.Unauthenticated });
+  call = await calls.next();
+  assert.equal(call.headers.authorization, "Bearer new");
+  call.send(QueryEventSchema, { response: account(5) });
+  assert.equal(await query.until(), value);
+
+  const never = failure(query.until(({ balance }) => balance === 6n));
+  query.close();
+  assert.equal((await never).code, Code.Canceled);
+  assert.deepEqual(states, ["loading", "live", "reconnecting", "live", "closed"]);
+  assert.equal(query.snapshot().value, value);
+});
+
+test("a live query fails on a response of another type", async (t) => {
+  const { client, calls } = await setup(t);
+  const result = failure(client.liveQuery(Bank.method.inspect, {}).until());
+  (await calls.next()).send(QueryEventSchema, { response: { typeUrl: "type.googleapis.com/bank.v1.Member" } });
+  assert.match((await result).message, /bank.v1.Member" instead of bank.v1.Account/);
 });

@@ -1,5 +1,5 @@
 import type { DescMessage, MessageShape } from "@bufbuild/protobuf";
-import type { EdgeClient, LiveQuery } from "@rocketcycle/client";
+import type { EdgeClient, LiveListQuery } from "@rocketcycle/client";
 import { drawCandles, drawDepth, type Level } from "./charts.js";
 import * as pb from "./gen/exchange/v1/exchange_pb.js";
 import { showMeters } from "./meters.js";
@@ -23,7 +23,7 @@ export function startTerminal(edge: EdgeClient, trader?: { user: string; staff: 
   let current = "";
 
   /** follow shows a live list, at most once per frame. It replaces the earlier list of that name. */
-  function follow<D extends DescMessage>(name: string, schema: D, query: LiveQuery<D>, show: (rows: MessageShape<D>[]) => void) {
+  function follow<D extends DescMessage>(name: string, schema: D, query: LiveListQuery<D>, show: (rows: MessageShape<D>[]) => void) {
     closers.get(name)?.();
     const list = edge.liveList(schema, query);
     let frame = 0;
