@@ -47,6 +47,7 @@ func application() platform.Application {
 			"Trade":           "lhs=ID lhs.gold=5 rhs=ID rhs.faction_0=3",
 			"TradeSaga":       "lhs=ID lhs.gold=5 rhs=ID rhs.faction_0=3",
 			"CreateOffer":     "lhs=ID lhs.gold=5 rhs=ID rhs.faction_0=3",
+			"ReadOffers":      "sent=true",
 			"AcceptOffer":     "id=ID",
 			"CancelOffer":     "id=ID",
 		},

@@ -102,6 +102,7 @@ func TestRPG(t *testing.T) {
 					return &rpgv1.TradeRequest{Lhs: item, Rhs: gold(character(newKey()))}
 				},
 			},
+			{path: rpgv1.RpgService_ReadOffers_FullMethodName, request: fixed(&rpgv1.ReadOffersRequest{Sent: true})},
 			{path: rpgv1.RpgService_AcceptOffer_FullMethodName, shows: secret, others: codes.NotFound, request: func() proto.Message {
 				return &rpgv1.AcceptOfferRequest{
 					Id: run(w, rpgv1.RpgServiceCreateOffer(&rpgv1.TradeRequest{Lhs: gold(thora), Rhs: gold(brock)})).GetId(),

@@ -21,6 +21,7 @@ import (
 	"testing"
 
 	"github.com/chromedp/chromedp"
+	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
@@ -32,7 +33,7 @@ import (
 var screenshots = flag.String("screenshots", "", "directory in which the browser tests save pictures of the examples' pages")
 
 // Two players trade on the game's page. The edge that both use is killed during each of three requests, so the page
-// must repeat the request and resume its live lists at the next edge.
+// must repeat the request and resume its live lists and live queries at the next edge.
 func TestBrowsersTradeWhileEdgesAreKilled(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts five processes and two browsers")
@@ -56,7 +57,19 @@ func TestBrowsersTradeWhileEdgesAreKilled(t *testing.T) {
 	alice.await("#activity .done", "Send an offer to bob", "Grant funds to Brock, as staff", "Recruit Brock")
 	alice.await("#sent .terms", "You give 30 gold and get 2 gems")
 	bob.await("#received .terms", "You give 2 gems and get 30 gold")
+	bob.await("#received small", "Thora ⇄ Brock")
 	bob.picture("offer")
+
+	// The offers of both players follow a character's new name.
+	_, err := audit.Call(t.Context(), f.core.client().UpdateCharacter, &rpgv1.UpdateCharacterRequest{
+		Character:  &rpgv1.Character{Id: alice.eval(`document.querySelector("#from").value`), Fullname: "Bold Brock"},
+		UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"fullname"}},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	alice.await("#sent small", "Bold Brock ⇄ Thora")
+	bob.await("#received small", "Thora ⇄ Bold Brock")
 
 	// Without its idempotency key, the repeated request would fail, because the offer no longer exists.
 	f.killDuring("AcceptOffer", whenCommitted, bob, "#received .accept")
@@ -110,7 +123,8 @@ func TestTypeScriptTour(t *testing.T) {
 	}
 	result{stdout: string(out)}.want(t, 0, "read: Brock undefined listed: 1", "funding is for staff",
 		"live [ 'Brock' ]", "created once: true",
-		"live [ 'Brock', 'Thora' ]", "subscribed: Brock", "subscribed: undefined", "outcome: COMMITTED")
+		"live [ 'Brock', 'Thora' ]", "subscribed: Brock", "subscribed: undefined", "outcome: COMMITTED",
+		"query: live 2", "query: live 1", "query: rejected NOT_FOUND", "query: live 0")
 }
 
 // fleet is a platform in development mode. One process runs the transactions, and the others are only edges. Browsers

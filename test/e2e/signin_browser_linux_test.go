@@ -40,7 +40,7 @@ func TestBrowsersSignInBehindProxy(t *testing.T) {
 	s.awaitLists("live")
 	s.recruit("Brock")
 	s.awaitLists("live")
-	s.awaitStreams(2) // strict mode has mounted each list twice
+	s.awaitStreams(3) // strict mode has mounted each list twice
 
 	t.Log("nothing happens for longer than nginx's timeout of 60 s")
 	time.Sleep(70 * time.Second)
@@ -81,7 +81,7 @@ func TestBrowsersSignInBehindProxy(t *testing.T) {
 	s.recruit("Yngve")
 	s.awaitLists("live")
 
-	s.awaitStreams(2)
+	s.awaitStreams(3)
 	s.checkHistory()
 	s.page.click("#leave")
 	s.awaitStreams(0)
@@ -256,20 +256,20 @@ func (s *site) record(characters []string, err error) {
 	s.characters, s.history = characters, append(s.history, strings.Join(characters, " "))
 }
 
-// awaitLists waits until both lists are in the state, and show the current characters.
+// awaitLists waits until all lists are in the state, and show the current characters.
 func (s *site) awaitLists(state string) {
 	s.t.Helper()
 	text := state + ": " + strings.Join(s.characters, " ") + "."
-	s.page.await("#socket, #http", text, text)
+	s.page.await("#socket, #http, #query", text, text, text)
 }
 
-// awaitKey waits until both lists have a token that was signed with the key.
+// awaitKey waits until all lists have a token that was signed with the key.
 func (s *site) awaitKey(kid string) {
 	s.t.Helper()
 	s.page.until("the lists use the key "+kid, fmt.Sprintf(`return Object.values(seen).every((list) => list.kid === %q)`, kid))
 }
 
-// awaitProviderDown waits until both lists have failed to get a token.
+// awaitProviderDown waits until all lists have failed to get a token.
 func (s *site) awaitProviderDown() {
 	s.t.Helper()
 	s.page.until("the lists need a token",
@@ -290,7 +290,7 @@ func (s *site) awaitStreams(n int) {
 
 func (s *site) seen() (lists map[string]listRecord) {
 	s.t.Helper()
-	if err := json.Unmarshal([]byte(s.page.eval("JSON.stringify(seen)")), &lists); err != nil || len(lists) != 2 {
+	if err := json.Unmarshal([]byte(s.page.eval("JSON.stringify(seen)")), &lists); err != nil || len(lists) != 3 {
 		s.t.Fatal(lists, err)
 	}
 	return lists

@@ -156,6 +156,7 @@ func besiegeGame(t *testing.T) (*besieged, []attack) {
 			},
 			"DeleteCharacter": &rpgv1.DeleteCharacterRequest{Id: "missing"},
 			"CreateOffer":     largeTrade(user),
+			"ReadOffers":      &rpgv1.ReadOffersRequest{},
 			"AcceptOffer":     &rpgv1.AcceptOfferRequest{Id: offer}, // fails at its last step, so it can be repeated
 			"CancelOffer":     &rpgv1.CancelOfferRequest{Id: "missing"},
 		}, err

@@ -1,6 +1,7 @@
 package edge
 
 import (
+	"cmp"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -66,6 +67,46 @@ func checkRoom(tx txn.Tx, sender, recipient string) error {
 		return txn.Errorf(errcode.FailedPrecondition, "you have %d open offers to %s, the limit; cancel one first", len(own), recipient)
 	}
 	return nil
+}
+
+// ReadOffers joins the caller's offers with the names of their characters. The game's page follows it as a live query.
+func (Game) ReadOffers(tx txn.Tx, in *rpgv1.ReadOffersRequest) (*rpgv1.ReadOffersResponse, error) {
+	index := rpgv1.Offers(tx).ByRecipient
+	if in.GetSent() {
+		index = rpgv1.Offers(tx).BySender
+	}
+	offers, err := index(tx.Caller().Name).Limit(logic.MaxOffersReceived).List()
+	if err != nil {
+		return nil, err
+	}
+	// All reads start before the first is awaited, so those that miss the cache wait for the database together.
+	characters := map[string]txn.Future[*rpgv1.Character]{}
+	for _, offer := range offers {
+		for _, id := range []string{offer.GetLhs().GetCharacterId(), offer.GetRhs().GetCharacterId()} {
+			if _, started := characters[id]; !started {
+				characters[id] = rpgv1.Characters(tx).Read(id)
+			}
+		}
+	}
+	out := &rpgv1.ReadOffersResponse{}
+	for _, offer := range offers {
+		lhs, lhsErr := nameOf(characters[offer.GetLhs().GetCharacterId()])
+		rhs, rhsErr := nameOf(characters[offer.GetRhs().GetCharacterId()])
+		if err := cmp.Or(lhsErr, rhsErr); err != nil {
+			return nil, err
+		}
+		out.Offers = append(out.Offers, &rpgv1.OfferView{Offer: offer, LhsName: lhs, RhsName: rhs})
+	}
+	return out, nil
+}
+
+// nameOf returns the name of a character, or "" if it has been deleted.
+func nameOf(read txn.Future[*rpgv1.Character]) (string, error) {
+	character, err := read.Get()
+	if txn.CodeOf(err) == errcode.NotFound {
+		return "", nil
+	}
+	return character.GetFullname(), err
 }
 
 // AcceptOffer deletes an offer and makes its trade, so an offer is accepted at most once. The trade changes the

@@ -232,22 +232,61 @@ func TestOfferIsLimitedInSize(t *testing.T) {
 	}
 }
 
-// However many users and characters are involved, the offers that a user receives fit in a live list.
+// However many users and characters are involved, the offers that a user receives fit in a response.
 func TestOffersToOneUserAreLimited(t *testing.T) {
 	m := newMarket(t)
 	m.Put(&rpgv1.Character{Id: "arwen", PlayerId: "alice", Owner: "alice"})
+	large := side("aria", 0)
+	for proto.Size(large) < logic.MaxOfferBytes-200 {
+		large.Items = append(large.Items, &rpgv1.Item{Id: fmt.Sprintf("%050d", len(large.GetItems()))})
+	}
 	var last *rpgv1.Offer
 	for i := range logic.MaxOffersReceived / logic.MaxOffersPerSender {
 		sender := fmt.Sprint("sender", i)
 		m.Put(&rpgv1.Player{Id: sender, Username: sender, Owner: sender}, &rpgv1.Character{Id: sender, PlayerId: sender, Owner: sender})
 		for range logic.MaxOffersPerSender {
-			last = do(m, sender, offer(side(sender, 0), side("aria", 0)))
+			last = do(m, sender, offer(side(sender, 0), large))
 		}
 		m.reject(sender, offer(side(sender, 0), side("arwen", 0)).Step, errcode.FailedPrecondition)
 		do(m, sender, offer(side(sender, 0), side("borin", 0)))
+	}
+	if got := do(m, "alice", rpgv1.RpgServiceReadOffers(&rpgv1.ReadOffersRequest{})).GetOffers(); len(got) != logic.MaxOffersReceived {
+		t.Errorf("Alice sees %d offers, want %d", len(got), logic.MaxOffersReceived)
 	}
 	fromBob := offer(side("borin", 0), side("arwen", 0))
 	m.reject("bob", fromBob.Step, errcode.FailedPrecondition)
 	do(m, "alice", rpgv1.OfferDelete(last.GetId()))
 	do(m, "bob", fromBob)
+}
+
+func TestReadOffersFollowsOffersAndNames(t *testing.T) {
+	m := newMarket(t)
+	watch := func(user string, sent bool) func(want string) {
+		caller := txn.Caller{ID: "jwt:" + user, Name: user, EndUser: true}
+		query := concerntest.WatchAs(t, m.Runner, caller, rpgv1.RpgServiceReadOffers(&rpgv1.ReadOffersRequest{Sent: sent}))
+		return func(want string) {
+			t.Helper()
+			out, err := query.Value()
+			var got []string
+			for _, view := range out.GetOffers() {
+				got = append(got, view.GetLhsName()+">"+view.GetRhsName())
+			}
+			if err != nil || strings.Join(got, " ") != want {
+				t.Errorf("%s (sent: %v) has %q, %v; want %q", user, sent, got, err, want)
+			}
+		}
+	}
+	bobHasSent, aliceHasReceived, aliceHasSent := watch("bob", true), watch("alice", false), watch("alice", true)
+	o := do(m, "bob", offer(side("borin", 1), side("aria", 0)))
+	bobHasSent("borin>aria")
+	aliceHasReceived("borin>aria")
+	aliceHasSent("")
+	watch("mallory", false)("")
+
+	do(m, "bob", update(&rpgv1.Character{Id: "borin", Fullname: "Bold"}, "fullname"))
+	aliceHasReceived("Bold>aria")
+	do(m, "bob", rpgv1.CharacterDelete("borin"))
+	aliceHasReceived(">aria")
+	do(m, "alice", rpgv1.OfferDelete(o.GetId()))
+	bobHasSent("")
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// Other users create the offers that a user receives. These limits keep them well within what a live list can hold,
-// 1,000 rows and 4 MiB, however many senders there are.
+// Other users create the offers that a user receives. These limits keep them well within what a transaction or a live
+// list can hold, 4 MiB, however many senders there are.
 const (
 	// MaxOfferBytes is the maximum size of an encoded offer.
 	MaxOfferBytes = 16 << 10

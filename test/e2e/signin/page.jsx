@@ -1,7 +1,7 @@
-// The page of TestBrowsersSignInBehindProxy. It shows the user's characters twice: over a WebSocket, and over a
-// streamed HTTP response, as a page with TLS would.
+// The page of TestBrowsersSignInBehindProxy. It shows the user's characters three times: as a live list over a
+// WebSocket, as one over a streamed HTTP response, as a page with TLS would, and as a live query over a WebSocket.
 import { EdgeClient } from "@rocketcycle/client";
-import { useLiveList } from "@rocketcycle/client/react";
+import { useLiveList, useLiveQuery } from "@rocketcycle/client/react";
 import { UserManager } from "oidc-client-ts";
 import { StrictMode, useEffect, useLayoutEffect } from "react";
 import { createRoot } from "react-dom/client";
@@ -18,7 +18,7 @@ const users = new UserManager({
 });
 
 /** For each list: how often its effects have mounted, the key of its latest token, and everything it has shown. */
-window.seen = { socket: { mounts: 0, kid: "", shown: [] }, http: { mounts: 0, kid: "", shown: [] } };
+window.seen = Object.fromEntries(["socket", "http", "query"].map((id) => [id, { mounts: 0, kid: "", shown: [] }]));
 
 function connect(id) {
   async function token({ refresh }) {
@@ -26,12 +26,15 @@ function connect(id) {
     seen[id].kid = JSON.parse(atob(access_token.split(".")[0].replaceAll("-", "+").replaceAll("_", "/"))).kid;
     return access_token;
   }
-  return new EdgeClient({ urls: [location.origin], token, webSocket: id === "socket" });
+  return new EdgeClient({ urls: [location.origin], token, webSocket: id !== "http" });
 }
 
 function Characters({ id, edge, owner }) {
-  const { state, rows, error } = useLiveList(edge, CharacterSchema, { filter: { owner } });
-  const names = rows.map((row) => row.value.fullname).sort().join(" ");
+  const list = useLiveList(edge, CharacterSchema, id === "query" ? undefined : { filter: { owner } });
+  const query = useLiveQuery(edge, RpgService.method.readPlayer, id === "query" ? { id: "p1" } : undefined);
+  const { state, error } = id === "query" ? query : list;
+  const characters = query.value?.characters ?? list.rows.map((row) => row.value);
+  const names = characters.map(({ fullname }) => fullname).sort().join(" ");
   useEffect(() => void seen[id].mounts++, [id]);
   useLayoutEffect(() => void seen[id].shown.push({ state, names }), [id, state, names]);
   return <p id={id}>{`${state}: ${names}. ${error?.message ?? ""}`}</p>;

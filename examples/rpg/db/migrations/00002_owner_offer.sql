@@ -26,7 +26,16 @@ CREATE TABLE offer_by_recipient (
     rkcy_time    timestamptz NOT NULL
 );
 
+-- The lists of index by_sender of Offer.
+CREATE TABLE offer_by_sender (
+    value        text        PRIMARY KEY COLLATE "C",
+    entries      bytea       NOT NULL,
+    rkcy_version bigint      NOT NULL,
+    rkcy_time    timestamptz NOT NULL
+);
+
 -- +goose Down
+DROP TABLE offer_by_sender;
 DROP TABLE offer_by_recipient;
 DROP TABLE offer;
 ALTER TABLE character DROP COLUMN owner;

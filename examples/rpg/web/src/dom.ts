@@ -39,12 +39,13 @@ async function disabling(b: HTMLButtonElement, action: () => Promise<unknown>): 
 
 /**
  * keyed returns a function that shows rows as the children of an element. A row that has not changed keeps its
- * element, and with it the focus and the state of its buttons.
+ * element, and with it the focus and the state of its buttons. It has changed if `identify` returns something else.
  */
-export function keyed<Row extends object>(parent: HTMLElement, render: (row: Row) => HTMLElement): (rows: readonly Row[]) => void {
-  const cache = new WeakMap<Row, HTMLElement>();
+export function keyed<Row>(parent: HTMLElement, render: (row: Row) => HTMLElement, identify = (row: Row): unknown => row): (rows: readonly Row[]) => void {
+  let cache = new Map<unknown, HTMLElement>();
   return (rows) => {
-    const wanted = rows.map((row) => cache.get(row) ?? (cache.set(row, render(row)).get(row) as HTMLElement));
+    cache = new Map(rows.map((row) => [identify(row), cache.get(identify(row)) ?? render(row)]));
+    const wanted = [...cache.values()];
     [...parent.children].filter((child) => !wanted.includes(child as HTMLElement)).forEach((child) => child.remove());
     wanted.forEach((child, i) => child === parent.children[i] || parent.insertBefore(child, parent.children[i] ?? null));
   };

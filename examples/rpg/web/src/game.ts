@@ -1,14 +1,14 @@
 import type { Client } from "@connectrpc/connect";
-import { type EdgeClient, type ListSnapshot, type LiveList, type Row } from "@rocketcycle/client";
+import { type EdgeClient, type EdgeError, type LiveList, type Row } from "@rocketcycle/client";
 import { act } from "./activity.js";
 import { connect } from "./connect.js";
 import { button, byId, element, keyed, onSubmit } from "./dom.js";
-import { RpgService } from "./gen/rpg/v1/edge_pb.js";
-import { type Character, CharacterSchema, type Currency, type Offer, OfferSchema, PlayerSchema, type TradeSide } from "./gen/rpg/v1/model_pb.js";
+import { type OfferView, RpgService } from "./gen/rpg/v1/edge_pb.js";
+import { type Character, CharacterSchema, type Currency, PlayerSchema, type TradeSide } from "./gen/rpg/v1/model_pb.js";
 
 const valueOf = (id: string) => byId<HTMLInputElement>(id).value.trim();
 
-/** Game is the page of a signed-in user. It changes nothing on screen itself: all state comes from live lists. */
+/** Game is the page of a signed-in user. It changes nothing on screen itself: all state comes from live lists and live queries. */
 export class Game {
   readonly #user: string;
   readonly #edge: EdgeClient;
@@ -27,21 +27,23 @@ export class Game {
 
   start(): void {
     const characters = this.#edge.liveList(CharacterSchema, { filter: { owner: this.#user } });
-    const received = this.#edge.liveList(OfferSchema, { filter: { recipient: this.#user } });
-    const sent = this.#edge.liveList(OfferSchema, { filter: { sender: this.#user } });
+    const received = this.#edge.liveQuery(RpgService.method.readOffers, {});
+    const sent = this.#edge.liveQuery(RpgService.method.readOffers, { sent: true });
 
     const showCharacters = keyed(byId("characters"), (row: Row<Character>) => this.#characterCard(row.value));
-    const showReceived = keyed(byId("received"), (row: Row<Offer>) => this.#offerCard(row.value, true));
-    const showSent = keyed(byId("sent"), (row: Row<Offer>) => this.#offerCard(row.value, false));
+    // Each response has new objects. An offer never changes, so its card is outdated only if a name is.
+    const identify = ({ offer, lhsName, rhsName }: OfferView) => JSON.stringify([offer?.id, lhsName, rhsName]);
+    const showReceived = keyed(byId("received"), (view: OfferView) => this.#offerCard(view, true), identify);
+    const showSent = keyed(byId("sent"), (view: OfferView) => this.#offerCard(view, false), identify);
     characters.subscribe(({ rows }) => {
       showCharacters(rows);
       showChoices("from", rows);
     });
-    received.subscribe(({ rows }) => showReceived(rows));
-    sent.subscribe(({ rows }) => showSent(rows));
-    const lists = [characters, received, sent];
-    for (const list of lists) {
-      list.subscribe(() => this.#showConnection(lists.map((l) => l.snapshot())));
+    received.subscribe(({ value }) => showReceived(value?.offers ?? []));
+    sent.subscribe(({ value }) => showSent(value?.offers ?? []));
+    const panels = [characters, received, sent];
+    for (const panel of panels) {
+      panel.subscribe(() => this.#showConnection(panels.map((p) => p.snapshot())));
     }
 
     onSubmit("recruit", () => this.#recruit(valueOf("fullname")));
@@ -54,9 +56,9 @@ export class Game {
     };
   }
 
-  #showConnection(lists: ListSnapshot<unknown>[]): void {
-    const failed = lists.find((list) => list.state === "failed");
-    const state = failed?.state ?? lists.find((list) => list.state !== "live")?.state ?? "live";
+  #showConnection(panels: { state: string; error?: EdgeError }[]): void {
+    const failed = panels.find(({ state }) => state === "failed" || state === "rejected");
+    const state = failed ? "failed" : (panels.find((panel) => panel.state !== "live")?.state ?? "live");
     const status = byId("connection");
     status.className = state;
     status.textContent = failed?.error?.rawMessage ?? (state === "live" ? `Live at ${new URL(this.#edge.url).host}` : "Connecting…");
@@ -109,14 +111,12 @@ export class Game {
     return element("li", "", element("span", "avatar", [...fullname][0] ?? "?"), element("div", "", element("h3", "", fullname), purse), grant);
   }
 
-  #offerCard({ id, sender, recipient, lhs, rhs }: Offer, received: boolean): HTMLElement {
+  #offerCard({ offer, lhsName, rhsName }: OfferView, received: boolean): HTMLElement {
+    const { id, sender, recipient, lhs, rhs } = offer!;
     const [other, mine, theirs] = received ? [sender, rhs, lhs] : [recipient, lhs, rhs];
     const terms = element("p", "terms", "You give ", element("b", "", describe(mine)), " and get ", element("b", "", describe(theirs)));
-    const between = element("small", "");
-    this.#edge.read(CharacterSchema, [mine?.characterId ?? "", theirs?.characterId ?? ""]).then(
-      (rows) => (between.textContent = rows.map((row) => row?.value.fullname ?? "a deleted character").join(" ⇄ ")),
-      () => between.remove(), // the offer is usable without the names
-    );
+    const names = received ? [rhsName, lhsName] : [lhsName, rhsName];
+    const between = element("small", "", names.map((name) => name || "a deleted character").join(" ⇄ "));
     const action = (label: string, className: string, method: "acceptOffer" | "cancelOffer") =>
       button(label, className, () => act(this.#edge, `${label} the offer ${received ? "from" : "to"} ${other}`, (options) => this.#rpg[method]({ id }, options)));
     const actions = received

@@ -54,6 +54,12 @@ console.log("created once:", first.id === again.id);
 await mine.until((rows) => rows.length === 2);
 mine.close();
 
+const view = edge.liveQuery(RpgService.method.readPlayer, { id: player.id });
+view.subscribe(({ state, value, error }) => {
+  console.log("query:", state, value?.characters.length ?? error?.reason);
+});
+await view.until();
+
 let txnId = "";
 for await (const row of edge.subscribe(CharacterSchema, id)) {
   console.log("subscribed:", row?.value.fullname);
@@ -70,4 +76,12 @@ for await (const row of edge.subscribe(CharacterSchema, id)) {
 
 const outcome = await edge.outcome(txnId);
 console.log("outcome:", TransactionStatus_State[outcome.state]);
+await view.until(({ characters }) => characters.length === 1);
+
+// The function fails while the player does not exist, but the live query goes on.
+await rpg.deleteCharacter({ id: first.id });
+await rpg.deletePlayer({ id: player.id });
+await new Promise((resolve) => view.subscribe(({ state }) => state === "rejected" && resolve(state)));
+await rpg.createPlayer({ player: { id: player.id, username: user } });
+await view.until();
 edge.close();

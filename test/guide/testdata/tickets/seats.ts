@@ -1,10 +1,9 @@
 import type { EdgeClient } from "@rocketcycle/client";
-import { type Seat, Seat_State, SeatSchema } from "./gen/tickets/v1/app_pb.js";
+import { useLiveQuery } from "@rocketcycle/client/react";
+import { TicketsService } from "./gen/tickets/v1/app_pb.js";
 
-/** Calls draw with the cheapest free seats, and again whenever they change. */
-export function followSeats(edge: EdgeClient, draw: (seats: Seat[]) => void): void {
-  const cheapest = edge.liveList(SeatSchema, {
-    filter: { showId: "hamlet", state: Seat_State.FREE }, orderBy: "price", limit: 10,
-  });
-  cheapest.subscribe(({ rows }) => draw(rows.map((row) => row.value)));
+/** Returns the heading of the page, for a React component. */
+export function useHeading(edge: EdgeClient, showId: string): string {
+  const { state, value } = useLiveQuery(edge, TicketsService.method.availability, { showId });
+  return state === "live" ? `${value.title}: ${value.freeSeats} seats left` : state;
 }

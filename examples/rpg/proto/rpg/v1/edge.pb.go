@@ -559,6 +559,157 @@ func (x *TradeResponse) GetRhs() *Character {
 	return nil
 }
 
+type ReadOffersRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Selects the offers that the caller has sent, instead of those that it has received.
+	Sent          bool `protobuf:"varint,1,opt,name=sent,proto3" json:"sent,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReadOffersRequest) Reset() {
+	*x = ReadOffersRequest{}
+	mi := &file_rpg_v1_edge_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReadOffersRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReadOffersRequest) ProtoMessage() {}
+
+func (x *ReadOffersRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_rpg_v1_edge_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReadOffersRequest.ProtoReflect.Descriptor instead.
+func (*ReadOffersRequest) Descriptor() ([]byte, []int) {
+	return file_rpg_v1_edge_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *ReadOffersRequest) GetSent() bool {
+	if x != nil {
+		return x.Sent
+	}
+	return false
+}
+
+type ReadOffersResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The oldest 50 offers. A user cannot receive more.
+	Offers        []*OfferView `protobuf:"bytes,1,rep,name=offers,proto3" json:"offers,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReadOffersResponse) Reset() {
+	*x = ReadOffersResponse{}
+	mi := &file_rpg_v1_edge_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReadOffersResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReadOffersResponse) ProtoMessage() {}
+
+func (x *ReadOffersResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_rpg_v1_edge_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReadOffersResponse.ProtoReflect.Descriptor instead.
+func (*ReadOffersResponse) Descriptor() ([]byte, []int) {
+	return file_rpg_v1_edge_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *ReadOffersResponse) GetOffers() []*OfferView {
+	if x != nil {
+		return x.Offers
+	}
+	return nil
+}
+
+// OfferView is an offer with the names of its characters. The name of a deleted character is empty.
+type OfferView struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Offer         *Offer                 `protobuf:"bytes,1,opt,name=offer,proto3" json:"offer,omitempty"`
+	LhsName       string                 `protobuf:"bytes,2,opt,name=lhs_name,json=lhsName,proto3" json:"lhs_name,omitempty"`
+	RhsName       string                 `protobuf:"bytes,3,opt,name=rhs_name,json=rhsName,proto3" json:"rhs_name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OfferView) Reset() {
+	*x = OfferView{}
+	mi := &file_rpg_v1_edge_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OfferView) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OfferView) ProtoMessage() {}
+
+func (x *OfferView) ProtoReflect() protoreflect.Message {
+	mi := &file_rpg_v1_edge_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OfferView.ProtoReflect.Descriptor instead.
+func (*OfferView) Descriptor() ([]byte, []int) {
+	return file_rpg_v1_edge_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *OfferView) GetOffer() *Offer {
+	if x != nil {
+		return x.Offer
+	}
+	return nil
+}
+
+func (x *OfferView) GetLhsName() string {
+	if x != nil {
+		return x.LhsName
+	}
+	return ""
+}
+
+func (x *OfferView) GetRhsName() string {
+	if x != nil {
+		return x.RhsName
+	}
+	return ""
+}
+
 type AcceptOfferRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -568,7 +719,7 @@ type AcceptOfferRequest struct {
 
 func (x *AcceptOfferRequest) Reset() {
 	*x = AcceptOfferRequest{}
-	mi := &file_rpg_v1_edge_proto_msgTypes[11]
+	mi := &file_rpg_v1_edge_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -580,7 +731,7 @@ func (x *AcceptOfferRequest) String() string {
 func (*AcceptOfferRequest) ProtoMessage() {}
 
 func (x *AcceptOfferRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rpg_v1_edge_proto_msgTypes[11]
+	mi := &file_rpg_v1_edge_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -593,7 +744,7 @@ func (x *AcceptOfferRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptOfferRequest.ProtoReflect.Descriptor instead.
 func (*AcceptOfferRequest) Descriptor() ([]byte, []int) {
-	return file_rpg_v1_edge_proto_rawDescGZIP(), []int{11}
+	return file_rpg_v1_edge_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *AcceptOfferRequest) GetId() string {
@@ -612,7 +763,7 @@ type CancelOfferRequest struct {
 
 func (x *CancelOfferRequest) Reset() {
 	*x = CancelOfferRequest{}
-	mi := &file_rpg_v1_edge_proto_msgTypes[12]
+	mi := &file_rpg_v1_edge_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -624,7 +775,7 @@ func (x *CancelOfferRequest) String() string {
 func (*CancelOfferRequest) ProtoMessage() {}
 
 func (x *CancelOfferRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rpg_v1_edge_proto_msgTypes[12]
+	mi := &file_rpg_v1_edge_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -637,7 +788,7 @@ func (x *CancelOfferRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelOfferRequest.ProtoReflect.Descriptor instead.
 func (*CancelOfferRequest) Descriptor() ([]byte, []int) {
-	return file_rpg_v1_edge_proto_rawDescGZIP(), []int{12}
+	return file_rpg_v1_edge_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *CancelOfferRequest) GetId() string {
@@ -681,11 +832,19 @@ const file_rpg_v1_edge_proto_rawDesc = "" +
 	"\x03rhs\x18\x02 \x01(\v2\x11.rpg.v1.TradeSideR\x03rhs\"Y\n" +
 	"\rTradeResponse\x12#\n" +
 	"\x03lhs\x18\x01 \x01(\v2\x11.rpg.v1.CharacterR\x03lhs\x12#\n" +
-	"\x03rhs\x18\x02 \x01(\v2\x11.rpg.v1.CharacterR\x03rhs\"$\n" +
+	"\x03rhs\x18\x02 \x01(\v2\x11.rpg.v1.CharacterR\x03rhs\"'\n" +
+	"\x11ReadOffersRequest\x12\x12\n" +
+	"\x04sent\x18\x01 \x01(\bR\x04sent\"?\n" +
+	"\x12ReadOffersResponse\x12)\n" +
+	"\x06offers\x18\x01 \x03(\v2\x11.rpg.v1.OfferViewR\x06offers\"f\n" +
+	"\tOfferView\x12#\n" +
+	"\x05offer\x18\x01 \x01(\v2\r.rpg.v1.OfferR\x05offer\x12\x19\n" +
+	"\blhs_name\x18\x02 \x01(\tR\alhsName\x12\x19\n" +
+	"\brhs_name\x18\x03 \x01(\tR\arhsName\"$\n" +
 	"\x12AcceptOfferRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"$\n" +
 	"\x12CancelOfferRequest\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id2\xfa\x14\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id2\xdf\x15\n" +
 	"\n" +
 	"RpgService\x12\x8e\x02\n" +
 	"\fCreatePlayer\x12\x1b.rpg.v1.CreatePlayerRequest\x1a\x0e.rpg.v1.Player\"\xd0\x01І\x19\x01\xf2\x86\x19\x8f\x01\"3{\"id\": \"p1\", \"username\": \"brock01\", \"active\": true}*V{\"id\": \"p1\", \"username\": \"brock01\", \"active\": true, \"limits_id\": \"\", \"owner\": \"alice\"}0\x01\x82\xd3\xe4\x93\x022:\x06playerZ\x1b:\x06player\"\x11/v1/player/create\"\v/v1/players\x12\x90\x02\n" +
@@ -701,6 +860,9 @@ const file_rpg_v1_edge_proto_rawDesc = "" +
 	"\x05Trade\x12\x14.rpg.v1.TradeRequest\x1a\x15.rpg.v1.TradeResponse\"\xc3\x01ʆ\x19\x00\xf2\x86\x19{\"y{\"lhs\": {\"character_id\": \"c1\", \"currency\": {\"gold\": \"5\"}}, \"rhs\": {\"character_id\": \"c2\", \"currency\": {\"faction_0\": \"3\"}}}\x82\xd3\xe4\x93\x02::\x01*Z\x1f:\x01*\"\x1a/v1/character/conductTrade\"\x14/v1/characters:trade\x12\xe3\x01\n" +
 	"\tTradeSaga\x12\x14.rpg.v1.TradeRequest\x1a\x15.rpg.v1.TradeResponse\"\xa8\x01ʆ\x19\x02\b\x01\xf2\x86\x19{\"y{\"lhs\": {\"character_id\": \"c1\", \"currency\": {\"gold\": \"5\"}}, \"rhs\": {\"character_id\": \"c2\", \"currency\": {\"faction_0\": \"3\"}}}\x82\xd3\xe4\x93\x02\x1d:\x01*\"\x18/v1/characters:tradeSaga\x12\xcf\x01\n" +
 	"\vCreateOffer\x12\x14.rpg.v1.TradeRequest\x1a\r.rpg.v1.Offer\"\x9a\x01ʆ\x19\x00\xf2\x86\x19}\"y{\"lhs\": {\"character_id\": \"c1\", \"currency\": {\"gold\": \"5\"}}, \"rhs\": {\"character_id\": \"c2\", \"currency\": {\"faction_0\": \"3\"}}}0\x01\x82\xd3\xe4\x93\x02\x0f:\x01*\"\n" +
+	"/v1/offers\x12c\n" +
+	"\n" +
+	"ReadOffers\x12\x19.rpg.v1.ReadOffersRequest\x1a\x1a.rpg.v1.ReadOffersResponse\"\x1eʆ\x19\x02\x10\x01\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\f\x12\n" +
 	"/v1/offers\x12f\n" +
 	"\vAcceptOffer\x12\x1a.rpg.v1.AcceptOfferRequest\x1a\x11.rpg.v1.Character\"(ʆ\x19\x00\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x18\"\x16/v1/offers/{id}:accept\x12[\n" +
 	"\vCancelOffer\x12\x1a.rpg.v1.CancelOfferRequest\x1a\r.rpg.v1.Offer\"!І\x19\x04\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x11*\x0f/v1/offers/{id}BDZBgithub.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1;rpgv1b\x06proto3"
@@ -717,7 +879,7 @@ func file_rpg_v1_edge_proto_rawDescGZIP() []byte {
 	return file_rpg_v1_edge_proto_rawDescData
 }
 
-var file_rpg_v1_edge_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_rpg_v1_edge_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_rpg_v1_edge_proto_goTypes = []any{
 	(*CreatePlayerRequest)(nil),    // 0: rpg.v1.CreatePlayerRequest
 	(*ReadPlayerRequest)(nil),      // 1: rpg.v1.ReadPlayerRequest
@@ -730,63 +892,70 @@ var file_rpg_v1_edge_proto_goTypes = []any{
 	(*FundCharacterRequest)(nil),   // 8: rpg.v1.FundCharacterRequest
 	(*TradeRequest)(nil),           // 9: rpg.v1.TradeRequest
 	(*TradeResponse)(nil),          // 10: rpg.v1.TradeResponse
-	(*AcceptOfferRequest)(nil),     // 11: rpg.v1.AcceptOfferRequest
-	(*CancelOfferRequest)(nil),     // 12: rpg.v1.CancelOfferRequest
-	(*Player)(nil),                 // 13: rpg.v1.Player
-	(*fieldmaskpb.FieldMask)(nil),  // 14: google.protobuf.FieldMask
-	(*Character)(nil),              // 15: rpg.v1.Character
-	(*Currency)(nil),               // 16: rpg.v1.Currency
-	(*Item)(nil),                   // 17: rpg.v1.Item
-	(*TradeSide)(nil),              // 18: rpg.v1.TradeSide
-	(*PlayerView)(nil),             // 19: rpg.v1.PlayerView
-	(*Offer)(nil),                  // 20: rpg.v1.Offer
+	(*ReadOffersRequest)(nil),      // 11: rpg.v1.ReadOffersRequest
+	(*ReadOffersResponse)(nil),     // 12: rpg.v1.ReadOffersResponse
+	(*OfferView)(nil),              // 13: rpg.v1.OfferView
+	(*AcceptOfferRequest)(nil),     // 14: rpg.v1.AcceptOfferRequest
+	(*CancelOfferRequest)(nil),     // 15: rpg.v1.CancelOfferRequest
+	(*Player)(nil),                 // 16: rpg.v1.Player
+	(*fieldmaskpb.FieldMask)(nil),  // 17: google.protobuf.FieldMask
+	(*Character)(nil),              // 18: rpg.v1.Character
+	(*Currency)(nil),               // 19: rpg.v1.Currency
+	(*Item)(nil),                   // 20: rpg.v1.Item
+	(*TradeSide)(nil),              // 21: rpg.v1.TradeSide
+	(*Offer)(nil),                  // 22: rpg.v1.Offer
+	(*PlayerView)(nil),             // 23: rpg.v1.PlayerView
 }
 var file_rpg_v1_edge_proto_depIdxs = []int32{
-	13, // 0: rpg.v1.CreatePlayerRequest.player:type_name -> rpg.v1.Player
-	13, // 1: rpg.v1.UpdatePlayerRequest.player:type_name -> rpg.v1.Player
-	14, // 2: rpg.v1.UpdatePlayerRequest.update_mask:type_name -> google.protobuf.FieldMask
-	15, // 3: rpg.v1.CreateCharacterRequest.character:type_name -> rpg.v1.Character
-	15, // 4: rpg.v1.UpdateCharacterRequest.character:type_name -> rpg.v1.Character
-	14, // 5: rpg.v1.UpdateCharacterRequest.update_mask:type_name -> google.protobuf.FieldMask
-	16, // 6: rpg.v1.FundCharacterRequest.currency:type_name -> rpg.v1.Currency
-	17, // 7: rpg.v1.FundCharacterRequest.items:type_name -> rpg.v1.Item
-	18, // 8: rpg.v1.TradeRequest.lhs:type_name -> rpg.v1.TradeSide
-	18, // 9: rpg.v1.TradeRequest.rhs:type_name -> rpg.v1.TradeSide
-	15, // 10: rpg.v1.TradeResponse.lhs:type_name -> rpg.v1.Character
-	15, // 11: rpg.v1.TradeResponse.rhs:type_name -> rpg.v1.Character
-	0,  // 12: rpg.v1.RpgService.CreatePlayer:input_type -> rpg.v1.CreatePlayerRequest
-	1,  // 13: rpg.v1.RpgService.ReadPlayer:input_type -> rpg.v1.ReadPlayerRequest
-	2,  // 14: rpg.v1.RpgService.UpdatePlayer:input_type -> rpg.v1.UpdatePlayerRequest
-	3,  // 15: rpg.v1.RpgService.DeletePlayer:input_type -> rpg.v1.DeletePlayerRequest
-	4,  // 16: rpg.v1.RpgService.CreateCharacter:input_type -> rpg.v1.CreateCharacterRequest
-	5,  // 17: rpg.v1.RpgService.ReadCharacter:input_type -> rpg.v1.ReadCharacterRequest
-	6,  // 18: rpg.v1.RpgService.UpdateCharacter:input_type -> rpg.v1.UpdateCharacterRequest
-	7,  // 19: rpg.v1.RpgService.DeleteCharacter:input_type -> rpg.v1.DeleteCharacterRequest
-	8,  // 20: rpg.v1.RpgService.FundCharacter:input_type -> rpg.v1.FundCharacterRequest
-	9,  // 21: rpg.v1.RpgService.Trade:input_type -> rpg.v1.TradeRequest
-	9,  // 22: rpg.v1.RpgService.TradeSaga:input_type -> rpg.v1.TradeRequest
-	9,  // 23: rpg.v1.RpgService.CreateOffer:input_type -> rpg.v1.TradeRequest
-	11, // 24: rpg.v1.RpgService.AcceptOffer:input_type -> rpg.v1.AcceptOfferRequest
-	12, // 25: rpg.v1.RpgService.CancelOffer:input_type -> rpg.v1.CancelOfferRequest
-	13, // 26: rpg.v1.RpgService.CreatePlayer:output_type -> rpg.v1.Player
-	19, // 27: rpg.v1.RpgService.ReadPlayer:output_type -> rpg.v1.PlayerView
-	13, // 28: rpg.v1.RpgService.UpdatePlayer:output_type -> rpg.v1.Player
-	13, // 29: rpg.v1.RpgService.DeletePlayer:output_type -> rpg.v1.Player
-	15, // 30: rpg.v1.RpgService.CreateCharacter:output_type -> rpg.v1.Character
-	15, // 31: rpg.v1.RpgService.ReadCharacter:output_type -> rpg.v1.Character
-	15, // 32: rpg.v1.RpgService.UpdateCharacter:output_type -> rpg.v1.Character
-	15, // 33: rpg.v1.RpgService.DeleteCharacter:output_type -> rpg.v1.Character
-	15, // 34: rpg.v1.RpgService.FundCharacter:output_type -> rpg.v1.Character
-	10, // 35: rpg.v1.RpgService.Trade:output_type -> rpg.v1.TradeResponse
-	10, // 36: rpg.v1.RpgService.TradeSaga:output_type -> rpg.v1.TradeResponse
-	20, // 37: rpg.v1.RpgService.CreateOffer:output_type -> rpg.v1.Offer
-	15, // 38: rpg.v1.RpgService.AcceptOffer:output_type -> rpg.v1.Character
-	20, // 39: rpg.v1.RpgService.CancelOffer:output_type -> rpg.v1.Offer
-	26, // [26:40] is the sub-list for method output_type
-	12, // [12:26] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	16, // 0: rpg.v1.CreatePlayerRequest.player:type_name -> rpg.v1.Player
+	16, // 1: rpg.v1.UpdatePlayerRequest.player:type_name -> rpg.v1.Player
+	17, // 2: rpg.v1.UpdatePlayerRequest.update_mask:type_name -> google.protobuf.FieldMask
+	18, // 3: rpg.v1.CreateCharacterRequest.character:type_name -> rpg.v1.Character
+	18, // 4: rpg.v1.UpdateCharacterRequest.character:type_name -> rpg.v1.Character
+	17, // 5: rpg.v1.UpdateCharacterRequest.update_mask:type_name -> google.protobuf.FieldMask
+	19, // 6: rpg.v1.FundCharacterRequest.currency:type_name -> rpg.v1.Currency
+	20, // 7: rpg.v1.FundCharacterRequest.items:type_name -> rpg.v1.Item
+	21, // 8: rpg.v1.TradeRequest.lhs:type_name -> rpg.v1.TradeSide
+	21, // 9: rpg.v1.TradeRequest.rhs:type_name -> rpg.v1.TradeSide
+	18, // 10: rpg.v1.TradeResponse.lhs:type_name -> rpg.v1.Character
+	18, // 11: rpg.v1.TradeResponse.rhs:type_name -> rpg.v1.Character
+	13, // 12: rpg.v1.ReadOffersResponse.offers:type_name -> rpg.v1.OfferView
+	22, // 13: rpg.v1.OfferView.offer:type_name -> rpg.v1.Offer
+	0,  // 14: rpg.v1.RpgService.CreatePlayer:input_type -> rpg.v1.CreatePlayerRequest
+	1,  // 15: rpg.v1.RpgService.ReadPlayer:input_type -> rpg.v1.ReadPlayerRequest
+	2,  // 16: rpg.v1.RpgService.UpdatePlayer:input_type -> rpg.v1.UpdatePlayerRequest
+	3,  // 17: rpg.v1.RpgService.DeletePlayer:input_type -> rpg.v1.DeletePlayerRequest
+	4,  // 18: rpg.v1.RpgService.CreateCharacter:input_type -> rpg.v1.CreateCharacterRequest
+	5,  // 19: rpg.v1.RpgService.ReadCharacter:input_type -> rpg.v1.ReadCharacterRequest
+	6,  // 20: rpg.v1.RpgService.UpdateCharacter:input_type -> rpg.v1.UpdateCharacterRequest
+	7,  // 21: rpg.v1.RpgService.DeleteCharacter:input_type -> rpg.v1.DeleteCharacterRequest
+	8,  // 22: rpg.v1.RpgService.FundCharacter:input_type -> rpg.v1.FundCharacterRequest
+	9,  // 23: rpg.v1.RpgService.Trade:input_type -> rpg.v1.TradeRequest
+	9,  // 24: rpg.v1.RpgService.TradeSaga:input_type -> rpg.v1.TradeRequest
+	9,  // 25: rpg.v1.RpgService.CreateOffer:input_type -> rpg.v1.TradeRequest
+	11, // 26: rpg.v1.RpgService.ReadOffers:input_type -> rpg.v1.ReadOffersRequest
+	14, // 27: rpg.v1.RpgService.AcceptOffer:input_type -> rpg.v1.AcceptOfferRequest
+	15, // 28: rpg.v1.RpgService.CancelOffer:input_type -> rpg.v1.CancelOfferRequest
+	16, // 29: rpg.v1.RpgService.CreatePlayer:output_type -> rpg.v1.Player
+	23, // 30: rpg.v1.RpgService.ReadPlayer:output_type -> rpg.v1.PlayerView
+	16, // 31: rpg.v1.RpgService.UpdatePlayer:output_type -> rpg.v1.Player
+	16, // 32: rpg.v1.RpgService.DeletePlayer:output_type -> rpg.v1.Player
+	18, // 33: rpg.v1.RpgService.CreateCharacter:output_type -> rpg.v1.Character
+	18, // 34: rpg.v1.RpgService.ReadCharacter:output_type -> rpg.v1.Character
+	18, // 35: rpg.v1.RpgService.UpdateCharacter:output_type -> rpg.v1.Character
+	18, // 36: rpg.v1.RpgService.DeleteCharacter:output_type -> rpg.v1.Character
+	18, // 37: rpg.v1.RpgService.FundCharacter:output_type -> rpg.v1.Character
+	10, // 38: rpg.v1.RpgService.Trade:output_type -> rpg.v1.TradeResponse
+	10, // 39: rpg.v1.RpgService.TradeSaga:output_type -> rpg.v1.TradeResponse
+	22, // 40: rpg.v1.RpgService.CreateOffer:output_type -> rpg.v1.Offer
+	12, // 41: rpg.v1.RpgService.ReadOffers:output_type -> rpg.v1.ReadOffersResponse
+	18, // 42: rpg.v1.RpgService.AcceptOffer:output_type -> rpg.v1.Character
+	22, // 43: rpg.v1.RpgService.CancelOffer:output_type -> rpg.v1.Offer
+	29, // [29:44] is the sub-list for method output_type
+	14, // [14:29] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_rpg_v1_edge_proto_init() }
@@ -801,7 +970,7 @@ func file_rpg_v1_edge_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rpg_v1_edge_proto_rawDesc), len(file_rpg_v1_edge_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   13,
+			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

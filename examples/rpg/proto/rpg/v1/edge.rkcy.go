@@ -65,6 +65,13 @@ func RpgServiceCreateOffer(in *TradeRequest) txn.TypedStep[*Offer] {
 	return txn.Invoke[*Offer](txn.Function{Name: "rpg.v1.RpgService.CreateOffer"}, in)
 }
 
+// RpgServiceReadOffers returns a step that calls the function ReadOffers.
+//
+// Returns the open offers that the caller has received or sent, with the names of their characters.
+func RpgServiceReadOffers(in *ReadOffersRequest) txn.TypedStep[*ReadOffersResponse] {
+	return txn.Invoke[*ReadOffersResponse](txn.Function{Name: "rpg.v1.RpgService.ReadOffers", ReadOnly: true}, in)
+}
+
 // RpgServiceAcceptOffer returns a step that calls the function AcceptOffer.
 //
 // Accepts an offer that was made to the caller. Executes the trade, deletes the offer, and returns the caller's character.
@@ -93,6 +100,8 @@ type RpgServiceHandler interface {
 	TradeSaga(saga txn.Saga, in *TradeRequest) (*TradeResponse, error)
 	// Proposes a trade. The caller must own the character of lhs, and the owner of rhs decides.
 	CreateOffer(tx txn.Tx, in *TradeRequest) (*Offer, error)
+	// Returns the open offers that the caller has received or sent, with the names of their characters.
+	ReadOffers(tx txn.Tx, in *ReadOffersRequest) (*ReadOffersResponse, error)
 	// Accepts an offer that was made to the caller. Executes the trade, deletes the offer, and returns the caller's character.
 	AcceptOffer(tx txn.Tx, in *AcceptOfferRequest) (*Character, error)
 }
@@ -126,9 +135,11 @@ func NewRpgService(h RpgServiceHandler) service.Definition {
 		txn.NewFunction("rpg.v1.RpgService.Trade", h.Trade),
 		txn.NewSaga("rpg.v1.RpgService.TradeSaga", h.TradeSaga),
 		txn.NewFunction("rpg.v1.RpgService.CreateOffer", h.CreateOffer),
+		txn.NewFunction("rpg.v1.RpgService.ReadOffers", h.ReadOffers),
 		txn.NewFunction("rpg.v1.RpgService.AcceptOffer", h.AcceptOffer),
 	}
 	d.Functions[1].ReadOnly = true // ReadPlayer
+	d.Functions[8].ReadOnly = true // ReadOffers
 	return d
 }
 
@@ -247,6 +258,14 @@ func (*rpgServiceEdge) stepCreateOffer(in *TradeRequest) (none txn.TypedStep[*Of
 	return RpgServiceCreateOffer(in), nil
 }
 
+func (s *rpgServiceEdge) ReadOffers(ctx context.Context, in *ReadOffersRequest) (*ReadOffersResponse, error) {
+	return rkcyimpl.Run(ctx, s.runner, s.stepReadOffers, in)
+}
+
+func (*rpgServiceEdge) stepReadOffers(in *ReadOffersRequest) (none txn.TypedStep[*ReadOffersResponse], _ error) {
+	return RpgServiceReadOffers(in), nil
+}
+
 func (s *rpgServiceEdge) AcceptOffer(ctx context.Context, in *AcceptOfferRequest) (*Character, error) {
 	return rkcyimpl.Run(ctx, s.runner, s.stepAcceptOffer, in)
 }
@@ -281,6 +300,7 @@ func (s *rpgServiceEdge) RkcyMethods() (txn.Runner, map[string]rkcyimpl.Method) 
 		"Trade":           rkcyimpl.NewMethod(s.stepTrade, true),
 		"TradeSaga":       rkcyimpl.NewMethod(s.stepTradeSaga, true),
 		"CreateOffer":     rkcyimpl.NewMethod(s.stepCreateOffer, true),
+		"ReadOffers":      rkcyimpl.NewMethod(s.stepReadOffers, true),
 		"AcceptOffer":     rkcyimpl.NewMethod(s.stepAcceptOffer, true),
 		"CancelOffer":     rkcyimpl.NewMethod(s.stepCancelOffer, false),
 	}

@@ -33,6 +33,7 @@ const (
 	RpgService_Trade_FullMethodName           = "/rpg.v1.RpgService/Trade"
 	RpgService_TradeSaga_FullMethodName       = "/rpg.v1.RpgService/TradeSaga"
 	RpgService_CreateOffer_FullMethodName     = "/rpg.v1.RpgService/CreateOffer"
+	RpgService_ReadOffers_FullMethodName      = "/rpg.v1.RpgService/ReadOffers"
 	RpgService_AcceptOffer_FullMethodName     = "/rpg.v1.RpgService/AcceptOffer"
 	RpgService_CancelOffer_FullMethodName     = "/rpg.v1.RpgService/CancelOffer"
 )
@@ -71,6 +72,8 @@ type RpgServiceClient interface {
 	TradeSaga(ctx context.Context, in *TradeRequest, opts ...grpc.CallOption) (*TradeResponse, error)
 	// Proposes a trade. The caller must own the character of lhs, and the owner of rhs decides.
 	CreateOffer(ctx context.Context, in *TradeRequest, opts ...grpc.CallOption) (*Offer, error)
+	// Returns the open offers that the caller has received or sent, with the names of their characters.
+	ReadOffers(ctx context.Context, in *ReadOffersRequest, opts ...grpc.CallOption) (*ReadOffersResponse, error)
 	// Accepts an offer that was made to the caller. Executes the trade, deletes the offer, and returns the caller's character.
 	AcceptOffer(ctx context.Context, in *AcceptOfferRequest, opts ...grpc.CallOption) (*Character, error)
 	// Withdraws or declines an offer, and returns it.
@@ -205,6 +208,16 @@ func (c *rpgServiceClient) CreateOffer(ctx context.Context, in *TradeRequest, op
 	return out, nil
 }
 
+func (c *rpgServiceClient) ReadOffers(ctx context.Context, in *ReadOffersRequest, opts ...grpc.CallOption) (*ReadOffersResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ReadOffersResponse)
+	err := c.cc.Invoke(ctx, RpgService_ReadOffers_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *rpgServiceClient) AcceptOffer(ctx context.Context, in *AcceptOfferRequest, opts ...grpc.CallOption) (*Character, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Character)
@@ -259,6 +272,8 @@ type RpgServiceServer interface {
 	TradeSaga(context.Context, *TradeRequest) (*TradeResponse, error)
 	// Proposes a trade. The caller must own the character of lhs, and the owner of rhs decides.
 	CreateOffer(context.Context, *TradeRequest) (*Offer, error)
+	// Returns the open offers that the caller has received or sent, with the names of their characters.
+	ReadOffers(context.Context, *ReadOffersRequest) (*ReadOffersResponse, error)
 	// Accepts an offer that was made to the caller. Executes the trade, deletes the offer, and returns the caller's character.
 	AcceptOffer(context.Context, *AcceptOfferRequest) (*Character, error)
 	// Withdraws or declines an offer, and returns it.
@@ -308,6 +323,9 @@ func (UnimplementedRpgServiceServer) TradeSaga(context.Context, *TradeRequest) (
 }
 func (UnimplementedRpgServiceServer) CreateOffer(context.Context, *TradeRequest) (*Offer, error) {
 	return nil, status.Error(codes.Unimplemented, "method CreateOffer not implemented")
+}
+func (UnimplementedRpgServiceServer) ReadOffers(context.Context, *ReadOffersRequest) (*ReadOffersResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReadOffers not implemented")
 }
 func (UnimplementedRpgServiceServer) AcceptOffer(context.Context, *AcceptOfferRequest) (*Character, error) {
 	return nil, status.Error(codes.Unimplemented, "method AcceptOffer not implemented")
@@ -552,6 +570,24 @@ func _RpgService_CreateOffer_Handler(srv interface{}, ctx context.Context, dec f
 	return interceptor(ctx, in, info, handler)
 }
 
+func _RpgService_ReadOffers_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReadOffersRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(RpgServiceServer).ReadOffers(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: RpgService_ReadOffers_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(RpgServiceServer).ReadOffers(ctx, req.(*ReadOffersRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _RpgService_AcceptOffer_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(AcceptOfferRequest)
 	if err := dec(in); err != nil {
@@ -642,6 +678,10 @@ var RpgService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "CreateOffer",
 			Handler:    _RpgService_CreateOffer_Handler,
+		},
+		{
+			MethodName: "ReadOffers",
+			Handler:    _RpgService_ReadOffers_Handler,
 		},
 		{
 			MethodName: "AcceptOffer",

@@ -838,14 +838,15 @@ const file_rpg_v1_model_proto_rawDesc = "" +
 	"\tTradeSide\x12!\n" +
 	"\fcharacter_id\x18\x01 \x01(\tR\vcharacterId\x12,\n" +
 	"\bcurrency\x18\x02 \x01(\v2\x10.rpg.v1.CurrencyR\bcurrency\x12\"\n" +
-	"\x05items\x18\x03 \x03(\v2\f.rpg.v1.ItemR\x05items\"\xe9\x01\n" +
+	"\x05items\x18\x03 \x03(\v2\f.rpg.v1.ItemR\x05items\"\xfe\x01\n" +
 	"\x05Offer\x12\x16\n" +
 	"\x02id\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x02id\x12\x16\n" +
 	"\x06sender\x18\x02 \x01(\tR\x06sender\x12\x1c\n" +
 	"\trecipient\x18\x03 \x01(\tR\trecipient\x12#\n" +
 	"\x03lhs\x18\x04 \x01(\v2\x11.rpg.v1.TradeSideR\x03lhs\x12#\n" +
-	"\x03rhs\x18\x05 \x01(\v2\x11.rpg.v1.TradeSideR\x03rhs:H\xa2\x86\x19DJ\x06senderJ\trecipientR\x19\n" +
-	"\fby_recipient\x12\trecipient\x82\x01\x13\x12\x06sender\x12\trecipient\"Y\n" +
+	"\x03rhs\x18\x05 \x01(\v2\x11.rpg.v1.TradeSideR\x03rhs:]\xa2\x86\x19YJ\x06senderJ\trecipientR\x19\n" +
+	"\fby_recipient\x12\trecipientR\x13\n" +
+	"\tby_sender\x12\x06sender\x82\x01\x13\x12\x06sender\x12\trecipient\"Y\n" +
 	"\x05Funds\x12,\n" +
 	"\bcurrency\x18\x01 \x01(\v2\x10.rpg.v1.CurrencyR\bcurrency\x12\"\n" +
 	"\x05items\x18\x02 \x03(\v2\f.rpg.v1.ItemR\x05items\"V\n" +

@@ -604,6 +604,15 @@ func (c OfferCalls) ByRecipient(recipient string) concern.Range[string, *Offer, 
 	}, index_offer_by_recipient.ValueOf(recipient))
 }
 
+var index_offer_by_sender = column.NewIndex(new(Offer), 1)
+
+// BySender returns the Offer instances with the given sender, ordered by key.
+func (c OfferCalls) BySender(sender string) concern.Range[string, *Offer, struct{}] {
+	return concern.NewRange[struct{}](c.tx, concern.Source[string, *Offer]{
+		Concern: OfferConcern, Index: "offer_by_sender", Read: OfferRead, KeyOf: (*Offer).GetId, Sorter: index_offer_by_sender,
+	}, index_offer_by_sender.ValueOf(sender))
+}
+
 // OfferHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
 //
 //	ValidateCreate(ctx concern.Context, in *Offer) error
@@ -622,6 +631,7 @@ func NewOffer(h OfferHandler) concern.Definition {
 		Mapping: OfferMapping(),
 		Indexes: []concern.Index{
 			{Name: "offer_by_recipient", Value: index_offer_by_recipient.Value, Order: index_offer_by_recipient.Order, Layout: index_offer_by_recipient.Layout(), Inputs: index_offer_by_recipient.Inputs},
+			{Name: "offer_by_sender", Value: index_offer_by_sender.Value, Order: index_offer_by_sender.Order, Layout: index_offer_by_sender.Layout(), Inputs: index_offer_by_sender.Inputs},
 		},
 		Fit: column.Fit(new(Offer)),
 	}

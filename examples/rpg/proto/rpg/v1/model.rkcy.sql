@@ -66,3 +66,11 @@ CREATE TABLE offer_by_recipient (
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
 );
+
+-- The lists of index by_sender of Offer.
+CREATE TABLE offer_by_sender (
+    value        text        PRIMARY KEY COLLATE "C",
+    entries      bytea       NOT NULL,
+    rkcy_version bigint      NOT NULL,
+    rkcy_time    timestamptz NOT NULL
+);
