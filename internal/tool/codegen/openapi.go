@@ -114,6 +114,9 @@ func finishOpenAPI(content string, source protoreflect.FileDescriptor, types *pr
 			if err := finishOperation(doc, o, verb == "get", source); err != nil {
 				return "", fmt.Errorf("%s %s: %w", strings.ToUpper(verb), path, err)
 			}
+			if o["security"] != nil { // the file must be valid by itself
+				member(doc, "components")["securitySchemes"] = member(shared, "components", "securitySchemes")
+			}
 		}
 	}
 	if err := onePathEach(doc); err != nil {

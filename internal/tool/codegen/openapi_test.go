@@ -19,7 +19,7 @@ import (
 // test/openapiclient.
 func TestOpenAPI(t *testing.T) {
 	const source = `syntax = "proto3"; package p; option go_package = "example.com/p"; import "rkcy/edge/v1/options.proto";
-		service S { rpc Make(Thing) returns (Thing) { option (rkcy.edge.v1.method).request_example = 'EXAMPLE'; } }
+		service S { rpc Make(Thing) returns (Thing) { option (rkcy.edge.v1.method) = {anonymous: true, request_example: 'EXAMPLE'}; } }
 		message Thing { string first_name = 1; Thing inner_thing = 2; }`
 	operation := func(id string) string {
 		return `{"operationId":"` + id +
@@ -63,9 +63,11 @@ func TestOpenAPI(t *testing.T) {
 					}
 				}
 				Responses map[string]any
+				Security  []map[string]any
 			}
 			Components struct {
-				Schemas map[string]struct{ Properties map[string]any }
+				Schemas         map[string]struct{ Properties map[string]any }
+				SecuritySchemes map[string]any
 			}
 		}
 		if err := json.Unmarshal([]byte(files[0].Content), &doc); err != nil {
@@ -77,6 +79,9 @@ func TestOpenAPI(t *testing.T) {
 			made.Responses["412"] == nil || doc.Paths["/a/{id}"]["post"].Responses["202"] == nil ||
 			doc.Components.Schemas["p.Thing"].Properties["inner_thing"].(map[string]any)["anyOf"] == nil {
 			t.Errorf("%s: %s", c.name, files[0].Content)
+		}
+		if schemes := doc.Components.SecuritySchemes; len(made.Security) != 3 || schemes["bearer"] == nil || schemes["key"] == nil {
+			t.Errorf("%s: the operation refers to %v, and the document defines %v", c.name, made.Security, schemes)
 		}
 	}
 }
