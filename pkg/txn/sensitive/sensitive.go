@@ -19,13 +19,14 @@ import (
 const MaskText = "(masked)"
 
 // Password reports whether fd holds a password as its user has typed it: it is text or bytes, and its name ends in
-// "password" or "passphrase", but contains neither "hash" nor "crypt". An edge stores nothing that depends on its value.
+// "password" or "passphrase", but does not begin with "hashed_" or "encrypted_". An edge stores nothing that depends on
+// its value.
 func Password(fd protoreflect.FieldDescriptor) bool {
 	name := strings.ToLower(string(fd.Name()))
 	if !strings.HasSuffix(name, "password") && !strings.HasSuffix(name, "passphrase") {
 		return false
 	}
-	if strings.Contains(name, "hash") || strings.Contains(name, "crypt") {
+	if strings.HasPrefix(name, "hashed_") || strings.HasPrefix(name, "encrypted_") {
 		return false
 	}
 	if m := fd.Message(); m != nil {

@@ -154,3 +154,24 @@ func TestHasSensitive(t *testing.T) {
 		t.Error("Has reports a sensitive field in Visit")
 	}
 }
+
+func TestPasswordGoesByName(t *testing.T) {
+	for name, want := range map[string]bool{
+		"password": true, "new_password": true, "encryption_passphrase": true, "unhashed_password": true,
+		"password_hash": false, "hashed_password": false, "encrypted_password": false,
+	} {
+		field := &descriptorpb.FieldDescriptorProto{
+			Name: &name, Number: new(int32(1)), Type: descriptorpb.FieldDescriptorProto_TYPE_STRING.Enum(),
+		}
+		file, err := protodesc.NewFile(&descriptorpb.FileDescriptorProto{
+			Name:        new("a.proto"),
+			MessageType: []*descriptorpb.DescriptorProto{{Name: new("M"), Field: []*descriptorpb.FieldDescriptorProto{field}}},
+		}, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := sensitive.Password(file.Messages().Get(0).Fields().Get(0)); got != want {
+			t.Errorf("%s: got %t", name, got)
+		}
+	}
+}
