@@ -48,9 +48,8 @@ type Route struct {
 	// Public opens the route to anyone, and the edge then ignores credentials and the idempotency key. The handler must
 	// authenticate the request itself, because its transactions have no caller. It can run any number of them.
 	Public bool
-	// Password declares that the route's requests have a password, which the edge then keeps out of what it stores for an
-	// idempotency key. Without it, the edge recognizes only a field of uncompressed JSON, a form or the query whose name
-	// ends in "password" or "passphrase". It has no effect on a Public route, which stores nothing for a key.
+	// Password declares that the route's requests have a password. The edge then keeps them out of what it stores for an
+	// idempotency key, and charges the client's address for hashing it. See docs/guide/login.md.
 	Password bool
 	// Handler returns the handler, which must pass the request's context to the runner. The runner can run any
 	// function, even an internal one. See edge.WriteError for reporting its errors.

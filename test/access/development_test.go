@@ -41,7 +41,7 @@ func (l *warningLog) take() (lines []string) {
 
 func TestDevelopmentModeWarnsOnceOfWhatProductionRefuses(t *testing.T) {
 	t.Parallel()
-	app := officeApplication()
+	app := officeWithRoutes()
 	app.Services = append(app.Services, officev1.NewLobby(lobby{}))
 	for i, c := range app.Concerns {
 		if c.Name == officev1.BoardConcern {
@@ -91,4 +91,14 @@ func TestDevelopmentModeWarnsOnceOfWhatProductionRefuses(t *testing.T) {
 			t.Errorf("%s as %s: the warnings are %q, want %q", c.path, c.who.label, got, c.warning)
 		}
 	}
+
+	for audience, want := range map[string]int{"staff": 1, "users": 1, "anyone": 0, "public": 0} {
+		for i := range 2 {
+			w.post(t, nobody, "/"+audience+"/create", fmt.Sprint(audience, i), "", http.StatusOK, "created")
+		}
+		if got := log.take(); len(got) != want || want > 0 && !strings.Contains(got[0], "Route.Anonymous") {
+			t.Errorf("the route for %s: the warnings are %q, want %d", audience, got, want)
+		}
+	}
+	w.post(t, nobody, "/anyone/create", "last", "", http.StatusOK, "created by anonymous")
 }

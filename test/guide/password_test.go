@@ -34,6 +34,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
@@ -41,6 +42,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/edgetest"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
@@ -251,13 +253,15 @@ func TestLoginRecipe(t *testing.T) {
 
 	// The database applies whole cuts, so once the history has this request, it has the earlier ones too.
 	last := &pb.Credentials{Name: "the last account", Password: ann.GetPassword()}
-	call("the last sign-up", p.SignUp, uuid.NewString(), last, codes.OK)
-	stored := fingerprintOf(pb.LoginService_SignUp_FullMethodName, "password", &pb.Credentials{Name: last.GetName()})
+	key = uuid.NewString()
+	call("the last sign-up", p.SignUp, key, last, codes.OK)
 	var contents map[string][]byte
-	testkit.Eventually(t, "the search finds the fingerprint without the password", func() error {
+	testkit.Eventually(t, "the search finds the last key, and the fingerprint of a sign-up", func() error {
 		contents = p.contents()
-		if places := placesOf(contents, stored); len(places) < 2 || !strings.HasPrefix(places[0], "table rkcy_outcome") {
-			return fmt.Errorf("it is only in %q", places)
+		for _, stored := range [][]byte{[]byte(key), fingerprintOf(pb.LoginService_SignUp_FullMethodName, "password", nil)} {
+			if places := placesOf(contents, stored); len(places) < 2 || !slices.Contains(places, "table rkcy_outcome") {
+				return fmt.Errorf("%q is only in %q", stored, places)
+			}
 		}
 		return nil
 	})
@@ -270,6 +274,9 @@ func TestLoginRecipe(t *testing.T) {
 		for _, m := range []string{pb.LoginService_SignUp_FullMethodName, pb.LoginService_LogIn_FullMethodName} {
 			for _, conditions := range []string{"", "password"} {
 				secrets[fmt.Sprintf("the fingerprint of %s %q %v", m, conditions, in)] = fingerprintOf(m, conditions, in)
+				// Another field, such as password_confirmation, may repeat the password.
+				rest := &pb.Credentials{Name: in.GetName()}
+				secrets[fmt.Sprintf("the fingerprint of %s %q %v", m, conditions, rest)] = fingerprintOf(m, conditions, rest)
 			}
 		}
 	}
@@ -297,20 +304,20 @@ func (carelessLogin) LogIn(ctx context.Context, runner txn.Runner, in *pb.Creden
 	return &pb.Session{}, err
 }
 
-func startCarelessLogin(t *testing.T, cfg edge.Config) (pb.LoginServiceClient, *concerntest.Runner) {
+func startLoginEdge(t *testing.T, h pb.LoginServiceHandler, cfg edge.Config) (pb.LoginServiceClient, *edgetest.Edge, *concerntest.Runner) {
 	t.Helper()
-	app := loginApplication(carelessLogin{})
+	app := loginApplication(h)
 	r := concerntest.NewRunner(t, concerntest.Config{Concerns: app.Concerns, Functions: app.Services[0].Functions})
 	e := edgetest.Start(t, edgetest.Config{Services: app.Services, Runner: r, RequireCredentials: true, Edge: cfg})
 	conn := must(grpc.NewClient(e.Server.GRPCAddr(), grpc.WithTransportCredentials(insecure.NewCredentials())))
 	t.Cleanup(func() { _ = conn.Close() })
-	return pb.NewLoginServiceClient(conn), r
+	return pb.NewLoginServiceClient(conn), e, r
 }
 
 func TestLoginThatReadsTheHashInATransactionFails(t *testing.T) {
 	var output bytes.Buffer
 	logger := slog.New(slog.NewTextHandler(&output, &slog.HandlerOptions{Level: slog.LevelError}))
-	login, r := startCarelessLogin(t, edge.Config{Logger: logger})
+	login, _, r := startLoginEdge(t, carelessLogin{}, edge.Config{Logger: logger})
 	hash := string(must(bcrypt.GenerateFromPassword([]byte("a password"), bcrypt.MinCost)))
 	r.Put(&pb.UserAccount{Id: "ann", Name: "ann", PasswordHash: hash})
 	ctx := metadata.AppendToOutgoingContext(t.Context(), "idempotency-key", uuid.NewString())
@@ -321,26 +328,41 @@ func TestLoginThatReadsTheHashInATransactionFails(t *testing.T) {
 	}
 }
 
-func TestRouteCannotCheckAPasswordWithoutCountingIt(t *testing.T) {
+// loginRoute serves a route that counts an attempt, and then responds with the password that it would check.
+type loginRoute struct {
+	*edgetest.Edge
+	t *testing.T
+}
+
+func startLoginRoute(t *testing.T, cfg edge.Config) loginRoute {
+	t.Helper()
 	app := loginApplication(Login{})
 	app.Services[0].Routes = []service.Route{{Pattern: "POST /login", Anonymous: true, Handler: func(runner txn.Runner) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			quota := &pb.Quota{Id: r.Header.Get("Idempotency-Key")}
 			if _, err := txn.Do(r.Context(), runner, pb.LoginServiceCountAttempt(quota)); err != nil {
 				edge.WriteError(w, r, err)
+				return
 			}
+			_, _ = io.WriteString(w, r.FormValue("password"))
 		})
 	}}}
 	r := concerntest.NewRunner(t, concerntest.Config{Concerns: app.Concerns, Functions: app.Services[0].Functions})
-	e := edgetest.Start(t, edgetest.Config{Services: app.Services, Runner: r, RequireCredentials: true})
-	post := func(key, query, body string) string {
-		request := must(http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+e.Server.HTTPAddr()+"/login?"+query,
-			strings.NewReader(body)))
-		request.Header.Set("Idempotency-Key", key)
-		response := must(http.DefaultClient.Do(request))
-		defer response.Body.Close()
-		return response.Status + string(must(io.ReadAll(response.Body)))
-	}
+	return loginRoute{edgetest.Start(t, edgetest.Config{Services: app.Services, Runner: r, RequireCredentials: true, Edge: cfg}), t}
+}
+
+func (l loginRoute) post(key, query, contentType, body string) string {
+	request := must(http.NewRequestWithContext(l.t.Context(), http.MethodPost, l.URL()+"/login?"+query, strings.NewReader(body)))
+	request.Header.Set("Idempotency-Key", key)
+	request.Header.Set("Content-Type", contentType)
+	response := must(http.DefaultClient.Do(request))
+	defer response.Body.Close()
+	return response.Status + string(must(io.ReadAll(response.Body)))
+}
+
+func TestRouteCannotCheckAPasswordWithoutCountingIt(t *testing.T) {
+	var output bytes.Buffer
+	route := startLoginRoute(t, edge.Config{Logger: slog.New(slog.NewTextHandler(&output, &slog.HandlerOptions{Level: slog.LevelWarn}))})
 	// Only a request with the same fingerprint learns of the earlier commit, so the fingerprint lacks the password.
 	const same, different = "the request has a password", "INVALID_ARGUMENT"
 	for _, c := range []struct{ query, body, want string }{
@@ -351,31 +373,81 @@ func TestRouteCannotCheckAPasswordWithoutCountingIt(t *testing.T) {
 		{"", `{"title": "my password", "text": "VALUE"}`, different},
 	} {
 		key := uuid.NewString()
-		if got := post(key, c.query, c.body); !strings.HasPrefix(got, "200") {
+		if got := route.post(key, c.query, "", c.body); !strings.HasPrefix(got, "200") {
 			t.Fatalf("%v: %s", c, got)
 		}
-		got := post(key, strings.ReplaceAll(c.query, "VALUE", "OTHER"), strings.ReplaceAll(c.body, "VALUE", "OTHER"))
+		got := route.post(key, strings.ReplaceAll(c.query, "VALUE", "OTHER"), "", strings.ReplaceAll(c.body, "VALUE", "OTHER"))
 		if !strings.Contains(got, c.want) {
 			t.Errorf("%v with another value: %s", c, got)
 		}
 	}
+	if logged := output.String(); strings.Count(logged, "Route.Password") != 1 {
+		t.Errorf("the log has %q, want one warning", logged)
+	}
 }
 
-func TestPasswordsAreChargedToTheBudget(t *testing.T) {
-	limit := &platformv1.CallerLimit{Caller: new("anonymous:*"), BudgetMs: new(int32(2))}
-	login, r := startCarelessLogin(t, edge.Config{Callers: []*platformv1.CallerLimit{limit}})
-	r.Put(&pb.UserAccount{Id: "ann", Name: "ann"})
-	// The budget holds 40 ms, which is many requests but less than one password.
-	const requests = 20
-	for range requests {
-		must(login.LogIn(t.Context(), &pb.Credentials{Name: "ann"}))
+// One body can hold many guesses, among which the boundary in Content-Type chooses. The edge does not recognize their name.
+func TestRouteDoesNotReplayAnAttemptForAnotherContentType(t *testing.T) {
+	route := startLoginRoute(t, edge.Config{})
+	var body string
+	for _, guess := range []string{"first", "second"} {
+		body += fmt.Sprintf("--%s\r\nContent-Disposition: form-data; name=password\r\n\r\n%[1]s\r\n--%[1]s--\r\n", guess)
 	}
-	in := &pb.Credentials{Name: "ann", Password: "a password"}
-	must(login.LogIn(t.Context(), in))
-	for range requests { // the next one is refused, unless the machine pauses for seconds
-		if _, err := login.LogIn(t.Context(), in); status.Code(err) == codes.ResourceExhausted {
-			return
-		}
+	key := uuid.NewString()
+	if got := route.post(key, "", "multipart/form-data; boundary=first", body); got != "200 OKfirst" {
+		t.Fatalf("the first guess: %s", got)
 	}
-	t.Error("no request with a password was refused")
+	if got := route.post(key, "", "multipart/form-data; boundary=second", body); !strings.Contains(got, "INVALID_ARGUMENT") {
+		t.Errorf("the second guess: %s", got)
+	}
+}
+
+// finalLogin marks its count as final, so that it could run asynchronously, and accepts any password.
+type finalLogin struct{ Login }
+
+func (finalLogin) LogIn(ctx context.Context, runner txn.Runner, in *pb.Credentials) (*pb.Session, error) {
+	_, err := txn.Do(ctx, runner, pb.LoginServiceCountAttempt(&pb.Quota{Id: in.GetName()}).Final())
+	return &pb.Session{}, err
+}
+
+func TestPreferCannotCheckAPasswordWithoutCountingIt(t *testing.T) {
+	login, e, _ := startLoginEdge(t, finalLogin{}, edge.Config{})
+	ctx := metadata.AppendToOutgoingContext(t.Context(), "idempotency-key", "1", "prefer", "respond-async, wait=20",
+		"authorization", "Bearer "+e.Token(auth.Principal{Name: "mallory"}))
+	must(login.LogIn(ctx, &pb.Credentials{Name: "ann", Password: "a guess"}))
+	if _, err := login.LogIn(ctx, &pb.Credentials{Name: "ann", Password: "another guess"}); status.Code(err) != codes.FailedPrecondition {
+		t.Errorf("the second guess with one key: %v", err)
+	}
+}
+
+func TestPasswordsAreChargedToTheAddress(t *testing.T) {
+	for name, c := range map[string]struct {
+		password string
+		signedIn bool
+	}{
+		"anonymous":         {password: "a password"},
+		"an empty password": {},                                       // it takes as long to hash
+		"many accounts":     {password: "a password", signedIn: true}, // each sign-up would otherwise buy another budget
+	} {
+		t.Run(name, func(t *testing.T) {
+			// The budget holds 40 ms, which is many requests but less than one password.
+			limit := &platformv1.CallerLimit{Caller: new("anonymous:*"), BudgetMs: new(int32(2))}
+			login, e, r := startLoginEdge(t, carelessLogin{}, edge.Config{Callers: []*platformv1.CallerLimit{limit}})
+			r.Put(&pb.UserAccount{Id: "ann", Name: "ann"})
+			for i := range 20 { // the second one is refused, unless the machine pauses for seconds
+				ctx := t.Context()
+				if c.signedIn {
+					token := e.Token(auth.Principal{Name: fmt.Sprint("user", i)})
+					ctx = metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+token)
+				}
+				_, err := login.LogIn(ctx, &pb.Credentials{Name: "ann", Password: c.password})
+				if _, delayed := outcome.RetryDelay(status.Convert(err)); i > 0 && status.Code(err) == codes.ResourceExhausted && delayed {
+					return
+				} else if err != nil {
+					t.Fatalf("request %d: %v", i, err)
+				}
+			}
+			t.Error("no request was refused")
+		})
+	}
 }

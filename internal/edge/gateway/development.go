@@ -43,11 +43,11 @@ func (c *calls) applyDevelopment(r *RequestCtx) {
 		r.client = newClient(p, true, p.Caller(), r.conn.from)
 		r.client.presented = &auth.Credentials{} // so that it replaces the admin in the context of an HTTP request
 	case m.route:
-		c.warnOnce("route", m.shortName, "unless it is for staff, set Route.EndUsers and send a token, or set Route.Anonymous")
+		c.warnOfMode("route", m.shortName, "unless it is for staff, set Route.EndUsers and send a token, or set Route.Anonymous")
 	case m.endUsers:
-		c.warnOnce("method", m.name[1:], "send a token, or set option (rkcy.edge.v1.method).anonymous to open it to everyone")
+		c.warnOfMode("method", m.name[1:], "send a token, or set option (rkcy.edge.v1.method).anonymous to open it to everyone")
 	default:
-		c.warnOnce("method", m.name[1:],
+		c.warnOfMode("method", m.name[1:],
 			"unless it is for staff, set option (rkcy.edge.v1.method).end_users and send a token, or set .anonymous to open it to everyone")
 	}
 }
@@ -60,16 +60,14 @@ func (c *calls) warnOfClosedConcern(ctx context.Context, m *method, request any)
 	}
 	p, _ := auth.PrincipalFrom(ctx)
 	if name := read.GetConcern(); c.isDevelopmentAdmin(&p) && c.cfg.Rules.Has(name) && !c.cfg.Rules.Concern(name).Anonymous {
-		c.warnOnce("concern", name,
+		c.warnOfMode("concern", name,
 			"send a token, or set public and anonymous in option (rkcy.v1.concern).visibility to show it to everyone")
 	}
 }
 
-func (c *calls) warnOnce(kind, name, remedy string) {
-	if _, warned := c.warned.LoadOrStore([2]string{kind, name}, true); !warned {
-		c.cfg.Logger.Warn("a request without credentials works only in development mode, and would fail with UNAUTHENTICATED (401)",
-			kind, name, "remedy", remedy)
-	}
+func (c *calls) warnOfMode(kind, name, remedy string) {
+	c.warnOnce("a request without credentials works only in development mode, and would fail with UNAUTHENTICATED (401)",
+		kind, name, "remedy", remedy)
 }
 
 // watchConcerns is the interceptor that calls warnOfClosedConcern for a stream.

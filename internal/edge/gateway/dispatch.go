@@ -44,7 +44,7 @@ type calls struct {
 	// directOnly is set if only loopback protects the server, so that it must refuse what a proxy forwards. Gateway.Serve
 	// sets it before serving.
 	directOnly bool
-	// warned is the set of methods and Concerns about which development mode has warned.
+	// warned is the set of warnings that warnOnce has logged.
 	warned sync.Map
 }
 
@@ -229,7 +229,10 @@ func (c *calls) permit(r *RequestCtx) *status.Status {
 
 // admit checks the role and the limits of an authenticated call, and makes its reservation. A subscription makes its own.
 func (c *calls) admit(r *RequestCtx) (st *status.Status) {
-	if st := c.permit(r); st != nil || r.method.subscription {
+	if st := c.permit(r); st != nil {
+		return st
+	}
+	if st := c.chargePassword(r); st != nil || r.method.subscription {
 		return st
 	}
 	cost := admission.Cost{admission.Methods: 1}
@@ -274,6 +277,13 @@ func (c *calls) finish(r *RequestCtx, st *status.Status) {
 		close(r.finished)
 	} else if r.conn.done != nil {
 		r.conn.done(r)
+	}
+}
+
+// warnOnce logs a mistake of the application once for each method, route or Concern, which kind and name identify.
+func (c *calls) warnOnce(message, kind, name string, args ...any) {
+	if _, warned := c.warned.LoadOrStore([3]string{message, kind, name}, true); !warned {
+		c.cfg.Logger.With(kind, name).Warn(message, args...)
 	}
 }
 

@@ -18,7 +18,7 @@ func TestFingerprint(t *testing.T) {
 	sent := &rkcyv1.Visit{Attempt: 1}
 	take := func(method string, m proto.Message, more ...string) []byte {
 		t.Helper()
-		out, err := fingerprintOf(metadata.NewIncomingContext(t.Context(), metadata.Pairs(more...)), method, m, false)
+		out, err := fingerprintOf(metadata.NewIncomingContext(t.Context(), metadata.Pairs(more...)), method, m)
 		if err != nil {
 			t.Fatal(err)
 		}

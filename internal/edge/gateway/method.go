@@ -7,7 +7,6 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"go.opentelemetry.io/otel/metric"
@@ -54,7 +53,6 @@ type method struct {
 	paths         []*regexp.Regexp // path pattern of each rule
 	mask          *httprule.Mask
 	response      *httprule.Response
-	warnHeader    sync.Once // see warnOnce
 
 	fastPath    *fastPath // nil if every call needs runHandler
 	spanOptions []trace.SpanStartOption

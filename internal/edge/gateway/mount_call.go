@@ -10,7 +10,6 @@ import (
 	"net/http"
 	"slices"
 	"strings"
-	"sync/atomic"
 
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/types/known/emptypb"
@@ -35,8 +34,6 @@ type routeCall struct {
 	code     int // 0 until the handler has chosen one
 	response []byte
 	err      error // given to WriteError
-	// writeError is the ErrorWriter that WriteError has found. It is read even if the handler is still running.
-	writeError atomic.Pointer[ErrorWriter]
 }
 
 type routeCallKey struct{}
@@ -87,9 +84,6 @@ func (g *httpHandler) serveRoute(w http.ResponseWriter, r *http.Request, m *meth
 	returned := slices.DeleteFunc(call.ResponseHeader, func(f Field) bool { return f.Name == ETagKey })
 	setReturned(w.Header(), toMetadata(returned))
 	if call.Status != nil {
-		if write := c.writeError.Load(); write != nil {
-			w = &appWriter{ResponseWriter: w, conn: w, writeError: *write}
-		}
 		fail(w, call.Status)
 		return
 	}
@@ -101,15 +95,14 @@ func (g *httpHandler) serveRoute(w http.ResponseWriter, r *http.Request, m *meth
 }
 
 // fingerprint returns the fingerprint of the request. The edge does not know its format, so it hashes the bytes.
-// For the same reason, it can leave out a password only together with the whole body and query.
-func (c *routeCall) fingerprint(m *method, hasPassword bool) []byte {
+// It includes the headers that give the body its meaning, or one stored write could vouch for several requests.
+func (c *routeCall) fingerprint(m *method) []byte {
 	r := c.request
-	if hasPassword {
-		sum := fingerprint(m.name, []byte(r.Method+"\n"+r.URL.EscapedPath()), nil)
-		return sum[:]
+	target := []string{r.Method, r.URL.RequestURI()}
+	for _, name := range []string{"Content-Type", "Content-Encoding", IfMatchKey, IfNoneMatchKey} {
+		target = append(target, strings.Join(r.Header.Values(name), ","))
 	}
-	target := strings.Join([]string{r.Method, r.URL.RequestURI(), r.Header.Get(IfMatchKey), r.Header.Get(IfNoneMatchKey)}, "\n")
-	sum := fingerprint(m.name, []byte(target), c.body)
+	sum := fingerprint(m.name, []byte(strings.Join(target, "\n")), c.body)
 	return sum[:]
 }
 
@@ -145,9 +138,6 @@ func WriteError(w http.ResponseWriter, r *http.Request, err error) {
 	ctx := r.Context()
 	if c := routeCallOf(ctx); c != nil {
 		c.err = err
-		if write := errorWriterOf(ctx); write != nil {
-			c.writeError.Store(&write)
-		}
 		return
 	}
 	mapper, ok := ctx.Value(errorMapperKey{}).(errorMapper)

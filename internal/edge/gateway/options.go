@@ -12,7 +12,6 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
-	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
@@ -160,8 +159,8 @@ type requestOptionsKey struct{}
 // withOptions calls next with the options in the request's headers, and sets the matching response headers.
 func (c *calls) withOptions(ctx context.Context, r *RequestCtx, in any, next grpc.UnaryHandler) (any, error) {
 	m := r.method
-	public, hasPassword := m.withoutPasswords(ctx, in)
-	ctx, err := withIdempotency(ctx, m, public, hasPassword)
+	hasPassword := c.hasPassword(ctx, m, in)
+	ctx, err := withIdempotency(ctx, m, in, hasPassword)
 	if err != nil {
 		return nil, err
 	}
@@ -175,12 +174,8 @@ func (c *calls) withOptions(ctx context.Context, r *RequestCtx, in any, next grp
 		defer cancel()
 	}
 	o.hasPassword = hasPassword
-	if hasPassword { // the method will hash it, which nothing else measures
-		if err := budget.From(ctx).Prepay(budget.PasswordPrice); err != nil {
-			return nil, err
-		}
-	}
-	if access.IsAnonymous(r.client.caller) { // it could not look up the outcome
+	// An anonymous user could not look up the outcome, and the write of a request with a password needs runWithPassword.
+	if access.IsAnonymous(r.client.caller) || hasPassword {
 		o.async = false
 	}
 	c.warnOfClosedConcern(ctx, m, in)
@@ -221,7 +216,7 @@ func setHeader(ctx context.Context, key, value string) {
 	_ = grpc.SetHeader(ctx, metadata.Pairs(key, value))
 }
 
-// withIdempotency applies the request's idempotency key and explain flag to ctx. in is the request without its passwords.
+// withIdempotency applies the request's idempotency key and explain flag to ctx.
 func withIdempotency(ctx context.Context, m *method, in any, hasPassword bool) (context.Context, error) {
 	if on := metadata.ValueFromIncomingContext(ctx, ExplainKey); len(on) == 1 && on[0] == "true" {
 		// An explanation shows everything that a function has read, even if the function then denies the request.
@@ -240,10 +235,13 @@ func withIdempotency(ctx context.Context, m *method, in any, hasPassword bool) (
 	case m.readOnly: // only validate the key: a retried read returns current data
 		_, err := txn.WithIdempotency(ctx, keys[0], nil)
 		return ctx, err
+	case hasPassword: // nothing of the request may be hashed, because any other field could repeat the password
+		sum := fingerprint(m.name, []byte("password"), nil)
+		return txn.WithIdempotency(ctx, keys[0], sum[:])
 	case m.route:
-		return txn.WithIdempotency(ctx, keys[0], routeCallOf(ctx).fingerprint(m, hasPassword))
+		return txn.WithIdempotency(ctx, keys[0], routeCallOf(ctx).fingerprint(m))
 	}
-	fingerprint, err := fingerprintOf(ctx, m.name, in, hasPassword)
+	fingerprint, err := fingerprintOf(ctx, m.name, in)
 	if err != nil {
 		return nil, err
 	}
@@ -251,11 +249,8 @@ func withIdempotency(ctx context.Context, m *method, in any, hasPassword bool) (
 }
 
 // fingerprintOf returns the fingerprint of a decoded request.
-func fingerprintOf(ctx context.Context, method string, in any, hasPassword bool) ([]byte, error) {
+func fingerprintOf(ctx context.Context, method string, in any) ([]byte, error) {
 	var conditions, body []byte
-	if hasPassword { // otherwise the same request without a password would get this one's stored result
-		conditions = []byte("password")
-	}
 	for _, key := range []string{IfMatchKey, IfNoneMatchKey} {
 		for _, v := range metadata.ValueFromIncomingContext(ctx, key) {
 			conditions = append(conditions, key+v+"\x00"...)

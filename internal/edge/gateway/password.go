@@ -6,12 +6,16 @@ import (
 	"regexp"
 	"strings"
 
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/protowalk"
+	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
+	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/sensitive"
@@ -19,35 +23,47 @@ import (
 
 // This file handles the requests that have a password. See docs/design/outcomes.md#requests-with-a-password.
 
-// withoutPasswords returns a request of m without its passwords, and whether it had any. It does not modify in.
-func (m *method) withoutPasswords(ctx context.Context, in any) (_ any, found bool) {
+// chargePassword charges an end user's call for the hashing of a password, which nothing else measures. The address pays,
+// because each sign-up would otherwise buy another budget. An empty password costs the same, because it takes as long.
+func (c *calls) chargePassword(r *RequestCtx) *status.Status {
+	if !r.method.takesPassword || !r.client.caller.EndUser || r.conn.tunneled { // the other edge knows the address
+		return nil
+	}
+	address := admission.CallerOf(auth.Principal{Kind: auth.KindAnonymous}, r.conn.from)
+	if err := c.admission.Budget(address).Prepay(budget.PasswordPrice); err != nil {
+		c.admission.CountOverBudget(address)
+		return StatusOf(err)
+	}
+	return nil
+}
+
+// hasPassword reports whether in, a request of m, has a password.
+func (c *calls) hasPassword(ctx context.Context, m *method, in any) (found bool) {
 	if m.route { // in is empty
-		return in, m.takesPassword || routeCallOf(ctx).hasPassword()
-	}
-	request, ok := in.(proto.Message)
-	if !ok || !m.takesPassword {
-		return in, false
-	}
-	request = proto.Clone(request)
-	protowalk.EachMessage(request.ProtoReflect(), func(part protoreflect.Message) bool {
-		part.Range(func(fd protoreflect.FieldDescriptor, _ protoreflect.Value) bool {
-			if sensitive.Password(fd) {
-				part.Clear(fd)
-				found = true
-			}
+		if !m.takesPassword && routeCallOf(ctx).mentionsPassword() {
+			c.warnOnce("a request seems to have a password; if so, set Route.Password, which limits the hashing per address",
+				"route", m.shortName)
 			return true
+		}
+		return m.takesPassword
+	}
+	if request, ok := in.(proto.Message); ok && m.takesPassword {
+		protowalk.EachMessage(request.ProtoReflect(), func(part protoreflect.Message) bool {
+			for fd := range part.Range {
+				found = found || sensitive.Password(fd)
+			}
+			return !found
 		})
-		return true
-	})
-	return request, found
+	}
+	return found
 }
 
 // passwordField matches the end of the name of a password in JSON, in a query or form, and in a multipart form.
 var passwordField = regexp.MustCompile(`pass(word|phrase)(\]|%5d)?("\s*:|=|"\r\n)`)
 
-// hasPassword reports whether the request of a route seems to have a password. A client that escapes the name gains
-// nothing, because its password is then a part of the fingerprint.
-func (c *routeCall) hasPassword() bool {
+// mentionsPassword protects the users of a route whose author has forgotten Route.Password. An attacker can escape the
+// name, but each guess is then a part of the fingerprint, and so needs a key and a write of its own.
+func (c *routeCall) mentionsPassword() bool {
 	return passwordField.Match(bytes.ToLower(c.body)) || passwordField.MatchString(strings.ToLower(c.request.URL.RawQuery))
 }
 

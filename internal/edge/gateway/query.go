@@ -64,9 +64,6 @@ func (s *Gateway) OpenQuery(ctx context.Context, in *edgev1.SubscribeQueryReques
 	if q.step == nil {
 		return nil, q.errNotLive("it is written by hand, so nobody knows what it reads; make it a function with the option read_only")
 	}
-	if m.takesPassword { // a subscription would be a guess without its price, and would be repeated after every change
-		return nil, q.errNotLive("its request has a password; exchange that for a token first")
-	}
 	q.conn.codec = frame.Proto
 	if in.GetJson() != "" {
 		if len(q.body) > 0 {

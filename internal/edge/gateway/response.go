@@ -74,7 +74,8 @@ func (g *httpHandler) chosenStatus(m *method, set metadata.MD) int {
 	}
 	chosen, _ := strconv.Atoi(values[len(values)-1])
 	if chosen != m.response.Status && !slices.Contains(m.response.Others, chosen) {
-		g.warnOnce(m, HTTPCodeKey, "ignoring a status that the method has not declared; add it to http_response.other_statuses")
+		g.warnOnce("ignoring a status that the method has not declared; add it to http_response.other_statuses",
+			"method", m.name, "header", HTTPCodeKey)
 		return 0
 	}
 	return chosen
@@ -85,7 +86,8 @@ func (g *httpHandler) chosenStatus(m *method, set metadata.MD) int {
 func (g *httpHandler) setOwnHeaders(to http.Header, r *http.Request, m *method, set metadata.MD, response []byte) {
 	for name := range set {
 		if returnedHeaders[name] == "" && name != HTTPCodeKey && !m.response.Declares(name) {
-			g.warnOnce(m, name, "HTTP clients do not get a header that the method has not declared; add it to http_response.headers")
+			g.warnOnce("HTTP clients do not get a header that the method has not declared; add it to http_response.headers",
+				"method", m.name, "header", name)
 		}
 	}
 	room := maxOwnHeaderBytes
@@ -99,7 +101,8 @@ func (g *httpHandler) setOwnHeaders(to http.Header, r *http.Request, m *method, 
 		}
 		// A write has committed by now, so a bad header must not fail the request.
 		if len(h.Name)+len(value) > room || !printable(value) {
-			g.warnOnce(m, h.Name, "omitting a header; a method's headers must be printable ASCII, and at most 2 KiB in all")
+			g.warnOnce("omitting a header; a method's headers must be printable ASCII, and at most 2 KiB in all",
+				"method", m.name, "header", h.Name)
 			to.Del(h.Name) // setReturned copies Location
 			continue
 		}
@@ -120,7 +123,7 @@ const exposeHeaders = "Access-Control-Expose-Headers"
 
 // limitCaching keeps a cache from passing the response for r to another caller, who may be allowed to see less or more.
 func limitCaching(h http.Header, r *http.Request) {
-	policy := h.Get("Cache-Control")
+	policy := strings.Join(h.Values("Cache-Control"), ",") // a route can have several
 	if policy == "" {
 		if h.Get("Etag") != "" {
 			h.Set("Cache-Control", cachePolicy)
@@ -140,9 +143,4 @@ func limitCaching(h http.Header, r *http.Request) {
 		}
 	}
 	h.Set("Cache-Control", strings.Join(directives, ", "))
-}
-
-// warnOnce logs the first mistake in the response headers of m.
-func (g *httpHandler) warnOnce(m *method, header, message string) {
-	m.warnHeader.Do(func() { g.cfg.Logger.Warn(message, "method", m.name, "header", header) })
 }

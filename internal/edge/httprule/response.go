@@ -164,7 +164,7 @@ func parseHeader(line string, output protoreflect.MessageDescriptor) (Header, er
 }
 
 // Expand returns the header's value for a response in JSON. It percent-encodes the fields, because a client may have
-// chosen them. It returns "" if one of them is unset or an empty string, as is a field that the caller may not see.
+// chosen them. It returns "" if one of them is null or an empty string.
 func (h Header) Expand(response []byte) string {
 	if len(h.fields) == 0 {
 		return h.Value

@@ -177,7 +177,10 @@ func TestRouteLimitsEachUserOfOneAddress(t *testing.T) {
 
 func TestRouteIsNotCachedAcrossUsers(t *testing.T) {
 	cached := func(txn.Runner) http.Handler {
-		return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("Cache-Control", "public, max-age=60") })
+		return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Cache-Control", "public, max-age=60")
+			w.Header().Add("Cache-Control", "must-revalidate")
+		})
 	}
 	e := edgetest.Start(t, edgetest.Config{
 		Runner: newPlayers(t), RequireCredentials: true,
@@ -189,7 +192,7 @@ func TestRouteIsNotCachedAcrossUsers(t *testing.T) {
 	for _, role := range []auth.Role{auth.None, auth.Viewer} {
 		token := "Bearer " + e.Token(auth.Principal{Name: "ann", Role: role})
 		_, header := send(t, http.MethodGet, e.URL()+"/anyone", "", "Authorization", token)
-		if header.Get("Cache-Control") != "private, max-age=60" {
+		if header.Get("Cache-Control") != "private, max-age=60, must-revalidate" {
 			t.Errorf("with the role %v: %v", role, header)
 		}
 	}
