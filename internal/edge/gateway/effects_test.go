@@ -1,8 +1,10 @@
 package gateway
 
 import (
+	"context"
 	"errors"
 	"testing"
+	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -65,6 +67,24 @@ func TestOnlyTransientFailureFreesKeyForAnotherWrite(t *testing.T) {
 		e.end(ctx, txn.Step{Command: txn.CommandUpdate}, c.err)
 		if free := assign("10:01"); free != c.free {
 			t.Errorf("after %v, the key is free: %t", c.err, free)
+		}
+	}
+}
+
+// submitter accepts every transaction without running it.
+type submitter struct{ txn.Runner }
+
+func (submitter) RunFor(context.Context, txn.Step, time.Duration) (*txn.Result, txn.ID, error) {
+	return nil, txn.NewID(), nil
+}
+
+// A login that submitted its count of attempts would check a second password under the same key without counting it.
+func TestRequestWithPasswordCannotSubmit(t *testing.T) {
+	for _, hasPassword := range []bool{false, true} {
+		ctx := context.WithValue(t.Context(), requestOptionsKey{}, &requestOptions{hasPassword: hasPassword})
+		_, _, err := Runner{Runner: submitter{}}.RunFor(ctx, txn.Step{Command: txn.CommandUpdate, Final: true}, 0)
+		if (err != nil) != hasPassword {
+			t.Errorf("with a password: %t, got %v", hasPassword, err)
 		}
 	}
 }

@@ -119,6 +119,11 @@ func (r Runner) RunFor(ctx context.Context, step txn.Step, wait time.Duration) (
 	if o == nil {
 		return async.RunFor(ctx, step, wait)
 	}
+	if o.hasPassword { // see runWithPassword
+		return nil, txn.ID{}, txn.Errorf(errcode.Internal,
+			"%s was not submitted: Submit cannot detect a retry, so one key would allow any number of guesses at the password; use Do",
+			step)
+	}
 	// In a retry, step does not run, and the method cannot tell. A request without a key is refused too, or the mistake
 	// would show only with some clients.
 	if !step.Final {
