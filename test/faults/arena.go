@@ -64,7 +64,7 @@ func newArena(t testing.TB, bootstrap, dsn string, change ...func(*site)) *arena
 
 // status does what the status command does, and returns its problems as an error.
 func (s site) status(ctx context.Context) error {
-	app := application(s.Release)
+	app := s.application()
 	platform, logger := app.Complete(s.platform()), slog.New(slog.DiscardHandler)
 	log := node.Stream(platform, "status", logger)
 	version, err := registry.Current(ctx, log, platform.Names())
@@ -98,7 +98,7 @@ func (a *arena) verifyDatabase() {
 	}
 	awaitVerified(a.t, func() error {
 		var out strings.Builder
-		cmd := cli.New(application(s.Release))
+		cmd := cli.New(s.application())
 		cmd.SetArgs([]string{"db", "verify", "-f", file})
 		cmd.SetOut(&out)
 		cmd.SetErr(&out)

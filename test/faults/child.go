@@ -29,6 +29,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/testkit/childproc"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devbroker"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
+	tellerv1 "github.com/rocketcycle/rocketcycle/test/faults/proto/teller/v1"
 )
 
 // envChild names the environment variable that passes a child process its configuration (a site).
@@ -81,11 +82,20 @@ type site struct {
 	Program string `json:"-"`
 	// Release selects the code of the functions.
 	Release release
+	// Teller runs the application for live queries instead of the ledger.
+	Teller bool
 	// Off lists the safety mechanisms to disable.
 	Off []failpoint.Switch
 }
 
 const partitions = 2
+
+func (s site) application() node.Application {
+	if s.Teller {
+		return tellerApplication()
+	}
+	return application(s.Release)
+}
 
 func (s site) platform() platformfile.Config {
 	timeout := strconv.FormatInt(cmp.Or(s.SendTimeout, 4*time.Second).Milliseconds(), 10)
@@ -107,6 +117,10 @@ func (s site) platform() platformfile.Config {
 			CacheBytes: new(strconv.FormatInt(cmp.Or(s.CacheBytes, defaults.CacheBytes), 10)),
 		},
 	}}
+	if s.Teller {
+		cfg.Concerns = []*platformv1.Concern{{Name: new(tellerv1.AccountConcern), Partitions: new(int32(partitions))}}
+		return s.application().Complete(cfg)
+	}
 	if s.TokenKey != "" {
 		// One end user sends the whole load.
 		cfg.Edge.Callers = []*platformv1.CallerLimit{{Caller: new("user:*"), Share: new(int32(100)), BudgetMs: new(int32(0))}}
@@ -129,7 +143,7 @@ func (s site) prepare(ctx context.Context) error {
 	if _, err := update.Apply(ctx, "chaos"); err != nil {
 		return err
 	}
-	_, err = pgmigrate.Up(ctx, s.DSN, application(s.Release).Migrations, logger)
+	_, err = pgmigrate.Up(ctx, s.DSN, s.application().Migrations, logger)
 	return err
 }
 
@@ -183,7 +197,7 @@ func child(s site) error {
 	}
 	defer func() { _ = signals.Close(ctx) }()
 	n, err := node.New(node.Config{
-		Application: application(s.Release), Platform: s.platform(), Roles: s.Roles, SessionTimeout: s.Session, Now: clockFrom(s.Clock),
+		Application: s.application(), Platform: s.platform(), Roles: s.Roles, SessionTimeout: s.Session, Now: clockFrom(s.Clock),
 		Logger:    slog.New(slog.NewTextHandler(os.Stderr, nil)),
 		DevTokens: tokens, MeterProvider: signals.Meter, Cluster: cluster, Lease: s.Lease,
 		// A node may start during a broker outage, and no supervisor restarts it if it gives up.

@@ -69,6 +69,10 @@ const (
 	ListSession Switch = "list-session"
 	// ConsistentCuts makes a storage worker hold back the changes of incomplete cut numbers.
 	ConsistentCuts Switch = "consistent-cuts"
+	// LiveFirstRun makes a new subscriber of a live query wait for a run that begins after it has subscribed.
+	LiveFirstRun Switch = "live-first-run"
+	// LiveAbsence makes a live query watch the instances that it has not found.
+	LiveAbsence Switch = "live-absence"
 )
 
 // Switches of the engine, which reads them when it is created.

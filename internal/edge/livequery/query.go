@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/time/rate"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
@@ -87,6 +88,10 @@ func (q *query) add(w *Watcher) {
 	q.watchers[w] = struct{}{}
 	if w.result != nil { // it comes from a query that can no longer be shared, and has not asked for this run
 		q.invalidate()
+		return
+	}
+	if q.result != nil && failpoint.Off(failpoint.LiveFirstRun) {
+		w.result = q.result
 		return
 	}
 	q.newcomers[w] = struct{}{}

@@ -3,6 +3,7 @@ package livequery
 import (
 	"slices"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -20,7 +21,12 @@ type change struct{ instance, version uint64 }
 // arrives as several changes, often at different times, and the run that the first has caused has seen them all.
 //
 // The first change after a run never has the version that the run has seen. Later ones may, if versions start over.
-func (c change) outdates(seen uint64) bool { return c.version == 0 || c.version != seen }
+func (c change) outdates(seen uint64) bool {
+	if seen == 0 && failpoint.Off(failpoint.LiveAbsence) {
+		return false
+	}
+	return c.version == 0 || c.version != seen
+}
 
 // watch is a query's interest in one instance. The watches of an instance form a doubly linked list.
 type watch struct {

@@ -47,6 +47,7 @@ func targets() []target {
 		{"test/access/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{"test/openapiclient/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{"test/guide/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
+		{"test/faults/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{"test/internal/sale/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{golden, []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 	}

@@ -196,7 +196,7 @@ var scenarios = slice{"scenarios", "1,000 simulated seeds; faults, a restore and
 	simulation("^TestSimulation$", 1000),
 	{
 		packages: []string{"test/faults"}, env: []string{"RKCY_CHAOS=all"}, flags: []string{"-duration=0"},
-		choice: []string{"-run", subtests("leaders", "kill", "zombie", "sagas")}, brokers: 3, alone: true,
+		choice: []string{"-run", subtests("leaders", "kill", "zombie", "sagas", "live-queries")}, brokers: 3, alone: true,
 	},
 	{packages: []string{"test/e2e"}, choice: []string{"-run", "^TestDrillPrimaryLost$"}, brokers: 3},
 	{packages: []string{"test/e2e"}, choice: []string{"-run", "^TestDrillRelease$/^field$"}, brokers: 3},
@@ -302,10 +302,10 @@ const (
 	leaders   = "leaders|implicit-ack"
 	processes = "kill|log-routing|failpoints|zombie|shop|shop-webhook"
 	members   = "standbys|tunnel-reset|starved|sale|growth|storm|storm-standbys|clocks|upgrade"
-	functions = "sagas|function-upgrade|unversioned-upgrade"
+	functions = "sagas|live-queries|function-upgrade|unversioned-upgrade"
 	brokers   = "brokers|broker-disk-full"
 	networks  = "late-append|networks|duplicates"
-	unguarded = "unguarded"
+	unguarded = "unguarded|live-unguarded"
 	alerts    = "outages|cut-off|hostile"
 	attacks   = "attacks"
 )
