@@ -2,10 +2,13 @@ package txnsubmit
 
 import (
 	"context"
+	"math/rand/v2"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // A processor saves neither an unrecorded read nor its response, so either can be lost after the request was confirmed.
@@ -14,6 +17,34 @@ import (
 // firstRepeatPause is the time between the confirmation of a read and its first copy. Each further pause is twice as
 // long, so that a read that is only slow adds little load.
 const firstRepeatPause = time.Second
+
+// The size of a copyBudget, and the rate at which it refills.
+const (
+	copyBurst       = 100
+	copiesPerSecond = 50
+)
+
+// copyBudget limits the copies of all reads, because a client cannot tell a lost read from a slow one. Without it, a
+// backlog of more than a second would multiply the reads that have caused it, and never drain. The zero value is full.
+type copyBudget struct {
+	spent float64
+	at    time.Time // of the last refill
+}
+
+// take reports whether a copy may be sent, and if so, counts it.
+func (b *copyBudget) take(now time.Time) bool {
+	b.spent = max(b.spent-now.Sub(b.at).Seconds()*copiesPerSecond, 0)
+	b.at = now
+	if b.spent+1 > copyBurst {
+		return false
+	}
+	b.spent++
+	return true
+}
+
+// reward notes that a copy was answered before its original, which has therefore probably been lost. It allows two
+// further copies, so that their number doubles with each round trip after a worker has lost many reads.
+func (b *copyBudget) reward() { b.spent = max(b.spent-2, 0) }
 
 // repeats is the state of a Call that asks again. Client.mu guards its timer and its ids.
 type repeats struct {
@@ -41,6 +72,14 @@ func (c *Client) askAgain(call *Call) {
 		c.mu.Unlock()
 		return
 	}
+	// Position requests are few, because concurrent queries share them.
+	isRead := call.repeats.request.Visit != nil
+	if isRead && !c.copyBudget.take(time.Now()) {
+		// The random pause spreads the calls out, so that one is due soon after each reward.
+		call.repeats.timer.Reset(rand.N(firstRepeatPause)) //nolint:gosec // the pause is no secret
+		c.mu.Unlock()
+		return
+	}
 	c.copies[id] = call
 	call.repeats.ids = append(call.repeats.ids, id)
 	request := *call.repeats.request
@@ -48,7 +87,7 @@ func (c *Client) askAgain(call *Call) {
 
 	// The original may still be running, and may take locks. If they had the same id, the markers of one would release
 	// the locks of the other. A position request takes none, and keeps its id.
-	if request.Visit != nil {
+	if isRead {
 		request.Visit = request.Visit.CloneVT()
 		request.Visit.Txn.Id = id[:]
 	}
@@ -61,6 +100,17 @@ type copyReceipt struct{ call *Call }
 
 // Sent implements Receipt. An error does not fail the call, because an earlier copy may still be answered.
 func (r copyReceipt) Sent(error) { r.call.client.askAgainLater(r.call) }
+
+// isShedCopy reports whether r rejects a copy for lack of room. That must not end the call: the original probably has a
+// place in the queue, and under overload every call that waits for a second would fail, while its work is still done.
+func (c *Client) isShedCopy(id txn.ID, r *rkcyv1.Response) bool {
+	if r.GetError().GetCode() != errcode.ResourceExhausted || !txnstate.MayRunAgain(r.GetError()) {
+		return false
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.copies[id] != nil
+}
 
 // stopAsking forgets the copies of a call that has finished. The caller holds c.mu.
 func (c *Client) stopAsking(call *Call) {

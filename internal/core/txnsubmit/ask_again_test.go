@@ -4,12 +4,15 @@ import (
 	"bytes"
 	"context"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -49,6 +52,78 @@ func TestUnansweredReadIsAskedAgainUnderNewID(t *testing.T) {
 			}
 		})
 	}
+}
+
+// readMany runs many reads at once, and returns when all have succeeded.
+func readMany(t *testing.T, c *Client, n int) {
+	var wg sync.WaitGroup
+	for range n {
+		wg.Go(func() {
+			if _, err := c.Run(t.Context(), readStep()); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	wg.Wait()
+}
+
+// answerAfter delivers the response to v after a delay.
+func answerAfter(t *testing.T, c *Client, v *rkcyv1.Visit, delay time.Duration) {
+	time.AfterFunc(delay, func() { deliver(t, c, &rkcyv1.Response{TxnId: v.GetTxn().GetId(), Edge: 7}) })
+}
+
+func TestSlowReadsAreNotMultiplied(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const reads = 2000
+		c, log := newTestClient(t, nil)
+		log.respond = func(_ context.Context, v *rkcyv1.Visit) error {
+			answerAfter(t, c, v, 8*time.Second)
+			return nil
+		}
+		readMany(t, c, reads)
+		time.Sleep(time.Minute)
+		if copies := len(log.sent) - reads; copies > reads/4 {
+			t.Errorf("%d slow reads were copied %d times", reads, copies)
+		}
+	})
+}
+
+func TestManyLostReadsAreAskedAgainPromptly(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, log := newTestClient(t, nil)
+		began := time.Now()
+		log.respond = func(_ context.Context, v *rkcyv1.Visit) error {
+			if time.Since(began) > 0 {
+				answerAfter(t, c, v, 10*time.Millisecond)
+			}
+			return nil
+		}
+		readMany(t, c, 2000)
+		if took := time.Since(began); took > 4*time.Second {
+			t.Errorf("the reads took %v", took)
+		}
+	})
+}
+
+func TestShedCopyDoesNotFailItsRead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, log := newTestClient(t, nil)
+		var full atomic.Bool
+		log.respond = func(_ context.Context, v *rkcyv1.Visit) error {
+			if full.Swap(true) {
+				deliver(t, c, &rkcyv1.Response{TxnId: v.GetTxn().GetId(), Edge: 7, Error: &rkcyv1.Error{Code: errcode.ResourceExhausted}})
+			} else {
+				answerAfter(t, c, v, 2*time.Second)
+			}
+			return nil
+		}
+		if _, err := c.Run(t.Context(), readStep()); err != nil {
+			t.Errorf("the read that had a place: %v", err)
+		}
+		if _, err := c.Run(t.Context(), readStep()); txn.CodeOf(err) != errcode.ResourceExhausted {
+			t.Errorf("the read that had none: %v", err)
+		}
+	})
 }
 
 func TestOnlyAwaitedReadWithoutKeyIsAskedAgain(t *testing.T) {

@@ -119,8 +119,9 @@ type Client struct {
 	mu      sync.Mutex
 	waiting map[txn.ID]*Call
 	// copies has the waiting calls that have asked again, by the ids of their copies.
-	copies    map[txn.ID]*Call
-	deadlines deadlines
+	copies     map[txn.ID]*Call
+	copyBudget copyBudget
+	deadlines  deadlines
 	// alarm is the one timer for all deadlines. It fires at alarmAt, unless that is zero.
 	alarm   *time.Timer
 	alarmAt time.Time
@@ -162,7 +163,11 @@ func (c *Client) enter(call *Call) error {
 func (c *Client) take(id txn.ID) *Call {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	call := cmp.Or(c.waiting[id], c.copies[id])
+	call := c.waiting[id]
+	if copied := c.copies[id]; copied != nil {
+		call = copied
+		c.copyBudget.reward()
+	}
 	if call != nil {
 		c.remove(call)
 	}
@@ -211,6 +216,9 @@ func (c *Client) Deliver(value []byte) error {
 		return fmt.Errorf("response record: %w", err)
 	}
 	c.observeCutNumber(r.GetCutNumber())
+	if c.isShedCopy(id, r) {
+		return nil
+	}
 	kept := c.cfg.OnResponse != nil && r.GetPartition() == nil
 	if kept {
 		c.cfg.OnResponse(r)
