@@ -157,9 +157,9 @@ func (w *window) fitting() (n int, exceeded bool) {
 	return len(w.entries), false
 }
 
-// bytes estimates the memory of the filter's lists and of the entries, as if no other window shared their rows.
+// bytes estimates the memory of the filter and of the entries, as if no other window shared their rows.
 func (w *window) bytes() (n int) {
-	n = w.Filter.Listed * literalBytes
+	n = 2*len(w.filter) + w.Filter.Listed*literalBytes // the text, and the literals that were parsed from it
 	for _, e := range w.entries {
 		n += entryBytes + e.size
 	}

@@ -292,10 +292,24 @@ func TestListNeedsIndex(t *testing.T) {
 			t.Errorf("%+v: %v", in, err)
 		}
 	}
+	// A short and a long list have the same SQL, but neither may get the other's verdict.
+	short := pglist.Request{Filter: "user IN (u7, u8)", OrderBy: "maybe_big"}
+	long := pglist.Request{Filter: "user IN (u0", OrderBy: short.OrderBy}
+	for i := 1; i < 500; i++ {
+		long.Filter += fmt.Sprint(", u", i)
+	}
+	long.Filter += ")"
+	for _, in := range []pglist.Request{long, short, long} {
+		if _, err := list(in); (err == nil) != (in.Filter == short.Filter) {
+			t.Errorf("%.30s: %v", in.Filter, err)
+		}
+	}
 	for _, in := range []pglist.Request{
-		{Filter: "maybe_big IN (7, 8)", OrderBy: "maybe_real"}, {Filter: "order = 7"}, {OrderBy: "double desc"}, {Filter: "flag = true", OrderBy: "huge desc, double"},
+		{Filter: "maybe_big IN (7, 8)", OrderBy: "maybe_real"},
+		{Filter: "order = 7"}, {OrderBy: "double desc"}, {Filter: "flag = true", OrderBy: "huge desc, double"},
 		{Filter: "real > 5"}, {Filter: "user = zz*"},
 		{Filter: "words:x"}, {Filter: "part.n = 7"}, {Filter: "order = 7 OR unsigned = 7"},
+		{Filter: long.Filter, OrderBy: "maybe_big, double"},
 	} {
 		_, err := list(in)
 		if err == nil {
@@ -316,7 +330,6 @@ func TestListNeedsIndex(t *testing.T) {
 			continue // needs two indexes
 		}
 		execute(t, dsn, index+"ANALYZE thing")
-		target.Scans = pglist.Scans{}
 		if _, err := list(in); err != nil {
 			t.Errorf("%+v: with %s: %v", in, index, err)
 		}

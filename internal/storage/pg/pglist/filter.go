@@ -39,6 +39,8 @@ type filter struct {
 	equal, others []field
 	// among holds the fields of others that the filter restricts to a list of values.
 	among []field
+	// listed is the number of values after IN.
+	listed uint
 	// named holds every field that the filter mentions.
 	named []field
 }
@@ -160,6 +162,7 @@ func (f *filter) in(at field, values []string, not bool) string {
 	if !not {
 		f.among = append(f.among, at)
 	}
+	f.listed += uint(len(values))
 	items := make([]*string, len(values))
 	for i := range values {
 		items[i] = &values[i]

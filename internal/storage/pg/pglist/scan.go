@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"encoding/json"
 	"fmt"
+	"math/bits"
 	"slices"
 	"strings"
 	"sync"
@@ -32,8 +33,9 @@ const (
 type Scans struct {
 	mu    sync.Mutex
 	sizes map[string]tableSize
-	// plans is keyed by the hash of the SQL, whose length a client controls.
-	plans map[[sha256.Size]byte]cachedPlan
+	// plans has the times until which queries are known to need no index. A refusal is not cached: it can depend on the
+	// values, and one client's would then be refused to all.
+	plans map[planKey]time.Time
 }
 
 type tableSize struct {
@@ -41,17 +43,20 @@ type tableSize struct {
 	until       time.Time
 }
 
-type cachedPlan struct {
-	scans bool
-	until time.Time
+// planKey identifies the queries that are assumed to have the same plan.
+type planKey struct {
+	// sql is a hash, because a client controls the length.
+	sql [sha256.Size]byte
+	// listed is the binary logarithm of the number of values after IN, which the SQL does not show.
+	listed int
 }
 
 // missing returns the statement that creates the index that a list needs, or "" if it needs none.
 func (s *Scans) missing(ctx context.Context, db pgtable.Querier, q *Query) (string, error) {
 	name, now := pgtable.NameOf(q.Mapping), time.Now()
-	key := sha256.Sum256([]byte(q.SQL))
+	key := planKey{sha256.Sum256([]byte(q.SQL)), bits.Len(q.filter.listed)}
 	s.mu.Lock()
-	size, plan := s.sizes[name], s.plans[key]
+	size, goodUntil := s.sizes[name], s.plans[key]
 	s.mu.Unlock()
 	if size.until.Before(now) {
 		rows, err := db.Query(ctx, readSize, name)
@@ -69,33 +74,30 @@ func (s *Scans) missing(ctx context.Context, db pgtable.Querier, q *Query) (stri
 		size.until = now.Add(planLife)
 		s.mu.Lock()
 		if s.sizes == nil {
-			s.sizes, s.plans = map[string]tableSize{}, map[[sha256.Size]byte]cachedPlan{}
+			s.sizes, s.plans = map[string]tableSize{}, map[planKey]time.Time{}
 		}
 		s.sizes[name] = size
 		s.mu.Unlock()
 	}
-	if size.rows < LargeTable {
+	if size.rows < LargeTable || goodUntil.After(now) {
 		return "", nil
 	}
-	if plan.until.Before(now) {
-		top, err := Explain(ctx, db, q.SQL, q.Args)
-		if err != nil {
-			return "", err
-		}
-		// With PostgreSQL's default settings, reading the table costs 1 per page and 0.01 per row. A plan is expensive
-		// if it costs more than half of that.
-		plan = cachedPlan{top.scans(top.Cost > (size.pages+size.rows/100)/2 || q.filter.guesses()), now.Add(planLife)}
-		s.mu.Lock()
-		if len(s.plans) > plansMax {
-			clear(s.plans)
-		}
-		s.plans[key] = plan
-		s.mu.Unlock()
+	top, err := Explain(ctx, db, q.SQL, q.Args)
+	if err != nil {
+		return "", err
 	}
-	if !plan.scans {
-		return "", nil
+	// With PostgreSQL's default settings, reading the table costs 1 per page and 0.01 per row. A plan is expensive
+	// if it costs more than half of that.
+	if top.scans(top.Cost > (size.pages+size.rows/100)/2 || q.filter.guesses()) {
+		return q.index(), nil
 	}
-	return q.index(), nil
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.plans) > plansMax {
+		clear(s.plans)
+	}
+	s.plans[key] = now.Add(planLife)
+	return "", nil
 }
 
 // countRows returns the size of a table. It reads at most LargeTable rows, and none of a table that is known to be large.
@@ -154,10 +156,14 @@ func (f *filter) guesses() bool {
 }
 
 // index returns the CREATE INDEX statements for the list: one for each owner field that can select a row, or else
-// a single one.
+// usually a single one.
 func (q *Query) index() string {
 	equal := slices.Concat(q.filter.equal, q.filter.among)
 	if len(q.scope.owners) == 0 {
+		// If the values after IN select much of the table, only an index that leaves their field out ends the scan early.
+		if ordered := len(q.Orders) > len(q.Mapping.KeyColumns()); ordered && len(q.filter.among) > 0 {
+			return q.indexOn(equal) + " " + q.indexOn(q.filter.equal)
+		}
 		return q.indexOn(equal)
 	}
 	statements := make([]string, len(q.scope.owners))
