@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -49,6 +50,45 @@ func TestFailedDescriptionsStopNeitherStatusNorUpdate(t *testing.T) {
 	j.checkTopicIDs()
 	if len(j.problems) != 1 || j.problems[0].GetSeverity() != health.Warning {
 		t.Errorf("without brokers, got %v, want one warning", j.problems)
+	}
+}
+
+func TestStatusWaitsForRebalanceToEnd(t *testing.T) {
+	t.Parallel()
+	cluster, log := registrytest.Cluster(t, 1)
+	_, v := registrytest.Update(t, log, registrytest.Small)
+	router := topology.NewRouter(v.GetConfig())
+	names := router.Names()
+	state, err := registry.Read(t.Context(), log, names)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var described atomic.Bool
+	cluster.ControlKey(int16(kmsg.DescribeGroups), func(r kmsg.Request) (kmsg.Response, error, bool) {
+		cluster.KeepControl()
+		if r.(*kmsg.DescribeGroupsRequest).Groups[0] != names.ProcessGroup() {
+			return nil, nil, false
+		}
+		group := kmsg.DescribeGroupsResponseGroup{
+			Group: names.ProcessGroup(), State: "PreparingRebalance", ProtocolType: "consumer",
+			Members: []kmsg.DescribeGroupsResponseGroupMember{{MemberID: "1", ClientID: "processor"}},
+		}
+		if described.Swap(true) {
+			slot := kmsg.ConsumerMemberAssignmentTopic{Topic: names.SlotTopic(1), Partitions: []int32{0}}
+			assignment := kmsg.ConsumerMemberAssignment{Topics: []kmsg.ConsumerMemberAssignmentTopic{slot}}
+			group.State = "Stable"
+			group.Members[0].MemberAssignment = assignment.AppendTo(nil)
+		}
+		return &kmsg.DescribeGroupsResponse{Version: r.GetVersion(), Groups: []kmsg.DescribeGroupsResponseGroup{group}}, nil, true
+	})
+	cfg := Config{Log: log, Router: router, Now: time.Now, State: func(context.Context) (*registry.State, error) { return state, nil }}
+	status, err := Status(t.Context(), cfg, false)
+	if err != nil {
+		t.Fatal(err)
+	}
+	problems := strings.Join(health.Texts(status.GetProblems()), "\n")
+	if len(status.GetWorkers()) != 1 || strings.Contains(problems, "no processor") {
+		t.Errorf("got the workers %v, and the problems:\n%s", status.GetWorkers(), problems)
 	}
 }
 

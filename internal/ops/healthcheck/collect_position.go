@@ -15,6 +15,9 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
+// rebalancePoll is the time between descriptions of a group that is rebalancing.
+const rebalancePoll = 100 * time.Millisecond
+
 // measure fills in col.positions, using as few broker requests as possible. The positions of the
 // reachable databases take precedence over their group offsets, which do not reflect a restore.
 func (col *collector) measure(ctx context.Context, databases []databaseState) error {
@@ -60,7 +63,7 @@ func (col *collector) measure(ctx context.Context, databases []databaseState) er
 	col.positions.committed, col.positions.handlerErrors = map[string]map[logrecord.TopicPartition]int64{}, map[string][]string{}
 	col.positions.appliedSequence, col.positions.lastSequence = map[string]map[logrecord.TopicPartition]uint64{},
 		map[logrecord.TopicPartition]uint64{}
-	col.positions.groups, err = col.admin.DescribeGroups(ctx, groups)
+	col.positions.groups, err = col.describeGroups(ctx, groups, names.ProcessGroup())
 	if err != nil {
 		return kafkalog.Unavailable(err)
 	}
@@ -240,4 +243,21 @@ func (col *collector) readAges(
 		return nil
 	})
 	return ages
+}
+
+// describeGroups describes groups, and waits up to describeTimeout for a rebalance of the processors to end. Until then,
+// the brokers omit all assignments, so every partition would seem to have no owner, even when only a standby has joined.
+func (col *collector) describeGroups(ctx context.Context, groups []string, processors string) (map[string]kafka.GroupInfo, error) {
+	for end := time.Now().Add(describeTimeout); ; {
+		infos, err := col.admin.DescribeGroups(ctx, groups)
+		rebalancing := len(infos[processors].Members) > 0 && !infos[processors].Stable()
+		if !rebalancing || time.Now().After(end) {
+			return infos, err
+		}
+		select {
+		case <-time.After(rebalancePoll):
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
 }
