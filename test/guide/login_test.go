@@ -61,7 +61,7 @@ func (l Login) LogIn(ctx context.Context, runner txn.Runner, in *pb.Credentials)
 			return errWrongCredentials
 		}
 		return err
-	})
+	}, pb.UserAccountConcern)
 	if err != nil {
 		return nil, err
 	}

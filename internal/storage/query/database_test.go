@@ -8,8 +8,10 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // A caller that gives up must not read the result of the call that it has joined, which is still being written.
@@ -45,4 +47,15 @@ func TestAwaitNamesTheLagBeforeTheDeadline(t *testing.T) {
 			t.Errorf("got %v with %v left, want the lag before the deadline", err, time.Until(deadline))
 		}
 	})
+}
+
+// A query that waited for a misspelled Concern would wait for nothing.
+func TestReadRefusesUnknownConcern(t *testing.T) {
+	d := &Database{Target: emptyTarget{}, Published: func() (*rkcyv1.PlatformConfig, <-chan struct{}) {
+		return &rkcyv1.PlatformConfig{Concerns: []*rkcyv1.ConcernConfig{{Name: "player"}}}, nil
+	}}
+	err := d.Read(t.Context(), storage.Acknowledged, nil, "player", "Player")
+	if txn.CodeOf(err) != errcode.Internal || !strings.Contains(err.Error(), `"Player"`) {
+		t.Errorf("got %v", err)
+	}
 }
