@@ -221,9 +221,9 @@ func connectClient(
 	case <-session.Ready():
 		return session.Client(), closeClient, nil
 	case err = <-failed:
-		err = registry.Unavailable(err)
+		err = kafka.Unavailable(err)
 	case <-ctx.Done():
-		err = registry.Unavailable(context.Cause(ctx))
+		err = kafka.Unavailable(context.Cause(ctx))
 	case <-time.After(publishedTimeout):
 		err = txn.Errorf(errcode.Unavailable, "the response topic cannot be read within %v; check \"status\"", publishedTimeout)
 	}

@@ -46,6 +46,21 @@ func TestDeleteRecordsReportsDenials(t *testing.T) {
 	}
 }
 
+func TestUnavailableKeepsErrorsThatRetriesCannotFix(t *testing.T) {
+	for err, want := range map[error]errcode.Code{
+		errors.New("timed out"):                                        errcode.Unavailable,
+		txn.Errorf(errcode.Unauthenticated, "wrong password"):          errcode.Unauthenticated,
+		txn.Errorf(errcode.FailedPrecondition, "%w", kafka.ErrRefused): errcode.FailedPrecondition,
+	} {
+		if got := txn.CodeOf(kafka.Unavailable(err)); got != want {
+			t.Errorf("%v has the code %v, want %v", err, got, want)
+		}
+	}
+	if err := kafka.Unavailable(nil); err != nil {
+		t.Errorf("success has become %v", err)
+	}
+}
+
 // A client must not make the brokers replace a deleted topic with an empty one.
 func TestClientsDoNotCreateTopics(t *testing.T) {
 	t.Parallel()

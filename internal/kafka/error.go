@@ -27,6 +27,15 @@ func (e *UnreachableError) Error() string {
 // Unwrap returns the cause.
 func (e *UnreachableError) Unwrap() error { return e.Err }
 
+// Unavailable gives the error of a request to the brokers the code Unavailable, which invites a retry. It returns err
+// unchanged if that is nil, or if a retry would not help: the brokers have refused the credentials or the request.
+func Unavailable(err error) error {
+	if err == nil || IsDenied(err) || errors.Is(err, ErrRefused) || txn.CodeOf(err) == errcode.Unauthenticated {
+		return err
+	}
+	return txn.Errorf(errcode.Unavailable, "%w", err)
+}
+
 // ErrDeleteDenied means that the brokers do not let this client delete records, because of an ACL or
 // a policy, or because they lack the DeleteRecords API. A retry does not help.
 var ErrDeleteDenied = errors.New("the brokers deny DeleteRecords")

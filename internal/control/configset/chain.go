@@ -8,7 +8,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -53,7 +52,7 @@ func Read(ctx context.Context, log kafka.Config, names topology.Names, fn func(*
 	defer admin.Close()
 	topics, err := admin.Topics(ctx)
 	if err != nil {
-		return registry.Unavailable(err)
+		return kafka.Unavailable(err)
 	}
 	if _, exists := topics[names.ConfigTopic()]; !exists {
 		return txn.Errorf(errcode.NotFound, "topic %s does not exist; create it with the command \"platform update\"", names.ConfigTopic())
@@ -79,7 +78,7 @@ func readAll(
 		return nil
 	})
 	if err != nil {
-		return at, registry.Unavailable(err)
+		return at, kafka.Unavailable(err)
 	}
 	return at, nil
 }

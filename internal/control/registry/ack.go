@@ -100,7 +100,7 @@ func Alive(ctx context.Context, admin *kafka.Admin, names topology.Names) (map[s
 	group := names.MembersGroup()
 	groups, err := admin.DescribeGroups(ctx, []string{group})
 	if err != nil {
-		return nil, Unavailable(err)
+		return nil, kafka.Unavailable(err)
 	}
 	alive := map[string]bool{}
 	for _, m := range groups[group].Members {

@@ -128,7 +128,7 @@ func FollowRepartitions(ctx context.Context, log kafka.Config, names topology.Na
 		return nil
 	})
 	if err != nil {
-		return Unavailable(err)
+		return kafka.Unavailable(err)
 	}
 	return reader.Follow(ctx, at, next, nil, func(r logrecord.Record) {
 		if op := take(r); op != nil {

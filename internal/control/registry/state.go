@@ -451,7 +451,7 @@ func Compact(ctx context.Context, log kafka.Config, names topology.Names, record
 	}
 	tp := logrecord.TopicPartition{Topic: names.PlatformTopic()}
 	if err := admin.DeleteRecordsBefore(ctx, map[logrecord.TopicPartition]int64{tp: snapshot.GetOffset()}); err != nil {
-		return false, Unavailable(err)
+		return false, kafka.Unavailable(err)
 	}
 	return true, nil
 }

@@ -39,7 +39,7 @@ func topicIDs(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConf
 	for end := time.Now().Add(topicIDsWait); ; {
 		ids, err := admin.TopicIDs(ctx, topics)
 		if err != nil {
-			return nil, Unavailable(err)
+			return nil, kafka.Unavailable(err)
 		}
 		visible := len(ids)
 		maps.DeleteFunc(ids, func(_, id string) bool { return id == "" })
@@ -53,7 +53,7 @@ func topicIDs(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConf
 			return ids, nil
 		}
 		if supervise.Sleep(ctx, topicIDsPause) != nil {
-			return nil, Unavailable(ctx.Err())
+			return nil, kafka.Unavailable(ctx.Err())
 		}
 	}
 }
@@ -81,11 +81,11 @@ func RecreatedTopics(ctx context.Context, admin *kafka.Admin, version *rkcyv1.Pl
 	}
 	topics, err := admin.VisibleTopics(ctx, slices.Sorted(maps.Keys(published)))
 	if err != nil {
-		return nil, Unavailable(err)
+		return nil, kafka.Unavailable(err)
 	}
 	ids, err := admin.TopicIDs(ctx, topics)
 	if err != nil {
-		return nil, Unavailable(err)
+		return nil, kafka.Unavailable(err)
 	}
 	// If the platform topic has a new ID but still contains this version, the whole log was copied to another
 	// cluster, where every topic has a new ID, so report no topic as recreated. Do the same if the platform

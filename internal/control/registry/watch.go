@@ -2,7 +2,6 @@ package registry
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
@@ -60,7 +59,7 @@ func ReadPast(ctx context.Context, log kafka.Config, names topology.Names, least
 	defer admin.Close()
 	topics, err := admin.Topics(ctx)
 	if err != nil {
-		return nil, Unavailable(err)
+		return nil, kafka.Unavailable(err)
 	}
 	if _, exists := topics[names.PlatformTopic()]; !exists {
 		return newStateBuilder(log.WithDefaults().Logger).state, nil
@@ -90,7 +89,7 @@ func (b *stateBuilder) read(ctx context.Context, reader *kafka.Reader, names top
 	next, err := reader.ReadPast(ctx, logrecord.TopicPartition{Topic: names.PlatformTopic()}, kafka.OffsetBeginning, least,
 		func(r logrecord.Record) error { b.add(r); return nil })
 	if err != nil {
-		return Unavailable(err)
+		return kafka.Unavailable(err)
 	}
 	b.state.Next = max(b.state.Next, next) // the last offsets may have no record
 	return nil
@@ -189,7 +188,7 @@ func appendValue(ctx context.Context, log kafka.Config, names topology.Names, ke
 	tp := logrecord.TopicPartition{Topic: names.PlatformTopic()}
 	last, err := producer.Deliver(ctx, []logrecord.Record{{Topic: tp.Topic, Key: []byte(key), Value: value}}).Wait(ctx)
 	if err != nil {
-		return 0, Unavailable(err)
+		return 0, kafka.Unavailable(err)
 	}
 	return last[tp] + 1, nil
 }
@@ -206,13 +205,4 @@ func Append(ctx context.Context, log kafka.Config, names topology.Names, key str
 	}
 	defer producer.Close()
 	return producer.Send(ctx, names.PlatformTopic(), 0, []byte(key), value)
-}
-
-// Unavailable wraps a broker error with the code Unavailable, unless it is an authentication or
-// authorization failure.
-func Unavailable(err error) error {
-	if kafka.IsDenied(err) || errors.Is(err, kafka.ErrRefused) || txn.CodeOf(err) == errcode.Unauthenticated {
-		return err
-	}
-	return txn.Errorf(errcode.Unavailable, "%w", err)
 }

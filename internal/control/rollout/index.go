@@ -108,11 +108,11 @@ func checkUnused(ctx context.Context, log kafka.Config, names topology.Names, s 
 	letters := logrecord.Partitions(names.DeadLetterTopic(index), 1)
 	lows, err := admin.LowWatermarks(ctx, letters)
 	if err != nil {
-		return registry.Unavailable(err)
+		return kafka.Unavailable(err)
 	}
 	ends, err := admin.EndOffsets(ctx, letters)
 	if err != nil {
-		return registry.Unavailable(err)
+		return kafka.Unavailable(err)
 	}
 	if !maps.Equal(lows, ends) {
 		return refuse("it has dead letters; redrive those that you need, and wait until they have expired")

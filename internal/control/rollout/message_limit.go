@@ -57,7 +57,7 @@ func RaiseMessageLimit(ctx context.Context, log kafka.Config, p *rkcyv1.Platform
 	defer admin.Close()
 	existing, err := admin.Topics(ctx)
 	if err != nil {
-		return registry.Unavailable(err)
+		return kafka.Unavailable(err)
 	}
 	var topics []string
 	for _, spec := range topology.Topics(p) {
@@ -68,7 +68,7 @@ func RaiseMessageLimit(ctx context.Context, log kafka.Config, p *rkcyv1.Platform
 		return !exists
 	}))
 	if err != nil {
-		return registry.Unavailable(err)
+		return kafka.Unavailable(err)
 	}
 	settings, want := map[string]map[string]string{}, topology.MessageBytes(p)
 	for topic, config := range configs {
@@ -77,7 +77,7 @@ func RaiseMessageLimit(ctx context.Context, log kafka.Config, p *rkcyv1.Platform
 		}
 	}
 	if err := admin.AlterTopics(ctx, settings); err != nil {
-		return registry.Unavailable(err)
+		return kafka.Unavailable(err)
 	}
 	return nil
 }
@@ -127,7 +127,7 @@ func checkStopped(ctx context.Context, admin *kafka.Admin, names topology.Names)
 	check := func() (end int64, err error) {
 		ends, err := admin.EndOffsets(ctx, []logrecord.TopicPartition{platform})
 		if err != nil {
-			return 0, registry.Unavailable(err)
+			return 0, kafka.Unavailable(err)
 		}
 		alive, err := registry.Alive(ctx, admin, names)
 		if len(alive) > 0 {
@@ -157,7 +157,7 @@ func (u *Update) checkLowerLimit(ctx context.Context, admin *kafka.Admin) error 
 	names := topology.NewNames(current)
 	topics, err := admin.Topics(ctx)
 	if err != nil {
-		return registry.Unavailable(err)
+		return kafka.Unavailable(err)
 	}
 	s := &sizeScan{
 		log: u.log, names: names, messageBytes: topology.MessageBytes(u.Wanted),

@@ -16,7 +16,6 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
-	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
@@ -464,7 +463,7 @@ var deletionSettings = []string{"cleanup.policy", "retention.ms", "retention.byt
 func Drift(ctx context.Context, admin *kafka.Admin, p *rkcyv1.PlatformConfig) (map[string]map[string]string, error) {
 	topics, err := admin.Topics(ctx)
 	if err != nil {
-		return nil, registry.Unavailable(err)
+		return nil, kafka.Unavailable(err)
 	}
 	var names []string
 	specs := topology.Topics(p)
@@ -475,7 +474,7 @@ func Drift(ctx context.Context, admin *kafka.Admin, p *rkcyv1.PlatformConfig) (m
 	}
 	configs, err := admin.TopicConfigs(ctx, names)
 	if err != nil {
-		return nil, registry.Unavailable(err)
+		return nil, kafka.Unavailable(err)
 	}
 	out := map[string]map[string]string{}
 	for _, spec := range specs {

@@ -62,7 +62,7 @@ func PrepareDeletion(ctx context.Context, log kafka.Config, names topology.Names
 	r := &Removal{log: log, names: names}
 	topics, err := admin.Topics(ctx)
 	if err != nil {
-		return nil, registry.Unavailable(err)
+		return nil, kafka.Unavailable(err)
 	}
 	for topic := range topics {
 		if p, e, _, _, _, ok := topology.ParseTopic(topic); ok && p == names.Platform && e == names.Environment {
@@ -72,12 +72,12 @@ func PrepareDeletion(ctx context.Context, log kafka.Config, names topology.Names
 	slices.Sort(r.Topics)
 	groups, err := admin.Groups(ctx, names.Prefix()+".")
 	if err != nil {
-		return nil, registry.Unavailable(err)
+		return nil, kafka.Unavailable(err)
 	}
 	r.Groups = groups
 	infos, err := admin.DescribeGroups(ctx, groups)
 	if err != nil {
-		return nil, registry.Unavailable(err)
+		return nil, kafka.Unavailable(err)
 	}
 	running := map[string]bool{}
 	for _, info := range infos {
@@ -101,14 +101,14 @@ func (r *Removal) CheckReplacement(ctx context.Context, next *rkcyv1.PlatformCon
 	}
 	defer admin.Close()
 	if err := r.checkDeletion(ctx, admin); err != nil {
-		return registry.Unavailable(fmt.Errorf("the old log could not be deleted, so it was left as it is: %w", err))
+		return kafka.Unavailable(fmt.Errorf("the old log could not be deleted, so it was left as it is: %w", err))
 	}
 	if err := CheckMessageLimit(ctx, r.log, next); err != nil {
 		return err
 	}
 	existing, err := admin.Topics(ctx)
 	if err != nil {
-		return registry.Unavailable(err)
+		return kafka.Unavailable(err)
 	}
 	var specs []kafka.TopicSpec
 	seen := map[string]bool{}
@@ -125,7 +125,7 @@ func (r *Removal) CheckReplacement(ctx context.Context, next *rkcyv1.PlatformCon
 		specs = append(specs, spec)
 	}
 	if err := admin.ValidateTopics(ctx, specs, nil); err != nil {
-		return registry.Unavailable(fmt.Errorf("the new log could not be created, so nothing was deleted: %w", err))
+		return kafka.Unavailable(fmt.Errorf("the new log could not be created, so nothing was deleted: %w", err))
 	}
 	return nil
 }
@@ -162,15 +162,15 @@ func (r *Removal) Apply(ctx context.Context) error {
 	}
 	defer admin.Close()
 	if err := admin.DeleteGroups(ctx, r.Groups); err != nil {
-		return registry.Unavailable(err)
+		return kafka.Unavailable(err)
 	}
 	last := r.names.PlatformTopic()
 	others := slices.DeleteFunc(slices.Clone(r.Topics), func(t string) bool { return t == last })
 	if err := admin.DeleteTopics(ctx, others); err != nil {
-		return registry.Unavailable(err)
+		return kafka.Unavailable(err)
 	}
 	if err := admin.DeleteTopics(ctx, []string{last}); err != nil {
-		return registry.Unavailable(fmt.Errorf("platform topic: %w", err))
+		return kafka.Unavailable(fmt.Errorf("platform topic: %w", err))
 	}
 	return nil
 }

@@ -73,11 +73,11 @@ func FirstConfig(ctx context.Context, admin *kafka.Admin, cfg platformfile.Confi
 	}
 	brokers, err := admin.Brokers(ctx)
 	if err != nil {
-		return nil, registry.Unavailable(err)
+		return nil, kafka.Unavailable(err)
 	}
 	topics, err := admin.Topics(ctx)
 	if err != nil {
-		return nil, registry.Unavailable(err)
+		return nil, kafka.Unavailable(err)
 	}
 	config, err := resolve(cfg.Proto(), nil, brokers, topics)
 	if err != nil {
@@ -111,11 +111,11 @@ func prepare(
 	defer admin.Close()
 	brokers, err := admin.Brokers(ctx)
 	if err != nil {
-		return nil, registry.Unavailable(err)
+		return nil, kafka.Unavailable(err)
 	}
 	topics, err := admin.Topics(ctx)
 	if err != nil {
-		return nil, registry.Unavailable(err)
+		return nil, kafka.Unavailable(err)
 	}
 	state, err := registry.Read(ctx, log, names)
 	if err != nil {
@@ -177,7 +177,7 @@ func checkLog(ctx context.Context, admin *kafka.Admin, names topology.Names, cur
 	}
 	ends, err := admin.EndOffsets(ctx, []logrecord.TopicPartition{cutTopic})
 	if err != nil {
-		return registry.Unavailable(err)
+		return kafka.Unavailable(err)
 	}
 	if ends[cutTopic] > 0 {
 		return txn.Errorf(errcode.FailedPrecondition,
@@ -260,11 +260,11 @@ func (u *Update) Apply(ctx context.Context, author string) (*rkcyv1.PlatformVers
 		return nil, err
 	}
 	if _, err := admin.EnsureTopics(ctx, specs); err != nil {
-		return nil, registry.Unavailable(err)
+		return nil, kafka.Unavailable(err)
 	}
 	for _, spec := range grown {
 		if err := admin.AddPartitions(ctx, spec.Name, spec.Partitions); err != nil {
-			return nil, registry.Unavailable(err)
+			return nil, kafka.Unavailable(err)
 		}
 	}
 	version := u.Current
@@ -283,7 +283,7 @@ func (u *Update) Apply(ctx context.Context, author string) (*rkcyv1.PlatformVers
 	// Alter topics only after publishing, so that the loser of two concurrent updates changes
 	// nothing.
 	if err := admin.AlterTopics(ctx, settings); err != nil {
-		return nil, registry.Unavailable(fmt.Errorf(
+		return nil, kafka.Unavailable(fmt.Errorf(
 			"version %d is published, but the topic settings could not be changed; maintenance will apply them later: %w",
 			version.GetVersion(), err))
 	}

@@ -10,7 +10,6 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/storage/kafkalog"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -114,7 +113,7 @@ func (l *deadLetterLog) read(ctx context.Context, reader *kafka.Reader, least in
 		return nil
 	})
 	if err != nil {
-		return kafkalog.Unavailable(err)
+		return kafka.Unavailable(err)
 	}
 	l.next = max(l.next, end)
 	return nil

@@ -11,7 +11,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord/order"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/storage/kafkalog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -72,7 +71,7 @@ func (f changeFeed) partitions(ctx context.Context, concern, key string) (list [
 	if len(c.GetRetired()) > 0 {
 		topics, err := admin.Topics(ctx)
 		if err != nil {
-			return nil, false, kafkalog.Unavailable(err)
+			return nil, false, kafka.Unavailable(err)
 		}
 		for _, r := range c.GetRetired() {
 			if p := of(r.GetGeneration(), r.GetPartitions()); topics[p.at.Topic] > 0 {
@@ -90,11 +89,11 @@ func (f changeFeed) partitions(ctx context.Context, concern, key string) (list [
 	}
 	lows, err := admin.LowWatermarks(ctx, tps)
 	if err != nil {
-		return nil, false, kafkalog.Unavailable(err)
+		return nil, false, kafka.Unavailable(err)
 	}
 	ends, err := admin.EndOffsets(ctx, tps)
 	if err != nil {
-		return nil, false, kafkalog.Unavailable(err)
+		return nil, false, kafka.Unavailable(err)
 	}
 	for n := range list {
 		list[n].low, list[n].end = lows[tps[n]], ends[tps[n]]
@@ -125,7 +124,7 @@ func (f changeFeed) start(ctx context.Context, reader *kafka.Reader, p feedParti
 		first, firstErr := sequenceAt(least)
 		last, lastErr := sequenceAt(p.end - 1)
 		if err := cmp.Or(firstErr, lastErr); err != nil {
-			return 0, false, kafkalog.Unavailable(err)
+			return 0, false, kafka.Unavailable(err)
 		}
 		if last <= first+uint64(limit) { //nolint:gosec // the limit is positive
 			break
@@ -147,7 +146,7 @@ func readChanges(
 		return nil
 	})
 	if err != nil {
-		return kafkalog.Unavailable(err)
+		return kafka.Unavailable(err)
 	}
 	return nil
 }
@@ -230,7 +229,7 @@ func (f changeFeed) appliedOffset(ctx context.Context, concern, key string) (int
 	}
 	positions, err := admin.GroupPositions(ctx, names.TargetGroup(f.cfg.Databases[at].Target), []logrecord.TopicPartition{tp})
 	if err != nil {
-		return 0, kafkalog.Unavailable(err)
+		return 0, kafka.Unavailable(err)
 	}
 	if !positions[tp].IsGenuine() { // an offset that a tool has set says nothing about the database
 		return kafka.OffsetBeginning, nil

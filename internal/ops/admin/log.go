@@ -92,7 +92,7 @@ func (l *platformLog) awaitProcessed(ctx context.Context, tps []logrecord.TopicP
 	for {
 		committed, err := l.topics.Admin().GroupOffsets(ctx, l.cfg.Router.Names().ProcessGroup(), tps)
 		if err != nil {
-			return kafkalog.Unavailable(err)
+			return kafka.Unavailable(err)
 		}
 		maps.DeleteFunc(left, func(tp logrecord.TopicPartition, end int64) bool { return max(committed[tp], 0) >= end })
 		if len(left) == 0 {
@@ -101,7 +101,7 @@ func (l *platformLog) awaitProcessed(ctx context.Context, tps []logrecord.TopicP
 		select {
 		case <-time.After(2 * pollInterval):
 		case <-ctx.Done():
-			return kafkalog.Unavailable(ctx.Err())
+			return kafka.Unavailable(ctx.Err())
 		case <-timeout:
 			tp := tps[slices.IndexFunc(tps, func(tp logrecord.TopicPartition) bool { return left[tp] > 0 })]
 			return txn.Errorf(errcode.FailedPrecondition, "%s[%d] has not processed its backlog within %v, "+

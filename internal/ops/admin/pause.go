@@ -16,7 +16,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/ops/healthcheck"
-	"github.com/rocketcycle/rocketcycle/internal/storage/kafkalog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -65,7 +64,7 @@ func (s *controlAPI) pausePartitions(ctx context.Context, reason string, scope *
 	// Note the end before pausing, or the report of a quick release could be missed.
 	next, err := brokers.EndOffsets(ctx, []logrecord.TopicPartition{reports})
 	if err != nil {
-		return nil, kafkalog.Unavailable(err)
+		return nil, kafka.Unavailable(err)
 	}
 	before, err := s.state(ctx)
 	if err != nil {
@@ -148,7 +147,7 @@ func checkRewind(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformC
 		}
 		topic, err := generation.IgnoredReset(ctx, log, config, state, c, handler)
 		if err != nil {
-			return kafkalog.Unavailable(err)
+			return kafka.Unavailable(err)
 		}
 		if topic != "" {
 			return txn.Errorf(errcode.FailedPrecondition, "change handler %s cannot go back to the retired topic %s; "+
@@ -212,7 +211,7 @@ func (s *controlAPI) failingChanges(ctx context.Context, name string) (out []*ad
 	config := s.Router.Config()
 	progress, err := generation.NewProgress(ctx, brokers, config, nil)
 	if err != nil {
-		return nil, kafkalog.Unavailable(err)
+		return nil, kafka.Unavailable(err)
 	}
 	for _, c := range config.GetConcerns() {
 		if topology.ChangeHandlerOf(c, name) == nil {
@@ -220,11 +219,11 @@ func (s *controlAPI) failingChanges(ctx context.Context, name string) (out []*ad
 		}
 		tps, err := progress.Unfinished(ctx, c, name)
 		if err != nil {
-			return nil, kafkalog.Unavailable(err)
+			return nil, kafka.Unavailable(err)
 		}
 		at, err := brokers.GroupPositions(ctx, s.Router.Names().HandlerGroup(c.GetName(), name), tps)
 		if err != nil {
-			return nil, kafkalog.Unavailable(err)
+			return nil, kafka.Unavailable(err)
 		}
 		for _, p := range at {
 			if note, _ := changehandler.ParseMetadata(p.Metadata); note.Failing > 0 {

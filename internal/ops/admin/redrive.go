@@ -15,7 +15,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/storage/kafkalog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -245,7 +244,7 @@ func (d *redriver) handle(ctx context.Context, r *deadLetter) (id txn.ID, reject
 	}
 	failpoint.Hit(failpoint.RedriveRecorded)
 	if _, err := d.producer.Deliver(ctx, send.records).Wait(ctx); err != nil {
-		return id, nil, kafkalog.Unavailable(fmt.Errorf(
+		return id, nil, kafka.Unavailable(fmt.Errorf(
 			"dead letter %s may or may not have been sent; it is safe to redrive it again: %w", r.name(), err))
 	}
 	failpoint.Hit(failpoint.RedriveSent)
@@ -273,7 +272,7 @@ func (d *redriver) appendNote(ctx context.Context, r *deadLetter, note *rkcyv1.R
 	l := d.logs[r.concern]
 	last, err := d.producer.Deliver(ctx, []logrecord.Record{{Topic: l.topic.Topic, Key: r.message.GetKey(), Value: value}}).Wait(ctx)
 	if err != nil {
-		return 0, kafkalog.Unavailable(fmt.Errorf(
+		return 0, kafka.Unavailable(fmt.Errorf(
 			"the redrive record for dead letter %s may or may not have been written; try again: %w", r.name(), err))
 	}
 	return last[l.topic], l.read(ctx, d.reader, last[l.topic]+1)

@@ -13,8 +13,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
 	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/history"
-	"github.com/rocketcycle/rocketcycle/internal/storage/kafkalog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -84,7 +84,7 @@ func (s *transactionAPI) SearchTransactions(
 	for {
 		found, next, err := s.History.Search(ctx, q)
 		if err != nil {
-			return nil, kafkalog.Unavailable(err)
+			return nil, kafka.Unavailable(err)
 		}
 		for i, e := range found {
 			if s.Types.containsText(e, in.GetText()) {

@@ -10,7 +10,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/storage/kafkalog"
 )
 
 // describeTimeout limits each query that the check can do without. The status is needed most while a broker is down, so
@@ -28,11 +27,11 @@ type collector struct {
 func (col *collector) collect(ctx context.Context) (err error) {
 	col.topics, err = col.admin.Topics(ctx)
 	if err != nil {
-		return kafkalog.Unavailable(err)
+		return kafka.Unavailable(err)
 	}
 	col.brokers, err = col.admin.Brokers(ctx)
 	if err != nil {
-		return kafkalog.Unavailable(err)
+		return kafka.Unavailable(err)
 	}
 
 	// Run the queries concurrently, because most of their time is spent connecting. Each sets different facts.

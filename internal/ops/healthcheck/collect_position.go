@@ -11,7 +11,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/storage/kafkalog"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -25,7 +24,7 @@ func (col *collector) measure(ctx context.Context, databases []databaseState) er
 	// List the topics again: maintenance may have deleted a retired one during the check of the databases, which can be slow.
 	progress, err := generation.NewProgress(ctx, col.admin, config, nil)
 	if err != nil {
-		return kafkalog.Unavailable(err)
+		return kafka.Unavailable(err)
 	}
 	names := topology.NewNames(config)
 	groups := []string{names.ProcessGroup()}
@@ -48,7 +47,7 @@ func (col *collector) measure(ctx context.Context, databases []databaseState) er
 			handlers[group] = topology.ChangeHandlerOf(c, t) != nil
 			tps, err := col.unfinished(ctx, progress, c, t, databases)
 			if err != nil {
-				return kafkalog.Unavailable(err)
+				return kafka.Unavailable(err)
 			}
 			of[group] = append(of[group], tps...)
 		}
@@ -65,7 +64,7 @@ func (col *collector) measure(ctx context.Context, databases []databaseState) er
 		map[logrecord.TopicPartition]uint64{}
 	col.positions.groups, err = col.describeGroups(ctx, groups, names.ProcessGroup())
 	if err != nil {
-		return kafkalog.Unavailable(err)
+		return kafka.Unavailable(err)
 	}
 	measured := map[logrecord.TopicPartition]bool{}
 	for group, tps := range of {
@@ -78,13 +77,13 @@ func (col *collector) measure(ctx context.Context, databases []databaseState) er
 			col.positions.committed[group], err = col.admin.GroupOffsets(ctx, group, tps)
 		}
 		if err != nil {
-			return kafkalog.Unavailable(err)
+			return kafka.Unavailable(err)
 		}
 	}
 	if len(state) > 0 {
 		col.positions.leases, err = col.admin.GroupPositions(ctx, names.ProcessGroup(), state)
 		if err != nil {
-			return kafkalog.Unavailable(err)
+			return kafka.Unavailable(err)
 		}
 	}
 	col.useDatabases(databases)
@@ -94,12 +93,12 @@ func (col *collector) measure(ctx context.Context, databases []databaseState) er
 	}
 	col.positions.low, err = col.admin.LowWatermarks(ctx, all)
 	if err != nil {
-		return kafkalog.Unavailable(err)
+		return kafka.Unavailable(err)
 	}
 	// Fetch the end offsets last, so that none of the offsets fetched above can exceed them.
 	col.positions.end, err = col.admin.EndOffsets(ctx, all)
 	if err != nil {
-		return kafkalog.Unavailable(err)
+		return kafka.Unavailable(err)
 	}
 	return col.count(ctx)
 }

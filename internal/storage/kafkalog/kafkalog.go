@@ -11,8 +11,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -103,7 +101,7 @@ func (l *Log) Applied(ctx context.Context) (logreader.Offsets, error) {
 	if len(layout.Retired) > 0 {
 		existing, err := l.admin.Topics(ctx)
 		if err != nil {
-			return nil, Unavailable(err)
+			return nil, kafka.Unavailable(err)
 		}
 		for _, r := range layout.Retired {
 			if existing[r.Name] > 0 {
@@ -116,7 +114,7 @@ func (l *Log) Applied(ctx context.Context) (logreader.Offsets, error) {
 	for _, tp := range tps {
 		applied[tp] = positions[tp].Done()
 	}
-	return applied, Unavailable(err)
+	return applied, kafka.Unavailable(err)
 }
 
 // Changes returns the storage partition that contains an instance's changes. It returns a txn.Error
@@ -135,25 +133,25 @@ func (l *Log) Changes(concern, key string) (logrecord.TopicPartition, error) {
 // Topics returns the partition count of each topic that exists.
 func (l *Log) Topics(ctx context.Context) (map[string]int, error) {
 	topics, err := l.admin.Topics(ctx)
-	return topics, Unavailable(err)
+	return topics, kafka.Unavailable(err)
 }
 
 // Start implements logreader.Log.
 func (l *Log) Start(ctx context.Context, tps []logrecord.TopicPartition) (logreader.Offsets, error) {
 	offsets, err := l.admin.LowWatermarks(ctx, tps)
-	return offsets, Unavailable(err)
+	return offsets, kafka.Unavailable(err)
 }
 
 // End implements logreader.Log.
 func (l *Log) End(ctx context.Context, tps []logrecord.TopicPartition) (logreader.Offsets, error) {
 	offsets, err := l.admin.EndOffsets(ctx, tps)
-	return offsets, Unavailable(err)
+	return offsets, kafka.Unavailable(err)
 }
 
 // Since implements logreader.Log.
 func (l *Log) Since(ctx context.Context, tps []logrecord.TopicPartition, at time.Time) (logreader.Offsets, error) {
 	offsets, err := l.admin.OffsetsSince(ctx, tps, at)
-	return offsets, Unavailable(err)
+	return offsets, kafka.Unavailable(err)
 }
 
 // These limit each fetch of a search, which is decompressed outside the Go heap. They are lower than the default,
@@ -184,7 +182,7 @@ func (l *Log) Read(ctx context.Context, from, until logreader.Offsets, fn func([
 	if callbackErr != nil {
 		return callbackErr
 	}
-	return Unavailable(err)
+	return kafka.Unavailable(err)
 }
 
 func readBatched(ctx context.Context, client kafka.Config, from, until logreader.Offsets, fn func([]logrecord.Record) error) error {
@@ -218,13 +216,4 @@ func (l *Log) Follow(ctx context.Context, layout *logreader.Layout, from logread
 		}
 	})
 	return l.Read(ctx, from, nil, fn)
-}
-
-// Unavailable wraps an error from the Kafka client in a txn.Error with the code Unavailable. It
-// returns nil for nil, and leaves authorization errors unchanged, since a retry would not fix them.
-func Unavailable(err error) error {
-	if err == nil || kafka.IsDenied(err) {
-		return err
-	}
-	return txn.Errorf(errcode.Unavailable, "%w", err)
 }

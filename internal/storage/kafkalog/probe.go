@@ -28,7 +28,7 @@ func Probe(ctx context.Context, cfg kafka.Config, tps []logrecord.TopicPartition
 		probes[i] = logrecord.Record{Topic: tp.Topic, Partition: tp.Partition, Value: value}
 	}
 	if _, err := producer.Deliver(ctx, probes).Wait(ctx); err != nil {
-		return Unavailable(err)
+		return kafka.Unavailable(err)
 	}
 	return nil
 }

@@ -82,7 +82,7 @@ func findLosses(
 ) (Losses, error) {
 	topics, err := admin.Topics(ctx)
 	if err != nil {
-		return Losses{}, registry.Unavailable(err)
+		return Losses{}, kafka.Unavailable(err)
 	}
 	reader, err := kafka.NewReader(log)
 	if err != nil {

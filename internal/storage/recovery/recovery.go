@@ -399,7 +399,7 @@ func (p *Plan) replaceLog(ctx context.Context, op *rkcyv1.Operation) error {
 	}
 	defer admin.Close()
 	if _, err := admin.EnsureTopics(ctx, topology.Topics(p.config)); err != nil {
-		return registry.Unavailable(err)
+		return kafka.Unavailable(err)
 	}
 	if err := p.write(ctx, state); err != nil {
 		return err
@@ -492,7 +492,7 @@ func (p *Plan) write(ctx context.Context, records []logrecord.Record) error {
 	}
 	defer producer.Close()
 	if _, err := producer.DeliverPaced(ctx, records); err != nil {
-		return registry.Unavailable(err)
+		return kafka.Unavailable(err)
 	}
 	return nil
 }

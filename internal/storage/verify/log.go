@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
-	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord/order"
@@ -170,7 +169,7 @@ func (l *logReader) cut(
 	defer cancel()
 	topics, err := l.admin.Topics(limited)
 	if err != nil {
-		return nil, registry.Unavailable(err)
+		return nil, kafka.Unavailable(err)
 	}
 	// Generation numbers are not consecutive, because a failed repartitioning uses one up.
 	generations := append(slices.Clone(c.GetRetired()),
@@ -199,7 +198,7 @@ func (l *logReader) cut(
 	low, lowErr := l.admin.LowWatermarks(limited, tps)
 	end, endErr := l.admin.EndOffsets(limited, tps)
 	if err := errors.Join(lowErr, endErr); err != nil {
-		return nil, registry.Unavailable(err)
+		return nil, kafka.Unavailable(err)
 	}
 	for i, tp := range tps {
 		// A deposed leader can report a stale end. The database proves that the records up to its offset exist.
@@ -216,7 +215,7 @@ func (l *logReader) cut(
 	limited, cancel = context.WithTimeout(ctx, stallTimeout)
 	defer cancel()
 	if low, err = l.admin.LowWatermarks(limited, tps); err != nil {
-		return nil, registry.Unavailable(err)
+		return nil, kafka.Unavailable(err)
 	}
 	for i, p := range parts {
 		p.floor = p.seen.RangeStart(applied[i].Number)
@@ -240,7 +239,7 @@ func (l *logReader) read(ctx context.Context, tp logrecord.TopicPartition, from,
 		return failure
 	})
 	if err != nil && failure == nil {
-		return registry.Unavailable(err)
+		return kafka.Unavailable(err)
 	}
 	return err
 }
@@ -273,7 +272,7 @@ func (l *logReader) tail(
 		func(limited context.Context) (bool, error) {
 			end, err := l.admin.EndOffsets(limited, []logrecord.TopicPartition{tp})
 			if err != nil {
-				return false, registry.Unavailable(err)
+				return false, kafka.Unavailable(err)
 			}
 			err = l.read(ctx, tp, next, end[tp], add)
 			next = max(next, end[tp])

@@ -9,6 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -126,7 +127,7 @@ func (p *pass) checkLog(ctx context.Context) error {
 	if err := writer.Check(ctx, p.cfg.Log, state.Current.GetConfig(), p.at); txn.CodeOf(err) == errcode.FailedPrecondition {
 		return err
 	} else if err != nil {
-		return registry.Unavailable(err)
+		return kafka.Unavailable(err)
 	}
 	if p.target != p.cfg.Primary {
 		return nil
@@ -139,7 +140,7 @@ func (p *pass) checkLog(ctx context.Context) error {
 	}
 	groups, err := p.log.admin.DescribeGroups(ctx, []string{p.log.names.ProcessGroup()})
 	if err != nil {
-		return registry.Unavailable(err)
+		return kafka.Unavailable(err)
 	}
 	if len(groups[p.log.names.ProcessGroup()].Members) > 0 {
 		p.state = state
