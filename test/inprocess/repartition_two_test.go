@@ -71,8 +71,14 @@ func TestSecondRepartitionStopsNoProcessor(t *testing.T) {
 			t.Errorf("second repartition: %v", err)
 		}
 	}
-	if _, err := r.Apply(t.Context()); err != nil {
-		t.Errorf("first repartition: %v", err)
+	done, err := r.Apply(t.Context())
+	if err != nil {
+		t.Fatalf("first repartition: %v", err)
+	}
+	for concern, moved := range done.Moved { // its own probes must not be copied
+		if moved.Process > 0 {
+			t.Errorf("%d records of %s were waiting on an idle platform", moved.Process, concern)
+		}
 	}
 	state, err := registry.Read(t.Context(), w.stream, w.cfg.Names())
 	if err != nil {

@@ -1,5 +1,5 @@
 // Package repartition changes the number of partitions of a running platform; see
-// docs/design/partitions.md#repartitioning. Its tests need running nodes, and are in package node.
+// docs/design/partitions.md#repartitioning. Its tests need running nodes, and are in test/inprocess.
 package repartition
 
 import (
@@ -25,6 +25,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
+	"github.com/rocketcycle/rocketcycle/internal/storage/kafkalog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -166,7 +167,7 @@ func (r *Change) Apply(ctx context.Context) (*Result, error) {
 		outcome = "unknown"
 		return nil, err
 	}
-	if done == nil {
+	if done == nil { // otherwise the version is published, and a failure to leave the group changes nothing
 		return nil, errUnchanged(r.explainFailure(ctx, err, timedOut))
 	}
 	outcome = fmt.Sprintf("version %d", done.Version.GetVersion())
@@ -401,6 +402,7 @@ func (r *Change) move(ctx context.Context) (*Result, error) {
 		if err != nil {
 			return nil, err
 		}
+		// An index that is being deleted has no new partitions, so its locks and visits would be lost.
 		if m.Partitions > 0 {
 			err = r.fill(ctx, mover)
 		} else if slices.ContainsFunc(mover.records, belongsToTransaction) {
@@ -466,7 +468,7 @@ var errOutcomeUnknown = errors.New(`the new version may or may not be published;
 // never take effect.
 func (r *Change) publish(ctx context.Context, version *rkcyv1.PlatformVersion) error {
 	publishErr := registry.Publish(ctx, r.log, version)
-	if publishErr == nil || txn.CodeOf(publishErr) == errcode.Aborted {
+	if publishErr == nil || txn.CodeOf(publishErr) == errcode.Aborted { // the outcome is known
 		return publishErr
 	}
 	// The version record may still be in flight. Append an abort record: whichever of the two comes
@@ -503,6 +505,7 @@ func (r *Change) moveConcern(
 		return nil, engine.Moved{}, err
 	}
 	appliedOffsets := make([]logrecord.AppliedOffset, m.FromPartitions)
+	// Only the changes beyond these offsets are copied, so processors must not load from a database before this cut.
 	var cutNumber uint64
 	for i, tp := range storage {
 		appliedOffsets[i], cutNumber = applied[tp].AppliedOffset(), max(cutNumber, applied[tp].CutNumber())
@@ -510,7 +513,7 @@ func (r *Change) moveConcern(
 	// Find the end of each partition by appending a no-op record, which lands after everything that
 	// the processors have sent. Asking for the end offset is not safe, because a deposed leader
 	// could report a stale one.
-	ends, err := r.probe(ctx, process)
+	ends, err := kafkalog.ProbeWith(ctx, r.producer, process)
 	if err != nil {
 		return nil, engine.Moved{}, err
 	}
@@ -545,7 +548,7 @@ func (r *Change) moveConcern(
 				if err == nil && tp.Topic == from.Process {
 					mu.Lock()
 					defer mu.Unlock()
-					r.offsets[tp] = max(end, start)
+					r.offsets[tp] = max(end, start) // processors forward only the records from here on, which were not copied
 				}
 				return err
 			})
@@ -573,7 +576,7 @@ func (r *Change) moveConcern(
 	if err != nil {
 		c = topology.DeletedIndex(config, m.Concern)
 	}
-	retired := c.GetRetired()[len(c.GetRetired())-1]
+	retired := c.GetRetired()[len(c.GetRetired())-1] // the plan has added the old generation, but could not know its ends
 	retired.StorageEnds, retired.TimeMs = mover.StorageEnds(), time.Now().UnixMilli()
 	retired.CutNumber = cutNumber
 	var final []engine.Settled

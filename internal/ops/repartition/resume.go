@@ -6,10 +6,9 @@ import (
 	"slices"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/storage/kafkalog"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -26,13 +25,14 @@ func (r *Change) awaitResume(ctx context.Context, done *Result) {
 	ctx, cancel := context.WithTimeout(ctx, resumeTimeout)
 	defer cancel()
 	left := r.activePartitions(done.Version.GetConfig())
-	if _, err := r.probe(ctx, left); err != nil && ctx.Err() == nil {
+	if _, err := kafkalog.ProbeWith(ctx, r.producer, left); err != nil && ctx.Err() == nil {
 		r.progress(fmt.Sprintf("cannot probe the partitions, so idle ones will not be seen to resume: %v", err))
 	}
 	var failure error
 	for len(left) > 0 && ctx.Err() == nil {
 		at, err := r.admin.GroupOffsets(ctx, r.now.ProcessGroup(), left)
 		if err == nil {
+			// r.offsets has the offsets that the change itself has committed, so a higher one is a processor's.
 			left = slices.DeleteFunc(left, func(tp logrecord.TopicPartition) bool { return at[tp] > r.offsets[tp] })
 		}
 		if ctx.Err() == nil { // the end of the wait says nothing about the brokers
@@ -62,20 +62,4 @@ func (r *Change) activePartitions(p *rkcyv1.PlatformConfig) []logrecord.TopicPar
 		}
 	}
 	return out
-}
-
-// probe appends a record without effect to each partition, and returns the records' offsets. The
-// record is an expired cancellation of a nonexistent transaction.
-func (r *Change) probe(ctx context.Context, partitions []logrecord.TopicPartition) (map[logrecord.TopicPartition]int64, error) {
-	value, err := proto.Marshal(&rkcyv1.ProcessRecord{
-		Kind: &rkcyv1.ProcessRecord_Cancel{Cancel: &rkcyv1.Cancel{TxnId: make([]byte, 16), ExpiresMs: 1}},
-	})
-	if err != nil {
-		return nil, err
-	}
-	records := make([]logrecord.Record, len(partitions))
-	for i, tp := range partitions {
-		records[i] = logrecord.Record{Topic: tp.Topic, Partition: tp.Partition, Value: value}
-	}
-	return r.producer.Deliver(ctx, records).Wait(ctx)
 }

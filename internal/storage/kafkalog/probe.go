@@ -14,21 +14,26 @@ import (
 // the other topics show everything that the partition's owner had committed before. That includes the effects of direct
 // requests and relayed messages, which have no offset to wait for.
 func Probe(ctx context.Context, cfg kafka.Config, tps []logrecord.TopicPartition) error {
-	value, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Barrier{Barrier: &rkcyv1.Barrier{}}})
-	if err != nil {
-		return err
-	}
 	producer, err := kafka.NewProducer(cfg)
 	if err != nil {
 		return err
 	}
 	defer producer.Close()
+	_, err = ProbeWith(ctx, producer, tps)
+	return kafka.Unavailable(err)
+}
+
+// ProbeWith is like Probe with the caller's producer, and returns the offsets of the records.
+func ProbeWith(
+	ctx context.Context, producer *kafka.Producer, tps []logrecord.TopicPartition,
+) (map[logrecord.TopicPartition]int64, error) {
+	value, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Barrier{Barrier: &rkcyv1.Barrier{}}})
+	if err != nil {
+		return nil, err
+	}
 	probes := make([]logrecord.Record, len(tps))
 	for i, tp := range tps {
 		probes[i] = logrecord.Record{Topic: tp.Topic, Partition: tp.Partition, Value: value}
 	}
-	if _, err := producer.Deliver(ctx, probes).Wait(ctx); err != nil {
-		return kafka.Unavailable(err)
-	}
-	return nil
+	return producer.Deliver(ctx, probes).Wait(ctx)
 }
