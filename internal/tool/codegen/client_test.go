@@ -55,6 +55,27 @@ func TestProtosAreSelfContained(t *testing.T) {
 	}
 }
 
+func TestCompositeKeysAreDeclaredForTypeScript(t *testing.T) {
+	dir := root + "/test/access/proto"
+	names, err := compile.Find(dir, ".proto")
+	if err != nil {
+		t.Fatal(err)
+	}
+	request, err := compile.Compile(t.Context(), []string{dir}, names...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var files []compile.File
+	for _, name := range names {
+		files = append(files, compile.File{Name: strings.TrimSuffix(name, ".proto") + "_pb.ts"})
+	}
+	codegen.DeclareKeyColumns(request, files)
+	const columns = `"team.v1.Member": { "org": string; "user": string };`
+	if !slices.ContainsFunc(files, func(f compile.File) bool { return strings.Contains(f.Content, columns) }) {
+		t.Errorf("no file declares %s: %v", columns, files)
+	}
+}
+
 // Every relative import of the generated TypeScript names another generated file.
 func TestTypeScriptImportsResolve(t *testing.T) {
 	_, noNode := exec.LookPath("node")

@@ -42,19 +42,20 @@ func TypeScript(ctx context.Context, protoDir, outDir string) ([]compile.File, e
 		return nil, err
 	}
 	files, err := compile.Program(plugin, typeScriptParameter)(ctx, request)
-	if err == nil {
-		err = DeclareKeyColumns(request, files)
+	if err != nil {
+		return nil, err
 	}
+	DeclareKeyColumns(request, files)
 	files = append(files, client...)
 	for i := range files {
 		files[i].Content = clientHeader + files[i].Content
 	}
-	return files, err
+	return files, nil
 }
 
-// DeclareKeyColumns adds the columns of composite keys to the files that protoc-gen-es has written for a request. Its
-// types say nothing about options, so the compiler could not check a filter or a key that names a column.
-func DeclareKeyColumns(request *pluginpb.CodeGeneratorRequest, files []compile.File) error {
+// DeclareKeyColumns adds the columns of composite keys to the files that protoc-gen-es has written for a result of
+// compile.Compile. Its types say nothing about options, so TypeScript could not check a filter or a key that names a column.
+func DeclareKeyColumns(request *pluginpb.CodeGeneratorRequest, files []compile.File) {
 	for _, source := range request.GetProtoFile() {
 		name := strings.TrimSuffix(source.GetName(), ".proto") + "_pb.ts"
 		i := slices.IndexFunc(files, func(f compile.File) bool { return f.Name == name })
@@ -62,17 +63,12 @@ func DeclareKeyColumns(request *pluginpb.CodeGeneratorRequest, files []compile.F
 			continue
 		}
 		for _, message := range source.GetMessageType() {
-			columns, err := keyColumnTypes(message)
-			if err != nil {
-				return err
-			}
-			if columns != "" {
+			if columns := keyColumnTypes(message); columns != "" {
 				fullName := protoreflect.FullName(source.GetPackage()).Append(protoreflect.Name(message.GetName()))
 				files[i].Content += fmt.Sprintf(keyDeclaration, fullName, columns)
 			}
 		}
 	}
-	return nil
 }
 
 // keyDeclaration extends the interface in the client's key.ts. That is global, because projects import the client under
@@ -89,19 +85,10 @@ const keyDeclaration = `declare global {
 var wordStart = regexp.MustCompile(`_[a-z]`)
 
 // keyColumnTypes returns the TypeScript properties for the columns of a message's composite key, or "" if it has none.
-func keyColumnTypes(message *descriptorpb.DescriptorProto) (string, error) {
+func keyColumnTypes(message *descriptorpb.DescriptorProto) string {
 	var properties []string
 	for _, field := range message.GetField() {
-		// The compiler has built the options from its own copy of their descriptors, so they need to be decoded again.
-		options := &descriptorpb.FieldOptions{}
-		raw, err := proto.Marshal(field.GetOptions())
-		if err == nil {
-			err = proto.Unmarshal(raw, options)
-		}
-		if err != nil {
-			return "", fmt.Errorf("the options of %s.%s: %w", message.GetName(), field.GetName(), err)
-		}
-		own, _ := proto.GetExtension(options, rkcyv1.E_Field).(*rkcyv1.FieldOptions)
+		own, _ := proto.GetExtension(field.GetOptions(), rkcyv1.E_Field).(*rkcyv1.FieldOptions)
 		if len(own.GetColumn()) < 2 {
 			continue
 		}
@@ -114,7 +101,7 @@ func keyColumnTypes(message *descriptorpb.DescriptorProto) (string, error) {
 			properties = append(properties, fmt.Sprintf("%q: %s", name, typ))
 		}
 	}
-	return strings.Join(properties, "; "), nil
+	return strings.Join(properties, "; ")
 }
 
 // typesImport matches an import of generated types in the client's source.

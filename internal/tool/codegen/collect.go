@@ -36,6 +36,7 @@ func collect(files []*protogen.File) ([]*fileModel, error) {
 		goNames:  map[protogen.GoImportPath]goNames{},
 		messages: map[protoreflect.FullName]*concernModel{},
 	}
+	// The names of all files come first, because a Concern's names can collide with those of a later file in its package.
 	for _, f := range files {
 		if c.goNames[f.GoImportPath] == nil {
 			c.goNames[f.GoImportPath] = goNames{}
@@ -95,6 +96,8 @@ func (c *collector) file(f *protogen.File) *fileModel {
 			byMessage[string(m.Desc.Name())] = concern
 		}
 	}
+	// Each pass needs the earlier ones for the whole file. Indexes must avoid the names of commands, and refer to other
+	// Concerns. The services for clients refer to all of these.
 	for _, s := range f.Services {
 		c.service(s, model, byMessage)
 	}
@@ -109,7 +112,7 @@ func (c *collector) file(f *protogen.File) *fileModel {
 		c.insertOnly(concern)
 		c.visibility(concern)
 		c.goNames[f.GoImportPath].addConcern(c, concern)
-		if !concern.config && concern.key != nil {
+		if !concern.config && concern.key != nil { // without a key, it has been reported, and no rpc could use it
 			c.messages[concern.message.Desc.FullName()] = concern
 		}
 	}
@@ -156,7 +159,7 @@ func (c *collector) message(m *protogen.Message) *concernModel {
 // insertOnly rejects the features that an insert-only Concern cannot have, because they find rows by key.
 func (c *collector) insertOnly(concern *concernModel) {
 	for _, parent := range concern.references {
-		if parent != nil && parent.insertOnly {
+		if parent.insertOnly {
 			c.errorf(concern.message.Desc,
 				"option (rkcy.v1.concern).reference: %s is insert-only, so its rows cannot be referenced",
 				parent.message.Desc.Name())
@@ -212,7 +215,8 @@ func lookupLists(concern *concernModel) {
 		if concern.insertOnly || col.key || !pgtype.IsLookup(col.field.Desc, col.typ()) {
 			continue
 		}
-		concern.columns[i].index = false
+		concern.columns[i].index = false // the index below replaces a plain one
+		// A list that is ordered by the column first has such an index already.
 		prefix := term(col) + ", "
 		if !slices.ContainsFunc(concern.indexes, func(index string) bool { return strings.HasPrefix(index, prefix) }) {
 			concern.indexes = append(concern.indexes, prefix+strings.Join(key, ", "))
@@ -240,22 +244,22 @@ func (c *collector) tableName(concern *concernModel) {
 		name = concern.schema + "." + name
 	}
 	switch {
-	case concern.existing && c.tables[name] == nil:
-		c.tables[name] = d
 	case concern.schema != "" && !concern.existing:
 		c.errorf(d, "the \"schema\" option is allowed only for existing tables, because migrations create tables in "+
 			"the first schema of the search path; remove \"schema\", or set \"existing\"")
+	case c.tables[name] != nil:
+		other := c.tables[name]
+		c.errorf(d, "table %q is taken by %s (%s); set another with option (rkcy.v1.concern).table",
+			name, describe(other), position(other))
+	case concern.existing: // another program has named the table, so the rules below do not apply
+		c.tables[name] = d
 	case !validIdentifier.MatchString(concern.table):
 		c.errorf(d, "the table's name %q must match %s; set it with option (rkcy.v1.concern).table", concern.table, validIdentifier)
 	case strings.HasPrefix(concern.table, platformPrefix), strings.HasPrefix(concern.table, "pg_"):
 		c.errorf(d, "the table's name %q is reserved (%s*, pg_*); set another with option (rkcy.v1.concern).table",
 			concern.table, platformPrefix)
-	case c.tables[concern.table] != nil:
-		other := c.tables[concern.table]
-		c.errorf(d, "table %q is taken by %s (%s); set another with option (rkcy.v1.concern).table",
-			concern.table, describe(other), position(other))
 	default:
-		c.tables[concern.table] = d
+		c.tables[name] = d
 	}
 }
 

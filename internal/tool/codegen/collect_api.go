@@ -2,6 +2,7 @@ package codegen
 
 import (
 	"slices"
+	"strconv"
 	"strings"
 
 	"google.golang.org/genproto/googleapis/api/annotations"
@@ -63,6 +64,7 @@ func (c *collector) api(s *protogen.Service, names goNames) *apiModel {
 		return nil
 	}
 	for _, m := range s.Methods {
+		// endUserMethod checks the methods that run a single command.
 		if !generated(m) || proto.HasExtension(m.Desc.Options(), rkcyv1.E_Function) {
 			c.endUserResponse(m)
 		}
@@ -80,11 +82,7 @@ func (c *collector) api(s *protogen.Service, names goNames) *apiModel {
 		api.rpcs = append(api.rpcs, c.rpc(m))
 	}
 	reserve := func(d protoreflect.Descriptor, name, what string) {
-		if other, taken := names[name]; taken {
-			c.errorf(d, "the Go name %s, %s, is taken by %s; rename one of the two", name, what, other)
-			return
-		}
-		names[name] = what + " of " + describe(d) + " (" + position(d) + ")"
+		names.reserve(c, d, d, name, what, "rename one of the two")
 	}
 	reserve(s.Desc, s.GoName+"Handler", "the interface of the handler")
 	reserve(s.Desc, "New"+s.GoName, "the constructor of the definition")
@@ -203,9 +201,9 @@ func (c *collector) functionCompensation(api *apiModel, r *rpcModel) {
 		c.errorf(r.Desc, "compensation %q is not a transaction function of %s that writes; available functions: %s",
 			name, api.service.Desc.Name(), strings.Join(writing, ", "))
 	case undo.Input.Desc.FullName() == r.Input.Desc.FullName():
-		r.compensation = ".CompensatedBy(" + quoteGo(string(undo.Desc.FullName())) + ")"
+		r.compensation = ".CompensatedBy(" + strconv.Quote(string(undo.Desc.FullName())) + ")"
 	case undo.Input.Desc.FullName() == r.Output.Desc.FullName():
-		r.compensation = ".CompensatedByResult(" + quoteGo(string(undo.Desc.FullName())) + ")"
+		r.compensation = ".CompensatedByResult(" + strconv.Quote(string(undo.Desc.FullName())) + ")"
 	default:
 		c.errorf(r.Desc, "compensation %s takes a %s, but must take either the request of %s (%s) or its response (%s)",
 			name, typeName(undo.Input), r.Desc.Name(), typeName(r.Input), typeName(r.Output))

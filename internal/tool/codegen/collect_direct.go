@@ -92,7 +92,7 @@ func (c *collector) forward(m *protogen.Method, target string) *directModel {
 	dot := strings.LastIndexByte(target, '.')
 	if dot > 0 {
 		d.concern = c.messages[m.Desc.ParentFile().Package()+"."+protoreflect.FullName(target[:dot])]
-		if d.concern == nil {
+		if d.concern == nil { // it is not relative to this package, so it may be a full name
 			d.concern = c.messages[protoreflect.FullName(target[:dot])]
 		}
 	}
@@ -103,7 +103,8 @@ func (c *collector) forward(m *protogen.Method, target string) *directModel {
 	}
 	var names []string
 	for i, cmd := range d.concern.commands {
-		if names = append(names, string(cmd.method.Desc.Name())); names[i] == target[dot+1:] {
+		names = append(names, string(cmd.method.Desc.Name()))
+		if names[i] == target[dot+1:] {
 			d.command = &d.concern.commands[i]
 		}
 	}
@@ -127,7 +128,7 @@ func (c *collector) forward(m *protogen.Method, target string) *directModel {
 // payload checks that every field of a forwarded request, other than the key, reaches the command.
 func (c *collector) payload(m *protogen.Method, d *directModel) {
 	payload := d.command.method.Input.Desc
-	if len(m.Input.Fields) == 2 {
+	if len(m.Input.Fields) == 2 { // the request may hold just the key and the whole payload
 		d.body = fieldOfType(m.Input, payload.FullName())
 		if d.body != nil {
 			return
@@ -135,7 +136,7 @@ func (c *collector) payload(m *protogen.Method, d *directModel) {
 	}
 	for _, f := range m.Input.Fields {
 		switch to := payload.Fields().ByName(f.Desc.Name()); {
-		case to == nil && f == d.key:
+		case to == nil && f == d.key: // the key selects the instance, so the payload need not repeat it
 		case to == nil || !sameType(to, f.Desc):
 			c.errorf(m.Desc, "the command's payload %s has no field with the name and type of %s.%s; "+
 				"change the request, or use option (rkcy.v1.function)",

@@ -4,7 +4,6 @@ import (
 	"strings"
 
 	"google.golang.org/protobuf/compiler/protogen"
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/descriptorpb"
 
@@ -16,7 +15,7 @@ const keyHint = "mark one plain string field with [(rkcy.v1.field).key = true]"
 
 func (c *collector) fields(concern *concernModel) {
 	for _, f := range concern.message.Fields {
-		options, _ := proto.GetExtension(f.Desc.Options(), rkcyv1.E_Field).(*rkcyv1.FieldOptions)
+		options := fieldOptions(f)
 		if options.GetKey() {
 			c.key(concern, f, options)
 		}
@@ -26,7 +25,7 @@ func (c *collector) fields(concern *concernModel) {
 		if options.GetTransient() {
 			if options.GetSqlIndex() {
 				c.errorf(f.Desc,
-					"a transient field has no column, so it cannot have an index; remove the \"index\" or \"transient\" option")
+					"a transient field has no column, so it cannot have an index; remove the \"sql_index\" or \"transient\" option")
 			}
 			continue
 		}
@@ -35,7 +34,7 @@ func (c *collector) fields(concern *concernModel) {
 				"or change the field's type to bytes")
 		}
 		col := columnModel{field: f, key: options.GetKey(), index: options.GetSqlIndex() && !options.GetKey()}
-		if len(options.GetColumn()) == 0 {
+		if len(options.GetColumn()) == 0 { // otherwise the column need not have the name of the field
 			c.column(f)
 		}
 		if pgtype.Described(f.Desc) == nil {
@@ -46,7 +45,7 @@ func (c *collector) fields(concern *concernModel) {
 			c.errorf(f.Desc, "option (rkcy.v1.field).column: %s", err)
 			continue
 		}
-		for _, col.described = range pgtype.Described(f.Desc) {
+		for _, col.described = range pgtype.Described(f.Desc) { // a composite key has several columns
 			concern.columns = append(concern.columns, col)
 		}
 	}

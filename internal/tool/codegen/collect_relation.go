@@ -156,11 +156,7 @@ func (c *collector) references(concern *concernModel, byMessage map[string]*conc
 		parent := byMessage[r.GetConcern()]
 		keys := 0
 		if parent != nil {
-			for _, col := range parent.columns {
-				if col.key {
-					keys++
-				}
-			}
+			keys = len(parent.keyColumns())
 		}
 		if keys == 0 || keys != len(r.GetColumn()) {
 			c.errorf(concern.message.Desc,

@@ -1,7 +1,7 @@
 package codegen
 
 import (
-	"fmt"
+	"strconv"
 	"strings"
 
 	"google.golang.org/protobuf/compiler/protogen"
@@ -52,9 +52,9 @@ func (c *collector) compensation(concern *concernModel, cmd *commandModel, name 
 			"set the \"external\" option on %s, or name another compensation",
 			name, cmd.method.Desc.Name())
 	case undo.method.Input.Desc.FullName() == cmd.method.Input.Desc.FullName():
-		cmd.compensation = ".CompensatedBy(" + quoteGo(name) + ")"
+		cmd.compensation = ".CompensatedBy(" + strconv.Quote(name) + ")"
 	case undo.method.Input.Desc.FullName() == cmd.method.Output.Desc.FullName():
-		cmd.compensation = ".CompensatedByResult(" + quoteGo(name) + ")"
+		cmd.compensation = ".CompensatedByResult(" + strconv.Quote(name) + ")"
 	default:
 		c.errorf(d, "compensation %s takes a %s, but must take either the payload of %s (%s) or its result (%s)",
 			name, typeName(undo.method.Input), cmd.method.Desc.Name(), typeName(cmd.method.Input), typeName(cmd.method.Output))
@@ -62,5 +62,3 @@ func (c *collector) compensation(concern *concernModel, cmd *commandModel, name 
 }
 
 func typeName(m *protogen.Message) string { return string(m.Desc.FullName()) }
-
-func quoteGo(s string) string { return fmt.Sprintf("%q", s) }

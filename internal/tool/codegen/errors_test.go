@@ -135,7 +135,7 @@ func TestInvalidOptionsAreRejected(t *testing.T) {
 				"  string x = 2 [(rkcy.v1.field) = {transient: true, sql_index: true}];\n}",
 			[]string{
 				"shop.proto:5: field Cart.x: a transient field has no column, so it cannot have an index; " +
-					"remove the \"index\" or \"transient\" option",
+					"remove the \"sql_index\" or \"transient\" option",
 			},
 		},
 		"sensitive key": {
@@ -221,6 +221,16 @@ func TestInvalidOptionsAreRejected(t *testing.T) {
 			cart + `message Basket { option (rkcy.v1.concern).table = "cart"; string id = 1 [(rkcy.v1.field).key = true]; }`,
 			[]string{
 				`shop.proto:3: message Basket: table "cart" is taken by message Cart (shop.proto:2); ` +
+					`set another with option (rkcy.v1.concern).table`,
+			},
+		},
+		"table of a schema twice": {
+			`message A { option (rkcy.v1.concern) = {existing: true, schema: "shop", table: "cart"}; ` +
+				"string id = 1 [(rkcy.v1.field).key = true]; }\n" +
+				`message B { option (rkcy.v1.concern) = {existing: true, schema: "shop", table: "cart"}; ` +
+				`string id = 1 [(rkcy.v1.field).key = true]; }`,
+			[]string{
+				`shop.proto:3: message B: table "shop.cart" is taken by message A (shop.proto:2); ` +
 					`set another with option (rkcy.v1.concern).table`,
 			},
 		},

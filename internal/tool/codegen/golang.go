@@ -37,6 +37,15 @@ type goPrinter struct {
 	imported map[string]bool
 }
 
+// importMessages imports the packages of messages, so that local avoids their names.
+func (p *goPrinter) importMessages(messages ...*protogen.Message) {
+	for _, m := range messages {
+		if pkg, _, foreign := strings.Cut(p.QualifiedGoIdent(m.GoIdent), "."); foreign {
+			p.imported[pkg] = true
+		}
+	}
+}
+
 // local returns name, with underscores appended if necessary so that a variable of that name does
 // not shadow an imported package. Any name can collide, because a command's messages may come from
 // any package.
@@ -63,11 +72,7 @@ func writeGo(g *protogen.GeneratedFile, f *fileModel) {
 			imported:      map[string]bool{},
 		}
 		for _, cmd := range c.commands {
-			for _, m := range []*protogen.Message{cmd.method.Input, cmd.method.Output} {
-				if pkg, _, foreign := strings.Cut(g.QualifiedGoIdent(m.GoIdent), "."); foreign {
-					p.imported[pkg] = true
-				}
-			}
+			p.importMessages(cmd.method.Input, cmd.method.Output)
 		}
 		p.name()
 		if c.config {

@@ -34,19 +34,14 @@ func writeAPI(g *protogen.GeneratedFile, file *protogen.File, api *apiModel) {
 		apiModel:  api, file: file, server: initial(api.service.GoName) + api.service.GoName[1:] + "Edge",
 	}
 	for _, r := range api.rpcs {
-		if r.function == nil && r.direct == nil {
+		if !r.generated() {
 			continue // qualifying a name imports its package, and only generated bodies need this
 		}
-		messages := []*protogen.Message{r.Input, r.Output}
+		p.importMessages(r.Input, r.Output)
 		if r.direct != nil && r.direct.command != nil {
-			messages = append(messages, r.direct.concern.message)
+			p.importMessages(r.direct.concern.message)
 			if r.direct.body == nil {
-				messages = append(messages, r.direct.command.method.Input)
-			}
-		}
-		for _, m := range messages {
-			if pkg, _, foreign := strings.Cut(g.QualifiedGoIdent(m.GoIdent), "."); foreign {
-				p.imported[pkg] = true
+				p.importMessages(r.direct.command.method.Input)
 			}
 		}
 	}
@@ -73,7 +68,7 @@ func writeAPI(g *protogen.GeneratedFile, file *protogen.File, api *apiModel) {
 
 // declaration returns a txn.Function literal with the fields that txn.Invoke uses.
 func (p *apiPrinter) declaration(r *rpcModel) string {
-	text := p.QualifiedGoIdent(txnPackage.Ident("Function")) + "{Name: " + quoteGo(string(r.Desc.FullName()))
+	text := p.QualifiedGoIdent(txnPackage.Ident("Function")) + "{Name: " + strconv.Quote(string(r.Desc.FullName()))
 	if r.function.GetSaga() {
 		text += ", Saga: true"
 	}
@@ -151,7 +146,7 @@ func (p *apiPrinter) apiConstructor() {
 		p.Import("embed")
 		p.doc(s+"OpenAPI describes the HTTP mapping of "+s+".", "")
 		p.P("//")
-		p.P("//go:embed ", quoteGo(path.Base(p.file.GeneratedFilenamePrefix)+".openapi.json"))
+		p.P("//go:embed ", strconv.Quote(path.Base(p.file.GeneratedFilenamePrefix)+".openapi.json"))
 		p.P("var ", s, "OpenAPI []byte")
 	}
 	p.doc("New"+s+" returns the definition of "+s+", for Application.Services.", "")
@@ -161,21 +156,19 @@ func (p *apiPrinter) apiConstructor() {
 	p.P("func New", s, "(", h, " ", s, "Handler) ", servicePackage.Ident("Definition"), " {")
 	if len(p.handled()) > 0 {
 		p.P("if ", h, " == nil {")
-		p.P("panic(", quoteGo("New"+s+": the handler is nil"), ")")
+		p.P("panic(", strconv.Quote("New"+s+": the handler is nil"), ")")
 		p.P("}")
 	}
 	p.P(d, " := ", servicePackage.Ident("Definition"), "{")
 	p.P("Register: func(r ", grpcPackage.Ident("ServiceRegistrar"), ", runner ", txnPackage.Ident("Runner"), ") {")
 	p.P("Register", s, "Server(r, &", p.server, "{handler: ", h, ", runner: runner})")
 	p.P("},")
-	p.P("Descriptor: ", p.file.GoDescriptorIdent, ".Services().ByName(", quoteGo(string(p.service.Desc.Name())), "),")
+	p.P("Descriptor: ", p.file.GoDescriptorIdent, ".Services().ByName(", strconv.Quote(string(p.service.Desc.Name())), "),")
 	if p.hasOpenAPI() {
 		p.P("OpenAPI: ", s, "OpenAPI,")
 	}
 	p.P("}")
-	functions := slices.DeleteFunc(slices.Clone(p.rpcs), func(r *rpcModel) bool {
-		return r.function == nil && (r.direct == nil || !r.direct.generatesKey())
-	})
+	functions := slices.DeleteFunc(slices.Clone(p.rpcs), func(r *rpcModel) bool { return !r.runsFunction() })
 	if len(functions) > 0 {
 		p.P(d, ".Functions = []", txnPackage.Ident("Function"), "{")
 		for _, r := range functions {
@@ -196,7 +189,7 @@ func (p *apiPrinter) apiConstructor() {
 }
 
 func (p *apiPrinter) definedFunction(h string, r *rpcModel) {
-	name, tx, in := quoteGo(string(r.Desc.FullName())), p.local("tx"), p.local("in")
+	name, tx, in := strconv.Quote(string(r.Desc.FullName())), p.local("tx"), p.local("in")
 	switch {
 	case r.function.GetSaga():
 		p.P(txnPackage.Ident("NewSaga"), "(", name, ", ", h, ".", r.GoName, "),")
@@ -205,7 +198,7 @@ func (p *apiPrinter) definedFunction(h string, r *rpcModel) {
 	default: // a create method is a function, because only a function can generate a key
 		p.P(txnPackage.Ident("NewFunction"), "(", name, ", func(", tx, " ", txnPackage.Ident("Tx"), ", ", in, " *",
 			r.Input.GoIdent, ") (*", r.Output.GoIdent, ", error) {")
-		with, arguments := "WithKey", quoteGo(string(r.direct.concern.key.Desc.Name()))
+		with, arguments := "WithKey", strconv.Quote(string(r.direct.concern.key.Desc.Name()))
 		if part := r.direct.concern.ownPartitionKey(); part > 0 {
 			with, arguments = "WithKeyPart", arguments+", "+strconv.Itoa(2-part) // the index of the other one of two parts
 		}
@@ -246,6 +239,11 @@ func (p *apiPrinter) edgeMethod(r *rpcModel) {
 // generated reports whether the gRPC method of r is a single transaction, and needs no handler in the edge.
 func (r *rpcModel) generated() bool { return r.function != nil || r.direct != nil }
 
+// runsFunction reports whether r is a function, or a create method that needs one to generate its key.
+func (r *rpcModel) runsFunction() bool {
+	return r.function != nil || r.direct != nil && r.direct.generatesKey()
+}
+
 // generatedMethods prints the implementation of rkcyimpl.Service.
 func (p *apiPrinter) generatedMethods() {
 	s, method := p.local("s"), implPackage.Ident("Method")
@@ -254,8 +252,10 @@ func (p *apiPrinter) generatedMethods() {
 	p.P("return ", s, ".runner, map[string]", method, "{")
 	for _, r := range p.rpcs {
 		if r.generated() && !r.internal {
-			verbatim := r.function != nil && r.partitionKey == nil || r.function == nil && r.direct.generatesKey()
-			p.P(quoteGo(string(r.Desc.Name())), ": ", implPackage.Ident("NewMethod"), "(", s, ".step", r.GoName, ", ", verbatim, "),")
+			// The edge can pass on the request's bytes, unless the step needs a key or a partition key from them.
+			verbatim := r.runsFunction() && r.partitionKey == nil
+			p.P(strconv.Quote(string(r.Desc.Name())), ": ", implPackage.Ident("NewMethod"),
+				"(", s, ".step", r.GoName, ", ", verbatim, "),")
 		}
 	}
 	p.P("}")
@@ -275,7 +275,7 @@ func (p *apiPrinter) directBody(d *directModel) {
 	} else if d.body != nil {
 		field = string(d.body.Desc.Name()) + "." + keyName
 	}
-	p.P("if err := ", servicePackage.Ident("Require"), "(", quoteGo(field), ", ", key, "); err != nil {")
+	p.P("if err := ", servicePackage.Ident("Require"), "(", strconv.Quote(field), ", ", key, "); err != nil {")
 	p.P("return ", p.local("none"), ", err")
 	p.P("}")
 	switch d.crud {
@@ -287,7 +287,7 @@ func (p *apiPrinter) directBody(d *directModel) {
 		p.do(d.step("Delete"), "(", key, ").AsCaller()")
 	case rkcyv1.Crud_UPDATE:
 		paths, err := p.local("paths"), p.local("err")
-		p.P(paths, ", ", err, " := ", servicePackage.Ident("UpdatePaths"), "(", body, ", ", quoteGo(keyName), ", ", in,
+		p.P(paths, ", ", err, " := ", servicePackage.Ident("UpdatePaths"), "(", body, ", ", strconv.Quote(keyName), ", ", in,
 			".", getter(d.mask), "())")
 		p.P("if ", err, " != nil {")
 		p.P("return ", p.local("none"), ", ", err)

@@ -67,13 +67,12 @@ func (p *goPrinter) defaultValidateDelete() {
 	}
 }
 
-// list formats words for use in a sentence: "a, b and c" for several words, and "a only" for a
-// single word.
+// list formats words for use in a sentence, as in "a, b and c".
 func list(words []string) string {
 	if n := len(words); n > 1 {
 		return strings.Join(words[:n-1], ", ") + " and " + words[n-1]
 	}
-	return strings.Join(words, "") + " only"
+	return strings.Join(words, "")
 }
 
 // config prints all the code for a config Concern.

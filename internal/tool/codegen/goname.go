@@ -58,15 +58,20 @@ func (n goNames) addFile(f *protogen.File) {
 	}
 }
 
+// reserve adds a name that is generated for owner, or reports at d that it is taken.
+func (n goNames) reserve(c *collector, d, owner protoreflect.Descriptor, name, what, hint string) {
+	if other, taken := n[name]; taken {
+		c.errorf(d, "the Go name %s, %s, is taken by %s; %s", name, what, other, hint)
+		return
+	}
+	n[name] = fmt.Sprintf("%s of %s (%s)", what, describe(owner), position(owner))
+}
+
 // addConcern adds the names generated for a Concern and reports conflicts.
 func (n goNames) addConcern(c *collector, concern *concernModel) {
 	message := concern.message
 	reserve := func(d protoreflect.Descriptor, name, what, hint string) {
-		if other, taken := n[name]; taken {
-			c.errorf(d, "the Go name %s, %s, is taken by %s; %s", name, what, other, hint)
-			return
-		}
-		n[name] = fmt.Sprintf("%s of %s (%s)", what, describe(message.Desc), position(message.Desc))
+		n.reserve(c, d, message.Desc, name, what, hint)
 	}
 	names := concern.goNames()
 	if concern.keyParts() != nil {
@@ -121,14 +126,11 @@ func GoName(name string) string {
 	return plugin.Files[0].Messages[0].GoIdent.GoName
 }
 
-// ConcernName returns the default name of the Concern of a message.
-func ConcernName(message string) string { return snakeCase(message) }
-
-// snakeCase converts a CamelCase name. For example, HTTPServer becomes http_server, and Vault2Go
-// becomes vault2_go.
-func snakeCase(name string) string {
+// ConcernName returns the default name of the Concern of a message. For example, HTTPServer becomes http_server, and
+// Vault2Go becomes vault2_go.
+func ConcernName(message string) string {
 	var out strings.Builder
-	runes := []rune(name)
+	runes := []rune(message)
 	for i, r := range runes {
 		if unicode.IsUpper(r) && i > 0 && runes[i-1] != '_' {
 			startsWord := !unicode.IsUpper(runes[i-1]) ||

@@ -147,7 +147,7 @@ func (p *goPrinter) indexMethods() {
 		}
 		text := x.method + " returns the " + p.typ + " instances"
 		if len(fields) > 0 {
-			text += " with the given " + strings.TrimSuffix(list(fields), " only")
+			text += " with the given " + list(fields)
 		}
 		p.doc(text+", ordered by "+strings.Join(append(slices.Clone(x.option.GetOrder()), "key"), ", then by ")+".", "")
 		if where := x.option.GetWhere(); where != "" {

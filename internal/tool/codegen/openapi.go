@@ -246,7 +246,8 @@ func finishOperation(doc, operation object, reads bool, source protoreflect.File
 	}
 	responses := member(operation, "responses")
 	for code, failure := range failures {
-		if reads && (code == "409" || code == "413") || ofPlatform && code == "412" {
+		needsWrite := code == "409" || code == "413" // a GET has no conflict, and no body
+		if reads && needsWrite || ofPlatform && code == "412" {
 			continue
 		}
 		responses[code] = ref("responses", failure)

@@ -18,16 +18,20 @@ func (c *concernModel) keyColumns() []columnModel {
 	return slices.DeleteFunc(slices.Clone(c.columns), func(col columnModel) bool { return !col.key })
 }
 
+func (c *concernModel) keyColumnNames() (names []string) {
+	for _, col := range c.keyColumns() {
+		names = append(names, col.name())
+	}
+	return names
+}
+
 // partitionKey resolves a Concern's partition_key option. Call it after collecting the fields.
 func (c *collector) partitionKey(m *concernModel) {
 	name, columns := concernOptions(m.message).GetPartitionKey(), m.keyColumns()
 	if name == "" || len(columns) == 0 { // an invalid key has been reported
 		return
 	}
-	var names []string
-	for _, col := range columns {
-		names = append(names, col.name())
-	}
+	names := m.keyColumnNames()
 	switch field := string(m.key.Desc.Name()); {
 	case slices.Contains(names, name):
 		m.partitionColumn = name
@@ -35,7 +39,7 @@ func (c *collector) partitionKey(m *concernModel) {
 		c.errorf(m.message.Desc,
 			"option (rkcy.v1.concern).partition_key is %q, but must name one column of the key; use one of %s",
 			name, strings.Join(names, ", "))
-	case name == field:
+	case name == field: // the key's only column may have another name than its field
 		m.partitionColumn = names[0]
 	default:
 		c.errorf(m.message.Desc, "option (rkcy.v1.concern).partition_key is %q, but must be the key %s or a part of it, "+
@@ -93,13 +97,7 @@ func (c *concernModel) partitionPart(columns []string) int {
 }
 
 // ownPartitionKey returns the partition key of the Concern itself.
-func (c *concernModel) ownPartitionKey() int {
-	var names []string
-	for _, col := range c.keyColumns() {
-		names = append(names, col.name())
-	}
-	return c.partitionPart(names)
-}
+func (c *concernModel) ownPartitionKey() int { return c.partitionPart(c.keyColumnNames()) }
 
 // uniquePartitionKey returns the partition key of the Concern that reserves the values of u.
 func (c *concernModel) uniquePartitionKey(u uniqueModel) int {

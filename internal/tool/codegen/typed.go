@@ -23,11 +23,7 @@ type keyPart struct{ name, typ, column string }
 // keyParts returns the fields of the Concern's key type. It returns nil if the key is a single column that is not
 // an integer, because a string then needs no conversion.
 func (c *concernModel) keyParts() (parts []keyPart) {
-	var columns []string
-	for _, col := range c.columns {
-		if !col.key {
-			continue
-		}
+	for _, col := range c.keyColumns() {
 		part := keyPart{typ: "string", column: col.name()}
 		switch col.typ() {
 		case pgtype.Smallint, pgtype.Integer:
@@ -35,12 +31,12 @@ func (c *concernModel) keyParts() (parts []keyPart) {
 		case pgtype.Bigint:
 			part.typ = "int64"
 		}
-		parts, columns = append(parts, part), append(columns, part.column)
+		parts = append(parts, part)
 	}
 	if len(parts) == 1 && parts[0].typ == "string" {
 		return nil
 	}
-	for i, name := range partNames(columns) {
+	for i, name := range partNames(c.keyColumnNames()) {
 		parts[i].name = name
 	}
 	return parts

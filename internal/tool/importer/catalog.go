@@ -56,6 +56,7 @@ func infinite(ctx context.Context, session *pg.Session, t *Table) error {
 	var finite []string
 	var at []int
 	for i, c := range t.Columns {
+		// isfinite does not take arrays, and an array of timestamps gets no field anyway.
 		if strings.HasPrefix(c.Type, "timestamp") && !strings.HasSuffix(c.Type, "[]") {
 			finite, at = append(finite, fmt.Sprintf("coalesce(bool_or(NOT isfinite(%s)), false)", quote(c.Name))), append(at, i)
 		}

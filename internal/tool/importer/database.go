@@ -5,7 +5,6 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
@@ -44,24 +43,33 @@ func (c Config) Select(ctx context.Context) (messages []Message, skipped []strin
 	if err != nil {
 		return nil, nil, err
 	}
-	refused := func(m Message) bool { return len(m.Refused) > 0 }
-	// Skipping a table may rule out the tables that refer to it.
-	for messages = Decide(tables, c.Choices); len(c.Tables) == 0 &&
-		slices.ContainsFunc(messages, refused); messages = Decide(tables, c.Choices) {
+	messages = Decide(tables, c.Choices)
+	// Tables that the user has named are never skipped. Skipping a table may rule out the tables that refer to it, so the
+	// rest is decided again.
+	for len(c.Tables) == 0 && len(refusals(messages)) > 0 {
+		skipped = append(skipped, refusals(messages)...)
 		tables = nil
 		for _, m := range messages {
-			if !refused(m) {
+			if len(m.Refused) == 0 {
 				tables = append(tables, m.Table)
 			}
-			for _, why := range m.Refused {
-				skipped = append(skipped, m.Table.Name+": "+why)
-			}
 		}
+		messages = Decide(tables, c.Choices)
 	}
 	if len(messages) == 0 {
 		return nil, nil, refuse("no table can be imported as it is\n\t%s", strings.Join(skipped, "\n\t"))
 	}
 	return messages, skipped, nil
+}
+
+// refusals returns the reasons why tables cannot be imported, each with the name of its table.
+func refusals(messages []Message) (all []string) {
+	for _, m := range messages {
+		for _, why := range m.Refused {
+			all = append(all, m.Table.Name+": "+why)
+		}
+	}
+	return all
 }
 
 // tableNames returns the result of listTables, or an error if that is empty.
@@ -84,7 +92,7 @@ func tableNames(ctx context.Context, dsn string) (names []string, err error) {
 	return names, nil
 }
 
-// Draft returns the migration that a database needs for the imported tables in a .proto file, or "" if it needs none.
+// Draft returns the migration that a database needs for a result of Config.File, or "" if it needs none.
 func Draft(ctx context.Context, dsn string, file compile.File) (migration string, err error) {
 	var concerns []Mapped
 	err = inTempDir(file, func(dir string) (err error) {
@@ -94,7 +102,13 @@ func Draft(ctx context.Context, dsn string, file compile.File) (migration string
 	if err != nil {
 		return "", err
 	}
-	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: allMappings(concerns)})
+	mappings := mappingsOf(concerns)
+	for _, m := range concerns {
+		for _, values := range m.Values {
+			mappings = append(mappings, storageapi.UniqueMapping(values, &storage.IndexSource{Of: m.Mapping}))
+		}
+	}
+	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: mappings})
 	if err != nil {
 		return "", err
 	}
@@ -102,13 +116,9 @@ func Draft(ctx context.Context, dsn string, file compile.File) (migration string
 	return target.Draft(ctx)
 }
 
-// allMappings returns the mappings of Concerns and of their unique values.
-func allMappings(concerns []Mapped) (mappings []storage.Mapping) {
+func mappingsOf(concerns []Mapped) (mappings []storage.Mapping) {
 	for _, m := range concerns {
 		mappings = append(mappings, m.Mapping)
-		for _, values := range m.Values {
-			mappings = append(mappings, storageapi.UniqueMapping(values, &storage.IndexSource{Of: m.Mapping}))
-		}
 	}
 	return mappings
 }

@@ -15,7 +15,6 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -87,15 +86,9 @@ func (c Config) write(ctx context.Context, file string, stdout io.Writer) error 
 
 // File returns the .proto file that declares messages in a Go module. It fails if any table was refused.
 func (c Config) File(ctx context.Context, messages []Message, module string) (compile.File, error) {
-	var refusals []string
-	for _, m := range messages {
-		for _, why := range m.Refused {
-			refusals = append(refusals, m.Table.Name+": "+why)
-		}
-	}
-	if len(refusals) > 0 {
+	if reasons := refusals(messages); len(reasons) > 0 {
 		return compile.File{}, refuse("nothing was written, because some tables cannot be imported as they are\n\t%s",
-			strings.Join(refusals, "\n\t"))
+			strings.Join(reasons, "\n\t"))
 	}
 	protoDir := path.Dir(filepath.ToSlash(c.Out))
 	parts := strings.Split(protoDir, "/")
@@ -118,11 +111,7 @@ func (c Config) verify(ctx context.Context, file string, stdout io.Writer) error
 	if err != nil {
 		return Refused{err}
 	}
-	var mappings []storage.Mapping
-	for _, c := range concerns {
-		mappings = append(mappings, c.Mapping)
-	}
-	target, err := pg.Open(pg.Config{DSN: c.DSN, Mappings: mappings})
+	target, err := pg.Open(pg.Config{DSN: c.DSN, Mappings: mappingsOf(concerns)})
 	if err != nil {
 		return err
 	}
@@ -166,7 +155,7 @@ func (c Config) Guard(ctx context.Context, stdout io.Writer) error {
 			tables = append(tables, m.Mapping.Table)
 		}
 	}
-	if err := pg.Grant(ctx, c.DSN, pg.Guards(allMappings(concerns), c.StorageRole)); txn.CodeOf(err) == errcode.FailedPrecondition {
+	if err := pg.Grant(ctx, c.DSN, pg.Guards(mappingsOf(concerns), c.StorageRole)); txn.CodeOf(err) == errcode.FailedPrecondition {
 		return Refused{err}
 	} else if err != nil {
 		return err

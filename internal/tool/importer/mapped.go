@@ -27,7 +27,7 @@ import (
 type Mapped struct {
 	Mapping storage.Mapping
 	Fit     func(time.Time, proto.Message) error
-	// Values lists the tables of the Concern's unique values and secondary indexes.
+	// Values names the Concerns that hold the values of the table's UNIQUE constraints.
 	Values []string
 }
 
@@ -67,22 +67,15 @@ func Load(ctx context.Context, protos, file string) ([]Mapped, error) {
 // mappingOf builds at run time the mapping that the generator would emit for a message.
 func mappingOf(desc protoreflect.MessageDescriptor, options *rkcyv1.ConcernOptions) (Mapped, error) {
 	newMessage := func() proto.Message { return dynamicpb.NewMessage(desc) }
+	name := cmp.Or(options.GetName(), codegen.ConcernName(string(desc.Name())))
 	m := storage.Mapping{
-		Concern: string(desc.Name()), Table: options.GetTable(), Schema: options.GetSchema(), Existing: true,
+		Concern: name, Table: options.GetTable(), Schema: options.GetSchema(), Existing: true,
 		InsertOnly: options.GetInsertOnly(), New: newMessage,
 	}
 	var numbers []protowire.Number
-	name := options.GetName()
-	if name == "" {
-		name = codegen.ConcernName(string(desc.Name()))
-	}
-	m.Concern = name
 	var values []string
 	for _, u := range options.GetUnique() {
 		values = append(values, cmp.Or(u.GetName(), name+"_"+strings.Join(u.GetColumn(), "_")))
-	}
-	for _, x := range options.GetIndex() {
-		values = append(values, name+"_"+cmp.Or(x.GetStoredName(), x.GetName()))
 	}
 	for i := range desc.Fields().Len() {
 		fd := desc.Fields().Get(i)
@@ -92,9 +85,6 @@ func mappingOf(desc protoreflect.MessageDescriptor, options *rkcyv1.ConcernOptio
 		field, _ := proto.GetExtension(fd.Options(), rkcyv1.E_Field).(*rkcyv1.FieldOptions)
 		if field.GetTransient() {
 			continue
-		}
-		if field.GetUnique() {
-			values = append(values, name+"_"+string(fd.Name()))
 		}
 		numbers = append(numbers, fd.Number())
 		described := pgtype.Described(fd)

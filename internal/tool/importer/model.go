@@ -51,7 +51,7 @@ func (f Field) stored() []Described {
 	}
 	typ := pgtype.Text // the default for a key
 	for t, kind := range kinds {
-		if kind == f.Kind && t != pgtype.Smallint {
+		if kind == f.Kind && t != pgtype.Smallint { // int32 has two entries, and smallint is not its default
 			typ = t
 		}
 	}
@@ -143,15 +143,16 @@ func (m *Message) decide(choices Choices) {
 		if slices.Contains(key, c.Name) {
 			continue
 		}
+		required := c.NotNull && c.Default == "" && c.Identity == "" // an INSERT without the column would fail
 		if left(c) {
 			absent = append(absent, c.Name)
-			if c.NotNull && c.Default == "" && c.Identity == "" {
+			if required {
 				m.refuse("column %s cannot be left out: it is NOT NULL without a default; give it a default", c.Name)
 			}
 			continue
 		}
 		if why := m.field(c, &unfilled); why != "" {
-			if c.NotNull && c.Default == "" && c.Identity == "" {
+			if required {
 				m.refuse("column %s: %s, and it is NOT NULL without a default, so it cannot be left out; "+
 					"give it a default or another type", c.Name, why)
 				continue
@@ -210,7 +211,9 @@ func (m *Message) keyField(key []string) {
 		m.note("its key is %s, with / between the values (%sKey); a row whose key changes becomes a different instance",
 			strings.Join(key, ", "), codegen.GoName(m.Name))
 	}
-	if len(key) == 1 && f.Name == key[0] && f.Columns[0].Type == pgtype.Text && !strings.HasPrefix(f.Name, "rkcy_") {
+	// The default mapping needs no option. The generator accepts the reserved prefix only in a column that has one.
+	isDefault := len(key) == 1 && f.Name == key[0] && f.Columns[0].Type == pgtype.Text
+	if isDefault && !strings.HasPrefix(f.Name, "rkcy_") {
 		f.Columns = nil
 	}
 	m.Fields = append(m.Fields, f)
@@ -233,34 +236,36 @@ func (m *Message) field(c catalog.Column, unfilled *[]string) (why string) {
 	}
 	d := Described{Name: c.Name, Type: c.Type, Labels: c.Labels}
 	f := Field{Kind: kinds[c.Type], Optional: !c.NotNull}
-	if f.Kind == "" {
+	constant, known := constantOf(c.Default)
+	// reproduced is true if a field that is not set stores what the column's default would.
+	var reproduced bool
+	if f.Kind != "" {
+		// Such a field stores its zero value, or NULL if it is optional.
+		reproduced = known && c.NotNull && slices.Contains([]string{"", "0", "false", `\x`}, constant)
+	} else {
 		form, err := pgtype.FormOf(c.Type, c.Labels)
 		if err != nil {
 			return fmt.Sprintf("type %s is not supported", c.Type)
 		}
 		f.Kind = "string"
-		constant, known := constantOf(c.Default)
+		reproduced = known && constant == ""
 		switch {
 		case strings.HasPrefix(c.Type, "timestamp") && !slices.Contains(m.Table.Infinite, c.Name):
 			f.Kind, f.Optional, d.NotNull = "google.protobuf.Timestamp", false, c.NotNull
 			if zone, ok := zoneOfNow(c, m.Table.TimeZone); ok && c.NotNull {
-				d.Default, d.TimeZone, known, constant = "now", zone, true, ""
+				d.Default, d.TimeZone, reproduced = "now", zone, true
 				if zone != "" {
 					m.note("column %s defaults to the local time in %s; if your programs use another time zone, edit its time_zone",
 						c.Name, zone)
 				}
 			}
 		case known && constant != "" && c.NotNull && !strings.HasPrefix(c.Type, "character"):
+			// The option's default replaces an empty string, which in a character column is a value of its own.
 			d.Default, err = form(constant)
-			if err == nil {
-				constant = ""
-			}
+			reproduced = err == nil
 		}
-		if c.Default != "" && (!known || constant != "") {
-			*unfilled = append(*unfilled, c.Name)
-		}
-	} else if constant, known := constantOf(c.Default); c.Default != "" &&
-		(!known || !c.NotNull || !slices.Contains([]string{"", "0", "false", `\x`}, constant)) {
+	}
+	if c.Default != "" && !reproduced {
 		*unfilled = append(*unfilled, c.Name)
 	}
 	f.Name = m.fieldName(c.Name)
@@ -306,6 +311,7 @@ func zoneOfNow(c catalog.Column, session string) (zone string, ok bool) {
 		return zone
 	}
 	converted := parts[1] + parts[2]
+	// LOCALTIMESTAMP has no zone, so PostgreSQL converts it in the opposite direction.
 	if converted != "" && strings.Contains(strings.ToLower(c.Default), "localtimestamp") {
 		return "", false
 	}

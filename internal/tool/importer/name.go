@@ -71,8 +71,9 @@ func snake(name string) string {
 	for i, r := range runes {
 		switch {
 		case r < 128 && (unicode.IsLetter(r) || unicode.IsDigit(r)):
-			if unicode.IsUpper(r) && i > 0 && (unicode.IsLower(runes[i-1]) ||
-				i+1 < len(runes) && unicode.IsLower(runes[i+1]) && unicode.IsUpper(runes[i-1])) {
+			afterWord := i > 0 && unicode.IsLower(runes[i-1])
+			afterAcronym := i > 0 && unicode.IsUpper(runes[i-1]) && i+1 < len(runes) && unicode.IsLower(runes[i+1]) // as in HTTPServer
+			if unicode.IsUpper(r) && (afterWord || afterAcronym) {
 				out.WriteByte('_')
 			}
 			out.WriteRune(unicode.ToLower(r))
@@ -81,7 +82,7 @@ func snake(name string) string {
 		}
 	}
 	text := out.String()
-	if word := strings.TrimLeft(text, "_"); word == "" || word[0] <= '9' {
+	if word := strings.TrimLeft(text, "_"); word == "" || word[0] <= '9' { // it has no letter to begin a name with
 		text = "c_" + text
 	}
 	return text

@@ -72,9 +72,7 @@ func runPlugins(ctx context.Context, includes, plugins, files []string) error {
 		if err != nil {
 			return err
 		}
-		if err := codegen.DeclareKeyColumns(request, out); err != nil { // as "rkcy gen" does for TypeScript
-			return err
-		}
+		codegen.DeclareKeyColumns(request, out) // as "rkcy gen" does for TypeScript
 		if err := compile.Write(dir, out); err != nil {
 			return err
 		}
