@@ -240,8 +240,8 @@ func (d *database) pollAppliedOffsets(ctx context.Context) {
 	for supervise.Sleep(ctx, d.member.cfg.AppliedOffsetInterval) == nil {
 		processOf := map[logrecord.TopicPartition]logrecord.TopicPartition{}
 		for _, tp := range d.member.ownedPartitions() {
-			if c := d.member.p.served[tp.Topic]; c.Retired == nil { // a retired partition has no changes to evict
-				processOf[logrecord.TopicPartition{Topic: c.Topics.Storage, Partition: tp.Partition}] = tp
+			if d.member.p.served[tp.Topic].Retired == nil { // a retired partition has no changes to evict
+				processOf[d.member.p.storageOf(tp)] = tp
 			}
 		}
 		positions, err := d.member.admin.GroupPositions(ctx, d.member.cfg.TargetGroup, slices.Collect(maps.Keys(processOf)))

@@ -107,8 +107,8 @@ func (l *lease) inUse() bool {
 // partitions need no lease.
 func (p *Processor) leasePartition(owned []logrecord.TopicPartition) (logrecord.TopicPartition, bool) {
 	for _, tp := range owned {
-		if c := p.served[tp.Topic]; c.Retired == nil {
-			return logrecord.TopicPartition{Topic: c.Topics.State, Partition: tp.Partition}, true
+		if p.served[tp.Topic].Retired == nil {
+			return p.stateOf(tp), true
 		}
 	}
 	return logrecord.TopicPartition{}, false

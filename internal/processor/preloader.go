@@ -131,8 +131,7 @@ func (pl *preloader) needed(c Served) map[logrecord.TopicPartition]*cache.View {
 		return nil
 	}
 	views := map[logrecord.TopicPartition]*cache.View{}
-	for i := range c.Partitions {
-		tp := logrecord.TopicPartition{Topic: c.Topics.Process, Partition: i}
+	for _, tp := range logrecord.Partitions(c.Topics.Process, c.Partitions) {
 		var view *cache.View
 		if at := pl.p.views.get(tp); at != nil { // the processor owns it; otherwise it may have a standby's copy
 			view = at.view

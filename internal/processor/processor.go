@@ -33,7 +33,7 @@ type Loader interface {
 	KeyLoader
 	CallLoader
 	// Require makes all later reads fail with errcode.Unavailable while the database has not reached
-	// a cut number, as happens when it is restored from a backup. It ignores a lower epoch than before.
+	// a cut number, as happens when it is restored from a backup. It ignores a lower number than before.
 	Require(cutNumber uint64)
 	// LoadWithDeleted returns the instances that exist for keys. Unless deleted is nil, it adds to it the last versions
 	// of the deleted instances that may have had one of the keys. It should return within a bounded time. An error
@@ -283,7 +283,7 @@ type Processor struct {
 	// standby holds the copies of other processors' partitions.
 	standby   *standby
 	preloader *preloader
-	// table versions and callTotals hold the results of TableScanner.TableVersions and CallLoader.CallTotals.
+	// tableVersions and callTotals hold the results of TableScanner.TableVersions and CallLoader.CallTotals.
 	tableVersions polled[map[string]string]
 	callTotals    polled[map[string]txnstate.CallTotals]
 	// attempts is held by the worker that records the attempts of its handlers after repeated crashes,

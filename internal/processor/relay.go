@@ -63,7 +63,7 @@ func (r *relay) start(ctx context.Context, messages []logrecord.Record) *relayCa
 			// The engine has chosen the log for its own partition, for example for a barrier or because its batch
 			// was full.
 			continue
-		case at == nil && p.cfg.Relay == nil:
+		case at == nil && p.cfg.Relay == nil: // there is no route to other processes
 			continue
 		case at == nil:
 			to = &remote
@@ -144,10 +144,7 @@ func (r *relay) await(call *relayCall) bool {
 func (r *relay) pause() {
 	resume := time.Now().Add(relayPause)
 	r.resume.Store(&resume)
-	select {
-	case r.paused <- struct{}{}:
-	default:
-	}
+	signal(r.paused)
 }
 
 func (r *relay) isPaused() bool {

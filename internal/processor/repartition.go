@@ -43,8 +43,9 @@ func Recover(
 	if err != nil {
 		return nil, err
 	}
-	tails, claims, offsets := map[engine.JournalPosition]*recoveredTail{}, make([]*engine.EpochClaim, len(partitions)),
-		map[logrecord.TopicPartition]kafka.Position{}
+	tails := map[engine.JournalPosition]*recoveredTail{}
+	claims := make([]*engine.EpochClaim, len(partitions))
+	offsets := map[logrecord.TopicPartition]kafka.Position{}
 	for i, tp := range partitions {
 		c, read := checkpoints.current[states[i]], checkpoints.read[states[i]]
 		if c.Writer != 0 { // its owner has not released it in order, so its journal may have later commits
@@ -65,10 +66,10 @@ func Recover(
 			return nil, err
 		}
 		// The epoch claim names no journal, because nothing will be committed in its epoch. It only fences the former owner.
-		claims[i], offsets[tp] = &engine.EpochClaim{
-			Partition: tp, State: states[i], First: c.Successor(engine.JournalPosition{}), ReadOffset: read,
-		}, groupPosition(c)
+		claims[i] = &engine.EpochClaim{Partition: tp, State: states[i], First: c.Successor(engine.JournalPosition{}), ReadOffset: read}
+		// An abort also decides all earlier attempts, so the checkpoint has to name only the latest.
 		claims[i].First.Announcement = max(c.Announcement, announcement)
+		offsets[tp] = groupPosition(c)
 	}
 	// The new checkpoints name no writer, so the next processor will not wait for the lease of one that was removed.
 	if len(tails) > 0 {

@@ -74,9 +74,7 @@ func (rs *restorer) start(tp logrecord.TopicPartition) {
 	ended := make(chan *engine.WarmCopy, 1)
 	rs.running[tp] = runningRestore{cancel, ended}
 	assigned := rs.assigned
-	rs.member.wg.Add(1)
-	go func() {
-		defer rs.member.wg.Done()
+	rs.member.wg.Go(func() {
 		began := time.Now()
 		// The last steps of a takeover fail whenever the group rebalances at that moment. That must not cost the cache,
 		// so a restore inherits the copy of the one that it replaces.
@@ -119,7 +117,7 @@ func (rs *restorer) start(tp logrecord.TopicPartition) {
 				return
 			}
 		}
-	}()
+	})
 }
 
 // mayBlameCopy reports whether a takeover that has failed with err could succeed without the standby's copy.
@@ -179,6 +177,7 @@ func (rs *restorer) takeOver(
 		if warm != nil {
 			return warm.CatchUpState(ends[state], rangeReader(ctx, reader, state))
 		}
+		// A later call continues where the last one has ended.
 		_, err = reader.ReadUntil(ctx, state, cmp.Or(r.StateOffset(), kafka.OffsetBeginning), ends[state], r.AddState)
 		return err
 	}

@@ -195,9 +195,7 @@ func (s *standby) appliedOffsets(ctx context.Context, m *member) map[logrecord.T
 	defer cancel()
 	var tps []logrecord.TopicPartition
 	for _, c := range s.p.cfg.Concerns {
-		for i := range c.Partitions {
-			tps = append(tps, logrecord.TopicPartition{Topic: c.Topics.Process, Partition: i})
-		}
+		tps = append(tps, logrecord.Partitions(c.Topics.Process, c.Partitions)...)
 	}
 	applied, err := m.appliedOffsets(ctx, tps)
 	if err != nil {

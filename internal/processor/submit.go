@@ -285,11 +285,11 @@ func completeSubmissions(b *engine.Batch, local func(txnstate.Reply) bool) (all,
 
 	kept := b.Responses[:0]
 	for i, r := range b.Replies {
-		sent := responses[r.Edge] == nil
+		sent := responses[r.Edge] == nil // the loop above has deleted the edges that had a submission
 		if r.Unrecorded && !sent {
 			sent = local(r)
 		}
-		if !r.Unrecorded || !sent {
+		if !r.Unrecorded || !sent { // a recorded response stays even if it was sent, in case the log needs a copy
 			kept = append(kept, b.Responses[i])
 		}
 		all = all && sent

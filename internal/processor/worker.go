@@ -173,8 +173,7 @@ func (w *worker) run(ctx context.Context) (err error) {
 	}
 	defer reader.Close()
 	w.cfg.Stream.Shared, w.member.cfg.Stream.Shared = reader, reader
-	stream := w.cfg.Stream
-	stream = stream.WithDefaults()
+	stream := w.cfg.Stream.WithDefaults()
 	// A worker that cannot reach the brokers must find that out soon, and restore its partitions.
 	stream.SendTimeout = min(stream.SendTimeout, sendTimeout)
 	w.member.fast, err = kafka.NewProducer(stream)
@@ -208,11 +207,7 @@ func (w *worker) run(ctx context.Context) (err error) {
 			c.close()
 		}
 	}()
-	w.member.wg.Add(1)
-	go func() {
-		defer w.member.wg.Done()
-		w.database.pollAppliedOffsets(base)
-	}()
+	w.member.wg.Go(func() { w.database.pollAppliedOffsets(base) })
 	w.member.wg.Go(func() { w.member.keepLease(base) })
 	w.member.wg.Go(func() { w.reporter.run(base) })
 	if w.first {
@@ -407,7 +402,8 @@ func (w *worker) startCommit(checkpoint bool) {
 	if c != nil {
 		caughtUp = c.caughtUp.Swap(false)
 	}
-	changed := caughtUp || w.engine.Dirty() || checkpoint && w.engine.CheckpointDue()
+	overdue := checkpoint && w.engine.CheckpointDue() // an idle engine needs checkpoints too, for its logs to be trimmed
+	changed := caughtUp || w.engine.Dirty() || overdue
 	checkpoint = w.checkpointer.begin(checkpoint, changed)
 	for c != nil && len(c.released) > 0 {
 		w.engine.Reuse(<-c.released)

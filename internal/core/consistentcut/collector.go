@@ -115,20 +115,21 @@ type selection struct {
 
 // add adds a change. applied is true if the database has it.
 func (s *selection) add(e entry, applied bool) {
-	earlier := e
+	earlier := e // becomes the one of e and s.last that is overwritten
 	if s.last.feed == nil || e.follows(s.last.place) {
 		earlier, s.last = s.last, e
 	}
 	if earlier.creates() && s.last.creates() {
 		s.repeated = append(s.repeated, earlier)
 	}
+	// The origin tells the database what has become of the row that it has, so the changes behind that row do not count.
 	if !applied {
 		if s.first.feed == nil || s.first.follows(e.place) {
 			s.first, s.origin = e.place, e.origin
 		}
 		s.interrupted = s.interrupted || e.interrupts
 	}
-	if s.interrupted {
+	if s.interrupted { // a deletion may separate the creations, and the table then has one row per key
 		s.repeated = nil
 	}
 }
@@ -187,8 +188,12 @@ func (c *Collector) peek(raw []byte) *rkcyv1.Change {
 	const keyTag = 1<<3 | byte(protowire.BytesType)
 	c.scratchAfter = rkcyv1.Instance{Value: c.scratchAfter.Value[:0]}
 	c.scratch = rkcyv1.Change{After: &c.scratchAfter, TxnId: c.scratch.TxnId[:0]}
-	if len(raw) == 0 || raw[0] != keyTag || c.scratch.UnmarshalVT(raw) != nil || !utf8.ValidString(c.scratch.GetKey()) ||
-		c.scratch.GetOutcomes() != nil || c.scratch.GetPending() != nil {
+	if len(raw) == 0 || raw[0] != keyTag { // the change of an instance begins with its key
+		return nil
+	}
+	// UnmarshalVT does not check strings. The caller passes a record that is not valid to the decoder that does.
+	valid := c.scratch.UnmarshalVT(raw) == nil && utf8.ValidString(c.scratch.GetKey())
+	if !valid || c.scratch.GetOutcomes() != nil || c.scratch.GetPending() != nil {
 		return nil
 	}
 	return &c.scratch
@@ -286,7 +291,8 @@ func (c *Collector) Add(p storageapi.Partition, r *logrecord.Record) (bool, erro
 		change, err = logrecord.DecodeChange(r.Value)
 		e.change = change
 	}
-	if err == nil && (r.Sequence == 0 || change.GetKey() == "" && change.GetOutcomes() == nil && change.GetPending() == nil) {
+	empty := change.GetKey() == "" && change.GetOutcomes() == nil && change.GetPending() == nil
+	if err == nil && (r.Sequence == 0 || empty) {
 		err = errors.New("it lacks a key or a sequence number")
 	}
 	if err != nil { // only processors write to this topic, so skipping the record could lose a change
@@ -297,7 +303,7 @@ func (c *Collector) Add(p storageapi.Partition, r *logrecord.Record) (bool, erro
 	f.order, f.read, f.gap = order, storageapi.AppliedOffset{Next: r.Next(), Number: r.Sequence}, false
 	if e.number <= f.limit {
 		c.classify(e)
-	} else {
+	} else { // no report has counted it yet
 		f.queue, c.bytes = append(f.queue, e), c.bytes+len(e.raw)
 	}
 	return true, nil
@@ -319,6 +325,8 @@ func (c *Collector) Begin(at *Frontier) {
 		for n < len(f.queue) && f.queue[n].number <= f.limit {
 			n++
 		}
+		// The postponed changes go first, so that those that are postponed again stay in the order of the log. Finish
+		// takes the applied offset from the first of them.
 		postponed := f.postponed
 		f.postponed = nil
 		for _, candidates := range [...][]entry{postponed, f.queue[:n]} {

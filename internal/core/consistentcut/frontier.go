@@ -201,7 +201,7 @@ func (f *Frontier) update(r *rkcyv1.PartitionReport, cutNumber, end uint64) erro
 		f.retire(r)
 	}
 	p := f.index[PartitionOf(r)]
-	if p == nil { // its first owner
+	if p == nil { // its first owner, who starts in a cut number beyond this report
 		p = f.insert(&rkcyv1.FrontierPartition{Report: r, Closed: end, Resolved: end})
 	}
 	last := p.GetReport()
@@ -210,8 +210,11 @@ func (f *Frontier) update(r *rkcyv1.PartitionReport, cutNumber, end uint64) erro
 			"but the owner in epoch %d resumed after change %d",
 			ErrDiverged, r.GetPartition(), r.GetConcern(), last.GetChanges(), last.GetEpoch(), r.GetEpoch(), r.GetStart())
 	}
-	if p.GetRetired() || r.GetEpoch() < last.GetEpoch() || r.GetEpoch() == last.GetEpoch() && last.GetReleased() {
-		return nil // a late report of a former owner
+	// A late report of a former owner must not replace the current one. If it undid a release, the cut would wait for
+	// an owner that does not exist.
+	afterRelease := r.GetEpoch() == last.GetEpoch() && last.GetReleased()
+	if p.GetRetired() || r.GetEpoch() < last.GetEpoch() || afterRelease {
+		return nil
 	}
 	r.Changes = max(r.GetChanges(), last.GetChanges())                   // the reports of one owner can arrive out of order
 	r.IndexRevision = max(r.GetIndexRevision(), last.GetIndexRevision()) // no later owner can have a lower revision
@@ -269,7 +272,8 @@ func (f *Frontier) retire(r *rkcyv1.PartitionReport) {
 			old.Unresolved = nil
 			// Without a release, the owner may have taken locks after its last report. The new partitions start from
 			// the one that is least resolved.
-			if (old.GetLocked() || !old.GetReleased()) && (locked == nil || p.GetResolved() < locked.GetResolved()) {
+			mayHaveLocks := old.GetLocked() || !old.GetReleased()
+			if mayHaveLocks && (locked == nil || p.GetResolved() < locked.GetResolved()) {
 				locked = p
 			}
 		}
@@ -277,7 +281,7 @@ func (f *Frontier) retire(r *rkcyv1.PartitionReport) {
 	if locked == nil {
 		return
 	}
-	slices.SortFunc(unresolved, compareAttempts)
+	slices.SortFunc(unresolved, compareAttempts) // mergeUnresolved searches the list
 	for i := range r.GetCount() {
 		f.insert(&rkcyv1.FrontierPartition{
 			Report: &rkcyv1.PartitionReport{

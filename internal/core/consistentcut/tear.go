@@ -51,6 +51,7 @@ func (c *Collector) Tear() *Tear {
 	if len(c.torn) == 0 {
 		return nil
 	}
+	// Any tear would do, but the result must not depend on the order of a map.
 	first := slices.MinFunc(slices.Collect(maps.Keys(c.torn)), func(a, b Attempt) int {
 		return cmp.Or(bytes.Compare(a.Txn[:], b.Txn[:]), cmp.Compare(a.Number, b.Number))
 	})
@@ -89,17 +90,17 @@ func (c *Collector) checkResolved(change *rkcyv1.Change) {
 				return nil
 			}
 			r, err := e.Decode()
-			if err == nil && r.GetOutcome().GetError() == nil {
+			if err == nil && r.GetOutcome().GetError() == nil { // only a success proves that changes are missing
 				ended(r.GetTxnId(), 0, math.MaxUint32)
 			}
 			return err
 		})
 	case pending == nil, len(change.GetTxnId()) > 0: // the latter has changed a scheduled call
 		ended(change.GetTxnId(), 0, change.GetAttempt())
-	case pending.GetNext() == nil:
+	case pending.GetNext() == nil: // the tombstone of a transaction that has ended
 		ended(pending.GetTxnId(), 0, math.MaxUint32)
 	default: // the transaction has no outcome yet
-		// Only the attempts before the pending one have ended.
+		// Only the attempts before the pending one have ended. Attempt 0 stands for the outcome, so it has not.
 		ended(pending.GetTxnId(), 1, max(pending.GetNext().GetVisit().GetAttempt(), 1)-1)
 	}
 }

@@ -87,7 +87,7 @@ func (x *executor) acquire(p *partition, v *rkcyv1.Visit, kind txnstate.Kind, wr
 		x.awaitLoads(p, v, fetches, needed)
 	case kind.Needed == nil, x.env.cfg.disabled.Has(failpoint.Locks):
 		// A function that has yet to name an instance, or a saga between its steps, has nothing to lock. A run checks
-		// the locks of the instances that it calls. (Flags that end in Off are the simulation's negative controls.)
+		// the locks of the instances that it calls.
 		x.visit(p, v)
 	default:
 		x.requestLock(p, v, kind.Needed, write)

@@ -10,7 +10,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -68,17 +67,11 @@ type partitionReports struct {
 	// awaitedSince has an entry for each attempt that the partition was awaiting when its last barrier was sent. The
 	// value is the offset carried by the first barrier sent during that wait. The offset is 0 for an attempt that may
 	// date from an earlier ownership epoch.
-	awaitedSince map[awaitedAttempt]int64
+	awaitedSince map[attemptID]int64
 	// revision is the engine's index revision. earlier lists the attempts that had locks when the partition began to use
 	// it. settled is the last revision for which that list has become empty.
 	revision, settled uint64
-	earlier           []awaitedAttempt
-}
-
-// awaitedAttempt is an rkcyv1.Attempt that can be a map key.
-type awaitedAttempt struct {
-	id     txn.ID
-	number uint32
+	earlier           []attemptID
 }
 
 // maxUnresolved limits the number of attempts that a report lists, so that it fits in a record. The
@@ -149,7 +142,7 @@ func (o *output) sendBarrier(p *partition, offset int64) {
 		return
 	}
 	p.reports.sentBarrier, p.touched = offset, true
-	since := map[awaitedAttempt]int64{} // a new map, so that the attempts that have ended are forgotten
+	since := map[attemptID]int64{} // a new map, so that the attempts that have ended are forgotten
 	for a := range p.awaited() {
 		if first, ok := p.awaitedSince(a); ok {
 			since[a] = first
@@ -198,7 +191,7 @@ func (p *partition) report(limit int) *rkcyv1.PartitionReport {
 	}
 	attempts := p.unresolved()
 	if p.reports.last == nil { // later reports must keep listing these attempts
-		p.reports.awaitedSince = map[awaitedAttempt]int64{}
+		p.reports.awaitedSince = map[attemptID]int64{}
 		for _, a := range attempts {
 			p.reports.awaitedSince[a] = 0
 		}
@@ -215,15 +208,15 @@ func (p *partition) report(limit int) *rkcyv1.PartitionReport {
 
 // awaited yields the attempts whose commit would add a change to the partition: those with a write intent, and
 // attempt 0 of each isolated transaction with an awaited idempotency record. It can yield an attempt repeatedly.
-func (p *partition) awaited() iter.Seq[awaitedAttempt] {
-	return func(yield func(awaitedAttempt) bool) {
+func (p *partition) awaited() iter.Seq[attemptID] {
+	return func(yield func(attemptID) bool) {
 		for l := range p.locks.Locks() {
-			if l.Change != nil && !yield(awaitedAttempt{l.Age.ID, l.Age.Attempt}) { // a lock without a change cannot tear a cut
+			if l.Change != nil && !yield(attemptID{l.Age.ID, l.Age.Attempt}) { // a lock without a change cannot tear a cut
 				return
 			}
 		}
 		for rec := range p.keys.running.AllAwaited() {
-			var a awaitedAttempt
+			var a attemptID
 			copy(a.id[:], rec.GetTxnId())
 			if !yield(a) {
 				return
@@ -234,7 +227,7 @@ func (p *partition) awaited() iter.Seq[awaitedAttempt] {
 
 // awaitedSince returns the offset carried by the first barrier that was sent while the partition awaited an
 // attempt. ok is false if no barrier has been sent since it began to wait.
-func (p *partition) awaitedSince(a awaitedAttempt) (offset int64, ok bool) {
+func (p *partition) awaitedSince(a attemptID) (offset int64, ok bool) {
 	if p.reports.last == nil { // the barriers of earlier owners may have passed the attempt
 		return 0, true
 	}
@@ -250,7 +243,7 @@ func (p *partition) beginRevision(x *modelapi.Indexes) {
 	}
 	p.reports.revision, p.reports.earlier = x.Revision, nil
 	for l := range p.locks.Locks() {
-		p.reports.earlier = append(p.reports.earlier, awaitedAttempt{l.Age.ID, l.Age.Attempt})
+		p.reports.earlier = append(p.reports.earlier, attemptID{l.Age.ID, l.Age.Attempt})
 	}
 	p.settleRevision()
 }
@@ -258,7 +251,7 @@ func (p *partition) beginRevision(x *modelapi.Indexes) {
 // settleRevision advances p.reports.settled if no lock predates the current index revision.
 func (p *partition) settleRevision() {
 	r := &p.reports
-	r.earlier = slices.DeleteFunc(r.earlier, func(a awaitedAttempt) bool {
+	r.earlier = slices.DeleteFunc(r.earlier, func(a attemptID) bool {
 		return !slices.ContainsFunc(p.locks.Of(a.id), func(l *locktable.Lock) bool { return l.Age.Attempt == a.number })
 	})
 	if len(r.earlier) == 0 {
@@ -269,14 +262,14 @@ func (p *partition) settleRevision() {
 // unresolved returns the awaited attempts that a barrier has passed, in order. The partition
 // cannot tell whether they are undecided or the log has lost their markers, so it leaves that to the
 // storage workers; see consistentcut.Collector.Tear.
-func (p *partition) unresolved() (attempts []awaitedAttempt) {
+func (p *partition) unresolved() (attempts []attemptID) {
 	for a := range p.awaited() {
 		// A barrier that was sent before the wait began, or has yet to arrive, says nothing about this marker.
 		if since, ok := p.awaitedSince(a); ok && since <= p.reports.barrier {
 			attempts = append(attempts, a)
 		}
 	}
-	slices.SortFunc(attempts, func(a, b awaitedAttempt) int {
+	slices.SortFunc(attempts, func(a, b attemptID) int {
 		return cmp.Or(bytes.Compare(a.id[:], b.id[:]), cmp.Compare(a.number, b.number))
 	})
 	return slices.Compact(attempts)
@@ -341,7 +334,7 @@ func (e *Engine) ReleaseReport(tps []logrecord.TopicPartition) *rkcyv1.CutReport
 
 // replyPosition responds to a position request with the sequence number of the partition's last change, and
 // with the cached values of the requested instances as of that change. An instance that is not cached, or that
-// exceeds the size limit for instances, is marked as skipped.
+// exceeds the size limit for instances, is marked as missing.
 func (o *output) replyPosition(p *partition, r *rkcyv1.PositionRequest) {
 	response := &rkcyv1.Response{TxnId: r.GetId(), Partition: p.self, Changes: p.awaitedChanges(), EndedMs: o.env.nowMs}
 	size := 0

@@ -68,9 +68,9 @@ func (o *output) deadLetterVisitRecord(p *partition, v *rkcyv1.Visit, key, reaso
 	}, dispositionOf(v), reason)
 }
 
-// attemptID identifies an attempt of a transaction.
+// attemptID identifies an attempt of a transaction. Unlike an rkcyv1.Attempt, it can be a map key.
 type attemptID struct {
-	txn    txn.ID
+	id     txn.ID
 	number uint32
 }
 
@@ -141,11 +141,11 @@ func (x *executor) deadLetterPoison(p *partition, s *poisonCandidate, v *rkcyv1.
 	x.env.cfg.Logger.Error("a handler or function crashed its process or timed out; the visit is dead-lettered", "txn_id", s.txn.String(),
 		"function", step.GetFunction(), "concern", step.GetConcern(), "key", step.GetKey(),
 		"command", step.GetCommand(), "attempts", s.attempts)
-	deadLetterVisit(x, p, v, reason)
+	x.deadLetterVisit(p, v, reason)
 }
 
 // deadLetterVisit dead-letters and rejects a visit whose code must not run again until it is fixed.
-func deadLetterVisit(x *executor, p *partition, v *rkcyv1.Visit, reason string) {
+func (x *executor) deadLetterVisit(p *partition, v *rkcyv1.Visit, reason string) {
 	step := cmp.Or(txnstate.Unit(v), v.GetTxn().GetCall())
 	x.out.deadLetterStep(p, v, step, reason)
 	x.fail(p, v, driver.Fatal, txnstate.StepError(txn.Errorf(errcode.Internal,

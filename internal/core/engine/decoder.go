@@ -213,7 +213,7 @@ func (d *decoder) checkPartition(p *partition, v *rkcyv1.Visit) error {
 // checkWire returns an error if a transaction requires a newer protocol version than this program
 // supports.
 func checkWire(t *rkcyv1.Transaction) error {
-	if err := txnstate.CheckWire(t); err != nil {
+	if err := txnstate.CheckWire(t); err != nil { // a nil *txn.Error would become an error that is not nil
 		return err
 	}
 	return nil

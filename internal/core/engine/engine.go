@@ -156,14 +156,14 @@ func (env *environment) closeViews() {
 }
 
 // Adopt starts a restored partition. The claim must come from Restorer.EpochClaim and have won. No batch may be in
-// flight. Processing resumes at offset b.First.Next.
+// flight. Processing resumes at offset claim.First.Next.
 func (e *Engine) Adopt(claim *EpochClaim) {
 	p := claim.restorer.p
 	p.beginEpoch(claim)
 	e.out.beginAfter(claim.ReportOffset)
 	e.guard(func() { claim.restorer.finish(e, claim.First.Next) })
 	p.beginRevision(e.env.indexes) // only now, because it lists the restored locks
-	if p.crashHistory.crashes >= recordAfterCrashes {
+	if hasCrashedRepeatedly(p) {
 		e.env.cfg.Logger.Warn("several owners of the partition have died in a row; it records each attempt of a handler until it is stable",
 			"topic", p.tp.Topic, "partition", p.tp.Partition, "crashes", p.crashHistory.crashes)
 	}

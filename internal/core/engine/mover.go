@@ -70,16 +70,14 @@ type movedPartition struct {
 
 // NewMover returns a mover, given the primary target's applied offset for each old partition.
 func NewMover(m Move, applied []logrecord.AppliedOffset) *Mover {
-	if m.MaxBytes == 0 {
-		m.MaxBytes = 256 << 20
-	}
+	m.MaxBytes = cmp.Or(m.MaxBytes, 256<<20)
 	mv := &Mover{
 		move: m, changes: map[string]logrecord.Record{}, parts: make([]movedPartition, m.FromPartitions),
 		numbers: make([]uint64, m.Partitions),
 	}
 	for i := range mv.parts {
 		tp := logrecord.TopicPartition{Topic: m.From.Process, Partition: int32(i)} //nolint:gosec // the value is below FromPartitions
-		mv.parts[i] = movedPartition{state: newRestorer(newPartition(tp, nil), 0), end: applied[i].Next, number: applied[i].Number}
+		mv.parts[i] = movedPartition{state: NewRestorer(tp, nil), end: applied[i].Next, number: applied[i].Number}
 		mv.parts[i].changes.Begin(applied[i].Number)
 	}
 	return mv
@@ -231,11 +229,10 @@ type Moved struct {
 func (m *Mover) Records() ([]logrecord.Record, Moved, error) {
 	var out []logrecord.Record
 	var n Moved
-	seq := uint64(0)
 	bounds := &rkcyv1.IdempotencyBounds{}
 	var waiting []*rkcyv1.SuspendedVisit
 	var deferred []logrecord.Record
-	var stateKeys = map[*rkcyv1.SuspendedVisit]string{}
+	stateKeys := map[*rkcyv1.SuspendedVisit]string{}
 	put := func(partition int32, key string, rec *rkcyv1.StateRecord) error {
 		value, err := proto.Marshal(rec)
 		if err != nil {
@@ -295,11 +292,10 @@ func (m *Mover) Records() ([]logrecord.Record, Moved, error) {
 	// All waiters for an instance come from the same old partition, so sorting preserves their
 	// order.
 	slices.SortStableFunc(waiting, func(a, b *rkcyv1.SuspendedVisit) int { return cmp.Compare(a.GetSequence(), b.GetSequence()) })
-	for _, w := range waiting {
-		seq++
+	for i, w := range waiting {
 		key := stateKeys[w]
 		w = proto.CloneOf(w)
-		w.Sequence = seq
+		w.Sequence = uint64(i) + 1 // the numbers of different old partitions may collide
 		if err := put(m.partition(w.GetKey()), key,
 			&rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: w}}); err != nil {
 			return nil, n, err

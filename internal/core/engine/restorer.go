@@ -159,8 +159,7 @@ func checkState(record *rkcyv1.StateRecord) (err error) {
 	case *rkcyv1.StateRecord_Cancel:
 		_, err = txnstate.IDFromBytes(k.Cancel.GetTxnId())
 	case *rkcyv1.StateRecord_IdempotencyRecord, *rkcyv1.StateRecord_IdempotencyBounds, *rkcyv1.StateRecord_Received,
-		*rkcyv1.StateRecord_Snapshot, *rkcyv1.StateRecord_CallCursor:
-	case *rkcyv1.StateRecord_Deferred:
+		*rkcyv1.StateRecord_Snapshot, *rkcyv1.StateRecord_CallCursor, *rkcyv1.StateRecord_Deferred:
 	default:
 		err = errors.New("unknown kind of state record")
 	}

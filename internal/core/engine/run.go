@@ -301,7 +301,7 @@ func (r *run) addCall(s *rkcyv1.Step) error {
 		return txnfunc.ErrSuspended
 	}
 	forcesReplay := r.x.env.cfg.StrictReplay && len(r.v.GetSteps()) < strictCalls
-	if err := r.add(s, !forcesReplay); err != nil {
+	if err := r.add(s, !forcesReplay); err != nil { // a nil *txn.Error would become an error that is not nil
 		return err
 	}
 	return nil
@@ -446,7 +446,7 @@ func (r *run) try(s *rkcyv1.Step) *txn.Error {
 // it runs again after a visit to the awaited instance.
 func (r *run) await(e *entry, s *rkcyv1.Step) *txn.Error {
 	needed := e.awaited
-	if isPage(needed) {
+	if isPage(needed) { // the pager has just found that it is not available
 		e.blocked = true
 		return nil
 	}

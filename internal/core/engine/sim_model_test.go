@@ -419,12 +419,12 @@ func (p *simPrograms) check() error {
 func (m *serialModel) runUnits(steps map[txn.ID][]*rkcyv1.Step) error {
 	p := m.programs
 	order := slices.DeleteFunc(p.serialOrder(), func(x *execution) bool { return p.reported(x.unitID, steps) == nil })
-	changes := map[awaitedAttempt][]committedChange{}
+	changes := map[attemptID][]committedChange{}
 	for _, x := range order {
-		changes[awaitedAttempt{x.txn, x.attempt}] = nil
+		changes[attemptID{x.txn, x.attempt}] = nil
 	}
 	for _, c := range p.changes {
-		a := awaitedAttempt{txn.ID(c.GetTxnId()), c.GetAttempt()}
+		a := attemptID{txn.ID(c.GetTxnId()), c.GetAttempt()}
 		if _, ok := changes[a]; !ok {
 			return fmt.Errorf("the change of %s by attempt %d of %v belongs to no completed unit", c.at, a.number, a.id)
 		}
@@ -433,7 +433,7 @@ func (m *serialModel) runUnits(steps map[txn.ID][]*rkcyv1.Step) error {
 	for _, x := range order {
 		got, want := p.reported(x.unitID, steps), m.run(x)
 		p.sim.say("model: %+v %s: %q, %v", x.unitID, txnstate.Describe(x.call), want.value, want.err)
-		err := m.checkChanges(x, changes[awaitedAttempt{x.txn, x.attempt}])
+		err := m.checkChanges(x, changes[attemptID{x.txn, x.attempt}])
 		switch code := got.GetError().GetCode(); {
 		case code == errcode.DeadlineExceeded: // the timeout of Await; see checkWait
 		case (got.GetError() == nil) != (want.err == nil), !x.undo && !bytes.Equal(got.GetValue(), want.value),

@@ -268,7 +268,8 @@ func (e *Engine) finish(checkpoint bool) *Batch {
 		// proves that this writer was not yet sealed when its last checkpoint was acknowledged.
 		// Truncating the state partition up to that checkpoint therefore cannot delete a later
 		// owner's records.
-		if p.isTouched() || checkpoint && p.state.NeedsSnapshot(env.cfg.StateRecords) {
+		snapshot := checkpoint && p.state.NeedsSnapshot(env.cfg.StateRecords)
+		if p.isTouched() || snapshot {
 			p.flush(b, f.number)
 			f.partitions = append(f.partitions, p)
 		}

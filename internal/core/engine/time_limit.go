@@ -67,7 +67,7 @@ func (x *executor) rejectInterrupted(r *run) {
 	name := r.unit.GetFunction()
 	x.env.cfg.Logger.Error("a function timed out; the visit is dead-lettered", "txn_id", txn.ID(v.GetTxn().GetId()).String(),
 		"function", name, "calls", len(v.GetSteps()))
-	deadLetterVisit(x, p, v, fmt.Sprintf("function %s ran for longer than the handler timeout", name))
+	x.deadLetterVisit(p, v, fmt.Sprintf("function %s ran for longer than the handler timeout", name))
 }
 
 // mustYield reports whether v has to let other work run before the next of its units.

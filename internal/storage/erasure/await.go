@@ -60,6 +60,7 @@ func await(ctx context.Context, until time.Time, check func() error) error {
 // awaitLastCopy waits until the platform will make no further copy of the instances' data.
 func (p *platform) awaitLastCopy(ctx context.Context, r Request) error {
 	for _, pause := range p.state.Pauses {
+		// A paused partition takes no snapshots, and only those remove old state records.
 		if scope := pause.GetScope(); scope.GetConcern() != "" && scope.GetTarget() == "" {
 			return txn.Errorf(errcode.FailedPrecondition, "%s is paused, so its state topic is not trimmed; resume it first",
 				registry.ScopeText(scope))
@@ -121,9 +122,9 @@ func (p *platform) checkPending(ctx context.Context, r Request) error {
 	return p.eachTarget(func(_ string, t *pg.Target) error {
 		pending, err := pg.ReadPending(ctx, t)
 		for _, v := range pending {
-			if tx := v.GetVisit().GetTxn(); r.isNamedBy(v.GetVisit()) {
+			if r.isNamedBy(v.GetVisit()) {
 				return obstacle(fmt.Sprintf(`transaction %v names one of the instances, and has not ended; see "txn show"`,
-					txn.ID(tx.GetId())))
+					txn.ID(v.GetVisit().GetTxn().GetId())))
 			}
 		}
 		return err
@@ -203,7 +204,7 @@ type reading struct {
 func (p *platform) awaitEnds(ctx context.Context, readings []reading, until time.Time) error {
 	var all []logrecord.TopicPartition
 	for _, r := range readings {
-		if !slices.Contains(all, r.partitions[0]) {
+		if !slices.Contains(all, r.partitions[0]) { // several groups read the same storage topic
 			all = append(all, r.partitions...)
 		}
 	}
@@ -222,6 +223,7 @@ func (p *platform) awaitEnds(ctx context.Context, readings []reading, until time
 				return err
 			}
 			for _, tp := range r.partitions {
+				// A group that has committed no offset has nothing to read before the start of the log.
 				if at := max(positions[tp].Done(), lows[tp]); at < ends[tp] {
 					return obstacle(fmt.Sprintf(`the records of %s[%d] from offset %d on are held back for %s; `+
 						`run "status" to find the cause, and then try again`,
@@ -333,11 +335,10 @@ func (r Request) isNamedBy(v *rkcyv1.Visit) bool {
 // checkState returns an error if a state record of the given Concern names one of the instances.
 func (r Request) checkState(concern string, s *rkcyv1.StateRecord) error {
 	if v := s.GetSuspendedVisit(); v != nil {
-		t := v.GetVisit().GetTxn()
 		if !r.isNamedBy(v.GetVisit()) {
 			return nil
 		}
-		id := txn.ID(t.GetId()) // Restorer.AddState has checked its length
+		id := txn.ID(v.GetVisit().GetTxn().GetId()) // Restorer.AddState has checked its length
 		switch {
 		case v.GetStuck():
 			return txn.Errorf(errcode.FailedPrecondition, `transaction %v names one of the instances, `+

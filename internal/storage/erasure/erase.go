@@ -139,8 +139,8 @@ func Erase(ctx context.Context, cfg Config, r Request) (*Result, error) {
 	for _, op := range p.state.Operations {
 		// Find the last audit entry that mentions a key. Skip the subject and outcome of earlier
 		// erasures: they never contain keys, but a count in them could match a numeric key.
-		if text := op.GetSubject() + " " + op.GetOutcome(); op == earlier || r.appearsIn(op.GetReason()) ||
-			op.GetAction() != action && r.appearsIn(text) {
+		inDescription := op.GetAction() != action && r.appearsIn(op.GetSubject()+" "+op.GetOutcome())
+		if op == earlier || inDescription || r.appearsIn(op.GetReason()) {
 			mention = op
 		}
 	}
@@ -213,8 +213,11 @@ func (r Request) checkMismatches(mismatches []*rkcyv1.Mismatch) error {
 // with no letter or digit directly before or after it.
 func (r Request) appearsIn(text string) bool {
 	return slices.ContainsFunc(r.Keys, func(key string) bool {
-		return strings.Contains(text, strconv.Quote(key)) ||
-			strings.Contains(text, key) && regexp.MustCompile(`(^|[^\pL\pN])`+regexp.QuoteMeta(key)+`($|[^\pL\pN])`).MatchString(text)
+		if strings.Contains(text, strconv.Quote(key)) { // quoting may have escaped some of its characters
+			return true
+		}
+		word := `(^|[^\pL\pN])` + regexp.QuoteMeta(key) + `($|[^\pL\pN])`
+		return strings.Contains(text, key) && regexp.MustCompile(word).MatchString(text) // compiling is slow, so it comes last
 	})
 }
 
@@ -225,6 +228,7 @@ func (p *platform) remove(ctx context.Context, r Request, result *Result) error 
 	for i, key := range r.Keys {
 		instances[i], unseen[key] = history.Instance{Concern: r.Concern, Key: key}, true
 	}
+	// The transactions are collected from all targets first, because one may have a record that another lacks.
 	ids, idempotencyKeys := map[txn.ID]bool{}, map[string]bool{}
 	err := p.eachTarget(func(_ string, t *pg.Target) error {
 		return history.NewTable(t.Pool()).Naming(ctx, instances, func(id txn.ID, named *rkcyv1.Transaction, steps []*rkcyv1.Step) {
@@ -243,7 +247,7 @@ func (p *platform) remove(ctx context.Context, r Request, result *Result) error 
 		return err
 	}
 	result.Transactions = len(ids)
-	if p.History {
+	if p.History { // without one, every key would look misspelled
 		result.Unseen = slices.Sorted(maps.Keys(unseen))
 	}
 	return p.eachTarget(func(_ string, t *pg.Target) error {

@@ -149,6 +149,7 @@ func (p *platform) report(ctx context.Context, at time.Time, mention *rkcyv1.Ope
 	if err != nil {
 		return Report{}, err
 	}
+	// The first call only selects the topics whose settings are needed. If those may not be read, ours are assumed.
 	own := slices.Collect(maps.Keys(topicLifetimes(p.published, slices.Collect(maps.Keys(topics)), nil)))
 	settings, err := p.admin.TopicConfigs(ctx, own)
 	if err != nil && !kafka.IsDenied(err) {
@@ -168,7 +169,7 @@ func (p *platform) report(ctx context.Context, at time.Time, mention *rkcyv1.Ope
 		return Report{}, err
 	}
 	old := map[string]bool{}
-	for _, tp := range tps {
+	for _, tp := range tps { // a partition has older records if it starts before the first one since the erasure
 		old[tp.Topic] = old[tp.Topic] || lows[tp] < since[tp]
 	}
 	var kept []string
@@ -214,7 +215,7 @@ func topicLifetimes(config *rkcyv1.PlatformConfig, existing []string, settings m
 	lifetimes := map[string]time.Duration{}
 	for _, topic := range existing {
 		platform, environment, concern, kind, _, ok := topology.ParseTopic(topic)
-		if !ok || platform != config.GetName() || environment != config.GetEnvironment() {
+		if !ok || platform != config.GetName() || environment != config.GetEnvironment() { // an event topic has any name
 			if lifetime, isEventTopic := expiring[topic]; isEventTopic {
 				lifetimes[topic] = lifetime
 			}
@@ -236,9 +237,9 @@ func topicLifetimes(config *rkcyv1.PlatformConfig, existing []string, settings m
 			lifetimes[topic] = period(topology.ProcessRetentionMs(c))
 		case topology.KindStorage:
 			lifetimes[topic] = period(c.GetStorageRetentionMs())
-		case topology.KindState:
+		case topology.KindState: // see engine.SnapshotInterval
 			lifetimes[topic] = 2 * engine.SnapshotInterval
-		case topology.KindJournal:
+		case topology.KindJournal: // maintenance trims it up to the checkpoints, so the slack suffices
 			lifetimes[topic] = 0
 		case topology.KindPlatform:
 			lifetimes[topic] = registry.SnapshotInterval

@@ -24,16 +24,16 @@ import (
 
 // planCarried sets p.Carried. state is that of the platform topic on the brokers.
 func (p *Plan) planCarried(ctx context.Context, state *registry.State) error {
-	if p.cfg.Clone {
+	if p.cfg.Clone { // the audit log and the pauses belong to the original, so its erasures cannot be checked either
 		p.Carried = &rkcyv1.PlatformSnapshot{}
 		p.Warnings = append(p.Warnings,
 			`the clone has the data of instances that were erased after the copy was made; `+
 				`delete them, and run "instance erase" on the clone too`)
 		return nil
 	}
-	target := p.cfg.Targets[p.primary()]
+	target := p.database()
 	read, db := pg.PlatformCopy{Target: target}.Read, erasure.Database(pg.Eraser{Target: target})
-	if p.Restores {
+	if p.Restores { // the database is still empty
 		read, db = p.cfg.Backup.Dump().PlatformCopy, p.cfg.Backup.Dump()
 	}
 	saved, err := read(ctx)
@@ -42,6 +42,7 @@ func (p *Plan) planCarried(ctx context.Context, state *registry.State) error {
 	}
 	sameLog := p.old == p.From.Log
 	p.Carried = merge(saved, state.Durable(), sameLog)
+	// The brokers' schedules belong to another log, so they say nothing about the runs that this database has.
 	if saved == nil && !sameLog && len(p.config.GetSchedules()) > 0 {
 		p.oblige(&rkcyv1.Obligation{
 			Id:     "schedules",
@@ -58,7 +59,7 @@ func (p *Plan) planCarried(ctx context.Context, state *registry.State) error {
 // and the operators' decisions in both logs are kept.
 func merge(saved, brokers *rkcyv1.PlatformSnapshot, sameLog bool) *rkcyv1.PlatformSnapshot {
 	out := &rkcyv1.PlatformSnapshot{}
-	if sameLog && brokers.GetOffset() >= saved.GetOffset() {
+	if sameLog && brokers.GetOffset() >= saved.GetOffset() { // the copy is ahead only if the brokers have lost records
 		saved = brokers
 	}
 	proto.Merge(out, saved)
@@ -66,6 +67,7 @@ func merge(saved, brokers *rkcyv1.PlatformSnapshot, sameLog bool) *rkcyv1.Platfo
 	if sameLog {
 		return out
 	}
+	// After an interrupted recovery, the brokers may have a new log that began with the same operations.
 	for _, op := range brokers.GetOperations() {
 		if i := slices.IndexFunc(out.GetOperations(), func(o *rkcyv1.Operation) bool { return o.GetId() == op.GetId() }); i >= 0 {
 			out.Operations[i].Outcome = cmp.Or(op.GetOutcome(), out.GetOperations()[i].GetOutcome())
@@ -136,7 +138,7 @@ func (p *Plan) planPauses() {
 }
 
 func (p *Plan) pause(scope *rkcyv1.PauseScope) {
-	if isPaused(p.Carried, scope) {
+	if isPaused(p.Carried, scope) { // by an operator, or by an interrupted recovery
 		return
 	}
 	op := p.operation(registry.ActionPause, registry.ScopeText(scope))

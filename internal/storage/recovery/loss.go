@@ -94,7 +94,7 @@ func findLosses(
 	for _, v := range pending {
 		f.saved[string(v.GetVisit().GetTxn().GetId())] = true
 	}
-	if at.Log == topology.LogOf(config) {
+	if at.Log == topology.LogOf(config) { // a position in another log says nothing about this one, all of which is then lost
 		f.at = at
 		f.unknown("requests that no processor has read, and changes that a crashed processor left in its journal, are not counted")
 		if at.Diverged != "" {
@@ -233,7 +233,7 @@ func (f *lossFinder) storageTopic(ctx context.Context, c *rkcyv1.ConcernConfig, 
 				scheduled++
 				f.list(p.GetTxnId())
 			}
-			if lacked && len(change.GetTxnId()) > 0 {
+			if lacked && len(change.GetTxnId()) > 0 { // a block of outcome records, for example, is no change of a transaction
 				changes++
 				f.list(change.GetTxnId())
 			}

@@ -28,7 +28,7 @@ const progressInterval = 5 * time.Second
 // contain that backup from an earlier attempt or from "db restore". A database that is ahead of the
 // backup is accepted only if the log is to be replayed.
 func (p *Plan) readPrimary(ctx context.Context) (err error) {
-	target, b := p.cfg.Targets[p.primary()], p.cfg.Backup
+	target, b := p.database(), p.cfg.Backup
 	if b == nil {
 		if target.Dumps().CheckEmpty(ctx) == nil {
 			return errUnused
@@ -37,7 +37,7 @@ func (p *Plan) readPrimary(ctx context.Context) (err error) {
 		return err
 	}
 	refusal := b.CheckRestore(ctx, target)
-	if !errors.Is(refusal, pgdump.ErrNotEmpty) {
+	if !errors.Is(refusal, pgdump.ErrNotEmpty) { // the database is empty, or there is another reason to refuse
 		p.Start, p.Restores = b.Position(), true
 		return refusal
 	}
@@ -62,7 +62,7 @@ var errUnused = txn.Errorf(errcode.FailedPrecondition,
 // primaryPosition returns the position of the primary database, which must have all migrations and
 // match the program.
 func (p *Plan) primaryPosition(ctx context.Context) (storageapi.Position, error) {
-	target := p.cfg.Targets[p.primary()]
+	target := p.database()
 	switch err := pg.CheckMigrated(ctx, target, p.cfg.Migrations); {
 	case errors.Is(err, pg.ErrNotMigrated) && p.cfg.Replay:
 		return storageapi.Position{}, fmt.Errorf("%w; %s", err, backup.MigrationWarning)
@@ -129,7 +129,7 @@ func (p *Plan) plannedPending(ctx context.Context) (pending []*rkcyv1.SuspendedV
 // plannedCalls returns the number of scheduled calls that the primary database will have at From, by Concern. With a
 // replay, that is an upper bound, because only the rows could tell which of its changes replace or remove a call.
 func (p *Plan) plannedCalls(ctx context.Context) (map[string]int64, error) {
-	read := p.cfg.Targets[p.primary()].CallTotals
+	read := p.database().CallTotals
 	if p.Restores {
 		read = p.cfg.Backup.Dump().CallTotals
 	}
@@ -156,7 +156,7 @@ func (p *Plan) discardCalls(ctx context.Context, n int64) error {
 	reading, stop := context.WithCancel(ctx)
 	defer stop()
 	var ids []string
-	err := p.cfg.Targets[p.primary()].EachCall(reading, func(call *rkcyv1.Transaction) error {
+	err := p.database().EachCall(reading, func(call *rkcyv1.Transaction) error {
 		if id, err := txnstate.IDFromBytes(call.GetId()); err == nil {
 			ids = append(ids, id.String())
 		}
@@ -165,7 +165,7 @@ func (p *Plan) discardCalls(ctx context.Context, n int64) error {
 		}
 		return reading.Err()
 	})
-	if len(ids) < maxListed && err != nil {
+	if len(ids) < maxListed && err != nil { // otherwise the error is the result of stop
 		return err
 	}
 	p.Losses.list(ids)
@@ -183,7 +183,7 @@ func (p *Plan) CallCount(n int64) string {
 // preparePrimary restores the backup and replays the old log as planned, which brings the primary
 // database to p.From. It leaves the log unchanged.
 func (p *Plan) preparePrimary(ctx context.Context) error {
-	target := p.cfg.Targets[p.primary()]
+	target := p.database()
 	if p.Restores {
 		p.cfg.Progress("running pg_restore")
 		if err := p.cfg.Backup.Restore(ctx, target); err != nil {

@@ -189,8 +189,10 @@ func Prepare(ctx context.Context, cfg Config) (*Plan, error) {
 	return p, nil
 }
 
-// primary returns the name of the primary storage target.
+// primary returns the name of the primary storage target, and database the target itself.
 func (p *Plan) primary() string { return p.cfg.Platform.Primary().GetName() }
+
+func (p *Plan) database() *pg.Target { return p.cfg.Targets[p.primary()] }
 
 // checkPrimary sets p.Start, and checks that the database or backup is bound to a log of this platform.
 // A clone may be bound to the log of any platform.
@@ -231,9 +233,10 @@ func (p *Plan) chooseTargets(ctx context.Context) (err error) {
 	}
 	for _, t := range p.cfg.Platform.GetStorage().GetTargets() {
 		at := p.positions[t.GetName()]
+		// The target may belong to the log on the brokers although the primary does not.
+		onOtherLog := p.old.ID != "" && at.Log == p.old && p.old != p.From.Log
 		// An interrupted recovery may already have bound the target to the log that it published.
-		resumed := p.From.Diverged == unfinished && p.old != p.From.Log && p.old.ID != "" && at.Log == p.old &&
-			at.CutNumber == 0 && at.Diverged == ""
+		resumed := onOtherLog && p.From.Diverged == unfinished && at.CutNumber == 0 && at.Diverged == ""
 		switch {
 		case t.GetName() == primary:
 		case at.Log == p.From.Log && at.CutNumber > p.From.CutNumber && p.cfg.Until.IsZero():
@@ -242,7 +245,7 @@ func (p *Plan) chooseTargets(ctx context.Context) (err error) {
 				"storage target %s is at cut number %d, so it has transactions that the primary, at %d, lacks; "+
 					"make it the primary in the platform file, or remove it from the file to give up those transactions",
 				t.GetName(), at.CutNumber, p.From.CutNumber)
-		case p.old.ID != "" && at.Log == p.old && p.old != p.From.Log && at.CutNumber > 0:
+		case onOtherLog && at.CutNumber > 0:
 			return txn.Errorf(errcode.FailedPrecondition, "storage target %s has transactions of the log on the brokers, "+
 				"%s, but the primary would start from another log, %s; "+
 				"make it the primary in the platform file, or remove it from the file to give up those transactions",
@@ -315,7 +318,7 @@ func (p *Plan) Apply(ctx context.Context) error {
 		return err
 	}
 	if err := p.preparePrimary(ctx); err != nil {
-		return fmt.Errorf("storage target %s: %w; the log is unchanged, so fix the cause and run \"log recover\" again", p.primary(), err)
+		return errLogUnchanged(p.primary(), err)
 	}
 	if err := p.checkCanFinish(ctx); err != nil {
 		return err
@@ -328,7 +331,7 @@ func (p *Plan) Apply(ctx context.Context) error {
 			err = pg.PlatformCopy{Target: p.cfg.Targets[name]}.Replace(ctx, p.Log.ID, p.Carried)
 		}
 		if err != nil {
-			return fmt.Errorf("storage target %s: %w; the log is unchanged, so fix the cause and run \"log recover\" again", name, err)
+			return errLogUnchanged(name, err)
 		}
 	}
 	op := p.operation(registry.ActionRecover, fmt.Sprintf("new log from the database of %v at %s", p.From.Log, writer.Moment(p.From)))
@@ -349,12 +352,17 @@ func (p *Plan) Apply(ctx context.Context) error {
 	return nil
 }
 
+// errLogUnchanged reports the failure of a storage target before the old log has been touched.
+func errLogUnchanged(target string, err error) error {
+	return fmt.Errorf(`storage target %s: %w; the log is unchanged, so fix the cause and run "log recover" again`, target, err)
+}
+
 // checkCanFinish is the last step before anything is destroyed. It repeats the checks of the brokers, because the
 // restore and the replay may have taken hours.
 func (p *Plan) checkCanFinish(ctx context.Context) error {
 	for _, name := range p.Rebound {
 		if err := p.cfg.Targets[name].CanRebind(ctx, p.discards()); err != nil {
-			return fmt.Errorf("storage target %s: %w; the log is unchanged, so fix the cause and run \"log recover\" again", name, err)
+			return errLogUnchanged(name, err)
 		}
 	}
 	if err := p.Removal.CheckReplacement(ctx, p.config); err != nil {
@@ -374,7 +382,7 @@ func (p *Plan) operation(kind, subject string) *rkcyv1.Operation {
 // replaceLog deletes the old log and creates the new one, with op as its latest operation. It publishes
 // the configuration last, so no process can see the log without its initial state.
 func (p *Plan) replaceLog(ctx context.Context, op *rkcyv1.Operation) error {
-	bounds, err := p.cfg.Targets[p.cfg.Platform.Primary().GetName()].KeyBounds(ctx, time.Now())
+	bounds, err := p.database().KeyBounds(ctx, time.Now())
 	if err != nil {
 		return err
 	}
@@ -382,7 +390,7 @@ func (p *Plan) replaceLog(ctx context.Context, op *rkcyv1.Operation) error {
 	if err != nil {
 		return err
 	}
-	calls, err := p.cfg.Targets[p.primary()].CallCursors(ctx)
+	calls, err := p.database().CallCursors(ctx)
 	if err != nil {
 		return err
 	}
@@ -420,7 +428,7 @@ func (p *Plan) discards() bool { return p.cfg.Clone || p.cfg.DiscardPending }
 
 // pending reads the pending transactions of the primary database.
 func (p *Plan) pending(ctx context.Context) ([]*rkcyv1.SuspendedVisit, error) {
-	return pg.ReadPending(ctx, p.cfg.Targets[p.cfg.Platform.Primary().GetName()])
+	return pg.ReadPending(ctx, p.database())
 }
 
 // hasEnded reports whether a pending transaction only has to complete its idempotency record. It does so even if the

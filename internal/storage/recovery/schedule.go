@@ -31,7 +31,9 @@ func (p *Plan) rewindSchedules(now time.Time) {
 	}
 }
 
+// rewind rewinds one schedule. It must be harmless to repeat, because an interrupted recovery has saved its result.
 func (p *Plan) rewind(c *platformv1.Schedule, x *rkcyv1.ScheduleState, now time.Time) {
+	// The runs are kept up to the first that is unfinished or beyond the cut. One with cut number 0 has nothing to lose.
 	kept := slices.IndexFunc(x.GetRuns(), func(r *rkcyv1.ScheduleRun) bool {
 		return r.GetEndedMs() == 0 || r.GetCutNumber() >= max(p.From.CutNumber, 1)
 	})
@@ -55,6 +57,8 @@ func (p *Plan) rewind(c *platformv1.Schedule, x *rkcyv1.ScheduleState, now time.
 	skipsAll := x.GetCalendar() != registry.CalendarText(c) || isPaused(p.Carried, &rkcyv1.PauseScope{Schedule: c.GetName()})
 	for _, r := range lost {
 		manual := r.GetId() != registry.RunID(time.UnixMilli(r.GetPlannedMs()))
+		// The calendar would not repeat these runs. Going back beyond StartedMs would also run those that a pause has
+		// skipped.
 		if skipsAll || manual || r.GetPlannedMs() <= x.GetStartedMs() {
 			p.oblige(registry.RunObligation(r, "may have been lost in a recovery"))
 		} else {
@@ -68,6 +72,7 @@ func (p *Plan) rewind(c *platformv1.Schedule, x *rkcyv1.ScheduleState, now time.
 			first := &rkcyv1.ScheduleRun{Schedule: c.GetName(), PlannedMs: quantity.CeilUnixMs(calendar.Next(cut))}
 			p.oblige(registry.RunObligation(first, "may have been lost in a recovery"))
 		}
+		// A run that was planned before the cut may have ended after it.
 		x.SinceMs = max(x.GetStartedMs(), min(x.GetSinceMs(), quantity.FloorUnixMs(cut.Add(-longestRun))))
 		p.Warnings = append(p.Warnings, fmt.Sprintf(`schedule %s has lost more runs than it remembers, and continues after %s; `+
 			`if it or the database was already behind at that time, make up the earlier runs with "schedule run"`,

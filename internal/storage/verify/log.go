@@ -92,11 +92,12 @@ type loggedState struct {
 func (p *partitionCut) add(r logrecord.Record, of selection, cutNumber uint64) error {
 	// seen must get the numbers of all instances, or the others would look like gaps. Records can be out of order, so
 	// the last change is the one with the highest number.
-	if r.Sequence == 0 || !p.seen.Add(r.Sequence) || !of.has(r.Key) || r.Sequence < p.last[string(r.Key)].sequence {
+	isNew := r.Sequence != 0 && p.seen.Add(r.Sequence)
+	if !isNew || !of.has(r.Key) || r.Sequence < p.last[string(r.Key)].sequence {
 		return nil
 	}
 	c, err := instanceChange(r)
-	if c == nil || c.GetCutNumber() >= cutNumber {
+	if c == nil || c.GetCutNumber() >= cutNumber { // the snapshot cannot have a change of a later cut
 		return err
 	}
 	p.last[string(r.Key)] = loggedState{r.Sequence, c.GetAfter()}
@@ -219,7 +220,7 @@ func (l *logReader) cut(
 	}
 	for i, p := range parts {
 		p.floor = p.seen.RangeStart(applied[i].Number)
-		if low[tps[i]] > applied[i].Next {
+		if low[tps[i]] > applied[i].Next { // the snapshot may have some of the deleted changes, so none is known to be last
 			p.floor = math.MaxUint64
 		}
 	}
@@ -238,7 +239,7 @@ func (l *logReader) read(ctx context.Context, tp logrecord.TopicPartition, from,
 		failure = fn(r)
 		return failure
 	})
-	if err != nil && failure == nil {
+	if err != nil && failure == nil { // an error of fn, such as an invalid record, keeps its code
 		return kafka.Unavailable(err)
 	}
 	return err
@@ -258,7 +259,12 @@ func (l *logReader) tail(
 	last, sequences := map[string]*rkcyv1.Change{}, map[string]uint64{}
 	add := func(r logrecord.Record) error {
 		key := string(r.Key)
-		if r.Sequence <= from.Number || !seen.Add(r.Sequence) || r.Sequence > until[key] || r.Sequence < sequences[key] {
+		if r.Sequence <= from.Number {
+			return nil
+		}
+		isNew := seen.Add(r.Sequence) // for every key, or the changes of other instances would look like gaps
+		// until has 0 for the keys that are not wanted. Records can be out of order.
+		if !isNew || r.Sequence > until[key] || r.Sequence < sequences[key] {
 			return nil
 		}
 		c, err := instanceChange(r)
@@ -278,7 +284,8 @@ func (l *logReader) tail(
 			next = max(next, end[tp])
 			// The log must have every change from the applied one to highest. A missing one could be the last of its
 			// key.
-			return highest <= from.Number || seen.RangeStart(highest) == from.Number+1 && seen.Has(highest), err
+			complete := seen.Has(highest) && seen.RangeStart(highest) == from.Number+1
+			return highest <= from.Number || complete, err
 		})
 	return last, err
 }
@@ -290,7 +297,10 @@ func await(ctx context.Context, problem string, check func(context.Context) (boo
 	defer cancel()
 	for {
 		done, err := check(limited)
-		if done && err == nil || err != nil && limited.Err() == nil {
+		if done && err == nil {
+			return nil
+		}
+		if err != nil && limited.Err() == nil { // after the timeout, the error below says more
 			return err
 		}
 		if supervise.Sleep(limited, pollPause) != nil {

@@ -217,7 +217,9 @@ func (p *pass) load(ctx context.Context, s *pg.Snapshot, keys []string) error {
 
 // isDeleted reports whether neither the log nor the table has an instance, and nobody has asked for it by key.
 func (p *pass) isDeleted(o *observation) bool {
-	return o.logged.GetVersion() == 0 && o.row.GetVersion() == 0 && o.unreadable == nil && p.of.key == "" && !slices.Contains(p.also, o.key)
+	absent := o.logged.GetVersion() == 0 && o.row.GetVersion() == 0 && o.unreadable == nil
+	named := p.of.key != "" || slices.Contains(p.also, o.key)
+	return absent && !named
 }
 
 // readCache asks the owner of a partition for the cached states of the queued instances.
@@ -242,6 +244,7 @@ func (p *pass) readCache(ctx context.Context, partition int32) error {
 			if !r.GetMissing() {
 				o.cached = &rkcyv1.Instance{Value: slices.Clone(r.GetValue()), Version: r.GetVersion()}
 			}
+			// A repair must learn of a later change even if the cache agrees with the snapshot.
 			if p.of.key != "" || p.cacheDiffers(o) {
 				p.differing[partition] = append(p.differing[partition], o)
 			} else {
@@ -292,7 +295,8 @@ func (o *observation) current() *rkcyv1.Instance {
 
 func (p *pass) cacheDiffers(o *observation) bool {
 	// If the log lacks the instance and its row is unreadable, there is nothing to compare the cache with.
-	return o.cached != nil && (o.known || o.later != nil || o.unreadable == nil) && !p.table.matches(o.key, o.current(), o.cached)
+	hasReference := o.known || o.later != nil || o.unreadable == nil
+	return o.cached != nil && hasReference && !p.table.matches(o.key, o.current(), o.cached)
 }
 
 // differences returns the differences in the row and in the cache of an instance.

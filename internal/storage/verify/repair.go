@@ -161,7 +161,7 @@ func (r *Repair) write(ctx context.Context) (txn.ID, error) {
 		after.Version = max(after.GetVersion(), r.before.GetVersion())
 	}
 	payload := &rkcyv1.RepairPayload{After: after}
-	if !proto.Equal(r.before, after) {
+	if !proto.Equal(r.before, after) { // the indexes may have the entries of that state
 		payload.Before = &rkcyv1.Instance{Value: r.before.GetValue(), Version: r.before.GetVersion()}
 	}
 	step := txn.Step{

@@ -165,14 +165,18 @@ func (v *Verifier) Verify(ctx context.Context, r Request) (summaries []Summary, 
 			err := v.verifyTable(ctx, t, func(done float64) {
 				r.Progress((float64(i*len(r.Concerns)+j) + done) / float64(len(r.Targets)*len(r.Concerns)))
 			})
-			if err != nil || t.gaps && r.Acknowledge == "" {
+			// The earlier run has only counted some differences. Unless this one could check every instance, it cannot
+			// tell that those are gone; see Summary.Carried.
+			incomplete := err != nil || t.gaps && r.Acknowledge == ""
+			if incomplete {
 				unnamed := earlier.GetCount() - int64(len(earlier.GetKeys()))
 				t.summary.Carried = max(int64(len(t.keys))+unnamed-t.summary.Different, 0)
 			}
 			// Record a failed comparison only if it found more differences than the earlier run, so
 			// that it cannot hide any. Record a comparison without differences only if it clears an
 			// earlier result, so that routine runs do not fill the audit log.
-			if t.summary.Different > earlier.GetCount() || err == nil && earlier != nil {
+			replacesEarlier := err == nil && earlier != nil
+			if t.summary.Different > earlier.GetCount() || replacesEarlier {
 				mismatches = append(mismatches, &rkcyv1.Mismatch{
 					Concern: concern, Target: target, Count: t.summary.Different + t.summary.Carried, Keys: t.keys,
 				})
@@ -231,6 +235,7 @@ func (t *tally) add(o *observation, differences []Difference) {
 	if o.cached.GetVersion() > 0 {
 		s.Cached++
 	}
+	// Retention must not clear a difference: without its last change, a wrong row would look like any unchecked one.
 	if !o.known && len(differences) == 0 && slices.Contains(t.earlier, o.key) {
 		differences = []Difference{{Concern: s.Concern, Key: o.key, Target: s.Target, Kind: KindUnresolved, Found: o.row}}
 	}
@@ -238,6 +243,7 @@ func (t *tally) add(o *observation, differences []Difference) {
 		return
 	}
 	s.Different++
+	// A row that another program has written may have a key that no request, and so no repair, could name.
 	if len(t.keys) < maxRecordedKeys && txnlimit.CheckKey(o.key) == nil {
 		t.keys = append(t.keys, o.key)
 	}
