@@ -5,9 +5,9 @@ package audit
 import (
 	"context"
 	"fmt"
+	"log"
 	"maps"
 	"slices"
-	"log"
 	"strings"
 	"time"
 
