@@ -6,7 +6,7 @@ CREATE TABLE account (
     volume       bigint      NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON account (volume DESC, id);
 
 -- Market: the instances of Concern market.
@@ -16,7 +16,7 @@ CREATE TABLE market (
     sequence     bigint      NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- Order: the instances of Concern order.
 CREATE TABLE orders (
@@ -31,7 +31,7 @@ CREATE TABLE orders (
     expires      timestamp with time zone,
     rkcy_version bigint                   NOT NULL,
     rkcy_time    timestamptz              NOT NULL
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON orders (market, side, price, id);
 CREATE INDEX ON orders (owner, market, sequence DESC, id);
 
@@ -41,7 +41,7 @@ CREATE TABLE order_bids (
     entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- The lists of index asks of Order.
 CREATE TABLE order_asks (
@@ -49,7 +49,7 @@ CREATE TABLE order_asks (
     entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- Trade: the instances of Concern trade.
 CREATE TABLE trade (
@@ -64,7 +64,7 @@ CREATE TABLE trade (
     time         timestamp with time zone,
     rkcy_version bigint                   NOT NULL,
     rkcy_time    timestamptz              NOT NULL
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON trade (market, sequence DESC, id);
 CREATE INDEX ON trade (taker, id);
 CREATE INDEX ON trade (maker, id);
@@ -78,7 +78,7 @@ CREATE TABLE withdrawal (
     reference    text        NOT NULL COLLATE "C",
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON withdrawal (owner, id);
 
 -- +goose Down

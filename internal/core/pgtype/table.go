@@ -20,6 +20,10 @@ func Collation(typ string) string {
 	return ""
 }
 
+// fillfactor is the percentage of a page that inserts may fill. The rest has room for new versions of the page's rows.
+// An update that stays within its page and changes no indexed column writes no index (a heap-only tuple).
+const fillfactor = 85
+
 // CreateTable writes the statements that create one table. table must be quoted. rowKey, if not
 // empty, is the last column of the primary key.
 func CreateTable(b *strings.Builder, table string, columns []storage.Column, rowKey string) {
@@ -54,7 +58,7 @@ func CreateTable(b *strings.Builder, table string, columns []storage.Column, row
 	if len(primary) > 1 {
 		fmt.Fprintf(b, "    PRIMARY KEY (%s)\n", strings.Join(primary, ", "))
 	}
-	b.WriteString(");\n")
+	fmt.Fprintf(b, ") WITH (fillfactor = %d);\n", fillfactor)
 	for _, c := range columns {
 		if c.Index && !c.Key {
 			fmt.Fprintf(b, "CREATE INDEX ON %s USING %s;\n", table, LookupIndex(c))

@@ -138,18 +138,18 @@ func TestChildSchema(t *testing.T) {
     "order"  integer NOT NULL,
     word     text    NOT NULL COLLATE "C",
     PRIMARY KEY (thing_id, "order")
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON own_word USING hash (word);
 CREATE TABLE own_part (
     part     bytea NOT NULL,
     name     text  NOT NULL COLLATE "C",
     thing_id text  NOT NULL COLLATE "C",
     PRIMARY KEY (thing_id, name)
-);
+) WITH (fillfactor = 85);
 CREATE TABLE own_note (
     thing_id text PRIMARY KEY COLLATE "C",
     note     text COLLATE "C"
-);
+) WITH (fillfactor = 85);
 `
 	if got := Schema(m); !strings.HasSuffix(got, want) {
 		t.Errorf("got:\n%s", got)

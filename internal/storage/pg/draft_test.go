@@ -418,7 +418,7 @@ func TestDraftConvertsTimestampFromJSON(t *testing.T) {
 func TestDraftIndexesPartitionedTable(t *testing.T) {
 	m, _ := hero(t, "string id = 1; int64 level = 2;")
 	dsn := devpostgres.Test(t).NewDatabase(t)
-	first := "-- +goose Up\n" + strings.Replace(pg.Schema(m), ");", ") PARTITION BY HASH (id);", 1)
+	first := "-- +goose Up\n" + strings.Replace(pg.Schema(m), "WITH (fillfactor = 85)", "PARTITION BY HASH (id)", 1)
 	migrations := fstest.MapFS{"00001_first.sql": {Data: []byte(first)}}
 	if _, err := pgmigrate.Up(t.Context(), dsn, migrations, nil); err != nil {
 		t.Fatal(err)

@@ -17,7 +17,7 @@ func ExampleSchema() {
 	//     balance      bigint      NOT NULL,
 	//     rkcy_version bigint      NOT NULL,
 	//     rkcy_time    timestamptz NOT NULL
-	// );
+	// ) WITH (fillfactor = 85);
 }
 
 // This example hides the password in a DSN for logging.

@@ -287,7 +287,7 @@ func TestSchema(t *testing.T) {
     "right"      jsonb,
     rkcy_version bigint           NOT NULL,
     rkcy_time    timestamptz      NOT NULL
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON "user" USING hash ("user");
 CREATE INDEX ON "user" USING btree (big);
 CREATE INDEX ON "user" USING hash (raw);

@@ -7,7 +7,7 @@ CREATE TABLE player (
     limits_id    text        NOT NULL COLLATE "C",
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON player (username, id);
 
 -- The values of Player.username that are taken.
@@ -16,7 +16,7 @@ CREATE TABLE player_username (
     owner        text        NOT NULL COLLATE "C",
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- Character: the instances of Concern character.
 CREATE TABLE character (
@@ -27,7 +27,7 @@ CREATE TABLE character (
     currency     jsonb,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON character (player_id, id);
 CREATE INDEX ON character ((COALESCE(((currency #>> '{gold}')::bigint), 0)) DESC, id);
 
@@ -37,7 +37,7 @@ CREATE TABLE character_by_player_id (
     entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- The items of a character, in order of position.
 CREATE TABLE character_item (
@@ -46,7 +46,7 @@ CREATE TABLE character_item (
     id           text    NOT NULL COLLATE "C",
     description  text    NOT NULL COLLATE "C",
     PRIMARY KEY (character_id, position)
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON character_item USING hash (id);
 
 -- +goose Down

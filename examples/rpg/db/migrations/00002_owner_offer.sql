@@ -14,7 +14,7 @@ CREATE TABLE offer (
     rhs          jsonb,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON offer (sender, id);
 CREATE INDEX ON offer (recipient, id);
 
@@ -24,7 +24,7 @@ CREATE TABLE offer_by_recipient (
     entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- The lists of index by_sender of Offer.
 CREATE TABLE offer_by_sender (
@@ -32,7 +32,7 @@ CREATE TABLE offer_by_sender (
     entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- +goose Down
 DROP TABLE offer_by_sender;

@@ -7,7 +7,7 @@ CREATE TABLE product (
     stock        bigint      NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON product (name, id);
 
 -- Cart: the instances of Concern cart.
@@ -16,7 +16,7 @@ CREATE TABLE cart (
     items        jsonb       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- Order: the instances of Concern order.
 CREATE TABLE orders (
@@ -30,7 +30,7 @@ CREATE TABLE orders (
     cart_id       text        NOT NULL COLLATE "C",
     rkcy_version  bigint      NOT NULL,
     rkcy_time     timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON orders (email, id DESC);
 
 -- Report: the instances of Concern report.
@@ -40,7 +40,7 @@ CREATE TABLE report (
     revenue      bigint      NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- +goose Down
 DROP TABLE report;

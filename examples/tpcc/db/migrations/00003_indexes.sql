@@ -6,18 +6,18 @@ CREATE TABLE rkcy_customer_by_name (
     entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 CREATE TABLE rkcy_order_by_customer (
     value        text        PRIMARY KEY COLLATE "C",
     entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 CREATE TABLE rkcy_new_order_row_by_district (
     value        text        PRIMARY KEY COLLATE "C",
     entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);

@@ -8,7 +8,7 @@ CREATE TABLE account (
     volume       bigint      NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON account (volume DESC, id COLLATE "C");
 
 -- Market: the instances of Concern market.
@@ -18,7 +18,7 @@ CREATE TABLE market (
     sequence     bigint      NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- Order: the instances of Concern order.
 CREATE TABLE orders (
@@ -33,7 +33,7 @@ CREATE TABLE orders (
     expires      timestamp with time zone,
     rkcy_version bigint                   NOT NULL,
     rkcy_time    timestamptz              NOT NULL
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON orders (market COLLATE "C", side, price, id COLLATE "C");
 CREATE INDEX ON orders (owner COLLATE "C", market COLLATE "C", sequence DESC, id COLLATE "C");
 
@@ -43,7 +43,7 @@ CREATE TABLE order_bids (
     entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- The lists of index asks of Order.
 CREATE TABLE order_asks (
@@ -51,7 +51,7 @@ CREATE TABLE order_asks (
     entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- Trade: the instances of Concern trade.
 CREATE TABLE trade (
@@ -66,7 +66,7 @@ CREATE TABLE trade (
     time         timestamp with time zone,
     rkcy_version bigint                   NOT NULL,
     rkcy_time    timestamptz              NOT NULL
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON trade (market COLLATE "C", sequence DESC, id COLLATE "C");
 CREATE INDEX ON trade (taker COLLATE "C", id COLLATE "C");
 CREATE INDEX ON trade (maker COLLATE "C", id COLLATE "C");
@@ -80,5 +80,5 @@ CREATE TABLE withdrawal (
     reference    text        NOT NULL COLLATE "C",
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON withdrawal (owner COLLATE "C", id COLLATE "C");

@@ -10,7 +10,7 @@ CREATE TABLE player (
     owner        text        NOT NULL COLLATE "C",
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON player (owner COLLATE "C", id COLLATE "C");
 CREATE INDEX ON player (username COLLATE "C", id COLLATE "C");
 
@@ -20,7 +20,7 @@ CREATE TABLE player_username (
     owner        text        NOT NULL COLLATE "C",
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- Character: the instances of Concern character.
 CREATE TABLE character (
@@ -33,7 +33,7 @@ CREATE TABLE character (
     owner        text        NOT NULL COLLATE "C",
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON character ((COALESCE(((currency #>> '{gold}')::bigint), 0)) DESC, id COLLATE "C");
 CREATE INDEX ON character (owner COLLATE "C", id COLLATE "C");
 CREATE INDEX ON character (player_id COLLATE "C", id COLLATE "C");
@@ -44,7 +44,7 @@ CREATE TABLE character_by_player_id (
     entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- Offer: the instances of Concern offer.
 CREATE TABLE offer (
@@ -55,7 +55,7 @@ CREATE TABLE offer (
     rhs          jsonb,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON offer (sender COLLATE "C", id COLLATE "C");
 CREATE INDEX ON offer (recipient COLLATE "C", id COLLATE "C");
 
@@ -65,7 +65,7 @@ CREATE TABLE offer_by_recipient (
     entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- The lists of index by_sender of Offer.
 CREATE TABLE offer_by_sender (
@@ -73,4 +73,4 @@ CREATE TABLE offer_by_sender (
     entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);

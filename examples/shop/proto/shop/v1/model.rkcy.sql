@@ -9,7 +9,7 @@ CREATE TABLE product (
     stock        bigint      NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON product (name COLLATE "C", id COLLATE "C");
 
 -- Cart: the instances of Concern cart.
@@ -19,7 +19,7 @@ CREATE TABLE cart (
     customer     text        NOT NULL COLLATE "C",
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON cart (customer COLLATE "C", id COLLATE "C");
 
 -- Order: the instances of Concern order.
@@ -35,7 +35,7 @@ CREATE TABLE orders (
     customer      text        NOT NULL COLLATE "C",
     rkcy_version  bigint      NOT NULL,
     rkcy_time     timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON orders (email COLLATE "C", id COLLATE "C" DESC);
 CREATE INDEX ON orders (customer COLLATE "C", id COLLATE "C");
 
@@ -46,4 +46,4 @@ CREATE TABLE report (
     revenue      bigint      NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);

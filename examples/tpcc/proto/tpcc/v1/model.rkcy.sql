@@ -13,7 +13,7 @@ CREATE TABLE rkcy_customer_by_name (
     entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- History: the instances of Concern history are in an existing table.
 
@@ -25,7 +25,7 @@ CREATE TABLE rkcy_order_by_customer (
     entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- NewOrderRow: the instances of Concern new_order_row are in an existing table.
 
@@ -35,7 +35,7 @@ CREATE TABLE rkcy_new_order_row_by_district (
     entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- OrderLine: the instances of Concern order_line are in an existing table.
 

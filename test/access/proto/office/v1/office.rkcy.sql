@@ -10,7 +10,7 @@ CREATE TABLE note (
     alias        text        NOT NULL COLLATE "C",
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON note (owner COLLATE "C", id COLLATE "C");
 CREATE INDEX ON note (tenant COLLATE "C", id COLLATE "C");
 
@@ -20,7 +20,7 @@ CREATE TABLE note_alias (
     owner        text        NOT NULL COLLATE "C",
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- The lists of index by_text of Note.
 CREATE TABLE note_by_text (
@@ -28,7 +28,7 @@ CREATE TABLE note_by_text (
     entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- Profile: the instances of Concern profile.
 CREATE TABLE profile (
@@ -40,7 +40,7 @@ CREATE TABLE profile (
     draft        boolean     NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON profile (owner COLLATE "C", id COLLATE "C");
 CREATE INDEX ON profile (tenant COLLATE "C", id COLLATE "C");
 
@@ -53,7 +53,7 @@ CREATE TABLE board (
     pinned       jsonb,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON board (tenant COLLATE "C", id COLLATE "C");
 
 -- Ledger: the instances of Concern ledger.
@@ -62,4 +62,4 @@ CREATE TABLE ledger (
     entry        text        NOT NULL COLLATE "C",
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);

@@ -7,7 +7,7 @@ CREATE TABLE org (
     name         text        NOT NULL COLLATE "C",
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- Member: the instances of Concern member.
 CREATE TABLE member (
@@ -18,7 +18,7 @@ CREATE TABLE member (
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL,
     PRIMARY KEY (org, "user")
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON member ("user" COLLATE "C", org COLLATE "C");
 
 -- The lists of index of_org of Member.
@@ -27,7 +27,7 @@ CREATE TABLE member_of_org (
     entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- The lists of index admins of Member.
 CREATE TABLE member_admins (
@@ -35,7 +35,7 @@ CREATE TABLE member_admins (
     entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- Invitation: the instances of Concern invitation.
 CREATE TABLE invitation (
@@ -46,7 +46,7 @@ CREATE TABLE invitation (
     inviter_revision text        NOT NULL COLLATE "C",
     rkcy_version     bigint      NOT NULL,
     rkcy_time        timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON invitation (org COLLATE "C", code COLLATE "C");
 CREATE INDEX ON invitation (inviter COLLATE "C", code COLLATE "C");
 
@@ -59,7 +59,7 @@ CREATE TABLE doc (
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL,
     PRIMARY KEY (org, name)
-);
+) WITH (fillfactor = 85);
 
 -- Task: the instances of Concern task.
 CREATE TABLE task (
@@ -68,7 +68,7 @@ CREATE TABLE task (
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL,
     PRIMARY KEY (name, org)
-);
+) WITH (fillfactor = 85);
 
 -- The lists of index of_org of Task.
 CREATE TABLE task_of_org (
@@ -76,7 +76,7 @@ CREATE TABLE task_of_org (
     entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- Invoice: the instances of Concern invoice.
 CREATE TABLE invoice (
@@ -85,5 +85,5 @@ CREATE TABLE invoice (
     text         text        NOT NULL COLLATE "C",
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON invoice (org COLLATE "C", id COLLATE "C");

@@ -9,7 +9,7 @@ CREATE TABLE account (
     stamp        bigint      NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- The lists of index by_balance of Account.
 CREATE TABLE account_by_balance (
@@ -17,4 +17,4 @@ CREATE TABLE account_by_balance (
     entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);

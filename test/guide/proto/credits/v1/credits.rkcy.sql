@@ -10,7 +10,7 @@ CREATE TABLE account (
     key_hash       text        NOT NULL COLLATE "C",
     rkcy_version   bigint      NOT NULL,
     rkcy_time      timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- PaymentEvent: the instances of Concern payment_event.
 CREATE TABLE payment_event (
@@ -21,7 +21,7 @@ CREATE TABLE payment_event (
     needs_review boolean                  NOT NULL,
     rkcy_version bigint                   NOT NULL,
     rkcy_time    timestamptz              NOT NULL
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON payment_event (received NULLS FIRST, id COLLATE "C");
 CREATE INDEX ON payment_event (needs_review, id COLLATE "C");
 
@@ -32,7 +32,7 @@ CREATE TABLE statement (
     pdf          bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- The lists of index by_account of Statement.
 CREATE TABLE statement_by_account (
@@ -40,4 +40,4 @@ CREATE TABLE statement_by_account (
     entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);

@@ -8,7 +8,7 @@ CREATE TABLE user_account (
     password_hash text        NOT NULL COLLATE "C",
     rkcy_version  bigint      NOT NULL,
     rkcy_time     timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON user_account (name COLLATE "C", id COLLATE "C");
 
 -- The values of UserAccount.name that are taken.
@@ -17,7 +17,7 @@ CREATE TABLE user_account_name (
     owner        text        NOT NULL COLLATE "C",
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- Quota: the instances of Concern quota.
 CREATE TABLE quota (
@@ -26,4 +26,4 @@ CREATE TABLE quota (
     since        timestamp with time zone,
     rkcy_version bigint                   NOT NULL,
     rkcy_time    timestamptz              NOT NULL
-);
+) WITH (fillfactor = 85);

@@ -11,5 +11,5 @@ CREATE TABLE wallet (
     spending_limits jsonb,
     rkcy_version    bigint      NOT NULL,
     rkcy_time       timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON wallet (owner_name COLLATE "C", id COLLATE "C");

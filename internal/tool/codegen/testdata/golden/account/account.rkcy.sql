@@ -7,7 +7,7 @@ CREATE TABLE account (
     balance      bigint      NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- Invoice: the instances of Concern invoice.
 CREATE TABLE invoice (
@@ -16,4 +16,4 @@ CREATE TABLE invoice (
     amount       jsonb,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);

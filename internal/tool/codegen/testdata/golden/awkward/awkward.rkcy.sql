@@ -14,4 +14,4 @@ CREATE TABLE place (
     thing        jsonb,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);

@@ -8,4 +8,4 @@ CREATE TABLE bill (
     paid         bigint      NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);

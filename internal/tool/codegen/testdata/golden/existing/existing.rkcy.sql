@@ -9,14 +9,14 @@ CREATE TABLE rkcy_order_customer (
     owner        text        NOT NULL COLLATE "C",
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- Customer: the instances of Concern customer.
 CREATE TABLE customer (
     email        text        PRIMARY KEY COLLATE "C",
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- Seat: the instances of Concern seat are in an existing table.
 
@@ -26,4 +26,4 @@ CREATE TABLE price (
     amount       numeric(12,2) NOT NULL,
     rkcy_version bigint        NOT NULL,
     rkcy_time    timestamptz   NOT NULL
-);
+) WITH (fillfactor = 85);

@@ -13,7 +13,7 @@ CREATE TABLE hero (
     title        text        COLLATE "C",
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON hero (owner COLLATE "C", id COLLATE "C");
 CREATE INDEX ON hero (guardian COLLATE "C", id COLLATE "C");
 
@@ -23,7 +23,7 @@ CREATE TABLE hero_email (
     owner        text        NOT NULL COLLATE "C",
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- The lists of index by_name of Hero.
 CREATE TABLE hero_by_name (
@@ -31,7 +31,7 @@ CREATE TABLE hero_by_name (
     entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- Diary: the instances of Concern diary.
 CREATE TABLE diary (
@@ -41,7 +41,7 @@ CREATE TABLE diary (
     text         text        NOT NULL COLLATE "C",
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON diary (author COLLATE "C", id COLLATE "C");
 CREATE INDEX ON diary (realm COLLATE "C", id COLLATE "C");
 
@@ -53,7 +53,7 @@ CREATE TABLE ledger (
     rating       text        NOT NULL COLLATE "C",
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON ledger (realm COLLATE "C", id COLLATE "C");
 
 -- Club: the instances of Concern club.
@@ -64,7 +64,7 @@ CREATE TABLE club (
     password     text        NOT NULL COLLATE "C",
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- Rank: the instances of Concern rank.
 CREATE TABLE rank (
@@ -74,7 +74,7 @@ CREATE TABLE rank (
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL,
     PRIMARY KEY (player, guild)
-);
+) WITH (fillfactor = 85);
 
 -- Vault: the instances of Concern vault.
 CREATE TABLE vault (
@@ -82,4 +82,4 @@ CREATE TABLE vault (
     hero         text        NOT NULL COLLATE "C",
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);

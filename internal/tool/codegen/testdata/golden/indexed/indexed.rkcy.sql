@@ -9,7 +9,7 @@ CREATE TABLE rkcy_shipment_by_customer (
     entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- The lists of index by_carrier of Shipment.
 CREATE TABLE rkcy_shipment_by_carrier (
@@ -17,7 +17,7 @@ CREATE TABLE rkcy_shipment_by_carrier (
     entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- The lists of index unsent of Shipment.
 CREATE TABLE rkcy_shipment_unsent (
@@ -25,7 +25,7 @@ CREATE TABLE rkcy_shipment_unsent (
     entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- Ticket: the instances of Concern ticket.
 CREATE TABLE ticket (
@@ -40,7 +40,7 @@ CREATE TABLE ticket (
     owner        text                     COLLATE "C",
     rkcy_version bigint                   NOT NULL,
     rkcy_time    timestamptz              NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- The lists of index queue of Ticket.
 CREATE TABLE ticket_queue (
@@ -48,7 +48,7 @@ CREATE TABLE ticket_queue (
     entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- The lists of index by_kinds of Ticket.
 CREATE TABLE ticket_by_kinds (
@@ -56,7 +56,7 @@ CREATE TABLE ticket_by_kinds (
     entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- The lists of index by_owner of Ticket.
 CREATE TABLE ticket_by_owner (
@@ -64,4 +64,4 @@ CREATE TABLE ticket_by_owner (
     entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);

@@ -39,7 +39,7 @@ CREATE TABLE everything (
     many_enum    jsonb            NOT NULL,
     rkcy_version bigint           NOT NULL,
     rkcy_time    timestamptz      NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- Indexed: the instances of Concern indexed.
 CREATE TABLE indexed (
@@ -50,7 +50,7 @@ CREATE TABLE indexed (
     tags         jsonb       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON indexed USING hash (digest);
 CREATE INDEX ON indexed USING gin (tags jsonb_path_ops);
 CREATE INDEX ON indexed (name COLLATE "C", id COLLATE "C");

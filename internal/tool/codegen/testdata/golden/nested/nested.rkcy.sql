@@ -22,4 +22,4 @@ CREATE TABLE tree (
     parent       jsonb,
     rkcy_version bigint                   NOT NULL,
     rkcy_time    timestamptz              NOT NULL
-);
+) WITH (fillfactor = 85);

@@ -9,7 +9,7 @@ CREATE TABLE violin (
     marshal      jsonb       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- The values of Violin.reset that are taken.
 CREATE TABLE violin_reset (
@@ -17,7 +17,7 @@ CREATE TABLE violin_reset (
     owner        text        NOT NULL COLLATE "C",
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- The lists of index by_descriptor of Violin.
 CREATE TABLE violin_by_descriptor (
@@ -25,4 +25,4 @@ CREATE TABLE violin_by_descriptor (
     entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);

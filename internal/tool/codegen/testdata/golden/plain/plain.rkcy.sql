@@ -8,7 +8,7 @@ CREATE TABLE wallet (
     cents        bigint      NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON wallet (owner COLLATE "C", cents DESC, wallet_id COLLATE "C");
 CREATE INDEX ON wallet (cents, wallet_id COLLATE "C");
 
@@ -17,4 +17,4 @@ CREATE TABLE http_log2_entry (
     id           text        PRIMARY KEY COLLATE "C",
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);

@@ -7,4 +7,4 @@ CREATE TABLE shelf (
     books        jsonb       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);

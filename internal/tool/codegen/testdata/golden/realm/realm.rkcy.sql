@@ -7,7 +7,7 @@ CREATE TABLE realm (
     transfers    bigint      NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- Purse: the instances of Concern purse.
 CREATE TABLE purse (
@@ -20,7 +20,7 @@ CREATE TABLE purse (
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL,
     PRIMARY KEY (realm, id)
-);
+) WITH (fillfactor = 85);
 
 -- The values of Purse.email that are taken.
 CREATE TABLE purse_email (
@@ -28,7 +28,7 @@ CREATE TABLE purse_email (
     owner        text        NOT NULL COLLATE "C",
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- The values of Purse.realm, owner that are taken.
 CREATE TABLE purse_owner (
@@ -36,7 +36,7 @@ CREATE TABLE purse_owner (
     owner        text        NOT NULL COLLATE "C",
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- The lists of index by_gold of Purse.
 CREATE TABLE purse_by_gold (
@@ -44,7 +44,7 @@ CREATE TABLE purse_by_gold (
     entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- The lists of index by_owner of Purse.
 CREATE TABLE purse_by_owner (
@@ -52,7 +52,7 @@ CREATE TABLE purse_by_owner (
     entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- The lists of index by_sponsor of Purse.
 CREATE TABLE purse_by_sponsor (
@@ -60,7 +60,7 @@ CREATE TABLE purse_by_sponsor (
     entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- Guild: the instances of Concern guild.
 CREATE TABLE guild (
@@ -70,7 +70,7 @@ CREATE TABLE guild (
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL,
     PRIMARY KEY (id, realm)
-);
+) WITH (fillfactor = 85);
 
 -- The values of Guild.realm that are taken.
 CREATE TABLE guild_ruler (
@@ -78,4 +78,4 @@ CREATE TABLE guild_ruler (
     owner        text        NOT NULL COLLATE "C",
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);

@@ -8,7 +8,7 @@ CREATE TABLE firms (
     tax_number   text        COLLATE "C",
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON firms (name COLLATE "C", id COLLATE "C");
 
 -- The values of Company.name that are taken.
@@ -17,7 +17,7 @@ CREATE TABLE firm_name (
     owner        text        NOT NULL COLLATE "C",
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- The values of Company.tax_number that are taken.
 CREATE TABLE firm_tax_number (
@@ -25,7 +25,7 @@ CREATE TABLE firm_tax_number (
     owner        text        NOT NULL COLLATE "C",
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- Employee: the instances of Concern employee.
 CREATE TABLE employee (
@@ -41,7 +41,7 @@ CREATE TABLE employee (
     salary       bigint      NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- The lists of index by_company_id of Employee.
 CREATE TABLE employee_by_company_id (
@@ -49,7 +49,7 @@ CREATE TABLE employee_by_company_id (
     entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- The lists of index by_boss of Employee.
 CREATE TABLE employee_by_boss (
@@ -57,14 +57,14 @@ CREATE TABLE employee_by_boss (
     entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- Subsidiary: the instances of Concern subsidiary.
 CREATE TABLE subsidiary (
     id           text        PRIMARY KEY COLLATE "C",
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- The lists of index by_id of Subsidiary.
 CREATE TABLE subsidiary_by_id (
@@ -72,4 +72,4 @@ CREATE TABLE subsidiary_by_id (
     entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);

@@ -8,7 +8,7 @@ CREATE TABLE "user" (
     type         integer     NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON "user" ("select" COLLATE "C", "order" COLLATE "C");
 
 -- Thing: the instances of Concern object.
@@ -16,4 +16,4 @@ CREATE TABLE "group" (
     id           text        PRIMARY KEY COLLATE "C",
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);

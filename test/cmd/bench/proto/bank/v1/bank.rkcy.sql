@@ -7,6 +7,6 @@ CREATE TABLE account (
     balance      bigint      NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- Wallet: the instances of Concern wallet are in an existing table.

@@ -9,7 +9,7 @@ CREATE TABLE event (
     fee          bigint      NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- Section: the instances of Concern section.
 CREATE TABLE section (
@@ -22,7 +22,7 @@ CREATE TABLE section (
     free         integer     NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON section (event_id COLLATE "C", rank, id COLLATE "C");
 
 -- The lists of index by_event_id of Section.
@@ -31,7 +31,7 @@ CREATE TABLE section_by_event_id (
     entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- Row: the instances of Concern row.
 CREATE TABLE row (
@@ -44,7 +44,7 @@ CREATE TABLE row (
     fits         integer     NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- The lists of index fitting of Row.
 CREATE TABLE row_fitting (
@@ -52,7 +52,7 @@ CREATE TABLE row_fitting (
     entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- Seat: the instances of Concern seat.
 CREATE TABLE seat (
@@ -63,7 +63,7 @@ CREATE TABLE seat (
     order_id     text        NOT NULL COLLATE "C",
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- Order: the instances of Concern order.
 CREATE TABLE "order" (
@@ -80,7 +80,7 @@ CREATE TABLE "order" (
     payment_id   text                     NOT NULL COLLATE "C",
     rkcy_version bigint                   NOT NULL,
     rkcy_time    timestamptz              NOT NULL
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON "order" (buyer COLLATE "C", event_id COLLATE "C", id COLLATE "C");
 
 -- The lists of index active of Order.
@@ -89,7 +89,7 @@ CREATE TABLE order_active (
     entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- Waiter: the instances of Concern waiter.
 CREATE TABLE waiter (
@@ -101,7 +101,7 @@ CREATE TABLE waiter (
     priority     integer                  NOT NULL,
     rkcy_version bigint                   NOT NULL,
     rkcy_time    timestamptz              NOT NULL
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON waiter (buyer COLLATE "C", id COLLATE "C");
 
 -- The lists of index queue of Waiter.
@@ -110,7 +110,7 @@ CREATE TABLE waiter_queue (
     entries      bytea       NOT NULL,
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 
 -- Ticket: the instances of Concern ticket.
 CREATE TABLE ticket (
@@ -120,5 +120,5 @@ CREATE TABLE ticket (
     barcode      text        NOT NULL COLLATE "C",
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
-);
+) WITH (fillfactor = 85);
 CREATE INDEX ON ticket (holder COLLATE "C", id COLLATE "C");
