@@ -2,7 +2,7 @@
 
 BIN := build/bin
 GO ?= go
-# Flags for bench, such as -quick, -workloads service,sale or -brokers embedded; see docs/performance.md.
+# Flags for bench, such as -quick or -workloads trades,sale, and for gameday, such as -duration 2m; see docs/performance.md.
 BENCHFLAGS ?=
 
 .DEFAULT_GOAL := build
@@ -87,6 +87,11 @@ soak: ## inject random faults into a platform on three Apache Kafka brokers for 
 bench: ## benchmark deployments on Apache Kafka against handwritten baselines
 	$(GO) build -C test -o ../$(BIN)/bench ./cmd/bench
 	$(BIN)/bench $(BENCHFLAGS)
+
+.PHONY: gameday
+gameday: ## kill a processor and a broker, stop PostgreSQL and roll out a release under ten minutes of load; audit it and draw a chart
+	$(GO) build -C test -o ../$(BIN)/bench ./cmd/bench
+	$(BIN)/bench gameday $(BENCHFLAGS)
 
 .PHONY: exchange-screenshot
 exchange-screenshot: ## regenerate the picture of the exchange in the README (needs Chromium and pngquant)

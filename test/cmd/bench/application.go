@@ -18,6 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -37,6 +38,8 @@ const (
 	appSale = "sale"
 	// appSaleByEvent is appSale with the event as its partition key.
 	appSaleByEvent = "sale by event"
+	// appRelease is the release of the rpg that the game day rolls out.
+	appRelease = "release"
 )
 
 // application returns the rpg example.
@@ -63,15 +66,15 @@ type nodeConfig struct {
 	CacheBytes  int64  `json:"cache_bytes"`
 	// Active is the number of active processors; 0 is the default.
 	Active int `json:"active,omitempty"`
-	// Routing is the platform file's setting; empty is the default.
-	Routing string `json:"routing,omitempty"`
-	// Preload is the setting of all Concerns; nil is the default.
-	Preload *bool `json:"preload,omitempty"`
-
+	// GRPC is the address of the edge. By default, it is a free port.
+	GRPC string `json:"grpc,omitempty"`
 	// TokenKey, if set, is the file with the key of the development tokens that identify end users.
 	TokenKey string `json:"token_key,omitempty"`
-	// SkipLocked applies to the handwritten service; see pgxStadium.
-	SkipLocked bool `json:"skip_locked,omitempty"`
+
+	// Committers and Hold apply to the handwritten service. Committers is the number of batches of trades that it
+	// runs at once, or 0 for a transaction per request.
+	Committers int        `json:"committers,omitempty"`
+	Hold       holdMethod `json:"hold"`
 
 	Settings map[string]string `json:"settings,omitempty"`
 }
@@ -86,6 +89,8 @@ func (c nodeConfig) application() node.Application {
 		return node.Application(sale.Application(partner.Client{}))
 	case appSaleByEvent:
 		return node.Application(sale.PartitionByEvent(sale.Application(partner.Client{})))
+	case appRelease:
+		return withBank(application())
 	default:
 		return application()
 	}
@@ -96,12 +101,11 @@ func (c nodeConfig) platform() platformfile.Config {
 	var concerns []*platformv1.Concern
 	for _, d := range app.Concerns {
 		concerns = append(concerns, &platformv1.Concern{
-			Name: new(d.Name), Partitions: new(cmp.Or(int32(c.Partitions), platformv1.Default_Concern_Partitions)), Preload: c.Preload,
+			Name: new(d.Name), Partitions: new(cmp.Or(int32(c.Partitions), platformv1.Default_Concern_Partitions)),
 		})
 	}
 	return app.Complete(platformfile.Config{File: &platformv1.File{
 		ActiveProcessors: new(strconv.Itoa(max(c.Active, 1))),
-		Routing:          new(cmp.Or(c.Routing, platformv1.Default_File_Routing)),
 		Name:             new(platformName), Environment: new(cmp.Or(c.Environment, platformv1.Default_File_Environment)),
 		WithoutPartitionKey: []string{platformfile.AllConcerns}, // some workloads measure what that costs
 
@@ -110,7 +114,7 @@ func (c nodeConfig) platform() platformfile.Config {
 		Storage: &platformv1.Storage{
 			Targets: []*platformv1.Target{{Name: new(targetName), Dsn: new(c.DSN)}},
 		},
-		Edge: &platformv1.Edge{Http: new("127.0.0.1:0"), Grpc: new("127.0.0.1:0")},
+		Edge: &platformv1.Edge{Http: new("127.0.0.1:0"), Grpc: new(cmp.Or(c.GRPC, "127.0.0.1:0"))},
 		Processor: &platformv1.Processor{
 			CacheBytes: new(strconv.FormatInt(cmp.Or(c.CacheBytes, defaults.CacheBytes), 10)),
 		},
@@ -130,18 +134,35 @@ func (c nodeConfig) tokens() (*devtoken.Issuer, error) {
 	return issuer, nil
 }
 
-// prepare creates the topics and tables of a platform.
-func (c nodeConfig) prepare(ctx context.Context, logger *slog.Logger) error {
+// migrate creates the tables of a platform, or those that a release adds.
+func (c nodeConfig) migrate(ctx context.Context, logger *slog.Logger) error {
+	if _, err := pgmigrate.Up(ctx, c.DSN, c.application().Migrations, logger); err != nil {
+		return fmt.Errorf("tables: %w", err)
+	}
+	return nil
+}
+
+// guard protects the tables against other programs, as "db migrate" does.
+func (c nodeConfig) guard(ctx context.Context) error {
+	mappings := c.application().Mappings()
+	target, err := pg.Open(pg.Config{DSN: c.DSN, Mappings: mappings})
+	if err != nil {
+		return err
+	}
+	defer target.Close()
+	if err := pg.InstallGuards(ctx, target); err != nil {
+		return err
+	}
+	return pg.Grant(ctx, c.DSN, pg.Guards(mappings, "")) // like "rkcy guard", without which an imported table is not preloaded
+}
+
+// publish creates the topics and publishes the configuration, as "platform update" does.
+func (c nodeConfig) publish(ctx context.Context, logger *slog.Logger) error {
 	p := c.platform()
 	update, err := rollout.PrepareUpdate(ctx, node.Stream(p, "bench", logger), p)
 	if err != nil {
 		return err
 	}
-	if _, err := update.Apply(ctx, "bench"); err != nil {
-		return err
-	}
-	if _, err := pgmigrate.Up(ctx, c.DSN, c.application().Migrations, logger); err != nil {
-		return fmt.Errorf("tables: %w", err)
-	}
-	return nil
+	_, err = update.Apply(ctx, "bench")
+	return err
 }

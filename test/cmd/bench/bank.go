@@ -2,12 +2,11 @@ package main
 
 import (
 	"context"
-	"crypto/sha256"
 	_ "embed"
+	"io/fs"
 	"math/rand/v2"
 	"strconv"
 	"testing/fstest"
-	"time"
 
 	"google.golang.org/grpc"
 
@@ -30,8 +29,25 @@ func bankApplication() node.Application {
 		Name:       appBank,
 		Concerns:   []node.Concern{bankv1.NewAccount(account{}), bankv1.NewWallet(wallet{})},
 		Services:   []node.Service{bankv1.NewBank(bank{})},
-		Migrations: fstest.MapFS{"00001_tables.sql": {Data: []byte("-- +goose Up\n" + bankTables + walletTable)}},
+		Migrations: fstest.MapFS{"09000_bank.sql": {Data: []byte("-- +goose Up\n" + bankTables + walletTable)}},
 	}
+}
+
+// withBank returns a release of an application that adds the bank's Concerns, service and migration.
+func withBank(app node.Application) node.Application {
+	added := bankApplication()
+	migrations := fstest.MapFS{}
+	for _, files := range []fs.FS{app.Migrations, added.Migrations} {
+		names, _ := fs.Glob(files, "*.sql") // the files are in memory, so neither call fails
+		for _, name := range names {
+			data, _ := fs.ReadFile(files, name)
+			migrations[name] = &fstest.MapFile{Data: data}
+		}
+	}
+	app.Concerns = append(app.Concerns, added.Concerns...)
+	app.Services = append(app.Services, added.Services...)
+	app.Migrations = migrations
+	return app
 }
 
 // bank implements bankv1.BankHandler.
@@ -45,8 +61,7 @@ func (bank) Transfer(tx txn.Tx, in *bankv1.TransferRequest) (*bankv1.Account, er
 
 func (bank) Pay(tx txn.Tx, in *bankv1.PayRequest) (*bankv1.Wallet, error) {
 	wallets := bankv1.Wallets(tx)
-	wallets.Add(bankv1.WalletKey{Realm: in.GetRealm(), Number: in.GetFrom()},
-		&bankv1.Amount{Value: -in.GetAmount(), Hashes: in.GetHashes()})
+	wallets.Add(bankv1.WalletKey{Realm: in.GetRealm(), Number: in.GetFrom()}, &bankv1.Amount{Value: -in.GetAmount()})
 	return wallets.Add(bankv1.WalletKey{Realm: in.GetToRealm(), Number: in.GetTo()}, &bankv1.Amount{Value: in.GetAmount()}).Get()
 }
 
@@ -67,29 +82,8 @@ func addTo(balance *int64, in *bankv1.Amount) error {
 	if *balance+in.GetValue() < 0 {
 		return txn.Errorf(errcode.FailedPrecondition, "the balance is %d, not %d", *balance, -in.GetValue())
 	}
-	hash(in.GetHashes())
 	*balance += in.GetValue()
 	return nil
-}
-
-// hash computes n hashes, to keep a core busy.
-func hash(n int32) (sum [sha256.Size]byte) {
-	for range n {
-		sum = sha256.Sum256(sum[:])
-	}
-	return sum
-}
-
-// hashesIn returns the number of hashes that this machine computes in the given time.
-func hashesIn(d time.Duration) int32 {
-	const n = 20_000
-	fastest := time.Hour
-	for range 20 {
-		began := time.Now()
-		hash(n)
-		fastest = min(fastest, time.Since(began))
-	}
-	return int32(n * d / fastest) //nolint:gosec // the value is too small to overflow
 }
 
 // transfer returns a request that moves money between the accounts that pick chooses among the first n.

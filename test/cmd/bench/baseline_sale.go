@@ -6,6 +6,7 @@ import (
 	"errors"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc/codes"
@@ -22,13 +23,21 @@ import (
 //go:embed baseline_sale.sql
 var saleSchema string
 
-// pgxStadium sells seats with ordinary pgx transactions. Like the application that it is compared with, it is not tuned.
+// holdMethod says how pgxStadium holds seats.
+type holdMethod struct {
+	// Procedure makes a hold one call of a stored procedure, so that no row is locked during a round trip. Otherwise it
+	// is an ordinary pgx transaction.
+	Procedure bool `json:"procedure,omitempty"`
+	// SkipLocked makes a buyer pass over a row that another has locked. That is faster, but may miss the best seats.
+	SkipLocked bool `json:"skip_locked,omitempty"`
+}
+
+// pgxStadium sells seats with PostgreSQL alone.
 type pgxStadium struct {
 	stadiumv1.UnimplementedStadiumServiceServer
 	pool   *pgxpool.Pool
 	tokens *devtoken.Issuer
-	// skipLocked makes a buyer pass over a row that another has locked. That is faster, but may miss the best seats.
-	skipLocked bool
+	method holdMethod
 }
 
 // CreateEvent implements stadiumv1.StadiumServiceServer.
@@ -59,7 +68,26 @@ func (s *pgxStadium) Hold(ctx context.Context, in *stadiumv1.SeatsRequest) (*sta
 		return nil, refusal(codes.InvalidArgument, "give one idempotency key, and ask for 1 to 4 seats")
 	}
 	o := &stadiumv1.Order{EventId: in.GetEventId(), Buyer: buyer.Name, Count: in.GetCount()}
+	if s.method.Procedure {
+		return o, s.callHold(ctx, o, keys[0])
+	}
 	return o, pgx.BeginFunc(ctx, s.pool, func(tx pgx.Tx) error { return s.hold(ctx, tx, o, keys[0]) })
+}
+
+// callHold is hold as a stored procedure.
+func (s *pgxStadium) callHold(ctx context.Context, o *stadiumv1.Order, key string) error {
+	const query = "SELECT id, section_id, row_id, first, amount FROM hold($1, $2, $3, $4, $5)"
+	err := s.pool.QueryRow(ctx, query, o.GetEventId(), o.GetBuyer(), o.GetCount(), key, s.method.SkipLocked).
+		Scan(&o.Id, &o.SectionId, &o.RowId, &o.First, &o.Amount)
+	raised, ok := errors.AsType[*pgconn.PgError](err)
+	switch {
+	case ok && raised.Message == "over the limit":
+		return refusal(codes.ResourceExhausted, sale.OverLimit)
+	case ok && raised.Message == "sold out":
+		return refusal(codes.FailedPrecondition, sale.SoldOut)
+	default:
+		return err
+	}
 }
 
 // hold finds the seats for an order, and stores it.
@@ -83,7 +111,7 @@ func (s *pgxStadium) hold(ctx context.Context, tx pgx.Tx, o *stadiumv1.Order, ke
 		return refusal(codes.ResourceExhausted, sale.OverLimit)
 	}
 	best := `SELECT id, section_id, width, taken FROM "row" WHERE event_id = $1 AND fits > 0 AND fits >= $2
-		ORDER BY rank LIMIT 1 FOR UPDATE` + choose(s.skipLocked, " SKIP LOCKED", "")
+		ORDER BY rank LIMIT 1 FOR UPDATE` + choose(s.method.SkipLocked, " SKIP LOCKED", "")
 	var row stadiumv1.Row
 	err := tx.QueryRow(ctx, best, o.GetEventId(), o.GetCount()).Scan(&o.RowId, &o.SectionId, &row.Width, &row.Taken)
 	if errors.Is(err, pgx.ErrNoRows) {

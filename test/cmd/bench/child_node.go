@@ -13,6 +13,7 @@ import (
 // nodeReady is the message that a node prints once it is serving.
 type nodeReady struct {
 	GRPC string `json:"grpc"`
+	HTTP string `json:"http"`
 }
 
 // runNode runs a node with all roles in a child process.
@@ -38,7 +39,8 @@ func runNode(ctx context.Context, cfg nodeConfig) error {
 		return errors.Join(err, errors.New("the node exited before it was ready"))
 	case <-n.Ready():
 	}
-	err = serveChild(os.Stdin, os.Stdout, nodeReady{GRPC: n.GRPCAddr()}, func(u *usage) { u.Processor, _ = n.ProcessorStatus() })
+	ready := nodeReady{GRPC: n.GRPCAddr(), HTTP: n.HTTPAddr()}
+	err = serveChild(os.Stdin, os.Stdout, ready, func(u *usage) { u.Processor, _ = n.ProcessorStatus() })
 	stop()
 	return errors.Join(err, <-done)
 }

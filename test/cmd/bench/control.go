@@ -9,7 +9,6 @@ import (
 	"os"
 	"os/exec"
 	"runtime"
-	"runtime/metrics"
 	"runtime/pprof"
 	"sync"
 	"time"
@@ -50,10 +49,6 @@ type usage struct {
 	AllocObjects uint64        `json:"alloc_objects"`
 	RSSBytes     uint64        `json:"rss_bytes"`
 	CPU          time.Duration `json:"cpu_ns"`
-	// GCSeconds is the garbage collector's part of BusySeconds, the time for which the Go scheduler's processors were
-	// not idle. The runtime updates both at the end of each collection.
-	GCSeconds   float64 `json:"gc_seconds"`
-	BusySeconds float64 `json:"busy_seconds"`
 	// Processor is set only for nodes.
 	Processor processor.Status `json:"processor"`
 }
@@ -92,11 +87,6 @@ func answer(q request, r *reply, addUsage func(*usage)) error {
 		var m runtime.MemStats
 		runtime.ReadMemStats(&m)
 		u := &usage{AllocBytes: m.TotalAlloc, AllocObjects: m.Mallocs}
-		cpu := []metrics.Sample{
-			{Name: "/cpu/classes/gc/total:cpu-seconds"}, {Name: "/cpu/classes/total:cpu-seconds"}, {Name: "/cpu/classes/idle:cpu-seconds"},
-		}
-		metrics.Read(cpu)
-		u.GCSeconds, u.BusySeconds = cpu[0].Value.Float64(), cpu[1].Value.Float64()-cpu[2].Value.Float64()
 		if err := u.readProcess(); err != nil {
 			return err
 		}

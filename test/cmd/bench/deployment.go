@@ -4,19 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"math/rand/v2"
-	"path/filepath"
 	"slices"
-	"strings"
 	"sync/atomic"
-	"syscall"
 	"time"
 
-	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
 	"google.golang.org/grpc"
 
-	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	edgeclient "github.com/rocketcycle/rocketcycle/pkg/edge/client"
 )
 
@@ -29,26 +24,12 @@ type dataset struct {
 	rows int
 	// insert creates $1 rows with a balance of startGold each.
 	insert string
-	// audit returns the number of transfers that the database contains, and the sum of the balances. It is empty
-	// if the workloads move no money.
+	// audit returns the number of transfers that the database contains, and the sum of the balances.
 	audit string
-}
-
-// runWorkloads runs the selected workloads on the current broker.
-func (r *runner) runWorkloads(ctx context.Context) (err error) {
-	for _, w := range []struct {
-		name string
-		run  func(context.Context) error
-	}{
-		{wlService, r.service}, {wlOverload, r.overload}, {wlColocation, r.colocation}, {wlFailover, r.failover},
-		{wlTPCC, r.tpcc}, {wlSale, r.sale}, {wlBytes, r.bytes}, {wlDatabase, r.failing},
-		{wlHold, r.hold}, // last, because PostgreSQL's work on its large tables would slow down the baselines
-	} {
-		if r.o.has(w.name) {
-			err = errors.Join(err, runPart(ctx, w.name, w.run))
-		}
-	}
-	return err
+	// marker, if set, is a transfer between two rows that no workload uses, and markerVersion is the query for the
+	// version of one of them. They show when the database has caught up, where polling the audit would slow it down.
+	marker        call
+	markerVersion string
 }
 
 // deployment is a system as users run it: server processes that callers reach through gRPC with the Go client, which
@@ -58,10 +39,12 @@ type deployment struct {
 	system string
 	cfg    nodeConfig
 	data   dataset
-	db     *pgx.Conn
+	db     *pgxpool.Pool
 
 	servers []*server
-	// conns has one client for each server. Callers are spread over them, and each client fails over to the other servers.
+	// roaming lets the clients fail over between the servers.
+	roaming bool
+	// conns holds the clients, over which the callers are spread.
 	conns []*edgeclient.Client
 	// acknowledged counts the successful requests.
 	acknowledged atomic.Int64
@@ -70,13 +53,13 @@ type deployment struct {
 // server is a process of a deployment.
 type server struct {
 	*child
-	addr string
+	nodeReady
 }
 
 // deploy creates a platform for a dataset. It does not start a node. The caller may change the configuration in edit,
 // which can be nil.
 func (r *runner) deploy(ctx context.Context, environment string, data dataset, edit func(*nodeConfig)) (*deployment, error) {
-	dsn, err := r.database(ctx, environment+"-"+r.at.kind)
+	dsn, err := r.database(ctx, environment)
 	if err != nil {
 		return nil, err
 	}
@@ -87,32 +70,18 @@ func (r *runner) deploy(ctx context.Context, environment string, data dataset, e
 	if edit != nil {
 		edit(&cfg)
 	}
-	if err := cfg.prepare(ctx, r.logger); err != nil {
+	if err := errors.Join(cfg.migrate(ctx, r.logger), cfg.publish(ctx, r.logger)); err != nil {
 		return nil, err
 	}
-	d, err := r.newDeployment(ctx, sysGRPC, dsn, cfg, data)
+	d, err := r.newDeployment(ctx, sysPlatform, dsn, cfg, data)
 	if err != nil {
 		return nil, err
 	}
-	// Like "db migrate", protect the tables against other programs.
-	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: cfg.application().Mappings()})
-	if err == nil {
-		defer target.Close()
-		err = pg.InstallGuards(ctx, target)
-	}
-	if err == nil { // like "rkcy guard", without which an imported table is not preloaded
-		err = pg.Grant(ctx, dsn, pg.Guards(cfg.application().Mappings(), ""))
-	}
-	if err != nil {
-		d.close(ctx, &err)
+	if err = cfg.guard(ctx); err != nil {
+		d.close(&err)
 		return nil, err
 	}
 	return d, nil
-}
-
-// deployShared is like deploy, for a platform whose partitions several processors can share.
-func (r *runner) deployShared(ctx context.Context, environment string, data dataset) (*deployment, error) {
-	return r.deploy(ctx, environment+"-shared", data, func(c *nodeConfig) { c.Partitions = r.o.partitionsFor(2) })
 }
 
 // deployOne starts a platform with one node, which has the rows of a dataset in memory.
@@ -125,7 +94,7 @@ func (r *runner) deployOne(ctx context.Context, environment string, data dataset
 		err = d.preloaded(ctx, data.rows)
 	}
 	if err != nil {
-		d.close(ctx, &err)
+		d.close(&err)
 		return nil, err
 	}
 	return d, nil
@@ -133,7 +102,7 @@ func (r *runner) deployOne(ctx context.Context, environment string, data dataset
 
 // newDeployment inserts the rows of a dataset into the database at dsn.
 func (r *runner) newDeployment(ctx context.Context, system, dsn string, cfg nodeConfig, data dataset) (*deployment, error) {
-	db, err := pgx.Connect(ctx, dsn)
+	db, err := pgxpool.New(ctx, dsn)
 	if err != nil {
 		return nil, err
 	}
@@ -145,7 +114,8 @@ func (r *runner) newDeployment(ctx context.Context, system, dsn string, cfg node
 		_, err = db.Exec(ctx, "VACUUM ANALYZE")
 	}
 	if err != nil {
-		return nil, errors.Join(err, db.Close(ctx))
+		db.Close()
+		return nil, err
 	}
 	return d, nil
 }
@@ -158,29 +128,60 @@ func (d *deployment) resize(n int) error {
 		}
 	}
 	for len(d.servers) < n {
-		var ready nodeReady
-		c, err := startChild(choose(d.system == sysService, "service", "node"), d.cfg, &ready)
+		s, err := d.start(d.cfg)
 		if err != nil {
 			return err
 		}
-		d.servers = append(d.servers, &server{c, ready.GRPC})
+		d.servers = append(d.servers, s)
 	}
 	for _, c := range d.conns {
 		c.Close()
 	}
 	d.conns = nil
-	for i := range d.servers {
-		var cfg edgeclient.Config
-		for _, s := range slices.Concat(d.servers[i:], d.servers[:i]) {
-			cfg.Addrs = append(cfg.Addrs, s.addr)
-		}
-		c, err := edgeclient.New(cfg)
+	for _, addrs := range d.clientAddrs() {
+		c, err := edgeclient.New(edgeclient.Config{Addrs: addrs})
 		if err != nil {
 			return err
 		}
 		d.conns = append(d.conns, c)
 	}
 	return nil
+}
+
+func (d *deployment) start(cfg nodeConfig) (_ *server, err error) {
+	s := &server{}
+	s.child, err = startChild(choose(d.system == sysPlatform, "node", "service"), cfg, &s.nodeReady)
+	return s, err
+}
+
+// roamingClients is the number of clients of a roaming deployment. Each picks its edge at random, so it takes many to
+// divide the callers about evenly.
+const roamingClients = 16
+
+// clientAddrs returns the addresses of each client. Normally there is one client for each server, with only its address.
+// If it could choose, the share of the requests that reach their processor through another edge would be luck.
+func (d *deployment) clientAddrs() [][]string {
+	var addrs []string
+	for _, s := range d.servers {
+		addrs = append(addrs, s.GRPC)
+	}
+	if d.roaming && len(addrs) > 0 {
+		return slices.Repeat([][]string{addrs}, roamingClients)
+	}
+	return slices.Collect(slices.Chunk(addrs, 1))
+}
+
+// active returns the index of a server that serves partitions.
+func (d *deployment) active() (int, error) {
+	all, err := d.usages()
+	if err != nil {
+		return 0, err
+	}
+	i := slices.IndexFunc(all, func(u usage) bool { return u.Processor.Partitions > 0 })
+	if i < 0 {
+		return 0, errors.New("no processor is active")
+	}
+	return i, nil
 }
 
 // remove returns a server, which the caller must stop or kill. The clients keep its address.
@@ -191,16 +192,14 @@ func (d *deployment) remove(i int) *server {
 }
 
 // close stops the servers, and adds any error to *err.
-func (d *deployment) close(ctx context.Context, err *error) {
-	*err = errors.Join(*err, d.resize(0), d.db.Close(context.WithoutCancel(ctx)))
+func (d *deployment) close(err *error) {
+	*err = errors.Join(*err, d.resize(0))
+	d.db.Close()
 }
 
-// activate publishes a number of active processors, and waits until that many nodes serve partitions.
-func (d *deployment) activate(ctx context.Context, n int) error {
-	d.cfg.Active = n
-	if err := d.cfg.prepare(ctx, d.logger); err != nil {
-		return err
-	}
+// awaitActive waits until the configured number of nodes serve partitions.
+func (d *deployment) awaitActive(ctx context.Context) error {
+	n := max(d.cfg.Active, 1)
 	return d.await(ctx, fmt.Sprintf("%d nodes serve partitions", n), func(all []usage) bool {
 		return len(slices.DeleteFunc(all, func(u usage) bool { return u.Processor.Partitions == 0 || u.Processor.Restoring > 0 })) == n
 	})
@@ -222,7 +221,7 @@ func poll(ctx context.Context, condition string, holds func() (bool, error)) err
 		if done, err := holds(); done || err != nil {
 			return err
 		}
-		sleep(ctx, 100*time.Millisecond)
+		sleep(ctx, 50*time.Millisecond)
 		if ctx.Err() != nil {
 			return fmt.Errorf("wait until %s: %w", condition, ctx.Err())
 		}
@@ -258,13 +257,10 @@ func (d *deployment) usage() (sum usage, err error) {
 		sum.AllocObjects += u.AllocObjects
 		sum.RSSBytes += u.RSSBytes
 		sum.CPU += u.CPU
-		sum.GCSeconds += u.GCSeconds
-		sum.BusySeconds += u.BusySeconds
 		p := &sum.Processor
 		p.Stats = p.Stats.Add(u.Processor.Stats)
 		p.Commits += u.Processor.Commits
 		p.Records += u.Processor.Records
-		p.Lost += u.Processor.Lost
 		p.Busy += u.Processor.Busy
 	}
 	return sum, err
@@ -281,70 +277,62 @@ func (d *deployment) operation(c call) operation {
 	}
 }
 
-// audit waits until the database has every acknowledged transfer. It fails if the database has more, or if money was
-// lost or created.
+// catchUp waits until the database has every acknowledged transfer.
+func (d *deployment) catchUp(ctx context.Context) error {
+	const condition = "the database has caught up"
+	if d.system != sysPlatform { // a baseline responds after its database has committed
+		return nil
+	}
+	if d.data.marker == nil {
+		return poll(ctx, condition, func() (bool, error) {
+			missing, err := d.missing(ctx)
+			return missing == 0, err
+		})
+	}
+	// The database applies the log in order, so it has all earlier transfers once it has the marker.
+	var before, now int64
+	if err := d.db.QueryRow(ctx, d.data.markerVersion).Scan(&before); err != nil {
+		return err
+	}
+	if err := d.operation(d.data.marker)(ctx, 0, d.rnd(0)); err != nil {
+		return err
+	}
+	return poll(ctx, condition, func() (bool, error) {
+		err := d.db.QueryRow(ctx, d.data.markerVersion).Scan(&now)
+		return now > before, err
+	})
+}
+
+// missing returns the number of acknowledged transfers that the database lacks. It fails if the database has too many,
+// or if money was lost or created.
+func (d *deployment) missing(ctx context.Context) (int64, error) {
+	var got, total int64
+	if err := d.db.QueryRow(ctx, d.data.audit).Scan(&got, &total); err != nil {
+		return 0, err
+	}
+	want, off := d.acknowledged.Load(), total-int64(d.data.rows)*startGold
+	if off != 0 || got > want {
+		return 0, fmt.Errorf("%s: the database has %d transfers for %d acknowledged ones, and its total is off by %+d",
+			d.system, got, want, off)
+	}
+	return want - got, nil
+}
+
+// verify checks that a database that has caught up contains exactly the acknowledged transfers.
+func (d *deployment) verify(ctx context.Context) error {
+	missing, err := d.missing(ctx)
+	if missing > 0 {
+		return fmt.Errorf("%s: the database lacks %d acknowledged transfers", d.system, missing)
+	}
+	return err
+}
+
+// audit waits for the database, and verifies it.
 func (d *deployment) audit(ctx context.Context) error {
-	if d.data.audit == "" {
-		return nil
+	if err := d.catchUp(ctx); err != nil {
+		return err
 	}
-	want := d.acknowledged.Load()
-	return poll(ctx, fmt.Sprintf("the database has all %d acknowledged transfers", want), func() (bool, error) {
-		var got, total int64
-		if err := d.db.QueryRow(ctx, d.data.audit).Scan(&got, &total); err != nil {
-			return false, err
-		}
-		if off := total - int64(d.data.rows)*startGold; off != 0 || got > want {
-			return false, fmt.Errorf("%s: the database has %d transfers for %d acknowledged ones, and its total is off by %+d",
-				d.system, got, want, off)
-		}
-		return got == want, nil
-	})
-}
-
-// written returns the size of the brokers' files, and PostgreSQL's position in its write-ahead log.
-func (d *deployment) written(ctx context.Context) (log, wal int64, err error) {
-	// Segments can vanish during the walk.
-	_ = filepath.WalkDir(filepath.Join(d.dir, d.at.kind), func(path string, e fs.DirEntry, err error) error {
-		if err == nil && !e.IsDir() && !strings.HasSuffix(path, "index") { // Kafka preallocates its indexes
-			if info, err := e.Info(); err == nil {
-				log += info.Size()
-			}
-		}
-		return nil
-	})
-	err = d.db.QueryRow(ctx, "SELECT (pg_current_wal_lsn() - '0/0')::bigint").Scan(&wal)
-	return log, wal, err
-}
-
-// cell measures a workload, audits the database, and adds the cell to the result.
-func (d *deployment) cell(ctx context.Context, workload string, inFlight int, c call) (cell, error) {
-	syscall.Sync() // flush the broker's dirty pages now, or they would delay PostgreSQL's fsync calls
-	logBefore, walBefore, err := d.written(ctx)
-	if err != nil {
-		return cell{}, err
-	}
-	var at [2]usage
-	name := d.profileName(fmt.Sprint(workload, " ", inFlight))
-	out, err := d.measure(ctx, d.at.kind, d.system, workload, inFlight, func(last bool) (err error) {
-		at[choose(last, 1, 0)], err = d.usage()
-		return errors.Join(err, d.profile(d.servers[0].child, name, last))
-	}, d.operation(c))
-	if err == nil {
-		err = d.audit(ctx)
-	}
-	if err != nil {
-		return cell{}, err
-	}
-	log, wal, err := d.written(ctx)
-	out.Node = newNodeCell(at[0], at[1], out.measured)
-	out.LogBytesPer, out.WALBytesPer = float64(log-logBefore)/float64(out.all), float64(wal-walBefore)/float64(out.all)
-	d.progress(out)
-	return out, err
-}
-
-// profileName returns the file name for the profiles of a measurement, without an extension.
-func (d *deployment) profileName(measurement string) string {
-	return strings.NewReplacer(" ", "-", ",", "").Replace(d.system + " " + measurement)
+	return d.verify(ctx)
 }
 
 // warm runs a workload without measuring it.
@@ -369,36 +357,4 @@ func bothSidesZipf(rnd *rand.Rand, n int) (a, b int) {
 			return a, b
 		}
 	}
-}
-
-// record adds a ratio to the result. Its value is the median of the values of all rounds.
-func (r *runner) record(one ratio, values ...float64) {
-	one.Broker = r.at.kind
-	r.result.Ratios = append(r.result.Ratios, one.over(values).judged())
-}
-
-// openLoad runs an open-loop load for the duration of a measurement, and audits the database.
-func (d *deployment) openLoad(ctx context.Context, name string, rate, outstanding int, op operation) (measured, error) {
-	if err := d.profile(d.servers[0].child, d.profileName(name), false); err != nil {
-		return measured{}, err
-	}
-	m, err := openLoad(ctx, rate, outstanding, d.o.Seed, d.o.Duration, op)
-	if err := errors.Join(err, d.profile(d.servers[0].child, d.profileName(name), true)); err != nil {
-		return m, fmt.Errorf("%s at %d/s: %w", d.system, rate, err)
-	}
-	return m, d.audit(ctx)
-}
-
-// arrange changes the numbers of processes and of active processors, and warms them up with c.
-func (d *deployment) arrange(ctx context.Context, processes, active int, c call) error {
-	if err := d.resize(processes); err != nil {
-		return err
-	}
-	if err := d.activate(ctx, active); err != nil {
-		return err
-	}
-	if err := d.warmBroker(ctx, d, c); err != nil {
-		return err
-	}
-	return d.warm(ctx, 2*d.o.Warm, c)
 }

@@ -25,8 +25,11 @@ type measured struct {
 	P99     time.Duration `json:"p99_ns"`
 	Max     time.Duration `json:"max_ns"`
 
-	all int // number of operations, including the warm-up
+	all int // number of operations, including those that ended before or after the measurement
 }
+
+// timed records when an operation ended, and how long it took.
+type timed struct{ at, took time.Duration }
 
 // errNothingDone reports that no operation completed during the measurement.
 var errNothingDone = errors.New("no operation completed during the measurement")
@@ -41,8 +44,7 @@ func load(
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	var wg sync.WaitGroup
-	type sample struct{ at, took time.Duration }
-	samples := make([][]sample, inFlight)
+	samples := make([][]timed, inFlight)
 	began := time.Now()
 	end := make(chan struct{})
 	for caller := range inFlight {
@@ -62,7 +64,7 @@ func load(
 					return
 				}
 				now := time.Now()
-				samples[caller] = append(samples[caller], sample{now.Sub(began), now.Sub(t)})
+				samples[caller] = append(samples[caller], timed{now.Sub(began), now.Sub(t)})
 			}
 		})
 	}
@@ -109,45 +111,9 @@ func summary(took []time.Duration, d time.Duration) (measured, error) {
 	}
 	slices.Sort(took)
 	m := measured{Ops: len(took), Seconds: d.Seconds(), P50: took[len(took)/2], P99: took[len(took)*99/100], Max: took[len(took)-1]}
+	m.all = m.Ops
 	m.Rate = float64(m.Ops) / m.Seconds
 	return m, nil
-}
-
-// loadUntil is like load, but has no warm-up and runs until stop is closed. It succeeds even if no
-// operation completes.
-func loadUntil(ctx context.Context, inFlight int, stop <-chan struct{}, op operation) (measured, error) {
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	var wg sync.WaitGroup
-	took := make([][]time.Duration, inFlight)
-	began := time.Now()
-	for caller := range inFlight {
-		wg.Go(func() {
-			rnd := rand.New(rand.NewPCG(1, uint64(caller))) //nolint:gosec // a fixed seed makes the run reproducible
-			for ctx.Err() == nil {
-				select {
-				case <-stop:
-					return
-				default:
-				}
-				t := time.Now()
-				if err := op(ctx, caller, rnd); err != nil {
-					cancel(err)
-					return
-				}
-				took[caller] = append(took[caller], time.Since(t))
-			}
-		})
-	}
-	wg.Wait()
-	if err := context.Cause(ctx); err != nil {
-		return measured{}, err
-	}
-	m, err := summary(slices.Concat(took...), time.Since(began))
-	if errors.Is(err, errNothingDone) {
-		err = nil
-	}
-	return m, err
 }
 
 func sleep(ctx context.Context, d time.Duration) {

@@ -100,14 +100,14 @@ func TestAllReportsAnError(t *testing.T) {
 }
 
 func TestOptionsReportEveryError(t *testing.T) {
-	_, err := parseOptions([]string{"-workloads", "sale,nope", "-brokers", "rabbit", "-in-flight", "1,x", "-out", t.TempDir()})
+	_, err := parseOptions([]string{"-workloads", "sale,nope", "-broker", "rabbit", "-bursts", "warm,x", "-out", t.TempDir()})
 	for _, want := range []string{`"nope"`, `"rabbit"`, `"x"`} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v does not name %s", err, want)
 		}
 	}
 	o, err := parseOptions([]string{"-quick", "-out", t.TempDir()})
-	if err != nil || o.Duration != time.Second || len(o.Workloads) != len(knownWorkloads()) || o.Rounds != 1 {
+	if err != nil || o.Duration != 2*time.Second || len(o.Workloads) != len(knownWorkloads()) || o.Rounds != 1 {
 		t.Errorf("%+v, %v", o, err)
 	}
 }

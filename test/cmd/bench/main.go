@@ -1,10 +1,9 @@
-// Command bench benchmarks the platform against handwritten baselines in a single run on one machine, and prints
-// the ratios.
+// Command bench measures the platform against handwritten baselines, in a single run on one machine.
 //
-//	make bench                       all workloads
-//	make bench BENCHFLAGS=-quick     a smoke test of them
-//	make bench BENCHFLAGS=compare    the last run against the recorded one
-//	make bench BENCHFLAGS=report     the chart and the table of the recorded run
+//	make bench                               all workloads; prints the tables of docs/performance.md
+//	make bench BENCHFLAGS=-quick             a smoke test of them
+//	make bench BENCHFLAGS='report FILE'      the tables and the chart of an earlier run
+//	make gameday                             faults and a release under load, with an audit and a chart
 //
 // docs/performance.md explains what is measured and how.
 package main
@@ -37,8 +36,8 @@ func main() {
 func command(ctx context.Context, args []string) error {
 	if len(args) > 0 {
 		switch args[0] {
-		case "compare":
-			return compare(args[1:], os.Stdout)
+		case "gameday":
+			return runGameDay(ctx, args[1:])
 		case "report":
 			return report(args[1:], os.Stdout)
 		case "node":

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -16,32 +15,34 @@ import (
 
 // options configures a run. It is stored with the result.
 type options struct {
-	Workloads  []string      `json:"workloads"`
-	Brokers    []string      `json:"brokers"`
-	InFlight   []int         `json:"in_flight"`
+	Workloads []string `json:"workloads"`
+	Broker    string   `json:"broker"`
+	// Duration is the length of a round of the main comparison. The other measurements are derived from it.
 	Duration   time.Duration `json:"duration_ns"`
 	Warm       time.Duration `json:"warm_ns"`
 	BrokerWarm time.Duration `json:"broker_warm_ns"`
 	Rounds     int           `json:"rounds"`
 	Seed       uint64        `json:"seed"`
-	Characters int           `json:"characters"`
-	Partitions int           `json:"partitions"`
-	Conns      int           `json:"pgx_connections"`
-	CacheBytes int64         `json:"cache_bytes"`
-	Quick      bool          `json:"quick"`
+	// Rows is the number of rows of the main comparison. No other workload has more.
+	Rows       int   `json:"rows"`
+	Partitions int   `json:"partitions"`
+	Conns      int   `json:"pgx_connections"`
+	CacheBytes int64 `json:"cache_bytes"`
+	Quick      bool  `json:"quick"`
 	// Bursts names the bursts of the "sale" workload, and Buyers is the size of each.
 	Bursts []string `json:"bursts,omitempty"`
 	Buyers int      `json:"buyers,omitempty"`
-	// Phase is the duration of each phase of the "database" workload, in which PostgreSQL is healthy, then slow,
-	// then down, and then healthy again.
-	Phase time.Duration `json:"phase_ns"`
-	// Hold is the duration of the "hold" workload.
-	Hold time.Duration `json:"hold_ns,omitempty"`
 	// Kafka holds librdkafka settings for the nodes.
 	Kafka map[string]string `json:"kafka_settings,omitempty"`
 
 	paths paths
 }
+
+// brief returns the length of a measurement whose result settles quickly.
+func (o options) brief() time.Duration { return max(o.Duration/6, time.Second) }
+
+// fewRows returns the number of rows of the workloads that do not measure the database.
+func (o options) fewRows() int { return min(o.Rows, 10_000) }
 
 // paths names the files and directories that a run writes. They are not part of the result.
 type paths struct {
@@ -51,19 +52,18 @@ type paths struct {
 
 // The workloads.
 const (
-	wlService    = "service"
-	wlOverload   = "overload"
-	wlColocation = "colocation"
-	wlFailover   = "failover"
+	wlTrades     = "trades"
+	wlHTTP       = "http"
 	wlTPCC       = "tpcc"
 	wlSale       = "sale"
+	wlOverload   = "overload"
+	wlColocation = "colocation"
 	wlBytes      = "bytes"
-	wlDatabase   = "database"
-	wlHold       = "hold"
+	wlFailover   = "failover"
 )
 
 func knownWorkloads() []string {
-	return []string{wlService, wlOverload, wlColocation, wlFailover, wlTPCC, wlSale, wlBytes, wlDatabase, wlHold}
+	return []string{wlTrades, wlHTTP, wlTPCC, wlSale, wlOverload, wlColocation, wlBytes, wlFailover}
 }
 
 const (
@@ -80,29 +80,24 @@ const (
 
 func parseOptions(args []string) (options, error) {
 	var o options
-	var workloads, brokers, inFlight, settings, burstList string
+	var workloads, settings, burstList string
 	f := flag.NewFlagSet("bench", flag.ContinueOnError)
 	f.BoolVar(&o.Quick, "quick", false, "run a smoke test, with shorter measurements and less data")
 	f.StringVar(&workloads, "workloads", strings.Join(knownWorkloads(), ","), "comma-separated workloads to run")
-	f.StringVar(&brokers, "brokers", brokerKafka,
-		"which broker to run the benchmark against: kafka (Apache Kafka), embedded (the development broker) or both")
-	f.StringVar(&inFlight, "in-flight", "1,64,512",
-		"comma-separated numbers of concurrent callers to compare; each caller sends one request at a time")
-	f.DurationVar(&o.Duration, "duration", 0, "duration of each measurement (default 4s, or 1s with -quick)")
+	f.StringVar(&o.Broker, "broker", brokerKafka, "the broker to use: kafka (Apache Kafka) or embedded (the development broker)")
+	f.DurationVar(&o.Duration, "duration", 0,
+		"duration of a round of trades; most other measurements take a half or a sixth of it (default 30s, or 2s with -quick)")
 	f.DurationVar(&o.Warm, "warm", 0, "how long to run the workload before each measurement starts (default 1s, or 0.5s with -quick)")
 	f.DurationVar(&o.BrokerWarm, "broker-warm", 0,
 		"how long to put load on Apache Kafka before the first measurement, to warm up its JVM (default 1m, or 8s with -quick)")
 	f.IntVar(&o.Rounds, "rounds", 0, "how many times the two sides of a ratio are measured in turn (default 3, or 1 with -quick)")
 	f.Uint64Var(&o.Seed, "seed", 1, "random seed")
-	f.IntVar(&o.Characters, "characters", 1000, "number of game characters to create")
+	f.IntVar(&o.Rows, "rows", 0, "number of game characters that trade (default 300000, or 5000 with -quick)")
 	f.IntVar(&o.Partitions, "partitions", 0,
 		"number of partitions per Concern (default 1, as in the platform, or 4 where several workers are measured)")
 	f.IntVar(&o.Conns, "pgx-connections", 32,
 		"maximum number of database connections for the baseline measurements, which use PostgreSQL directly through pgx")
 	f.Int64Var(&o.CacheBytes, "cache", 256<<20, "size of the processor's cache in bytes")
-	f.DurationVar(&o.Phase, "phase", 0, "duration of each phase of the \"database\" workload, "+
-		"which measures response times before, during and after a database failure (default 8s, or 3s with -quick)")
-	f.DurationVar(&o.Hold, "hold", 0, "duration of the \"hold\" workload (default 5m, or 5s with -quick)")
 	f.StringVar(&burstList, "bursts", strings.Join(burstNames(), ","),
 		"comma-separated bursts of the \"sale\" workload")
 	f.IntVar(&o.Buyers, "buyers", 0,
@@ -126,10 +121,10 @@ func parseOptions(args []string) (options, error) {
 			}
 		}
 	}
-	setDefault(&o.Duration, 4*time.Second, time.Second)
+	setDefault(&o.Duration, 30*time.Second, 2*time.Second)
 	setDefault(&o.Warm, time.Second, 500*time.Millisecond)
 	setDefault(&o.BrokerWarm, time.Minute, 8*time.Second)
-	setDefault(&o.Hold, 5*time.Minute, 5*time.Second)
+	o.Rows = cmp.Or(o.Rows, choose(o.Quick, 5000, 300_000))
 	if o.Rounds <= 0 {
 		o.Rounds = choose(o.Quick, 1, 3)
 	}
@@ -152,21 +147,8 @@ func parseOptions(args []string) (options, error) {
 		}
 		o.Bursts = append(o.Bursts, b)
 	}
-	switch brokers {
-	case "both":
-		o.Brokers = []string{brokerKafka, brokerEmbedded}
-	case brokerKafka, brokerEmbedded:
-		o.Brokers = []string{brokers}
-	default:
-		faults = append(faults, fmt.Errorf("-brokers is %q; use kafka, embedded or both", brokers))
-	}
-	setDefault(&o.Phase, 8*time.Second, 3*time.Second)
-	for text := range strings.SplitSeq(inFlight, ",") {
-		n, err := strconv.Atoi(text)
-		if err != nil || n < 1 {
-			faults = append(faults, fmt.Errorf("-in-flight: %q is not a positive number", text))
-		}
-		o.InFlight = append(o.InFlight, n)
+	if o.Broker != brokerKafka && o.Broker != brokerEmbedded {
+		faults = append(faults, fmt.Errorf("-broker is %q; use kafka or embedded", o.Broker))
 	}
 	for text := range strings.SplitSeq(settings, ",") {
 		name, value, ok := strings.Cut(text, "=")
@@ -180,8 +162,8 @@ func parseOptions(args []string) (options, error) {
 			o.Kafka[name] = value
 		}
 	}
-	if o.Characters < 2 || o.Partitions < 0 || o.Conns < 1 {
-		faults = append(faults, errors.New("-characters must be at least 2, -partitions at least 0, and -pgx-connections at least 1"))
+	if o.Rows < 2 || o.Partitions < 0 || o.Conns < 1 {
+		faults = append(faults, errors.New("-rows must be at least 2, -partitions at least 0, and -pgx-connections at least 1"))
 	}
 	for _, dir := range []string{o.paths.cpuProfile, o.paths.memProfile, o.paths.out} {
 		if dir != "" {
@@ -197,8 +179,6 @@ func choose[T any](cond bool, yes, no T) T {
 	}
 	return no
 }
-
-func (o options) has(workload string) bool { return slices.Contains(o.Workloads, workload) }
 
 // sharedPartitions is the default number of partitions of a platform that has several workers.
 const sharedPartitions = 4

@@ -1,150 +1,221 @@
 package main
 
 import (
-	"bytes"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"math"
 	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
 	"strings"
 )
 
-// report implements "bench report", which draws the chart from a recorded run, and prints the table for
-// docs/performance.md.
+// report prints the tables of docs/performance.md for the run in a JSON file, and draws its chart next to that file.
 func report(args []string, out io.Writer) error {
-	f := flag.NewFlagSet("bench report", flag.ContinueOnError)
-	file := f.String("recorded", "", "JSON result file of the benchmark run (default: the latest file in docs/bench)")
-	chart := f.String("chart", "docs/bench/throughput.svg", "SVG file to write")
-	if err := f.Parse(args); err != nil {
-		return err
+	if len(args) != 1 {
+		return errors.New("bench report takes one argument, the JSON file of a run")
 	}
-	r, err := resultOr(*file, "docs/bench")
+	r, err := readResult(args[0])
 	if err != nil {
 		return err
 	}
-	rows := r.headlines()
-	if len(rows) == 0 {
-		return errors.New("the run has no comparison to report; run the service workload on Apache Kafka")
-	}
-	if _, err := io.WriteString(out, headlineTable(rows)); err != nil {
+	chart := filepath.Join(filepath.Dir(args[0]), "throughput.svg")
+	if err := os.WriteFile(chart, r.chart(), 0o600); err != nil {
 		return err
 	}
-	return os.WriteFile(*chart, headlineChart(r, rows), 0o600)
+	_, err = fmt.Fprintf(out, "%s\nThe run is in %s, and its chart in %s.\n", r.tables(), args[0], chart)
+	return err
 }
 
-// headline is a comparison with PostgreSQL that the documentation shows.
-type headline struct {
-	title, condition string
-	ours, theirs     cell
-	ratio            ratio
+// tables returns the conditions and the results of a run as Markdown.
+func (r *result) tables() string {
+	o := r.Options
+	conditions := fmt.Sprintf("Commit `%s`, %s: %d cores, %s rows, %d rounds of %v, broker %s. The disk syncs in %.2f ms. "+
+		"The load average was %.1f before the run.\n",
+		r.Commit, r.Time.Format("2 January 2006"), r.CPUs, number(float64(o.Rows)), o.Rounds, o.Duration, o.Broker, ms(r.Sync), r.Load[0])
+	var figures [][]string
+	for _, f := range r.Figures {
+		figures = append(figures, []string{f.Name, spread(f.Rounds)})
+	}
+	return conditions +
+		table(r.rateRows(), "per second", sysPlatform, sysPlain, "ratio", sysBatched, "ratio") +
+		table(r.costRows(), "workload", "system", "median, ms", "99th percentile, ms", "CPU µs: server", "broker", "PostgreSQL", "all") +
+		table(r.saleRows(), "sale", "seconds", "unanswered, worst round") +
+		table(figures, "measurement", "median (range)")
 }
 
-// headlines returns the comparisons that the run has measured completely.
-func (r *result) headlines() (rows []headline) {
-	for _, w := range []struct {
-		title, condition string
-		workload         string
-		callers          int
-	}{
-		{"Trades", "hot keys", skewedTrade, scaleInFlight},
-		{"Trades", "uniform keys", uniformTrade, scaleInFlight},
-		{"Trades", "uniform, 1 caller", uniformTrade, 1},
-		{"TPC-C new orders", "64 callers", "TPC-C new orders", tpccTerminals},
-	} {
-		ours := r.repeats(brokerKafka, sysGRPC, w.workload, w.callers)
-		theirs := append(r.repeats(brokerKafka, sysService, w.workload, w.callers),
-			r.repeats(brokerNone, sysGoTPC, w.workload, w.callers)...)
-		if len(ours) != r.Options.Rounds || len(theirs) != r.Options.Rounds {
-			continue
+// table formats a Markdown table after an empty line, or nothing if it has no rows.
+func table(rows [][]string, header ...string) string {
+	if len(rows) == 0 {
+		return ""
+	}
+	line := func(cells []string) string { return "| " + strings.Join(cells, " | ") + " |\n" }
+	text := "\n" + line(header) + strings.Repeat("|---", len(header)) + "|\n"
+	for _, row := range rows {
+		text += line(row)
+	}
+	return text
+}
+
+// systems returns the systems that are compared.
+func systems() []string { return []string{sysPlatform, sysPlain, sysBatched} }
+
+// compared returns the workloads whose rates are compared, if the run has measured them.
+func (r *result) compared() []string {
+	all := []string{hotTrades, uniformTrades, unlistedTrades, singleTrades, newOrders}
+	return slices.DeleteFunc(all, func(w string) bool { return len(r.rates(sysPlatform, w)) == 0 })
+}
+
+// rounds returns a value for each round of a workload on a system.
+func (r *result) rounds(system, workload string, value func(cell) float64) (values []float64) {
+	for _, c := range r.Cells {
+		if c.System == system && c.Workload == workload {
+			values = append(values, value(c))
 		}
-		var rounds []float64
-		for i := range ours {
-			rounds = append(rounds, ours[i].Rate/theirs[i].Rate)
-		}
-		var one ratio
-		name := fmt.Sprintf("%s, %d in flight: ", w.workload, w.callers)
-		if theirs[0].System == sysGoTPC {
-			name = "TPC-C, "
-		}
-		for _, recorded := range r.Ratios {
-			if strings.HasPrefix(recorded.Name, name) {
-				one.Target = recorded.Target
+	}
+	return values
+}
+
+func (r *result) rates(system, workload string) []float64 {
+	return r.rounds(system, workload, func(c cell) float64 { return c.StoredRate })
+}
+
+// rateRows compares the rates. A ratio is taken within each round, because the machine's speed varies between them.
+func (r *result) rateRows() (rows [][]string) {
+	for _, w := range r.compared() {
+		ours := r.rates(sysPlatform, w)
+		row := []string{w, number(median(ours))}
+		for _, baseline := range []string{sysPlain, sysBatched} {
+			theirs := r.rates(baseline, w)
+			if len(theirs) != len(ours) { // the baseline does not run this workload, or a round has failed
+				row = append(row, "", "")
+				continue
 			}
+			var ratios []float64
+			for i := range ours {
+				ratios = append(ratios, ours[i]/theirs[i])
+			}
+			row = append(row, number(median(theirs)), spread(ratios))
 		}
-		rows = append(rows, headline{w.title, w.condition, medianCell(ours), medianCell(theirs), one.over(rounds).judged()})
+		rows = append(rows, row)
 	}
 	return rows
 }
 
-// headlineTable formats the comparisons as a Markdown table.
-func headlineTable(rows []headline) string {
-	table := "| workload | Rocketcycle | PostgreSQL alone | ratio (range) | target |\n|---|---|---|---|---|\n"
-	side := func(c cell) string {
-		return fmt.Sprintf("%s (%.*f ms)", rounded(c.Rate), choose(ms(c.P50) < 10, 1, 0), ms(c.P50))
-	}
-	for _, h := range rows {
-		target := "none"
-		if h.ratio.Target != 0 {
-			target = fmt.Sprintf("%g, %s", h.ratio.Target, choose(h.ratio.Met, "met", "**missed**"))
+// costRows shows the response times, and the CPU time per request.
+func (r *result) costRows() (rows [][]string) {
+	for _, w := range []string{ordinaryLoad, uniformTrades} {
+		label := w
+		for _, system := range systems() {
+			if len(r.rates(system, w)) == 0 {
+				continue
+			}
+			row := []string{label, system}
+			for _, value := range []func(cell) float64{
+				func(c cell) float64 { return ms(c.P50) },
+				func(c cell) float64 { return ms(c.P99) },
+				func(c cell) float64 { return c.CPU.Server },
+				func(c cell) float64 { return c.CPU.Broker },
+				func(c cell) float64 { return c.CPU.Database },
+				func(c cell) float64 { return c.CPU.servers() },
+			} {
+				row = append(row, number(median(r.rounds(system, w, value))))
+			}
+			rows, label = append(rows, row), ""
 		}
-		table += fmt.Sprintf("| %s, %s | %s | %s | %.2f (%s) | %s |\n",
-			h.title, h.condition, side(h.ours), side(h.theirs), h.ratio.Value, h.ratio.Note, target)
 	}
-	return table
+	return rows
 }
 
-// rounded formats a rate with three significant digits and a thousands separator.
-func rounded(rate float64) string {
-	unit := max(1, math.Pow(10, math.Floor(math.Log10(rate))-2))
-	n := int(math.Round(rate/unit) * unit)
-	if n < 1000 {
-		return fmt.Sprint(n)
+// saleRows shows the bursts. The unanswered requests are those of the worst round, because a median would hide a collapse.
+func (r *result) saleRows() (rows [][]string) {
+	for _, b := range bursts() {
+		var seconds []float64
+		unanswered := 0
+		for _, c := range r.Bursts {
+			if c.Burst == b.name {
+				seconds = append(seconds, c.Seconds)
+				unanswered = max(unanswered, c.Requests-c.Answered())
+			}
+		}
+		if len(seconds) > 0 {
+			rows = append(rows, []string{b.title, spread(seconds), strconv.Itoa(unanswered)})
+		}
 	}
-	return fmt.Sprintf("%d,%03d", n/1000, n%1000)
+	return rows
 }
 
-// headlineChart draws two bars for each comparison, all to the same scale. It has its own background, so that it is
-// readable on light and dark pages.
-func headlineChart(r *result, rows []headline) []byte {
-	const (
-		width, height             = 720, 310
-		margin, top, bottom       = 22, 84, 272
-		barLeft, barWidth, bar    = 200, 345, 17
-		bright, dim, ours, theirs = "#eef1f6", "#aab3c2", "#22d3a0", "#7f9cf5"
-	)
-	var b bytes.Buffer
-	put := func(format string, args ...any) { _, _ = fmt.Fprintf(&b, format+"\n", args...) }
-	text := func(x, y, size int, color, attributes, content string) {
-		put(`<text x="%d" y="%d" font-size="%d" fill="%s"%s>%s</text>`, x, y, size, color, attributes, content)
-	}
-	const bold, right = ` font-weight="bold"`, ` text-anchor="end"`
-	put(`<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 %d %d" font-family="Helvetica, Arial, sans-serif">`,
-		width, height)
-	put(`<rect width="%d" height="%d" rx="8" fill="#10141c"/>`, width, height)
-	text(margin, 38, 23, bright, bold, "Transactions per second")
-	text(barLeft, 68, 18, ours, "", "■ Rocketcycle")
-	text(barLeft+150, 68, 18, theirs, "", "■ PostgreSQL alone")
-	text(width-margin, 68, 18, dim, right, "ratio")
+// chart draws a bar for each system and workload, all to the same scale.
+func (r *result) chart() []byte {
+	const margin, top, barLeft, barWidth, bar, group = 22, 88, 250, 420, 16, 66
+	workloads := r.compared()
+	height := top + group*len(workloads) + 28
+	s := newSVG(760, height)
+	s.text(margin, 38, 23, colorBright, bold, "Transactions per second")
+	colors := []string{colorGreen, colorBlue, colorAmber}
+	s.text(margin, 68, 17, colors[0], "", "■ Rocketcycle")
+	s.text(170, 68, 17, colors[1], "", "■ PostgreSQL")
+	s.text(320, 68, 17, colors[2], "", "■ PostgreSQL with handwritten group commit")
 	highest := 0.0
-	for _, h := range rows {
-		highest = max(highest, h.ours.Rate, h.theirs.Rate)
-	}
-	for i, h := range rows {
-		y := top + i*(bottom-top)/len(rows)
-		text(margin, y+15, 18, bright, "", h.title)
-		text(margin, y+34, 16, dim, "", h.condition)
-		for j, c := range []cell{h.ours, h.theirs} {
-			color, at, length := choose(j == 0, ours, theirs), y+j*(bar+2), int(math.Round(barWidth*c.Rate/highest))
-			put(`<rect x="%d" y="%d" width="%d" height="%d" fill="%s"/>`, barLeft, at, length, bar, color)
-			text(barLeft+length+7, at+bar-3, 16, color, "", rounded(c.Rate))
+	for _, w := range workloads {
+		for _, system := range systems() {
+			highest = max(highest, median(r.rates(system, w)))
 		}
-		text(width-margin, y+26, 22, bright, bold+right, fmt.Sprintf("%.1f×", h.ratio.Value))
 	}
-	text(margin, height-16, 15, dim, "", fmt.Sprintf(
-		"%d callers unless noted. Callers and servers share %d cores. Medians of %d short rounds.",
-		scaleInFlight, r.CPUs, r.Options.Rounds))
-	put(`</svg>`)
-	return b.Bytes()
+	for i, w := range workloads {
+		y := float64(top + i*group)
+		s.text(margin, y+bar+15, 17, colorBright, "", w)
+		for j, system := range systems() {
+			if rate := median(r.rates(system, w)); rate > 0 {
+				at, length := y+float64(j*(bar+2)), barWidth*rate/highest
+				s.rect(barLeft, at, length, bar, colors[j], "")
+				s.text(barLeft+length+7, at+bar-3, 15, colors[j], "", number(rate))
+			}
+		}
+	}
+	s.text(margin, float64(height-16), 14, colorDim, "", fmt.Sprintf(
+		"Trades among %s rows, counted until the database has them. Callers and servers share %d cores.",
+		number(float64(r.Options.Rows)), r.CPUs))
+	return s.finish()
+}
+
+// spread formats the median of the rounds and, if there are several, their range.
+func spread(rounds []float64) string {
+	text := number(median(rounds))
+	if len(rounds) > 1 {
+		text += fmt.Sprintf(" (%s to %s)", number(slices.Min(rounds)), number(slices.Max(rounds)))
+	}
+	return text
+}
+
+// number formats a value with two significant digits below 100, and with three from there on.
+func number(v float64) string {
+	switch {
+	case v == 0:
+		return "0"
+	case v < 1:
+		return fmt.Sprintf("%.2f", v)
+	case v < 10:
+		return fmt.Sprintf("%.1f", v)
+	}
+	unit := max(1, math.Pow(10, math.Floor(math.Log10(v))-2))
+	return withCommas(int(math.Round(v/unit) * unit))
+}
+
+func withCommas(n int) string {
+	if n < 1000 {
+		return strconv.Itoa(n)
+	}
+	return fmt.Sprintf("%s,%03d", withCommas(n/1000), n%1000)
+}
+
+// median returns the median of values, or 0 if there are none.
+func median(values []float64) float64 {
+	if len(values) == 0 {
+		return 0
+	}
+	values = slices.Sorted(slices.Values(values))
+	return (values[(len(values)-1)/2] + values[len(values)/2]) / 2
 }

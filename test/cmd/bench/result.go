@@ -1,159 +1,125 @@
 package main
 
 import (
-	"cmp"
+	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
-	"io"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"runtime"
-	"slices"
-	"text/tabwriter"
+	"strings"
 	"time"
 )
 
 // result holds all measurements of a run.
 type result struct {
-	Time     time.Time   `json:"time"`
-	Go       string      `json:"go"`
-	System   string      `json:"system"`
-	CPUs     int         `json:"cpus"`
-	Options  options     `json:"options"`
-	Cells    []cell      `json:"cells"`
-	Database []phaseCell `json:"database,omitempty"`
-	Bursts   []burstCell `json:"bursts,omitempty"`
+	Time    time.Time `json:"time"`
+	Commit  string    `json:"commit"`
+	Go      string    `json:"go"`
+	System  string    `json:"system"`
+	CPUs    int       `json:"cpus"`
+	Options options   `json:"options"`
 	// Sync is the median time to write and fsync one page.
 	Sync time.Duration `json:"sync_ns"`
 	// Load is the machine's load average before and after the run.
-	Load   [2]float64 `json:"load_average"`
-	Ratios []ratio    `json:"ratios"`
+	Load    [2]float64  `json:"load_average"`
+	Cells   []cell      `json:"cells,omitempty"`
+	Bursts  []burstCell `json:"bursts,omitempty"`
+	Figures []figure    `json:"figures,omitempty"`
 }
 
-func newResult(o options) *result {
+func newResult(ctx context.Context, o options) *result {
 	return &result{
-		Time: time.Now().UTC().Truncate(time.Second), Go: runtime.Version(), System: runtime.GOOS + "/" + runtime.GOARCH,
-		CPUs: runtime.NumCPU(), Options: o,
+		Time: time.Now().UTC().Truncate(time.Second), Commit: commit(ctx), Go: runtime.Version(),
+		System: runtime.GOOS + "/" + runtime.GOARCH, CPUs: runtime.NumCPU(), Options: o,
 	}
 }
 
-// Values of cell.System: the platform, and the baselines with which it is compared.
+// commit returns the commit of the working directory, from which make has just built this program.
+func commit(ctx context.Context) string {
+	out, err := exec.CommandContext(ctx, "git", "describe", "--always", "--abbrev=8", "--dirty=-modified", "--exclude=*").Output()
+	if err != nil {
+		return "unknown"
+	}
+	return strings.TrimSpace(string(out))
+}
+
+// figure is a measurement that needs no table of its own.
+type figure struct {
+	Name   string    `json:"name"`
+	Rounds []float64 `json:"rounds"`
+}
+
+// Values of cell.System.
 const (
-	sysGRPC    = "rocketcycle gRPC"
-	sysService = "pgx service"
-	sysGoTPC   = "go-tpc"
+	sysPlatform = "Rocketcycle"
+	// sysPlain is PostgreSQL alone, with a transaction for each request.
+	sysPlain = "PostgreSQL"
+	// sysBatched is PostgreSQL alone, with group commit in the application.
+	sysBatched = "group commit"
 )
 
-// brokerNone is the value of cell.Broker for the PostgreSQL baselines, which use no broker.
-const brokerNone = "-"
-
-// cell is one entry in the results table: the measurement of one workload on one system.
+// cell is one round of one workload on one system.
 type cell struct {
-	Broker   string `json:"broker"`
 	System   string `json:"system"`
 	Workload string `json:"workload"`
-	InFlight int    `json:"in_flight"`
+	// Committers is nodeConfig.Committers.
+	Committers int `json:"committers,omitempty"`
+	// measured describes the responses.
 	measured
-	// These fields are the CPU time per operation, in µs, used by the load generator (this
-	// process), the broker and PostgreSQL. They include the warm-up.
-	LoadCPUPer     float64 `json:"load_cpu_us_per_op"`
-	BrokerCPUPer   float64 `json:"broker_cpu_us_per_op,omitempty"`
-	DatabaseCPUPer float64 `json:"database_cpu_us_per_op,omitempty"`
-	// LogBytesPer and WALBytesPer are the bytes per operation that were written to the brokers' logs, including
-	// replicas, and to PostgreSQL's write-ahead log. They are measured only for a deployment.
-	LogBytesPer float64 `json:"log_bytes_per_op,omitempty"`
-	WALBytesPer float64 `json:"wal_bytes_per_op,omitempty"`
+	// StoredRate is the operations per second from the first request until the database had all of them.
+	StoredRate float64 `json:"stored_per_second"`
+	// RowsPer is the number of the application's rows that were updated per operation. PostgreSQL's statistics lag by
+	// a second, so it is unreliable for a short round.
+	RowsPer float64 `json:"rows_per_op"`
+	CPU     cpuCost `json:"cpu_us_per_op"`
 	// LoadAverage is the machine's load average at the end of the measurement. On two cores the
 	// benchmark alone produces a value of about 4, so a higher value means that other programs were
 	// running.
-	LoadAverage float64 `json:"load_average"`
-	// Node holds the measurements of the server processes. It is nil for baselines that have none.
-	Node *nodeCell `json:"node,omitempty"`
+	LoadAverage float64    `json:"load_average"`
+	Server      serverCell `json:"server,omitzero"`
 }
 
-// nodeCell holds the measurements of the node process for one cell. Fields whose names end in Per
-// are averages per operation, except RecordsPer, which is per commit.
-type nodeCell struct {
-	CommitsPerSecond float64 `json:"commits_per_second"`
-	RecordsPer       float64 `json:"records_per_commit"`
-	AllocPer         float64 `json:"alloc_bytes_per_op"`
-	ObjectsPer       float64 `json:"alloc_objects_per_op"`
-	CPUPer           float64 `json:"cpu_us_per_op"`
-	BusyPer          float64 `json:"worker_us_per_op"`
-	RSS              uint64  `json:"rss_bytes"`
-	GCShare          float64 `json:"gc_share"`
-	Attempts         float64 `json:"attempts_per_op"`
-	DeathsPer        float64 `json:"deaths_per_op"`
-	HopsPer          float64 `json:"hops_per_op"`
-	RerunsPer        float64 `json:"reruns_per_op"`
-	LoadedPer        float64 `json:"loaded_per_op"`
-	Lost             uint64  `json:"commits_lost"`
+// cpuCost is CPU time in µs.
+type cpuCost struct {
+	Callers  float64 `json:"callers"`
+	Server   float64 `json:"server"`
+	Broker   float64 `json:"broker"`
+	Database float64 `json:"database"`
 }
 
-// medianCell summarizes the rounds of a measurement. Its rate and its p50 are the medians over all rounds. The other
-// fields come from the middle round by rate, or from the slower of the two middle ones.
-func medianCell(rounds []cell) cell {
-	rounds = slices.SortedFunc(slices.Values(rounds), func(a, b cell) int { return cmp.Compare(a.Rate, b.Rate) })
-	var rates, p50s []float64
-	for _, c := range rounds {
-		rates, p50s = append(rates, c.Rate), append(p50s, float64(c.P50))
-	}
-	middle := rounds[(len(rounds)-1)/2]
-	middle.Rate, middle.P50 = median(rates), time.Duration(median(p50s))
-	return middle
+// servers returns the time of all processes but the callers, which are not part of the system.
+func (c cpuCost) servers() float64 { return c.Server + c.Broker + c.Database }
+
+// serverCell holds the counters of the servers, which the report leaves out. They help to explain a change. Fields whose
+// names end in Per are averages per operation, except RecordsPer, which is per commit.
+type serverCell struct {
+	RecordsPer  float64 `json:"records_per_commit,omitempty"`
+	AllocPer    float64 `json:"alloc_bytes_per_op"`
+	ObjectsPer  float64 `json:"alloc_objects_per_op"`
+	BusyPer     float64 `json:"worker_us_per_op,omitempty"`
+	RSS         uint64  `json:"rss_bytes"`
+	RestartsPer float64 `json:"restarts_per_op,omitempty"`
+	HopsPer     float64 `json:"hops_per_op,omitempty"`
+	RerunsPer   float64 `json:"reruns_per_op,omitempty"`
+	LoadedPer   float64 `json:"loaded_per_op,omitempty"`
 }
 
-// repeats returns all cells with the given parameters, one for each time that the measurement was
-// repeated.
-func (r *result) repeats(broker, system, workload string, inFlight int) []cell {
-	return slices.DeleteFunc(slices.Clone(r.Cells), func(c cell) bool {
-		return c.Broker != broker || c.System != system || c.Workload != workload || c.InFlight != inFlight
-	})
-}
-
-// cpu returns the CPU time per operation of all processes together, in µs.
-func (c cell) cpu() float64 {
-	cost := c.LoadCPUPer + c.BrokerCPUPer + c.DatabaseCPUPer
-	if c.Node != nil {
-		cost += c.Node.CPUPer
+func newServerCell(from, to usage, m measured) serverCell {
+	per := func(a, b uint64) float64 { return float64(b-a) / float64(m.all) }
+	p, q := from.Processor, to.Processor
+	return serverCell{
+		RecordsPer:  float64(q.Records-p.Records) / float64(max(q.Commits-p.Commits, 1)),
+		AllocPer:    per(from.AllocBytes, to.AllocBytes),
+		ObjectsPer:  per(from.AllocObjects, to.AllocObjects),
+		BusyPer:     float64((q.Busy - p.Busy).Microseconds()) / float64(m.all),
+		RSS:         to.RSSBytes,
+		RestartsPer: per(p.Stats.Restarts, q.Stats.Restarts),
+		HopsPer:     per(p.Stats.Hops, q.Stats.Hops),
+		RerunsPer:   per(p.Stats.Reruns, q.Stats.Reruns),
+		LoadedPer:   per(p.Stats.Cache.Loads, q.Stats.Cache.Loads),
 	}
-	return cost
-}
-
-// print writes the results to out as text tables.
-func (r *result) print(out io.Writer) error {
-	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', tabwriter.AlignRight)
-	row := func(format string, args ...any) { _, _ = fmt.Fprintf(w, format+"\t\n", args...) }
-	if len(r.Cells) > 0 {
-		row("workload\tbroker\tsystem\tin flight\tper second\tp50 ms\tp99 ms\trecords/commit\tKiB/op\tobjects/op\tCPU µs/op: " +
-			"load\tPostgreSQL\tbroker\tnode\tRSS MiB\tattempts\tmisses %%\tload average\tworker µs/op\tlog B/op\tWAL B/op")
-	}
-	for _, c := range r.Cells {
-		text := fmt.Sprintf("%s\t%s\t%s\t%d\t%.0f\t%.2f\t%.2f", c.Workload, c.Broker, c.System, c.InFlight, c.Rate, ms(c.P50), ms(c.P99))
-		if n := c.Node; n != nil {
-			row("%s\t%.1f\t%.1f\t%.0f\t%.0f\t%.0f\t%.0f\t%.0f\t%d\t%.3f\t%.2f\t%.1f\t%.0f\t%.0f\t%.0f",
-				text, n.RecordsPer, n.AllocPer/1024, n.ObjectsPer, c.LoadCPUPer, c.DatabaseCPUPer, c.BrokerCPUPer,
-				n.CPUPer, n.RSS>>20, n.Attempts, 100*n.LoadedPer, c.LoadAverage,
-				n.BusyPer, c.LogBytesPer, c.WALBytesPer)
-		} else {
-			row("%s\t\t\t\t%.0f\t%.0f\t%.0f\t\t\t\t\t%.1f", text, c.LoadCPUPer, c.DatabaseCPUPer, c.BrokerCPUPer, c.LoadAverage)
-		}
-	}
-	if err := w.Flush(); err != nil {
-		return err
-	}
-	if err := printBursts(out, r.Bursts); err != nil {
-		return err
-	}
-	for _, p := range r.Database {
-		_, _ = fmt.Fprintf(out, "database %s, %s, %s: %d trades, p50 %.1f ms, p99 %.1f ms, %d failed\n",
-			p.Phase, p.Broker, p.System, p.Ops, ms(p.P50), ms(p.P99), p.Failed)
-	}
-	_, _ = fmt.Fprintf(out, "the disk takes %.3f ms to sync\n", ms(r.Sync))
-	_, _ = fmt.Fprintf(out, "load average of the machine: %.1f before, %.1f after\n", r.Load[0], r.Load[1])
-	_, _ = fmt.Fprintln(out)
-	return printRatios(out, r.Ratios)
 }
 
 func ms(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
@@ -176,9 +142,6 @@ func readResult(file string) (*result, error) {
 	var r result
 	if err := json.Unmarshal(raw, &r); err != nil {
 		return nil, fmt.Errorf("%s: %w", file, err)
-	}
-	if len(r.Cells)+len(r.Bursts) == 0 {
-		return nil, errors.New(file + " contains no measurements")
 	}
 	return &r, nil
 }

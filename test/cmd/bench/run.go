@@ -24,38 +24,7 @@ type runner struct {
 	pg     *devpostgres.Server
 	pgPID  int
 	result *result
-	at     *broker // the current broker
-}
-
-// measure runs a load and records the CPU time that it used.
-func (r *runner) measure(
-	ctx context.Context, kind, system, workload string, inFlight int, between func(last bool) error, op operation,
-) (cell, error) {
-	spent := func() (own, broker, database time.Duration) {
-		for _, pid := range r.at.pids {
-			broker += cpuOf(pid)
-		}
-		return ownCPU(), broker, cpuOfFamily(r.pgPID)
-	}
-	stop, err := r.profileLoad(fmt.Sprintf("%s-%s-%s-%d", kind, system, workload, inFlight))
-	if err != nil {
-		return cell{}, err
-	}
-	defer stop()
-	own, broker, database := spent()
-	m, err := load(ctx, inFlight, r.o.Seed, r.o.Warm, r.o.Duration, between, op)
-	if err != nil && !errors.Is(err, errNothingDone) {
-		return cell{}, fmt.Errorf("%s %s, %d in flight: %w", system, workload, inFlight, err)
-	}
-	ownAfter, brokerAfter, databaseAfter := spent()
-	ops := float64(max(m.all, 1))
-	return cell{
-		Broker: kind, System: system, Workload: workload, InFlight: inFlight, measured: m,
-		LoadCPUPer:     float64((ownAfter - own).Microseconds()) / ops,
-		BrokerCPUPer:   float64((brokerAfter - broker).Microseconds()) / ops,
-		DatabaseCPUPer: float64((databaseAfter - database).Microseconds()) / ops,
-		LoadAverage:    loadAverage(),
-	}, err
+	at     *broker // the brokers that new deployments use
 }
 
 // profileLoad starts a CPU profile of this process, the load generator, if one was requested. stop
@@ -77,9 +46,27 @@ func (r *runner) profileLoad(name string) (stop func(), err error) {
 	}, nil
 }
 
-func run(ctx context.Context, o options) (err error) {
+// run runs the selected workloads, and reports the results of those that succeed.
+func run(ctx context.Context, o options) error {
+	return withRunner(ctx, o, func(r *runner) (err error) {
+		r.at, err = startBroker(ctx, o.Broker, r.dir, r.logger)
+		if err != nil {
+			return err
+		}
+		failed := errors.Join(r.runWorkloads(ctx), r.at.stop())
+		r.result.Load[1] = loadAverage()
+		file, err := r.result.write(o.paths.out)
+		if err != nil {
+			return errors.Join(failed, err)
+		}
+		return errors.Join(failed, report([]string{file}, os.Stdout))
+	})
+}
+
+// withRunner calls f with a runner that has a directory and PostgreSQL, but no broker yet.
+func withRunner(ctx context.Context, o options, f func(*runner) error) (err error) {
 	r := &runner{
-		o: o, dir: o.paths.dataDir, result: newResult(o),
+		o: o, dir: o.paths.dataDir, result: newResult(ctx, o),
 		logger: slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn})),
 	}
 	r.result.Load[0] = loadAverage()
@@ -109,23 +96,7 @@ func run(ctx context.Context, o options) (err error) {
 	if err != nil {
 		return err
 	}
-	var failed error // a failed workload does not discard the results of the others
-	for _, kind := range o.Brokers {
-		if err := r.broker(ctx, kind); err != nil {
-			failed = errors.Join(failed, fmt.Errorf("%s: %w", kind, err))
-		}
-	}
-	defer func() { err = errors.Join(err, failed) }()
-	r.result.Load[1] = loadAverage()
-	file, err := r.result.write(o.paths.out)
-	if err != nil {
-		return err
-	}
-	if err := r.result.print(os.Stdout); err != nil {
-		return err
-	}
-	fmt.Println("\nwritten to", file)
-	return nil
+	return f(r)
 }
 
 // syncTime returns the median time to overwrite and sync a page in dir, as PostgreSQL does for its
@@ -152,8 +123,13 @@ func syncTime(dir string) (_ time.Duration, err error) {
 // progress adds a cell to the result and prints it to standard error.
 func (r *runner) progress(c cell) {
 	r.result.Cells = append(r.result.Cells, c)
-	_, _ = fmt.Fprintf(os.Stderr, "%-10s %-17s %-34s %4d in flight  %8.0f/s  p50 %7.2f ms\n",
-		c.Broker, c.System, c.Workload, c.InFlight, c.Rate, ms(c.P50))
+	logf("%-28s %-12s %6.0f/s, answered %6.0f/s, p50 %6.1f ms, p99 %6.1f ms, CPU %.0f µs",
+		c.Workload, c.System, c.StoredRate, c.Rate, ms(c.P50), ms(c.P99), c.CPU.servers())
+}
+
+// logf prints a line of progress to standard error.
+func logf(format string, args ...any) {
+	_, _ = fmt.Fprintln(os.Stderr, time.Now().Format(time.TimeOnly), fmt.Sprintf(format, args...))
 }
 
 func (r *runner) database(ctx context.Context, name string) (string, error) {
@@ -164,27 +140,40 @@ func (r *runner) database(ctx context.Context, name string) (string, error) {
 	return r.pg.DSNFor(name), nil
 }
 
-// broker runs all selected workloads on the given kind of broker.
-func (r *runner) broker(ctx context.Context, kind string) (err error) {
-	r.at, err = startBroker(ctx, kind, r.dir, r.logger)
+// runWorkloads runs the selected workloads. One that fails does not stop the others.
+func (r *runner) runWorkloads(ctx context.Context) (failed error) {
+	workloads := map[string]func(context.Context) error{
+		wlTrades: r.trades, wlHTTP: r.ordinary, wlTPCC: r.tpcc, wlSale: r.sale, wlOverload: r.overload,
+		wlColocation: r.colocation, wlBytes: r.bytes, wlFailover: r.failover,
+	}
+	if err := r.warmBrokerWithTrades(ctx); err != nil {
+		return err
+	}
+	for _, name := range r.o.Workloads {
+		if ctx.Err() != nil {
+			return errors.Join(failed, ctx.Err())
+		}
+		logf("starting %s", name)
+		if err := workloads[name](ctx); err != nil {
+			logf("%s has failed: %v", name, err)
+			failed = errors.Join(failed, fmt.Errorf("%s: %w", name, err))
+		}
+	}
+	return failed
+}
+
+// warmBrokerWithTrades puts load on Apache Kafka. Until the JVM has compiled the code that a platform exercises, it
+// takes much of a core for that.
+func (r *runner) warmBrokerWithTrades(ctx context.Context) (err error) {
+	if r.at.kind != brokerKafka {
+		return nil
+	}
+	d, err := r.deployOne(ctx, fmt.Sprint("warm-up-", len(r.at.pids)), characters(r.o.fewRows()))
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, r.at.stop()) }()
-	return r.runWorkloads(ctx)
-}
-
-// runPart runs a part of the benchmark, unless the run was interrupted. It also reports a failure at once.
-func runPart(ctx context.Context, name string, run func(context.Context) error) error {
-	err := ctx.Err()
-	if err == nil {
-		err = run(ctx)
-	}
-	if err != nil {
-		err = fmt.Errorf("%s: %w", name, err)
-		_, _ = fmt.Fprintln(os.Stderr, err)
-	}
-	return err
+	defer d.close(&err)
+	return d.warm(ctx, r.o.BrokerWarm, trade(pair, r.o.fewRows()))
 }
 
 // profile handles a child's CPU and memory profiles, if they were requested. It is called at the
@@ -215,29 +204,9 @@ func profileTo(c *child, op, dir, file string) error {
 	return err
 }
 
-func newNodeCell(from, to usage, m measured) *nodeCell {
-	ops := float64(m.Ops)
-	per := func(a, b uint64) float64 { return float64(b-a) / ops }
-	p, q := from.Processor, to.Processor
-	n := &nodeCell{
-		CommitsPerSecond: float64(q.Commits-p.Commits) / m.Seconds,
-		AllocPer:         per(from.AllocBytes, to.AllocBytes),
-		ObjectsPer:       per(from.AllocObjects, to.AllocObjects),
-		CPUPer:           float64(to.CPU-from.CPU) / float64(time.Microsecond) / ops,
-		BusyPer:          float64(q.Busy-p.Busy) / float64(time.Microsecond) / ops,
-		RSS:              to.RSSBytes,
-		GCShare:          (to.GCSeconds - from.GCSeconds) / max(to.BusySeconds-from.BusySeconds, 1e-9),
-		DeathsPer:        per(p.Stats.Restarts, q.Stats.Restarts),
-		HopsPer:          per(p.Stats.Hops, q.Stats.Hops),
-		RerunsPer:        per(p.Stats.Reruns, q.Stats.Reruns),
-		LoadedPer:        per(p.Stats.Cache.Loads, q.Stats.Cache.Loads),
-		Lost:             q.Lost - p.Lost,
-	}
-	if batches := q.Commits - p.Commits; batches > 0 {
-		n.RecordsPer = float64(q.Records-p.Records) / float64(batches)
-	}
-	n.Attempts = 1 + n.DeathsPer
-	return n
+// record adds a figure to the result, given its value in each round.
+func (r *runner) record(name string, rounds ...float64) {
+	r.result.Figures = append(r.result.Figures, figure{name, rounds})
 }
 
 // rnd returns a deterministic random number generator for the run's seed. Each argument yields a

@@ -13,9 +13,8 @@ import (
 const (
 	// bytesCharacters is large enough that two trades in a batch rarely share a character, which would compress well.
 	bytesCharacters = 100_000
-	// bytesRate and bytesDuration define the light load, at which batches and rows hold few transactions.
-	bytesRate     = 100
-	bytesDuration = time.Minute
+	// bytesRate is the light load, at which batches and rows hold few transactions.
+	bytesRate = 100
 
 	// outcomeBytes is the size of the platform's tables that grow with every transaction, including their indexes.
 	// It omits rkcy_index_entry, which the backfill of the dataset's index has emptied, and which shrinks whenever
@@ -27,23 +26,28 @@ WHERE relkind = 'r' AND relname LIKE 'rkcy\_%' AND relname NOT IN ('rkcy_positio
 // bytes measures what a keyed trade adds to Kafka and to the platform's own tables, at a light and at full load.
 func (r *runner) bytes(ctx context.Context) (err error) {
 	if r.at.kind != brokerKafka {
-		return errors.New("the workload reads the sizes of Apache Kafka's files; run it with -brokers kafka")
+		return errors.New("the workload reads the sizes of Apache Kafka's files; run it with -broker kafka")
 	}
-	d, err := r.deployOne(ctx, wlBytes, characters(bytesCharacters))
+	n := min(r.o.Rows, bytesCharacters)
+	d, err := r.deployOne(ctx, wlBytes, characters(n))
 	if err != nil {
 		return err
 	}
-	defer d.close(ctx, &err)
-	op := d.operation(trade(pair, bytesCharacters))
+	defer d.close(&err)
+	// This also waits until the storage worker has indexed the rows.
+	if err := d.audit(ctx); err != nil {
+		return err
+	}
+	op := d.operation(trade(pair, n))
 	err = d.bytesOf(ctx, fmt.Sprintf("%d per second", bytesRate), func() error {
-		_, err := openLoad(ctx, bytesRate, maxOutstanding, r.o.Seed, bytesDuration, op)
+		_, err := openLoad(ctx, bytesRate, maxOutstanding, r.o.Seed, 2*r.o.Duration, op)
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	return d.bytesOf(ctx, fmt.Sprintf("%d in flight", scaleInFlight), func() error {
-		_, err := load(ctx, scaleInFlight, r.o.Seed, 0, r.o.Duration, nil, op)
+	return d.bytesOf(ctx, "full load", func() error {
+		_, err := load(ctx, scaleInFlight, r.o.Seed, 0, r.o.brief(), nil, op)
 		return err
 	})
 }
@@ -71,11 +75,11 @@ func (d *deployment) bytesOf(ctx context.Context, name string, run func() error)
 	}
 	n := float64(d.acknowledged.Load() - trades)
 	inKafka, inTables := float64(d.segmentBytes(sizes)-log)/n, float64(after-before)/n
-	if inKafka <= 0 || inTables <= 0 { // such a figure would meet any target
+	if inKafka <= 0 || inTables <= 0 {
 		return fmt.Errorf("%s: the measurement failed: a trade added %.0f bytes to Kafka and %.0f to the tables", name, inKafka, inTables)
 	}
-	d.record(ratio{Name: "trade, " + name + ": bytes in Kafka", Target: 1000, Less: true}, inKafka)
-	d.record(ratio{Name: "trade, " + name + ": bytes in the platform's tables", Target: 345, Less: true}, inTables)
+	d.record("bytes per trade at "+name+": Kafka", inKafka)
+	d.record("bytes per trade at "+name+": the platform's tables", inTables)
 	return nil
 }
 

@@ -2,22 +2,14 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
-	"time"
 
 	"google.golang.org/grpc"
 
 	bankv1 "github.com/rocketcycle/rocketcycle/test/cmd/bench/proto/bank/v1"
 )
-
-// quotients divides a figure of each round's cell in a by that of the same round in b.
-func quotients(a, b []cell, figure func(cell) float64) (values []float64) {
-	for i := range a {
-		values = append(values, figure(a[i])/figure(b[i]))
-	}
-	return values
-}
 
 // Parameters of the colocation workload.
 const (
@@ -25,17 +17,15 @@ const (
 	walletsPerRealm = 250
 	// remoteShare is the share of payments whose receiver is on another worker.
 	remoteShare = 0.1
-	// slowHandler is the CPU time of the expensive variant's withdrawal.
-	slowHandler = 200 * time.Microsecond
 )
 
 // pay returns a request for a payment between two wallets. With the probability remote, the receiver is in the next
 // realm, which belongs to another worker.
-func pay(remote float64, hashes int32) call {
+func pay(remote float64) call {
 	return func(ctx context.Context, conn grpc.ClientConnInterface, rnd *rand.Rand) error {
 		from, to := pair(rnd, walletsPerRealm)
 		//nolint:gosec // the values are small
-		in := &bankv1.PayRequest{Realm: rnd.Int32N(realms), From: int32(from), To: int32(to), Amount: 1, Hashes: hashes}
+		in := &bankv1.PayRequest{Realm: rnd.Int32N(realms), From: int32(from), To: int32(to), Amount: 1}
 		in.ToRealm = in.GetRealm()
 		if rnd.Float64() < remote {
 			in.ToRealm = (in.GetRealm() + 1) % realms
@@ -55,65 +45,52 @@ func wallets() dataset {
 	}
 }
 
-// colocation compares one process with two active processors, for a Concern with a partition key.
+// colocation measures what it costs to spread a Concern with a partition key over two active processors, and what a
+// transaction that crosses them adds to that. Half of the requests arrive at the edge of the other processor.
 func (r *runner) colocation(ctx context.Context) (err error) {
 	single, err := r.deploy(ctx, wlColocation, wallets(), nil)
 	if err != nil {
 		return err
 	}
-	defer single.close(ctx, &err)
-	shared, err := r.deployShared(ctx, wlColocation, wallets())
+	defer single.close(&err)
+	shared, err := r.deploy(ctx, wlColocation+"-shared", wallets(), func(c *nodeConfig) {
+		c.Active = 2
+		c.Partitions = r.o.partitionsFor(2)
+	})
 	if err != nil {
 		return err
 	}
-	defer shared.close(ctx, &err)
-	local, remote, slow := pay(0, 0), pay(remoteShare, 0), pay(remoteShare, hashesIn(slowHandler))
-	type measurement struct {
-		name     string
-		inFlight int
-		call     call
+	defer shared.close(&err)
+	if err := errors.Join(single.resize(1), shared.resize(2)); err != nil {
+		return err
+	}
+	if err := shared.awaitActive(ctx); err != nil {
+		return err
 	}
 	setups := []struct {
-		d            *deployment
-		active       int
-		measurements []measurement
+		name   string
+		d      *deployment
+		remote float64
 	}{
-		// No payment is remote for one process, so one measurement serves for both shares.
-		{single, 1, []measurement{{"1 process", scaleInFlight, remote}, {"slow handler, 1 process", scaleInFlight, slow}}},
-		{shared, 2, []measurement{
-			{"none remote, 2 active, twice the callers", 2 * scaleInFlight, local},
-			{"10% remote, 2 active, twice the callers", 2 * scaleInFlight, remote},
-			{"10% remote, 2 active", scaleInFlight, remote},
-			{"slow handler, 2 active", scaleInFlight, slow},
-		}},
+		{"one processor", single, 0},
+		{"two processors, none cross", shared, 0},
+		{"two processors, 10% cross", shared, remoteShare},
 	}
-	cells := map[string][]cell{} // one for each round
+	costs := make([][]float64, len(setups))
 	for range r.o.Rounds {
-		for _, s := range setups {
-			if err := s.d.arrange(ctx, s.active, s.active, remote); err != nil {
+		for i, s := range setups {
+			c, err := s.d.closedLoop(ctx, s.name, scaleInFlight, r.o.brief(), pay(s.remote))
+			if err != nil {
 				return err
 			}
-			for _, m := range s.measurements {
-				c, err := s.d.cell(ctx, "pay, "+m.name, m.inFlight, m.call)
-				if err != nil {
-					return err
-				}
-				cells[m.name] = append(cells[m.name], c)
+			if s.remote > 0 && c.Server.HopsPer == 0 {
+				return errors.New("no payment has crossed workers")
 			}
-			if err := s.d.resize(0); err != nil {
-				return err
-			}
+			costs[i] = append(costs[i], c.CPU.servers())
 		}
 	}
-	// The callers' CPU time is not the platform's, and would flatter the ratio.
-	cpu := func(c cell) float64 { return c.cpu() - c.LoadCPUPer }
-	for i, target := range []float64{1.15, 1.5, 1.3} {
-		name := setups[1].measurements[i].name
-		r.record(ratio{Name: "partition key, " + name + ": CPU / 1 process", Target: target, Less: true},
-			quotients(cells[name], cells["1 process"], cpu)...)
+	for i, s := range setups {
+		r.record("CPU time of a payment, in µs: "+s.name, costs[i]...)
 	}
-	r.record(ratio{
-		Name: fmt.Sprintf("partition key, 10%% remote, handler of %v, 2 active: rate / 1 process", slowHandler), Target: 1.5,
-	}, quotients(cells["slow handler, 2 active"], cells["slow handler, 1 process"], func(c cell) float64 { return c.Rate })...)
 	return nil
 }

@@ -22,6 +22,9 @@ func (r *runner) failover(ctx context.Context) (err error) {
 			return err
 		}
 		defer func() { err = errors.Join(err, r.at.stop()) }()
+		if err := r.warmBrokerWithTrades(ctx); err != nil {
+			return err
+		}
 	}
 	var stops, firstKills, secondKills []interruption
 	for round := range r.o.Rounds {
@@ -31,45 +34,39 @@ func (r *runner) failover(ctx context.Context) (err error) {
 		}
 		stops, firstKills, secondKills = append(stops, got[0]), append(firstKills, got[1]), append(secondKills, got[2])
 	}
-	record := func(one ratio, of []interruption, figure func(interruption) float64) {
+	record := func(name string, of []interruption, value func(interruption) float64) {
 		var values []float64
 		for _, i := range of {
-			values = append(values, figure(i))
+			values = append(values, value(i))
 		}
-		r.record(one, values...)
+		r.record(name, values...)
 	}
 	firstWrite := func(i interruption) float64 { return i.firstWrite.Seconds() }
 	longest := func(i interruption) float64 { return i.longest.Seconds() }
 	share := func(i interruption) float64 { return i.share }
-	seconds := func(name string, target float64) ratio {
-		return ratio{Name: name, Target: target, Less: true, Absolute: true}
-	}
-	record(seconds("kill -9: first acknowledged write in s", 1.2), slices.Concat(firstKills, secondKills), firstWrite)
-	record(seconds("first kill: longest wait in s", 0), firstKills, longest)
-	record(ratio{Name: "first kill: rate in the next second / before", Target: 0.5}, firstKills, share)
-	record(seconds("second kill: first acknowledged write in s", 2.5), secondKills, firstWrite)
-	record(seconds("second kill: longest wait in s", 0), secondKills, longest)
-	record(ratio{Name: "second kill: rate in the next second / before", Target: 0.5}, secondKills, share)
-	record(seconds("planned stop: longest wait in s", 0.5), stops, longest)
+	record("`kill -9`: seconds until the first new write is acknowledged", slices.Concat(firstKills, secondKills), firstWrite)
+	record("first kill: longest wait, in s", firstKills, longest)
+	record("first kill: rate in the next second / before", firstKills, share)
+	record("second kill: longest wait, in s", secondKills, longest)
+	record("second kill: rate in the next second / before", secondKills, share)
+	record("planned stop: longest wait, in s", stops, longest)
 	return nil
 }
 
 // interruptAll starts a platform, and ends its active processor with each of the given functions in turn.
 func (r *runner) interruptAll(ctx context.Context, environment string, ends ...func(*child) error) (all []interruption, err error) {
-	const n = 100_000
+	n := min(r.o.Rows, 100_000)
 	d, err := r.deploy(ctx, environment, accounts(n), nil)
 	if err != nil {
 		return nil, err
 	}
-	defer d.close(ctx, &err)
+	defer d.close(&err)
+	d.roaming = true
 	for _, end := range ends {
 		if err := d.resize(2); err != nil {
 			return nil, err
 		}
 		if err := d.preloaded(ctx, n); err != nil {
-			return nil, err
-		}
-		if err := r.warmBroker(ctx, d, transfer(pair, n)); err != nil {
 			return nil, err
 		}
 		one, err := d.interrupt(ctx, transfer(pair, n), end)
@@ -93,13 +90,9 @@ type interruption struct {
 
 // interrupt ends the active processor under load. It fails if any request does.
 func (d *deployment) interrupt(ctx context.Context, c call, end func(*child) error) (interruption, error) {
-	all, err := d.usages()
+	active, err := d.active()
 	if err != nil {
 		return interruption{}, err
-	}
-	active := slices.IndexFunc(all, func(u usage) bool { return u.Processor.Partitions > 0 })
-	if active < 0 {
-		return interruption{}, errors.New("no processor is active")
 	}
 	var samples [hotInFlight + 1][]timed
 	var signaled, ended time.Duration

@@ -4,14 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
-	"text/tabwriter"
 	"time"
+
+	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -23,36 +21,29 @@ import (
 // burst describes the conditions under which all buyers of the ticket sale arrive at once.
 type burst struct {
 	name string
-	// baseline selects the handwritten service, and skipLocked its faster variant.
-	baseline, skipLocked bool
-	// restart, if set, changes the configuration with which the platform restarts after the seats have been created.
-	restart func(*nodeConfig)
-	// shared gives the Concerns enough partitions for two active processors.
-	shared bool
-	// cold starts the burst as soon as the restarted process is ready, without waiting for its cache.
-	cold bool
+	// title names the burst in the report.
+	title string
+	// baseline, if set, selects the handwritten service.
+	baseline *holdMethod
+	// active is the number of active processors; 0 is the default.
+	active int
 	// byEvent makes the event the partition key.
 	byEvent bool
-	// callers, if not 0, limits the number of requests in flight.
-	callers int
+	// restart restarts the platform after it has created the seats, and starts the burst as soon as it is ready. In
+	// all other bursts, the servers have just created the seats.
+	restart bool
 }
 
-// fewCallers is a twentieth of the default number of requests.
-const fewCallers = 110
-
 func bursts() []burst {
-	twoActive := func(c *nodeConfig) { c.Active = 2 }
 	return []burst{
-		{name: "pgx", baseline: true},
-		{name: "pgx-skip", baseline: true, skipLocked: true},
-		{name: "warm"},
-		{name: "restart", restart: func(*nodeConfig) {}, cold: true},
-		{name: "no-preload", restart: func(c *nodeConfig) { c.Preload = new(false) }, cold: true},
-		{name: "two-110", restart: twoActive, shared: true, callers: fewCallers},
-		{name: "two", restart: twoActive, shared: true},
-		{name: "keyed-110", restart: twoActive, shared: true, byEvent: true, callers: fewCallers},
-		{name: "keyed", restart: twoActive, shared: true, byEvent: true},
-		{name: "log", restart: func(c *nodeConfig) { c.Routing = "log" }},
+		{name: "pgx", title: "PostgreSQL, pgx transaction", baseline: &holdMethod{}},
+		{name: "pgx-skip", title: "the same with `SKIP LOCKED`", baseline: &holdMethod{SkipLocked: true}},
+		{name: "procedure", title: "PostgreSQL, stored procedure", baseline: &holdMethod{Procedure: true}},
+		{name: "procedure-skip", title: "the same with `SKIP LOCKED`", baseline: &holdMethod{Procedure: true, SkipLocked: true}},
+		{name: "warm", title: "Rocketcycle"},
+		{name: "restart", title: "just restarted", restart: true},
+		{name: "keyed", title: "two active processors, with a partition key", active: 2, byEvent: true},
+		{name: "two", title: "two active processors, without one", active: 2},
 	}
 }
 
@@ -65,7 +56,6 @@ func burstNames() (names []string) {
 
 // burstCell is the result of one burst. Its counters are sums over the servers.
 type burstCell struct {
-	Broker   string `json:"broker"`
 	Burst    string `json:"burst"`
 	Requests int    `json:"requests"`
 	sale.Tally
@@ -78,15 +68,8 @@ type burstCell struct {
 	Loads      uint64  `json:"loads"`
 }
 
-// rate returns the commits per second.
-func (c burstCell) rate() float64 { return float64(c.Succeeded) / c.Seconds }
-
-// sale runs the selected bursts in turns, and records their ratios.
+// sale runs the selected bursts in turns.
 func (r *runner) sale(ctx context.Context) error {
-	if err := r.warmBrokerWithTrades(ctx); err != nil {
-		return err
-	}
-	rounds := map[string][]burstCell{}
 	for round := range r.o.Rounds {
 		for _, b := range bursts() {
 			if !slices.Contains(r.o.Bursts, b.name) {
@@ -96,28 +79,13 @@ func (r *runner) sale(ctx context.Context) error {
 			if err != nil {
 				return fmt.Errorf("%s: %w", b.name, err)
 			}
-			c.Broker, c.Burst = r.at.kind, b.name
-			rounds[b.name] = append(rounds[b.name], c)
+			c.Burst = b.name
 			r.result.Bursts = append(r.result.Bursts, c)
-			_, _ = fmt.Fprintf(os.Stderr, "%-10s %-12s %-10s %d of %d answered in %.2f s\n",
-				c.Broker, wlSale, b.name, c.Answered(), c.Requests, c.Seconds)
+			logf("sale, %-14s %d of %d answered in %.2f s; %d restarts, %d hops, %d loads %s",
+				b.name, c.Answered(), c.Requests, c.Seconds, c.Restarts, c.Hops, c.Loads, strings.Join(c.Examples, "; "))
 		}
 	}
-	r.judgeBursts(rounds)
 	return nil
-}
-
-// warmBrokerWithTrades is warmBroker for a workload that is too short to warm up the broker itself.
-func (r *runner) warmBrokerWithTrades(ctx context.Context) (err error) {
-	if r.at.kind != brokerKafka || r.at.warm {
-		return nil
-	}
-	d, err := r.deployOne(ctx, "warm-up", characters(r.o.Characters))
-	if err != nil {
-		return err
-	}
-	defer d.close(ctx, &err)
-	return r.warmBroker(ctx, d, trade(pair, r.o.Characters))
 }
 
 // runBurst measures a burst on a new deployment, so that it inherits nothing from an earlier one, and audits the tables.
@@ -136,8 +104,8 @@ func (r *runner) runBurst(ctx context.Context, environment string, b burst) (_ b
 		return burstCell{}, err
 	}
 	defer func() {
-		d.close(ctx, &err)
-		if !b.baseline {
+		d.close(&err)
+		if b.baseline == nil {
 			err = errors.Join(err, d.deleteTopics(context.WithoutCancel(ctx)))
 		}
 	}()
@@ -148,7 +116,7 @@ func (r *runner) runBurst(ctx context.Context, environment string, b burst) (_ b
 		return burstCell{}, err
 	}
 	crowd := sale.NewCrowd()
-	c, err := d.release(ctx, crowd, requests, choose(b.callers > 0, b.callers, len(requests)), environment)
+	c, err := d.release(ctx, crowd, requests, environment)
 	if err != nil {
 		return burstCell{}, err
 	}
@@ -161,26 +129,32 @@ func (r *runner) runBurst(ctx context.Context, environment string, b burst) (_ b
 // deployStadium creates the deployment for a burst. It starts no server.
 func (r *runner) deployStadium(ctx context.Context, environment, keyFile string, b burst) (*deployment, error) {
 	data := dataset{app: choose(b.byEvent, appSaleByEvent, appSale)}
-	if !b.baseline {
+	if b.baseline == nil {
 		return r.deploy(ctx, environment, data, func(c *nodeConfig) {
 			c.TokenKey = keyFile
-			c.Partitions = r.o.partitionsFor(choose(b.shared, 2, 1))
+			c.Active = b.active
+			c.Partitions = r.o.partitionsFor(max(b.active, 1))
 		})
 	}
-	dsn, err := r.database(ctx, environment+"-"+r.at.kind)
+	dsn, err := r.database(ctx, environment)
 	if err != nil {
 		return nil, err
 	}
 	if err := execute(ctx, dsn, saleSchema); err != nil {
 		return nil, err
 	}
-	return r.newDeployment(ctx, sysService, dsn, nodeConfig{DSN: dsn, TokenKey: keyFile, SkipLocked: b.skipLocked}, data)
+	return r.newDeployment(ctx, sysPlain, dsn, nodeConfig{DSN: dsn, TokenKey: keyFile, Hold: *b.baseline}, data)
 }
 
 // openSale creates the seats, and brings the servers into the state in which a burst finds them.
 func (d *deployment) openSale(ctx context.Context, b burst) error {
-	if err := d.resize(1); err != nil {
+	if err := d.resize(max(b.active, 1)); err != nil {
 		return err
+	}
+	if b.baseline == nil {
+		if err := d.awaitActive(ctx); err != nil {
+			return err
+		}
 	}
 	if err := sale.Open(ctx, d.conns[0], sale.Event); err != nil {
 		return err
@@ -189,45 +163,23 @@ func (d *deployment) openSale(ctx context.Context, b burst) error {
 	if err := d.auditSale(ctx, sale.NewCrowd()); err != nil {
 		return err
 	}
-	if _, err := d.db.Exec(ctx, "VACUUM ANALYZE"); err != nil {
+	if err := d.settle(ctx); err != nil {
 		return err
 	}
-	syscall.Sync() // flush the broker's dirty pages now, or they would delay PostgreSQL's fsync calls
-	if b.restart == nil {
-		return nil
+	if b.restart {
+		return errors.Join(d.resize(0), d.resize(1))
 	}
-	if err := d.resize(0); err != nil {
-		return err
-	}
-	b.restart(&d.cfg)
-	if err := d.cfg.prepare(ctx, d.logger); err != nil {
-		return err
-	}
-	active := max(d.cfg.Active, 1)
-	if err := d.resize(active); err != nil || b.cold {
-		return err
-	}
-	if err := d.activate(ctx, active); err != nil {
-		return err
-	}
-	return d.await(ctx, "the seats are cached", func(all []usage) bool {
-		instances, preloading := 0, 0
-		for _, u := range all {
-			instances += u.Processor.Instances
-			preloading += u.Processor.Preloading
-		}
-		return instances >= sale.Seats && preloading == 0
-	})
+	return nil
 }
 
 // release sends the requests, spread over the servers, and waits until all have returned.
-func (d *deployment) release(ctx context.Context, crowd *sale.Crowd, requests []sale.Request, callers int, name string) (burstCell, error) {
+func (d *deployment) release(ctx context.Context, crowd *sale.Crowd, requests []sale.Request, name string) (burstCell, error) {
 	before, err := d.usage()
 	if err = errors.Join(err, d.profile(d.servers[0].child, name, false)); err != nil {
 		return burstCell{}, err
 	}
 	began := time.Now()
-	err = all(ctx, len(requests), callers, func(ctx context.Context, i int) error {
+	err = all(ctx, len(requests), len(requests), func(ctx context.Context, i int) error {
 		crowd.Hold(ctx, d.conns[i%len(d.conns)], requests[i])
 		return nil
 	})
@@ -248,7 +200,7 @@ func (d *deployment) release(ctx context.Context, crowd *sale.Crowd, requests []
 func (d *deployment) auditSale(ctx context.Context, crowd *sale.Crowd) error {
 	var behind error
 	err := poll(ctx, "the database has caught up", func() (bool, error) {
-		err := crowd.Audit(ctx, d.db)
+		err := d.db.AcquireFunc(ctx, func(c *pgxpool.Conn) error { return crowd.Audit(ctx, c.Conn()) })
 		if errors.Is(err, sale.ErrBehind) {
 			behind = err
 			return false, nil
@@ -280,74 +232,4 @@ func (d *deployment) deleteTopics(ctx context.Context) error {
 		}
 	}
 	return admin.DeleteTopics(ctx, own)
-}
-
-// judgeBursts records the ratios of the bursts that have run, given the results of each by round.
-func (r *runner) judgeBursts(rounds map[string][]burstCell) {
-	for _, name := range burstNames() {
-		if len(rounds[name]) == 0 {
-			continue
-		}
-		// These two use the worst round, because a median would hide a collapse.
-		answered, loads := 1.0, uint64(0)
-		for _, c := range rounds[name] {
-			answered = min(answered, float64(c.Answered())/float64(c.Requests))
-			loads = max(loads, c.Loads)
-		}
-		r.record(ratio{Name: fmt.Sprintf("sale, %s: answered / requests", name), Target: 1}, answered)
-		if name == "warm" {
-			r.record(ratio{Name: "sale, warm: loads + 1", Target: 1, Less: true}, float64(loads+1))
-		}
-	}
-	for _, c := range []struct {
-		of, against string
-		// byTime compares the durations, and otherwise the commits per second.
-		byTime bool
-		target float64
-	}{
-		{"warm", "pgx", true, 0},
-		{"warm", "pgx-skip", true, 0},
-		{"restart", "warm", true, 2},
-		{"no-preload", "pgx", true, 2},
-		{"two", "two-110", false, 0.8},
-		{"keyed", "keyed-110", false, 0.8},
-		{"keyed", "warm", false, 0.7},
-		{"log", "warm", false, 0},
-	} {
-		var values []float64
-		for i := range min(len(rounds[c.of]), len(rounds[c.against])) {
-			a, b := rounds[c.of][i], rounds[c.against][i]
-			if b.Succeeded > 0 { // JSON has no infinity
-				values = append(values, choose(c.byTime, a.Seconds/b.Seconds, a.rate()/b.rate()))
-			}
-		}
-		if len(values) > 0 {
-			name := fmt.Sprintf("sale, %s: %s / %s", c.of, choose(c.byTime, "time", "commits per second"), c.against)
-			r.record(ratio{Name: name, Target: c.target, Less: c.byTime}, values...)
-		}
-	}
-}
-
-// printBursts writes a table of the bursts, and examples of their errors.
-func printBursts(out io.Writer, cells []burstCell) error {
-	if len(cells) == 0 {
-		return nil
-	}
-	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', tabwriter.AlignRight)
-	_, _ = fmt.Fprintln(w, "broker\tburst\trequests\tanswered\trefusals\tshed\ttimed out\tfailed\ttime s\tcommits/s\t"+
-		"server CPU s\trestarts\treplays\thops\tloads\t")
-	for _, c := range cells {
-		_, _ = fmt.Fprintf(w, "%s\t%s\t%d\t%d\t%d\t%d\t%d\t%d\t%.2f\t%.0f\t%.2f\t%d\t%d\t%d\t%d\t\n",
-			c.Broker, c.Burst, c.Requests, c.Answered(), c.Refused, c.Shed, c.TimedOut, c.Failed, c.Seconds, c.rate(),
-			c.CPUSeconds, c.Restarts, c.Replays, c.Hops, c.Loads)
-	}
-	if err := w.Flush(); err != nil {
-		return err
-	}
-	for _, c := range cells {
-		for _, example := range c.Examples {
-			_, _ = fmt.Fprintf(out, "%s: %s\n", c.Burst, example)
-		}
-	}
-	return nil
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"math/rand/v2"
 	"net"
 	"strconv"
@@ -21,7 +22,7 @@ import (
 )
 
 // smallSale sells some seats with the baseline, and returns its buyers and its database.
-func smallSale(t *testing.T) (*sale.Crowd, *pgx.Conn) {
+func smallSale(t *testing.T, method holdMethod) (*sale.Crowd, *pgx.Conn) {
 	t.Helper()
 	check := func(err error) {
 		t.Helper()
@@ -37,7 +38,7 @@ func smallSale(t *testing.T) (*sale.Crowd, *pgx.Conn) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	check(err)
 	server := grpc.NewServer()
-	stadiumv1.RegisterStadiumServiceServer(server, &pgxStadium{pool: pool, tokens: tokens})
+	stadiumv1.RegisterStadiumServiceServer(server, &pgxStadium{pool: pool, tokens: tokens, method: method})
 	go server.Serve(l)
 	defer server.Stop()
 	conn, err := grpc.NewClient(l.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
@@ -61,7 +62,7 @@ func smallSale(t *testing.T) (*sale.Crowd, *pgx.Conn) {
 }
 
 func TestSaleAuditFindsDamage(t *testing.T) {
-	crowd, db := smallSale(t)
+	crowd, db := smallSale(t, holdMethod{})
 	if err := crowd.Audit(t.Context(), db); err != nil {
 		t.Fatal(err)
 	}
@@ -87,24 +88,18 @@ func TestSaleAuditFindsDamage(t *testing.T) {
 	}
 }
 
-// One round that collapses must not hide behind the others.
-func TestBurstRatiosReportTheWorstRound(t *testing.T) {
-	r := &runner{result: &result{}, at: &broker{kind: brokerKafka}}
-	round := func(succeeded int, seconds float64) burstCell {
-		return burstCell{Requests: 100, Tally: sale.Tally{Succeeded: succeeded}, Seconds: seconds}
-	}
-	r.judgeBursts(map[string][]burstCell{
-		"warm":    {round(100, 1), round(100, 1), round(100, 1)},
-		"restart": {round(100, 1.5), round(5, 30), round(100, 1.5)},
-		"keyed":   {round(100, 2), round(100, 2), round(100, 2)},
-	})
-	for name, want := range map[string]ratio{
-		"restart: answered / requests":     {Value: 0.05},
-		"restart: time / warm":             {Value: 1.5, Met: true},
-		"keyed: commits per second / warm": {Value: 0.5},
-	} {
-		if got := r.result.ratio(t, name); got.Value != want.Value || got.Met != want.Met {
-			t.Errorf("%s: %v, met %v; want %v, %v", name, got.Value, got.Met, want.Value, want.Met)
+// The procedure repeats the application's choice of seats in SQL.
+func TestSaleProcedureSellsTheSameSeats(t *testing.T) {
+	const state = `SELECT (SELECT string_agg(concat_ws(' ', buyer, row_id, first, count, amount), ', ' ORDER BY row_id, first) FROM "order")
+		|| (SELECT string_agg(concat_ws(' ', id, taken, fits), ', ' ORDER BY id) FROM "row" WHERE taken <> 0)`
+	var got [2]string
+	for i, method := range []holdMethod{{}, {Procedure: true}} {
+		crowd, db := smallSale(t, method)
+		if err := errors.Join(crowd.Audit(t.Context(), db), db.QueryRow(t.Context(), state).Scan(&got[i])); err != nil {
+			t.Fatal(err)
 		}
+	}
+	if got[0] != got[1] {
+		t.Errorf("the transaction has sold\n%s\nand the procedure\n%s", got[0], got[1])
 	}
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/tpcc/logic"
 	tpccv1 "github.com/rocketcycle/rocketcycle/examples/tpcc/proto/tpcc/v1"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
 const (
@@ -26,6 +27,7 @@ const (
 	tpccWarehouses = 2
 	tpccTerminals  = 64
 	tpccWarmOrders = 4000
+	newOrders      = "TPC-C new orders"
 )
 
 func tpccApplication() node.Application {
@@ -53,14 +55,14 @@ func (r *runner) tpcc(ctx context.Context) (err error) {
 	if err := execute(ctx, theirs, "VACUUM ANALYZE"); err != nil {
 		return err
 	}
-	if err := execute(ctx, r.pg.DSN(), "CREATE DATABASE tpcc_"+r.at.kind+" TEMPLATE gotpc", "CHECKPOINT"); err != nil {
+	if err := execute(ctx, r.pg.DSN(), "CREATE DATABASE tpcc TEMPLATE gotpc", "CHECKPOINT"); err != nil {
 		return err
 	}
 	d, err := r.deploy(ctx, wlTPCC, dataset{app: appTPCC}, nil)
 	if err != nil {
 		return err
 	}
-	defer d.close(ctx, &err)
+	defer d.close(&err)
 	if err := d.resize(1); err != nil {
 		return err
 	}
@@ -76,15 +78,15 @@ func (r *runner) tpcc(ctx context.Context) (err error) {
 		}
 		orders += warm.Ops
 	}
-	var ratios, reruns, cpu, bytes, objects, collector []float64
+	duration := max(r.o.Duration/3, 2*time.Second)
 	for range r.o.Rounds {
-		ours, err := d.orders(ctx, 2*r.o.Duration)
+		ours, err := d.orders(ctx, duration)
 		if err != nil {
 			return err
 		}
 		syscall.Sync()
 		out, err := r.goTPC(ctx, theirs, "run", "--warehouses", strconv.Itoa(warehouses), "--threads", strconv.Itoa(tpccTerminals),
-			"--isolation", "2", "--time", (2 * r.o.Duration).String()) // 2 is READ COMMITTED
+			"--isolation", "2", "--time", duration.String()) // 2 is READ COMMITTED
 		if err != nil {
 			return err
 		}
@@ -93,27 +95,14 @@ func (r *runner) tpcc(ctx context.Context) (err error) {
 			return err
 		}
 		r.progress(ours)
-		r.progress(cell{Broker: brokerNone, System: sysGoTPC, Workload: ours.Workload, InFlight: tpccTerminals, measured: rival})
-		ratios = append(ratios, ours.Rate/rival.Rate)
-		reruns = append(reruns, ours.Node.RerunsPer)
-		cpu, collector = append(cpu, ours.Node.CPUPer/1000), append(collector, 100*ours.Node.GCShare)
-		bytes, objects = append(bytes, ours.Node.AllocPer/1024), append(objects, ours.Node.ObjectsPer)
+		r.progress(cell{System: sysPlain, Workload: newOrders, measured: rival, StoredRate: rival.Rate})
 	}
-	r.record(ratio{
-		Name: fmt.Sprintf("TPC-C, %d warehouses, %d in flight: new orders / go-tpc", warehouses, tpccTerminals), Target: 2.5,
-	}, ratios...)
-	r.record(ratio{Name: "TPC-C: reruns per new order", Target: 0.3, Less: true}, reruns...)
-	r.record(ratio{Name: "TPC-C: the node's CPU time per new order in ms", Less: true, Absolute: true}, cpu...)
-	r.record(ratio{Name: "TPC-C: KiB allocated per new order", Target: 150, Less: true}, bytes...)
-	r.record(ratio{Name: "TPC-C: objects allocated per new order", Less: true}, objects...)
-	r.record(ratio{Name: "TPC-C: the collector's share of the node's time in %", Target: 10, Less: true, Absolute: true}, collector...)
 	return nil
 }
 
-// orders runs the TPC-C mix, and returns a cell for its NewOrder transactions. It then checks the consistency conditions,
-// which also waits for the database.
+// orders runs the TPC-C mix, and returns a cell for its NewOrder transactions. It then checks the consistency conditions.
 func (d *deployment) orders(ctx context.Context, duration time.Duration) (cell, error) {
-	client, workload := tpccv1.NewTpccClient(d.conns[0]), "TPC-C new orders"
+	client := tpccv1.NewTpccClient(d.conns[0])
 	timer, cancel := context.WithTimeout(ctx, duration)
 	defer cancel()
 	var at [2]usage
@@ -124,6 +113,7 @@ func (d *deployment) orders(ctx context.Context, duration time.Duration) (cell, 
 	if err := sample(false); err != nil {
 		return cell{}, err
 	}
+	began := time.Now()
 	result, err := driver.Run(ctx, client, tpccTerminals, timer.Done())
 	if err := errors.Join(err, sample(true)); err != nil {
 		return cell{}, err
@@ -132,16 +122,19 @@ func (d *deployment) orders(ctx context.Context, duration time.Duration) (cell, 
 	if err != nil {
 		return cell{}, err
 	}
+	// Such a list waits until the database has caught up.
+	list := &edgev1.ListRequest{Concern: tpccv1.WarehouseConcern, Consistency: edgev1.Consistency_CONSISTENCY_LINEARIZABLE}
+	if _, err := d.conns[0].List(ctx, list); err != nil {
+		return cell{}, err
+	}
+	stored := float64(m.Ops) / time.Since(began).Seconds()
 	audit, err := client.Audit(ctx, &tpccv1.Nothing{})
 	for _, c := range audit.GetConditions() {
 		if c.GetViolations() > 0 {
 			err = errors.Join(err, fmt.Errorf("%d rows violate the TPC-C condition %q", c.GetViolations(), c.GetName()))
 		}
 	}
-	return cell{
-		Broker: d.at.kind, System: sysGRPC, Workload: workload, InFlight: tpccTerminals, measured: m,
-		Node: newNodeCell(at[0], at[1], m),
-	}, err
+	return cell{System: sysPlatform, Workload: newOrders, measured: m, StoredRate: stored, Server: newServerCell(at[0], at[1], m)}, err
 }
 
 // goTPC runs "go-tpc tpcc" on a database, and returns its output.

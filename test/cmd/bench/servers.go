@@ -22,8 +22,9 @@ func startPostgres(ctx context.Context, dir string, logger *slog.Logger) (*devpo
 		DataDir: filepath.Join(dir, "postgres"), Logger: logger,
 		Bytewise: true, // the text keys of the baselines must be as fast as the platform's
 		Settings: map[string]string{
-			"fsync": "on", "full_page_writes": "on", "synchronous_commit": "on", "shared_buffers": "256MB",
-			"max_connections": "300",
+			"fsync": "on", "full_page_writes": "on", "synchronous_commit": "on", "max_connections": "300",
+			// The tables fit in memory, and no round is interrupted by a checkpoint.
+			"shared_buffers": "1GB", "max_wal_size": "8GB",
 		},
 		Progress: func(text string) { _, _ = fmt.Fprintln(os.Stderr, text) },
 	})
@@ -45,18 +46,20 @@ type broker struct {
 	bootstrap string
 	pids      []int
 	stop      func() error
-	// warm is set once a platform has warmed up the JVM.
-	warm bool
+	// cluster is nil for the embedded broker.
+	cluster *apachekafka.Cluster
 }
 
 func startKafka(ctx context.Context, brokers int, dir string, logger *slog.Logger) (*broker, error) {
 	k, err := apachekafka.Start(ctx, apachekafka.Config{
 		DataDir: filepath.Join(dir, brokerKafka), Brokers: brokers, HeapMB: 1024, Optimize: true, Logger: logger,
+		// These are Kafka's defaults. The test harness would notice a dead broker sooner.
+		Properties: map[string]string{"broker.heartbeat.interval.ms": "2000", "broker.session.timeout.ms": "9000"},
 	})
 	if err != nil {
 		return nil, err
 	}
-	b := &broker{kind: brokerKafka, bootstrap: k.Bootstrap(), stop: k.Close}
+	b := &broker{kind: brokerKafka, bootstrap: k.Bootstrap(), stop: k.Close, cluster: k}
 	for i := range brokers {
 		b.pids = append(b.pids, k.PID(i))
 	}

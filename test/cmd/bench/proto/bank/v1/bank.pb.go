@@ -142,9 +142,7 @@ func (x *Wallet) GetPayments() int64 {
 type Amount struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Negative for a withdrawal.
-	Value int64 `protobuf:"varint,1,opt,name=value,proto3" json:"value,omitempty"`
-	// The number of hashes that the handler computes, to simulate expensive business logic.
-	Hashes        int32 `protobuf:"varint,2,opt,name=hashes,proto3" json:"hashes,omitempty"`
+	Value         int64 `protobuf:"varint,1,opt,name=value,proto3" json:"value,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -182,13 +180,6 @@ func (*Amount) Descriptor() ([]byte, []int) {
 func (x *Amount) GetValue() int64 {
 	if x != nil {
 		return x.Value
-	}
-	return 0
-}
-
-func (x *Amount) GetHashes() int32 {
-	if x != nil {
-		return x.Hashes
 	}
 	return 0
 }
@@ -254,14 +245,12 @@ func (x *TransferRequest) GetAmount() int64 {
 }
 
 type PayRequest struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Realm   int32                  `protobuf:"varint,1,opt,name=realm,proto3" json:"realm,omitempty"`
-	From    int32                  `protobuf:"varint,2,opt,name=from,proto3" json:"from,omitempty"`
-	ToRealm int32                  `protobuf:"varint,3,opt,name=to_realm,json=toRealm,proto3" json:"to_realm,omitempty"`
-	To      int32                  `protobuf:"varint,4,opt,name=to,proto3" json:"to,omitempty"`
-	Amount  int64                  `protobuf:"varint,5,opt,name=amount,proto3" json:"amount,omitempty"`
-	// Amount.hashes for the withdrawal.
-	Hashes        int32 `protobuf:"varint,6,opt,name=hashes,proto3" json:"hashes,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Realm         int32                  `protobuf:"varint,1,opt,name=realm,proto3" json:"realm,omitempty"`
+	From          int32                  `protobuf:"varint,2,opt,name=from,proto3" json:"from,omitempty"`
+	ToRealm       int32                  `protobuf:"varint,3,opt,name=to_realm,json=toRealm,proto3" json:"to_realm,omitempty"`
+	To            int32                  `protobuf:"varint,4,opt,name=to,proto3" json:"to,omitempty"`
+	Amount        int64                  `protobuf:"varint,5,opt,name=amount,proto3" json:"amount,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -331,13 +320,6 @@ func (x *PayRequest) GetAmount() int64 {
 	return 0
 }
 
-func (x *PayRequest) GetHashes() int32 {
-	if x != nil {
-		return x.Hashes
-	}
-	return 0
-}
-
 var File_bank_v1_bank_proto protoreflect.FileDescriptor
 
 const file_bank_v1_bank_proto_rawDesc = "" +
@@ -351,22 +333,20 @@ const file_bank_v1_bank_proto_rawDesc = "" +
 	"\x05realm\x12\aintegerJ\x11\n" +
 	"\x06number\x12\aintegerR\x02id\x12\x18\n" +
 	"\abalance\x18\x02 \x01(\x03R\abalance\x12\x1a\n" +
-	"\bpayments\x18\x03 \x01(\x03R\bpayments:\r\xa2\x86\x19\t \x01Z\x05realm\"6\n" +
+	"\bpayments\x18\x03 \x01(\x03R\bpayments:\r\xa2\x86\x19\t \x01Z\x05realm\"\x1e\n" +
 	"\x06Amount\x12\x14\n" +
-	"\x05value\x18\x01 \x01(\x03R\x05value\x12\x16\n" +
-	"\x06hashes\x18\x02 \x01(\x05R\x06hashes\"M\n" +
+	"\x05value\x18\x01 \x01(\x03R\x05value\"M\n" +
 	"\x0fTransferRequest\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\tR\x04from\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\tR\x02to\x12\x16\n" +
-	"\x06amount\x18\x03 \x01(\x03R\x06amount\"\x91\x01\n" +
+	"\x06amount\x18\x03 \x01(\x03R\x06amount\"y\n" +
 	"\n" +
 	"PayRequest\x12\x14\n" +
 	"\x05realm\x18\x01 \x01(\x05R\x05realm\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\x05R\x04from\x12\x19\n" +
 	"\bto_realm\x18\x03 \x01(\x05R\atoRealm\x12\x0e\n" +
 	"\x02to\x18\x04 \x01(\x05R\x02to\x12\x16\n" +
-	"\x06amount\x18\x05 \x01(\x03R\x06amount\x12\x16\n" +
-	"\x06hashes\x18\x06 \x01(\x05R\x06hashes2J\n" +
+	"\x06amount\x18\x05 \x01(\x03R\x06amount2J\n" +
 	"\x0fAccountCommands\x12(\n" +
 	"\x03Add\x12\x0f.bank.v1.Amount\x1a\x10.bank.v1.Account\x1a\r\xb2\x86\x19\t\n" +
 	"\aAccount2G\n" +

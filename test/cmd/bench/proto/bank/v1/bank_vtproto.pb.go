@@ -61,7 +61,6 @@ func (m *Amount) CloneVT() *Amount {
 	}
 	r := new(Amount)
 	r.Value = m.Value
-	r.Hashes = m.Hashes
 	if len(m.unknownFields) > 0 {
 		r.unknownFields = make([]byte, len(m.unknownFields))
 		copy(r.unknownFields, m.unknownFields)
@@ -102,7 +101,6 @@ func (m *PayRequest) CloneVT() *PayRequest {
 	r.ToRealm = m.ToRealm
 	r.To = m.To
 	r.Amount = m.Amount
-	r.Hashes = m.Hashes
 	if len(m.unknownFields) > 0 {
 		r.unknownFields = make([]byte, len(m.unknownFields))
 		copy(r.unknownFields, m.unknownFields)
@@ -170,9 +168,6 @@ func (this *Amount) EqualVT(that *Amount) bool {
 	if this.Value != that.Value {
 		return false
 	}
-	if this.Hashes != that.Hashes {
-		return false
-	}
 	return string(this.unknownFields) == string(that.unknownFields)
 }
 
@@ -227,9 +222,6 @@ func (this *PayRequest) EqualVT(that *PayRequest) bool {
 		return false
 	}
 	if this.Amount != that.Amount {
-		return false
-	}
-	if this.Hashes != that.Hashes {
 		return false
 	}
 	return string(this.unknownFields) == string(that.unknownFields)
@@ -367,11 +359,6 @@ func (m *Amount) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
-	if m.Hashes != 0 {
-		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Hashes))
-		i--
-		dAtA[i] = 0x10
-	}
 	if m.Value != 0 {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Value))
 		i--
@@ -462,11 +449,6 @@ func (m *PayRequest) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
-	if m.Hashes != 0 {
-		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Hashes))
-		i--
-		dAtA[i] = 0x30
-	}
 	if m.Amount != 0 {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Amount))
 		i--
@@ -541,9 +523,6 @@ func (m *Amount) SizeVT() (n int) {
 	if m.Value != 0 {
 		n += 1 + protohelpers.SizeOfVarint(uint64(m.Value))
 	}
-	if m.Hashes != 0 {
-		n += 1 + protohelpers.SizeOfVarint(uint64(m.Hashes))
-	}
 	n += len(m.unknownFields)
 	return n
 }
@@ -589,9 +568,6 @@ func (m *PayRequest) SizeVT() (n int) {
 	}
 	if m.Amount != 0 {
 		n += 1 + protohelpers.SizeOfVarint(uint64(m.Amount))
-	}
-	if m.Hashes != 0 {
-		n += 1 + protohelpers.SizeOfVarint(uint64(m.Hashes))
 	}
 	n += len(m.unknownFields)
 	return n
@@ -864,25 +840,6 @@ func (m *Amount) UnmarshalVT(dAtA []byte) error {
 				b := dAtA[iNdEx]
 				iNdEx++
 				m.Value |= int64(b&0x7F) << shift
-				if b < 0x80 {
-					break
-				}
-			}
-		case 2:
-			if wireType != 0 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Hashes", wireType)
-			}
-			m.Hashes = 0
-			for shift := uint(0); ; shift += 7 {
-				if shift >= 64 {
-					return protohelpers.ErrIntOverflow
-				}
-				if iNdEx >= l {
-					return io.ErrUnexpectedEOF
-				}
-				b := dAtA[iNdEx]
-				iNdEx++
-				m.Hashes |= int32(b&0x7F) << shift
 				if b < 0x80 {
 					break
 				}
@@ -1163,25 +1120,6 @@ func (m *PayRequest) UnmarshalVT(dAtA []byte) error {
 				b := dAtA[iNdEx]
 				iNdEx++
 				m.Amount |= int64(b&0x7F) << shift
-				if b < 0x80 {
-					break
-				}
-			}
-		case 6:
-			if wireType != 0 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Hashes", wireType)
-			}
-			m.Hashes = 0
-			for shift := uint(0); ; shift += 7 {
-				if shift >= 64 {
-					return protohelpers.ErrIntOverflow
-				}
-				if iNdEx >= l {
-					return io.ErrUnexpectedEOF
-				}
-				b := dAtA[iNdEx]
-				iNdEx++
-				m.Hashes |= int32(b&0x7F) << shift
 				if b < 0x80 {
 					break
 				}

@@ -1,0 +1,40 @@
+package main
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/rocketcycle/rocketcycle/test/internal/sale"
+)
+
+func TestReportComparesStoredRatesWithinRounds(t *testing.T) {
+	r := &result{Figures: []figure{{"wait", []float64{4, 9, 1, 2}}}}
+	for _, round := range [][3]float64{{6000, 3000, 12_000}, {9000, 3000, 9000}, {12_345, 12_345, 49_380}} {
+		for i, system := range systems() {
+			r.Cells = append(r.Cells, cell{System: system, Workload: hotTrades, StoredRate: round[i], measured: measured{Rate: 1e6}})
+		}
+	}
+	// A workload that failed in its first round has no ratio.
+	r.Cells = append(r.Cells, cell{System: sysPlatform, Workload: newOrders, StoredRate: 412.6})
+	for _, succeeded := range []int{100, 5, 100} {
+		r.Bursts = append(r.Bursts, burstCell{Burst: "restart", Requests: 100, Tally: sale.Tally{Succeeded: succeeded}, Seconds: 1.5})
+	}
+	file, err := r.write(t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	var out strings.Builder
+	if err := report([]string{file}, &out); err != nil {
+		t.Fatal(err)
+	}
+	for _, want := range []string{
+		"| Trades, hot keys | 9,000 | 3,000 | 2.0 (1.0 to 3.0) | 12,000 | 0.50 (0.25 to 1.0) |",
+		"| TPC-C new orders | 413 |  |  |  |  |",
+		"| just restarted | 1.5 (1.5 to 1.5) | 95 |", // one round that collapses must not hide behind the others
+		"| wait | 3.0 (1.0 to 9.0) |",
+	} {
+		if !strings.Contains(out.String(), want) {
+			t.Errorf("the report lacks %q:\n%s", want, &out)
+		}
+	}
+}

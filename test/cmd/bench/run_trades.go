@@ -1,0 +1,202 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"time"
+
+	"google.golang.org/grpc"
+
+	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+)
+
+// startGold is the opening balance of each row, which is large enough that no request fails.
+const startGold = 1_000_000_000
+
+// characterID returns the id of character i. It has the same length as a generated id.
+func characterID(i int) string {
+	id := []byte("00000000-0000-7000-8000-000000000000") // Sprintf would take 4 % of the callers' time
+	for at := len(id) - 1; i > 0; at, i = at-1, i/10 {
+		id[at] += byte(i % 10)
+	}
+	return string(id)
+}
+
+// insertCharacters inserts $1 characters.
+const insertCharacters = `INSERT INTO character (id, player_id, fullname, active, currency, rkcy_version, rkcy_time)
+SELECT '00000000-0000-7000-8000-' || lpad(i::text, 12, '0'), '00000000-0000-7000-9000-' || lpad((i / 10)::text, 12, '0'),
+	'Character ' || i, true, '{"gold":"1000000000","faction_0":"1000000000"}', 1, now()
+FROM generate_series(0, $1::bigint - 1) AS i`
+
+// characters returns the dataset for trades among n characters of the rpg. Its marker has two more.
+func characters(n int) dataset {
+	return dataset{
+		app: appRPG, rows: n + 2, insert: insertCharacters,
+		marker:        trade(func(*rand.Rand, int) (a, b int) { return n, n + 1 }, n),
+		markerVersion: fmt.Sprintf("SELECT rkcy_version FROM character WHERE id = '%s'", characterID(n)),
+		audit:         "SELECT (sum(rkcy_version - 1) / 2)::bigint, sum((currency ->> 'gold')::bigint)::bigint FROM character",
+	}
+}
+
+// accounts returns the dataset for transfers.
+func accounts(n int) dataset {
+	return dataset{
+		app: appBank, rows: n,
+		insert: "INSERT INTO account (id, balance, rkcy_version, rkcy_time) SELECT i, 1000000000, 1, now() " +
+			"FROM generate_series(0, $1::bigint - 1) AS i",
+		audit: "SELECT (sum(rkcy_version - 1) / 2)::bigint, sum(balance)::bigint FROM account",
+	}
+}
+
+// trade returns a request for a trade between the characters that pick chooses among the first n.
+func trade(pick picker, n int) call {
+	return func(ctx context.Context, conn grpc.ClientConnInterface, rnd *rand.Rand) error {
+		a, b := pick(rnd, n)
+		_, err := rpgv1.NewRpgServiceClient(conn).Trade(ctx, tradeRequest(a, b, rnd))
+		return err
+	}
+}
+
+// tradeRequest returns a trade in which character a gives gold, and b gives faction coins.
+func tradeRequest(a, b int, rnd *rand.Rand) *rpgv1.TradeRequest {
+	return &rpgv1.TradeRequest{
+		Lhs: &rpgv1.TradeSide{CharacterId: characterID(a), Currency: &rpgv1.Currency{Gold: 1 + rnd.Int64N(5)}},
+		Rhs: &rpgv1.TradeSide{CharacterId: characterID(b), Currency: &rpgv1.Currency{Faction_0: 1 + rnd.Int64N(3)}},
+	}
+}
+
+// withService starts a platform with one node and the handwritten service, both with n characters in memory.
+func (r *runner) withService(ctx context.Context, name string, n int, f func(ours, theirs *deployment) error) (err error) {
+	ours, err := r.deployOne(ctx, name, characters(n))
+	if err != nil {
+		return err
+	}
+	defer ours.close(&err)
+	// This also waits until the storage worker has indexed the rows.
+	if err := ours.audit(ctx); err != nil {
+		return err
+	}
+	theirs, err := r.deployService(ctx, name, n)
+	if err != nil {
+		return err
+	}
+	defer theirs.close(&err)
+	return f(ours, theirs)
+}
+
+// The workloads of the main comparison.
+const (
+	hotTrades      = "Trades, hot keys"
+	uniformTrades  = "Trades, uniform keys"
+	singleTrades   = "Trades, 1 caller"
+	unlistedTrades = "Trades, no index on gold"
+)
+
+// comparison is a workload whose rate is compared between the platform and both baselines.
+type comparison struct {
+	name     string
+	call     call
+	inFlight int
+	duration time.Duration
+	rounds   int
+	// unlisted drops the index of the list by gold, which leaves no index on a column that a trade changes.
+	unlisted bool
+}
+
+// trades is the main comparison: trades in the rpg against the handwritten service, with and without group commit.
+func (r *runner) trades(ctx context.Context) error {
+	o, uniform := r.o, trade(pair, r.o.Rows)
+	return r.withService(ctx, wlTrades, o.Rows, func(ours, theirs *deployment) error {
+		for _, c := range []comparison{
+			{name: hotTrades, call: trade(bothSidesZipf, o.Rows), inFlight: scaleInFlight, duration: o.Duration, rounds: o.Rounds},
+			{name: uniformTrades, call: uniform, inFlight: scaleInFlight, duration: o.Duration, rounds: o.Rounds},
+			{name: singleTrades, call: uniform, inFlight: 1, duration: o.brief(), rounds: 1},
+			{name: unlistedTrades, call: uniform, inFlight: scaleInFlight, duration: o.Duration, rounds: 1, unlisted: true},
+		} {
+			if err := r.compare(ctx, c, ours, theirs); err != nil {
+				return fmt.Errorf("%s: %w", c.name, err)
+			}
+		}
+		return nil
+	})
+}
+
+// compare measures a workload on the three systems in turn, so that a change in the machine's speed affects them alike.
+func (r *runner) compare(ctx context.Context, c comparison, ours, theirs *deployment) error {
+	if err := matchIndexes(ctx, ours, theirs, c.unlisted); err != nil {
+		return err
+	}
+	best, err := theirs.bestCommitters(ctx, c)
+	if err != nil {
+		return err
+	}
+	var rowRates []float64
+	for range c.rounds {
+		got, err := ours.closedLoop(ctx, c.name, c.inFlight, c.duration, c.call)
+		if err != nil {
+			return err
+		}
+		rowRates = append(rowRates, got.RowsPer/max(got.CPU.Database, 1)*1e6)
+		for _, committers := range []int{0, best} {
+			if err := theirs.restartService(committers); err != nil {
+				return err
+			}
+			if _, err := theirs.closedLoop(ctx, c.name, c.inFlight, c.duration, c.call); err != nil {
+				return err
+			}
+		}
+	}
+	if c.name == uniformTrades || c.name == unlistedTrades {
+		r.record(c.name+": rows that the storage worker writes per second of PostgreSQL's CPU time", rowRates...)
+	}
+	return nil
+}
+
+// matchIndexes drops the index on gold on both sides if unlisted is set. It fails unless the two tables then have the same
+// number of indexes, which catches a list that was added to the rpg but not to baselineTable.
+func matchIndexes(ctx context.Context, ours, theirs *deployment, unlisted bool) error {
+	const indexes = "FROM pg_indexes WHERE schemaname = 'public' AND tablename IN ('character', 'bench_character')"
+	var counts [2]int
+	for i, d := range []*deployment{ours, theirs} {
+		if unlisted {
+			var name string
+			if err := d.db.QueryRow(ctx, "SELECT indexname "+indexes+" AND indexdef LIKE '%gold%'").Scan(&name); err != nil {
+				return fmt.Errorf("find the index on gold: %w", err)
+			}
+			if _, err := d.db.Exec(ctx, "DROP INDEX "+name); err != nil {
+				return err
+			}
+		}
+		if err := d.db.QueryRow(ctx, "SELECT count(*) "+indexes).Scan(&counts[i]); err != nil {
+			return err
+		}
+	}
+	if counts[0] != counts[1] {
+		return fmt.Errorf("the rpg's characters have %d indexes, and the baseline's %d; update baselineTable", counts[0], counts[1])
+	}
+	return nil
+}
+
+// bestCommitters tunes group commit for a workload, as its author would. Concurrent batches can use more of the
+// database's cores, but they are smaller, and wait for each other's rows.
+func (d *deployment) bestCommitters(ctx context.Context, c comparison) (best int, err error) {
+	if c.inFlight == 1 {
+		return 1, nil
+	}
+	highest := 0.0
+	for _, committers := range []int{1, 2, 4} {
+		if err := d.restartService(committers); err != nil {
+			return 0, err
+		}
+		m, err := load(ctx, c.inFlight, d.o.Seed, d.o.Warm, d.o.brief()/2, nil, d.operation(c.call))
+		if err != nil {
+			return 0, err
+		}
+		logf("%-28s tuning: %.0f/s with %d batches at a time", c.name, m.Rate, committers)
+		if m.Rate > highest {
+			best, highest = committers, m.Rate
+		}
+	}
+	return best, d.settle(ctx)
+}
