@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
+	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
@@ -92,8 +93,8 @@ type Config struct {
 	Functions txnfunc.Set
 	// EdgeWaiters is engine.Config.EdgeWaiters.
 	EdgeWaiters int
-	// Budgets is engine.Config.Budgets. All workers share it.
-	Budgets engine.Budgets
+	// Budgets is charged for the transactions of end users. Default: a ledger with the default limits.
+	Budgets *budget.Ledger
 	// Journal returns the partition of the journal topic that the owner of a Concern's partition may commit to. It
 	// is required. Workers that get the same result are safe, but slower.
 	Journal func(concern string, partition int32) logrecord.TopicPartition
@@ -185,6 +186,7 @@ type Config struct {
 // WithDefaults returns c with defaults in place of zero values.
 func (c Config) WithDefaults() Config {
 	c.Workers = cmp.Or(c.Workers, defaults.Workers)
+	c.Budgets = cmp.Or(c.Budgets, budget.NewLedger())
 	c.BatchMax = cmp.Or(c.BatchMax, defaults.BatchMax)
 	c.CacheBytes = cmp.Or(c.CacheBytes, defaults.CacheBytes)
 	c.UnflushedBytes = cmp.Or(c.UnflushedBytes, c.CacheBytes)

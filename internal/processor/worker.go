@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
@@ -131,8 +132,8 @@ func newWorker(p *Processor) *worker {
 func (w *worker) newEngine() *engine.Engine {
 	n := int64(w.cfg.Workers)
 	return engine.New(engine.Config{
-		Sequencer: saga.Driver{},
-		Functions: w.cfg.Functions, EdgeWaiters: w.cfg.EdgeWaiters, Budgets: w.cfg.Budgets, ProcessTopics: w.cfg.ProcessTopics,
+		Sequencer: saga.Driver{}, Budgets: &budget.Worker{Ledger: w.cfg.Budgets},
+		Functions: w.cfg.Functions, EdgeWaiters: w.cfg.EdgeWaiters, ProcessTopics: w.cfg.ProcessTopics,
 		Paused:   func(concern string, partition int32) bool { return w.paused.Has(concern, partition) },
 		Concerns: w.p.served, ResponseTopic: w.cfg.ResponseTopic, History: w.cfg.History, TraceCalls: w.cfg.TraceCalls,
 		Router: w.cfg.Router, BatchRecords: w.cfg.BatchMax, CacheBytes: w.cfg.CacheBytes / n,

@@ -177,34 +177,40 @@ func rerun(endUser bool) *rkcyv1.Transaction {
 	return t
 }
 
-func TestRerunsGetAFifthOfTheProcessor(t *testing.T) {
+func TestRerunsGetAFifthOfEachWorker(t *testing.T) {
 	run(t, func(t *testing.T, l *Ledger, _ Account) {
+		w := &Worker{Ledger: l}
 		var busy time.Duration
 		for start := time.Now(); time.Since(start) < 100*time.Second; {
-			if err := l.AdmitRerun(rerun(false)); err != nil {
+			if err := w.AdmitRerun(rerun(false)); err != nil {
 				time.Sleep(RerunWaitOf(err))
 				continue
 			}
 			began, _ := l.BeginRun(rerun(false))
 			time.Sleep(10 * time.Millisecond)
-			l.EndRun(rerun(false), began, 0)
+			w.EndRun(rerun(false), began, 0)
 			busy += 10 * time.Millisecond
 		}
 		if busy < 19*time.Second || busy > 20*time.Second {
 			t.Errorf("reruns took %v of 100 s", busy)
+		}
+		w.EndRun(rerun(false), time.Now().Add(-time.Second), 0)
+		if other := (&Worker{Ledger: l}); w.AdmitRerun(rerun(false)) == nil || other.AdmitRerun(rerun(false)) != nil {
+			t.Error("a slow rerun must use up the share of its own worker, and of no other")
 		}
 	})
 }
 
 func TestRerunsCannotOverdrawABudget(t *testing.T) {
 	run(t, func(t *testing.T, l *Ledger, ann Account) {
+		w := &Worker{Ledger: l}
 		for range 10 { // all were admitted before the first was charged
-			l.EndRun(rerun(true), time.Now().Add(-time.Second), 0)
+			w.EndRun(rerun(true), time.Now().Add(-time.Second), 0)
 		}
 		if _, wait := l.BeginRun(transaction()); wait != 0 || ann.Used() != 75 {
 			t.Errorf("a request must wait for %v, and %d%% of the budget are used", wait, ann.Used())
 		}
-		if err := l.AdmitRerun(rerun(true)); err == nil || WaitOf(err) != 5*time.Second {
+		if err := w.AdmitRerun(rerun(true)); err == nil || WaitOf(err) != 5*time.Second {
 			t.Errorf("got %v, want a pause until half of the budget is left", err)
 		}
 	})

@@ -62,8 +62,6 @@ type Ledger struct {
 	// balances is indexed by Account.key. A budget that is full needs no balance.
 	balances map[uint64]balance
 	sweepAt  int
-	// rerunsFullAt is like balance.fullAt for the share of all reruns of live queries.
-	rerunsFullAt time.Duration
 }
 
 // entry is CallerLimit.caller, split at its colon.
@@ -164,14 +162,9 @@ func (l *Ledger) BeginRun(t *rkcyv1.Transaction) (now time.Time, wait time.Durat
 	return now, 0
 }
 
-// EndRun implements engine.Budgets.
+// EndRun charges the caller of t for the time since began, and for the bytes that t has committed.
 func (l *Ledger) EndRun(t *rkcyv1.Transaction, began time.Time, bytes int) {
-	cost := time.Since(began) + Bytes(bytes)
-	if txnstate.IsRerun(t) {
-		l.chargeRerun(t, cost)
-		return
-	}
-	l.accountOf(t).charge(cost, maxRun)
+	l.accountOf(t).charge(time.Since(began)+Bytes(bytes), maxRun)
 }
 
 // Adopt throttles a caller whom a processor has throttled. It is idempotent.

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -15,7 +16,7 @@ import (
 // subscriber's own requests refused. See docs/design/live-queries.md#reruns-yield-to-requests.
 
 const (
-	// rerunPercent is the part of a processor's time that all reruns together may take.
+	// rerunPercent is the part of a worker's time that all reruns together may take.
 	rerunPercent = 20
 	// rerunWindow is the time for which reruns can save up their share.
 	rerunWindow = 500 * time.Millisecond
@@ -25,38 +26,47 @@ const (
 	minRerunPause = time.Second
 )
 
+// Worker implements engine.Budgets for one worker. Budgets belong to the processor, but each worker has its own share for
+// reruns, so more workers can run more of them. It is not safe for concurrent use.
+type Worker struct {
+	*Ledger
+	// rerunsFullAt is like balance.fullAt for the share.
+	rerunsFullAt time.Duration
+}
+
 // AdmitRerun implements engine.Budgets. If the caller has spent half of its budget, the error is Exhausted.
-func (l *Ledger) AdmitRerun(t *rkcyv1.Transaction) *txn.Error {
+func (w *Worker) AdmitRerun(t *rkcyv1.Transaction) *txn.Error {
 	if t.GetEndUser() {
-		if wait := l.accountOf(t).PauseTime(); wait > 0 {
+		if wait := w.accountOf(t).PauseTime(); wait > 0 {
 			return Exhausted(max(wait, minRerunPause))
 		}
 	}
-	l.mu.Lock()
-	untilFull := l.rerunsFullAt - time.Since(l.start)
-	l.mu.Unlock()
+	untilFull := w.rerunsFullAt - time.Since(w.start)
 	if untilFull <= rerunWindow {
 		return nil
 	}
 	// If reruns came back as soon as there was room for one, most of them would be refused again.
 	waitMs := quantity.CeilMs(untilFull - rerunWindow/2)
-	return txn.Errorf(errcode.ResourceExhausted, "live queries have used up their share of the processor").
+	return txn.Errorf(errcode.ResourceExhausted, "live queries have used up their share of the worker").
 		With("kind", "reruns").With(errdetail.RetryAfter, strconv.FormatInt(waitMs, 10))
 }
 
 // RerunWaitOf returns the time to wait if e says that reruns have used up their share, and otherwise 0.
 func RerunWaitOf(e *txn.Error) time.Duration { return waitOf(e, "reruns") }
 
-// chargeRerun charges one visit of a rerun to the share of all reruns, and to its caller.
-func (l *Ledger) chargeRerun(t *rkcyv1.Transaction, cost time.Duration) {
+// EndRun implements engine.Budgets. A visit of a rerun is charged to the share of all reruns, and to its caller.
+func (w *Worker) EndRun(t *rkcyv1.Transaction, began time.Time, bytes int) {
+	if !txnstate.IsRerun(t) {
+		w.Ledger.EndRun(t, began, bytes)
+		return
+	}
+	cost := time.Since(began) + Bytes(bytes)
 	if t.GetEndUser() {
 		// Several reruns can have been admitted together, and they must not overdraw the budget.
-		a := l.accountOf(t)
+		a := w.accountOf(t)
 		a.charge(cost, max(window*3/4-a.charge(0, 0), 0))
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.rerunsFullAt = max(l.rerunsFullAt, time.Since(l.start)) + min((cost+rerunPrice)*100/rerunPercent, window)
+	w.rerunsFullAt = max(w.rerunsFullAt, time.Since(w.start)) + min((cost+rerunPrice)*100/rerunPercent, window)
 }
 
 // PauseTime returns the time until half of the budget is left, or 0.
