@@ -2,6 +2,7 @@ package access
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"sync/atomic"
@@ -17,6 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	officev1 "github.com/rocketcycle/rocketcycle/test/access/proto/office/v1"
 )
@@ -38,6 +40,11 @@ func (office) Ask(tx txn.Tx, in *officev1.Ref) (*officev1.Text, error) {
 		return &officev1.Text{Value: tx.Caller().Name}, nil
 	case "setting", "handler's caller":
 		return officev1.Profiles(tx).Salary(about, &officev1.Text{Value: question}).Get()
+	case "market":
+		if _, err := officev1.Notes(tx).Read(about).Get(); err != nil {
+			return nil, txn.Errorf(errcode.Unavailable, "closed")
+		}
+		return &officev1.Text{Value: "open"}, nil
 	case "random":
 		return &officev1.Text{Value: fmt.Sprint(tx.Rand().Int())}, nil
 	case "key":
@@ -127,6 +134,9 @@ func TestLiveQueries(t *testing.T) {
 			if text, ok := out.(*officev1.Text); ok && ref.GetId() == "signed" {
 				text.Value += who.Name
 			}
+			if failure, ok := errors.AsType[*txn.Error](err); ok && ref.GetId() == "market:signed" {
+				failure.Message += " for " + who.Name
+			}
 			return out, err
 		},
 	}
@@ -139,6 +149,19 @@ func TestLiveQueries(t *testing.T) {
 		q.want(run(w, officev1.NoteCreate(newNote("late"))))
 		run(w, officev1.NoteDelete("late"))
 		q.wantFailure(codes.NotFound)
+	})
+	t.Run("a function's own UNAVAILABLE can become a value too", func(t *testing.T) {
+		q := w.subscribe(t, w.owner, ask, "market:bell")
+		q.wantFailure(codes.Unavailable)
+		run(w, officev1.NoteCreate(newNote("bell")))
+		q.wantText("open")
+	})
+	t.Run("an interceptor gets its own copy of a shared error", func(t *testing.T) {
+		for _, who := range []caller{w.owner, w.other} {
+			if e, err := w.subscribe(t, who, ask, "market:signed").next(); e.GetError().GetMessage() != "closed for "+who.Name {
+				t.Errorf("%s got %v, %v", who.Name, e, err)
+			}
+		}
 	})
 	t.Run("a list of an index is followed from empty to several pages", func(t *testing.T) {
 		q := w.subscribe(t, w.owner, ask, "count:many")

@@ -2,11 +2,13 @@ package gateway
 
 import (
 	"context"
+	"maps"
 	"sync/atomic"
 
 	spb "google.golang.org/genproto/googleapis/rpc/status"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/anypb"
 
@@ -15,6 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -102,22 +105,24 @@ func (q *Query) Call(ctx context.Context, resolve access.Resolver, run QueryRunn
 	var followed atomic.Bool // an interceptor may call the method on another goroutine
 	info := &grpc.UnaryServerInfo{Server: m.impl, FullMethod: m.name}
 	out, err := c.intercept(ctx, r, in, info, func(ctx context.Context, in any) (any, error) {
-		outcome, err := q.run(ctx, in, run)
+		result, err := q.run(ctx, in, run)
 		if err != nil {
 			return nil, err
 		}
 		followed.Store(true)
-		if outcome.Failure != nil {
-			return nil, outcome.Failure
+		if result.Failure != nil {
+			failure := *txn.AsError(result.Failure) // other subscribers share it, and an interceptor may modify it
+			failure.Details = maps.Clone(failure.Details)
+			return nil, &failure
 		}
 		out := m.output.New().Interface()
-		if err := codec.UnmarshalUntrusted(outcome.Value, out); err != nil {
+		if err := codec.UnmarshalUntrusted(result.Value, out); err != nil {
 			return nil, txn.Errorf(errcode.Internal, "the result is not a %s: %w", m.output.Descriptor().FullName(), err)
 		}
 		return out, nil
 	})
 	// An error is an event only if a change can end it. That is not true of a refusal before the function, or of an outage.
-	if err != nil && (!followed.Load() || isServerFault(StatusOf(err).Code()) || StatusOf(err).Code() == codes.Canceled) {
+	if err != nil && (!followed.Load() || isOutage(StatusOf(err))) {
 		return nil, err
 	}
 	if err != nil {
@@ -135,6 +140,11 @@ func (q *Query) Call(ctx context.Context, resolve access.Resolver, run QueryRunn
 		return nil, err
 	}
 	return &edgev1.QueryEvent{Response: &anypb.Any{TypeUrl: "type.googleapis.com/" + string(proto.MessageName(response)), Value: value}}, nil
+}
+
+// isOutage reports whether st is no decision of a function. A function's own UNAVAILABLE, such as "the market is closed", is one.
+func isOutage(st *status.Status) bool {
+	return (isServerFault(st.Code()) || st.Code() == codes.Canceled) && !outcome.IsApplicationError(st)
 }
 
 // run passes the step for a request to run.
