@@ -69,6 +69,10 @@ type liveWorld struct {
 	t      *testing.T
 	client *edgeclient.Client
 	views  []*liveView
+	// followed has the gold that each subscription to one character has seen last, or 0 while that does not exist.
+	// It is used only if follows is set.
+	follows  bool
+	followed [liveKeys]atomic.Int64
 	// gold is the amount of the last write.
 	gold atomic.Int64
 }
@@ -94,6 +98,33 @@ func (w *liveWorld) subscribe(edges ...*node.Node) {
 		w.views = append(w.views, v)
 		followList(w.t, connectTo(w.t, edges...),
 			&edgev1.SubscribeListRequest{Concern: "character", Filter: "player_id = " + player}, v.apply)
+	}
+}
+
+// followCharacters subscribes to each character until the test ends.
+func (w *liveWorld) followCharacters() {
+	w.follows = true
+	var running sync.WaitGroup
+	w.t.Cleanup(running.Wait)
+	for i := range liveKeys {
+		var most int64
+		take := func(e *edgev1.InstanceEvent) error {
+			c := &rpgv1.Character{}
+			err := proto.Unmarshal(e.GetInstance().GetValue(), c)
+			gold := c.GetCurrency().GetGold()
+			if e.GetVersion() > 0 && gold < most {
+				return fmt.Errorf("got %v after a state with %d gold", c, most)
+			}
+			most = max(most, gold)
+			w.followed[i].Store(gold)
+			return err
+		}
+		running.Go(func() {
+			in := &edgev1.SubscribeRequest{Concern: "character", Key: fmt.Sprint("c", i)}
+			if err := w.client.Subscribe(w.t.Context(), in, take); w.t.Context().Err() == nil {
+				w.t.Errorf("the subscription %v has ended: %v", in, err)
+			}
+		})
 	}
 }
 
@@ -136,6 +167,11 @@ func (w *liveWorld) during(fn func()) {
 		truth, err := w.truth()
 		for _, v := range w.views {
 			if err != nil || !v.equals(truth) {
+				return false
+			}
+		}
+		for i := range liveKeys {
+			if w.follows && w.followed[i].Load() != truth[fmt.Sprint("c", i)].GetCurrency().GetGold() {
 				return false
 			}
 		}
@@ -201,6 +237,7 @@ func TestLiveListsFollowConcurrentWriters(t *testing.T) {
 		}
 	}
 	w.during(func() {
+		w.followCharacters()
 		for range 5 { // about half of these clients start at the other edge
 			w.subscribe(main, other)
 		}

@@ -1,5 +1,5 @@
 // Package changefeed reads the storage topics for an edge: one reader per Concern, shared by all its live queries and
-// live lists, and running only while it has any. See docs/design/reads.md#feeds.
+// live lists, and ending soon after the last. See docs/design/reads.md#feeds.
 //
 //	storage topic ─► Feed ─┬─► live queries (package livequery)
 //	                       └─► follower ─► live lists (package live)

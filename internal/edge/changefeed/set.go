@@ -6,10 +6,15 @@ import (
 	"log/slog"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
+
+// linger is the time for which an unused feed keeps running. Each start opens a consumer with its connections, and an anonymous
+// client could otherwise cause a hundred per second.
+const linger = 10 * time.Second
 
 // ErrMoved means that a topic is not the current one of its Concern.
 var ErrMoved = errors.New("the Concern has been repartitioned")
@@ -115,8 +120,10 @@ func (s *Set) use(topic string) (*Feed, error) {
 	return f, nil
 }
 
-// Release ends one use of the feed. The feed ends with its last use.
-func (f *Feed) Release() {
+// Release ends one use of the feed. The feed ends some time after its last use.
+func (f *Feed) Release() { time.AfterFunc(linger, f.release) }
+
+func (f *Feed) release() {
 	s := f.set
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -87,22 +87,25 @@ func (h *Hub) Take(feed *changefeed.Feed, batch []logrecord.Record) {
 	if feed.Concern() == "" || h.active.Load() == 0 {
 		return
 	}
-	changes := make([]change, 0, len(batch))
-	decoded := &rkcyv1.Change{}
+	changes := make([]*rkcyv1.Change, 0, len(batch))
 	for i := range batch {
 		if bytes.IndexByte(batch[i].Key, 0) >= 0 { // only the key of an internal record has a NUL
 			continue
 		}
-		c := change{instance: txnstate.InstanceHash(feed.Concern(), string(batch[i].Key))}
-		if codec.Unmarshal(batch[i].Value, decoded) == nil { // otherwise version 0 makes the queries run
-			c.version = decoded.GetAfter().GetVersion()
+		c := &rkcyv1.Change{}
+		if codec.Unmarshal(batch[i].Value, c) != nil {
+			c = &rkcyv1.Change{Key: string(batch[i].Key)} // version 0 makes the queries run
 		}
 		changes = append(changes, c)
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, c := range changes {
-		h.watches.note(c)
+		instance := txnstate.InstanceHash(feed.Concern(), c.GetKey())
+		for w := h.watches.byInstance[instance]; w != nil; w = w.next {
+			w.offer(feed.Concern(), c)
+		}
+		h.watches.note(change{instance, c.GetAfter().GetVersion()})
 	}
 }
 

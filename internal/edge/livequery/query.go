@@ -3,6 +3,7 @@ package livequery
 import (
 	"context"
 	"math"
+	"sync"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -17,8 +18,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// slowRun is the time after which a rerun no longer counts toward maxReruns. It then waits for a failover, a lock or the
-// database, and must not hold up the queries that need none of them.
+// slowRun is the time after which a rerun no longer counts toward maxReruns. It then waits for a failover, a lock, the
+// database or the share of a worker, and must not hold up the queries that need none of them.
 const slowRun = time.Second
 
 // queryKey identifies the watchers that share their runs.
@@ -57,9 +58,6 @@ type query struct {
 	feeds map[string]heldFeed // by Concern
 	// timeout limits a run.
 	timeout supervise.Backoff
-	// memory counts toward the share of owner.
-	memory admission.Reservation
-	owner  *Watcher
 
 	// hub.mu guards the remaining fields.
 	key queryKey
@@ -69,7 +67,14 @@ type query struct {
 	begun uint64
 	// result is nil until the first run has ended.
 	result *Result
-	stale  bool
+	// successor is a later result that a feed has supplied since the last run began, or nil; see watch.offer.
+	successor *Result
+	stale     bool
+	// instances is the size of the last read set.
+	instances int
+	// memory counts toward the share of owner, which is one of the watchers once there is a result.
+	memory admission.Reservation
+	owner  *Watcher
 	// watching is nil unless the query is current.
 	watching []watch
 }
@@ -82,7 +87,7 @@ func newQuery(h *Hub, key queryKey, step txn.Step, cancel context.CancelFunc) *q
 	}
 }
 
-// add adds a watcher, which gets the result of the next run. hub.mu must be held, as for remove, invalidate and unwatch.
+// add adds a watcher, which gets the result of the next run. hub.mu must be held, as for all up to unwatch.
 func (q *query) add(w *Watcher) {
 	w.query, w.joined = q, q.begun
 	q.watchers[w] = struct{}{}
@@ -105,6 +110,25 @@ func (q *query) remove(w *Watcher) {
 	if len(q.watchers) == 0 {
 		q.unlist()
 		q.cancel()
+	}
+	if w == q.owner {
+		q.memory.Release()
+		q.memory, q.owner = admission.Reservation{}, nil
+		q.reserve()
+	}
+}
+
+// reserve counts the query's memory toward the share of one watcher. If that has no room, it ends, and the next one takes over.
+func (q *query) reserve() {
+	if q.owner == nil {
+		for w := range q.watchers {
+			q.memory, q.owner = w.memory, w
+			break
+		}
+	}
+	size := 2*len(q.result.Value) + watchBytes*q.instances // the value is in memory as a result, and as an event
+	if refusal := q.memory.Resize(admission.ListBytes, size); refusal != nil {
+		q.owner.fail(refusal.Err())
 	}
 }
 
@@ -151,13 +175,16 @@ func (q *query) serve(ctx context.Context) {
 	}
 }
 
-// due returns any newcomer, and whether the query is stale.
+// due delivers any successor. It returns any newcomer, and whether the query is stale.
 func (q *query) due() (newcomer *Watcher, stale bool) {
 	q.hub.mu.Lock()
 	defer q.hub.mu.Unlock()
 	select {
 	case <-q.wake: // the results tell the same
 	default:
+	}
+	if q.successor != nil {
+		q.deliver(q.successor, q.begun)
 	}
 	for w := range q.newcomers {
 		return w, q.stale
@@ -194,25 +221,20 @@ func (q *query) rerun(ctx context.Context) error {
 
 // useTurn runs the query, and releases its place in hub.reruns. If no watcher can pay for that, it returns the time until one can.
 func (q *query) useTurn(ctx context.Context) (pause time.Duration, _ error) {
-	release := func() { <-q.hub.reruns }
+	release := sync.OnceFunc(func() { <-q.hub.reruns })
+	defer release()
+	defer time.AfterFunc(slowRun, release).Stop()
 	for {
 		payer, pause := q.payer()
 		if payer == nil {
-			release()
 			return pause, nil
 		}
-		slow := time.AfterFunc(slowRun, release)
 		err := q.run(ctx, payer, rkcyv1.LiveRun_LIVE_RUN_AGAIN)
-		if released := !slow.Stop(); released {
-			return 0, err
+		if err == nil {
+			return 0, nil
 		}
-		// While the processor has no time for reruns, the query keeps its turn. The others then do not even try.
-		var wait time.Duration
-		if err != nil {
-			wait = budget.RerunWaitOf(txn.AsError(err))
-		}
-		if wait == 0 || !q.sleep(ctx, wait) {
-			release()
+		// While the worker has no time for reruns, the query keeps its turn. The others then do not even try.
+		if wait := budget.RerunWaitOf(txn.AsError(err)); wait == 0 || !q.sleep(ctx, wait) {
 			return 0, err
 		}
 	}
@@ -239,7 +261,6 @@ func (q *query) close() {
 	for concern := range q.feeds {
 		q.releaseFeed(concern)
 	}
-	q.memory.Release()
 	q.hub.mu.Lock()
 	defer q.hub.mu.Unlock()
 	q.unwatch()

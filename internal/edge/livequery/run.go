@@ -13,7 +13,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
-	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -61,9 +60,7 @@ func (q *query) run(ctx context.Context, payer *Watcher, why rkcyv1.LiveRun) (er
 	if err != nil {
 		return q.handleRefusal(payer, why, err)
 	}
-	if err := q.publish(at, result, reads); err != nil {
-		return err
-	}
+	q.publish(at, result, reads)
 	return q.watch(ctx, at, reads)
 }
 
@@ -76,7 +73,7 @@ func (q *query) begin(payer *Watcher) (_ start, ok bool) {
 		return start{}, false
 	}
 	q.unwatch()
-	q.stale = false
+	q.stale, q.successor = false, nil
 	q.begun++
 	return start{origin: payer.origin, number: q.begun, position: h.watches.position, feeds: h.cfg.Feeds.Started()}, true
 }
@@ -139,11 +136,12 @@ func (q *query) handleRefusal(payer *Watcher, why rkcyv1.LiveRun, err error) err
 }
 
 // publish passes the result of a run to the watchers that may have it.
-func (q *query) publish(at start, result *Result, reads *rkcyv1.ReadSet) error {
+func (q *query) publish(at start, result *Result, reads *rkcyv1.ReadSet) {
 	h := q.hub
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if reads.GetCaller() && !q.key.personal {
+	// Without a read set, the edge has refused the request, perhaps for the length of its caller's name.
+	if (reads == nil || reads.GetCaller()) && !q.key.personal {
 		q.makePersonal(at.caller)
 	}
 	h.stats.Runs++
@@ -153,29 +151,34 @@ func (q *query) publish(at start, result *Result, reads *rkcyv1.ReadSet) error {
 			result = q.result
 		}
 	}
-	// The value is in memory twice, as a result and as an event.
-	if reserved := q.reserve(2*len(result.Value) + watchBytes*len(reads.GetInstances())); !reserved {
-		return errAgain
-	}
-	q.result = result
 	// No change can help a function that must not be live, or a request that has reached no processor.
-	refused := result.Failure != nil && (reads == nil || txn.AsError(result.Failure).Details[txnstate.DetailNotLive] != "")
+	if result.Failure != nil && (reads == nil || txn.AsError(result.Failure).Details[txnstate.DetailNotLive] != "") {
+		for w := range q.watchers {
+			if w.joined < at.number {
+				w.fail(result.Failure)
+			}
+		}
+	}
+	q.instances = len(reads.GetInstances())
+	q.deliver(result, at.number)
+}
+
+// deliver passes a result to the watchers that had joined when the run with the given number began. The others may have seen a
+// later state, at another edge or in a response. hub.mu must be held, as for makePersonal.
+func (q *query) deliver(result *Result, run uint64) {
+	q.result, q.successor = result, nil
+	q.reserve()
 	for w := range q.watchers {
-		switch {
-		case w.joined >= at.number: // it may have seen a later state, at another edge or in a response
-		case refused:
-			w.fail(result.Failure)
-		case w.result != result:
+		if w.joined < run && w.result != result {
 			w.result = result
 			delete(q.newcomers, w)
 			signal(w.wake)
 		}
 	}
-	return nil
 }
 
 // makePersonal leaves the query to the caller of a run that has depended on its caller. Each other caller gets a query
-// of its own. hub.mu must be held, as for reserve.
+// of its own.
 func (q *query) makePersonal(caller txn.Caller) {
 	h := q.hub
 	q.unlist()
@@ -189,23 +192,6 @@ func (q *query) makePersonal(caller txn.Caller) {
 			h.join(w, q.step, true)
 		}
 	}
-}
-
-// reserve counts the query's memory toward the share of one watcher. If that has no room, reserve ends it.
-func (q *query) reserve(size int) (reserved bool) {
-	if _, stays := q.watchers[q.owner]; !stays {
-		q.memory.Release()
-		q.memory, q.owner = admission.Reservation{}, nil
-		for w := range q.watchers {
-			q.memory, q.owner = w.memory, w
-			break
-		}
-	}
-	refusal := q.memory.Resize(admission.ListBytes, size)
-	if refusal != nil {
-		q.owner.fail(refusal.Err())
-	}
-	return refusal == nil
 }
 
 func sameOutcome(a, b *Result) bool {
@@ -225,10 +211,9 @@ func (q *query) watch(ctx context.Context, at start, reads *rkcyv1.ReadSet) erro
 	for _, concern := range reads.GetConcerns() {
 		feed, err := q.feedOf(ctx, concern)
 		switch {
-		case errors.Is(err, changefeed.ErrMoved):
+		// The processor can know of new topics or a new Concern before the edge does.
+		case errors.Is(err, changefeed.ErrMoved), txn.CodeOf(err) == errcode.Unimplemented:
 			return err
-		case txn.CodeOf(err) == errcode.Unimplemented: // the run has failed at a Concern that does not exist
-			continue
 		case err != nil:
 			q.failAll(txn.Errorf(errcode.Unavailable, "cannot follow the changes, and the edge's log has the cause; subscribe again"))
 			return err

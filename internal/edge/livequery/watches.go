@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -34,6 +35,22 @@ type watch struct {
 	seen       change
 	query      *query
 	prev, next *watch
+}
+
+// offer spares the query a run if it is an unrestricted read of one instance, and c has the next version of that. The result
+// is then known. Otherwise each write of a player who follows its own character would cost a second transaction.
+func (w *watch) offer(concern string, c *rkcyv1.Change) {
+	q, after := w.query, c.GetAfter()
+	// A client can choose a key with the same hash, so the names must be compared.
+	readsIt := q.step.Command == txn.CommandRead && q.step.Concern == concern && q.step.Key == c.GetKey()
+	unrestricted := !q.key.caller.EndUser && q.step.Precondition == nil && q.result.Failure == nil
+	// The feed can be behind the run. Versions continue after a deletion, so this change is not.
+	isNext := after.GetVersion() == w.seen.version+1
+	if readsIt && unrestricted && isNext {
+		w.seen.version++
+		q.successor = &Result{Value: after.GetValue(), Version: after.GetVersion()}
+		signal(q.wake)
+	}
 }
 
 // watches finds the queries that a change outdates. A query has watches only while its result is current, so a hot

@@ -20,6 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/livequery"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -30,6 +31,8 @@ type callers struct {
 	log       *fakeLog
 	hub       *livequery.Hub
 	admission *admission.Table
+	// watchers has the latest watcher of each caller, by name.
+	watchers map[string]*livequery.Watcher
 }
 
 const listBytes = 1 << 20
@@ -37,16 +40,17 @@ const listBytes = 1 << 20
 func withCallers(t *testing.T, test func(t *testing.T, c callers)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		c := callers{t: t, log: newLog(), admission: admission.NewTable(admission.Config{
+		c := callers{t: t, log: newLog(), watchers: map[string]*livequery.Watcher{}, admission: admission.NewTable(admission.Config{
 			Now: time.Now, Capacity: admission.Cost{admission.ListBytes: listBytes},
 			Limits: []*platformv1.CallerLimit{{Caller: new("user:*"), BudgetMs: new(int32(100))}},
 		})}
 		feeds := changefeed.NewSet(c.log, slog.New(slog.DiscardHandler),
 			func(f *changefeed.Feed, batch []logrecord.Record) { c.hub.Take(f, batch) })
 		defer feeds.Close()
-		c.hub = livequery.New(livequery.Config{
-			Run: c.log.processor.run, Feeds: feeds, Topic: func(string) (string, error) { return changes.Topic, nil },
-		})
+		c.hub = livequery.New(livequery.Config{Run: c.log.processor.run, Feeds: feeds, Topic: func(concern string) (string, error) {
+			at, err := c.log.Changes(concern, "")
+			return at.Topic, err
+		}})
 		defer c.hub.Close()
 		c.log.change(t, "k", 1)
 		test(t, c)
@@ -63,7 +67,8 @@ func (c callers) budgetOf(p auth.Principal) budget.Account {
 func (c callers) watch(p auth.Principal) (next func() (string, error)) {
 	ctx := c.admission.NewContext(auth.WithPrincipal(c.t.Context(), p), admission.CallerOf(p, ""))
 	w := c.hub.NewWatcher(ctx)
-	step := txn.Step{Concern: "a", Key: "k", Command: txn.CommandRead, Access: rkcyv1.Access_ACCESS_READ}
+	c.watchers[p.Name] = w
+	step := txn.Step{Concern: "a", Key: "k", Command: "Show", Access: rkcyv1.Access_ACCESS_READ}
 	started := false
 	return func() (string, error) {
 		ctx, cancel := context.WithTimeout(ctx, time.Minute)
@@ -196,5 +201,84 @@ func TestReadSetsCountTowardMemory(t *testing.T) {
 		if _, err := ann(); status.Code(err) != codes.ResourceExhausted || reserved() != 0 {
 			t.Errorf("got %v, and %d bytes are reserved; want RESOURCE_EXHAUSTED and none", err, reserved())
 		}
+	})
+}
+
+// fill uses up the memory of a caller.
+func (c callers) fill(p auth.Principal) {
+	r := c.admission.Empty(admission.CallerOf(p, ""))
+	r.Force(admission.ListBytes, listBytes/10)
+}
+
+func TestSubscribersWithoutMemoryDelayNoOther(t *testing.T) {
+	withCallers(t, func(t *testing.T, c callers) {
+		for range 50 {
+			c.want(c.watch(user("mallory")), "\x01")
+		}
+		ann := c.watch(user("ann"))
+		c.want(ann, "\x01")
+		c.log.processor.takeRuns()
+		c.fill(user("mallory"))
+		c.log.processor.setAfter(func(_ context.Context, result *txn.Result, _ *rkcyv1.ReadSet) error {
+			result.Value = make([]byte, 10<<10)
+			return nil
+		})
+		c.log.change(t, "k", 2)
+		c.want(ann, string(make([]byte, 10<<10)))
+		if n := c.log.processor.takeRuns(); n != 1 {
+			t.Errorf("the change has caused %d runs", n)
+		}
+	})
+}
+
+func TestMemoryOfQueryLeavesWithItsSubscriber(t *testing.T) {
+	withCallers(t, func(t *testing.T, c callers) {
+		large := make([]byte, 10<<10)
+		c.log.processor.store("k", &rkcyv1.Instance{Version: 1, Value: large})
+		c.want(c.watch(user("ann")), string(large))
+		mallory := c.watch(user("mallory"))
+		c.want(mallory, string(large))
+		c.log.processor.takeRuns()
+		c.fill(user("mallory"))
+		c.watchers["ann"].Close()
+		if _, err := mallory(); status.Code(err) != codes.ResourceExhausted {
+			t.Errorf("got %v, want the refusal of the memory that Ann no longer pays for", err)
+		}
+	})
+}
+
+func TestRequestThatEdgeRefusesFailsAlone(t *testing.T) {
+	withCallers(t, func(t *testing.T, c callers) {
+		c.log.processor.setAfter(func(ctx context.Context, _ *txn.Result, _ *rkcyv1.ReadSet) error {
+			if access.CallerFrom(ctx).Name == "mallory" {
+				return txn.Errorf(errcode.InvalidArgument, "with this name, the transaction is too large")
+			}
+			return nil
+		})
+		ann := c.watch(user("ann"))
+		c.want(ann, "\x01")
+		if _, err := c.watch(user("mallory"))(); txn.CodeOf(err) != errcode.InvalidArgument {
+			t.Errorf("got %v, want the refusal", err)
+		}
+		c.log.change(t, "k", 2)
+		c.log.processor.takeRuns()
+		c.want(ann, "\x02")
+	})
+}
+
+func TestQueryOfConcernThatEdgeDoesNotKnowYetRunsAgain(t *testing.T) {
+	withCallers(t, func(t *testing.T, c callers) {
+		ann := c.watch(user("ann"))
+		c.want(ann, "\x01")
+		c.log.processor.takeRuns()
+		c.log.processor.setAfter(func(_ context.Context, _ *txn.Result, reads *rkcyv1.ReadSet) error {
+			reads.Concerns = []string{"new"}
+			return nil
+		})
+		c.log.change(t, "k", 2)
+		c.want(ann, "\x02")
+		c.log.processor.takeRuns()
+		c.log.processor.store("k", &rkcyv1.Instance{Version: 3, Value: []byte{3}}) // no feed has this change
+		c.want(ann, "\x03")
 	})
 }

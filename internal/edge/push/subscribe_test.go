@@ -1,6 +1,7 @@
 package push_test
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"sync/atomic"
@@ -142,9 +143,65 @@ func (f followed) duringNextRun(fn func()) {
 	})
 }
 
+// The other tests skip a version where they need a run.
+func TestNextVersionOfInstanceNeedsNoRun(t *testing.T) {
+	withSubscriber(t, func(t *testing.T, f followed) {
+		for version := uint64(2); version < 5; version++ {
+			f.log.change(t, "k", version)
+			f.want(fmt.Sprint("CHANGED ", version))
+			if got := f.last.GetInstance().GetValue(); !bytes.Equal(got, []byte{byte(version)}) {
+				t.Errorf("version %d has the value %v", version, got)
+			}
+		}
+		f.wantRuns(0)
+	})
+}
+
+func TestLaggingFeedDoesNotReviveDeletedInstance(t *testing.T) {
+	withSubscriber(t, func(t *testing.T, f followed) {
+		deleted := f.join(t, "deleted")
+		deleted.want("CURRENT 0")
+		f.log.processor.takeRuns()
+		f.log.flush(t, "deleted", &rkcyv1.Instance{Version: 1})
+		f.wantRuns(1)
+		f.log.change(t, "deleted", 2)
+		deleted.want("CHANGED 2")
+	})
+}
+
+func TestInstanceWithSameHashIsNotDelivered(t *testing.T) {
+	withSubscriber(t, func(t *testing.T, f followed) {
+		f.log.processor.setAfter(func(_ context.Context, _ *txn.Result, reads *rkcyv1.ReadSet) error {
+			reads.Instances[0] = txnstate.InstanceHash("a", "secret")
+			return nil
+		})
+		f.log.change(t, "k", 3)
+		f.want("CHANGED 3")
+		f.log.processor.takeRuns()
+		f.log.processor.store("k", &rkcyv1.Instance{Version: 5})
+		f.log.change(t, "secret", 4)
+		f.want("CHANGED 5")
+	})
+}
+
+func TestShortSubscriptionsShareOneReader(t *testing.T) {
+	withSubscriber(t, func(t *testing.T, f followed) {
+		for s, i := f.subscription, 0; i < 20; i++ {
+			s.stop()
+			time.Sleep(time.Second)
+			s = f.join(t, "k")
+			s.want("CURRENT 1")
+			synctest.Wait()
+		}
+		if n := f.log.count(&f.log.follows); n != 1 {
+			t.Errorf("the edge has started %d readers", n)
+		}
+	})
+}
+
 func TestSubscriptionFollowsDeletionAndCreation(t *testing.T) {
 	withSubscriber(t, func(t *testing.T, f followed) {
-		for _, version := range []uint64{2, 0, 3} {
+		for _, version := range []uint64{3, 0, 4} {
 			f.log.change(t, "other", version)
 			f.log.change(t, "k", version)
 			f.want(fmt.Sprint("CHANGED ", version))
@@ -180,11 +237,11 @@ func TestChangeBeforeFeedHasStartedIsNotMissed(t *testing.T) {
 
 func TestChangeThatRunHasSeenCausesNoOther(t *testing.T) {
 	withSubscriber(t, func(t *testing.T, f followed) {
-		latest := &rkcyv1.Instance{Version: 3}
+		latest := &rkcyv1.Instance{Version: 4}
 		f.log.processor.store("k", latest)
 		f.duringNextRun(func() { f.log.flush(t, "k", latest) })
-		f.log.flush(t, "k", &rkcyv1.Instance{Version: 2})
-		f.want("CHANGED 3")
+		f.log.flush(t, "k", &rkcyv1.Instance{Version: 3})
+		f.want("CHANGED 4")
 		f.wantRuns(1)
 		f.log.flush(t, "k", latest) // as after a takeover
 		f.wantRuns(0)
@@ -202,9 +259,9 @@ func TestSubscribersShareRuns(t *testing.T) {
 		}
 		f.log.processor.takeRuns()
 		before := f.service.QueryStats()
-		f.log.change(t, "k", 2)
+		f.log.change(t, "k", 3)
 		for _, s := range all {
-			s.want("CHANGED 2")
+			s.want("CHANGED 3")
 		}
 		f.wantRuns(1)
 		f.log.flush(t, "k", &rkcyv1.Instance{Version: 1})
@@ -222,16 +279,16 @@ func TestSubscribersShareRuns(t *testing.T) {
 	})
 }
 
-// The newcomer may have seen version 3 at another edge, although neither this edge's feed nor the running run has.
+// The newcomer may have seen version 4 at another edge, although neither this edge's feed nor the running run has.
 func TestNewSubscriberGetsNoEarlierRun(t *testing.T) {
 	withSubscriber(t, func(t *testing.T, f followed) {
 		joined := make(chan *subscription, 1)
 		f.duringNextRun(func() {
-			f.log.processor.store("k", &rkcyv1.Instance{Version: 3})
+			f.log.processor.store("k", &rkcyv1.Instance{Version: 4})
 			joined <- f.join(t, "k")
 		})
-		f.log.change(t, "k", 2)
-		(<-joined).want("CURRENT 3")
+		f.log.change(t, "k", 3)
+		(<-joined).want("CURRENT 4")
 	})
 }
 
@@ -274,45 +331,60 @@ func TestFailedRerunIsRepeatedWithoutError(t *testing.T) {
 	for _, refusal := range []error{txn.Errorf(errcode.Unavailable, "no owner"), txn.Errorf(errcode.DeadlineExceeded, "late"), noShare} {
 		withSubscriber(t, func(t *testing.T, f followed) {
 			f.log.processor.setAfter(func(context.Context, *txn.Result, *rkcyv1.ReadSet) error { return refusal })
-			f.log.change(t, "k", 2)
+			f.log.change(t, "k", 3)
 			time.Sleep(4 * time.Second)
 			if n := f.log.processor.takeRuns(); n < 2 || n > 25 {
 				t.Errorf("after %v: %d runs in 5 s", refusal, n)
 			}
 			f.log.processor.setAfter(nil)
-			f.want("CHANGED 2")
+			f.want("CHANGED 3")
 		})
 	}
 }
 
 func TestStuckRerunsDoNotHoldUpOthers(t *testing.T) {
-	withSubscriber(t, func(t *testing.T, f followed) {
-		const stuck = 100
-		for i := range stuck {
-			f.join(t, fmt.Sprint(i)).want("CURRENT 0")
-		}
-		f.log.processor.takeRuns()
-		f.log.processor.setAfter(func(ctx context.Context, result *txn.Result, _ *rkcyv1.ReadSet) error {
-			if result.Version == 1 {
-				<-ctx.Done()
-				return txn.Errorf(errcode.DeadlineExceeded, "late")
-			}
-			return nil
+	for name, hang := range map[string]func(context.Context) error{
+		"without a response": func(ctx context.Context) error {
+			<-ctx.Done()
+			return txn.Errorf(errcode.DeadlineExceeded, "late")
+		},
+		"on a worker whose share is used up": func(context.Context) error {
+			return txn.Errorf(errcode.ResourceExhausted, "no time").With("kind", "reruns").With(errdetail.RetryAfter, "15000")
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withSubscriber(t, func(_ *testing.T, f followed) { f.wantUpdateDespite(hang) })
 		})
-		for i := range stuck {
-			f.log.change(t, fmt.Sprint(i), 1)
+	}
+}
+
+// wantUpdateDespite makes the reruns of 100 other queries end with hang.
+func (f followed) wantUpdateDespite(hang func(context.Context) error) {
+	const stuck = 100
+	t := f.t
+	for i := range stuck {
+		f.join(t, fmt.Sprint(i)).want("CURRENT 0")
+	}
+	f.log.processor.takeRuns()
+	f.log.processor.setAfter(func(ctx context.Context, result *txn.Result, _ *rkcyv1.ReadSet) error {
+		if result.Version == 1 {
+			return hang(ctx)
 		}
-		synctest.Wait()
-		if n := len(f.log.processor.runs); n != 64 {
-			t.Errorf("%d reruns are in flight, want 64", n)
-		}
-		began := time.Now()
-		f.log.change(t, "k", 2)
-		f.want("CHANGED 2")
-		if took := time.Since(began); took > time.Second {
-			t.Errorf("the change took %v", took)
-		}
+		return nil
 	})
+	for i := range stuck {
+		f.log.change(t, fmt.Sprint(i), 1)
+	}
+	synctest.Wait()
+	if n := len(f.log.processor.runs); n != 64 {
+		t.Errorf("%d reruns are in flight, want 64", n)
+	}
+	began := time.Now()
+	f.log.change(t, "k", 3)
+	f.want("CHANGED 3")
+	if took := time.Since(began); took > time.Second {
+		t.Errorf("the change took %v", took)
+	}
 }
 
 func TestRunWithOutdatedConfigIsDiscarded(t *testing.T) {
