@@ -54,7 +54,7 @@ func writeUnderReruns(t *testing.T, queries int) {
 	p := a.launch("all", node.AllRoles())
 	createHotAccount(t, p)
 	flood(t, p, 64, time.Second) // warms up
-	for _, writers := range []int{1, 64, 64, 512} {
+	for _, writers := range []int{1, 64, 512} {
 		without := flood(t, p, writers, *duration/2)
 		crowd, leave := gather(t, signIn, []*process{p}, queries, func(i int) int32 { return int32(i) })
 		crowd.await(touch(t, p.connect()))

@@ -20,8 +20,9 @@ const (
 	rerunPercent = 20
 	// rerunWindow is the time for which reruns can save up their share.
 	rerunWindow = 500 * time.Millisecond
-	// rerunPrice is added to the time of each visit, for the work outside the function: its messages and its commit.
-	rerunPrice = 150 * time.Microsecond
+	// rerunPrice is added to the time of each visit, for the work outside the function: its messages, its commit, and its
+	// event at an edge, which often shares the cores. The fault scenario live-load measures the effect on writes.
+	rerunPrice = 300 * time.Microsecond
 	// minRerunPause is the least time for which a user's reruns pause. Each pause begins with some refusals.
 	minRerunPause = time.Second
 )
