@@ -368,7 +368,8 @@ func (l *liveCheck) check(q *tellerv1.Question, last, findings []string, known [
 		l.failures.Add(1)
 	}
 	for i, branch := range q.GetBranches() {
-		if known[i], err = l.branches[branch].explain(q, findings[i], known[i]); err != nil {
+		known[i], err = l.branches[branch].explain(q, findings[i], known[i])
+		if err != nil {
 			return err
 		}
 	}
