@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/edge/live"
 	"github.com/rocketcycle/rocketcycle/internal/edge/push"
 	"github.com/rocketcycle/rocketcycle/internal/storage/kafkalog"
@@ -36,7 +36,7 @@ func (e *edgeRole) newPush() *push.Service {
 			}
 			return client.RunLive(ctx, step, why)
 		},
-		OpenQuery: func(ctx context.Context, in *edgev1.SubscribeQueryRequest) (*gateway.Query, error) {
+		OpenQuery: func(ctx context.Context, in *edgev1.SubscribeQueryRequest) (*dispatch.Query, error) {
 			return e.gateway.OpenQuery(ctx, in) // the gateway is created after its services
 		},
 	})

@@ -24,7 +24,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
@@ -319,7 +319,7 @@ func TestStreamEndsWithCredentials(t *testing.T) {
 	_ = calls.service(t) // registers the descriptor
 	entered := make(chan struct{}, 2)
 	// This service's stream runs until its context ends.
-	subscription := gateway.Service{Register: func(r grpc.ServiceRegistrar) {
+	subscription := dispatch.Service{Register: func(r grpc.ServiceRegistrar) {
 		r.RegisterService(&grpc.ServiceDesc{
 			ServiceName: "lab.edge.v1.Lab", HandlerType: (*any)(nil), Metadata: "lab/edge/v1/lab.proto",
 			Streams: []grpc.StreamDesc{{StreamName: "Watch", ServerStreams: true, Handler: func(_ any, stream grpc.ServerStream) error {

@@ -12,7 +12,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/edgeparts"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
 	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
 )
 
@@ -174,9 +175,9 @@ func (c tunnelConn) Invoke(ctx context.Context, method string, in, out any, opts
 		defer cancel()
 	}
 	own := ServerFrom(ctx) == c.server && c.member == edgeparts.Of(c.server).ID
-	ctx, err := gateway.TunnelContext(ctx, method, own)
+	ctx, err := dispatch.TunnelContext(ctx, method, own)
 	if err != nil {
-		return gateway.StatusOf(err).Err()
+		return rpcstatus.Of(err).Err()
 	}
 	return client.Call(ctx, c.member, in, out, opts...)
 }

@@ -17,7 +17,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/edge/edgeparts"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
@@ -48,7 +48,7 @@ func startPair(t *testing.T, do func(context.Context) (string, error)) (first, s
 			Cluster:       &edge.ClusterConfig{Name: "pair", Join: join},
 			Tunnel:        &edge.TunnelConfig{CertFile: files.Cert, KeyFile: files.Key, CAFile: ca.CertFile},
 			DrainTimeout:  testkit.Timeout,
-		}, gateway.Service{Register: func(r grpc.ServiceRegistrar) { presencev1.RegisterPresenceServiceServer(r, tunneled{do: do}) }})
+		}, dispatch.Service{Register: func(r grpc.ServiceRegistrar) { presencev1.RegisterPresenceServiceServer(r, tunneled{do: do}) }})
 	}
 	first = member()
 	second = member(first.Self().GossipAddr)
@@ -66,7 +66,7 @@ func TestTunnelKeepsTheCallerAndServesOnlyInternalMethods(t *testing.T) {
 		p, _ := auth.PrincipalFrom(ctx)
 		addr, _ := edge.ClientAddr(ctx)
 		_, limited := ctx.Deadline()
-		_, err := txn.Do(ctx, gateway.Runner{}, rpgv1.PlayerDelete("1"))
+		_, err := txn.Do(ctx, dispatch.Runner{}, rpgv1.PlayerDelete("1"))
 		refused := strings.Contains(err.Error(), "cannot write")
 		return fmt.Sprintln(edge.ServerFrom(ctx).Self().ID, p, addr, access.CallerFrom(ctx).EndUser, limited, refused), nil
 	})
@@ -143,7 +143,7 @@ func TestAcceptedRequestCanCallItsOwnServer(t *testing.T) {
 		s := startServices(t, edge.Config{
 			Cluster: &edge.ClusterConfig{Name: "one"}, Tunnel: &edge.TunnelConfig{},
 			MaxInFlight: maxInFlight, DrainTimeout: testkit.Timeout,
-		}, gateway.Service{Register: func(r grpc.ServiceRegistrar) { presencev1.RegisterPresenceServiceServer(r, impl) }})
+		}, dispatch.Service{Register: func(r grpc.ServiceRegistrar) { presencev1.RegisterPresenceServiceServer(r, impl) }})
 		client := presencev1.NewPresenceServiceClient(s.dial())
 		go func() {
 			_, err := client.Find(t.Context(), &presencev1.User{})

@@ -16,7 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/base/weborigin"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/store"
@@ -225,7 +225,7 @@ func (c Config) Validate() error {
 			errs = append(errs, fmt.Errorf("%s is negative; it must be 0 or greater", n.name))
 		}
 	}
-	errs = append(errs, c.TLS.Validate(), gateway.CheckProxies(c.TrustedProxies), gateway.CheckAccessLog(c.AccessLog),
+	errs = append(errs, c.TLS.Validate(), dispatch.CheckProxies(c.TrustedProxies), dispatch.CheckAccessLog(c.AccessLog),
 		c.Keepalive.validate(), c.Store.Validate(), c.validateCluster())
 	for _, o := range c.AllowedOrigins {
 		if o != "*" && !weborigin.Valid(o) {

@@ -18,7 +18,8 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
@@ -31,7 +32,7 @@ import (
 func TestContract(t *testing.T) {
 	const method = rpgv1.RpgService_ReadPlayer_FullMethodName
 	id := txn.NewID()
-	runner := gateway.Runner{Runner: runnerFunc(func() (*txn.Result, error) { return &txn.Result{ID: id}, nil })}
+	runner := dispatch.Runner{Runner: runnerFunc(func() (*txn.Result, error) { return &txn.Result{ID: id}, nil })}
 	incoming := func(ctx context.Context, key string) string {
 		md, _ := metadata.FromIncomingContext(ctx)
 		return strings.Join(md.Get(key), ",")
@@ -105,8 +106,8 @@ func TestContract(t *testing.T) {
 		"unknown other":  {ask{method: "/nobody.v1.Service/Do"}, want{code: codes.Unimplemented}},
 	}
 	for c := codes.Canceled; c <= codes.Unauthenticated; c++ {
-		own := gateway.TxnCode(c)
-		if gateway.GRPCCode(own) != c {
+		own := rpcstatus.TxnCode(c)
+		if rpcstatus.GRPCCode(own) != c {
 			continue // not applicable to this protocol
 		}
 		cases["code "+c.String()] = check{ask{method: method, player: "code-" + strconv.Itoa(int(own))}, want{
@@ -150,7 +151,7 @@ func TestContract(t *testing.T) {
 				}
 				reason := expected.reason
 				if reason == "" {
-					reason = errcode.Name(gateway.TxnCode(expected.code))
+					reason = errcode.Name(rpcstatus.TxnCode(expected.code))
 				}
 				if info := got.info(); info.GetReason() != reason || info.GetDomain() != errreason.Domain ||
 					got.retry() != expected.retry ||

@@ -22,6 +22,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/edge/edgeparts"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -75,12 +76,12 @@ func (f *fake) FundCharacter(_ context.Context, in *rpgv1.FundCharacterRequest) 
 	return &rpgv1.Character{Id: in.GetId(), Currency: in.GetCurrency(), Items: in.GetItems()}, nil
 }
 
-func (f *fake) service(t testing.TB) gateway.Service {
+func (f *fake) service(t testing.TB) dispatch.Service {
 	doc, err := os.ReadFile("../../examples/rpg/proto/rpg/v1/edge.openapi.json")
 	if err != nil {
 		t.Fatal(err)
 	}
-	return gateway.Service{
+	return dispatch.Service{
 		Register: registers(f),
 		OpenAPI:  doc,
 	}
@@ -100,12 +101,12 @@ type running struct {
 
 func (r *running) gateway() *gateway.Gateway { return edgeparts.Of(r.Server).Gateway }
 
-func (r *running) Status() gateway.Status { return r.gateway().Status() }
+func (r *running) Status() dispatch.Status { return r.gateway().Status() }
 
 func (r *running) Serving() bool { return r.gateway().Serving() }
 
 // newServer returns a server for services that bring their own runner, or need none.
-func newServer(cfg edge.Config, services ...gateway.Service) (*edge.Server, error) {
+func newServer(cfg edge.Config, services ...dispatch.Service) (*edge.Server, error) {
 	definitions := make([]service.Definition, len(services))
 	for i, s := range services {
 		definitions[i] = service.Definition{OpenAPI: s.OpenAPI, Pages: s.Pages, PagesPath: s.PagesPath}
@@ -121,7 +122,7 @@ func start(t testing.TB, cfg edge.Config, f *fake) *running {
 	return startServices(t, cfg, f.service(t))
 }
 
-func startServices(t testing.TB, cfg edge.Config, services ...gateway.Service) *running {
+func startServices(t testing.TB, cfg edge.Config, services ...dispatch.Service) *running {
 	t.Helper()
 	s, err := newServer(cfg, services...)
 	if err != nil {

@@ -32,7 +32,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
@@ -142,7 +142,7 @@ func answerNotes(ctx context.Context, in any) (any, error) {
 	case "notes":
 		return notesMessage("Page", `{"notes":[`+alicesNote+`,`+othersNote+`]}`), nil
 	default: // the text is the secret of a note with an ETag
-		_, err := gateway.Runner{Runner: versioned{}}.Run(ctx,
+		_, err := dispatch.Runner{Runner: versioned{}}.Run(ctx,
 			txn.Step{Concern: "note", Key: "n", Command: txn.CommandRead, Access: rkcyv1.Access_ACCESS_READ})
 		return notesMessage("Page", `{"notes":[`+strings.Replace(alicesNote, "MARKER", text, 1)+`]}`), err
 	}
@@ -154,7 +154,7 @@ func followAll(_ any, stream grpc.ServerStream) error {
 	err := stream.RecvMsg(in)
 	for first := true; err == nil && (first || in.GetValue() == "forever"); first = false {
 		err = errors.Join(stream.SendMsg(notesMessage("Note", othersNote)),
-			stream.SendMsg(gateway.Prepare(notesMessage("Note", alicesNote))))
+			stream.SendMsg(dispatch.Prepare(notesMessage("Note", alicesNote))))
 		time.Sleep(5 * time.Millisecond)
 	}
 	return err
@@ -195,7 +195,7 @@ func startNotes(t *testing.T, cfg edge.Config) *notes {
 			return intercept(ctx, in, &grpc.UnaryServerInfo{FullMethod: "/lab.notes.v1.Notes/" + name}, answerNotes)
 		}})
 	}
-	n.running = startServices(t, cfg, gateway.Service{Register: func(r grpc.ServiceRegistrar) { r.RegisterService(desc, 0) }})
+	n.running = startServices(t, cfg, dispatch.Service{Register: func(r grpc.ServiceRegistrar) { r.RegisterService(desc, 0) }})
 	n.clients = edgetest.Connect(t, n.HTTPAddr(), n.GRPCAddr())
 	return n
 }

@@ -4,7 +4,7 @@ import (
 	"context"
 	"net/http"
 
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/httpapi"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
@@ -16,10 +16,10 @@ import (
 // write gets the status that the edge would send, and the error as its client may see it. It must write both the
 // status and the body. Headers such as Retry-After have been set.
 func WithErrorWriter(ctx context.Context, write func(w http.ResponseWriter, status int, err *txn.Error)) context.Context {
-	return gateway.WithErrorWriter(ctx, write)
+	return httpapi.WithErrorWriter(ctx, write)
 }
 
 // WriteError responds to the request of a route with err, which must not be nil, as if a method had returned it. The
 // edge chooses the status, logs what the caller must not see, and reports whether the request may have taken effect.
 // The handler must write nothing else.
-func WriteError(w http.ResponseWriter, r *http.Request, err error) { gateway.WriteError(w, r, err) }
+func WriteError(w http.ResponseWriter, r *http.Request, err error) { httpapi.WriteError(w, r, err) }

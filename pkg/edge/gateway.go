@@ -11,13 +11,13 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/reload"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
 // gatewayConfig returns the configuration of the server's gateway. encryption is nil without TLS.
-func gatewayConfig(s *Server, c Config, encryption *tls.Config, rules *access.Rules, runner txn.Runner) gateway.Config {
-	return gateway.Config{
+func gatewayConfig(s *Server, c Config, encryption *tls.Config, rules *access.Rules, runner txn.Runner) dispatch.Config {
+	return dispatch.Config{
 		HTTPAddr:           c.HTTPAddr,
 		MaxRequestBytes:    c.MaxRequestBytes,
 		MaxInFlight:        c.MaxInFlight,
@@ -28,7 +28,7 @@ func gatewayConfig(s *Server, c Config, encryption *tls.Config, rules *access.Ru
 		DrainTimeout:       c.DrainTimeout,
 		AllowedOrigins:     c.AllowedOrigins,
 		Hosts:              c.Hosts,
-		WebSocket:          gateway.WebSocketConfig(c.WebSocket),
+		WebSocket:          dispatch.WebSocketConfig(c.WebSocket),
 		RESTDisabled:       c.RESTDisabled,
 		MaxSubscriptions:   c.MaxSubscriptions,
 		SlowReader:         c.SlowReader,

@@ -26,7 +26,7 @@ func TestConfigSetsEveryGatewayField(t *testing.T) {
 	}.WithDefaults()
 	for field, value := range reflect.ValueOf(gatewayConfig(&Server{}, cfg, &tls.Config{}, &access.Rules{}, noRunner{})).Fields() {
 		if value.IsZero() {
-			t.Errorf("gateway.Config.%s is not set", field.Name)
+			t.Errorf("dispatch.Config.%s is not set", field.Name)
 		}
 	}
 }

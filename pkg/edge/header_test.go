@@ -4,7 +4,8 @@ import (
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/httpapi"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 )
@@ -12,18 +13,18 @@ import (
 // The constants are written as literals, so that the documentation shows their values.
 func TestConstantsMatchTheImplementation(t *testing.T) {
 	for _, c := range [][2]any{
-		{edge.IdempotencyKey, gateway.IdempotencyKey},
-		{edge.TxnIDKey, gateway.TxnIDKey},
-		{edge.ReplayedKey, gateway.ReplayedKey},
-		{edge.OutcomeKey, gateway.OutcomeKey},
-		{edge.ExplainKey, gateway.ExplainKey},
-		{edge.ETagKey, gateway.ETagKey},
-		{edge.IfMatchKey, gateway.IfMatchKey},
-		{edge.IfNoneMatchKey, gateway.IfNoneMatchKey},
-		{edge.PreferKey, gateway.PreferKey},
-		{edge.LocationKey, gateway.LocationKey},
-		{edge.HTTPCodeKey, gateway.HTTPCodeKey},
-		{edge.SocketPath, gateway.SocketPath},
+		{edge.IdempotencyKey, dispatch.IdempotencyKey},
+		{edge.TxnIDKey, dispatch.TxnIDKey},
+		{edge.ReplayedKey, dispatch.ReplayedKey},
+		{edge.OutcomeKey, dispatch.OutcomeKey},
+		{edge.ExplainKey, dispatch.ExplainKey},
+		{edge.ETagKey, dispatch.ETagKey},
+		{edge.IfMatchKey, dispatch.IfMatchKey},
+		{edge.IfNoneMatchKey, dispatch.IfNoneMatchKey},
+		{edge.PreferKey, dispatch.PreferKey},
+		{edge.LocationKey, dispatch.LocationKey},
+		{edge.HTTPCodeKey, httpapi.HTTPCodeKey},
+		{edge.SocketPath, dispatch.SocketPath},
 		{auth.KindAnonymous, txnctx.AnonymousID},
 	} {
 		if c[0] != c[1] {

@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 )
 
@@ -226,7 +226,7 @@ func TestOpenAPI(t *testing.T) {
 	}
 
 	one := &fake{}
-	other := gateway.Service{
+	other := dispatch.Service{
 		Register: one.service(t).Register, OpenAPI: []byte(`{"paths":{"/other":{}},"components":{"schemas":{"X":{}}}}`),
 	}
 	conflict := other
@@ -234,7 +234,7 @@ func TestOpenAPI(t *testing.T) {
 	broken := other
 	broken.OpenAPI = []byte(`{`)
 	other.Register = nil
-	for _, bad := range []gateway.Service{conflict, broken, other} {
+	for _, bad := range []dispatch.Service{conflict, broken, other} {
 		if _, err := newServer(edge.Config{}, one.service(t), bad); err == nil {
 			t.Errorf("accepted: %+v", bad)
 		}

@@ -14,7 +14,7 @@ import (
 	"google.golang.org/protobuf/types/descriptorpb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
@@ -94,7 +94,7 @@ func (l *labCalls) count(method string) int {
 }
 
 // service returns the lab service.
-func (l *labCalls) service(t testing.TB) gateway.Service {
+func (l *labCalls) service(t testing.TB) dispatch.Service {
 	t.Helper()
 	if err := registerLab(); err != nil {
 		t.Fatal(err)
@@ -131,14 +131,14 @@ func (l *labCalls) service(t testing.TB) gateway.Service {
 		Streams:     []grpc.StreamDesc{streams("Watch"), streams("SecretWatch")},
 		Metadata:    "lab/edge/v1/lab.proto",
 	}
-	return gateway.Service{Register: func(r grpc.ServiceRegistrar) { r.RegisterService(desc, l) }}
+	return dispatch.Service{Register: func(r grpc.ServiceRegistrar) { r.RegisterService(desc, l) }}
 }
 
 // A service without a descriptor is rejected, because the edge cannot tell which of its methods are
 // internal.
 func TestServiceWithoutDescriptor(t *testing.T) {
 	desc := &grpc.ServiceDesc{ServiceName: "no.such.Service", HandlerType: (*any)(nil)}
-	_, err := newServer(edge.Config{}, gateway.Service{Register: func(r grpc.ServiceRegistrar) { r.RegisterService(desc, 0) }})
+	_, err := newServer(edge.Config{}, dispatch.Service{Register: func(r grpc.ServiceRegistrar) { r.RegisterService(desc, 0) }})
 	if err == nil {
 		t.Error("accepted")
 	}

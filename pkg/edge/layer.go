@@ -4,13 +4,13 @@ import (
 	"context"
 	"sync"
 
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 )
 
 // ServerFrom returns the server that has called a method or an interceptor, and with it the store, the cluster's members
 // and the tunnel. It returns nil if ctx does not come from a server. To test such a method, use package edgetest.
 func ServerFrom(ctx context.Context) *Server {
-	s, _ := gateway.LayersFrom(ctx).Server.(*Server)
+	s, _ := dispatch.LayersFrom(ctx).Server.(*Server)
 	return s
 }
 
@@ -27,19 +27,19 @@ type Layer interface {
 // ConnectionFrom returns the context of the client's network connection, or nil if ctx does not come from a server. For
 // a call from a schedule, a source or the tunnel, it lasts only as long as the request.
 func ConnectionFrom(ctx context.Context) Layer {
-	return layerOf(ctx, gateway.LayersFrom(ctx).Connection)
+	return layerOf(ctx, dispatch.LayersFrom(ctx).Connection)
 }
 
 // MessageFrom returns the context of the message in which a request has arrived, or nil if ctx does not come from a
 // server. The unary calls of a frame share one message, which ends when its hand-written methods have returned. Any
 // other call has its own.
-func MessageFrom(ctx context.Context) Layer { return layerOf(ctx, gateway.LayersFrom(ctx).Message) }
+func MessageFrom(ctx context.Context) Layer { return layerOf(ctx, dispatch.LayersFrom(ctx).Message) }
 
 // RequestFrom returns the context of one call of a method and its interceptors, or nil if ctx does not come from a
 // server. It ends when the method returns, its deadline passes or the client gives up.
-func RequestFrom(ctx context.Context) Layer { return layerOf(ctx, gateway.LayersFrom(ctx).Request) }
+func RequestFrom(ctx context.Context) Layer { return layerOf(ctx, dispatch.LayersFrom(ctx).Request) }
 
-func layerOf(ctx context.Context, l *gateway.Layer) Layer {
+func layerOf(ctx context.Context, l *dispatch.Layer) Layer {
 	if l == nil {
 		return nil
 	}

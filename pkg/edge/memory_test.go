@@ -28,7 +28,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	readservice "github.com/rocketcycle/rocketcycle/internal/edge/reads"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
@@ -321,7 +321,7 @@ func TestReadIsLimitedByWhatItsCallerSees(t *testing.T) {
 	})
 	n := &notes{issuer: devtoken.New()}
 	n.running = startServices(t, edge.Config{Authenticator: n.issuer},
-		gateway.Service{Register: func(r grpc.ServiceRegistrar) { edgev1.RegisterReadServiceServer(r, service) }})
+		dispatch.Service{Register: func(r grpc.ServiceRegistrar) { edgev1.RegisterReadServiceServer(r, service) }})
 	var distinct []string
 	for i := range 1000 {
 		distinct = append(distinct, strconv.Itoa(i))

@@ -13,7 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
@@ -33,7 +33,7 @@ func startHandWritten(t *testing.T, method func(ctx context.Context, h *handWrit
 		t.Fatal(err)
 	}
 	h := &handWritten{owner: newOwner(t), ended: make(chan error, 1)}
-	h.runner = gateway.Runner{Runner: h.owner}
+	h.runner = dispatch.Runner{Runner: h.owner}
 	call := func(ctx context.Context, in any) (any, error) {
 		err := method(ctx, h)
 		h.ended <- err
@@ -49,7 +49,10 @@ func startHandWritten(t *testing.T, method func(ctx context.Context, h *handWrit
 			return intercept(ctx, in, &grpc.UnaryServerInfo{FullMethod: "/lab.edge.v1.Lab/Echo"}, call)
 		},
 	}}}
-	h.conn = startServices(t, edge.Config{}, gateway.Service{Register: func(r grpc.ServiceRegistrar) { r.RegisterService(desc, h) }}).conn()
+	h.conn = startServices(t, edge.Config{}, dispatch.Service{Register: func(r grpc.ServiceRegistrar) {
+		r.RegisterService(desc,
+			h)
+	}}).conn()
 	return h
 }
 

@@ -11,7 +11,7 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
@@ -121,7 +121,7 @@ func TestOpenAPIConflictsAreRejected(t *testing.T) {
 		"something else beside it":  {`{"paths":{"/other/{id}":{}}}`, true},
 		"an object that is no JSON": {`{"paths"`, false},
 	} {
-		other := gateway.Service{Register: func(grpc.ServiceRegistrar) {}, OpenAPI: []byte(c.document)}
+		other := dispatch.Service{Register: func(grpc.ServiceRegistrar) {}, OpenAPI: []byte(c.document)}
 		server, err := newServer(edge.Config{}, good, other)
 		if (err == nil) != c.accepted {
 			t.Errorf("%s: %v", name, err)

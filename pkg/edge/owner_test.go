@@ -11,7 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -199,8 +199,8 @@ func (s *owned) Trade(ctx context.Context, _ *rpgv1.TradeRequest) (*rpgv1.TradeR
 	return &rpgv1.TradeResponse{}, err
 }
 
-func (o *owner) service(t testing.TB) gateway.Service {
+func (o *owner) service(t testing.TB) dispatch.Service {
 	service := (&fake{}).service(t)
-	service.Register = registers(&owned{runner: gateway.Runner{Runner: o}})
+	service.Register = registers(&owned{runner: dispatch.Runner{Runner: o}})
 	return service
 }

@@ -9,7 +9,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
@@ -98,7 +98,7 @@ func (s readsFirst) UpdatePlayer(ctx context.Context, in *rpgv1.UpdatePlayerRequ
 func TestPreferAfterARead(t *testing.T) {
 	o := newOwner(t)
 	service := o.service(t)
-	service.Register = registers(readsFirst{&owned{runner: gateway.Runner{Runner: o}}})
+	service.Register = registers(readsFirst{&owned{runner: dispatch.Runner{Runner: o}}})
 	s := startServices(t, edge.Config{}, service)
 	a := s.do(http.MethodPatch, "/v1/players/p", `{"username":"x"}`, "Prefer", "respond-async")
 	left := strings.TrimPrefix(a.Header.Get("Location"), "/v1/txns/")

@@ -15,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/edge/edgeparts"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/edge/members"
 	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
 	"github.com/rocketcycle/rocketcycle/internal/edge/reads"
@@ -156,21 +157,22 @@ func (s *Server) GRPCAddr() string {
 }
 
 // servicesOf returns the services of an application, with methods that run their transactions through runner.
-func servicesOf(runner txn.Runner, definitions []service.Definition) []gateway.Service {
-	out := make([]gateway.Service, len(definitions))
+func servicesOf(runner txn.Runner, definitions []service.Definition) []dispatch.Service {
+	out := make([]dispatch.Service, len(definitions))
 	for i, d := range definitions {
-		out[i] = gateway.Service{OpenAPI: d.OpenAPI, Pages: d.Pages, PagesPath: d.PagesPath}
+		out[i] = dispatch.Service{OpenAPI: d.OpenAPI, Pages: d.Pages, PagesPath: d.PagesPath}
 		if d.Register != nil { // the gateway reports a missing function
-			out[i].Register = func(r grpc.ServiceRegistrar) { d.Register(r, gateway.Runner{Runner: runner}) }
+			out[i].Register = func(r grpc.ServiceRegistrar) { d.Register(r, dispatch.Runner{Runner: runner}) }
 		}
 		for _, r := range d.Routes {
-			route := gateway.Route{Pattern: r.Pattern, EndUsers: r.EndUsers, Anonymous: r.Anonymous, Public: r.Public, Password: r.Password}
+			route := dispatch.Route{Pattern: r.Pattern, EndUsers: r.EndUsers, Anonymous: r.Anonymous, Public: r.Public,
+				Password: r.Password}
 			switch {
 			case r.Handler == nil: // likewise
 			case r.Public:
 				route.Handler = r.Handler(runner)
 			default:
-				route.Handler = r.Handler(gateway.Runner{Runner: runner, RequestOnly: true})
+				route.Handler = r.Handler(dispatch.Runner{Runner: runner, RequestOnly: true})
 			}
 			out[i].Routes = append(out[i].Routes, route)
 		}

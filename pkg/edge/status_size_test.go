@@ -15,7 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -60,7 +60,7 @@ func TestLongErrorFitsIntoHeaders(t *testing.T) {
 	}
 	for name, cause := range errs {
 		_, err := rpgv1.NewRpgServiceClient(conn).ReadPlayer(t.Context(), &rpgv1.ReadPlayerRequest{Id: name})
-		if got, want := summary(status.Convert(err)), summary(gateway.StatusOf(cause)); got != want {
+		if got, want := summary(status.Convert(err)), summary(rpcstatus.Of(cause)); got != want {
 			t.Errorf("%s: got %s, want %s", name, got, want)
 		}
 		web := s.postRaw(readPlayerPath, "application/grpc-web+json", framed(`{"id":"`+name+`"}`))

@@ -15,7 +15,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -82,7 +82,7 @@ func TestEveryCodeOnBothProtocols(t *testing.T) {
 		if a.Code != w.http || a.Status.Code != int(w.grpc) || a.Status.Message != "because of "+name || a.reason() != name {
 			t.Errorf("%s: HTTP says %d %s", name, a.Code, a.Body)
 		}
-		if back := gateway.TxnCode(gateway.GRPCCode(code)); back != code {
+		if back := rpcstatus.TxnCode(rpcstatus.GRPCCode(code)); back != code {
 			t.Errorf("%s comes back as %v", name, back)
 		}
 	}
@@ -104,7 +104,7 @@ func TestStatusOf(t *testing.T) {
 		"not UTF-8":       {txn.Errorf(errcode.NotFound, "no \xff").With("key", "\xff"), codes.NotFound, "no \uFFFD"},
 		"status of value": {txn.Errorf(errcode.NotFound, "100%% gone"), codes.NotFound, "100% gone"},
 	} {
-		s := gateway.StatusOf(c.err)
+		s := rpcstatus.Of(c.err)
 		if s.Code() != c.code || !strings.Contains(s.Message(), c.text) {
 			t.Errorf("%s: %v", name, s)
 		}
@@ -113,7 +113,7 @@ func TestStatusOf(t *testing.T) {
 		}
 	}
 	for c := codes.OK; c <= codes.Unauthenticated; c++ {
-		if code := gateway.TxnCode(c); (code == 0) != (c == codes.OK) {
+		if code := rpcstatus.TxnCode(c); (code == 0) != (c == codes.OK) {
 			t.Errorf("%v maps to %v", c, code)
 		}
 	}

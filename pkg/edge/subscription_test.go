@@ -24,7 +24,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
@@ -59,7 +59,7 @@ type sending interface {
 }
 
 // subscriptionService returns a service that calls the given function for each subscription.
-func subscriptionService(t testing.TB, watch func(in string, out sending) error) gateway.Service {
+func subscriptionService(t testing.TB, watch func(in string, out sending) error) dispatch.Service {
 	t.Helper()
 	if err := registerSubscriptions(); err != nil {
 		t.Fatal(err)
@@ -74,7 +74,7 @@ func subscriptionService(t testing.TB, watch func(in string, out sending) error)
 			return watch(in.GetValue(), stream)
 		}}},
 	}
-	return gateway.Service{Register: func(r grpc.ServiceRegistrar) { r.RegisterService(desc, 0) }}
+	return dispatch.Service{Register: func(r grpc.ServiceRegistrar) { r.RegisterService(desc, 0) }}
 }
 
 // counting sends the requested number of messages. With the input "3", it sends three and ends the
@@ -87,7 +87,7 @@ func counting(in string, out sending) error {
 		return status.Error(codes.InvalidArgument, "how many?")
 	}
 	for i := range n {
-		if err := out.SendMsg(gateway.Prepare(wrapperspb.String(fmt.Sprint(i)))); err != nil {
+		if err := out.SendMsg(dispatch.Prepare(wrapperspb.String(fmt.Sprint(i)))); err != nil {
 			return err
 		}
 	}
@@ -471,7 +471,7 @@ func TestInvalidSubscriptionIsRejected(t *testing.T) {
 
 // A Prepared message is encoded once for all clients.
 func TestPreparedOnce(t *testing.T) {
-	p := gateway.Prepare(wrapperspb.String("x"))
+	p := dispatch.Prepare(wrapperspb.String("x"))
 	s := startServices(t, edge.Config{}, subscriptionService(t, func(_ string, out sending) error { return out.SendMsg(p) }))
 	for range 3 {
 		for way, watch := range s.ways() {

@@ -15,7 +15,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
@@ -192,7 +192,7 @@ func TestToolsFollowLongSaga(t *testing.T) {
 }
 
 func testExplainShowsValuesAndChangesNothing(t *testing.T, w *scene, p *peer) {
-	ctx, in := metadata.AppendToOutgoingContext(t.Context(), gateway.ExplainKey, "true"), trade(30, 10)
+	ctx, in := metadata.AppendToOutgoingContext(t.Context(), dispatch.ExplainKey, "true"), trade(30, 10)
 	_, err := p.Trade(ctx, in)
 	for _, want := range []string{
 		"transaction rpg.v1.RpgService.Trade", "\nrequest: {", "\nresponse: {", `payload: {"currency":{"gold":"30"`,

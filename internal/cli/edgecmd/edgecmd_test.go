@@ -21,7 +21,7 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/httpapi"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -131,7 +131,7 @@ func serve(t testing.TB, service protoreflect.ServiceDescriptor) *server {
 		}
 		return stream.SendMsg(out)
 	}))
-	edgev1.RegisterClockServiceServer(g, gateway.Clock{Now: time.Now})
+	edgev1.RegisterClockServiceServer(g, httpapi.Clock{Now: time.Now})
 	done := make(chan struct{})
 	go func() {
 		defer close(done)

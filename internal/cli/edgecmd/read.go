@@ -12,7 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -80,7 +80,7 @@ func (f *readFlags) read(
 	a := out.GetResults()[0]
 	switch {
 	case a.GetError() != nil:
-		return nil, callError(gateway.StatusOf(txnstate.ErrorFromProto(a.GetError())).Err(), addr, opts, cfg)
+		return nil, callError(rpcstatus.Of(txnstate.ErrorFromProto(a.GetError())).Err(), addr, opts, cfg)
 	case a.GetInstance() == nil:
 		return nil, &ExitError{Code: ExitRefused, Err: errMissing(name, key)}
 	}

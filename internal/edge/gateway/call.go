@@ -14,7 +14,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
-	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
@@ -30,51 +31,36 @@ import (
 func (s *Gateway) Call(ctx context.Context, caller auth.Principal, asJSON bool, e *edgev1.Envelope) (txnIDs string, again bool, err error) {
 	c := s.calls
 	ctx = auth.WithPrincipal(ctx, caller)
-	reservation, full := c.admission.Reserve(admission.CallerOf(caller, ""), admission.Cost{admission.Requests: 1})
+	reservation, full := c.Admission.Reserve(admission.CallerOf(caller, ""), admission.Cost{admission.Requests: 1})
 	if full != nil {
 		return "", true, full.Err()
 	}
 	defer reservation.Release()
-	r := &RequestCtx{conn: enclosedConn(ctx), start: time.Now(), Method: e.GetMethod(), Body: e.GetBody(), Key: e.GetIdempotencyKey()}
-	r.conn.discards = true
-	r.conn.protocol, r.conn.codec, r.conn.header = caller.Kind, frame.Proto, nil
+	r := &dispatch.RequestCtx{Conn: dispatch.EnclosedConn(ctx), Start: time.Now(), Method: e.GetMethod(), Body: e.GetBody(),
+		Key: e.GetIdempotencyKey()}
+	r.Conn.Discards = true
+	r.Conn.Protocol, r.Conn.Codec, r.Conn.Header = caller.Kind, frame.Proto, nil
 	if asJSON {
-		r.conn.codec = frame.JSON
+		r.Conn.Codec = frame.JSON
 	}
 	for name, value := range e.GetHeaders() {
-		r.Header = append(r.Header, Field{Name: name, Value: value})
+		r.Header = append(r.Header, dispatch.Field{Name: name, Value: value})
 	}
 	var st *status.Status
-	r.Timeout, st = timeoutOf(e.GetTimeout(), 0)
+	r.Timeout, st = dispatch.TimeoutOf(e.GetTimeout(), 0)
 	if st == nil {
-		st = c.resolve(r)
+		st = c.Resolve(r)
 	}
-	if _, n := r.credential(); st == nil && n > 0 {
-		st = newStatus(codes.InvalidArgument, "", nil, "the request of a schedule or source cannot have credentials; remove the header")
+	if _, n := r.Credential(); st == nil && n > 0 {
+		st = rpcstatus.New(codes.InvalidArgument, "", nil, "the request of a schedule or source cannot have credentials; remove the header")
 	}
 	if st != nil {
-		c.finish(r, st)
-	} else if c.enter(r) {
-		c.runHandler(r) // the values in ctx, such as a redrive, must reach the transaction
+		c.Finish(r, st)
+	} else if c.Enter(r) {
+		c.RunHandler(r) // the values in ctx, such as a redrive, must reach the transaction
 	}
-	txnIDs = strings.Join(toMetadata(r.ResponseHeader)[TxnIDKey], ", ")
-	return txnIDs, r.Status != nil && repeatable(r.Status), r.Status.Err()
-}
-
-// repeatable reports whether a failed request may succeed if it is retried with the same
-// idempotency key.
-func repeatable(st *status.Status) bool {
-	if outcome.IsUnknown(st) {
-		return true
-	}
-	switch st.Code() {
-	case codes.Unavailable, codes.Aborted, codes.Canceled, codes.DeadlineExceeded:
-		return !outcome.IsFinal(st)
-	case codes.ResourceExhausted:
-		return retryAfter(st) > 0 // an oversized request has no retry delay
-	default:
-		return false
-	}
+	txnIDs = strings.Join(dispatch.ToMetadata(r.ResponseHeader)[dispatch.TxnIDKey], ", ")
+	return txnIDs, r.Status != nil && rpcstatus.Repeatable(r.Status), r.Status.Err()
 }
 
 // CheckCall returns an error unless name (package.Service/Method) is a unary method of this program
@@ -85,18 +71,18 @@ func CheckCall(name string, request []byte) error {
 	if err != nil || !ok {
 		return fmt.Errorf("this program has no method %q; write it as package.Service/Method", name)
 	}
-	m, err := newMethod(described)
+	m, err := dispatch.NewMethod(described)
 	switch {
 	case err != nil:
 		return err
-	case m.internal:
+	case m.Internal:
 		return fmt.Errorf("%s is internal", name)
-	case m.info.IsClientStream || m.info.IsServerStream:
+	case m.Info.IsClientStream || m.Info.IsServerStream:
 		return fmt.Errorf("%s is a streaming method; schedules and sources can call only unary methods", name)
-	case m.role > auth.Submitter:
-		return fmt.Errorf("%s requires the role %s, but schedules and sources have the role %s", name, m.role, auth.Submitter)
+	case m.Role > auth.Submitter:
+		return fmt.Errorf("%s requires the role %s, but schedules and sources have the role %s", name, m.Role, auth.Submitter)
 	}
-	if err := decodeBody(frame.JSON, m, request, m.input.New().Interface()); err != nil {
+	if err := dispatch.DecodeBody(frame.JSON, m, request, m.Input.New().Interface()); err != nil {
 		return errors.New(status.Convert(err).Message())
 	}
 	return nil

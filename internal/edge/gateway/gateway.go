@@ -22,17 +22,22 @@ import (
 	"google.golang.org/grpc/reflection"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/httpapi"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
+	"github.com/rocketcycle/rocketcycle/internal/edge/members"
+	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
 // Gateway serves services over gRPC, HTTP and WebSockets. Its methods are safe for concurrent use.
 type Gateway struct {
-	calls       *calls
-	web         *httpHandler
-	sockets     *sockets
+	calls       *dispatch.Calls
+	web         *httpapi.Handler
+	sockets     *httpapi.Sockets
 	grpc        *grpc.Server
 	health      *health.Server
-	connections *connections
+	connections *dispatch.Connections
 
 	draining chan struct{} // closed when built-in streams and WebSockets must finish
 	// abortSockets cancels sockets.work, which must exist before Serve, because the tunnel may start first.
@@ -45,40 +50,25 @@ type Gateway struct {
 }
 
 // New returns a gateway for the given services. It starts goroutines, so the caller must call Close.
-func New(cfg Config, services ...Service) (_ *Gateway, err error) {
-	c := &calls{cfg: cfg, methods: methodTable{}, errorMapper: errorMapper{cfg.Logger, cfg.Rules}, admission: newAdmission(cfg)}
-	c.memory = &memory{
-		Table: c.admission, maxRequest: cfg.MaxRequestBytes, maxResponse: responseRatio * cfg.memoryUnit(), logger: cfg.Logger,
-	}
-	c.identity = &identity{Authenticator: cfg.Authenticator, errorMapper: c.errorMapper, recheck: cfg.WebSocket.PingInterval}
-	c.identity.admitsAnonymous = cfg.Rules.AdmitAnonymous()
-	c.subscriptions = newSubscriptions(c)
-	c.proxies, err = parseProxies(cfg.TrustedProxies)
+func New(cfg dispatch.Config, services ...dispatch.Service) (_ *Gateway, err error) {
+	c, err := dispatch.New(cfg)
 	if err != nil {
 		return nil, err
 	}
-	c.access, err = newAccessLog(cfg.AccessLog, cfg.Logger)
-	if err != nil {
-		return nil, err
-	}
-	c.observer, err = newObserver(cfg)
-	if err != nil {
-		return nil, err
-	}
-	document, err := describe(cfg, services)
+	document, err := httpapi.Describe(cfg, services)
 	if err != nil {
 		return nil, err
 	}
 	s := &Gateway{
 		calls: c, health: health.NewServer(),
-		draining: make(chan struct{}), serving: true, connections: &connections{limit: maxConnections()},
+		draining: make(chan struct{}), serving: true, connections: &dispatch.Connections{Limit: dispatch.MaxConnections()},
 	}
-	s.sockets = &sockets{
-		calls: c, draining: s.draining, stopping: stopping(0),
-		origins: &origins{pages: cfg.AllowedOrigins, hosts: cfg.allowedHosts(), logger: cfg.Logger},
+	s.sockets = &httpapi.Sockets{
+		Calls: c, Draining: s.draining, Stopping: httpapi.Stopping(0),
+		Origins: &httpapi.Origins{Pages: cfg.AllowedOrigins, Hosts: httpapi.AllowedHosts(cfg), Logger: cfg.Logger},
 	}
-	s.sockets.work, s.abortSockets = context.WithCancel(context.Background()) //nolint:gosec // Serve calls it
-	s.grpc = newGRPC(cfg, s.endWithServer, c.methods)
+	s.sockets.Work, s.abortSockets = context.WithCancel(context.Background()) //nolint:gosec // Serve calls it
+	s.grpc = newGRPC(cfg, s.endWithServer, c.Methods)
 	defer func() {
 		if err != nil {
 			s.Close()
@@ -87,7 +77,7 @@ func New(cfg Config, services ...Service) (_ *Gateway, err error) {
 	if err = s.register(services); err != nil {
 		return nil, err
 	}
-	s.web, err = newHTTPHandler(c, s.sockets, services, document, s.Serving)
+	s.web, err = httpapi.NewHandler(c, s.sockets, services, document, s.Serving)
 	if err != nil {
 		return nil, err
 	}
@@ -96,57 +86,45 @@ func New(cfg Config, services ...Service) (_ *Gateway, err error) {
 }
 
 // register adds the services and the built-in services to the gRPC server.
-func (s *Gateway) register(list []Service) error {
-	services := &registrar{rules: s.calls.cfg.Rules, methods: s.calls.methods}
-	builtin := &registrar{methods: methodTable{}}
-	for i, service := range list {
-		if service.Register == nil {
-			return fmt.Errorf("service %d has no Register function", i)
-		}
-		service.Register(services)
+func (s *Gateway) register(list []dispatch.Service) error {
+	services, err := s.calls.Register(list)
+	if err != nil {
+		return err
 	}
-	edgev1.RegisterCallServiceServer(builtin, callService{sockets: s.sockets})
+	builtin := dispatch.NewRegistrar()
+	edgev1.RegisterCallServiceServer(builtin, httpapi.CallService{Sockets: s.sockets})
 	healthv1.RegisterHealthServer(builtin, s.health)
-	edgev1.RegisterClockServiceServer(builtin, Clock{Now: s.calls.cfg.Clock})
-	for _, m := range services.methods {
-		s.calls.prepare(m)
-		if m.anonymous && !m.appliesRules { // the platform's own methods are open only as far as the rules are
-			s.calls.identity.admitsAnonymous = true
-		}
-	}
-	for _, m := range builtin.methods { // they do not count as requests, and the shared stream checks credentials itself
-		m.overGRPC = m.stream
-		if m.unary != nil {
+	edgev1.RegisterClockServiceServer(builtin, httpapi.Clock{Now: s.calls.Config.Clock})
+	for _, m := range builtin.Methods { // they do not count as requests, and the shared stream checks credentials itself
+		m.OverGRPC = m.Stream
+		if m.Unary != nil {
 			serve := func(srv any, stream grpc.ServerStream) error {
 				receive := stream.RecvMsg
-				if m.input.Descriptor().Fields().Len() == 0 { // GetTime has no limit, so a client must not keep it waiting
+				if m.Input.Descriptor().Fields().Len() == 0 { // GetTime has no limit, so a client must not keep it waiting
 					receive = func(any) error { return nil }
 				}
-				out, err := m.unary(srv, stream.Context(), receive, nil)
+				out, err := m.Unary(srv, stream.Context(), receive, nil)
 				if err != nil {
 					return err
 				}
 				return stream.SendMsg(out)
 			}
 			// gRPC applies its stream interceptor only to methods that stream.
-			m.overGRPC = func(srv any, stream grpc.ServerStream) error { return s.endWithServer(srv, stream, m.info, serve) }
+			m.OverGRPC = func(srv any, stream grpc.ServerStream) error { return s.endWithServer(srv, stream, m.Info, serve) }
 		}
 	}
-	for _, r := range []*registrar{services, builtin} {
-		if err := errors.Join(r.errs...); err != nil {
+	for _, r := range []*dispatch.Registrar{services, builtin} {
+		if err := errors.Join(r.Errs...); err != nil {
 			return err
 		}
-		r.serve(s.grpc, s.calls.cfg.DefaultTimeout)
+		r.Serve(s.grpc, s.calls.Config.DefaultTimeout)
 	}
-	for _, desc := range services.services {
+	for _, desc := range services.Services {
 		s.names = append(s.names, desc.ServiceName)
 	}
 	reflection.Register(s.grpc)
 	return nil
 }
-
-// maxHeaderBytes limits the size of a request's headers over HTTP and gRPC.
-const maxHeaderBytes = 64 << 10
 
 // headerTimeout limits the arrival of each HTTP/1 header, and the TLS handshake.
 const headerTimeout = 10 * time.Second
@@ -159,19 +137,10 @@ const streamWorkers = 512
 // estimate one, at nearly every request under a light load.
 const receiveWindow = 256 << 10
 
-// maxStreams returns the limit on concurrent calls per gRPC connection; clients queue further
-// calls. It bounds the resources that a connection can hold before the limits on requests and
-// subscriptions apply. It must be higher than those limits: when a connection reaches it, gRPC stops
-// reading the connection until a method returns, and a method that ignores its context may never
-// return.
-func (c Config) maxStreams() uint32 {
-	return uint32(min(c.MaxInFlight+2*c.MaxSubscriptions+1, math.MaxInt32)) //nolint:gosec // the value is never negative
-}
-
-func newGRPC(cfg Config, outer grpc.StreamServerInterceptor, methods methodTable) *grpc.Server {
+func newGRPC(cfg dispatch.Config, outer grpc.StreamServerInterceptor, methods dispatch.MethodTable) *grpc.Server {
 	options := append(slices.Clone(cfg.GRPCOptions),
-		grpc.MaxConcurrentStreams(cfg.maxStreams()),
-		grpc.ForceServerCodecV2(newCodec()),
+		grpc.MaxConcurrentStreams(cfg.MaxStreams()),
+		grpc.ForceServerCodecV2(dispatch.NewCodec()),
 		// Long-lived goroutines avoid growing a new stack for each request. When all are busy, gRPC
 		// starts a new goroutine.
 		grpc.NumStreamWorkers(streamWorkers),
@@ -181,15 +150,15 @@ func newGRPC(cfg Config, outer grpc.StreamServerInterceptor, methods methodTable
 		// Time limit for a new connection's handshake. A graceful shutdown waits for handshakes, so a client that
 		// never completes one delays the shutdown by this long.
 		grpc.ConnectionTimeout(min(5*time.Second, cfg.DrainTimeout/2)),
-		grpc.MaxHeaderListSize(maxHeaderBytes),
-		grpc.InTapHandle(keepHeader),
+		grpc.MaxHeaderListSize(dispatch.MaxHeaderBytes),
+		grpc.InTapHandle(dispatch.KeepHeader),
 		grpc.ChainStreamInterceptor(outer),
 		grpc.UnknownServiceHandler(func(_ any, stream grpc.ServerStream) error {
 			name, _ := grpc.MethodFromServerStream(stream)
 			header, _ := metadata.FromIncomingContext(stream.Context())
-			st := methods.unknown(name, true)
-			stream.SetTrailer(FailureTrailer(header, st))
-			return fitStatus(st).Err()
+			st := methods.Unknown(name, true)
+			stream.SetTrailer(dispatch.FailureTrailer(header, st))
+			return rpcstatus.FitStatus(st).Err()
 		}),
 	)
 	if cfg.TLS != nil {
@@ -210,35 +179,35 @@ func (s *Gateway) Serve(ctx context.Context, httpListener, grpcListener net.List
 	defer abort()
 	context.AfterFunc(work, s.abortSockets)
 	at, ok := httpListener.Addr().(*net.TCPAddr)
-	s.sockets.origins.local = ok && at.IP.IsLoopback() && s.calls.cfg.open()
-	s.calls.directOnly = s.sockets.origins.local && len(s.calls.proxies) == 0 && len(s.calls.cfg.Hosts) == 0
+	s.sockets.Origins.Local = ok && at.IP.IsLoopback() && s.calls.Config.Open()
+	s.calls.DirectOnly = s.sockets.Origins.Local && len(s.calls.Proxies) == 0 && len(s.calls.Config.Hosts) == 0
 	web := &http.Server{
 		Handler:           s,
 		ReadHeaderTimeout: headerTimeout,
 		// These timeouts limit requests that are rejected before their body is read, because net/http still drains the
-		// body. For an admitted request, the method httpHandler.bounded sets its own deadlines instead.
-		ReadTimeout:    s.calls.cfg.DefaultTimeout,
-		WriteTimeout:   s.calls.cfg.DefaultTimeout + writeGrace,
-		MaxHeaderBytes: maxHeaderBytes,
+		// body. For an admitted request, the method Handler.bounded sets its own deadlines instead.
+		ReadTimeout:    s.calls.Config.DefaultTimeout,
+		WriteTimeout:   s.calls.Config.DefaultTimeout + httpapi.WriteGrace,
+		MaxHeaderBytes: dispatch.MaxHeaderBytes,
 		BaseContext:    func(net.Listener) context.Context { return work },
-		ErrorLog:       slog.NewLogLogger(s.calls.cfg.Logger.Handler(), slog.LevelDebug),
+		ErrorLog:       slog.NewLogLogger(s.calls.Config.Logger.Handler(), slog.LevelDebug),
 	}
-	if s.calls.cfg.ConfigureHTTP != nil {
-		s.calls.cfg.ConfigureHTTP(web)
+	if s.calls.Config.ConfigureHTTP != nil {
+		s.calls.Config.ConfigureHTTP(web)
 	}
 	// The group's context ends when one of the servers fails.
 	group, failure := errgroup.WithContext(context.WithoutCancel(ctx))
 	group.Go(func() error {
-		err := s.grpc.Serve(layerListener{Listener: grpcListener, connections: s.connections, track: s.calls.trackConn})
+		err := s.grpc.Serve(dispatch.LayerListener{Listener: grpcListener, Connections: s.connections, Track: s.calls.TrackConn})
 		if !errors.Is(err, grpc.ErrServerStopped) { // the drain may start before Serve does
 			return err
 		}
 		return nil
 	})
 	group.Go(func() error {
-		var listener net.Listener = layerListener{Listener: httpListener, connections: s.connections}
-		if s.calls.cfg.TLS != nil {
-			listener = tls.NewListener(listener, s.calls.cfg.TLS)
+		var listener net.Listener = dispatch.LayerListener{Listener: httpListener, Connections: s.connections}
+		if s.calls.Config.TLS != nil {
+			listener = tls.NewListener(listener, s.calls.Config.TLS)
 		}
 		err := web.Serve(listener)
 		if !errors.Is(err, http.ErrServerClosed) {
@@ -247,7 +216,7 @@ func (s *Gateway) Serve(ctx context.Context, httpListener, grpcListener net.List
 		return nil
 	})
 
-	delay := s.calls.cfg.DrainDelay
+	delay := s.calls.Config.DrainDelay
 	select {
 	case <-ctx.Done():
 	case <-failure.Done():
@@ -275,10 +244,10 @@ func (s *Gateway) drain(web *http.Server, delay time.Duration, abort context.Can
 	if delay > 0 {
 		time.Sleep(delay) // keep serving requests during the delay
 	}
-	s.sockets.close()
-	s.calls.subscriptions.end()
+	s.sockets.Close()
+	s.calls.Subscriptions.End()
 	close(s.draining)
-	timeout := time.NewTimer(s.calls.cfg.DrainTimeout)
+	timeout := time.NewTimer(s.calls.Config.DrainTimeout)
 	defer timeout.Stop()
 	end, giveUp := context.WithCancel(context.Background())
 	defer giveUp()
@@ -286,7 +255,7 @@ func (s *Gateway) drain(web *http.Server, delay time.Duration, abort context.Can
 	finished := make(chan struct{})
 	stopping.Go(func() { _ = web.Shutdown(end) })
 	stopping.Go(s.grpc.GracefulStop)
-	stopping.Go(s.sockets.open.Wait)
+	stopping.Go(s.sockets.Open.Wait)
 	go func() {
 		defer close(finished)
 		stopping.Wait()
@@ -295,8 +264,9 @@ func (s *Gateway) drain(web *http.Server, delay time.Duration, abort context.Can
 	select {
 	case <-finished:
 	case <-timeout.C:
-		if n := s.calls.unfinishedCalls(); n > 0 { // otherwise only idle connections remain
-			cutOff = fmt.Errorf("%d requests did not finish within the drain time-out of %v and were cut off", n, s.calls.cfg.DrainTimeout)
+		if n := s.calls.UnfinishedCalls(); n > 0 { // otherwise only idle connections remain
+			cutOff = fmt.Errorf("%d requests did not finish within the drain time-out of %v and were cut off", n,
+				s.calls.Config.DrainTimeout)
 		}
 		abort()
 		giveUp()
@@ -304,13 +274,13 @@ func (s *Gateway) drain(web *http.Server, delay time.Duration, abort context.Can
 		s.grpc.Stop() // unblocks GracefulStop, unless a handler ignores its context
 		select {
 		case <-finished:
-		case <-time.After(grace): // a handler is stuck; it is reported below
+		case <-time.After(dispatch.Grace): // a handler is stuck; it is reported below
 		}
 	}
 	// Give the canceled requests time to return.
-	last, cancel := context.WithTimeout(context.Background(), grace)
+	last, cancel := context.WithTimeout(context.Background(), dispatch.Grace)
 	defer cancel()
-	if stuck := s.calls.awaitCalls(last); stuck > 0 {
+	if stuck := s.calls.AwaitCalls(last); stuck > 0 {
 		return errors.Join(cutOff, fmt.Errorf("%d requests are still running after their context was canceled", stuck))
 	}
 	return cutOff
@@ -341,35 +311,28 @@ func (s *Gateway) Serving() bool {
 	return s.serving
 }
 
-// Status is a snapshot of a server's load.
-type Status struct {
-	// InFlight is the number of requests in progress.
-	InFlight int
-	// WebSockets is the number of open WebSockets.
-	WebSockets int
-	// Subscriptions is the number of open subscriptions.
-	Subscriptions int
-	// ReservedBytes is the memory for unsent responses, and for the requests of end users.
-	ReservedBytes int
-	// Shed counts the requests rejected because the edge was full, and the connections refused for lack of
-	// open files.
-	Shed uint64
-	// Limited counts, for each entry of Config.Callers, the requests that its limits have rejected.
-	Limited map[string]uint64
-	// Failed counts the requests that have failed because of the platform. Unclear counts those whose error a client
-	// could also have provoked, such as a timeout.
-	Failed, Unclear uint64
-	// LastFailure is the method and the error message of the latest request in Failed.
-	LastFailure string
-}
-
 // Status returns the server's current load.
-func (s *Gateway) Status() Status {
-	u := s.calls.admission.Usage()
-	out := Status{
-		InFlight: inFlight(u), WebSockets: u.Reserved[admission.Sockets], Subscriptions: u.Reserved[admission.Subscriptions],
-		ReservedBytes: u.Reserved[admission.Bytes], Shed: u.Shed + s.connections.refused.Load(), Limited: u.Limited,
+func (s *Gateway) Status() dispatch.Status {
+	u := s.calls.Admission.Usage()
+	out := dispatch.Status{
+		InFlight: dispatch.InFlight(u), WebSockets: u.Reserved[admission.Sockets], Subscriptions: u.Reserved[admission.Subscriptions],
+		ReservedBytes: u.Reserved[admission.Bytes], Shed: u.Shed + s.connections.Refused.Load(), Limited: u.Limited,
 	}
-	s.calls.failures.report(&out)
+	s.calls.Failures.Report(&out)
 	return out
 }
+
+// Admission returns the table that admits the gateway's requests.
+func (s *Gateway) Admission() *admission.Table { return s.calls.Admission }
+
+// SetMembers sets the source of end users' roles, without which a rule that follows memberships hides every instance.
+// It must be called before Serve.
+func (s *Gateway) SetMembers(cache *members.Cache) { s.calls.Members = cache }
+
+// OpenQuery starts a live query for a stream of this gateway.
+func (s *Gateway) OpenQuery(ctx context.Context, in *edgev1.SubscribeQueryRequest) (*dispatch.Query, error) {
+	return s.calls.OpenQuery(ctx, in)
+}
+
+// Traffic returns the counters of the finished calls.
+func (s *Gateway) Traffic() *adminv1.EdgeTraffic { return s.calls.Observer.Traffic.Report() }

@@ -1,39 +1,31 @@
 package gateway
 
 import (
-	"strings"
 	"sync"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
-	reflectionv1 "google.golang.org/grpc/reflection/grpc_reflection_v1"
-	reflectionv1alpha "google.golang.org/grpc/reflection/grpc_reflection_v1alpha"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
 )
-
-// isBuiltin reports whether method belongs to the health or the reflection service.
-func isBuiltin(method string) bool {
-	return strings.HasPrefix(method, "/grpc.health.v1.Health/") ||
-		method == reflectionv1.ServerReflection_ServerReflectionInfo_FullMethodName ||
-		method == reflectionv1alpha.ServerReflection_ServerReflectionInfo_FullMethodName
-}
 
 // endWithServer limits health and reflection calls, and ends them when the server drains; a client could otherwise
 // keep them open indefinitely. Application streams are allowed to finish.
 func (s *Gateway) endWithServer(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
-	if !isBuiltin(info.FullMethod) {
+	if !dispatch.IsBuiltin(info.FullMethod) {
 		return next(srv, stream)
 	}
-	remote := newRemoteStream(stream)
-	remote.who = unauthenticatedClient(s.calls.remoteConn(stream.Context()).from) // behind any proxy
-	reservation, st := s.calls.admission.Reserve(remote.who.account, admission.Cost{admission.Probes: 1})
+	remote := dispatch.NewRemoteStream(stream)
+	remote.Who = dispatch.UnauthenticatedClient(s.calls.RemoteConn(stream.Context()).From) // behind any proxy
+	reservation, st := s.calls.Admission.Reserve(remote.Who.Account, admission.Cost{admission.Probes: 1})
 	if st != nil {
 		return st.Err()
 	}
 	if !info.IsClientStream {
-		remote.receiveTimeout = s.calls.cfg.DefaultTimeout
+		remote.ReceiveTimeout = s.calls.Config.DefaultTimeout
 	}
 	watch := &builtinStream{ServerStream: remote}
 	done := make(chan error, 1)
@@ -51,7 +43,7 @@ func (s *Gateway) endWithServer(srv any, stream grpc.ServerStream, info *grpc.St
 		return err
 	case <-watch.notServing():
 		// Returning ends the stream, and with it the handler.
-		return newStatus(codes.Unavailable, "", nil, "the edge is stopping").Err()
+		return rpcstatus.New(codes.Unavailable, "", nil, "the edge is stopping").Err()
 	}
 }
 

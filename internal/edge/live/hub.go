@@ -92,7 +92,7 @@ func (h *Hub) Close() {
 	h.running.Wait()
 }
 
-// Subscribe passes the events of a live list to send, as the caller in ctx may see them. Each is a *gateway.Prepared.
+// Subscribe passes the events of a live list to send, as the caller in ctx may see them. Each is a *dispatch.Prepared.
 // It returns only when ctx is done or the list fails. It clears in.After.
 func (h *Hub) Subscribe(ctx context.Context, in *edgev1.SubscribeListRequest, beat Heartbeat, send func(any) error) error {
 	caller := access.CallerFrom(ctx)

@@ -13,7 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/anypb"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
@@ -48,7 +48,7 @@ type part struct {
 
 	mu sync.Mutex
 	// event is the part as the window's audience sees it. It is weak so that a quiet window retains no encoded rows.
-	event weak.Pointer[gateway.Prepared]
+	event weak.Pointer[dispatch.Prepared]
 }
 
 // placed is a row with its index in a state.
@@ -130,7 +130,7 @@ func (v viewer) send(update []*part, send func(any) error) error {
 }
 
 // event returns the event of a part. It is shared, unless the caller sees more of its rows than the audience does.
-func (v viewer) event(p *part) (*gateway.Prepared, error) {
+func (v viewer) event(p *part) (*dispatch.Prepared, error) {
 	w := v.window
 	if v.caller.EndUser && v.caller != w.audience && len(w.rule.Private) > 0 &&
 		slices.ContainsFunc(p.rows, func(r placed) bool { return w.rule.Level(v.caller, r.message) == access.Full }) {
@@ -147,7 +147,7 @@ func (v viewer) event(p *part) (*gateway.Prepared, error) {
 	return e, err
 }
 
-func (v viewer) encode(p *part) (*gateway.Prepared, error) {
+func (v viewer) encode(p *part) (*dispatch.Prepared, error) {
 	e := &edgev1.ListEvent{Removed: p.removed, More: p.more}
 	for _, r := range p.rows {
 		described, err := v.describe(r)
@@ -156,7 +156,7 @@ func (v viewer) encode(p *part) (*gateway.Prepared, error) {
 		}
 		e.Rows = append(e.Rows, described)
 	}
-	return gateway.Prepare(e), nil
+	return dispatch.Prepare(e), nil
 }
 
 // describe returns a row as the caller sees it. Its position depends only on that, so it reveals no private field.

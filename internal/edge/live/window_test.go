@@ -16,7 +16,7 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/edge/live"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -140,7 +140,7 @@ func TestSubscribersOfAPublicListShareItsWork(t *testing.T) {
 					t.Errorf("it is %t that some of %d subscribers wait for the pace", waiting, n)
 				}
 				time.Sleep(time.Second)
-				events := map[*gateway.Prepared]bool{}
+				events := map[*dispatch.Prepared]bool{}
 				for i, c := range clients {
 					c.expect("[k99] [-k99 k19] [-k19 own]")
 					if _, got := c.row("own"); (got.GetFullname() != "") != (i == 0) {

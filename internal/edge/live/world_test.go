@@ -27,7 +27,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/edge/listcopy"
 	"github.com/rocketcycle/rocketcycle/internal/edge/live"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -391,7 +391,7 @@ type client struct {
 	list listcopy.List
 	// updates describes the updates since the last call of expect, and events holds all events.
 	updates []string
-	events  []*gateway.Prepared
+	events  []*dispatch.Prepared
 	// blocked, if not nil, keeps the client from reading until it is closed.
 	blocked chan struct{}
 	// err is the result of the last stream, or nil while it runs.
@@ -431,14 +431,14 @@ func (c *client) subscribe(h *live.Hub) *client {
 		ctx = c.admission.NewContext(ctx, admission.CallerOf(who, ""))
 	}
 	beat := live.Heartbeat{Due: time.Tick(c.heartbeat), Send: func() error {
-		return c.receive(ctx, gateway.Prepare(&edgev1.ListEvent{Heartbeat: true}))
+		return c.receive(ctx, dispatch.Prepare(&edgev1.ListEvent{Heartbeat: true}))
 	}}
 	done := make(chan struct{})
 	c.cancel, c.err = func() { cancel(); <-done }, nil
 	go func() {
 		defer close(done)
 		//nolint:forcetypeassert // the hub sends this type
-		err := h.Subscribe(ctx, in, beat, func(e any) error { return c.receive(ctx, e.(*gateway.Prepared)) })
+		err := h.Subscribe(ctx, in, beat, func(e any) error { return c.receive(ctx, e.(*dispatch.Prepared)) })
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.err = err
@@ -457,7 +457,7 @@ func (c *client) block() (resume func()) {
 	return func() { close(blocked) }
 }
 
-func (c *client) receive(ctx context.Context, event *gateway.Prepared) error {
+func (c *client) receive(ctx context.Context, event *dispatch.Prepared) error {
 	c.mu.Lock()
 	blocked := c.blocked
 	c.mu.Unlock()

@@ -14,7 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/edge/live"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -30,14 +30,14 @@ type Result struct {
 	// Roles lists the caller's memberships on which the result depends.
 	Roles []*rkcyv1.KeptRole
 
-	event atomic.Pointer[gateway.Prepared]
+	event atomic.Pointer[dispatch.Prepared]
 }
 
-// Prepare is like gateway.Prepare for an event that was made from r. Most watchers make the same one, and so encode it once.
-func (r *Result) Prepare(event proto.Message) *gateway.Prepared {
+// Prepare is like dispatch.Prepare for an event that was made from r. Most watchers make the same one, and so encode it once.
+func (r *Result) Prepare(event proto.Message) *dispatch.Prepared {
 	last := r.event.Load()
 	if last == nil || !proto.Equal(last.Message(), event) {
-		last = gateway.Prepare(event)
+		last = dispatch.Prepare(event)
 		r.event.Store(last)
 	}
 	return last

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/edge/live"
 	"github.com/rocketcycle/rocketcycle/internal/edge/livequery"
 	"github.com/rocketcycle/rocketcycle/internal/edge/members"
@@ -65,15 +65,15 @@ func (s *Service) follow(out grpc.ServerStream, h *hubs, beat live.Heartbeat, up
 }
 
 // updateQuery calls the method of a query, and sends its outcome if that is news to the client.
-func (sub *subscriber) updateQuery(ctx context.Context, query *gateway.Query) error {
+func (sub *subscriber) updateQuery(ctx context.Context, query *dispatch.Query) error {
 	var latest atomic.Pointer[livequery.Result] // an interceptor may call the method on another goroutine
-	run := func(ctx context.Context, step txn.Step) (gateway.QueryOutcome, error) {
+	run := func(ctx context.Context, step txn.Step) (dispatch.QueryOutcome, error) {
 		result, err := sub.watcher.Latest(ctx, step)
 		if err != nil {
-			return gateway.QueryOutcome{}, err
+			return dispatch.QueryOutcome{}, err
 		}
 		latest.Store(result)
-		return gateway.QueryOutcome{Value: result.Value, Failure: result.Failure}, nil
+		return dispatch.QueryOutcome{Value: result.Value, Failure: result.Failure}, nil
 	}
 	resolve := func(rule *access.Rule, instance proto.Message) (txn.Caller, error) {
 		return sub.stream.Resolve(ctx, rule, instance)

@@ -13,7 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/edge/live"
 	"github.com/rocketcycle/rocketcycle/internal/edge/livequery"
 	"github.com/rocketcycle/rocketcycle/internal/edge/members"
@@ -45,7 +45,7 @@ type Config struct {
 	// Run runs the transactions of live queries.
 	Run livequery.Runner
 	// OpenQuery is the method of the edge's gateway.
-	OpenQuery func(context.Context, *edgev1.SubscribeQueryRequest) (*gateway.Query, error)
+	OpenQuery func(context.Context, *edgev1.SubscribeQueryRequest) (*dispatch.Query, error)
 	// Lists configures the live lists. Its Rules and Logger are ignored in favor of those of this Config.
 	Lists  live.Config
 	Logger *slog.Logger

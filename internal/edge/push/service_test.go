@@ -10,7 +10,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/edge/push"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -37,7 +37,7 @@ func (s eventStream[E]) Send(e *E) error {
 }
 
 func (s eventStream[E]) SendMsg(m any) error {
-	if p, ok := m.(*gateway.Prepared); ok {
+	if p, ok := m.(*dispatch.Prepared); ok {
 		m = p.Message()
 	}
 	return s.Send(m.(*E))

@@ -6,7 +6,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -46,7 +46,7 @@ func (s *Service) List(ctx context.Context, in *edgev1.ListRequest) (*edgev1.Lis
 	} else if now != member {
 		return nil, txn.Errorf(errcode.Unavailable, "the caller's role has changed during the list; try again")
 	}
-	return out, gateway.Reserve(ctx, codec.Size(out))
+	return out, dispatch.Reserve(ctx, codec.Size(out))
 }
 
 func (s *Service) list(ctx context.Context, in *edgev1.ListRequest) (*edgev1.ListResponse, error) {

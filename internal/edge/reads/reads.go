@@ -28,7 +28,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/edge/members"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -139,7 +139,7 @@ func (s *Service) Read(ctx context.Context, in *edgev1.ReadRequest) (*edgev1.Rea
 				size += codec.Size(result)
 			}
 		}
-		if err := gateway.Reserve(ctx, size); err != nil {
+		if err := dispatch.Reserve(ctx, size); err != nil {
 			return nil, err
 		}
 	}

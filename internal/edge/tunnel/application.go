@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
 )
 
 // Every call of an application uses this one gRPC method, and names its own in a header. No name that an application
@@ -25,12 +26,12 @@ func (s *Server) AddGateway(g *gateway.Gateway) {
 	}, nil)
 }
 
-// Call calls the method of the application that gateway.TunnelContext has put into ctx. Its error is a gRPC status. A
+// Call calls the method of the application that dispatch.TunnelContext has put into ctx. Its error is a gRPC status. A
 // timeout causes no backoff, because an end user may have chosen the deadline.
 func (c *Client) Call(ctx context.Context, id string, in, out any, opts ...grpc.CallOption) error {
 	p, err := c.beginCall(id)
 	if err != nil {
-		return gateway.StatusOf(err).Err()
+		return rpcstatus.Of(err).Err()
 	}
 	defer c.endCall(id, p)
 	err = p.conn.Invoke(ctx, applicationMethod, in, out, opts...)

@@ -21,7 +21,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -184,7 +184,7 @@ func (c *Client) outcome(id string, err error) error {
 	case code == codes.Unavailable || code == codes.DeadlineExceeded || code == codes.Canceled:
 		return errUnavailable(id, status.Convert(err).Message())
 	}
-	return txn.Errorf(gateway.TxnCode(code), "node %s: %s", id, status.Convert(err).Message())
+	return txn.Errorf(rpcstatus.TxnCode(code), "node %s: %s", id, status.Convert(err).Message())
 }
 
 // Read reads instances from a node's caches. It returns an error if the call as a whole failed;

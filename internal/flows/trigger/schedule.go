@@ -13,6 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -231,7 +232,7 @@ func (s *schedules) run(ctx context.Context, r *rkcyv1.ScheduleRun) {
 			return
 		}
 		logger.Error("a schedule failed", "error", err)
-		end.Error = &rkcyv1.Error{Code: gateway.TxnCode(status.Code(err)), Message: status.Convert(err).Message()}
+		end.Error = &rkcyv1.Error{Code: rpcstatus.TxnCode(status.Code(err)), Message: status.Convert(err).Message()}
 	}
 	end.EndedMs, end.CutNumber = s.runner.Now().UnixMilli(), s.runner.CutNumber()
 	for {

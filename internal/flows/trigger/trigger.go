@@ -17,6 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/internal/flows/jobrun"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -46,7 +47,7 @@ func (r *Runner) callOnce(
 			if err != nil {
 				last = "; last error: " + status.Convert(err).Message()
 			}
-			return txnIDs, gateway.StatusOf(txn.Errorf(errcode.DeadlineExceeded,
+			return txnIDs, rpcstatus.Of(txn.Errorf(errcode.DeadlineExceeded,
 				"the request was first submitted at %s and its idempotency key may have expired, so its outcome is unknown%s",
 				firstAttempt.UTC().Format(time.RFC3339), last).
 				With(errdetail.Outcome, errdetail.OutcomeUnknown)).Err()

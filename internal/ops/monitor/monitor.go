@@ -15,7 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
@@ -40,7 +40,7 @@ type Config struct {
 	OtherProblems func() []*rkcyv1.Problem
 	// Edge returns the counters of the local edge, and Probe tries what its requests depend on. Both are nil
 	// without an edge.
-	Edge  func() gateway.Status
+	Edge  func() dispatch.Status
 	Probe func(context.Context) Diagnosis
 	// Callers returns the busiest callers of the local edge, beginning with those that it limits.
 	Callers func(n int) []admission.CallerUse

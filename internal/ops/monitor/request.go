@@ -7,7 +7,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -34,7 +34,7 @@ type Diagnosis struct{ Cause, Remedy string }
 type requestWatch struct {
 	probe func(context.Context) Diagnosis
 	// seen is the previous sample.
-	seen gateway.Status
+	seen dispatch.Status
 	// suspected is when a request last failed, probed is when the latest probe began, and found is its result.
 	suspected, probed time.Time
 	found             Diagnosis
@@ -61,7 +61,7 @@ func (m *Monitor) WatchRequests(ctx context.Context) error {
 }
 
 // sample takes the current counters of the edge, and returns a problem while its requests are failing.
-func (w *requestWatch) sample(ctx context.Context, s gateway.Status, now time.Time) []*rkcyv1.Problem {
+func (w *requestWatch) sample(ctx context.Context, s dispatch.Status, now time.Time) []*rkcyv1.Problem {
 	var failure Diagnosis
 	switch {
 	case s.Failed > w.seen.Failed:

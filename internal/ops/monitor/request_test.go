@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 )
 
 func TestRequestWatchReportsLastingFailures(t *testing.T) {
@@ -37,7 +37,7 @@ func TestRequestWatchReportsLastingFailures(t *testing.T) {
 				}
 				return d
 			}}
-			s, start := gateway.Status{LastFailure: "latest"}, time.Now()
+			s, start := dispatch.Status{LastFailure: "latest"}, time.Now()
 			counters := map[rune]*uint64{'f': &s.Failed, 's': &s.Shed, '?': &s.Unclear, '.': new(uint64)}
 			for i, event := range c.events {
 				*counters[event]++

@@ -13,7 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
@@ -207,7 +207,7 @@ func (s *symptoms) checkFlowControl() {
 	}
 }
 
-func (s *symptoms) checkEdge(e gateway.Status, callers func(int) []admission.CallerUse) {
+func (s *symptoms) checkEdge(e dispatch.Status, callers func(int) []admission.CallerUse) {
 	if s.edgeShed.count(e.Shed, s.now, time.Minute) > 0 {
 		s.note(0, health.EdgeShedding.New("an edge rejects requests because it is full",
 			"follow the runbook edge-shedding"))

@@ -9,7 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -22,7 +22,7 @@ func TestSymptomsBecomeProblemsAndClear(t *testing.T) {
 	reader := func(w writer.Status) round {
 		return func(s *symptoms, _ uint64) { s.checkReader(ReaderStatus{Status: w}) }
 	}
-	edge := func(e gateway.Status) round {
+	edge := func(e dispatch.Status) round {
 		callers := func(int) []admission.CallerUse {
 			return []admission.CallerUse{{Caller: "user:eve", Rejected: 9}, {Caller: "user:bob"}}
 		}
@@ -65,8 +65,8 @@ func TestSymptomsBecomeProblemsAndClear(t *testing.T) {
 		}},
 		{"rows_rejected", 10, end, reader(writer.Status{Rejected: 1})},
 		{"trigger_retrying", 360, end, func(s *symptoms, i uint64) { s.checkTriggers(i / 60) }},
-		{"edge_shedding", 0, 60, edge(gateway.Status{Shed: 1})},
-		{`["user:eve"]`, 0, 60, edge(gateway.Status{Limited: map[string]uint64{"user:*": 9}})},
+		{"edge_shedding", 0, 60, edge(dispatch.Status{Shed: 1})},
+		{`["user:eve"]`, 0, 60, edge(dispatch.Status{Limited: map[string]uint64{"user:*": 9}})},
 		{`"trim"`, 300, end, func(s *symptoms, i uint64) {
 			if i%60 == 0 {
 				tasks.Add("trim")

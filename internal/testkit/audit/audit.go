@@ -17,7 +17,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord/order"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -26,7 +26,7 @@ import (
 // IsSlowLoad reports whether a transaction was aborted, without effect, because loading an instance
 // from the database timed out. That can happen on a busy machine.
 func IsSlowLoad(err error) bool {
-	return gateway.StatusOf(err).Code() == codes.Unavailable && strings.Contains(err.Error(), "the database is unavailable")
+	return rpcstatus.Of(err).Code() == codes.Unavailable && strings.Contains(err.Error(), "the database is unavailable")
 }
 
 // Call calls a gRPC method, and repeats the call for up to a minute while it fails because loading an instance

@@ -23,7 +23,7 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/httpapi"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -77,7 +77,7 @@ func newScripted(t *testing.T, cancel func(), shares bool) *scripted {
 	t.Helper()
 	s := &scripted{script: make(chan attempt, 10), arrivals: make(chan arrival, 10), cancel: cancel, shares: shares}
 	rpc := grpc.NewServer(grpc.UnknownServiceHandler(respond))
-	edgev1.RegisterClockServiceServer(rpc, gateway.Clock{Now: time.Now})
+	edgev1.RegisterClockServiceServer(rpc, httpapi.Clock{Now: time.Now})
 	edgev1.RegisterCallServiceServer(rpc, s)
 	t.Cleanup(rpc.Stop)
 	for edge := range 2 {

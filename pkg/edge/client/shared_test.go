@@ -22,7 +22,7 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/httpapi"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/muxtest"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
@@ -282,7 +282,7 @@ func connectTo(t testing.TB, register func(*grpc.Server)) *client.Client {
 	}
 	server := grpc.NewServer(muxtest.ServerOption())
 	register(server)
-	edgev1.RegisterClockServiceServer(server, gateway.Clock{Now: time.Now})
+	edgev1.RegisterClockServiceServer(server, httpapi.Clock{Now: time.Now})
 	go func() { _ = server.Serve(listener) }()
 	t.Cleanup(server.Stop)
 	c, err := client.New(client.Config{Addrs: []string{listener.Addr().String()}})

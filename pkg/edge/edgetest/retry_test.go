@@ -13,7 +13,7 @@ import (
 
 	rpgedge "github.com/rocketcycle/rocketcycle/examples/rpg/edge"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
@@ -96,7 +96,7 @@ func TestFailedReadDoesNotSettleEarlierAttempt(t *testing.T) {
 	_, r := start(t, edge.Config{})
 	readFirst := func(ctx context.Context, in any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 		p, _ := auth.PrincipalFrom(ctx)
-		if _, err := (gateway.Runner{Runner: r}).Run(ctx, rpgv1.PlayerRead(p.Name).Step); err != nil {
+		if _, err := (dispatch.Runner{Runner: r}).Run(ctx, rpgv1.PlayerRead(p.Name).Step); err != nil {
 			return nil, err
 		}
 		return next(ctx, in)

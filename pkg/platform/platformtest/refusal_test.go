@@ -4,7 +4,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -41,7 +41,7 @@ func TestApplicationErrorIsFinal(t *testing.T) {
 				ctx, err := txn.WithIdempotency(within(t), name, nil)
 				must(t, err)
 				_, err = p.Run(ctx, step)
-				st := gateway.StatusOf(err)
+				st := rpcstatus.Of(err)
 				if _, retry := outcome.RetryDelay(st); txn.CodeOf(err) != c || retry || !outcome.IsRecorded(st) {
 					t.Errorf("%s: %v; asks for a retry: %v", name, err, retry)
 				}

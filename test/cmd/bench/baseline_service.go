@@ -25,7 +25,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/base/heap"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/httpapi"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/muxtest"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -131,7 +131,7 @@ func runService(ctx context.Context, cfg nodeConfig) (err error) {
 	}
 	// The service gets the same stream, codec and flow control as an edge. The client asks for the time once.
 	server := grpc.NewServer(muxtest.ServerOption(), grpc.StaticStreamWindowSize(1<<20), grpc.StaticConnWindowSize(4<<20))
-	edgev1.RegisterClockServiceServer(server, gateway.Clock{Now: time.Now})
+	edgev1.RegisterClockServiceServer(server, httpapi.Clock{Now: time.Now})
 	streamed, plain := muxtest.Register(server), &pgxService{pool: pool}
 	var trades rpgv1.RpgServiceServer = plain
 	if cfg.Committers > 0 {

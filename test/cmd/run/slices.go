@@ -105,7 +105,7 @@ var check = slice{"check", "programs, browsers, long procedures, random workload
 	short("internal/kafka").onKafka(),
 	short("test/e2e").only("^TestServersCommandLine$").onKafka(),
 	// These packages have goroutines, and their tests need no servers, so they are fast even with the race detector.
-	shortRace("pkg/edge/client", "internal/edge/gateway", "internal/edge/cluster", "internal/edge/push", "internal/edge/tunnel",
+	shortRace("pkg/edge/client", "internal/edge/gateway/...", "internal/edge/cluster", "internal/edge/push", "internal/edge/tunnel",
 		"internal/core/txnsubmit", "internal/core/txnlimit"),
 }}
 

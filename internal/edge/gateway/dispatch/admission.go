@@ -1,0 +1,81 @@
+package dispatch
+
+import (
+	"context"
+	"net/http"
+	"strconv"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
+	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
+)
+
+// responseRatio and memoryRatio are the limits of a response and of all messages, as multiples of that of a request.
+const responseRatio, memoryRatio = 16, 128
+
+// memoryUnit returns the size to which responseRatio and memoryRatio apply.
+func (c Config) memoryUnit() int { return max(c.MaxRequestBytes, defaults.RequestBytes) }
+
+func newAdmission(cfg Config) *admission.Table {
+	return admission.NewTable(admission.Config{Limits: cfg.Callers, Now: cfg.Clock, Capacity: admission.Cost{
+		admission.Requests:      cfg.MaxInFlight,
+		admission.Sockets:       cfg.WebSocket.MaxConnections,
+		admission.Streams:       cfg.WebSocket.MaxConnections,
+		admission.Subscriptions: cfg.MaxSubscriptions,
+		admission.Probes:        cfg.MaxSubscriptions,
+		admission.Bytes:         memoryRatio * cfg.memoryUnit(),
+		admission.ListBytes:     memoryRatio * defaults.RequestBytes,
+	}})
+}
+
+// InFlight returns the number of requests in flight, including those still being read or written.
+func InFlight(u admission.Usage) int {
+	return max(u.Reserved[admission.Requests], u.Reserved[admission.Methods])
+}
+
+// UnfinishedCalls returns the number of calls for which a stopping edge waits.
+func (c *Calls) UnfinishedCalls() int {
+	u := c.Admission.Usage()
+	return InFlight(u) + u.Reserved[admission.Subscriptions] + u.Reserved[admission.Probes]
+}
+
+// AwaitCalls waits until no call is unfinished or ctx ends, and returns the number that still are.
+func (c *Calls) AwaitCalls(ctx context.Context) int {
+	pause := supervise.Backoff{Min: time.Millisecond, Max: 50 * time.Millisecond}
+	for c.UnfinishedCalls() > 0 {
+		if err := pause.Wait(ctx); err != nil {
+			return c.UnfinishedCalls()
+		}
+	}
+	return 0
+}
+
+// These headers advertise limits before a client reaches them. They follow the IETF draft
+// "RateLimit header fields for HTTP" (draft-ietf-httpapi-ratelimit-headers-10).
+const (
+	RateLimitHeader  = "Ratelimit"
+	RatePolicyHeader = "Ratelimit-Policy"
+)
+
+// DescribeLimits sets the RateLimit headers: the edge's limit on requests in flight, and the caller's own rate limit.
+// full is true if the first has refused the request.
+func (c *Calls) DescribeLimits(h http.Header, who admission.Caller, full bool) {
+	q := c.Admission.Quota(who)
+	policy := `"in-flight";q=` + strconv.Itoa(c.Config.MaxInFlight) + `;qu="concurrent-requests"`
+	left := `"in-flight";r=` + strconv.Itoa(q.Free)
+	if full {
+		left = `"in-flight";r=0;t=` + strconv.FormatInt(quantity.CeilSeconds(rpcstatus.RetryDelay), 10)
+	}
+	if q.Rate > 0 {
+		policy += `, "caller";q=` + strconv.Itoa(q.Rate) + ";w=1"
+		left += `, "caller";r=` + strconv.Itoa(q.Remaining)
+	}
+	if q.Wait > 0 {
+		left += ";t=" + strconv.FormatInt(quantity.CeilSeconds(q.Wait), 10)
+	}
+	h.Set(RatePolicyHeader, policy)
+	h.Set(RateLimitHeader, left)
+}

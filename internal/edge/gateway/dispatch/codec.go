@@ -1,0 +1,126 @@
+package dispatch
+
+import (
+	"errors"
+	"log/slog"
+	"sync"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/encoding"
+	"google.golang.org/grpc/mem"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/types/dynamicpb"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
+)
+
+// serverCodec wraps the protobuf codec so that a malformed request fails with InvalidArgument instead of
+// Internal. gRPC responds with Internal whenever a codec returns an error, so Unmarshal returns nil and stores
+// the error in request.decodeErr instead.
+type serverCodec struct{ encoding.CodecV2 }
+
+// request is the value that remoteStream passes to gRPC for decoding.
+type request struct {
+	target    any
+	decodeErr error
+}
+
+// RawMessage is an encoded message, which the codec passes through.
+type RawMessage []byte
+
+// NewCodec returns a codec that discards unknown fields. Behind the edge, they would pass for the data of a newer release.
+func NewCodec() serverCodec {
+	return serverCodec{frame.GRPCCodec{CodecV2: frame.NewMessageCodec().DiscardUnknown()}}
+}
+
+func (c serverCodec) Unmarshal(data mem.BufferSlice, v any) error {
+	r, ours := v.(*request)
+	if !ours {
+		return c.CodecV2.Unmarshal(data, v)
+	}
+	if raw, ok := r.target.(*RawMessage); ok {
+		*raw = data.Materialize()
+	} else if err := c.CodecV2.Unmarshal(data, r.target); err != nil {
+		r.decodeErr = explain(data, r.target, err).Err()
+	}
+	return nil
+}
+
+// Marshal implements encoding.CodecV2.
+func (c serverCodec) Marshal(v any) (mem.BufferSlice, error) {
+	if u, ok := v.(*unsent); ok {
+		return mem.BufferSlice{u}, nil
+	}
+	return c.CodecV2.Marshal(v)
+}
+
+func explain(data mem.BufferSlice, v any, err error) *status.Status {
+	m, ok := v.(proto.Message)
+	if !ok {
+		return rpcstatus.New(codes.InvalidArgument, "", nil, "the request cannot be decoded: %v", err)
+	}
+	// The fast decoder for generated messages does not report where it failed; the reflective one
+	// does.
+	if slow := proto.Unmarshal(data.Materialize(), dynamicpb.NewMessage(m.ProtoReflect().Descriptor())); slow != nil {
+		err = slow
+	}
+	return rpcstatus.New(codes.InvalidArgument, "", nil, "not a valid %s: %s", m.ProtoReflect().Descriptor().FullName(),
+		rpcstatus.Tidy(err.Error()))
+}
+
+var ErrNoMessage = errors.New("the value is not a protobuf message")
+
+// Prepared is a message that is sent to many clients and encoded only once per encoding. A stream
+// handler passes it to SendMsg like any other message. It is safe for concurrent use.
+type Prepared struct {
+	message proto.Message
+	forms   [2]form // indexed by frame.Codec
+}
+
+type form struct {
+	once sync.Once
+	raw  []byte
+	err  error
+}
+
+// Prepare returns a Prepared for m. The caller must not modify m afterwards.
+func Prepare(m proto.Message) *Prepared { return &Prepared{message: m} }
+
+// Message returns the underlying message, which must not be modified.
+func (p *Prepared) Message() proto.Message { return p.message }
+
+// ProtoReflect implements proto.Message, so that interceptors can inspect the underlying message.
+func (p *Prepared) ProtoReflect() protoreflect.Message { return p.message.ProtoReflect() }
+
+func (p *Prepared) encoded(codec frame.Codec, logger *slog.Logger) ([]byte, error) {
+	f := &p.forms[codec]
+	f.once.Do(func() { f.raw, f.err = encodeBody(codec, p.message, logger) })
+	return f.raw, f.err
+}
+
+// encodeBody encodes a response message. Only JSON needs the logger.
+func encodeBody(as frame.Codec, m proto.Message, logger *slog.Logger) ([]byte, error) {
+	if as == frame.JSON {
+		return marshalResponse(m, logger)
+	}
+	return codec.Marshal(m)
+}
+
+// EncodeAny encodes a proto.Message, a *Prepared, or a *RawMessage that is already in the codec.
+func EncodeAny(codec frame.Codec, v any, logger *slog.Logger) ([]byte, error) {
+	switch v := v.(type) {
+	case *Prepared:
+		return v.encoded(codec, logger)
+	case *RawMessage:
+		return *v, nil
+	}
+	m, ok := v.(proto.Message)
+	if !ok {
+		return nil, ErrNoMessage
+	}
+	return encodeBody(codec, m, logger)
+}

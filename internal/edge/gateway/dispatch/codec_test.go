@@ -1,0 +1,31 @@
+package dispatch
+
+import (
+	"testing"
+
+	"google.golang.org/grpc/mem"
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+func TestRequestsLoseUnknownFields(t *testing.T) {
+	want := &rkcyv1.Transaction{Call: &rkcyv1.Step{Key: "k"}}
+	sent, unknown := proto.CloneOf(want), protowire.AppendVarint(protowire.AppendTag(nil, 1000, protowire.VarintType), 1)
+	sent.ProtoReflect().SetUnknown(unknown)
+	sent.GetCall().ProtoReflect().SetUnknown(unknown)
+	body, err := proto.Marshal(sent)
+	if err != nil {
+		t.Fatal(err)
+	}
+	unary, streamed := &rkcyv1.Transaction{}, &rkcyv1.Transaction{}
+	if err := DecodeBody(frame.Proto, nil, body, unary); err != nil || !proto.Equal(unary, want) {
+		t.Errorf("the request of a call is %v, %v", unary, err)
+	}
+	if err := NewCodec().Unmarshal(mem.BufferSlice{mem.SliceBuffer(body)}, &request{target: streamed}); err != nil ||
+		!proto.Equal(streamed, want) {
+		t.Errorf("the request of a stream is %v, %v", streamed, err)
+	}
+}

@@ -1,0 +1,87 @@
+package dispatch
+
+import (
+	"context"
+
+	"google.golang.org/grpc"
+
+	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+)
+
+// Development returns the issuer of development tokens if the edge is in development mode, and nil
+// otherwise. No option other than the authenticator itself selects that mode, so an edge that
+// authenticates its callers cannot be in it.
+func (c Config) Development() *devtoken.Issuer {
+	if i, ok := c.Authenticator.(*devtoken.Issuer); ok && i.Open {
+		return i
+	}
+	return nil
+}
+
+// Open reports whether a caller without credentials has full access.
+func (c Config) Open() bool { return c.Authenticator == nil || c.Development() != nil }
+
+// isDevelopmentAdmin reports whether p has its role only because the edge is in development mode.
+func (c *Calls) isDevelopmentAdmin(p *auth.Principal) bool {
+	return p.Role == auth.Admin && p.Name == "" && c.Config.Development() != nil
+}
+
+// applyDevelopment keeps development mode from hiding what a call without credentials would get in production. If the
+// method is open to anonymous users, the caller becomes one. Otherwise the call runs as an admin, with a warning.
+func (c *Calls) applyDevelopment(r *RequestCtx) {
+	m := r.Target
+	switch {
+	case !c.isDevelopmentAdmin(&r.Client.principal):
+	case m.appliesRules: // a read depends on its Concern, and the admin API is meant for staff
+	case m.Anonymous:
+		p := auth.Principal{Kind: auth.KindAnonymous}
+		r.Client = newClient(p, true, p.Caller(), r.Conn.From)
+		r.Client.presented = &auth.Credentials{} // so that it replaces the admin in the context of an HTTP request
+	case m.Route:
+		c.warnOfMode("route", m.ShortName, "unless it is for staff, set Route.EndUsers and send a token, or set Route.Anonymous")
+	case m.EndUsers:
+		c.warnOfMode("method", m.Name[1:], "send a token, or set option (rkcy.edge.v1.method).anonymous to open it to everyone")
+	default:
+		c.warnOfMode("method", m.Name[1:],
+			"unless it is for staff, set option (rkcy.edge.v1.method).end_users and send a token, or set .anonymous to open it to everyone")
+	}
+}
+
+// warnOfClosedConcern is like applyDevelopment for the request of a built-in read, list or subscription.
+func (c *Calls) warnOfClosedConcern(ctx context.Context, m *Method, request any) {
+	read, ok := request.(interface{ GetConcern() string })
+	if !ok || !m.appliesRules || !m.Anonymous {
+		return
+	}
+	p, _ := auth.PrincipalFrom(ctx)
+	if name := read.GetConcern(); c.isDevelopmentAdmin(&p) && c.Config.Rules.Has(name) && !c.Config.Rules.Concern(name).Anonymous {
+		c.warnOfMode("concern", name,
+			"send a token, or set public and anonymous in option (rkcy.v1.concern).visibility to show it to everyone")
+	}
+}
+
+func (c *Calls) warnOfMode(kind, name, remedy string) {
+	c.WarnOnce("a request without credentials works only in development mode, and would fail with UNAUTHENTICATED (401)",
+		kind, name, "remedy", remedy)
+}
+
+// watchConcerns is the interceptor that calls warnOfClosedConcern for a stream.
+func (c *Calls) watchConcerns(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
+	return next(srv, &watchedStream{stream, c, c.Methods[info.FullMethod]})
+}
+
+type watchedStream struct {
+	grpc.ServerStream
+	calls  *Calls
+	method *Method
+}
+
+// RecvMsg implements grpc.ServerStream.
+func (s *watchedStream) RecvMsg(request any) error {
+	if err := s.ServerStream.RecvMsg(request); err != nil {
+		return err
+	}
+	s.calls.warnOfClosedConcern(s.Context(), s.method, request)
+	return nil
+}

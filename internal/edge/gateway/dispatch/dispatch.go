@@ -1,0 +1,400 @@
+package dispatch
+
+import (
+	"cmp"
+	"context"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/rocketcycle/rocketcycle/internal/core/budget"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
+	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
+	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
+	"github.com/rocketcycle/rocketcycle/internal/edge/members"
+)
+
+// MaxTimeout is the maximum timeout that a client may request.
+const MaxTimeout = frame.MaxTimeout
+
+// Calls runs the services' methods for all protocols. Each call is a RequestCtx, which passes through begin,
+// authenticate, admit, its method, and finish. See docs/design/edge.md#the-path-of-a-call.
+type Calls struct {
+	Config        Config
+	Methods       MethodTable
+	ErrorMapper   rpcstatus.Mapper
+	Identity      *Identity
+	Members       *members.Cache // nil unless the rules follow memberships
+	Admission     *admission.Table
+	Memory        *Memory
+	Subscriptions *subscriptions
+	Proxies       proxies
+	Observer      observer
+	Access        *accessLog
+	Failures      failures
+	// DirectOnly is set if only loopback protects the server, so that it must refuse what a proxy forwards. Gateway.Serve
+	// sets it before serving.
+	DirectOnly bool
+	// warned is the set of warnings that WarnOnce has logged.
+	warned sync.Map
+}
+
+// New returns the path of calls for a configuration. It has no methods until register adds them.
+func New(cfg Config) (_ *Calls, err error) {
+	c := &Calls{Config: cfg, Methods: MethodTable{}, ErrorMapper: rpcstatus.Mapper{Logger: cfg.Logger, Rules: cfg.Rules},
+		Admission: newAdmission(cfg)}
+	c.Memory = &Memory{
+		Table: c.Admission, maxRequest: cfg.MaxRequestBytes, MaxResponse: responseRatio * cfg.memoryUnit(), logger: cfg.Logger,
+	}
+	c.Identity = &Identity{Authenticator: cfg.Authenticator, errorMapper: c.ErrorMapper, recheck: cfg.WebSocket.PingInterval}
+	c.Identity.AdmitsAnonymous = cfg.Rules.AdmitAnonymous()
+	c.Subscriptions = newSubscriptions(c)
+	c.Proxies, err = parseProxies(cfg.TrustedProxies)
+	if err != nil {
+		return nil, err
+	}
+	c.Access, err = newAccessLog(cfg.AccessLog, cfg.Logger)
+	if err != nil {
+		return nil, err
+	}
+	c.Observer, err = newObserver(cfg)
+	if err != nil {
+		return nil, err
+	}
+	return c, nil
+}
+
+// DispatchFrame starts the calls of a frame, and returns without waiting for anything. It does not keep d.
+func (c *Calls) DispatchFrame(d *DispatchCtx) {
+	now := time.Now()
+	var previous *Client
+	var queued *txnsubmit.Client // has transactions to flush
+	hint := true                 // only the first invalid call of a frame can get one
+	var shared *message          // nil until a call needs it
+	for _, r := range d.Requests {
+		r.Conn, r.Start = d.Conn, now
+		if st := c.Resolve(r); st != nil {
+			c.Finish(r, c.chargeInvalid(r, previous, st, hint))
+			previous, hint = cmp.Or(r.Client, previous), false
+			continue
+		}
+		if r.Target.fastPath == nil { // the call runs the application's code, which can ask for its message
+			if shared == nil {
+				shared = newMessage(d.Conn)
+			}
+			r.message = shared.retain()
+		}
+		c.Observer.begin(r)
+		r.Client = c.Identity.recognize(r, previous)
+		if r.Client != nil {
+			previous = r.Client
+			queued = c.launch(r, queued)
+			continue
+		}
+		go func() {
+			if st := c.authenticate(r); st != nil {
+				c.Finish(r, st)
+				return
+			}
+			flush(c.launch(r, nil))
+		}()
+	}
+	shared.release()
+	flush(queued)
+}
+
+// chargeInvalid counts a call that has failed with st in resolve against the rate of its client, or else of its
+// connection's client, and returns its final status. Only a call that was counted can get a spelling hint.
+func (c *Calls) chargeInvalid(r *RequestCtx, previous *Client, st *status.Status, hint bool) *status.Status {
+	r.Client = c.Identity.recognize(r, previous)
+	who := cmp.Or(r.Client, r.Conn.Client)
+	if who == nil {
+		return st
+	}
+	var refused *status.Status
+	r.reservation, refused = c.Admission.Reserve(who.Account, admission.Cost{admission.Requests: 1})
+	if refused != nil {
+		return refused
+	}
+	if hint && r.Target == nil {
+		_, st = c.Methods.find(r.Method, true)
+	}
+	return st
+}
+
+// launch admits an authenticated call of a frame and starts its method. The last argument and the result are the
+// client that has transactions to flush, or nil.
+func (c *Calls) launch(r *RequestCtx, queued *txnsubmit.Client) *txnsubmit.Client {
+	if st := c.admit(r); st != nil {
+		c.Finish(r, st)
+		return queued
+	}
+	client := c.startFastPath(r)
+	if client == nil {
+		go c.RunHandler(r)
+		return queued
+	}
+	if client != queued {
+		flush(queued)
+	}
+	return client
+}
+
+func flush(client *txnsubmit.Client) {
+	if client != nil {
+		client.Flush()
+	}
+}
+
+// Resolve validates the request of a call in a frame, finds its method and sets its deadline.
+func (c *Calls) Resolve(r *RequestCtx) (st *status.Status) {
+	r.Target = c.Methods[r.Method]
+	if r.Target == nil || r.Target.Unary == nil {
+		r.Target, st = c.Methods.find(r.Method, false)
+		if st != nil {
+			return st
+		}
+	}
+	timeout := r.Timeout
+	switch {
+	case len(r.Body) > c.Config.MaxRequestBytes:
+		return rpcstatus.TooLarge(int64(c.Config.MaxRequestBytes))
+	case timeout < 0:
+		return rpcstatus.New(codes.InvalidArgument, "", nil, "timeout is not valid; it must be greater than 0")
+	case timeout > MaxTimeout:
+		return rpcstatus.New(codes.InvalidArgument, "", nil, "timeout %v is longer than the maximum of %v", timeout, MaxTimeout)
+	case timeout == 0:
+		timeout = c.Config.DefaultTimeout
+	case !r.Conn.Web:
+		timeout = BeforeClient(timeout)
+	}
+	r.Deadline = r.Start.Add(timeout)
+	return CheckHeader(r)
+}
+
+// CheckHeader validates r.Header, and converts its names to lower case.
+func CheckHeader(r *RequestCtx) *status.Status {
+	if slices.ContainsFunc(r.Header, func(f Field) bool { return f.Name != strings.ToLower(f.Name) }) {
+		r.Header = slices.Clone(r.Header)
+		for i := range r.Header {
+			r.Header[i].Name = strings.ToLower(r.Header[i].Name)
+		}
+	}
+	size := 0
+	for _, f := range r.Header {
+		size += len(f.Name) + len(f.Value)
+		switch {
+		case size > MaxHeaderBytes:
+			return rpcstatus.New(codes.InvalidArgument, "", nil, "the headers have more than %d bytes, the limit of a request",
+				MaxHeaderBytes)
+		case f.Name == IdempotencyKey:
+			return rpcstatus.New(codes.InvalidArgument, "", nil,
+				"the header %q is not allowed in an envelope; use the field idempotency_key", f.Name)
+		case !frame.IsCredential(f.Name) && !frame.IsRequestHeader(f.Name): // a proxy cannot remove it from a frame
+			return rpcstatus.New(codes.InvalidArgument, "", nil, "the header %q cannot be set by an envelope", f.Name)
+		case !Printable(f.Value):
+			return NotPrintable(f.Name)
+		}
+	}
+	return nil
+}
+
+// Enter is the counterpart of DispatchFrame for a call that has a goroutine of its own. It reports whether the method
+// may run. If not, the call has finished.
+func (c *Calls) Enter(r *RequestCtx) bool {
+	r.Start = time.Now()
+	if !r.Target.Subscription {
+		c.Observer.begin(r)
+	}
+	st := c.authenticate(r)
+	if st == nil {
+		st = c.admit(r)
+	}
+	if st != nil {
+		c.Finish(r, st)
+	}
+	return st == nil
+}
+
+// authenticate sets r.client. It may block.
+func (c *Calls) authenticate(r *RequestCtx) (st *status.Status) {
+	defer c.guard(r, &st)
+	var err error
+	r.Client, err = c.Identity.IdentifyCall(r.Conn.Ctx, r)
+	if err != nil {
+		return c.ErrorMapper.ClientStatus(r.Conn.Ctx, r.Target.Name, err)
+	}
+	return nil
+}
+
+// permit checks that the client of an authenticated call may call its method.
+func (c *Calls) permit(r *RequestCtx) *status.Status {
+	if st := c.CheckProxy(r.Conn.Header[ForwardedFor]); st != nil { // ServeHTTP does this itself, and removes the header
+		return st
+	}
+	if !r.Conn.tunneled { // otherwise the application has chosen the method, after the other edge authorized its client
+		if st := c.Identity.authorize(r.Target, r.Client); st != nil {
+			return st
+		}
+		if r.Target.Internal {
+			return r.Target.InternalError()
+		}
+		c.applyDevelopment(r)
+	}
+	return nil
+}
+
+// admit checks the role and the limits of an authenticated call, and makes its reservation. A subscription makes its own.
+func (c *Calls) admit(r *RequestCtx) (st *status.Status) {
+	if st := c.permit(r); st != nil {
+		return st
+	}
+	if st := c.chargePassword(r); st != nil || r.Target.Subscription {
+		return st
+	}
+	cost := admission.Cost{admission.Methods: 1}
+	if !r.Conn.Enclosed {
+		cost[admission.Requests] = 1
+	}
+	if r.Client.untrusted {
+		cost[admission.Bytes] = requestBytes(r.Target, r.Conn.Codec, r.Body)
+	}
+	r.reservation, st = c.Admission.Reserve(r.Client.Account, cost)
+	if st != nil {
+		return st
+	}
+	// An end user gets at most the default timeout, because a request keeps its reservation, and its transaction may hold locks.
+	if latest := r.Start.Add(c.Config.DefaultTimeout); r.Client.Caller.EndUser && (r.Deadline.IsZero() || r.Deadline.After(latest)) {
+		r.Deadline = latest
+	}
+	return nil
+}
+
+// Finish ends a call with st, which is nil or safe to send to the client. It is called exactly once for each call.
+func (c *Calls) Finish(r *RequestCtx, st *status.Status) {
+	r.mu.Lock()
+	r.ended = true
+	r.mu.Unlock()
+	if r.Client != nil && r.Client.Caller.EndUser {
+		c.Admission.Budget(r.Client.Account).Charge(budget.Bytes(len(r.Body) + len(r.Response)))
+	}
+	r.Body = nil // a send queue may keep r, but must not keep its whole frame
+	if st == nil {
+		st = c.Memory.admitResponse(r)
+	}
+	r.Status = st
+	if st != nil {
+		r.Response = nil
+	}
+	r.message.release()
+	c.Observer.end(r)
+	c.Access.call(r)
+	r.reservation.Release()
+	if r.finished != nil {
+		close(r.finished)
+	} else if r.Conn.done != nil {
+		r.Conn.done(r)
+	}
+}
+
+// WarnOnce logs a mistake of the application once for each method, route or Concern, which kind and name identify.
+func (c *Calls) WarnOnce(message, kind, name string, args ...any) {
+	if _, warned := c.warned.LoadOrStore([3]string{message, kind, name}, true); !warned {
+		c.Config.Logger.With(kind, name).Warn(message, args...)
+	}
+}
+
+// guard, when deferred, turns a panic into a status.
+func (c *Calls) guard(r *RequestCtx, st **status.Status) {
+	if p := recover(); p != nil {
+		*st = c.ErrorMapper.Panicked(r.Conn.Ctx, r.Target.Name, p)
+	}
+}
+
+// BeforeClient shortens a client's timeout slightly, so that the method times out first and the client still
+// receives the error with the transaction ID.
+func BeforeClient(timeout time.Duration) time.Duration {
+	return timeout - min(timeout/20, 50*time.Millisecond)
+}
+
+// serveUnary serves a unary gRPC call. It reads the request only once the call is admitted.
+func (c *Calls) serveUnary(m *Method, stream grpc.ServerStream) error {
+	timeout := c.Config.DefaultTimeout
+	if at, ok := stream.Context().Deadline(); ok {
+		timeout = min(BeforeClient(time.Until(at)), MaxTimeout)
+	}
+	r := &RequestCtx{Conn: c.RemoteConn(stream.Context()), Target: m, Deadline: time.Now().Add(timeout), finished: make(chan struct{})}
+	defer func() { r.Unsent.Release() }()
+	if c.Enter(r) {
+		SetClient(stream, r.Client)
+		if st := cmp.Or(receiveRequest(r, stream), checkRetry(r)); st != nil {
+			c.Finish(r, st)
+		} else if !c.awaitFastPath(r) {
+			c.RunHandler(r)
+		}
+	}
+	// A client's retry policy would list these codes, but gRPC does not retry a call whose response has headers.
+	if code := r.Status.Code(); code == codes.Unavailable || code == codes.ResourceExhausted {
+		stream.SetTrailer(ToMetadata(r.ResponseHeader))
+	} else if len(r.ResponseHeader) > 0 {
+		_ = stream.SetHeader(ToMetadata(r.ResponseHeader)) // fails only if the call has ended
+	}
+	if len(r.Trailer) > 0 {
+		stream.SetTrailer(ToMetadata(r.Trailer))
+	}
+	if r.Status != nil {
+		stream.SetTrailer(FailureTrailer(r.Conn.Header, r.Status))
+		return r.Status.Err()
+	}
+	return stream.SendMsg((*RawMessage)(&r.Response))
+}
+
+// receiveRequest reads the request of an admitted gRPC call, and adds its memory to the call's reservation.
+func receiveRequest(r *RequestCtx, stream grpc.ServerStream) *status.Status {
+	if err := stream.RecvMsg((*RawMessage)(&r.Body)); err != nil {
+		return rpcstatus.Of(err)
+	}
+	if !r.Client.untrusted {
+		return nil
+	}
+	return r.reservation.Resize(admission.Bytes, requestBytes(r.Target, frame.Proto, r.Body))
+}
+
+// ServeWeb serves the unary call of an HTTP request that is admitted, and returns its results. ctx must have a
+// deadline. If the method has not returned when ctx ends, ServeWeb gives up after the grace period.
+func (c *Calls) ServeWeb(
+	ctx context.Context, request *http.Request, m *Method, codec frame.Codec, body []byte, decode func(any) error,
+) *RequestCtx {
+	conn := c.HTTPConn(ctx, "", codec, request, nil)
+	conn.Header, conn.Enclosed = MetadataOf(request.Header, true), true
+	conn.written = request.Context()
+	r := &RequestCtx{Conn: conn, Target: m, Body: body, Decode: decode, finished: make(chan struct{})}
+	r.Deadline, _ = ctx.Deadline()
+	if !c.Enter(r) || c.awaitFastPath(r) {
+		return r
+	}
+	go c.RunHandler(r)
+	select {
+	case <-r.finished:
+		return r
+	case <-ctx.Done():
+	}
+	select {
+	case <-r.finished:
+		return r
+	case <-time.After(Grace):
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		return &RequestCtx{Status: rpcstatus.Of(ctx.Err()), ResponseHeader: slices.Clone(r.ResponseHeader)}
+	}
+}
+
+// Grace is the extra time that a handler gets to return after its context ends.
+const Grace = time.Second

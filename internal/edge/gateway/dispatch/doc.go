@@ -1,0 +1,13 @@
+// Package dispatch takes a call from any protocol to its method. It owns the methods, the identity of each caller, and
+// the options of a request, such as its idempotency key.
+//
+// Each call is a RequestCtx, which passes through the functions in dispatch.go:
+//
+//	gRPC call, or call in a frame ─► trace, identity, role, limits ─┬─► generated method: fast_path.go ┬─► metrics, log
+//	HTTP ─► identity, limits, body ─► route ─► trace, role ─────────┴─► other method: handler.go ──────┘
+//
+// See docs/design/edge.md#the-path-of-a-call. Package admission applies the limits, and memory.go says what a message
+// costs. Runner applies the options of a request to the transactions of its method.
+//
+// The package must not route HTTP requests, or know how a protocol frames its messages.
+package dispatch

@@ -1,0 +1,123 @@
+package dispatch
+
+import (
+	"context"
+	"sync/atomic"
+
+	"google.golang.org/grpc/codes"
+
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
+	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+)
+
+// effects tracks the one transaction of a request that may write. A hand-written method can fail afterwards, and its
+// error must then not claim that the request had no effect.
+type effects struct {
+	begun     atomic.Bool
+	committed atomic.Bool
+	unknown   atomic.Bool
+	// original is set if this request, and not an earlier one with its key, has committed the write.
+	original atomic.Bool
+}
+
+// begin returns an error if step would be the request's second write. Otherwise the caller must call end.
+func (e *effects) begin(step txn.Step) error {
+	if step.ReadOnly() {
+		return nil
+	}
+	if second := e.begun.Swap(true); second {
+		return txnsubmit.ErrSecondWrite(step)
+	}
+	e.unknown.Store(true) // the method may return while another of its goroutines still waits for the write
+	return nil
+}
+
+// end notes the result of a transaction, unless it cannot have written.
+func (e *effects) end(ctx context.Context, step txn.Step, err error) {
+	switch {
+	case step.ReadOnly():
+	case txnctx.Explaining(ctx):
+		e.unknown.Store(false)
+	case err == nil, errdetail.KeptEffects(txn.AsError(err).Details):
+		e.committed.Store(true) // first, so that qualify never finds neither
+		e.unknown.Store(false)
+	case txn.AsError(err).Details[errdetail.Outcome] == errdetail.OutcomeUnknown:
+		e.unknown.Store(true)
+	case txnstate.MayRunAgain(txnstate.ErrorToProto(txn.AsError(err))):
+		// The method may try again, and may build its step anew, for example with the current time.
+		if keyed := txnctx.RequestOf(ctx); keyed != nil {
+			keyed.ForgetWrite()
+		}
+		e.unknown.Store(false)
+		e.begun.Store(false)
+	default:
+		// Any other failure is stored as the outcome of the idempotency key. It uses up the write even without a key,
+		// because a method must behave the same in both cases.
+		e.unknown.Store(false)
+	}
+}
+
+// qualify returns the method's error as an UnfinishedError if the write has an unknown outcome, or if it has
+// committed and the error invites a retry. ResourceExhausted does even without a delay, because it means "no effect".
+func (e *effects) qualify(err error) error {
+	st := rpcstatus.Of(err)
+	invitesRetry := rpcstatus.Repeatable(st) || st.Code() == codes.ResourceExhausted && !errdetail.Final(txn.AsError(err).Details)
+	if e.unknown.Load() || e.committed.Load() && invitesRetry {
+		return rpcstatus.UnfinishedError{Err: err}
+	}
+	return err
+}
+
+// checkRefusal returns the error for a method that has failed with err. If the method refuses an end user's retry whose
+// write has taken effect, perhaps because that write has removed the caller, the error must say so.
+func (c *Calls) checkRefusal(ctx context.Context, err error) error {
+	o, _ := ctx.Value(requestOptionsKey{}).(*requestOptions)
+	runner, ok := c.Config.Runner.(clientRunner)
+	if !ok || o == nil || !txnctx.RequestOf(ctx).IsOfEndUser() || !txnsubmit.IsRefusal(rpcstatus.TxnCode(rpcstatus.Of(err).Code())) {
+		return err
+	}
+	// A method may refuse on purpose after its own write, for example one that counts a wrong password.
+	writeFailed := o.effects.begun.Load() && !o.effects.committed.Load()
+	if writeFailed || o.effects.original.Load() {
+		return err
+	}
+	client, failure := runner.Client()
+	var committed *txn.Error
+	if failure == nil {
+		committed, failure = client.LookUpWrite(ctx)
+	}
+	switch {
+	case committed != nil:
+		return committed
+	case failure == nil, txn.CodeOf(failure) == errcode.InvalidArgument: // the latter: the key belongs to another request
+		return err
+	}
+	return rpcstatus.UnfinishedError{Err: err}
+}
+
+// unrecorded returns the error of a read without the transaction ID, by which a client would take it for the outcome
+// of its idempotency key. A retry may read other instances than the first attempt did, for example if its token names
+// another caller, and then fails before it meets the record of that attempt's write.
+func unrecorded(err error) error {
+	aboutWrite := errdetail.KeptEffects(txn.AsError(err).Details) // it is the key's outcome; see txnsubmit.LookUpWrite
+	if aboutWrite || !outcome.IsRecorded(rpcstatus.Of(err)) {
+		return err
+	}
+	e := txn.AsError(err).With(errdetail.TxnID, "") // a copy
+	delete(e.Details, errdetail.TxnID)
+	return e
+}
+
+// responseError returns the error of a call of m that has succeeded, but whose response has failed with err, which may be nil.
+func (m *Method) responseError(err error) error {
+	if err == nil || m.ReadOnly {
+		return err
+	}
+	return rpcstatus.UnfinishedError{Err: err}
+}

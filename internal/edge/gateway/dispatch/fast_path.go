@@ -1,0 +1,269 @@
+package dispatch
+
+import (
+	"context"
+	"errors"
+	"unicode/utf8"
+
+	"go.opentelemetry.io/otel/trace"
+	"google.golang.org/grpc/status"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/core/access"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
+	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/internal/edge/members"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// This file is the fast path: it submits the transaction of a generated method without calling the method, so
+// that a call needs no goroutine and no context. The outcome is the same as with RunHandler, which gets every call
+// that is unusual or invalid. See docs/design/edge.md#the-path-of-a-call.
+
+// clientRunner is a runner that does nothing but pass transactions to a client with a queue. *submit.Runner is one.
+type clientRunner interface {
+	Client() (*txnsubmit.Client, error)
+}
+
+// fastPath is what a generated method needs for the fast path.
+type fastPath struct {
+	calls  *Calls
+	runner clientRunner
+	rkcyimpl.Method
+	// step is the step of every request, without the payload, if the method is verbatim.
+	step txn.Step
+}
+
+// fastPathOf returns the fast path of a method, or nil if it has none.
+func (c *Calls) fastPathOf(m *Method) *fastPath {
+	generated, ok := m.Impl.(rkcyimpl.Service)
+	if !ok || len(c.Config.Interceptors) > 0 { // they can add values to the context
+		return nil
+	}
+	runner, methods := generated.RkcyMethods()
+	own, _ := runner.(Runner)
+	s := &fastPath{calls: c, Method: methods[m.ShortName]}
+	s.runner, ok = own.Runner.(clientRunner)
+	if !ok || s.Step == nil {
+		return nil
+	}
+	if s.Verbatim {
+		s.step, _ = s.Step(m.Input.New().Interface()) // never fails
+		s.step.Payload = nil
+	}
+	return s
+}
+
+// startFastPath queues the transaction of an admitted call, and returns the client that the caller must flush. The
+// call then finishes by itself. If the result is nil, nothing was done, and the call needs RunHandler.
+func (c *Calls) startFastPath(r *RequestCtx) *txnsubmit.Client {
+	s := r.Target.fastPath
+	if s == nil || r.Submitted != nil || r.hasOptions() {
+		return nil
+	}
+	if c.Config.Wrap != nil && r.Conn.written != nil { // middleware can add values to the context of an HTTP request
+		return nil
+	}
+	client, err := s.runner.Client()
+	var request txnsubmit.Request
+	if err != nil || !s.prepare(r, &request) {
+		return nil
+	}
+	if !request.Step.ReadOnly() && client.DelaysWrites() { // the wait needs a goroutine
+		return nil
+	}
+	ctx := context.Background()
+	if r.span != nil {
+		ctx = trace.ContextWithSpan(ctx, r.span)
+	}
+	r.access = request.Step.Access
+	if err := client.Start(ctx, &r.txn, &request, (*waiter)(r)); err != nil {
+		(*waiter)(r).Finished(txn.Result{}, err)
+		return client
+	}
+	r.mu.Lock()
+	// A cancellation that has arrived during Start found no transaction to abandon, so it is applied here.
+	r.started = true
+	canceled := r.canceled
+	r.mu.Unlock()
+	if canceled != nil {
+		r.txn.Abandon(canceled)
+	}
+	return client
+}
+
+// awaitFastPath runs an admitted call on the fast path until it has finished. If it returns false, nothing was done.
+func (c *Calls) awaitFastPath(r *RequestCtx) bool {
+	client := c.startFastPath(r)
+	if client == nil {
+		return false
+	}
+	client.Flush()
+	select {
+	case <-r.finished:
+	case <-r.Conn.Ctx.Done():
+		r.abandon(r.Conn.Ctx.Err())
+		<-r.finished
+	}
+	return true
+}
+
+// hasOptions reports whether the request has a header that only withOptions handles.
+func (r *RequestCtx) hasOptions() bool {
+	for _, name := range [...]string{IfMatchKey, IfNoneMatchKey, PreferKey, ExplainKey} {
+		if len(r.values(name)) > 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// prepare fills in the transaction of r. It returns false if the call is unusual or invalid.
+func (s *fastPath) prepare(r *RequestCtx, out *txnsubmit.Request) (ok bool) {
+	defer func() {
+		if recover() != nil { // RunHandler reports it
+			ok = false
+		}
+	}()
+	m := r.Target
+	body, ok := r.canonicalBody()
+	if !ok || r.givenUp() {
+		return false
+	}
+	*out = txnsubmit.Request{Deadline: r.Deadline, Method: m.ShortName, From: r.Client.Name, Caller: r.Client.Caller}
+	if s.Verbatim {
+		out.Step, out.Payload = s.step, body
+	} else {
+		in := m.Input.New().Interface()
+		err := codec.Unmarshal(body, in)
+		if err == nil {
+			out.Step, err = s.Step(in)
+		}
+		if err != nil {
+			return false
+		}
+		if out.Step.Payload == in {
+			out.Step.Payload, out.Payload = nil, body
+		}
+	}
+	key, inherited := r.Key, r.Conn.Header[IdempotencyKey]
+	if key == "" && len(inherited) == 1 {
+		key = inherited[0]
+	}
+	switch {
+	case key == "":
+		return len(inherited) == 0
+	case len(key) > txnlimit.MaxIdempotencyKeyBytes || !utf8.ValidString(key), !txnctx.MayUseKey(txnctx.Caller(r.Client.Caller), key):
+		return false
+	case m.ReadOnly: // a retried read returns current data
+		return true
+	}
+	out.Key, out.Fingerprint = key, fingerprint(m.Name, nil, codec.Canonical(m.Input, body))
+	return !out.Step.ReadOnly()
+}
+
+// givenUp reports whether the caller has stopped waiting.
+func (r *RequestCtx) givenUp() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.canceled != nil || r.Conn.Ctx.Err() != nil
+}
+
+// canonicalBody returns the request as txnstate.EncodeStep would encode it, and whether it is valid.
+func (r *RequestCtx) canonicalBody() ([]byte, bool) {
+	body := r.Body
+	if r.Decode != nil || r.Conn.Codec != frame.Proto {
+		in := r.Target.Input.New().Interface()
+		err := r.decodeRequest(in)
+		if err == nil {
+			body, err = codec.Marshal(in)
+		}
+		if err != nil {
+			return nil, false
+		}
+	}
+	body, report, err := codec.Sanitize(r.Target.Input, body)
+	return body, err == nil && report.CheckText() == nil
+}
+
+// waiter is a RequestCtx as a txnsubmit.Waiter.
+type waiter RequestCtx
+
+// Finished implements txnsubmit.Waiter.
+func (w *waiter) Finished(result txn.Result, err error) {
+	r := (*RequestCtx)(w)
+	c := r.Target.fastPath.calls
+	if err == nil {
+		r.setHeader(TxnIDKey, result.ID.String())
+		if result.Repeated {
+			r.setHeader(ReplayedKey, "true")
+		}
+	}
+	st, uncached := c.respond(r, c.Members.CachedResolver(r.Client.Caller), &result, err)
+	if uncached { // Finished must not block
+		go c.respondAfterRead(r, result)
+		return
+	}
+	c.Finish(r, st)
+}
+
+// respondAfterRead finishes a call whose response depends on a membership that has to be read first.
+func (c *Calls) respondAfterRead(r *RequestCtx, result txn.Result) {
+	ctx, cancel := c.NewContext(r)
+	defer cancel()
+	r.cancelWith(cancel)
+	st, _ := c.respond(r, c.resolverOf(ctx, r), &result, nil)
+	c.Finish(r, st)
+}
+
+// respond turns the outcome of a call's transaction into its response. It does nothing if resolve fails with
+// members.ErrNotCached, and then reports that.
+func (c *Calls) respond(r *RequestCtx, resolve access.Resolver, result *txn.Result, err error) (st *status.Status, uncached bool) {
+	defer c.guard(r, &st)
+	if err == nil {
+		err = c.setResponse(r, resolve, result)
+		if err == nil || errors.Is(err, members.ErrNotCached) {
+			return nil, err != nil
+		}
+		err = r.Target.responseError(err)
+	} else {
+		var e effects
+		e.end(r.Conn.Ctx, txn.Step{Access: r.access}, err)
+		err = e.qualify(err)
+	}
+	return c.fail(txn.WithCaller(r.Conn.Ctx, r.Client.Caller), r, err), false
+}
+
+// setResponse sets the response and its ETag. The worker's bytes go to the client as they are, unless they must be
+// masked, converted to JSON, or hashed.
+func (c *Calls) setResponse(r *RequestCtx, resolve access.Resolver, result *txn.Result) (err error) {
+	hashed := r.access == rkcyv1.Access_ACCESS_READ && result.Version > 0
+	if !r.Client.Caller.EndUser && r.Conn.Codec == frame.Proto && !hashed {
+		r.Response = result.Value
+		if r.Response == nil {
+			r.Response = []byte{} // a frame must still have a body
+		}
+		return r.setTag(result.Version, nil)
+	}
+	out := r.Target.Output.New().Interface()
+	if err := codec.UnmarshalUntrusted(result.Value, out); err != nil { // an older program may have stored it
+		return txn.Errorf(errcode.Internal, "the result is not a %s: %w", r.Target.Output.Descriptor().FullName(), err)
+	}
+	out, err = c.mask(r, resolve, out)
+	if err != nil {
+		return err
+	}
+	r.Response, err = encodeBody(r.Conn.Codec, out, c.Config.Logger)
+	if err != nil {
+		return err
+	}
+	if !hashed {
+		out = nil
+	}
+	return r.setTag(result.Version, out)
+}

@@ -1,0 +1,171 @@
+package dispatch
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"go.opentelemetry.io/otel/trace"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
+)
+
+// This file calls methods in the way of gRPC: on a goroutine, with a context and a decoded request.
+
+// prepare sets the entry points of a method.
+func (c *Calls) prepare(m *Method) {
+	c.Observer.Prepare(m)
+	if m.Unary != nil {
+		m.fastPath = c.fastPathOf(m)
+		m.OverGRPC = func(_ any, stream grpc.ServerStream) error { return c.serveUnary(m, stream) }
+		return
+	}
+	var around []grpc.StreamServerInterceptor
+	if m.Subscription {
+		around = append(around, c.Subscriptions.intercept)
+	}
+	around = append(around, c.reserveUntilStarted, c.Identity.endWithCredentials, paceStream)
+	if !m.appliesRules {
+		around = append(around, c.filterStream)
+	}
+	if m.appliesRules && c.Config.Development() != nil {
+		around = append(around, c.watchConcerns)
+	}
+	handler := m.Stream
+	for _, i := range slices.Backward(append(around, c.Config.StreamInterceptors...)) {
+		next := handler
+		handler = func(srv any, stream grpc.ServerStream) error { return i(srv, stream, m.Info, next) }
+	}
+	m.OverGRPC = func(_ any, stream grpc.ServerStream) error {
+		return c.serveStream(c.RemoteConn(stream.Context()), m, stream, handler)
+	}
+	m.InProcess = func(_ any, stream grpc.ServerStream) error {
+		return c.serveStream(EnclosedConn(stream.Context()), m, stream, handler)
+	}
+}
+
+// serveStream serves a call of a streaming method.
+func (c *Calls) serveStream(conn *ConnCtx, m *Method, stream grpc.ServerStream, handler grpc.StreamHandler) error {
+	r := &RequestCtx{Conn: conn, Target: m}
+	admitted := c.Enter(r)
+	if len(r.ResponseHeader) > 0 {
+		_ = stream.SetHeader(ToMetadata(r.ResponseHeader)) // fails only if the call has ended
+	}
+	if admitted {
+		SetClient(stream, r.Client)
+		c.Finish(r, c.callStream(r, stream, handler))
+	}
+	return r.Status.Err()
+}
+
+func (c *Calls) callStream(r *RequestCtx, stream grpc.ServerStream, handler grpc.StreamHandler) (st *status.Status) {
+	defer c.guard(r, &st)
+	ctx, cancel := c.NewContext(r)
+	defer cancel()
+	ctx = c.WithLayers(ctx, r)
+	setContext(stream, ctx)
+	if err := handler(r.Target.Impl, stream); err != nil {
+		return c.fail(ctx, r, err)
+	}
+	return nil
+}
+
+// NewContext returns a context with the client, its budget, the method's name, the trace and the deadline of r.
+func (c *Calls) NewContext(r *RequestCtx) (context.Context, context.CancelFunc) {
+	ctx := c.Admission.NewContext(r.Client.attach(r.Conn.Ctx), r.Client.Account)
+	ctx = txnctx.WithRequest(ctx, r.Target.ShortName, r.Client.Name)
+	if r.Conn.peer != nil {
+		ctx = peer.NewContext(ctx, r.Conn.peer)
+	}
+	if r.span != nil {
+		ctx = trace.ContextWithSpan(ctx, r.span)
+	}
+	if r.Deadline.IsZero() {
+		return context.WithCancel(ctx)
+	}
+	return context.WithDeadline(ctx, r.Deadline)
+}
+
+// RunHandler calls the unary method of an admitted call, and finishes the call.
+func (c *Calls) RunHandler(r *RequestCtx) { c.Finish(r, c.callHandler(r)) }
+
+func (c *Calls) callHandler(r *RequestCtx) (st *status.Status) {
+	defer c.guard(r, &st)
+	ctx, cancel := c.NewContext(r)
+	defer cancel()
+	ctx = c.WithLayers(ctx, r)
+	r.cancelWith(cancel)
+	ctx = grpc.NewContextWithServerTransportStream(ctx, transportStream{r, c.Memory.MaxResponse})
+	ctx = metadata.NewIncomingContext(ctx, r.Metadata())
+	if r.Submitted != nil {
+		ctx = txnsubmit.WithSubmitted(ctx, r.Submitted)
+	}
+	around := func(ctx context.Context, in any, info *grpc.UnaryServerInfo, end grpc.UnaryHandler) (any, error) {
+		return c.withOptions(ctx, r, in, func(ctx context.Context, in any) (any, error) { return c.intercept(ctx, r, in, info, end) })
+	}
+	out, err := r.Target.Unary(r.Target.Impl, ctx, r.decodeRequest, around)
+	if err == nil && r.Target.Route {
+		written := RouteCallOf(ctx)
+		r.Response = written.response
+		r.RouteCode = written.Code
+		return nil
+	}
+	if response, ok := out.(proto.Message); err == nil && ok && response.ProtoReflect().IsValid() {
+		r.Response, err = encodeBody(r.Conn.Codec, response, c.Config.Logger)
+		err = r.Target.responseError(err)
+	} else if err == nil {
+		err = r.Target.responseError(errors.New("the method returned neither a response nor an error"))
+	}
+	if err != nil {
+		return c.fail(ctx, r, err)
+	}
+	return nil
+}
+
+// cancelWith makes r call cancel when its caller stops waiting, or at once if it has.
+func (r *RequestCtx) cancelWith(cancel context.CancelFunc) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.cancel = cancel
+	if r.canceled != nil {
+		cancel()
+	}
+}
+
+// intercept calls a method within the application's interceptors. It applies the visibility rules outside them,
+// because they can replace the response.
+func (c *Calls) intercept(ctx context.Context, r *RequestCtx, in any, info *grpc.UnaryServerInfo, call grpc.UnaryHandler) (any, error) {
+	end := func(ctx context.Context, in any) (any, error) {
+		out, err := call(ctx, in)
+		if err != nil {
+			return out, c.checkRefusal(ctx, err)
+		}
+		if err := txnctx.RequestOf(ctx).CheckResponse(); err != nil {
+			return nil, err
+		}
+		return out, nil
+	}
+	for _, i := range slices.Backward(c.Config.Interceptors) {
+		next := end
+		end = func(ctx context.Context, in any) (any, error) { return i(ctx, in, info, next) }
+	}
+	out, err := end(ctx, in)
+	if response, ok := out.(proto.Message); ok && err == nil {
+		return c.mask(r, c.resolverOf(ctx, r), response)
+	}
+	return out, err
+}
+
+// decodeRequest decodes the request into v.
+func (r *RequestCtx) decodeRequest(v any) error {
+	if r.Decode != nil {
+		return r.Decode(v)
+	}
+	return DecodeBody(r.Conn.Codec, r.Target, r.Body, v)
+}

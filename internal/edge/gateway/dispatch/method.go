@@ -1,0 +1,297 @@
+package dispatch
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"go.opentelemetry.io/otel/metric"
+	"go.opentelemetry.io/otel/trace"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	reflectionv1 "google.golang.org/grpc/reflection/grpc_reflection_v1"
+	reflectionv1alpha "google.golang.org/grpc/reflection/grpc_reflection_v1alpha"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
+	"google.golang.org/protobuf/types/dynamicpb"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/protowalk"
+	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
+	"github.com/rocketcycle/rocketcycle/internal/core/access"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
+	"github.com/rocketcycle/rocketcycle/internal/edge/httprule"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/sensitive"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Method is a method of a registered service, with the options from its .proto file.
+type Method struct {
+	Name          string // /package.Service/Method
+	ShortName     string // Method
+	Impl          any
+	Unary         grpc.MethodHandler // nil for a streaming method
+	Stream        grpc.StreamHandler
+	Info          *grpc.StreamServerInfo
+	Input, Output protoreflect.MessageType
+	Role          auth.Role // minimum role of a caller that is not an end user
+	EndUsers      bool      // end users may call it
+	Anonymous     bool      // so may anonymous users
+	appliesRules  bool      // it is a method of the platform, which applies the visibility rules itself
+	TakesPassword bool      // its request has a field for a password
+	Internal      bool      // clients may not call it
+	Tunneled      bool      // other edges may call it
+	ReadOnly      bool      // it has no side effects
+	Subscription  bool      // the method is a subscription: a stream with no deadline
+	Route         bool      // it stands for a Route, and is not in the MethodTable
+	Rules         []*httprule.Rule
+	paths         []*regexp.Regexp // path pattern of each rule
+	Mask          *httprule.Mask
+	Response      *httprule.Response
+
+	fastPath    *fastPath // nil if every call needs RunHandler
+	spanOptions []trace.SpanStartOption
+	labels      [][]metric.RecordOption // by status code; nil if the method is not measured
+	traffic     methodTraffic
+
+	// OverGRPC serves a gRPC call of the method.
+	OverGRPC grpc.StreamHandler
+	// InProcess serves a call of a streaming method within an HTTP request or on a WebSocket.
+	InProcess grpc.StreamHandler
+}
+
+// MethodTable maps full method names to methods. It does not change after New returns.
+type MethodTable map[string]*Method
+
+// Registrar collects the methods that services register.
+type Registrar struct {
+	rules    *access.Rules
+	Methods  MethodTable
+	Services []*grpc.ServiceDesc
+	impls    []any
+	Errs     []error
+}
+
+// RegisterService implements grpc.ServiceRegistrar.
+func (r *Registrar) RegisterService(desc *grpc.ServiceDesc, impl any) {
+	d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(desc.ServiceName))
+	service, ok := d.(protoreflect.ServiceDescriptor)
+	if err != nil || !ok { // without the descriptor, we cannot tell which methods are internal
+		r.Errs = append(r.Errs, fmt.Errorf("service %s: its .proto file is not known to this program: %w", desc.ServiceName, err))
+		return
+	}
+	if slices.ContainsFunc(r.Services, func(s *grpc.ServiceDesc) bool { return s.ServiceName == desc.ServiceName }) {
+		r.Errs = append(r.Errs, fmt.Errorf("service %s is registered twice", desc.ServiceName)) // gRPC would exit the process
+		return
+	}
+	r.Errs = append(r.Errs, r.rules.CheckMemberships(service.ParentFile()))
+	r.Services, r.impls = append(r.Services, desc), append(r.impls, impl)
+	add := func(name string, unary grpc.MethodHandler, stream grpc.StreamHandler) {
+		described := service.Methods().ByName(protoreflect.Name(name))
+		if described == nil {
+			r.Errs = append(r.Errs, fmt.Errorf("service %s: its .proto file has no method %s", desc.ServiceName, name))
+			return
+		}
+		m, err := NewMethod(described)
+		r.Errs = append(r.Errs, err)
+		m.Impl, m.Unary, m.Stream = impl, unary, stream
+		r.Methods[m.Name] = m
+	}
+	for _, m := range desc.Methods {
+		add(m.MethodName, m.Handler, nil)
+	}
+	for _, m := range desc.Streams {
+		add(m.StreamName, nil, m.Handler)
+	}
+}
+
+// Serve registers the methods with a gRPC server. It registers unary methods as streams too, so
+// that limits apply before the request is read.
+func (r *Registrar) Serve(server *grpc.Server, receiveTimeout time.Duration) {
+	for i, desc := range r.Services {
+		streams := *desc
+		streams.Methods, streams.Streams = nil, nil
+		for _, m := range r.Methods {
+			if !strings.HasPrefix(m.Name, "/"+desc.ServiceName+"/") {
+				continue
+			}
+			streams.Streams = append(streams.Streams, grpc.StreamDesc{
+				StreamName: m.Name[len(desc.ServiceName)+2:], ServerStreams: m.Info.IsServerStream, ClientStreams: m.Info.IsClientStream,
+				Handler: func(srv any, stream grpc.ServerStream) error {
+					if IsBuiltin(m.Name) { // endWithServer wraps the stream
+						return rpcstatus.FitError(m.OverGRPC(srv, stream))
+					}
+					call := NewRemoteStream(stream)
+					if !m.Info.IsClientStream { // a client stream may be silent for any length of time
+						call.ReceiveTimeout = receiveTimeout
+					}
+					return rpcstatus.FitError(m.OverGRPC(srv, call))
+				},
+			})
+		}
+		server.RegisterService(&streams, r.impls[i])
+	}
+}
+
+// platformPackages lists the protobuf packages of the platform's own services. The gateway does not filter their
+// responses, because a rule applied to an instance that is already masked can give another result.
+var platformPackages = []protoreflect.FullName{"rkcy.edge.v1", "rkcy.admin.v1"}
+
+func NewMethod(d protoreflect.MethodDescriptor) (*Method, error) {
+	options := optionsOf(d)
+	m := &Method{
+		Name: "/" + string(d.Parent().FullName()) + "/" + string(d.Name()), ShortName: string(d.Name()), Role: roleOf(d),
+		EndUsers: access.OpenToEndUsers(options), Anonymous: options.GetAnonymous(),
+		appliesRules: slices.Contains(platformPackages, d.ParentFile().Package()),
+		Internal:     options.GetInternal(), ReadOnly: httprule.IsReadOnly(d), Subscription: options.GetSubscription(),
+		Input: messageType(d.Input()), Output: messageType(d.Output()), Rules: httprule.All(d), Mask: httprule.MaskOf(d),
+	}
+	m.TakesPassword = protowalk.HasField(d.Input(), sensitive.Password)
+	m.Info = &grpc.StreamServerInfo{FullMethod: m.Name, IsClientStream: d.IsStreamingClient(), IsServerStream: d.IsStreamingServer()}
+	m.Tunneled = m.Internal && !isGenerated(d) && !d.IsStreamingClient() && !d.IsStreamingServer()
+	for _, r := range m.Rules {
+		m.paths = append(m.paths, r.Pattern())
+	}
+	if m.Subscription && (!d.IsStreamingServer() || d.IsStreamingClient()) {
+		return m, errors.New(m.Name[1:] + " has the option subscription, but is not a server-streaming method")
+	}
+	response, err := httprule.ResponseOf(d)
+	if err != nil {
+		return m, fmt.Errorf("%s: %w", m.Name[1:], err)
+	}
+	m.Response = response
+	return m, nil
+}
+
+// isGenerated reports whether the generator implements a method, which then runs a single transaction.
+func isGenerated(d protoreflect.MethodDescriptor) bool {
+	options := d.Options()
+	return proto.HasExtension(options, rkcyv1.E_Function) || proto.HasExtension(options, rkcyv1.E_Crud) ||
+		proto.HasExtension(options, rkcyv1.E_Forward)
+}
+
+func messageType(d protoreflect.MessageDescriptor) protoreflect.MessageType {
+	if t, err := protoregistry.GlobalTypes.FindMessageByName(d.FullName()); err == nil {
+		return t
+	}
+	return dynamicpb.NewMessageType(d)
+}
+
+func optionsOf(m protoreflect.MethodDescriptor) *edgev1.MethodOptions {
+	options, _ := proto.GetExtension(m.Options(), edgev1.E_Method).(*edgev1.MethodOptions)
+	return options
+}
+
+func roleOf(m protoreflect.MethodDescriptor) auth.Role {
+	switch optionsOf(m).GetRole() {
+	case edgev1.Role_ROLE_VIEWER:
+		return auth.Viewer
+	case edgev1.Role_ROLE_SUBMITTER:
+		return auth.Submitter
+	case edgev1.Role_ROLE_OPERATOR:
+		return auth.Operator
+	case edgev1.Role_ROLE_ADMIN:
+		return auth.Admin
+	case edgev1.Role_ROLE_UNSPECIFIED:
+		if httprule.IsSafe(m) {
+			return auth.Viewer
+		}
+		return auth.Submitter
+	default:
+		return auth.Admin // a role added in a later version
+	}
+}
+
+// find returns the unary method that an envelope names, or an error status if the method is unknown or is a stream.
+// For hint, see unknown.
+func (t MethodTable) find(name string, hint bool) (*Method, *status.Status) {
+	name = "/" + strings.TrimPrefix(name, "/")
+	m := t[name]
+	switch {
+	case m == nil:
+		return nil, t.Unknown(name, hint)
+	case m.Unary == nil && m.Internal:
+		return nil, m.InternalError()
+	case m.Unary == nil:
+		return nil, rpcstatus.New(codes.Unimplemented, "", nil, "%s is a stream, which an envelope cannot carry; call it on gRPC", name[1:])
+	}
+	return m, nil
+}
+
+// Unknown returns the error for a method that is not registered. If hint is true, it searches for a similar name,
+// which is expensive.
+func (t MethodTable) Unknown(name string, hint bool) *status.Status {
+	name = strings.TrimPrefix(name, "/")
+	const longest = 200 // longer names are not plausible typos
+	switch {
+	case name == "":
+		return rpcstatus.New(codes.InvalidArgument, "", nil, "the method name is missing")
+	case len(name) > longest:
+		return rpcstatus.New(codes.Unimplemented, "", nil, "unknown method (the name is %d bytes long)", len(name))
+	case !hint:
+		return rpcstatus.New(codes.Unimplemented, "", nil, "%q is not a method of this edge", name)
+	}
+	var names []string
+	for _, n := range slices.Sorted(maps.Keys(t)) {
+		if !t[n].Internal {
+			names = append(names, n[1:])
+		}
+	}
+	return rpcstatus.New(codes.Unimplemented, "", nil, "%q is not a method of this edge%s", name, suggest.Hint(name, names))
+}
+
+// Verbs returns the HTTP methods that are served at an escaped path.
+func (t MethodTable) Verbs(path string) (out []string) {
+	for _, m := range t {
+		for i, r := range m.Rules {
+			if !m.Internal && m.paths[i].MatchString(path) {
+				out = append(out, r.Verb)
+			}
+		}
+	}
+	if slices.Contains(out, "GET") {
+		out = append(out, "HEAD")
+	}
+	slices.Sort(out)
+	return slices.Compact(out)
+}
+
+func (m *Method) InternalError() *status.Status {
+	return rpcstatus.New(codes.PermissionDenied, errreason.Internal, nil, "%s is internal; clients cannot call it", m.Name[1:])
+}
+
+// NewRegistrar returns a registrar for built-in services, whose methods are not on the path of calls.
+func NewRegistrar() *Registrar { return &Registrar{Methods: MethodTable{}} }
+
+// Register adds the methods of an application's services.
+func (c *Calls) Register(list []Service) (*Registrar, error) {
+	services := &Registrar{rules: c.Config.Rules, Methods: c.Methods}
+	for i, service := range list {
+		if service.Register == nil {
+			return nil, fmt.Errorf("service %d has no Register function", i)
+		}
+		service.Register(services)
+	}
+	for _, m := range services.Methods {
+		c.prepare(m)
+		if m.Anonymous && !m.appliesRules { // the platform's own methods are open only as far as the rules are
+			c.Identity.AdmitsAnonymous = true
+		}
+	}
+	return services, nil
+}
+
+// IsBuiltin reports whether method belongs to the health or the reflection service.
+func IsBuiltin(method string) bool {
+	return strings.HasPrefix(method, "/grpc.health.v1.Health/") ||
+		method == reflectionv1.ServerReflection_ServerReflectionInfo_FullMethodName ||
+		method == reflectionv1alpha.ServerReflection_ServerReflectionInfo_FullMethodName
+}

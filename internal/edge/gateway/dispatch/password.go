@@ -1,0 +1,100 @@
+package dispatch
+
+import (
+	"bytes"
+	"context"
+	"regexp"
+	"strings"
+
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/protowalk"
+	"github.com/rocketcycle/rocketcycle/internal/core/budget"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
+	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/sensitive"
+)
+
+// This file handles the requests that have a password. See docs/design/outcomes.md#requests-with-a-password.
+
+// chargePassword charges an end user's call for the hashing of a password, which nothing else measures. The address pays,
+// because each sign-up would otherwise buy another budget. An empty password costs the same, because it takes as long.
+func (c *Calls) chargePassword(r *RequestCtx) *status.Status {
+	if !r.Target.TakesPassword || !r.Client.Caller.EndUser || r.Conn.tunneled { // the other edge knows the address
+		return nil
+	}
+	address := admission.CallerOf(auth.Principal{Kind: auth.KindAnonymous}, r.Conn.From)
+	if err := c.Admission.Budget(address).Prepay(budget.PasswordPrice); err != nil {
+		c.Admission.CountOverBudget(address)
+		return rpcstatus.Of(err)
+	}
+	return nil
+}
+
+// hasPassword reports whether in, a request of m, has a password.
+func (c *Calls) hasPassword(ctx context.Context, m *Method, in any) (found bool) {
+	if m.Route { // in is empty
+		if !m.TakesPassword && RouteCallOf(ctx).mentionsPassword() {
+			c.WarnOnce("a request seems to have a password; if so, set Route.Password, which limits the hashing per address",
+				"route", m.ShortName)
+			return true
+		}
+		return m.TakesPassword
+	}
+	if request, ok := in.(proto.Message); ok && m.TakesPassword {
+		protowalk.EachMessage(request.ProtoReflect(), func(part protoreflect.Message) bool {
+			for fd := range part.Range {
+				found = found || sensitive.Password(fd)
+			}
+			return !found
+		})
+	}
+	return found
+}
+
+// passwordField matches the end of the name of a password in JSON, in a query or form, and in a multipart form.
+var passwordField = regexp.MustCompile(`pass(word|phrase)(\]|%5d)?("\s*:|=|"\r\n)`)
+
+// mentionsPassword protects the users of a route whose author has forgotten Route.Password. An attacker can escape the
+// name, but each guess is then a part of the fingerprint, and so needs a key and a write of its own.
+func (c *RouteCall) mentionsPassword() bool {
+	return passwordField.Match(bytes.ToLower(c.Body)) || passwordField.MatchString(strings.ToLower(c.Request.URL.RawQuery))
+}
+
+// passwordHash matches the start of a hash in the usual formats of bcrypt, Argon2, scrypt and PBKDF2.
+var passwordHash = regexp.MustCompile(`\$(2[aby]|argon2(i|d|id)|scrypt|pbkdf2[-a-z0-9]*)\$[$=,+./0-9A-Za-z]{48}`)
+
+// runWithPassword runs a transaction of a request that has a password. Its fingerprint lacks the password, so the edge
+// cannot tell a retry from another guess, and the method must never go on from a stored result.
+func (r Runner) runWithPassword(ctx context.Context, step txn.Step) (*txn.Result, error) {
+	if step.ReadOnly() {
+		ctx = txnctx.WithoutIdempotency(ctx)
+	} else {
+		step.Final = true // a retry has another salt, which is no reason to report a different transaction
+	}
+	result, err := r.Runner.Run(ctx, step)
+	if err != nil {
+		return nil, err
+	}
+	// If the write counts an attempt, the method would check this password without counting it. If it creates an account,
+	// the method would issue a token to anyone who knows the key.
+	if result.Repeated {
+		return nil, txnsubmit.ErrCommitted(result.ID, "the request has a password")
+	}
+	// It is too late for this hash, but such a method fails its first test, and so is never released.
+	for _, hash := range passwordHash.FindAll(result.Value, -1) {
+		if payload, _ := proto.Marshal(step.Payload); !bytes.Contains(payload, hash) { // a sign-up may return what it has stored
+			return nil, txn.Errorf(errcode.Internal,
+				"%s has returned the hash of a password, and results can be stored in the log and the history; "+
+					"read the hash with SQL", step)
+		}
+	}
+	return result, nil
+}

@@ -1,0 +1,107 @@
+package dispatch
+
+import (
+	"fmt"
+	"net"
+	"net/http"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/status"
+
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
+)
+
+// ForwardedFor is the header to which each proxy appends the address of its client.
+const ForwardedFor = "x-forwarded-for"
+
+// proxies holds the address ranges of the trusted proxies.
+type proxies []netip.Prefix
+
+func parseProxies(list []string) (out proxies, err error) {
+	for _, text := range list {
+		p, err := netip.ParsePrefix(text)
+		if err != nil {
+			var a netip.Addr
+			if a, err = netip.ParseAddr(text); err != nil {
+				return nil, fmt.Errorf("TrustedProxies: %q is not an IP address or a range like 10.0.0.0/8", text)
+			}
+			p = netip.PrefixFrom(a.Unmap(), a.Unmap().BitLen())
+		}
+		out = append(out, p)
+	}
+	return out, nil
+}
+
+func (p proxies) trust(a netip.Addr) bool {
+	return slices.ContainsFunc(p, func(n netip.Prefix) bool { return n.Contains(a) })
+}
+
+// client returns the client's address, given the peer address and the X-Forwarded-For values. It
+// follows the header from right to left until it reaches an untrusted address. The port is always
+// the peer's.
+func (p proxies) client(remote string, hops []string) string {
+	if len(p) == 0 {
+		return remote
+	}
+	at, err := netip.ParseAddrPort(remote)
+	if err != nil || !p.trust(at.Addr().Unmap()) {
+		return remote
+	}
+	client := at.Addr().Unmap()
+	for _, text := range slices.Backward(strings.Split(strings.Join(hops, ","), ",")) {
+		// Trusted proxies write valid addresses, so an invalid entry came from a client.
+		next, ok := addrOf(strings.TrimSpace(text))
+		if !ok {
+			break
+		}
+		if client = next; !p.trust(client) {
+			break
+		}
+	}
+	return netip.AddrPortFrom(client, at.Port()).String()
+}
+
+func addrOf(text string) (netip.Addr, bool) {
+	if a, err := netip.ParseAddr(text); err == nil {
+		return a.Unmap(), true
+	}
+	at, err := netip.ParseAddrPort(text)
+	return at.Addr().Unmap(), err == nil
+}
+
+// Address sets r.RemoteAddr to the client's address.
+func (p proxies) Address(r *http.Request) {
+	r.RemoteAddr = p.client(r.RemoteAddr, r.Header.Values(ForwardedFor))
+	// Do not pass on a header that the client may have forged.
+	r.Header.Del(ForwardedFor)
+}
+
+// peer returns the client of a gRPC call, given its peer and its X-Forwarded-For values.
+func (p proxies) peer(from *peer.Peer, hops []string) *peer.Peer {
+	if len(hops) == 0 {
+		return from
+	}
+	addr, err := netip.ParseAddrPort(p.client(from.Addr.String(), hops))
+	if err != nil {
+		return from
+	}
+	client := *from
+	client.Addr = net.TCPAddrFromAddrPort(addr)
+	return &client
+}
+
+// CheckProxy refuses a request with X-Forwarded-For values if the server relies on loopback. A proxy that it was not
+// told about would otherwise open it to everyone.
+func (c *Calls) CheckProxy(hops []string) *status.Status {
+	if !c.DirectOnly || len(hops) == 0 {
+		return nil
+	}
+	return rpcstatus.New(codes.PermissionDenied, errreason.Origin, nil,
+		"the request has the header X-Forwarded-For, but a server without authentication accepts only local clients; "+
+			"set edge.auth, and list the proxy in edge.trusted_proxies")
+}

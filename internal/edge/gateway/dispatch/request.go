@@ -1,0 +1,320 @@
+package dispatch
+
+import (
+	"context"
+	"crypto/x509"
+	"maps"
+	"net"
+	"net/http"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"go.opentelemetry.io/otel/trace"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/status"
+
+	"github.com/rocketcycle/rocketcycle/internal/core/access"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
+	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
+	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// ConnCtx is what the calls on one connection have in common. A plain gRPC call or an HTTP request has its own.
+// It does not change once a call has been dispatched.
+type ConnCtx struct {
+	// Ctx is the parent of the context of each hand-written method.
+	Ctx      context.Context //nolint:containedctx // the calls of a frame have no context of their own
+	Protocol string          // for the access log
+	Codec    frame.Codec
+	// Header has the defaults for the headers of each call.
+	Header      metadata.MD
+	peer        *peer.Peer // the client, behind any trusted proxies; nil if it is unknown
+	From        string     // the address of peer, or ""
+	certificate *x509.Certificate
+	// Client makes the calls that have no credentials of their own. If it is nil, they are authenticated with those
+	// in header.
+	Client *Client
+	// reader, if not nil, has opened a shared connection. It decides when responses are read, so they count toward
+	// its memory.
+	Reader *Client
+	// written, if not nil, ends when the response of an HTTP request has been written.
+	written context.Context //nolint:containedctx // a call can finish after its request has ended
+	// Discards is true if nobody reads the responses.
+	Discards bool
+	// Web is true if the calls arrive over HTTP or on a WebSocket.
+	Web bool
+	// Enclosed is true if the call is part of a request that is already admitted.
+	Enclosed bool
+	// tunneled is true if a method at another edge makes the call, on behalf of client.
+	tunneled bool
+	// done, if not nil, is called once with each finished call, on any goroutine. It must not block.
+	done func(*RequestCtx)
+}
+
+// RemoteConn returns the connection of the gRPC call with the context ctx.
+func (c *Calls) RemoteConn(ctx context.Context) *ConnCtx {
+	conn := &ConnCtx{Ctx: ctx, Protocol: "grpc", Codec: frame.Proto}
+	conn.Header, _ = metadata.FromIncomingContext(ctx)
+	if p, ok := peer.FromContext(ctx); ok {
+		conn.peer = c.Proxies.peer(p, conn.Header[ForwardedFor])
+		conn.From = conn.peer.Addr.String()
+		if info, ok := p.AuthInfo.(credentials.TLSInfo); ok {
+			conn.certificate = leaf(info.State.VerifiedChains)
+		}
+	}
+	if c.Identity.Authenticator == nil {
+		conn.Client = ClientOf(ctx, conn.From)
+	}
+	return conn
+}
+
+// GRPCConn returns the connection for the frames on the gRPC stream with the context ctx.
+func (c *Calls) GRPCConn(ctx context.Context, protocol string, done func(*RequestCtx)) *ConnCtx {
+	conn := c.RemoteConn(ctx)
+	conn.Protocol, conn.done = protocol, done
+	maps.DeleteFunc(conn.Header, func(key string, _ []string) bool { return perRequestKeys[key] })
+	return conn
+}
+
+// HTTPConn returns the connection for the calls that r carries. ctx has the principal of r.
+func (c *Calls) HTTPConn(ctx context.Context, protocol string, codec frame.Codec, r *http.Request, done func(*RequestCtx)) *ConnCtx {
+	conn := &ConnCtx{
+		Ctx: ctx, Protocol: protocol, Codec: codec, Header: MetadataOf(r.Header, false), From: r.RemoteAddr,
+		Client: ClientOf(ctx, r.RemoteAddr), Web: true, done: done,
+	}
+	if addr, err := netip.ParseAddrPort(r.RemoteAddr); err == nil {
+		conn.peer = &peer.Peer{Addr: net.TCPAddrFromAddrPort(addr)}
+	}
+	return conn
+}
+
+// EnclosedConn returns the connection for a call within a request that is already authenticated and admitted.
+func EnclosedConn(ctx context.Context) *ConnCtx {
+	conn := &ConnCtx{Ctx: ctx, From: connectionOf(ctx), Web: true, Enclosed: true}
+	conn.Header, _ = metadata.FromIncomingContext(ctx)
+	conn.peer, _ = peer.FromContext(ctx)
+	conn.Client = ClientOf(ctx, conn.From)
+	return conn
+}
+
+// DispatchCtx is a frame: calls that have arrived together on one connection.
+type DispatchCtx struct {
+	Conn     *ConnCtx
+	Requests []*RequestCtx
+}
+
+// Field is a header or a trailer.
+type Field = frame.Field
+
+// RequestCtx is one call. A protocol fills in the request, and reads the results once the call has finished. It must
+// not copy or reuse a RequestCtx.
+type RequestCtx struct {
+	// Tag is for the protocol.
+	Tag any
+	// Method has the form "/package.Service/Method". The first slash is optional.
+	Method string
+	// Body is the request in the codec of the connection. It must not change until the call has finished.
+	Body []byte
+	// Key is the idempotency key, or "".
+	Key string
+	// Header has the other headers. Calls may share it.
+	Header []Field
+	// Timeout is 0 for the default.
+	Timeout time.Duration
+	// Submitted, if not nil, is called with the ID of each transaction once it is in the log. It must not block.
+	Submitted func(txn.ID)
+
+	// Status is nil if the call has succeeded. Calls may share it.
+	Status *status.Status
+	// Response is in the codec of the connection. It must not be modified.
+	Response                []byte
+	ResponseHeader, Trailer []Field
+
+	Conn   *ConnCtx
+	Target *Method
+	Client *Client
+	// message is the layer that the call shares with others of its frame, or nil.
+	message *message
+	// decode, if not nil, decodes the request in place of Body.
+	Decode func(any) error
+	// resolve, if not nil, finds the caller's roles for the response in place of the cache.
+	resolve         access.Resolver
+	Start, Deadline time.Time
+	span            trace.Span // nil if the call has no trace
+	// reservation is what the call was admitted with. finish releases it.
+	reservation admission.Reservation
+	// Unsent is the memory of a large Response, or nil. The protocol releases it.
+	Unsent *admission.Reservation
+	// collected is the sum of the calls of Reserve.
+	collected int
+	// RouteCode is the HTTP status that the handler of a route has written, or 0.
+	RouteCode int
+	// finished, if not nil, is closed when the call has finished.
+	finished chan struct{}
+	// txn and access describe the transaction of a call on the fast path.
+	txn    txnsubmit.Call
+	access rkcyv1.Access
+	progress
+}
+
+// progress is the part of a RequestCtx that other goroutines use while the call runs.
+type progress struct {
+	// mu guards the other fields, and ResponseHeader and Trailer until ended is set.
+	mu       sync.Mutex
+	ended    bool
+	started  bool               // txn has been started
+	canceled error              // why the caller has stopped waiting, or nil
+	cancel   context.CancelFunc // ends the context of a hand-written method
+	// headerRoom is the initial storage of ResponseHeader.
+	headerRoom [2]Field
+}
+
+// Cancel tells the call that its caller has stopped waiting. The call finishes soon, possibly before Cancel returns.
+// A transaction that was already submitted continues to run. Cancel is safe for concurrent use.
+func (r *RequestCtx) Cancel() { r.abandon(context.Canceled) }
+
+// abandon is like Cancel. cause is the error of the caller's context.
+func (r *RequestCtx) abandon(cause error) {
+	r.mu.Lock()
+	r.canceled = cause
+	cancel, started := r.cancel, r.started
+	r.mu.Unlock()
+	if started {
+		r.txn.Abandon(cause)
+	}
+	if cancel != nil {
+		cancel()
+	}
+}
+
+// Pending describes the transaction of a finished call if it continues asynchronously, and is nil otherwise. Response
+// is then an empty message.
+func (r *RequestCtx) Pending() *edgev1.Pending {
+	location := lastValue(r.ResponseHeader, LocationKey)
+	if r.Status != nil || location == "" || !strings.HasPrefix(lastValue(r.ResponseHeader, preferenceAppliedKey), respondAsync) {
+		return nil
+	}
+	return &edgev1.Pending{TxnId: lastValue(r.ResponseHeader, TxnIDKey), Location: location} // only the last one can be pending
+}
+
+func lastValue(fields []Field, name string) string {
+	for _, f := range slices.Backward(fields) {
+		if f.Name == name {
+			return f.Value
+		}
+	}
+	return ""
+}
+
+// values returns the values of a request header other than the idempotency key. The result must not be modified.
+func (r *RequestCtx) values(name string) (values []string) {
+	for _, f := range r.Header {
+		if f.Name == name {
+			values = append(values, f.Value)
+		}
+	}
+	if values == nil {
+		return r.Conn.Header[name]
+	}
+	return values
+}
+
+// Metadata returns all request headers. The result must not be modified.
+func (r *RequestCtx) Metadata() metadata.MD {
+	if len(r.Header) == 0 && r.Key == "" {
+		return r.Conn.Header
+	}
+	md := metadata.MD{}
+	for _, f := range r.Header {
+		md[f.Name] = append(md[f.Name], f.Value)
+	}
+	_, own := r.Credential()
+	for name, values := range r.Conn.Header {
+		if md[name] == nil && (own == 0 || !frame.IsCredential(name)) {
+			md[name] = values
+		}
+	}
+	if r.Key != "" {
+		md[IdempotencyKey] = []string{r.Key}
+	}
+	return md
+}
+
+// setHeader adds a response header, unless the call has finished.
+func (r *RequestCtx) setHeader(name, value string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.ended {
+		return
+	}
+	if r.ResponseHeader == nil {
+		r.ResponseHeader = r.headerRoom[:0]
+	}
+	r.ResponseHeader = append(r.ResponseHeader, Field{Name: name, Value: value})
+}
+
+// transportStream is a RequestCtx as a grpc.ServerTransportStream, through which a hand-written method sets headers.
+type transportStream struct {
+	r           *RequestCtx
+	maxResponse int
+}
+
+// Method implements grpc.ServerTransportStream.
+func (s transportStream) Method() string { return s.r.Target.Name }
+
+// SetHeader implements grpc.ServerTransportStream.
+func (s transportStream) SetHeader(md metadata.MD) error {
+	for name, values := range md {
+		for _, v := range values {
+			s.r.setHeader(name, v)
+		}
+	}
+	return nil
+}
+
+// SendHeader implements grpc.ServerTransportStream. The headers are sent with the response.
+func (s transportStream) SendHeader(md metadata.MD) error { return s.SetHeader(md) }
+
+// SetTrailer implements grpc.ServerTransportStream.
+func (s transportStream) SetTrailer(md metadata.MD) error {
+	s.r.mu.Lock()
+	defer s.r.mu.Unlock()
+	if s.r.ended {
+		return nil
+	}
+	for name, values := range md {
+		for _, v := range values {
+			s.r.Trailer = append(s.r.Trailer, Field{Name: name, Value: v})
+		}
+	}
+	return nil
+}
+
+func ToMetadata(fields []Field) metadata.MD {
+	md := make(metadata.MD, len(fields))
+	for _, f := range fields {
+		md[f.Name] = append(md[f.Name], f.Value)
+	}
+	return md
+}
+
+// code returns the code under which a finished call is counted.
+func (r *RequestCtx) code() codes.Code {
+	switch {
+	case r.Status != nil || r.RouteCode < http.StatusBadRequest:
+		return r.Status.Code()
+	case r.RouteCode < http.StatusInternalServerError:
+		return codes.InvalidArgument
+	default:
+		return codes.Internal
+	}
+}

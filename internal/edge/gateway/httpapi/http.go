@@ -1,0 +1,346 @@
+package httpapi
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"os"
+	"strconv"
+	"time"
+	"unicode/utf8"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
+	"github.com/rocketcycle/rocketcycle/internal/core/budget"
+	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
+	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+)
+
+// WriteGrace is the extra time that a client gets to read the response after the request's timeout.
+const WriteGrace = 10 * time.Second
+
+// ServeHTTP implements http.Handler.
+func (g *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if st := g.CheckProxy(r.Header.Values(dispatch.ForwardedFor)); st != nil {
+		fail(w, st)
+		return
+	}
+	g.Proxies.Address(r)
+	start, out := time.Now(), &dispatch.Recorder{ResponseWriter: w, Trace: dispatch.TraceparentOf(r.Header)}
+	if ctx := g.Access.Begin(r.Context()); ctx != r.Context() {
+		r, out.Entry = r.WithContext(ctx), dispatch.EntryOf(ctx)
+		defer g.Access.HTTP(out, r, start)
+	}
+	defer func() {
+		switch p := recover(); p {
+		case nil:
+		case http.ErrAbortHandler: //nolint:errorlint // compared by identity in net/http, too
+			panic(p)
+		default:
+			st := g.ErrorMapper.Panicked(r.Context(), r.Method+" "+r.URL.Path, p)
+			if out.Code != 0 {
+				panic(http.ErrAbortHandler) // the response is partly written, so abort it
+			}
+			fail(out, st)
+		}
+	}()
+	if builtin := g.builtins[r.URL.Path]; builtin != nil {
+		builtin(out, r)
+		return
+	}
+	g.api.ServeHTTP(out, r)
+}
+
+func serveHealth(w http.ResponseWriter, r *http.Request) {
+	serveFixed(w, r, []byte("{\"status\":\"ALIVE\"}\n"))
+}
+
+func (g *Handler) serveReadiness(w http.ResponseWriter, r *http.Request) {
+	if !g.serving() {
+		fail(w, rpcstatus.New(codes.Unavailable, "", nil, "not serving"))
+		return
+	}
+	serveFixed(w, r, []byte("{\"status\":\"SERVING\"}\n"))
+}
+
+func (g *Handler) serveOpenAPI(w http.ResponseWriter, r *http.Request) {
+	if g.openapi == nil || g.Config.RESTDisabled {
+		g.noRoute(w, r, http.StatusNotFound)
+		return
+	}
+	serveFixed(w, r, g.openapi())
+}
+
+func (g *Handler) serveSocket(w http.ResponseWriter, r *http.Request) {
+	if g.Config.WebSocket.Disabled {
+		g.noRoute(w, r, http.StatusNotFound)
+		return
+	}
+	g.sockets.ServeHTTP(w, r)
+}
+
+func serveFixed(w http.ResponseWriter, r *http.Request, body []byte) {
+	if r.Method != http.MethodGet && r.Method != http.MethodHead {
+		notAllowed(w, r, []string{http.MethodGet, http.MethodHead})
+		return
+	}
+	w.Header().Set("Content-Type", "application/json")
+	w.Header().Set("Content-Length", strconv.Itoa(len(body)))
+	w.WriteHeader(http.StatusOK)
+	if r.Method == http.MethodGet {
+		_, _ = w.Write(body)
+	}
+}
+
+// serveAPI serves the Connect and gRPC-Web protocols and the services' HTTP routes.
+func (g *Handler) serveAPI(w http.ResponseWriter, r *http.Request) {
+	switch call, isConnect := w.(*connectCall); {
+	case isConnect:
+		g.connect.serve(call, r)
+	case r.URL.Path == devtoken.Path && g.Config.Development() != nil:
+		g.bounded(w, r, func(in received) { g.serveToken(w, r, in.body) })
+	case g.Config.RESTDisabled:
+		g.noRoute(w, r, http.StatusNotFound)
+	default:
+		g.mux.ServeHTTP(w, r)
+	}
+}
+
+// received holds the parts of a request that Handler.bounded has already read.
+type received struct {
+	body    []byte
+	timeout time.Duration // timeout for the method call
+}
+
+// bounded is like boundedRaw for a request that the edge will decode.
+func (g *Handler) bounded(w http.ResponseWriter, r *http.Request, next func(received)) {
+	g.boundedRaw(w, r, func(in received) {
+		st := checkURL(r.URL)
+		_, isConnect := w.(*connectCall) // connect-go negotiates compression
+		if e := r.Header.Get("Content-Encoding"); e != "" && e != "identity" && !isConnect {
+			st = rpcstatus.New(codes.InvalidArgument, "", nil, "Content-Encoding %q is not supported; send the body uncompressed", e)
+		}
+		if st != nil {
+			g.Admission.Budget(dispatch.ClientOf(r.Context(), r.RemoteAddr).Account).Charge(budget.Bytes(len(in.body)))
+			fail(w, st)
+			return
+		}
+		next(in)
+	})
+}
+
+// boundedRaw applies the edge's limits to a request: it admits it, sets deadlines and reads the size-limited body, and
+// then calls the next handler. Nothing is read for a request that is refused.
+func (g *Handler) boundedRaw(w http.ResponseWriter, r *http.Request, next func(received)) {
+	who := dispatch.ClientOf(r.Context(), r.RemoteAddr).Account
+	reservation, st := g.Admission.Reserve(who, admission.Cost{admission.Requests: 1})
+	g.DescribeLimits(w.Header(), who, st == g.Admission.Full(admission.Requests))
+	if st != nil {
+		g.Observer.Traffic.Codes[st.Code()].Add(1) // the request never becomes a call
+		fail(w, st)
+		return
+	}
+	defer reservation.Release()
+	if st := checkOwnHeaders(r.Header); st != nil {
+		fail(w, st)
+		return
+	}
+	timeout, st := timeoutIn(r.Header, g.Config.DefaultTimeout)
+	if st != nil {
+		fail(w, st)
+		return
+	}
+	timeout = g.AllowedTimeout(r.Context(), timeout)
+	// The deadlines limit how long a slow client can keep its reservation. A long timeout extends only the
+	// time for the response, not the time to send the request.
+	control := http.NewResponseController(w)
+	_ = control.SetReadDeadline(time.Now().Add(min(timeout, g.Config.DefaultTimeout)))
+	_ = control.SetWriteDeadline(time.Now().Add(timeout + WriteGrace)) // applies until the next request
+	body, st := g.readBody(w, r)
+	g.Admission.Budget(who).Charge(budget.Bytes(len(r.RequestURI))) // calls.finish charges for the body
+	if st != nil {
+		w.Header().Set("Connection", "close")
+		fail(w, st)
+		// Drain the rest of the body. A client that is disconnected while it is still sending might
+		// never read the response.
+		_ = control.Flush()
+		_ = control.SetReadDeadline(time.Now().Add(dispatch.Grace))
+		_, _ = io.CopyN(io.Discard, r.Body, 8*int64(g.Config.MaxRequestBytes))
+		return
+	}
+	_ = control.SetReadDeadline(time.Time{})
+	next(received{body, timeout})
+}
+
+// readBody reads the request body, and fails if it exceeds MaxRequestBytes.
+func (g *Handler) readBody(w http.ResponseWriter, r *http.Request) ([]byte, *status.Status) {
+	limit := int64(g.Config.MaxRequestBytes)
+	if r.ContentLength > limit {
+		return nil, rpcstatus.TooLarge(limit)
+	}
+	body, err := g.Memory.ReadAll(dispatch.ClientOf(r.Context(), r.RemoteAddr), http.MaxBytesReader(w, r.Body, limit))
+	if err == nil {
+		return body, nil
+	}
+	if st, ok := status.FromError(err); ok {
+		return nil, st
+	}
+	if _, ok := errors.AsType[*http.MaxBytesError](err); ok {
+		return nil, rpcstatus.TooLarge(limit)
+	}
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		return nil, rpcstatus.New(codes.InvalidArgument, "", nil, "the body did not arrive in time")
+	}
+	return nil, rpcstatus.New(codes.InvalidArgument, "", nil, "the body could not be read: %v", err)
+}
+
+// checkRequest rejects a URL or header that is not valid in a protobuf message or gRPC metadata.
+func checkRequest(r *http.Request) *status.Status {
+	return cmp.Or(checkURL(r.URL), checkOwnHeaders(r.Header))
+}
+
+// checkOwnHeaders rejects a value of OwnHeaders that is not valid in gRPC metadata.
+func checkOwnHeaders(h http.Header) *status.Status {
+	for _, name := range dispatch.OwnHeaders {
+		for _, v := range h.Values(name) {
+			if !dispatch.Printable(v) {
+				return dispatch.NotPrintable(name)
+			}
+		}
+	}
+	return nil
+}
+
+// checkURL rejects a malformed query, and invalid UTF-8, which protobuf strings cannot hold.
+func checkURL(u *url.URL) *status.Status {
+	if !utf8.ValidString(u.Path) {
+		return rpcstatus.New(codes.InvalidArgument, "", nil, "the path is not valid UTF-8")
+	}
+	values, err := url.ParseQuery(u.RawQuery)
+	if err != nil {
+		return rpcstatus.New(codes.InvalidArgument, "", nil, "the query is malformed: %v", err)
+	}
+	for name, list := range values {
+		for _, v := range list {
+			if !utf8.ValidString(name) || !utf8.ValidString(v) {
+				return rpcstatus.New(codes.InvalidArgument, "", nil, "the query parameter %q is not valid UTF-8", name)
+			}
+		}
+	}
+	return nil
+}
+
+var timeoutUnits = map[byte]time.Duration{
+	'H': time.Hour, 'M': time.Minute, 'S': time.Second, 'm': time.Millisecond, 'u': time.Microsecond, 'n': time.Nanosecond,
+}
+
+// timeoutIn returns the timeout in the Connect-Timeout-Ms or Grpc-Timeout header, or the given default if both
+// are absent.
+func timeoutIn(h http.Header, missing time.Duration) (time.Duration, *status.Status) {
+	if text := h.Get(connectTimeoutHeader); text != "" {
+		ms, err := strconv.ParseInt(text, 10, 64)
+		if err != nil || ms <= 0 || ms > quantity.CeilMs(dispatch.MaxTimeout) {
+			return 0, rpcstatus.New(codes.InvalidArgument, "", nil,
+				"connect-timeout-ms %q is not valid; use a number of milliseconds from 1 to %d", text, quantity.CeilMs(dispatch.MaxTimeout))
+		}
+		return time.Duration(ms) * time.Millisecond, nil
+	}
+	text := h.Get("Grpc-Timeout")
+	if text == "" {
+		return missing, nil
+	}
+	timeout, err := parseTimeout(text)
+	if err != nil {
+		return 0, rpcstatus.New(codes.InvalidArgument, "", nil, "%s", err)
+	}
+	return timeout, nil
+}
+
+// parseTimeout reads the value of a grpc-timeout header: up to 8 digits and a
+// unit.
+func parseTimeout(text string) (time.Duration, error) {
+	if n := len(text); n >= 2 && n <= 9 {
+		unit, known := timeoutUnits[text[n-1]]
+		digits, err := strconv.ParseUint(text[:n-1], 10, 32)
+		switch {
+		case !known || err != nil || digits == 0:
+		case digits > uint64(dispatch.MaxTimeout/unit):
+			return 0, fmt.Errorf("grpc-timeout %q is longer than the maximum of %v", text, dispatch.MaxTimeout)
+		default:
+			return time.Duration(digits) * unit, nil //nolint:gosec // the value is below 24 h
+		}
+	}
+	return 0, fmt.Errorf("grpc-timeout %q is not valid; use a positive number of up to 8 digits followed by H, M, S, m, u or n", text)
+}
+
+// recorderOf returns the recorder that w wraps, or nil.
+func recorderOf(w http.ResponseWriter) *dispatch.Recorder {
+	for {
+		switch at := w.(type) {
+		case *dispatch.Recorder:
+			return at
+		case interface{ Unwrap() http.ResponseWriter }:
+			w = at.Unwrap()
+		default:
+			return nil
+		}
+	}
+}
+
+// authenticating rejects unauthenticated requests before their body is read.
+func authenticating(i *dispatch.Identity, next http.Handler) http.Handler {
+	if i.Authenticator == nil {
+		return next
+	}
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		r, st := i.Authenticated(r)
+		if st != nil {
+			fail(w, st)
+			return
+		}
+		next.ServeHTTP(w, r)
+	})
+}
+
+// serveToken issues a development token.
+func (g *Handler) serveToken(w http.ResponseWriter, r *http.Request, body []byte) {
+	if r.Method != http.MethodPost {
+		notAllowed(w, r, []string{http.MethodPost})
+		return
+	}
+	var in struct {
+		User   string `json:"user"`
+		Tenant string `json:"tenant"`
+		Role   string `json:"role"`
+	}
+	d := json.NewDecoder(bytes.NewReader(body))
+	d.DisallowUnknownFields()
+	err := d.Decode(&in)
+	if err != nil {
+		fail(w, rpcstatus.New(codes.InvalidArgument, "", nil,
+			`the body is not valid: %v; send {"user": "NAME"}, optionally with "tenant" and "role"`, err))
+		return
+	}
+	p, token := auth.Principal{Name: in.User, Tenant: in.Tenant}, ""
+	if in.Role != "" {
+		p.Role, err = auth.ParseRole(in.Role)
+	}
+	if err == nil {
+		token, err = g.Config.Development().Token(p)
+	}
+	if err != nil {
+		fail(w, rpcstatus.Of(err))
+		return
+	}
+	writeBody(w, http.StatusOK, "application/json", []byte(`{"token":"`+token+"\"}\n")) // a JWT needs no escaping
+}
