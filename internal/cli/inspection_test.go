@@ -288,7 +288,8 @@ func TestInspectionCommands(t *testing.T) {
 	if strings.Count(only.out, "\n") != 1 {
 		t.Errorf("more than one line: %s", only.out)
 	}
-	s.want(t, 3, []string{"NOT_FOUND", "not found (it may have expired, or have only read)"}, "txn", "show", "0192a1b2-c3d4-7e5f-8a6b-7c8d9e0f1a2b")
+	s.want(t, 3, []string{"NOT_FOUND", "not found (it may have expired, or have only read)"}, "txn", "show",
+		"0192a1b2-c3d4-7e5f-8a6b-7c8d9e0f1a2b")
 
 	// The records are decoded.
 	watched := s.want(t, 0, []string{

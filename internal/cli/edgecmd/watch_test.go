@@ -22,7 +22,8 @@ type latePlayer struct {
 
 func (latePlayer) SubscribeQuery(in *edgev1.SubscribeQueryRequest, out grpc.ServerStreamingServer[edgev1.QueryEvent]) error {
 	request := &rpgv1.ReadPlayerRequest{}
-	if err := proto.Unmarshal(in.GetRequest(), request); err != nil || in.GetService()+"/"+in.GetMethod() != "rpg.v1.RpgService/ReadPlayer" {
+	if err := proto.Unmarshal(in.GetRequest(), request); err != nil ||
+		in.GetService()+"/"+in.GetMethod() != "rpg.v1.RpgService/ReadPlayer" {
 		return status.Errorf(codes.InvalidArgument, "unexpected request %v", in)
 	}
 	player, _ := anypb.New(&rpgv1.Player{Id: request.GetId()})

@@ -90,7 +90,7 @@ func (s *Service) view(
 	ctx context.Context, sub *subscriber, in *edgev1.SubscribeRequest, state *livequery.Result,
 ) (*edgev1.InstanceEvent, error) {
 	if state.Failure != nil {
-		return &edgev1.InstanceEvent{}, nil
+		return &edgev1.InstanceEvent{}, nil //nolint:nilerr // the read has found no instance, which is a state like any other
 	}
 	value := state.Value
 	if access.CallerFrom(ctx).EndUser {

@@ -198,7 +198,7 @@ func TestLargeTableWithAnotherCollationCanBeListedAfterDraft(t *testing.T) {
 		`CREATE TABLE thing (id text COLLATE "en-US-x-icu", owner text NOT NULL, tag text NOT NULL);
 INSERT INTO thing SELECT i, i / 10, i FROM generate_series(1, %d) AS i;
 ALTER TABLE thing ADD PRIMARY KEY (id); CREATE INDEX ON thing (tag); ANALYZE thing`, pglist.LargeTable), m)
-	target.Lister.Timeout = time.Minute
+	target.Timeout = time.Minute
 	keys(t, target, pglist.Request{Concern: "thing", Filter: "tag = 7"}) // the table's own indexes serve equalities and jobs
 	if _, err := target.List(t.Context(), pglist.Request{Concern: "thing", Complete: true}); err != nil {
 		t.Error(err)

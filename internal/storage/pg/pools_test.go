@@ -83,7 +83,7 @@ func TestServerCancelsSlowList(t *testing.T) {
 		text string
 	}{{false, errcode.DeadlineExceeded, "50ms"}, {true, errcode.Unavailable, pgclient.QueryCanceled}} { // a live list must resume
 		// This list prepares the statements. Otherwise that would wait for the lock, before the timeout is set.
-		target.Lister.Timeout = time.Minute
+		target.Timeout = time.Minute
 		if err := runList(ctx, target, c.live, time.Minute); err != nil {
 			t.Fatal(err)
 		}
@@ -91,7 +91,7 @@ func TestServerCancelsSlowList(t *testing.T) {
 		if err := target.queries.QueryRow(ctx, "SHOW statement_timeout").Scan(&left); left != "0" {
 			t.Errorf("the connection keeps the timeout %q after the list (%v)", left, err)
 		}
-		target.Lister.Timeout = 50 * time.Millisecond
+		target.Timeout = 50 * time.Millisecond
 		err := target.transact(ctx, func(tx pgx.Tx) error {
 			if _, err := tx.Exec(ctx, "LOCK TABLE thing"); err != nil {
 				return err
@@ -106,7 +106,7 @@ func TestServerCancelsSlowList(t *testing.T) {
 
 func TestListTimeoutCoversPreparingTheStatement(t *testing.T) {
 	target := listable(t)
-	target.Lister.Timeout = 50 * time.Millisecond
+	target.Timeout = 50 * time.Millisecond
 	err := target.transact(t.Context(), func(tx pgx.Tx) error {
 		if _, err := tx.Exec(t.Context(), "LOCK TABLE thing"); err != nil {
 			return err

@@ -255,7 +255,7 @@ func TestBlackHole(t *testing.T) {
 	if err := load(); err != nil {
 		t.Fatal(err)
 	}
-	target.loader.timeout = 200 * time.Millisecond
+	target.timeout = 200 * time.Millisecond
 	if err := server.Pause(); err != nil {
 		t.Fatal(err)
 	}
@@ -274,7 +274,7 @@ func TestBlackHole(t *testing.T) {
 	if err := load(); err == nil {
 		t.Error("a read before the pause was over")
 	}
-	target.loader.timeout = time.Minute
+	target.timeout = time.Minute
 	now = now.Add(2 * time.Hour)
 	for range 2 {
 		if err := load(); err != nil {

@@ -64,7 +64,8 @@ func compareCalls(ctx context.Context, t *Target, diffs []*signatureDiff, lackin
 	for _, name := range moved {
 		if n := calls.all[name]; n > 0 {
 			out.Conflicts = append(out.Conflicts, fmt.Sprintf(
-				"%s has another number now, so the update mask of %s would overwrite the wrong field; %s", name, pendingText(n), untilEnded))
+				"%s has another number now, so the update mask of %s would overwrite the wrong field; %s", name, pendingText(n),
+				untilEnded))
 		}
 	}
 	for _, d := range diffs {
