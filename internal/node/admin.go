@@ -16,7 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
-	"github.com/rocketcycle/rocketcycle/internal/edge/members"
+	"github.com/rocketcycle/rocketcycle/internal/edge/memberships"
 	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/ops/admin"
@@ -143,8 +143,8 @@ const maxFeed = 50_000
 type adminAPI struct {
 	*process
 	deferred admin.Deferred
-	callers  peers.Callers  // nil without the edge role
-	members  *members.Cache // nil without the edge role, or without memberships
+	callers  peers.Callers      // nil without the edge role
+	members  *memberships.Cache // nil without the edge role, or without memberships
 }
 
 // start makes the services accept calls. Only its first call has an effect.

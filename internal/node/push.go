@@ -5,7 +5,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
-	"github.com/rocketcycle/rocketcycle/internal/edge/live"
+	"github.com/rocketcycle/rocketcycle/internal/edge/livelist"
 	"github.com/rocketcycle/rocketcycle/internal/edge/push"
 	"github.com/rocketcycle/rocketcycle/internal/storage/kafkalog"
 	"github.com/rocketcycle/rocketcycle/internal/storage/query"
@@ -17,7 +17,7 @@ import (
 // newPush returns the push service. It rejects calls until startPush has been called.
 func (e *edgeRole) newPush() *push.Service {
 	types, db := e.cfg.Application.Types(), e.database
-	lists := live.Config{
+	lists := livelist.Config{
 		Database: query.Live{Target: db.Target},
 		Storage: func(concern string) (*rkcyv1.ConcernConfig, string, error) {
 			return topology.StorageOf(e.published(), concern)

@@ -16,7 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/edgeparts"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
-	"github.com/rocketcycle/rocketcycle/internal/edge/members"
+	"github.com/rocketcycle/rocketcycle/internal/edge/memberships"
 	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
 	"github.com/rocketcycle/rocketcycle/internal/edge/reads"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/store"
@@ -73,7 +73,7 @@ func NewServer(cfg Config, runner txn.Runner, services ...service.Definition) (*
 	if err != nil {
 		return nil, fmt.Errorf("edge: %w", err)
 	}
-	g.SetMembers(members.New(rules, reads.Linearizable(runner))) // a platform replaces it with one that reads directly
+	g.SetMembers(memberships.New(rules, reads.Linearizable(runner))) // a platform replaces it with one that reads directly
 	*edgeparts.Of(s) = edgeparts.Parts{Gateway: g, ID: uuid.NewString(), Peers: peers.New(cfg.peers(), cfg.Logger)}
 	return s, nil
 }

@@ -25,7 +25,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/httpapi"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
-	"github.com/rocketcycle/rocketcycle/internal/edge/members"
+	"github.com/rocketcycle/rocketcycle/internal/edge/memberships"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
@@ -327,7 +327,7 @@ func (s *Gateway) Admission() *admission.Table { return s.calls.Admission }
 
 // SetMembers sets the source of end users' roles, without which a rule that follows memberships hides every instance.
 // It must be called before Serve.
-func (s *Gateway) SetMembers(cache *members.Cache) { s.calls.Members = cache }
+func (s *Gateway) SetMembers(cache *memberships.Cache) { s.calls.Members = cache }
 
 // OpenQuery starts a live query for a stream of this gateway.
 func (s *Gateway) OpenQuery(ctx context.Context, in *edgev1.SubscribeQueryRequest) (*dispatch.Query, error) {

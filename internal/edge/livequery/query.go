@@ -13,7 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
-	"github.com/rocketcycle/rocketcycle/internal/edge/live"
+	"github.com/rocketcycle/rocketcycle/internal/edge/livelist"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -81,7 +81,7 @@ type query struct {
 
 func newQuery(h *Hub, key queryKey, step txn.Step, cancel context.CancelFunc) *query {
 	return &query{
-		hub: h, key: key, step: step, cancel: cancel, wake: make(chan struct{}, 1), pace: live.NewPace(),
+		hub: h, key: key, step: step, cancel: cancel, wake: make(chan struct{}, 1), pace: livelist.NewPace(),
 		feeds: map[string]heldFeed{}, timeout: supervise.Backoff{Min: minTimeout, Max: maxTimeout, Last: minTimeout},
 		watchers: map[*Watcher]struct{}{}, newcomers: map[*Watcher]struct{}{},
 	}

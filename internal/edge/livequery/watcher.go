@@ -15,7 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
-	"github.com/rocketcycle/rocketcycle/internal/edge/live"
+	"github.com/rocketcycle/rocketcycle/internal/edge/livelist"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -131,7 +131,7 @@ func (w *Watcher) Latest(ctx context.Context, step txn.Step) (*Result, error) {
 }
 
 // Wait waits until there is a result that Latest has not returned, and sends heartbeats meanwhile.
-func (w *Watcher) Wait(ctx context.Context, beat live.Heartbeat) error {
+func (w *Watcher) Wait(ctx context.Context, beat livelist.Heartbeat) error {
 	wake := w.wake
 	var turn <-chan time.Time
 	for {

@@ -7,7 +7,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
-	"github.com/rocketcycle/rocketcycle/internal/edge/live"
+	"github.com/rocketcycle/rocketcycle/internal/edge/livelist"
 )
 
 // probeInterval is the minimum time between two probes of the log.
@@ -44,8 +44,8 @@ func (h *heartbeats) close() {
 
 // start returns the heartbeat of a stream, whose send function must send one HEARTBEAT event. Other events do not
 // postpone a heartbeat, or its timing could reveal a change that the caller may not see.
-func (h *heartbeats) start(requestedMs uint32, send func() error) live.Heartbeat {
-	return live.Heartbeat{Due: time.Tick(defaults.Heartbeat(requestedMs)), Send: func() error {
+func (h *heartbeats) start(requestedMs uint32, send func() error) livelist.Heartbeat {
+	return livelist.Heartbeat{Due: time.Tick(defaults.Heartbeat(requestedMs)), Send: func() error {
 		if !h.logReachable() {
 			return nil
 		}

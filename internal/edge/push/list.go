@@ -6,7 +6,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
-	"github.com/rocketcycle/rocketcycle/internal/edge/members"
+	"github.com/rocketcycle/rocketcycle/internal/edge/memberships"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
@@ -23,7 +23,7 @@ func (s *Service) SubscribeList(in *edgev1.SubscribeListRequest, out grpc.Server
 	if err := s.cfg.Rules.CheckOpen(access.CallerFrom(out.Context()), in.GetConcern()); err != nil {
 		return err
 	}
-	return s.cfg.Members.Serve(out.Context(), out.SendMsg, func(ctx context.Context, stream *members.Stream) error {
+	return s.cfg.Members.Serve(out.Context(), out.SendMsg, func(ctx context.Context, stream *memberships.Stream) error {
 		caller, err := stream.ResolveList(ctx, s.cfg.Rules.Concern(in.GetConcern()), in.GetFilter())
 		if err != nil {
 			return err

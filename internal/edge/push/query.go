@@ -11,9 +11,9 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
-	"github.com/rocketcycle/rocketcycle/internal/edge/live"
+	"github.com/rocketcycle/rocketcycle/internal/edge/livelist"
 	"github.com/rocketcycle/rocketcycle/internal/edge/livequery"
-	"github.com/rocketcycle/rocketcycle/internal/edge/members"
+	"github.com/rocketcycle/rocketcycle/internal/edge/memberships"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -33,7 +33,7 @@ func (s *Service) SubscribeQuery(in *edgev1.SubscribeQueryRequest, out grpc.Serv
 	beat := h.heartbeats.start(in.GetHeartbeatMs(), func() error { return out.Send(&edgev1.QueryEvent{Heartbeat: true}) })
 	err = s.follow(out, h, beat, func(ctx context.Context, sub *subscriber) error { return sub.updateQuery(ctx, query) })
 	// A query can involve several tenants, so only its next run can tell what is left.
-	if errors.Is(err, members.ErrRemoved) {
+	if errors.Is(err, memberships.ErrRemoved) {
 		return txn.Errorf(errcode.Unavailable, "the caller's memberships have changed; subscribe again")
 	}
 	return err
@@ -42,14 +42,14 @@ func (s *Service) SubscribeQuery(in *edgev1.SubscribeQueryRequest, out grpc.Serv
 // subscriber is the stream of a live query. Only the stream's handler uses it.
 type subscriber struct {
 	watcher *livequery.Watcher
-	stream  *members.Stream
+	stream  *memberships.Stream
 	// last is the hash of what the client has, or zero.
 	last [sha256.Size]byte
 }
 
 // follow calls update at the start and after each new result, until the stream ends.
-func (s *Service) follow(out grpc.ServerStream, h *hubs, beat live.Heartbeat, update func(context.Context, *subscriber) error) error {
-	return s.cfg.Members.Serve(out.Context(), out.SendMsg, func(ctx context.Context, stream *members.Stream) error {
+func (s *Service) follow(out grpc.ServerStream, h *hubs, beat livelist.Heartbeat, update func(context.Context, *subscriber) error) error {
+	return s.cfg.Members.Serve(out.Context(), out.SendMsg, func(ctx context.Context, stream *memberships.Stream) error {
 		sub := &subscriber{watcher: h.queries.NewWatcher(ctx), stream: stream}
 		defer sub.watcher.Close()
 		for {

@@ -14,9 +14,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
-	"github.com/rocketcycle/rocketcycle/internal/edge/live"
+	"github.com/rocketcycle/rocketcycle/internal/edge/livelist"
 	"github.com/rocketcycle/rocketcycle/internal/edge/livequery"
-	"github.com/rocketcycle/rocketcycle/internal/edge/members"
+	"github.com/rocketcycle/rocketcycle/internal/edge/memberships"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -41,13 +41,13 @@ type Config struct {
 	// Rules decides what end users see.
 	Rules *access.Rules
 	// Members is nil unless the rules follow memberships.
-	Members *members.Cache
+	Members *memberships.Cache
 	// Run runs the transactions of live queries.
 	Run livequery.Runner
 	// OpenQuery is the method of the edge's gateway.
 	OpenQuery func(context.Context, *edgev1.SubscribeQueryRequest) (*dispatch.Query, error)
 	// Lists configures the live lists. Its Rules and Logger are ignored in favor of those of this Config.
-	Lists  live.Config
+	Lists  livelist.Config
 	Logger *slog.Logger
 }
 
@@ -62,7 +62,7 @@ type Service struct {
 type hubs struct {
 	feeds      *changefeed.Set
 	queries    *livequery.Hub
-	lists      *live.Hub
+	lists      *livelist.Hub
 	heartbeats *heartbeats
 }
 
@@ -83,7 +83,7 @@ func (s *Service) Start(log Log) {
 		at, err := log.Changes(concern, "")
 		return at.Topic, err
 	}})
-	h.lists = live.New(s.cfg.Lists, h.feeds)
+	h.lists = livelist.New(s.cfg.Lists, h.feeds)
 	s.hubs.Store(h)
 }
 

@@ -16,7 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
-	"github.com/rocketcycle/rocketcycle/internal/edge/live"
+	"github.com/rocketcycle/rocketcycle/internal/edge/livelist"
 	"github.com/rocketcycle/rocketcycle/internal/edge/livequery"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -74,7 +74,7 @@ func (c callers) watch(p auth.Principal) (next func() (string, error)) {
 		ctx, cancel := context.WithTimeout(ctx, time.Minute)
 		defer cancel()
 		if started {
-			if err := w.Wait(ctx, live.Heartbeat{}); err != nil {
+			if err := w.Wait(ctx, livelist.Heartbeat{}); err != nil {
 				return "", err
 			}
 		}

@@ -7,13 +7,13 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/rocketcycle/rocketcycle/internal/edge/members"
+	"github.com/rocketcycle/rocketcycle/internal/edge/memberships"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// current is a members.Source that prefers direct reads.
+// current is a memberships.Source that prefers direct reads.
 //
 // They have a full session, so an owner refuses the instances that have a write intent, and those are read through the log. An
 // EVENTUAL read would return the old value for as long as the marker of an acknowledged transaction is delayed.
@@ -56,8 +56,8 @@ func (s *Service) readDirectly(ctx context.Context, read tunnel.Read, each func(
 	return others
 }
 
-// Linearizable returns a members.Source that reads each key in a transaction.
-func Linearizable(runner txn.Runner) members.Source {
+// Linearizable returns a memberships.Source that reads each key in a transaction.
+func Linearizable(runner txn.Runner) memberships.Source {
 	return func(ctx context.Context, concern string, keys []string, each func(string, *rkcyv1.Instance)) {
 		var g errgroup.Group
 		g.SetLimit(maxLogReads)

@@ -29,7 +29,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
-	"github.com/rocketcycle/rocketcycle/internal/edge/members"
+	"github.com/rocketcycle/rocketcycle/internal/edge/memberships"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -73,7 +73,7 @@ type Service struct {
 	edgev1.UnimplementedReadServiceServer
 
 	cfg         Config
-	members     *members.Cache
+	members     *memberships.Cache
 	remoteReads atomic.Uint64
 	logReads    semaphore.Keyed[budget.Account]
 }
@@ -81,12 +81,12 @@ type Service struct {
 // New returns a Service.
 func New(cfg Config) *Service {
 	s := &Service{cfg: cfg, logReads: semaphore.Keyed[budget.Account]{Permits: maxLogReads}}
-	s.members = members.New(cfg.Rules, s.current)
+	s.members = memberships.New(cfg.Rules, s.current)
 	return s
 }
 
 // Members returns the edge's cache of memberships, which reads through s. It is nil if the application has none.
-func (s *Service) Members() *members.Cache { return s.members }
+func (s *Service) Members() *memberships.Cache { return s.members }
 
 // RemoteReads returns the number of keys that were read from other nodes.
 func (s *Service) RemoteReads() uint64 { return s.remoteReads.Load() }

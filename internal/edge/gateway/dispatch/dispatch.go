@@ -18,7 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
-	"github.com/rocketcycle/rocketcycle/internal/edge/members"
+	"github.com/rocketcycle/rocketcycle/internal/edge/memberships"
 )
 
 // MaxTimeout is the maximum timeout that a client may request.
@@ -31,7 +31,7 @@ type Calls struct {
 	Methods       MethodTable
 	ErrorMapper   rpcstatus.Mapper
 	Identity      *Identity
-	Members       *members.Cache // nil unless the rules follow memberships
+	Members       *memberships.Cache // nil unless the rules follow memberships
 	Admission     *admission.Table
 	Memory        *Memory
 	Subscriptions *subscriptions

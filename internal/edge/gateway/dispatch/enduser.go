@@ -8,7 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
-	"github.com/rocketcycle/rocketcycle/internal/edge/members"
+	"github.com/rocketcycle/rocketcycle/internal/edge/memberships"
 )
 
 // AllowedTimeout returns the timeout that applies to a request that asks for the given one. An end user gets at
@@ -53,7 +53,7 @@ func (c *Calls) filterStream(srv any, stream grpc.ServerStream, _ *grpc.StreamSe
 type filteredStream struct {
 	grpc.ServerStream
 	rules   *access.Rules
-	members *members.Cache
+	members *memberships.Cache
 }
 
 // SendMsg implements grpc.ServerStream. It skips a message that is itself an invisible instance.

@@ -14,7 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
-	"github.com/rocketcycle/rocketcycle/internal/edge/members"
+	"github.com/rocketcycle/rocketcycle/internal/edge/memberships"
 	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -222,12 +222,12 @@ func (c *Calls) respondAfterRead(r *RequestCtx, result txn.Result) {
 }
 
 // respond turns the outcome of a call's transaction into its response. It does nothing if resolve fails with
-// members.ErrNotCached, and then reports that.
+// memberships.ErrNotCached, and then reports that.
 func (c *Calls) respond(r *RequestCtx, resolve access.Resolver, result *txn.Result, err error) (st *status.Status, uncached bool) {
 	defer c.guard(r, &st)
 	if err == nil {
 		err = c.setResponse(r, resolve, result)
-		if err == nil || errors.Is(err, members.ErrNotCached) {
+		if err == nil || errors.Is(err, memberships.ErrNotCached) {
 			return nil, err != nil
 		}
 		err = r.Target.responseError(err)

@@ -1,4 +1,4 @@
-package live_test
+package livelist_test
 
 import (
 	"bytes"
@@ -29,7 +29,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/edge/listcopy"
-	"github.com/rocketcycle/rocketcycle/internal/edge/live"
+	"github.com/rocketcycle/rocketcycle/internal/edge/livelist"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -107,10 +107,10 @@ func (w *world) do(fn func()) {
 }
 
 // edge returns a new hub.
-func (w *world) edge(tailBytes int) *live.Hub {
+func (w *world) edge(tailBytes int) *livelist.Hub {
 	feeds := changefeed.NewSet(w, slog.New(slog.DiscardHandler), func(*changefeed.Feed, []logrecord.Record) {})
 	w.t.Cleanup(feeds.Close)
-	h := live.New(live.Config{
+	h := livelist.New(livelist.Config{
 		Database: w, Rules: w.rules, TailBytes: tailBytes, Storage: func(concern string) (*rkcyv1.ConcernConfig, string, error) {
 			w.mu.Lock()
 			defer w.mu.Unlock()
@@ -419,7 +419,7 @@ func (c *client) first(limit uint32, orderBy string) *client {
 }
 
 // subscribe ends the current stream, and resumes at the given edge.
-func (c *client) subscribe(h *live.Hub) *client {
+func (c *client) subscribe(h *livelist.Hub) *client {
 	c.disconnect()
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -430,7 +430,7 @@ func (c *client) subscribe(h *live.Hub) *client {
 		who := auth.Principal{Kind: auth.KindJWT, Name: c.caller.Name, Tenant: c.caller.Tenant}
 		ctx = c.admission.NewContext(ctx, admission.CallerOf(who, ""))
 	}
-	beat := live.Heartbeat{Due: time.Tick(c.heartbeat), Send: func() error {
+	beat := livelist.Heartbeat{Due: time.Tick(c.heartbeat), Send: func() error {
 		return c.receive(ctx, dispatch.Prepare(&edgev1.ListEvent{Heartbeat: true}))
 	}}
 	done := make(chan struct{})

@@ -1,4 +1,4 @@
-package live_test
+package livelist_test
 
 import (
 	"fmt"
@@ -15,7 +15,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
-	"github.com/rocketcycle/rocketcycle/internal/edge/live"
+	"github.com/rocketcycle/rocketcycle/internal/edge/livelist"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -34,7 +34,7 @@ func of(owner, fullname string) *rpgv1.Character {
 }
 
 // run calls fn with a world whose Concern has the given rule, and an edge.
-func run(t *testing.T, v *rkcyv1.Visibility, fn func(t *testing.T, w *world, h *live.Hub)) {
+func run(t *testing.T, v *rkcyv1.Visibility, fn func(t *testing.T, w *world, h *livelist.Hub)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, concern.Definition{Visibility: v})
@@ -50,7 +50,7 @@ func wantCode(t *testing.T, err error, code errcode.Code) {
 }
 
 func TestListStartsWithChangesThatTheDatabaseLacks(t *testing.T) {
-	run(t, nil, func(t *testing.T, w *world, h *live.Hub) {
+	run(t, nil, func(t *testing.T, w *world, h *livelist.Hub) {
 		for _, key := range []string{"stays", "moves", "deleted", "replaced", "replaced", "late"} {
 			w.put(key, of("ann", "old"))
 		}
@@ -83,7 +83,7 @@ func TestListStartsWithChangesThatTheDatabaseLacks(t *testing.T) {
 }
 
 func TestResumedListWaitsForALaggingReader(t *testing.T) {
-	run(t, nil, func(t *testing.T, w *world, h *live.Hub) {
+	run(t, nil, func(t *testing.T, w *world, h *livelist.Hub) {
 		for _, key := range []string{"a", "b", "c", "d"} {
 			w.put(key, of("ann", "old"))
 		}
@@ -105,7 +105,7 @@ func TestResumedListWaitsForALaggingReader(t *testing.T) {
 }
 
 func TestSlowClientGetsLatestRows(t *testing.T) {
-	run(t, nil, func(t *testing.T, w *world, h *live.Hub) {
+	run(t, nil, func(t *testing.T, w *world, h *livelist.Hub) {
 		slow, fast := w.client(txn.Caller{}, "owner=ann").subscribe(h), w.client(txn.Caller{}, "owner=bob").subscribe(h)
 		slow.expect("[]")
 		fast.expect("[]")
@@ -152,7 +152,7 @@ func TestBacklogIsDispatchedAtOnce(t *testing.T) {
 }
 
 func TestDuplicateAndOvertakingChangesAreSkipped(t *testing.T) {
-	run(t, nil, func(_ *testing.T, w *world, h *live.Hub) {
+	run(t, nil, func(_ *testing.T, w *world, h *livelist.Hub) {
 		first := w.put("a", of("ann", ""))
 		w.put("a", nil)
 		c := w.client(txn.Caller{}, "owner=ann").subscribe(h)
@@ -174,7 +174,7 @@ func TestListEndsIfChangesAreMissing(t *testing.T) {
 		"corrupt": func(w *world, r logrecord.Record) { w.log[r.Partition][r.Sequence-1].Value = []byte{0xff} },
 	} {
 		t.Run(cause, func(t *testing.T) {
-			run(t, nil, func(t *testing.T, w *world, h *live.Hub) {
+			run(t, nil, func(t *testing.T, w *world, h *livelist.Hub) {
 				w.put("a", of("ann", ""))
 				c := w.client(txn.Caller{}, "owner=ann").subscribe(h)
 				c.expect("[a]")
@@ -194,7 +194,7 @@ func TestListEndsIfChangesAreMissing(t *testing.T) {
 }
 
 func TestListsEndIfTheLastRecordsWereDeleted(t *testing.T) {
-	run(t, nil, func(t *testing.T, w *world, h *live.Hub) {
+	run(t, nil, func(t *testing.T, w *world, h *livelist.Hub) {
 		w.put("a", of("ann", ""))
 		running := w.client(txn.Caller{}, "owner=ann").subscribe(h)
 		running.expect("[a]")
@@ -211,7 +211,7 @@ func TestListsEndIfTheLastRecordsWereDeleted(t *testing.T) {
 }
 
 func TestListWaitsForTheChangesOfItsSnapshot(t *testing.T) {
-	run(t, nil, func(_ *testing.T, w *world, h *live.Hub) {
+	run(t, nil, func(_ *testing.T, w *world, h *livelist.Hub) {
 		w.put("a", of("ann", ""))
 		w.client(txn.Caller{}, "owner=bob").subscribe(h).expect("[]")
 		w.do(func() { w.stalled, w.deposed = true, true })
@@ -225,7 +225,7 @@ func TestListWaitsForTheChangesOfItsSnapshot(t *testing.T) {
 }
 
 func TestOneUserDoesNotDelayTheListsOfOthers(t *testing.T) {
-	run(t, &rkcyv1.Visibility{Public: true}, func(_ *testing.T, w *world, h *live.Hub) {
+	run(t, &rkcyv1.Visibility{Public: true}, func(_ *testing.T, w *world, h *livelist.Hub) {
 		w.limitUsers()
 		w.queryTime = 200 * time.Millisecond
 		var flood []*client
@@ -252,7 +252,7 @@ func TestOneUserDoesNotDelayTheListsOfOthers(t *testing.T) {
 }
 
 func TestSubscribersShareTheCostOfRefills(t *testing.T) {
-	run(t, &rkcyv1.Visibility{Public: true}, func(t *testing.T, w *world, h *live.Hub) {
+	run(t, &rkcyv1.Visibility{Public: true}, func(t *testing.T, w *world, h *livelist.Hub) {
 		w.limitUsers()
 		w.commit(ladder(0, 1000, true))
 		w.apply()
@@ -279,7 +279,7 @@ func TestSubscribersShareTheCostOfRefills(t *testing.T) {
 }
 
 func TestRefillIsNotChargedForWaiting(t *testing.T) {
-	run(t, &rkcyv1.Visibility{Public: true}, func(t *testing.T, w *world, h *live.Hub) {
+	run(t, &rkcyv1.Visibility{Public: true}, func(t *testing.T, w *world, h *livelist.Hub) {
 		w.limitUsers()
 		w.commit(ladder(0, 1000, true))
 		w.apply()
@@ -321,9 +321,9 @@ func TestSubscriberPaysForEvaluatingChanges(t *testing.T) {
 }
 
 func TestRunningListDoesNotRetainThePositionsOfItsRequest(t *testing.T) {
-	run(t, nil, func(t *testing.T, _ *world, h *live.Hub) {
+	run(t, nil, func(t *testing.T, _ *world, h *livelist.Hub) {
 		in := &edgev1.SubscribeListRequest{Concern: name, After: map[string]string{"gone": "x"}}
-		err := h.Subscribe(t.Context(), in, live.Heartbeat{}, func(e any) error {
+		err := h.Subscribe(t.Context(), in, livelist.Heartbeat{}, func(e any) error {
 			if in.GetAfter() != nil {
 				t.Errorf("got %v while the request is %v", e, in)
 			}
@@ -334,7 +334,7 @@ func TestRunningListDoesNotRetainThePositionsOfItsRequest(t *testing.T) {
 }
 
 func TestListDoesNotStartFromADatabaseBelowTheFloor(t *testing.T) {
-	run(t, nil, func(t *testing.T, w *world, _ *live.Hub) {
+	run(t, nil, func(t *testing.T, w *world, _ *livelist.Hub) {
 		h := w.edge(2000)
 		running := w.client(txn.Caller{}, "owner=ann").subscribe(h)
 		running.expect("[]")
@@ -363,7 +363,7 @@ func TestListDoesNotStartFromADatabaseBelowTheFloor(t *testing.T) {
 }
 
 func TestQuietListHasHeartbeatsWhileTheDatabaseIsDown(t *testing.T) {
-	run(t, nil, func(_ *testing.T, w *world, h *live.Hub) {
+	run(t, nil, func(_ *testing.T, w *world, h *livelist.Hub) {
 		c := w.client(txn.Caller{}, "owner=ann")
 		c.heartbeat = 15 * time.Second
 		c.subscribe(h).expect("[]")
@@ -375,7 +375,7 @@ func TestQuietListHasHeartbeatsWhileTheDatabaseIsDown(t *testing.T) {
 }
 
 func TestListResumesAfterRepartitioning(t *testing.T) {
-	run(t, nil, func(t *testing.T, w *world, h *live.Hub) {
+	run(t, nil, func(t *testing.T, w *world, h *livelist.Hub) {
 		w.put("a", of("ann", ""))
 		w.apply()
 		backup, rows := w.position, w.rows
@@ -404,7 +404,7 @@ func TestListResumesAfterRepartitioning(t *testing.T) {
 }
 
 func TestListsOfEndUserAreLimitedInBytes(t *testing.T) {
-	run(t, &rkcyv1.Visibility{Owner: []string{"owner"}}, func(t *testing.T, w *world, h *live.Hub) {
+	run(t, &rkcyv1.Visibility{Owner: []string{"owner"}}, func(t *testing.T, w *world, h *livelist.Hub) {
 		w.limitUsers(&platformv1.CallerLimit{Caller: new("user:*"), BudgetMs: new(int32(0))})
 		w.put("a", of("ann", strings.Repeat("x", 3<<20)))
 		w.apply()
@@ -423,7 +423,7 @@ func TestListsOfEndUserAreLimitedInBytes(t *testing.T) {
 }
 
 func TestListIsLimitedByItsVisibleRows(t *testing.T) {
-	run(t, &rkcyv1.Visibility{Owner: []string{"owner"}}, func(t *testing.T, w *world, h *live.Hub) {
+	run(t, &rkcyv1.Visibility{Owner: []string{"owner"}}, func(t *testing.T, w *world, h *livelist.Hub) {
 		wantTooLarge := func(c *client) {
 			t.Helper()
 			if err := c.failure(); status.Code(err) != codes.ResourceExhausted ||
@@ -462,7 +462,7 @@ func TestPrivateFieldsDoNotAffectWhatOthersSee(t *testing.T) {
 	var positions []string
 	for _, secret := range []string{"x", "y"} {
 		run(t, &rkcyv1.Visibility{Public: true, Owner: []string{"owner"}, Private: []string{"fullname"}},
-			func(t *testing.T, w *world, h *live.Hub) {
+			func(t *testing.T, w *world, h *livelist.Hub) {
 				w.put("a", of("ann", secret))
 				all := w.client(user("bob"), "").subscribe(h)
 				all.expect("[a]")
@@ -495,7 +495,7 @@ func TestPrivateFieldsDoNotAffectWhatOthersSee(t *testing.T) {
 }
 
 func TestForgedPositionsRevealNothing(t *testing.T) {
-	run(t, &rkcyv1.Visibility{Owner: []string{"owner"}}, func(t *testing.T, w *world, h *live.Hub) {
+	run(t, &rkcyv1.Visibility{Owner: []string{"owner"}}, func(t *testing.T, w *world, h *livelist.Hub) {
 		w.put("hidden", of("ann", ""))
 		w.put("own", of("bob", ""))
 		owner, c := w.client(user("ann"), "").subscribe(h), w.client(user("bob"), "")
@@ -509,13 +509,14 @@ func TestForgedPositionsRevealNothing(t *testing.T) {
 			c.list.Rows = append(c.list.Rows, &edgev1.ListRow{Key: fmt.Sprint(i)})
 		}
 		wantCode(t, c.subscribe(h).failure(), errcode.InvalidArgument)
-		err := h.Subscribe(txn.WithCaller(t.Context(), user("bob")), &edgev1.SubscribeListRequest{Concern: "other"}, live.Heartbeat{}, nil)
+		err := h.Subscribe(txn.WithCaller(t.Context(), user("bob")), &edgev1.SubscribeListRequest{Concern: "other"},
+			livelist.Heartbeat{}, nil)
 		wantCode(t, err, errcode.PermissionDenied)
 	})
 }
 
 func TestListsShareTwoReadersThatStopWhenIdle(t *testing.T) {
-	run(t, nil, func(t *testing.T, w *world, h *live.Hub) {
+	run(t, nil, func(t *testing.T, w *world, h *livelist.Hub) {
 		wantReaders := func(n int) {
 			t.Helper()
 			time.Sleep(time.Minute)

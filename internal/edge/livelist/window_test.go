@@ -1,4 +1,4 @@
-package live_test
+package livelist_test
 
 import (
 	"cmp"
@@ -17,7 +17,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
-	"github.com/rocketcycle/rocketcycle/internal/edge/live"
+	"github.com/rocketcycle/rocketcycle/internal/edge/livelist"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -51,7 +51,7 @@ func (w *world) wantQueries(queries, scanned int) {
 }
 
 func TestWindowRefillsWithoutShowingAShortList(t *testing.T) {
-	run(t, nil, func(t *testing.T, w *world, h *live.Hub) {
+	run(t, nil, func(t *testing.T, w *world, h *livelist.Hub) {
 		w.commit(ladder(0, 3000, true))
 		w.apply()
 		c := w.client(txn.Caller{}, "currency.gold >= 10").first(2, "currency.gold").subscribe(h)
@@ -83,7 +83,7 @@ func TestWindowRefillsWithoutShowingAShortList(t *testing.T) {
 
 // The rows between the snapshot's last and a recent change are unknown, so that change must not fill the window.
 func TestLoadRepeatsIfItsRowsLeaveMeanwhile(t *testing.T) {
-	run(t, nil, func(_ *testing.T, w *world, h *live.Hub) {
+	run(t, nil, func(_ *testing.T, w *world, h *livelist.Hub) {
 		w.commit(ladder(0, 100, true))
 		w.apply()
 		w.put("far", rich("ann", 500))
@@ -98,7 +98,7 @@ func TestLoadRepeatsIfItsRowsLeaveMeanwhile(t *testing.T) {
 }
 
 func TestTransactionWaitsForAllItsChanges(t *testing.T) {
-	run(t, nil, func(_ *testing.T, w *world, h *live.Hub) {
+	run(t, nil, func(_ *testing.T, w *world, h *livelist.Hub) {
 		c := w.client(txn.Caller{}, "").subscribe(h)
 		c.expect("[]")
 		w.do(func() { w.slow = map[int32]bool{logrecord.PartitionFor([]byte("k0"), partitions): true} })
@@ -122,7 +122,7 @@ func TestTransactionWaitsForAllItsChanges(t *testing.T) {
 func TestSubscribersOfAPublicListShareItsWork(t *testing.T) {
 	for _, n := range []int{3, 300} {
 		run(t, &rkcyv1.Visibility{Public: true, Owner: []string{"owner"}, Private: []string{"fullname"}},
-			func(t *testing.T, w *world, h *live.Hub) {
+			func(t *testing.T, w *world, h *livelist.Hub) {
 				w.commit(ladder(0, 100, true))
 				w.apply()
 				var clients []*client
@@ -159,7 +159,7 @@ func TestSubscribersOfAPublicListShareItsWork(t *testing.T) {
 }
 
 func TestHiddenInstancesDoNotAffectAWindow(t *testing.T) {
-	run(t, &rkcyv1.Visibility{Tenant: "player_id"}, func(_ *testing.T, w *world, h *live.Hub) {
+	run(t, &rkcyv1.Visibility{Tenant: "player_id"}, func(_ *testing.T, w *world, h *livelist.Hub) {
 		w.put("visible", &character{PlayerId: "p"})
 		w.commit(ladder(1, 100, true))
 		w.apply()
@@ -237,7 +237,7 @@ func TestWindowsFollowRandomTransactions(t *testing.T) {
 			rule := rules[seed%4]
 			//nolint:gosec // a fixed seed
 			r := &randomRun{world: newWorld(t, rule.def), rng: rand.New(rand.NewPCG(seed, 1)), history: [][]*character{nil}}
-			r.edges, r.instances = []*live.Hub{r.edge(0), r.edge(0)}, map[string]*character{}
+			r.edges, r.instances = []*livelist.Hub{r.edge(0), r.edge(0)}, map[string]*character{}
 			var settled []func()
 			for _, m := range models() {
 				settled = append(settled, r.follow(m, user("ann"), rule.sees),
@@ -260,7 +260,7 @@ func TestWindowsFollowRandomTransactions(t *testing.T) {
 type randomRun struct {
 	*world
 	rng       *rand.Rand
-	edges     []*live.Hub
+	edges     []*livelist.Hub
 	clients   []*client
 	instances map[string]*character
 
@@ -341,7 +341,7 @@ func (r *randomRun) transact() {
 
 // Two windows disagree about a row if someone has changed it with SQL between their loads.
 func TestRowThatWasChangedByHandDoesNotCorruptAWindow(t *testing.T) {
-	run(t, nil, func(t *testing.T, w *world, h *live.Hub) {
+	run(t, nil, func(t *testing.T, w *world, h *livelist.Hub) {
 		w.commit(ladder(1, 4, true))
 		w.apply()
 		w.client(txn.Caller{}, "").first(5, "currency.gold").subscribe(h).expect("[k1 k2 k3]")
@@ -362,7 +362,7 @@ func TestRowThatWasChangedByHandDoesNotCorruptAWindow(t *testing.T) {
 // A nested field compares as unset if its column cannot be stored as JSON. Finding that out takes as long as encoding
 // the column, so a user with many lists must not make the tracker repeat it.
 func TestNestedFiltersShareTheWorkOnAChange(t *testing.T) {
-	run(t, nil, func(t *testing.T, w *world, h *live.Hub) {
+	run(t, nil, func(t *testing.T, w *world, h *livelist.Hub) {
 		const lists, comparisons = 50, 16
 		for i := range lists {
 			w.client(txn.Caller{}, strings.Repeat("currency.gold < 0 OR ", comparisons-1)+

@@ -1,4 +1,4 @@
-package live
+package livelist
 
 // tail holds the last change of each instance that the database may lack.
 type tail struct {
