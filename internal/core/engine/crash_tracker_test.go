@@ -3,8 +3,14 @@ package engine
 import (
 	"slices"
 	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // newCrashedStepper returns a stepper whose partition records attempts, and has instance "a" in memory.
@@ -36,6 +42,36 @@ func TestEngineHaltsAroundEachRecordedAttempt(t *testing.T) {
 	}
 	if b := s.commit(); b.Inputs != 2 {
 		t.Errorf("the batch has %d inputs, want 2", b.Inputs)
+	}
+}
+
+// A limit can run out while the checkpoint is written. Refusing the visit then would leave its attempt open.
+func TestParkedVisitRunsDespiteLimits(t *testing.T) {
+	for name, mark := range map[string]func(*rkcyv1.Transaction){
+		"budget": func(t *rkcyv1.Transaction) { t.EndUser = true },
+		"reruns": func(t *rkcyv1.Transaction) { t.Live = rkcyv1.LiveRun_LIVE_RUN_AGAIN },
+	} {
+		t.Run(name, func(t *testing.T) {
+			s, throttle := newCrashedStepper(t), &fixedThrottle{}
+			s.env.cfg.Budgets = throttle
+			limited, decoded := s.request("Look", "a"), &rkcyv1.ProcessRecord{}
+			if err := proto.Unmarshal(limited.Value, decoded); err != nil {
+				t.Fatal(err)
+			}
+			mark(decoded.GetVisit().GetTxn())
+			limited.Value = serialized(proto.Marshal(decoded))
+			s.step(limited, s.request("Append", "a"))
+			if !s.crashes.attempt.parked {
+				t.Fatal("the visit is not parked")
+			}
+			*throttle = fixedThrottle{wait: time.Second, refusal: txn.Errorf(errcode.ResourceExhausted, "no time for reruns")}
+			for s.Halted() {
+				s.Resume()
+			}
+			if b := s.commit(); b.Inputs != 2 {
+				t.Errorf("the batch has %d inputs, want 2", b.Inputs)
+			}
+		})
 	}
 }
 

@@ -28,14 +28,16 @@ const (
 // visit continues a transaction whose visit is due, and is not blocked by a lock.
 func (x *executor) visit(p *partition, v *rkcyv1.Visit) {
 	x.out.origin.Follow(v)
-	if err := x.checkRerun(v); err != nil {
+	// A parked visit has passed the limits below. If they refused it now, its attempt would stay open and on record.
+	admitted := x.crashes.attempt.parked
+	if err := x.checkRerun(v); err != nil && !admitted {
 		x.fail(p, v, driver.Transient, err)
 		return
 	}
 	// The budget is checked at every visit, not just the first. Otherwise a burst of transactions could all pass while
 	// they wait for a load or a lock, and only then become expensive.
 	cost := x.beginCharge(v)
-	if cost.throttleTime > 0 && !isOwed(v) {
+	if cost.throttleTime > 0 && !isOwed(v) && !admitted {
 		x.throttle(v, quantity.CeilUnixMs(cost.began.Add(cost.throttleTime)))
 		x.fail(p, v, driver.Transient, budget.Exhausted(cost.throttleTime))
 		return
