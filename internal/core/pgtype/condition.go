@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -164,6 +165,19 @@ func (f *filterParser) next(text string) bool {
 	return true
 }
 
+// checkCase returns an error if the next token is one of the keywords, but not in upper case. Fields and values can have
+// such names, so the caller must have ruled those out.
+func (f *filterParser) checkCase(keywords ...string) error {
+	if len(f.tokens) == 0 || !f.tokens[0].word {
+		return nil
+	}
+	text := f.tokens[0].text
+	if upper := strings.ToUpper(text); upper != text && slices.Contains(keywords, upper) {
+		return fmt.Errorf("at %q: keywords must be in upper case; write %s", text, upper)
+	}
+	return nil
+}
+
 // expression parses factors joined by AND, and factor parses terms joined by OR, which binds more
 // tightly in AIP-160. If their argument is true, both return the negated condition. Negation is
 // pushed down to the comparisons, each of which says what it means for NULL. As in SQL, an unset time therefore
@@ -179,6 +193,9 @@ func (f *filterParser) joined(word string, not bool, part func(bool) (Condition,
 			return c, err
 		}
 		c.Terms = append(c.Terms, term)
+	}
+	if err := f.checkCase(word); err != nil {
+		return c, err
 	}
 	if len(c.Terms) == 1 {
 		return c.Terms[0], nil
@@ -213,11 +230,19 @@ func (f *filterParser) term(not bool) (Condition, error) {
 
 func (f *filterParser) restriction(not bool) (none Condition, _ error) {
 	t := f.tokens
+	if err := f.checkCase("NOT"); err != nil {
+		if _, unknown := PathsOf(f.message, t[0].text); unknown != nil { // a field can have that name
+			return none, err
+		}
+	}
 	if len(t) > 1 && t[0].word && !t[0].prefix {
 		f.tokens = t[1:]
 		negative := f.next("NOT")
 		if f.next(In) {
 			return f.membership(t[0].text, not != negative)
+		}
+		if err := f.checkCase("NOT", In); err != nil {
+			return none, err
 		}
 	}
 	if len(t) < 3 || !t[0].word || t[0].prefix || t[1].word || t[1].quoted || !t[2].word && !t[2].quoted {

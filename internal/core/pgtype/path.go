@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
+	"github.com/rocketcycle/rocketcycle/internal/core/apijson"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -106,7 +107,7 @@ func PathOf(md protoreflect.MessageDescriptor, path string) (Path, error) {
 		if p.Field == nil {
 			var known []string
 			for j := range in.Fields().Len() {
-				known = append(known, string(in.Fields().Get(j).Name()))
+				known = append(known, displayName(in.Fields().Get(j)))
 			}
 			for _, part := range parts {
 				if in == md && !slices.Contains(known, part.Name) {
@@ -160,6 +161,15 @@ func PathOf(md protoreflect.MessageDescriptor, path string) (Path, error) {
 		}
 	}
 	return p, nil
+}
+
+// displayName returns the name by which clients know a field, unless a path would take it for another field's .proto name.
+func displayName(fd protoreflect.FieldDescriptor) string {
+	name := apijson.Name(fd)
+	if fd.ContainingMessage().Fields().ByName(protoreflect.Name(name)) != nil {
+		return string(fd.Name())
+	}
+	return name
 }
 
 // extract returns the expression for a nested field, to which the names lead from a jsonb column.

@@ -16,7 +16,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/jsonfield"
-	"github.com/rocketcycle/rocketcycle/internal/edge/apijson"
+	"github.com/rocketcycle/rocketcycle/internal/core/apijson"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )

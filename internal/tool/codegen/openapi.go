@@ -20,7 +20,7 @@ import (
 	"google.golang.org/protobuf/types/pluginpb"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
-	"github.com/rocketcycle/rocketcycle/internal/edge/apijson"
+	"github.com/rocketcycle/rocketcycle/internal/core/apijson"
 	"github.com/rocketcycle/rocketcycle/internal/edge/httprule"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"

@@ -18,7 +18,7 @@ import (
 	_ "google.golang.org/protobuf/types/known/structpb"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
-	"github.com/rocketcycle/rocketcycle/internal/edge/apijson"
+	"github.com/rocketcycle/rocketcycle/internal/core/apijson"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
 )
 
