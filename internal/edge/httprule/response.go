@@ -164,7 +164,7 @@ func parseHeader(line string, output protoreflect.MessageDescriptor) (Header, er
 }
 
 // Expand returns the header's value for a response in JSON. It percent-encodes the fields, because a client may have
-// chosen them. It returns "" if one of them is null or an empty string.
+// chosen them. It returns "" if one of them is null, an empty string, "." or "..".
 func (h Header) Expand(response []byte) string {
 	if len(h.fields) == 0 {
 		return h.Value
@@ -179,7 +179,9 @@ func (h Header) Expand(response []byte) string {
 			object, _ := at.(map[string]any)
 			at = object[name]
 		}
-		complete = complete && at != nil && at != ""
+		// A dot segment would make a URL name another resource. Encoding does not help, because browsers resolve %2E too.
+		isDotSegment := at == "." || at == ".."
+		complete = complete && at != nil && at != "" && !isDotSegment
 		// Unlike PathEscape, this also protects a query, as in a Link header.
 		return strings.ReplaceAll(url.QueryEscape(fmt.Sprint(at)), "+", "%20")
 	})
