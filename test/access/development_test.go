@@ -44,8 +44,11 @@ func TestDevelopmentModeWarnsOnceOfWhatProductionRefuses(t *testing.T) {
 	app := officeWithRoutes()
 	app.Services = append(app.Services, officev1.NewLobby(lobby{}))
 	for i, c := range app.Concerns {
-		if c.Name == officev1.BoardConcern {
+		switch c.Name {
+		case officev1.BoardConcern:
 			app.Concerns[i].Visibility = &rkcyv1.Visibility{Public: true, Anonymous: true}
+		case officev1.NoteConcern:
+			app.Concerns[i].Visibility = &rkcyv1.Visibility{Public: true, Owner: []string{"owner"}}
 		}
 	}
 	log := &warningLog{TB: t}
@@ -71,10 +74,17 @@ func TestDevelopmentModeWarnsOnceOfWhatProductionRefuses(t *testing.T) {
 		{who: nobody, path: officev1.Lobby_Sign_FullMethodName, request: &officev1.Text{}, response: "ID:anonymous"},
 		{who: nobody, path: officev1.Lobby_SignByHand_FullMethodName, request: &officev1.Text{}, response: "ID:anonymous"},
 		{who: nobody, path: read, request: &edgev1.ReadRequest{Concern: officev1.BoardConcern, Keys: keys}},
-		{who: nobody, path: read, request: &edgev1.ReadRequest{Concern: officev1.NoteConcern, Keys: keys}, warning: "concern=note"},
+		{
+			who: nobody, path: read, request: &edgev1.ReadRequest{Concern: officev1.NoteConcern, Keys: keys},
+			warning: `concern=note remedy="send a token, or set anonymous`,
+		},
+		{
+			who: nobody, path: read, request: &edgev1.ReadRequest{Concern: officev1.LedgerConcern, Keys: keys},
+			warning: `concern=ledger remedy="unless it is for staff`,
+		},
 		{
 			who: nobody, path: subscribe, request: &edgev1.SubscribeRequest{Concern: officev1.ProfileConcern, Key: "key1"},
-			warning: "concern=profile",
+			warning: `concern=profile remedy="send the token of a user who may see it"`,
 		},
 	} {
 		for _, via := range protocols() {
@@ -92,12 +102,14 @@ func TestDevelopmentModeWarnsOnceOfWhatProductionRefuses(t *testing.T) {
 		}
 	}
 
-	for audience, want := range map[string]int{"staff": 1, "users": 1, "anyone": 0, "public": 0} {
+	for audience, want := range map[string]string{
+		"staff": "unless it is for staff, set Route.EndUsers", "users": `"send a token, or set Route.Anonymous`, "anyone": "", "public": "",
+	} {
 		for i := range 2 {
 			w.post(t, nobody, "/"+audience+"/create", fmt.Sprint(audience, i), "", http.StatusOK, "created")
 		}
-		if got := log.take(); len(got) != want || want > 0 && !strings.Contains(got[0], "Route.Anonymous") {
-			t.Errorf("the route for %s: the warnings are %q, want %d", audience, got, want)
+		if got := log.take(); want == "" && len(got) > 0 || want != "" && (len(got) != 1 || !strings.Contains(got[0], want)) {
+			t.Errorf("the route for %s: the warnings are %q, want %q", audience, got, want)
 		}
 	}
 	w.post(t, nobody, "/anyone/create", "last", "", http.StatusOK, "created by anonymous")

@@ -135,7 +135,7 @@ func (i *Issuer) Authenticate(_ context.Context, c auth.Credentials) (auth.Princ
 	case n == 0:
 		return reject("credentials are missing; give a token, as \"authorization: Bearer TOKEN\"")
 	case n > 1 || len(c.APIKey) > 0:
-		return reject("this edge accepts no credentials other than one development token")
+		return reject("this edge accepts no credentials other than one development token; API keys require edge.auth.keys")
 	}
 	scheme, token, _ := strings.Cut(strings.TrimSpace(c.Authorization[0]), " ")
 	if !strings.EqualFold(scheme, "bearer") {
@@ -148,7 +148,8 @@ func (i *Issuer) Authenticate(_ context.Context, c auth.Credentials) (auth.Princ
 	case errors.Is(err, jwt.ErrTokenExpired):
 		return reject("the token has expired")
 	case err != nil || !usable(own.Subject):
-		return reject("the token is not a development token that was signed with this edge's key")
+		return reject("the token is not a development token that was signed with this edge's key; " +
+			"get a new one, or name the token's issuer in edge.auth.issuers")
 	}
 	role, _ := auth.ParseRole(own.Role) // any other name grants no role
 	return auth.Principal{Kind: auth.KindJWT, Name: own.Subject, Tenant: own.Tenant, Role: role, Expires: own.ExpiresAt.Time}, nil

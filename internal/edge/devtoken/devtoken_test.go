@@ -62,6 +62,17 @@ func TestOnlyMissingCredentialsMakeAnAdmin(t *testing.T) {
 	}
 }
 
+func TestForeignCredentialsNameTheirSetting(t *testing.T) {
+	for setting, c := range map[string]auth.Credentials{
+		"edge.auth.issuers": bearer(t, devtoken.New(), auth.Principal{Name: "alice"}),
+		"edge.auth.keys":    {APIKey: []string{"rkcy_x"}},
+	} {
+		if _, err := devtoken.New().Authenticate(t.Context(), c); err == nil || !strings.Contains(err.Error(), setting) {
+			t.Errorf("got %v, want an error that names %s", err, setting)
+		}
+	}
+}
+
 func TestConcurrentProcessesCreateOneKey(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "dev.key")
 	issuers := make([]*devtoken.Issuer, 8)

@@ -38,6 +38,8 @@ func (c *Calls) applyDevelopment(r *RequestCtx) {
 		p := auth.Principal{Kind: auth.KindAnonymous}
 		r.Client = newClient(p, true, p.Caller(), r.Conn.From)
 		r.Client.presented = &auth.Credentials{} // so that it replaces the admin in the context of an HTTP request
+	case m.Route && m.EndUsers:
+		c.warnOfMode("route", m.ShortName, "send a token, or set Route.Anonymous to open it to everyone")
 	case m.Route:
 		c.warnOfMode("route", m.ShortName, "unless it is for staff, set Route.EndUsers and send a token, or set Route.Anonymous")
 	case m.EndUsers:
@@ -55,9 +57,21 @@ func (c *Calls) warnOfClosedConcern(ctx context.Context, m *Method, request any)
 		return
 	}
 	p, _ := auth.PrincipalFrom(ctx)
-	if name := read.GetConcern(); c.isDevelopmentAdmin(&p) && c.Config.Rules.Has(name) && !c.Config.Rules.Concern(name).Anonymous {
+	name := read.GetConcern()
+	if !c.isDevelopmentAdmin(&p) || !c.Config.Rules.Has(name) {
+		return
+	}
+	// Only what every user already sees is suggested for anonymous users. Any other Concern may hold secrets.
+	switch rule := c.Config.Rules.Concern(name); {
+	case rule.Anonymous:
+	case !rule.Declared():
 		c.warnOfMode("concern", name,
-			"send a token, or set public and anonymous in option (rkcy.v1.concern).visibility to show it to everyone")
+			"unless it is for staff, say which end users may see it in option (rkcy.v1.concern).visibility, and send a token")
+	case rule.Public && rule.Tenant == nil:
+		c.warnOfMode("concern", name,
+			"send a token, or set anonymous in option (rkcy.v1.concern).visibility to show what is public to everyone")
+	default:
+		c.warnOfMode("concern", name, "send the token of a user who may see it")
 	}
 }
 
