@@ -54,6 +54,7 @@ func killUnderLiveQueries(t *testing.T, workers int) {
 	for end := time.Now().Add(*duration); rounds == 0 || time.Now().Before(end); rounds++ {
 		l.awaitBursts(5 + rng.IntN(10))
 		i := rng.IntN(len(l.edges))
+		l.conns[i].Store(l.conns[1-i].Load()) // as a load balancer would, or the retries would look like an outage
 		l.edges[i].kill()
 		l.edges[i] = l.arena.launch("edge", edger)
 		l.conns[i].Store(l.edges[i].connect())
