@@ -353,7 +353,9 @@ func (d *devLoop) start(ctx context.Context, role string, args ...string) *child
 func (d *devLoop) printf(format string, args ...any) {
 	d.outputs.mu.Lock()
 	defer d.outputs.mu.Unlock()
-	_, _ = fmt.Fprintf(d.outputs.out, "dev     | %s\n", terminal.Lines(fmt.Sprintf(format, args...)))
+	for line := range strings.SplitSeq(terminal.Lines(fmt.Sprintf(format, args...)), "\n") {
+		_, _ = terminal.Fprintf(d.outputs.out, "dev     | %s\n", line)
+	}
 }
 
 // await waits until a child has reached a stage. If it returns an error, the child has exited.

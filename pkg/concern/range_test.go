@@ -230,10 +230,11 @@ func TestEndUserScansOnlyVisibleLists(t *testing.T) {
 
 // Whether an instance is listed reveals the fields in "where".
 func TestEndUserCannotScanByPrivateFilter(t *testing.T) {
+	ann := txn.Caller{ID: "ann", Name: "ann", EndUser: true} // an end user without a name is anonymous
 	for private, want := range map[string]string{"carrier": "PERMISSION_DENIED", "total": "0"} {
 		d := indexed.NewShipment(nil)
 		d.Visibility = &rkcyv1.Visibility{Public: true, Private: []string{private}}
-		got := evaluate(t, d, txn.Caller{ID: "ann", EndUser: true}, func(*concerntest.Runner) {}, func(tx txn.Tx) (any, error) {
+		got := evaluate(t, d, ann, func(*concerntest.Runner) {}, func(tx txn.Tx) (any, error) {
 			return indexed.Shipments(tx).AsCaller().Unsent(1).Count().Get()
 		})
 		if got != want {

@@ -50,12 +50,12 @@ func TestAuditRecordsCancelAndRetry(t *testing.T) {
 		if e.GetAuthor() == "" || e.GetTimeMs() == 0 {
 			t.Errorf("entry lacks author or time: %v", e)
 		}
-		outcome, _, _ := strings.Cut(e.GetOutcome(), ":")
+		outcome, _, _ := strings.Cut(strings.Replace(e.GetOutcome(), "failed: ", "failed ", 1), ":")
 		got = append(got, strings.Join([]string{e.GetAction(), e.GetSubject(), e.GetReason(), outcome}, "|"))
 	}
 	want := []string{
 		"cancel|transaction " + first + "|wrong amount|it is aborted", "cancel|transaction " + second + "||it is aborted",
-		"retry|transaction " + first + "|once more|" + errcode.Name(errcode.FailedPrecondition),
+		"retry|transaction " + first + "|once more|failed " + errcode.Name(errcode.FailedPrecondition),
 	}
 	slices.Sort(got)
 	slices.Sort(want)

@@ -337,8 +337,8 @@ func TestBrokenFunctionHasNoEffect(t *testing.T) {
 				wantFunctionError(t, s, c.code, c.text)
 				x.wantPaths(s, 0, first, "beta/k0")
 				letters := x.deadLetters("beta")
-				if len(letters) != c.letters || c.letters > 0 && letters[0].GetTxn() == nil {
-					t.Errorf("dead letters %v, want %d that can be redriven", letters, c.letters)
+				if len(letters) != c.letters || c.letters > 0 && letters[0].GetDisposition() != rkcyv1.Disposition_DISPOSITION_RETURNED {
+					t.Errorf("dead letters %v, want %d whose error the client has got", letters, c.letters)
 				}
 				x.wantFree()
 			})
