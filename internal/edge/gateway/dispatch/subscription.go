@@ -33,7 +33,7 @@ type subscriptions struct {
 
 func newSubscriptions(c *Calls) *subscriptions {
 	w := &subscriptions{admission: c.Admission, slowReader: c.Config.SlowReader, errorMapper: c.ErrorMapper}
-	w.drain, w.End = context.WithCancel(context.Background())
+	w.drain, w.End = context.WithCancel(context.Background()) //nolint:gosec // the gateway calls it when it drains
 	return w
 }
 
