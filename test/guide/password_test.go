@@ -355,7 +355,10 @@ func (l loginRoute) post(key, query, contentType, body string) string {
 	request := must(http.NewRequestWithContext(l.t.Context(), http.MethodPost, l.URL()+"/login?"+query, strings.NewReader(body)))
 	request.Header.Set("Idempotency-Key", key)
 	request.Header.Set("Content-Type", contentType)
-	response := must(http.DefaultClient.Do(request))
+	response, err := http.DefaultClient.Do(request)
+	if err != nil {
+		l.t.Fatal(err)
+	}
 	defer response.Body.Close()
 	return response.Status + string(must(io.ReadAll(response.Body)))
 }

@@ -22,7 +22,7 @@ func report(args []string, out io.Writer) error {
 		return err
 	}
 	chart := filepath.Join(filepath.Dir(args[0]), "throughput.svg")
-	if err := os.WriteFile(chart, r.chart(), 0o600); err != nil {
+	if err := os.WriteFile(chart, r.chart(), 0o600); err != nil { //nolint:gosec // the user names the file
 		return err
 	}
 	_, err = fmt.Fprintf(out, "%s\nThe run is in %s, and its chart in %s.\n", r.tables(), args[0], chart)

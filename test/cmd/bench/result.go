@@ -131,7 +131,7 @@ func (r *result) write(dir string) (string, error) {
 		return "", err
 	}
 	file := filepath.Join(dir, r.Time.Format("2006-01-02T150405Z")+".json")
-	return file, os.WriteFile(file, append(raw, '\n'), 0o600)
+	return file, os.WriteFile(file, append(raw, '\n'), 0o600) //nolint:gosec // the user names the directory
 }
 
 func readResult(file string) (*result, error) {
