@@ -21,7 +21,7 @@ func (Shop) MakeReport(ctx context.Context, runner txn.Runner, in *shopv1.MakeRe
 	err := postgres.ReaderOf(runner).Read(ctx, storage.Snapshot, func(tx postgres.Tx) error {
 		return tx.QueryRow(ctx, "SELECT count(*), coalesce(sum(total), 0)::bigint FROM orders WHERE status = $1", shopv1.Status_PAID).
 			Scan(&report.Orders, &report.Revenue)
-	}, shopv1.OrderConcern)
+	})
 	if err != nil {
 		return nil, err
 	}
