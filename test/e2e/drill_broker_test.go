@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/core/engine"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
@@ -225,13 +226,16 @@ func TestDrillRecordsDeleted(t *testing.T) {
 	}
 }
 
-// crashWithDatabaseBehind kills p under load, when only the log has the latest trades.
-func (d *drill) crashWithDatabaseBehind(p *process) {
+// crashWithDatabaseBehind kills p under load, when only the log has the latest trades. It calls the given functions first.
+func (d *drill) crashWithDatabaseBehind(p *process, beforeKill ...func()) {
 	d.t.Helper()
 	d.ledger.during(p, func() {
 		d.command("platform", "pause", "--target", "main", "--reason", "drill").want(d.t, 0)
 		testkit.Eventually(d.t, "the storage worker has left", func() error { return d.checkIdle(d.names().TargetGroup("main")) })
 		d.ledger.awaitTrades(200)
+		for _, f := range beforeKill {
+			f()
+		}
 		p.kill()
 	})
 	d.command("platform", "resume", "--target", "main", "--reason", "drill").want(d.t, 0)
@@ -349,8 +353,11 @@ func TestDrillUpdateRepairsTopics(t *testing.T) {
 func TestDrillStateTopicCompacted(t *testing.T) {
 	longDrill(t)
 	d, p := newDrillWithBroker(t, "", map[string]string{"log.cleaner.backoff.ms": "10"})
-	d.crashWithDatabaseBehind(p)
 	topic := d.names().StateTopic("character")
+	d.crashWithDatabaseBehind(p, func() {
+		// The cleaner spares the last batch, so it can leave a gap only if there are several before it.
+		testkit.Eventually(t, "a partition has several checkpoints", func() error { return d.checkCheckpoints(topic, 5) })
+	})
 	d.require(d.kafkaAdmin().AlterTopics(t.Context(), map[string]map[string]string{topic: {"cleanup.policy": "compact"}}))
 	d.wantRed("topic " + topic)
 	testkit.Eventually(t, "the cleaner has deleted a state record", func() error { return d.checkCompacted(topic) })
@@ -360,6 +367,26 @@ func TestDrillStateTopicCompacted(t *testing.T) {
 	p.kill()
 	d.runRecover("--yes")
 	d.checkRecovered(d.ledger)
+}
+
+// checkCheckpoints returns an error unless the first partition of a state topic has at least n checkpoints.
+func (s *system) checkCheckpoints(topic string, n int) error {
+	reader, err := kafka.NewReader(s.stream())
+	if err != nil {
+		return err
+	}
+	defer reader.Close()
+	found := 0
+	_, err = reader.ReadTo(s.t.Context(), logrecord.Partitions(topic, 1)[0], kafka.OffsetBeginning, func(r logrecord.Record) error {
+		if string(r.Key) == engine.CheckpointKey {
+			found++
+		}
+		return nil
+	})
+	if err == nil && found < n {
+		return fmt.Errorf("%s has %d checkpoints", topic, found)
+	}
+	return err
 }
 
 // checkCompacted returns an error unless a partition of the topic has a gap between its records.
