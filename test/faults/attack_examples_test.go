@@ -260,10 +260,12 @@ func besiegeExchange(t *testing.T) (*besieged, []attack) {
 			keys[i] = fmt.Sprint(user, " ", i)
 		}
 		return requests{
-			"Read":            &edgev1.ReadRequest{Concern: "order", Keys: keys}, // one transaction for each key
-			"List":            &edgev1.ListRequest{Concern: "order", OrderBy: "remaining desc", PageSize: 1000, After: []string{unknown}},
-			"Subscribe":       &edgev1.SubscribeRequest{Concern: "market", Key: "HE3", HeartbeatMs: 1},
-			"SubscribeList":   &edgev1.SubscribeListRequest{Concern: "order", OrderBy: "sequence desc", Limit: 1000, HeartbeatMs: 1},
+			"Read":          &edgev1.ReadRequest{Concern: "order", Keys: keys}, // one transaction for each key
+			"List":          &edgev1.ListRequest{Concern: "order", OrderBy: "remaining desc", PageSize: 1000, After: []string{unknown}},
+			"Subscribe":     &edgev1.SubscribeRequest{Concern: "market", Key: "HE3", HeartbeatMs: 1},
+			"SubscribeList": &edgev1.SubscribeListRequest{Concern: "order", OrderBy: "sequence desc", Limit: 1000, HeartbeatMs: 1},
+			// The exchange has no read-only method, so this attacks only the checks of a live query.
+			"SubscribeQuery":  &edgev1.SubscribeQueryRequest{Service: "exchange.v1.Exchange", Method: "PlaceOrder", HeartbeatMs: 1},
 			"GetTransaction":  &adminv1.GetTransactionRequest{Id: unknown},
 			"WaitTransaction": &adminv1.WaitTransactionRequest{Id: unknown},
 		}, nil
