@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
@@ -288,7 +289,7 @@ func (c *committer) respond(s *committedBatch) error {
 		return c.failure()
 	}
 	if !quiet || len(c.flushQueue) >= quietBatches {
-		signal(c.queued)
+		supervise.Signal(c.queued)
 	}
 	return nil
 }
@@ -406,7 +407,7 @@ func (c *committer) flushLoop() {
 		c.deliveredTo = batches[len(batches)-1].from
 		c.delivered = append(c.delivered, batches...)
 		c.mu.Unlock()
-		signal(c.wake)
+		supervise.Signal(c.wake)
 
 		// A flush that began late had nothing to send in the meantime. That time shortens the next pause.
 		credit := min(max(began.Sub(next), 0), maxFlushCredit)
@@ -482,15 +483,7 @@ func (c *committer) catchUpLoop() {
 // fail stops the committer and wakes the worker.
 func (c *committer) fail(err error) {
 	c.stop(fmt.Errorf("the effects of a committed batch may not have been delivered: %w", err))
-	signal(c.wake)
-}
-
-// signal wakes the receiver of a channel with capacity 1.
-func signal(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
+	supervise.Signal(c.wake)
 }
 
 // take returns the batches delivered since the last call, and the number still undelivered.

@@ -54,7 +54,7 @@ func (r *cutReporter) enqueue(report *rkcyv1.CutReport) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.queued = merged(r.queued, report)
-	signal(r.wake)
+	supervise.Signal(r.wake)
 }
 
 // merged returns the report that replaces two unwritten ones. Either may be nil.
@@ -136,7 +136,7 @@ func (r *cutReporter) follow(ctx context.Context, from int64) {
 				from = rec.Offset + 1                          // where a retry resumes
 				if proto.Unmarshal(rec.Value, report) == nil { // any other record only takes up its offset
 					r.observe(rec.Offset, report)
-					signal(r.member.wake) // it may ask this worker to close a cut number
+					supervise.Signal(r.member.wake) // it may ask this worker to close a cut number
 				}
 			})
 			reader.Close()

@@ -135,7 +135,7 @@ func (d *database) startLoads(e *engine.Engine) {
 			d.mu.Lock()
 			d.endedLoads = append(d.endedLoads, load)
 			d.mu.Unlock()
-			signal(d.member.wake)
+			supervise.Signal(d.member.wake)
 		})
 	}
 }
@@ -156,7 +156,7 @@ func (d *database) startScans(e *engine.Engine) {
 			d.mu.Lock()
 			d.endedScans = append(d.endedScans, scan)
 			d.mu.Unlock()
-			signal(d.member.wake) // tables are scanned one at a time, so waiting for a tick would delay all later ones
+			supervise.Signal(d.member.wake) // tables are scanned one at a time, so waiting for a tick would delay all later ones
 		})
 	}
 }
@@ -212,7 +212,7 @@ func (p *polled[T]) run(ctx context.Context, cfg *Config, what string, read func
 		} else if ctx.Err() == nil {
 			cfg.Logger.Debug("cannot read "+what, "error", err)
 		}
-		signal(p.attempted)
+		supervise.Signal(p.attempted)
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"go.opentelemetry.io/otel/trace"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
@@ -313,6 +314,6 @@ func errNotOwner(concern, key string) *txn.Error {
 func (w *worker) serveDirect(tp logrecord.TopicPartition) {
 	if view := w.engine.View(tp); view != nil {
 		w.p.views.open(tp, &servedView{view: view, worker: w})
-		signal(w.p.preloader.wake) // the partition may have a new cache to fill
+		supervise.Signal(w.p.preloader.wake) // the partition may have a new cache to fill
 	}
 }

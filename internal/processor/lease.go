@@ -91,7 +91,7 @@ func (l *lease) covers(read time.Time) (ok bool, attempted <-chan struct{}, wait
 	if l.waitEnd.IsZero() {
 		l.waitEnd = read.Add(leaseWait)
 	}
-	signal(l.wanted)
+	supervise.Signal(l.wanted)
 	return false, l.attempted, l.waitEnd
 }
 

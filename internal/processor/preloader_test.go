@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
@@ -64,7 +65,7 @@ func TestPreloadCompletesSmallTables(t *testing.T) {
 		copies[c.Definition.Name] = p.standby.copies[tp]
 	}
 	p.standby.mu.Unlock()
-	signal(p.preloader.wake)
+	supervise.Signal(p.preloader.wake)
 	testkit.Until(t, "the cache is full", func() bool {
 		return p.standby.status().Instances > 29_000 && p.preloader.pending() == 0
 	})

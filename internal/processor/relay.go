@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
 
@@ -144,7 +145,7 @@ func (r *relay) await(call *relayCall) bool {
 func (r *relay) pause() {
 	resume := time.Now().Add(relayPause)
 	r.resume.Store(&resume)
-	signal(r.paused)
+	supervise.Signal(r.paused)
 }
 
 func (r *relay) isPaused() bool {

@@ -98,7 +98,7 @@ func (rs *restorer) start(tp logrecord.TopicPartition) {
 				}
 				select {
 				case rs.results <- restoredPartition{ctx, tp, r, c}:
-					signal(rs.member.wake)
+					supervise.Signal(rs.member.wake)
 				case <-ctx.Done():
 				}
 				return

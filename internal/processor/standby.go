@@ -231,7 +231,7 @@ func (s *standby) start(applied map[logrecord.TopicPartition]logrecord.AppliedOf
 	if len(from) == 0 {
 		return nil
 	}
-	signal(s.p.preloader.wake)
+	supervise.Signal(s.p.preloader.wake)
 	return s.follower.Start(from)
 }
 

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 )
 
 // maxAbandoned is the number of timed-out handlers that may still be running before the worker
@@ -60,7 +62,7 @@ func (w *worker) loop(ctx context.Context) error {
 	tick, interval := time.NewTicker(tickInterval), tickInterval
 	defer tick.Stop()
 	// Without this signal, the loop would notice the end only at its next tick.
-	defer context.AfterFunc(ctx, func() { signal(w.member.wake) })()
+	defer context.AfterFunc(ctx, func() { supervise.Signal(w.member.wake) })()
 	for ctx.Err() == nil {
 		if err := w.iterate(tick.C); err != nil {
 			return err

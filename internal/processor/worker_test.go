@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 )
@@ -114,7 +115,7 @@ func TestEventEndsIdleness(t *testing.T) {
 		t.Error("the worker is idle although a waiter has a deadline")
 	}
 	w.status.waiting.Waiters = 0
-	signal(w.member.wake)
+	supervise.Signal(w.member.wake)
 	if err := w.await(nil, false); err != nil || w.isIdle() {
 		t.Errorf("the worker is idle after an event: %v", err)
 	}

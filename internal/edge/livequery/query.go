@@ -100,7 +100,7 @@ func (q *query) add(w *Watcher) {
 		return
 	}
 	q.newcomers[w] = struct{}{}
-	signal(q.wake)
+	supervise.Signal(q.wake)
 }
 
 func (q *query) remove(w *Watcher) {
@@ -144,7 +144,7 @@ func (q *query) invalidate() {
 	if !q.stale {
 		q.stale = true
 		q.unwatch()
-		signal(q.wake)
+		supervise.Signal(q.wake)
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
@@ -127,7 +128,7 @@ func (q *query) handleRefusal(payer *Watcher, why rkcyv1.LiveRun, err error) err
 			payer.fail(err)
 		}
 		if len(q.newcomers) > 0 {
-			signal(q.wake)
+			supervise.Signal(q.wake)
 		}
 	case budget.WaitOf(refusal) > 0:
 		payer.account.Pause(budget.WaitOf(refusal)) // so its other queries pause too, without being refused first
@@ -172,7 +173,7 @@ func (q *query) deliver(result *Result, run uint64) {
 		if w.joined < run && w.result != result {
 			w.result = result
 			delete(q.newcomers, w)
-			signal(w.wake)
+			supervise.Signal(w.wake)
 		}
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
@@ -118,7 +119,7 @@ func (w *Watcher) Latest(ctx context.Context, step txn.Step) (*Result, error) {
 	}
 	switch {
 	case w.err != nil:
-		signal(w.wake) // an interceptor may hide the error, and Wait must then return it
+		supervise.Signal(w.wake) // an interceptor may hide the error, and Wait must then return it
 		return nil, w.err
 	case w.result == nil || w.call != call || w.caller != o.caller: // or a concurrent call has replaced the step
 		return nil, txn.Errorf(errcode.Unavailable, "the live query has not run in time; subscribe again")
@@ -166,7 +167,7 @@ func (w *Watcher) fail(err error) {
 	if w.err == nil {
 		w.err = err
 		w.leave()
-		signal(w.wake)
+		supervise.Signal(w.wake)
 	}
 }
 
@@ -188,12 +189,4 @@ func idOf(step txn.Step) (callID, error) {
 	}
 	raw, err := codec.Marshal(encoded)
 	return sha256.Sum256(raw), err
-}
-
-// signal puts a value into a channel with room for one, unless it has one.
-func signal(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
 }

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -49,7 +50,7 @@ func (w *watch) offer(concern string, c *rkcyv1.Change) {
 	if readsIt && unrestricted && isNext {
 		w.seen.version++
 		q.successor = &Result{Value: after.GetValue(), Version: after.GetVersion()}
-		signal(q.wake)
+		supervise.Signal(q.wake)
 	}
 }
 
