@@ -40,7 +40,7 @@ type Gateway struct {
 	connections *dispatch.Connections
 
 	draining chan struct{} // closed when built-in streams and WebSockets must finish
-	// abortSockets cancels sockets.work, which must exist before Serve, because the tunnel may start first.
+	// abortSockets cancels sockets.Work, which must exist before Serve, because the tunnel may start first.
 	abortSockets context.CancelFunc
 
 	mu       sync.Mutex

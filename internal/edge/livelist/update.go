@@ -10,9 +10,9 @@ import (
 	"weak"
 
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/anypb"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -170,6 +170,6 @@ func (v viewer) describe(r placed) (_ *edgev1.ListRow, err error) {
 	sum := sha256.Sum256(append(binary.AppendUvarint(nil, r.version), value...))
 	return &edgev1.ListRow{
 		Key: r.key, Index: r.index, Position: base64.RawURLEncoding.EncodeToString(sum[:positionBytes]), Version: r.version,
-		Instance: &anypb.Any{TypeUrl: "type.googleapis.com/" + string(proto.MessageName(r.message)), Value: value},
+		Instance: logreader.Typed(proto.MessageName(r.message), value),
 	}, nil
 }

@@ -2,7 +2,7 @@
 // subscriber what it may see of the two kinds of live data:
 //
 //	change feeds ─┬─► live queries (package livequery) ─► SubscribeQuery, Subscribe
-//	              └─► live lists (package live) ────────► SubscribeList
+//	              └─► live lists (package livelist) ────► SubscribeList
 //
 // It must access the log only through the Log interface.
 package push

@@ -5,9 +5,9 @@ import (
 	"errors"
 
 	"google.golang.org/grpc"
-	"google.golang.org/protobuf/types/known/anypb"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/livequery"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -108,7 +108,7 @@ func (s *Service) view(
 	}
 	event := &edgev1.InstanceEvent{Version: state.Version}
 	if in.GetContent() == edgev1.SubscribeRequest_STATE {
-		event.Instance = &anypb.Any{TypeUrl: "type.googleapis.com/" + string(s.cfg.InstanceType(in.GetConcern())), Value: value}
+		event.Instance = logreader.Typed(s.cfg.InstanceType(in.GetConcern()), value)
 	}
 	return event, nil
 }

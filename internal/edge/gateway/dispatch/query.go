@@ -10,10 +10,10 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/anypb"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
+	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
@@ -139,8 +139,7 @@ func (q *Query) Call(ctx context.Context, resolve access.Resolver, run QueryRunn
 	if err != nil {
 		return nil, err
 	}
-	return &edgev1.QueryEvent{Response: &anypb.Any{TypeUrl: "type.googleapis.com/" + string(proto.MessageName(response)),
-		Value: value}}, nil
+	return &edgev1.QueryEvent{Response: logreader.Typed(proto.MessageName(response), value)}, nil
 }
 
 // isOutage reports whether st is no decision of a function. A function's own UNAVAILABLE, such as "the market is closed", is one.

@@ -167,7 +167,7 @@ func (g *Handler) boundedRaw(w http.ResponseWriter, r *http.Request, next func(r
 	_ = control.SetReadDeadline(time.Now().Add(min(timeout, g.Config.DefaultTimeout)))
 	_ = control.SetWriteDeadline(time.Now().Add(timeout + WriteGrace)) // applies until the next request
 	body, st := g.readBody(w, r)
-	g.Admission.Budget(who).Charge(budget.Bytes(len(r.RequestURI))) // calls.finish charges for the body
+	g.Admission.Budget(who).Charge(budget.Bytes(len(r.RequestURI))) // Calls.Finish charges for the body
 	if st != nil {
 		w.Header().Set("Connection", "close")
 		fail(w, st)
