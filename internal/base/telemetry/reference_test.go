@@ -31,17 +31,11 @@ func TestReferenceIsUpToDate(t *testing.T) {
 // reference returns the catalogue as a page of the documentation.
 func reference() string {
 	var b strings.Builder
-	b.WriteString(`# Metrics
-
-Made from the source (` + "`internal/base/telemetry/catalogue.go`" + `) by ` + "`go test ./internal/base/telemetry -update`" +
-		`; a test fails when this page is
-stale, another one when a running platform has other metrics or labels than these. ` +
-		`How to get them: [Operate a platform](../guide/operations.md#collect-metrics-and-traces).
-
-Besides these there are the usual ` + "`go_*` and `process_*`" +
-		` of a Go program. No label has a key or an id: each has as many values as the
-application, the platform file or the program has names for.
-`)
+	b.WriteString("# Metrics\n\n" +
+		"<!-- Generated from catalogue.go by go test ./internal/base/telemetry -update. Do not edit. -->\n\n" +
+		"A process exports the metrics below, and the usual `go_*` and `process_*` metrics of a Go program.\n" +
+		"[Operate a platform](../guide/operations.md#collect-metrics-and-traces) explains how to collect them.\n" +
+		"Labels never contain keys or ids, so the number of series does not grow with your data.\n")
 	for _, role := range []string{telemetry.RoleAll, telemetry.RoleEdge, telemetry.RoleProcessor, telemetry.RoleStorage} {
 		fmt.Fprintf(&b, "\n## %s%s\n\n| metric | kind | labels | |\n|---|---|---|---|\n", strings.ToUpper(role[:1]), role[1:])
 		for _, m := range telemetry.Catalogue() {

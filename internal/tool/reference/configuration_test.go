@@ -21,21 +21,13 @@ func Configuration(ctx context.Context, folder string) (string, error) {
 		return "", err
 	}
 	var b strings.Builder
-	b.WriteString(`# The platform file
-
-Made from ` + "`proto/rkcy/platform/v1/file.proto`" + ` by ` + "`go test ./internal/tool/reference -update`" +
-		`; a test fails when this page is stale.
-
-Write it in YAML or JSON, and name it with ` + "`-f FILE`" +
-		`; without, a program uses the one that is built in. [Override](../guide/deployment.md#override-a-setting) a key with
-` + "`--set kafka.bootstrap=VALUE` or `" + platformfile.EnvKafkaBootstrap + "`" + `; ` +
-		"`" + platformfile.EnvPostgresDSN + "`" + ` replaces the ` + "`dsn`" +
-		` of the primary target. Durations are written ` + "`500ms`, `30s`, `24h`, `7d`, `forever`" + `, sizes
-` + "`1048576`, `512KiB`, `1MiB`, `2GiB`" + `.
-
-| field | type | default | limits | |
-|---|---|---|---|---|
-`)
+	b.WriteString("# The platform file\n\n" + generatedNote +
+		"The platform file is written in YAML or JSON. A program uses its built-in file unless you pass `-f FILE`.\n" +
+		"You can [override](../guide/deployment.md#override-a-setting) a key with a flag, such as `--set kafka.bootstrap=VALUE`,\n" +
+		"or with a variable, such as `" + platformfile.EnvKafkaBootstrap + "`. " +
+		"`" + platformfile.EnvPostgresDSN + "` replaces the `dsn` of the primary target.\n\n" +
+		"Write durations as `500ms`, `30s`, `24h`, `7d` or `forever`, and sizes as `1048576`, `512KiB`, `1MiB` or `2GiB`.\n\n" +
+		"| field | type | default | limits | description |\n|---|---|---|---|---|\n")
 	fields(&b, file, file.Messages().ByName("File"), "")
 	return b.String(), nil
 }

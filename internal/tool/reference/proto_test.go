@@ -16,8 +16,7 @@ import (
 // from the given directory.
 func Proto(ctx context.Context, folder string) (string, error) {
 	var b strings.Builder
-	b.WriteString("# Options of .proto files\n\n" +
-		"Made by `go test ./internal/tool/reference -update`; a test fails when this page is stale. " +
+	b.WriteString("# Options of .proto files\n\n" + generatedNote +
 		"Import `rkcy/v1/options.proto` for the options of\n" +
 		"[the model](../guide/model.md), and `rkcy/edge/v1/options.proto` for those " +
 		"that control how [the edge](../guide/edge.md) serves an API.\n")

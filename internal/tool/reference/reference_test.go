@@ -72,9 +72,15 @@ func upToDate(t *testing.T, name, want string, words ...string) {
 }
 
 func TestOptions(t *testing.T) {
-	page := Options(rpg(t), cli.NewTool(scaffold.Commands()...))
-	upToDate(t, "options.md", page, "### rpg run\n", "### rpg txn show\n", "`--embedded`", "### rkcy new\n",
-		"`--replace PATH`", "### rpg edge create player\n", "### rpg sim\n", "`--idempotency-key")
+	page, err := Options(rpg(t), cli.NewTool(scaffold.Commands()...))
+	if err != nil {
+		t.Fatal(err)
+	}
+	upToDate(t, "options.md", page, "| `rpg run", "| `rpg txn show", "`--embedded`", "| `rkcy new",
+		"`--replace`", "| `rpg edge batch", "`--idempotency-key`")
+	if n := strings.Count(page, "`--log-level`"); n != 1 {
+		t.Errorf("a shared flag appears %d times, want once", n)
+	}
 }
 
 func TestJSON(t *testing.T) {
