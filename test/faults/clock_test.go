@@ -68,7 +68,7 @@ func clocksOfProcessors(t *testing.T) {
 }
 
 // clocksOfProcesses first shifts the clocks of randomly chosen processes under load. It then shifts
-// specific clocks, to check that deadlines and timers behave as docs/faults.md describes.
+// specific clocks, to check that deadlines and timers behave as docs/design/transactions.md#time describes.
 func clocksOfProcesses(t *testing.T) {
 	a := shared(t, allActive)
 	var all []*clock

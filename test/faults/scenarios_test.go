@@ -4,7 +4,7 @@ import (
 	"testing"
 )
 
-// scenarios returns all scenarios, in the order in which docs/faults.md lists them.
+// scenarios returns all scenarios, in the order in which they run.
 func scenarios() []scenario {
 	return []scenario{
 		{"leaders", leaders},
