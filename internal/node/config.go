@@ -68,7 +68,7 @@ type Config struct {
 	// StartTimeout bounds how long Run waits for the brokers at startup. The default is 15 s.
 	StartTimeout time.Duration
 	// SendTimeout bounds the wait for the acknowledgement of a record. The default is 30 s. A
-	// commit waits for at most 10 s.
+	// commit waits for at most 20 s.
 	SendTimeout time.Duration
 	// LoadTimeout bounds a read of instances from the database. The default is 2 s.
 	LoadTimeout time.Duration

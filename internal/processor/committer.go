@@ -359,11 +359,11 @@ func flushPause(batches []*committedBatch, partitions int) time.Duration {
 }
 
 // flushLimit returns the size limit for the flush that follows one of the given size and duration. The
-// brokers must acknowledge all records of a flush within sendTimeout, so flushLimit aims for a quarter
-// of that time at the observed throughput. A short flush mostly measures latency, so it does not lower
-// the old limit.
+// brokers must acknowledge all records of a flush within sendTimeout, so flushLimit aims for an eighth
+// of that time at the observed throughput, which leaves room for a leader election. A short flush mostly
+// measures latency, so it does not lower the old limit.
 func flushLimit(old, bytes int64, took time.Duration) int64 {
-	limit := float64(bytes) * float64(sendTimeout/4) / float64(max(took, 1))
+	limit := float64(bytes) * float64(sendTimeout/8) / float64(max(took, 1))
 	if took < checkpointInterval {
 		limit = max(limit, float64(old))
 	}

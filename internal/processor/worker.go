@@ -35,7 +35,10 @@ const minShares = 4
 
 // sendTimeout is the time within which the brokers must acknowledge a record. After that, the
 // worker treats the commit as failed and restores its partitions.
-const sendTimeout = 10 * time.Second
+//
+// It must outlast the replacement of a crashed broker, or a restore would prolong that outage. By default, Kafka takes
+// 9 s to notice the crash (broker.session.timeout.ms), and about 4 s more if the broker was also the active controller.
+const sendTimeout = 20 * time.Second
 
 // finishWait is the time that a stopping worker has to finish its work.
 const finishWait = 15 * time.Second

@@ -186,9 +186,9 @@ func (env *environment) contention(p *partition, c locktable.Contention, earlier
 const lockOverdueAfter = 2 * txnstate.DefaultTimeout
 
 // gapGrace is how long a gap in a sender's sequence numbers may last before it is reported. A
-// sender notices a failed write within 10 s, and then restores its partitions and resends the
+// sender notices a failed write within 20 s, and then restores its partitions and resends the
 // messages.
-const gapGrace = 30 * time.Second
+const gapGrace = 40 * time.Second
 
 // gapCondition describes the first gap in the sequence numbers that a partition has received, if
 // there is one.
