@@ -107,14 +107,25 @@ func ResponseOf(method protoreflect.MethodDescriptor) (*Response, error) {
 	return r, nil
 }
 
-func (r *Response) addErrors(e *edgev1.ErrorStatuses) error {
-	for code, status := range map[errcode.Code]uint32{
+// CanChooseStatus reports whether an application may choose the HTTP status of errors with the given code.
+func CanChooseStatus(code errcode.Code) bool {
+	_, ok := statusesByCode(nil)[code]
+	return ok
+}
+
+// statusesByCode returns every field of e, which may be nil.
+func statusesByCode(e *edgev1.ErrorStatuses) map[errcode.Code]uint32 {
+	return map[errcode.Code]uint32{
 		errcode.InvalidArgument:    e.GetInvalidArgument(),
 		errcode.FailedPrecondition: e.GetFailedPrecondition(),
 		errcode.NotFound:           e.GetNotFound(),
 		errcode.AlreadyExists:      e.GetAlreadyExists(),
 		errcode.PermissionDenied:   e.GetPermissionDenied(),
-	} {
+	}
+}
+
+func (r *Response) addErrors(e *edgev1.ErrorStatuses) error {
+	for code, status := range statusesByCode(e) {
 		if status == 0 {
 			continue
 		}

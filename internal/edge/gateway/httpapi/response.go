@@ -12,6 +12,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
+	"github.com/rocketcycle/rocketcycle/internal/edge/httprule"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
@@ -63,9 +64,7 @@ func isRefusal(st *status.Status) bool {
 	case details[errdetail.OriginalTxnID] != "", details[errdetail.Field] == "idempotency_key": // the key's first use may have committed
 		return false
 	}
-	return slices.Contains([]errcode.Code{
-		errcode.InvalidArgument, errcode.FailedPrecondition, errcode.NotFound, errcode.AlreadyExists, errcode.PermissionDenied,
-	}, code)
+	return httprule.CanChooseStatus(code)
 }
 
 // chosenStatus returns the status that a method has put into HTTPCodeKey, or 0 if there is none or it is not declared.
