@@ -75,6 +75,8 @@ type nodeConfig struct {
 	// runs at once, or 0 for a transaction per request.
 	Committers int        `json:"committers,omitempty"`
 	Hold       holdMethod `json:"hold"`
+	// Connections is the size of that service's pool; 0 is defaultConnections.
+	Connections int `json:"connections,omitempty"`
 
 	Settings map[string]string `json:"settings,omitempty"`
 }

@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -92,7 +93,7 @@ FROM generate_series(0, $1::bigint - 1) AS i`
 	if err := execute(ctx, dsn, serviceSchema); err != nil {
 		return nil, err
 	}
-	d, err := r.newDeployment(ctx, sysPlain, dsn, nodeConfig{DSN: fmt.Sprintf("%s&pool_max_conns=%d", dsn, r.o.Conns)}, data)
+	d, err := r.newDeployment(ctx, sysPlain, dsn, nodeConfig{DSN: dsn}, data)
 	if err != nil {
 		return nil, err
 	}
@@ -103,20 +104,22 @@ FROM generate_series(0, $1::bigint - 1) AS i`
 	return d, nil
 }
 
-// restartService restarts the handwritten service with another value of nodeConfig.Committers.
-func (d *deployment) restartService(committers int) error {
+// restartService restarts the handwritten service with other values of nodeConfig.Committers and Connections.
+func (d *deployment) restartService(committers, connections int) error {
 	if err := d.resize(0); err != nil {
 		return err
 	}
 	d.system = choose(committers > 0, sysBatched, sysPlain)
 	d.cfg.Committers = committers
+	d.cfg.Connections = connections
 	return d.resize(1)
 }
 
 // runService serves the benchmarked methods with pgx, in a child process.
 func runService(ctx context.Context, cfg nodeConfig) (err error) {
 	heap.Tune(0)
-	pool, err := pgxpool.New(ctx, cfg.DSN+choose(cfg.Committers > 0, batchSettings, ""))
+	dsn := fmt.Sprintf("%s&pool_max_conns=%d", cfg.DSN, cmp.Or(cfg.Connections, defaultConnections))
+	pool, err := pgxpool.New(ctx, dsn+choose(cfg.Committers > 0, batchSettings, ""))
 	if err != nil {
 		return err
 	}

@@ -154,10 +154,19 @@ func (d *deployment) play(ctx context.Context, o gameDayOptions) (*gameDayResult
 	if err != nil {
 		return nil, err
 	}
-	if err := t.expected.compare(closing); err != nil {
+	if err := errors.Join(t.expected.compare(closing), checkServed(result.Failed, len(t.requests))); err != nil {
 		result.Violation = err.Error()
 	}
 	return result, nil
+}
+
+// checkServed fails if more than a twentieth of the requests have failed, which corresponds to half of one outage. A
+// platform that refused everything would otherwise pass the audit.
+func checkServed(failed, requests int) error {
+	if 20*failed > requests {
+		return fmt.Errorf("%d of %d requests have failed", failed, requests)
+	}
+	return nil
 }
 
 // disrupt causes the events, one at a time, and returns when the day is over. A quiet period follows each event, even if
@@ -221,10 +230,10 @@ func (d *deployment) killBroker(ctx context.Context, outage time.Duration) error
 	if err != nil {
 		return err
 	}
+	defer client.Close()
 	request := kmsg.NewPtrMetadataRequest()
 	request.Topics = []kmsg.MetadataRequestTopic{{Topic: new(d.cfg.platform().Names().JournalTopic())}}
 	metadata, err := request.RequestWith(ctx, client)
-	client.Close()
 	if err != nil {
 		return err
 	}
@@ -232,6 +241,14 @@ func (d *deployment) killBroker(ctx context.Context, outage time.Duration) error
 		return fmt.Errorf("the journal should have one partition with a leader, but has %+v", metadata.Topics)
 	}
 	leader := int(metadata.Topics[0].Partitions[0].Leader) - 1 // the ids of brokers start at 1
+	// Losing the group's coordinator as well can add a takeover to the outage.
+	find := kmsg.NewPtrFindCoordinatorRequest()
+	find.CoordinatorKey = d.cfg.platform().Names().ProcessGroup()
+	coordinator, err := find.RequestWith(ctx, client)
+	if err != nil {
+		return err
+	}
+	logf("broker %d leads the journal, and broker %d coordinates the processors", leader+1, coordinator.NodeID)
 	if err := d.at.cluster.KillBroker(leader); err != nil {
 		return err
 	}

@@ -57,3 +57,12 @@ func TestGameDayChargesAStallToTheSecondInWhichRequestsWereDue(t *testing.T) {
 		t.Errorf("the chart is wrong:\n%s", chart)
 	}
 }
+
+func TestGameDayAuditFailsIfRequestsFailThroughoutAnOutage(t *testing.T) {
+	if checkServed(60_000, 600_000) == nil {
+		t.Error("a minute of failures has passed")
+	}
+	if err := checkServed(100, 600_000); err != nil {
+		t.Error(err)
+	}
+}

@@ -26,7 +26,6 @@ type options struct {
 	// Rows is the number of rows of the main comparison. No other workload has more.
 	Rows       int   `json:"rows"`
 	Partitions int   `json:"partitions"`
-	Conns      int   `json:"pgx_connections"`
 	CacheBytes int64 `json:"cache_bytes"`
 	Quick      bool  `json:"quick"`
 	// Bursts names the bursts of the "sale" workload, and Buyers is the size of each.
@@ -95,8 +94,6 @@ func parseOptions(args []string) (options, error) {
 	f.IntVar(&o.Rows, "rows", 0, "number of game characters that trade (default 300000, or 5000 with -quick)")
 	f.IntVar(&o.Partitions, "partitions", 0,
 		"number of partitions per Concern (default 1, as in the platform, or 4 where several workers are measured)")
-	f.IntVar(&o.Conns, "pgx-connections", 32,
-		"maximum number of database connections for the baseline measurements, which use PostgreSQL directly through pgx")
 	f.Int64Var(&o.CacheBytes, "cache", 256<<20, "size of the processor's cache in bytes")
 	f.StringVar(&burstList, "bursts", strings.Join(burstNames(), ","),
 		"comma-separated bursts of the \"sale\" workload")
@@ -162,8 +159,8 @@ func parseOptions(args []string) (options, error) {
 			o.Kafka[name] = value
 		}
 	}
-	if o.Rows < 2 || o.Partitions < 0 || o.Conns < 1 {
-		faults = append(faults, errors.New("-rows must be at least 2, -partitions at least 0, and -pgx-connections at least 1"))
+	if o.Rows < 2 || o.Partitions < 0 {
+		faults = append(faults, errors.New("-rows must be at least 2, and -partitions at least 0"))
 	}
 	for _, dir := range []string{o.paths.cpuProfile, o.paths.memProfile, o.paths.out} {
 		if dir != "" {

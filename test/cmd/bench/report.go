@@ -32,7 +32,7 @@ func report(args []string, out io.Writer) error {
 // tables returns the conditions and the results of a run as Markdown.
 func (r *result) tables() string {
 	o := r.Options
-	conditions := fmt.Sprintf("Commit `%s`, %s: %d cores, %s rows, %d rounds of %v, broker %s. The disk syncs in %.2f ms. "+
+	conditions := fmt.Sprintf("Commit `%s`, %s: %d cores, %s rows, %d rounds of up to %v, broker %s. The disk syncs in %.2f ms. "+
 		"The load average was %.1f before the run.\n",
 		r.Commit, r.Time.Format("2 January 2006"), r.CPUs, number(float64(o.Rows)), o.Rounds, o.Duration, o.Broker, ms(r.Sync), r.Load[0])
 	var figures [][]string
@@ -151,7 +151,7 @@ func (r *result) saleRows() (rows [][]string) {
 func (r *result) chart() []byte {
 	const margin, top, barLeft, barWidth, bar, group = 22, 88, 250, 420, 16, 66
 	workloads := r.compared()
-	height := top + group*len(workloads) + 28
+	height := top + group*len(workloads) + 48
 	s := newSVG(760, height)
 	s.text(margin, 38, 23, colorBright, bold, "Transactions per second")
 	colors := []string{colorGreen, colorBlue, colorAmber}
@@ -175,9 +175,10 @@ func (r *result) chart() []byte {
 			}
 		}
 	}
-	s.text(margin, float64(height-16), 14, colorDim, "", fmt.Sprintf(
+	s.text(margin, float64(height-36), 14, colorDim, "", fmt.Sprintf(
 		"Trades among %s rows, counted until the database has them. Callers and servers share %d cores.",
 		number(float64(r.Options.Rows)), r.CPUs))
+	s.text(margin, float64(height-16), 14, colorDim, "", "PostgreSQL syncs its disk before it answers. The single Kafka broker does not.")
 	return s.finish()
 }
 

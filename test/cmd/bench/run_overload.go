@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"math/rand/v2"
 	"sync"
 	"time"
@@ -56,11 +55,10 @@ func (r *runner) overload(ctx context.Context) (err error) {
 		if err != nil {
 			return err
 		}
-		rejections, err := summary(rejected, r.o.brief())
-		if errors.Is(err, errNothingDone) {
-			rejections.P50 = m.P50 // the excess has queued instead
+		if rejections, err := summary(rejected, r.o.brief()); err == nil { // otherwise the excess has queued instead
+			waits = append(waits, ms(rejections.P50))
 		}
-		offered, waits = append(offered, m.Rate/peak.Rate), append(waits, ms(rejections.P50))
+		offered = append(offered, m.Rate/peak.Rate)
 		committed = append(committed, float64(d.acknowledged.Load()-before)/m.Seconds/peak.Rate)
 		if err := d.audit(ctx); err != nil {
 			return err
@@ -68,7 +66,9 @@ func (r *runner) overload(ctx context.Context) (err error) {
 	}
 	r.record("overload: answered requests per second / peak rate", offered...)
 	r.record("overload: committed trades per second / peak rate", committed...)
-	r.record("overload: median time of a rejection, in ms", waits...)
+	if len(waits) > 0 {
+		r.record("overload: median time of a rejection, in ms", waits...)
+	}
 	return nil
 }
 

@@ -25,6 +25,8 @@ type burst struct {
 	title string
 	// baseline, if set, selects the handwritten service.
 	baseline *holdMethod
+	// connections is the size of that service's pool.
+	connections int
 	// active is the number of active processors; 0 is the default.
 	active int
 	// byEvent makes the event the partition key.
@@ -70,11 +72,23 @@ type burstCell struct {
 
 // sale runs the selected bursts in turns.
 func (r *runner) sale(ctx context.Context) error {
+	selected := slices.DeleteFunc(bursts(), func(b burst) bool { return !slices.Contains(r.o.Bursts, b.name) })
+	for i, b := range selected {
+		if b.baseline == nil {
+			continue
+		}
+		best, err := r.tune("sale, "+b.name, "connections", poolSizes(), func(n int) (float64, error) {
+			b.connections = n
+			c, err := r.runBurst(ctx, fmt.Sprintf("sale-%s-pool-%d", b.name, n), b)
+			return float64(c.Answered()) / c.Seconds, err
+		})
+		if err != nil {
+			return fmt.Errorf("%s: %w", b.name, err)
+		}
+		selected[i].connections = best
+	}
 	for round := range r.o.Rounds {
-		for _, b := range bursts() {
-			if !slices.Contains(r.o.Bursts, b.name) {
-				continue
-			}
+		for _, b := range selected {
 			c, err := r.runBurst(ctx, fmt.Sprintf("sale-%s-%d", b.name, round), b)
 			if err != nil {
 				return fmt.Errorf("%s: %w", b.name, err)
@@ -143,7 +157,7 @@ func (r *runner) deployStadium(ctx context.Context, environment, keyFile string,
 	if err := execute(ctx, dsn, saleSchema); err != nil {
 		return nil, err
 	}
-	return r.newDeployment(ctx, sysPlain, dsn, nodeConfig{DSN: dsn, TokenKey: keyFile, Hold: *b.baseline}, data)
+	return r.newDeployment(ctx, sysPlain, dsn, nodeConfig{DSN: dsn, TokenKey: keyFile, Hold: *b.baseline, Connections: b.connections}, data)
 }
 
 // openSale creates the seats, and brings the servers into the state in which a burst finds them.

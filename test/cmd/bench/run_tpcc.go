@@ -11,7 +11,6 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/examples/tpcc/db"
@@ -78,19 +77,33 @@ func (r *runner) tpcc(ctx context.Context) (err error) {
 		}
 		orders += warm.Ops
 	}
-	duration := max(r.o.Duration/3, 2*time.Second)
-	for range r.o.Rounds {
-		ours, err := d.orders(ctx, duration)
-		if err != nil {
-			return err
-		}
-		syscall.Sync()
-		out, err := r.goTPC(ctx, theirs, "run", "--warehouses", strconv.Itoa(warehouses), "--threads", strconv.Itoa(tpccTerminals),
+	runRival := func(connections int, duration time.Duration) (measured, error) {
+		out, err := r.goTPC(ctx, theirs, "run", "--warehouses", strconv.Itoa(warehouses), "--threads", strconv.Itoa(connections),
 			"--isolation", "2", "--time", duration.String()) // 2 is READ COMMITTED
 		if err != nil {
+			return measured{}, err
+		}
+		return parseNewOrders(out)
+	}
+	// Tuning also warms the rival's database up.
+	connections, err := r.tune(newOrders, "connections", poolSizes(), func(n int) (float64, error) {
+		m, err := runRival(n, r.o.brief())
+		return m.Rate, err
+	})
+	if err != nil {
+		return err
+	}
+	settle := func() error { return errors.Join(execute(ctx, theirs, "VACUUM ANALYZE"), d.settle(ctx)) }
+	duration := max(r.o.Duration/3, 2*time.Second)
+	for range r.o.Rounds {
+		if err := settle(); err != nil {
 			return err
 		}
-		rival, err := parseNewOrders(out)
+		ours, err := d.orders(ctx, duration)
+		if err = errors.Join(err, settle()); err != nil {
+			return err
+		}
+		rival, err := runRival(connections, duration)
 		if err != nil {
 			return err
 		}

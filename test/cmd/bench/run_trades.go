@@ -99,7 +99,6 @@ type comparison struct {
 	call     call
 	inFlight int
 	duration time.Duration
-	rounds   int
 	// unlisted drops the index of the list by gold, which leaves no index on a column that a trade changes.
 	unlisted bool
 }
@@ -109,10 +108,10 @@ func (r *runner) trades(ctx context.Context) error {
 	o, uniform := r.o, trade(pair, r.o.Rows)
 	return r.withService(ctx, wlTrades, o.Rows, func(ours, theirs *deployment) error {
 		for _, c := range []comparison{
-			{name: hotTrades, call: trade(bothSidesZipf, o.Rows), inFlight: scaleInFlight, duration: o.Duration, rounds: o.Rounds},
-			{name: uniformTrades, call: uniform, inFlight: scaleInFlight, duration: o.Duration, rounds: o.Rounds},
-			{name: singleTrades, call: uniform, inFlight: 1, duration: o.brief(), rounds: 1},
-			{name: unlistedTrades, call: uniform, inFlight: scaleInFlight, duration: o.Duration, rounds: 1, unlisted: true},
+			{name: hotTrades, call: trade(bothSidesZipf, o.Rows), inFlight: scaleInFlight, duration: o.Duration},
+			{name: uniformTrades, call: uniform, inFlight: scaleInFlight, duration: o.Duration},
+			{name: singleTrades, call: uniform, inFlight: 1, duration: o.brief()},
+			{name: unlistedTrades, call: uniform, inFlight: scaleInFlight, duration: o.Duration, unlisted: true},
 		} {
 			if err := r.compare(ctx, c, ours, theirs); err != nil {
 				return fmt.Errorf("%s: %w", c.name, err)
@@ -127,19 +126,20 @@ func (r *runner) compare(ctx context.Context, c comparison, ours, theirs *deploy
 	if err := matchIndexes(ctx, ours, theirs, c.unlisted); err != nil {
 		return err
 	}
-	best, err := theirs.bestCommitters(ctx, c)
+	batches, connections, err := theirs.tuneService(ctx, c)
 	if err != nil {
 		return err
 	}
-	var rowRates []float64
-	for range c.rounds {
+	var rowRates, rowLimits []float64
+	for range r.o.Rounds {
 		got, err := ours.closedLoop(ctx, c.name, c.inFlight, c.duration, c.call)
 		if err != nil {
 			return err
 		}
-		rowRates = append(rowRates, got.RowsPer/max(got.CPU.Database, 1)*1e6)
-		for _, committers := range []int{0, best} {
-			if err := theirs.restartService(committers); err != nil {
+		rowRates = append(rowRates, got.RowsPer*got.StoredRate)
+		rowLimits = append(rowLimits, got.RowsPer/max(got.CPU.Database, 1)*1e6)
+		for _, committers := range []int{0, batches} {
+			if err := theirs.restartService(committers, max(committers, connections)); err != nil {
 				return err
 			}
 			if _, err := theirs.closedLoop(ctx, c.name, c.inFlight, c.duration, c.call); err != nil {
@@ -148,7 +148,8 @@ func (r *runner) compare(ctx context.Context, c comparison, ours, theirs *deploy
 		}
 	}
 	if c.name == uniformTrades || c.name == unlistedTrades {
-		r.record(c.name+": rows that the storage worker writes per second of PostgreSQL's CPU time", rowRates...)
+		r.record(c.name+": rows that the storage worker writes per second", rowRates...)
+		r.record(c.name+": the same per second of PostgreSQL's CPU time", rowLimits...)
 	}
 	return nil
 }
@@ -178,25 +179,26 @@ func matchIndexes(ctx context.Context, ours, theirs *deployment, unlisted bool) 
 	return nil
 }
 
-// bestCommitters tunes group commit for a workload, as its author would. Concurrent batches can use more of the
-// database's cores, but they are smaller, and wait for each other's rows.
-func (d *deployment) bestCommitters(ctx context.Context, c comparison) (best int, err error) {
+// tuneService returns the best number of concurrent batches for group commit, and the best size of the pool without it.
+// Concurrent batches can use more of the database's cores, but they are smaller, and wait for each other's rows.
+func (d *deployment) tuneService(ctx context.Context, c comparison) (committers, connections int, err error) {
 	if c.inFlight == 1 {
-		return 1, nil
+		return 1, 1, nil
 	}
-	highest := 0.0
-	for _, committers := range []int{1, 2, 4} {
-		if err := d.restartService(committers); err != nil {
+	rate := func(committers, connections int) (float64, error) {
+		if err := d.restartService(committers, connections); err != nil {
 			return 0, err
 		}
 		m, err := load(ctx, c.inFlight, d.o.Seed, d.o.Warm, d.o.brief()/2, nil, d.operation(c.call))
-		if err != nil {
-			return 0, err
-		}
-		logf("%-28s tuning: %.0f/s with %d batches at a time", c.name, m.Rate, committers)
-		if m.Rate > highest {
-			best, highest = committers, m.Rate
-		}
+		return m.Rate, err
 	}
-	return best, d.settle(ctx)
+	committers, err = d.tune(c.name, "concurrent batches", []int{1, 2, 4}, func(n int) (float64, error) { return rate(n, n) })
+	if err != nil {
+		return 0, 0, err
+	}
+	connections, err = d.tune(c.name, "connections", poolSizes(), func(n int) (float64, error) { return rate(0, n) })
+	if err != nil {
+		return 0, 0, err
+	}
+	return committers, connections, d.settle(ctx)
 }

@@ -51,10 +51,14 @@ type broker struct {
 }
 
 func startKafka(ctx context.Context, brokers int, dir string, logger *slog.Logger) (*broker, error) {
+	// These are Kafka's defaults. With those of the test harness, a cluster would recover sooner from a fault.
+	properties := map[string]string{"broker.heartbeat.interval.ms": "2000", "broker.session.timeout.ms": "9000"}
+	if brokers > 1 { // no fault is measured on a single broker, where this would only delay each start
+		properties["group.initial.rebalance.delay.ms"] = "3000"
+	}
 	k, err := apachekafka.Start(ctx, apachekafka.Config{
 		DataDir: filepath.Join(dir, brokerKafka), Brokers: brokers, HeapMB: 1024, Optimize: true, Logger: logger,
-		// These are Kafka's defaults. The test harness would notice a dead broker sooner.
-		Properties: map[string]string{"broker.heartbeat.interval.ms": "2000", "broker.session.timeout.ms": "9000"},
+		Properties: properties,
 	})
 	if err != nil {
 		return nil, err
