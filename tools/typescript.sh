@@ -4,7 +4,7 @@
 #   tools/typescript.sh build      generate the TypeScript types, compile the client and bundle the examples' pages
 #   tools/typescript.sh build rpg  the same, with only the named pages
 #   tools/typescript.sh test       run the tests of the TypeScript client
-#   tools/typescript.sh tour URL   run the example of docs/guide/edge.md against an edge
+#   tools/typescript.sh tour URL   run the rpg's tour of the client against an edge
 #   tools/typescript.sh signin DIR bundle the page of the sign-in test into DIR
 #
 # Every command builds first, unless the sources are unchanged.
@@ -69,7 +69,8 @@ bundle() {
 }
 
 tickets=test/guide/testdata/tickets
-sources=$(find proto examples/{rpg,exchange}/{proto,web} "$tickets"/{proto,seats.ts} clients/typescript tools/{typescript.sh,bundle.mjs} \
+sources=$(find proto examples/{rpg,exchange}/{proto,web} "$tickets"/{proto,seats.ts} test/guide/{testdata/page.ts,proto/login} \
+	clients/typescript tools/{typescript.sh,bundle.mjs} \
 	\( -name gen -o -name dist -o -name build -o -name node_modules \) -prune -o -type f ! -name '*.go' -exec cksum {} + | sort | cksum)
 if [ "$(cat node_modules/.built 2>/dev/null)" != "$sources" ] || [ ! -d clients/typescript/dist ]; then
 	progress "Building the code generator and the TypeScript client."
@@ -80,9 +81,9 @@ if [ "$(cat node_modules/.built 2>/dev/null)" != "$sources" ] || [ ! -d clients/
 	types examples/rpg/web/src/gen -I examples/rpg/proto rpg/v1/{edge,model}.proto "${imports[@]}"
 	types examples/exchange/web/src/gen -I examples/exchange/proto exchange/v1/exchange.proto "${imports[@]}"
 	types clients/typescript/test/gen -I clients/typescript/test {test,sample}.proto rkcy/v1/options.proto google/api/{annotations,http}.proto
-	# The README's example is type-checked with the client's tests.
-	types clients/typescript/test/gen/readme/gen -I "$tickets/proto" tickets/v1/app.proto "${imports[@]}"
-	cp "$tickets/seats.ts" clients/typescript/test/gen/readme
+	# The examples of the README and the guides are type-checked with the client's tests.
+	types clients/typescript/test/gen/readme/gen -I "$tickets/proto" -I test/guide/proto tickets/v1/app.proto login/v1/login.proto "${imports[@]}"
+	cp "$tickets/seats.ts" test/guide/testdata/page.ts clients/typescript/test/gen/readme
 	npm run --silent build --workspace clients/typescript
 	echo "$sources" >node_modules/.built
 fi

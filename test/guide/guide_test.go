@@ -13,14 +13,14 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
 )
 
-// pages returns the paths of the README and the guides.
+// pages returns the paths of the README, the guides, and the reference pages that continue their examples.
 func pages(t *testing.T) []string {
 	t.Helper()
 	found, err := filepath.Glob(filepath.Join(root, "docs", "guide", "*.md"))
 	if err != nil || len(found) < 2 {
 		t.Fatalf("%v: %v", found, err)
 	}
-	out := []string{"README.md"}
+	out := []string{"README.md", "docs/reference/model.md", "docs/reference/edge.md", "docs/reference/clients.md"}
 	for _, f := range found {
 		out = append(out, filepath.Join("docs", "guide", filepath.Base(f)))
 	}

@@ -28,7 +28,7 @@ import (
 
 // Login implements pb.LoginServiceHandler.
 type Login struct {
-	SigningKey ed25519.PrivateKey
+	KeyFile string
 }
 
 func (l Login) SignUp(ctx context.Context, runner txn.Runner, in *pb.Credentials) (*pb.Session, error) {
@@ -107,15 +107,22 @@ func withCPU(ctx context.Context, hash func() error) error {
 }
 
 func (l Login) newSession(account string) (*pb.Session, error) {
+	key, err := os.ReadFile(l.KeyFile)
+	if err != nil {
+		return nil, err
+	}
 	token := jwt.NewWithClaims(jwt.SigningMethodEdDSA, jwt.MapClaims{
 		"iss": "https://app.example", "aud": "app", "sub": account, "exp": time.Now().Add(time.Hour).Unix(),
 	})
 	token.Header["kid"] = "1"
-	signed, err := token.SignedString(l.SigningKey)
+	signed, err := token.SignedString(ed25519.PrivateKey(key))
 	return &pb.Session{Token: signed}, err
 }
 
 func writeKeys(dir string) error {
+	if _, err := os.Stat(filepath.Join(dir, "signing.key")); err == nil {
+		return errors.New("signing.key already exists")
+	}
 	public, private, err := ed25519.GenerateKey(nil)
 	if err != nil {
 		return err

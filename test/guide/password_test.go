@@ -91,11 +91,12 @@ func startLogin(t *testing.T, oldHash []byte) *loginPlatform {
 	file := must(platformfile.Parse(fmt.Appendf(nil, "name: %s\nkafka: {bootstrap: %q}\nstorage: {targets: [{name: main, dsn: %q}]}\n%s\n",
 		p.name, p.log.Bootstrap, dsn, strings.Join(shown, "\n")), "platform.yaml"))
 	file.Edge.Auth.Issuers[0].Jwks = new(filepath.Join(dir, "jwks.json"))
+	file.Edge.Auth.Keys = nil // the test needs no staff
 	file.Edge.Http, file.Edge.Grpc = new("127.0.0.1:0"), new("127.0.0.1:0")
 	file.Edge.Callers = []*platformv1.CallerLimit{{Caller: new("anonymous:*"), BudgetMs: new(int32(0))}}
 	file.Storage.TraceCalls = new(true)
 	file.Routing = new("log") // every request and response passes through Kafka
-	app := node.Application(loginApplication(Login{SigningKey: must(os.ReadFile(filepath.Join(dir, "signing.key")))}))
+	app := node.Application(loginApplication(Login{KeyFile: filepath.Join(dir, "signing.key")}))
 	file = app.Complete(file)
 	must(must(rollout.PrepareUpdate(t.Context(), p.log, file)).Apply(t.Context(), "test"))
 

@@ -1,0 +1,49 @@
+// The TypeScript examples of the first guides. tools/typescript.sh has them type-checked with the client's tests.
+import { EdgeClient, UnknownOutcomeError } from "@rocketcycle/client";
+import { Seat_State, SeatSchema, TicketsService } from "./gen/tickets/v1/app_pb.js";
+import { LoginService } from "./gen/login/v1/login_pb.js";
+
+const heading = document.querySelector("h1")!;
+const message = document.querySelector("#message")!;
+
+export async function connectInDevelopment(): Promise<EdgeClient> {
+  const response = await fetch("/dev/token", { method: "POST", body: JSON.stringify({ user: "ann" }) });
+  const { token } = (await response.json()) as { token: string };
+  const edge = new EdgeClient({ urls: [location.origin], token });
+  return edge;
+}
+
+export async function logIn(name: string, password: string): Promise<EdgeClient> {
+  const anonymous = new EdgeClient({ urls: [location.origin] });
+  try {
+    const { token } = await anonymous.service(LoginService).logIn({ name, password });
+    return new EdgeClient({ urls: [location.origin], token });
+  } finally {
+    anonymous.close();
+  }
+}
+
+export async function reserve(edge: EdgeClient): Promise<void> {
+  try {
+    const { seatIds } = await edge.service(TicketsService).reserve({ showId: "hamlet", count: 2 });
+    message.textContent = `Reserved ${seatIds.join(", ")}.`;
+  } catch (error) {
+    message.textContent = error instanceof UnknownOutcomeError ? "Please check your seats." : (error as Error).message;
+  }
+}
+
+export function follow(edge: EdgeClient): void {
+  const seats = edge.liveList(SeatSchema, {
+    filter: { showId: "hamlet", state: Seat_State.FREE, "price <": 100 },
+    orderBy: "price",
+    limit: 10,
+  });
+  seats.subscribe(({ rows }) => {
+    message.textContent = rows.map((row) => row.value.id).join(", ");
+  });
+
+  const offer = edge.liveQuery(TicketsService.method.availability, { showId: "hamlet" });
+  offer.subscribe(({ state, value, error }) => {
+    heading.textContent = value ? `${value.title}: ${value.freeSeats} seats left` : (error?.message ?? state);
+  });
+}
