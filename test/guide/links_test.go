@@ -76,7 +76,7 @@ func brokenLinks(t *testing.T, files fs.FS) (broken []string) {
 			target, anchor, _ := strings.Cut(text[at[0]:at[1]], "#")
 			check(name, target, anchor)
 		}
-		if path.Ext(name) != ".md" {
+		if path.Ext(name) != ".md" && name != "llms.txt" {
 			return nil
 		}
 		prose := codeSpan.ReplaceAllString(codeBlock.ReplaceAllString(text, ""), "")
@@ -95,11 +95,23 @@ func brokenLinks(t *testing.T, files fs.FS) (broken []string) {
 	return broken
 }
 
-// Every relative link in a Markdown file, and every path of a page in a source file, leads to an existing file and
-// section.
+// Every relative link in a Markdown file or in llms.txt, and every path of a page in a source file, leads to an
+// existing file and section.
 func TestLinks(t *testing.T) {
 	for _, problem := range brokenLinks(t, os.DirFS(root)) {
 		t.Error(problem)
+	}
+}
+
+func TestLLMsTxtListsEveryGuideAndReference(t *testing.T) {
+	files := os.DirFS(root)
+	index := string(must(fs.ReadFile(files, "llms.txt")))
+	for _, pattern := range []string{"docs/*.md", "docs/guide/*.md", "docs/reference/*.md"} {
+		for _, page := range must(fs.Glob(files, pattern)) {
+			if !strings.Contains(index, "]("+page+")") {
+				t.Errorf("llms.txt has no link to %s", page)
+			}
+		}
 	}
 }
 
@@ -110,6 +122,7 @@ func TestBrokenLinksAreFound(t *testing.T) {
 		"good.go":     {Data: []byte("// See " + dir + "/a.md#size--more.")},
 		"anchor.md":   {Data: []byte("[a](" + dir + "/a.md#comment)")},
 		"file.md":     {Data: []byte("[a](missing.png)")},
+		"llms.txt":    {Data: []byte("[a](missing.md)")},
 		"page.yaml":   {Data: []byte("# See " + dir + "/b.md.")},
 	})
 	var got []string
@@ -117,7 +130,7 @@ func TestBrokenLinksAreFound(t *testing.T) {
 		file, _, _ := strings.Cut(problem, ":")
 		got = append(got, file)
 	}
-	if !slices.Equal(slices.Compact(got), []string{"anchor.md", "file.md", "page.yaml"}) {
+	if !slices.Equal(slices.Compact(got), []string{"anchor.md", "file.md", "llms.txt", "page.yaml"}) {
 		t.Errorf("got %q", broken)
 	}
 }
