@@ -1,4 +1,4 @@
-"""Safe retries for a stock gRPC client. docs/guide/edge.md shows this file."""
+"""Safe retries for a stock gRPC client. docs/reference/clients.md links to this file."""
 import json, secrets, time, uuid
 
 import grpc

@@ -1,4 +1,4 @@
-// The React components of docs/guide/edge.md. The game's page does not use React.
+// Examples of the React hooks. The game's page does not use React.
 import type { EdgeClient } from "@rocketcycle/client";
 import { useInstance, useLiveList } from "@rocketcycle/client/react";
 import { CharacterSchema } from "./gen/rpg/v1/model_pb.js";
