@@ -36,8 +36,8 @@ func newErase(app node.Application) *cobra.Command {
 		Long: `Erase the data of deleted instances.
 
 Delete the instances first. The command then removes their data from the transaction history and
-the idempotency records, and shows when it will have expired from the topics and the
-edges. It records the erasure in the audit log, without the keys. This cannot be undone.
+the idempotency records, and shows when it will have expired from the topics.
+It records the erasure in the audit log, without the keys. This cannot be undone.
 
 The command changes nothing if an instance exists, an unfinished transaction names one, a
 retention is unlimited, or a storage target or change handler is lagging.
