@@ -37,7 +37,10 @@ func (c *Client) dial(addr string) (*grpc.ClientConn, error) {
 		security = grpccredentials.NewTLS(c.cfg.TLS)
 	}
 	reconnect := backoff.DefaultConfig
-	reconnect.BaseDelay, reconnect.MaxDelay = c.cfg.Backoff, c.cfg.MaxBackoff
+	// A connection refuses calls until its next attempt. In a rolling restart, the client needs an edge soon after that has
+	// come back, so the delay must stay short however long the edge was down.
+	reconnect.MaxDelay = min(c.cfg.MaxBackoff, time.Second)
+	reconnect.BaseDelay = min(c.cfg.Backoff, reconnect.MaxDelay)
 	return grpc.NewClient(scheme+addr,
 		grpc.WithTransportCredentials(security),
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: reconnect, MinConnectTimeout: c.cfg.connectTimeout()}),
