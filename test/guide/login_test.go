@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"runtime"
 	"time"
 
@@ -31,10 +32,16 @@ type Login struct {
 	KeyFile string
 }
 
+// validName keeps "Bob" and "bob " from posing as "bob".
+var validName = regexp.MustCompile(`^[a-z0-9_]{1,32}$`)
+
 func (l Login) SignUp(ctx context.Context, runner txn.Runner, in *pb.Credentials) (*pb.Session, error) {
+	if !validName.MatchString(in.GetName()) {
+		return nil, txn.Errorf(errcode.InvalidArgument, "a name must have 1 to 32 lower-case letters, digits or underscores")
+	}
 	password := []byte(in.GetPassword())
-	if in.GetName() == "" || len(password) < 8 || len(password) > 72 {
-		return nil, txn.Errorf(errcode.InvalidArgument, "give a name, and a password of 8 to 72 bytes")
+	if len(password) < 8 || len(password) > 72 {
+		return nil, txn.Errorf(errcode.InvalidArgument, "a password must have 8 to 72 bytes")
 	}
 	var hash []byte
 	err := withCPU(ctx, func() (err error) {
@@ -45,15 +52,22 @@ func (l Login) SignUp(ctx context.Context, runner txn.Runner, in *pb.Credentials
 		return nil, err
 	}
 	account := &pb.UserAccount{Id: txn.NewID().String(), Name: in.GetName(), PasswordHash: string(hash)}
+	session, err := l.newSession(account.GetId()) // first, so that its failure leaves no account behind
+	if err != nil {
+		return nil, err
+	}
 	if _, err := txn.Do(ctx, runner, pb.UserAccountCreate(account)); err != nil {
 		return nil, err
 	}
-	return l.newSession(account.GetId())
+	return session, nil
 }
 
 var errWrongCredentials = txn.Errorf(errcode.PermissionDenied, "the name or the password is wrong")
 
 func (l Login) LogIn(ctx context.Context, runner txn.Runner, in *pb.Credentials) (*pb.Session, error) {
+	if !validName.MatchString(in.GetName()) {
+		return nil, errWrongCredentials
+	}
 	var id, hash string
 	err := postgres.ReaderOf(runner).Read(ctx, storage.Acknowledged, func(tx postgres.Tx) error {
 		err := tx.QueryRow(ctx, "SELECT id, password_hash FROM user_account WHERE name = $1", in.GetName()).Scan(&id, &hash)

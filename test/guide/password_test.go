@@ -235,6 +235,11 @@ func TestLoginRecipe(t *testing.T) {
 		t.Errorf("the sign-up is that of %q, and the login another's", user)
 	}
 	call("a name that is taken", p.SignUp, "", ann, codes.AlreadyExists)
+	for _, name := range []string{"Ann", "ann ", "ann\x00"} {
+		lookalike := &pb.Credentials{Name: name, Password: ann.GetPassword()}
+		call("sign-up with an invalid name", p.SignUp, "", lookalike, codes.InvalidArgument)
+		call("login with an invalid name", p.LogIn, "", lookalike, codes.PermissionDenied)
+	}
 	// The history has the key, so whoever can read it could otherwise get a token.
 	call("the key of the sign-up", p.SignUp, key, &pb.Credentials{Name: "ann", Password: guess.GetPassword()}, codes.FailedPrecondition)
 	call("an unknown name", p.LogIn, uuid.NewString(), &pb.Credentials{Name: "nobody", Password: old.GetPassword()}, codes.PermissionDenied)
@@ -253,7 +258,7 @@ func TestLoginRecipe(t *testing.T) {
 	call("the eleventh attempt", p.LogIn, uuid.NewString(), old, codes.ResourceExhausted)
 
 	// The database applies whole cuts, so once the history has this request, it has the earlier ones too.
-	last := &pb.Credentials{Name: "the last account", Password: ann.GetPassword()}
+	last := &pb.Credentials{Name: "the_last_account", Password: ann.GetPassword()}
 	key = uuid.NewString()
 	call("the last sign-up", p.SignUp, key, last, codes.OK)
 	var contents map[string][]byte

@@ -149,7 +149,7 @@ func (i *Issuer) Authenticate(_ context.Context, c auth.Credentials) (auth.Princ
 		return reject("the token has expired")
 	case err != nil || !usable(own.Subject):
 		return reject("the token is not a development token that was signed with this edge's key; " +
-			"get a new one, or name the token's issuer in edge.auth.issuers")
+			"get a new one, or name the token's issuer in edge.auth.issuers, which platformtest ignores")
 	}
 	role, _ := auth.ParseRole(own.Role) // any other name grants no role
 	return auth.Principal{Kind: auth.KindJWT, Name: own.Subject, Tenant: own.Tenant, Role: role, Expires: own.ExpiresAt.Time}, nil
