@@ -31,16 +31,12 @@ func dispositionOf(v *rkcyv1.Visit) rkcyv1.Disposition {
 	}
 }
 
-// scheduleCaller is how the ID of a caller begins if it is a schedule of the platform file.
-const scheduleCaller = "schedule:"
-
 // dispositionWithoutEffect returns the disposition of a transaction that ends without effect. It cannot be redriven if a
 // client gets the error, because a redrive would double a retry with another key or with none.
 func dispositionWithoutEffect(v *rkcyv1.Visit) rkcyv1.Disposition {
 	// A schedule waits for the outcome like a client, but never repeats a run that has failed. A manual run cannot
 	// replace it, because its request has another time.
-	fromSchedule := strings.HasPrefix(txnstate.CallerOf(v.GetTxn()).ID, scheduleCaller)
-	if txnstate.IsAccepted(v) || fromSchedule {
+	if txnstate.IsAccepted(v) || txnstate.IsFromSchedule(v.GetTxn()) {
 		return rkcyv1.Disposition_DISPOSITION_ABORTED
 	}
 	return rkcyv1.Disposition_DISPOSITION_RETURNED

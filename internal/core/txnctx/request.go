@@ -27,6 +27,9 @@ type Caller struct {
 // AnonymousID is the ID of every caller who has not signed in. Any other ID contains a colon.
 const AnonymousID = "anonymous"
 
+// KindSchedule is what precedes the colon in the ID of a schedule of the platform file.
+const KindSchedule = "schedule"
+
 type callerKey struct{}
 
 // WithCaller returns a context whose transactions have an authenticated caller.

@@ -34,6 +34,11 @@ func CallerOf(t *rkcyv1.Transaction) txn.Caller {
 	return c
 }
 
+// IsFromSchedule reports whether a schedule of the platform file has submitted t.
+func IsFromSchedule(t *rkcyv1.Transaction) bool {
+	return strings.HasPrefix(CallerOf(t).ID, txnctx.KindSchedule+":")
+}
+
 // Submitter returns the value of Response.submitter for the transactions of c. It is nil unless c is an end user.
 func Submitter(c txn.Caller) []byte {
 	if !c.EndUser {

@@ -18,7 +18,7 @@ const (
 	KindCertificate = "certificate"
 	// KindSchedule and KindSource identify requests made by a schedule or source in the platform
 	// file. The principal's Name is the name of the schedule or source.
-	KindSchedule = "schedule"
+	KindSchedule = txnctx.KindSchedule
 	KindSource   = "source"
 	// KindAnonymous is an end user without credentials or a name, who can use only the methods and Concerns that have
 	// the option anonymous.
