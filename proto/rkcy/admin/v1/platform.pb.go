@@ -4779,7 +4779,7 @@ type AuditEntry struct {
 	Id     string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	TimeMs int64                  `protobuf:"varint,2,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	Author string                 `protobuf:"bytes,3,opt,name=author,proto3" json:"author,omitempty"`
-	// The kind of action, such as update, rollback, pause, resume, cancel, retry, redrive or
+	// The kind of action, such as update, pause, resume, cancel, retry, redrive or
 	// fence.
 	Action string `protobuf:"bytes,4,opt,name=action,proto3" json:"action,omitempty"`
 	// Human-readable description of the action's target.
