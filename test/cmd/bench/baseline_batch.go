@@ -19,7 +19,7 @@ import (
 
 // batchSettings is added to the DSN of a groupCommit. It makes PostgreSQL plan each statement once, and join the rows
 // of a batch by index and in the order of the arrays. Concurrent batches therefore cannot deadlock.
-const batchSettings = "&plan_cache_mode=force_generic_plan&enable_seqscan=off&enable_hashjoin=off&enable_mergejoin=off&jit=off"
+const batchSettings = "&plan_cache_mode=force_generic_plan&enable_hashjoin=off&enable_mergejoin=off"
 
 // groupCommit is the strongest baseline that we know: all waiting trades share one PostgreSQL transaction. Its
 // guarantees are those of pgxService. A batch takes two round trips:

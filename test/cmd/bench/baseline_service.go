@@ -115,11 +115,32 @@ func (d *deployment) restartService(committers, connections int) error {
 	return d.resize(1)
 }
 
+// serviceSettings is added to the DSN of the handwritten service. Some tables are empty when a statement is planned, so
+// PostgreSQL would otherwise keep scanning them as they grow.
+const serviceSettings = "&enable_seqscan=off&jit=off"
+
+// openService returns the service's pool with all connections open, as they would be in a server that has been running.
+func openService(ctx context.Context, cfg nodeConfig) (*pgxpool.Pool, error) {
+	size := cmp.Or(cfg.Connections, defaultConnections)
+	settings := serviceSettings + choose(cfg.Committers > 0, batchSettings, "")
+	pool, err := pgxpool.New(ctx, fmt.Sprintf("%s&pool_max_conns=%d%s", cfg.DSN, size, settings))
+	if err != nil {
+		return nil, err
+	}
+	for range size {
+		conn, err := pool.Acquire(ctx)
+		if err != nil {
+			return nil, err // the process exits
+		}
+		defer conn.Release()
+	}
+	return pool, nil
+}
+
 // runService serves the benchmarked methods with pgx, in a child process.
 func runService(ctx context.Context, cfg nodeConfig) (err error) {
 	heap.Tune(0)
-	dsn := fmt.Sprintf("%s&pool_max_conns=%d", cfg.DSN, cmp.Or(cfg.Connections, defaultConnections))
-	pool, err := pgxpool.New(ctx, dsn+choose(cfg.Committers > 0, batchSettings, ""))
+	pool, err := openService(ctx, cfg)
 	if err != nil {
 		return err
 	}

@@ -42,7 +42,7 @@ func (r *result) tables() string {
 	return conditions +
 		table(r.rateRows(), "per second", sysPlatform, sysPlain, "ratio", sysBatched, "ratio") +
 		table(r.costRows(), "workload", "system", "median, ms", "99th percentile, ms", "CPU µs: server", "broker", "PostgreSQL", "all") +
-		table(r.saleRows(), "sale", "seconds", "unanswered, worst round") +
+		table(r.saleRows(), "sale", "seconds until answered", "unanswered, worst round") +
 		table(figures, "measurement", "median (range)")
 }
 
