@@ -40,7 +40,8 @@ const minShares = 4
 // 9 s to notice the crash (broker.session.timeout.ms), and about 4 s more if the broker was also the active controller.
 const sendTimeout = 20 * time.Second
 
-// finishWait is the time that a stopping worker has to finish its work.
+// finishWait is the time that a stopping worker has to finish its work. It can be shorter than sendTimeout, because the
+// next owner treats an abandoned commit like one that a crash has interrupted.
 const finishWait = 15 * time.Second
 
 // worker runs a share of the processor's partitions. Its poll loop passes input to the engine and the
