@@ -25,7 +25,7 @@ func TestGroupCommitKeepsTheGuaranteesOfSingleTransactions(t *testing.T) {
 	}
 	ctx, dsn := t.Context(), platformtest.Database(t)
 	check(execute(ctx, dsn, serviceSchema))
-	pool, err := pgxpool.New(ctx, dsn+batchSettings)
+	pool, err := pgxpool.New(ctx, dsn+serviceSettings+batchSettings)
 	check(err)
 	defer pool.Close()
 	for i := range 3 {
