@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -77,10 +78,16 @@ func edgeLosesBrokers(t *testing.T) {
 	w := openWard(t)
 	defer w.finish()
 	own, throughOwn := w.throughKafka()
-	second := w.launch("second", edger, throughOwn, func(s *site) { s.NoCluster = true }).await()
-	direct := w.launch("direct", edger, throughOwn).await()
+	withoutTunnel := func(s *site) { s.NoCluster = true }
+	second := w.launch("second", edger, throughOwn, withoutTunnel).await()
 	defer w.write()()
 
+	own.link.shut(true)
+	testkit.Until(t, "the edge is not ready", func() bool { return !w.isReady(second) })
+	own.link.heal()
+	testkit.Until(t, "the edge is ready again", func() bool { return w.isReady(second) })
+
+	direct := w.launch("direct", edger, throughOwn).await()
 	own.link.shut(true)
 	testkit.Until(t, "the edge is not ready", func() bool { return !w.isReady(second) })
 	w.awaitPage("brokers_unreachable")
@@ -95,7 +102,14 @@ func edgeLosesBrokers(t *testing.T) {
 	testkit.Until(t, "the edge is not ready once the tunnel is not enough", func() bool { return !w.isReady(direct) })
 	stop()
 	own.link.heal()
-	testkit.Until(t, "the edge is ready again", func() bool { return w.isReady(second) })
+	// This outage can last two rounds of maintenance. The edges have then been fenced, and exit as soon as they learn that.
+	// Replace them, as a supervisor would.
+	for _, edge := range []*process{second, direct} {
+		edge.signal(syscall.SIGINT)
+		<-edge.done
+	}
+	second = w.launch("second", edger, throughOwn, withoutTunnel).await()
+	direct = w.launch("direct", edger, throughOwn).await()
 	w.oncall.AwaitQuiet()
 
 	own.link.shut(true)

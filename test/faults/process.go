@@ -246,7 +246,7 @@ func (p *process) cleanup() {
 	var kept [][]byte
 	for line := range bytes.Lines(log) {
 		if bytes.Contains(line, []byte("level=WARN")) || bytes.Contains(line, []byte("level=ERROR")) ||
-			bytes.HasPrefix(line, []byte("chaos:")) {
+			bytes.HasPrefix(line, []byte("chaos:")) || bytes.HasPrefix(line, []byte(envChild)) { // the latter is why it has exited
 			kept = append(kept, line)
 		}
 	}
