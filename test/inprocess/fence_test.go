@@ -272,6 +272,63 @@ func TestMaintenanceFencesLateMembers(t *testing.T) {
 	see("the third look", true)
 }
 
+// An edge that has no session in two consecutive rounds is not fenced if it had one in between.
+func TestMaintenanceForgivesReconnectedEdge(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	n, _ := w.start(t, node.Roles{Storage: true})
+	admin, err := kafka.NewAdmin(w.stream)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer admin.Close()
+	names := w.cfg.Names()
+	v, err := registry.Current(t.Context(), w.stream, names)
+	if err != nil {
+		t.Fatal(err)
+	}
+	own := w.member(t, "storage").GetId()
+	testkit.Until(t, "the node has acknowledged", func() bool { return knows(n, own, v.GetVersion()) })
+	worker := maintenanceOf(n, admin, topology.NewRouter(v.GetConfig()))
+	edge := &rkcyv1.Member{Id: uuid.NewString(), Roles: []string{"edge"}, Edge: 1}
+	isFencedByRound := func() bool {
+		t.Helper()
+		// The edge is a member, but has no session.
+		record := &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Member{Member: edge}}
+		if err := registry.Append(t.Context(), w.stream, names, "member", record); err != nil {
+			t.Fatal(err)
+		}
+		worker.Round(t.Context(), 1)
+		s, err := registry.Read(t.Context(), w.stream, names)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return s.FencedMember(edge.GetId()) != nil
+	}
+	if isFencedByRound() {
+		t.Fatal("the first round has fenced the edge")
+	}
+
+	session := registry.NewMembership(w.stream, names, edge, 6*time.Second)
+	ctx, disconnect := context.WithCancel(t.Context())
+	defer disconnect()
+	ended := make(chan error, 1)
+	go func() { ended <- session.Run(ctx) }()
+	<-session.Joined()
+	worker.ForgiveReconnected(t.Context())
+	disconnect()
+	if err := <-ended; err != nil {
+		t.Fatal(err)
+	}
+	if isFencedByRound() {
+		t.Fatal("two separate outages have fenced the edge")
+	}
+	worker.ForgiveReconnected(t.Context())
+	if !isFencedByRound() {
+		t.Fatal("an outage of two rounds has not fenced the edge")
+	}
+}
+
 // A snapshot of the platform topic omits a member whose session has expired. The member must then
 // announce itself again, so that later updates wait for its acknowledgement.
 func TestMemberRejoinsAfterSnapshotOmitsIt(t *testing.T) {

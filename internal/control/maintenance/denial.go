@@ -13,16 +13,15 @@ import (
 )
 
 const (
-	// denialInterval is the interval at which checkDeletion is repeated while the brokers deny
-	// DeleteRecords.
-	denialInterval = 15 * time.Second
+	// recheckInterval is the interval of the checks between rounds; see awaitRound.
+	recheckInterval = 15 * time.Second
 	// probeTimeout is the time limit for checkDeletion, which blocks the other maintenance tasks.
 	probeTimeout = 5 * time.Second
 )
 
 // awaitRound waits for the next tick, and returns false if ctx is done first. In the meantime it
 // repeats checkDeletion while the brokers deny DeleteRecords, so that an operator soon sees whether the
-// remedy has worked.
+// remedy has worked. It also watches for edges that regain their sessions.
 func (w *Worker) awaitRound(ctx context.Context, tick <-chan time.Time) bool {
 	for {
 		select {
@@ -30,7 +29,8 @@ func (w *Worker) awaitRound(ctx context.Context, tick <-chan time.Time) bool {
 			return false
 		case <-tick:
 			return true
-		case <-time.After(denialInterval):
+		case <-time.After(recheckInterval):
+			w.ForgiveReconnected(ctx)
 			if w.denied != nil {
 				leader, known := w.isLeader(ctx)
 				w.checkDeletion(ctx, leader, known)

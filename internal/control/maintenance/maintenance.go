@@ -84,6 +84,8 @@ type Worker struct {
 	// It is nil if this process was not the leader then.
 	late        map[string]bool
 	lateVersion uint64
+	// disconnected lists the late members that had no session.
+	disconnected []*rkcyv1.Member
 	// renewals holds the time of the last renewal for each idle change handler, by consumer group.
 	renewals map[string]time.Time
 	// journalEnds are the end offsets of the journals in the previous round.
@@ -122,7 +124,7 @@ func (w *Worker) Round(ctx context.Context, round int) {
 	leader, known := w.isLeader(ctx)
 	w.checkDeletion(ctx, leader, known)
 	if !leader {
-		w.late = nil // if this process leads again, give late members a full round to acknowledge
+		w.late, w.disconnected = nil, nil // if this process leads again, give late members a full round to acknowledge
 		return
 	}
 	w.try(ctx, "compact the platform topic", w.compactPlatformTopic)
@@ -223,8 +225,25 @@ func (w *Worker) fenceLateMembers(ctx context.Context) error {
 		}
 		late[m.GetId()] = true
 	}
-	w.late = late
+	w.late, w.disconnected = late, report.Dead
 	return registry.FenceMembers(ctx, w.cfg.Log, names, version, w.cfg.Author, fence)
+}
+
+// ForgiveReconnected stops counting members as late if they have regained their sessions since the previous round.
+// Otherwise, two brief outages that happen to coincide with two rounds would fence a healthy edge.
+func (w *Worker) ForgiveReconnected(ctx context.Context) {
+	if len(w.disconnected) == 0 {
+		return
+	}
+	w.try(ctx, "check the sessions of late members", func(ctx context.Context) error {
+		alive, err := registry.Alive(ctx, w.admin, w.cfg.Router.Names())
+		for _, m := range w.disconnected {
+			if alive[m.GetId()] {
+				delete(w.late, m.GetId())
+			}
+		}
+		return err
+	})
 }
 
 // RestoreSettings resets the topics' retention and cleanup settings to their published values, and
