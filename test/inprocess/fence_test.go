@@ -196,7 +196,14 @@ func TestProcessorStopsWhenPlatformWatchHangs(t *testing.T) {
 // called.
 func (w *world) silent(t *testing.T, role string) (id string, leave func()) {
 	t.Helper()
-	m := registry.NewMembership(w.stream, w.cfg.Names(), &rkcyv1.Member{Id: uuid.NewString(), Roles: []string{role}}, 6*time.Second)
+	member := &rkcyv1.Member{Id: uuid.NewString(), Roles: []string{role}}
+	return member.GetId(), w.keepSession(t, member)
+}
+
+// keepSession announces a member, and keeps its session until leave is called.
+func (w *world) keepSession(t *testing.T, member *rkcyv1.Member) (leave func()) {
+	t.Helper()
+	m := registry.NewMembership(w.stream, w.cfg.Names(), member, 6*time.Second)
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
 	go func() {
@@ -208,7 +215,7 @@ func (w *world) silent(t *testing.T, role string) (id string, leave func()) {
 	leave = func() { cancel(); <-done }
 	t.Cleanup(leave)
 	<-m.Joined()
-	return m.ID(), leave
+	return leave
 }
 
 // The maintenance leader fences a member that fails to acknowledge the same version in two
@@ -309,17 +316,9 @@ func TestMaintenanceForgivesReconnectedEdge(t *testing.T) {
 		t.Fatal("the first round has fenced the edge")
 	}
 
-	session := registry.NewMembership(w.stream, names, edge, 6*time.Second)
-	ctx, disconnect := context.WithCancel(t.Context())
-	defer disconnect()
-	ended := make(chan error, 1)
-	go func() { ended <- session.Run(ctx) }()
-	<-session.Joined()
+	disconnect := w.keepSession(t, edge)
 	worker.ForgiveReconnected(t.Context())
 	disconnect()
-	if err := <-ended; err != nil {
-		t.Fatal(err)
-	}
 	if isFencedByRound() {
 		t.Fatal("two separate outages have fenced the edge")
 	}
