@@ -18,6 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
+	"github.com/rocketcycle/rocketcycle/internal/testkit/registrytest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -197,25 +198,7 @@ func TestProcessorStopsWhenPlatformWatchHangs(t *testing.T) {
 func (w *world) silent(t *testing.T, role string) (id string, leave func()) {
 	t.Helper()
 	member := &rkcyv1.Member{Id: uuid.NewString(), Roles: []string{role}}
-	return member.GetId(), w.keepSession(t, member)
-}
-
-// keepSession announces a member, and keeps its session until leave is called.
-func (w *world) keepSession(t *testing.T, member *rkcyv1.Member) (leave func()) {
-	t.Helper()
-	m := registry.NewMembership(w.stream, w.cfg.Names(), member, 6*time.Second)
-	ctx, cancel := context.WithCancel(t.Context())
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		if err := m.Run(ctx); err != nil {
-			t.Error(err)
-		}
-	}()
-	leave = func() { cancel(); <-done }
-	t.Cleanup(leave)
-	<-m.Joined()
-	return leave
+	return member.GetId(), registrytest.KeepSession(t, w.stream, w.cfg.Names(), member)
 }
 
 // The maintenance leader fences a member that fails to acknowledge the same version in two
@@ -277,55 +260,6 @@ func TestMaintenanceFencesLateMembers(t *testing.T) {
 	see("the first round as leader again", false)
 	see("the second look", true)
 	see("the third look", true)
-}
-
-// An edge that has no session in two consecutive rounds is not fenced if it had one in between.
-func TestMaintenanceForgivesReconnectedEdge(t *testing.T) {
-	t.Parallel()
-	w := newWorld(t)
-	n, _ := w.start(t, node.Roles{Storage: true})
-	admin, err := kafka.NewAdmin(w.stream)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer admin.Close()
-	names := w.cfg.Names()
-	v, err := registry.Current(t.Context(), w.stream, names)
-	if err != nil {
-		t.Fatal(err)
-	}
-	own := w.member(t, "storage").GetId()
-	testkit.Until(t, "the node has acknowledged", func() bool { return knows(n, own, v.GetVersion()) })
-	worker := maintenanceOf(n, admin, topology.NewRouter(v.GetConfig()))
-	edge := &rkcyv1.Member{Id: uuid.NewString(), Roles: []string{"edge"}, Edge: 1}
-	isFencedByRound := func() bool {
-		t.Helper()
-		// The edge is a member, but has no session.
-		record := &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Member{Member: edge}}
-		if err := registry.Append(t.Context(), w.stream, names, "member", record); err != nil {
-			t.Fatal(err)
-		}
-		worker.Round(t.Context(), 1)
-		s, err := registry.Read(t.Context(), w.stream, names)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return s.FencedMember(edge.GetId()) != nil
-	}
-	if isFencedByRound() {
-		t.Fatal("the first round has fenced the edge")
-	}
-
-	disconnect := w.keepSession(t, edge)
-	worker.ForgiveReconnected(t.Context())
-	disconnect()
-	if isFencedByRound() {
-		t.Fatal("two separate outages have fenced the edge")
-	}
-	worker.ForgiveReconnected(t.Context())
-	if !isFencedByRound() {
-		t.Fatal("an outage of two rounds has not fenced the edge")
-	}
 }
 
 // A snapshot of the platform topic omits a member whose session has expired. The member must then

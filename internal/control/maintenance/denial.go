@@ -12,32 +12,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-const (
-	// recheckInterval is the interval of the checks between rounds; see awaitRound.
-	recheckInterval = 15 * time.Second
-	// probeTimeout is the time limit for checkDeletion, which blocks the other maintenance tasks.
-	probeTimeout = 5 * time.Second
-)
-
-// awaitRound waits for the next tick, and returns false if ctx is done first. In the meantime it
-// repeats checkDeletion while the brokers deny DeleteRecords, so that an operator soon sees whether the
-// remedy has worked. It also watches for edges that regain their sessions.
-func (w *Worker) awaitRound(ctx context.Context, tick <-chan time.Time) bool {
-	for {
-		select {
-		case <-ctx.Done():
-			return false
-		case <-tick:
-			return true
-		case <-time.After(recheckInterval):
-			w.ForgiveReconnected(ctx)
-			if w.denied != nil {
-				leader, known := w.isLeader(ctx)
-				w.checkDeletion(ctx, leader, known)
-			}
-		}
-	}
-}
+// probeTimeout is the time limit for checkDeletion, which blocks the other maintenance tasks.
+const probeTimeout = 5 * time.Second
 
 // isDenied reports whether checkDeletion has found that the brokers deny this process's DeleteRecords requests.
 func (w *Worker) isDenied() bool { return w.denied != nil || w.deniedAsLeader }

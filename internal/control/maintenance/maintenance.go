@@ -28,6 +28,8 @@ import (
 const (
 	// interval is the time between rounds.
 	interval = time.Minute
+	// recheckInterval is the interval of the checks between rounds; see awaitRound.
+	recheckInterval = 15 * time.Second
 	// taskTimeout bounds each task.
 	taskTimeout = 30 * time.Second
 	// maxPlatformRecords is the number of records at which the platform topic is compacted into a
@@ -80,12 +82,8 @@ type Worker struct {
 	cfg   Config
 	admin *kafka.Admin
 
-	// late holds the IDs of the members that had not acknowledged lateVersion in the previous round.
-	// It is nil if this process was not the leader then.
-	late        map[string]bool
-	lateVersion uint64
-	// disconnected lists the late members that had no session.
-	disconnected []*rkcyv1.Member
+	// late is empty if this process was not the leader in the previous round.
+	late lateMembers
 	// renewals holds the time of the last renewal for each idle change handler, by consumer group.
 	renewals map[string]time.Time
 	// journalEnds are the end offsets of the journals in the previous round.
@@ -112,8 +110,28 @@ func Run(ctx context.Context, cfg Config) error {
 	defer tick.Stop()
 	for round := 1; ; round++ {
 		w.Round(ctx, round)
-		if !w.awaitRound(ctx, tick.C) {
+		if !w.awaitRound(ctx, tick.C, time.After) {
 			return nil
+		}
+	}
+}
+
+// awaitRound waits for the next tick, and returns false if ctx is done first. In the meantime it watches for edges that
+// regain their sessions. It also repeats checkDeletion while the brokers deny DeleteRecords, so that an operator soon
+// sees whether the remedy has worked. The argument after is time.After, except in tests.
+func (w *Worker) awaitRound(ctx context.Context, tick <-chan time.Time, after func(time.Duration) <-chan time.Time) bool {
+	for {
+		select {
+		case <-ctx.Done():
+			return false
+		case <-tick:
+			return true
+		case <-after(recheckInterval):
+			w.try(ctx, "check the sessions of late members", w.forgiveReconnected)
+			if w.denied != nil {
+				leader, known := w.isLeader(ctx)
+				w.checkDeletion(ctx, leader, known)
+			}
 		}
 	}
 }
@@ -124,7 +142,7 @@ func (w *Worker) Round(ctx context.Context, round int) {
 	leader, known := w.isLeader(ctx)
 	w.checkDeletion(ctx, leader, known)
 	if !leader {
-		w.late, w.disconnected = nil, nil // if this process leads again, give late members a full round to acknowledge
+		w.late = lateMembers{} // if this process leads again, give late members a full round to acknowledge
 		return
 	}
 	w.try(ctx, "compact the platform topic", w.compactPlatformTopic)
@@ -198,52 +216,6 @@ func (w *Worker) resolveLocks(ctx context.Context) error {
 		return nil
 	}
 	return w.cfg.Operator.ResolveLocks(ctx, overdue)
-}
-
-// fenceLateMembers fences the members that have failed to acknowledge the published version in two
-// consecutive rounds. Fencing after a single round would also hit members that have just started,
-// or even all members if the version was published just before the round.
-func (w *Worker) fenceLateMembers(ctx context.Context) error {
-	version, names := w.cfg.State().Current.GetVersion(), w.cfg.Router.Names()
-	report, err := registry.CheckAcks(ctx, w.admin, w.cfg.Log, names, registry.AckQuery{Version: version})
-	if err != nil {
-		return err
-	}
-	if w.lateVersion != version {
-		w.late, w.lateVersion = nil, version
-	}
-	var fence []*rkcyv1.Member
-	late := map[string]bool{}
-	for _, m := range slices.Concat(report.Missing, report.Dead) {
-		if w.late[m.GetId()] {
-			fence = append(fence, m)
-			message := "fencing a process that has not acknowledged the published version"
-			if slices.Contains(report.Dead, m) {
-				message = "fencing a process that has no session; it has exited, or cannot reach the brokers"
-			}
-			w.cfg.Logger.Warn(message, "member", m.GetId(), "host", m.GetHost(), "roles", m.GetRoles(), "version", version)
-		}
-		late[m.GetId()] = true
-	}
-	w.late, w.disconnected = late, report.Dead
-	return registry.FenceMembers(ctx, w.cfg.Log, names, version, w.cfg.Author, fence)
-}
-
-// ForgiveReconnected stops counting members as late if they have regained their sessions since the previous round.
-// Otherwise, two brief outages that happen to coincide with two rounds would fence a healthy edge.
-func (w *Worker) ForgiveReconnected(ctx context.Context) {
-	if len(w.disconnected) == 0 {
-		return
-	}
-	w.try(ctx, "check the sessions of late members", func(ctx context.Context) error {
-		alive, err := registry.Alive(ctx, w.admin, w.cfg.Router.Names())
-		for _, m := range w.disconnected {
-			if alive[m.GetId()] {
-				delete(w.late, m.GetId())
-			}
-		}
-		return err
-	})
 }
 
 // RestoreSettings resets the topics' retention and cleanup settings to their published values, and

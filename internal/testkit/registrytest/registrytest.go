@@ -1,4 +1,4 @@
-// Package registrytest provides platform files for tests, and publishes them.
+// Package registrytest provides platform files for tests, publishes them, and keeps the sessions of test members.
 package registrytest
 
 import (
@@ -10,7 +10,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -96,4 +98,22 @@ func Apply(t *testing.T, log kafka.Config, cfg platformfile.Config) (*rollout.Up
 		t.Fatal(err)
 	}
 	return u, v
+}
+
+// KeepSession announces a member, and keeps its session until leave is called.
+func KeepSession(t *testing.T, log kafka.Config, names topology.Names, member *rkcyv1.Member) (leave func()) {
+	t.Helper()
+	m := registry.NewMembership(log, names, member, 6*time.Second)
+	ctx, cancel := context.WithCancel(t.Context())
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		if err := m.Run(ctx); err != nil {
+			t.Error(err)
+		}
+	}()
+	leave = func() { cancel(); <-done }
+	t.Cleanup(leave)
+	<-m.Joined()
+	return leave
 }
