@@ -18,8 +18,9 @@ import (
 const minLagLimit = 10 * time.Second
 
 func errFenced() error {
-	return txn.Errorf(errcode.FailedPrecondition, "this process was fenced because it did not acknowledge a platform version in time: "+
-		"its transactions are rejected and other processes take over its partitions; restart it")
+	return txn.Errorf(errcode.FailedPrecondition,
+		"this process was fenced because it lost its session with the brokers, or did not acknowledge a platform version in time: "+
+			"its transactions are rejected and other processes take over its partitions; restart it")
 }
 
 func errLagging(offset int64, lag time.Duration) error {

@@ -253,7 +253,8 @@ func (d *dispatcher) apply(m *message) (done bool) {
 	case d.isFenced(m.visit):
 		// A change of the configuration has gone ahead without this edge, which may still act on the old one.
 		x.reject(p, m.visit, txn.Errorf(errcode.Unavailable,
-			"the edge that submitted the transaction was fenced because it did not acknowledge a platform version in time; "+
+			"the edge that submitted the transaction was fenced because it lost its session with the brokers, "+
+				"or did not acknowledge a platform version in time; "+
 				"nothing took effect"))
 	default:
 		// The sender has saved the visit's progress, so a wait for a load need not save it again.
