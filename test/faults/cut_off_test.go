@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"slices"
 	"sync"
-	"syscall"
 	"testing"
 	"time"
 
@@ -74,6 +73,21 @@ func (w ward) isReady(edge *process) bool {
 	return health.GetStatus() == healthv1.HealthCheckResponse_SERVING
 }
 
+// replaceIfFenced returns an edge that is ready: the given one, or a new one if that has exited because it was fenced.
+func (w ward) replaceIfFenced(edge *process, change ...func(*site)) *process {
+	w.t.Helper()
+	select {
+	case <-edge.done:
+		if !edge.says("fenced") {
+			w.t.Fatalf("%s has exited without being fenced", edge.name)
+		}
+		edge = w.launch(edge.name, edger, change...).await()
+	default:
+	}
+	testkit.Until(w.t, edge.name+" is ready", func() bool { return w.isReady(edge) })
+	return edge
+}
+
 func edgeLosesBrokers(t *testing.T) {
 	w := openWard(t)
 	defer w.finish()
@@ -102,15 +116,10 @@ func edgeLosesBrokers(t *testing.T) {
 	testkit.Until(t, "the edge is not ready once the tunnel is not enough", func() bool { return !w.isReady(direct) })
 	stop()
 	own.link.heal()
-	// This outage can last two rounds of maintenance. The edges have then been fenced, and exit as soon as they learn that.
-	// Replace them, as a supervisor would.
-	for _, edge := range []*process{second, direct} {
-		edge.signal(syscall.SIGINT)
-		<-edge.done
-	}
-	second = w.launch("second", edger, throughOwn, withoutTunnel).await()
-	direct = w.launch("direct", edger, throughOwn).await()
 	w.oncall.AwaitQuiet()
+	// This outage can last two rounds of maintenance, which then fences the edges.
+	second = w.replaceIfFenced(second, throughOwn, withoutTunnel)
+	direct = w.replaceIfFenced(direct, throughOwn)
 
 	own.link.shut(true)
 	w.brokers.shut(true)
