@@ -6,7 +6,6 @@ import (
 	"testing"
 
 	"github.com/google/uuid"
-	"github.com/jackc/pgx/v5/pgxpool"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/proto"
 
@@ -23,16 +22,16 @@ func TestGroupCommitKeepsTheGuaranteesOfSingleTransactions(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	ctx, dsn := t.Context(), platformtest.Database(t)
-	check(execute(ctx, dsn, serviceSchema))
-	pool, err := pgxpool.New(ctx, dsn+serviceSettings+batchSettings)
+	ctx, cfg := t.Context(), nodeConfig{DSN: platformtest.Database(t), Connections: 4, Committers: 2}
+	check(execute(ctx, cfg.DSN, serviceSchema))
+	pool, err := openService(ctx, cfg)
 	check(err)
 	defer pool.Close()
 	for i := range 3 {
 		_, err := pool.Exec(ctx, "INSERT INTO bench_character VALUES ($1, 'p', 'n', true, 1000, 1000, 0, 0)", characterID(i))
 		check(err)
 	}
-	g := startGroupCommit(ctx, &pgxService{pool: pool}, 2)
+	g := startGroupCommit(ctx, &pgxService{pool: pool}, cfg.Committers)
 	defer g.stop()
 	send := func(key string, in *rpgv1.TradeRequest) (*rpgv1.TradeResponse, error) {
 		return g.Trade(metadata.NewIncomingContext(ctx, metadata.Pairs(edge.IdempotencyKey, key)), in)
