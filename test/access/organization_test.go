@@ -14,7 +14,7 @@ import (
 	teamv1 "github.com/rocketcycle/rocketcycle/test/access/proto/team/v1"
 )
 
-// This file has the life cycle of an organization, as docs/guide/members.md shows it.
+// This file has the life cycle of an organization. docs/guide/members.md shows a part of it, and tells users to copy the rest.
 
 func (team) Found(tx txn.Tx, in *teamv1.Org) (*teamv1.Org, error) {
 	founder := teamv1.MemberKey{Org: tx.NewKey(), User: tx.Caller().Name}
