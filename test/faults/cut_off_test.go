@@ -104,12 +104,12 @@ func edgeLosesBrokers(t *testing.T) {
 	direct := w.launch("direct", edger, throughOwn).await()
 	own.link.shut(true)
 	testkit.Until(t, "the edge is not ready", func() bool { return !w.isReady(second) })
+	w.awaitRead(direct, counter, "new-2") // it is cached, so the response comes through the tunnel
 	w.awaitPage("brokers_unreachable")
 	w.awaitStatus("the brokers cannot be reached by") // the edge that has gossip
 	if !w.isReady(w.edge) || !w.isReady(direct) {
 		t.Error("an edge that has the brokers, or the tunnel, is not ready")
 	}
-	w.awaitRead(direct, counter, "new-2") // it is cached, so the response comes through the tunnel
 	viaTunnel := w
 	viaTunnel.edge = direct
 	stop := viaTunnel.lookUp()

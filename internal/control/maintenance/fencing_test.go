@@ -3,7 +3,6 @@ package maintenance
 import (
 	"log/slog"
 	"testing"
-	"time"
 
 	"github.com/google/uuid"
 
@@ -14,7 +13,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// watchedEdge is a member that never acknowledges a version, together with the Worker that watches it.
+// watchedEdge is an edge that does only what the test tells it to, together with the Worker that watches it.
 type watchedEdge struct {
 	t      *testing.T
 	member *rkcyv1.Member
@@ -58,51 +57,62 @@ func (e watchedEdge) connect() (disconnect func()) {
 func (e watchedEdge) isFencedByRound() bool {
 	e.t.Helper()
 	// The edge has left if it has ended its session, so make it a member again.
-	record := &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Member{Member: e.member}}
-	if err := registry.Append(e.t.Context(), e.worker.cfg.Log, e.worker.cfg.Router.Names(), "member", record); err != nil {
-		e.t.Fatal(err)
-	}
+	e.append("member", &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Member{Member: e.member}})
 	if err := e.worker.fenceLateMembers(e.t.Context()); err != nil {
 		e.t.Fatal(err)
 	}
 	return e.state().FencedMember(e.member.GetId()) != nil
 }
 
-// awaitRound waits for a round that begins after exactly one recheck.
-func (e watchedEdge) awaitRound() {
-	tick, recheck := make(chan time.Time), make(chan time.Time)
-	go func() {
-		recheck <- time.Time{}
-		tick <- time.Time{}
-	}()
-	e.worker.awaitRound(e.t.Context(), tick, func(time.Duration) <-chan time.Time { return recheck })
+// acknowledge acknowledges the published version.
+func (e watchedEdge) acknowledge() {
+	e.t.Helper()
+	ack := &rkcyv1.Acknowledgement{Member: e.member.GetId(), Version: e.state().Current.GetVersion()}
+	e.append("acknowledgement", &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Acknowledgement{Acknowledgement: ack}})
 }
 
-// An edge that has no session in two consecutive rounds is not fenced if it had one in between.
-func TestReconnectedEdgeIsForgiven(t *testing.T) {
-	t.Parallel()
-	e := watchEdge(t)
-	if e.isFencedByRound() {
-		t.Fatal("the first round has fenced the edge")
-	}
-	disconnect := e.connect()
-	e.awaitRound()
-	disconnect()
-	if e.isFencedByRound() {
-		t.Fatal("two separate outages have fenced the edge")
-	}
-	e.awaitRound()
-	if !e.isFencedByRound() {
-		t.Fatal("an outage of two rounds has not fenced the edge")
+func (e watchedEdge) append(key string, record *rkcyv1.PlatformRecord) {
+	e.t.Helper()
+	if err := registry.Append(e.t.Context(), e.worker.cfg.Log, e.worker.cfg.Router.Names(), key, record); err != nil {
+		e.t.Fatal(err)
 	}
 }
 
-func TestSessionDoesNotExcuseMissingAcknowledgement(t *testing.T) {
-	member := []*rkcyv1.Member{{Id: "a"}}
-	var late lateMembers
-	late.advance(1, &registry.AckReport{Missing: member})
-	late.forgive(map[string]bool{"a": true})
-	if len(late.advance(1, &registry.AckReport{Missing: member})) != 1 {
-		t.Error("a member that ignores the version has been forgiven")
+// In each case, the edge is late in the first round, has a session during the rechecks, and has none in the second round.
+func TestRecheckForgivesOnlyAnEdgeThatHasRecovered(t *testing.T) {
+	for _, c := range []struct {
+		name                          string
+		startsConnected, acknowledges bool
+	}{
+		{name: "two separate outages", acknowledges: true},
+		{name: "a slow acknowledgement, and then an outage", startsConnected: true, acknowledges: true},
+		{name: "a session without an acknowledgement"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			e := watchEdge(t)
+			var disconnect func()
+			if c.startsConnected {
+				disconnect = e.connect()
+			}
+			if e.isFencedByRound() {
+				t.Fatal("the first round has fenced the edge")
+			}
+			if !c.startsConnected {
+				disconnect = e.connect()
+			}
+			if c.acknowledges {
+				e.acknowledge()
+			}
+			e.worker.awaitRound(t.Context(), 0)
+			disconnect()
+			if fenced := e.isFencedByRound(); fenced == c.acknowledges {
+				t.Fatalf("the second round has fenced the edge: %t", fenced)
+			}
+			e.worker.awaitRound(t.Context(), 0)
+			if !e.isFencedByRound() {
+				t.Fatal("an outage of two rounds has not fenced the edge")
+			}
+		})
 	}
 }

@@ -1,6 +1,6 @@
 // Package maintenance runs the periodic tasks of a platform as a whole: it deletes records and topics
 // that are no longer needed, renews the offsets of idle change handlers, fences members that ignore a
-// published version, resolves overdue locks, and restores topic settings.
+// published version and edges that have lost their sessions, resolves overdue locks, and restores topic settings.
 //
 // Every eligible process calls Run, but only the maintenance leader acts. The election is not
 // exclusive, so each task must be safe when two processes run it at once.
@@ -16,6 +16,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
@@ -26,10 +27,10 @@ import (
 )
 
 const (
-	// interval is the time between rounds.
+	// interval is the time from the end of a round to the start of the next.
 	interval = time.Minute
-	// recheckInterval is the interval of the checks between rounds; see awaitRound.
-	recheckInterval = 15 * time.Second
+	// rechecks is the number of checks between two rounds; see awaitRound.
+	rechecks = 3
 	// taskTimeout bounds each task.
 	taskTimeout = 30 * time.Second
 	// maxPlatformRecords is the number of records at which the platform topic is compacted into a
@@ -106,34 +107,30 @@ func Run(ctx context.Context, cfg Config) error {
 	}
 	defer admin.Close()
 	w := New(cfg, admin)
-	tick := time.NewTicker(interval)
-	defer tick.Stop()
 	for round := 1; ; round++ {
 		w.Round(ctx, round)
-		if !w.awaitRound(ctx, tick.C, time.After) {
+		if !w.awaitRound(ctx, interval) {
 			return nil
 		}
 	}
 }
 
-// awaitRound waits for the next tick, and returns false if ctx is done first. In the meantime it watches for edges that
-// regain their sessions. It also repeats checkDeletion while the brokers deny DeleteRecords, so that an operator soon
-// sees whether the remedy has worked. The argument after is time.After, except in tests.
-func (w *Worker) awaitRound(ctx context.Context, tick <-chan time.Time, after func(time.Duration) <-chan time.Time) bool {
-	for {
-		select {
-		case <-ctx.Done():
+// awaitRound waits for the given time, and returns false if ctx is done first. In the meantime it watches for late
+// members that catch up. It also repeats checkDeletion while the brokers deny DeleteRecords, so that an operator soon
+// sees whether the remedy has worked.
+func (w *Worker) awaitRound(ctx context.Context, wait time.Duration) bool {
+	pause := wait / (rechecks + 1)
+	for range rechecks {
+		if supervise.Sleep(ctx, pause) != nil {
 			return false
-		case <-tick:
-			return true
-		case <-after(recheckInterval):
-			w.try(ctx, "check the sessions of late members", w.forgiveReconnected)
-			if w.denied != nil {
-				leader, known := w.isLeader(ctx)
-				w.checkDeletion(ctx, leader, known)
-			}
+		}
+		w.try(ctx, "check late members", w.forgiveRecovered)
+		if w.denied != nil {
+			leader, known := w.isLeader(ctx)
+			w.checkDeletion(ctx, leader, known)
 		}
 	}
+	return supervise.Sleep(ctx, pause) == nil
 }
 
 // Round runs the tasks once if this process is the leader. Rounds are numbered from 1. A task that

@@ -80,7 +80,7 @@ func (a *AuditLog) ListAudit(ctx context.Context, in *adminv1.ListAuditRequest) 
 }
 
 // auditEntries returns an audit log entry for each operator action, each published platform version, and
-// each Fence record. A Fence excludes processes that failed to acknowledge a version.
+// each Fence record.
 func auditEntries(s *registry.State) (out []*adminv1.AuditEntry) {
 	for _, op := range s.Operations {
 		out = append(out, &adminv1.AuditEntry{
@@ -98,7 +98,8 @@ func auditEntries(s *registry.State) (out []*adminv1.AuditEntry) {
 	for i, f := range s.Fences {
 		out = append(out, &adminv1.AuditEntry{
 			Id: fmt.Sprintf("fence-%d-%d", f.GetTimeMs(), i), TimeMs: f.GetTimeMs(), Author: f.GetAuthor(), Action: "fence",
-			Subject: strings.Join(f.GetMembers(), ", "), Reason: fmt.Sprintf("version %d was not acknowledged", f.GetVersion()),
+			Subject: strings.Join(f.GetMembers(), ", "),
+			Reason:  fmt.Sprintf("the session with the brokers was lost, or version %d was not acknowledged", f.GetVersion()),
 		})
 	}
 	return out

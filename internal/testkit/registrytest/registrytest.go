@@ -114,6 +114,10 @@ func KeepSession(t *testing.T, log kafka.Config, names topology.Names, member *r
 	}()
 	leave = func() { cancel(); <-done }
 	t.Cleanup(leave)
-	<-m.Joined()
+	select {
+	case <-m.Joined():
+	case <-done:
+		t.Fatal("the member has not joined")
+	}
 	return leave
 }
