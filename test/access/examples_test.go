@@ -103,6 +103,11 @@ func TestRPG(t *testing.T) {
 				},
 			},
 			{path: rpgv1.RpgService_ReadOffers_FullMethodName, request: fixed(&rpgv1.ReadOffersRequest{Sent: true})},
+			{path: queryMethod, request: fixed(queryOf(rpgv1.RpgService_ReadPlayer_FullMethodName, anna)), shows: secret, enough: first},
+			{
+				path: queryMethod, shows: secret, enough: first,
+				request: fixed(queryOf(rpgv1.RpgService_ReadCharacter_FullMethodName, brock)),
+			},
 			{path: rpgv1.RpgService_AcceptOffer_FullMethodName, shows: secret, others: codes.NotFound, request: func() proto.Message {
 				return &rpgv1.AcceptOfferRequest{
 					Id: run(w, rpgv1.RpgServiceCreateOffer(&rpgv1.TradeRequest{Lhs: gold(thora), Rhs: gold(brock)})).GetId(),
@@ -156,6 +161,7 @@ func TestShop(t *testing.T) {
 				path: shopv1.ShopService_ReadOrder_FullMethodName, shows: secret, others: codes.NotFound,
 				request: fixed(&shopv1.ReadOrderRequest{Id: order}),
 			},
+			{path: queryMethod, request: fixed(queryOf(shopv1.ShopService_ReadOrder_FullMethodName, order)), shows: secret, enough: first},
 		},
 	))
 }
