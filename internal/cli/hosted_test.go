@@ -169,14 +169,14 @@ func TestHostedKafka(t *testing.T) {
 	firstTokenExpired := time.After(tokenLifetime)
 	c := anna(t, connect(t, n))
 
-	t.Log("release a program that has another Concern, and provides its own tokens")
+	t.Log("release a program that has another Concern and another routing, and provides its own tokens")
 	next := app()
 	next.Concerns = append(next.Concerns, rpgv1.NewOffer(logic.Offer{}))
 	next.KafkaToken = func(context.Context) (string, time.Time, error) { return h.token("hosted-admin") }
 	h.want(t, 0, nil, "platform", "update", "--set", "concerns.player.partitions=2")
 	root := cli.New(next)
 	root.SetOut(t.Output())
-	root.SetArgs([]string{"platform", "update", "-f", h.rewrite(t, "token_url", "# token_url").file})
+	root.SetArgs([]string{"platform", "update", "--set", "routing=log", "-f", h.rewrite(t, "token_url", "# token_url").file})
 	h.check(root.ExecuteContext(t.Context()))
 
 	t.Log("roll it back, without any segment settings")
@@ -217,5 +217,5 @@ func TestHostedKafka(t *testing.T) {
 		&rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{Id: "c1", PlayerId: "p2", Fullname: "Brock"}})
 	h.check(err)
 	stop()
-	h.want(t, 0, []string{"the old data is deleted"}, "platform", "replace", "--yes", "--set", "version=1")
+	h.want(t, 0, []string{"the old data is deleted"}, "platform", "replace", "--yes")
 }
