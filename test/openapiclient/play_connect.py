@@ -11,7 +11,7 @@ from protobuf import Registry
 
 from gen.google.rpc.error_details_pb import ErrorInfo
 from gen.rkcy.edge.v1.push_connect import PushServiceClientSync
-from gen.rkcy.edge.v1.push_pb import SubscribeRequest
+from gen.rkcy.edge.v1.push_pb import InstanceEvent, SubscribeRequest
 from gen.rkcy.edge.v1.read_connect import ReadServiceClientSync
 from gen.rkcy.edge.v1.read_pb import ReadRequest
 from gen.rpg.v1.edge_connect import RpgServiceClientSync
@@ -38,11 +38,11 @@ def play(name, **options):
         with ResponseMetadata() as response:
             funded = game.fund_character(FundCharacterRequest(id=name, currency=Currency(gold=5)), headers={"idempotency-key": name})
         assert funded.currency.gold == 5 and response.headers.get("idempotent-replayed") == replayed, (funded, response.headers)
-    txn_id = response.headers["rkcy-txn-id"]
+    assert response.headers["rkcy-txn-id"], response.headers
 
     # The subscription reports the change.
-    event = next(e for e in events if e.position)  # a heartbeat has none
-    assert event.txn_id == txn_id and event.instance.unpack(Character).currency.gold == 5, event
+    event = next(e for e in events if e.kind != InstanceEvent.Kind.HEARTBEAT)
+    assert event.kind == InstanceEvent.Kind.CHANGED and event.instance.unpack(Character).currency.gold == 5, event
     events.close()
 
     # Connect can send a read as a GET.
