@@ -88,7 +88,7 @@ func (s *Scans) missing(ctx context.Context, db pgtable.Querier, q *Query) (stri
 	}
 	// With PostgreSQL's default settings, reading the table costs 1 per page and 0.01 per row. A plan is expensive
 	// if it costs more than half of that.
-	if top.scans(top.Cost > (size.pages+size.rows/100)/2 || q.filter.guesses()) {
+	if top.scans(size.rows, top.Cost > (size.pages+size.rows/100)/2 || q.filter.guesses()) {
 		return q.index(), nil
 	}
 	s.mu.Lock()
@@ -134,19 +134,20 @@ func Explain(ctx context.Context, db pgtable.Querier, sql string, args []any) (p
 	return explained[0].Plan, nil
 }
 
-// scans reports whether a plan contains a full scan. An index scan without a condition counts as a
-// full scan only if the plan is expensive, that is, if the page's LIMIT is not expected to end the
-// scan early.
-func (n planNode) scans(expensive bool) bool {
-	if n.Type == "Seq Scan" || expensive && strings.HasPrefix(n.Type, "Index") && n.Cond == "" {
+// scans reports whether a plan contains a full scan of a table that has the given number of rows. An index scan without
+// a condition counts as a full scan only if the plan is expensive, that is, if the page's LIMIT is not expected to end
+// the scan early. A bitmap scan counts if it returns a tenth of the rows, because it then reads almost every page.
+// Whether such a query gets a bitmap scan or a sequential one depends on the version of PostgreSQL.
+func (n planNode) scans(rows float64, expensive bool) bool {
+	switch {
+	case n.Type == "Seq Scan":
+		return true
+	case n.Type == "Bitmap Heap Scan" && n.Rows >= rows/10:
+		return true
+	case strings.HasPrefix(n.Type, "Index") && n.Cond == "" && expensive:
 		return true
 	}
-	for _, p := range n.Plans {
-		if p.scans(expensive) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(n.Plans, func(p planNode) bool { return p.scans(rows, expensive) })
 }
 
 // guesses reports whether the filter compares a nested or repeated field. PostgreSQL has no
