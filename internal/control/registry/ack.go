@@ -109,7 +109,7 @@ func Alive(ctx context.Context, admin *kafka.Admin, names topology.Names) (map[s
 	return alive, nil
 }
 
-// FenceMembers appends a fence for members that have not acknowledged a version. A fenced member
+// FenceMembers appends a fence for members that may not know of a version. A fenced member
 // exits when it reads the fence, and processors reject a fenced edge's transactions once they have
 // read it.
 func FenceMembers(

@@ -251,7 +251,7 @@ func (d *dispatcher) apply(m *message) (done bool) {
 	case m.other != nil:
 		return d.applyOther(p, m.other)
 	case d.isFenced(m.visit):
-		// A change of the configuration has gone ahead without this edge, which may still act on the old one.
+		// A change of the configuration can go ahead without this edge, which may still act on the old one.
 		x.reject(p, m.visit, txn.Errorf(errcode.Unavailable,
 			"the edge that submitted the transaction was fenced because it lost its session with the brokers, "+
 				"or did not acknowledge a platform version in time; "+

@@ -51,7 +51,7 @@ type Input struct {
 
 	// Config is passed on to each call; see modelapi.Call. Pass it with every Step.
 	Config any
-	// Fenced holds the ids of the edges that were excluded from the platform for not acknowledging a change;
+	// Fenced holds the ids of the edges that were excluded from the platform, because they may have missed a change;
 	// see docs/design/releases.md#the-platform-topic. The engine rejects their new transactions. Pass it with every Step.
 	Fenced map[uint64]bool
 	// LogRouting turns off the shortcuts around the process topics: the engine declines submissions, and sends a

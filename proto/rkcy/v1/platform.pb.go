@@ -2176,8 +2176,8 @@ func (x *PauseScope) GetSource() string {
 	return ""
 }
 
-// Fence excludes members that failed to acknowledge a version. Processors reject new transactions
-// from a fenced edge, and a fenced process exits when it reads the fence.
+// Fence excludes members that failed to acknowledge a version, or edges that lost their sessions. Processors reject
+// new transactions from a fenced edge, and a fenced process exits when it reads the fence.
 type Fence struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The version that the members did not acknowledge.
