@@ -19,7 +19,7 @@ import (
 // Callers create players three times as fast as the database takes them, through an edge in another node than the storage
 // worker. Without flow control, the lag would grow without limit, and the lists would fail.
 func TestFlowControlKeepsListsWorking(t *testing.T) {
-	t.Parallel()
+	// Not parallel: if other tests make a request take over 100 ms, the callers no longer outpace the database.
 	w := newWorld(t)
 	conn, err := pgx.Connect(t.Context(), w.cfg.Primary().GetDsn())
 	if err != nil {

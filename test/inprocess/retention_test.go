@@ -224,7 +224,12 @@ func TestRetentionKeepsOnlyNeededRecords(t *testing.T) {
 
 	// Once the target has caught up, the changes that were kept for it are deleted.
 	_, stopCopy = start(node.Roles{Storage: true}, "copy")
-	testkit.Until(t, "the target catches up", func() bool { return ends()[changes]-copyAt() < 1_000 })
+	// On a busy machine, that takes minutes, so each part of the way has its own time limit.
+	lag := func() int64 { return ends()[changes] - copyAt() }
+	for behind := lag(); behind >= 1_000; behind = lag() {
+		t.Logf("the target is %d offsets behind", behind)
+		testkit.Until(t, "the target catches up", func() bool { return lag() < behind-250 })
+	}
 	testkit.Until(t, "old changes are deleted", func() bool { trim(); return lows()[changes] > position })
 	kept := map[string]int64{}
 	bounded("after a target was stopped", names.ProcessTopic("character"), names.StateTopic("character"),
