@@ -219,4 +219,18 @@ func TestListOfEndUserInLargeTable(t *testing.T) {
 			t.Errorf("%d instances, want 40", len(got))
 		}
 	})
+	t.Run("the proposed indexes also serve the owner of many rows", func(t *testing.T) {
+		execute(t, dsn, `UPDATE thing SET "left" = 'big' WHERE right(id, 1) < '4'; ANALYZE thing`)
+		in := ruled(t, k, &rkcyv1.Visibility{Owner: []string{"left", "maybe_text"}}, endUser("big", ""))
+		in.OrderBy = "huge desc"
+		_, err := target.List(t.Context(), in)
+		if txn.CodeOf(err) != errcode.FailedPrecondition {
+			t.Fatalf("%v; want a request for indexes", err)
+		}
+		indexes := txn.AsError(err).Details["missing_sql_index"]
+		execute(t, dsn, indexes+"ANALYZE thing")
+		if _, err := target.List(t.Context(), in); err != nil {
+			t.Errorf("with %s: %v", indexes, err)
+		}
+	})
 }

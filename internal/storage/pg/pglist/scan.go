@@ -160,16 +160,18 @@ func (f *filter) guesses() bool {
 // usually a single one.
 func (q *Query) index() string {
 	equal := slices.Concat(q.filter.equal, q.filter.among)
-	if len(q.scope.owners) == 0 {
-		// If the values after IN select much of the table, only an index that leaves their field out ends the scan early.
-		if ordered := len(q.Orders) > len(q.Mapping.KeyColumns()); ordered && len(q.filter.among) > 0 {
-			return q.indexOn(equal) + " " + q.indexOn(q.filter.equal)
-		}
-		return q.indexOn(equal)
+	var statements []string
+	for _, owner := range q.scope.owners {
+		statements = append(statements, q.indexOn(append([]field{owner}, equal...)))
 	}
-	statements := make([]string, len(q.scope.owners))
-	for i, owner := range q.scope.owners {
-		statements[i] = q.indexOn(append([]field{owner}, equal...))
+	if len(statements) == 0 {
+		statements = append(statements, q.indexOn(equal))
+	}
+	// Rows that match one of several values or owner fields must be sorted. If they are much of the table, only an index
+	// that leaves those fields out ends the scan early.
+	hasAlternatives := len(q.filter.among) > 0 || len(q.scope.owners) > 1
+	if ordered := len(q.Orders) > len(q.Mapping.KeyColumns()); ordered && hasAlternatives {
+		statements = append(statements, q.indexOn(q.filter.equal))
 	}
 	return strings.Join(statements, " ")
 }
