@@ -104,9 +104,8 @@ func edgeLosesBrokers(t *testing.T) {
 	direct := w.launch("direct", edger, throughOwn).await()
 	own.link.shut(true)
 	testkit.Until(t, "the edge is not ready", func() bool { return !w.isReady(second) })
-	w.awaitRead(direct, counter, "new-2") // it is cached, so the response comes through the tunnel
-	w.awaitPage("brokers_unreachable")
 	w.awaitStatus("the brokers cannot be reached by") // the edge that has gossip
+	w.awaitRead(direct, counter, "new-2")             // it is cached, so the response comes through the tunnel
 	if !w.isReady(w.edge) || !w.isReady(direct) {
 		t.Error("an edge that has the brokers, or the tunnel, is not ready")
 	}
@@ -115,6 +114,8 @@ func edgeLosesBrokers(t *testing.T) {
 	stop := viaTunnel.lookUp()
 	testkit.Until(t, "the edge is not ready once the tunnel is not enough", func() bool { return !w.isReady(direct) })
 	stop()
+	// The alert takes long, so it comes last: a fence would make the requests above fail for another reason.
+	w.awaitPage("brokers_unreachable")
 	own.link.heal()
 	w.oncall.AwaitQuiet()
 	// This outage can last two rounds of maintenance, which then fences the edges.
