@@ -43,10 +43,11 @@ import (
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
-// The limits for one trade. They include the storage worker and the history.
+// The limits for one trade. They include the storage worker and the history. A trade allocates 10,100 to 10,900 bytes,
+// depending on how often the timing of the batches makes their buffers grow.
 const (
 	maxAllocations = 100
-	maxHeapBytes   = 10 << 10
+	maxHeapBytes   = 12 << 10
 	maxKafkaBytes  = 650
 )
 
