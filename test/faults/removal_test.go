@@ -49,18 +49,29 @@ func defaultSession(s *site) { s.Session = defaults.SessionTimeout }
 // tunnelReset is the scenario in which two standbys wrongly suspect the owner, whose tunnel resets and refuses their
 // connections. A client keeps reading from that owner what it has written through another edge.
 func tunnelReset(t *testing.T) {
-	t.Run("defaults", func(t *testing.T) { resetTunnel(t, false) })
+	t.Run("defaults", func(t *testing.T) { resetTunnel(t, anyOrder) })
+	t.Run("slow-standbys", func(t *testing.T) { resetTunnel(t, ownerFirst) })
 	// With the default lease, a takeover on a busy machine outlasts the lease even if it does not wait.
 	longLease := func(s *site) { s.Lease = 5 * time.Second }
-	t.Run("unaware-owner", func(t *testing.T) { resetTunnel(t, true, longLease) })
+	t.Run("unaware-owner", func(t *testing.T) { resetTunnel(t, standbysFirst, longLease) })
 	t.Run("without-"+string(failpoint.LeaseWait), func(t *testing.T) {
-		resetTunnel(t, true, longLease, func(s *site) { s.Off = []failpoint.Switch{failpoint.LeaseWait} })
+		resetTunnel(t, standbysFirst, longLease, func(s *site) { s.Off = []failpoint.Switch{failpoint.LeaseWait} })
 	})
 }
 
-// resetTunnel runs one variant of tunnelReset. If unaware is set, the brokers' responses to the owner are held up, so that
-// it learns of its removal only after the takeover.
-func resetTunnel(t *testing.T, unaware bool, change ...func(*site)) {
+// rejoinOrder says who reacts first to the removal of the owner.
+type rejoinOrder int
+
+const (
+	anyOrder rejoinOrder = iota
+	// ownerFirst slows the standbys down, so that the owner takes part in the rebalance, and may get its partitions back.
+	ownerFirst
+	// standbysFirst holds up the brokers' responses to the owner, so that it learns of its removal only after the takeover.
+	standbysFirst
+)
+
+// resetTunnel runs one variant of tunnelReset.
+func resetTunnel(t *testing.T, order rejoinOrder, change ...func(*site)) {
 	a := shared(t, append(change, defaultSession)...)
 	brokers, throughProxy := a.throughKafka()
 	owner := a.launch("owner", node.Roles{Edge: true, Processor: true}, throughProxy, func(s *site) {
@@ -68,7 +79,8 @@ func resetTunnel(t *testing.T, unaware bool, change ...func(*site)) {
 	}).await()
 	edge := a.launch("edge", edger)
 	a.launch("storage", storer)
-	standbys := []*process{a.launch("standby-1", processor), a.launch("standby-2", processor)}
+	standbyBrokers, throughStandbyProxy := a.throughKafka()
+	standbys := []*process{a.launch("standby-1", processor, throughStandbyProxy), a.launch("standby-2", processor, throughStandbyProxy)}
 	for _, p := range standbys {
 		p.await()
 	}
@@ -78,17 +90,23 @@ func resetTunnel(t *testing.T, unaware bool, change ...func(*site)) {
 	testkit.Until(t, "the owner serves direct reads", probe.step)
 
 	assignments := a.countLogged(`msg="partitions assigned"`)
-	brokers.link.cut(false, unaware)
+	brokers.link.cut(false, order == standbysFirst)
+	if order == ownerFirst {
+		standbyBrokers.link.slow(300 * time.Millisecond)
+	}
 	owner.signal(syscall.SIGWINCH)
-	testkit.Until(t, "a standby takes over", func() bool {
+	testkit.Until(t, "the partitions are assigned again", func() bool {
 		probe.step()
-		return members(standbys[0])+members(standbys[1]) == len(concerns)*partitions
+		return a.countLogged(`msg="partitions assigned"`) > assignments
 	})
+	standbyBrokers.link.slow(0)
 	for range 5 {
 		probe.step()
 	}
 	brokers.link.heal()
-	testkit.Until(t, "the former owner has rejoined", func() bool { return members(owner) == 0 })
+	testkit.Until(t, "each partition has one owner", func() bool {
+		return members(owner)+members(standbys[0])+members(standbys[1]) == len(concerns)*partitions
+	})
 	for end := time.Now().Add(*duration); time.Now().Before(end); time.Sleep(5 * pace) {
 		probe.step()
 	}
@@ -99,7 +117,7 @@ func resetTunnel(t *testing.T, unaware bool, change ...func(*site)) {
 		t.Error("no standby has removed the owner")
 	}
 	if moves := a.countLogged(`msg="partitions assigned"`) - assignments; moves != 1 {
-		t.Errorf("the partitions have moved %d times, want once", moves)
+		t.Errorf("the partitions were assigned %d times, want once", moves)
 	}
 	if guarded := len(a.site.Off) == 0; guarded != (probe.stale == nil) {
 		t.Errorf("the successor waits for the lease: %v; stale reads: %v", guarded, probe.stale)
