@@ -184,7 +184,13 @@ func asynchronously(ctx context.Context, a *attacker, s shot) error {
 func leavingEarly(ctx context.Context, a *attacker, s shot) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Millisecond+rand.N(100*time.Millisecond))
 	defer cancel()
-	return readingAll(ctx, a, s)
+	err := readingAll(ctx, a, s)
+	// At the deadline, gRPC's server resets the stream. If the response has begun, nginx passes that on as an internal
+	// error, which can arrive before the client's own timer fires.
+	if deadline, _ := ctx.Deadline(); time.Now().After(deadline) && strings.Contains(status.Convert(err).Message(), "RST_STREAM") {
+		return status.Error(codes.DeadlineExceeded, err.Error())
+	}
+	return err
 }
 
 // unreadGRPC makes a plain gRPC call, and reads only its headers.
