@@ -87,11 +87,14 @@ func (c callers) watch(p auth.Principal) (next func() (string, error)) {
 	}
 }
 
+// want checks the next value, and then lets the query come to rest. After its first result, a query starts its feed and runs
+// again. A newcomer who joined just before that run would share it, instead of causing a run on its own behalf.
 func (c callers) want(next func() (string, error), want string) {
 	c.t.Helper()
 	if got, err := next(); got != want || err != nil {
 		c.t.Fatalf("got %q, %v; want %q", got, err, want)
 	}
+	synctest.Wait()
 }
 
 func TestQueryIsSharedUntilItUsesItsCaller(t *testing.T) {
