@@ -183,7 +183,7 @@ func execute(t *testing.T, args, flags []string) error {
 	for _, cmd := range Commands() {
 		if cmd.Name() == args[0] {
 			cmd.SilenceErrors, cmd.SilenceUsage = true, true
-			cmd.SetArgs(append(flags, args[1:]...))
+			cmd.SetArgs(append([]string{}, append(flags, args[1:]...)...)) // for nil, cobra would read os.Args
 			cmd.SetOut(t.Output())
 			cmd.SetErr(t.Output())
 			return cmd.ExecuteContext(t.Context())
