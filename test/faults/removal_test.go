@@ -107,6 +107,8 @@ func resetTunnel(t *testing.T, order rejoinOrder, change ...func(*site)) {
 	testkit.Until(t, "each partition has one owner", func() bool {
 		return members(owner)+members(standbys[0])+members(standbys[1]) == len(concerns)*partitions
 	})
+	t.Logf("the removed owner has got %d partitions back", members(owner))
+	testkit.Until(t, "its edge serves direct reads again", probe.step)
 	for end := time.Now().Add(*duration); time.Now().Before(end); time.Sleep(5 * pace) {
 		probe.step()
 	}
