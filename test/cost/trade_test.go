@@ -43,7 +43,7 @@ import (
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
-// The limits for one trade. They include the storage worker and the history. A trade allocates 10,100 to 10,900 bytes,
+// The limits for one trade. They include the storage worker and the history. A trade allocates 10,000 to 11,000 bytes,
 // depending on how often the timing of the batches makes their buffers grow.
 const (
 	maxAllocations = 100
