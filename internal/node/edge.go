@@ -12,7 +12,6 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/edgeparts"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/push"
@@ -20,6 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
 	"github.com/rocketcycle/rocketcycle/internal/flows/trigger"
 	"github.com/rocketcycle/rocketcycle/internal/storage/query"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"

@@ -9,9 +9,9 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/telemetry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/flows/jobrun"
 	"github.com/rocketcycle/rocketcycle/internal/storage/query"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
 )
 
 // ValidJobs returns the jobs of a valid application.

@@ -11,7 +11,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/generation"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
 	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
 	"github.com/rocketcycle/rocketcycle/internal/flows/jobrun"
@@ -19,6 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/erasure"
 	"github.com/rocketcycle/rocketcycle/internal/storage/recovery"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 

@@ -18,6 +18,7 @@ var layers = [][]string{
 	{"internal/edge", "internal/processor", "internal/storage", "internal/flows"},
 	{"internal/control"},
 	{"internal/kafka"},
+	{"internal/txnclient"},
 	{"internal/core"},
 	{"internal/base", "proto", "clients"},
 }
@@ -79,14 +80,16 @@ var rules = []struct {
 			{"pkg/edge", "internal/processor"},
 			{"internal/edge/push", "internal/flows/trigger"},
 			{"pkg/storage/column", "internal/storage/pg"},
-			{"internal/core/txnsubmit", "internal/kafka"},
+			{"internal/txnclient/txnsubmit", "internal/kafka"},
+			{"internal/core/datamodel", "internal/txnclient/txnsubmit"},
 			{"internal/base/heap", "proto/rkcy/v1"},
 		},
 	},
 	{
-		name: "the core does no I/O",
+		name: "the core and its clients do no I/O of their own",
 		forbids: func(p pkg, path string) bool {
-			return within(p.name(), "internal/core") && within(path, "os", "net", "database/sql", pgx) && path != "net/url"
+			return within(p.name(), "internal/core", "internal/txnclient") &&
+				within(path, "os", "net", "database/sql", pgx) && path != "net/url"
 		},
 		violations: [][2]string{{"internal/core/engine/cache", "os"}, {"internal/core/pgtype", pgx + "/v5"}},
 	},

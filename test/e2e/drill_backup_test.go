@@ -20,13 +20,13 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/txntest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
 )
 
 // backup runs "db backup", requires success, and returns the directory.

@@ -8,8 +8,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient/logreader"
 )
 
 // linger is the time for which an unused feed keeps running. Each start opens a consumer with its connections, and an anonymous

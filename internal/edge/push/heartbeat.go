@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
-	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
 	"github.com/rocketcycle/rocketcycle/internal/edge/livelist"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient/logreader"
 )
 
 // probeInterval is the minimum time between two probes of the log.

@@ -11,9 +11,9 @@ import (
 	"sync"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
 )
 
 // Config configures a Session.

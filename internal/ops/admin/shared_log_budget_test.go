@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
-	"github.com/rocketcycle/rocketcycle/internal/core/logreader"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient/logreader"
 )
 
 type oneBatchLog struct{ logreader.Log }

@@ -58,7 +58,7 @@ var push = slice{"push", "core, storage and edge, the simulation, and a trade", 
 	short("internal/cli").only(tradeTests),
 	short("internal/edge/..."),
 	short("internal/storage/..."),
-	short("internal/core/..."),
+	short("internal/core/...", "internal/txnclient/..."),
 	short("internal/base/...", "pkg/txn/...", "pkg/concern/..."),
 )}
 
@@ -106,7 +106,7 @@ var check = slice{"check", "programs, browsers, long procedures, random workload
 	short("test/e2e").only("^TestServersCommandLine$").onKafka(),
 	// These packages have goroutines, and their tests need no servers, so they are fast even with the race detector.
 	shortRace("pkg/edge/client", "internal/edge/gateway/...", "internal/edge/cluster", "internal/edge/push", "internal/edge/tunnel",
-		"internal/core/txnsubmit", "internal/core/txnlimit"),
+		"internal/txnclient/txnsubmit"),
 }}
 
 // checkedSuites lists the packages that remainder leaves to check. They run other programs, or random

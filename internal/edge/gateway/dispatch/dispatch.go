@@ -14,11 +14,11 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
 	"github.com/rocketcycle/rocketcycle/internal/edge/memberships"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
 )
 
 // MaxTimeout is the maximum timeout that a client may request.

@@ -13,7 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnsubmit"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
 )
 
 // This file calls methods in the way of gRPC: on a goroutine, with a context and a decoded request.
