@@ -68,7 +68,7 @@ bundle() {
 	touch "node_modules/.built-$1"
 }
 
-tickets=test/guide/testdata/tickets
+tickets=examples/tickets
 sources=$(find proto examples/{rpg,exchange}/{proto,web} "$tickets"/{proto,seats.ts} test/guide/{testdata/page.ts,proto/login} \
 	clients/typescript tools/{typescript.sh,bundle.mjs} \
 	\( -name gen -o -name dist -o -name build -o -name node_modules \) -prune -o -type f ! -name '*.go' -exec cksum {} + | sort | cksum)

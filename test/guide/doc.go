@@ -8,7 +8,7 @@
 //   - The commands in a "console" block are run against the rpg example, and must produce
 //     the output shown. "…" matches any text.
 //   - Every command and edit in docs/tutorial.md is performed, in order.
-//   - So is every command and edit in the guides about the box office in testdata/tickets, whose own tests then run.
+//   - So is every command and edit in the guides about the box office in examples/tickets, whose own tests then run.
 //   - The commands and edits in docs/guide/releases.md are left to TestDrillRelease in test/e2e.
 //   - The functions in transactions_test.go run on a separate platform.
 package guide

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// ticketPages lists the guides whose commands and diffs apply to the box office in testdata/tickets, in the order in
+// ticketPages lists the guides whose commands and diffs apply to the box office in examples/tickets, in the order in
 // which a reader follows them.
 var ticketPages = []string{
 	"README.md", "model.md", "transactions.md", "edge.md", "lists.md", "testing.md",
@@ -64,7 +64,7 @@ func TestTickets(t *testing.T) {
 			switch f.Language {
 			case "console":
 				n += Console(t, f, ids, func(command string) (string, int) {
-					return a.shell(strings.ReplaceAll(command, "~/rocketcycle/test/", must(filepath.Abs(root))+"/test/"))
+					return a.shell(strings.ReplaceAll(command, "~/rocketcycle/examples/", must(filepath.Abs(root))+"/examples/"))
 				})
 			case "diff":
 				a.patch(f)

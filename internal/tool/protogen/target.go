@@ -42,6 +42,7 @@ func targets() []target {
 		{"examples/presence/proto", []string{"go", "go-grpc"}},
 		{"examples/rpg/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{"examples/shop/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
+		{"examples/tickets/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{"examples/tpcc/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{"test/cmd/bench/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},
 		{"test/access/proto", []string{"go", "go-grpc", "openapiv3", "rkcy"}},

@@ -70,7 +70,7 @@ var remainder = slice{"remainder", "the quick tests of the other packages", slic
 		short("internal/control/..."),
 		short("examples/rpg/..."),
 		short("pkg/platform/...", "pkg/storage/..."),
-		short("examples/shop/...", "examples/exchange/..."),
+		short("examples/shop/...", "examples/exchange/...", "examples/tickets/..."),
 		short("internal/kafka/...", "internal/ops/admin"),
 		short("test/guide").skip(consoleTests),
 		short("internal/tool/scaffold").skip(projectTests),

@@ -9,7 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 
-	pb "example.com/tickets/proto/tickets/v1"
+	pb "github.com/rocketcycle/rocketcycle/examples/tickets/proto/tickets/v1"
 )
 
 // Service implements pb.TicketsServiceHandler.

@@ -11,7 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/embedded"
 
-	pb "example.com/tickets/proto/tickets/v1"
+	pb "github.com/rocketcycle/rocketcycle/examples/tickets/proto/tickets/v1"
 )
 
 //go:embed platform.yaml

@@ -20,7 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 
-	pb "example.com/tickets/proto/tickets/v1"
+	pb "github.com/rocketcycle/rocketcycle/examples/tickets/proto/tickets/v1"
 )
 
 func TestHold(t *testing.T) {

@@ -19,7 +19,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 
-	pb "example.com/tickets/proto/tickets/v1"
+	pb "github.com/rocketcycle/rocketcycle/examples/tickets/proto/tickets/v1"
 )
 
 func main() {

@@ -5,7 +5,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 
-	pb "example.com/tickets/proto/tickets/v1"
+	pb "github.com/rocketcycle/rocketcycle/examples/tickets/proto/tickets/v1"
 )
 
 // Seat implements pb.SeatHandler.
