@@ -180,7 +180,7 @@ func (s *Gateway) Serve(ctx context.Context, httpListener, grpcListener net.List
 	context.AfterFunc(work, s.abortSockets)
 	at, ok := httpListener.Addr().(*net.TCPAddr)
 	s.sockets.Origins.Local = ok && at.IP.IsLoopback() && s.calls.Config.Open()
-	s.calls.DirectOnly = s.sockets.Origins.Local && len(s.calls.Proxies) == 0 && len(s.calls.Config.Hosts) == 0
+	s.calls.Peers.DirectOnly = s.sockets.Origins.Local && len(s.calls.Config.TrustedProxies) == 0 && len(s.calls.Config.Hosts) == 0
 	web := &http.Server{
 		Handler:           s,
 		ReadHeaderTimeout: headerTimeout,
@@ -198,7 +198,7 @@ func (s *Gateway) Serve(ctx context.Context, httpListener, grpcListener net.List
 	// The group's context ends when one of the servers fails.
 	group, failure := errgroup.WithContext(context.WithoutCancel(ctx))
 	group.Go(func() error {
-		err := s.grpc.Serve(dispatch.LayerListener{Listener: grpcListener, Connections: s.connections, Track: s.calls.TrackConn})
+		err := s.grpc.Serve(dispatch.LayerListener{Listener: grpcListener, Connections: s.connections, Track: s.calls.Peers.Track})
 		if !errors.Is(err, grpc.ErrServerStopped) { // the drain may start before Serve does
 			return err
 		}
@@ -245,7 +245,7 @@ func (s *Gateway) drain(web *http.Server, delay time.Duration, abort context.Can
 		time.Sleep(delay) // keep serving requests during the delay
 	}
 	s.sockets.Close()
-	s.calls.Subscriptions.End()
+	s.calls.EndSubscriptions()
 	close(s.draining)
 	timeout := time.NewTimer(s.calls.Config.DrainTimeout)
 	defer timeout.Stop()
@@ -264,7 +264,7 @@ func (s *Gateway) drain(web *http.Server, delay time.Duration, abort context.Can
 	select {
 	case <-finished:
 	case <-timeout.C:
-		if n := s.calls.UnfinishedCalls(); n > 0 { // otherwise only idle connections remain
+		if n := s.calls.Admission.UnfinishedCalls(); n > 0 { // otherwise only idle connections remain
 			cutOff = fmt.Errorf("%d requests did not finish within the drain time-out of %v and were cut off", n,
 				s.calls.Config.DrainTimeout)
 		}
@@ -280,7 +280,7 @@ func (s *Gateway) drain(web *http.Server, delay time.Duration, abort context.Can
 	// Give the canceled requests time to return.
 	last, cancel := context.WithTimeout(context.Background(), dispatch.Grace)
 	defer cancel()
-	if stuck := s.calls.AwaitCalls(last); stuck > 0 {
+	if stuck := s.calls.Admission.AwaitCalls(last); stuck > 0 {
 		return errors.Join(cutOff, fmt.Errorf("%d requests are still running after their context was canceled", stuck))
 	}
 	return cutOff
@@ -313,21 +313,17 @@ func (s *Gateway) Serving() bool {
 
 // Status returns the server's current load.
 func (s *Gateway) Status() dispatch.Status {
-	u := s.calls.Admission.Usage()
-	out := dispatch.Status{
-		InFlight: dispatch.InFlight(u), WebSockets: u.Reserved[admission.Sockets], Subscriptions: u.Reserved[admission.Subscriptions],
-		ReservedBytes: u.Reserved[admission.Bytes], Shed: u.Shed + s.connections.Refused.Load(), Limited: u.Limited,
-	}
-	s.calls.Failures.Report(&out)
+	out := s.calls.Status()
+	out.Shed += s.connections.Refused.Load()
 	return out
 }
 
 // Admission returns the table that admits the gateway's requests.
-func (s *Gateway) Admission() *admission.Table { return s.calls.Admission }
+func (s *Gateway) Admission() *admission.Table { return s.calls.Admission.Table }
 
 // SetMembers sets the source of end users' roles, without which a rule that follows memberships hides every instance.
 // It must be called before Serve.
-func (s *Gateway) SetMembers(cache *memberships.Cache) { s.calls.Members = cache }
+func (s *Gateway) SetMembers(cache *memberships.Cache) { s.calls.SetMembers(cache) }
 
 // OpenQuery starts a live query for a stream of this gateway.
 func (s *Gateway) OpenQuery(ctx context.Context, in *edgev1.SubscribeQueryRequest) (*dispatch.Query, error) {
@@ -335,4 +331,4 @@ func (s *Gateway) OpenQuery(ctx context.Context, in *edgev1.SubscribeQueryReques
 }
 
 // Traffic returns the counters of the finished calls.
-func (s *Gateway) Traffic() *adminv1.EdgeTraffic { return s.calls.Observer.Traffic.Report() }
+func (s *Gateway) Traffic() *adminv1.EdgeTraffic { return s.calls.Observer.Traffic() }

@@ -19,7 +19,7 @@ func (s *Gateway) endWithServer(srv any, stream grpc.ServerStream, info *grpc.St
 		return next(srv, stream)
 	}
 	remote := dispatch.NewRemoteStream(stream)
-	remote.Who = dispatch.UnauthenticatedClient(s.calls.RemoteConn(stream.Context()).From) // behind any proxy
+	remote.Who = dispatch.UnauthenticatedClient(s.calls.Peers.RemoteConn(stream.Context()).From) // behind any proxy
 	reservation, st := s.calls.Admission.Reserve(remote.Who.Account, admission.Cost{admission.Probes: 1})
 	if st != nil {
 		return st.Err()

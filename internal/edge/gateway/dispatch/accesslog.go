@@ -21,16 +21,16 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
-// accessLog logs one line per request. It never logs payloads, query strings or credentials.
-type accessLog struct {
+// AccessLog logs one line per request. It never logs payloads, query strings or credentials.
+type AccessLog struct {
 	logger *slog.Logger
 	level  slog.Level
 	mode   telemetry.AccessLogMode
 	seen   atomic.Uint64
 }
 
-func newAccessLog(mode string, logger *slog.Logger) (*accessLog, error) {
-	l := &accessLog{logger: logger, level: slog.LevelInfo}
+func newAccessLog(mode string, logger *slog.Logger) (*AccessLog, error) {
+	l := &AccessLog{logger: logger, level: slog.LevelInfo}
 	var err error
 	l.mode, err = telemetry.ParseAccessLogMode(mode)
 	if err != nil {
@@ -43,12 +43,12 @@ func newAccessLog(mode string, logger *slog.Logger) (*accessLog, error) {
 }
 
 // enabled reports whether access logging is enabled at all.
-func (l *accessLog) enabled(ctx context.Context) bool {
+func (l *AccessLog) enabled(ctx context.Context) bool {
 	return (l.mode.Failed || l.mode.Every > 0) && l.logger.Enabled(ctx, l.level)
 }
 
 // shouldLog reports whether a finished request should be logged. It advances the sampling counter.
-func (l *accessLog) shouldLog(failed bool) bool {
+func (l *AccessLog) shouldLog(failed bool) bool {
 	if failed {
 		return l.mode.Failed
 	}
@@ -68,7 +68,7 @@ type logEntry struct {
 type logEntryKey struct{}
 
 // Begin attaches a new logEntry to ctx if logging is enabled.
-func (l *accessLog) Begin(ctx context.Context) context.Context {
+func (l *AccessLog) Begin(ctx context.Context) context.Context {
 	if !l.enabled(ctx) {
 		return ctx
 	}
@@ -109,7 +109,7 @@ func traceIDIn(traceparent string) string {
 }
 
 // call logs a finished call, unless it is logged as an HTTP request.
-func (l *accessLog) call(r *RequestCtx) {
+func (l *AccessLog) call(r *RequestCtx) {
 	conn := r.Conn
 	if conn.Protocol == "" || !l.enabled(conn.Ctx) || !l.shouldLog(r.Status != nil) {
 		return
@@ -127,7 +127,7 @@ func (l *accessLog) call(r *RequestCtx) {
 }
 
 // HTTP logs an HTTP request.
-func (l *accessLog) HTTP(w *Recorder, r *http.Request, start time.Time) {
+func (l *AccessLog) HTTP(w *Recorder, r *http.Request, start time.Time) {
 	e := EntryOf(r.Context())
 	if e == nil {
 		return
@@ -161,7 +161,7 @@ func (l *accessLog) HTTP(w *Recorder, r *http.Request, start time.Time) {
 	l.write(r.Context(), e, w.bytes, start, r.RemoteAddr, traceID, line...)
 }
 
-func (l *accessLog) write(ctx context.Context, e *logEntry, bytes int, start time.Time, peer, traceID string, line ...slog.Attr) {
+func (l *AccessLog) write(ctx context.Context, e *logEntry, bytes int, start time.Time, peer, traceID string, line ...slog.Attr) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	line = append(line, slog.Float64("ms", float64(time.Since(start).Round(time.Microsecond))/1e6), slog.Int("bytes", bytes),

@@ -9,6 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
+	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
 )
@@ -19,8 +20,15 @@ const responseRatio, memoryRatio = 16, 128
 // memoryUnit returns the size to which responseRatio and memoryRatio apply.
 func (c Config) memoryUnit() int { return max(c.MaxRequestBytes, defaults.RequestBytes) }
 
-func newAdmission(cfg Config) *admission.Table {
-	return admission.NewTable(admission.Config{Limits: cfg.Callers, Now: cfg.Clock, Capacity: admission.Cost{
+// Limits is the table that admits an edge's requests, with the limits that apply to calls in particular.
+type Limits struct {
+	*admission.Table
+	maxInFlight    int
+	defaultTimeout time.Duration
+}
+
+func newLimits(cfg Config) *Limits {
+	table := admission.NewTable(admission.Config{Limits: cfg.Callers, Now: cfg.Clock, Capacity: admission.Cost{
 		admission.Requests:      cfg.MaxInFlight,
 		admission.Sockets:       cfg.WebSocket.MaxConnections,
 		admission.Streams:       cfg.WebSocket.MaxConnections,
@@ -29,25 +37,35 @@ func newAdmission(cfg Config) *admission.Table {
 		admission.Bytes:         memoryRatio * cfg.memoryUnit(),
 		admission.ListBytes:     memoryRatio * defaults.RequestBytes,
 	}})
+	return &Limits{Table: table, maxInFlight: cfg.MaxInFlight, defaultTimeout: cfg.DefaultTimeout}
 }
 
-// InFlight returns the number of requests in flight, including those still being read or written.
-func InFlight(u admission.Usage) int {
+// AllowedTimeout returns the timeout that applies to a request that asks for the given one. An end user gets at
+// most the default timeout, because a request keeps its reservation, and its transaction may hold locks, for that long.
+func (l *Limits) AllowedTimeout(ctx context.Context, timeout time.Duration) time.Duration {
+	if access.CallerFrom(ctx).EndUser {
+		return min(timeout, l.defaultTimeout)
+	}
+	return timeout
+}
+
+// inFlight returns the number of requests in flight, including those still being read or written.
+func inFlight(u admission.Usage) int {
 	return max(u.Reserved[admission.Requests], u.Reserved[admission.Methods])
 }
 
 // UnfinishedCalls returns the number of calls for which a stopping edge waits.
-func (c *Calls) UnfinishedCalls() int {
-	u := c.Admission.Usage()
-	return InFlight(u) + u.Reserved[admission.Subscriptions] + u.Reserved[admission.Probes]
+func (l *Limits) UnfinishedCalls() int {
+	u := l.Usage()
+	return inFlight(u) + u.Reserved[admission.Subscriptions] + u.Reserved[admission.Probes]
 }
 
 // AwaitCalls waits until no call is unfinished or ctx ends, and returns the number that still are.
-func (c *Calls) AwaitCalls(ctx context.Context) int {
+func (l *Limits) AwaitCalls(ctx context.Context) int {
 	pause := supervise.Backoff{Min: time.Millisecond, Max: 50 * time.Millisecond}
-	for c.UnfinishedCalls() > 0 {
+	for l.UnfinishedCalls() > 0 {
 		if err := pause.Wait(ctx); err != nil {
-			return c.UnfinishedCalls()
+			return l.UnfinishedCalls()
 		}
 	}
 	return 0
@@ -62,9 +80,9 @@ const (
 
 // DescribeLimits sets the RateLimit headers: the edge's limit on requests in flight, and the caller's own rate limit.
 // full is true if the first has refused the request.
-func (c *Calls) DescribeLimits(h http.Header, who admission.Caller, full bool) {
-	q := c.Admission.Quota(who)
-	policy := `"in-flight";q=` + strconv.Itoa(c.Config.MaxInFlight) + `;qu="concurrent-requests"`
+func (l *Limits) DescribeLimits(h http.Header, who admission.Caller, full bool) {
+	q := l.Quota(who)
+	policy := `"in-flight";q=` + strconv.Itoa(l.maxInFlight) + `;qu="concurrent-requests"`
 	left := `"in-flight";r=` + strconv.Itoa(q.Free)
 	if full {
 		left = `"in-flight";r=0;t=` + strconv.FormatInt(quantity.CeilSeconds(rpcstatus.RetryDelay), 10)

@@ -5,6 +5,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 )
@@ -22,17 +23,25 @@ func (c Config) Development() *devtoken.Issuer {
 // Open reports whether a caller without credentials has full access.
 func (c Config) Open() bool { return c.Authenticator == nil || c.Development() != nil }
 
-// isDevelopmentAdmin reports whether p has its role only because the edge is in development mode.
-func (c *Calls) isDevelopmentAdmin(p *auth.Principal) bool {
-	return p.Role == auth.Admin && p.Name == "" && c.Config.Development() != nil
+// development warns of the calls that work only in development mode.
+type development struct {
+	on       bool
+	rules    *access.Rules
+	methods  MethodTable
+	warnings *Warnings
 }
 
-// applyDevelopment keeps development mode from hiding what a call without credentials would get in production. If the
+// isAdmin reports whether p has its role only because the edge is in development mode.
+func (c *development) isAdmin(p *auth.Principal) bool {
+	return p.Role == auth.Admin && p.Name == "" && c.on
+}
+
+// apply keeps development mode from hiding what a call without credentials would get in production. If the
 // method is open to anonymous users, the caller becomes one. Otherwise the call runs as an admin, with a warning.
-func (c *Calls) applyDevelopment(r *RequestCtx) {
+func (c *development) apply(r *RequestCtx) {
 	m := r.Target
 	switch {
-	case !c.isDevelopmentAdmin(&r.Client.principal):
+	case !c.isAdmin(&r.Client.principal):
 	case m.appliesRules: // a read depends on its Concern, and the admin API is meant for staff
 	case m.Anonymous:
 		p := auth.Principal{Kind: auth.KindAnonymous}
@@ -50,19 +59,19 @@ func (c *Calls) applyDevelopment(r *RequestCtx) {
 	}
 }
 
-// warnOfClosedConcern is like applyDevelopment for the request of a built-in read, list or subscription.
-func (c *Calls) warnOfClosedConcern(ctx context.Context, m *Method, request any) {
+// warnOfClosedConcern is like apply for the request of a built-in read, list or subscription.
+func (c *development) warnOfClosedConcern(ctx context.Context, m *Method, request any) {
 	read, ok := request.(interface{ GetConcern() string })
 	if !ok || !m.appliesRules || !m.Anonymous {
 		return
 	}
 	p, _ := auth.PrincipalFrom(ctx)
 	name := read.GetConcern()
-	if !c.isDevelopmentAdmin(&p) || !c.Config.Rules.Has(name) {
+	if !c.isAdmin(&p) || !c.rules.Has(name) {
 		return
 	}
 	// Only what every user already sees is suggested for anonymous users. Any other Concern may hold secrets.
-	switch rule := c.Config.Rules.Concern(name); {
+	switch rule := c.rules.Concern(name); {
 	case rule.Anonymous:
 	case !rule.Declared():
 		c.warnOfMode("concern", name,
@@ -75,19 +84,19 @@ func (c *Calls) warnOfClosedConcern(ctx context.Context, m *Method, request any)
 	}
 }
 
-func (c *Calls) warnOfMode(kind, name, remedy string) {
-	c.WarnOnce("a request without credentials works only in development mode, and would fail with UNAUTHENTICATED (401)",
+func (c *development) warnOfMode(kind, name, remedy string) {
+	c.warnings.Once("a request without credentials works only in development mode, and would fail with UNAUTHENTICATED (401)",
 		kind, name, "remedy", remedy)
 }
 
 // watchConcerns is the interceptor that calls warnOfClosedConcern for a stream.
-func (c *Calls) watchConcerns(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
-	return next(srv, &watchedStream{stream, c, c.Methods[info.FullMethod]})
+func (c *development) watchConcerns(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
+	return next(srv, &watchedStream{stream, c, c.methods[info.FullMethod]})
 }
 
 type watchedStream struct {
 	grpc.ServerStream
-	calls  *Calls
+	mode   *development
 	method *Method
 }
 
@@ -96,6 +105,6 @@ func (s *watchedStream) RecvMsg(request any) error {
 	if err := s.ServerStream.RecvMsg(request); err != nil {
 		return err
 	}
-	s.calls.warnOfClosedConcern(s.Context(), s.method, request)
+	s.mode.warnOfClosedConcern(s.Context(), s.method, request)
 	return nil
 }

@@ -6,7 +6,6 @@ import (
 	"net/http"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"google.golang.org/grpc"
@@ -24,39 +23,50 @@ import (
 // MaxTimeout is the maximum timeout that a client may request.
 const MaxTimeout = frame.MaxTimeout
 
-// Calls runs the services' methods for all protocols. Each call is a RequestCtx, which passes through begin,
-// authenticate, admit, its method, and finish. See docs/design/edge.md#the-path-of-a-call.
+// Calls takes the calls of all protocols to their methods. Each call is a RequestCtx, which passes through begin,
+// authenticate, admit, its method, and Finish. Calls only puts these steps in order; the state belongs to its parts,
+// none of which refers back to it. See docs/design/edge.md#the-path-of-a-call.
 type Calls struct {
-	Config        Config
-	Methods       MethodTable
-	ErrorMapper   rpcstatus.Mapper
-	Identity      *Identity
-	Members       *memberships.Cache // nil unless the rules follow memberships
-	Admission     *admission.Table
-	Memory        *Memory
-	Subscriptions *subscriptions
-	Proxies       proxies
-	Observer      observer
-	Access        *accessLog
-	Failures      failures
-	// DirectOnly is set if only loopback protects the server, so that it must refuse what a proxy forwards. Gateway.Serve
-	// sets it before serving.
-	DirectOnly bool
-	// warned is the set of warnings that WarnOnce has logged.
-	warned sync.Map
+	// The protocols use these parts too, for what happens before and after a call.
+	Config      Config
+	Methods     MethodTable
+	ErrorMapper rpcstatus.Mapper
+	Peers       *Peers
+	Identity    *Identity
+	Admission   *Limits
+	Memory      *Memory
+	Invoker     *Invoker
+	Observer    Observer
+	Access      *AccessLog
+	Warnings    *Warnings
+
+	subscriptions *subscriptions
+	visibility    *visibility
+	development   *development
+	failures      *failures
 }
 
-// New returns the path of calls for a configuration. It has no methods until register adds them.
+// New returns the path of calls for a configuration. It has no methods until Register adds them.
 func New(cfg Config) (_ *Calls, err error) {
-	c := &Calls{Config: cfg, Methods: MethodTable{}, ErrorMapper: rpcstatus.Mapper{Logger: cfg.Logger, Rules: cfg.Rules},
-		Admission: newAdmission(cfg)}
+	c := &Calls{
+		Config: cfg, Methods: MethodTable{}, ErrorMapper: rpcstatus.Mapper{Logger: cfg.Logger, Rules: cfg.Rules},
+		Admission: newLimits(cfg), Warnings: &Warnings{logger: cfg.Logger}, visibility: &visibility{rules: cfg.Rules},
+	}
+	table := c.Admission.Table
 	c.Memory = &Memory{
-		Table: c.Admission, maxRequest: cfg.MaxRequestBytes, MaxResponse: responseRatio * cfg.memoryUnit(), logger: cfg.Logger,
+		Table: table, maxRequest: cfg.MaxRequestBytes, MaxResponse: responseRatio * cfg.memoryUnit(),
+		methods: c.Methods, logger: cfg.Logger,
 	}
 	c.Identity = &Identity{Authenticator: cfg.Authenticator, errorMapper: c.ErrorMapper, recheck: cfg.WebSocket.PingInterval}
 	c.Identity.AdmitsAnonymous = cfg.Rules.AdmitAnonymous()
-	c.Subscriptions = newSubscriptions(c)
-	c.Proxies, err = parseProxies(cfg.TrustedProxies)
+	c.subscriptions = newSubscriptions(table, cfg.SlowReader, c.ErrorMapper)
+	c.development = &development{on: cfg.Development() != nil, rules: cfg.Rules, methods: c.Methods, warnings: c.Warnings}
+	c.failures = &failures{mapper: c.ErrorMapper, admission: table}
+	c.Invoker = &Invoker{
+		server: cfg.Server, runner: cfg.Runner, interceptors: cfg.Interceptors, maxResponse: c.Memory.MaxResponse, logger: cfg.Logger,
+		admission: table, visibility: c.visibility, development: c.development, failures: c.failures, warnings: c.Warnings,
+	}
+	c.Peers, err = newPeers(cfg, c.Memory)
 	if err != nil {
 		return nil, err
 	}
@@ -69,6 +79,23 @@ func New(cfg Config) (_ *Calls, err error) {
 		return nil, err
 	}
 	return c, nil
+}
+
+// SetMembers sets the source of end users' roles. It must be called before the first call.
+func (c *Calls) SetMembers(cache *memberships.Cache) { c.visibility.members = cache }
+
+// EndSubscriptions tells all subscribers, including later ones, to reconnect to another edge.
+func (c *Calls) EndSubscriptions() { c.subscriptions.end() }
+
+// Status returns the current load.
+func (c *Calls) Status() Status {
+	u := c.Admission.Usage()
+	out := Status{
+		InFlight: inFlight(u), WebSockets: u.Reserved[admission.Sockets], Subscriptions: u.Reserved[admission.Subscriptions],
+		ReservedBytes: u.Reserved[admission.Bytes], Shed: u.Shed, Limited: u.Limited,
+	}
+	c.failures.report(&out)
+	return out
 }
 
 // DispatchFrame starts the calls of a frame, and returns without waiting for anything. It does not keep d.
@@ -136,7 +163,7 @@ func (c *Calls) launch(r *RequestCtx, queued *txnsubmit.Client) *txnsubmit.Clien
 		c.Finish(r, st)
 		return queued
 	}
-	client := c.startFastPath(r)
+	client := r.Target.fastPath.start(r)
 	if client == nil {
 		go c.RunHandler(r)
 		return queued
@@ -225,7 +252,7 @@ func (c *Calls) Enter(r *RequestCtx) bool {
 
 // authenticate sets r.client. It may block.
 func (c *Calls) authenticate(r *RequestCtx) (st *status.Status) {
-	defer c.guard(r, &st)
+	defer c.failures.guard(r, &st)
 	var err error
 	r.Client, err = c.Identity.IdentifyCall(r.Conn.Ctx, r)
 	if err != nil {
@@ -236,7 +263,7 @@ func (c *Calls) authenticate(r *RequestCtx) (st *status.Status) {
 
 // permit checks that the client of an authenticated call may call its method.
 func (c *Calls) permit(r *RequestCtx) *status.Status {
-	if st := c.CheckProxy(r.Conn.Header[ForwardedFor]); st != nil { // ServeHTTP does this itself, and removes the header
+	if st := c.Peers.CheckProxy(r.Conn.Header[ForwardedFor]); st != nil { // ServeHTTP does this itself, and removes the header
 		return st
 	}
 	if !r.Conn.tunneled { // otherwise the application has chosen the method, after the other edge authorized its client
@@ -246,7 +273,7 @@ func (c *Calls) permit(r *RequestCtx) *status.Status {
 		if r.Target.Internal {
 			return r.Target.InternalError()
 		}
-		c.applyDevelopment(r)
+		c.development.apply(r)
 	}
 	return nil
 }
@@ -256,7 +283,7 @@ func (c *Calls) admit(r *RequestCtx) (st *status.Status) {
 	if st := c.permit(r); st != nil {
 		return st
 	}
-	if st := c.chargePassword(r); st != nil || r.Target.Subscription {
+	if st := c.Admission.chargePassword(r); st != nil || r.Target.Subscription {
 		return st
 	}
 	cost := admission.Cost{admission.Methods: 1}
@@ -276,6 +303,9 @@ func (c *Calls) admit(r *RequestCtx) (st *status.Status) {
 	}
 	return nil
 }
+
+// RunHandler calls the unary method of an admitted call, and finishes the call.
+func (c *Calls) RunHandler(r *RequestCtx) { c.Finish(r, c.Invoker.callHandler(r)) }
 
 // Finish ends a call with st, which is nil or safe to send to the client. It is called exactly once for each call.
 func (c *Calls) Finish(r *RequestCtx, st *status.Status) {
@@ -304,20 +334,6 @@ func (c *Calls) Finish(r *RequestCtx, st *status.Status) {
 	}
 }
 
-// WarnOnce logs a mistake of the application once for each method, route or Concern, which kind and name identify.
-func (c *Calls) WarnOnce(message, kind, name string, args ...any) {
-	if _, warned := c.warned.LoadOrStore([3]string{message, kind, name}, true); !warned {
-		c.Config.Logger.With(kind, name).Warn(message, args...)
-	}
-}
-
-// guard, when deferred, turns a panic into a status.
-func (c *Calls) guard(r *RequestCtx, st **status.Status) {
-	if p := recover(); p != nil {
-		*st = c.ErrorMapper.Panicked(r.Conn.Ctx, r.Target.Name, p)
-	}
-}
-
 // BeforeClient shortens a client's timeout slightly, so that the method times out first and the client still
 // receives the error with the transaction ID.
 func BeforeClient(timeout time.Duration) time.Duration {
@@ -330,13 +346,13 @@ func (c *Calls) serveUnary(m *Method, stream grpc.ServerStream) error {
 	if at, ok := stream.Context().Deadline(); ok {
 		timeout = min(BeforeClient(time.Until(at)), MaxTimeout)
 	}
-	r := &RequestCtx{Conn: c.RemoteConn(stream.Context()), Target: m, Deadline: time.Now().Add(timeout), finished: make(chan struct{})}
+	r := &RequestCtx{Conn: c.Peers.RemoteConn(stream.Context()), Target: m, Deadline: time.Now().Add(timeout), finished: make(chan struct{})}
 	defer func() { r.Unsent.Release() }()
 	if c.Enter(r) {
 		SetClient(stream, r.Client)
 		if st := cmp.Or(receiveRequest(r, stream), checkRetry(r)); st != nil {
 			c.Finish(r, st)
-		} else if !c.awaitFastPath(r) {
+		} else if !m.fastPath.await(r) {
 			c.RunHandler(r)
 		}
 	}
@@ -367,17 +383,31 @@ func receiveRequest(r *RequestCtx, stream grpc.ServerStream) *status.Status {
 	return r.reservation.Resize(admission.Bytes, requestBytes(r.Target, frame.Proto, r.Body))
 }
 
+// serveStream serves a call of a streaming method.
+func (c *Calls) serveStream(conn *ConnCtx, m *Method, stream grpc.ServerStream, handler grpc.StreamHandler) error {
+	r := &RequestCtx{Conn: conn, Target: m}
+	admitted := c.Enter(r)
+	if len(r.ResponseHeader) > 0 {
+		_ = stream.SetHeader(ToMetadata(r.ResponseHeader)) // fails only if the call has ended
+	}
+	if admitted {
+		SetClient(stream, r.Client)
+		c.Finish(r, c.Invoker.callStream(r, stream, handler))
+	}
+	return r.Status.Err()
+}
+
 // ServeWeb serves the unary call of an HTTP request that is admitted, and returns its results. ctx must have a
 // deadline. If the method has not returned when ctx ends, ServeWeb gives up after the grace period.
 func (c *Calls) ServeWeb(
 	ctx context.Context, request *http.Request, m *Method, codec frame.Codec, body []byte, decode func(any) error,
 ) *RequestCtx {
-	conn := c.HTTPConn(ctx, "", codec, request, nil)
+	conn := HTTPConn(ctx, "", codec, request, nil)
 	conn.Header, conn.Enclosed = MetadataOf(request.Header, true), true
 	conn.written = request.Context()
 	r := &RequestCtx{Conn: conn, Target: m, Body: body, Decode: decode, finished: make(chan struct{})}
 	r.Deadline, _ = ctx.Deadline()
-	if !c.Enter(r) || c.awaitFastPath(r) {
+	if !c.Enter(r) || m.fastPath.await(r) {
 		return r
 	}
 	go c.RunHandler(r)

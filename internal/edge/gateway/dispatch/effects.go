@@ -76,9 +76,9 @@ func (e *effects) qualify(err error) error {
 
 // checkRefusal returns the error for a method that has failed with err. If the method refuses an end user's retry whose
 // write has taken effect, perhaps because that write has removed the caller, the error must say so.
-func (c *Calls) checkRefusal(ctx context.Context, err error) error {
+func (c *Invoker) checkRefusal(ctx context.Context, err error) error {
 	o, _ := ctx.Value(requestOptionsKey{}).(*requestOptions)
-	runner, ok := c.Config.Runner.(clientRunner)
+	runner, ok := c.runner.(clientRunner)
 	if !ok || o == nil || !txnctx.RequestOf(ctx).IsOfEndUser() || !txnsubmit.IsRefusal(rpcstatus.TxnCode(rpcstatus.Of(err).Code())) {
 		return err
 	}

@@ -2,7 +2,6 @@ package dispatch
 
 import (
 	"context"
-	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
@@ -11,40 +10,37 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/memberships"
 )
 
-// AllowedTimeout returns the timeout that applies to a request that asks for the given one. An end user gets at
-// most the default timeout, because a request keeps its reservation, and its transaction may hold locks, for that long.
-func (c *Calls) AllowedTimeout(ctx context.Context, timeout time.Duration) time.Duration {
-	if access.CallerFrom(ctx).EndUser {
-		return min(timeout, c.Config.DefaultTimeout)
-	}
-	return timeout
+// visibility applies the visibility rules to what methods return.
+type visibility struct {
+	rules   *access.Rules
+	members *memberships.Cache // nil unless the rules follow memberships
 }
 
 // mask returns the response of a unary method as the client of r may see it. An ETag is computed from the result.
 // It blocks only if resolve does, which may be nil.
-func (c *Calls) mask(r *RequestCtx, resolve access.Resolver, response proto.Message) (proto.Message, error) {
+func (v *visibility) mask(r *RequestCtx, resolve access.Resolver, response proto.Message) (proto.Message, error) {
 	if r.Target.appliesRules || r.Conn.tunneled { // the calling edge masks what it passes on to its client
 		return response, nil
 	}
-	return c.Config.Rules.FilterResolving(r.Client.Caller, resolve, response)
+	return v.rules.FilterResolving(r.Client.Caller, resolve, response)
 }
 
 // resolverOf returns the resolver for the response of r, which may be nil. A write has committed by then, so its response
 // waits for a membership as long as the client does.
-func (c *Calls) resolverOf(ctx context.Context, r *RequestCtx) access.Resolver {
+func (v *visibility) resolverOf(ctx context.Context, r *RequestCtx) access.Resolver {
 	if r.resolve != nil {
 		return r.resolve
 	}
 	if r.Target.ReadOnly {
-		return c.Members.Resolver(ctx)
+		return v.members.Resolver(ctx)
 	}
-	return c.Members.PatientResolver(ctx)
+	return v.members.PatientResolver(ctx)
 }
 
 // filterStream is like mask for the messages of a stream.
-func (c *Calls) filterStream(srv any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, next grpc.StreamHandler) error {
+func (v *visibility) filterStream(srv any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 	if access.CallerFrom(stream.Context()).EndUser {
-		stream = &filteredStream{stream, c.Config.Rules, c.Members}
+		stream = &filteredStream{stream, v.rules, v.members}
 	}
 	return next(srv, stream)
 }

@@ -10,6 +10,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -72,8 +74,12 @@ func blameFor(err error, hurried bool) blame {
 	return blameUnclear
 }
 
-// failures counts the calls that have failed, or may have failed, because of the platform. See Status.
+// failures turns the errors of methods into statuses. It counts the calls that have failed, or may have failed, because
+// of the platform. See Status.
 type failures struct {
+	mapper    rpcstatus.Mapper
+	admission *admission.Table
+
 	mu              sync.Mutex
 	failed, unclear uint64
 	// method and err describe the latest call that is counted in failed.
@@ -82,14 +88,21 @@ type failures struct {
 }
 
 // fail counts the error of a call, and returns the status that its client receives.
-func (c *Calls) fail(ctx context.Context, r *RequestCtx, err error) *status.Status {
+func (f *failures) fail(ctx context.Context, r *RequestCtx, err error) *status.Status {
 	hurried := ctx.Err() != nil || !r.Deadline.IsZero() && time.Until(r.Deadline) < deadlineMargin
 	if budget.WaitOf(txn.AsError(err)) > 0 {
-		c.Admission.CountOverBudget(r.Client.Account)
+		f.admission.CountOverBudget(r.Client.Account)
 	} else if b := blameFor(err, hurried); b != blameOthers && !r.Target.Subscription { // subscriptions end with errors in normal operation
-		c.Failures.add(b, r.Target.Name, err)
+		f.add(b, r.Target.Name, err)
 	}
-	return c.ErrorMapper.ClientStatus(ctx, r.Target.Name, err)
+	return f.mapper.ClientStatus(ctx, r.Target.Name, err)
+}
+
+// guard, when deferred, turns a panic into a status.
+func (f *failures) guard(r *RequestCtx, st **status.Status) {
+	if p := recover(); p != nil {
+		*st = f.mapper.Panicked(r.Conn.Ctx, r.Target.Name, p)
+	}
 }
 
 func (f *failures) add(b blame, method string, err error) {
@@ -102,8 +115,8 @@ func (f *failures) add(b blame, method string, err error) {
 	f.failed, f.method, f.err = f.failed+1, method, err
 }
 
-// Report sets the fields of s that describe failures.
-func (f *failures) Report(s *Status) {
+// report sets the fields of s that describe failures.
+func (f *failures) report(s *Status) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	s.Failed, s.Unclear = f.failed, f.unclear

@@ -32,22 +32,24 @@ type clientRunner interface {
 
 // fastPath is what a generated method needs for the fast path.
 type fastPath struct {
-	calls  *Calls
-	runner clientRunner
+	invoker *Invoker
+	finish  func(*RequestCtx, *status.Status)
+	wrapped bool // the application has HTTP middleware
+	runner  clientRunner
 	rkcyimpl.Method
 	// step is the step of every request, without the payload, if the method is verbatim.
 	step txn.Step
 }
 
-// fastPathOf returns the fast path of a method, or nil if it has none.
-func (c *Calls) fastPathOf(m *Method) *fastPath {
+// newFastPath returns the fast path of a method, or nil if it has none.
+func newFastPath(c *Calls, m *Method) *fastPath {
 	generated, ok := m.Impl.(rkcyimpl.Service)
 	if !ok || len(c.Config.Interceptors) > 0 { // they can add values to the context
 		return nil
 	}
 	runner, methods := generated.RkcyMethods()
 	own, _ := runner.(Runner)
-	s := &fastPath{calls: c, Method: methods[m.ShortName]}
+	s := &fastPath{invoker: c.Invoker, finish: c.Finish, wrapped: c.Config.Wrap != nil, Method: methods[m.ShortName]}
 	s.runner, ok = own.Runner.(clientRunner)
 	if !ok || s.Step == nil {
 		return nil
@@ -59,14 +61,13 @@ func (c *Calls) fastPathOf(m *Method) *fastPath {
 	return s
 }
 
-// startFastPath queues the transaction of an admitted call, and returns the client that the caller must flush. The
-// call then finishes by itself. If the result is nil, nothing was done, and the call needs RunHandler.
-func (c *Calls) startFastPath(r *RequestCtx) *txnsubmit.Client {
-	s := r.Target.fastPath
+// start queues the transaction of an admitted call, and returns the client that the caller must flush. The
+// call then finishes by itself. If the result is nil, nothing was done, and the call needs RunHandler. s may be nil.
+func (s *fastPath) start(r *RequestCtx) *txnsubmit.Client {
 	if s == nil || r.Submitted != nil || r.hasOptions() {
 		return nil
 	}
-	if c.Config.Wrap != nil && r.Conn.written != nil { // middleware can add values to the context of an HTTP request
+	if s.wrapped && r.Conn.written != nil { // middleware can add values to the context of an HTTP request
 		return nil
 	}
 	client, err := s.runner.Client()
@@ -97,9 +98,9 @@ func (c *Calls) startFastPath(r *RequestCtx) *txnsubmit.Client {
 	return client
 }
 
-// awaitFastPath runs an admitted call on the fast path until it has finished. If it returns false, nothing was done.
-func (c *Calls) awaitFastPath(r *RequestCtx) bool {
-	client := c.startFastPath(r)
+// await runs an admitted call on the fast path until it has finished. If it returns false, nothing was done.
+func (s *fastPath) await(r *RequestCtx) bool {
+	client := s.start(r)
 	if client == nil {
 		return false
 	}
@@ -197,36 +198,36 @@ type waiter RequestCtx
 // Finished implements txnsubmit.Waiter.
 func (w *waiter) Finished(result txn.Result, err error) {
 	r := (*RequestCtx)(w)
-	c := r.Target.fastPath.calls
+	s := r.Target.fastPath
 	if err == nil {
 		r.setHeader(TxnIDKey, result.ID.String())
 		if result.Repeated {
 			r.setHeader(ReplayedKey, "true")
 		}
 	}
-	st, uncached := c.respond(r, c.Members.CachedResolver(r.Client.Caller), &result, err)
+	st, uncached := s.respond(r, s.invoker.visibility.members.CachedResolver(r.Client.Caller), &result, err)
 	if uncached { // Finished must not block
-		go c.respondAfterRead(r, result)
+		go s.respondAfterRead(r, result)
 		return
 	}
-	c.Finish(r, st)
+	s.finish(r, st)
 }
 
 // respondAfterRead finishes a call whose response depends on a membership that has to be read first.
-func (c *Calls) respondAfterRead(r *RequestCtx, result txn.Result) {
-	ctx, cancel := c.NewContext(r)
+func (s *fastPath) respondAfterRead(r *RequestCtx, result txn.Result) {
+	ctx, cancel := s.invoker.NewContext(r)
 	defer cancel()
 	r.cancelWith(cancel)
-	st, _ := c.respond(r, c.resolverOf(ctx, r), &result, nil)
-	c.Finish(r, st)
+	st, _ := s.respond(r, s.invoker.visibility.resolverOf(ctx, r), &result, nil)
+	s.finish(r, st)
 }
 
 // respond turns the outcome of a call's transaction into its response. It does nothing if resolve fails with
 // memberships.ErrNotCached, and then reports that.
-func (c *Calls) respond(r *RequestCtx, resolve access.Resolver, result *txn.Result, err error) (st *status.Status, uncached bool) {
-	defer c.guard(r, &st)
+func (s *fastPath) respond(r *RequestCtx, resolve access.Resolver, result *txn.Result, err error) (st *status.Status, uncached bool) {
+	defer s.invoker.failures.guard(r, &st)
 	if err == nil {
-		err = c.setResponse(r, resolve, result)
+		err = s.setResponse(r, resolve, result)
 		if err == nil || errors.Is(err, memberships.ErrNotCached) {
 			return nil, err != nil
 		}
@@ -236,12 +237,12 @@ func (c *Calls) respond(r *RequestCtx, resolve access.Resolver, result *txn.Resu
 		e.end(r.Conn.Ctx, txn.Step{Access: r.access}, err)
 		err = e.qualify(err)
 	}
-	return c.fail(txn.WithCaller(r.Conn.Ctx, r.Client.Caller), r, err), false
+	return s.invoker.failures.fail(txn.WithCaller(r.Conn.Ctx, r.Client.Caller), r, err), false
 }
 
 // setResponse sets the response and its ETag. The worker's bytes go to the client as they are, unless they must be
 // masked, converted to JSON, or hashed.
-func (c *Calls) setResponse(r *RequestCtx, resolve access.Resolver, result *txn.Result) (err error) {
+func (s *fastPath) setResponse(r *RequestCtx, resolve access.Resolver, result *txn.Result) (err error) {
 	hashed := r.access == rkcyv1.Access_ACCESS_READ && result.Version > 0
 	if !r.Client.Caller.EndUser && r.Conn.Codec == frame.Proto && !hashed {
 		r.Response = result.Value
@@ -254,11 +255,11 @@ func (c *Calls) setResponse(r *RequestCtx, resolve access.Resolver, result *txn.
 	if err := codec.UnmarshalUntrusted(result.Value, out); err != nil { // an older program may have stored it
 		return txn.Errorf(errcode.Internal, "the result is not a %s: %w", r.Target.Output.Descriptor().FullName(), err)
 	}
-	out, err = c.mask(r, resolve, out)
+	out, err = s.invoker.visibility.mask(r, resolve, out)
 	if err != nil {
 		return err
 	}
-	r.Response, err = encodeBody(r.Conn.Codec, out, c.Config.Logger)
+	r.Response, err = encodeBody(r.Conn.Codec, out, s.invoker.logger)
 	if err != nil {
 		return err
 	}

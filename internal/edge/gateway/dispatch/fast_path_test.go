@@ -100,7 +100,7 @@ func newBench(t testing.TB, changes ...func(*Config)) *bench {
 	if err != nil {
 		t.Fatal(err)
 	}
-	b.conn = b.GRPCConn(context.Background(), "test", func(r *RequestCtx) { b.done <- r })
+	b.conn = b.Peers.GRPCConn(context.Background(), "test", func(r *RequestCtx) { b.done <- r })
 	return b
 }
 
@@ -358,8 +358,8 @@ func TestWaitingCallsEndByDeadlineCancelOrClose(t *testing.T) {
 	requests[7].Timeout = 2 * time.Second
 	before := runtime.NumGoroutine()
 	b.start(requests...)
-	if n := runtime.NumGoroutine() - before; n > 100 || b.added != 500 || b.flushes != 1 || b.UnfinishedCalls() != 500 {
-		t.Errorf("%d new goroutines, %d transactions in %d flushes, %d in flight", n, b.added, b.flushes, b.UnfinishedCalls())
+	if n := runtime.NumGoroutine() - before; n > 100 || b.added != 500 || b.flushes != 1 || b.Admission.UnfinishedCalls() != 500 {
+		t.Errorf("%d new goroutines, %d transactions in %d flushes, %d in flight", n, b.added, b.flushes, b.Admission.UnfinishedCalls())
 	}
 	expect := func(want *RequestCtx, code codes.Code) {
 		t.Helper()
@@ -379,8 +379,8 @@ func TestWaitingCallsEndByDeadlineCancelOrClose(t *testing.T) {
 	for range 498 {
 		expect(nil, codes.Unavailable)
 	}
-	if len(b.done) > 0 || b.UnfinishedCalls() > 0 || b.client.InFlight() > 0 {
-		t.Errorf("%d calls finished twice, %d and %d are in flight", len(b.done), b.UnfinishedCalls(), b.client.InFlight())
+	if len(b.done) > 0 || b.Admission.UnfinishedCalls() > 0 || b.client.InFlight() > 0 {
+		t.Errorf("%d calls finished twice, %d and %d are in flight", len(b.done), b.Admission.UnfinishedCalls(), b.client.InFlight())
 	}
 }
 
@@ -445,7 +445,7 @@ func TestInvalidCallsAreCharged(t *testing.T) {
 			t.Errorf("call %d: got %v, want %v, with a hint only for the first", i, st, want)
 		}
 	}
-	if n := b.UnfinishedCalls(); n != 0 {
+	if n := b.Admission.UnfinishedCalls(); n != 0 {
 		t.Errorf("%d requests are still reserved", n)
 	}
 

@@ -3,6 +3,7 @@ package dispatch
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"slices"
 
 	"go.opentelemetry.io/otel/trace"
@@ -13,72 +14,42 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-// This file calls methods in the way of gRPC: on a goroutine, with a context and a decoded request.
+// Invoker runs the application's code for an admitted call, in the way of gRPC: on a goroutine, with a context and a
+// decoded request, and within the application's interceptors.
+type Invoker struct {
+	server       any // see Config.Server
+	runner       txn.Runner
+	interceptors []grpc.UnaryServerInterceptor
+	maxResponse  int
+	logger       *slog.Logger
 
-// prepare sets the entry points of a method.
-func (c *Calls) prepare(m *Method) {
-	c.Observer.Prepare(m)
-	if m.Unary != nil {
-		m.fastPath = c.fastPathOf(m)
-		m.OverGRPC = func(_ any, stream grpc.ServerStream) error { return c.serveUnary(m, stream) }
-		return
-	}
-	var around []grpc.StreamServerInterceptor
-	if m.Subscription {
-		around = append(around, c.Subscriptions.intercept)
-	}
-	around = append(around, c.reserveUntilStarted, c.Identity.endWithCredentials, paceStream)
-	if !m.appliesRules {
-		around = append(around, c.filterStream)
-	}
-	if m.appliesRules && c.Config.Development() != nil {
-		around = append(around, c.watchConcerns)
-	}
-	handler := m.Stream
-	for _, i := range slices.Backward(append(around, c.Config.StreamInterceptors...)) {
-		next := handler
-		handler = func(srv any, stream grpc.ServerStream) error { return i(srv, stream, m.Info, next) }
-	}
-	m.OverGRPC = func(_ any, stream grpc.ServerStream) error {
-		return c.serveStream(c.RemoteConn(stream.Context()), m, stream, handler)
-	}
-	m.InProcess = func(_ any, stream grpc.ServerStream) error {
-		return c.serveStream(EnclosedConn(stream.Context()), m, stream, handler)
-	}
+	admission   *admission.Table
+	visibility  *visibility
+	development *development
+	failures    *failures
+	warnings    *Warnings
 }
 
-// serveStream serves a call of a streaming method.
-func (c *Calls) serveStream(conn *ConnCtx, m *Method, stream grpc.ServerStream, handler grpc.StreamHandler) error {
-	r := &RequestCtx{Conn: conn, Target: m}
-	admitted := c.Enter(r)
-	if len(r.ResponseHeader) > 0 {
-		_ = stream.SetHeader(ToMetadata(r.ResponseHeader)) // fails only if the call has ended
-	}
-	if admitted {
-		SetClient(stream, r.Client)
-		c.Finish(r, c.callStream(r, stream, handler))
-	}
-	return r.Status.Err()
-}
-
-func (c *Calls) callStream(r *RequestCtx, stream grpc.ServerStream, handler grpc.StreamHandler) (st *status.Status) {
-	defer c.guard(r, &st)
+func (c *Invoker) callStream(r *RequestCtx, stream grpc.ServerStream, handler grpc.StreamHandler) (st *status.Status) {
+	defer c.failures.guard(r, &st)
 	ctx, cancel := c.NewContext(r)
 	defer cancel()
 	ctx = c.WithLayers(ctx, r)
 	setContext(stream, ctx)
 	if err := handler(r.Target.Impl, stream); err != nil {
-		return c.fail(ctx, r, err)
+		return c.failures.fail(ctx, r, err)
 	}
 	return nil
 }
 
 // NewContext returns a context with the client, its budget, the method's name, the trace and the deadline of r.
-func (c *Calls) NewContext(r *RequestCtx) (context.Context, context.CancelFunc) {
-	ctx := c.Admission.NewContext(r.Client.attach(r.Conn.Ctx), r.Client.Account)
+func (c *Invoker) NewContext(r *RequestCtx) (context.Context, context.CancelFunc) {
+	ctx := c.admission.NewContext(r.Client.attach(r.Conn.Ctx), r.Client.Account)
 	ctx = txnctx.WithRequest(ctx, r.Target.ShortName, r.Client.Name)
 	if r.Conn.peer != nil {
 		ctx = peer.NewContext(ctx, r.Conn.peer)
@@ -92,16 +63,13 @@ func (c *Calls) NewContext(r *RequestCtx) (context.Context, context.CancelFunc) 
 	return context.WithDeadline(ctx, r.Deadline)
 }
 
-// RunHandler calls the unary method of an admitted call, and finishes the call.
-func (c *Calls) RunHandler(r *RequestCtx) { c.Finish(r, c.callHandler(r)) }
-
-func (c *Calls) callHandler(r *RequestCtx) (st *status.Status) {
-	defer c.guard(r, &st)
+func (c *Invoker) callHandler(r *RequestCtx) (st *status.Status) {
+	defer c.failures.guard(r, &st)
 	ctx, cancel := c.NewContext(r)
 	defer cancel()
 	ctx = c.WithLayers(ctx, r)
 	r.cancelWith(cancel)
-	ctx = grpc.NewContextWithServerTransportStream(ctx, transportStream{r, c.Memory.MaxResponse})
+	ctx = grpc.NewContextWithServerTransportStream(ctx, transportStream{r, c.maxResponse})
 	ctx = metadata.NewIncomingContext(ctx, r.Metadata())
 	if r.Submitted != nil {
 		ctx = txnsubmit.WithSubmitted(ctx, r.Submitted)
@@ -117,13 +85,13 @@ func (c *Calls) callHandler(r *RequestCtx) (st *status.Status) {
 		return nil
 	}
 	if response, ok := out.(proto.Message); err == nil && ok && response.ProtoReflect().IsValid() {
-		r.Response, err = encodeBody(r.Conn.Codec, response, c.Config.Logger)
+		r.Response, err = encodeBody(r.Conn.Codec, response, c.logger)
 		err = r.Target.responseError(err)
 	} else if err == nil {
 		err = r.Target.responseError(errors.New("the method returned neither a response nor an error"))
 	}
 	if err != nil {
-		return c.fail(ctx, r, err)
+		return c.failures.fail(ctx, r, err)
 	}
 	return nil
 }
@@ -140,7 +108,7 @@ func (r *RequestCtx) cancelWith(cancel context.CancelFunc) {
 
 // intercept calls a method within the application's interceptors. It applies the visibility rules outside them,
 // because they can replace the response.
-func (c *Calls) intercept(ctx context.Context, r *RequestCtx, in any, info *grpc.UnaryServerInfo, call grpc.UnaryHandler) (any, error) {
+func (c *Invoker) intercept(ctx context.Context, r *RequestCtx, in any, info *grpc.UnaryServerInfo, call grpc.UnaryHandler) (any, error) {
 	end := func(ctx context.Context, in any) (any, error) {
 		out, err := call(ctx, in)
 		if err != nil {
@@ -151,13 +119,13 @@ func (c *Calls) intercept(ctx context.Context, r *RequestCtx, in any, info *grpc
 		}
 		return out, nil
 	}
-	for _, i := range slices.Backward(c.Config.Interceptors) {
+	for _, i := range slices.Backward(c.interceptors) {
 		next := end
 		end = func(ctx context.Context, in any) (any, error) { return i(ctx, in, info, next) }
 	}
 	out, err := end(ctx, in)
 	if response, ok := out.(proto.Message); ok && err == nil {
-		return c.mask(r, c.resolverOf(ctx, r), response)
+		return c.visibility.mask(r, c.visibility.resolverOf(ctx, r), response)
 	}
 	return out, err
 }

@@ -37,8 +37,8 @@ func LayersFrom(ctx context.Context) Layers {
 }
 
 // WithLayers adds the layers of r to its context, which must end with the call.
-func (c *Calls) WithLayers(ctx context.Context, r *RequestCtx) context.Context {
-	layers := Layers{Server: c.Config.Server, Request: &Layer{Lifetime: ctx}, tunneled: r.Conn.tunneled}
+func (c *Invoker) WithLayers(ctx context.Context, r *RequestCtx) context.Context {
+	layers := Layers{Server: c.server, Request: &Layer{Lifetime: ctx}, tunneled: r.Conn.tunneled}
 	if r.message != nil {
 		layers.Message = &r.message.Layer
 	} else {

@@ -28,6 +28,7 @@ const (
 type Memory struct {
 	*admission.Table
 	maxRequest, MaxResponse int
+	methods                 MethodTable
 	logger                  *slog.Logger
 }
 

@@ -53,13 +53,13 @@ func countValues(md protoreflect.MessageDescriptor, data []byte, depth int) (cou
 
 // reserveUntilStarted is the interceptor that reserves the memory of a server stream's request until its first response. A
 // subscription can wait long for that, but must not count for the rest of its life.
-func (c *Calls) reserveUntilStarted(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
+func (m *Memory) reserveUntilStarted(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 	ctx := stream.Context()
 	if info.IsClientStream || !access.CallerFrom(ctx).EndUser {
 		return next(srv, stream)
 	}
 	who := ClientOf(ctx, connectionOf(ctx))
-	s := &startingStream{ServerStream: stream, method: c.Methods[info.FullMethod], reservation: c.Admission.Empty(who.Account)}
+	s := &startingStream{ServerStream: stream, method: m.methods[info.FullMethod], reservation: m.Empty(who.Account)}
 	defer s.reservation.Release()
 	if s.method.appliesRules { // the platform's subscriptions respond as soon as they can, but an application's may stay silent
 		if st := s.reservation.Grow(admission.Bytes, startingBytes); st != nil {

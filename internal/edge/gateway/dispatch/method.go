@@ -289,6 +289,38 @@ func (c *Calls) Register(list []Service) (*Registrar, error) {
 	return services, nil
 }
 
+// prepare sets the entry points of a method.
+func (c *Calls) prepare(m *Method) {
+	c.Observer.Prepare(m)
+	if m.Unary != nil {
+		m.fastPath = newFastPath(c, m)
+		m.OverGRPC = func(_ any, stream grpc.ServerStream) error { return c.serveUnary(m, stream) }
+		return
+	}
+	var around []grpc.StreamServerInterceptor
+	if m.Subscription {
+		around = append(around, c.subscriptions.intercept)
+	}
+	around = append(around, c.Memory.reserveUntilStarted, c.Identity.endWithCredentials, paceStream)
+	if !m.appliesRules {
+		around = append(around, c.visibility.filterStream)
+	}
+	if m.appliesRules && c.development.on {
+		around = append(around, c.development.watchConcerns)
+	}
+	handler := m.Stream
+	for _, i := range slices.Backward(append(around, c.Config.StreamInterceptors...)) {
+		next := handler
+		handler = func(srv any, stream grpc.ServerStream) error { return i(srv, stream, m.Info, next) }
+	}
+	m.OverGRPC = func(_ any, stream grpc.ServerStream) error {
+		return c.serveStream(c.Peers.RemoteConn(stream.Context()), m, stream, handler)
+	}
+	m.InProcess = func(_ any, stream grpc.ServerStream) error {
+		return c.serveStream(EnclosedConn(stream.Context()), m, stream, handler)
+	}
+}
+
 // IsBuiltin reports whether method belongs to the health or the reflection service.
 func IsBuiltin(method string) bool {
 	return strings.HasPrefix(method, "/grpc.health.v1.Health/") ||

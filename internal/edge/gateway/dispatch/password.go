@@ -26,23 +26,23 @@ import (
 
 // chargePassword charges an end user's call for the hashing of a password, which nothing else measures. The address pays,
 // because each sign-up would otherwise buy another budget. An empty password costs the same, because it takes as long.
-func (c *Calls) chargePassword(r *RequestCtx) *status.Status {
+func (l *Limits) chargePassword(r *RequestCtx) *status.Status {
 	if !r.Target.TakesPassword || !r.Client.Caller.EndUser || r.Conn.tunneled { // the other edge knows the address
 		return nil
 	}
 	address := admission.CallerOf(auth.Principal{Kind: auth.KindAnonymous}, r.Conn.From)
-	if err := c.Admission.Budget(address).Prepay(budget.PasswordPrice); err != nil {
-		c.Admission.CountOverBudget(address)
+	if err := l.Budget(address).Prepay(budget.PasswordPrice); err != nil {
+		l.CountOverBudget(address)
 		return rpcstatus.Of(err)
 	}
 	return nil
 }
 
 // hasPassword reports whether in, a request of m, has a password.
-func (c *Calls) hasPassword(ctx context.Context, m *Method, in any) (found bool) {
+func (c *Invoker) hasPassword(ctx context.Context, m *Method, in any) (found bool) {
 	if m.Route { // in is empty
 		if !m.TakesPassword && RouteCallOf(ctx).mentionsPassword() {
-			c.WarnOnce("a request seems to have a password; if so, set Route.Password, which limits the hashing per address",
+			c.warnings.Once("a request seems to have a password; if so, set Route.Password, which limits the hashing per address",
 				"route", m.ShortName)
 			return true
 		}

@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/peer"
@@ -18,6 +19,30 @@ import (
 
 // ForwardedFor is the header to which each proxy appends the address of its client.
 const ForwardedFor = "x-forwarded-for"
+
+// Peers knows where calls come from. It makes the ConnCtx of gRPC calls, and tracks their connections.
+type Peers struct {
+	// DirectOnly is set if only loopback protects the server, so that it must refuse what a proxy forwards. Gateway.Serve
+	// sets it before serving.
+	DirectOnly    bool
+	proxies       proxies
+	authenticates bool // the edge has an Authenticator
+	memory        *Memory
+	// unsentTimeout is how long a gRPC connection may leave a message unread.
+	unsentTimeout time.Duration
+}
+
+func newPeers(cfg Config, memory *Memory) (*Peers, error) {
+	trusted, err := parseProxies(cfg.TrustedProxies)
+	if err != nil {
+		return nil, err
+	}
+	return &Peers{
+		proxies: trusted, authenticates: cfg.Authenticator != nil, memory: memory,
+		// A subscription ends after SlowReader, and its client then needs some time to read why.
+		unsentTimeout: cfg.SlowReader + cfg.WebSocket.WriteTimeout,
+	}, nil
+}
 
 // proxies holds the address ranges of the trusted proxies.
 type proxies []netip.Prefix
@@ -75,8 +100,8 @@ func addrOf(text string) (netip.Addr, bool) {
 }
 
 // Address sets r.RemoteAddr to the client's address.
-func (p proxies) Address(r *http.Request) {
-	r.RemoteAddr = p.client(r.RemoteAddr, r.Header.Values(ForwardedFor))
+func (c *Peers) Address(r *http.Request) {
+	r.RemoteAddr = c.proxies.client(r.RemoteAddr, r.Header.Values(ForwardedFor))
 	// Do not pass on a header that the client may have forged.
 	r.Header.Del(ForwardedFor)
 }
@@ -97,7 +122,7 @@ func (p proxies) peer(from *peer.Peer, hops []string) *peer.Peer {
 
 // CheckProxy refuses a request with X-Forwarded-For values if the server relies on loopback. A proxy that it was not
 // told about would otherwise open it to everyone.
-func (c *Calls) CheckProxy(hops []string) *status.Status {
+func (c *Peers) CheckProxy(hops []string) *status.Status {
 	if !c.DirectOnly || len(hops) == 0 {
 		return nil
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 	"sync/atomic"
+	"time"
 
 	spb "google.golang.org/genproto/googleapis/rpc/status"
 	"google.golang.org/grpc"
@@ -29,13 +30,14 @@ import (
 // inside that call can be shared, so the checks, the interceptors and the masking are always the subscriber's own. See
 // docs/design/live-queries.md#sharing. A Query is not safe for concurrent use.
 type Query struct {
-	calls  *Calls
-	conn   *ConnCtx
-	client *Client
-	method *Method
-	step   func(proto.Message) (txn.Step, error)
-	body   []byte
-	memory admission.Reservation
+	invoker *Invoker
+	timeout time.Duration
+	conn    *ConnCtx
+	client  *Client
+	method  *Method
+	step    func(proto.Message) (txn.Step, error)
+	body    []byte
+	memory  admission.Reservation
 }
 
 // QueryOutcome is what the transaction of a live query has returned.
@@ -59,7 +61,10 @@ func (c *Calls) OpenQuery(ctx context.Context, in *edgev1.SubscribeQueryRequest)
 	if st := c.permit(r); st != nil {
 		return nil, st.Err()
 	}
-	q := &Query{calls: c, conn: r.Conn, client: r.Client, method: m, body: in.GetRequest(), memory: admission.EmptyFrom(ctx)}
+	q := &Query{
+		invoker: c.Invoker, timeout: c.Config.DefaultTimeout,
+		conn: r.Conn, client: r.Client, method: m, body: in.GetRequest(), memory: admission.EmptyFrom(ctx),
+	}
 	if generated, ok := m.Impl.(rkcyimpl.Service); ok {
 		_, methods := generated.RkcyMethods()
 		q.step = methods[m.ShortName].Step
@@ -91,15 +96,15 @@ func (q *Query) errNotLive(reason string) error {
 // Call calls the method, with run in place of its transaction, and returns the event for the client. Equal outcomes have
 // equal encodings. An error ends the subscription.
 func (q *Query) Call(ctx context.Context, resolve access.Resolver, run QueryRunner) (*edgev1.QueryEvent, error) {
-	c, m := q.calls, q.method
+	c, m := q.invoker, q.method
 	r := &RequestCtx{Conn: q.conn, Client: q.client, Target: m, Body: q.body, resolve: resolve}
 	in := m.Input.New().Interface() // an interceptor may modify it
 	if err := r.decodeRequest(in); err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(q.client.attach(ctx), c.Config.DefaultTimeout)
+	ctx, cancel := context.WithTimeout(q.client.attach(ctx), q.timeout)
 	defer cancel()
-	ctx = grpc.NewContextWithServerTransportStream(c.WithLayers(ctx, r), transportStream{r, c.Memory.MaxResponse})
+	ctx = grpc.NewContextWithServerTransportStream(c.WithLayers(ctx, r), transportStream{r, c.maxResponse})
 	ctx = txnctx.WithRequest(ctx, m.ShortName, q.client.Name)
 
 	var followed atomic.Bool // an interceptor may call the method on another goroutine
@@ -126,7 +131,7 @@ func (q *Query) Call(ctx context.Context, resolve access.Resolver, run QueryRunn
 		return nil, err
 	}
 	if err != nil {
-		return errorEvent(rpcstatus.Complete(c.ErrorMapper.ClientStatus(ctx, m.Name, err)).Proto())
+		return errorEvent(rpcstatus.Complete(c.failures.mapper.ClientStatus(ctx, m.Name, err)).Proto())
 	}
 	if !followed.Load() {
 		return nil, q.errNotLive("an interceptor has responded in its place, so there is nothing to follow")

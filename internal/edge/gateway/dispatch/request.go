@@ -61,24 +61,24 @@ type ConnCtx struct {
 }
 
 // RemoteConn returns the connection of the gRPC call with the context ctx.
-func (c *Calls) RemoteConn(ctx context.Context) *ConnCtx {
+func (c *Peers) RemoteConn(ctx context.Context) *ConnCtx {
 	conn := &ConnCtx{Ctx: ctx, Protocol: "grpc", Codec: frame.Proto}
 	conn.Header, _ = metadata.FromIncomingContext(ctx)
 	if p, ok := peer.FromContext(ctx); ok {
-		conn.peer = c.Proxies.peer(p, conn.Header[ForwardedFor])
+		conn.peer = c.proxies.peer(p, conn.Header[ForwardedFor])
 		conn.From = conn.peer.Addr.String()
 		if info, ok := p.AuthInfo.(credentials.TLSInfo); ok {
 			conn.certificate = leaf(info.State.VerifiedChains)
 		}
 	}
-	if c.Identity.Authenticator == nil {
+	if !c.authenticates {
 		conn.Client = ClientOf(ctx, conn.From)
 	}
 	return conn
 }
 
 // GRPCConn returns the connection for the frames on the gRPC stream with the context ctx.
-func (c *Calls) GRPCConn(ctx context.Context, protocol string, done func(*RequestCtx)) *ConnCtx {
+func (c *Peers) GRPCConn(ctx context.Context, protocol string, done func(*RequestCtx)) *ConnCtx {
 	conn := c.RemoteConn(ctx)
 	conn.Protocol, conn.done = protocol, done
 	maps.DeleteFunc(conn.Header, func(key string, _ []string) bool { return perRequestKeys[key] })
@@ -86,7 +86,7 @@ func (c *Calls) GRPCConn(ctx context.Context, protocol string, done func(*Reques
 }
 
 // HTTPConn returns the connection for the calls that r carries. ctx has the principal of r.
-func (c *Calls) HTTPConn(ctx context.Context, protocol string, codec frame.Codec, r *http.Request, done func(*RequestCtx)) *ConnCtx {
+func HTTPConn(ctx context.Context, protocol string, codec frame.Codec, r *http.Request, done func(*RequestCtx)) *ConnCtx {
 	conn := &ConnCtx{
 		Ctx: ctx, Protocol: protocol, Codec: codec, Header: MetadataOf(r.Header, false), From: r.RemoteAddr,
 		Client: ClientOf(ctx, r.RemoteAddr), Web: true, done: done,

@@ -162,7 +162,7 @@ type requestOptions struct {
 type requestOptionsKey struct{}
 
 // withOptions calls next with the options in the request's headers, and sets the matching response headers.
-func (c *Calls) withOptions(ctx context.Context, r *RequestCtx, in any, next grpc.UnaryHandler) (any, error) {
+func (c *Invoker) withOptions(ctx context.Context, r *RequestCtx, in any, next grpc.UnaryHandler) (any, error) {
 	m := r.Target
 	hasPassword := c.hasPassword(ctx, m, in)
 	ctx, err := withIdempotency(ctx, m, in, hasPassword)
@@ -183,7 +183,7 @@ func (c *Calls) withOptions(ctx context.Context, r *RequestCtx, in any, next grp
 	if access.IsAnonymous(r.Client.Caller) || hasPassword {
 		o.async = false
 	}
-	c.warnOfClosedConcern(ctx, m, in)
+	c.development.warnOfClosedConcern(ctx, m, in)
 	out, err := next(context.WithValue(ctx, requestOptionsKey{}, o), in)
 	err = txnsubmit.ExplainedBy(ctx, err)
 	// Ask o whether a transaction continues asynchronously. The runner signals that with errAccepted, but the

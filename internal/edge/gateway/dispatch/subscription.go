@@ -28,12 +28,12 @@ type subscriptions struct {
 	slowReader  time.Duration
 	errorMapper rpcstatus.Mapper
 	drain       context.Context //nolint:containedctx // canceled to end all subscriptions
-	End         context.CancelFunc
+	end         context.CancelFunc
 }
 
-func newSubscriptions(c *Calls) *subscriptions {
-	w := &subscriptions{admission: c.Admission, slowReader: c.Config.SlowReader, errorMapper: c.ErrorMapper}
-	w.drain, w.End = context.WithCancel(context.Background()) //nolint:gosec // the gateway calls it when it drains
+func newSubscriptions(table *admission.Table, slowReader time.Duration, mapper rpcstatus.Mapper) *subscriptions {
+	w := &subscriptions{admission: table, slowReader: slowReader, errorMapper: mapper}
+	w.drain, w.end = context.WithCancel(context.Background()) //nolint:gosec // the gateway calls it when it drains
 	return w
 }
 

@@ -17,19 +17,20 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/telemetry"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
+	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
-// observer traces and measures calls, following OpenTelemetry's conventions for RPC servers.
-type observer struct {
+// Observer traces and measures calls, following OpenTelemetry's conventions for RPC servers.
+type Observer struct {
 	tracer trace.Tracer
 	// traces is false if the tracer only passes on the traces of clients.
 	traces   bool
 	duration metric.Float64Histogram // nil without a meter
-	Traffic  *traffic
+	traffic  *traffic
 }
 
-func newObserver(cfg Config) (o observer, err error) {
-	o.Traffic = &traffic{}
+func newObserver(cfg Config) (o Observer, err error) {
+	o.traffic = &traffic{}
 	provider := cfg.TracerProvider
 	o.traces = provider != nil
 	if !o.traces {
@@ -45,8 +46,8 @@ func newObserver(cfg Config) (o observer, err error) {
 }
 
 // Prepare computes the attributes of a method's spans and measurements, so that a call need not.
-func (o observer) Prepare(m *Method) {
-	o.Traffic.addMethod(m)
+func (o Observer) Prepare(m *Method) {
+	o.traffic.addMethod(m)
 	m.spanOptions = []trace.SpanStartOption{
 		trace.WithSpanKind(trace.SpanKindServer),
 		trace.WithAttributes(attribute.String("rpc.method", m.Name[1:]), attribute.String("rpc.system.name", "grpc")),
@@ -68,7 +69,7 @@ func codeName(c codes.Code) string { return rpccode.Code(c).String() } //nolint:
 const maxTraceState = 512
 
 // begin continues the call's trace or starts a new one, and returns its traceparent to the client.
-func (o observer) begin(r *RequestCtx) {
+func (o Observer) begin(r *RequestCtx) {
 	parent := r.values(txnctx.HeaderTraceparent)
 	if !o.traces && len(parent) == 0 {
 		return
@@ -92,7 +93,7 @@ func traceparent(sc trace.SpanContext) string {
 }
 
 // end ends the span of a finished call, and records its duration.
-func (o observer) end(r *RequestCtx) {
+func (o Observer) end(r *RequestCtx) {
 	ctx, code := context.Background(), r.code()
 	if code > codes.Unauthenticated { // a method can return any number
 		code = codes.Unknown
@@ -115,12 +116,18 @@ func (o observer) end(r *RequestCtx) {
 	if r.Conn.tunneled { // the client's edge counts the call
 		return
 	}
-	o.Traffic.Codes[code].Add(1)
+	o.traffic.codes[code].Add(1)
 	r.Target.traffic.add(code, r.Start)
 	if r.reservation.Amount(admission.Methods) > 0 { // quick rejections would make an overloaded edge look fast
-		o.Traffic.addDuration(took)
+		o.traffic.addDuration(took)
 	}
 }
+
+// CountRefusal counts a request that was refused before it became a call.
+func (o Observer) CountRefusal(code codes.Code) { o.traffic.codes[code].Add(1) }
+
+// Traffic returns the counters of the finished calls.
+func (o Observer) Traffic() *adminv1.EdgeTraffic { return o.traffic.report() }
 
 func isServerFault(c codes.Code) bool {
 	return c == codes.Unknown || c == codes.DeadlineExceeded || c == codes.Unimplemented || c == codes.Internal ||

@@ -16,7 +16,7 @@ import (
 // traffic counts finished calls for the portal, whose charts must work without a metrics system. The message
 // rkcy.admin.v1.EdgeTraffic describes the counters.
 type traffic struct {
-	Codes     [codes.Unauthenticated + 1]atomic.Uint64
+	codes     [codes.Unauthenticated + 1]atomic.Uint64
 	durations [37]atomic.Uint64 // up to about a minute
 	// methods does not change once the gateway serves.
 	methods []*methodTraffic
@@ -54,11 +54,11 @@ func (t *traffic) addDuration(d time.Duration) {
 	t.durations[min(bucket, len(t.durations)-1)].Add(1)
 }
 
-func (t *traffic) Report() *adminv1.EdgeTraffic {
+func (t *traffic) report() *adminv1.EdgeTraffic {
 	now := time.Now()
 	out := &adminv1.EdgeTraffic{TimeMs: now.UnixMilli()}
-	for i := range t.Codes {
-		out.Codes = append(out.Codes, t.Codes[i].Load())
+	for i := range t.codes {
+		out.Codes = append(out.Codes, t.codes[i].Load())
 	}
 	for i := range t.durations {
 		out.Durations = append(out.Durations, t.durations[i].Load())

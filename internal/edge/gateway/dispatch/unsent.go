@@ -62,17 +62,16 @@ type trackedConn struct {
 	check *time.Timer
 }
 
-// TrackConn starts to track a connection until its lifetime ends.
-func (c *Calls) TrackConn(lifetime context.Context, socket net.Conn) *trackedConn {
+// Track starts to track a connection until its lifetime ends.
+func (c *Peers) Track(lifetime context.Context, socket net.Conn) *trackedConn {
 	from := socket.RemoteAddr().String()
 	t := &trackedConn{
-		socket: socket, codec: NewCodec(), memory: c.Memory, unsent: map[*unsent]time.Time{},
+		socket: socket, codec: NewCodec(), memory: c.memory, unsent: map[*unsent]time.Time{},
 		unauthenticated: UnauthenticatedClient(from),
-		// A subscription ends after SlowReader, and its client then needs some time to read why.
-		timeout: c.Config.SlowReader + c.Config.WebSocket.WriteTimeout,
+		timeout:         c.unsentTimeout,
 	}
 	// Many users share the connection of a proxy, so none must be able to close it. The proxy resets stalled streams.
-	if at, err := netip.ParseAddrPort(from); err == nil && c.Proxies.trust(at.Addr().Unmap()) {
+	if at, err := netip.ParseAddrPort(from); err == nil && c.proxies.trust(at.Addr().Unmap()) {
 		t.timeout = math.MaxInt64
 	}
 	context.AfterFunc(lifetime, t.forgetAll)

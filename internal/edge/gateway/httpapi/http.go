@@ -31,11 +31,11 @@ const WriteGrace = 10 * time.Second
 
 // ServeHTTP implements http.Handler.
 func (g *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	if st := g.CheckProxy(r.Header.Values(dispatch.ForwardedFor)); st != nil {
+	if st := g.Peers.CheckProxy(r.Header.Values(dispatch.ForwardedFor)); st != nil {
 		fail(w, st)
 		return
 	}
-	g.Proxies.Address(r)
+	g.Peers.Address(r)
 	start, out := time.Now(), &dispatch.Recorder{ResponseWriter: w, Trace: dispatch.TraceparentOf(r.Header)}
 	if ctx := g.Access.Begin(r.Context()); ctx != r.Context() {
 		r, out.Entry = r.WithContext(ctx), dispatch.EntryOf(ctx)
@@ -144,9 +144,9 @@ func (g *Handler) bounded(w http.ResponseWriter, r *http.Request, next func(rece
 func (g *Handler) boundedRaw(w http.ResponseWriter, r *http.Request, next func(received)) {
 	who := dispatch.ClientOf(r.Context(), r.RemoteAddr).Account
 	reservation, st := g.Admission.Reserve(who, admission.Cost{admission.Requests: 1})
-	g.DescribeLimits(w.Header(), who, st == g.Admission.Full(admission.Requests))
+	g.Admission.DescribeLimits(w.Header(), who, st == g.Admission.Full(admission.Requests))
 	if st != nil {
-		g.Observer.Traffic.Codes[st.Code()].Add(1) // the request never becomes a call
+		g.Observer.CountRefusal(st.Code())
 		fail(w, st)
 		return
 	}
@@ -160,7 +160,7 @@ func (g *Handler) boundedRaw(w http.ResponseWriter, r *http.Request, next func(r
 		fail(w, st)
 		return
 	}
-	timeout = g.AllowedTimeout(r.Context(), timeout)
+	timeout = g.Admission.AllowedTimeout(r.Context(), timeout)
 	// The deadlines limit how long a slow client can keep its reservation. A long timeout extends only the
 	// time for the response, not the time to send the request.
 	control := http.NewResponseController(w)

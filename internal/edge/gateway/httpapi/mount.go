@@ -137,7 +137,7 @@ func coveredBy(t dispatch.MethodTable, pattern, host string) *dispatch.Method {
 // servePublicRoute calls the handler of a public route with a request that has been admitted. The call is limited, traced
 // and measured like that of a method, but its transactions are independent of the request.
 func (g *Handler) servePublicRoute(w http.ResponseWriter, r *http.Request, m *dispatch.Method, route dispatch.Route, in received) {
-	conn := g.HTTPConn(r.Context(), "", frame.JSON, r, nil) // the codec only estimates the memory of the body
+	conn := dispatch.HTTPConn(r.Context(), "", frame.JSON, r, nil) // the codec only estimates the memory of the body
 	conn.Enclosed = true
 	call := &dispatch.RequestCtx{Conn: conn, Target: m, Body: in.body, Deadline: time.Now().Add(in.timeout)}
 	if !g.Enter(call) {
@@ -146,9 +146,9 @@ func (g *Handler) servePublicRoute(w http.ResponseWriter, r *http.Request, m *di
 	}
 	st := status.New(codes.Internal, "the handler has panicked")
 	defer func() { g.Finish(call, st) }()
-	ctx, cancel := g.NewContext(call)
+	ctx, cancel := g.Invoker.NewContext(call)
 	defer cancel()
-	ctx = txnctx.WithRequest(g.WithLayers(ctx, call), m.ShortName, call.Client.Name)
+	ctx = txnctx.WithRequest(g.Invoker.WithLayers(ctx, call), m.ShortName, call.Client.Name)
 	ctx = txn.WithCaller(ctx, txn.Caller{}) // the handler authenticates the request itself
 	r = r.WithContext(context.WithValue(ctx, errorMapperKey{}, g.ErrorMapper))
 	r.Body = io.NopCloser(bytes.NewReader(in.body))

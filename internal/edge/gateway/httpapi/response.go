@@ -75,7 +75,7 @@ func (g *Handler) chosenStatus(m *dispatch.Method, set metadata.MD) int {
 	}
 	chosen, _ := strconv.Atoi(values[len(values)-1])
 	if chosen != m.Response.Status && !slices.Contains(m.Response.Others, chosen) {
-		g.WarnOnce("ignoring a status that the method has not declared; add it to http_response.other_statuses",
+		g.Warnings.Once("ignoring a status that the method has not declared; add it to http_response.other_statuses",
 			"method", m.Name, "header", HTTPCodeKey)
 		return 0
 	}
@@ -87,7 +87,7 @@ func (g *Handler) chosenStatus(m *dispatch.Method, set metadata.MD) int {
 func (g *Handler) setOwnHeaders(to http.Header, r *http.Request, m *dispatch.Method, set metadata.MD, response []byte) {
 	for name := range set {
 		if dispatch.ReturnedHeaders[name] == "" && name != HTTPCodeKey && !m.Response.Declares(name) {
-			g.WarnOnce("HTTP clients do not get a header that the method has not declared; add it to http_response.headers",
+			g.Warnings.Once("HTTP clients do not get a header that the method has not declared; add it to http_response.headers",
 				"method", m.Name, "header", name)
 		}
 	}
@@ -102,7 +102,7 @@ func (g *Handler) setOwnHeaders(to http.Header, r *http.Request, m *dispatch.Met
 		}
 		// A write has committed by now, so a bad header must not fail the request.
 		if len(h.Name)+len(value) > room || !dispatch.Printable(value) {
-			g.WarnOnce("omitting a header; a method's headers must be printable ASCII, and at most 2 KiB in all",
+			g.Warnings.Once("omitting a header; a method's headers must be printable ASCII, and at most 2 KiB in all",
 				"method", m.Name, "header", h.Name)
 			to.Del(h.Name) // SetReturned copies Location
 			continue

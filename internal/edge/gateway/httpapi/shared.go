@@ -80,7 +80,7 @@ type CallService struct {
 // Stream implements edgev1.CallServiceServer.
 func (s CallService) Stream(stream edgev1.CallService_StreamServer) error {
 	ctx := stream.Context()
-	conn := s.GRPCConn(ctx, "grpc stream", respond)
+	conn := s.Peers.GRPCConn(ctx, "grpc stream", respond)
 	opener, err := s.Identity.IdentifyCall(ctx, &dispatch.RequestCtx{Conn: conn})
 	if err != nil {
 		return s.ErrorMapper.ClientStatus(ctx, edgev1.CallService_Stream_FullMethodName, err).Err()

@@ -102,7 +102,7 @@ func (c *Sockets) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return // Accept has written the error response
 	}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(r.Context()))
-	client := &socket{server: c, ws: ws, conn: c.HTTPConn(ctx, "websocket", codec, r, respond),
+	client := &socket{server: c, ws: ws, conn: dispatch.HTTPConn(ctx, "websocket", codec, r, respond),
 		origin: dispatch.HTTPOrigin("websocket", codec, r)}
 	client.conn.Reader = client.conn.Client
 	go c.serve(ctx, cancel, client, leave)
