@@ -16,6 +16,7 @@ import (
 	pb "github.com/rocketcycle/rocketcycle/examples/exchange/proto/exchange/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
+	"github.com/rocketcycle/rocketcycle/pkg/platform/cli"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/embedded"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -28,7 +29,7 @@ var platformFile []byte
 //go:embed page
 var files embed.FS
 
-func main() { os.Exit(platform.Main(application())) }
+func main() { os.Exit(cli.Main(application())) }
 
 func application() platform.Application {
 	service := pb.NewExchange(logic.Exchange{})

@@ -16,13 +16,14 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
+	"github.com/rocketcycle/rocketcycle/pkg/platform/cli"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/embedded"
 )
 
 //go:embed platform.yaml
 var platformFile []byte
 
-func main() { os.Exit(platform.Main(application())) }
+func main() { os.Exit(cli.Main(application())) }
 
 func application() platform.Application {
 	app := platform.Application{
@@ -55,6 +56,6 @@ func application() platform.Application {
 		PlatformFile: platformFile,
 		Embedded:     embedded.Servers{},
 	}
-	app.Commands = []*cobra.Command{sim.NewCommand(app.Mappings())}
+	app.Commands = []*cobra.Command{sim.NewCommand(app.Concerns)}
 	return app
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/shop/partner"
 	shopv1 "github.com/rocketcycle/rocketcycle/examples/shop/proto/shop/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
+	"github.com/rocketcycle/rocketcycle/pkg/platform/cli"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/embedded"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
 )
@@ -36,7 +37,7 @@ const partnersFile = ".shop/partners.json"
 func main() {
 	// A real shop would read its secret from a file.
 	client := partner.Client{URL: cmp.Or(os.Getenv("SHOP_PARTNERS"), "http://"+partners), Secret: partner.FakeSecret}
-	os.Exit(platform.Main(application(client, 15*time.Minute)))
+	os.Exit(cli.Main(application(client, 15*time.Minute)))
 }
 
 func application(partners partner.Client, paymentTimeout time.Duration) platform.Application {

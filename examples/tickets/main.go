@@ -8,10 +8,10 @@ import (
 	"log/slog"
 	"os"
 
-	"github.com/rocketcycle/rocketcycle/pkg/platform"
-	"github.com/rocketcycle/rocketcycle/pkg/platform/embedded"
-
 	pb "github.com/rocketcycle/rocketcycle/examples/tickets/proto/tickets/v1"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
+	"github.com/rocketcycle/rocketcycle/pkg/platform/cli"
+	"github.com/rocketcycle/rocketcycle/pkg/platform/embedded"
 )
 
 //go:embed platform.yaml
@@ -20,7 +20,7 @@ var platformFile []byte
 //go:embed db/migrations
 var files embed.FS
 
-func main() { os.Exit(platform.Main(application())) }
+func main() { os.Exit(cli.Main(application())) }
 
 func application() platform.Application {
 	migrations, _ := fs.Sub(files, "db/migrations") // fails only for a malformed path

@@ -10,6 +10,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/tpcc/logic"
 	pb "github.com/rocketcycle/rocketcycle/examples/tpcc/proto/tpcc/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
+	"github.com/rocketcycle/rocketcycle/pkg/platform/cli"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/embedded"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
 )
@@ -18,7 +19,7 @@ import (
 var platformFile []byte
 
 func main() {
-	os.Exit(platform.Main(platform.Application{
+	os.Exit(cli.Main(platform.Application{
 		Name:         "tpcc",
 		Concerns:     logic.Concerns(),
 		Services:     []service.Definition{pb.NewTpcc(logic.Service{})},

@@ -17,6 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -24,7 +25,7 @@ import (
 // embedded holds the broker and database that "run --embedded" starts, and the lock on their data
 // directory.
 type embedded struct {
-	servers        node.Servers
+	servers        platform.Servers
 	bootstrap, dsn string
 	stops          []func() error
 	lock           *os.File

@@ -12,6 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -145,7 +146,7 @@ func TestEmbeddedRunRecordsUsersDatabase(t *testing.T) {
 }
 
 // brokerOnly pretends to start a broker, and panics if it is asked for a database.
-type brokerOnly struct{ node.Servers }
+type brokerOnly struct{ platform.Servers }
 
 func (brokerOnly) StartBroker(context.Context, string, string, *slog.Logger) (string, func() error, error) {
 	return "127.0.0.1:1", func() error { return nil }, nil

@@ -1,19 +1,12 @@
 package node
 
 import (
-	"context"
 	"errors"
 	"fmt"
-	"io/fs"
-	"log/slog"
-	"net/http"
 	"regexp"
 	"slices"
 	"strings"
-	"time"
 
-	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
@@ -26,7 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/flows/jobrun"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
-	"github.com/rocketcycle/rocketcycle/pkg/job"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -34,47 +27,14 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Application mirrors platform.Application; see that type for the documentation of the fields.
-// Package platform converts its type to this one, which requires identical field types. The types
-// below, like their counterparts in package platform, are therefore aliases.
-type Application struct {
-	Name               string
-	Concerns           []Concern
-	Functions          []txn.Function
-	ConfigConcerns     []concern.ConfigDefinition
-	ChangeHandlers     []ChangeHandler
-	Jobs               []job.Definition
-	Services           []Service
-	Interceptors       []grpc.UnaryServerInterceptor
-	StreamInterceptors []grpc.StreamServerInterceptor
-	Wrap               func(http.Handler) http.Handler
-	Examples           map[string]string
-	Migrations         fs.FS
-	PlatformFile       []byte
-	Commands           []*cobra.Command
-	Embedded           Servers
-	KafkaToken         func(context.Context) (token string, expires time.Time, err error)
-}
+// Application is a platform.Application with the methods that derive the parts of a node from it.
+type Application platform.Application
 
 // Concern is identical to platform.Concern.
 type Concern = concern.Definition
 
 // Service is identical to platform.Service.
 type Service = service.Definition
-
-// ChangeHandler is identical to platform.ChangeHandler.
-type ChangeHandler = struct {
-	Name    string
-	Message protoreflect.FullName
-	All     bool
-	Do      func(context.Context, *rkcyv1.Change) error
-}
-
-// Servers is identical to platform.Servers.
-type Servers = interface {
-	StartBroker(ctx context.Context, dir, addr string, logger *slog.Logger) (bootstrap string, stop func() error, err error)
-	StartDatabase(ctx context.Context, dir string, logger *slog.Logger, progress func(string)) (dsn string, stop func() error, err error)
-}
 
 // AllFunctions returns the application's own functions, and those of its services and jobs.
 func (a Application) AllFunctions() []txn.Function {
@@ -141,11 +101,11 @@ func (a Application) eventTopics() (topics []string) {
 
 // changeHandlers returns the application's change handlers and, if it has events, an event publisher for
 // each Concern.
-func (a Application) changeHandlers() []ChangeHandler {
+func (a Application) changeHandlers() []platform.ChangeHandler {
 	out := slices.Clone(a.ChangeHandlers)
 	if len(a.eventTopics()) > 0 {
 		for _, c := range a.Concerns {
-			out = append(out, ChangeHandler{Name: eventsHandler, Message: c.New().ProtoReflect().Descriptor().FullName(), All: true})
+			out = append(out, platform.ChangeHandler{Name: eventsHandler, Message: c.New().ProtoReflect().Descriptor().FullName(), All: true})
 		}
 	}
 	return out
@@ -155,7 +115,7 @@ func (a Application) changeHandlers() []ChangeHandler {
 var handlerName = regexp.MustCompile(`^[a-z][a-z0-9-]{0,29}$`)
 
 // concernOf returns the name of the Concern whose changes c receives, or "" if there is none.
-func (a Application) concernOf(c ChangeHandler) string {
+func (a Application) concernOf(c platform.ChangeHandler) string {
 	for _, k := range a.Concerns {
 		if k.New != nil && k.New().ProtoReflect().Descriptor().FullName() == c.Message {
 			return k.Name
@@ -217,7 +177,7 @@ func (a Application) Validate() error {
 			errs = append(errs,
 				fmt.Errorf("application: change handler %q handles changes to %s, which is not the type of any Concern",
 					c.Name, c.Message))
-		case slices.ContainsFunc(a.ChangeHandlers[:i], func(o ChangeHandler) bool { return o.Name == c.Name && o.Message == c.Message }):
+		case slices.ContainsFunc(a.ChangeHandlers[:i], func(o platform.ChangeHandler) bool { return o.Name == c.Name && o.Message == c.Message }):
 			errs = append(errs, fmt.Errorf("application: change handler %q of %s is listed twice", c.Name, c.Message))
 		}
 	}
@@ -231,7 +191,7 @@ func (a Application) AllConcerns() []Concern {
 	for _, c := range a.Concerns {
 		c = datamodel.WithReferrers(c, a.Concerns)
 		c.Topics = topics
-		c.Before = slices.ContainsFunc(a.ChangeHandlers, func(o ChangeHandler) bool { return a.concernOf(o) == c.Name })
+		c.Before = slices.ContainsFunc(a.ChangeHandlers, func(o platform.ChangeHandler) bool { return a.concernOf(o) == c.Name })
 		out = append(out, c)
 		for _, u := range c.Unique {
 			out = append(out, datamodel.UniqueConcern(u).WithMapping(storageapi.UniqueMapping(u.Index, &storage.IndexSource{

@@ -6,18 +6,18 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
+	"github.com/rocketcycle/rocketcycle/internal/edge/server"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
-	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
 // The defaults of the platform file match the defaults of each package.
 func TestDefaultsAgree(t *testing.T) {
-	file, processor, server := &platformv1.File{}, processor.Config{}.WithDefaults(), edge.Config{}.WithDefaults()
+	file, processor, server := &platformv1.File{}, processor.Config{}.WithDefaults(), server.Config{}.WithDefaults()
 	for name, values := range map[string][]any{
 		"workers":            {int(file.GetProcessor().GetWorkers()), processor.Workers},
 		"idempotency_window": {quantity.Duration(file.GetIdempotencyWindow()), processor.IdempotencyWindow()},

@@ -12,15 +12,14 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/edge/edgeparts"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/push"
 	"github.com/rocketcycle/rocketcycle/internal/edge/reads"
+	"github.com/rocketcycle/rocketcycle/internal/edge/server"
 	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
 	"github.com/rocketcycle/rocketcycle/internal/flows/trigger"
 	"github.com/rocketcycle/rocketcycle/internal/storage/query"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
-	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
@@ -28,7 +27,7 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// edgeRole holds the node's edge.Server, and the services of the platform that it offers next to the application's.
+// edgeRole holds the node's server, and the services of the platform that it offers next to the application's.
 type edgeRole struct {
 	*process
 	api      *adminAPI
@@ -37,7 +36,7 @@ type edgeRole struct {
 	processors *processorRole
 
 	edgeID   uint64 // marks the responses that are addressed to this edge
-	server   *edge.Server
+	server   *server.Server
 	gateway  *gateway.Gateway // of server
 	runner   submit.Runner
 	database *query.Database
@@ -63,18 +62,18 @@ func (e *edgeRole) open() (err error) {
 	cfg.Clock, cfg.Logger, cfg.TracerProvider, cfg.MeterProvider = e.cfg.Now, e.cfg.Logger, e.cfg.TracerProvider, e.cfg.MeterProvider
 	cfg.Store = e.cfg.Store
 	cfg.Wrap = app.Wrap
+	cfg.Runner = serviceRunner{&e.runner, e.database}
+	cfg.ID = e.id
+	cfg.Peers = e.peers
 	readService := service.Definition{
 		Register: func(r grpc.ServiceRegistrar, _ txn.Runner) { edgev1.RegisterReadServiceServer(r, e.reads) }, OpenAPI: edgev1.ReadOpenAPI,
 	}
 	services := append(slices.Concat(app.Services, operations), readService, e.push.Service())
-	e.server, err = edge.NewServer(cfg, serviceRunner{&e.runner, e.database}, services...)
+	e.server, err = server.New(cfg, services...)
 	if err != nil {
 		return err
 	}
-	parts := edgeparts.Of(e.server)
-	parts.ID = e.id
-	parts.Peers = e.peers
-	e.gateway = parts.Gateway
+	e.gateway = e.server.Gateway()
 	e.gateway.SetMembers(e.reads.Members())
 	return nil
 }

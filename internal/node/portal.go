@@ -16,9 +16,10 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
+	"github.com/rocketcycle/rocketcycle/internal/edge/server"
 	"github.com/rocketcycle/rocketcycle/internal/flows/jobrun"
 	"github.com/rocketcycle/rocketcycle/internal/ops/portal"
-	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -64,7 +65,7 @@ type portalRole struct {
 	security Security
 
 	// server is nil until the portal is serving.
-	server atomic.Pointer[edge.Server]
+	server atomic.Pointer[server.Server]
 }
 
 // PortalAddr returns the HTTP address of the portal, or "" before Ready or without that role.
@@ -84,12 +85,12 @@ func (n *Node) PortalGRPCAddr() string {
 	return ""
 }
 
-func (p *portalRole) newServer(addr string) (*edge.Server, error) {
+func (p *portalRole) newServer(addr string) (*server.Server, error) {
 	services, err := p.api.services(true)
 	if err != nil {
 		return nil, err
 	}
-	return edge.NewServer(p.security.Apply(p.serverConfig(addr)), nil, append(services, service.Definition{
+	return server.New(p.security.Apply(p.serverConfig(addr)), append(services, service.Definition{
 		Register: func(r grpc.ServiceRegistrar, _ txn.Runner) {
 			adminv1.RegisterPortalServiceServer(r, portalService{node: p.process})
 		},
@@ -99,18 +100,18 @@ func (p *portalRole) newServer(addr string) (*edge.Server, error) {
 
 // serverConfig configures the portal's server. Its drain timeout is short, so that open pages do
 // not delay the shutdown.
-func (p *portalRole) serverConfig(addr string) edge.Config {
+func (p *portalRole) serverConfig(addr string) server.Config {
 	host, _, _ := net.SplitHostPort(addr)
 	ip := net.ParseIP(host)
 	// The host name check protects against requests from other websites. With authentication it is
 	// unnecessary, because those websites lack the credentials.
 	local := !p.cfg.Platform.Authenticates() && (host == "localhost" || ip != nil && ip.IsLoopback())
 	pages := portal.Config{Local: local, Hosts: p.cfg.Portal.Hosts}
-	return edge.Config{
-		HTTPAddr: addr, GRPCAddr: p.cfg.Portal.GRPC, Wrap: pages.Wrap, Hosts: p.cfg.Portal.Hosts,
-		WebSocket: edge.WebSocketConfig{Disabled: true}, DrainTimeout: 2 * time.Second,
+	return server.Config{GRPCAddr: p.cfg.Portal.GRPC, Config: dispatch.Config{
+		HTTPAddr: addr, Wrap: pages.Wrap, Hosts: p.cfg.Portal.Hosts,
+		WebSocket: dispatch.WebSocketConfig{Disabled: true}, DrainTimeout: 2 * time.Second,
 		Logger: p.cfg.Logger, TracerProvider: p.cfg.TracerProvider,
-	}
+	}}
 }
 
 // start starts the portal and returns once it is serving. The portal stops when ctx is done.

@@ -7,10 +7,12 @@ import (
 	"slices"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/reload"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
+	"github.com/rocketcycle/rocketcycle/internal/edge/server"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
-	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
@@ -20,7 +22,7 @@ import (
 type Security struct {
 	auth *auth.Authenticator // nil if the platform file configures no authentication
 	dev  *devtoken.Issuer    // nil if the edge accepts no development tokens
-	tls  edge.TLSConfig
+	tls  reload.TLSFiles
 }
 
 // OpenSecurity creates the authenticator that f configures, if any. dev, if not nil, is the issuer of
@@ -28,8 +30,8 @@ type Security struct {
 func OpenSecurity(f *platformv1.File, dev *devtoken.Issuer, now func() time.Time, logger *slog.Logger) (Security, error) {
 	e := f.GetEdge()
 	s := Security{
-		dev: dev, tls: edge.TLSConfig{
-			CertFile: e.GetTls().GetCert(), KeyFile: e.GetTls().GetKey(), ClientCAFile: e.GetTls().GetClientCa(),
+		dev: dev, tls: reload.TLSFiles{
+			Cert: e.GetTls().GetCert(), Key: e.GetTls().GetKey(), CA: e.GetTls().GetClientCa(),
 		},
 	}
 	switch a := e.GetAuth(); {
@@ -46,11 +48,11 @@ func OpenSecurity(f *platformv1.File, dev *devtoken.Issuer, now func() time.Time
 }
 
 // Apply adds TLS and the authentication of the platform file to a server's configuration.
-func (s Security) Apply(c edge.Config) edge.Config {
+func (s Security) Apply(c server.Config) server.Config {
 	if s.auth != nil {
 		c.Authenticator = s.auth
 	}
-	c.TLS = s.tls
+	c.TLSFiles = s.tls
 	return c
 }
 
@@ -70,9 +72,10 @@ func (s Security) Close() {
 }
 
 // Edge returns the configuration of the server of the edge role.
-func (s Security) Edge(e *platformv1.Edge) edge.Config {
-	c := edge.Config{
-		HTTPAddr: e.GetHttp(), GRPCAddr: e.GetGrpc(),
+func (s Security) Edge(e *platformv1.Edge) server.Config {
+	c := server.Config{GRPCAddr: e.GetGrpc()}
+	c.Config = dispatch.Config{
+		HTTPAddr:       e.GetHttp(),
 		MaxInFlight:    int(e.GetMaxInFlight()),
 		AllowedOrigins: e.GetAllowedOrigins(), TrustedProxies: e.GetTrustedProxies(),
 		DrainDelay: drainDelay(e),

@@ -19,6 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/recovery"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -121,7 +122,7 @@ func (s *storageRole) runWriter(ctx context.Context, target string, readers []*s
 
 // runChangeHandler runs a change handler on one generation of a storage topic, and reports its status
 // through r.
-func (s *storageRole) runChangeHandler(ctx context.Context, h ChangeHandler, topic string, r *storageReader) error {
+func (s *storageRole) runChangeHandler(ctx context.Context, h platform.ChangeHandler, topic string, r *storageReader) error {
 	c, err := topology.ConcernOf(s.published(), r.concern)
 	if err != nil {
 		return err

@@ -16,8 +16,8 @@ import (
 	presencev1 "github.com/rocketcycle/rocketcycle/examples/presence/proto/presence/v1"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
-	"github.com/rocketcycle/rocketcycle/internal/edge/edgeparts"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
+	edgeserver "github.com/rocketcycle/rocketcycle/internal/edge/server"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
@@ -152,7 +152,7 @@ func TestAcceptedRequestCanCallItsOwnServer(t *testing.T) {
 		<-entered
 		if state == "draining" {
 			s.stop()
-			testkit.Until(t, "the server leaves", func() bool { return len(edgeparts.Of(s.Server).Peers.Nodes()) == 0 })
+			testkit.Until(t, "the server leaves", func() bool { return len((*edgeserver.Server)(s.Server).Peers().Nodes()) == 0 })
 		}
 		testkit.Until(t, "the server refuses a call that is not part of a request", func() bool {
 			_, err := findHere(t.Context(), s.Tunnel(s.Self().ID))

@@ -20,9 +20,9 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/edge/edgeparts"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
+	edgeserver "github.com/rocketcycle/rocketcycle/internal/edge/server"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -99,7 +99,7 @@ type running struct {
 	shared *grpc.ClientConn
 }
 
-func (r *running) gateway() *gateway.Gateway { return edgeparts.Of(r.Server).Gateway }
+func (r *running) gateway() *gateway.Gateway { return (*edgeserver.Server)(r.Server).Gateway() }
 
 func (r *running) Status() dispatch.Status { return r.gateway().Status() }
 

@@ -5,13 +5,14 @@ import (
 	"sync"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
+	"github.com/rocketcycle/rocketcycle/internal/edge/server"
 )
 
 // ServerFrom returns the server that has called a method or an interceptor, and with it the store, the cluster's members
 // and the tunnel. It returns nil if ctx does not come from a server. To test such a method, use package edgetest.
 func ServerFrom(ctx context.Context) *Server {
-	s, _ := dispatch.LayersFrom(ctx).Server.(*Server)
-	return s
+	s, _ := dispatch.LayersFrom(ctx).Server.(*server.Server)
+	return (*Server)(s)
 }
 
 // Layer is one of the three contexts of a call: its connection, its message or its request. It is done when that has

@@ -13,7 +13,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
-	"github.com/rocketcycle/rocketcycle/internal/edge/edgeparts"
+	edgeserver "github.com/rocketcycle/rocketcycle/internal/edge/server"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 )
 
@@ -38,7 +38,7 @@ func TestIdleSubscriptionStaysOpen(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer s.Close()
-	handler := edgeparts.Of(s).Gateway
+	handler := (*edgeserver.Server)(s).Gateway()
 	web := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		handler.ServeHTTP(w, r)
 		if w.Header().Get("X-Accel-Buffering") != "no" {

@@ -1,9 +1,5 @@
 package edge
 
-import (
-	"errors"
-)
-
 // TLSConfig names the files used for TLS. The server reloads them when they change; existing
 // connections are not affected.
 type TLSConfig struct {
@@ -15,18 +11,4 @@ type TLSConfig struct {
 	// ClientCAFile is a PEM file of CA certificates. If it is set, clients must present a
 	// certificate signed by one of these CAs.
 	ClientCAFile string
-}
-
-// Enabled reports whether TLS is configured.
-func (c TLSConfig) Enabled() bool { return c.CertFile != "" }
-
-// Validate returns an error if a required file name is missing.
-func (c TLSConfig) Validate() error {
-	switch {
-	case (c.CertFile == "") != (c.KeyFile == ""):
-		return errors.New("TLS: CertFile and KeyFile must be set together")
-	case c.ClientCAFile != "" && c.CertFile == "":
-		return errors.New("TLS: ClientCAFile needs CertFile and KeyFile")
-	}
-	return nil
 }

@@ -10,11 +10,9 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
 
-	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/job"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
@@ -74,7 +72,7 @@ type Concern = concern.Definition
 type Service = service.Definition
 
 // Servers starts a broker and a database for development. embedded.Servers implements it.
-type Servers = interface {
+type Servers interface {
 	// StartBroker starts a Kafka-compatible broker with its log in dir. It listens on addr, or on a
 	// free port if addr is empty.
 	StartBroker(ctx context.Context, dir, addr string, logger *slog.Logger) (bootstrap string, stop func() error, err error)
@@ -82,9 +80,3 @@ type Servers = interface {
 	// progress function.
 	StartDatabase(ctx context.Context, dir string, logger *slog.Logger, progress func(string)) (dsn string, stop func() error, err error)
 }
-
-// Validate returns an error that lists every problem with the application.
-func (a Application) Validate() error { return node.Application(a).Validate() }
-
-// Mappings returns the storage mappings of all Concerns and of the indexes of their unique fields.
-func (a Application) Mappings() []storage.Mapping { return node.Application(a).Mappings() }

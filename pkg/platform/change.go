@@ -10,13 +10,12 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
-	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // ChangeHandler reacts to the committed changes of one Concern. Create one with OnChange.
-type ChangeHandler = struct {
+type ChangeHandler struct {
 	// Name must be unique among the handlers of a Concern. The handler's position in the log is
 	// stored under this name. The name "events" is reserved.
 	Name string
@@ -85,7 +84,7 @@ func OnChange[M proto.Message](name string, do func(context.Context, Change[M]) 
 		}
 		change := Change[M]{
 			Key: c.GetKey(), Version: c.GetAfter().GetVersion(), Time: time.UnixMilli(c.GetEffectiveTimeMs()).UTC(),
-			TxnID: id, ID: changehandler.ID(c),
+			TxnID: id, ID: txnstate.ChangeID(c),
 		}
 		change.Before, err = decode(c.GetBefore(), c.Before != nil)
 		if err != nil {

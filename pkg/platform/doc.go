@@ -1,8 +1,8 @@
-// Package platform runs an application. An [Application] lists its Concerns, services and tables,
-// and [Main] turns it into a complete command line:
+// Package platform describes an application. An [Application] lists its Concerns, services and tables, and
+// [github.com/rocketcycle/rocketcycle/pkg/platform/cli.Main] runs it, with a complete command line:
 //
 //	func main() {
-//		os.Exit(platform.Main(platform.Application{
+//		os.Exit(cli.Main(platform.Application{
 //			Name:         "bank",
 //			Concerns:     []platform.Concern{bankv1.NewAccount(Account{})},
 //			Services:     []platform.Service{bankv1.NewBankService(Bank{})},

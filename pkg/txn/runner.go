@@ -99,20 +99,14 @@ type Result struct {
 // Submit returns errcode.Unimplemented if runner can only run transactions synchronously. The
 // runners provided by the platform and its edges support Submit.
 func Submit[R proto.Message](ctx context.Context, runner Runner, s TypedStep[R]) (ID, error) {
-	for runner != nil {
-		if r, ok := runner.(interface {
-			RunFor(ctx context.Context, s Step, wait time.Duration) (*Result, ID, error)
-		}); ok {
-			_, id, err := r.RunFor(ctx, s.Step, 0)
-			return id, err
-		}
-		inner, ok := runner.(interface{ Unwrap() Runner })
-		if !ok {
-			break
-		}
-		runner = inner.Unwrap()
+	r, ok := runner.(interface {
+		RunFor(ctx context.Context, s Step, wait time.Duration) (*Result, ID, error)
+	})
+	if !ok {
+		return ID{}, Errorf(errcode.Unimplemented, "this runner does not support Submit; use Run")
 	}
-	return ID{}, Errorf(errcode.Unimplemented, "this runner does not support Submit; use Run")
+	_, id, err := r.RunFor(ctx, s.Step, 0)
+	return id, err
 }
 
 // Do runs a function or a single command as a transaction, and returns its result.

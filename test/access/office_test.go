@@ -20,6 +20,7 @@ import (
 	"google.golang.org/protobuf/types/known/anypb"
 	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
+	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -125,7 +126,7 @@ func officeApplication() platform.Application {
 		Services:       []platform.Service{officev1.NewOffice(office{})},
 	}
 	sql := "-- +goose Up\n"
-	for _, m := range app.Mappings() {
+	for _, m := range node.Application(app).Mappings() {
 		sql += pg.Schema(m)
 	}
 	app.Migrations = fstest.MapFS{"00001_tables.sql": {Data: []byte(sql)}}

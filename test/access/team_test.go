@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
+	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
@@ -87,7 +88,7 @@ func teamApplication() platform.Application {
 		Services:  []platform.Service{teamv1.NewTeam(team{})},
 	}
 	sql := "-- +goose Up\n"
-	for _, m := range app.Mappings() {
+	for _, m := range node.Application(app).Mappings() {
 		sql += pg.Schema(m)
 	}
 	app.Migrations = fstest.MapFS{"00001_tables.sql": {Data: []byte(sql)}}

@@ -10,7 +10,7 @@ import (
 // layers. The directories of one layer are independent, except that flows are clients of the edge.
 var layers = [][]string{
 	{"cmd", "examples", "internal/testkit"},
-	{"pkg/platform"},
+	{"pkg/platform/cli", "pkg/platform/embedded", "pkg/platform/platformtest"},
 	{"internal/tool"},
 	{"internal/cli"},
 	{"internal/node"},
@@ -31,7 +31,7 @@ func place(name string) (directory string, layer int) {
 		name = "internal/edge"
 	case within(name, "pkg/storage/postgres"):
 		name = "internal/storage"
-	case within(name, "pkg") && !within(name, "pkg/platform"):
+	case within(name, "pkg") && !strings.HasPrefix(name, "pkg/platform/"):
 		name = "internal/core"
 	}
 	for layer, directories := range layers {
@@ -159,10 +159,10 @@ var rules = []struct {
 		forbids: func(p pkg, path string) bool {
 			directory, _ := place(p.name())
 			forGeneratedCode := within(p.name(), "pkg") && directory == "internal/core" && !isTestSupport(p.name())
-			return p.name() == "pkg/platform" && within(path, "internal/tool") || forGeneratedCode && within(path, "internal/core/engine")
+			return p.name() == "pkg/platform/cli" && within(path, "internal/tool") || forGeneratedCode && within(path, "internal/core/engine")
 		},
 		indirect:   true,
-		violations: [][2]string{{"pkg/platform", "internal/tool/devbroker"}, {"pkg/concern", "internal/core/engine"}},
+		violations: [][2]string{{"pkg/platform/cli", "internal/tool/devbroker"}, {"pkg/concern", "internal/core/engine"}},
 	},
 }
 

@@ -28,6 +28,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
+	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/tool/importer"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -215,7 +216,7 @@ func (w *world) run(trials []*trial) []*trial {
 		}
 	}
 	migration := "-- +goose Up\nSELECT;\n"
-	for _, m := range app.Mappings() {
+	for _, m := range node.Application(app).Mappings() {
 		migration += pg.Schema(m)
 	}
 	app.Migrations = fstest.MapFS{"00001_indexes.sql": {Data: []byte(migration)}}

@@ -12,6 +12,7 @@ import (
 	shopv1 "github.com/rocketcycle/rocketcycle/examples/shop/proto/shop/v1"
 	tpccdb "github.com/rocketcycle/rocketcycle/examples/tpcc/db"
 	tpccv1 "github.com/rocketcycle/rocketcycle/examples/tpcc/proto/tpcc/v1"
+	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/awkward"
@@ -103,7 +104,7 @@ CREATE TABLE shop.wallet (id bigint PRIMARY KEY, cents bigint NOT NULL CHECK (ce
 func (m model) application(t *testing.T, w *world) (platform.Application, *pg.Target) {
 	t.Helper()
 	app := platform.Application{Name: m.name, Concerns: m.concerns, Migrations: m.migrations}
-	target, err := pg.Open(pg.Config{DSN: w.dsn, Mappings: app.Mappings()})
+	target, err := pg.Open(pg.Config{DSN: w.dsn, Mappings: node.Application(app).Mappings()})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -22,6 +22,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/job"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
+	"github.com/rocketcycle/rocketcycle/pkg/platform/cli"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -32,7 +33,7 @@ const envBankMigrations = "RKCY_TEST_BANK_MIGRATIONS"
 // bankMain is an application whose payments move multiples of 1,000, and whose job adds 1 to each balance. The last
 // three digits of a balance thus count how often the job has been applied to it.
 func bankMain(migrations string) int {
-	return platform.Main(platform.Application{
+	return cli.Main(platform.Application{
 		Name: "bank", Migrations: os.DirFS(migrations),
 		Concerns: []platform.Concern{account.NewAccount(bank{})},
 		Services: []platform.Service{account.NewBank(bank{})},

@@ -27,6 +27,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 	"github.com/rocketcycle/rocketcycle/pkg/job"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
+	"github.com/rocketcycle/rocketcycle/pkg/platform/cli"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	jobv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/job/v1"
@@ -41,7 +42,7 @@ const (
 
 // orchardMain is an application whose job deletes the old trees, and counts them in the account "felled".
 func orchardMain(migrations string) int {
-	return platform.Main(platform.Application{
+	return cli.Main(platform.Application{
 		Name: "orchard", Migrations: os.DirFS(migrations),
 		Concerns: []platform.Concern{account.NewAccount(bank{}), nested.NewTree(nil)},
 		Services: []platform.Service{account.NewBank(orchard{})},

@@ -25,7 +25,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
-	"github.com/rocketcycle/rocketcycle/pkg/platform"
+	"github.com/rocketcycle/rocketcycle/pkg/platform/cli"
 	"github.com/rocketcycle/rocketcycle/test/internal/oncall"
 	"github.com/rocketcycle/rocketcycle/test/internal/sale"
 )
@@ -53,7 +53,7 @@ func runStadium() {
 		if os.Getenv(envByEvent) == "true" {
 			app = sale.PartitionByEvent(app)
 		}
-		os.Exit(platform.Main(app))
+		os.Exit(cli.Main(app))
 	}
 }
 

@@ -65,7 +65,7 @@ func TestChangeHandlerSurvivesPauseAndRepartition(t *testing.T) {
 		T: t, last: map[string]uint64{}, gold: map[string]int64{}, ids: map[string]bool{}, fault: errors.New("no such address"),
 	}
 	app := application()
-	app.ChangeHandlers = []node.ChangeHandler{platform.OnChange("mails", m.take)}
+	app.ChangeHandlers = []platform.ChangeHandler{platform.OnChange("mails", m.take)}
 	app.ChangeHandlers[0].All = true
 	if n, err := node.New(node.Config{Application: app, Platform: w.cfg, Roles: node.AllRoles()}); err != nil {
 		t.Fatal(err)
@@ -183,7 +183,7 @@ func TestIdleChangeHandlerGetsOffsets(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	app := application()
-	app.ChangeHandlers = []node.ChangeHandler{
+	app.ChangeHandlers = []platform.ChangeHandler{
 		platform.OnChange("search", func(context.Context, platform.Change[*rpgv1.Player]) error { return nil }),
 	}
 	w.cfg = app.Complete(w.cfg)
@@ -220,7 +220,7 @@ func TestIdleHandlerGetsRetiredGeneration(t *testing.T) {
 	t.Parallel()
 	w, m := newWorld(t), &mails{T: t, last: map[string]uint64{}, gold: map[string]int64{}, ids: map[string]bool{}}
 	app := application()
-	app.ChangeHandlers = []node.ChangeHandler{platform.OnChange("mails", m.take)}
+	app.ChangeHandlers = []platform.ChangeHandler{platform.OnChange("mails", m.take)}
 	w.cfg = app.Complete(w.cfg)
 	publish(t, w.stream, w.cfg)
 	n, _ := w.start(t, node.AllRoles()) // this node does not run the change handler

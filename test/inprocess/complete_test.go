@@ -9,6 +9,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -68,17 +69,17 @@ func TestValidateRelations(t *testing.T) {
 		}
 	}
 	do := func(context.Context, *rkcyv1.Change) error { return nil }
-	mails := node.ChangeHandler{Name: "mails", Message: "rpg.v1.Player", Do: do}
+	mails := platform.ChangeHandler{Name: "mails", Message: "rpg.v1.Player", Do: do}
 	for _, c := range []struct {
-		consumers []node.ChangeHandler
+		consumers []platform.ChangeHandler
 		want      string
 	}{
-		{[]node.ChangeHandler{mails, {Name: "mails", Message: "rpg.v1.Character", Do: do}}, ""},
-		{[]node.ChangeHandler{{Name: "Mails.1", Message: "rpg.v1.Player", Do: do}}, `name "Mails.1" is not valid`},
-		{[]node.ChangeHandler{mails, mails}, `change handler "mails" of rpg.v1.Player is listed twice`},
-		{[]node.ChangeHandler{{Name: "mails", Message: "rpg.v1.Item", Do: do}},
+		{[]platform.ChangeHandler{mails, {Name: "mails", Message: "rpg.v1.Character", Do: do}}, ""},
+		{[]platform.ChangeHandler{{Name: "Mails.1", Message: "rpg.v1.Player", Do: do}}, `name "Mails.1" is not valid`},
+		{[]platform.ChangeHandler{mails, mails}, `change handler "mails" of rpg.v1.Player is listed twice`},
+		{[]platform.ChangeHandler{{Name: "mails", Message: "rpg.v1.Item", Do: do}},
 			`change handler "mails" handles changes to rpg.v1.Item, which is not the type of any Concern`},
-		{[]node.ChangeHandler{{Name: "mails", Message: "rpg.v1.Player"}}, "a change handler needs a name and a function"},
+		{[]platform.ChangeHandler{{Name: "mails", Message: "rpg.v1.Player"}}, "a change handler needs a name and a function"},
 	} {
 		err := node.Application{Name: "game", Concerns: []node.Concern{player, character}, ChangeHandlers: c.consumers}.Validate()
 		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {

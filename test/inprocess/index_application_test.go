@@ -9,6 +9,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
+	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/indexed"
@@ -99,7 +100,7 @@ func depotApplication(statements ...string) platform.Application {
 	}
 	sql := "-- +goose Up\nCREATE TABLE shipment (s_w_id integer, s_id bigint, customer character(8) NOT NULL, " +
 		"carrier integer, total numeric NOT NULL DEFAULT 0, PRIMARY KEY (s_w_id, s_id));\n"
-	for _, m := range app.Mappings() {
+	for _, m := range node.Application(app).Mappings() {
 		if !m.Existing {
 			sql += pg.Schema(m)
 		}

@@ -218,7 +218,7 @@ func TestPublishedIndexCannotBeChanged(t *testing.T) {
 	w.wantError(err, "another definition of index shipment_by_carrier")
 
 	// The database remembers the definition too, in case it is used with another log.
-	db, err := pg.Open(pg.Config{DSN: w.dsn, Mappings: changed.Mappings()})
+	db, err := pg.Open(pg.Config{DSN: w.dsn, Mappings: node.Application(changed).Mappings()})
 	w.must(err)
 	defer db.Close()
 	_, err = db.Load(t.Context(), "shipment_by_carrier", []string{"0"})

@@ -62,7 +62,7 @@ func realmApplication() platform.Application {
 		Functions: []txn.Function{openPurse(), donate()},
 	}
 	sql := "-- +goose Up\n"
-	for _, m := range app.Mappings() {
+	for _, m := range node.Application(app).Mappings() {
 		sql += pg.Schema(m)
 	}
 	app.Migrations = fstest.MapFS{"00001_tables.sql": {Data: []byte(sql)}}

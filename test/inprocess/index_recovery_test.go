@@ -12,6 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/indexed"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
+	"github.com/rocketcycle/rocketcycle/pkg/platform/cli"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
@@ -41,7 +42,7 @@ func (w *depot) commandTo(out io.Writer, app platform.Application, args ...strin
 	w.must(err)
 	file := filepath.Join(w.t.TempDir(), "platform.json")
 	w.must(os.WriteFile(file, text, 0o600))
-	cmd := platform.Command(app)
+	cmd := cli.Command(app)
 	cmd.SetArgs(append(args, "-f", file))
 	cmd.SetOut(out)
 	cmd.SetErr(w.t.Output())

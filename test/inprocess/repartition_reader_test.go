@@ -54,7 +54,7 @@ func TestOperatorSeesRetiredTopics(t *testing.T) {
 		}
 		return nil
 	}
-	app.ChangeHandlers = []node.ChangeHandler{platform.OnChange("mails", mail)}
+	app.ChangeHandlers = []platform.ChangeHandler{platform.OnChange("mails", mail)}
 	app.ChangeHandlers[0].All = true
 	w.cfg = app.Complete(w.cfg)
 	publish(t, w.stream, w.cfg)

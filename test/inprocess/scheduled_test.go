@@ -65,7 +65,7 @@ func holdApplication() platform.Application {
 	app := platform.Application{
 		Name: "holds", Concerns: []concern.Definition{account.NewAccount(tally{})}, Functions: []txn.Function{setHolds},
 	}
-	app.Migrations = fstest.MapFS{"00001_tables.sql": {Data: []byte("-- +goose Up\n" + pg.Schema(app.Mappings()[0]))}}
+	app.Migrations = fstest.MapFS{"00001_tables.sql": {Data: []byte("-- +goose Up\n" + pg.Schema(node.Application(app).Mappings()[0]))}}
 	return app
 }
 
@@ -213,7 +213,7 @@ func TestStoredCallsAreListedShownAndCancelled(t *testing.T) {
 	ctx := t.Context()
 	version, err := registry.Current(ctx, w.log, w.file.Names())
 	w.must(err)
-	db, err := pg.Open(pg.Config{DSN: w.dsn, Mappings: app.Mappings()})
+	db, err := pg.Open(pg.Config{DSN: w.dsn, Mappings: node.Application(app).Mappings()})
 	w.must(err)
 	defer db.Close()
 	cfg := admin.Config{Log: w.log, Router: topology.NewRouter(version.GetConfig()), Primary: w.file.Primary().GetName()}

@@ -17,7 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/exchange/logic"
 	pb "github.com/rocketcycle/rocketcycle/examples/exchange/proto/exchange/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
-	"github.com/rocketcycle/rocketcycle/pkg/platform"
+	"github.com/rocketcycle/rocketcycle/pkg/platform/cli"
 )
 
 var (
@@ -34,8 +34,8 @@ func Command() *cobra.Command {
 	cmd := &cobra.Command{Use: "bots", Short: "Open four markets, and trade in them until interrupted", Args: cobra.NoArgs}
 	edge := cmd.Flags().String("edge", "", `gRPC address of the edge (default: that of a "run --embedded" in this directory)`)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		local, _ := platform.LocalRun("exchange")
-		addr := cmp.Or(*edge, local.GRPC, platform.DefaultGRPCAddr)
+		local, _ := cli.LocalRun("exchange")
+		addr := cmp.Or(*edge, local.GRPC, cli.DefaultGRPCAddr)
 		// The retries outlast the first start of the platform, which downloads PostgreSQL.
 		conn, err := client.New(client.Config{Addrs: []string{addr}, Timeout: 10 * time.Minute, Attempts: 200})
 		if err != nil {

@@ -12,7 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/platform/cli"
 )
 
 // envEdge is the environment variable that holds the edge address. "rpg edge" also reads it.
@@ -25,8 +25,8 @@ type flags struct {
 	json      bool
 }
 
-// NewCommand returns the "sim" command, given the application's storage mappings.
-func NewCommand(mappings []storage.Mapping) *cobra.Command {
+// NewCommand returns the "sim" command, given the application's Concerns.
+func NewCommand(concerns []platform.Concern) *cobra.Command {
 	var f flags
 	cmd := &cobra.Command{
 		Use:   "sim",
@@ -61,7 +61,9 @@ line is invalid, and 4 if the edge or a database cannot be reached.`,
 			return nil
 		},
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			f.Mappings = mappings
+			for _, c := range concerns {
+				f.Mappings = append(f.Mappings, c.Mapping)
+			}
 			return f.run(cmd)
 		},
 	}
@@ -73,9 +75,9 @@ line is invalid, and 4 if the edge or a database cannot be reached.`,
 	flags.IntVar(&f.Characters, "characters", 100, "number of characters to create")
 	flags.Uint64Var(&f.Seed, "seed", 0, "random seed for the requests (default: different for each run)")
 	flags.StringVar(&f.Edge, "edge", "", "gRPC address of the edge, as host:port (default: $"+envEdge+
-		" if set, else the edge of a \"run --embedded\" in this directory, else "+platform.DefaultGRPCAddr+")")
+		" if set, else the edge of a \"run --embedded\" in this directory, else "+cli.DefaultGRPCAddr+")")
 	flags.StringArrayVar(&f.postgres, "postgres", nil, "database whose rows are compared with the expected state, "+
-		"as postgres://user:password@host:port/name; may be repeated (default: $"+platform.EnvPostgresDSN+")")
+		"as postgres://user:password@host:port/name; may be repeated (default: $"+cli.EnvPostgresDSN+")")
 	flags.StringVar(&f.readyFile, "ready-file", "", "read the edge and database addresses from a file written by \"run --ready-file\"")
 	flags.DurationVar(&f.Timeout, "timeout", 10*time.Second, "timeout for each request")
 	flags.DurationVar(&f.Wait, "wait", 30*time.Second,
@@ -92,9 +94,9 @@ func usagef(format string, args ...any) error {
 // servers resolves the edge and database addresses. In order of precedence, they come from flags,
 // the ready file, environment variables, or an embedded run in the current directory.
 func (f *flags) servers() error {
-	var at platform.Addresses
+	var at cli.Addresses
 	if f.readyFile+f.Edge+os.Getenv(envEdge) == "" {
-		at, _ = platform.LocalRun("rpg")
+		at, _ = cli.LocalRun("rpg")
 	}
 	if f.readyFile != "" {
 		raw, err := os.ReadFile(f.readyFile)
@@ -113,9 +115,9 @@ func (f *flags) servers() error {
 		}
 		return ""
 	}
-	f.Edge = first(f.Edge, at.GRPC, os.Getenv(envEdge), platform.DefaultGRPCAddr)
+	f.Edge = first(f.Edge, at.GRPC, os.Getenv(envEdge), cli.DefaultGRPCAddr)
 	if len(f.postgres) == 0 {
-		if dsn := first(at.Postgres, os.Getenv(platform.EnvPostgresDSN)); dsn != "" {
+		if dsn := first(at.Postgres, os.Getenv(cli.EnvPostgresDSN)); dsn != "" {
 			f.postgres = []string{dsn}
 		}
 	}

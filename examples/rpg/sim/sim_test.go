@@ -22,6 +22,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
+	"github.com/rocketcycle/rocketcycle/pkg/platform/cli"
 )
 
 func TestMain(m *testing.M) { os.Exit(devpostgres.Main(m)) }
@@ -57,7 +58,7 @@ func game(t *testing.T) (readyFile, dsn string) {
 	app := application(t)
 	dsn = devpostgres.Test(t).NewDatabase(t)
 	readyFile = filepath.Join(t.TempDir(), "ready.json")
-	root := platform.Command(app)
+	root := cli.Command(app)
 	var out bytes.Buffer
 	root.SetOut(&out)
 	root.SetErr(&out)
@@ -94,9 +95,9 @@ func game(t *testing.T) (readyFile, dsn string) {
 // command runs "rpg sim" and returns its exit code and output.
 func command(t *testing.T, args ...string) (code int, out, errOut string) {
 	t.Helper()
-	root := platform.Command(func() platform.Application {
+	root := cli.Command(func() platform.Application {
 		app := application(t)
-		app.Commands = append(app.Commands, sim.NewCommand(app.Mappings()))
+		app.Commands = append(app.Commands, sim.NewCommand(app.Concerns))
 		return app
 	}())
 	var o, e bytes.Buffer
@@ -107,7 +108,7 @@ func command(t *testing.T, args ...string) (code int, out, errOut string) {
 	if err != nil {
 		fmt.Fprintln(&e, err)
 	}
-	return platform.ExitCode(err), o.String(), e.String()
+	return cli.ExitCode(err), o.String(), e.String()
 }
 
 func TestSimulation(t *testing.T) {
@@ -184,7 +185,7 @@ func TestSimulation(t *testing.T) {
 	})
 }
 
-func addresses(t *testing.T, file string) (at platform.Addresses) {
+func addresses(t *testing.T, file string) (at cli.Addresses) {
 	t.Helper()
 	raw, err := os.ReadFile(file)
 	if err != nil {

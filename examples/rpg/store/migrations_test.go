@@ -7,6 +7,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/rpg/logic"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
+	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
@@ -24,7 +25,7 @@ func TestMigrationsFitMappings(t *testing.T) {
 		rpgv1.NewCharacter(logic.Character{}).WithMapping(store.CharacterMapping()),
 		rpgv1.NewOffer(logic.Offer{}),
 	}}
-	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: app.Mappings()})
+	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: node.Application(app).Mappings()})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -13,6 +13,7 @@ import (
 	pb "github.com/rocketcycle/rocketcycle/examples/tpcc/proto/tpcc/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
+	"github.com/rocketcycle/rocketcycle/pkg/platform/cli"
 )
 
 // Commands returns the commands "load", "drive" and "check".
@@ -23,12 +24,12 @@ func newCommand(name, help string, run func(*cobra.Command, pb.TpccClient) error
 	cmd := &cobra.Command{Use: name, Short: help, Args: cobra.NoArgs}
 	edge := cmd.Flags().String("edge", "",
 		`gRPC address of the edge (default: $TPCC_EDGE, else the edge of a "run --embedded" in this directory, else `+
-			platform.DefaultGRPCAddr+")")
+			cli.DefaultGRPCAddr+")")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		local, _ := platform.LocalRun("tpcc")
+		local, _ := cli.LocalRun("tpcc")
 		// The client repeats a request with the same idempotency key, so a run outlasts a quick restart of the platform.
 		conn, err := client.New(client.Config{
-			Addrs:   []string{cmp.Or(*edge, os.Getenv("TPCC_EDGE"), local.GRPC, platform.DefaultGRPCAddr)},
+			Addrs:   []string{cmp.Or(*edge, os.Getenv("TPCC_EDGE"), local.GRPC, cli.DefaultGRPCAddr)},
 			Timeout: 2 * time.Minute, Attempts: 12,
 		})
 		if err != nil {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
 )
 
 // Exit codes of a program that runs these commands.
@@ -29,16 +30,7 @@ const (
 )
 
 // ExitError is an error with an exit code for the program.
-type ExitError struct {
-	Code int
-	Err  error
-}
-
-// Error returns the text of Err.
-func (e *ExitError) Error() string { return e.Err.Error() }
-
-// Unwrap returns Err.
-func (e *ExitError) Unwrap() error { return e.Err }
+type ExitError = platform.ExitError
 
 func usagef(format string, args ...any) error {
 	return &ExitError{Code: ExitUsage, Err: fmt.Errorf(format, args...)}

@@ -4,9 +4,6 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"fmt"
-
-	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
-	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // Metadata is the state that a change handler stores with its committed offset. That offset points
@@ -95,13 +92,4 @@ func (n Metadata) sequences() (out []uint64) {
 		out = append(out, number)
 	}
 	return out
-}
-
-// ID returns the unique ID of a change, which is the same in every delivery.
-func ID(c *rkcyv1.Change) string {
-	id, err := txnstate.IDFromBytes(c.GetTxnId())
-	if err != nil {
-		return ""
-	}
-	return fmt.Sprintf("%s-%d", id, c.GetVisit())
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -52,7 +53,7 @@ type change struct {
 }
 
 // id returns the ID of the change, or an ID based on its offset if it cannot be decoded.
-func (c *change) id() string { return cmp.Or(ID(c.Change), fmt.Sprint("at-", c.offset)) }
+func (c *change) id() string { return cmp.Or(txnstate.ChangeID(c.Change), fmt.Sprint("at-", c.offset)) }
 
 func newPartition(w *Worker, tp logrecord.TopicPartition) *partition {
 	p := &partition{w: w, tp: tp, paused: true, queues: map[string][]*change{}}

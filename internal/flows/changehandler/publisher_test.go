@@ -20,6 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint/failpointtest"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
@@ -152,7 +153,7 @@ func TestEncodeSetsCloudEventsHeaders(t *testing.T) {
 		}
 		kind := map[bool]string{false: "json", true: "protobuf"}[protobuf]
 		want := fmt.Sprintf("ce_specversion=1.0 ce_id=%s-0 ce_source=/shop/test/bill ce_type=golden.event.BillPaid "+
-			"ce_subject=b ce_time=2023-11-14T22:13:20.123Z content-type=application/%s", changehandler.ID(c), kind)
+			"ce_subject=b ce_time=2023-11-14T22:13:20.123Z content-type=application/%s", txnstate.ChangeID(c), kind)
 		if got := strings.Join(headers, " "); got != want || r.Topic != "shop.bills" || string(r.Key) != "b" {
 			t.Errorf("%s[%s] has the headers\n%s, want\n%s", r.Topic, r.Key, got, want)
 		}

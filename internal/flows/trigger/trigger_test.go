@@ -9,7 +9,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
-	"github.com/rocketcycle/rocketcycle/internal/edge/edgeparts"
+	edgeserver "github.com/rocketcycle/rocketcycle/internal/edge/server"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
@@ -40,7 +40,7 @@ func TestRejectionAfterUnknownOutcomeIsUncertain(t *testing.T) {
 		}
 		t.Cleanup(server.Close)
 		r := &Runner{
-			Server: edgeparts.Of(server).Gateway, State: func() *registry.State { return &registry.State{} }, Now: time.Now,
+			Server: (*edgeserver.Server)(server).Gateway(), State: func() *registry.State { return &registry.State{} }, Now: time.Now,
 			Logger: slog.New(slog.DiscardHandler),
 		}
 		ids, err := r.callOnce(t.Context(), auth.Principal{Kind: auth.KindSource, Name: "s", Role: auth.Submitter}, false, time.Now(),

@@ -15,7 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/fieldmaskpb"
 
-	"github.com/rocketcycle/rocketcycle/internal/edge/edgeparts"
+	edgeserver "github.com/rocketcycle/rocketcycle/internal/edge/server"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/existing"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/teller"
@@ -229,7 +229,7 @@ func TestPlatformCallsGeneratedMethod(t *testing.T) {
 	}
 	for range 2 {
 		schedule := auth.Principal{Kind: "schedule", Name: "rent", Role: auth.Submitter}
-		id, _, err := edgeparts.Of(server).Gateway.Call(t.Context(), schedule, true, request)
+		id, _, err := (*edgeserver.Server)(server).Gateway().Call(t.Context(), schedule, true, request)
 		b.want(codes.OK, 9)(id, err)
 	}
 }

@@ -47,7 +47,7 @@ func rpg(t *testing.T) *cobra.Command {
 		Services:       edge.Services(),
 		Migrations:     db.Migrations(), PlatformFile: file,
 	}
-	app.Commands = []*cobra.Command{sim.NewCommand(app.Mappings())}
+	app.Commands = []*cobra.Command{sim.NewCommand(app.Concerns)}
 	return cli.New(app)
 }
 

@@ -362,20 +362,17 @@ func FuzzDeliver(f *testing.F) {
 // through Unwrap.
 type (
 	waiting struct{ txn.Runner }
-	wrapped struct{ txn.Runner }
 )
 
-func (w wrapped) Unwrap() txn.Runner { return w.Runner }
-
-// txn.Submit unwraps runners until it finds one that can submit without waiting.
+// txn.Submit needs a runner that can submit without waiting.
 func TestSubmit(t *testing.T) {
 	c, log := newTestClient(t, nil)
 	step := txntest.Thing("Do", "k")
-	id, err := txn.Submit(t.Context(), wrapped{c}, step)
+	id, err := txn.Submit(t.Context(), c, step)
 	if err != nil || len(log.sent) != 1 || id != txn.ID(log.sent[0].GetTxn().GetId()) {
 		t.Errorf("%v, %v", id, err)
 	}
-	if _, err := txn.Submit(t.Context(), wrapped{waiting{c}}, step); txn.CodeOf(err) != errcode.Unimplemented || len(log.sent) != 1 {
+	if _, err := txn.Submit(t.Context(), waiting{c}, step); txn.CodeOf(err) != errcode.Unimplemented || len(log.sent) != 1 {
 		t.Errorf("a runner that waits: %v", err)
 	}
 }

@@ -7,6 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -102,8 +104,10 @@ func (f *faults) add(fault Fault) (remove func()) {
 	}
 }
 
-// Unwrap returns the underlying runner.
-func (f *faults) Unwrap() txn.Runner { return f.runner }
+// Read implements postgres.Reader. The faults do not apply to it.
+func (f *faults) Read(ctx context.Context, consistency storage.Consistency, fn func(postgres.Tx) error, concerns ...string) error {
+	return postgres.ReaderOf(f.runner).Read(ctx, consistency, fn, concerns...)
+}
 
 // Run implements txn.Runner.
 func (f *faults) Run(ctx context.Context, step txn.Step) (*txn.Result, error) {

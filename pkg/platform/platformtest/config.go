@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
 )
@@ -69,7 +70,7 @@ func (c Config) WithDefaults() Config {
 
 // Validate returns an error that lists every problem with c.
 func (c Config) Validate() error {
-	errs := []error{c.Application.Validate()}
+	errs := []error{node.Application(c.Application).Validate()}
 	if c.Partitions < 0 || c.Processors < 0 || c.SessionTimeout < 0 || c.Timeout < 0 {
 		errs = append(errs, errors.New("none of Partitions, Processors, SessionTimeout and Timeout may be negative"))
 	}

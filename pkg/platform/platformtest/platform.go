@@ -21,6 +21,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/ops/admin"
@@ -30,6 +31,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/tool/devbroker"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/edgetest"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
@@ -89,7 +92,7 @@ func Start(t testing.TB, cfg Config) *Platform {
 	p.tokens.Open = !cfg.RequireCredentials
 	p.application = p.faults.within(node.Application(cfg.Application))
 	if cfg.DSN == "" {
-		p.memory = memstore.NewMemory(cfg.Application.Mappings()...)
+		p.memory = memstore.NewMemory(node.Application(cfg.Application).Mappings()...)
 		if cfg.Clock != nil {
 			p.memory.Now = cfg.Clock.Now
 		}
@@ -246,7 +249,7 @@ func (p *Platform) openTarget(t *platformv1.Target) (node.Target, error) {
 	if p.memory != nil {
 		return outage{memory{p.memory}, &p.unavailable}, nil
 	}
-	db, err := pg.Open(pg.Config{DSN: t.GetDsn(), Mappings: p.cfg.Application.Mappings(), LoadTimeout: p.cfg.Timeout, Logger: p.logger})
+	db, err := pg.Open(pg.Config{DSN: t.GetDsn(), Mappings: node.Application(p.cfg.Application).Mappings(), LoadTimeout: p.cfg.Timeout, Logger: p.logger})
 	if err != nil {
 		return nil, err
 	}
@@ -278,12 +281,20 @@ func (p *Platform) run() {
 	p.clients = edgetest.Connect(p.t, p.edge.node.HTTPAddr(), p.edge.node.GRPCAddr())
 }
 
-// Unwrap returns the edge's runner, which lets postgres.ReaderOf find the database.
-func (p *Platform) Unwrap() txn.Runner { return p.runner }
-
 // Run implements txn.Runner, using the edge's runner.
 func (p *Platform) Run(ctx context.Context, step txn.Step) (*txn.Result, error) {
 	return p.runner.Run(ctx, step)
+}
+
+// RunFor lets txn.Submit use the platform as its runner. It returns a nil result if the transaction is still running
+// after wait.
+func (p *Platform) RunFor(ctx context.Context, step txn.Step, wait time.Duration) (*txn.Result, txn.ID, error) {
+	return p.runner.(dispatch.Runner).RunFor(ctx, step, wait) //nolint:forcetypeassert // every service gets one
+}
+
+// Read implements postgres.Reader, using the edge's database.
+func (p *Platform) Read(ctx context.Context, consistency storage.Consistency, fn func(postgres.Tx) error, concerns ...string) error {
+	return postgres.ReaderOf(p.runner).Read(ctx, consistency, fn, concerns...)
 }
 
 // Conn returns a gRPC connection to the edge, for use with generated stubs.

@@ -15,7 +15,7 @@ type Config struct {
 	// of keyword=value pairs. The extra parameter password_file names a file that contains the
 	// password.
 	DSN string
-	// Mappings lists the mappings of the Concerns to read; see platform.Application.Mappings.
+	// Mappings lists the mappings of the Concerns to read: the field Mapping of each platform.Concern.
 	Mappings []storage.Mapping
 	// LoadTimeout limits the duration of one Load. The default is 2 s.
 	LoadTimeout time.Duration

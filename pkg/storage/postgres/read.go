@@ -25,18 +25,11 @@ type Reader interface {
 	Read(ctx context.Context, consistency storage.Consistency, fn func(Tx) error, concerns ...string) error
 }
 
-// ReaderOf returns the Reader associated with the runner that an edge passes to its services. If
-// there is no database, as in some tests, every Read fails with errcode.Unimplemented.
+// ReaderOf returns the Reader of the runner that an edge passes to its services, or of a platformtest.Platform. If there
+// is no database, as in some tests, every Read fails with errcode.Unimplemented. To fake one, give a runner the method Read.
 func ReaderOf(runner txn.Runner) Reader {
-	for runner != nil {
-		if r, ok := runner.(Reader); ok {
-			return r
-		}
-		inner, ok := runner.(interface{ Unwrap() txn.Runner })
-		if !ok {
-			break
-		}
-		runner = inner.Unwrap()
+	if r, ok := runner.(Reader); ok {
+		return r
 	}
 	return noReader{}
 }
@@ -44,5 +37,5 @@ func ReaderOf(runner txn.Runner) Reader {
 type noReader struct{}
 
 func (noReader) Read(context.Context, storage.Consistency, func(Tx) error, ...string) error {
-	return txn.Errorf(errcode.Unimplemented, "this edge has no database to read from; in tests use platformtest with a DSN")
+	return txn.Errorf(errcode.Unimplemented, "this runner has no database; use the one from the edge or, in tests, platformtest with a DSN")
 }

@@ -17,7 +17,7 @@ import (
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
-// Config configures a Gateway. Fields without a comment are documented in edge.Config, which also
+// Config configures a Gateway. Fields without a comment are documented in edge.Config. Package server
 // applies their defaults and validates them.
 type Config struct {
 	HTTPAddr           string // its host name is accepted in the Host header
@@ -44,7 +44,7 @@ type Config struct {
 	MeterProvider      metric.MeterProvider
 	Logger             *slog.Logger
 
-	// Server is the *edge.Server, which methods find in their context.
+	// Server is the *server.Server, which methods find in their context.
 	Server any
 	// Runner is the runner of the services, or nil.
 	Runner txn.Runner

@@ -51,9 +51,6 @@ func (r Runner) checkContext(ctx context.Context, step txn.Step) error {
 	return checkTunneled(ctx, step)
 }
 
-// Unwrap returns the underlying runner.
-func (r Runner) Unwrap() txn.Runner { return r.Runner }
-
 // Run implements txn.Runner.
 func (r Runner) Run(ctx context.Context, step txn.Step) (*txn.Result, error) {
 	if err := r.checkContext(ctx, step); err != nil {

@@ -3,12 +3,12 @@ package main
 
 import (
 	_ "embed"
+	pb "ledger/proto/ledger/v1"
 	"os"
 	"path/filepath"
 
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
-
-	pb "ledger/proto/ledger/v1"
+	"github.com/rocketcycle/rocketcycle/pkg/platform/cli"
 )
 
 //go:embed platform.yaml
@@ -21,7 +21,7 @@ func main() {
 		panic(err)
 	}
 	migrations := os.DirFS(filepath.Join(filepath.Dir(program), "..", "db", "migrations"))
-	os.Exit(platform.Main(platform.Application{
+	os.Exit(cli.Main(platform.Application{
 		Name: "ledger",
 		Concerns: []platform.Concern{
 			pb.NewAccount(Account{}),

@@ -1,4 +1,4 @@
-package edge
+package server
 
 import (
 	"crypto/tls"
@@ -12,42 +12,20 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/reload"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-// gatewayConfig returns the configuration of the server's gateway. encryption is nil without TLS.
-func gatewayConfig(s *Server, c Config, encryption *tls.Config, rules *access.Rules, runner txn.Runner) dispatch.Config {
-	return dispatch.Config{
-		HTTPAddr:           c.HTTPAddr,
-		MaxRequestBytes:    c.MaxRequestBytes,
-		MaxInFlight:        c.MaxInFlight,
-		Callers:            c.Callers,
-		Clock:              c.Clock,
-		DefaultTimeout:     c.DefaultTimeout,
-		DrainDelay:         c.DrainDelay,
-		DrainTimeout:       c.DrainTimeout,
-		AllowedOrigins:     c.AllowedOrigins,
-		Hosts:              c.Hosts,
-		WebSocket:          dispatch.WebSocketConfig(c.WebSocket),
-		RESTDisabled:       c.RESTDisabled,
-		MaxSubscriptions:   c.MaxSubscriptions,
-		SlowReader:         c.SlowReader,
-		AccessLog:          c.AccessLog,
-		Wrap:               c.Wrap,
-		Authenticator:      c.Authenticator,
-		Interceptors:       c.Interceptors,
-		StreamInterceptors: c.StreamInterceptors,
-		TrustedProxies:     c.TrustedProxies,
-		TracerProvider:     c.TracerProvider,
-		MeterProvider:      c.MeterProvider,
-		Logger:             c.Logger,
-		Server:             s,
-		Runner:             runner,
-		Rules:              rules,
-		TLS:                encryption,
-		GRPCOptions:        grpcKeepalive(c.Keepalive),
-		ConfigureHTTP:      func(web *http.Server) { configureHTTP(c.Keepalive, web) },
+// gatewayConfig returns the configuration of the server's gateway, with the fields that derive from the rest of Config.
+func (s *Server) gatewayConfig() (c dispatch.Config, err error) {
+	c = s.cfg.Config
+	c.Server = s
+	c.GRPCOptions = grpcKeepalive(s.cfg.Keepalive)
+	c.ConfigureHTTP = func(web *http.Server) { configureHTTP(s.cfg.Keepalive, web) }
+	c.TLS, err = loadTLS(s.cfg.TLSFiles, c.Logger)
+	if err != nil {
+		return c, err
 	}
+	c.Rules, err = access.NewRules(s.cfg.Concerns...)
+	return c, err
 }
 
 // grpcKeepalive returns the gRPC server options for c.
@@ -77,11 +55,11 @@ func configureHTTP(c KeepaliveConfig, web *http.Server) {
 }
 
 // loadTLS returns the listeners' TLS configuration, or nil if TLS is off.
-func loadTLS(c TLSConfig, logger *slog.Logger) (*tls.Config, error) {
-	if !c.Enabled() {
+func loadTLS(c reload.TLSFiles, logger *slog.Logger) (*tls.Config, error) {
+	if c.Cert == "" {
 		return nil, nil //nolint:nilnil // nil means that TLS is off
 	}
-	files, err := reload.OpenTLS(reload.TLSFiles{Cert: c.CertFile, Key: c.KeyFile, CA: c.ClientCAFile}, logger)
+	files, err := reload.OpenTLS(c, logger)
 	if err != nil {
 		return nil, fmt.Errorf("TLS: %w", err)
 	}

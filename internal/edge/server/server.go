@@ -1,4 +1,4 @@
-package edge
+package server
 
 import (
 	"context"
@@ -12,8 +12,6 @@ import (
 	"github.com/google/uuid"
 	"google.golang.org/grpc"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/access"
-	"github.com/rocketcycle/rocketcycle/internal/edge/edgeparts"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/edge/memberships"
@@ -25,15 +23,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// Server is an edge. It consists of a gateway, which serves gRPC services on every protocol, and a store. With
-// Config.Cluster it finds other servers, and with Config.Tunnel it can call them.
-//
-// A Server goes through the states new → ready → draining → stopped, and cannot be restarted. Its methods are safe for
-// concurrent use. Two servers in one process share no state.
+// Server is a gateway with its listeners, its store and its place in a cluster. Its methods that edge.Server also has
+// are documented there.
 type Server struct {
-	holder //nolint:unused // edgeparts.Of uses it
-
 	cfg     Config
+	gateway *gateway.Gateway
 	store   *store.Store
 	started atomic.Bool
 	ready   chan struct{}
@@ -43,45 +37,39 @@ type Server struct {
 	grpcAddr string
 }
 
-// holder has the gateway, the cluster and the tunnel. The alias keeps the embedded field unexported.
-type holder = edgeparts.Holder //nolint:unused // see Server
-
-// NewServer returns a server for the given services, whose methods run their transactions through runner. If runner
-// is nil, transactions fail. NewServer starts goroutines, so the caller must call Run or Close.
-func NewServer(cfg Config, runner txn.Runner, services ...service.Definition) (*Server, error) {
+// New returns a server for the given services. It starts goroutines, so the caller must call Run or Close.
+func New(cfg Config, services ...service.Definition) (*Server, error) {
 	cfg = cfg.WithDefaults()
-	if err := cfg.Validate(); err != nil {
-		return nil, fmt.Errorf("edge: %w", err)
-	}
-	encryption, err := loadTLS(cfg.TLS, cfg.Logger)
+	err := cfg.Validate()
 	if err != nil {
 		return nil, fmt.Errorf("edge: %w", err)
 	}
-	rules, err := access.NewRules(cfg.Concerns...)
-	if err != nil {
-		return nil, fmt.Errorf("edge: %w", err)
+	if cfg.Peers == nil {
+		cfg.ID = uuid.NewString()
+		cfg.Peers = peers.New(cfg.peers(), cfg.Logger)
 	}
 	s := &Server{cfg: cfg, ready: make(chan struct{})}
+	gatewayConfig, err := s.gatewayConfig()
+	if err != nil {
+		return nil, fmt.Errorf("edge: %w", err)
+	}
 	s.store, err = store.New(cfg.Store)
 	if err != nil {
 		return nil, fmt.Errorf("edge: %w", err)
 	}
-	if runner == nil {
-		runner = noRunner{}
-	}
-	g, err := gateway.New(gatewayConfig(s, cfg, encryption, rules, runner), servicesOf(runner, services)...)
+	s.gateway, err = gateway.New(gatewayConfig, servicesOf(cfg.Runner, services)...)
 	if err != nil {
 		return nil, fmt.Errorf("edge: %w", err)
 	}
-	g.SetMembers(memberships.New(rules, reads.Linearizable(runner))) // a platform replaces it with one that reads directly
-	*edgeparts.Of(s) = edgeparts.Parts{Gateway: g, ID: uuid.NewString(), Peers: peers.New(cfg.peers(), cfg.Logger)}
+	// A node replaces the cache with one that reads directly.
+	s.gateway.SetMembers(memberships.New(gatewayConfig.Rules, reads.Linearizable(cfg.Runner)))
 	return s, nil
 }
 
-// Run listens and serves until ctx ends, and then drains: it reports not serving, stops accepting
-// requests after DrainDelay, and waits up to DrainTimeout for running requests. It returns nil
-// after a clean drain, and an error if a listener failed or requests were aborted. Run may be
-// called only once.
+// Gateway returns the part of the server that handles requests.
+func (s *Server) Gateway() *gateway.Gateway { return s.gateway }
+
+// Run serves until ctx ends, and then drains.
 func (s *Server) Run(ctx context.Context) error {
 	if !s.started.CompareAndSwap(false, true) {
 		return errors.New("edge: Run was already called")
@@ -108,16 +96,15 @@ func (s *Server) Run(ctx context.Context) error {
 	s.mu.Unlock()
 	close(s.ready)
 	s.cfg.Logger.InfoContext(ctx, "edge is ready", "http", s.HTTPAddr(), "grpc", s.GRPCAddr())
-	if err := edgeparts.Of(s).Gateway.Serve(ctx, httpListener, grpcListener); err != nil {
+	if err := s.gateway.Serve(ctx, httpListener, grpcListener); err != nil {
 		return fmt.Errorf("edge: %w", err)
 	}
 	return nil
 }
 
-// Close releases a server on which Run was not called. To stop a running server, cancel the context of Run instead.
-// Close may be called more than once.
+// Close releases a server on which Run was not called.
 func (s *Server) Close() {
-	edgeparts.Of(s).Gateway.Close()
+	s.gateway.Close()
 	if err := s.store.Close(); err != nil {
 		s.cfg.Logger.Warn("cannot close the edge's store", "error", err)
 	}
@@ -135,9 +122,8 @@ func cannotListen(what string, err error) error {
 // Ready returns a channel that is closed once the server listens on both addresses.
 func (s *Server) Ready() <-chan struct{} { return s.ready }
 
-// SetServing sets the status that /readyz and the gRPC health service report until the server drains. It is initially
-// true. The server accepts requests either way.
-func (s *Server) SetServing(serving bool) { edgeparts.Of(s).Gateway.SetServing(serving) }
+// SetServing sets the status that the health checks report.
+func (s *Server) SetServing(serving bool) { s.gateway.SetServing(serving) }
 
 // Store returns the server's store, which it closes when it stops.
 func (s *Server) Store() *store.Store { return s.store }
