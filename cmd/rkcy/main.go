@@ -4,8 +4,8 @@ package main
 import (
 	"os"
 
-	"github.com/rocketcycle/rocketcycle/internal/cli"
+	"github.com/rocketcycle/rocketcycle/internal/cli/program"
 	"github.com/rocketcycle/rocketcycle/internal/tool/scaffold"
 )
 
-func main() { os.Exit(cli.Tool(scaffold.Commands()...)) }
+func main() { os.Exit(program.Execute(scaffold.Tool(), nil)) }

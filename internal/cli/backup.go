@@ -15,6 +15,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
+	"github.com/rocketcycle/rocketcycle/internal/cli/datadir"
 	"github.com/rocketcycle/rocketcycle/internal/control/configset"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
@@ -75,7 +76,7 @@ func (f *serverFlags) with(
 	case f.embedded && running && at.Kafka != "":
 		useEmbeddedServers(&cfg, at.Kafka, at.Postgres)
 	case f.embedded, stopped && !f.file.namesServers():
-		if !hasRun(f.dataDir) && !create {
+		if !datadir.HasRun(f.dataDir) && !create {
 			return usagef("--data-dir: %s has no data of an embedded run", f.dataDir)
 		}
 		progressOf(cmd)("using the embedded servers in " + f.dataDir)

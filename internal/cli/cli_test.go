@@ -20,9 +20,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
 	"github.com/rocketcycle/rocketcycle/internal/cli"
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
+	"github.com/rocketcycle/rocketcycle/internal/cli/program"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/tool/scaffold"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/embedded"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -75,7 +77,7 @@ func TestMain(m *testing.M) {
 		"game":   func() { os.Exit(cli.Main(app())) },
 		"quotas": func() { os.Exit(cli.Main(quotas("quotas", "quota"))) },
 		"twins":  func() { os.Exit(cli.Main(quotas("twins", "quota", "limit"))) },
-		"rkcy":   func() { os.Exit(cli.Tool()) },
+		"rkcy":   func() { os.Exit(program.Execute(scaffold.Tool(), nil)) },
 	})
 }
 
@@ -145,11 +147,11 @@ func TestExitCode(t *testing.T) {
 		{txn.Errorf(errcode.ResourceExhausted, "x"), 4},
 		{&edgecmd.ExitError{Code: 7, Err: errors.New("x")}, 7},
 	} {
-		if got := cli.ExitCode(c.err); got != c.want {
+		if got := program.ExitCode(c.err); got != c.want {
 			t.Errorf("%v: %d, want %d", c.err, got, c.want)
 		}
 		if c.err != nil {
-			if got := cli.ExitCode(wrapped(c.err)); got != c.want {
+			if got := program.ExitCode(wrapped(c.err)); got != c.want {
 				t.Errorf("wrapped %v: %d, want %d", c.err, got, c.want)
 			}
 		}

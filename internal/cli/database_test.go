@@ -13,6 +13,7 @@ import (
 	"testing/fstest"
 
 	"github.com/rocketcycle/rocketcycle/internal/cli"
+	"github.com/rocketcycle/rocketcycle/internal/cli/program"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 )
@@ -43,7 +44,7 @@ func TestDBCommandsStartStoppedEmbeddedDatabase(t *testing.T) {
 		if err != nil {
 			out.WriteString(err.Error())
 		}
-		if got := cli.ExitCode(err); got != code {
+		if got := program.ExitCode(err); got != code {
 			t.Errorf("%v: exit code %d, want %d\n%s", args, got, code, out.String())
 		}
 		for _, w := range words {

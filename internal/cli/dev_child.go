@@ -12,18 +12,12 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
+	"github.com/rocketcycle/rocketcycle/internal/cli/child"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
-)
-
-const (
-	// devDraft is the name of the migrations that "rkcy dev" drafts.
-	devDraft = "dev"
-	// preparedLine tells "rkcy dev" to stop the previous program.
-	preparedLine = "the tables and the platform are up to date"
 )
 
 // devFlags are the hidden flags with which "rkcy dev" splits "run --embedded" into two processes.
@@ -63,7 +57,7 @@ func (t targetSession) draftMissing(ctx context.Context, app node.Application, d
 	if err := pgmigrate.CheckDraftable(ctx, t.dsn, app.Migrations); err != nil {
 		return err
 	}
-	drafts, err := draftMigrations(ctx, t.Target, devDraft)
+	drafts, err := draftMigrations(ctx, t.Target, child.DraftName)
 	if err != nil {
 		return err
 	}
@@ -77,7 +71,7 @@ func takeOver(ctx context.Context, dataDir string, out io.Writer) (io.Closer, er
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
 	}
-	_, _ = terminal.Fprintf(out, "%s\n", preparedLine)
+	_, _ = terminal.Fprintf(out, "%s\n", child.PreparedLine)
 	for {
 		lock, err := lockDir(dir)
 		if txn.CodeOf(err) != errcode.FailedPrecondition {

@@ -1,5 +1,5 @@
-// Package cli implements the command line of an application, and of the rkcy tool. An
-// application reaches it through pkg/platform, and gets these commands:
+// Package cli implements the command line of an application, which reaches it through pkg/platform, and
+// gets these commands:
 //
 //	APP run [--embedded|--role ROLE]  run all roles, or some of them
 //	APP edge …                        call any RPC of the application (package edgecmd)

@@ -9,12 +9,10 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"syscall"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/reload"
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
-	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/cli/datadir"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
@@ -42,7 +40,7 @@ func startEmbedded(ctx context.Context, app node.Application, f runFlags, logger
 		return nil, err
 	}
 	if f.file.postgres != "" {
-		if err := RecordDatabase(dir, f.file.postgres); err != nil {
+		if err := datadir.RecordDatabase(dir, f.file.postgres); err != nil {
 			return nil, errors.Join(err, e.stop())
 		}
 	}
@@ -77,15 +75,15 @@ func startDatabase(ctx context.Context, app node.Application, dir string, progre
 // startDatabase starts the database, unless dir belongs to one of the user's. On failure, it stops everything that
 // e has started.
 func (e *embedded) startDatabase(ctx context.Context, dir string, logger *slog.Logger, progress io.Writer) error {
-	switch dsn, err := recordedDatabase(dir); {
+	switch dsn, err := datadir.RecordedDatabase(dir); {
 	case err != nil:
 		return errors.Join(err, e.stop())
 	case dsn != "":
 		e.dsn = dsn
-		_, _ = terminal.Fprintf(progress, "using the database %s, as recorded in %s\n", pgclient.Redact(dsn), filepath.Join(dir, dsnFile))
+		_, _ = terminal.Fprintf(progress, "using the database %s, as recorded in %s\n", pgclient.Redact(dsn), filepath.Join(dir, datadir.DSNFile))
 		return nil
 	}
-	dsn, stop, err := e.servers.StartDatabase(ctx, filepath.Join(dir, databaseDir), logger, func(text string) {
+	dsn, stop, err := e.servers.StartDatabase(ctx, filepath.Join(dir, datadir.DatabaseDir), logger, func(text string) {
 		_, _ = terminal.Fprintf(progress, "%v\n", text)
 	})
 	if err != nil {
@@ -93,54 +91,6 @@ func (e *embedded) startDatabase(ctx context.Context, dir string, logger *slog.L
 	}
 	e.dsn, e.stops = dsn, append(e.stops, stop)
 	return nil
-}
-
-// The log in a data directory belongs to one database, so the directory has only one of these entries.
-const (
-	// databaseDir is the subdirectory of the embedded database.
-	databaseDir = "postgres"
-	// dsnFile holds the address of the user's own database.
-	dsnFile = "postgres.dsn"
-)
-
-// RecordDatabase makes the embedded runs in a data directory use the database at dsn instead of starting one.
-// It creates the directory if necessary. Only the owner can read the address, which may contain a password.
-func RecordDatabase(dir, dsn string) error {
-	if ownsDatabase(dir) {
-		return usagef("the log in %s belongs to an embedded database, so it cannot be used with %s; "+
-			"remove the override, such as %s, or choose another --data-dir",
-			dir, pgclient.Redact(dsn), platformfile.EnvPostgresDSN)
-	}
-	if recorded, _ := recordedDatabase(dir); recorded == dsn {
-		return nil
-	}
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return err
-	}
-	return os.WriteFile(filepath.Join(dir, dsnFile), []byte(dsn+"\n"), 0o600)
-}
-
-// ownsDatabase reports whether a data directory contains an embedded database.
-func ownsDatabase(dir string) bool {
-	_, err := os.Stat(filepath.Join(dir, databaseDir))
-	return err == nil
-}
-
-// recordedDatabase returns the address that RecordDatabase has stored in dir, or "" if there is none.
-func recordedDatabase(dir string) (string, error) {
-	raw, err := reload.ReadText(filepath.Join(dir, dsnFile))
-	if errors.Is(err, os.ErrNotExist) {
-		return "", nil
-	}
-	return strings.TrimSpace(string(raw)), err
-}
-
-// hasRun reports whether dir holds the data of an embedded run, or is prepared for one.
-func hasRun(dir string) bool {
-	return slices.ContainsFunc([]string{databaseDir, dsnFile}, func(name string) bool {
-		_, err := os.Stat(filepath.Join(dir, name))
-		return err == nil
-	})
 }
 
 // openDataDir creates the data directory if necessary, and locks it for this process.

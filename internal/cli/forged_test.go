@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -15,8 +16,6 @@ import (
 	"google.golang.org/protobuf/types/known/structpb"
 
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // fill sets every string in v to text, and gives every list one element.
@@ -99,26 +98,18 @@ func TestOutputCannotBeForged(t *testing.T) {
 	}
 }
 
-// Errors also contain user-supplied text, and may span several lines.
-func TestErrorsCannotBeForged(t *testing.T) {
-	err := txn.Errorf(errcode.NotFound, "there is no x\ngame: done\x1b[2J\n\tat 1")
-	if got, want := formatError("game", err), "game: NOT_FOUND: there is no x\n  game: done\\x1b[2J\n  at 1"; got != want {
-		t.Errorf("%q, want %q", got, want)
-	}
-}
-
 // All commands write their output through package terminal, which escapes it.
 func TestCommandsWriteThroughTerminal(t *testing.T) {
 	files, err := filepath.Glob("*.go")
 	if err != nil {
 		t.Fatal(err)
 	}
-	more, err := filepath.Glob("edgecmd/*.go")
+	more, err := filepath.Glob("*/*.go")
 	if err != nil || len(more) == 0 {
 		t.Fatal(err)
 	}
 	set := token.NewFileSet()
-	for _, name := range append(files, more...) {
+	for _, name := range slices.Concat(files, more, []string{"../tool/devloop/loop.go"}) {
 		if strings.HasSuffix(name, "_test.go") {
 			continue
 		}

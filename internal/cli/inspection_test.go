@@ -20,6 +20,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
 	"github.com/rocketcycle/rocketcycle/internal/cli"
+	"github.com/rocketcycle/rocketcycle/internal/cli/program"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
@@ -66,7 +67,7 @@ func (s servers) game(ctx context.Context, args ...string) result {
 	root.SetOut(&out)
 	root.SetErr(&errOut)
 	err := root.ExecuteContext(ctx)
-	r := result{code: cli.ExitCode(err), out: out.String(), err: errOut.String()}
+	r := result{code: program.ExitCode(err), out: out.String(), err: errOut.String()}
 	if err != nil {
 		r.err += err.Error()
 	}

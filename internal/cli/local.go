@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"syscall"
 
+	"github.com/rocketcycle/rocketcycle/internal/cli/datadir"
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/node"
@@ -48,11 +49,11 @@ func namesOtherServers(dsn string) bool {
 // reports false if there is none, or if environment variables specify other servers.
 func stoppedRunDir(app string) (dir string, ok bool) {
 	dir = "." + app
-	dsn, _ := recordedDatabase(dir) // an error is reported when the database is started
+	dsn, _ := datadir.RecordedDatabase(dir) // an error is reported when the database is started
 	if _, running := runIn(dir); running || namesOtherServers(dsn) {
 		return "", false
 	}
-	return dir, hasRun(dir)
+	return dir, datadir.HasRun(dir)
 }
 
 // edgeConfig returns the configuration for commands that call an edge. Without --edge, they use the

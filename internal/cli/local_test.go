@@ -9,6 +9,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/rocketcycle/rocketcycle/internal/cli/datadir"
+	"github.com/rocketcycle/rocketcycle/internal/cli/program"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
@@ -56,13 +58,13 @@ func TestCommandsUseEmbeddedRunInDirectory(t *testing.T) {
 		t.Fatal(err)
 	}
 	want("127.0.0.1:3", fileFlags{}) // the lock is not held, so the run counts as killed and its servers are ignored
-	if err := os.Mkdir(filepath.Join(run, databaseDir), 0o700); err != nil {
+	if err := os.Mkdir(filepath.Join(run, datadir.DatabaseDir), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	if hint := brokersHint("game", nil); !strings.Contains(hint, "Start it again with: game run --embedded") {
 		t.Errorf("hint for a stopped run: %s", hint)
 	}
-	if text := formatError("game", embeddedError{&kafka.UnreachableError{Err: context.DeadlineExceeded}}); !strings.Contains(
+	if text := brokersHint("game", embeddedError{&kafka.UnreachableError{Err: context.DeadlineExceeded}}); !strings.Contains(
 		text, "The embedded broker did not respond") {
 		t.Errorf("the embedded run itself failed with %q", text)
 	}
@@ -104,7 +106,7 @@ func TestCommandsUseEmbeddedRunInDirectory(t *testing.T) {
 func TestWithoutEmbeddedServers(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	_, err := startEmbedded(t.Context(), node.Application{Name: "game"}, runFlags{dataDir: dir}, nil, nil)
-	if ExitCode(err) != 2 || !strings.Contains(err.Error(), "Embedded: embedded.Servers{}") {
+	if program.ExitCode(err) != 2 || !strings.Contains(err.Error(), "Embedded: embedded.Servers{}") {
 		t.Errorf("the error has no remedy: %v", err)
 	}
 	if _, err := os.Stat(dir); err == nil {
@@ -136,11 +138,11 @@ func TestEmbeddedRunRecordsUsersDatabase(t *testing.T) {
 	if _, ok := stoppedRunDir("game"); !ok {
 		t.Error("the stopped run is not found")
 	}
-	if err := os.MkdirAll(filepath.Join("other", databaseDir), 0o700); err != nil {
+	if err := os.MkdirAll(filepath.Join("other", datadir.DatabaseDir), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	_, err := startEmbedded(t.Context(), app, runFlags{dataDir: "other", file: fileFlags{postgres: dsn}}, nil, nil)
-	if ExitCode(err) != 2 || !strings.Contains(err.Error(), "belongs to an embedded database") {
+	if program.ExitCode(err) != 2 || !strings.Contains(err.Error(), "belongs to an embedded database") {
 		t.Errorf("with the data of an embedded database: %v", err)
 	}
 }

@@ -12,6 +12,7 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/cli"
+	"github.com/rocketcycle/rocketcycle/internal/cli/program"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
@@ -46,7 +47,7 @@ func TestReplace(t *testing.T) {
 		root.SetIn(strings.NewReader(answer))
 		root.SetOut(&out)
 		err := root.ExecuteContext(t.Context())
-		r := result{code: cli.ExitCode(err), out: out.String()}
+		r := result{code: program.ExitCode(err), out: out.String()}
 		if err != nil {
 			r.err = err.Error()
 		}

@@ -20,6 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/heap"
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
+	"github.com/rocketcycle/rocketcycle/internal/cli/datadir"
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
@@ -265,7 +266,7 @@ func run(ctx context.Context, app node.Application, f runFlags, roles node.Roles
 	if f.embedded || f.update {
 		if err := prepare(ctx, app, cfg, logger, f.dev.migrations, out); err != nil {
 			dataDiffers := errors.Is(err, pgmigrate.ErrDiverged) || errors.Is(err, pg.ErrMisread)
-			if dataDiffers && f.embedded && ownsDatabase(f.dataDir) {
+			if dataDiffers && f.embedded && datadir.OwnsDatabase(f.dataDir) {
 				err = fmt.Errorf("%w\nTo reset the development data instead, stop this command and delete %s", err, f.dataDir)
 			}
 			return interrupted(ctx, err)

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/cli"
+	"github.com/rocketcycle/rocketcycle/internal/cli/program"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/devtls"
 )
@@ -159,7 +160,7 @@ func TestKeyFile(t *testing.T) {
 		root.SetOut(f)
 		err = root.ExecuteContext(t.Context())
 		info, statErr := f.Stat()
-		if cli.ExitCode(err) != code || statErr != nil || (info.Size() > 0) != (code == 0) {
+		if program.ExitCode(err) != code || statErr != nil || (info.Size() > 0) != (code == 0) {
 			t.Errorf("%o: %v, %d bytes", mode, err, info.Size())
 		}
 		if err := f.Close(); err != nil {

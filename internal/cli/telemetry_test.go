@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
+	"github.com/rocketcycle/rocketcycle/internal/cli/program"
 )
 
 func TestTelemetryFlags(t *testing.T) {
@@ -14,7 +15,7 @@ func TestTelemetryFlags(t *testing.T) {
 		"neither host:port": {otlp: "collector"},
 		"between 0 and 1":   {ratio: 2},
 	} {
-		if err := f.check(); err == nil || ExitCode(err) != edgecmd.ExitUsage || !strings.Contains(err.Error(), want) {
+		if err := f.check(); err == nil || program.ExitCode(err) != edgecmd.ExitUsage || !strings.Contains(err.Error(), want) {
 			t.Errorf("%+v: %v", f, err)
 		}
 	}

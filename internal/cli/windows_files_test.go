@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/reload"
+	"github.com/rocketcycle/rocketcycle/internal/cli/datadir"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/edge/cluster"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
@@ -39,8 +40,8 @@ func TestFilesFromWindowsEditorsAreRead(t *testing.T) {
 	if got := pool.ConnConfig.Password; got != "s3cret" {
 		t.Errorf("the password is %q", got)
 	}
-	save(dsnFile, "postgres://a@127.0.0.1/b\n")
-	if got, err := recordedDatabase(dir); err != nil || got != "postgres://a@127.0.0.1/b" {
+	save(datadir.DSNFile, "postgres://a@127.0.0.1/b\n")
+	if got, err := datadir.RecordedDatabase(dir); err != nil || got != "postgres://a@127.0.0.1/b" {
 		t.Errorf("the recorded database is %q, %v", got, err)
 	}
 	_, err = (&clusterFlags{keyFile: save("gossip", cluster.NewKey()+"\n")}).config()
@@ -67,9 +68,4 @@ func TestFilesFromWindowsEditorsAreRead(t *testing.T) {
 		t.Errorf("a password in UTF-16: %v", err)
 	}
 
-	t.Setenv(platformfile.EnvKafkaPassword, "a=b\r")
-	trimEnvironment()
-	if got := os.Getenv(platformfile.EnvKafkaPassword); got != "a=b" {
-		t.Errorf("the variable is %q", got)
-	}
 }

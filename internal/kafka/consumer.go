@@ -15,7 +15,6 @@ import (
 	"context"
 	"errors"
 	"os"
-	"reflect"
 	"time"
 	"unsafe"
 
@@ -38,6 +37,9 @@ type consumer struct {
 }
 
 func newConsumer(cfg Config, settings *kafka.ConfigMap) (*consumer, error) {
+	if err := CheckClient(); err != nil {
+		return nil, err
+	}
 	wakeups, signal, err := os.Pipe()
 	if err != nil {
 		return nil, err
@@ -56,14 +58,10 @@ func newConsumer(cfg Config, settings *kafka.ConfigMap) (*consumer, error) {
 
 // signalEvents makes the library write to c.signal.
 func (c *consumer) signalEvents() error {
-	queue := reflect.ValueOf(c.Consumer).Elem().FieldByName("handle")
-	if queue.Kind() == reflect.Struct {
-		queue = queue.FieldByName("rkq")
+	c.queue = eventQueue(c.Consumer)
+	if c.queue == nil {
+		return unsupportedClient("a consumer has no queue in handle.rkq")
 	}
-	if queue.Kind() != reflect.Pointer || queue.IsNil() {
-		return errors.New("this version of confluent-kafka-go is not supported; use the one in Rocketcycle's go.mod")
-	}
-	c.queue = queue.UnsafePointer()
 	raw, err := c.signal.SyscallConn() // unlike Fd, it leaves the pipe non-blocking, as the library requires
 	if err != nil {
 		return err

@@ -1,8 +1,6 @@
 package kafka
 
 import (
-	"bytes"
-	"encoding/binary"
 	"errors"
 	"reflect"
 	"strings"
@@ -62,20 +60,13 @@ func (g *Group) isSame(at, now *kafka.ConsumerGroupMetadata) bool {
 	return was != "" && was == is
 }
 
-// memberName returns the group and member ids in m, or "" if the consumer is not a member. It
-// parses the library's serialized form (rd_kafka_consumer_group_metadata_write): a magic string, a
-// four-byte generation that is -1 for a non-member, and NUL-terminated ids.
+// memberName returns the group and member ids in m, each ending with NUL, or "" if the consumer is not a member.
 func memberName(m *kafka.ConsumerGroupMetadata) string {
-	const mark = "CGMDv2:"
-	field := reflect.ValueOf(m).Elem().FieldByName("serialized")
-	if !field.IsValid() || field.Kind() != reflect.Slice {
+	generation, ids, ok := parseMetadata(m)
+	if !ok || generation < 0 {
 		return ""
 	}
-	raw, ok := bytes.CutPrefix(field.Bytes(), []byte(mark))
-	if !ok || len(raw) < 4 || int32(binary.NativeEndian.Uint32(raw)) < 0 { //nolint:gosec // the generation is signed
-		return ""
-	}
-	return string(raw[4:])
+	return ids
 }
 
 // protocolMismatch handles a join that was rejected because the other members use a different

@@ -6,12 +6,12 @@ import (
 	"testing"
 )
 
-// Applications run their unit tests with concerntest, which must not need a C compiler. Without cgo,
-// the build fails as soon as the engine depends on the Kafka client.
-func TestConcerntestBuildsWithoutCgo(t *testing.T) {
+// Applications run their unit tests with concerntest, and generate code with rkcy. Neither must need a C compiler.
+// Without cgo, the build fails as soon as one of them depends on the Kafka client.
+func TestConcerntestAndToolsBuildWithoutCgo(t *testing.T) {
 	touch(t)
 	cmd := exec.CommandContext(t.Context(), "go", "build", module+"pkg/concern/concerntest", module+"pkg/storage/column",
-		module+"internal/core/engine/...")
+		module+"internal/core/engine/...", module+"cmd/...")
 	cmd.Dir = root
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := cmd.CombinedOutput(); err != nil {

@@ -150,6 +150,14 @@ var rules = []struct {
 		violations: [][2]string{{"cmd/rkcy", "testing"}, {"pkg/platform/embedded", "internal/base/failpoint/failpointtest"}},
 	},
 	{
+		name: "the tools need no C compiler, and run no transactions",
+		forbids: func(p pkg, path string) bool {
+			return within(p.name(), "cmd") && within(path, librdkafka, "internal/kafka", "internal/processor", "internal/node")
+		},
+		indirect:   true,
+		violations: [][2]string{{"cmd/rkcy", librdkafka + "/v2/kafka"}, {"cmd/rkcy", "internal/processor"}},
+	},
+	{
 		name:       "examples import only public packages",
 		forbids:    func(p pkg, path string) bool { return within(p.name(), "examples") && within(path, "internal") },
 		violations: [][2]string{{"examples/rpg", "internal/tool/devpostgres"}},

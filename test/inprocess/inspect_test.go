@@ -14,6 +14,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/cli"
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
+	"github.com/rocketcycle/rocketcycle/internal/cli/program"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -226,7 +227,7 @@ func TestUnansweredCancelFails(t *testing.T) {
 	awaitState(t, edge, id, adminv1.TransactionStatus_STATE_DELAYED)
 	p.stop()
 	run := commandLine(t, w, edge)
-	if out, err := run("txn", "cancel", id, "--timeout", "4s"); cli.ExitCode(err) != edgecmd.ExitUnavailable {
+	if out, err := run("txn", "cancel", id, "--timeout", "4s"); program.ExitCode(err) != edgecmd.ExitUnavailable {
 		t.Errorf("cancel without a processor: got %v, want a timeout\n%s", err, out)
 	}
 }

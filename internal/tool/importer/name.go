@@ -8,10 +8,12 @@ import (
 	"strings"
 	"unicode"
 
-	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
 )
+
+// reservedConcern is topology.ReservedConcern. That package needs cgo, and rkcy builds without it.
+const reservedConcern = "platform"
 
 // maxConcernName limits the length of a Concern name before any suffix is added.
 const maxConcernName = 52
@@ -39,7 +41,7 @@ func messageNames(tables []Table) []string {
 			name = unused(name, messages, "")
 			goName := codegen.GoName(name)
 			needed := append(codegen.GoNames(goName), goName)
-			if codegen.ConcernName(name) == topology.ReservedConcern ||
+			if codegen.ConcernName(name) == reservedConcern ||
 				slices.ContainsFunc(needed, func(n string) bool { return goNames[n] }) {
 				continue
 			}

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/storage/catalog"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
 )
@@ -77,5 +78,11 @@ func TestSingular(t *testing.T) {
 		if got := singular(plural); got != want {
 			t.Errorf("singular(%q) = %q, want %q", plural, got, want)
 		}
+	}
+}
+
+func TestReservedConcernIsThatOfTheTopics(t *testing.T) {
+	if reservedConcern != topology.ReservedConcern {
+		t.Errorf("%q, want %q", reservedConcern, topology.ReservedConcern)
 	}
 }

@@ -72,7 +72,7 @@ func upToDate(t *testing.T, name, want string, words ...string) {
 }
 
 func TestOptions(t *testing.T) {
-	page, err := Options(rpg(t), cli.NewTool(scaffold.Commands()...))
+	page, err := Options(rpg(t), scaffold.Tool())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -96,7 +96,7 @@ func TestJSON(t *testing.T) {
 		"| `platform update` | message `rkcy.admin.v1.UpdatePlatformResponse` |",
 		"| `watch` | message `rkcy.admin.v1.WatchedRecord`, one per line |",
 		"| `db migrate` | with --check: list of [TablesStatus](#tablesstatus) |", "| `status` | message `rkcy.admin.v1.PlatformStatus`;")
-	if _, err := JSON(cli.NewTool(scaffold.Commands()...), folders...); err == nil || !strings.Contains(err.Error(), "db migrate") {
+	if _, err := JSON(scaffold.Tool(), folders...); err == nil || !strings.Contains(err.Error(), "db migrate") {
 		t.Errorf("got %v, want an error that names the missing command db migrate", err)
 	}
 	if _, err := JSON(rpg(t), "nowhere"); err == nil {

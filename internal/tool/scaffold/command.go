@@ -13,17 +13,31 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/rocketcycle/rocketcycle/internal/cli"
+	"github.com/rocketcycle/rocketcycle/internal/cli/datadir"
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
+	"github.com/rocketcycle/rocketcycle/internal/cli/program"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
+	"github.com/rocketcycle/rocketcycle/internal/tool/devloop"
 	"github.com/rocketcycle/rocketcycle/internal/tool/importer"
 )
 
+// Tool returns the command line of rkcy.
+func Tool() *cobra.Command {
+	root := program.NewRoot("rkcy", "Create and develop Rocketcycle projects",
+		`Create and develop Rocketcycle projects. A project's own program manages its platform.
+
+  rkcy new NAME   create a project
+  rkcy dev        run it, and restart it after each change
+  rkcy gen        regenerate its code after changing a .proto file`)
+	root.AddCommand(Commands()...)
+	return root
+}
+
 // Commands returns the rkcy subcommands new, dev, gen, page, import and guard.
 func Commands() []*cobra.Command {
-	dev := cli.Dev(
-		cli.DevStep{Reads: isProto, Run: regenerate},
-		cli.DevStep{Reads: isPageSource, Run: buildPage, Check: checkPage, Optional: true},
+	dev := devloop.Command(
+		devloop.Step{Reads: isProto, Run: regenerate},
+		devloop.Step{Reads: isPageSource, Run: buildPage, Check: checkPage, Optional: true},
 	)
 	return []*cobra.Command{newNew(), dev, newGen(), newPage(), newImport(), newGuard()}
 }
@@ -120,7 +134,7 @@ func (p *project) create(ctx context.Context, stdout, stderr io.Writer) error {
 		next = "# declare a Concern in " + p.place("proto/app.proto") + ", and list it in main.go\n  " + next
 	}
 	if p.dsn != "" {
-		if err := cli.RecordDatabase(filepath.Join(p.dir, "."+p.Name), p.dsn); err != nil {
+		if err := datadir.RecordDatabase(filepath.Join(p.dir, "."+p.Name), p.dsn); err != nil {
 			return err
 		}
 		next = "make dev\n  build/" + p.Name + " edge --help"

@@ -4,6 +4,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/rocketcycle/rocketcycle/internal/cli"
+	"github.com/rocketcycle/rocketcycle/internal/cli/program"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
 )
@@ -18,7 +19,7 @@ func Main(app platform.Application) int { return cli.Main(node.Application(app))
 func Command(app platform.Application) *cobra.Command { return cli.New(node.Application(app)) }
 
 // ExitCode returns the exit code that Main would return for an error from Command.
-func ExitCode(err error) int { return cli.ExitCode(err) }
+func ExitCode(err error) int { return program.ExitCode(err) }
 
 // Addresses holds a platform's listening addresses, as written by "run --ready-file FILE".
 // An address is empty if it is unknown or the process does not serve it.

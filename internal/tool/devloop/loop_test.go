@@ -1,4 +1,4 @@
-package cli
+package devloop
 
 import (
 	"context"
@@ -69,13 +69,13 @@ func TestDevRepeatsFailedStepWithoutChange(t *testing.T) {
 	defer cancel()
 	everything := func(string) bool { return true }
 	runs, continued := 0, false
-	cmd := Dev(DevStep{Reads: everything, Run: func(*cobra.Command) error {
+	cmd := Command(Step{Reads: everything, Run: func(*cobra.Command) error {
 		runs++
 		if runs == 1 {
 			return errors.New("the network is down")
 		}
 		return nil
-	}}, DevStep{Reads: everything, Run: func(*cobra.Command) error {
+	}}, Step{Reads: everything, Run: func(*cobra.Command) error {
 		continued = true
 		cancel()
 		return ctx.Err()

@@ -1,4 +1,5 @@
-package cli
+// Package devloop implements "rkcy dev", which rebuilds and restarts a project after each change.
+package devloop
 
 import (
 	"context"
@@ -19,7 +20,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
+	"github.com/rocketcycle/rocketcycle/internal/cli/child"
+	"github.com/rocketcycle/rocketcycle/internal/cli/program"
 )
 
 const (
@@ -30,14 +32,14 @@ const (
 )
 
 // devLoop rebuilds and replaces the program of a project whenever its sources change. One child process has the
-// embedded servers, and another one the application's roles. Both run "run --embedded"; see devFlags.
+// embedded servers, and another one the application's roles. Both run "run --embedded"; see devFlags in package cli.
 type devLoop struct {
 	cmd                *cobra.Command
-	steps              []DevStep
+	steps              []Step
 	output, migrations string
 	// args holds the user's flags for "run".
 	args    []string
-	outputs *outputs
+	outputs *child.Outputs
 
 	inputs buildInputs
 	// seen holds the sources of the last attempt.
@@ -45,14 +47,14 @@ type devLoop struct {
 	// built holds the sources of the program at output, and that file itself. It is nil if they are unknown.
 	built sources
 	// failed is the step that has ended the last attempt, if any, and failedAt the time of its last run.
-	failed   *DevStep
+	failed   *Step
 	failedAt time.Time
 	// servers and app are nil until they have started.
-	servers, app *child
+	servers, app *child.Process
 }
 
-// DevStep generates files of the project in the working directory, before "rkcy dev" builds it.
-type DevStep struct {
+// Step generates files of the project in the working directory, before "rkcy dev" builds it.
+type Step struct {
 	// Reads reports whether a change of the file with this relative path requires another run.
 	Reads func(path string) bool
 	Run   func(*cobra.Command) error
@@ -67,8 +69,8 @@ type DevStep struct {
 	done sources
 }
 
-// Dev returns the command "rkcy dev".
-func Dev(steps ...DevStep) *cobra.Command {
+// Command returns the command "rkcy dev".
+func Command(steps ...Step) *cobra.Command {
 	d := &devLoop{steps: steps}
 	cmd := &cobra.Command{
 		Use:   "dev [-- RUN FLAGS]",
@@ -90,14 +92,14 @@ Flags after -- are passed to "run". Ctrl-C stops everything.`,
 		Example: "  go tool rkcy dev\n  go tool rkcy dev --output build/ledger -- --log-level info",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 && cmd.ArgsLenAtDash() != 0 {
-				return usagef("%s takes no argument, but got %q; put flags for \"run\" after --", cmd.CommandPath(), args[0])
+				return program.Usagef("%s takes no argument, but got %q; put flags for \"run\" after --", cmd.CommandPath(), args[0])
 			}
 			for _, name := range []string{"go.mod", d.migrations} {
 				if _, err := os.Stat(name); err != nil {
-					return usagef("%s not found; run this command in the project's root directory", name)
+					return program.Usagef("%s not found; run this command in the project's root directory", name)
 				}
 			}
-			d.cmd, d.args, d.outputs = cmd, args, newOutputs(cmd.OutOrStdout(), cmd.ErrOrStderr(), "text")
+			d.cmd, d.args, d.outputs = cmd, args, child.NewOutputs(cmd.OutOrStdout(), cmd.ErrOrStderr(), "text")
 			return d.run(cmd.Context())
 		},
 	}
@@ -112,19 +114,19 @@ func (d *devLoop) run(ctx context.Context) error {
 	signal.Notify(interrupts, os.Interrupt)
 	defer signal.Stop(interrupts)
 	defer func() {
-		d.app.halt()
-		d.servers.halt()
+		d.app.Halt()
+		d.servers.Halt()
 		for i := range d.steps {
 			d.steps[i].endCheck()
 		}
 	}()
 	for last := d.scan(); ctx.Err() == nil; time.Sleep(pollInterval) {
-		if d.servers.exited() {
+		if d.servers.Exited() {
 			return errors.New("the embedded servers have stopped; see above")
 		}
-		if d.app.exited() {
+		if d.app.Exited() {
 			// A program that has failed by itself would only fail again.
-			if d.app.killed() {
+			if d.app.Killed() {
 				d.printf("the program was killed; restarting it")
 				// The output may be a later build that has failed to start, so take all steps again.
 				d.seen, d.built = nil, nil
@@ -164,22 +166,22 @@ func (d *devLoop) update(ctx context.Context, now sources) error {
 	}
 	if d.servers == nil {
 		servers := d.start(ctx, "servers", "--dev-servers")
-		if err := servers.await(ctx, servers.ready); err != nil {
+		if err := servers.Await(ctx, servers.Ready()); err != nil {
 			return err
 		}
 		d.servers = servers
 	}
 	next := d.start(ctx, "app", "--dev-migrations", d.migrations)
-	err := next.await(ctx, next.prepared)
+	err := next.Await(ctx, next.Prepared())
 	// The program reads its drafts from the directory, so they need no build either.
 	maps.Copy(d.seen, d.scan().only(func(path string) bool {
 		_, known := d.seen[path]
-		return !known && strings.Contains(filepath.Base(path), "_"+devDraft) && filepath.Ext(path) == ".sql"
+		return !known && strings.Contains(filepath.Base(path), "_"+child.DraftName) && filepath.Ext(path) == ".sql"
 	}))
 	if err != nil {
 		return err
 	}
-	d.app.halt()
+	d.app.Halt()
 	d.app = next
 	return nil
 }
@@ -209,7 +211,7 @@ func (d *devLoop) generate(ctx context.Context, now sources) error {
 }
 
 // startCheck runs the check of a step, if it has one, in the background.
-func (d *devLoop) startCheck(ctx context.Context, step *DevStep) {
+func (d *devLoop) startCheck(ctx context.Context, step *Step) {
 	if step.Check == nil {
 		return
 	}
@@ -226,7 +228,7 @@ func (d *devLoop) startCheck(ctx context.Context, step *DevStep) {
 	}
 }
 
-func (s *DevStep) endCheck() {
+func (s *Step) endCheck() {
 	if s.stopCheck != nil {
 		s.stopCheck()
 	}
@@ -275,7 +277,7 @@ func (d *devLoop) scan() sources {
 }
 
 func (d *devLoop) stepReads(path string) bool {
-	return filepath.IsLocal(path) && slices.ContainsFunc(d.steps, func(s DevStep) bool { return s.Reads(path) })
+	return filepath.IsLocal(path) && slices.ContainsFunc(d.steps, func(s Step) bool { return s.Reads(path) })
 }
 
 // needsBuild reports whether anything has changed since the last build, other than migrations that are newer than it.
@@ -335,68 +337,14 @@ func linkFlags(goFlags string) []string {
 }
 
 // start runs the program in a child process, which outlives ctx until it is halted.
-func (d *devLoop) start(ctx context.Context, role string, args ...string) *child {
-	ctx, stop := context.WithCancel(context.WithoutCancel(ctx))
-	program, _ := filepath.Abs(d.output) // fails only if the working directory is gone, and so does the start
-	c := &child{
-		name: d.output, role: role, args: slices.Concat([]string{"run", "--embedded", "--until-stdin-ends"}, args, d.args),
-		output: d.outputs.of(role), logger: slog.New(slog.DiscardHandler), stop: stop,
-		prepared: make(chan struct{}), ready: make(chan struct{}), done: make(chan struct{}),
-	}
-	go func() {
-		c.startErr = c.run(ctx, program)
-		close(c.done)
-	}()
-	return c
+func (d *devLoop) start(ctx context.Context, role string, args ...string) *child.Process {
+	path, _ := filepath.Abs(d.output) // fails only if the working directory is gone, and so does the start
+	return child.Start(ctx, child.Config{
+		Program: path, Name: d.output, Args: slices.Concat([]string{"run", "--embedded", "--until-stdin-ends"}, args, d.args),
+		Role: role, Outputs: d.outputs, Logger: slog.New(slog.DiscardHandler),
+	})
 }
 
 func (d *devLoop) printf(format string, args ...any) {
-	d.outputs.mu.Lock()
-	defer d.outputs.mu.Unlock()
-	for line := range strings.SplitSeq(terminal.Lines(fmt.Sprintf(format, args...)), "\n") {
-		_, _ = terminal.Fprintf(d.outputs.out, "dev     | %s\n", line)
-	}
-}
-
-// await waits until a child has reached a stage. If it returns an error, the child has exited.
-func (c *child) await(ctx context.Context, stage <-chan struct{}) error {
-	select {
-	case <-stage:
-		return nil
-	case <-c.done:
-	case <-ctx.Done():
-	}
-	c.halt()
-	return fmt.Errorf("the %s did not start: %w", c.role, errors.Join(c.startErr, ctx.Err()))
-}
-
-// halt stops a child, if there is one, and waits until it has exited.
-func (c *child) halt() {
-	if c != nil {
-		c.stop()
-		<-c.done
-	}
-}
-
-// killed reports whether a child, which must have exited, was ended by SIGKILL.
-func (c *child) killed() bool {
-	exit, ok := errors.AsType[*exec.ExitError](c.startErr)
-	if !ok {
-		return false
-	}
-	status, ok := exit.Sys().(syscall.WaitStatus)
-	return ok && status.Signal() == syscall.SIGKILL
-}
-
-// exited reports whether there is a child, and it has exited.
-func (c *child) exited() bool {
-	if c == nil {
-		return false
-	}
-	select {
-	case <-c.done:
-		return true
-	default:
-		return false
-	}
+	d.outputs.Print("dev", fmt.Sprintf(format, args...))
 }
