@@ -12,28 +12,53 @@ import (
 
 // Trade exchanges the funds of two sides. Either each side receives what the other gives, or nothing changes. It asks
 // neither owner, so end users can reach it only through AcceptOffer.
-func (Game) Trade(tx txn.Tx, in *rpgv1.TradeRequest) (*rpgv1.TradeResponse, error) {
-	lhs, rhs := in.GetLhs(), in.GetRhs()
-	if err := checkSides(lhs, rhs); err != nil {
-		return nil, err
-	}
-	lhsDebit, rhsDebit := debit(tx, lhs), debit(tx, rhs)
-	fromLhs, lhsErr := taken(lhs, lhsDebit)
-	fromRhs, rhsErr := taken(rhs, rhsDebit)
-	if err := cmp.Or(lhsErr, rhsErr); err != nil {
+func (Game) Trade(tx txn.Tx, in *rpgv1.TradeRequest) (_ *rpgv1.TradeResponse, err error) {
+	if err := checkSides(in.Lhs, in.Rhs); err != nil {
 		return nil, err
 	}
 	characters := rpgv1.Characters(tx)
-	lhsCredit, rhsCredit := characters.CreditFunds(lhs.GetCharacterId(), fromRhs), characters.CreditFunds(rhs.GetCharacterId(), fromLhs)
-	out := &rpgv1.TradeResponse{}
-	out.Lhs, lhsErr = lhsCredit.Get()
-	out.Rhs, rhsErr = rhsCredit.Get()
-	return out, cmp.Or(lhsErr, rhsErr)
+	fromLhs, fromRhs := gives(in.Lhs), gives(in.Rhs)
+	lhsDebit := characters.DebitFunds(in.Lhs.CharacterId, fromLhs)
+	rhsDebit := characters.DebitFunds(in.Rhs.CharacterId, fromRhs)
+	// The request only names its items, so they must come from the debits. Money needs no such wait: if a debit
+	// fails, so does the transaction.
+	if len(fromLhs.Items)+len(fromRhs.Items) > 0 {
+		if fromLhs, err = lhsDebit.Get(); err != nil {
+			return nil, err
+		}
+		if fromRhs, err = rhsDebit.Get(); err != nil {
+			return nil, err
+		}
+	}
+	lhsCredit := characters.CreditFunds(in.Lhs.CharacterId, fromRhs)
+	rhsCredit := characters.CreditFunds(in.Rhs.CharacterId, fromLhs)
+	lhs, lhsErr := lhsCredit.Get()
+	rhs, rhsErr := rhsCredit.Get()
+	return &rpgv1.TradeResponse{Lhs: lhs, Rhs: rhs}, cmp.Or(lhsErr, rhsErr)
 }
 
-// TradeSaga is Trade as a saga: each debit and each credit commits on its own.
-func (g Game) TradeSaga(saga txn.Saga, in *rpgv1.TradeRequest) (*rpgv1.TradeResponse, error) {
-	return g.Trade(saga, in)
+// TradeSaga is Trade as a saga: each debit and each credit commits on its own. If a step fails, the earlier ones are
+// undone. A debit is undone by crediting its result, so the character gets back the very items that were taken.
+func (Game) TradeSaga(saga txn.Saga, in *rpgv1.TradeRequest) (*rpgv1.TradeResponse, error) {
+	if err := checkSides(in.Lhs, in.Rhs); err != nil {
+		return nil, err
+	}
+	lhsDebit := rpgv1.CharacterDebitFunds(in.Lhs.CharacterId, gives(in.Lhs))
+	fromLhs, err := txn.Call(saga, lhsDebit.CompensatedByResult("CreditFunds")).Get()
+	if err != nil {
+		return nil, err
+	}
+	rhsDebit := rpgv1.CharacterDebitFunds(in.Rhs.CharacterId, gives(in.Rhs))
+	fromRhs, err := txn.Call(saga, rhsDebit.CompensatedByResult("CreditFunds")).Get()
+	if err != nil {
+		return nil, err
+	}
+	lhs, err := rpgv1.Characters(saga).CreditFunds(in.Lhs.CharacterId, fromRhs).Get()
+	if err != nil {
+		return nil, err
+	}
+	rhs, err := rpgv1.Characters(saga).CreditFunds(in.Rhs.CharacterId, fromLhs).Get()
+	return &rpgv1.TradeResponse{Lhs: lhs, Rhs: rhs}, err
 }
 
 // checkSides returns an error unless the sides name two different characters.
@@ -48,21 +73,7 @@ func checkSides(lhs, rhs *rpgv1.TradeSide) error {
 	return nil
 }
 
-// debit takes a side's funds from its character. A saga undoes that by passing the result to CreditFunds, so the character
-// gets back exactly the funds that were taken.
-func debit(tx txn.Tx, side *rpgv1.TradeSide) txn.Future[*rpgv1.Funds] {
-	return txn.Call(tx, rpgv1.CharacterDebitFunds(side.GetCharacterId(), gives(side)).CompensatedByResult("CreditFunds"))
-}
-
-// taken returns the funds that a debit takes. Items come from the character, not from the request. Waiting for them
-// can cost a trip to another processor, so a side without items does not wait.
-func taken(side *rpgv1.TradeSide, debit txn.Future[*rpgv1.Funds]) (*rpgv1.Funds, error) {
-	if len(side.GetItems()) == 0 {
-		return gives(side), nil
-	}
-	return debit.Get()
-}
-
+// gives returns the funds that a side of a trade gives.
 func gives(side *rpgv1.TradeSide) *rpgv1.Funds {
 	return &rpgv1.Funds{Currency: side.GetCurrency(), Items: side.GetItems()}
 }
