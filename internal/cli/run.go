@@ -67,7 +67,7 @@ func useEmbeddedServers(cfg *platformfile.Config, bootstrap, dsn string) {
 	cfg.Kafka = &platformv1.Kafka{Bootstrap: &bootstrap}
 	cfg.Storage = &platformv1.Storage{
 		Targets: []*platformv1.Target{{Name: new("main"), Dsn: &dsn}}, History: new(cfg.GetStorage().GetHistory()),
-		TraceCalls: new(cfg.GetStorage().GetTraceCalls()),
+		TraceCalls: new(cfg.GetStorage().GetTraceCalls()), FlowControl: new(cfg.GetStorage().GetFlowControl()),
 	}
 }
 

@@ -109,7 +109,7 @@ func (s *storageRole) runWriter(ctx context.Context, target string, readers []*s
 		State: s.member.State, Process: s.id,
 		Stream: s.cfg.log(), Published: s.published, Target: s.targets[target], TargetName: target, SessionTimeout: s.cfg.SessionTimeout,
 		Logger: s.cfg.Logger.With("target", target), TracerProvider: s.cfg.TracerProvider, MeterProvider: s.cfg.MeterProvider,
-		FlowControl: target == s.cfg.Platform.Primary().GetName(),
+		FlowControl: target == s.cfg.Platform.Primary().GetName() && s.cfg.Platform.GetStorage().GetFlowControl(),
 	})
 	if err != nil {
 		return err

@@ -2,67 +2,206 @@ package inprocess
 
 import (
 	"context"
+	"flag"
 	"fmt"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
 
+	rpgedge "github.com/rocketcycle/rocketcycle/examples/rpg/edge"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
+	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/pkg/service"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// Callers create players three times as fast as the database takes them, through an edge in another node than the storage
-// worker. Without flow control, the lag would grow without limit, and the lists would fail.
-func TestFlowControlKeepsListsWorking(t *testing.T) {
-	// Not parallel: if other tests make a request take over 100 ms, the callers no longer outpace the database.
-	w := newWorld(t)
+var overloadDuration = flag.Duration("overload.duration", 20*time.Second, "duration of the load in TestFlowControlBoundsTheLag")
+
+const (
+	rowsPerWrite  = 25
+	rowsPerSecond = 420
+)
+
+// bulkWriter replaces CreateOffer with a function that creates many players.
+type bulkWriter struct{ rpgedge.Game }
+
+func (bulkWriter) CreateOffer(tx txn.Tx, _ *rpgv1.TradeRequest) (*rpgv1.Offer, error) {
+	for range rowsPerWrite {
+		id := tx.NewKey()
+		rpgv1.Players(tx).Create(&rpgv1.Player{Id: id, Username: id})
+	}
+	return &rpgv1.Offer{}, nil
+}
+
+// slowPlatform has two edges, and a storage worker in a third node. Its database takes rowsPerSecond new players, and none
+// while conn holds the advisory lock 1.
+type slowPlatform struct {
+	t       *testing.T
+	conn    *pgx.Conn
+	tokens  *devtoken.Issuer
+	storage *node.Node
+	edges   [2]*node.Node
+}
+
+func newSlowPlatform(t *testing.T, options ...fileOption) *slowPlatform {
+	w := newWorld(t, options...)
 	conn, err := pgx.Connect(t.Context(), w.cfg.Primary().GetDsn())
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer func() { _ = conn.Close(context.Background()) }()
-	if _, err := conn.Exec(t.Context(), `
-CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN PERFORM pg_sleep(0.02); RETURN NEW; END $$`); err != nil {
-		t.Fatal(err)
+	t.Cleanup(func() { _ = conn.Close(context.Background()) })
+	p := &slowPlatform{t: t, conn: conn, tokens: devtoken.New()}
+	app := application()
+	app.Services = []service.Definition{rpgv1.NewRpgService(bulkWriter{})}
+	start := func(roles node.Roles) *node.Node {
+		n, _ := startNode(t, node.Config{Application: app, Platform: w.cfg, Roles: roles, DevTokens: p.tokens})
+		return n
 	}
-	storage, _ := w.start(t, node.Roles{Storage: true})
-	edge, _ := w.start(t, node.Roles{Edge: true, Processor: true})
-	c := client(t, edge)
-	if _, err := conn.Exec(t.Context(), "CREATE TRIGGER slow BEFORE INSERT ON player FOR EACH ROW EXECUTE FUNCTION slow()"); err != nil {
-		t.Fatal(err)
-	}
+	p.storage = start(node.Roles{Storage: true})
+	p.edges = [2]*node.Node{start(node.Roles{Edge: true, Processor: true}), start(node.Roles{Edge: true})}
+	p.execute(fmt.Sprintf(`CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+	PERFORM pg_advisory_xact_lock(1), pg_sleep((SELECT count(*) FROM added) / %d.0);
+	RETURN NULL;
+END $$;
+CREATE TRIGGER slow AFTER INSERT ON player REFERENCING NEW TABLE AS added FOR EACH STATEMENT EXECUTE FUNCTION slow()`, rowsPerSecond))
+	return p
+}
 
-	ctx, stop := context.WithCancel(t.Context())
-	var callers sync.WaitGroup
-	defer callers.Wait()
-	defer stop()
-	for caller := range 8 {
-		callers.Go(func() {
-			for i := 0; supervise.Sleep(ctx, 50*time.Millisecond) == nil; i++ {
-				id := fmt.Sprint(caller, "-", i)
-				_, err := c.CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: id, Username: id}})
-				if err != nil {
-					t.Errorf("create %s: %v", id, err)
-					return
-				}
+func (p *slowPlatform) execute(sql string) {
+	p.t.Helper()
+	if _, err := p.conn.Exec(p.t.Context(), sql); err != nil {
+		p.t.Fatal(err)
+	}
+}
+
+// as returns the context of a member of staff. Staff have no budget, so only flow control refuses their writes.
+func (p *slowPlatform) as(name string) context.Context {
+	token, err := p.tokens.Token(auth.Principal{Name: name, Role: auth.Admin})
+	if err != nil {
+		p.t.Error(err)
+	}
+	return metadata.AppendToOutgoingContext(p.t.Context(), "authorization", "Bearer "+token)
+}
+
+// lag returns the value of the metric rkcy_storage_lag_seconds, for the Concern that lags the most.
+func (p *slowPlatform) lag() (lag time.Duration) {
+	for _, s := range p.storage.StorageStatus() {
+		if !s.Oldest.IsZero() {
+			lag = max(lag, time.Since(s.Oldest))
+		}
+	}
+	return lag
+}
+
+// writeResults describes the writes of a caller.
+type writeResults struct {
+	admitted, refused int
+	// slowest is the duration of the slowest admitted write, and maxLag the largest lag at the start of a write.
+	slowest, maxLag time.Duration
+}
+
+// write starts perSecond writes per second on the edges in turn, without waiting for their responses. They have one row
+// each unless bulk is true.
+func (p *slowPlatform) write(caller string, bulk bool, perSecond int, lasting time.Duration) (r writeResults) {
+	ctx, games := p.as(caller), [2]rpgv1.RpgServiceClient{client(p.t, p.edges[0]), client(p.t, p.edges[1])}
+	var mu sync.Mutex
+	var writes sync.WaitGroup
+	start := time.Now()
+	for i := range perSecond * int(lasting.Seconds()) {
+		time.Sleep(time.Until(start.Add(time.Duration(i) * time.Second / time.Duration(perSecond))))
+		writes.Go(func() {
+			began, lag := time.Now(), p.lag()
+			var err error
+			if bulk {
+				_, err = games[i%2].CreateOffer(ctx, &rpgv1.TradeRequest{})
+			} else {
+				_, err = games[i%2].CreatePlayer(ctx, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Username: fmt.Sprint(caller, i)}})
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			r.maxLag = max(r.maxLag, lag)
+			switch status.Code(err) {
+			case codes.OK:
+				r.admitted++
+				r.slowest = max(r.slowest, time.Since(began))
+			case codes.ResourceExhausted:
+				r.refused++
+			default:
+				p.t.Errorf("write %d of %s: %v", i, caller, err)
 			}
 		})
 	}
-	testkit.Until(t, "writes are delayed", func() bool { return storage.StorageStatus()[0].WriteDelay > 0 })
-	// Each list waits for all that was written before it. At the callers' own rate, that would take several times as long
-	// as it did for the list before, and a list waits for only ten seconds.
-	for i := range 3 {
-		if _, err := readClient(t, edge).List(t.Context(), &edgev1.ListRequest{
-			Concern: "player", Consistency: edgev1.Consistency_CONSISTENCY_LINEARIZABLE,
-		}); err != nil {
-			t.Fatalf("list %d: %v", i, err)
-		}
+	writes.Wait()
+	p.t.Logf("%s: %+v", caller, r)
+	return r
+}
+
+// One caller writes 2.5 times as fast as the database, like many browsers, which don't wait for each other. Without flow
+// control, the lag would grow without limit, and the lists would fail. It is not parallel, because it checks times.
+func TestFlowControlBoundsTheLag(t *testing.T) {
+	p := newSlowPlatform(t)
+	var heavy, bystander writeResults
+	var callers sync.WaitGroup
+	callers.Go(func() { heavy = p.write("heavy", true, rowsPerSecond*5/2/rowsPerWrite, *overloadDuration) })
+	callers.Go(func() { bystander = p.write("bystander", false, 4, *overloadDuration) })
+	// Each list waits for all that was written before it, but only for ten seconds.
+	reader, reads := p.as("reader"), readClient(t, p.edges[1])
+	for end := time.Now().Add(*overloadDuration); time.Now().Before(end) && supervise.Sleep(t.Context(), time.Second) == nil; {
+		callers.Go(func() {
+			_, err := reads.List(reader, &edgev1.ListRequest{Concern: "player", Consistency: edgev1.Consistency_CONSISTENCY_LINEARIZABLE})
+			if err != nil {
+				t.Errorf("list: %v", err)
+			}
+		})
 	}
-	stop()
-	testkit.Until(t, "the delay ends", func() bool { return storage.StorageStatus()[0].WriteDelay == 0 })
+	callers.Wait()
+	if heavy.refused == 0 || heavy.maxLag > 15*time.Second || max(heavy.slowest, bystander.slowest) > 3*time.Second {
+		t.Error("want some writes refused, the others to take under 3 s, and a lag under 15 s")
+	}
+	if rows := heavy.admitted * rowsPerWrite; float64(rows) < 0.7*rowsPerSecond*overloadDuration.Seconds() {
+		t.Errorf("only %d rows were admitted", rows)
+	}
+	if bystander.refused > 0 {
+		t.Errorf("%d writes of the bystander were refused", bystander.refused)
+	}
+	testkit.Until(t, "flow control ends", func() bool { return p.storage.StorageStatus()[0].WriteSpacing == 0 })
+}
+
+func TestFlowControlCanBeTurnedOff(t *testing.T) {
+	if testing.Short() {
+		t.Skip("it takes ten seconds")
+	}
+	p := newSlowPlatform(t, func(f platformfile.Config) { f.Storage.FlowControl = new(false) })
+	if r := p.write("heavy", true, rowsPerSecond*5/2/rowsPerWrite, 10*time.Second); r.refused > 0 || r.maxLag < 4*time.Second {
+		t.Error("want every write admitted, although the database lags")
+	}
+}
+
+func TestFlowControlIgnoresAStalledDatabase(t *testing.T) {
+	if testing.Short() {
+		t.Skip("it takes half a minute")
+	}
+	p := newSlowPlatform(t)
+	p.write("before", false, 20, 2*time.Second)
+	p.execute("SELECT pg_advisory_lock(1)")
+	during := p.write("during", false, 20, 20*time.Second)
+	p.execute("SELECT pg_advisory_unlock(1)")
+	after := p.write("after", false, 20, 5*time.Second)
+	if during.refused+after.refused > 0 || max(during.slowest, after.slowest) > time.Second {
+		t.Error("want every write admitted within a second")
+	}
+	if during.maxLag < 15*time.Second {
+		t.Error("the metric does not show the lag")
+	}
 }

@@ -157,7 +157,7 @@ func (m *Monitor) observeReaders(i *telemetry.Instruments) {
 	each("rkcy.storage.lag.offsets", func(w ReaderStatus) float64 {
 		return float64(latest(&m.lags.readers)[readerID{w.Concern, w.Target}])
 	})
-	each("rkcy.storage.write_delay", func(w ReaderStatus) float64 { return w.WriteDelay.Seconds() })
+	each("rkcy.storage.write_spacing", func(w ReaderStatus) float64 { return w.WriteSpacing.Seconds() })
 	each("rkcy.storage.failing", func(w ReaderStatus) float64 {
 		if w.Failing != "" {
 			return 1

@@ -188,7 +188,7 @@ func (s *symptoms) checkReader(r ReaderStatus) {
 		note(readerGrace, health.RowsRejected.New("the database has rejected rows",
 			`"platform resume --rejected-rows" shows why, and writes them once that is fixed`))
 	}
-	if r.WriteDelay > 0 {
+	if r.WriteSpacing > 0 {
 		s.delayedAt = s.now
 	}
 	explained := r.Outage != nil || r.Stopped != ""
@@ -202,7 +202,7 @@ func (s *symptoms) checkReader(r ReaderStatus) {
 func (s *symptoms) checkFlowControl() {
 	if s.now.Sub(s.delayedAt) < delayLife {
 		s.note(overloadGrace, health.DatabaseOverloaded.New(
-			"the primary database is the bottleneck: new writes are delayed to the rate at which it applies them",
+			"the primary database is the bottleneck: new writes are limited to the rate at which it applies them",
 			"make the database faster, or write less; see the runbook storage-lag"))
 	}
 }

@@ -51,7 +51,7 @@ func TestSymptomsBecomeProblemsAndClear(t *testing.T) {
 		{"database_overloaded", 15, 105, func(s *symptoms, i uint64) {
 			var r ReaderStatus
 			if i < 100 && i%5 == 0 {
-				r.WriteDelay = time.Second
+				r.WriteSpacing = time.Second
 			}
 			s.checkReader(r)
 			s.checkFlowControl()

@@ -121,15 +121,3 @@ func queuePosition(work *pgx.Batch, u *storageapi.Update) {
 	}
 	work.Queue(upsertAppliedOffsets, concerns, generations, partitions, offsets, numbers)
 }
-
-// selectUpdating finds a session that has written the position, and waits neither for a lock nor for a standby.
-const selectUpdating = `SELECT EXISTS (SELECT FROM pg_locks l JOIN pg_stat_activity a ON a.pid = l.pid
-WHERE a.datname = current_database() AND l.relation = to_regclass('` + pgtable.PositionTable + `') AND l.mode = 'RowExclusiveLock'
-AND a.state IS NOT NULL AND a.wait_event_type IS DISTINCT FROM 'Lock' AND a.wait_event IS DISTINCT FROM 'SyncRep')`
-
-// IsUpdating implements writer.ObservableTarget.
-func (t *Target) IsUpdating(ctx context.Context) bool {
-	var updating bool
-	err := t.pool.QueryRow(ctx, selectUpdating).Scan(&updating)
-	return err == nil && updating
-}

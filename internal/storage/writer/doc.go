@@ -19,7 +19,7 @@
 // and is reported in Status. No change is ever skipped. If the cause is too many rejected rows, each retry
 // extends the update to the latest cut, so that deleting or correcting the instances ends the stall.
 //
-// The primary's writer also runs flow control: while its database is overloaded, it tells the edges to delay new writes.
+// The primary's writer also runs flow control: while its database is overloaded, it tells the edges to space out new writes.
 //
 // A Replay runs sessions without a consumer group, to bring a restored database to a point in time
 // while the platform is stopped.

@@ -7,7 +7,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/core/consistentcut"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
@@ -20,17 +19,9 @@ import (
 const (
 	// flowInterval is the time between two estimates of the backlog.
 	flowInterval = 200 * time.Millisecond
-	// probeAfter is the age at which an update counts as progress only if the database confirms that it is working.
-	probeAfter = 500 * time.Millisecond
-	// flowTimeout limits that query, and the sending of a notice.
+	// flowTimeout limits the sending of a notice.
 	flowTimeout = time.Second
 )
-
-// ObservableTarget is a target that can tell a slow update from a blocked one.
-type ObservableTarget interface {
-	// IsUpdating reports whether the database answers, and is working on an update that waits for no other session.
-	IsUpdating(ctx context.Context) bool
-}
 
 // flowBoard collects the input of flow control from the goroutine that writes, and the one that reads the cut topic.
 // The writer reads that topic too, but not during an update, when it matters most.
@@ -44,8 +35,8 @@ type flowBoard struct {
 	began time.Time
 	// failing is set from a failed update until a successful one. The attempts in between are no progress.
 	failing bool
-	// delay is the current delay of new writes.
-	delay time.Duration
+	// spacing is the current time between an edge's writes.
+	spacing time.Duration
 }
 
 // report adds a cut report.
@@ -95,27 +86,28 @@ func (b *flowBoard) endUpdate(u *storageapi.Update, changes uint64, err error) {
 	}
 }
 
-// take returns the next sample, and when its update in progress began.
-func (b *flowBoard) take() (s flowSample, began time.Time) {
+// take returns the next sample.
+func (b *flowBoard) take() (s flowSample) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	s, b.next = b.next, flowSample{inProgress: b.next.inProgress}
 	for p, reported := range b.reported {
 		s.unapplied += reported - min(reported, b.written[p])
 	}
-	return s, b.began
+	s.running = time.Since(b.began)
+	return s
 }
 
-func (b *flowBoard) setDelay(d time.Duration) {
+func (b *flowBoard) setSpacing(d time.Duration) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.delay = d
+	b.spacing = d
 }
 
-func (b *flowBoard) currentDelay() time.Duration {
+func (b *flowBoard) currentSpacing() time.Duration {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.delay
+	return b.spacing
 }
 
 // watchFlow runs flow control whenever this writer is the active one, until ctx ends.
@@ -131,7 +123,7 @@ func (w *Writer) watchFlow(ctx context.Context) {
 	}
 }
 
-// controlFlow tells the edges to delay new writes while the target has a backlog. It returns when the writer stands by.
+// controlFlow tells the edges to space out new writes while the target has a backlog. It returns when the writer stands by.
 func (w *Writer) controlFlow(ctx context.Context) (err error) {
 	reader, err := kafka.NewReader(w.cfg.Stream)
 	if err != nil {
@@ -146,7 +138,7 @@ func (w *Writer) controlFlow(ctx context.Context) (err error) {
 	w.flow.mu.Lock()
 	w.flow.reported = map[storageapi.Partition]uint64{} // the reports in between were missed
 	w.flow.mu.Unlock()
-	defer w.flow.setDelay(0)
+	defer w.flow.setSpacing(0)
 
 	var following sync.WaitGroup
 	defer following.Wait()
@@ -162,39 +154,29 @@ func (w *Writer) controlFlow(ctx context.Context) (err error) {
 	})
 
 	var meter flowMeter
+	var previous time.Duration
 	warned := false
 	for supervise.Sleep(ctx, flowInterval) == nil && w.active.Load() {
-		s, began := w.flow.take()
-		now := time.Now()
-		// A blocked update is no progress. If it counted, an outage would look like an overload, and delay writes that
-		// the processors can still accept.
-		if s.inProgress > 0 && now.Sub(began) >= probeAfter && !w.isUpdating(ctx) {
-			s.inProgress = 0
-		}
-		backlog := meter.observe(now, s)
-		w.flow.setDelay(delayFor(backlog))
-		if backlog < yieldBacklog { // the last notice expires by itself, as it must if this process dies
+		backlog, spacing := meter.observe(time.Now(), w.flow.take())
+		w.flow.setSpacing(spacing)
+		// A notice expires by itself, as it must if this process dies. But writes should not be refused until then.
+		lifted := previous > 0 && spacing == 0
+		previous = spacing
+		if backlog < yieldBacklog && spacing == 0 && !lifted {
 			continue
 		}
-		if err := w.notifyEdges(ctx, producer, delayFor(backlog)); err != nil && !warned && ctx.Err() == nil {
-			w.cfg.Logger.Warn("the database is falling behind, but the edges cannot be told to delay writes", "error", err)
+		if err := w.notifyEdges(ctx, producer, spacing); err != nil && !warned && ctx.Err() == nil {
+			w.cfg.Logger.Warn("the database is falling behind, but the edges cannot be told to slow down writes", "error", err)
 			warned = true
 		}
 	}
 	return context.Cause(ctx)
 }
 
-func (w *Writer) isUpdating(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, flowTimeout)
-	defer cancel()
-	t, ok := w.cfg.Target.(ObservableTarget)
-	return ok && t.IsUpdating(ctx)
-}
-
 // notifyEdges writes a notice to the response topic, which every edge follows.
-func (w *Writer) notifyEdges(ctx context.Context, producer *kafka.Producer, delay time.Duration) error {
+func (w *Writer) notifyEdges(ctx context.Context, producer *kafka.Producer, spacing time.Duration) error {
 	value, err := proto.Marshal(&rkcyv1.Response{
-		TxnId: make([]byte, len(txn.ID{})), FlowControl: &rkcyv1.FlowControl{DelayMs: quantity.CeilMs(delay)},
+		TxnId: make([]byte, len(txn.ID{})), FlowControl: &rkcyv1.FlowControl{SpacingNs: spacing.Nanoseconds()},
 	})
 	if err != nil {
 		return err

@@ -6,42 +6,35 @@ import (
 )
 
 // The backlog is the time that the database needs for the changes that it has yet to write. These constants turn it into
-// a delay for new writes; see docs/design/storage.md#flow-control.
+// the spacing of an edge's writes; see docs/design/storage.md#flow-control.
 const (
 	// From yieldBacklog on, jobs and index builds yield.
 	yieldBacklog = 2 * time.Second
-	// From delayBacklog on, writes are delayed by minDelay. That doubles with each further doublingBacklog, which must be
-	// about as long as it takes to measure the effect of a delay, or the rate of writes would oscillate.
-	delayBacklog    = 3 * time.Second
+	// From delayBacklog on, writes are spaced out, until the backlog is below releaseBacklog.
+	delayBacklog, releaseBacklog = 3 * time.Second, time.Second
+	// The spacing doubles with each further doublingBacklog, which must be about as long as it takes to measure its
+	// effect, or the rate of writes would oscillate.
 	doublingBacklog = 500 * time.Millisecond
-	minDelay        = 20 * time.Millisecond
-	maxDelay        = 10 * time.Second
+	// maxSpacing keeps one huge write from stopping all others until the database has applied it.
+	maxSpacing = time.Second
 
 	// stallTime is how long a database may stand still before it counts as down or blocked.
 	stallTime = 2 * time.Second
 	// maxOwed is the most work that counts toward the backlog.
 	maxOwed = 10 * time.Second
-	// maxAge is the age of a change beyond which the delay does not depend on it.
+	// maxAge is the age of a change beyond which the spacing does not depend on it.
 	maxAge = 5 * time.Second
 )
 
-// delayFor returns the delay of new writes for a backlog.
-func delayFor(backlog time.Duration) time.Duration {
-	if backlog < delayBacklog {
-		return 0
-	}
-	doublings := float64(backlog-delayBacklog) / float64(doublingBacklog)
-	return time.Duration(min(float64(minDelay)*math.Exp2(doublings), float64(maxDelay)))
-}
-
-// flowSample describes the time since the previous sample. All its numbers count changes.
+// flowSample describes the time since the previous sample. Its integers count changes.
 type flowSample struct {
 	// committed is the number that processors have reported in that time, and applied the number that has been written.
 	committed, applied uint64
 	// unapplied is the number that the database lacks now.
 	unapplied uint64
-	// inProgress is the size of the update on which the database is working, or 0.
+	// inProgress is the size of the update on which the database is working, or 0. running is its age.
 	inProgress uint64
+	running    time.Duration
 }
 
 // flowMeter estimates the backlog of a database. It leaves out the changes that were committed during an outage, so that
@@ -54,14 +47,23 @@ type flowMeter struct {
 	undecided float64
 	advanced  time.Time
 
-	// busy is the time that the database has worked since it finished an update.
+	// busy is the time since the database has finished an update, or was idle.
 	busy time.Duration
-	// seconds and changes are decaying sums over the finished updates.
-	seconds, changes float64
+	// finished describes the last two samples in which updates have finished, newest first.
+	finished [2]finishedWork
 	// recent has the samples of the last maxAge, oldest first.
 	recent []timedCount
 
-	backlog time.Duration
+	backlog, spacing time.Duration
+}
+
+type finishedWork struct {
+	changes uint64
+	took    time.Duration
+}
+
+func (w finishedWork) secondsPerChange() float64 {
+	return w.took.Seconds() / float64(max(w.changes, 1))
 }
 
 type timedCount struct {
@@ -69,8 +71,8 @@ type timedCount struct {
 	committed uint64
 }
 
-// observe takes the next sample, and returns the backlog.
-func (m *flowMeter) observe(now time.Time, s flowSample) time.Duration {
+// observe takes the next sample, and returns the backlog and the spacing of writes that it calls for.
+func (m *flowMeter) observe(now time.Time, s flowSample) (backlog, spacing time.Duration) {
 	var elapsed time.Duration
 	if len(m.recent) > 0 {
 		elapsed = now.Sub(m.recent[len(m.recent)-1].time)
@@ -80,21 +82,30 @@ func (m *flowMeter) observe(now time.Time, s flowSample) time.Duration {
 		m.recent = m.recent[1:]
 	}
 	m.undecided += float64(s.committed)
-	idle := s.unapplied == 0 && s.applied == 0
-	if advancing := s.applied > 0 || s.inProgress > 0; !advancing && !idle {
+	m.busy += elapsed
+	if s.applied > 0 {
+		m.finished = [2]finishedWork{{s.applied, m.busy}, m.finished[0]}
+	}
+	idle := s.unapplied == 0
+	if idle || s.applied > 0 {
+		m.busy = 0
+	}
+	perChange := m.secondsPerChange(s.inProgress)
+	expected := perChange * float64(s.inProgress)
+	// An overdue update is no progress. If it counted, an outage or a stalled disk would look like an overload, and
+	// hold up writes that the processors can still accept.
+	onTime := s.inProgress > 0 && s.running.Seconds() <= 1.5*expected
+	if advancing := s.applied > 0 || onTime; !advancing && !idle {
 		// During a short pause, such as the one between two updates, the last estimate stands.
 		if now.Sub(m.advanced) >= stallTime {
-			m.undecided, m.backlog = 0, 0
+			m.undecided, m.backlog, m.spacing = 0, 0, 0
 		}
-		return m.backlog
+		return m.backlog, m.spacing
 	}
 	m.advanced = now
-	if !idle {
-		m.busy += elapsed
-	}
 
 	repaid := float64(s.applied)
-	if m.backlog >= delayBacklog {
+	if m.spacing > 0 {
 		// The database is overloaded. It would never catch up after an outage unless it spent some of its time on the
 		// forgiven changes. If there are none, the limit below makes the count exact again.
 		repaid *= 0.75
@@ -102,30 +113,44 @@ func (m *flowMeter) observe(now time.Time, s flowSample) time.Duration {
 	m.owed = min(max(m.owed+m.undecided-repaid, 0), float64(s.unapplied))
 	m.undecided = 0
 	if s.applied > 0 {
-		m.seconds = m.seconds/2 + m.busy.Seconds()
-		m.changes = m.changes/2 + float64(s.applied)
-		m.busy = 0
-		// A sudden slowdown can leave minutes of work. Holding writes at maxDelay for that long would be an outage, so
+		// A sudden slowdown can leave minutes of work. Holding writes at maxSpacing for that long would be an outage, so
 		// the excess is forgiven too.
-		m.owed = min(m.owed, maxOwed.Seconds()*m.changes/max(m.seconds, 1e-6))
+		m.owed = min(m.owed, maxOwed.Seconds()/m.secondsPerChange(0))
 	}
-	// The speed may have been measured on a small update, or during a hiccup. So that such an error cannot stop the
-	// writes, the backlog also depends on how long changes have actually waited.
-	seconds := min(m.secondsOwed(float64(s.inProgress)), 2*m.age(now).Seconds())
+	seconds := max(m.owed*perChange-min(s.running.Seconds(), expected), 0)
+	// The speed may have been measured on small updates. So that such an error cannot stop the writes, the backlog also
+	// depends on how long changes have actually waited.
+	seconds = min(seconds, 2*m.age(now).Seconds())
 	m.backlog = time.Duration(seconds * float64(time.Second))
-	return m.backlog
+	// If the spacing ended where it begins, each dip of the backlog would let in a flood of writes.
+	if m.backlog >= delayBacklog || m.spacing > 0 && m.backlog >= releaseBacklog {
+		m.spacing = spacingFor(m.backlog, perChange)
+	} else {
+		m.spacing = 0
+	}
+	return m.backlog, m.spacing
 }
 
-// secondsOwed returns the time that the database needs for the owed changes.
-func (m *flowMeter) secondsOwed(inProgress float64) float64 {
-	// A small update costs more per change, so its time says little about one that is many times as large.
-	perChange := m.seconds / max(m.changes, inProgress/4, 1)
-	if inProgress == 0 {
-		return m.owed * perChange
+// secondsPerChange returns the speed of the database during an update of the given size. It takes the faster of the last two
+// measurements, so that one stall does not make the database seem slow. Before the first, it is a microsecond.
+func (m *flowMeter) secondsPerChange(inProgress uint64) float64 {
+	last, before := m.finished[0], m.finished[1]
+	if before.changes == 0 {
+		before = last
 	}
-	// An update that is overdue shows that the database has slowed down, long before it ends.
-	perChange = max(perChange, m.busy.Seconds()/inProgress)
-	return max(m.owed*perChange-m.busy.Seconds(), 0)
+	seconds := min(last.secondsPerChange(), before.secondsPerChange())
+	// A small update costs more per change, so its time says little about one that is many times as large.
+	if known := 4 * max(last.changes, before.changes); inProgress > known {
+		seconds *= float64(known) / float64(inProgress)
+	}
+	return max(seconds, 1e-6)
+}
+
+// spacingFor returns the spacing of an edge's writes. At delayBacklog, it lets one edge with the smallest writes keep the
+// database busy. More edges and larger writes each need only a few doublings.
+func spacingFor(backlog time.Duration, secondsPerChange float64) time.Duration {
+	doublings := float64(backlog-delayBacklog) / float64(doublingBacklog)
+	return time.Duration(min(secondsPerChange*math.Exp2(doublings), maxSpacing.Seconds()) * float64(time.Second))
 }
 
 // age returns the age of the oldest owed change, up to maxAge. The owed changes are the most recent ones.

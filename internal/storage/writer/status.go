@@ -32,8 +32,8 @@ type Status struct {
 	// Oldest is the log timestamp of the oldest change that has been read but not written, or zero
 	// if there is none.
 	Oldest time.Time
-	// WriteDelay is the time by which flow control currently delays new writes.
-	WriteDelay time.Duration
+	// WriteSpacing is the time that flow control currently puts between an edge's writes.
+	WriteSpacing time.Duration
 }
 
 // statusBoard holds the status of a writer for other goroutines.
@@ -59,7 +59,7 @@ func (w *Writer) Status(concern string) Status {
 	s := b.counts[concern]
 	s.Outage, s.Stopped, s.Oldest = b.outage.err, b.stopped, b.oldest[concern]
 	s.BackfillFailing = b.values != ""
-	s.WriteDelay = w.flow.currentDelay()
+	s.WriteSpacing = w.flow.currentSpacing()
 	reasons := []string{b.outage.reason, b.stopped, b.values}
 	if rows := slices.DeleteFunc(slices.Clone(b.rejected),
 		func(r storageapi.RejectedRow) bool { return r.Concern != concern }); len(rows) > 0 {

@@ -287,6 +287,7 @@ func (w *Writer) work(ctx context.Context) error {
 		}
 		return nil
 	}
+	w.publish() // the update may stall, and the lag must show meanwhile
 	// The update stays in the session. If the failed attempt has committed after all, the retry finds the position
 	// changed, and starts a new session.
 	if err := w.apply(ctx, s.update); err != nil {

@@ -538,9 +538,8 @@ func TestSlowTargetAdvances(t *testing.T) {
 	}
 }
 
-// An update counts as progress while it runs, even beyond the database's statement_timeout, but not while it waits for
-// a lock.
-func TestSlowUpdateIsToldFromABlockedOne(t *testing.T) {
+// A stalled update shows as lag while it runs, and the database's statement_timeout does not end it.
+func TestStalledUpdateShowsAsLag(t *testing.T) {
 	r := newRig(t, 1)
 	dsn := devpostgres.Test(t).NewDatabase(t)
 	target := database(r, dsn)
@@ -555,33 +554,27 @@ func TestSlowUpdateIsToldFromABlockedOne(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// The trigger waits for an advisory lock, and then works until the table "gate" has a row.
-	execute(`CREATE TABLE gate (); SELECT pg_advisory_lock(1);
+	// The trigger waits for an advisory lock.
+	execute(`SELECT pg_advisory_lock(1);
 CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
 	IF current_setting('statement_timeout') <> '0' THEN RAISE 'a statement_timeout applies'; END IF;
 	PERFORM pg_advisory_xact_lock(1);
-	WHILE NOT EXISTS (SELECT FROM gate) LOOP PERFORM pg_sleep(0.02); END LOOP;
 	RETURN NEW;
 END $$;
 CREATE TRIGGER slow BEFORE INSERT ON ` + storagetest.Mappings(r.kind)[0].Table + ` FOR EACH ROW EXECUTE FUNCTION slow();
 DO $$ BEGIN EXECUTE format('ALTER DATABASE %I SET statement_timeout = 60000', current_database()); END $$`)
-	if target.IsUpdating(t.Context()) {
-		t.Error("an idle database is updating")
-	}
 	r.put(r.thing("a", 1))
-	r.start(target, nil)
+	w, _ := r.start(target, nil)
 	testkit.Until(t, "the update waits", func() bool {
 		var waits bool
 		err := conn.QueryRow(t.Context(), `SELECT EXISTS (SELECT FROM pg_stat_activity
 WHERE datname = current_database() AND wait_event = 'advisory')`).Scan(&waits)
 		return err == nil && waits
 	})
-	if target.IsUpdating(t.Context()) {
-		t.Error("a blocked update counts as progress")
+	if w.Status(storagetest.First).Oldest.IsZero() {
+		t.Error("the status shows no unwritten change")
 	}
 	execute("SELECT pg_advisory_unlock(1)")
-	testkit.Until(t, "the update counts as progress", func() bool { return target.IsUpdating(t.Context()) })
-	execute("INSERT INTO gate DEFAULT VALUES")
 	r.awaitOffsets()
 	r.check(target)
 }

@@ -199,7 +199,7 @@ func (c *Client) Deliver(value []byte) error {
 		return fmt.Errorf("response record: %w", err)
 	}
 	if notice := r.GetFlowControl(); notice != nil { // it is addressed to all edges
-		c.flow.set(time.Duration(notice.GetDelayMs()) * time.Millisecond)
+		c.flow.set(time.Duration(notice.GetSpacingNs()))
 		return nil
 	}
 	if r.GetEdge() != c.cfg.EdgeID {

@@ -2,20 +2,22 @@ package txnsubmit
 
 import (
 	"context"
+	"fmt"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// newDelayedClient returns a client whose transactions succeed at once. It receives notices with a delay for the given time.
-func newDelayedClient(t *testing.T, delay, lasting time.Duration) (*Client, *fakeLog) {
+// newDelayedClient returns a client whose transactions succeed at once. It receives notices with a spacing for the given time.
+func newDelayedClient(t *testing.T, capacity int, spacing, lasting time.Duration) (*Client, *fakeLog) {
 	t.Helper()
-	c, log := newTestClient(t, func(c *Config) { c.Capacity = 4 })
+	c, log := newTestClient(t, func(c *Config) { c.Capacity = capacity })
 	log.respond = func(_ context.Context, v *rkcyv1.Visit) error {
 		deliver(t, c, &rkcyv1.Response{TxnId: v.GetTxn().GetId(), Edge: 7})
 		return nil
@@ -24,7 +26,7 @@ func newDelayedClient(t *testing.T, delay, lasting time.Duration) (*Client, *fak
 	t.Cleanup(notifying.Wait)
 	notifying.Go(func() {
 		for end := time.Now().Add(lasting); !time.Now().After(end); time.Sleep(200 * time.Millisecond) {
-			deliver(t, c, &rkcyv1.Response{FlowControl: &rkcyv1.FlowControl{DelayMs: delay.Milliseconds()}})
+			deliver(t, c, &rkcyv1.Response{FlowControl: &rkcyv1.FlowControl{SpacingNs: spacing.Nanoseconds()}})
 		}
 	})
 	synctest.Wait()
@@ -35,27 +37,30 @@ func TestFlowControlDelaysOnlyWrites(t *testing.T) {
 	read := oneStep()
 	read.Access = rkcyv1.Access_ACCESS_READ
 	for name, c := range map[string]struct {
-		delay, lasting, want time.Duration
-		step                 txn.Step
-		background           bool
+		spacing, lasting, want time.Duration
+		step                   txn.Step
+		background             bool
 	}{
-		"a write":                      {delay: 3 * time.Second, lasting: time.Minute, step: oneStep(), want: 3 * time.Second},
-		"a read":                       {delay: 3 * time.Second, lasting: time.Minute, step: read},
-		"a write after the notices":    {delay: 9 * time.Second, lasting: time.Second, step: oneStep(), want: time.Second + noticeLife},
+		"a write":                      {spacing: time.Second, lasting: time.Minute, step: oneStep(), want: time.Second},
+		"a read":                       {spacing: time.Second, lasting: time.Minute, step: read},
+		"a write after the notices":    {spacing: 9 * time.Second, step: oneStep(), want: noticeLife},
 		"a write with a small backlog": {lasting: time.Minute, step: oneStep()},
 		"a job with a small backlog":   {lasting: time.Minute, step: oneStep(), background: true, want: maxYield},
 		"a job's read":                 {lasting: time.Minute, step: read, background: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				client, _ := newDelayedClient(t, c.delay, c.lasting)
+				client, _ := newDelayedClient(t, 4, c.spacing, c.lasting)
+				began := time.Now()
+				if _, err := client.Run(t.Context(), oneStep()); err != nil || time.Since(began) > 0 {
+					t.Errorf("the first write: got %v after %v, want success at once", err, time.Since(began))
+				}
 				var runner txn.Runner = client
 				if c.background {
 					runner = client.Background()
 				}
-				began := time.Now()
 				_, err := runner.Run(t.Context(), c.step)
-				if took := time.Since(began); err != nil || took < c.want/2 || took > c.want*3/2 {
+				if took := time.Since(began); err != nil || took < c.want-timerSlack || took > c.want {
 					t.Errorf("got %v after %v, want success after about %v", err, took, c.want)
 				}
 			})
@@ -63,29 +68,106 @@ func TestFlowControlDelaysOnlyWrites(t *testing.T) {
 	}
 }
 
-func TestFlowControlRefusesWritesThatCannotWait(t *testing.T) {
+func TestFlowControlRefusesWriteBeforeItsDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, log := newDelayedClient(t, 3*time.Second, time.Minute)
-		short, cancel := context.WithTimeout(t.Context(), time.Second)
+		c, log := newDelayedClient(t, 4, time.Second, time.Minute)
+		if _, err := c.Run(t.Context(), oneStep()); err != nil {
+			t.Fatal(err)
+		}
+		short, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
 		defer cancel()
 		if _, err := c.Submit(short, oneStep()); txn.CodeOf(err) != errcode.ResourceExhausted || isUnknown(err) || short.Err() != nil {
-			t.Errorf("a short deadline: %v, want RESOURCE_EXHAUSTED before the deadline", err)
+			t.Errorf("got %v, want RESOURCE_EXHAUSTED before the deadline", err)
 		}
-		var held sync.WaitGroup
-		for range 2 {
-			held.Go(func() {
-				if _, err := c.Run(t.Context(), oneStep()); err != nil {
-					t.Error(err)
+		if len(log.sent) != 1 {
+			t.Errorf("%d transactions were submitted, want 1", len(log.sent))
+		}
+	})
+}
+
+// arrivals counts the outcomes of writes that do not wait for each other.
+type arrivals struct {
+	mu                sync.Mutex
+	admitted, refused int
+	slowest           time.Duration
+}
+
+// send starts a write of the caller at each interval for the given time, and waits for their outcomes.
+func (a *arrivals) send(t *testing.T, c *Client, caller string, interval, lasting time.Duration) {
+	ctx := txnctx.WithRequest(t.Context(), "Write", caller)
+	var writes sync.WaitGroup
+	defer writes.Wait()
+	for range lasting / interval {
+		time.Sleep(interval)
+		writes.Go(func() {
+			began := time.Now()
+			_, err := c.Run(ctx, oneStep())
+			a.mu.Lock()
+			defer a.mu.Unlock()
+			a.slowest = max(a.slowest, time.Since(began))
+			switch {
+			case err == nil:
+				a.admitted++
+			case txn.CodeOf(err) == errcode.ResourceExhausted && !isUnknown(err):
+				a.refused++
+			default:
+				t.Error(err)
+			}
+		})
+	}
+}
+
+func TestFlowControlRefusesThoseWhoWriteTheMost(t *testing.T) {
+	const lasting = 20 * time.Second
+	for name, c := range map[string]struct {
+		capacity, callers int
+		// interval is the time between the writes of each heavy caller, and bystanderInterval that of the bystander.
+		spacing, interval, bystanderInterval time.Duration
+	}{
+		"one caller":                    {4096, 1, 60 * time.Millisecond, 25 * time.Millisecond, 200 * time.Millisecond},
+		"a caller who fills the queue":  {64, 1, 10 * time.Millisecond, 2 * time.Millisecond, 100 * time.Millisecond},
+		"more callers than turns":       {4096, 50, 60 * time.Millisecond, 500 * time.Millisecond, 4 * time.Second},
+		"a spacing below a millisecond": {4096, 2, 900 * time.Microsecond, time.Millisecond, 100 * time.Millisecond},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				client, _ := newDelayedClient(t, c.capacity, c.spacing, 2*lasting)
+				var heavy, bystander arrivals
+				var callers sync.WaitGroup
+				for i := range c.callers {
+					callers.Go(func() { heavy.send(t, client, fmt.Sprint("user:", i), c.interval, lasting) })
+				}
+				bystander.send(t, client, "user:bystander", c.bystanderInterval, lasting)
+				callers.Wait()
+				if bystander.refused > 0 || heavy.refused == 0 || max(heavy.slowest, bystander.slowest) > maxQueueTime {
+					t.Errorf("the bystander has %+v, and the others %+v", &bystander, &heavy)
+				}
+				least, most := int(lasting/c.spacing)*95/100, int((lasting+maxQueueTime+timerSlack)/c.spacing)+1
+				if got := heavy.admitted + bystander.admitted; got < least || got > most {
+					t.Errorf("%d writes were admitted, want %d to %d", got, least, most)
 				}
 			})
+		})
+	}
+}
+
+func TestFlowControlLeavesHalfOfTheEdgeToReads(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, _ := newDelayedClient(t, 8, 100*time.Millisecond, time.Minute)
+		var all arrivals
+		var callers sync.WaitGroup
+		for i := range 10 {
+			callers.Go(func() { all.send(t, c, fmt.Sprint("user:", i), time.Second, time.Second) })
 		}
-		synctest.Wait()
-		if _, err := c.Run(t.Context(), oneStep()); txn.CodeOf(err) != errcode.ResourceExhausted {
-			t.Errorf("beyond half of the capacity: %v, want RESOURCE_EXHAUSTED", err)
+		callers.Wait()
+		if all.admitted != 5 { // one at once, and four that have waited
+			t.Errorf("%d writes were admitted, want 5", all.admitted)
 		}
-		held.Wait()
-		if len(log.sent) != 2 {
-			t.Errorf("%d transactions were submitted, want 2", len(log.sent))
+		time.Sleep(3 * turnMemory)
+		c.flow.mu.Lock()
+		defer c.flow.mu.Unlock()
+		if len(c.flow.callers) > 0 || c.flow.held > 0 {
+			t.Errorf("the gate still has %d callers and %d writes", len(c.flow.callers), c.flow.held)
 		}
 	})
 }

@@ -5443,8 +5443,8 @@ func (x *Response) GetReads() *ReadSet {
 // FlowControl tells the edges that the primary database has a backlog. Jobs and index builds yield while it applies.
 type FlowControl struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// How long each new write waits before it is submitted, in ms.
-	DelayMs       int64 `protobuf:"varint,1,opt,name=delay_ms,json=delayMs,proto3" json:"delay_ms,omitempty"`
+	// The time that each edge lets pass between two new writes, in ns.
+	SpacingNs     int64 `protobuf:"varint,1,opt,name=spacing_ns,json=spacingNs,proto3" json:"spacing_ns,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5479,9 +5479,9 @@ func (*FlowControl) Descriptor() ([]byte, []int) {
 	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{55}
 }
 
-func (x *FlowControl) GetDelayMs() int64 {
+func (x *FlowControl) GetSpacingNs() int64 {
 	if x != nil {
-		return x.DelayMs
+		return x.SpacingNs
 	}
 	return 0
 }
@@ -6462,9 +6462,10 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\bthrottle\x18\x19 \x01(\v2\x11.rkcy.v1.ThrottleR\bthrottle\x12#\n" +
 	"\rstaff_message\x18\x1a \x01(\tR\fstaffMessage\x127\n" +
 	"\fflow_control\x18\x1b \x01(\v2\x14.rkcy.v1.FlowControlR\vflowControl\x12&\n" +
-	"\x05reads\x18\x1c \x01(\v2\x10.rkcy.v1.ReadSetR\x05reads\"(\n" +
-	"\vFlowControl\x12\x19\n" +
-	"\bdelay_ms\x18\x01 \x01(\x03R\adelayMs\"\x83\x01\n" +
+	"\x05reads\x18\x1c \x01(\v2\x10.rkcy.v1.ReadSetR\x05reads\",\n" +
+	"\vFlowControl\x12\x1d\n" +
+	"\n" +
+	"spacing_ns\x18\x01 \x01(\x03R\tspacingNs\"\x83\x01\n" +
 	"\bThrottle\x12\x1f\n" +
 	"\vcaller_name\x18\x01 \x01(\tR\n" +
 	"callerName\x12#\n" +

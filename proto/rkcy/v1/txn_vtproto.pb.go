@@ -1769,7 +1769,7 @@ func (m *FlowControl) CloneVT() *FlowControl {
 		return (*FlowControl)(nil)
 	}
 	r := new(FlowControl)
-	r.DelayMs = m.DelayMs
+	r.SpacingNs = m.SpacingNs
 	if len(m.unknownFields) > 0 {
 		r.unknownFields = make([]byte, len(m.unknownFields))
 		copy(r.unknownFields, m.unknownFields)
@@ -4740,7 +4740,7 @@ func (this *FlowControl) EqualVT(that *FlowControl) bool {
 	} else if this == nil || that == nil {
 		return false
 	}
-	if this.DelayMs != that.DelayMs {
+	if this.SpacingNs != that.SpacingNs {
 		return false
 	}
 	return string(this.unknownFields) == string(that.unknownFields)
@@ -9669,8 +9669,8 @@ func (m *FlowControl) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
-	if m.DelayMs != 0 {
-		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.DelayMs))
+	if m.SpacingNs != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.SpacingNs))
 		i--
 		dAtA[i] = 0x8
 	}
@@ -12113,8 +12113,8 @@ func (m *FlowControl) SizeVT() (n int) {
 	}
 	var l int
 	_ = l
-	if m.DelayMs != 0 {
-		n += 1 + protohelpers.SizeOfVarint(uint64(m.DelayMs))
+	if m.SpacingNs != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.SpacingNs))
 	}
 	n += len(m.unknownFields)
 	return n
@@ -24097,9 +24097,9 @@ func (m *FlowControl) UnmarshalVT(dAtA []byte) error {
 		switch fieldNum {
 		case 1:
 			if wireType != 0 {
-				return fmt.Errorf("proto: wrong wireType = %d for field DelayMs", wireType)
+				return fmt.Errorf("proto: wrong wireType = %d for field SpacingNs", wireType)
 			}
-			m.DelayMs = 0
+			m.SpacingNs = 0
 			for shift := uint(0); ; shift += 7 {
 				if shift >= 64 {
 					return protohelpers.ErrIntOverflow
@@ -24109,7 +24109,7 @@ func (m *FlowControl) UnmarshalVT(dAtA []byte) error {
 				}
 				b := dAtA[iNdEx]
 				iNdEx++
-				m.DelayMs |= int64(b&0x7F) << shift
+				m.SpacingNs |= int64(b&0x7F) << shift
 				if b < 0x80 {
 					break
 				}

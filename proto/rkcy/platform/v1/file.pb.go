@@ -739,14 +739,19 @@ type Storage struct {
 	History *string `protobuf:"bytes,2,opt,name=history,def=30d" json:"history,omitempty"`
 	// Keep the payload and the result of every call in the history. By default, they are kept only for transactions that
 	// fail. The request, the response and the names of the calls are always kept.
-	TraceCalls    *bool `protobuf:"varint,3,opt,name=trace_calls,json=traceCalls" json:"trace_calls,omitempty"`
+	TraceCalls *bool `protobuf:"varint,3,opt,name=trace_calls,json=traceCalls" json:"trace_calls,omitempty"`
+	// Slow down new writes while the primary database is working, but falls more than about three seconds behind. Without
+	// this, writes keep their speed until `processor.cache_bytes` is full, but lists fail once the database lags by ten
+	// seconds. A change takes effect when the storage workers restart.
+	FlowControl   *bool `protobuf:"varint,4,opt,name=flow_control,json=flowControl,def=1" json:"flow_control,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 // Default values for Storage fields.
 const (
-	Default_Storage_History = string("30d")
+	Default_Storage_History     = string("30d")
+	Default_Storage_FlowControl = bool(true)
 )
 
 func (x *Storage) Reset() {
@@ -798,6 +803,13 @@ func (x *Storage) GetTraceCalls() bool {
 		return *x.TraceCalls
 	}
 	return false
+}
+
+func (x *Storage) GetFlowControl() bool {
+	if x != nil && x.FlowControl != nil {
+		return *x.FlowControl
+	}
+	return Default_Storage_FlowControl
 }
 
 // Target is a database.
@@ -1819,12 +1831,13 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\tRetention\x121\n" +
 	"\astorage\x18\x02 \x01(\t:\x027dB\x13\xf2\x86\x19\x0f\x1a\r1d to foreverR\astorage\x12:\n" +
 	"\vdead_letter\x18\x03 \x01(\t:\x0330dB\x14\xf2\x86\x19\x10\x1a\x0e60s to foreverR\n" +
-	"deadLetter\"\x92\x01\n" +
+	"deadLetter\"\xbb\x01\n" +
 	"\aStorage\x122\n" +
 	"\atargets\x18\x01 \x03(\v2\x18.rkcy.platform.v1.TargetR\atargets\x122\n" +
 	"\ahistory\x18\x02 \x01(\t:\x0330dB\x13\xf2\x86\x19\x0f\x1a\r0s to foreverR\ahistory\x12\x1f\n" +
 	"\vtrace_calls\x18\x03 \x01(\bR\n" +
-	"traceCalls\"\xc3\x01\n" +
+	"traceCalls\x12'\n" +
+	"\fflow_control\x18\x04 \x01(\b:\x04trueR\vflowControl\"\xc3\x01\n" +
 	"\x06Target\x12p\n" +
 	"\x04name\x18\x01 \x01(\tB\\\xf2\x86\x19X\b\x012\x14[a-z][a-z0-9-]{0,29}:>1 to 30 lower-case letters, digits and hyphens, a letter firstR\x04name\x12\x10\n" +
 	"\x03dsn\x18\x03 \x01(\tR\x03dsn\x125\n" +
