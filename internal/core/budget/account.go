@@ -48,6 +48,16 @@ func (a Account) charge(cost, limit time.Duration) time.Duration {
 // hangs in an outage does not lock its caller out.
 func (a Account) Charge(cost time.Duration) { a.charge(cost, window) }
 
+// Rate returns what the caller earns per second, or 0 if it has no limit.
+func (a Account) Rate() time.Duration {
+	if a.ledger == nil {
+		return 0
+	}
+	a.ledger.mu.Lock()
+	defer a.ledger.mu.Unlock()
+	return time.Duration(a.ledger.rate(a.entry)) * time.Millisecond
+}
+
 // Used returns the percentage of the budget that is spent. Above 100, the caller is over budget.
 func (a Account) Used() int { return int(100 * a.charge(0, 0) / window) }
 
@@ -100,16 +110,6 @@ func (a Account) ForFrames() Account {
 	return a
 }
 
-// isLimited reports whether the caller has a budget.
-func (a Account) isLimited() bool {
-	if a.ledger == nil {
-		return false
-	}
-	a.ledger.mu.Lock()
-	defer a.ledger.mu.Unlock()
-	return a.ledger.rate(a.entry) != 0
-}
-
 type requestKey struct{}
 
 type request struct {
@@ -119,7 +119,7 @@ type request struct {
 
 // With returns the context of a request that is charged to a.
 func With(ctx context.Context, a Account) context.Context {
-	if !a.isLimited() {
+	if a.Rate() == 0 {
 		return ctx
 	}
 	return context.WithValue(ctx, requestKey{}, &request{Account: a})

@@ -26,7 +26,8 @@ const (
 )
 
 // A Source reads instances, and calls each for every key that it could read, possibly concurrently. A missing instance is nil,
-// or has version 0. The results must reflect every transaction that was acknowledged before the call.
+// or has version 0. The results must reflect every transaction that was acknowledged before the call. If it cannot read all keys
+// at once, it begins with the first.
 type Source func(ctx context.Context, concern string, keys []string, each func(key string, instance *rkcyv1.Instance))
 
 // Cache holds the roles that have been read within their lifetime. It is safe for concurrent use. A nil Cache belongs to an
@@ -35,10 +36,12 @@ type Cache struct {
 	members *access.Memberships
 	read    Source
 
-	// mu guards both maps, the fields of the entries, and the field err of each Stream.
+	// mu guards the maps, the fields of their values, and the field err of each Stream.
 	mu      sync.Mutex
 	entries map[string]*entry  // by the key of the membership
 	lookups map[string]*lookup // the latest one that is still running, by the same key
+	// followers has the users whose streams depend on a membership.
+	followers map[user]*follower
 }
 
 // lookup is a read of one membership, which the requests that need it meanwhile share.
@@ -67,7 +70,30 @@ func New(rules *access.Rules, read Source) *Cache {
 	if rules.Memberships() == nil {
 		return nil
 	}
-	return &Cache{members: rules.Memberships(), read: read, entries: map[string]*entry{}, lookups: map[string]*lookup{}}
+	return &Cache{
+		members: rules.Memberships(), read: read,
+		entries: map[string]*entry{}, lookups: map[string]*lookup{}, followers: map[user]*follower{},
+	}
+}
+
+// resolution is the state of resolving the tenants of one response. It is not safe for concurrent use.
+type resolution struct {
+	// since is when the response's data had been read.
+	since time.Time
+	// paidFor is the key of the first membership that had to be read, or "".
+	paidFor string
+}
+
+func newResolution() *resolution { return &resolution{since: time.Now()} }
+
+// admitRead returns an error if the caller cannot afford to have a membership read. The first one is part of a request that
+// has been admitted. The caller may have chosen thousands more, so its budget is checked for each of those.
+func (r *resolution) admitRead(account budget.Account, key string) error {
+	if r.paidFor == "" || r.paidFor == key {
+		r.paidFor = key
+		return nil
+	}
+	return account.Check()
 }
 
 // Resolver returns the Resolver for data that has been read for the caller in ctx, or nil if c is nil.
@@ -75,9 +101,9 @@ func (c *Cache) Resolver(ctx context.Context) access.Resolver {
 	if c == nil {
 		return nil
 	}
-	since := time.Now()
+	r := newResolution()
 	return func(rule *access.Rule, instance proto.Message) (txn.Caller, error) {
-		return c.resolve(ctx, rule, rule.TenantOf(instance), since, readTimeout)
+		return c.resolve(ctx, rule, rule.TenantOf(instance), r, readTimeout)
 	}
 }
 
@@ -87,11 +113,11 @@ func (c *Cache) PatientResolver(ctx context.Context) access.Resolver {
 	if c == nil || !ok {
 		return c.Resolver(ctx)
 	}
-	since := time.Now()
+	r := newResolution()
 	return func(rule *access.Rule, instance proto.Message) (txn.Caller, error) {
 		pause := supervise.Backoff{Min: 10 * time.Millisecond, Max: refreshInterval}
 		for {
-			caller, err := c.resolve(ctx, rule, rule.TenantOf(instance), since, time.Until(deadline))
+			caller, err := c.resolve(ctx, rule, rule.TenantOf(instance), r, time.Until(deadline))
 			if err == nil || pause.Wait(ctx) != nil {
 				return caller, err
 			}
@@ -127,11 +153,9 @@ func (c *Cache) CachedResolver(caller txn.Caller) access.Resolver {
 
 // resolve returns the caller in ctx as a rule must see it for the instances of a tenant.
 //
-// A role that the rule does not admit counts only if its read began after since. A user who has just joined, perhaps in the very
+// A role that the rule does not admit counts only if its read began after r.since. A user who has just joined, perhaps in the very
 // transaction whose response is being checked, must not be turned away.
-func (c *Cache) resolve(
-	ctx context.Context, rule *access.Rule, tenant string, since time.Time, timeout time.Duration,
-) (txn.Caller, error) {
+func (c *Cache) resolve(ctx context.Context, rule *access.Rule, tenant string, r *resolution, timeout time.Duration) (txn.Caller, error) {
 	caller := access.CallerFrom(ctx)
 	if !caller.EndUser || rule.Members == nil {
 		return caller, nil
@@ -141,7 +165,7 @@ func (c *Cache) resolve(
 	if key == "" {
 		return caller, nil
 	}
-	counts := func(role string, asked time.Time) bool { return rule.Admits(role) || !asked.Before(since) }
+	counts := func(role string, asked time.Time) bool { return rule.Admits(role) || !asked.Before(r.since) }
 	c.mu.Lock()
 	if e := c.entries[key]; e.isFresh() && counts(e.role, e.asked) {
 		caller.Role = e.role
@@ -150,13 +174,14 @@ func (c *Cache) resolve(
 	}
 	c.mu.Unlock()
 
+	account := budget.From(ctx)
+	if err := r.admitRead(account, key); err != nil {
+		return caller, err
+	}
 	clean, cancel := detached(ctx, timeout)
 	defer cancel()
 	for clean.Err() == nil {
-		l, own := c.share(clean, key)
-		if own {
-			budget.From(ctx).Charge(budget.KeyPrice)
-		}
+		l, own := c.share(clean, account, key)
 		if l != nil && l.found && counts(l.role, l.asked) {
 			caller.Role = l.role
 			return caller, nil
@@ -180,8 +205,8 @@ func detached(ctx context.Context, timeout time.Duration) (context.Context, cont
 }
 
 // share returns a finished lookup that began less than a lifetime before the call, or nil if ctx ends first. own is true if
-// the call has made the lookup itself.
-func (c *Cache) share(ctx context.Context, key string) (l *lookup, own bool) {
+// the call has made the lookup itself, and has charged the account for it.
+func (c *Cache) share(ctx context.Context, account budget.Account, key string) (l *lookup, own bool) {
 	c.mu.Lock()
 	l = c.lookups[key]
 	own = l == nil || time.Since(l.asked) >= lifetime // the result of an older one could predate a removal by too long
@@ -199,6 +224,7 @@ func (c *Cache) share(ctx context.Context, key string) (l *lookup, own bool) {
 		}
 	}
 	defer close(l.done)
+	account.Charge(budget.KeyPrice)
 	c.load(ctx, []string{key}, func(role string) { l.role, l.found = role, true })
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -253,32 +279,6 @@ func (c *Cache) drop(key string, err error) {
 	for s := range e.streams {
 		s.end(err)
 	}
-}
-
-// Run keeps reading the memberships on which streams depend, until ctx is done.
-func (c *Cache) Run(ctx context.Context) {
-	var reads sync.WaitGroup
-	defer reads.Wait()
-	for supervise.Sleep(ctx, refreshInterval) == nil {
-		if keys := c.followed(); len(keys) > 0 {
-			reads.Go(func() { // one slow key must not delay the next read of all the others
-				limited, cancel := context.WithTimeout(ctx, lifetime)
-				defer cancel()
-				c.load(limited, keys, func(string) {})
-			})
-		}
-	}
-}
-
-func (c *Cache) followed() (keys []string) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for key, e := range c.entries {
-		if len(e.streams) > 0 {
-			keys = append(keys, key)
-		}
-	}
-	return keys
 }
 
 func errUnknown() error {

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
+	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/guarded"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -24,11 +25,17 @@ type table struct {
 	// delay is the time between a read and its results.
 	delay time.Duration
 	calls int
+	// keys counts the keys that were asked for. If capacity is not 0, a read gets only that many of its first keys.
+	keys, capacity int
 }
 
 func (x *table) read(ctx context.Context, _ string, keys []string, each func(string, *rkcyv1.Instance)) {
 	x.mu.Lock()
 	x.calls++
+	x.keys += len(keys)
+	if x.capacity > 0 {
+		keys = keys[:min(len(keys), x.capacity)]
+	}
 	found, delay := map[string]*rkcyv1.Instance{}, x.delay
 	for _, key := range keys {
 		value, _ := proto.Marshal(&guarded.Rank{Id: key, Title: x.roles[key]})
@@ -53,9 +60,10 @@ func (x *table) change(f func()) {
 // rig is a running Cache, in which ann is a member of the guild north.
 type rig struct {
 	table
-	t     *testing.T
-	cache *Cache
-	rule  *access.Rule
+	t       *testing.T
+	cache   *Cache
+	rule    *access.Rule
+	budgets *budget.Ledger
 }
 
 func withRig(t *testing.T, test func(*testing.T, *rig)) {
@@ -66,14 +74,19 @@ func withRig(t *testing.T, test func(*testing.T, *rig)) {
 			t.Fatal(err)
 		}
 		r := &rig{table: table{roles: map[string]string{"ann/north": "leader"}}, t: t, rule: rules.Concern(guarded.RankConcern)}
+		r.budgets = budget.NewLedger()
 		r.cache = New(rules, r.read)
 		go r.cache.Run(t.Context())
 		test(t, r)
 	})
 }
 
+func (r *rig) account(user string) budget.Account {
+	return r.budgets.Account(budget.User, user, "north")
+}
+
 func (r *rig) as(user string) context.Context {
-	return txn.WithCaller(r.t.Context(), txn.Caller{ID: "jwt:" + user, Name: user, Tenant: "north", EndUser: true})
+	return txn.WithCaller(budget.With(r.t.Context(), r.account(user)), txn.Caller{ID: "jwt:" + user, Name: user, Tenant: "north", EndUser: true})
 }
 
 func (r *rig) role(user string) (string, error) {

@@ -2,7 +2,6 @@ package memberships
 
 import (
 	"context"
-	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
@@ -31,7 +30,7 @@ func (c *Cache) ResolveList(ctx context.Context, rule *access.Rule, filter strin
 	if tenant == "" {
 		return caller, errFilter(errcode.InvalidArgument, `it must name one tenant, as in %s = "acme"`, name)
 	}
-	caller, err = c.resolve(ctx, rule, tenant, time.Now(), readTimeout)
+	caller, err = c.resolve(ctx, rule, tenant, newResolution(), readTimeout)
 	if err == nil && !rule.Admits(caller.Role) {
 		err = errFilter(errcode.PermissionDenied,
 			"you are not a member of %s %q, or your role there does not allow this list", name, tenant)

@@ -7,20 +7,18 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
+	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
-
-// maxFollowed limits the memberships on which one stream depends. The edge reads each of them four times per second.
-const maxFollowed = 1000
 
 // Stream is a live query or a live list. It ends when a membership on which it depends changes, or can no longer be
 // confirmed. Only the stream's handler may call its methods.
 type Stream struct {
-	cache  *Cache
-	send   func(any) error
-	cancel context.CancelFunc
-	caller txn.Caller
+	cache   *Cache
+	send    func(any) error
+	cancel  context.CancelFunc
+	caller  txn.Caller
+	account budget.Account
 	// followed has the memberships on which the stream depends, by tenant.
 	followed map[string]dependency
 	// err is the reason why the cache has ended the stream.
@@ -29,6 +27,7 @@ type Stream struct {
 
 type dependency struct {
 	*entry
+	key string
 	// used is true if the stream has asked for the membership since the last call of Sweep.
 	used bool
 }
@@ -37,7 +36,9 @@ type dependency struct {
 func (c *Cache) Serve(ctx context.Context, send func(any) error, handler func(context.Context, *Stream) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	s := &Stream{cache: c, send: send, cancel: cancel, caller: access.CallerFrom(ctx), followed: map[string]dependency{}}
+	s := &Stream{
+		cache: c, send: send, cancel: cancel, caller: access.CallerFrom(ctx), account: budget.From(ctx), followed: map[string]dependency{},
+	}
 	defer func() {
 		for tenant := range s.followed {
 			s.leave(tenant)
@@ -50,6 +51,8 @@ func (c *Cache) Serve(ctx context.Context, send func(any) error, handler func(co
 	return err
 }
 
+func (s *Stream) user() user { return user{s.caller.Name, s.caller.Tenant} }
+
 // Resolve is an access.Resolver. The stream then depends on the caller's membership in the instance's tenant.
 func (s *Stream) Resolve(ctx context.Context, rule *access.Rule, instance proto.Message) (_ txn.Caller, err error) {
 	caller := s.caller
@@ -59,7 +62,7 @@ func (s *Stream) Resolve(ctx context.Context, rule *access.Rule, instance proto.
 	tenant := rule.TenantOf(instance)
 	if d, ok := s.followed[tenant]; ok {
 		caller.Tenant, caller.Role = tenant, d.role
-	} else if caller, err = s.cache.resolve(ctx, rule, tenant, time.Now(), readTimeout); err != nil {
+	} else if caller, err = s.cache.resolve(ctx, rule, tenant, newResolution(), readTimeout); err != nil {
 		return caller, err
 	}
 	return caller, s.follow(ctx, tenant, caller.Role)
@@ -76,7 +79,9 @@ func (s *Stream) ResolveList(ctx context.Context, rule *access.Rule, filter stri
 
 // Confirm makes the stream depend on a membership that a transaction has read. It fails if the role has changed since.
 func (s *Stream) Confirm(ctx context.Context, key, role string) error {
-	if s.cache == nil || !s.caller.EndUser {
+	// A user who is no member has nothing to lose, and can name any number of tenants that do not exist. If it joins one, the
+	// transaction runs again, because it has read the missing membership.
+	if s.cache == nil || !s.caller.EndUser || role == "" {
 		return nil
 	}
 	tenant := s.cache.members.Tenant.In(key)
@@ -90,7 +95,8 @@ func (s *Stream) Confirm(ctx context.Context, key, role string) error {
 func (s *Stream) Sweep() {
 	for tenant, d := range s.followed {
 		if d.used {
-			s.followed[tenant] = dependency{entry: d.entry}
+			d.used = false
+			s.followed[tenant] = d
 		} else {
 			s.leave(tenant)
 		}
@@ -106,11 +112,9 @@ func (s *Stream) follow(ctx context.Context, tenant, role string) error {
 	case key == "":
 		return nil
 	case known && d.role == role:
-		s.followed[tenant] = dependency{d.entry, true}
+		d.used = true
+		s.followed[tenant] = d
 		return nil
-	case !known && len(s.followed) >= maxFollowed:
-		return txn.Errorf(errcode.FailedPrecondition,
-			"the response involves more than %d tenants, the limit of a live query; ask for less at once", maxFollowed)
 	}
 	// A transaction can have seen a newer role than the cache. An old entry could expire before Run has read it again.
 	c.mu.Lock()
@@ -120,11 +124,14 @@ func (s *Stream) follow(ctx context.Context, tenant, role string) error {
 	if !usable {
 		clean, cancel := detached(ctx, readTimeout)
 		defer cancel()
-		c.share(clean, key)
+		c.share(clean, s.account, key)
 	}
 	s.leave(tenant)
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if err := c.checkRoom(s, key); err != nil {
+		return err
+	}
 	e = c.entries[key]
 	if !e.isFresh() || e.role != role { // the read was slow, or the role has changed meanwhile
 		return errUnknown()
@@ -133,7 +140,8 @@ func (s *Stream) follow(ctx context.Context, tenant, role string) error {
 		e.streams = map[*Stream]struct{}{}
 	}
 	e.streams[s] = struct{}{}
-	s.followed[tenant] = dependency{e, true}
+	c.addFollower(s, key)
+	s.followed[tenant] = dependency{entry: e, key: key, used: true}
 	return nil
 }
 
@@ -145,6 +153,7 @@ func (s *Stream) leave(tenant string) {
 	s.cache.mu.Lock()
 	defer s.cache.mu.Unlock()
 	delete(d.streams, s)
+	s.cache.removeFollower(s, d.key)
 	delete(s.followed, tenant)
 }
 

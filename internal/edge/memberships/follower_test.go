@@ -1,0 +1,120 @@
+package memberships
+
+import (
+	"context"
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/core/budget"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/guarded"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+)
+
+// confirm starts a stream whose transaction has found a user in the same role, or in none, in n guilds. It returns the
+// channel that receives the stream's error, and the function that closes it.
+func (r *rig) confirm(user, role, prefix string, n int) (<-chan error, context.CancelFunc) {
+	keyOf := func(i int) string { return fmt.Sprint(user, "/", prefix, i) }
+	r.change(func() {
+		for i := range n {
+			r.roles[keyOf(i)] = role
+		}
+	})
+	ended := make(chan error, 1)
+	ctx, cancel := context.WithCancel(r.as(user))
+	go func() {
+		ended <- r.cache.Serve(ctx, nil, func(ctx context.Context, s *Stream) error {
+			for i := range n {
+				if err := s.Confirm(ctx, keyOf(i), role); err != nil {
+					return err
+				}
+			}
+			<-ctx.Done()
+			return ctx.Err()
+		})
+	}()
+	synctest.Wait()
+	return ended, cancel
+}
+
+func TestInventedTenantsAreNotFollowed(t *testing.T) {
+	withRig(t, func(t *testing.T, r *rig) {
+		ended, _ := r.confirm("mallory", "", "invented", 900)
+		time.Sleep(time.Minute)
+		r.change(func() {
+			if r.keys != 0 || len(ended) > 0 {
+				t.Errorf("%d memberships were read, and %d streams have ended", r.keys, len(ended))
+			}
+		})
+	})
+}
+
+func TestAllStreamsOfAUserShareOneLimit(t *testing.T) {
+	withRig(t, func(t *testing.T, r *rig) {
+		first, closeFirst := r.confirm("mallory", "leader", "a", 200)
+		same, closeSame := r.confirm("mallory", "leader", "a", 200)
+		other, _ := r.confirm("bob", "leader", "b", 200)
+		if len(first)+len(same)+len(other) > 0 {
+			t.Fatal("a stream within the limit has ended")
+		}
+		if more, _ := r.confirm("mallory", "leader", "b", 1); len(more) == 0 || txn.CodeOf(<-more) != errcode.FailedPrecondition {
+			t.Error("a user follows 201 memberships")
+		}
+		closeFirst()
+		closeSame()
+		synctest.Wait()
+		if more, _ := r.confirm("mallory", "leader", "b", 200); len(more) > 0 {
+			t.Errorf("closed streams still count: %v", <-more)
+		}
+	})
+}
+
+func TestFollowerPaysForEachRead(t *testing.T) {
+	withRig(t, func(t *testing.T, r *rig) {
+		r.confirm("mallory", "leader", "a", 200)
+		account := r.account("mallory")
+		if account.Used() != 1 {
+			t.Errorf("the first reads have used %d%% of the budget, want 1%%", account.Used())
+		}
+		// With 40% of its income going to the memberships, it takes over 33 s instead of 20 to refill an empty budget.
+		account.Charge(time.Hour)
+		time.Sleep(20*time.Second + time.Millisecond)
+		if account.Used() != 40 {
+			t.Errorf("%d%% of the budget are used, want 40%%", account.Used())
+		}
+	})
+}
+
+func TestSlowRefreshEndsTheStreamsOfThoseWhoFollowTheMost(t *testing.T) {
+	withRig(t, func(t *testing.T, r *rig) {
+		var attackers []<-chan error
+		for i := range 50 {
+			ended, _ := r.confirm(fmt.Sprint("mallory", i), "leader", "a", 200)
+			attackers = append(attackers, ended)
+		}
+		ann := r.follow("ann")
+		r.change(func() { r.capacity = 100 })
+		time.Sleep(time.Minute)
+		if len(ann) > 0 || len(attackers[0]) == 0 {
+			t.Errorf("%d streams of the bystander and %d of an attacker have ended, want 0 and 1", len(ann), len(attackers[0]))
+		}
+	})
+}
+
+func TestResponseWithManyTenantsStopsAtTheBudget(t *testing.T) {
+	withRig(t, func(t *testing.T, r *rig) {
+		resolve := r.cache.Resolver(r.as("mallory"))
+		var err error
+		for i := 0; i < 30_000 && err == nil; i++ {
+			_, err = resolve(r.rule, &guarded.Rank{Id: fmt.Sprint("bea/invented", i)})
+		}
+		if err == nil || budget.WaitOf(txn.AsError(err)) == 0 || r.keys != 20_001 {
+			t.Errorf("got %v after %d reads, want a refusal after one more than a budget holds", err, r.keys)
+		}
+		if _, err := r.role("mallory"); err != nil {
+			t.Errorf("the only tenant of an admitted request: %v", err)
+		}
+	})
+}
