@@ -102,6 +102,7 @@ func (e *edgeRole) openSession(router *topology.Router) (*submit.Session, error)
 	}
 	cfg.Client.Capacity = int(limits.GetMaxInFlight())
 	cfg.Client.OnThrottle = e.gateway.Admission().Throttle
+	cfg.OnAppend = e.gateway.Admission().ChargeAppend
 	return submit.Open(cfg)
 }
 

@@ -59,7 +59,7 @@ func TestThrottlingAffectsOneCallerAndEndsOnTime(t *testing.T) {
 
 func TestAnonymousUsersAreChargedByAddress(t *testing.T) {
 	run(t, func(t *testing.T, l *Ledger, _ Account) {
-		l.EndRun(&rkcyv1.Transaction{Caller: "anonymous:192.0.2.1"}, time.Now().Add(-3*time.Second), 0)
+		l.EndRun(&rkcyv1.Transaction{Caller: "anonymous:192.0.2.1"}, time.Now().Add(-3*time.Second), 0, 0)
 		l.Adopt(&rkcyv1.Throttle{Caller: "anonymous:2001:db8::/64", UntilMs: time.Now().UnixMilli() + 3000})
 		wantWait(t, l.Account(Anonymous, "192.0.2.1", ""), 10*time.Second)
 		wantWait(t, l.Account(Anonymous, "2001:db8::/64", ""), 3*time.Second)
@@ -92,7 +92,7 @@ func TestBurstOfRunsOverdrawsByOne(t *testing.T) {
 			sale := transaction()
 			if began, wait := l.BeginRun(sale); wait == 0 {
 				time.Sleep(600 * time.Millisecond)
-				l.EndRun(sale, began, 0)
+				l.EndRun(sale, began, 0, 0)
 				ran = append(ran, sale)
 			}
 		}
@@ -103,6 +103,37 @@ func TestBurstOfRunsOverdrawsByOne(t *testing.T) {
 			if _, wait := l.BeginRun(sale); (wait == 0) != (i == 3) {
 				t.Errorf("transaction %d must wait for %v; only the last may continue", i, wait)
 			}
+		}
+	})
+}
+
+func TestOneCallerLogs100KBPerSecond(t *testing.T) {
+	const size = 50_000
+	for name, write := range map[string]func(*Ledger, *rkcyv1.Transaction){
+		"journal":       func(l *Ledger, request *rkcyv1.Transaction) { l.EndRun(request, time.Now(), size, size) },
+		"process topic": func(l *Ledger, request *rkcyv1.Transaction) { l.ChargeAppend(request, size) },
+	} {
+		run(t, func(t *testing.T, l *Ledger, ann Account) {
+			request, written := transaction(), 0
+			request.EndUser = true
+			for began := time.Now(); time.Since(began) < 100*time.Second; time.Sleep(ann.ThrottleTime()) {
+				write(l, request)
+				written += size
+			}
+			if want := 2_000_000 + 100*100_000; written != want {
+				t.Errorf("%s: %d bytes in 100 s, want %d: a full budget, and 100 KB per second", name, written, want)
+			}
+		})
+	}
+}
+
+func TestAppendedRerunsPauseButCannotOverdraw(t *testing.T) {
+	run(t, func(t *testing.T, l *Ledger, ann Account) {
+		for range 1000 {
+			l.ChargeAppend(rerun(true), 16<<10)
+		}
+		if ann.Used() != 75 {
+			t.Errorf("%d%% of the budget are used, want 75%%", ann.Used())
 		}
 	})
 }
@@ -164,7 +195,7 @@ func TestChargingDoesNotAllocate(t *testing.T) {
 		ann := l.Account(User, "ann", "")
 		_ = ann.Check()
 		began, _ := l.BeginRun(trade)
-		l.EndRun(trade, began, 100)
+		l.EndRun(trade, began, 100, 100)
 		ann.Charge(Bytes(100))
 	}); n != 0 {
 		t.Errorf("%v allocations", n)
@@ -188,13 +219,13 @@ func TestRerunsGetAFifthOfEachWorker(t *testing.T) {
 			}
 			began, _ := l.BeginRun(rerun(false))
 			time.Sleep(10 * time.Millisecond)
-			w.EndRun(rerun(false), began, 0)
+			w.EndRun(rerun(false), began, 0, 0)
 			busy += 10 * time.Millisecond
 		}
 		if busy < 19*time.Second || busy > 20*time.Second {
 			t.Errorf("reruns took %v of 100 s", busy)
 		}
-		w.EndRun(rerun(false), time.Now().Add(-time.Second), 0)
+		w.EndRun(rerun(false), time.Now().Add(-time.Second), 0, 0)
 		if other := (&Worker{Ledger: l}); w.AdmitRerun(rerun(false)) == nil || other.AdmitRerun(rerun(false)) != nil {
 			t.Error("a slow rerun must use up the share of its own worker, and of no other")
 		}
@@ -205,7 +236,7 @@ func TestRerunsCannotOverdrawABudget(t *testing.T) {
 	run(t, func(t *testing.T, l *Ledger, ann Account) {
 		w := &Worker{Ledger: l}
 		for range 10 { // all were admitted before the first was charged
-			w.EndRun(rerun(true), time.Now().Add(-time.Second), 0)
+			w.EndRun(rerun(true), time.Now().Add(-time.Second), 0, 0)
 		}
 		if _, wait := l.BeginRun(transaction()); wait != 0 || ann.Used() != 75 {
 			t.Errorf("a request must wait for %v, and %d%% of the budget are used", wait, ann.Used())

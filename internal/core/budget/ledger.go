@@ -36,10 +36,16 @@ const (
 
 	messagePrice = 35 * time.Microsecond
 	bytePrice    = 50 * time.Nanosecond
+	// loggedPrice stands for disk space rather than time: the brokers keep a byte for a week. The default budget buys
+	// 100 KB per second.
+	loggedPrice = time.Microsecond
 )
 
-// Bytes returns the price of receiving, sending or logging n bytes.
+// Bytes returns the price of receiving or sending n bytes.
 func Bytes(n int) time.Duration { return time.Duration(n) * bytePrice }
+
+// Logged returns the price of writing n bytes to the log.
+func Logged(n int) time.Duration { return time.Duration(n) * loggedPrice }
 
 const (
 	// window is the time in which an empty budget refills.
@@ -162,9 +168,23 @@ func (l *Ledger) BeginRun(t *rkcyv1.Transaction) (now time.Time, wait time.Durat
 	return now, 0
 }
 
-// EndRun charges the caller of t for the time since began, and for the bytes that t has committed.
-func (l *Ledger) EndRun(t *rkcyv1.Transaction, began time.Time, bytes int) {
-	l.accountOf(t).charge(time.Since(began)+Bytes(bytes), maxRun)
+// EndRun charges the caller of t for the time since began, and for the bytes that t has added to the batch. Of those,
+// logged go to the journal.
+func (l *Ledger) EndRun(t *rkcyv1.Transaction, began time.Time, bytes, logged int) {
+	l.accountOf(t).charge(time.Since(began)+Bytes(bytes-logged)+Logged(logged), maxRun)
+}
+
+// ChargeAppend charges the caller of t for a request that an edge writes to a process topic. The processor charges only
+// for what it writes itself, which is little if the function refuses the request.
+func (l *Ledger) ChargeAppend(t *rkcyv1.Transaction, bytes int) {
+	if !t.GetEndUser() {
+		return
+	}
+	a, limit := l.accountOf(t), maxRun
+	if txnstate.IsRerun(t) { // it must not get the subscriber's own requests refused
+		limit = max(window*3/4-a.charge(0, 0), 0)
+	}
+	a.charge(Logged(bytes), limit)
 }
 
 // Adopt throttles a caller whom a processor has throttled. It is idempotent.

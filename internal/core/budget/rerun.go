@@ -56,16 +56,16 @@ func (w *Worker) AdmitRerun(t *rkcyv1.Transaction) *txn.Error {
 func RerunWaitOf(e *txn.Error) time.Duration { return waitOf(e, "reruns") }
 
 // EndRun implements engine.Budgets. A visit of a rerun is charged to the share of all reruns, and to its caller.
-func (w *Worker) EndRun(t *rkcyv1.Transaction, began time.Time, bytes int) {
+func (w *Worker) EndRun(t *rkcyv1.Transaction, began time.Time, bytes, logged int) {
 	if !txnstate.IsRerun(t) {
-		w.Ledger.EndRun(t, began, bytes)
+		w.Ledger.EndRun(t, began, bytes, logged)
 		return
 	}
 	cost := time.Since(began) + Bytes(bytes)
 	if t.GetEndUser() {
 		// Several reruns can have been admitted together, and they must not overdraw the budget.
 		a := w.accountOf(t)
-		a.charge(cost, max(window*3/4-a.charge(0, 0), 0))
+		a.charge(cost+Logged(logged), max(window*3/4-a.charge(0, 0), 0))
 	}
 	w.rerunsFullAt = max(w.rerunsFullAt, time.Since(w.start)) + min((cost+rerunPrice)*100/rerunPercent, window)
 }

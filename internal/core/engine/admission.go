@@ -4,6 +4,8 @@ import (
 	"slices"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
+	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
@@ -101,10 +103,21 @@ func (x *executor) checkKey(p *partition, v *rkcyv1.Visit) {
 		x.awaitLoads(p, v, []*fetch{x.loader.requestLookup(p, key)}, nil)
 		return
 	}
-	first := x.keys.check(p, v)
-	if first != nil { // otherwise the coordinator answers the request, now or when the key's transaction ends
-		x.start(p, first)
+	cost := x.beginCharge(v)
+	var overBudget *txn.Error
+	if cost.throttleTime > 0 && !isOwed(v) {
+		overBudget = budget.Exhausted(cost.throttleTime)
 	}
+	if first := x.keys.check(p, v, overBudget); first != nil {
+		x.start(p, first)
+		return
+	}
+	// The coordinator answers the request, now or when the key's transaction ends. A retry runs nothing, but its response
+	// is journaled again, and can be far larger than the request.
+	if overBudget != nil {
+		x.throttle(v, quantity.CeilUnixMs(cost.began.Add(cost.throttleTime)))
+	}
+	x.endCharge(cost)
 }
 
 // awaitLoads makes a visit wait for fetches (see loadWaiters.add), or sheds it if too many are waiting.

@@ -18,8 +18,9 @@ type Budgets interface {
 	BeginRun(t *rkcyv1.Transaction) (now time.Time, wait time.Duration)
 	// AdmitRerun returns the error with which to refuse the rerun of a live query, or nil.
 	AdmitRerun(t *rkcyv1.Transaction) *txn.Error
-	// EndRun charges the caller for the time since began, and for the bytes that t has added to the batch.
-	EndRun(t *rkcyv1.Transaction, began time.Time, bytes int)
+	// EndRun charges the caller for the time since began, and for the bytes that t has added to the batch. Of those,
+	// logged go to the journal.
+	EndRun(t *rkcyv1.Transaction, began time.Time, bytes, logged int)
 }
 
 // charge measures the work for one visit or call result of an end user. Charges do not nest, because the visits that
@@ -28,8 +29,8 @@ type charge struct {
 	// txn is nil if the work is free.
 	txn   *rkcyv1.Transaction
 	began time.Time
-	// batchBytes is the size that the batch had then.
-	batchBytes int
+	// batchBytes and unrecordedBytes are the sizes that the batch and its unrecorded replies had then.
+	batchBytes, unrecordedBytes int
 	// throttleTime is the time for which the caller stays over budget.
 	throttleTime time.Duration
 }
@@ -41,13 +42,15 @@ func (x *executor) beginCharge(v *rkcyv1.Visit) charge {
 		return charge{}
 	}
 	began, wait := budgets.BeginRun(t)
-	return charge{txn: t, began: began, batchBytes: x.out.bytes, throttleTime: wait}
+	return charge{txn: t, began: began, batchBytes: x.out.bytes, unrecordedBytes: x.out.unrecordedBytes, throttleTime: wait}
 }
 
 func (x *executor) endCharge(c charge) {
-	if c.txn != nil {
-		x.env.cfg.Budgets.EndRun(c.txn, c.began, x.out.bytes-c.batchBytes)
+	if c.txn == nil {
+		return
 	}
+	bytes, unrecorded := x.out.bytes-c.batchBytes, x.out.unrecordedBytes-c.unrecordedBytes
+	x.env.cfg.Budgets.EndRun(c.txn, c.began, bytes, bytes-unrecorded)
 }
 
 // checkRerun returns an error if v is the rerun of a live query, and has to yield to requests. A run that has made calls may

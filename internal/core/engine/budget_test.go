@@ -14,8 +14,8 @@ import (
 
 // fixedThrottle gives every end user the same throttle time, and counts the runs that it is charged for.
 type fixedThrottle struct {
-	wait        time.Duration
-	runs, bytes int
+	wait                time.Duration
+	runs, bytes, logged int
 	// refusal is the answer to every rerun of a live query.
 	refusal *txn.Error
 }
@@ -26,8 +26,9 @@ func (d *fixedThrottle) BeginRun(*rkcyv1.Transaction) (time.Time, time.Duration)
 
 func (d *fixedThrottle) AdmitRerun(*rkcyv1.Transaction) *txn.Error { return d.refusal }
 
-func (d *fixedThrottle) EndRun(_ *rkcyv1.Transaction, _ time.Time, bytes int) {
+func (d *fixedThrottle) EndRun(_ *rkcyv1.Transaction, _ time.Time, bytes, logged int) {
 	d.runs++
+	d.logged += logged
 	d.bytes += bytes
 }
 
@@ -80,6 +81,52 @@ func TestCallerOverBudgetIsRefusedButAcceptedWorkRuns(t *testing.T) {
 	wantCode(t, accepted, 0)
 	wantCode(t, retry, 0)
 	x.wantFree()
+}
+
+func TestRetryIsChargedAndRefusedLikeARun(t *testing.T) {
+	x, throttle := newTable(t), &fixedThrottle{}
+	x.cache("alpha/k0")
+	for _, e := range x.engines {
+		e.engine.env.cfg.Budgets = throttle
+	}
+	submit := func(accepted bool) *simTxn {
+		defer x.rest()
+		ann := txn.Caller{ID: "jwt:ann", Name: "ann", EndUser: true}
+		return x.submitAs(request{caller: ann, key: "k", accepted: accepted}, "alpha/k0 Append")
+	}
+	wantCode(t, submit(false), 0)
+
+	*throttle = fixedThrottle{}
+	wantCode(t, submit(false), 0)
+	if throttle.runs != 1 || throttle.logged == 0 {
+		t.Errorf("the repeated response has cost %d bytes of the log in %d charges", throttle.logged, throttle.runs)
+	}
+
+	throttle.wait = time.Second
+	wantCode(t, submit(false), errcode.ResourceExhausted)
+	accepted := submit(true)
+	x.advance(time.Minute)
+	x.wantWaiting(accepted)
+	throttle.wait = 0
+	x.advance(time.Minute)
+	wantCode(t, accepted, 0)
+	x.wantFree()
+}
+
+func TestUnrecordedReadIsNotChargedForTheLog(t *testing.T) {
+	x, throttle := newTable(t), &fixedThrottle{}
+	x.cache("alpha/k0")
+	x.engines["alpha"].engine.env.cfg.Budgets = throttle
+	for _, unrecorded := range []bool{true, false} {
+		*throttle = fixedThrottle{}
+		ann := txn.Caller{ID: "jwt:ann", Name: "ann", EndUser: true}
+		read := txn.Step{Concern: "alpha", Key: "k0", Command: txn.CommandRead, Access: rkcyv1.Access_ACCESS_READ}
+		x.submitCall(request{caller: ann, asksAgain: unrecorded}, read)
+		x.rest()
+		if throttle.bytes == 0 || (throttle.logged == 0) != unrecorded {
+			t.Errorf("unrecorded %v: %d of %d bytes are charged as logged", unrecorded, throttle.logged, throttle.bytes)
+		}
+	}
 }
 
 func TestRerunOfStaffIsChargedAndYieldsUntilItHasBegun(t *testing.T) {

@@ -66,6 +66,7 @@ type request struct {
 	notBefore time.Time
 	accepted  bool
 	busy      bool // ReplyTo.busy
+	asksAgain bool // ReplyTo.asks_again
 	live      rkcyv1.LiveRun
 	caller    txn.Caller
 	// key is the idempotency key, and the other field is the request's fingerprint.
@@ -103,6 +104,7 @@ func (x *table) submitCall(r request, call txn.Step) *simTxn {
 	t := x.build(s.id, call, cmp.Or(r.timeout, time.Hour))
 	x.edge.txns[s.id], t.Accepted, t.ReplyTo.Busy = s, r.accepted, r.busy
 	t.Live = r.live
+	t.ReplyTo.AsksAgain = r.asksAgain
 	txnstate.SetCaller(t, r.caller)
 	if r.key != "" {
 		topic, partition, _ := x.Route(x.IdempotencyCoordinator(), txnstate.CoordinatorKey(r.key))

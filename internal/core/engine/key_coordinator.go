@@ -110,8 +110,9 @@ func (k *keyCoordinator) find(p *partition, want *rkcyv1.Idempotency, digest ide
 }
 
 // check handles a visit that checks an idempotency key. If the transaction may run, check returns its
-// first visit. Otherwise it responds, now or later, and returns nil.
-func (k *keyCoordinator) check(p *partition, v *rkcyv1.Visit) (first *rkcyv1.Visit) {
+// first visit. Otherwise it responds, now or later, and returns nil. If overBudget is not nil, a retry gets that error in
+// place of the stored response.
+func (k *keyCoordinator) check(p *partition, v *rkcyv1.Visit, overBudget *txn.Error) (first *rkcyv1.Visit) {
 	t := v.GetTxn()
 	want := t.GetIdempotency()
 	digest := idempotency.DigestOf(want.GetKey())
@@ -143,6 +144,8 @@ func (k *keyCoordinator) check(p *partition, v *rkcyv1.Visit) (first *rkcyv1.Vis
 		// Of several records with one key, lookups return the one with the highest run number.
 		want.Redrive = &rkcyv1.RedriveAttempt{Number: rec.GetRedrive() + 1, SinceMs: k.env.nowMs}
 		return k.begin(p, v, digest)
+	case overBudget != nil:
+		k.reject(p, v, overBudget)
 	default:
 		k.repeat(p, v, rec)
 	}

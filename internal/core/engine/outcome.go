@@ -37,7 +37,10 @@ func (o *output) replyTo(v *rkcyv1.Visit, r *rkcyv1.Response) {
 
 // keepOutOfJournal marks the last reply as unrecorded. It still waits for the append of its batch, which proves that
 // this worker owned its partitions when the read ran.
-func (o *output) keepOutOfJournal() { o.effects.Replies[len(o.effects.Replies)-1].Unrecorded = true }
+func (o *output) keepOutOfJournal() {
+	o.effects.Replies[len(o.effects.Replies)-1].Unrecorded = true
+	o.unrecordedBytes += sizeInBatch(&o.effects.Responses[len(o.effects.Responses)-1])
+}
 
 // listedCalls returns the value of Response.calls for the transaction of v.
 func listedCalls(v *rkcyv1.Visit) []*rkcyv1.Step {

@@ -30,6 +30,8 @@ type output struct {
 	released []*Effects
 	// bytes is an upper bound for the size of the batch, including its state records.
 	bytes int
+	// unrecordedBytes is the part of bytes that belongs to replies that are not written to the journal.
+	unrecordedBytes int
 	// reserved is the number of bytes set aside for queued local visits, which must be sent through
 	// the log if the batch fills up.
 	reserved int
@@ -88,7 +90,9 @@ func (o *output) finish() Effects {
 	// Aggregation comes first, because the messages that share a record also share its sequence number.
 	done.Messages = logrecord.Aggregate(done.Messages)
 	o.outbound.assign(o.env, done.Messages)
-	o.number, o.bytes = o.number+1, 0
+	o.number++
+	o.bytes = 0
+	o.unrecordedBytes = 0
 	return done
 }
 
@@ -102,11 +106,15 @@ func (o *output) newRecord(topic string, partition int32, key, value []byte) log
 	return r
 }
 
-func (o *output) count(r *logrecord.Record) {
-	o.bytes += len(r.Key) + len(r.Value) + statelog.RecordOverhead
+func (o *output) count(r *logrecord.Record) { o.bytes += sizeInBatch(r) }
+
+// sizeInBatch returns an upper bound for what a record adds to the size of its batch.
+func sizeInBatch(r *logrecord.Record) int {
+	size := len(r.Key) + len(r.Value) + statelog.RecordOverhead
 	for _, h := range r.Headers {
-		o.bytes += len(h.Key) + len(h.Value) + fieldOverhead
+		size += len(h.Key) + len(h.Value) + fieldOverhead
 	}
+	return size
 }
 
 // send emits a message for a process partition.

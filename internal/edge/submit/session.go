@@ -14,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // Config configures a Session.
@@ -25,6 +26,8 @@ type Config struct {
 	ResponseTopic string
 	// Owners enables direct submission. If it is nil, every record goes to the log.
 	Owners *Owners
+	// OnAppend is that of the session's txnsubmit.Aggregator.
+	OnAppend func(t *rkcyv1.Transaction, bytes int)
 	Logger *slog.Logger
 }
 
@@ -65,6 +68,7 @@ func Open(cfg Config) (*Session, error) {
 		return nil, err
 	}
 	s.queue = txnsubmit.NewAggregator(producer, owner)
+	s.queue.OnAppend = cfg.OnAppend
 	cfg.Client.Queue = s.queue
 	s.client, err = txnsubmit.New(cfg.Client)
 	if err != nil {

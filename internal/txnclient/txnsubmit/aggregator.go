@@ -13,6 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // Owner is a function that sends batches of requests directly to the workers that own their partitions, bypassing the
@@ -57,6 +58,10 @@ const (
 // producer's records wait: rd_kafka_toppar_producer_serve requests an immediate wakeup regardless
 // of linger.ms.
 type Aggregator struct {
+	// OnAppend, if not nil, is called for each transaction that is sent to the log, with its size. It must not block, and
+	// must be set before the first call of Add.
+	OnAppend func(t *rkcyv1.Transaction, bytes int)
+
 	log   Log
 	owner Owner
 
@@ -227,6 +232,11 @@ func (a *Aggregator) returned(b *batch, err error) {
 
 // sendToLog appends a batch to the log. unsure is true if the owner may have committed it.
 func (a *Aggregator) sendToLog(b *batch, unsure bool) {
+	if a.OnAppend != nil {
+		for _, r := range b.requests {
+			a.OnAppend(r.Visit.GetTxn(), r.Size)
+		}
+	}
 	r := b.requests.Record()
 	err := a.log.SendRecord(context.Background(), r)
 	// The log's error alone might say that nothing was written, although the owner may have committed the batch.
