@@ -64,7 +64,7 @@ message Page {
 service Notes {
   rpc Open(Page) returns (Page) {
     option (google.api.http) = {post: "/v1/notes:open", body: "*"};
-    option (rkcy.edge.v1.method) = {end_users: true, role: ROLE_OPERATOR};
+    option (rkcy.edge.v1.method) = {end_users: true, role: ROLE_OPERATOR, max_request_bytes: 1048576};
   }
   rpc Closed(Page) returns (Page) {
     option (google.api.http) = {post: "/v1/notes:closed", body: "*"};

@@ -18,6 +18,8 @@ const MessageBytes = 10 << 20
 const (
 	// RequestBytes is the maximum size of a request.
 	RequestBytes = 1 << 20
+	// UserRequestBytes is the maximum size of an end user's request, unless its method or route asks for more.
+	UserRequestBytes = 64 << 10
 	// RequestsInFlight is the maximum number of concurrent requests.
 	RequestsInFlight = 4096
 )

@@ -146,7 +146,9 @@ func (t *Table) Budget(who Caller) budget.Account {
 func (t *Table) Throttle(notice *rkcyv1.Throttle) { t.budgets.Adopt(notice) }
 
 // ChargeAppend charges the caller of a transaction that the edge writes to the log, if that is an end user.
-func (t *Table) ChargeAppend(request *rkcyv1.Transaction, bytes int) { t.budgets.ChargeAppend(request, bytes) }
+func (t *Table) ChargeAppend(request *rkcyv1.Transaction, bytes int) {
+	t.budgets.ChargeAppend(request, bytes)
+}
 
 // CountOverBudget counts a request that was admitted, and has then found its caller over budget.
 func (t *Table) CountOverBudget(who Caller) {

@@ -28,7 +28,7 @@ type Config struct {
 	Owners *Owners
 	// OnAppend is that of the session's txnsubmit.Aggregator.
 	OnAppend func(t *rkcyv1.Transaction, bytes int)
-	Logger *slog.Logger
+	Logger   *slog.Logger
 }
 
 // Session is a transaction client with its producer and its reader of responses.

@@ -27,6 +27,8 @@ type serverCodec struct{ encoding.CodecV2 }
 type request struct {
 	target    any
 	decodeErr error
+	// size is that of the message after decompression.
+	size int
 }
 
 // RawMessage is an encoded message, which the codec passes through.
@@ -42,6 +44,7 @@ func (c serverCodec) Unmarshal(data mem.BufferSlice, v any) error {
 	if !ours {
 		return c.CodecV2.Unmarshal(data, v)
 	}
+	r.size = data.Len()
 	if raw, ok := r.target.(*RawMessage); ok {
 		*raw = data.Materialize()
 	} else if err := c.CodecV2.Unmarshal(data, r.target); err != nil {

@@ -290,11 +290,15 @@ func (c *Calls) admit(r *RequestCtx) (st *status.Status) {
 	if !r.Conn.Enclosed {
 		cost[admission.Requests] = 1
 	}
-	if r.Client.untrusted {
+	var tooLarge *status.Status
+	if !r.Conn.tunneled { // otherwise the application has made the request
+		tooLarge = r.Target.CheckSize(r.Client, len(r.Body))
+	}
+	if r.Client.untrusted && tooLarge == nil {
 		cost[admission.Bytes] = requestBytes(r.Target, r.Conn.Codec, r.Body)
 	}
-	r.reservation, st = c.Admission.Reserve(r.Client.Account, cost)
-	if st != nil {
+	r.reservation, st = c.Admission.Reserve(r.Client.Account, cost) // a request that is too large still counts toward the rate
+	if st := cmp.Or(tooLarge, st); st != nil {
 		return st
 	}
 	// An end user gets at most the default timeout, because a request keeps its reservation, and its transaction may hold locks.
@@ -349,7 +353,7 @@ func (c *Calls) serveUnary(m *Method, stream grpc.ServerStream) error {
 	r := &RequestCtx{Conn: c.Peers.RemoteConn(stream.Context()), Target: m, Deadline: time.Now().Add(timeout), finished: make(chan struct{})}
 	defer func() { r.Unsent.Release() }()
 	if c.Enter(r) {
-		SetClient(stream, r.Client)
+		setCall(stream, r)
 		if st := cmp.Or(receiveRequest(r, stream), checkRetry(r)); st != nil {
 			c.Finish(r, st)
 		} else if !m.fastPath.await(r) {
@@ -391,7 +395,7 @@ func (c *Calls) serveStream(conn *ConnCtx, m *Method, stream grpc.ServerStream, 
 		_ = stream.SetHeader(ToMetadata(r.ResponseHeader)) // fails only if the call has ended
 	}
 	if admitted {
-		SetClient(stream, r.Client)
+		setCall(stream, r)
 		c.Finish(r, c.Invoker.callStream(r, stream, handler))
 	}
 	return r.Status.Err()

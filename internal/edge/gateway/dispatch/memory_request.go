@@ -59,7 +59,7 @@ func (m *Memory) reserveUntilStarted(srv any, stream grpc.ServerStream, info *gr
 		return next(srv, stream)
 	}
 	who := ClientOf(ctx, connectionOf(ctx))
-	s := &startingStream{ServerStream: stream, method: m.methods[info.FullMethod], reservation: m.Empty(who.Account)}
+	s := &startingStream{ServerStream: stream, who: who, method: m.methods[info.FullMethod], reservation: m.Empty(who.Account)}
 	defer s.reservation.Release()
 	if s.method.appliesRules { // the platform's subscriptions respond as soon as they can, but an application's may stay silent
 		if st := s.reservation.Grow(admission.Bytes, startingBytes); st != nil {
@@ -72,6 +72,7 @@ func (m *Memory) reserveUntilStarted(srv any, stream grpc.ServerStream, info *gr
 
 type startingStream struct {
 	grpc.ServerStream
+	who         *Client
 	method      *Method
 	reservation admission.Reservation
 }
@@ -84,11 +85,14 @@ func (s *startingStream) SendMsg(m any) error {
 	return s.ServerStream.SendMsg(m)
 }
 
-// ReserveRequest takes the memory for the request of the stream with the context ctx, before it is decoded.
+// ReserveRequest checks the size of the request of the stream with the context ctx, and takes its memory before it is decoded.
 func ReserveRequest(ctx context.Context, codec frame.Codec, body []byte) error {
 	s, ok := ctx.Value(startingKey{}).(*startingStream)
 	if !ok {
 		return nil
+	}
+	if st := s.method.CheckSize(s.who, len(body)); st != nil {
+		return st.Err()
 	}
 	return s.reservation.Grow(admission.Bytes, requestBytes(s.method, codec, body)).Err()
 }

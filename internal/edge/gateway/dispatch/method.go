@@ -21,6 +21,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 	"google.golang.org/protobuf/types/dynamicpb"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/base/protowalk"
 	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
@@ -56,6 +57,9 @@ type Method struct {
 	paths         []*regexp.Regexp // path pattern of each rule
 	Mask          *httprule.Mask
 	Response      *httprule.Response
+
+	// maxUserBytes is the option max_request_bytes, or 0.
+	maxUserBytes int
 
 	fastPath    *fastPath // nil if every call needs RunHandler
 	spanOptions []trace.SpanStartOption
@@ -154,6 +158,7 @@ func NewMethod(d protoreflect.MethodDescriptor) (*Method, error) {
 		Internal:     options.GetInternal(), ReadOnly: httprule.IsReadOnly(d), Subscription: options.GetSubscription(),
 		Input: messageType(d.Input()), Output: messageType(d.Output()), Rules: httprule.All(d), Mask: httprule.MaskOf(d),
 	}
+	m.maxUserBytes = int(options.GetMaxRequestBytes())
 	m.TakesPassword = protowalk.HasField(d.Input(), sensitive.Password)
 	m.Info = &grpc.StreamServerInfo{FullMethod: m.Name, IsClientStream: d.IsStreamingClient(), IsServerStream: d.IsStreamingServer()}
 	m.Tunneled = m.Internal && !isGenerated(d) && !d.IsStreamingClient() && !d.IsStreamingServer()
@@ -281,6 +286,7 @@ func (c *Calls) Register(list []Service) (*Registrar, error) {
 		service.Register(services)
 	}
 	for _, m := range services.Methods {
+		services.Errs = append(services.Errs, m.checkSizeOption(max(c.Config.MaxRequestBytes, defaults.RequestBytes)))
 		c.prepare(m)
 		if m.Anonymous && !m.appliesRules { // the platform's own methods are open only as far as the rules are
 			c.Identity.AdmitsAnonymous = true

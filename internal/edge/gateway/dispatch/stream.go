@@ -42,6 +42,8 @@ type remoteStream struct {
 	Who *Client
 	// unauthenticated is true until SetClient has named the client.
 	unauthenticated bool
+	// method is nil if the stream is not the call of a Method, so that only the edge's own limit applies to its messages.
+	method *Method
 	// backlog is the zero value until the first message is sent.
 	backlog backlog
 }
@@ -70,6 +72,22 @@ func SetClient(stream grpc.ServerStream, who *Client) {
 		s.Who = who
 		s.unauthenticated = false
 	}
+}
+
+// setCall is like SetClient for the admitted call of a Method.
+func setCall(stream grpc.ServerStream, r *RequestCtx) {
+	SetClient(stream, r.Client)
+	if s, ok := stream.(*remoteStream); ok {
+		s.method = r.Target
+	}
+}
+
+// checkSize returns an error if a message of n bytes is too large for the call's method.
+func (s *remoteStream) checkSize(n int) error {
+	if s.method == nil {
+		return nil
+	}
+	return s.method.CheckSize(s.Who, n).Err()
 }
 
 // SendMsg implements grpc.ServerStream.
@@ -178,7 +196,10 @@ func (s *remoteStream) read(r *request) error {
 		if st := reservation.Grow(admission.Bytes, limit); st != nil {
 			return st.Err()
 		}
-		return s.ServerStream.RecvMsg(r)
+		if err := s.ServerStream.RecvMsg(r); err != nil {
+			return err
+		}
+		return s.checkSize(r.size)
 	}
 	inStream := s.ReceiveTimeout == 0
 	var prefix [5]byte // a flag for compression, and the length
@@ -189,6 +210,9 @@ func (s *remoteStream) read(r *request) error {
 		return incomplete(err)
 	}
 	size := int(binary.BigEndian.Uint32(prefix[1:]))
+	if err := s.checkSize(size); err != nil {
+		return err
+	}
 	switch {
 	case prefix[0] != 0:
 		return rpcstatus.New(codes.InvalidArgument, "", nil, "the message is compressed, but grpc-encoding is missing").Err()

@@ -145,6 +145,10 @@ func (g *Handler) route(m *dispatch.Method, rule *httprule.Rule) runtime.Handler
 			g.serveSubscription(w, r, m, read(r, path, nil))
 		case m.Info.IsServerStream:
 			g.bounded(w, r, func(in received) {
+				if st := m.CheckSize(dispatch.ClientOf(r.Context(), r.RemoteAddr), len(in.body)); st != nil {
+					fail(w, st)
+					return
+				}
 				ctx, cancel := context.WithTimeout(r.Context(), in.timeout)
 				defer cancel()
 				g.serveLines(ctx, w, r, m, read(r, path, in.body))

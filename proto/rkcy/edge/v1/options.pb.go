@@ -108,9 +108,12 @@ type MethodOptions struct {
 	EndUsers bool `protobuf:"varint,6,opt,name=end_users,json=endUsers,proto3" json:"end_users,omitempty"`
 	// Anonymous users, who have no credentials, may call the method, and so may end users. An anonymous caller is an end
 	// user with an empty name, and owns nothing. Its idempotency keys must be random UUIDs.
-	Anonymous     bool `protobuf:"varint,7,opt,name=anonymous,proto3" json:"anonymous,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Anonymous bool `protobuf:"varint,7,opt,name=anonymous,proto3" json:"anonymous,omitempty"`
+	// Size of the largest request that an end user or an anonymous user may send, as encoded and before any compression. It
+	// applies to each message of a client stream. Default and minimum: 65536. Maximum: the edge's limit, normally 1048576.
+	MaxRequestBytes uint32 `protobuf:"varint,11,opt,name=max_request_bytes,json=maxRequestBytes,proto3" json:"max_request_bytes,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *MethodOptions) Reset() {
@@ -197,6 +200,13 @@ func (x *MethodOptions) GetAnonymous() bool {
 		return x.Anonymous
 	}
 	return false
+}
+
+func (x *MethodOptions) GetMaxRequestBytes() uint32 {
+	if x != nil {
+		return x.MaxRequestBytes
+	}
+	return 0
 }
 
 // HttpResponse shapes the HTTP response of a method. gRPC, Connect and WebSockets are not affected.
@@ -463,7 +473,7 @@ var File_rkcy_edge_v1_options_proto protoreflect.FileDescriptor
 
 const file_rkcy_edge_v1_options_proto_rawDesc = "" +
 	"\n" +
-	"\x1arkcy/edge/v1/options.proto\x12\frkcy.edge.v1\x1a google/protobuf/descriptor.proto\"\xc7\x02\n" +
+	"\x1arkcy/edge/v1/options.proto\x12\frkcy.edge.v1\x1a google/protobuf/descriptor.proto\"\xf3\x02\n" +
 	"\rMethodOptions\x12\x1a\n" +
 	"\binternal\x18\x01 \x01(\bR\binternal\x12\"\n" +
 	"\fsubscription\x18\x02 \x01(\bR\fsubscription\x12&\n" +
@@ -473,7 +483,8 @@ const file_rkcy_edge_v1_options_proto_rawDesc = "" +
 	"\rhttp_response\x18\n" +
 	" \x01(\v2\x1a.rkcy.edge.v1.HttpResponseR\fhttpResponse\x12\x1b\n" +
 	"\tend_users\x18\x06 \x01(\bR\bendUsers\x12\x1c\n" +
-	"\tanonymous\x18\a \x01(\bR\tanonymous\"\x9c\x01\n" +
+	"\tanonymous\x18\a \x01(\bR\tanonymous\x12*\n" +
+	"\x11max_request_bytes\x18\v \x01(\rR\x0fmaxRequestBytes\"\x9c\x01\n" +
 	"\fHttpResponse\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x123\n" +
 	"\x06errors\x18\x02 \x01(\v2\x1b.rkcy.edge.v1.ErrorStatusesR\x06errors\x12\x18\n" +

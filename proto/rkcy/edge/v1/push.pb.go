@@ -715,11 +715,11 @@ const file_rkcy_edge_v1_push_proto_rawDesc = "" +
 	"\x05index\x18\x02 \x01(\rR\x05index\x12\x1a\n" +
 	"\bposition\x18\x03 \x01(\tR\bposition\x12\x18\n" +
 	"\aversion\x18\x04 \x01(\x04R\aversion\x120\n" +
-	"\binstance\x18\x05 \x01(\v2\x14.google.protobuf.AnyR\binstance2\xa5\x03\n" +
+	"\binstance\x18\x05 \x01(\v2\x14.google.protobuf.AnyR\binstance2\xa9\x03\n" +
 	"\vPushService\x12\x8b\x01\n" +
 	"\x0eSubscribeQuery\x12#.rkcy.edge.v1.SubscribeQueryRequest\x1a\x18.rkcy.edge.v1.QueryEvent\"8\xf2\x86\x19\x04\x10\x018\x01\x82\xd3\xe4\x93\x02*\x12(/v1/queries/{service}/{method}:subscribe0\x01\x12\x83\x01\n" +
-	"\tSubscribe\x12\x1e.rkcy.edge.v1.SubscribeRequest\x1a\x1b.rkcy.edge.v1.InstanceEvent\"7\xf2\x86\x19\x04\x10\x018\x01\x82\xd3\xe4\x93\x02)\x12'/v1/instances/{concern}/{key}:subscribe0\x01\x12\x81\x01\n" +
-	"\rSubscribeList\x12\".rkcy.edge.v1.SubscribeListRequest\x1a\x17.rkcy.edge.v1.ListEvent\"1\xf2\x86\x19\x04\x10\x018\x01\x82\xd3\xe4\x93\x02#\x12!/v1/instances/{concern}:subscribe0\x01B>Z<github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1;edgev1b\x06proto3"
+	"\tSubscribe\x12\x1e.rkcy.edge.v1.SubscribeRequest\x1a\x1b.rkcy.edge.v1.InstanceEvent\"7\xf2\x86\x19\x04\x10\x018\x01\x82\xd3\xe4\x93\x02)\x12'/v1/instances/{concern}/{key}:subscribe0\x01\x12\x85\x01\n" +
+	"\rSubscribeList\x12\".rkcy.edge.v1.SubscribeListRequest\x1a\x17.rkcy.edge.v1.ListEvent\"5\xf2\x86\x19\b\x10\x018\x01X\x80\x80@\x82\xd3\xe4\x93\x02#\x12!/v1/instances/{concern}:subscribe0\x01B>Z<github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1;edgev1b\x06proto3"
 
 var (
 	file_rkcy_edge_v1_push_proto_rawDescOnce sync.Once

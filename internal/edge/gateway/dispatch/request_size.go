@@ -1,0 +1,48 @@
+package dispatch
+
+import (
+	"cmp"
+	"fmt"
+	"strconv"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+)
+
+// CheckSize returns the status with which to refuse a request of n bytes if an end user has sent it, and it is too large
+// for m. Each protocol has already applied the edge's own limit, which holds for all callers.
+func (m *Method) CheckSize(who *Client, n int) *status.Status {
+	limit := cmp.Or(m.maxUserBytes, defaults.UserRequestBytes)
+	if n <= limit || !who.Caller.EndUser || m.Route { // the body of a route is limited while it is read
+		return nil
+	}
+	remedy := "send less at once, or raise the method's option max_request_bytes"
+	if m.appliesRules { // the application cannot change the platform's methods
+		remedy = "ask for less at once"
+	}
+	return rpcstatus.New(codes.ResourceExhausted, errreason.TooLarge, map[string]string{errdetail.LimitBytes: strconv.Itoa(limit)},
+		"the request is larger than %d bytes, the limit of %s for end users; %s", limit, m.Name[1:], remedy)
+}
+
+// checkSizeOption returns an error if the option max_request_bytes of m would not do what it says. An edge whose own
+// limit has been lowered still serves the method.
+func (m *Method) checkSizeOption(edgeLimit int) error {
+	switch {
+	case m.maxUserBytes == 0:
+		return nil
+	case !m.EndUsers:
+		return fmt.Errorf("%s has the option max_request_bytes, which applies only to end users, but is not open to them", m.Name[1:])
+	case m.maxUserBytes < defaults.UserRequestBytes: // a request in a URL can always be that large
+		return fmt.Errorf("%s: max_request_bytes is %d, but can only raise the limit of %d; check the size in the method instead",
+			m.Name[1:], m.maxUserBytes, defaults.UserRequestBytes)
+	case m.maxUserBytes > edgeLimit:
+		return fmt.Errorf("%s: max_request_bytes is %d, but the edge accepts no request above %d bytes",
+			m.Name[1:], m.maxUserBytes, edgeLimit)
+	}
+	return nil
+}
