@@ -55,6 +55,8 @@ func application() platform.Application {
 		Migrations:   db.Migrations(),
 		PlatformFile: platformFile,
 		Embedded:     embedded.Servers{},
+		// This lets you try the game on your own servers without creating keys. Do not copy it into a product.
+		UnauthenticatedOnLoopback: true,
 	}
 	app.Commands = []*cobra.Command{sim.NewCommand(app.Concerns)}
 	return app

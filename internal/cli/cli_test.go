@@ -44,6 +44,8 @@ func app() node.Application {
 		Examples:   map[string]string{"CreatePlayer": "username=brock01"},
 		Migrations: db.Migrations(),
 		Embedded:   embedded.Servers{},
+
+		UnauthenticatedOnLoopback: true, // like the rpg
 	}
 }
 
@@ -52,6 +54,7 @@ func app() node.Application {
 func quotas(name string, concerns ...string) node.Application {
 	a := app()
 	a.Name = name
+	a.UnauthenticatedOnLoopback = false
 	for _, c := range concerns {
 		a.ConfigConcerns = append(a.ConfigConcerns, concern.ConfigDefinition{
 			Name: c, New: func() proto.Message { return new(rkcyv1.ConcernConfig) },

@@ -20,11 +20,11 @@ import (
 const devKeyFile = "dev.key"
 
 // develop configures the edge of an embedded run whose data is in dir: it accepts development
-// tokens and serves the admin API. It does nothing if the edge authenticates its callers, or if other
-// machines can reach it, directly or through a trusted proxy.
+// tokens and serves the admin API. It does nothing if the edge authenticates its callers, or listens
+// beyond loopback.
 func (f *runFlags) develop(cfg *platformfile.Config, dir string) {
 	e := cfg.GetEdge()
-	if cfg.Authenticates() || !node.OnLoopback(e.GetHttp()) || !node.OnLoopback(e.GetGrpc()) || len(e.GetTrustedProxies()) > 0 {
+	if cfg.Authenticates() || !node.OnLoopback(e.GetHttp()) || !node.OnLoopback(e.GetGrpc()) {
 		return
 	}
 	f.devKey = cmp.Or(f.devKey, filepath.Join(dir, devKeyFile))

@@ -157,7 +157,6 @@ func (brokerOnly) StartBroker(context.Context, string, string, *slog.Logger) (st
 func TestEmbeddedRunDevelopsOnlyIfPrivateAndOpen(t *testing.T) {
 	for edge, want := range map[string]bool{
 		"{}": true, "{http: \"0.0.0.0:80\"}": false, "{grpc: \":81\"}": false, "{auth: {keys: keys.txt}}": false,
-		"{trusted_proxies: [127.0.0.1]}": false,
 	} {
 		cfg, err := platformfile.Parse([]byte("name: game\nconcerns: [{name: player}]\nedge: "+edge), "file")
 		if err != nil {

@@ -87,7 +87,8 @@ listens on loopback without authentication, it also serves the admin API and acc
 development tokens; see "platform token".
 
 Without --embedded, it connects to your own Kafka and PostgreSQL servers. Run "platform update"
-and "db migrate" first, or add --update.
+and "db migrate" first, or add --update. An edge or a portal then requires edge.auth in the
+platform file, or --allow-unauthenticated.
 
 You can start more such processes, without --embedded. Each serves requests, but by default only
 one runs transactions, and the others are standbys; see active_processors in the platform file.
@@ -114,6 +115,8 @@ accepted and then exits. On the second, it exits immediately.`,
 			if err != nil {
 				return err
 			}
+			byDefault := app.UnauthenticatedOnLoopback && !cmd.Flags().Changed(unauthenticatedFlag)
+			f.waivers.unauthenticatedOnLoopback = f.embedded || f.roles.parentServers || byDefault
 			ctx, stop := context.WithCancel(cmd.Context())
 			defer stop()
 			if f.roles.untilStdinEnds {
@@ -284,6 +287,7 @@ func run(ctx context.Context, app node.Application, f runFlags, roles node.Roles
 		node: node.Config{
 			Application: app, Platform: cfg, Roles: roles, Concerns: f.roles.concerns, Targets: f.roles.targets, Portal: f.portal.config(),
 			DevTokens: tokens, Cluster: gossip, Store: edgeStore, SessionTimeout: f.session, Logger: logger,
+			WarnUnauthenticated: f.waivers.unauthenticated,
 		},
 	}
 	if f.runner == runnerProcess {

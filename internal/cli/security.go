@@ -106,34 +106,53 @@ const (
 	unauthenticatedFlag = "allow-unauthenticated"
 )
 
-// waivers are the protections that an exposed listener may lack.
-type waivers struct{ plaintext, unauthenticated bool }
+// waivers are the protections that a listener may lack. None comes from the platform file, because the file that is
+// written for development is built into the program that runs in production.
+type waivers struct {
+	plaintext, unauthenticated bool
+	// unauthenticatedOnLoopback is implied by an embedded run, or by the application's default.
+	unauthenticatedOnLoopback bool
+}
 
 func (w *waivers) add(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&w.plaintext, plaintextFlag, false,
 		"allow listening on non-loopback addresses without TLS, for example behind a proxy that provides it")
 	cmd.Flags().BoolVar(&w.unauthenticated, unauthenticatedFlag, false,
-		"allow listening on non-loopback addresses, or behind a proxy, without authentication;\n"+
-			"anyone who can connect may then read and change all data")
+		"allow an edge or a portal without authentication; anyone who can connect, directly or through a proxy,\n"+
+			"may then read and change all data")
 }
 
-// args returns the flags for a child process.
-func (w waivers) args() []string {
-	return []string{fmt.Sprintf("--%s=%t", plaintextFlag, w.plaintext), fmt.Sprintf("--%s=%t", unauthenticatedFlag, w.unauthenticated)}
+// args returns the flags for a child process. It omits those that are off, which would override the program's default.
+func (w waivers) args() (args []string) {
+	if w.plaintext {
+		args = append(args, "--"+plaintextFlag)
+	}
+	if w.unauthenticated {
+		args = append(args, "--"+unauthenticatedFlag)
+	}
+	return args
 }
 
-// checkExposed returns a usage error if other machines could reach a listener that lacks a protection, unless that is
-// waived. The metrics port is exempt: it serves no data of the application, and every deployment exposes it.
+// checkExposed returns a usage error if a listener lacks a protection, unless that is waived. A proxy can open
+// loopback to everyone without leaving a trace in its requests, so loopback alone does not excuse a lack of
+// authentication. The metrics port is exempt: it serves no data of the application, and every deployment exposes it.
 func (f *runFlags) checkExposed(cfg node.Config) error {
-	if f.embedded && !node.OnLoopback(f.kafkaAddr) && f.waivers != (waivers{plaintext: true, unauthenticated: true}) {
+	if f.embedded && !node.OnLoopback(f.kafkaAddr) && (!f.waivers.plaintext || !f.waivers.unauthenticated) {
 		return usagef("other machines can reach the broker %s, which has neither TLS nor authentication; "+
 			"use a local address such as 127.0.0.1:0, or add --%s and --%s", f.kafkaAddr, plaintextFlag, unauthenticatedFlag)
 	}
-	if open := cfg.Unauthenticated(); open != "" && !f.waivers.unauthenticated {
-		return usagef("%s; set edge.auth in the platform file, or add --%s to let anyone read and change all data",
-			open, unauthenticatedFlag)
+	public := cfg.PublicListeners()
+	if cfg.Unauthenticated() && !f.waivers.unauthenticated {
+		const remedy = "callers are not authenticated; set edge.auth in the platform file, " +
+			"or add --" + unauthenticatedFlag + " to let anyone read and change all data"
+		if len(public) > 0 {
+			return usagef("other machines can reach %s, and %s", strings.Join(public, " and "), remedy)
+		}
+		if !f.waivers.unauthenticatedOnLoopback {
+			return usagef("%s", remedy)
+		}
 	}
-	if public := cfg.PublicListeners(); len(public) > 0 && !cfg.Platform.Encrypts() && !f.waivers.plaintext {
+	if len(public) > 0 && !cfg.Platform.Encrypts() && !f.waivers.plaintext {
 		return usagef("other machines can reach %s, and connections are not encrypted; "+
 			"set edge.tls in the platform file, or add --%s if a proxy provides TLS", strings.Join(public, " and "), plaintextFlag)
 	}

@@ -44,8 +44,6 @@ func TestUnprotectedAddressIsRejected(t *testing.T) {
 			[]string{"run", "--role", "edge", "--set", "edge.http=0.0.0.0:0"}},
 		{2, []string{"gRPC :0", "not authenticated"}, []string{"run", "--role", "edge", "--set", "edge.grpc=:0", "--allow-plaintext"}},
 		{2, []string{"gRPC :0", "not encrypted"}, []string{"run", "--role", "edge", "--set", "edge.grpc=:0", "--allow-unauthenticated"}},
-		{2, []string{"edge through a proxy"}, []string{"run", "--role", "edge", "--set", "edge.trusted_proxies=[127.0.0.1]"}},
-		{2, []string{"portal through a proxy"}, []string{"run", "--role", "portal", "--portal-host", "ops.example"}},
 		{2, []string{"callers are not authenticated"},
 			append([]string{"run", "--role", "edge", "--set", "edge.http=0.0.0.0:0"}, encrypted...)},
 		{2, []string{"not encrypted"}, append([]string{"run", "--role", "edge", "--set", "edge.http=0.0.0.0:0"}, known...)},

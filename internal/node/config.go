@@ -42,6 +42,8 @@ type Config struct {
 	// Platform is the platform file, with the addresses of all servers.
 	Platform platformfile.Config
 	Roles    Roles
+	// WarnUnauthenticated makes it a problem in the node's status if its callers are not authenticated.
+	WarnUnauthenticated bool
 	// Concerns names the Concerns that the node's processor and change handlers serve. Their index
 	// Concerns are included. Empty means all. A storage worker always writes
 	// all Concerns.

@@ -2,13 +2,12 @@ package node
 
 import (
 	"net"
-	"strings"
 	"time"
 
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
-// OnLoopback reports whether only this machine can reach addr. It returns true for an empty address, whose default is
+// OnLoopback reports whether addr is a loopback address. It returns true for an empty address, whose default is
 // on loopback, and for a malformed one, which is reported elsewhere.
 func OnLoopback(addr string) bool {
 	host, _, err := net.SplitHostPort(addr)
@@ -37,23 +36,9 @@ func (c Config) PublicListeners() (public []string) {
 	return public
 }
 
-// Unauthenticated says how other machines can call the node without credentials. It returns "" if they cannot.
-func (c Config) Unauthenticated() string {
-	if c.Platform.Authenticates() {
-		return ""
-	}
-	exposed := c.PublicListeners()
-	// Loopback protects nothing behind a proxy. Neither does the check of the Host header, which a client chooses.
-	if c.Roles.Edge && len(c.Platform.GetEdge().GetTrustedProxies()) > 0 {
-		exposed = append(exposed, "the edge through a proxy (edge.trusted_proxies)")
-	}
-	if c.Roles.Portal && len(c.Portal.Hosts) > 0 {
-		exposed = append(exposed, "the portal through a proxy (--portal-host)")
-	}
-	if len(exposed) == 0 {
-		return ""
-	}
-	return "other machines can reach " + strings.Join(exposed, " and ") + ", and callers are not authenticated"
+// Unauthenticated reports whether the node has an edge or a portal that admits callers without credentials.
+func (c Config) Unauthenticated() bool {
+	return (c.Roles.Edge || c.Roles.Portal) && !c.Platform.Authenticates()
 }
 
 // drainDelay returns the time for which a stopping edge keeps accepting requests. A load balancer, such as a Service of

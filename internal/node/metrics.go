@@ -40,8 +40,8 @@ func (n *Node) otherProblems() (problems []*rkcyv1.Problem) {
 	for _, c := range n.certificates {
 		problems = append(problems, c.problems(time.Now())...)
 	}
-	if open := n.cfg.Unauthenticated(); open != "" {
-		p := health.Unauthenticated.New(open+", so anyone who connects may read and change all data",
+	if n.cfg.WarnUnauthenticated && n.cfg.Unauthenticated() {
+		p := health.Unauthenticated.New("callers are not authenticated, so anyone who connects may read and change all data",
 			"set edge.auth in the platform file, and restart that process without --allow-unauthenticated")
 		p.SinceMs = quantity.FloorUnixMs(n.created)
 		problems = append(problems, p)

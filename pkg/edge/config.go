@@ -96,8 +96,7 @@ type Config struct {
 	StreamInterceptors []grpc.StreamServerInterceptor
 	// TrustedProxies lists the addresses or CIDR ranges, such as 10.0.0.0/8, whose X-Forwarded-For
 	// header is trusted. The header is ignored from all other peers. Never list a TCP load balancer, which passes
-	// on whatever a client has written. See ClientAddr. If this and Hosts are empty, a server on loopback without
-	// an Authenticator refuses requests with that header, because a proxy would open it to everyone.
+	// on whatever a client has written. See ClientAddr.
 	TrustedProxies []string
 	// TLS, if set, enables TLS on both addresses.
 	TLS TLSConfig

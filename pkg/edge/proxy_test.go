@@ -3,7 +3,6 @@ package edge_test
 import (
 	"bytes"
 	"context"
-	"fmt"
 	"net/http"
 	"strings"
 	"testing"
@@ -97,22 +96,5 @@ func TestClientAddress(t *testing.T) {
 			!strings.Contains(err.Error(), "TrustedProxies") {
 			t.Errorf("%q: %v", bad, err)
 		}
-	}
-}
-
-// The check of the Host header stops only browsers. Other clients send a local name, or use gRPC.
-func TestOpenEdgeRefusesRequestsThroughUnlistedProxy(t *testing.T) {
-	s := start(t, edge.Config{}, &fake{})
-	const want = "edge.trusted_proxies"
-	if a := s.do(http.MethodGet, "/v1/players/p", "", "X-Forwarded-For", "192.0.2.1"); a.Code != 403 || !strings.Contains(a.Body, want) {
-		t.Errorf("HTTP: %d %s", a.Code, a.Body)
-	}
-	ctx := metadata.AppendToOutgoingContext(t.Context(), "x-forwarded-for", "192.0.2.1")
-	if _, err := s.client().ReadPlayer(ctx, &rpgv1.ReadPlayerRequest{Id: "p"}); err == nil || !strings.Contains(err.Error(), want) {
-		t.Errorf("gRPC: %v", err)
-	}
-	a, err := exchange(ctx, s.conn(), ask{method: readPlayer, player: "p"}.envelope(frame.Proto))
-	if said := fmt.Sprint(a.GetError().GetMessage(), err); !strings.Contains(said, want) {
-		t.Errorf("gRPC stream: %s", said)
 	}
 }

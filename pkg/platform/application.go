@@ -59,6 +59,9 @@ type Application struct {
 	// Embedded enables "run --embedded" if it is set to embedded.Servers{}. Without it, the
 	// development servers are not linked into the program.
 	Embedded Servers
+	// UnauthenticatedOnLoopback makes --allow-unauthenticated the default of "run" while it listens only on loopback.
+	// It is for demonstrations. Never set it in a program that you deploy, because a proxy opens loopback to everyone.
+	UnauthenticatedOnLoopback bool
 	// KafkaToken returns a token for the brokers, such as one for Amazon MSK's IAM. It is used if kafka.security has
 	// the mechanism OAUTHBEARER and no token_url, and is called again after half of each token's lifetime, and
 	// when the brokers reject the token, so it must not cache one. It must return when its context is done.

@@ -193,7 +193,6 @@ func (f *fleet) relay(edge *process) http.Handler {
 			panic(http.ErrAbortHandler)
 		}
 		proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: edge.at.HTTP})
-		r.Header["X-Forwarded-For"] = nil // keeps the proxy from adding it, which an edge in development mode would refuse
 		// Without a buffer, the edge has the whole request when WroteRequest is called.
 		proxy.Transport = &http.Transport{DisableKeepAlives: true, WriteBufferSize: 1}
 		proxy.ErrorLog = log.New(io.Discard, "", 0)

@@ -59,6 +59,9 @@ func launchCommand(t testing.TB, path string, env []string, command string, args
 	args = slices.Concat(strings.Fields(command), []string{
 		"--ready-file", readyFile, "--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0", "--log-level", "info",
 	}, args)
+	if !strings.HasSuffix(path, "rpg") { // which needs no waiver on loopback
+		args = append(args, "--allow-unauthenticated")
+	}
 	cmd := exec.Command(path, args...)
 	cmd.Env = append(os.Environ(), env...)
 	p := spawn(t, cmd)

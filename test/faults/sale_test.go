@@ -172,7 +172,8 @@ func (s *stadium) run(args ...string) {
 func (s *stadium) launch(i int) {
 	s.t.Helper()
 	readyFile := filepath.Join(s.t.TempDir(), "ready.json")
-	s.running[i] = start(s.t, fmt.Sprint("stadium-", i), s.command("run", "--dev-key", s.keyFile, "--ready-file", readyFile,
+	s.running[i] = start(s.t, fmt.Sprint("stadium-", i), s.command("run", "--allow-unauthenticated",
+		"--dev-key", s.keyFile, "--ready-file", readyFile,
 		"--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc="+s.grpcAddrs[i], "--metrics-listen", s.metricsAddrs[i]), nil)
 	testkit.Eventually(s.t, "the process is ready", func() error {
 		p := s.running[i]

@@ -166,7 +166,7 @@ func openShop(t *testing.T) *shopper {
 	}
 	c.launch = func(i int) {
 		c.running[i] = start(t, fmt.Sprint("shop-", i), command("run", "--set", "edge.http="+httpAddrs[i], "--set", "edge.grpc="+addrs[i],
-			"--metrics-listen", metricsAddrs[i], "--session-timeout", session.String()), nil)
+			"--metrics-listen", metricsAddrs[i], "--session-timeout", session.String(), "--allow-unauthenticated"), nil)
 	}
 	c.launch(0)
 	c.launch(1)

@@ -41,7 +41,7 @@ spec:
       containers:
         - name: portal
           image: rocketcycle/rpg
-          args: [run, --role, portal, --file, /etc/rpg/platform.yaml, --portal, "127.0.0.1:11380", --portal-grpc, "127.0.0.1:11381", --metrics-listen, "0.0.0.0:11372"]
+          args: [run, --role, portal, --allow-unauthenticated=false, --file, /etc/rpg/platform.yaml, --portal, "127.0.0.1:11380", --portal-grpc, "127.0.0.1:11381", --metrics-listen, "0.0.0.0:11372"]
           envFrom:
             - secretRef:
                 name: rpg-servers

@@ -63,7 +63,8 @@ func game(t *testing.T) (readyFile, dsn string) {
 	root.SetOut(&out)
 	root.SetErr(&out)
 	root.SetArgs([]string{
-		"run", "--update", "--set", "kafka.bootstrap=" + kafkatest.Broker(t), "--set", "storage.targets.main.dsn=" + dsn,
+		"run", "--update", "--allow-unauthenticated",
+		"--set", "kafka.bootstrap=" + kafkatest.Broker(t), "--set", "storage.targets.main.dsn=" + dsn,
 		"--set", "edge.http=127.0.0.1:0", "--set", "edge.grpc=127.0.0.1:0", "--ready-file", readyFile,
 	})
 	ctx, cancel := context.WithCancel(context.Background())

@@ -65,7 +65,7 @@ func New(cfg dispatch.Config, services ...dispatch.Service) (_ *Gateway, err err
 	}
 	s.sockets = &httpapi.Sockets{
 		Calls: c, Draining: s.draining, Stopping: httpapi.Stopping(0),
-		Origins: &httpapi.Origins{Pages: cfg.AllowedOrigins, Hosts: httpapi.AllowedHosts(cfg), Logger: cfg.Logger},
+		Origins: &httpapi.Origins{Pages: cfg.AllowedOrigins, Hosts: httpapi.AllowedHosts(cfg)},
 	}
 	s.sockets.Work, s.abortSockets = context.WithCancel(context.Background()) //nolint:gosec // Serve calls it
 	s.grpc = newGRPC(cfg, s.endWithServer, c.Methods)
@@ -180,7 +180,6 @@ func (s *Gateway) Serve(ctx context.Context, httpListener, grpcListener net.List
 	context.AfterFunc(work, s.abortSockets)
 	at, ok := httpListener.Addr().(*net.TCPAddr)
 	s.sockets.Origins.Local = ok && at.IP.IsLoopback() && s.calls.Config.Open()
-	s.calls.Peers.DirectOnly = s.sockets.Origins.Local && len(s.calls.Config.TrustedProxies) == 0 && len(s.calls.Config.Hosts) == 0
 	web := &http.Server{
 		Handler:           s,
 		ReadHeaderTimeout: headerTimeout,

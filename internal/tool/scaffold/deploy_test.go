@@ -99,6 +99,8 @@ func deploymentsRefuseToStart(t *testing.T, dir string) {
 	for _, args := range edges {
 		fails(t, dir, args, edgecmd.ExitUsage, "callers are not authenticated")
 	}
+	// This listens on loopback, and nothing tells it that a proxy is in front.
+	fails(t, dir, []string{"run"}, edgecmd.ExitUsage, "callers are not authenticated")
 }
 
 // deploymentsAreClosed adds an API key, and nothing else. servers are those of an embedded run.

@@ -7,7 +7,7 @@ const Domain = "rocketcycle"
 const (
 	Role         = "ROLE_REQUIRED"       // the caller's role is too low
 	Internal     = "INTERNAL_METHOD"     // the method is marked internal
-	Origin       = "FOREIGN_ORIGIN"      // the Origin, Host or X-Forwarded-For header is not allowed
+	Origin       = "FOREIGN_ORIGIN"      // the Origin or Host header is not allowed
 	TooLarge     = "REQUEST_TOO_LARGE"   // the request or its response exceeds a size limit; do not retry
 	Overloaded   = "TOO_MANY_IN_FLIGHT"  // the edge has reached its limit on requests, WebSockets or memory
 	CallerLimit  = "CALLER_LIMIT"        // the caller has exceeded its rate, its budget or its share of the edge's capacity

@@ -41,10 +41,10 @@ replicas:
     count: 0
 
 patches:
-  # Only a port-forward reaches the edge, because there is no proxy. Never copy this into another overlay.
+  # Only a port-forward reaches these, because there is no proxy. Never copy this into another overlay.
   - target:
       kind: Deployment
-      name: rpg-edge
+      name: rpg-(edge|portal)
     patch: |
       - {op: add, path: /spec/template/spec/containers/0/args/-, value: --allow-unauthenticated}
   # Fit on a small machine.

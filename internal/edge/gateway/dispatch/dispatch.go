@@ -263,9 +263,6 @@ func (c *Calls) authenticate(r *RequestCtx) (st *status.Status) {
 
 // permit checks that the client of an authenticated call may call its method.
 func (c *Calls) permit(r *RequestCtx) *status.Status {
-	if st := c.Peers.CheckProxy(r.Conn.Header[ForwardedFor]); st != nil { // ServeHTTP does this itself, and removes the header
-		return st
-	}
 	if !r.Conn.tunneled { // otherwise the application has chosen the method, after the other edge authorized its client
 		if st := c.Identity.authorize(r.Target, r.Client); st != nil {
 			return st

@@ -9,12 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/peer"
-	"google.golang.org/grpc/status"
-
-	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
-	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 )
 
 // ForwardedFor is the header to which each proxy appends the address of its client.
@@ -22,9 +17,6 @@ const ForwardedFor = "x-forwarded-for"
 
 // Peers knows where calls come from. It makes the ConnCtx of gRPC calls, and tracks their connections.
 type Peers struct {
-	// DirectOnly is set if only loopback protects the server, so that it must refuse what a proxy forwards. Gateway.Serve
-	// sets it before serving.
-	DirectOnly    bool
 	proxies       proxies
 	authenticates bool // the edge has an Authenticator
 	memory        *Memory
@@ -118,15 +110,4 @@ func (p proxies) peer(from *peer.Peer, hops []string) *peer.Peer {
 	client := *from
 	client.Addr = net.TCPAddrFromAddrPort(addr)
 	return &client
-}
-
-// CheckProxy refuses a request with X-Forwarded-For values if the server relies on loopback. A proxy that it was not
-// told about would otherwise open it to everyone.
-func (c *Peers) CheckProxy(hops []string) *status.Status {
-	if !c.DirectOnly || len(hops) == 0 {
-		return nil
-	}
-	return rpcstatus.New(codes.PermissionDenied, errreason.Origin, nil,
-		"the request has the header X-Forwarded-For, but a server without authentication accepts only local clients; "+
-			"set edge.auth, and list the proxy in edge.trusted_proxies")
 }

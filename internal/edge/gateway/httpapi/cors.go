@@ -1,14 +1,12 @@
 package httpapi
 
 import (
-	"log/slog"
 	"maps"
 	"net"
 	"net/http"
 	"net/url"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/rs/cors"
@@ -26,16 +24,13 @@ const preflightAge = 10 * time.Minute
 
 // Origins checks the Origin and Host headers of HTTP requests.
 type Origins struct {
-	Pages  []string // allowed origins besides the edge's own; "*" allows any
-	Logger *slog.Logger
+	Pages []string // allowed origins besides the edge's own; "*" allows any
 	// Local is set if the server listens on loopback without authentication, which enables the check of the Host
 	// header. Gateway.Serve sets it before serving.
 	Local bool
 	// Hosts lists the names that are accepted in the Host header in addition to local host names such as
 	// localhost.
 	Hosts []string
-	// warnUnknownHost logs only the first request that fails the Host check.
-	warnUnknownHost sync.Once
 }
 
 // crossOrigin adds CORS support for the allowed origins. It also rejects unsafe methods from all
@@ -102,10 +97,6 @@ func (o *Origins) misdirected(r *http.Request) *status.Status {
 	if !o.Local || weborigin.Local(r.Host, o.Hosts...) || slices.Contains(o.Pages, "*") {
 		return nil
 	}
-	o.warnUnknownHost.Do(func() {
-		o.Logger.Warn("rejected a request for a non-local host; if it comes through a proxy, configure authentication, "+
-			"because other clients can send a local name", "host", r.Host)
-	})
 	return rpcstatus.New(codes.PermissionDenied, errreason.Origin, nil,
 		"host %q is not allowed: an edge on loopback without authentication accepts only local names; "+
 			"add its origin to the allowed origins", r.Host)

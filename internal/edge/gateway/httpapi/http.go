@@ -31,10 +31,6 @@ const WriteGrace = 10 * time.Second
 
 // ServeHTTP implements http.Handler.
 func (g *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	if st := g.Peers.CheckProxy(r.Header.Values(dispatch.ForwardedFor)); st != nil {
-		fail(w, st)
-		return
-	}
 	g.Peers.Address(r)
 	start, out := time.Now(), &dispatch.Recorder{ResponseWriter: w, Trace: dispatch.TraceparentOf(r.Header)}
 	if ctx := g.Access.Begin(r.Context()); ctx != r.Context() {
