@@ -14,7 +14,6 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/examples/rpg/sim"
 	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/cli"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/embedded"
@@ -33,7 +32,7 @@ func application() platform.Application {
 			rpgv1.NewCharacter(logic.Character{}).WithMapping(store.CharacterMapping()),
 			rpgv1.NewOffer(logic.Offer{}),
 		},
-		ConfigConcerns: []concern.ConfigDefinition{rpgv1.NewLimitsConfig(logic.ValidateLimits)},
+		ConfigConcerns: []platform.ConfigConcern{rpgv1.NewLimitsConfig(logic.ValidateLimits)},
 		Services:       edge.Services(),
 		Examples: map[string]string{
 			"CreatePlayer":    "username=brock01",

@@ -25,8 +25,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/tool/scaffold"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/embedded"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -56,7 +56,7 @@ func quotas(name string, concerns ...string) node.Application {
 	a.Name = name
 	a.UnauthenticatedOnLoopback = false
 	for _, c := range concerns {
-		a.ConfigConcerns = append(a.ConfigConcerns, concern.ConfigDefinition{
+		a.ConfigConcerns = append(a.ConfigConcerns, rkcyimpl.ConfigConcern{
 			Name: c, New: func() proto.Message { return new(rkcyv1.ConcernConfig) },
 			KeyOf: func(m proto.Message) string { return m.(*rkcyv1.ConcernConfig).GetName() },
 			Validate: func(m proto.Message) error {

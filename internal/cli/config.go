@@ -21,7 +21,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -133,7 +133,7 @@ func configConcern(app node.Application, cmd *cobra.Command, args []string) (con
 	return configset.Definition(app.ConfigConcerns[0]), nil
 }
 
-func configNames(all []concern.ConfigDefinition) string {
+func configNames(all []rkcyimpl.ConfigConcern) string {
 	names := make([]string, len(all))
 	for i, d := range all {
 		names[i] = d.Name

@@ -21,7 +21,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/verify"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -302,7 +302,7 @@ func (f *platformFlags) withVerifier(
 		}
 		c := verify.Config{
 			Log: l.log, Published: published, Mappings: app.Mappings(), Targets: map[string]*pg.Target{},
-			Primary: l.cfg.Primary().GetName(), Author: author(), References: map[string][]concern.Reference{},
+			Primary: l.cfg.Primary().GetName(), Author: author(), References: map[string][]rkcyimpl.Reference{},
 		}
 		for _, d := range app.Concerns {
 			c.References[d.Name] = d.References

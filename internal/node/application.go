@@ -18,10 +18,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/internal/flows/jobrun"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -31,7 +30,7 @@ import (
 type Application platform.Application
 
 // Concern is identical to platform.Concern.
-type Concern = concern.Definition
+type Concern = rkcyimpl.Concern
 
 // Service is identical to platform.Service.
 type Service = service.Definition
@@ -194,12 +193,12 @@ func (a Application) AllConcerns() []Concern {
 		c.Before = slices.ContainsFunc(a.ChangeHandlers, func(o platform.ChangeHandler) bool { return a.concernOf(o) == c.Name })
 		out = append(out, c)
 		for _, u := range c.Unique {
-			out = append(out, datamodel.UniqueConcern(u).WithMapping(storageapi.UniqueMapping(u.Index, &storage.IndexSource{
+			out = append(out, datamodel.UniqueConcern(u).WithMapping(storageapi.UniqueMapping(u.Index, &rkcyimpl.IndexSource{
 				Of: c.Mapping, Field: u.Field, Value: u.Value,
 			})))
 		}
 		for _, x := range c.Indexes {
-			out = append(out, datamodel.IndexConcern(x, c).WithMapping(storageapi.ListMapping(x.Name, &storage.IndexSource{
+			out = append(out, datamodel.IndexConcern(x, c).WithMapping(storageapi.ListMapping(x.Name, &rkcyimpl.IndexSource{
 				Of: c.Mapping, Value: x.Value, Order: x.Order, Layout: x.Layout,
 			})))
 		}
@@ -219,8 +218,8 @@ func (a Application) ConcernNames() (names []string) {
 }
 
 // Mappings returns the storage mappings of all Concerns.
-func (a Application) Mappings() []storage.Mapping {
-	var out []storage.Mapping
+func (a Application) Mappings() []rkcyimpl.Mapping {
+	var out []rkcyimpl.Mapping
 	for _, c := range a.AllConcerns() {
 		out = append(out, c.Mapping)
 	}

@@ -6,7 +6,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/saga"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
 func TestMaxCallsNeedsExternalCommand(t *testing.T) {
@@ -24,7 +24,7 @@ func TestMaxCallsNeedsExternalCommand(t *testing.T) {
 			t.Errorf("%s: the limit is %d", command, got)
 		}
 		stock := saga.NewStock(struct{ saga.StockHandler }{})
-		err = Config{Platform: file, Application: Application{Concerns: []concern.Definition{stock}}}.checkExternalCommands()
+		err = Config{Platform: file, Application: Application{Concerns: []rkcyimpl.Concern{stock}}}.checkExternalCommands()
 		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v, want %q", command, err, want)
 		}

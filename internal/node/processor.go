@@ -19,6 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
+	"github.com/rocketcycle/rocketcycle/internal/core/handlerctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
@@ -26,7 +27,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -52,7 +52,7 @@ type processorRole struct {
 	// current is nil while there is no processor.
 	current atomic.Pointer[processor.Processor]
 	pauses  atomic.Pointer[processor.PauseSet]
-	configs atomic.Pointer[concern.ConfigSet]
+	configs atomic.Pointer[handlerctx.ConfigSet]
 	indexes atomic.Pointer[modelapi.Indexes]
 }
 
@@ -205,7 +205,7 @@ func (r *processorRole) followConfigs(ctx context.Context, names topology.Names,
 		definitions = append(definitions, configset.Definition(d))
 	}
 	err := configset.Follow(ctx, r.cfg.log(), names, definitions, func(s *configset.State) {
-		set := &concern.ConfigSet{}
+		set := &handlerctx.ConfigSet{}
 		for _, name := range slices.Sorted(maps.Keys(s.Sets)) {
 			set = set.With(s.Version, name, s.Sets[name].Instances)
 		}

@@ -12,8 +12,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/edge/server"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
@@ -88,7 +88,7 @@ func (s Security) Edge(e *platformv1.Edge) server.Config {
 
 // warnWithoutTenants logs a warning for each Concern that no end user can see, because its rule requires a tenant
 // and e takes none from the tokens.
-func warnWithoutTenants(e *platformv1.Edge, concerns []concern.Definition, rules *access.Rules, logger *slog.Logger) {
+func warnWithoutTenants(e *platformv1.Edge, concerns []rkcyimpl.Concern, rules *access.Rules, logger *slog.Logger) {
 	issuers := e.GetAuth().GetIssuers()
 	if len(issuers) == 0 || slices.ContainsFunc(issuers, func(i *platformv1.Issuer) bool { return i.GetTenantClaim() != "" }) {
 		return

@@ -19,23 +19,24 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 // externalCommand returns a command that calls another service.
-func externalCommand(name string, o concern.External, call func(concern.Call) error) concern.Command {
+func externalCommand(name string, o rkcyimpl.External, call func(concern.Call) error) rkcyimpl.Command {
 	o.Call = func(ctx concern.Call, _, _ proto.Message) (proto.Message, error) {
 		return &list{Paths: []string{ctx.IdempotencyKey()}}, call(ctx)
 	}
-	return concern.Command{Name: name, NewPayload: enginetest.NewList, NewResult: enginetest.NewList, External: &o}
+	return rkcyimpl.Command{Name: name, NewPayload: enginetest.NewList, NewResult: enginetest.NewList, External: &o}
 }
 
 // payment is a saga that makes an external call and stores its result. Its request holds the key and the command.
 var payment = txn.NewSaga("Pay", func(s txn.Saga, in *list) (*list, error) {
 	key := string(in.GetValue())
-	response, err := txn.Call(s, listStep(in.GetPaths()[0], key).WithoutCompensation().External()).Get()
+	response, err := txn.Call(s, rkcyimpl.AsExternal(listStep(in.GetPaths()[0], key).WithoutCompensation())).Get()
 	if err != nil {
 		return nil, err
 	}
@@ -61,8 +62,8 @@ func TestBurstOfExternalCallsSucceedsByDefault(t *testing.T) {
 	r.functions[payment.Name] = &payment
 	var started atomic.Int32
 	release := make(chan struct{})
-	r.external = []concern.Command{
-		externalCommand("Charge", concern.External{Timeout: testkit.Timeout}, func(ctx concern.Call) error {
+	r.external = []rkcyimpl.Command{
+		externalCommand("Charge", rkcyimpl.External{Timeout: testkit.Timeout}, func(ctx concern.Call) error {
 			started.Add(1)
 			select {
 			case <-release:
@@ -113,8 +114,8 @@ func TestFullCallQueueIsReportedByName(t *testing.T) {
 	var calls atomic.Int32
 	var skew atomic.Int64
 	release := make(chan struct{})
-	r.external = []concern.Command{
-		externalCommand("Charge", concern.External{Within: time.Hour, Timeout: 20 * time.Minute}, func(ctx concern.Call) error {
+	r.external = []rkcyimpl.Command{
+		externalCommand("Charge", rkcyimpl.External{Within: time.Hour, Timeout: 20 * time.Minute}, func(ctx concern.Call) error {
 			calls.Add(1)
 			select {
 			case <-release:
@@ -173,8 +174,8 @@ func TestExternalCallsAreLimitedAndRetried(t *testing.T) {
 	r.functions[payment.Name] = &payment
 	var running, most, tries atomic.Int32
 	hung, release := make(chan string, 2), make(chan struct{})
-	r.external = []concern.Command{
-		externalCommand("Ask", concern.External{}, func(ctx concern.Call) error {
+	r.external = []rkcyimpl.Command{
+		externalCommand("Ask", rkcyimpl.External{}, func(ctx concern.Call) error {
 			most.Store(max(most.Load(), running.Add(1)))
 			defer running.Add(-1)
 			if _, err := txn.Do(ctx, r.client, listStep("Append", ctx.Key())); err != nil {
@@ -182,7 +183,7 @@ func TestExternalCallsAreLimitedAndRetried(t *testing.T) {
 			}
 			return nil
 		}),
-		externalCommand("Fail", concern.External{Timeout: 100 * time.Millisecond}, func(ctx concern.Call) error {
+		externalCommand("Fail", rkcyimpl.External{Timeout: 100 * time.Millisecond}, func(ctx concern.Call) error {
 			switch tries.Add(1) {
 			case 1:
 				panic("on purpose")
@@ -198,7 +199,7 @@ func TestExternalCallsAreLimitedAndRetried(t *testing.T) {
 			}
 			return nil
 		}),
-		externalCommand("Hang", concern.External{}, func(ctx concern.Call) error {
+		externalCommand("Hang", rkcyimpl.External{}, func(ctx concern.Call) error {
 			hung <- ctx.IdempotencyKey()
 			if len(hung) == 1 {
 				<-ctx.Done()

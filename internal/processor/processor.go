@@ -20,12 +20,13 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
+	"github.com/rocketcycle/rocketcycle/internal/core/handlerctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -52,7 +53,7 @@ type Loader interface {
 // Served is a Concern that a processor serves.
 type Served struct {
 	// Definition describes the Concern's name and commands.
-	Definition concern.Definition
+	Definition rkcyimpl.Concern
 	// Placeholder is set instead if the program does not define the Concern. Only Definition.Name is then used.
 	Placeholder *datamodel.Concern
 	// Topics are the Concern's current topics.
@@ -157,7 +158,7 @@ type Config struct {
 	IdempotencyWindow func() time.Duration
 	// ConfigSet returns the current instances of config Concerns. It is called before each step of
 	// an engine. Default: none.
-	ConfigSet func() *concern.ConfigSet
+	ConfigSet func() *handlerctx.ConfigSet
 	// Indexes returns the phases of the indexes. It is called before each step of an engine. Default: all are active.
 	Indexes func() *modelapi.Indexes
 	// PlatformTopic, if set, names the topic that determines the result of Indexes. AwaitPlatform then waits until that
@@ -191,7 +192,7 @@ func (c Config) WithDefaults() Config {
 	c.CacheBytes = cmp.Or(c.CacheBytes, defaults.CacheBytes)
 	c.UnflushedBytes = cmp.Or(c.UnflushedBytes, c.CacheBytes)
 	if c.ConfigSet == nil {
-		c.ConfigSet = func() *concern.ConfigSet { return nil }
+		c.ConfigSet = func() *handlerctx.ConfigSet { return nil }
 	}
 	if c.Indexes == nil {
 		c.Indexes = func() *modelapi.Indexes { return nil }

@@ -24,7 +24,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -47,7 +47,7 @@ type rig struct {
 	owner      atomic.Pointer[func(txnstate.Requests) error] // if set, it replaces the submit method
 	// functions is shared by the client and the processors. Add to it before a processor starts.
 	functions txnfunc.Set
-	external  []concern.Command // commands in addition to those of enginetest.ListDefinition
+	external  []rkcyimpl.Command // commands in addition to those of enginetest.ListDefinition
 }
 
 // submit implements txnsubmit.Owner. It declines a quarter of the records and submits the rest. For a
@@ -241,7 +241,7 @@ func listStep(command, key string) txn.TypedStep[*list] {
 	if command == txn.CommandCreate {
 		payload = &list{Value: []byte(key)}
 	}
-	return txn.NewStep("list", key, command, rkcyv1.Access_ACCESS_WRITE, payload, func() *list { return &list{} })
+	return rkcyimpl.NewStep("list", key, command, rkcyv1.Access_ACCESS_WRITE, payload, func() *list { return &list{} })
 }
 
 // listSteps returns a transaction that runs one command on each of the given keys.

@@ -20,6 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -35,7 +36,7 @@ func TestHungHandlerIsDeadLettered(t *testing.T) {
 	hang := make(chan struct{})
 	release := sync.OnceFunc(func() { close(hang) })
 	defer release()
-	r.external = []concern.Command{{
+	r.external = []rkcyimpl.Command{{
 		Name: "Hang", NewPayload: enginetest.NewList, NewResult: enginetest.NewList,
 		Run: func(_ concern.Context, instance, _ proto.Message) (proto.Message, error) {
 			n := runs.Add(1)
@@ -182,8 +183,8 @@ func TestStallNamesBlockedFunction(t *testing.T) {
 func TestRunawayFunctionFailsAlone(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 1)
-	command := func(name string, run func()) concern.Command {
-		return concern.Command{
+	command := func(name string, run func()) rkcyimpl.Command {
+		return rkcyimpl.Command{
 			Name: name, NewPayload: enginetest.NewList, NewResult: enginetest.NewList,
 			Run: func(_ concern.Context, instance, _ proto.Message) (proto.Message, error) {
 				run()
@@ -191,7 +192,7 @@ func TestRunawayFunctionFailsAlone(t *testing.T) {
 			},
 		}
 	}
-	r.external = []concern.Command{command("Slow", func() { time.Sleep(20 * time.Millisecond) }), command("Exit", runtime.Goexit)}
+	r.external = []rkcyimpl.Command{command("Slow", func() { time.Sleep(20 * time.Millisecond) }), command("Exit", runtime.Goexit)}
 	f := txn.NewFunction("test.Runaway", func(tx txn.Tx, in *list) (*list, error) {
 		if _, err := txn.Call(tx, listStep("Append", "a")).Get(); err != nil {
 			return nil, err

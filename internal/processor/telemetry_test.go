@@ -18,11 +18,11 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
+	"github.com/rocketcycle/rocketcycle/internal/core/handlerctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -45,7 +45,7 @@ func testRecorder(t testing.TB, tracer trace.TracerProvider) (*stepRecorder, eng
 	return newStepRecorder(telemetry), engine.Execution{
 		Partition: logrecord.TopicPartition{Topic: "topic", Partition: 3}, Command: slices.Collect(set.All())[0],
 		Visit: &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Id: id[:]}, Attempt: 1}, Offset: 9, Time: time.Now(),
-		Config: &concern.ConfigSet{Version: 4},
+		Config: &handlerctx.ConfigSet{Version: 4},
 	}
 }
 
@@ -144,7 +144,7 @@ func TestProcessorTracesAndMeasuresSteps(t *testing.T) {
 	provider := sdktrace.NewTracerProvider(sdktrace.WithSyncer(spans))
 	p, stop := r.startWith(func(c *Config) {
 		c.TracerProvider, c.MeterProvider = provider, sdkmetric.NewMeterProvider(sdkmetric.WithReader(reader))
-		c.ConfigSet = func() *concern.ConfigSet { return (*concern.ConfigSet)(nil).With(17, "rules", nil) }
+		c.ConfigSet = func() *handlerctx.ConfigSet { return (*handlerctx.ConfigSet)(nil).With(17, "rules", nil) }
 	})
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()

@@ -12,11 +12,11 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/telemetry"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
+	"github.com/rocketcycle/rocketcycle/internal/core/handlerctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/saga"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -51,7 +51,7 @@ func traceStep(s engine.Execution) *tracedStep {
 		attempt: s.Visit.GetAttempt(), visit: s.Visit.GetVisit(), suspended: s.Suspended,
 		function: cmp.Or(s.Step.GetFunction(), txnstate.Unit(s.Visit).GetFunction(), s.Visit.GetTxn().GetCall().GetFunction()),
 	}
-	if set, _ := s.Config.(*concern.ConfigSet); set != nil {
+	if set, _ := s.Config.(*handlerctx.ConfigSet); set != nil {
 		t.config = set.Version
 	}
 	if s.Err != nil {

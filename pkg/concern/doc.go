@@ -15,9 +15,8 @@
 // The handler of a command that calls an external service receives a [Call] instead of a Context. A transaction
 // function reads a secondary index through a [Range], which a generated method returns.
 //
-// The generated constructor, here bankv1.NewAccount(Account{}), returns the [Definition] to list in
-// platform.Application. Applications rarely need its fields, or the types that describe its parts, such as [Command]
-// and [Index].
+// The generated constructor, here bankv1.NewAccount(Account{}), returns the platform.Concern to list in a
+// platform.Application.
 //
 // Package txn combines commands into transactions, and package concerntest runs handlers in tests.
 package concern

@@ -4,17 +4,16 @@ import (
 	"context"
 	"fmt"
 	"testing"
-	"time"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
-	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/config"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/event"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/indexed"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/saga"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -25,8 +24,8 @@ type quiet struct{ testing.TB }
 func (quiet) Helper() {}
 
 // newRunner returns an in-memory platform with one Concern.
-func newRunner(d concern.Definition, functions ...txn.Function) *concerntest.Runner {
-	return concerntest.NewRunner(quiet{}, concerntest.Config{Concerns: []concern.Definition{d}, Functions: functions})
+func newRunner(d platform.Concern, functions ...txn.Function) *concerntest.Runner {
+	return concerntest.NewRunner(quiet{}, concerntest.Config{Concerns: []platform.Concern{d}, Functions: functions})
 }
 
 // teller has the handlers of the Concern "account".
@@ -137,16 +136,6 @@ func ExampleRange() {
 	found, err := txn.Do(context.Background(), runner, step)
 	fmt.Println(found.GetTotal(), err)
 	// Output: 45 <nil>
-}
-
-// A handler reads a config Concern through its Context. The generated function FeeOf calls ConfigOf.
-func ExampleConfigOf() {
-	fees := new(concern.ConfigSet).With(1, config.FeeConcern, map[string]proto.Message{"de": &config.Fee{Cents: 30}})
-	ctx := concern.NewContext(txn.NewID(), account.AccountConcern, "alice", time.Now()).WithConfig(fees)
-
-	fee, ok := config.FeeOf(ctx, "de")
-	fmt.Println(fee.GetCents(), ok)
-	// Output: 30 true
 }
 
 func ExampleNormalize() {

@@ -15,6 +15,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/realm"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -26,13 +28,13 @@ type (
 )
 
 // evaluate runs a function on a Concern that setup has filled, and returns its result or the code of its error as text.
-func evaluate(t *testing.T, d concern.Definition, caller txn.Caller, setup func(*concerntest.Runner), run body) string {
+func evaluate(t *testing.T, d platform.Concern, caller txn.Caller, setup func(*concerntest.Runner), run body) string {
 	t.Helper()
 	f := txn.NewFunction("f", func(tx txn.Tx, _ *rkcyv1.Empty) (*wrapperspb.StringValue, error) {
 		result, err := run(tx)
 		return wrapperspb.String(fmt.Sprint(result)), err
 	})
-	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []concern.Definition{d}, Functions: []txn.Function{f}})
+	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []platform.Concern{d}, Functions: []txn.Function{f}})
 	setup(r)
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute) // with the race detector, a sweep can exceed the default
 	defer cancel()
@@ -178,7 +180,7 @@ func TestSweepOfManyInstances(t *testing.T) {
 
 func TestSagaCannotIterate(t *testing.T) {
 	saga := txn.NewSaga("s", func(s txn.Saga, _ *rkcyv1.Empty) (*realm.Purse, error) { return realm.Purses(s).ByGold("r").First() })
-	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []concern.Definition{realm.NewPurse(nil)}, Functions: []txn.Function{saga}})
+	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []platform.Concern{realm.NewPurse(nil)}, Functions: []txn.Function{saga}})
 	if _, err := txn.Do(t.Context(), r, txn.Invoke[*realm.Purse](saga, &rkcyv1.Empty{})); txn.CodeOf(err) != errcode.InvalidArgument {
 		t.Errorf("got %v", err)
 	}
@@ -263,7 +265,7 @@ func TestLookupRevealsNoPrivateField(t *testing.T) {
 func TestCommandCannotPoseAsIndexRead(t *testing.T) {
 	for _, name := range []string{indextree.CommandLookup, indextree.CommandScan} {
 		d := realm.NewPurse(nil)
-		d.Commands = append(d.Commands, concern.Command{Name: name})
+		d.Commands = append(d.Commands, rkcyimpl.Command{Name: name})
 		if err := d.Validate(); err == nil || !strings.Contains(err.Error(), "not built in") {
 			t.Errorf("a command named %s: got %v, want an error about its name", name, err)
 		}

@@ -14,9 +14,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
 	"github.com/rocketcycle/rocketcycle/internal/edge/server"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/store"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
@@ -85,7 +85,7 @@ type Config struct {
 	// Concerns lists the application's Concerns, whose visibility rules apply to every response to an end user.
 	// For a Concern that is not listed, the rule in its .proto file applies; if that rule needs a predicate, it
 	// hides every instance. If the services' .proto files declare memberships, their Concern must be listed.
-	Concerns []concern.Definition
+	Concerns []platform.Concern
 	// Interceptors wrap every unary method on every protocol.
 	// The first interceptor is the outermost. Interceptors run after authorization, so they
 	// never see unauthorized callers, and see internal methods only through the tunnel. They have access to the

@@ -33,10 +33,10 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/edgetest"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -176,7 +176,7 @@ func startNotes(t *testing.T, cfg edge.Config) *notes {
 	if cfg.Authenticator == nil {
 		cfg.Authenticator = n.issuer
 	}
-	cfg.Concerns = []concern.Definition{{Name: "note", New: func() proto.Message { return notesMessage("Note", "{}") }}}
+	cfg.Concerns = []platform.Concern{{Name: "note", New: func() proto.Message { return notesMessage("Note", "{}") }}}
 	desc := &grpc.ServiceDesc{
 		ServiceName: "lab.notes.v1.Notes", HandlerType: (*any)(nil),
 		Streams: []grpc.StreamDesc{

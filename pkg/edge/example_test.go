@@ -14,10 +14,10 @@ import (
 	rpgedge "github.com/rocketcycle/rocketcycle/examples/rpg/edge"
 	"github.com/rocketcycle/rocketcycle/examples/rpg/logic"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/edgetest"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
 )
 
 // exampleT stands in for the *testing.T of a test.
@@ -40,7 +40,7 @@ func (t *exampleT) end() {
 // startGame starts an edge whose transactions run in memory.
 func startGame(t testing.TB) *edgetest.Edge {
 	runner := concerntest.NewRunner(t, concerntest.Config{
-		Concerns: []concern.Definition{rpgv1.NewPlayer(logic.Player{})}, Functions: rpgedge.Functions(),
+		Concerns: []platform.Concern{rpgv1.NewPlayer(logic.Player{})}, Functions: rpgedge.Functions(),
 	})
 	return edgetest.Start(t, edgetest.Config{Services: rpgedge.Services(), Runner: runner})
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -182,7 +183,7 @@ type owned struct {
 
 // ReadPlayer implements rpgv1.RpgServiceServer.
 func (s *owned) ReadPlayer(ctx context.Context, in *rpgv1.ReadPlayerRequest) (*rpgv1.PlayerView, error) {
-	show := txn.NewStep(rpgv1.PlayerConcern, in.GetId(), "Show", rkcyv1.Access_ACCESS_READ, in,
+	show := rkcyimpl.NewStep(rpgv1.PlayerConcern, in.GetId(), "Show", rkcyv1.Access_ACCESS_READ, in,
 		func() *rpgv1.PlayerView { return &rpgv1.PlayerView{} })
 	return txn.Do(ctx, s.runner, show)
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
 	"github.com/rocketcycle/rocketcycle/pkg/job"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
@@ -32,7 +33,7 @@ func Example() {
 	}).Where("balance >= 100")
 
 	runner := concerntest.NewRunner(quiet{}, concerntest.Config{
-		Concerns: []concern.Definition{account.NewAccount(teller{})},
+		Concerns: []platform.Concern{account.NewAccount(teller{})},
 		Jobs:     []job.Definition{interest},
 	})
 	runner.Put(&account.Account{Id: "alice", Balance: 500}, &account.Account{Id: "bob", Balance: 99})

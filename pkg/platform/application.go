@@ -10,8 +10,8 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
 
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/job"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
@@ -27,7 +27,7 @@ type Application struct {
 	Functions []txn.Function
 	// ConfigConcerns lists small sets of configuration that command handlers can read. Their names
 	// must differ from those of Concerns.
-	ConfigConcerns []concern.ConfigDefinition
+	ConfigConcerns []ConfigConcern
 	// ChangeHandlers react to committed changes. They run in processes with the storage role.
 	ChangeHandlers []ChangeHandler
 	// Jobs lists backfills and other bulk jobs. They run in processes with the storage role. The first one adds a
@@ -68,13 +68,19 @@ type Application struct {
 	KafkaToken func(context.Context) (token string, expires time.Time, err error)
 }
 
-// Concern is an entity type. For a Concern message M, the code generator writes the constructor NewM.
-type Concern = concern.Definition
+// Concern is an entity type with its handlers. Create one with the constructor NewM, which the code generator writes for
+// each Concern message M. Its fields are of no use to an application.
+type Concern = rkcyimpl.Concern
+
+// ConfigConcern is a small set of configuration that handlers can read, such as prices. Create one with the constructor
+// NewMConfig, which the code generator writes for each Concern message M that has the option config.
+type ConfigConcern = rkcyimpl.ConfigConcern
 
 // Service is a gRPC service. For a service S with functions, the code generator writes the constructor NewS.
 type Service = service.Definition
 
-// Servers starts a broker and a database for development. embedded.Servers implements it.
+// Servers starts a broker and a database for development. Applications do not implement it: they use
+// embedded.Servers, which is in a package of its own so that other programs need not link the servers.
 type Servers interface {
 	// StartBroker starts a Kafka-compatible broker with its log in dir. It listens on addr, or on a
 	// free port if addr is empty.

@@ -19,12 +19,12 @@ type ChangeHandler struct {
 	// Name must be unique among the handlers of a Concern. The handler's position in the log is
 	// stored under this name. The name "events" is reserved.
 	Name string
-	// Message is the type of the Concern's instances.
+	// Message is the type of the Concern's instances. OnChange sets it.
 	Message protoreflect.FullName
 	// If All is true, a new handler starts at the oldest change in the log. Otherwise it starts at the first change
 	// that is committed after the handler has been added to the platform's published configuration.
 	All bool
-	// Do handles one serialized change.
+	// Do decodes a change, and passes it to the application's function. OnChange sets it.
 	Do func(context.Context, *rkcyv1.Change) error
 }
 

@@ -16,6 +16,24 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
+// NewStep returns a step whose result is decoded into a message allocated by newResult. The create
+// and delete commands compensate each other by default.
+func NewStep[R proto.Message](
+	concern, key, command string, access rkcyv1.Access, payload proto.Message, newResult func() R,
+) txn.TypedStep[R] {
+	s := txn.TypedStep[R]{
+		Step:      txn.Step{Concern: concern, Key: key, Command: command, Access: access, Payload: payload},
+		NewResult: newResult,
+	}
+	switch command {
+	case txn.CommandCreate:
+		return s.CompensatedBy(txn.CommandDelete)
+	case txn.CommandDelete:
+		return s.CompensatedByResult(txn.CommandCreate)
+	}
+	return s
+}
+
 // AsCaller returns a Tx that makes every call with the rights of the caller; see txn.TypedStep.AsCaller.
 func AsCaller(tx txn.Tx) txn.Tx { return asCaller{tx} }
 
@@ -34,7 +52,7 @@ func RequireRole[R any](tx txn.Tx, concern, key string, roles []R) error {
 	}
 	var role string
 	if txnlimit.CheckKey(key) == nil {
-		result, err := tx.Call(txn.Step{Concern: concern, Key: key, Command: txn.CommandRole, Access: rkcyv1.Access_ACCESS_READ}).Get()
+		result, err := tx.Call(txn.Step{Concern: concern, Key: key, Command: txnctx.CommandRole, Access: rkcyv1.Access_ACCESS_READ}).Get()
 		if err != nil {
 			return err
 		}
@@ -50,7 +68,7 @@ func RequireRole[R any](tx txn.Tx, concern, key string, roles []R) error {
 }
 
 // Lookup reads the instance that has a value in a unique field, given the name of the field's index Concern. valueOf is
-// concern.Unique.Value.
+// Unique.Value.
 func Lookup[M proto.Message](
 	tx txn.Tx, index, value string, read func(key string) txn.TypedStep[M], valueOf func(proto.Message) string,
 ) (none M, _ error) {
@@ -61,7 +79,7 @@ func Lookup[M proto.Message](
 	if txnlimit.CheckKey(value) != nil {
 		return none, missing()
 	}
-	entry, err := txn.Call(tx, txn.NewStep(index, value, indextree.CommandLookup, rkcyv1.Access_ACCESS_READ, nil,
+	entry, err := txn.Call(tx, NewStep(index, value, indextree.CommandLookup, rkcyv1.Access_ACCESS_READ, nil,
 		func() *rkcyv1.UniqueEntry { return &rkcyv1.UniqueEntry{} })).Get()
 	if err != nil {
 		return none, err
@@ -117,7 +135,7 @@ func (unserializable) ProtoReflect() protoreflect.Message {
 // PayloadError returns the reason why the payload is invalid.
 func (u unserializable) PayloadError() error { return u.err }
 
-// ReferenceInputs returns concern.Index.Inputs for the index of a field that refers to a parent.
+// ReferenceInputs returns Index.Inputs for the index of a field that refers to a parent.
 func ReferenceInputs(field string) func(parent string) []struct{ Field, Value string } {
 	return func(parent string) []struct{ Field, Value string } {
 		return []struct{ Field, Value string }{{field, parent}}

@@ -10,6 +10,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -39,7 +40,7 @@ func (quiet) Helper() {}
 // newBank returns an in-memory runner in which alice has 10 and bob has 0.
 func newBank(functions ...txn.Function) *concerntest.Runner {
 	r := concerntest.NewRunner(quiet{}, concerntest.Config{
-		Concerns: []concern.Definition{account.NewAccount(handlers{})}, Functions: functions,
+		Concerns: []platform.Concern{account.NewAccount(handlers{})}, Functions: functions,
 	})
 	r.Put(&account.Account{Id: "alice", Balance: 10}, &account.Account{Id: "bob"})
 	return r

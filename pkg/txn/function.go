@@ -6,8 +6,9 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Function describes a transaction function or a saga function. It is normally generated from an rpc with the
-// option (rkcy.v1.function).
+// Function describes a transaction function or a saga function. For an rpc with the option
+// (rkcy.v1.function), it is generated, and is part of the service. To write one that no client calls directly, use
+// [NewFunction] or [NewSaga], and list it in platform.Application.Functions.
 type Function struct {
 	// Name identifies the function in the log. For a generated function, it is the full name of the rpc.
 	Name string
@@ -25,7 +26,8 @@ type Function struct {
 	Run func(tx Tx, in proto.Message) (proto.Message, error)
 }
 
-// NewFunction returns a transaction function. I and R must be generated message types.
+// NewFunction returns a transaction function with the given name, which is stored in the log and so must not change.
+// I and R must be generated message types. Call the function with [Invoke].
 func NewFunction[I, R proto.Message](name string, run func(Tx, I) (R, error)) Function {
 	return Function{
 		Name:      name,
@@ -36,7 +38,7 @@ func NewFunction[I, R proto.Message](name string, run func(Tx, I) (R, error)) Fu
 	}
 }
 
-// NewSaga returns a saga function. I and R must be generated message types.
+// NewSaga is like [NewFunction], but returns a saga function.
 func NewSaga[I, R proto.Message](name string, run func(Saga, I) (R, error)) Function {
 	f := NewFunction(name, func(tx Tx, in I) (R, error) { return run(tx.(Saga), in) }) //nolint:forcetypeassert // see Function.Run
 	f.Saga = true
@@ -46,7 +48,7 @@ func NewSaga[I, R proto.Message](name string, run func(Saga, I) (R, error)) Func
 // Invoke returns the step that calls f, whose response has type R. It uses only the fields Name, Saga and
 // ReadOnly. Run the step with [Do] or [Submit]. A saga can also [Call] it, if f is a transaction function.
 func Invoke[R proto.Message](f Function, in proto.Message) TypedStep[R] {
-	s := TypedStep[R]{Step: Step{Function: f.Name, Saga: f.Saga, Payload: in}, newResult: newMessage[R]}
+	s := TypedStep[R]{Step: Step{Function: f.Name, Saga: f.Saga, Payload: in}, NewResult: newMessage[R]}
 	if f.ReadOnly {
 		s.Access = rkcyv1.Access_ACCESS_READ
 	}

@@ -14,7 +14,8 @@ import (
 // layout, with version 8.
 type ID [16]byte
 
-// NewID returns a new id. It is safe for concurrent use.
+// NewID returns a new id, whose String also makes a good key for a new instance. A function must use Tx.NewKey instead.
+// NewID is safe for concurrent use.
 func NewID() ID { return ID(uuid.Must(uuid.NewV7())) }
 
 // ParseID parses an id in the format returned by ID.String.
@@ -44,7 +45,8 @@ var (
 )
 
 // JoinKey builds a composite key. It joins the parts with "/", after escaping "/" as %2F and "%" as
-// %25 in each part. A single part is returned unchanged.
+// %25 in each part. A single part is returned unchanged. If the key is declared with several columns, use its generated
+// type instead.
 func JoinKey(parts ...string) string {
 	if len(parts) == 1 {
 		return parts[0]

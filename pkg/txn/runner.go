@@ -97,7 +97,7 @@ type Result struct {
 // with TypedStep.Final, or Submit fails.
 //
 // Submit returns errcode.Unimplemented if runner can only run transactions synchronously. The
-// runners provided by the platform and its edges support Submit.
+// runners provided by the platform and its edges support Submit, but a type that wraps one does not.
 func Submit[R proto.Message](ctx context.Context, runner Runner, s TypedStep[R]) (ID, error) {
 	r, ok := runner.(interface {
 		RunFor(ctx context.Context, s Step, wait time.Duration) (*Result, ID, error)

@@ -1,8 +1,12 @@
 package txn
 
-import rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+import (
+	"google.golang.org/protobuf/proto"
 
-// AnyStep is a [Step], or a [TypedStep] with any result.
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// AnyStep is a [Step], or a [TypedStep] with any result: what [ScheduleCall] can schedule.
 type AnyStep interface{ step() Step }
 
 func (s Step) step() Step { return s }
@@ -12,7 +16,8 @@ func (s Step) step() Step { return s }
 // given to TypedStep.At, or else right after the commit. A command or function that fails becomes a dead letter. A
 // saga that fails is compensated as usual, and leaves none.
 //
-// A hand-written method can run the step by itself, with [Do].
+// Within a function, use the generated method, such as Accounts(tx).ScheduleCall. A hand-written method can run this
+// step by itself, with [Do].
 //
 // call may also be an external command that is best effort. It runs as a saga with that one step, and its retries wait
 // in the database, like scheduled calls.
@@ -24,7 +29,7 @@ func (s Step) step() Step { return s }
 // scheduled. A saga starts in that order, but later calls do not wait for its steps.
 func ScheduleCall(concern, key, name string, call AnyStep) TypedStep[*rkcyv1.Empty] {
 	payload := scheduledCall{name: name, call: call.step()}
-	return NewStep(concern, key, CommandSchedule, rkcyv1.Access_ACCESS_WRITE, payload, newMessage[*rkcyv1.Empty])
+	return timerStep(concern, key, CommandSchedule, payload)
 }
 
 // CancelCall returns a step that cancels the call that [ScheduleCall] has given a name, if there is one. If the
@@ -32,7 +37,14 @@ func ScheduleCall(concern, key, name string, call AnyStep) TypedStep[*rkcyv1.Emp
 // way only until it starts.
 func CancelCall(concern, key, name string) TypedStep[*rkcyv1.Empty] {
 	payload := &rkcyv1.SchedulePayload{Name: name}
-	return NewStep(concern, key, CommandCancel, rkcyv1.Access_ACCESS_WRITE, payload, newMessage[*rkcyv1.Empty])
+	return timerStep(concern, key, CommandCancel, payload)
+}
+
+func timerStep(concern, key, command string, payload proto.Message) TypedStep[*rkcyv1.Empty] {
+	return TypedStep[*rkcyv1.Empty]{
+		Step:      Step{Concern: concern, Key: key, Command: command, Access: rkcyv1.Access_ACCESS_WRITE, Payload: payload},
+		NewResult: newMessage[*rkcyv1.Empty],
+	}
 }
 
 // scheduledCall stands in for a payload that the platform builds when the step is called.

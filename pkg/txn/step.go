@@ -8,7 +8,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Names of the commands that every Concern has.
+// The values of Step.Command for the commands that every Concern has. Code that inspects steps, such as a fake Runner or
+// a fault in a test, can recognize them by these names.
 const (
 	CommandCreate = "create"
 	CommandRead   = "read"
@@ -21,12 +22,11 @@ const (
 	// CommandSchedule and CommandCancel are the commands of [ScheduleCall] and [CancelCall].
 	CommandSchedule = "rkcy.schedule"
 	CommandCancel   = "rkcy.cancel"
-	// CommandRole is the command of the generated method RequireRole. Only the Concern of the memberships has it.
-	CommandRole = "rkcy.role"
 )
 
-// Step is a call of a command on one instance, or of a function. Programs use the generated constructors
-// instead of filling in a Step.
+// Step describes a call of a command on one instance, or of a function, without making it. It is what a [Runner]
+// receives, so you read its fields when you wrap or fake one. Do not fill it in: the generated constructors return a
+// [TypedStep], whose methods set the options.
 type Step struct {
 	// Function is the name of the function. If it is set, Concern, Key and Command are empty.
 	Function string
@@ -75,40 +75,20 @@ func (s Step) String() string {
 	return s.Concern + " " + s.Command
 }
 
-// Precondition is a requirement on the version or existence of an instance.
+// Precondition is a requirement on the version or existence of an instance, for [TypedStep.Require]. To update an
+// instance only if nobody has changed it since you read it, list Result.Version in the field Versions.
 type Precondition = rkcyv1.Precondition
 
-// DefaultWithin is the default time for which an external call is retried.
-const DefaultWithin = 10 * time.Minute
-
-// DefaultBestEffortWithin replaces DefaultWithin for a command that is best effort.
-const DefaultBestEffortWithin = 24 * time.Hour
-
-// TypedStep is a Step that returns a message of type R.
+// TypedStep is a Step that returns a message of type R. The code generator writes a constructor for each command and
+// function, such as AccountDeposit(id, amount). Run the step with [Do] or [Submit] or, within a function, with [Call].
 type TypedStep[R proto.Message] struct {
 	Step
-	newResult func() R
+	// NewResult returns an empty R, into which the result is decoded. The constructors set it.
+	NewResult func() R
 }
 
-// NewStep returns a step whose result is decoded into a message allocated by newResult. The create
-// and delete commands compensate each other by default. Only a Concern without generated code needs it.
-func NewStep[R proto.Message](
-	concern, key, command string, access rkcyv1.Access, payload proto.Message, newResult func() R,
-) TypedStep[R] {
-	s := TypedStep[R]{
-		Step:      Step{Concern: concern, Key: key, Command: command, Access: access, Payload: payload},
-		newResult: newResult,
-	}
-	switch command {
-	case CommandCreate:
-		return s.CompensatedBy(CommandDelete)
-	case CommandDelete:
-		return s.CompensatedByResult(CommandCreate)
-	}
-	return s
-}
-
-// CompensatedBy returns a copy of s that a saga undoes by running command with the same payload.
+// CompensatedBy returns a copy of s that a saga undoes by running command with the same payload. It overrides the
+// option compensation in the .proto file. If s calls a function, command is the name of another function.
 func (s TypedStep[R]) CompensatedBy(command string) TypedStep[R] {
 	s.Compensation, s.CompensateWithResult, s.NoCompensation = command, false, false
 	return s
@@ -124,13 +104,6 @@ func (s TypedStep[R]) CompensatedByResult(command string) TypedStep[R] {
 // WithoutCompensation returns a copy of s that a saga does not undo.
 func (s TypedStep[R]) WithoutCompensation() TypedStep[R] {
 	s.Compensation, s.CompensateWithResult, s.NoCompensation = "", false, true
-	return s
-}
-
-// External returns a copy of s that is marked as an external call. Only a saga can call it. If its access is
-// ACCESS_READ, it needs no compensation, and can be scheduled. The command's declaration says for how long it is retried.
-func (s TypedStep[R]) External() TypedStep[R] {
-	s.IsExternal = true
 	return s
 }
 
@@ -189,8 +162,9 @@ func (s TypedStep[R]) At(start time.Time) TypedStep[R] {
 	return s
 }
 
-// Result decodes the value of r, which must be the result of running s.
-func (s TypedStep[R]) Result(r *Result) (R, error) { return decode(r.Value, nil, s.newResult) }
+// Result decodes the value of r, which Runner.Run has returned for s. Use the two instead of [Do] if you also need the
+// other fields of r, such as the version.
+func (s TypedStep[R]) Result(r *Result) (R, error) { return decode(r.Value, nil, s.NewResult) }
 
-// AllFields is the update path that selects every field.
+// AllFields is the path that makes an update or upsert replace every field, as in Accounts(tx).Update(a, txn.AllFields).
 const AllFields = "*"

@@ -42,7 +42,8 @@ type Tx interface {
 	// and whose version becomes the ETag. It must precede the first call. A function that calls only one
 	// instance does not need it.
 	About(concern, key string)
-	// Call calls a step. Use the generated methods or the generic [Call] instead.
+	// Call is the untyped form of the generic [Call], which is easier to use. Every call of the function passes through
+	// it, so a type that embeds a Tx can override it to inspect or restrict the calls.
 	Call(Step) RawFuture
 	writeTracker
 }
@@ -76,28 +77,38 @@ type Saga interface {
 	// Sleep suspends the saga for the given duration, rounded up to a millisecond. The function must return any error,
 	// as after Future.Get.
 	Sleep(time.Duration) error
-	// Await implements the generic [Await].
+	// Await is the untyped form of the generic [Await], which is easier to use. Its instances are serialized.
 	Await(read Step, timeout time.Duration, ready func(instance []byte) bool) ([]byte, error)
 }
 
-// RawFuture is the serialized result of a call.
+// RawFuture is the untyped form of a [Future]. Only a type that overrides Tx.Call needs it.
 type RawFuture interface {
-	// Get implements Future.Get. The caller must neither modify the result, nor keep it after the function has returned.
+	// Get returns the serialized result, under the rules of Future.Get. The caller must neither modify it, nor keep it
+	// after the function has returned.
 	Get() ([]byte, error)
 }
 
-// Future is the result of a call. A function may ignore it. If a call fails and the function never calls Get, the
-// transaction aborts with the call's error.
-type Future[R proto.Message] struct {
+// Future is the result of a call, or of reading an index. A function may ignore it. If a call fails and the
+// function never calls Get, the transaction aborts with the call's error.
+type Future[R any] struct {
+	// The future of a single call has raw and newResult, which needs no allocation. Any other has get.
 	raw       RawFuture
 	newResult func() R
+	get       func() (R, error)
 }
 
-// Call calls a step within a function. Calls on the same instance run in order. In a transaction, calls on
+// NewFuture returns a Future whose Get calls get. A helper that makes calls can use it to return a result that derives
+// from theirs, without waiting for them.
+func NewFuture[R any](get func() (R, error)) Future[R] { return Future[R]{get: get} }
+
+// Call calls a step within a function. The generated methods, such as Accounts(tx).Deposit, are short for it; use it for
+// a step with options, such as TypedStep.Require, or for a function that a saga calls.
+//
+// Calls on the same instance run in order. In a transaction, calls on
 // different instances may run in any order until the function needs their results, so make independent
 // calls before the first Get.
 func Call[R proto.Message](tx Tx, s TypedStep[R]) Future[R] {
-	return Future[R]{tx.Call(s.Step), s.newResult}
+	return Future[R]{raw: tx.Call(s.Step), newResult: s.NewResult}
 }
 
 // Get returns the result of the call, or its error. A failed call has no effect, and the function may handle
@@ -106,12 +117,15 @@ func Call[R proto.Message](tx Tx, s TypedStep[R]) Future[R] {
 // If the result is not available in this process, Get returns an error, and the function runs again when the
 // result is available. Whatever the function does after that error is ignored, so it should simply return it.
 func (f Future[R]) Get() (R, error) {
+	if f.get != nil {
+		return f.get()
+	}
 	raw, err := f.raw.Get()
 	return decode(raw, err, f.newResult)
 }
 
 // All returns the results of several calls in order, or the first error, under the same rules as [Future.Get].
-func All[R proto.Message](futures []Future[R]) ([]R, error) {
+func All[R any](futures []Future[R]) ([]R, error) {
 	results := make([]R, len(futures))
 	for i, f := range futures {
 		var err error
@@ -132,20 +146,21 @@ func All[R proto.Message](futures []Future[R]) ([]R, error) {
 // exist. After the timeout, Await returns an error with errcode.DeadlineExceeded.
 func Await[R proto.Message](s Saga, read TypedStep[R], timeout time.Duration, ready func(R) bool) (R, error) {
 	raw, err := s.Await(read.Step, timeout, func(raw []byte) bool {
-		instance, err := decode(raw, nil, read.newResult)
+		instance, err := decode(raw, nil, read.NewResult)
 		return err != nil || ready == nil || ready(instance) // the second decode below reports the error
 	})
-	return decode(raw, err, read.newResult)
+	return decode(raw, err, read.NewResult)
 }
 
-// decode unmarshals a result, unless err is set.
-func decode[R proto.Message](raw []byte, err error, newResult func() R) (none R, _ error) {
+// decode unmarshals a result, unless err is set. R must be a message.
+func decode[R any](raw []byte, err error, newResult func() R) (none R, _ error) {
 	if err != nil {
 		return none, err
 	}
 	out := newResult()
-	if err := codec.UnmarshalNew(raw, out); err != nil {
-		return none, Errorf(errcode.Internal, "the result is not a %s: %w", out.ProtoReflect().Descriptor().FullName(), err)
+	message := any(out).(proto.Message) //nolint:forcetypeassert // newResult comes from a TypedStep
+	if err := codec.UnmarshalNew(raw, message); err != nil {
+		return none, Errorf(errcode.Internal, "the result is not a %s: %w", message.ProtoReflect().Descriptor().FullName(), err)
 	}
 	return out, nil
 }

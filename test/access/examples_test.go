@@ -20,9 +20,9 @@ import (
 	shoplogic "github.com/rocketcycle/rocketcycle/examples/shop/logic"
 	"github.com/rocketcycle/rocketcycle/examples/shop/partner"
 	shopv1 "github.com/rocketcycle/rocketcycle/examples/shop/proto/shop/v1"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
@@ -35,7 +35,7 @@ func TestRPG(t *testing.T) {
 			rpgv1.NewPlayer(rpglogic.Player{}), rpgv1.NewCharacter(rpglogic.Character{}).WithMapping(store.CharacterMapping()),
 			rpgv1.NewOffer(rpglogic.Offer{}),
 		},
-		ConfigConcerns: []concern.ConfigDefinition{rpgv1.NewLimitsConfig(rpglogic.ValidateLimits)},
+		ConfigConcerns: []rkcyimpl.ConfigConcern{rpgv1.NewLimitsConfig(rpglogic.ValidateLimits)},
 		Services:       rpgedge.Services(),
 		Migrations:     rpgdb.Migrations(),
 	}}, "mallory")

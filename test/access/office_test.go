@@ -27,6 +27,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -122,7 +123,7 @@ func officeApplication() platform.Application {
 		Concerns: []platform.Concern{
 			officev1.NewNote(nil), officev1.NewProfile(profiles{}), officev1.NewBoard(nil), officev1.NewLedger(nil),
 		},
-		ConfigConcerns: []concern.ConfigDefinition{officev1.NewSettingConfig(nil)},
+		ConfigConcerns: []rkcyimpl.ConfigConcern{officev1.NewSettingConfig(nil)},
 		Services:       []platform.Service{officev1.NewOffice(office{})},
 	}
 	sql := "-- +goose Up\n"

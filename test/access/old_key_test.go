@@ -72,12 +72,12 @@ func perform(ctx context.Context, runner txn.Runner, action string) (text string
 	case "checkRole":
 		_, err = txn.Do(ctx, runner, invoke(requireAdmin()))
 	case "checkRule":
-		_, err = txn.Do(ctx, runner, teamv1.DocRead("acme/draft").AsCaller())
+		_, err = txn.Do(ctx, runner, teamv1.DocRead(docKey("acme", "draft")).AsCaller())
 	case "checkOwner":
 		_, err = txn.Do(ctx, runner, teamv1.InvitationRead(user).AsCaller())
 	case "checkByHand":
 		var m *teamv1.Member
-		if m, err = txn.Do(ctx, runner, teamv1.MemberRead(own)); err == nil && m.GetRole() != teamv1.Role_ADMIN {
+		if m, err = txn.Do(ctx, runner, teamv1.MemberRead(memberKey("acme", user))); err == nil && m.GetRole() != teamv1.Role_ADMIN {
 			err = txn.Errorf(errcode.PermissionDenied, "only for admins")
 		}
 	case "checkBySQL":
@@ -86,7 +86,7 @@ func perform(ctx context.Context, runner txn.Runner, action string) (text string
 		}
 	case "checkUnedited":
 		var doc *teamv1.Doc
-		if doc, err = txn.Do(ctx, runner, teamv1.DocRead(own)); doc.GetText() == "edited" {
+		if doc, err = txn.Do(ctx, runner, teamv1.DocRead(docKey("acme", user))); doc.GetText() == "edited" {
 			err = txn.Errorf(errcode.AlreadyExists, "it has been edited already")
 		}
 	case "ensureDoc":
@@ -111,7 +111,7 @@ func perform(ctx context.Context, runner txn.Runner, action string) (text string
 		text = invoice.GetText()
 	case "readDoc":
 		var doc *teamv1.Doc
-		doc, err = txn.Do(ctx, runner, teamv1.DocRead(own).AsCaller())
+		doc, err = txn.Do(ctx, runner, teamv1.DocRead(docKey("acme", user)).AsCaller())
 		text = doc.GetText()
 	case "edit":
 		_, err = txn.Do(ctx, runner, edit(own, "edited"))
@@ -136,7 +136,7 @@ func perform(ctx context.Context, runner txn.Runner, action string) (text string
 func oldKeysKeepNoRights(t *testing.T, w *world) {
 	t.Helper()
 	keep := func(string) {}
-	remove := func(user string) { run(w, teamv1.MemberDelete("acme/"+user)) }
+	remove := func(user string) { run(w, teamv1.MemberDelete(memberKey("acme", user))) }
 	demote := func(user string) { run(w, teamv1.MemberUpdate(member("acme", user, teamv1.Role_VIEWER), "role")) }
 	disown := func(user string) {
 		run(w, teamv1.InvitationUpdate(&teamv1.Invitation{Code: user, Inviter: "alice"}, "inviter"))

@@ -249,10 +249,10 @@ func TestUndefinedRoleIsRefusedAndGrantsNothing(t *testing.T) {
 
 	newer := member("acme", "nina", undefined) // as a newer release would store it
 	o.Put(newer)
-	concerntest.StartAs(t, o.Runner, teamUser("nina"), teamv1.DocRead("acme/plan").AsCaller()).Rejected(errcode.NotFound)
+	concerntest.StartAs(t, o.Runner, teamUser("nina"), teamv1.DocRead(docKey("acme", "plan")).AsCaller()).Rejected(errcode.NotFound)
 	concerntest.Start(t, o.Runner, teamv1.MemberUpdate(newer, "revision")).Ok()
 	o.as("alice", teamv1.TeamSetRole(member("acme", "nina", teamv1.Role_VIEWER))).Ok()
-	concerntest.StartAs(t, o.Runner, teamUser("nina"), teamv1.DocRead("acme/plan").AsCaller()).Ok()
+	concerntest.StartAs(t, o.Runner, teamUser("nina"), teamv1.DocRead(docKey("acme", "plan")).AsCaller()).Ok()
 }
 
 func TestCascadeOutlastsTheAdminWhoStartedIt(t *testing.T) {
@@ -263,7 +263,7 @@ func TestCascadeOutlastsTheAdminWhoStartedIt(t *testing.T) {
 	start := teamv1.TeamDeleteTasks(&teamv1.Ref{Id: "acme"})
 	concerntest.StartAs(t, r, teamUser("bob"), start).Rejected(errcode.PermissionDenied)
 	concerntest.StartAs(t, r, teamUser("alice"), start).Ok()
-	concerntest.Start(t, r, teamv1.MemberDelete("acme/alice")).Ok()
+	concerntest.Start(t, r, teamv1.MemberDelete(memberKey("acme", "alice"))).Ok()
 	r.Advance(time.Minute)
 	if left, failed := r.Instances(teamv1.TaskConcern), r.FailedCalls(); len(left) > 0 || len(failed) > 0 {
 		t.Errorf("%d tasks are left, and the failed calls are %q", len(left), failed)

@@ -21,12 +21,18 @@ const (
 	escapedKey = "acme/https:%2F%2Fid.example.com%2F|carol"
 )
 
+func memberKey(org, user string) teamv1.MemberKey { return teamv1.MemberKey{Org: org, User: user} }
+
+func docKey(org, name string) teamv1.DocKey { return teamv1.DocKey{Org: org, Name: name} }
+
 func TestMalformedKeyIsInvalidForEveryCommand(t *testing.T) {
 	for _, key := range []string{unescapedKey, "acme", "acme/100%"} {
 		m := &teamv1.Member{Id: key}
+		read, remove := teamv1.MemberRead(teamv1.MemberKey{}), teamv1.MemberDelete(teamv1.MemberKey{})
+		read.Key, remove.Key = key, key // as from a client; a MemberKey cannot be malformed
 		for _, step := range []txn.TypedStep[*teamv1.Member]{
 			teamv1.MemberCreate(m), teamv1.MemberUpsert(m, "role"), teamv1.MemberUpdate(m, "role"),
-			teamv1.MemberRead(key), teamv1.MemberDelete(key),
+			read, remove,
 		} {
 			r := newTeam(t)
 			concerntest.StartAs(t, r, teamUser("alice"), step.AsCaller()).Rejected(errcode.InvalidArgument)

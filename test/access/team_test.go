@@ -210,7 +210,7 @@ func TestTeam(t *testing.T) {
 		who := w.join()
 		gathered, _ := w.grpc(t, who, teamv1.Team_Gather_FullMethodName, &teamv1.Ref{Id: "acme"}, "idempotency-key", "gather")
 		ended := w.followEverywhere(t, who)
-		run(w, teamv1.MemberDelete("acme/"+who.Name))
+		run(w, teamv1.MemberDelete(memberKey("acme", who.Name)))
 		ended(codes.PermissionDenied)
 		who.markers = nil
 		w.grpc(t, who, teamv1.Team_Gather_FullMethodName, &teamv1.Ref{Id: "acme"}, "idempotency-key", "gather")
@@ -246,7 +246,7 @@ func TestTeamDuringFailover(t *testing.T) {
 		t.Errorf("a list while nobody owns the membership: %v; want UNAVAILABLE", st.Err())
 	}
 	w.Processors[1].Thaw()
-	run(w, teamv1.MemberDelete("acme/"+who.Name))
+	run(w, teamv1.MemberDelete(memberKey("acme", who.Name)))
 	w.Processors[0].Thaw() // it may still have the membership in its cache
 	who.markers = nil
 	w.wantShutOut(t, who)

@@ -55,11 +55,11 @@ func TestStepsFollowMemberships(t *testing.T) {
 		step func(txn.Caller) txn.Step
 		want [4]errcode.Code
 	}{
-		"read":         {fixed(teamv1.DocRead("acme/plan").AsCaller().Step), [4]errcode.Code{ok, ok, ok, missing}},
-		"custom rule":  {fixed(teamv1.DocRead("acme/draft").AsCaller().Step), [4]errcode.Code{ok, ok, missing, missing}},
+		"read":         {fixed(teamv1.DocRead(docKey("acme", "plan")).AsCaller().Step), [4]errcode.Code{ok, ok, ok, missing}},
+		"custom rule":  {fixed(teamv1.DocRead(docKey("acme", "draft")).AsCaller().Step), [4]errcode.Code{ok, ok, missing, missing}},
 		"roles":        {fixed(teamv1.InvoiceRead("acme").AsCaller().Step), [4]errcode.Code{ok, missing, missing, missing}},
 		"update":       {fixed(edit("acme/plan", "x").Step), [4]errcode.Code{ok, ok, denied, missing}},
-		"delete":       {fixed(teamv1.DocDelete("acme/plan").AsCaller().Step), [4]errcode.Code{ok, ok, denied, missing}},
+		"delete":       {fixed(teamv1.DocDelete(docKey("acme", "plan")).AsCaller().Step), [4]errcode.Code{ok, ok, denied, missing}},
 		"create":       {fixed(teamv1.DocCreate(&teamv1.Doc{Id: "acme/new"}).AsCaller().Step), [4]errcode.Code{ok, ok, denied, denied}},
 		"scan":         {fixed(invoke(count).Step), [4]errcode.Code{ok, ok, ok, denied}},
 		"any role":     {fixed(invoke(anyRole).Step), [4]errcode.Code{ok, ok, ok, denied}},
@@ -80,7 +80,7 @@ func TestStepsFollowMemberships(t *testing.T) {
 			[4]errcode.Code{denied, denied, denied, denied},
 		},
 		"precondition on a trusted step": {
-			fixed(teamv1.DocRead("acme/plan").Require(&txn.Precondition{Exists: true}).Step),
+			fixed(teamv1.DocRead(docKey("acme", "plan")).Require(&txn.Precondition{Exists: true}).Step),
 			[4]errcode.Code{ok, ok, ok, errcode.FailedPrecondition},
 		},
 	} {
@@ -97,14 +97,14 @@ func TestStepsFollowMemberships(t *testing.T) {
 }
 
 func TestOnlyMembersSeeTheErrorOfAHandler(t *testing.T) {
-	r, quote := newTeam(t), teamv1.DocQuote("acme/plan", &teamv1.Ref{})
+	r, quote := newTeam(t), teamv1.DocQuote(docKey("acme", "plan"), &teamv1.Ref{})
 	concerntest.StartAs(t, r, teamUser("bob"), quote).Rejected(errcode.FailedPrecondition, tenantMarker)
 	concerntest.StartAs(t, r, teamUser("mallory"), quote).Rejected(errcode.FailedPrecondition, "may not see")
 }
 
 func TestCheckSeesMembershipFromBeforeTheTransaction(t *testing.T) {
 	leave := script("leave", func(tx txn.Tx) error {
-		if _, err := txn.Call(tx, teamv1.MemberDelete("acme/eddie")).Get(); err != nil {
+		if _, err := txn.Call(tx, teamv1.MemberDelete(memberKey("acme", "eddie"))).Get(); err != nil {
 			return err
 		}
 		txn.Call(tx, edit("acme/plan", "goodbye"))
@@ -139,7 +139,7 @@ func ticker() txn.Function {
 // The call that is pending when its caller loses a role still runs, but the next one does not.
 func TestScheduledCallDoesNotPassOnALostRole(t *testing.T) {
 	for name, lose := range map[string]txn.TypedStep[*teamv1.Member]{
-		"removal":  teamv1.MemberDelete("acme/eddie"),
+		"removal":  teamv1.MemberDelete(memberKey("acme", "eddie")),
 		"demotion": teamv1.MemberUpdate(member("acme", "eddie", teamv1.Role_VIEWER), "role"),
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -167,7 +167,7 @@ func TestScheduledCallsOutliveMembership(t *testing.T) {
 	})
 	r := newTeam(t, tick, begin)
 	concerntest.StartAs(t, r, teamUser("eddie"), invoke(begin)).Ok()
-	concerntest.Start(t, r, teamv1.MemberDelete("acme/eddie")).Ok()
+	concerntest.Start(t, r, teamv1.MemberDelete(memberKey("acme", "eddie"))).Ok()
 	r.Advance(time.Hour)
 	wantText(t, r, "acme/plan", strconv.Itoa(r.Now().Hour()))
 	wantText(t, r, "evil/plan", "")
@@ -195,7 +195,7 @@ func TestCompensationOutlivesMembership(t *testing.T) {
 	})
 	r := newTeam(t, do, undo, saga)
 	running := concerntest.StartAs(t, r, teamUser("eddie"), invoke(saga)).Waiting()
-	concerntest.Start(t, r, teamv1.MemberDelete("acme/eddie")).Ok()
+	concerntest.Start(t, r, teamv1.MemberDelete(memberKey("acme", "eddie"))).Ok()
 	r.Advance(time.Hour)
 	running.Rejected(errcode.NotFound)
 	wantText(t, r, "acme/plan", "undone")
@@ -237,7 +237,7 @@ func TestSagaCannotScheduleWithRemovedRole(t *testing.T) {
 	})
 	r := newTeam(t, saga)
 	running := concerntest.StartAs(t, r, teamUser("eddie"), invoke(saga)).Waiting()
-	concerntest.Start(t, r, teamv1.MemberDelete("acme/eddie")).Ok()
+	concerntest.Start(t, r, teamv1.MemberDelete(memberKey("acme", "eddie"))).Ok()
 	r.Advance(3 * time.Hour)
 	running.Ok()
 	wantText(t, r, "acme/plan", tenantMarker)
@@ -253,7 +253,7 @@ func TestScheduledSagaSeesRemovalElsewhere(t *testing.T) {
 			return nil, err
 		}
 		if teamv1.Members(s).RequireRole("acme") == nil {
-			txn.Call(s, teamv1.DocDelete("acme/plan"))
+			txn.Call(s, teamv1.DocDelete(docKey("acme", "plan")))
 		}
 		txn.Call(s, teamv1.DocCreate(&teamv1.Doc{Id: "solo/end", Text: "reached"}).AsCaller())
 		return in, nil
@@ -265,8 +265,8 @@ func TestScheduledSagaSeesRemovalElsewhere(t *testing.T) {
 	r := newTeam(t, begin, saga)
 	concerntest.StartAs(t, r, teamUser("bob"), invoke(begin)).Ok()
 	r.Advance(time.Hour)
-	concerntest.Start(t, r, teamv1.MemberDelete("acme/bob")).Ok()
-	concerntest.Start(t, r, teamv1.MemberDelete("solo/bob")).Ok()
+	concerntest.Start(t, r, teamv1.MemberDelete(memberKey("acme", "bob"))).Ok()
+	concerntest.Start(t, r, teamv1.MemberDelete(memberKey("solo", "bob"))).Ok()
 	r.Advance(2 * time.Hour)
 	wantText(t, r, "acme/plan", tenantMarker)
 	wantText(t, r, "solo/end", "reached")
@@ -298,10 +298,10 @@ func TestOddKeysGrantNothing(t *testing.T) {
 
 func TestStepsWithoutLocksCannotCheckMembership(t *testing.T) {
 	mail := txn.NewSaga("mail", func(s txn.Saga, in *teamv1.Ref) (*teamv1.Ref, error) {
-		return txn.Call(s, teamv1.DocMail("acme/plan", in).AsCaller()).Get()
+		return txn.Call(s, teamv1.DocMail(docKey("acme", "plan"), in).AsCaller()).Get()
 	})
 	await := txn.NewSaga("await", func(s txn.Saga, in *teamv1.Ref) (*teamv1.Ref, error) {
-		_, err := txn.Await(s, teamv1.DocRead("acme/plan").AsCaller(), time.Hour, (*teamv1.Doc).GetDraft)
+		_, err := txn.Await(s, teamv1.DocRead(docKey("acme", "plan")).AsCaller(), time.Hour, (*teamv1.Doc).GetDraft)
 		return in, err
 	})
 	r := newTeam(t, mail, await)

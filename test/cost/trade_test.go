@@ -35,8 +35,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -77,7 +77,7 @@ func application() node.Application {
 		Concerns: []node.Concern{
 			rpgv1.NewPlayer(logic.Player{}), rpgv1.NewCharacter(logic.Character{}).WithMapping(store.CharacterMapping()),
 		},
-		ConfigConcerns: []concern.ConfigDefinition{rpgv1.NewLimitsConfig(logic.ValidateLimits)},
+		ConfigConcerns: []rkcyimpl.ConfigConcern{rpgv1.NewLimitsConfig(logic.ValidateLimits)},
 		Services:       edge.Services(),
 	}
 }

@@ -10,7 +10,7 @@ import (
 // Without cgo, the build fails as soon as one of them depends on the Kafka client.
 func TestConcerntestAndToolsBuildWithoutCgo(t *testing.T) {
 	touch(t)
-	cmd := exec.CommandContext(t.Context(), "go", "build", module+"pkg/concern/concerntest", module+"pkg/storage/column",
+	cmd := exec.CommandContext(t.Context(), "go", "build", module+"pkg/concern/concerntest", module+"pkg/rkcyimpl/column",
 		module+"internal/core/engine/...", module+"cmd/...")
 	cmd.Dir = root
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")

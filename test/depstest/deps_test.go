@@ -79,7 +79,7 @@ var rules = []struct {
 			{"internal/control/registry", "pkg/edge"},
 			{"pkg/edge", "internal/processor"},
 			{"internal/edge/push", "internal/flows/trigger"},
-			{"pkg/storage/column", "internal/storage/pg"},
+			{"pkg/rkcyimpl/column", "internal/storage/pg"},
 			{"internal/txnclient/txnsubmit", "internal/kafka"},
 			{"internal/core/datamodel", "internal/txnclient/txnsubmit"},
 			{"internal/base/heap", "proto/rkcy/v1"},

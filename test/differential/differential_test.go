@@ -34,7 +34,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/column"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/column"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -138,7 +139,7 @@ type trial struct {
 	r        *rand.Rand
 	messages []importer.Message
 	// concerns holds the Concern of each table, by table name.
-	concerns map[string]concern.Definition
+	concerns map[string]rkcyimpl.Concern
 	// accepted counts the transactions that both sides accepted.
 	accepted   int
 	difference error
@@ -210,7 +211,7 @@ func (w *world) run(trials []*trial) []*trial {
 	}
 	app := platform.Application{Name: "differential"}
 	for _, tr := range trials {
-		tr.concerns = map[string]concern.Definition{}
+		tr.concerns = map[string]rkcyimpl.Concern{}
 		for _, d := range w.definitions(tr.messages) {
 			tr.concerns[d.Mapping.Table], app.Concerns = d, append(app.Concerns, d)
 		}
@@ -244,7 +245,7 @@ func (w *world) run(trials []*trial) []*trial {
 }
 
 // definitions returns the Concerns that the generator would write for imported messages.
-func (w *world) definitions(messages []importer.Message) (out []concern.Definition) {
+func (w *world) definitions(messages []importer.Message) (out []rkcyimpl.Concern) {
 	w.t.Helper()
 	dir := w.t.TempDir()
 	file := filepath.Join(dir, messages[0].Table.Name+".proto")
@@ -256,7 +257,7 @@ func (w *world) definitions(messages []importer.Message) (out []concern.Definiti
 		w.t.Fatal(err)
 	}
 	for i, c := range mapped {
-		d := concern.Definition{
+		d := rkcyimpl.Concern{
 			Name: c.Mapping.Concern, New: c.Mapping.New, Mapping: c.Mapping, Fit: c.Fit,
 			KeyOf: func(m proto.Message) string {
 				return m.ProtoReflect().Get(m.ProtoReflect().Descriptor().Fields().Get(0)).String()
@@ -264,13 +265,13 @@ func (w *world) definitions(messages []importer.Message) (out []concern.Definiti
 			ValidateDelete: func(_ concern.Context, m proto.Message) error { return column.CheckDelete(m) },
 		}
 		for k, u := range messages[i].Options.GetUnique() {
-			d.Unique = append(d.Unique, concern.Unique{
+			d.Unique = append(d.Unique, rkcyimpl.Unique{
 				Field: strings.Join(u.GetColumn(), ", "), Index: u.GetName(), Value: column.Unique(d.New(), k),
 			})
 		}
-		for k, r := range messages[i].Options.GetReference() {
+		for k, r := range messages[i].Options.GetForeignKey() {
 			parent := slices.IndexFunc(messages, func(m importer.Message) bool { return m.Name == r.GetConcern() })
-			d.References = append(d.References, concern.Reference{
+			d.References = append(d.References, rkcyimpl.Reference{
 				Concern: mapped[parent].Mapping.Concern, Key: column.Reference(d.New(), k),
 			})
 		}

@@ -15,7 +15,6 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
 	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -79,7 +78,7 @@ func TestExtremeValues(t *testing.T) {
 type sender struct {
 	t                  *testing.T
 	p                  *platformtest.Platform
-	def                concern.Definition
+	def                rkcyimpl.Concern
 	sent, acknowledged atomic.Int64
 }
 
@@ -195,7 +194,7 @@ func (s *sender) send(ctx context.Context, what string, change func(protoreflect
 }
 
 func (s *sender) step(command string, instance, payload proto.Message) txn.TypedStep[proto.Message] {
-	return txn.NewStep(s.def.Name, s.def.KeyOf(instance), command, rkcyv1.Access_ACCESS_WRITE, payload, s.def.New)
+	return rkcyimpl.NewStep(s.def.Name, s.def.KeyOf(instance), command, rkcyv1.Access_ACCESS_WRITE, payload, s.def.New)
 }
 
 // checkRefusal requires an error that blames the request.

@@ -10,7 +10,6 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/dynamicpb"
 
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -91,7 +90,7 @@ func (op operation) sql(namespace string) string {
 	return fmt.Sprintf("DELETE FROM %s WHERE %s", name, strings.Join(where, " AND "))
 }
 
-func (op operation) step(d concern.Definition) txn.Step {
+func (op operation) step(d rkcyimpl.Concern) txn.Step {
 	m := d.New().ProtoReflect()
 	var key, paths []string
 	for _, c := range op.table.columns {

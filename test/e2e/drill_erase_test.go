@@ -38,8 +38,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
 // personal marks a person's data. It is in keys, fields and a unique value.
@@ -152,7 +152,7 @@ func (d *drill) runLater(ahead *atomic.Int64) (stop func()) {
 			rpgv1.NewCharacter(logic.Character{}).WithMapping(store.CharacterMapping()),
 			rpgv1.NewOffer(logic.Offer{}),
 		},
-		ConfigConcerns: []concern.ConfigDefinition{rpgv1.NewLimitsConfig(logic.ValidateLimits)},
+		ConfigConcerns: []rkcyimpl.ConfigConcern{rpgv1.NewLimitsConfig(logic.ValidateLimits)},
 	})
 	env := []string{platformfile.EnvKafkaBootstrap + "=" + d.kafka, platformfile.EnvPostgresDSN + "=" + d.dsn}
 	file, err := platformfile.Load(d.file, platformfile.FromEnvironment(env)...)

@@ -23,7 +23,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
 // exitDifferent is the exit code of a verification that has found differences.
@@ -259,7 +259,7 @@ func (s *system) verifyInPasses() verify.Summary {
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	mappings := []storage.Mapping{store.CharacterMapping()}
+	mappings := []rkcyimpl.Mapping{store.CharacterMapping()}
 	target, err := pg.Open(pg.Config{DSN: s.dsn, Mappings: mappings})
 	if err != nil {
 		s.t.Fatal(err)

@@ -21,7 +21,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -87,18 +86,18 @@ func entries(m *instance) (list []entry, sum int64, err error) {
 	return list, sum, nil
 }
 
-func definition(name string) concern.Definition {
-	command := func(name string, readOnly bool, run func(at, in *instance) (*instance, error)) concern.Command {
-		return concern.Command{
+func definition(name string) rkcyimpl.Concern {
+	command := func(name string, readOnly bool, run func(at, in *instance) (*instance, error)) rkcyimpl.Command {
+		return rkcyimpl.Command{
 			Name: name, ReadOnly: readOnly, NewPayload: newMessage, NewResult: newMessage,
 			Run: func(_ concern.Context, at, in proto.Message) (proto.Message, error) {
 				return run(at.(*instance), in.(*instance))
 			},
 		}
 	}
-	return concern.Definition{
+	return rkcyimpl.Concern{
 		Name: name, New: newMessage, KeyOf: func(m proto.Message) string { return string(m.(*instance).GetValue()) },
-		Commands: append([]concern.Command{
+		Commands: append([]rkcyimpl.Command{
 			command(commandEnter, false, func(at, in *instance) (*instance, error) {
 				next := &instance{Paths: append(at.GetPaths(), in.GetPaths()...)}
 				_, sum, err := entries(next)
@@ -121,7 +120,7 @@ func definition(name string) concern.Definition {
 			}),
 			{
 				Name: commandCall, NewPayload: newMessage, NewResult: newMessage,
-				External: &concern.External{Within: time.Hour, Timeout: patience, Call: callPartner},
+				External: &rkcyimpl.External{Within: time.Hour, Timeout: patience, Call: callPartner},
 			},
 			command(commandMove, false, func(at, in *instance) (*instance, error) {
 				_, have, err := entries(at)
@@ -174,7 +173,7 @@ func (s step) typed() txn.TypedStep[*instance] {
 	if s.Entry != "" {
 		payload.Paths = []string{s.Entry}
 	}
-	return txn.NewStep(s.Concern, s.Key, s.Command, access, proto.Message(payload), newInstance)
+	return rkcyimpl.NewStep(s.Concern, s.Key, s.Command, access, proto.Message(payload), newInstance)
 }
 
 // service is the application's edge service. Its requests and responses are JSON.
@@ -288,10 +287,10 @@ func register(r grpc.ServiceRegistrar, runner txn.Runner) {
 
 func table(concern string) string { return "chaos_" + concern }
 
-func mapping(name string) storage.Mapping {
-	return storage.Mapping{
+func mapping(name string) rkcyimpl.Mapping {
+	return rkcyimpl.Mapping{
 		Concern: name, Table: table(name), New: newMessage,
-		Columns: []storage.Column{{Name: "id", Type: "text", Key: true}, {Name: "entries", Type: "text", NotNull: true}},
+		Columns: []rkcyimpl.Column{{Name: "id", Type: "text", Key: true}, {Name: "entries", Type: "text", NotNull: true}},
 		Encode: func(m proto.Message) ([]any, error) {
 			i := m.(*instance)
 			return []any{string(i.GetValue()), strings.Join(i.GetPaths(), " ")}, nil

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -177,7 +178,7 @@ func (t transfer) wait(saga txn.Saga) (err error) {
 		_, err = txn.Await(saga, gate, time.Hour, nil)
 	case calling:
 		call := step{Concern: left, Key: t.From, Command: commandCall, Entry: string(toJSON(t).GetValue())}
-		_, err = txn.Call(saga, call.typed().External().CompensatedBy(txn.CommandRead)).Get() // there is nothing to undo
+		_, err = txn.Call(saga, rkcyimpl.AsExternal(call.typed()).CompensatedBy(txn.CommandRead)).Get() // there is nothing to undo
 	}
 	return err
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/examples/shop/partner"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -129,19 +130,19 @@ func (t transfer) charge(saga txn.Saga, command, card string) error {
 		partner.Charge{Order: strconv.FormatInt(t.Op, 10), Amount: fromCard, Card: card},
 	}
 	call := step{Concern: left, Key: t.From, Command: command, Entry: string(toJSON(in).GetValue())}
-	_, err := txn.Call(saga, call.typed().External().CompensatedBy(commandRefund)).Get()
+	_, err := txn.Call(saga, rkcyimpl.AsExternal(call.typed()).CompensatedBy(commandRefund)).Get()
 	return err
 }
 
 // cardCommands returns the commands that call the provider.
-func cardCommands() []concern.Command {
-	command := func(name string, within time.Duration) concern.Command {
-		return concern.Command{
+func cardCommands() []rkcyimpl.Command {
+	command := func(name string, within time.Duration) rkcyimpl.Command {
+		return rkcyimpl.Command{
 			Name: name, NewPayload: newMessage, NewResult: newMessage,
-			External: &concern.External{Within: within, Timeout: time.Second, Call: callProvider},
+			External: &rkcyimpl.External{Within: within, Timeout: time.Second, Call: callProvider},
 		}
 	}
-	return []concern.Command{
+	return []rkcyimpl.Command{
 		command(commandCharge, time.Hour), command(commandChargeBriefly, time.Second), command(commandRefund, time.Hour),
 	}
 }

@@ -2,6 +2,7 @@ package guide
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -19,7 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -62,8 +63,13 @@ func buyBefore(ctx context.Context, db *pgxpool.Pool, customer, product, pieces 
 
 // purchase is the function that replaces buyBefore.
 var purchase = txn.NewFunction("shop.Purchase", func(tx txn.Tx, in *shop.Purchase) (*shop.Wallet, error) {
-	txn.Call(tx, shop.StockTake(in.GetStockId(), in.GetOrder()))
-	return txn.Call(tx, shop.WalletPay(in.GetWalletId(), in.GetOrder())).Get()
+	stock, errStock := shop.ParseStockKey(in.GetStockId())
+	wallet, errWallet := shop.ParseWalletKey(in.GetWalletId())
+	if err := errors.Join(errStock, errWallet); err != nil {
+		return nil, err
+	}
+	shop.Stocks(tx).Take(stock, in.GetOrder())
+	return shop.Wallets(tx).Pay(wallet, in.GetOrder()).Get()
 })
 
 func buy(ctx context.Context, runner txn.Runner, customer, product, pieces int) error {
@@ -168,7 +174,7 @@ func TestImportedShop(t *testing.T) {
 		}
 	}
 
-	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: []storage.Mapping{shop.StockMapping(), shop.WalletMapping()}})
+	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: []rkcyimpl.Mapping{shop.StockMapping(), shop.WalletMapping()}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -185,7 +191,7 @@ func TestImportedShop(t *testing.T) {
 	everybody()
 	cutOver.Lock()
 	// rkcy guard
-	if err := pg.Grant(t.Context(), dsn, pg.Guards([]storage.Mapping{shop.StockMapping(), shop.WalletMapping()}, "")); err != nil {
+	if err := pg.Grant(t.Context(), dsn, pg.Guards([]rkcyimpl.Mapping{shop.StockMapping(), shop.WalletMapping()}, "")); err != nil {
 		t.Error(err)
 	}
 	runner = p
@@ -216,7 +222,7 @@ func TestImportedShop(t *testing.T) {
 			t.Errorf("a new customer: %v", err)
 		}
 	}
-	if _, err := txn.Do(t.Context(), p, shop.WalletDelete("1")); txn.CodeOf(err) != errcode.FailedPrecondition {
+	if _, err := txn.Do(t.Context(), p, shop.WalletDelete(shop.WalletKey{Id: 1})); txn.CodeOf(err) != errcode.FailedPrecondition {
 		t.Errorf("deleting a wallet that a visit refers to: %v", err)
 	}
 	p.StopStorage() // the shop continues without PostgreSQL

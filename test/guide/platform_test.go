@@ -14,7 +14,6 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -31,7 +30,7 @@ func platformOf(t *testing.T) txn.Runner {
 	runner := platformtest.Start(t, platformtest.Config{
 		Application: platform.Application{
 			Name: "game",
-			Concerns: []concern.Definition{
+			Concerns: []platform.Concern{
 				rpgv1.NewPlayer(logic.Player{}),
 				rpgv1.NewCharacter(logic.Character{}).WithMapping(store.CharacterMapping()),
 			},

@@ -15,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -22,7 +23,7 @@ import (
 
 // quota is a config Concern for tests. It borrows the ConcernConfig message as its instance type,
 // and stores its value in Partitions.
-var quota = concern.ConfigDefinition{
+var quota = rkcyimpl.ConfigConcern{
 	Name: "quota", New: func() proto.Message { return new(rkcyv1.ConcernConfig) },
 	KeyOf: func(m proto.Message) string { return m.(*rkcyv1.ConcernConfig).GetName() },
 }
@@ -35,8 +36,8 @@ type observant struct {
 }
 
 func (o *observant) Fund(ctx concern.Context, to *rpgv1.Character, in *rpgv1.Funds) (*rpgv1.Character, error) {
-	left, ok := concern.ConfigOf[*rkcyv1.ConcernConfig](ctx, "quota", "left")
-	right, both := concern.ConfigOf[*rkcyv1.ConcernConfig](ctx, "quota", "right")
+	left, ok := rkcyimpl.ConfigOf[*rkcyv1.ConcernConfig](ctx, "quota", "left")
+	right, both := rkcyimpl.ConfigOf[*rkcyv1.ConcernConfig](ctx, "quota", "right")
 	if ok != both || left.GetPartitions() != right.GetPartitions() {
 		o.mixes.Add(1)
 		return nil, txn.Errorf(errcode.Internal, "left is %v, right %v", left, right)
@@ -69,7 +70,7 @@ func TestHandlersSeeWholeConfigVersions(t *testing.T) {
 	seen := &observant{}
 	app := application()
 	app.Concerns[1] = rpgv1.NewCharacter(seen).WithMapping(app.Concerns[1].Mapping)
-	app.ConfigConcerns = []concern.ConfigDefinition{quota}
+	app.ConfigConcerns = []rkcyimpl.ConfigConcern{quota}
 	start := func() (*node.Node, func()) { return w.startApplication(t, app, node.AllRoles()) }
 	one, stopOne := start()
 	two, stopTwo := start()

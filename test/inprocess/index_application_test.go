@@ -13,8 +13,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/indexed"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -95,7 +95,7 @@ func texts(keys []indexed.ShipmentKey) (out []string) {
 func depotApplication(statements ...string) platform.Application {
 	app := platform.Application{
 		Name:      "depot",
-		Concerns:  []concern.Definition{indexed.NewShipment(nil), indexed.NewTicket(nil)},
+		Concerns:  []rkcyimpl.Concern{indexed.NewShipment(nil), indexed.NewTicket(nil)},
 		Functions: []txn.Function{book(), send(), ofCustomer(), bookBetweenTickets()},
 	}
 	sql := "-- +goose Up\nCREATE TABLE shipment (s_w_id integer, s_id bigint, customer character(8) NOT NULL, " +

@@ -22,8 +22,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/indexed"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -156,7 +156,7 @@ func TestBackfillCompletesChangedTree(t *testing.T) {
 	for i := range int64(3000) {
 		ids = append(ids, 2*i+2)
 	}
-	for _, step := range []txn.Step{indexed.ShipmentCreate(shipment(1001, "ann")).Step, indexed.ShipmentDelete("1/6000").Step} {
+	for _, step := range []txn.Step{indexed.ShipmentCreate(shipment(1001, "ann")).Step, indexed.ShipmentDelete(indexed.ShipmentKey{WId: 1, Id: 6000}).Step} {
 		_, err := p.Run(t.Context(), step)
 		w.must(err)
 	}
@@ -229,7 +229,7 @@ func TestPublishedIndexCannotBeChanged(t *testing.T) {
 func TestPublishedUniqueFieldCannotBeRemoved(t *testing.T) {
 	unique := func(field string, value func(*indexed.Ticket) string) platform.Application {
 		app := depotApplication(pg.Schema(storageapi.UniqueMapping("ticket_type", nil)))
-		app.Concerns[1].Unique = []concern.Unique{{Field: field, Index: "ticket_" + field, Value: func(m proto.Message) string {
+		app.Concerns[1].Unique = []rkcyimpl.Unique{{Field: field, Index: "ticket_" + field, Value: func(m proto.Message) string {
 			return value(m.(*indexed.Ticket))
 		}}}
 		return app

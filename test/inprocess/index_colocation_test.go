@@ -19,8 +19,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/realm"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -58,7 +58,7 @@ func donate() txn.Function {
 func realmApplication() platform.Application {
 	app := platform.Application{
 		Name:      "realms",
-		Concerns:  []concern.Definition{realm.NewRealm(nil), realm.NewPurse(nil), realm.NewGuild(nil)},
+		Concerns:  []rkcyimpl.Concern{realm.NewRealm(nil), realm.NewPurse(nil), realm.NewGuild(nil)},
 		Functions: []txn.Function{openPurse(), donate()},
 	}
 	sql := "-- +goose Up\n"
@@ -222,15 +222,15 @@ func TestPublishedPartitionKeysAreBinding(t *testing.T) {
 	app := realmApplication()
 	w := newDepot(t, app, realmConcerns(2, 2, 2)...)
 	for _, c := range []struct {
-		change func(*concern.Definition)
+		change func(*rkcyimpl.Concern)
 		want   string
 	}{
-		{func(d *concern.Definition) { d.PartitionKey = 0 }, "purse cannot be changed from part 1 of the key to none"},
-		{func(d *concern.Definition) { d.PartitionKey = concern.WholeKey },
+		{func(d *rkcyimpl.Concern) { d.PartitionKey = 0 }, "purse cannot be changed from part 1 of the key to none"},
+		{func(d *rkcyimpl.Concern) { d.PartitionKey = rkcyimpl.WholeKey },
 			"purse cannot be changed from part 1 of the key to the whole key"},
-		{func(d *concern.Definition) { d.Indexes[1].PartitionKey = 1 },
+		{func(d *rkcyimpl.Concern) { d.Indexes[1].PartitionKey = 1 },
 			"purse_by_owner cannot be changed from part 2 of the key to part 1 of the key"},
-		{func(d *concern.Definition) { d.Unique[0].PartitionKey = 1 }, "purse_email cannot be changed from none to part 1 of the key"},
+		{func(d *rkcyimpl.Concern) { d.Unique[0].PartitionKey = 1 }, "purse_email cannot be changed from none to part 1 of the key"},
 	} {
 		changed := realmApplication()
 		c.change(&changed.Concerns[1])

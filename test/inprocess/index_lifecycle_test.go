@@ -23,8 +23,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/indexed"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -137,7 +137,7 @@ func TestIndexIsExactAcrossUpgradeAndRollback(t *testing.T) {
 	load.Wait()
 	front.stop()
 	w.must(w.publish(older))
-	_, err := txn.Do(t.Context(), w.start(older, node.Roles{Edge: true}), indexed.ShipmentDelete("1/0"))
+	_, err := txn.Do(t.Context(), w.start(older, node.Roles{Edge: true}), indexed.ShipmentDelete(indexed.ShipmentKey{WId: 1, Id: 0}))
 	w.must(err)
 }
 
@@ -146,7 +146,7 @@ func TestIndexIsExactAcrossUpgradeAndRollback(t *testing.T) {
 func TestDroppedIndexIsClosedByOwnerAndDeleted(t *testing.T) {
 	const index = "shipment_by_customer"
 	with, without := depotApplication(), depotApplication()
-	without.Concerns[0].Indexes = slices.DeleteFunc(without.Concerns[0].Indexes, func(x concern.Index) bool { return x.Name == index })
+	without.Concerns[0].Indexes = slices.DeleteFunc(without.Concerns[0].Indexes, func(x rkcyimpl.Index) bool { return x.Name == index })
 	w := newDepot(t, with)
 	deleteIndex := func(name string) error { return w.commandTo(io.Discard, without, "platform", "delete-index", name) }
 	w.start(with, node.AllRoles()).stop()
@@ -265,15 +265,15 @@ func withTicketIndexes(statements ...string) (older, newer platform.Application)
 	ticket := func(m proto.Message) *indexed.Ticket { return m.(*indexed.Ticket) }
 	owner := func(m proto.Message) string { return ticket(m).GetOwner() }
 	c := &newer.Concerns[1]
-	c.Unique = []concern.Unique{{Field: "type", Index: "ticket_type", Value: func(m proto.Message) string { return ticket(m).GetType() }}}
-	c.Indexes = []concern.Index{
+	c.Unique = []rkcyimpl.Unique{{Field: "type", Index: "ticket_type", Value: func(m proto.Message) string { return ticket(m).GetType() }}}
+	c.Indexes = []rkcyimpl.Index{
 		{
 			Name: "ticket_by_tag", Value: func(proto.Message) string { return "all" },
 			Order: func(m proto.Message) []byte { return ticket(m).GetTag() },
 		},
 		{Name: "ticket_by_owner", Value: owner},
 	}
-	c.References = []concern.Reference{{Concern: indexed.TicketConcern, Key: owner, Index: "ticket_by_owner"}}
+	c.References = []rkcyimpl.Reference{{Concern: indexed.TicketConcern, Key: owner, Index: "ticket_by_owner"}}
 	return older, newer
 }
 

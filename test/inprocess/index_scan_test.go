@@ -12,7 +12,6 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/indexed"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -135,7 +134,7 @@ func TestRangeReadsInOrder(t *testing.T) {
 		shipments.Delete(indexed.ShipmentKey{WId: 1, Id: 1})
 		shipments.Update(&indexed.Shipment{Id: "1/2", Total: "9.5"}, "total")
 		r, out := shipments.ByCarrier(nil), ""
-		for _, f := range []concern.ScanFuture[[]indexed.ShipmentKey]{
+		for _, f := range []txn.Future[[]indexed.ShipmentKey]{
 			r.Keys(), r.Limit(2).Keys(), r.Reverse().Limit(2).Keys(), r.Reverse().Limit(9).Keys(), r.Limit(0).Keys(),
 			shipments.ByCarrier(new(int32(0))).Keys(), r.AtMost("9.500").Keys(), r.Above("9.5").Keys(),
 		} {

@@ -19,7 +19,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/control/configset"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
 func newPlayer(id, username string) *rpgv1.CreatePlayerRequest {
@@ -165,7 +165,7 @@ func TestPlayerListsAndLimitsItsCharacters(t *testing.T) {
 	w := newWorld(t, allActive)
 	limits := rpgv1.NewLimitsConfig(logic.ValidateLimits)
 	app := application()
-	app.ConfigConcerns = []concern.ConfigDefinition{limits}
+	app.ConfigConcerns = []rkcyimpl.ConfigConcern{limits}
 	one, stopOne := w.startApplication(t, app, node.AllRoles())
 	two, stopTwo := w.startApplication(t, app, node.AllRoles())
 	a, b := client(t, one), client(t, two)

@@ -13,8 +13,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -136,7 +136,7 @@ func TestLooserVisibilityThanPublishedIsRefused(t *testing.T) {
 	release := func(i int) platform.Application {
 		d := account.NewAccount(tally{})
 		d.Visibility = rules[i]
-		return platform.Application{Name: "bank", Concerns: []concern.Definition{d}}
+		return platform.Application{Name: "bank", Concerns: []rkcyimpl.Concern{d}}
 	}
 	w := newDepot(t, bankRelease("account"), partitioned("account", 1))
 	for published := range rules {

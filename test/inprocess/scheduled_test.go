@@ -21,6 +21,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -63,7 +64,7 @@ var setHolds = txn.NewFunction("test.SetHolds", func(tx txn.Tx, in *account.Acco
 
 func holdApplication() platform.Application {
 	app := platform.Application{
-		Name: "holds", Concerns: []concern.Definition{account.NewAccount(tally{})}, Functions: []txn.Function{setHolds},
+		Name: "holds", Concerns: []rkcyimpl.Concern{account.NewAccount(tally{})}, Functions: []txn.Function{setHolds},
 	}
 	app.Migrations = fstest.MapFS{"00001_tables.sql": {Data: []byte("-- +goose Up\n" + pg.Schema(node.Application(app).Mappings()[0]))}}
 	return app

@@ -23,8 +23,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/indexed"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -84,11 +84,11 @@ func (v *venue) program(release int) platform.Application {
 	ticket := func(m proto.Message) *indexed.Ticket { return m.(*indexed.Ticket) }
 	show := func(m proto.Message) string { return ticket(m).GetOwner() }
 	c := indexed.NewTicket(nil)
-	c.Unique = []concern.Unique{{Field: "type", Index: "ticket_type", Value: func(m proto.Message) string { return ticket(m).GetType() }}}
-	c.References = []concern.Reference{{Concern: indexed.TicketConcern, Key: show, Index: "ticket_by_owner"}}
-	c.Indexes = []concern.Index{{Name: "ticket_by_owner", Value: show}}
+	c.Unique = []rkcyimpl.Unique{{Field: "type", Index: "ticket_type", Value: func(m proto.Message) string { return ticket(m).GetType() }}}
+	c.References = []rkcyimpl.Reference{{Concern: indexed.TicketConcern, Key: show, Index: "ticket_by_owner"}}
+	c.Indexes = []rkcyimpl.Index{{Name: "ticket_by_owner", Value: show}}
 	if release > 0 {
-		c.Indexes = append(c.Indexes, concern.Index{
+		c.Indexes = append(c.Indexes, rkcyimpl.Index{
 			Name: priceIndex(release),
 			Value: func(proto.Message) string {
 				v.indexed.Add(1)
@@ -97,7 +97,7 @@ func (v *venue) program(release int) platform.Application {
 			Order: func(m proto.Message) []byte { return fmt.Appendf(nil, "%06.0f", ticket(m).GetScore()) },
 		})
 	}
-	return platform.Application{Name: "venue", Concerns: []concern.Definition{c}, Migrations: maps.Clone(v.migrations)}
+	return platform.Application{Name: "venue", Concerns: []rkcyimpl.Concern{c}, Migrations: maps.Clone(v.migrations)}
 }
 
 // open starts a process of the current release, and then stops the previous one.

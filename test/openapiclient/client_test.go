@@ -21,16 +21,16 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/childproc"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
 func TestMain(m *testing.M) { os.Exit(platformtest.Main(m)) }
 
 func application() platform.Application {
 	return platform.Application{
-		ConfigConcerns: []concern.ConfigDefinition{rpgv1.NewLimitsConfig(logic.ValidateLimits)},
+		ConfigConcerns: []rkcyimpl.ConfigConcern{rpgv1.NewLimitsConfig(logic.ValidateLimits)},
 		Name:           "game",
 		Concerns: []platform.Concern{
 			rpgv1.NewPlayer(logic.Player{}),

@@ -11,6 +11,7 @@ import (
 
 	pb "github.com/rocketcycle/rocketcycle/examples/exchange/proto/exchange/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -26,8 +27,8 @@ const (
 )
 
 // Concerns returns the Concerns of an exchange that pays withdrawals through the given bank.
-func Concerns(bank pb.WithdrawalHandler) []concern.Definition {
-	return []concern.Definition{
+func Concerns(bank pb.WithdrawalHandler) []platform.Concern {
+	return []platform.Concern{
 		pb.NewAccount(account{}), pb.NewMarket(market{}), pb.NewOrder(nil), pb.NewTrade(nil), pb.NewWithdrawal(bank),
 	}
 }

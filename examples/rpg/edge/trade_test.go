@@ -11,10 +11,10 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/rpg/edge"
 	"github.com/rocketcycle/rocketcycle/examples/rpg/logic"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/edgetest"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
@@ -22,7 +22,7 @@ import (
 // gold.
 func tavern(t *testing.T) *concerntest.Runner {
 	t.Helper()
-	r := concerntest.NewRunner(t, concerntest.Config{Functions: edge.Functions(), Concerns: []concern.Definition{
+	r := concerntest.NewRunner(t, concerntest.Config{Functions: edge.Functions(), Concerns: []platform.Concern{
 		rpgv1.NewPlayer(logic.Player{}), rpgv1.NewCharacter(logic.Character{}),
 	}})
 	r.Put(

@@ -12,8 +12,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/rpg/edge"
 	"github.com/rocketcycle/rocketcycle/examples/rpg/logic"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -30,7 +30,7 @@ type market struct {
 
 func newMarket(t *testing.T) market {
 	t.Helper()
-	r := concerntest.NewRunner(t, concerntest.Config{Functions: edge.Functions(), Concerns: []concern.Definition{
+	r := concerntest.NewRunner(t, concerntest.Config{Functions: edge.Functions(), Concerns: []platform.Concern{
 		rpgv1.NewPlayer(logic.Player{}), rpgv1.NewCharacter(logic.Character{}), rpgv1.NewOffer(logic.Offer{}),
 	}})
 	for _, c := range []*rpgv1.Character{

@@ -10,6 +10,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/rpg/logic"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -58,19 +59,20 @@ func TestPlayer(t *testing.T) {
 }
 
 func TestCapacityFollowsLimits(t *testing.T) {
-	limits := func(most map[string]int32) *concern.ConfigSet {
-		set := map[string]proto.Message{}
+	unpublished := concerntest.Of(rpgv1.NewPlayer(logic.Player{}))
+	limits := func(most map[string]int32) concerntest.Concern {
+		var all []proto.Message
 		for id, n := range most {
-			set[id] = &rpgv1.Limits{Id: id, MaxCharactersPerPlayer: n}
+			all = append(all, &rpgv1.Limits{Id: id, MaxCharactersPerPlayer: n})
 		}
-		return (*concern.ConfigSet)(nil).With(1, rpgv1.LimitsConcern, set)
+		return unpublished.WithConfig(rpgv1.NewLimitsConfig(nil), all...)
 	}
 	for name, c := range map[string]struct {
-		limits *concern.ConfigSet
+		limits concerntest.Concern
 		id     string // limits_id of the player
 		most   int32
 	}{
-		"never published":  {nil, "gold", logic.DefaultMaxCharacters},
+		"never published":  {unpublished, "gold", logic.DefaultMaxCharacters},
 		"none":             {limits(nil), "gold", logic.DefaultMaxCharacters},
 		"its own":          {limits(map[string]int32{"gold": 3, logic.DefaultLimits: 2}), "gold", 3},
 		"default":          {limits(map[string]int32{"gold": 3, logic.DefaultLimits: 2}), "", 2},
@@ -79,10 +81,10 @@ func TestCapacityFollowsLimits(t *testing.T) {
 		"more than others": {limits(map[string]int32{"gold": 30}), "gold", 30},
 	} {
 		t.Run(name, func(t *testing.T) {
-			p := &rpgv1.Player{Id: "p", LimitsId: c.id}
-			got, err := logic.Player{}.ReadCapacity(concern.Context{}.WithConfig(c.limits), p, &emptypb.Empty{})
-			if err != nil || got.GetMaxCharacters() != c.most {
-				t.Errorf("got %v, %v; want %d", got, err, c.most)
+			given := c.limits.Given(&rpgv1.Player{Id: "p", Username: "brock01", LimitsId: c.id})
+			out := concerntest.Run(t, given, rpgv1.PlayerReadCapacity("p", &emptypb.Empty{}))
+			if out.Err != nil || out.Result.GetMaxCharacters() != c.most {
+				t.Errorf("got %v, %v; want %d", out.Result, out.Err, c.most)
 			}
 		})
 	}

@@ -6,7 +6,7 @@ import (
 	"net"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
 // Database is a database to compare.
@@ -20,7 +20,7 @@ type Config struct {
 	Edge      string
 	Databases []Database
 	// Mappings are the storage mappings used to read the databases.
-	Mappings []storage.Mapping
+	Mappings []rkcyimpl.Mapping
 	// Mix is one of Mixes.
 	Mix string
 	// Runners is the number of concurrent clients. Count is the total number of requests.

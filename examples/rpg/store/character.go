@@ -7,18 +7,18 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/column"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/column"
 )
 
 // CharacterMapping stores the items of a character in their own table, character_item, and
 // everything else as the default mapping does.
-func CharacterMapping() storage.Mapping {
+func CharacterMapping() rkcyimpl.Mapping {
 	m := rpgv1.CharacterMapping()
 	const items = "items"
 	encode, decode := m.Encode, m.Decode
 	at := -1
-	var kept []storage.Column
+	var kept []rkcyimpl.Column
 	for i, c := range m.Columns {
 		if c.Name == items {
 			at = i
@@ -52,16 +52,16 @@ func CharacterMapping() storage.Mapping {
 		full := append(append(append([]any{}, row[:at]...), nil), row[at:]...)
 		return decode(full)
 	}
-	m.Children = []storage.ChildTable{itemTable()}
+	m.Children = []rkcyimpl.ChildTable{itemTable()}
 	return m
 }
 
 // itemTable has a row per item.
-func itemTable() storage.ChildTable {
+func itemTable() rkcyimpl.ChildTable {
 	codec := column.NewCodec(func() proto.Message { return new(rpgv1.Item) }, 1, 2)
-	return storage.ChildTable{
+	return rkcyimpl.ChildTable{
 		Table: "character_item",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "character_id", Type: column.Text, Key: true},
 			{Name: "position", Type: column.Integer},
 			{Name: "id", Type: column.Text, NotNull: true, Index: true},

@@ -17,7 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -25,7 +25,7 @@ func TestMain(m *testing.M) { os.Exit(devpostgres.Main(m)) }
 
 func target(t *testing.T, dsn string) *pg.Target {
 	t.Helper()
-	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: []storage.Mapping{store.CharacterMapping()}})
+	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: []rkcyimpl.Mapping{store.CharacterMapping()}})
 	if err != nil {
 		t.Fatal(err)
 	}

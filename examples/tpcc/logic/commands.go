@@ -9,6 +9,7 @@ import (
 
 	pb "github.com/rocketcycle/rocketcycle/examples/tpcc/proto/tpcc/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -17,8 +18,8 @@ import (
 const Districts = 10
 
 // Concerns returns the Concerns of the nine tables.
-func Concerns() []concern.Definition {
-	return []concern.Definition{
+func Concerns() []platform.Concern {
+	return []platform.Concern{
 		pb.NewWarehouse(Warehouse{}), pb.NewDistrict(District{}), pb.NewCustomer(Customer{}), pb.NewHistory(nil),
 		pb.NewOrder(Order{}), pb.NewNewOrderRow(nil), pb.NewOrderLine(OrderLine{}), pb.NewItem(nil), pb.NewStock(Stock{}),
 	}

@@ -8,7 +8,6 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	pb "github.com/rocketcycle/rocketcycle/examples/tpcc/proto/tpcc/v1"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -98,7 +97,7 @@ func (Service) Payment(tx txn.Tx, in *pb.PaymentRequest) (*pb.PaymentResponse, e
 
 // Delivery delivers the oldest open order of each district of a warehouse (clause 2.7).
 func (Service) Delivery(tx txn.Tx, in *pb.DeliveryRequest) (*pb.DeliveryResponse, error) {
-	var oldest [Districts]concern.ScanFuture[[]pb.NewOrderRowKey]
+	var oldest [Districts]txn.Future[[]pb.NewOrderRowKey]
 	for i := range oldest {
 		oldest[i] = pb.NewOrderRows(tx).ByDistrict(in.GetWarehouse(), int32(i+1)).Limit(1).Keys()
 	}

@@ -74,12 +74,12 @@ func TestNewOrderPricesLinesAndTakesStock(t *testing.T) {
 	expect(t, "pen 3.30 47 true", first.GetItemName(), first.GetAmount(), first.GetStock(), first.GetBrand())
 	expect(t, "ink 40.10 100 false", second.GetItemName(), second.GetAmount(), second.GetStock(), second.GetBrand())
 
-	local, remote := do(t, r, pb.StockRead("1/1")), do(t, r, pb.StockRead("2/2"))
+	local, remote := do(t, r, pb.StockRead(pb.StockKey{WId: 1, IId: 1})), do(t, r, pb.StockRead(pb.StockKey{WId: 2, IId: 2}))
 	expect(t, "46 4 2 0", local.GetSQuantity(), local.GetSYtd(), local.GetSOrderCnt(), local.GetSRemoteCnt())
 	expect(t, "100 2 1 1", remote.GetSQuantity(), remote.GetSYtd(), remote.GetSOrderCnt(), remote.GetSRemoteCnt())
-	line := do(t, r, pb.OrderLineRead("1/3/9/1"))
+	line := do(t, r, pb.OrderLineRead(pb.OrderLineKey{WId: 1, DId: 3, OId: 9, Number: 1}))
 	expect(t, "3.30 shelf 3", line.GetOlAmount(), line.GetOlDistInfo())
-	do(t, r, pb.NewOrderRowRead("1/3/9"))
+	do(t, r, pb.NewOrderRowRead(pb.NewOrderRowKey{WId: 1, DId: 3, OId: 9}))
 
 	next := do(t, r, order(3, 2, [3]int32{1, 1, 1})).GetOrder()
 	expect(t, "1/3/10 1", next.GetId(), next.GetOAllLocal())
@@ -119,11 +119,11 @@ func TestPaymentByNameSelectsMiddleCustomer(t *testing.T) {
 	out := do(t, r, pb.TpccPayment(&pb.PaymentRequest{
 		Warehouse: 1, District: 2, Cents: 120, Customer: &pb.CustomerSelector{Warehouse: 1, District: 7, LastName: "ABLE"},
 	}))
-	c := do(t, r, pb.CustomerRead(out.GetCustomer().GetId()))
+	c := do(t, r, pb.CustomerRead(out.GetCustomer().Key()))
 	expect(t, "1/7/4 Bert -1.20 1.20 1 x", c.GetId(), c.GetCFirst(), c.GetCBalance(), c.GetCYtdPayment(),
 		c.GetCPaymentCnt(), c.GetCData()[:1])
-	expect(t, "1.30 1.20", do(t, r, pb.WarehouseRead("1")).GetWYtd(), do(t, r, pb.DistrictRead("1/2")).GetDYtd())
-	h := do(t, r, pb.HistoryRead(out.GetHistory().GetId()))
+	expect(t, "1.30 1.20", do(t, r, pb.WarehouseRead(pb.WarehouseKey{Id: 1})).GetWYtd(), do(t, r, pb.DistrictRead(pb.DistrictKey{WId: 1, Id: 2})).GetDYtd())
+	h := do(t, r, pb.HistoryRead(out.GetHistory().Key()))
 	expect(t, "4 7 2 1.20 Leeds    North", h.GetHCId(), h.GetHCDId(), h.GetHDId(), h.GetHAmount(), h.GetHData())
 }
 
@@ -150,10 +150,10 @@ func TestDeliveryShipsOldestOrderOfEachDistrict(t *testing.T) {
 			t.Errorf("delivered %q, want %q", got, want)
 		}
 	}
-	c := do(t, r, pb.CustomerRead("1/4/1"))
+	c := do(t, r, pb.CustomerRead(pb.CustomerKey{WId: 1, DId: 4, Id: 1}))
 	expect(t, "24.45 1", c.GetCBalance(), c.GetCDeliveryCnt())
-	expect(t, "7 true 0", do(t, r, pb.OrderRead("1/4/9")).GetOCarrierId(),
-		do(t, r, pb.OrderLineRead("1/4/9/2")).GetOlDeliveryD() != nil, len(r.Instances(pb.NewOrderRowConcern)))
+	expect(t, "7 true 0", do(t, r, pb.OrderRead(pb.OrderKey{WId: 1, DId: 4, Id: 9})).GetOCarrierId(),
+		do(t, r, pb.OrderLineRead(pb.OrderLineKey{WId: 1, DId: 4, OId: 9, Number: 2})).GetOlDeliveryD() != nil, len(r.Instances(pb.NewOrderRowConcern)))
 }
 
 func TestOrderStatusReturnsLatestOrder(t *testing.T) {

@@ -11,7 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-// Definition describes a config Concern. It has the same fields as concern.ConfigDefinition, so
+// Definition describes a config Concern. It has the same fields as rkcyimpl.ConfigConcern, so
 // that one converts to the other.
 type Definition struct {
 	Name     string

@@ -134,7 +134,7 @@ func (c Config) WithIndex(name, of, layout string) Config {
 	return c.WithConcernLike(name, of).withDefinition(name, d)
 }
 
-// WithPartitionKey returns c with the partition key of a Concern replaced; see concern.Definition.PartitionKey.
+// WithPartitionKey returns c with the partition key of a Concern replaced; see rkcyimpl.Concern.PartitionKey.
 func (c Config) WithPartitionKey(concern string, part int32) Config {
 	d := c.definitions[concern]
 	d.partitionKey = &part

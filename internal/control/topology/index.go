@@ -5,12 +5,12 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // IndexLayout returns the published layout of an index. It is empty if source is nil or describes a unique field.
-func IndexLayout(source *storage.IndexSource) string {
+func IndexLayout(source *rkcyimpl.IndexSource) string {
 	if source == nil || source.Unique() {
 		return ""
 	}

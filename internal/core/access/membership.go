@@ -12,7 +12,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -109,14 +109,14 @@ func ParseMemberships(message protoreflect.MessageDescriptor) (*Memberships, err
 }
 
 // FindMemberships returns the first Concern that has the option membership, or nil.
-func FindMemberships(defs []concern.Definition) *concern.Definition {
+func FindMemberships(defs []rkcyimpl.Concern) *rkcyimpl.Concern {
 	if i := slices.IndexFunc(defs, holdsMemberships); i >= 0 {
 		return &defs[i]
 	}
 	return nil
 }
 
-func holdsMemberships(def concern.Definition) bool {
+func holdsMemberships(def rkcyimpl.Concern) bool {
 	return def.New != nil && concernOptions(def.New().ProtoReflect().Descriptor()).GetMembership() != nil
 }
 
@@ -161,7 +161,7 @@ func declaredMemberships(file protoreflect.FileDescriptor, visited map[protorefl
 }
 
 // NewMemberships returns the description of a Concern's memberships, or nil if def is nil or holds none.
-func NewMemberships(def *concern.Definition) (*Memberships, error) {
+func NewMemberships(def *rkcyimpl.Concern) (*Memberships, error) {
 	if def == nil {
 		return nil, nil //nolint:nilnil // the application has no memberships
 	}

@@ -6,18 +6,18 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/guarded"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-func ledgerFor(roles ...string) concern.Definition {
+func ledgerFor(roles ...string) rkcyimpl.Concern {
 	def := guarded.NewLedger(nil)
 	def.Visibility = &rkcyv1.Visibility{Tenant: "realm", Roles: roles}
 	return def
 }
 
-func rulesOf(t *testing.T, defs ...concern.Definition) *access.Rules {
+func rulesOf(t *testing.T, defs ...rkcyimpl.Concern) *access.Rules {
 	t.Helper()
 	rules, err := access.NewRules(defs...)
 	if err != nil {
@@ -57,7 +57,7 @@ func TestTenantOfTokenCanBeInKey(t *testing.T) {
 func TestMembershipsMustFitTheRules(t *testing.T) {
 	second := guarded.NewRank(nil)
 	second.Name = "office"
-	for want, defs := range map[string][]concern.Definition{
+	for want, defs := range map[string][]rkcyimpl.Concern{
 		"no Concern has the option membership": {ledgerFor("leader")},
 		"keep one":                             {guarded.NewRank(nil), second},
 	} {
@@ -68,7 +68,7 @@ func TestMembershipsMustFitTheRules(t *testing.T) {
 }
 
 func TestDroppingMembershipsOrRolesIsLooser(t *testing.T) {
-	terms := func(defs ...concern.Definition) []string {
+	terms := func(defs ...rkcyimpl.Concern) []string {
 		return rulesOf(t, defs...).Concern(guarded.LedgerConcern).Terms((&guarded.Ledger{}).ProtoReflect().Descriptor())
 	}
 	rank := guarded.NewRank(nil)

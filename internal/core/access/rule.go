@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -61,7 +62,7 @@ type Rule struct {
 }
 
 // NewRule returns the rule of a Concern.
-func NewRule(def concern.Definition) (*Rule, error) {
+func NewRule(def rkcyimpl.Concern) (*Rule, error) {
 	members, err := NewMemberships(def.Memberships)
 	if err != nil {
 		return nil, err
@@ -70,7 +71,7 @@ func NewRule(def concern.Definition) (*Rule, error) {
 }
 
 // newRule is like NewRule, but takes the application's memberships, which may be nil.
-func newRule(def concern.Definition, members *Memberships) (*Rule, error) {
+func newRule(def rkcyimpl.Concern, members *Memberships) (*Rule, error) {
 	message, v := def.New().ProtoReflect().Descriptor(), def.Visibility
 	if v == nil {
 		v = concernOptions(message).GetVisibility()

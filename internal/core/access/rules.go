@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
@@ -33,7 +33,7 @@ type Rules struct {
 }
 
 // NewRules returns the rules of the given Concerns. The error lists every invalid rule.
-func NewRules(defs ...concern.Definition) (*Rules, error) {
+func NewRules(defs ...rkcyimpl.Concern) (*Rules, error) {
 	members, err := NewMemberships(FindMemberships(defs))
 	if err != nil {
 		return nil, err

@@ -13,8 +13,10 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -25,7 +27,7 @@ import (
 type Command struct {
 	Name string
 	// External is set if the command calls another service.
-	External *concern.External
+	External *rkcyimpl.External
 
 	concern  *Concern
 	readOnly bool
@@ -34,7 +36,7 @@ type Command struct {
 	// opaqueResult is true if the result is not the Concern's message, so that it cannot be masked.
 	opaqueResult bool
 	// own is the application's definition of the command. It is set only for external commands.
-	own concern.Command
+	own rkcyimpl.Command
 	// raw is set instead of run if the command has no handler for a decoded instance. An error with errcode.DataLoss
 	// aborts the transaction.
 	raw func(*modelapi.Call, *modelapi.Effect) error
@@ -50,7 +52,7 @@ func (c *Command) ReadOnly() bool { return c.readOnly }
 
 // Concern holds the commands of a Concern. It implements modelapi.Model.
 type Concern struct {
-	Definition concern.Definition
+	Definition rkcyimpl.Concern
 	traits     modelapi.Traits
 	byName     map[string]*Command
 	// restore is the create command that undoes a delete.
@@ -79,7 +81,7 @@ func (s *Concern) Command(name string) (modelapi.Command, *txn.Error) {
 }
 
 // New validates a definition and returns its commands.
-func New(def concern.Definition) (*Concern, error) {
+func New(def rkcyimpl.Concern) (*Concern, error) {
 	if err := def.Validate(); err != nil {
 		return nil, err
 	}
@@ -124,7 +126,7 @@ func New(def concern.Definition) (*Concern, error) {
 	}
 	if members != nil {
 		s.members = members
-		s.byName[txn.CommandRole] = &Command{Name: txn.CommandRole, readOnly: true, raw: readRole(members)}
+		s.byName[txnctx.CommandRole] = &Command{Name: txnctx.CommandRole, readOnly: true, raw: readRole(members)}
 	}
 	if def.Taken != nil {
 		s.byName[txnstate.CommandInsert], s.byName[txnstate.CommandRemove] = s.byName[txn.CommandCreate], s.byName[txn.CommandDelete]
@@ -158,7 +160,7 @@ func New(def concern.Definition) (*Concern, error) {
 	return s, nil
 }
 
-func traitsOf(def concern.Definition) modelapi.Traits {
+func traitsOf(def rkcyimpl.Concern) modelapi.Traits {
 	t := modelapi.Traits{Name: def.Name}
 	if def.IndexOf != nil {
 		t.Source = def.IndexOf.Name
@@ -310,7 +312,7 @@ func (s *Concern) delete(ctx concern.Context, instance proto.Message, _ []byte) 
 	return nil, instance, nil
 }
 
-func (s *Concern) own(own concern.Command) runFunc {
+func (s *Concern) own(own rkcyimpl.Command) runFunc {
 	return func(ctx concern.Context, instance proto.Message, payload []byte) (proto.Message, proto.Message, error) {
 		if instance == nil {
 			return nil, nil, s.missing(ctx.Key())

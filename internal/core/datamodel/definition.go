@@ -5,6 +5,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -12,7 +13,7 @@ import (
 )
 
 // WithReferrers returns a copy of d whose ReferencedBy and Memberships follow from all Concerns of the application.
-func WithReferrers(d concern.Definition, all []concern.Definition) concern.Definition {
+func WithReferrers(d rkcyimpl.Concern, all []rkcyimpl.Concern) rkcyimpl.Concern {
 	d.Memberships = access.FindMemberships(all)
 	d.ReferencedBy = nil
 	for _, child := range all {
@@ -26,8 +27,8 @@ func WithReferrers(d concern.Definition, all []concern.Definition) concern.Defin
 }
 
 // UniqueConcern returns the index Concern of a unique field. Only the platform runs commands on it.
-func UniqueConcern(u concern.Unique) concern.Definition {
-	d := concern.Definition{
+func UniqueConcern(u rkcyimpl.Unique) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:         u.Index,
 		PartitionKey: u.PartitionKey,
 		New:          func() proto.Message { return &rkcyv1.UniqueEntry{} },
@@ -42,8 +43,8 @@ func UniqueConcern(u concern.Unique) concern.Definition {
 }
 
 // IndexConcern returns the index Concern of a secondary index, given the indexed Concern.
-func IndexConcern(x concern.Index, indexed concern.Definition) concern.Definition {
-	d := concern.Definition{
+func IndexConcern(x rkcyimpl.Index, indexed rkcyimpl.Concern) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:         x.Name,
 		PartitionKey: x.PartitionKey,
 		New:          func() proto.Message { return &rkcyv1.IndexPage{} },
@@ -56,7 +57,7 @@ func IndexConcern(x concern.Index, indexed concern.Definition) concern.Definitio
 
 // IndexPosition returns the value and the sort key under which an index lists an instance. The value is empty if the
 // instance is nil or is not listed.
-func IndexPosition(x *concern.Index, instance proto.Message) (value string, order []byte) {
+func IndexPosition(x *rkcyimpl.Index, instance proto.Message) (value string, order []byte) {
 	if instance == nil {
 		return "", nil
 	}

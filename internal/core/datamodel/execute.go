@@ -9,6 +9,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
+	"github.com/rocketcycle/rocketcycle/internal/core/handlerctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -115,7 +116,7 @@ func (s *Concern) execute(c *Command, call *modelapi.Call, p *permit, out *model
 		listed = s.positions(room[:0], w.Decoded)
 	}
 	published := call.Arena.Messages()
-	ctx := s.Context(call.Visit, key, call.Config).WithEvents(published)
+	ctx := s.Context(call.Visit, key, call.Config, published)
 	var after, result proto.Message
 	if p.restricted {
 		after, result, err = s.runRestricted(ctx, call.Visit, c, w, p)
@@ -242,10 +243,13 @@ func (s *Concern) write(
 }
 
 // Context returns the context for the handlers that a visit runs on the instance with the given key. config is nil or
-// a *concern.ConfigSet.
-func (s *Concern) Context(v *rkcyv1.Visit, key string, config any) concern.Context {
-	set, _ := config.(*concern.ConfigSet)
-	effective := time.UnixMilli(txnstate.EffectiveTimeMs(v)).UTC()
-	return concern.NewContext(txn.ID(v.GetTxn().GetId()), s.Definition.Name, key, effective).
-		WithConfig(set).WithCaller(txnstate.CallerOf(v.GetTxn())).WithTracker(txnstate.TrackerOf(v))
+// a *handlerctx.ConfigSet. events, if not nil, receives what they publish.
+func (s *Concern) Context(v *rkcyv1.Visit, key string, config any, events *[]proto.Message) concern.Context {
+	set, _ := config.(*handlerctx.ConfigSet)
+	return concern.Context(handlerctx.New(handlerctx.Inputs{
+		TxnID: txn.ID(v.GetTxn().GetId()), Concern: s.Definition.Name, Key: key,
+		Effective: time.UnixMilli(txnstate.EffectiveTimeMs(v)).UTC(),
+		Caller:    txnstate.CallerOf(v.GetTxn()),
+		Config:    set, Events: events, Tracker: txnstate.TrackerOf(v),
+	}))
 }

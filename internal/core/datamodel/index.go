@@ -12,7 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -26,15 +26,15 @@ const commandRestrict = "restrict"
 const readAheadEntries = 32
 
 // IndexCommands returns the names and message types of the commands that only an index Concern has.
-func IndexCommands(d concern.Definition) []concern.Command {
+func IndexCommands(d rkcyimpl.Concern) []rkcyimpl.Command {
 	entry, empty := func() proto.Message { return &rkcyv1.IndexEntry{} }, func() proto.Message { return &rkcyv1.Empty{} }
 	switch {
 	case d.Taken != nil:
-		return []concern.Command{{Name: indextree.CommandLookup, ReadOnly: true, NewPayload: empty, NewResult: d.New}}
+		return []rkcyimpl.Command{{Name: indextree.CommandLookup, ReadOnly: true, NewPayload: empty, NewResult: d.New}}
 	case d.IndexOf == nil:
 		return nil
 	}
-	return []concern.Command{
+	return []rkcyimpl.Command{
 		{Name: txnstate.CommandInsert, NewPayload: entry, NewResult: empty},
 		{Name: txnstate.CommandRemove, NewPayload: entry, NewResult: empty},
 		{Name: commandRestrict, ReadOnly: true, NewPayload: empty, NewResult: empty},
@@ -65,7 +65,7 @@ func (s *Concern) executeIndex(call *modelapi.Call, out *modelapi.Effect) (err e
 	return err
 }
 
-// position is the place of an instance in an index; see concern.Index.Position.
+// position is the place of an instance in an index; see rkcyimpl.Index.Position.
 type position struct {
 	value string
 	order []byte
@@ -121,7 +121,7 @@ func isListable(value string, order []byte) bool {
 }
 
 // indexStep returns the step that inserts the instance with the given key into a list of x, or removes it.
-func (s *Concern) indexStep(x concern.Index, key, command, value string, order []byte) *rkcyv1.Step {
+func (s *Concern) indexStep(x rkcyimpl.Index, key, command, value string, order []byte) *rkcyv1.Step {
 	payload, _ := codec.Marshal(&rkcyv1.IndexEntry{Order: order, Key: key}) // cannot fail: the key is valid
 	return &rkcyv1.Step{
 		Concern: x.Name, Key: indextree.RootKey(value), Command: command, Payload: payload,

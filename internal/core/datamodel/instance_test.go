@@ -9,12 +9,12 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 func TestOnlyCompensationsAndRepairsWriteAnyOfNewerRelease(t *testing.T) {
-	s := &Concern{Definition: concern.Definition{Name: "option", KeyOf: func(proto.Message) string { return "k" }}}
+	s := &Concern{Definition: rkcyimpl.Concern{Name: "option", KeyOf: func(proto.Message) string { return "k" }}}
 	instance := &typepb.Option{Value: &anypb.Any{TypeUrl: "x/newer.Type"}}
 	command := &rkcyv1.Step{Key: "k", Command: "Credit"}
 	repair := &rkcyv1.Step{Key: "k", Command: txnstate.CommandRepair, Precondition: &rkcyv1.Precondition{}}

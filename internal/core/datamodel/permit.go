@@ -6,6 +6,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -33,7 +34,7 @@ type permit struct {
 
 // needsPermit reports whether a step runs with the rights of an end user.
 func needsPermit(v *rkcyv1.Visit, s *rkcyv1.Step) bool {
-	return s.GetAsCaller() && v.GetTxn().GetEndUser() && s.GetCommand() != txn.CommandRole
+	return s.GetAsCaller() && v.GetTxn().GetEndUser() && s.GetCommand() != txnctx.CommandRole
 }
 
 // permit applies the rule to a step for which needsPermit is true. instance is nil if it does not exist.

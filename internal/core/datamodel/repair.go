@@ -58,7 +58,7 @@ func (s *Concern) repair(call *modelapi.Call, out *modelapi.Effect) error {
 		return failure
 	}
 	if after != nil && s.Definition.Fit != nil {
-		if err := s.Definition.Fit(s.Context(call.Visit, key, nil).EffectiveTime(), after); err != nil {
+		if err := s.Definition.Fit(s.Context(call.Visit, key, nil, nil).EffectiveTime(), after); err != nil {
 			return err
 		}
 	}

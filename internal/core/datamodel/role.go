@@ -18,7 +18,7 @@ import (
 // If a visibility rule follows memberships, a call that depends on the rule first needs the caller's role. An added step
 // reads it, and so locks the membership until the transaction ends. See docs/design/members.md#in-a-transaction.
 
-// readRole returns the implementation of txn.CommandRole. It ignores the transaction's own changes, because when an added
+// readRole returns the implementation of txnctx.CommandRole. It ignores the transaction's own changes, because when an added
 // step runs depends on where the instances are, and the result must not.
 func readRole(members *access.Memberships) func(*modelapi.Call, *modelapi.Effect) error {
 	return func(call *modelapi.Call, out *modelapi.Effect) error {
@@ -87,10 +87,10 @@ func (s *Concern) callerAt(v *rkcyv1.Visit, step *rkcyv1.Step, instance proto.Me
 	if key == "" {
 		return c, nil
 	}
-	i := slices.IndexFunc(v.GetSteps(), func(s *rkcyv1.Step) bool { return s.GetCommand() == txn.CommandRole && s.GetKey() == key })
+	i := slices.IndexFunc(v.GetSteps(), func(s *rkcyv1.Step) bool { return s.GetCommand() == txnctx.CommandRole && s.GetKey() == key })
 	if i < 0 {
 		return c, &rkcyv1.Step{
-			Concern: members.Concern, Key: key, Command: txn.CommandRole, Access: rkcyv1.Access_ACCESS_READ,
+			Concern: members.Concern, Key: key, Command: txnctx.CommandRole, Access: rkcyv1.Access_ACCESS_READ,
 			Owner: txnstate.OwnerOf(s.Definition.Name, step.GetKey()),
 		}
 	}
@@ -103,7 +103,7 @@ func (s *Concern) callerAt(v *rkcyv1.Visit, step *rkcyv1.Step, instance proto.Me
 
 // awaitsRole reports whether a call that depends on the rule must wait for the caller's role, and then sets out.
 func (s *Concern) awaitsRole(call *modelapi.Call, out *modelapi.Effect) bool {
-	if !s.followsMembers(call.Visit) || call.Step.GetCommand() == txn.CommandRole {
+	if !s.followsMembers(call.Visit) || call.Step.GetCommand() == txnctx.CommandRole {
 		return false
 	}
 	var instance proto.Message

@@ -12,7 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -29,7 +29,7 @@ func Placeholder(name string, isIndex bool) *Concern {
 		code = errcode.Unavailable
 	}
 	s := &Concern{
-		Definition: concern.Definition{Name: name, New: func() proto.Message { return &emptypb.Empty{} }},
+		Definition: rkcyimpl.Concern{Name: name, New: func() proto.Message { return &emptypb.Empty{} }},
 		traits:     modelapi.Traits{Name: name}, rule: &access.Rule{},
 		undefined: txn.Errorf(code, "this program does not define the Concern %s; run a release that does", name),
 	}

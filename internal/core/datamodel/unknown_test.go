@@ -52,12 +52,12 @@ func TestReplacementKeepsUnknownFields(t *testing.T) {
 		return raw
 	}
 	empty := func() proto.Message { return older("").ProtoReflect().New().Interface() }
-	s, err := New(concern.Definition{
+	s, err := New(rkcyimpl.Concern{
 		Name: "hero", New: empty,
 		KeyOf: func(m proto.Message) string {
 			return m.ProtoReflect().Get(m.ProtoReflect().Descriptor().Fields().ByNumber(protoreflect.FieldNumber(1))).String()
 		},
-		Commands: []concern.Command{
+		Commands: []rkcyimpl.Command{
 			{
 				Name: "Rebuild", NewPayload: empty, NewResult: empty,
 				Run: func(_ concern.Context, _, in proto.Message) (proto.Message, error) { return in, nil },
@@ -151,7 +151,7 @@ func TestReplacementKeepsUnknownFields(t *testing.T) {
 // An end user's update of all fields applies only to those that the processor knows, so it cannot clear a newer one.
 func TestEndUserCannotKeepASpentField(t *testing.T) {
 	older, newer := heroParser(t, "", "", ""), heroParser(t, "int64 gold = 6;", "", "")
-	s, err := New(concern.Definition{
+	s, err := New(rkcyimpl.Concern{
 		Name: "hero", New: func() proto.Message { return older("").ProtoReflect().New().Interface() },
 		KeyOf: func(proto.Message) string { return "h" }, Visibility: &rkcyv1.Visibility{Owner: []string{"id"}},
 	})

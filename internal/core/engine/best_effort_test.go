@@ -11,6 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -18,19 +19,19 @@ import (
 )
 
 // notifyCommand returns a best-effort command, which notifyStep calls.
-func notifyCommand(within time.Duration, receive func(concern.Call, *list) error) concern.Command {
+func notifyCommand(within time.Duration, receive func(concern.Call, *list) error) rkcyimpl.Command {
 	call := func(ctx concern.Call, _, in proto.Message) (proto.Message, error) {
 		return &list{}, receive(ctx, in.(*list))
 	}
-	return concern.Command{
+	return rkcyimpl.Command{
 		Name: "Notify", NewPayload: enginetest.NewList, NewResult: enginetest.NewList,
-		External: &concern.External{BestEffort: true, Within: within, Call: call},
+		External: &rkcyimpl.External{BestEffort: true, Within: within, Call: call},
 	}
 }
 
 func notifyStep(concern, key string, in *list) txn.TypedStep[*list] {
-	step := txn.NewStep(concern, key, "Notify", rkcyv1.Access_ACCESS_READ, in, func() *list { return &list{} })
-	return step.External()
+	step := rkcyimpl.NewStep(concern, key, "Notify", rkcyv1.Access_ACCESS_READ, in, func() *list { return &list{} })
+	return rkcyimpl.AsExternal(step)
 }
 
 // destination receives the best-effort calls of alpha. Those of k0 fail while it is dead.
@@ -42,7 +43,7 @@ type destination struct {
 
 func (x *table) deadDestination() *destination {
 	d := &destination{dead: true}
-	x.redefine("alpha", func(def *concern.Definition) {
+	x.redefine("alpha", func(def *rkcyimpl.Concern) {
 		def.Commands = append(def.Commands, notifyCommand(0, func(call concern.Call, _ *list) error {
 			d.calls, d.times = append(d.calls, call), append(d.times, x.now)
 			if d.dead && call.Key() == "k0" {

@@ -144,7 +144,7 @@ func TestExternalCallFails(t *testing.T) {
 				t.Errorf("calls %v, want %v", got, c.keys)
 			}
 			if took := x.now.Sub(time.UnixMilli(1_000_000)) - 48*time.Hour; c.keys == nil &&
-				(took < 9*time.Minute || took > txn.DefaultWithin) {
+				(took < 9*time.Minute || took > txnlimit.DefaultWithin) {
 				t.Errorf("given up after %v", took)
 			}
 		})
@@ -242,7 +242,7 @@ func TestWaitingCountsRefundThatKeepsFailing(t *testing.T) {
 		if got := x.engines["beta"].engine.Waiting(); got.Calls != 1 || got.OverdueUndos != want {
 			t.Errorf("got %+v, want one call, and %d overdue", got, want)
 		}
-		for range 2 * txn.DefaultWithin / time.Second { // one jump would count as an outage of the platform
+		for range 2 * txnlimit.DefaultWithin / time.Second { // one jump would count as an outage of the platform
 			x.advance(time.Second)
 		}
 	}

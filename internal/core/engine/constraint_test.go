@@ -12,6 +12,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -284,7 +285,7 @@ func TestUniqueValuesAreCheckedAtReturn(t *testing.T) {
 // withReference makes the name of a child refer to a parent.
 func (k *relationRig) withReference() {
 	child := relationDefinitions()[1]
-	child.References = []concern.Reference{{Concern: "parent", Key: nameOf}}
+	child.References = []rkcyimpl.Reference{{Concern: "parent", Key: nameOf}}
 	k.define(child)
 }
 

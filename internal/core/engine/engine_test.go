@@ -20,6 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/txntest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -404,7 +405,7 @@ func TestInvalidRestoredWaiterIsRejected(t *testing.T) {
 func TestRestoredWaiterNeedsExclusiveLock(t *testing.T) {
 	x := newTable(t)
 	def := enginetest.ListDefinition("alpha")
-	def.Commands[slices.IndexFunc(def.Commands, func(c concern.Command) bool { return c.Name == "Append" })].ReadOnly = true
+	def.Commands[slices.IndexFunc(def.Commands, func(c rkcyimpl.Command) bool { return c.Name == "Append" })].ReadOnly = true
 	old, err := datamodel.New(def)
 	if err != nil {
 		t.Fatal(err)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
@@ -57,10 +58,10 @@ func (v version) hero(fields ...string) proto.Message {
 
 // definition returns a Concern whose command Set copies the populated fields of its payload to the
 // instance.
-func (v version) definition(name string) concern.Definition {
-	return concern.Definition{
+func (v version) definition(name string) rkcyimpl.Concern {
+	return rkcyimpl.Concern{
 		Name: name, New: v.message, KeyOf: func(m proto.Message) string { return v.get(m, "id") },
-		Commands: []concern.Command{{
+		Commands: []rkcyimpl.Command{{
 			Name: "Set", NewPayload: v.message, NewResult: v.message,
 			Run: func(_ concern.Context, instance, payload proto.Message) (proto.Message, error) {
 				payload.ProtoReflect().Range(func(fd protoreflect.FieldDescriptor, value protoreflect.Value) bool {
@@ -87,7 +88,7 @@ func (k *relationRig) rollOut(v version) {
 }
 
 func (v version) step(concern, key, command string, payload proto.Message) txn.TypedStep[*dynamicpb.Message] {
-	return txn.NewStep(concern, key, command, 0, payload, func() *dynamicpb.Message { return dynamicpb.NewMessage(v.desc) })
+	return rkcyimpl.NewStep(concern, key, command, 0, payload, func() *dynamicpb.Message { return dynamicpb.NewMessage(v.desc) })
 }
 
 // submitHeroes submits steps, which run in order of (Concern, key). The response is the result of the last.

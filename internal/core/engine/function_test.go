@@ -17,6 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -51,7 +52,7 @@ func (x *table) submitFunc(r request, run body) *simTxn {
 func (x *table) stats(concern string) Stats { return x.engines[concern].engine.env.stats }
 
 // redefine changes the definition of a Concern, and gives its partition a new owner.
-func (x *table) redefine(name string, change func(*concern.Definition)) {
+func (x *table) redefine(name string, change func(*rkcyimpl.Concern)) {
 	x.t.Helper()
 	def := enginetest.ListDefinition(name)
 	def.Commands = append(def.Commands, x.unappend())
@@ -214,8 +215,8 @@ func TestErrorOfACall(t *testing.T) {
 // The function's decision depends on the instance, so the instance must not change until the commit.
 func TestFailedCommandHasNoEffectButKeepsItsLock(t *testing.T) {
 	x := newTable(t)
-	x.redefine("alpha", func(def *concern.Definition) {
-		def.Commands = append(def.Commands, concern.Command{
+	x.redefine("alpha", func(def *rkcyimpl.Concern) {
+		def.Commands = append(def.Commands, rkcyimpl.Command{
 			Name: "Spoil", NewPayload: enginetest.NewList, NewResult: enginetest.NewList,
 			Run: func(_ concern.Context, instance, _ proto.Message) (proto.Message, error) {
 				instance.(*list).Paths = []string{"spoiled"}
@@ -390,7 +391,7 @@ func TestWatchdogSeesFunctionBetweenItsCalls(t *testing.T) {
 // The model works on a copy, so its panic fails only the transaction, even if it comes after the handler.
 func TestPanicInTheModelFailsItsTransaction(t *testing.T) {
 	x := newTable(t)
-	x.redefine("alpha", func(def *concern.Definition) {
+	x.redefine("alpha", func(def *rkcyimpl.Concern) {
 		def.Fit = func(time.Time, proto.Message) error { panic("on purpose") }
 	})
 	s := x.send(0, "alpha/k0 Append")

@@ -19,8 +19,8 @@ import (
 // withCommand gives alpha the command "Do".
 func (x *table) withCommand(readOnly bool, run func(ctx concern.Context, l *list) (proto.Message, error)) {
 	x.t.Helper()
-	x.redefine("alpha", func(def *concern.Definition) {
-		def.Commands = append(def.Commands, concern.Command{
+	x.redefine("alpha", func(def *rkcyimpl.Concern) {
+		def.Commands = append(def.Commands, rkcyimpl.Command{
 			Name: "Do", ReadOnly: readOnly, NewPayload: enginetest.NewList, NewResult: enginetest.NewList,
 			Run: func(ctx concern.Context, instance, _ proto.Message) (proto.Message, error) {
 				return run(ctx, instance.(*list))
@@ -132,7 +132,7 @@ func TestReturnedCopyIsNotShared(t *testing.T) {
 
 func TestHookThatModifiesThePreviousStateFails(t *testing.T) {
 	x := newTable(t)
-	x.redefine("alpha", func(def *concern.Definition) {
+	x.redefine("alpha", func(def *rkcyimpl.Concern) {
 		def.ValidateDelete = func(_ concern.Context, before proto.Message) error {
 			before.(*list).Paths = []string{"lost"}
 			return nil
@@ -150,10 +150,10 @@ func TestHookThatModifiesThePreviousStateFails(t *testing.T) {
 
 func TestExternalCallThatModifiesItsInstanceFails(t *testing.T) {
 	x := newTable(t)
-	x.redefine("alpha", func(def *concern.Definition) {
-		def.Commands = append(def.Commands, concern.Command{
+	x.redefine("alpha", func(def *rkcyimpl.Concern) {
+		def.Commands = append(def.Commands, rkcyimpl.Command{
 			Name: "Send", NewPayload: enginetest.NewList, NewResult: enginetest.NewList,
-			External: &concern.External{Call: func(_ concern.Call, instance, _ proto.Message) (proto.Message, error) {
+			External: &rkcyimpl.External{Call: func(_ concern.Call, instance, _ proto.Message) (proto.Message, error) {
 				instance.(*list).Paths = []string{"lost"}
 				return &list{}, nil
 			}},
@@ -168,7 +168,7 @@ func TestExternalCallThatModifiesItsInstanceFails(t *testing.T) {
 
 func modelOf(c *Concern) *datamodel.Concern { return c.Model.(*datamodel.Concern) }
 
-func mustModel(t testing.TB, def concern.Definition) *datamodel.Concern {
+func mustModel(t testing.TB, def rkcyimpl.Concern) *datamodel.Concern {
 	t.Helper()
 	m, err := datamodel.New(def)
 	if err != nil {
@@ -180,8 +180,8 @@ func mustModel(t testing.TB, def concern.Definition) *datamodel.Concern {
 // Neither a function nor a handler may reach the other's memory through the messages of a call.
 func TestCallsShareNoMemory(t *testing.T) {
 	x := newTable(t)
-	x.redefine("alpha", func(def *concern.Definition) {
-		def.Commands = append(def.Commands, concern.Command{
+	x.redefine("alpha", func(def *rkcyimpl.Concern) {
+		def.Commands = append(def.Commands, rkcyimpl.Command{
 			Name: "Keep", NewPayload: enginetest.NewList, NewResult: enginetest.NewList,
 			Run: func(_ concern.Context, instance, payload proto.Message) (proto.Message, error) {
 				l, in := instance.(*list), payload.(*list)
@@ -195,7 +195,7 @@ func TestCallsShareNoMemory(t *testing.T) {
 	})
 	x.submitFunc(request{}, func(tx txn.Tx) (proto.Message, error) {
 		in := &list{Paths: []string{"sent"}}
-		keep := txn.NewStep("alpha", "k0", "Keep", rkcyv1.Access_ACCESS_WRITE, in, func() *list { return &list{} })
+		keep := rkcyimpl.NewStep("alpha", "k0", "Keep", rkcyv1.Access_ACCESS_WRITE, in, func() *list { return &list{} })
 		txn.Call(tx, keep)
 		if in.GetPaths()[0] != "sent" {
 			t.Errorf("the handler has changed the function's payload to %q", in.GetPaths())

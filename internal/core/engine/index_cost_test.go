@@ -12,7 +12,7 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/indexed"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
@@ -43,7 +43,7 @@ func queueOf(n int) map[string]*benchApp {
 	app := func(request func(i int) txn.Step) *benchApp {
 		i := -1
 		return &benchApp{
-			concerns: []concern.Definition{d}, functions: []txn.Function{scan, rank},
+			concerns: []rkcyimpl.Concern{d}, functions: []txn.Function{scan, rank},
 			row: func(name, key string) proto.Message {
 				if i, err := strconv.Atoi(key); name == d.Name && err == nil && i < n {
 					return ticket(i)

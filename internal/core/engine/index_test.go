@@ -10,7 +10,6 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/internal/core/indextree"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -22,8 +21,8 @@ const childIndex = "child_by_parent"
 
 func (k *relationRig) withIndex() {
 	child := relationDefinitions()[1]
-	index := concern.Index{Name: childIndex, Value: parentOf, Order: func(m proto.Message) []byte { return []byte(nameOf(m)) }}
-	child.Indexes = []concern.Index{index}
+	index := rkcyimpl.Index{Name: childIndex, Value: parentOf, Order: func(m proto.Message) []byte { return []byte(nameOf(m)) }}
+	child.Indexes = []rkcyimpl.Index{index}
 	k.define(child, datamodel.IndexConcern(index, child))
 }
 

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -117,7 +118,7 @@ func TestMisuseOfTxFailsOnlyItsTransaction(t *testing.T) {
 			return m.call(func(s *txn.Step) { s.Payload = &rkcyv1.IndexEntry{Key: "\xff"} })
 		}, errcode.InvalidArgument, "UTF-8"},
 		"a result of another type": {func(m *misuse) error {
-			s := txn.NewStep("alpha", "k1", "Append", rkcyv1.Access_ACCESS_WRITE, &list{Value: []byte{0xff}},
+			s := rkcyimpl.NewStep("alpha", "k1", "Append", rkcyv1.Access_ACCESS_WRITE, &list{Value: []byte{0xff}},
 				func() *wrapperspb.StringValue { return &wrapperspb.StringValue{} })
 			_, err := txn.Call(m.tx, s).Get()
 			return err

@@ -14,7 +14,7 @@ import (
 	pb "github.com/rocketcycle/rocketcycle/examples/tpcc/proto/tpcc/v1"
 	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/internal/core/indextree"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -79,7 +79,7 @@ func newOrders() *benchApp {
 }
 
 // openOrders adds the pages of a district's list.
-func openOrders(pages map[string]proto.Message, index concern.Index, district string) {
+func openOrders(pages map[string]proto.Message, index rkcyimpl.Index, district string) {
 	for id := 2101; id <= 3000; id++ {
 		row := &pb.NewOrderRow{Id: district + "/" + strconv.Itoa(id)}
 		insert(pages, index, row, row.GetId())
@@ -87,7 +87,7 @@ func openOrders(pages map[string]proto.Message, index concern.Index, district st
 }
 
 // insert adds an instance to the pages of an index.
-func insert(pages map[string]proto.Message, index concern.Index, instance proto.Message, key string) {
+func insert(pages map[string]proto.Message, index rkcyimpl.Index, instance proto.Message, key string) {
 	value, order := datamodel.IndexPosition(&index, instance)
 	written, err := indextree.List{Root: value, Read: func(key string) ([]byte, error) {
 		page, _ := pages[key].(*rkcyv1.IndexPage)

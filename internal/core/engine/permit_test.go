@@ -9,6 +9,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -45,7 +46,7 @@ func TestCallerSurvivesTakeover(t *testing.T) {
 			t.Run(fmt.Sprint(name, at), func(t *testing.T) {
 				x := newTable(t)
 				for concernName, level := range map[string]concern.Level{"alpha": concern.Full, "beta": concern.Shared} {
-					x.redefine(concernName, func(d *concern.Definition) {
+					x.redefine(concernName, func(d *rkcyimpl.Concern) {
 						d.Visibility = &rkcyv1.Visibility{Custom: true}
 						d.Level = func(txn.Caller, proto.Message) concern.Level { return level }
 					})

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
+	"github.com/rocketcycle/rocketcycle/internal/core/handlerctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/saga"
@@ -20,6 +21,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/txntest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -49,7 +51,7 @@ type relationRig struct {
 	// If together is true, all Concerns share one engine, so that visits stay in memory.
 	together bool
 	// config is the config set that handlers see.
-	config *concern.ConfigSet
+	config *handlerctx.ConfigSet
 	// strict is Config.StrictReplay.
 	strict bool
 }
@@ -68,25 +70,25 @@ const mostChildren = 2
 
 var relationConcerns = []string{"child", "parent", "parent_name"}
 
-func relationDefinitions() []concern.Definition {
+func relationDefinitions() []rkcyimpl.Concern {
 	key := func(m proto.Message) string { return m.(*person).GetKey() }
-	own := func(name string, readOnly bool, run func(ctx concern.Context, p, in *person) (*person, error)) concern.Command {
-		return concern.Command{Name: name, ReadOnly: readOnly, NewPayload: newPerson, NewResult: newPerson,
+	own := func(name string, readOnly bool, run func(ctx concern.Context, p, in *person) (*person, error)) rkcyimpl.Command {
+		return rkcyimpl.Command{Name: name, ReadOnly: readOnly, NewPayload: newPerson, NewResult: newPerson,
 			Run: func(ctx concern.Context, instance, payload proto.Message) (proto.Message, error) {
 				return run(ctx, instance.(*person), payload.(*person))
 			}}
 	}
-	unique := concern.Unique{Field: "name", Index: "parent_name", Value: nameOf}
-	return []concern.Definition{{
-		Name: "parent", New: newPerson, KeyOf: key, Unique: []concern.Unique{unique},
-		Commands: []concern.Command{
+	unique := rkcyimpl.Unique{Field: "name", Index: "parent_name", Value: nameOf}
+	return []rkcyimpl.Concern{{
+		Name: "parent", New: newPerson, KeyOf: key, Unique: []rkcyimpl.Unique{unique},
+		Commands: []rkcyimpl.Command{
 			own("Show", true, func(_ concern.Context, p, _ *person) (*person, error) { return p, nil }),
 			own("Rename", false, func(_ concern.Context, p, in *person) (*person, error) { p.Command = in.GetCommand(); return p, nil }),
 			own("Touch", false, func(_ concern.Context, p, in *person) (*person, error) { p.Payload = in.GetPayload(); return p, nil }),
 		},
 	}, {
 		Name: "child", New: newPerson, KeyOf: key,
-		Commands: []concern.Command{
+		Commands: []rkcyimpl.Command{
 			own("Rename", false, func(_ concern.Context, p, in *person) (*person, error) { p.Command = in.GetCommand(); return p, nil }),
 			own("Move", false, func(_ concern.Context, p, in *person) (*person, error) { p.Concern = in.GetConcern(); return p, nil }),
 			own("Touch", false, func(_ concern.Context, p, in *person) (*person, error) { p.Payload = in.GetPayload(); return p, nil }),
@@ -99,9 +101,9 @@ const childrenIndex = "child_by_concern"
 
 // withRelation makes each child refer to its parent, as the option refers_to does.
 func (k *relationRig) withRelation() {
-	all, index := relationDefinitions(), concern.Index{Name: childrenIndex, Value: parentOf}
-	all[1].Indexes = []concern.Index{index}
-	all[1].References = []concern.Reference{{Concern: "parent", Key: parentOf, Index: childrenIndex}}
+	all, index := relationDefinitions(), rkcyimpl.Index{Name: childrenIndex, Value: parentOf}
+	all[1].Indexes = []rkcyimpl.Index{index}
+	all[1].References = []rkcyimpl.Reference{{Concern: "parent", Key: parentOf, Index: childrenIndex}}
 	k.define(datamodel.WithReferrers(all[0], all), all[1], datamodel.IndexConcern(index, all[1]))
 }
 
@@ -129,7 +131,7 @@ func newRelationRig(t *testing.T, together bool) *relationRig {
 }
 
 // define adds or replaces Concerns, and restarts all engines.
-func (k *relationRig) define(definitions ...concern.Definition) {
+func (k *relationRig) define(definitions ...rkcyimpl.Concern) {
 	k.t.Helper()
 	for _, d := range definitions {
 		set, err := datamodel.New(d)
@@ -320,7 +322,7 @@ func do(concern, key, command string, payload *person) txn.TypedStep[*person] {
 	if command == "Show" || command == txn.CommandRead {
 		access = rkcyv1.Access_ACCESS_READ
 	}
-	return txn.NewStep(concern, key, command, access, payload, func() *person { return &person{} })
+	return rkcyimpl.NewStep(concern, key, command, access, payload, func() *person { return &person{} })
 }
 
 func create(concern, key, name, parent string) txn.TypedStep[*person] {

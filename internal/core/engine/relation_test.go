@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -234,10 +234,10 @@ func TestRelationsSurviveFaults(t *testing.T) {
 // An instance may refer to another of the same Concern, or to itself.
 func TestRelationWithinAConcern(t *testing.T) {
 	inBothLayouts(t, func(k *relationRig) {
-		child, index := relationDefinitions()[1], concern.Index{Name: childrenIndex, Value: parentOf}
-		child.Indexes = []concern.Index{index}
-		child.References = []concern.Reference{{Concern: "child", Key: parentOf, Index: childrenIndex}}
-		k.define(datamodel.WithReferrers(child, []concern.Definition{child}), datamodel.IndexConcern(index, child))
+		child, index := relationDefinitions()[1], rkcyimpl.Index{Name: childrenIndex, Value: parentOf}
+		child.Indexes = []rkcyimpl.Index{index}
+		child.References = []rkcyimpl.Reference{{Concern: "child", Key: parentOf, Index: childrenIndex}}
+		k.define(datamodel.WithReferrers(child, []rkcyimpl.Concern{child}), datamodel.IndexConcern(index, child))
 		k.run(0, create("child", "c1", "x", "c1"))
 		k.run(0, create("child", "c2", "y", "c1"))
 		k.knows("c1", "c1 c2")

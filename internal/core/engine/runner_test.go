@@ -13,6 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -112,7 +113,7 @@ func TestUnknownFieldsOfClients(t *testing.T) {
 	k := newRelationRig(t, false)
 	unknown := protowire.AppendVarint(protowire.AppendTag(nil, 1000, protowire.VarintType), 1)
 	child := relationDefinitions()[1]
-	child.Commands = append(child.Commands, concern.Command{Name: "Unpack", NewPayload: newPerson, NewResult: newPerson,
+	child.Commands = append(child.Commands, rkcyimpl.Command{Name: "Unpack", NewPayload: newPerson, NewResult: newPerson,
 		Run: func(_ concern.Context, instance, _ proto.Message) (proto.Message, error) {
 			instance.ProtoReflect().SetUnknown(unknown)
 			return instance, nil

@@ -12,7 +12,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/saga"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -437,7 +437,7 @@ func TestSagaWaitsForNewCommand(t *testing.T) {
 	for _, upgraded := range []bool{true, false} {
 		x := newTable(t)
 		saga := register(x.functions, true, tied(parseLine(txn.ID{}, "alpha/k0 Append"), parseLine(txn.ID{}, "beta/k0 Append"))).Step
-		x.redefine("beta", func(def *concern.Definition) { def.Commands = nil })
+		x.redefine("beta", func(def *rkcyimpl.Concern) { def.Commands = nil })
 		x.engines["beta"].engine.env.cfg.Functions = maps.Clone(x.functions)
 		if upgraded {
 			x.upgrade(saga)
@@ -446,7 +446,7 @@ func TestSagaWaitsForNewCommand(t *testing.T) {
 		x.restAll()
 		wantSaga(t, s, errcode.Unimplemented, errdetail.SagaStuck)
 		s.responses = 0
-		x.redefine("beta", func(*concern.Definition) {})
+		x.redefine("beta", func(*rkcyimpl.Concern) {})
 		x.restAll()
 		wantSaga(t, s, 0, "")
 		x.wantPaths(s, 1, "alpha/k0", "beta/k0")

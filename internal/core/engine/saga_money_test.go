@@ -11,6 +11,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -212,7 +213,7 @@ func TestRejectionAfterUnknownOutcome(t *testing.T) {
 
 func TestUndoOfDeleteRestoresValue(t *testing.T) {
 	x := newTable(t)
-	x.redefine("alpha", func(d *concern.Definition) {
+	x.redefine("alpha", func(d *rkcyimpl.Concern) {
 		d.ValidateCreate = func(_ concern.Context, m proto.Message) error {
 			m.(*enginetest.List).Paths = nil
 			return nil

@@ -16,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -479,7 +480,7 @@ func TestSagaStatusSurvivesManyErrorDetails(t *testing.T) {
 // A saga close to the maximum record size can still be undone.
 func TestLargeSagaIsUndone(t *testing.T) {
 	def := enginetest.ListDefinition("alpha")
-	def.Commands = append(def.Commands, concern.Command{
+	def.Commands = append(def.Commands, rkcyimpl.Command{
 		Name: "Large", NewPayload: enginetest.NewList, NewResult: enginetest.NewList,
 		Run: func(_ concern.Context, m, p proto.Message) (proto.Message, error) {
 			m.(*list).Paths = append(m.(*list).Paths, "large")

@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -60,12 +61,12 @@ func parseLine(id txn.ID, line string) txn.TypedStep[*list] {
 	case txn.CommandCreate:
 		payload = &list{Value: []byte(key), Paths: []string{id.String()}}
 	}
-	step := txn.NewStep(concern, key, f[1], access, payload, func() *list { return &list{} })
+	step := rkcyimpl.NewStep(concern, key, f[1], access, payload, func() *list { return &list{} })
 	switch f[1] {
 	case "Append", "Refuse", "Panic":
 		step = step.CompensatedBy("Unappend")
 	case "Pay":
-		step = step.CompensatedBy("Refund").External()
+		step = rkcyimpl.AsExternal(step.CompensatedBy("Refund"))
 	}
 	for _, word := range f[2:] {
 		switch name, value, _ := strings.Cut(word, "="); name {

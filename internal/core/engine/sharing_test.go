@@ -13,6 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -22,8 +23,8 @@ type hero = rpgv1.Character
 
 // sharingConcern returns a Concern whose handlers keep, share and reuse messages. The value that each one stores still
 // depends only on its arguments. None of them means to modify welcome.
-func sharingConcern(welcome *rpgv1.Currency) concern.Definition {
-	d := concern.Definition{
+func sharingConcern(welcome *rpgv1.Currency) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name: rpgv1.CharacterConcern, New: func() proto.Message { return &hero{} },
 		KeyOf: func(m proto.Message) string { return m.(*hero).GetId() },
 	}
@@ -40,7 +41,7 @@ func sharingConcern(welcome *rpgv1.Currency) concern.Definition {
 			}
 			return c, nil
 		}
-		d.Commands = append(d.Commands, concern.Command{Name: name, NewPayload: d.New, NewResult: d.New, Run: run})
+		d.Commands = append(d.Commands, rkcyimpl.Command{Name: name, NewPayload: d.New, NewResult: d.New, Run: run})
 	}
 	fund := func(c, in *hero) {
 		c.Currency.Gold += in.Currency.Gold
@@ -68,7 +69,7 @@ func sharingConcern(welcome *rpgv1.Currency) concern.Definition {
 }
 
 func heroStep(key, command string, in *hero) txn.TypedStep[*hero] {
-	return txn.NewStep(rpgv1.CharacterConcern, key, command, rkcyv1.Access_ACCESS_WRITE, in, func() *hero { return &hero{} })
+	return rkcyimpl.NewStep(rpgv1.CharacterConcern, key, command, rkcyv1.Access_ACCESS_WRITE, in, func() *hero { return &hero{} })
 }
 
 // keysOn returns n keys that belong to one of two workers of a benchApp.
@@ -130,7 +131,7 @@ func runSharing(t *testing.T, seed uint64, workers int32, detours uint) (seen []
 		return &hero{}, nil
 	})
 	app := &benchApp{
-		concerns: []concern.Definition{def}, functions: []txn.Function{f},
+		concerns: []rkcyimpl.Concern{def}, functions: []txn.Function{f},
 		row:     func(_, key string) proto.Message { return &hero{Id: key, Currency: &rpgv1.Currency{Gold: 1}} },
 		request: func() txn.Step { return txn.Invoke[*hero](f, &hero{}).Step },
 	}
@@ -166,7 +167,7 @@ func TestSharedDefaultCreatesNoMoney(t *testing.T) {
 		return txn.Call(tx, heroStep(in.Id, "Fund", in)).Get()
 	})
 	r := concerntest.NewRunner(t, concerntest.Config{
-		Concerns: []concern.Definition{sharingConcern(&rpgv1.Currency{Gold: 100})}, Functions: []txn.Function{join},
+		Concerns: []rkcyimpl.Concern{sharingConcern(&rpgv1.Currency{Gold: 100})}, Functions: []txn.Function{join},
 	})
 	for _, id := range []string{"a", "b", "c", "d"} {
 		concerntest.Start(t, r, txn.Invoke[*hero](join, &hero{Id: id, Currency: &rpgv1.Currency{Gold: 50}})).Ok()
@@ -181,7 +182,7 @@ func TestUnknownFieldsStayOutOfSharedMessages(t *testing.T) {
 	welcome, newer := &rpgv1.Currency{Gold: 100}, &rpgv1.Currency{}
 	unknown := append(protowire.AppendTag(nil, 99, protowire.VarintType), 7)
 	newer.ProtoReflect().SetUnknown(unknown)
-	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []concern.Definition{sharingConcern(welcome)}})
+	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []rkcyimpl.Concern{sharingConcern(welcome)}})
 	r.Put(&hero{Id: "a", Currency: newer})
 	got, _ := concerntest.Start(t, r, rpgv1.CharacterUpdate(&hero{Id: "a"}, "fullname")).Ok().Result()
 	if !slices.Equal(got.GetCurrency().ProtoReflect().GetUnknown(), unknown) || len(welcome.ProtoReflect().GetUnknown()) > 0 {
@@ -196,7 +197,7 @@ func TestVisibilityPredicateCannotChangeTheInstance(t *testing.T) {
 		m.(*hero).Currency.Gold++
 		return concern.Full
 	}
-	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []concern.Definition{def}})
+	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []rkcyimpl.Concern{def}})
 	a := &hero{Id: "a", Currency: &rpgv1.Currency{Gold: 10}}
 	r.Put(a)
 	ctx := txn.WithCaller(t.Context(), txn.Caller{ID: "jwt:ann", Name: "ann", EndUser: true})

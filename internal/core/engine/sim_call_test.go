@@ -10,6 +10,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/saga"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -31,11 +32,11 @@ type simPayment struct {
 }
 
 // payments returns the commands that call the provider.
-func (s *sim) payments() []concern.Command {
-	own := func(name string, call func(concern.Call, *list) error) concern.Command {
-		return concern.Command{
+func (s *sim) payments() []rkcyimpl.Command {
+	own := func(name string, call func(concern.Call, *list) error) rkcyimpl.Command {
+		return rkcyimpl.Command{
 			Name: name, NewPayload: enginetest.NewList, NewResult: enginetest.NewList,
-			External: &concern.External{Call: func(ctx concern.Call, instance, _ proto.Message) (proto.Message, error) {
+			External: &rkcyimpl.External{Call: func(ctx concern.Call, instance, _ proto.Message) (proto.Message, error) {
 				s.provider.calls = append(s.provider.calls, ctx)
 				if s.provider.respond != nil {
 					if err := s.provider.respond(ctx); err != nil {
@@ -46,7 +47,7 @@ func (s *sim) payments() []concern.Command {
 			}},
 		}
 	}
-	return []concern.Command{
+	return []rkcyimpl.Command{
 		own("Pay", func(ctx concern.Call, _ *list) error {
 			p := s.payment(ctx, ctx.IdempotencyKey())
 			switch {

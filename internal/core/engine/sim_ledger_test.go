@@ -13,6 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -110,7 +111,7 @@ func (l *simLedger) saga(s txn.Saga, in *list) (*list, error) {
 	kind, from, to, volatile := in.GetPaths()[0], in.GetPaths()[1], in.GetPaths()[2], in.GetPaths()[3]
 	call := func(step txn.TypedStep[*list]) (*list, error) { return txn.Call(s, step).Get() }
 	debit := accountStep(from, "Subtract", price).CompensatedBy("Add")
-	pay := accountStep(from, "Pay", 0).CompensatedBy("Refund").External()
+	pay := rkcyimpl.AsExternal(accountStep(from, "Pay", 0).CompensatedBy("Refund"))
 	credit := func(account string, amount int) (*list, error) {
 		out, err := call(accountStep(account, "Add", amount).WithoutCompensation())
 		if err == nil && l.buggy[s.ID()] {

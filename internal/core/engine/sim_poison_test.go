@@ -11,6 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/saga"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -37,7 +38,7 @@ func (s *sim) makeLethal(counted bool) {
 	for _, served := range s.served {
 		def := modelOf(served).Definition
 		def.Commands = slices.Clone(def.Commands)
-		at := slices.IndexFunc(def.Commands, func(c concern.Command) bool { return c.Name == "Panic" })
+		at := slices.IndexFunc(def.Commands, func(c rkcyimpl.Command) bool { return c.Name == "Panic" })
 		def.Commands[at].Run = func(ctx concern.Context, _, _ proto.Message) (proto.Message, error) { return nil, s.kill(ctx.TxnID()) }
 		served.Model = mustModel(s.t, def)
 	}

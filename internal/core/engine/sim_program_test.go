@@ -15,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -58,9 +59,9 @@ func itemOf(m proto.Message) item {
 }
 
 // itemDefinitions returns the Concerns of the application.
-func (s *sim) itemDefinitions() []concern.Definition {
-	command := func(name string, run func(ctx concern.Context, i *item, arg item) error) concern.Command {
-		return concern.Command{
+func (s *sim) itemDefinitions() []rkcyimpl.Concern {
+	command := func(name string, run func(ctx concern.Context, i *item, arg item) error) rkcyimpl.Command {
+		return rkcyimpl.Command{
 			Name: name, NewPayload: enginetest.NewList, NewResult: enginetest.NewList,
 			Run: func(ctx concern.Context, instance, payload proto.Message) (proto.Message, error) {
 				i := itemOf(instance)
@@ -89,14 +90,14 @@ func (s *sim) itemDefinitions() []concern.Definition {
 		}))
 	name := func(m proto.Message) string { return itemOf(m).name }
 	beta := alpha
-	beta.Name, beta.References = "beta", []concern.Reference{{Concern: "alpha", Key: name}}
-	alpha.Unique = []concern.Unique{{Field: "name", Index: namesConcern, Value: name}}
-	alpha.Indexes = []concern.Index{{
+	beta.Name, beta.References = "beta", []rkcyimpl.Reference{{Concern: "alpha", Key: name}}
+	alpha.Unique = []rkcyimpl.Unique{{Field: "name", Index: namesConcern, Value: name}}
+	alpha.Indexes = []rkcyimpl.Index{{
 		Name:  groupsConcern,
 		Value: func(m proto.Message) string { return itemOf(m).group },
 		Order: func(m proto.Message) []byte { return itemOf(m).order() },
 	}}
-	return []concern.Definition{alpha, beta, datamodel.UniqueConcern(alpha.Unique[0]), datamodel.IndexConcern(alpha.Indexes[0], alpha)}
+	return []rkcyimpl.Concern{alpha, beta, datamodel.UniqueConcern(alpha.Unique[0]), datamodel.IndexConcern(alpha.Indexes[0], alpha)}
 }
 
 // order returns the sort key of an item. It is so long that a page has room for only two, so most lists are trees.
@@ -299,7 +300,7 @@ func itemStep(concern, command string, arg item) txn.TypedStep[*list] {
 	if command == txn.CommandRead {
 		access = rkcyv1.Access_ACCESS_READ
 	}
-	return txn.NewStep(concern, arg.key, command, access, arg.list(), func() *list { return &list{} })
+	return rkcyimpl.NewStep(concern, arg.key, command, access, arg.list(), func() *list { return &list{} })
 }
 
 func (r *programRun) call(concern, command string, arg item) txn.Future[*list] {
@@ -435,7 +436,7 @@ func (r *programRun) sagaOp(s *countingSaga) error {
 		//nolint:gosec // the sum is not negative
 		f = txn.Call(s, invokeProgram(programName, r.rng.Uint64()+uint64(r.sum), s.steps).CompensatedBy(undoName))
 	case n == 7 && r.programs.recoverAt == 0: // a recovery forgets payments
-		f = txn.Call(s, itemStep(c, "Pay", item{key: r.permanent()}).CompensatedBy("Refund").External())
+		f = txn.Call(s, rkcyimpl.AsExternal(itemStep(c, "Pay", item{key: r.permanent()}).CompensatedBy("Refund")))
 	case n == 8:
 		f = txn.Call(s, itemStep(c, "Set", r.item(c, r.key())).WithoutCompensation())
 	case n == 9: // the key of the group is new, until the first step has used it

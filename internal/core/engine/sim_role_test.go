@@ -10,7 +10,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/guarded"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -50,7 +50,7 @@ func (s *sim) runRoles() {
 	rank, ledger := guarded.NewRank(nil), guarded.NewLedger(nil)
 	rank.Visibility = &rkcyv1.Visibility{Tenant: "guild", WriteRoles: []string{leader}, Writable: []string{"title"}}
 	ledger.Visibility = &rkcyv1.Visibility{Tenant: "realm", Writable: []string{"text"}}
-	defs := []concern.Definition{rank, ledger}
+	defs := []rkcyimpl.Concern{rank, ledger}
 	for _, def := range defs {
 		s.serve(datamodel.WithReferrers(def, defs))
 	}
@@ -97,7 +97,7 @@ func act(tx txn.Tx, in *list) (*list, error) {
 	} else if err != nil {
 		return nil, err
 	}
-	txn.Call(tx, txn.NewStep("beta", guild, "Append", rkcyv1.Access_ACCESS_WRITE, &list{}, func() *list { return &list{} }))
+	txn.Call(tx, rkcyimpl.NewStep("beta", guild, "Append", rkcyv1.Access_ACCESS_WRITE, &list{}, func() *list { return &list{} }))
 	return &list{Paths: []string{verdict}}, nil
 }
 

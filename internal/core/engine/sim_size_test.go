@@ -13,6 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/event"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -40,7 +41,7 @@ func (s *sim) shrink() {
 		served := s.served[processTopic(c)]
 		def := modelOf(served).Definition
 		def.Before, def.Commands = true, slices.Clone(def.Commands)
-		appendCommand := &def.Commands[slices.IndexFunc(def.Commands, func(c concern.Command) bool { return c.Name == "Append" })]
+		appendCommand := &def.Commands[slices.IndexFunc(def.Commands, func(c rkcyimpl.Command) bool { return c.Name == "Append" })]
 		run := appendCommand.Run
 		appendCommand.Run = func(ctx concern.Context, instance, payload proto.Message) (proto.Message, error) {
 			ctx.Publish(&event.BillPaid{BillId: strings.Repeat("x", s.sizes.eventBytes(ctx.TxnID()))})

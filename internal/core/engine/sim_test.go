@@ -25,6 +25,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/memstore"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -64,8 +65,8 @@ func TestMain(m *testing.M) {
 // sim_role_test.go a fifth, of memberships.
 
 // unappend returns the compensation of Append. sim.rejectUndo can make it fail.
-func (s *sim) unappend() concern.Command {
-	return concern.Command{
+func (s *sim) unappend() rkcyimpl.Command {
+	return rkcyimpl.Command{
 		Name: "Unappend", NewPayload: enginetest.NewList, NewResult: enginetest.NewList,
 		Run: func(ctx concern.Context, instance, _ proto.Message) (proto.Message, error) {
 			l, id := instance.(*list), ctx.TxnID()
@@ -481,7 +482,7 @@ func (s *sim) populate() {
 }
 
 // serve adds a Concern.
-func (s *sim) serve(def concern.Definition) {
+func (s *sim) serve(def rkcyimpl.Concern) {
 	set, err := datamodel.New(def)
 	if err != nil {
 		s.t.Fatal(err)

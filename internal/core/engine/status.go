@@ -8,6 +8,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/timers"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -144,7 +145,7 @@ type Waiting struct {
 	Stuck int
 	// StuckCause says why one of them is stuck.
 	StuckCause string
-	// OverdueUndos is the number of compensations that have been calling a service for longer than txn.DefaultWithin.
+	// OverdueUndos is the number of compensations that have been calling a service for longer than txnlimit.DefaultWithin.
 	// They never give up, so their sagas would otherwise keep their effects unnoticed.
 	OverdueUndos int
 	// Calls is the number of visits that wait for an external call.
@@ -207,7 +208,7 @@ func (e *Engine) Waiting() (out Waiting) {
 			if t.Call != nil {
 				out.Calls++
 				_, undoing := e.env.cfg.Sequencer.Trouble(t.Visit)
-				if undoing && e.env.nowMs-t.Call.GetSinceMs() > quantity.CeilMs(txn.DefaultWithin) {
+				if undoing && e.env.nowMs-t.Call.GetSinceMs() > quantity.CeilMs(txnlimit.DefaultWithin) {
 					out.OverdueUndos++
 				}
 			}

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -27,10 +28,10 @@ func newTraceCharacter() *traceCharacter { return &traceCharacter{} }
 
 // traceDefinition returns a Concern with the commands Credit and Debit, which fail if the balance would
 // become negative.
-func traceDefinition() concern.Definition {
+func traceDefinition() rkcyimpl.Concern {
 	newCharacter := func() proto.Message { return newTraceCharacter() }
-	command := func(name string, sign int32) concern.Command {
-		return concern.Command{
+	command := func(name string, sign int32) rkcyimpl.Command {
+		return rkcyimpl.Command{
 			Name: name, NewPayload: func() proto.Message { return &wrapperspb.Int32Value{} }, NewResult: newCharacter,
 			Run: func(_ concern.Context, instance, payload proto.Message) (proto.Message, error) {
 				character := instance.(*traceCharacter)
@@ -42,14 +43,14 @@ func traceDefinition() concern.Definition {
 			},
 		}
 	}
-	return concern.Definition{
+	return rkcyimpl.Concern{
 		Name: traceConcern, New: newCharacter, KeyOf: func(m proto.Message) string { return m.(*traceCharacter).GetName() },
-		Commands: []concern.Command{command("Credit", 1), command("Debit", -1)},
+		Commands: []rkcyimpl.Command{command("Credit", 1), command("Debit", -1)},
 	}
 }
 
 func traceRead(key string) txn.TypedStep[*traceCharacter] {
-	return txn.NewStep(traceConcern, key, txn.CommandRead, rkcyv1.Access_ACCESS_READ, &rkcyv1.Empty{}, newTraceCharacter)
+	return rkcyimpl.NewStep(traceConcern, key, txn.CommandRead, rkcyv1.Access_ACCESS_READ, &rkcyv1.Empty{}, newTraceCharacter)
 }
 
 // traceRequest holds the arguments of a "submit" command.
@@ -59,7 +60,7 @@ func (r traceRequest) text(name string) string { return r.GetFields()[name].GetS
 
 func (r traceRequest) step(key, command, compensation string) txn.TypedStep[*traceCharacter] {
 	gold := wrapperspb.Int32(int32(r.GetFields()["gold"].GetNumberValue()))
-	return txn.NewStep(traceConcern, key, command, rkcyv1.Access_ACCESS_WRITE, gold, newTraceCharacter).CompensatedBy(compensation)
+	return rkcyimpl.NewStep(traceConcern, key, command, rkcyv1.Access_ACCESS_WRITE, gold, newTraceCharacter).CompensatedBy(compensation)
 }
 
 func (r traceRequest) debit(tx txn.Tx) txn.Future[*traceCharacter] {

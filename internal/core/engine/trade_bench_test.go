@@ -22,7 +22,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/saga"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -35,7 +35,7 @@ const (
 
 // benchApp is an application for a benchmark. It is also the router and the database, in which no idempotency key exists.
 type benchApp struct {
-	concerns  []concern.Definition
+	concerns  []rkcyimpl.Concern
 	functions []txn.Function
 	// row returns a stored instance, or nil.
 	row func(concern, key string) proto.Message
@@ -151,7 +151,7 @@ func traders(hot int) func() (from, to uint64) {
 func rpgTrades(hot int) *benchApp {
 	next := traders(hot)
 	return &benchApp{
-		concerns: []concern.Definition{rpgv1.NewCharacter(rpglogic.Character{})}, functions: rpgedge.Functions(),
+		concerns: []rkcyimpl.Concern{rpgv1.NewCharacter(rpglogic.Character{})}, functions: rpgedge.Functions(),
 		row: func(_, key string) proto.Message {
 			return &rpgv1.Character{
 				Id: key, PlayerId: "p" + key, Fullname: "Trader " + key, Active: true,
@@ -172,7 +172,7 @@ func rpgTrades(hot int) *benchApp {
 func payments(hot int) *benchApp {
 	next := traders(hot)
 	return &benchApp{
-		concerns: []concern.Definition{traceDefinition()}, functions: traceFunctions(),
+		concerns: []rkcyimpl.Concern{traceDefinition()}, functions: traceFunctions(),
 		row: func(_, key string) proto.Message { return &traceCharacter{Name: key, Number: 1 << 30} },
 		request: func() txn.Step {
 			from, to := next()

@@ -7,12 +7,12 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // warmCopyOf returns a copy that has read the given storage records, which start at offset 0.
-func warmCopyOf(t *testing.T, def concern.Definition, records []logrecord.Record) *WarmCopy {
+func warmCopyOf(t *testing.T, def rkcyimpl.Concern, records []logrecord.Record) *WarmCopy {
 	t.Helper()
 	set, err := datamodel.New(def)
 	if err != nil {

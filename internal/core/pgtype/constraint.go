@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
@@ -91,17 +92,19 @@ func (c storedColumn) value(r protoreflect.Message) (any, error) {
 	return encodeScalar(c.fd, r.Get(c.fd))
 }
 
-// CheckConstraints validates the check, unique, reference and size_limit options of a message.
+// CheckConstraints validates the check, unique, foreign_key and size_limit options of a message.
 func CheckConstraints(desc protoreflect.MessageDescriptor) error {
 	options := optionsOf(desc)
 	_, err := checksOf(desc)
 	_, sizeErr := sizeLimitsOf(desc)
 	errs := []error{err, sizeErr}
 	for _, u := range options.GetUnique() {
-		_, err := joined(desc, u.GetColumn(), u)
-		errs = append(errs, err)
+		if UniqueField(desc, u) == nil {
+			_, err := joined(desc, u.GetColumn(), u)
+			errs = append(errs, err)
+		}
 	}
-	for _, r := range options.GetReference() {
+	for _, r := range options.GetForeignKey() {
 		_, err := joined(desc, r.GetColumn(), nil)
 		errs = append(errs, err)
 	}
@@ -144,6 +147,35 @@ func (c constraint) holds(r protoreflect.Message) error {
 	return nil
 }
 
+// UniqueShorthand returns the constraint for which the option unique of a field is short.
+func UniqueShorthand(fd protoreflect.FieldDescriptor) *rkcyv1.Unique {
+	column := string(fd.Name())
+	if described := Described(fd); len(described) > 0 {
+		column = described[0].GetName()
+	}
+	return &rkcyv1.Unique{Column: []string{column}, Where: `"` + strings.ReplaceAll(column, `"`, `""`) + `" <> ''`}
+}
+
+// UniqueField returns the field whose option unique is short for u, or nil if there is none. Such a constraint can
+// reserve the field's values as they are.
+func UniqueField(desc protoreflect.MessageDescriptor, u *rkcyv1.Unique) protoreflect.FieldDescriptor {
+	for _, c := range storedColumns(desc) {
+		isOnlyColumn := len(u.GetColumn()) == 1 && u.GetColumn()[0] == c.GetName()
+		isString := c.fd.Kind() == protoreflect.StringKind && !c.fd.IsList()
+		if isOnlyColumn && isString && !c.options.GetKey() && !u.GetNullsNotDistinct() && comparesAsText(c.GetType()) &&
+			SameCheck(u.GetWhere(), UniqueShorthand(c.fd).GetWhere(), map[string]string{c.GetName(): Text}) {
+			return c.fd
+		}
+	}
+	return nil
+}
+
+// comparesAsText reports whether two values of a type are equal only if their texts are.
+func comparesAsText(typ string) bool {
+	name, _, _ := strings.Cut(typ, "(")
+	return !slices.Contains([]string{"numeric", Real, Double, "public.citext", JSONB}, name) && !strings.HasSuffix(typ, "[]")
+}
+
 // Unique returns a function that joins the columns of the message's ith UNIQUE constraint into one
 // string. The function returns "" if the constraint does not apply, because a column is NULL or the
 // WHERE condition is not met. Unique panics if the constraint is invalid; see CheckConstraints.
@@ -166,7 +198,7 @@ func Unique(of proto.Message, i int) func(proto.Message) string {
 // into the key of the referenced instance. The function returns "" if a column is NULL. Reference
 // panics if the constraint is invalid; see CheckConstraints.
 func Reference(of proto.Message, i int) func(proto.Message) string {
-	join, err := joined(of.ProtoReflect().Descriptor(), optionsOf(of.ProtoReflect().Descriptor()).GetReference()[i].GetColumn(), nil)
+	join, err := joined(of.ProtoReflect().Descriptor(), optionsOf(of.ProtoReflect().Descriptor()).GetForeignKey()[i].GetColumn(), nil)
 	if err != nil {
 		panic("column: " + err.Error())
 	}
@@ -179,7 +211,7 @@ func Reference(of proto.Message, i int) func(proto.Message) string {
 // checkReferences returns a function that rejects an empty string in a single-column FOREIGN KEY. No
 // instance has that key, and Reference cannot tell it from NULL.
 func checkReferences(desc protoreflect.MessageDescriptor) func(protoreflect.Message) error {
-	columns, all := columnsOf(desc), optionsOf(desc).GetReference()
+	columns, all := columnsOf(desc), optionsOf(desc).GetForeignKey()
 	return func(r protoreflect.Message) error {
 		for _, reference := range all {
 			names := reference.GetColumn()

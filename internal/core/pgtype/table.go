@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
 // Collation returns the clause that makes PostgreSQL compare the values of a type bytewise, as processors and edges do.
@@ -26,7 +26,7 @@ const fillfactor = 85
 
 // CreateTable writes the statements that create one table. table must be quoted. rowKey, if not
 // empty, is the last column of the primary key.
-func CreateTable(b *strings.Builder, table string, columns []storage.Column, rowKey string) {
+func CreateTable(b *strings.Builder, table string, columns []rkcyimpl.Column, rowKey string) {
 	name, typ := 0, 0
 	for _, c := range columns {
 		name, typ = max(name, len(Quote(c.Name))), max(typ, len(c.Type))
@@ -71,9 +71,9 @@ func CreateIndex(table, columns string) string {
 	return fmt.Sprintf("CREATE INDEX ON %s (%s);\n", table, columns)
 }
 
-// LookupIndex returns the method and the column list of the index that storage.Column.Index requests. Nothing limits the
+// LookupIndex returns the method and the column list of the index that rkcyimpl.Column.Index requests. Nothing limits the
 // size of such a column, so text cannot have a btree, which would reject a long value after its transaction has committed.
-func LookupIndex(c storage.Column) string {
+func LookupIndex(c rkcyimpl.Column) string {
 	name := Quote(c.Name)
 	switch c.Type {
 	case Text, Bytea:

@@ -13,6 +13,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/timers"
+	"github.com/rocketcycle/rocketcycle/internal/core/handlerctx"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -113,7 +115,10 @@ func newCall(p driver.Partition, t *timers.Timer, command *datamodel.Command, ca
 	}
 	c := &Call{
 		Command: command, Headers: v.GetTxn().GetHeaders(), DeadlineMs: callDeadline(p, t), call: call,
-		Context: concern.NewCall(modelOf(p).Context(v, t.Key, p.Env().Config), key, undoes, int(t.Call.GetFailed())+1),
+		Context: concern.Call(handlerctx.NewCall(handlerctx.CallInputs{
+			Step:           handlerctx.Context(modelOf(p).Context(v, t.Key, p.Env().Config, nil)),
+			IdempotencyKey: key, Undoes: undoes, Attempt: int(t.Call.GetFailed()) + 1,
+		})),
 	}
 	c.Call = &driver.Call{Request: c, Timer: t}
 	return c.Call
@@ -231,7 +236,7 @@ func callDeadline(p driver.Partition, t *timers.Timer) int64 {
 		// A compensation has no fallback, so it is retried for as long as the service is unavailable.
 		return math.MaxInt64
 	}
-	within := txn.DefaultWithin
+	within := txnlimit.DefaultWithin
 	if c := modelOf(p).External(t.Visit); c != nil {
 		within = c.External.Within
 	}

@@ -4,11 +4,13 @@ import (
 	"slices"
 	"strconv"
 
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
-	"google.golang.org/protobuf/proto"
 )
 
 // trackOwnVersions advances OwnVersion for the instances that a saga has created and its unit has just changed. Call
@@ -64,7 +66,7 @@ func innerCalls(v *rkcyv1.Visit) []*rkcyv1.Step {
 	}
 	outline := txnstate.Outline(calls)
 	for i, s := range calls {
-		if s.GetCommand() == txn.CommandRole && s.GetResult() != nil { // see txnstate.KeptRole
+		if s.GetCommand() == txnctx.CommandRole && s.GetResult() != nil { // see txnstate.KeptRole
 			outline[i].Result.Value = s.GetResult().GetValue()
 		}
 	}

@@ -6,7 +6,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -14,16 +14,16 @@ import (
 // enforces a unique field. Each of its instances reserves one value of the field and records the key
 // of the instance that has that value. index is the name of the index Concern and, unless
 // the indexed table is an existing one, of its table. In that case the table's name is rkcy_ followed by index.
-func UniqueMapping(index string, source *storage.IndexSource) storage.Mapping {
-	return indexMapping(index, source, storage.Column{Name: "owner", Type: "text", NotNull: true},
+func UniqueMapping(index string, source *rkcyimpl.IndexSource) rkcyimpl.Mapping {
+	return indexMapping(index, source, rkcyimpl.Column{Name: "owner", Type: "text", NotNull: true},
 		func(value, owner string) *rkcyv1.UniqueEntry { return &rkcyv1.UniqueEntry{Value: value, Owner: owner} },
 		func(e *rkcyv1.UniqueEntry) (string, string) { return e.GetValue(), e.GetOwner() })
 }
 
 // ListMapping returns the mapping of the index Concern of a secondary index. Each of its instances is a page of a
 // list. The names are as for UniqueMapping.
-func ListMapping(index string, source *storage.IndexSource) storage.Mapping {
-	return indexMapping(index, source, storage.Column{Name: "entries", Type: "bytea", NotNull: true},
+func ListMapping(index string, source *rkcyimpl.IndexSource) rkcyimpl.Mapping {
+	return indexMapping(index, source, rkcyimpl.Column{Name: "entries", Type: "bytea", NotNull: true},
 		func(value string, entries []byte) *rkcyv1.IndexPage {
 			return &rkcyv1.IndexPage{Value: value, Entries: entries}
 		},
@@ -32,15 +32,15 @@ func ListMapping(index string, source *storage.IndexSource) storage.Mapping {
 
 // indexMapping returns a mapping to the key column "value" and one other column, which holds a T.
 func indexMapping[M proto.Message, T any](
-	index string, source *storage.IndexSource, other storage.Column, join func(string, T) M, split func(M) (string, T),
-) storage.Mapping {
+	index string, source *rkcyimpl.IndexSource, other rkcyimpl.Column, join func(string, T) M, split func(M) (string, T),
+) rkcyimpl.Mapping {
 	var zero T
 	table := pgtype.IndexTable(index, source != nil && source.Of.Existing)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Index:   source,
 		Concern: index,
 		Table:   table,
-		Columns: []storage.Column{{Name: "value", Type: "text", Key: true}, other},
+		Columns: []rkcyimpl.Column{{Name: "value", Type: "text", Key: true}, other},
 		New:     func() proto.Message { return join("", zero) },
 		Encode: func(m proto.Message) ([]any, error) {
 			instance, ok := m.(M)

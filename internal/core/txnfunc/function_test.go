@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -22,11 +23,11 @@ func num(n uint32) *number { return &number{Attempt: n} }
 
 // add returns a step that adds n to a counter, and returns the sum.
 func add(key string, n uint32) txn.TypedStep[*number] {
-	return txn.NewStep("counter", key, "Add", rkcyv1.Access_ACCESS_WRITE, num(n), func() *number { return &number{} }).WithoutCompensation()
+	return rkcyimpl.NewStep("counter", key, "Add", rkcyv1.Access_ACCESS_WRITE, num(n), func() *number { return &number{} }).WithoutCompensation()
 }
 
 func read(key string) txn.TypedStep[*number] {
-	return txn.NewStep("counter", key, txn.CommandRead, rkcyv1.Access_ACCESS_READ, nil, func() *number { return &number{} })
+	return rkcyimpl.NewStep("counter", key, txn.CommandRead, rkcyv1.Access_ACCESS_READ, nil, func() *number { return &number{} })
 }
 
 // limit is the largest value of a counter. An addition that would exceed it fails.

@@ -46,7 +46,7 @@ func TestSagaQueuesCallsInProgramOrder(t *testing.T) {
 }
 
 func TestRulesOfSagas(t *testing.T) {
-	update := txn.NewStep("counter", "a", txn.CommandUpdate, rkcyv1.Access_ACCESS_WRITE, nil, func() *number { return nil })
+	update := rkcyimpl.NewStep("counter", "a", txn.CommandUpdate, rkcyv1.Access_ACCESS_WRITE, nil, func() *number { return nil })
 	for message, f := range map[string]txn.Function{
 		"counter update: a saga cannot undo this step": asSaga(calling(update)),
 		"test.F: a saga cannot undo this step":         asSaga(calling(txn.Invoke[*number](calling(), nil))),

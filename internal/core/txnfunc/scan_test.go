@@ -4,12 +4,13 @@ import (
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/indextree"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 func TestReplayMustNotMoveWriteAcrossScan(t *testing.T) {
-	scan := txn.NewStep("index", "list", indextree.CommandScan, rkcyv1.Access_ACCESS_READ, nil, func() *number { return &number{} })
+	scan := rkcyimpl.NewStep("index", "list", indextree.CommandScan, rkcyv1.Access_ACCESS_READ, nil, func() *number { return &number{} })
 	type calls = []txn.TypedStep[*number]
 	function := func(steps calls) txn.Function {
 		return body(func(tx txn.Tx) error {

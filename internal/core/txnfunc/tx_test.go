@@ -15,6 +15,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -362,7 +363,7 @@ func TestRulesOfTransactions(t *testing.T) {
 	readOnly.ReadOnly = true
 	for message, f := range map[string]txn.Function{
 		`it is read-only, but calls counter "b" Add`: readOnly,
-		"call it from a saga":                        calling(add("b", 1).External()),
+		"call it from a saga":                        calling(rkcyimpl.AsExternal(add("b", 1))),
 		"can have a start time":                      calling(add("b", 1).At(time.Now())),
 		"only a saga can wait, or call a function":   calling(txn.Invoke[*number](calling(), nil)),
 		"About must precede the first call": body(func(tx txn.Tx) error {

@@ -3,6 +3,7 @@ package txnstate
 import (
 	"strconv"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -22,7 +23,7 @@ const CommandReindex = "rkcy.reindex"
 // IsDeferred reports whether s is an added step that runs only once the function has returned.
 func IsDeferred(s *rkcyv1.Step) bool {
 	command := s.GetCommand()
-	return s.GetOwner() != "" && command != CommandInsert && command != CommandRemove && command != txn.CommandRole
+	return s.GetOwner() != "" && command != CommandInsert && command != CommandRemove && command != txnctx.CommandRole
 }
 
 // FieldOverhead bounds the bytes that a protobuf field needs besides its value, including the growth of

@@ -7,7 +7,6 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -30,7 +29,7 @@ func IsLive(t *rkcyv1.Transaction) bool { return t.GetLive() != rkcyv1.LiveRun_L
 // IsRerun reports whether t is a run of a live query for which no new subscriber waits.
 func IsRerun(t *rkcyv1.Transaction) bool { return t.GetLive() == rkcyv1.LiveRun_LIVE_RUN_AGAIN }
 
-// Tracker notes in a visit the inputs that leave no trace in its steps. It implements concern.Tracker. A nil Tracker notes
+// Tracker notes in a visit the inputs that leave no trace in its steps. It implements handlerctx.Tracker. A nil Tracker notes
 // nothing.
 type Tracker rkcyv1.ReadSet
 
@@ -80,7 +79,7 @@ func readSetOf(v *rkcyv1.Visit) *rkcyv1.ReadSet {
 		if !slices.Contains(out.Concerns, s.GetConcern()) {
 			out.Concerns = append(out.Concerns, s.GetConcern())
 		}
-		if s.GetCommand() == txn.CommandRole && s.GetResult() != nil {
+		if s.GetCommand() == txnctx.CommandRole && s.GetResult() != nil {
 			role, _ := txnctx.RolesIn(s.GetResult().GetValue())
 			out.Roles = append(out.Roles, &rkcyv1.KeptRole{Key: s.GetKey(), Role: role})
 		}

@@ -4,7 +4,6 @@ import (
 	"slices"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -60,7 +59,7 @@ func sagaRoleReads(s *rkcyv1.Saga) []*rkcyv1.Step {
 // roleReads returns the completed reads of a role among steps and their inner calls, the latest first.
 func roleReads(steps []*rkcyv1.Step) (reads []*rkcyv1.Step) {
 	for _, s := range slices.Backward(steps) {
-		if s.GetCommand() == txn.CommandRole && s.GetResult() != nil {
+		if s.GetCommand() == txnctx.CommandRole && s.GetResult() != nil {
 			reads = append(reads, s)
 		}
 		reads = append(reads, roleReads(s.GetCalls())...)

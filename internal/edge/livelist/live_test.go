@@ -18,6 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/livelist"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -37,7 +38,7 @@ func of(owner, fullname string) *rpgv1.Character {
 func run(t *testing.T, v *rkcyv1.Visibility, fn func(t *testing.T, w *world, h *livelist.Hub)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, concern.Definition{Visibility: v})
+		w := newWorld(t, rkcyimpl.Concern{Visibility: v})
 		fn(t, w, w.edge(0))
 	})
 }
@@ -131,7 +132,7 @@ func TestSlowClientGetsLatestRows(t *testing.T) {
 func TestBacklogIsDispatchedAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var dispatched atomic.Int32
-		w := newWorld(t, concern.Definition{
+		w := newWorld(t, rkcyimpl.Concern{
 			Visibility: &rkcyv1.Visibility{Custom: true}, Level: func(txn.Caller, proto.Message) concern.Level {
 				dispatched.Add(1)
 				return concern.Full
@@ -299,7 +300,7 @@ func TestRefillIsNotChargedForWaiting(t *testing.T) {
 // The test uses the real clock, because that of synctest stands still while a goroutine waits for a mutex.
 func TestSubscriberPaysForEvaluatingChanges(t *testing.T) {
 	var evaluated atomic.Int32
-	w := newWorld(t, concern.Definition{
+	w := newWorld(t, rkcyimpl.Concern{
 		Visibility: &rkcyv1.Visibility{Custom: true}, Level: func(c txn.Caller, _ proto.Message) concern.Level {
 			if c.Name == "mallory" {
 				evaluated.Add(1)

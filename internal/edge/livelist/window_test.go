@@ -19,6 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/edge/livelist"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -217,17 +218,17 @@ func models() []model {
 // Every update of every client must be the list after some transaction, and no earlier than its previous update.
 func TestWindowsFollowRandomTransactions(t *testing.T) {
 	rules := []struct {
-		def concern.Definition
+		def rkcyimpl.Concern
 		// sees reports whether Ann sees an instance.
 		sees func(*character) bool
 	}{
-		{concern.Definition{Visibility: &rkcyv1.Visibility{Public: true}}, func(*character) bool { return true }},
-		{concern.Definition{Visibility: &rkcyv1.Visibility{Owner: []string{"owner", "fullname"}}}, func(c *character) bool {
+		{rkcyimpl.Concern{Visibility: &rkcyv1.Visibility{Public: true}}, func(*character) bool { return true }},
+		{rkcyimpl.Concern{Visibility: &rkcyv1.Visibility{Owner: []string{"owner", "fullname"}}}, func(c *character) bool {
 			return c.GetOwner() == "ann" || c.GetFullname() == "ann"
 		}},
-		{concern.Definition{Visibility: &rkcyv1.Visibility{Tenant: "player_id"}},
+		{rkcyimpl.Concern{Visibility: &rkcyv1.Visibility{Tenant: "player_id"}},
 			func(c *character) bool { return c.GetPlayerId() == "p" }},
-		{concern.Definition{Visibility: &rkcyv1.Visibility{Custom: true}, Level: func(_ txn.Caller, m proto.Message) concern.Level {
+		{rkcyimpl.Concern{Visibility: &rkcyv1.Visibility{Custom: true}, Level: func(_ txn.Caller, m proto.Message) concern.Level {
 			//nolint:forcetypeassert // the Concern has this type
 			return map[bool]concern.Level{true: concern.Full}[m.(*character).GetActive()]
 		}}, (*character).GetActive},

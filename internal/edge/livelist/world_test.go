@@ -30,8 +30,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/listcopy"
 	"github.com/rocketcycle/rocketcycle/internal/edge/livelist"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/logreader"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -84,7 +84,7 @@ type world struct {
 	queries, scanned int
 }
 
-func newWorld(t *testing.T, def concern.Definition) *world {
+func newWorld(t *testing.T, def rkcyimpl.Concern) *world {
 	t.Helper()
 	def.Name, def.New = name, newCharacter
 	rules, err := access.NewRules(def)

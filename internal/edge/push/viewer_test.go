@@ -10,7 +10,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/edge/push"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -27,7 +27,7 @@ const secret = "SECRET"
 
 func newOwned(t *testing.T, public bool) *owned {
 	t.Helper()
-	rules, err := access.NewRules(concern.Definition{
+	rules, err := access.NewRules(rkcyimpl.Concern{
 		Name: "a", New: func() proto.Message { return &rkcyv1.UniqueEntry{} },
 		Visibility: &rkcyv1.Visibility{Public: public, Owner: []string{"owner"}, Private: []string{"value"}},
 	})

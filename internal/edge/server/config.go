@@ -13,8 +13,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/store"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
 // Config configures a Server. Fields without a comment are documented in edge.Config.
@@ -23,7 +23,7 @@ type Config struct {
 	dispatch.Config
 	GRPCAddr  string
 	Keepalive KeepaliveConfig
-	Concerns  []concern.Definition
+	Concerns  []rkcyimpl.Concern
 	TLSFiles  reload.TLSFiles
 	Store     store.Config
 

@@ -22,6 +22,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
 	"github.com/rocketcycle/rocketcycle/pkg/job"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	jobv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/job/v1"
@@ -39,7 +40,7 @@ func (rules) Debit(concern.Context, *account.Account, *account.Amount) (*account
 	return nil, txn.Errorf(errcode.Unavailable, "no debits")
 }
 
-var concerns = []concern.Definition{account.NewAccount(rules{}), relation.NewCompany(nil), nested.NewTree(nil)}
+var concerns = []rkcyimpl.Concern{account.NewAccount(rules{}), relation.NewCompany(nil), nested.NewTree(nil)}
 
 func credit(tx txn.Tx, a *account.Account) error {
 	account.Accounts(tx).Credit(a.GetId(), &account.Amount{Value: 1})

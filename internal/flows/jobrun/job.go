@@ -13,8 +13,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/job"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	jobv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/job/v1"
@@ -41,13 +41,13 @@ const (
 // Job is a valid job. It is immutable.
 type Job struct {
 	job.Definition
-	concern concern.Definition
+	concern rkcyimpl.Concern
 }
 
 var validName = regexp.MustCompile(`^[a-z0-9][a-z0-9_-]{0,63}$`)
 
 // Bind returns the valid jobs, and an error that lists the problems of the others.
-func Bind(definitions []job.Definition, concerns []concern.Definition) (jobs []*Job, err error) {
+func Bind(definitions []job.Definition, concerns []rkcyimpl.Concern) (jobs []*Job, err error) {
 	for _, d := range definitions {
 		j, problem := bind(d, concerns)
 		if slices.ContainsFunc(jobs, func(other *Job) bool { return other.Name == d.Name }) {
@@ -62,8 +62,8 @@ func Bind(definitions []job.Definition, concerns []concern.Definition) (jobs []*
 	return jobs, err
 }
 
-func bind(d job.Definition, concerns []concern.Definition) (j *Job, err error) {
-	at := slices.IndexFunc(concerns, func(c concern.Definition) bool {
+func bind(d job.Definition, concerns []rkcyimpl.Concern) (j *Job, err error) {
+	at := slices.IndexFunc(concerns, func(c rkcyimpl.Concern) bool {
 		return c.New != nil && proto.MessageName(c.New()) == d.Message && !c.Mapping.InsertOnly
 	})
 	switch {
@@ -315,7 +315,7 @@ type future struct {
 // read reads an instance of the job's Concern.
 func (t *batchTx) read(key string) txn.Future[proto.Message] {
 	c := &t.job.concern
-	return txn.Call(t.Tx, txn.NewStep(c.Name, key, txn.CommandRead, rkcyv1.Access_ACCESS_READ, nil, c.New))
+	return txn.Call(t.Tx, rkcyimpl.NewStep(c.Name, key, txn.CommandRead, rkcyv1.Access_ACCESS_READ, nil, c.New))
 }
 
 func (t *batchTx) Call(s txn.Step) txn.RawFuture {

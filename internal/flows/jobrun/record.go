@@ -11,10 +11,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/column"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/column"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	jobv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/job/v1"
@@ -25,15 +23,15 @@ import (
 const ConcernName = "rkcy_job"
 
 // Concern returns the definition of that Concern.
-func Concern() concern.Definition {
+func Concern() rkcyimpl.Concern {
 	empty := func() proto.Message { return newRecord() }
 	codec := column.NewCodec(empty, 1, 2, 3)
-	return concern.Definition{
+	return rkcyimpl.Concern{
 		Name: ConcernName, New: empty,
 		KeyOf: func(m proto.Message) string { return m.(*jobv1.Record).GetId() }, //nolint:forcetypeassert // New returns this type
-		Mapping: storage.Mapping{
+		Mapping: rkcyimpl.Mapping{
 			Concern: ConcernName, Table: ConcernName, New: empty, Encode: codec.Encode, Decode: codec.Decode,
-			Columns: []storage.Column{
+			Columns: []rkcyimpl.Column{
 				{Name: "id", Type: column.Text, Key: true}, {Name: "job", Type: column.JSONB},
 				{Name: "failure", Type: column.JSONB},
 			},
@@ -44,12 +42,12 @@ func Concern() concern.Definition {
 func newRecord() *jobv1.Record { return &jobv1.Record{} }
 
 func readRecord(id string) txn.TypedStep[*jobv1.Record] {
-	return txn.NewStep(ConcernName, id, txn.CommandRead, rkcyv1.Access_ACCESS_READ, nil, newRecord)
+	return rkcyimpl.NewStep(ConcernName, id, txn.CommandRead, rkcyv1.Access_ACCESS_READ, nil, newRecord)
 }
 
 func writeRecord(tx txn.Tx, r *jobv1.Record) {
 	payload := rkcyimpl.UpdatePayload(r, txn.AllFields)
-	txn.Call(tx, txn.NewStep(ConcernName, r.GetId(), txn.CommandUpsert, rkcyv1.Access_ACCESS_WRITE, payload, newRecord))
+	txn.Call(tx, rkcyimpl.NewStep(ConcernName, r.GetId(), txn.CommandUpsert, rkcyv1.Access_ACCESS_WRITE, payload, newRecord))
 }
 
 func failureID(name string, number uint64) string { return fmt.Sprintf("%s/%d", name, number) }

@@ -12,12 +12,12 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -133,7 +133,7 @@ func (s *symptoms) checkProcessor(p *processor.Status) {
 	if w.OverdueUndos > 0 {
 		s.note(0, health.CompensationFailing.New(
 			fmt.Sprintf("the compensation of %s has been calling another service for more than %v",
-				sagas(w.OverdueUndos), txn.DefaultWithin),
+				sagas(w.OverdueUndos), txnlimit.DefaultWithin),
 			`"txn list --state calling" shows the last error; fix the service or the handler`))
 	}
 	// An occasional lost commit is normal after a broker outage or a pause of the process.

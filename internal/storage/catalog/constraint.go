@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -49,10 +49,10 @@ func (r *reviewer) check(name, what, expr, remedy string) {
 
 // parse returns an error unless the platform can evaluate a condition from the mapped columns.
 func (r *reviewer) parse(expr string) error {
-	if err := pgtype.ParseCheck(expr, r.types(func(storage.Column) bool { return true })); err != nil {
+	if err := pgtype.ParseCheck(expr, r.types(func(rkcyimpl.Column) bool { return true })); err != nil {
 		return err
 	}
-	if pgtype.ParseCheck(expr, r.types(func(c storage.Column) bool { return r.Table.Column(c.Name).Collation == "" })) != nil {
+	if pgtype.ParseCheck(expr, r.types(func(c rkcyimpl.Column) bool { return r.Table.Column(c.Name).Collation == "" })) != nil {
 		return errors.New("it uses a column with a nondeterministic collation")
 	}
 	return nil
@@ -91,7 +91,7 @@ func (r *reviewer) foreignKey(k Constraint) {
 		return
 	}
 	r.enforce(k.Name, "foreign key "+k.Name,
-		&rkcyv1.ConcernOptions{Reference: []*rkcyv1.Reference{{Column: columns, Concern: parent.Message}}})
+		&rkcyv1.ConcernOptions{ForeignKey: []*rkcyv1.ForeignKey{{Column: columns, Concern: parent.Message}}})
 	// MATCH FULL also rejects a mix of NULLs and values, which a reference would accept.
 	if k.Match == "f" && len(columns) > 1 && r.Table.anyNullable(columns) {
 		quoted := make([]string, len(columns))

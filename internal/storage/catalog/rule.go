@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -19,7 +19,7 @@ type Use struct {
 	// Message is the name of the Concern's message, without its package.
 	Message string
 	// Columns lists the mapped columns.
-	Columns []storage.Column
+	Columns []rkcyimpl.Column
 	// Labels holds the enum labels that the Concern allows, by column name.
 	Labels map[string][]string
 	// InsertOnly is true if the platform only appends rows. The key in Columns then has no column in the table.
@@ -49,7 +49,7 @@ type Rule struct {
 	Problem string
 	// Remedy describes how to remove the problem. It is empty if the rule is Enforceable.
 	Remedy string
-	// Option holds the single option that enforces an Enforceable rule: check, unique, reference,
+	// Option holds the single option that enforces an Enforceable rule: check, unique, foreign_key,
 	// referenced_by or size_limit. A unique option has no name.
 	Option *rkcyv1.ConcernOptions
 }
@@ -85,7 +85,7 @@ func (r Rule) Check(u Use, declared *rkcyv1.ConcernOptions) error {
 		return fmt.Errorf("%s; either %s, or add accept: %q to the options of %s if your handlers comply with it",
 			r.Problem, r.Remedy, r.Name, u.Message)
 	}
-	if missing := r.missing(u.types(func(storage.Column) bool { return true }), declared); missing != "" {
+	if missing := r.missing(u.types(func(rkcyimpl.Column) bool { return true }), declared); missing != "" {
 		return fmt.Errorf("%s is not enforced before the commit; add %s to the options of %s", r.Problem, missing, u.Message)
 	}
 	return nil
@@ -109,11 +109,11 @@ func (r Rule) missing(types map[string]string, declared *rkcyv1.ConcernOptions) 
 			return UniqueOption(want)
 		}
 	}
-	for _, want := range r.Option.GetReference() {
-		if !slices.ContainsFunc(declared.GetReference(), func(x *rkcyv1.Reference) bool {
+	for _, want := range r.Option.GetForeignKey() {
+		if !slices.ContainsFunc(declared.GetForeignKey(), func(x *rkcyv1.ForeignKey) bool {
 			return x.GetConcern() == want.GetConcern() && slices.Equal(x.GetColumn(), want.GetColumn())
 		}) {
-			return ReferenceOption(want)
+			return ForeignKeyOption(want)
 		}
 	}
 	for _, want := range r.Option.GetSizeLimit() {
@@ -149,9 +149,9 @@ func UniqueOption(u *rkcyv1.Unique) string {
 	return "unique: {" + text + "}"
 }
 
-// ReferenceOption returns a reference option as it appears in a .proto file.
-func ReferenceOption(r *rkcyv1.Reference) string {
-	return fmt.Sprintf("reference: {column: %s, concern: %q}", List(r.GetColumn()), r.GetConcern())
+// ForeignKeyOption returns a foreign_key option as it appears in a .proto file.
+func ForeignKeyOption(r *rkcyv1.ForeignKey) string {
+	return fmt.Sprintf("foreign_key: {column: %s, concern: %q}", List(r.GetColumn()), r.GetConcern())
 }
 
 // SizeLimitOption returns a size_limit option as it appears in a .proto file.
@@ -178,7 +178,7 @@ func subset(some, all []string) bool {
 }
 
 // types returns the types of the mapped columns that keep selects, by column name.
-func (u Use) types(keep func(storage.Column) bool) map[string]string {
+func (u Use) types(keep func(rkcyimpl.Column) bool) map[string]string {
 	types := map[string]string{}
 	for _, c := range u.Columns {
 		if keep(c) && (!c.Key || !u.InsertOnly) {
@@ -200,7 +200,7 @@ func (u Use) keyColumns() (names []string) {
 
 // maps reports whether the named column is mapped.
 func (u Use) maps(name string) bool {
-	return slices.ContainsFunc(u.Columns, func(c storage.Column) bool { return c.Name == name })
+	return slices.ContainsFunc(u.Columns, func(c rkcyimpl.Column) bool { return c.Name == name })
 }
 
 // reviewer collects the rules for one table.

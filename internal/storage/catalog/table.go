@@ -71,7 +71,7 @@ type Part struct {
 // Column is a column of a table.
 type Column struct {
 	Name string `json:"name"`
-	// Type is the type name, in the format of storage.Column.Type.
+	// Type is the type name, in the format of rkcyimpl.Column.Type.
 	Type    string `json:"type"`
 	NotNull bool   `json:"not_null"`
 	// Default is the default or generation expression, or "" if there is none.

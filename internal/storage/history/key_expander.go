@@ -8,6 +8,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/indextree"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -22,7 +23,7 @@ type Loader interface {
 // should also find the transactions of that user's characters. It is safe for concurrent use if its Database is.
 type KeyExpander struct {
 	// Concerns lists all Concerns, including the index Concerns.
-	Concerns []concern.Definition
+	Concerns []rkcyimpl.Concern
 	Database Loader
 }
 
@@ -67,7 +68,7 @@ const maxChildren = 500
 
 // addChildren calls add with the instances that refer to a parent.
 func (x KeyExpander) addChildren(
-	ctx context.Context, parent concern.Definition, key string, add func(concern string, keys ...string),
+	ctx context.Context, parent rkcyimpl.Concern, key string, add func(concern string, keys ...string),
 ) error {
 	for _, index := range x.Concerns {
 		if !slices.Contains(parent.ReferencedBy, index.Name) {

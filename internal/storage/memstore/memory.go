@@ -15,7 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -34,7 +34,7 @@ type Memory struct {
 	// Now is the clock by which idempotency records expire. Set it before use.
 	Now func() time.Time
 
-	mappings map[string]storage.Mapping
+	mappings map[string]rkcyimpl.Mapping
 
 	mu       sync.Mutex
 	rows     map[string]map[string]memoryRow
@@ -59,17 +59,17 @@ type rejectedChange struct {
 
 // memoryRow is an instance as encoded by its mapping.
 type memoryRow struct {
-	rows    storage.Rows
+	rows    rkcyimpl.Rows
 	version uint64
 }
 
 var _ storageapi.Target = (*Memory)(nil)
 
 // NewMemory returns an empty target.
-func NewMemory(mappings ...storage.Mapping) *Memory {
+func NewMemory(mappings ...rkcyimpl.Mapping) *Memory {
 	m := &Memory{
 		Now:      time.Now,
-		mappings: map[string]storage.Mapping{}, rows: map[string]map[string]memoryRow{}, deleted: map[string]logrecord.DeletedVersions{},
+		mappings: map[string]rkcyimpl.Mapping{}, rows: map[string]map[string]memoryRow{}, deleted: map[string]logrecord.DeletedVersions{},
 		position: storageapi.Position{Applied: map[storageapi.Partition]storageapi.AppliedOffset{}},
 	}
 	for _, mapping := range mappings {
@@ -175,7 +175,7 @@ func (m *Memory) RetryRejected(ctx context.Context) ([]storageapi.RejectedRow, e
 	return out, ctx.Err()
 }
 
-func (m *Memory) write(concern string, c *rkcyv1.Change, rows storage.Rows) {
+func (m *Memory) write(concern string, c *rkcyv1.Change, rows rkcyimpl.Rows) {
 	m.rejected = slices.DeleteFunc(m.rejected, func(p rejectedChange) bool { return p.Concern == concern && p.Key == c.GetKey() })
 	m.log = append(m.log, c)
 	if a := c.GetAfter(); a.GetVersion() == 0 {
@@ -185,19 +185,19 @@ func (m *Memory) write(concern string, c *rkcyv1.Change, rows storage.Rows) {
 	}
 }
 
-func (m *Memory) encode(concern string, c *rkcyv1.Change) (storage.Rows, error) {
+func (m *Memory) encode(concern string, c *rkcyv1.Change) (rkcyimpl.Rows, error) {
 	if m.Reject != nil {
 		if err := m.Reject(concern, c); err != nil {
-			return storage.Rows{}, err
+			return rkcyimpl.Rows{}, err
 		}
 	}
 	mapping := m.mappings[concern]
 	if c.GetAfter().GetVersion() == 0 {
-		return storage.Rows{}, nil
+		return rkcyimpl.Rows{}, nil
 	}
 	message := mapping.New()
 	if err := proto.Unmarshal(c.GetAfter().GetValue(), message); err != nil {
-		return storage.Rows{}, err
+		return rkcyimpl.Rows{}, err
 	}
 	return mapping.Rows(c.GetKey(), message)
 }

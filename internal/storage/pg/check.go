@@ -14,7 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -92,7 +92,7 @@ func (t *Target) CheckSchema(ctx context.Context) error {
 }
 
 // tableNames returns the quoted names of the required tables.
-func tableNames(mappings []storage.Mapping) []string {
+func tableNames(mappings []rkcyimpl.Mapping) []string {
 	names := slices.Clone(platformTables)
 	for _, m := range mappings {
 		names = append(names, pgtable.NameOf(m))

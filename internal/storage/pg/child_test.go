@@ -11,7 +11,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
 // worded returns an instance with n words.
@@ -35,7 +35,7 @@ func query[T any](t *testing.T, target *Target, sql string) (out T) {
 // Unchanged child rows are not rewritten, and no child row outlives its instance.
 func TestChildRows(t *testing.T) {
 	k := storagetest.NewKind()
-	target := ready(t, []storage.Mapping{k.ChildMapping("own", "own")})
+	target := ready(t, []rkcyimpl.Mapping{k.ChildMapping("own", "own")})
 	apply := func(m proto.Message, version uint64) {
 		t.Helper()
 		if err := storagetest.WriteAll(t.Context(), target, batch("own", storagetest.Put(m, version))); err != nil {
@@ -64,7 +64,7 @@ func TestChildRows(t *testing.T) {
 // Rows are written in an order that satisfies a child table's foreign key.
 func TestChildForeignKey(t *testing.T) {
 	k := storagetest.NewKind()
-	target := ready(t, []storage.Mapping{k.ChildMapping("own", "own")})
+	target := ready(t, []rkcyimpl.Mapping{k.ChildMapping("own", "own")})
 	if _, err := target.pool.Exec(t.Context(), `ALTER TABLE own_word ADD FOREIGN KEY (thing_id) REFERENCES own (id)`); err != nil {
 		t.Fatal(err)
 	}
@@ -83,7 +83,7 @@ func TestChildForeignKey(t *testing.T) {
 // A read concurrent with writes sees an instance and its child rows at the same version.
 func TestChildSnapshot(t *testing.T) {
 	k := storagetest.NewKind()
-	target := ready(t, []storage.Mapping{k.ChildMapping("own", "own")})
+	target := ready(t, []rkcyimpl.Mapping{k.ChildMapping("own", "own")})
 	done := make(chan struct{})
 	var wg sync.WaitGroup
 	desc := k.New().ProtoReflect().Descriptor().Fields()
@@ -155,7 +155,7 @@ CREATE TABLE own_note (
 		t.Errorf("got:\n%s", got)
 	}
 	dsn := devpostgres.Test(t).NewDatabase(t)
-	target := readyAt(t, Config{DSN: dsn, Mappings: []storage.Mapping{m}})
+	target := readyAt(t, Config{DSN: dsn, Mappings: []rkcyimpl.Mapping{m}})
 	if err := target.CheckSchema(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -177,7 +177,7 @@ CREATE TABLE own_note (
 	// Table names that are already in use are rejected.
 	other := k.ChildMapping("other", "own_word")
 	other.Children[0].Table = appliedOffsetTable
-	err = Config{DSN: dsn, Mappings: []storage.Mapping{m, other}}.WithDefaults().Validate()
+	err = Config{DSN: dsn, Mappings: []rkcyimpl.Mapping{m, other}}.WithDefaults().Validate()
 	for _, want := range []string{"share the table own_word", appliedOffsetTable + " is reserved for the platform"} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q is not in: %v", want, err)
@@ -190,7 +190,7 @@ func TestChildRowsOfCompositeKey(t *testing.T) {
 	k := storagetest.NewKind()
 	m := k.ChildMapping("own", "own")
 	encode, decode := m.Encode, m.Decode
-	m.Columns = append([]storage.Column{{Name: "realm", Type: "text", Key: true}}, m.Columns...)
+	m.Columns = append([]rkcyimpl.Column{{Name: "realm", Type: "text", Key: true}}, m.Columns...)
 	m.Encode = func(in proto.Message) ([]any, error) {
 		values, err := encode(in)
 		realm, id, _ := strings.Cut(fmt.Sprint(values[0]), "/")
@@ -199,7 +199,7 @@ func TestChildRowsOfCompositeKey(t *testing.T) {
 	m.Decode = func(row []any) (proto.Message, error) {
 		return decode(append([]any{fmt.Sprint(row[0], "/", row[1])}, row[2:]...))
 	}
-	target := ready(t, []storage.Mapping{m})
+	target := ready(t, []rkcyimpl.Mapping{m})
 	if err := storagetest.WriteAll(t.Context(), target, batch("own", storagetest.Put(worded(k, "eu/a", 3, 0), 1),
 		storagetest.Put(worded(k, "us/a", 2, 0), 1))); err != nil {
 		t.Fatal(err)

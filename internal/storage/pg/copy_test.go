@@ -17,7 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgwrite"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -113,7 +113,7 @@ func TestCopyWritesTheSameRowsAsUpsert(t *testing.T) {
 func TestBulkUpdateWithChildRows(t *testing.T) {
 	const n = pgwrite.ChunkRows + 100
 	k := storagetest.NewKind()
-	target := ready(t, []storage.Mapping{k.ChildMapping("own", "own")})
+	target := ready(t, []rkcyimpl.Mapping{k.ChildMapping("own", "own")})
 	logStatements(t, target, "own", "own_word")
 	withWords := func(words int) func(string, int) proto.Message {
 		return func(key string, _ int) proto.Message { return worded(k, key, words, 0) }
@@ -139,10 +139,10 @@ func TestBulkUpdateWithChildRows(t *testing.T) {
 func TestCopyWithCompositeKey(t *testing.T) {
 	k := storagetest.NewKind()
 	m := k.Mapping("pair", "pair")
-	dsn := ready(t, []storage.Mapping{m}).cfg.DSN
+	dsn := ready(t, []rkcyimpl.Mapping{m}).cfg.DSN
 	execute(t, dsn, `ALTER TABLE pair DROP CONSTRAINT pair_pkey, ADD PRIMARY KEY (id, "user")`)
 	m.Columns[1].Key = true
-	target := open(t, Config{DSN: dsn, Mappings: []storage.Mapping{m}})
+	target := open(t, Config{DSN: dsn, Mappings: []rkcyimpl.Mapping{m}})
 	logStatements(t, target, "pair")
 	changes := numbered(0, pgwrite.MinBulkRows, 1,
 		func(key string, _ int) proto.Message { return k.Thing(key, map[string]any{"user": "a/b"}) })
@@ -231,7 +231,7 @@ func TestArraysCarryCheckedValues(t *testing.T) {
 		pgtype.Boolean: "<nil> bool", pgtype.Smallint: "<nil> int32", pgtype.Integer: "<nil> int32",
 		pgtype.Bigint: "<nil> int32 int64", pgtype.Real: "<nil> float32", pgtype.Double: "<nil> float64",
 	} {
-		columns := []storage.Column{{Type: typ}}
+		columns := []rkcyimpl.Column{{Type: typ}}
 		var accepted []string
 		var rows []pgwrite.Row
 		for _, v := range []any{nil, "-1", []byte("-1"), true, int32(-1), int64(-1), float32(-1), float64(-1), -1} {

@@ -17,7 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
@@ -105,7 +105,7 @@ func (t *Target) DraftIndexes(ctx context.Context) (string, error) {
 		return "", pgclient.SchemaError(err)
 	}
 	var up, down strings.Builder
-	add := func(m storage.Mapping, table, definition string) {
+	add := func(m rkcyimpl.Mapping, table, definition string) {
 		name := pgtype.Quote(fmt.Sprintf("%.40s_%08x_idx", m.Table, crc32.ChecksumIEEE([]byte(table+definition))))
 		how := "CONCURRENTLY "
 		if slices.Contains(partitioned, table) {
@@ -149,16 +149,16 @@ func (t *Target) DraftIndexes(ctx context.Context) (string, error) {
 
 // usesColumn reports whether a column belongs to a field or to the platform.
 func usesColumn(w pgtable.WantedTable, f found) bool {
-	return strings.HasPrefix(f.name, "rkcy_") || slices.ContainsFunc(w.Columns, func(c storage.Column) bool { return c.Name == f.name })
+	return strings.HasPrefix(f.name, "rkcy_") || slices.ContainsFunc(w.Columns, func(c rkcyimpl.Column) bool { return c.Name == f.name })
 }
 
 // abandonedColumns returns the names of the columns that have no field, except for those whose field may have been renamed.
 func abandonedColumns(w pgtable.WantedTable, have []found) (names []string) {
-	missing := slices.DeleteFunc(spelledColumns(w), func(c storage.Column) bool {
+	missing := slices.DeleteFunc(spelledColumns(w), func(c rkcyimpl.Column) bool {
 		return slices.ContainsFunc(have, func(f found) bool { return f.name == c.Name })
 	})
 	for _, f := range have {
-		if !usesColumn(w, f) && !slices.ContainsFunc(missing, func(c storage.Column) bool { return alike(c.Type, f.typ) }) {
+		if !usesColumn(w, f) && !slices.ContainsFunc(missing, func(c rkcyimpl.Column) bool { return alike(c.Type, f.typ) }) {
 			names = append(names, f.name)
 		}
 	}
@@ -166,7 +166,7 @@ func abandonedColumns(w pgtable.WantedTable, have []found) (names []string) {
 }
 
 // emptyInstance returns an instance in which every column is empty. A composite key still needs its separators.
-func emptyInstance(m storage.Mapping) proto.Message {
+func emptyInstance(m rkcyimpl.Mapping) proto.Message {
 	instance := m.New().ProtoReflect()
 	fields := instance.Descriptor().Fields()
 	for i := range fields.Len() {
@@ -183,22 +183,22 @@ WHERE c.oid = to_regclass(quote_ident(c.relname)) AND c.relkind IN ('r', 'p') AN
 AND NOT starts_with(c.relname, 'rkcy_') AND NOT ` + isIndexTable + ` ORDER BY 1`
 
 // findOrphanTables returns the tables that once belonged to a Concern but are in no current mapping.
-func findOrphanTables(ctx context.Context, db pgtable.Querier, mappings []storage.Mapping) ([]string, error) {
-	rows, err := db.Query(ctx, readOrphanTables, storage.VersionColumn)
+func findOrphanTables(ctx context.Context, db pgtable.Querier, mappings []rkcyimpl.Mapping) ([]string, error) {
+	rows, err := db.Query(ctx, readOrphanTables, rkcyimpl.VersionColumn)
 	if err != nil {
 		return nil, err
 	}
 	tables, err := pgx.CollectRows(rows, pgx.RowTo[string])
 	return slices.DeleteFunc(tables, func(name string) bool {
-		return slices.ContainsFunc(mappings, func(m storage.Mapping) bool { return m.Schema == "" && m.Table == name })
+		return slices.ContainsFunc(mappings, func(m rkcyimpl.Mapping) bool { return m.Schema == "" && m.Table == name })
 	}), err
 }
 
 // spelledColumns returns the columns with conventional short type names, such as timestamptz.
-func spelledColumns(w pgtable.WantedTable) []storage.Column {
+func spelledColumns(w pgtable.WantedTable) []rkcyimpl.Column {
 	out := slices.Clone(w.Columns)
 	for i := range out {
-		if out[i].Name == storage.TimeColumn {
+		if out[i].Name == rkcyimpl.TimeColumn {
 			out[i].Type = timestamp
 		}
 	}

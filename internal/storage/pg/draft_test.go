@@ -22,7 +22,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -37,7 +37,7 @@ func TestDraft(t *testing.T) {
 			optional bytes some = 12;`)
 	after.Columns[2].Index, after.Indexes = true, []string{"name, (COALESCE(title, '')) DESC, id DESC"}
 	dsn := devpostgres.Test(t).NewDatabase(t)
-	open := func(mappings ...storage.Mapping) *pg.Target {
+	open := func(mappings ...rkcyimpl.Mapping) *pg.Target {
 		t.Helper()
 		o, err := pg.Open(pg.Config{DSN: dsn, Mappings: mappings})
 		if err != nil {
@@ -137,7 +137,7 @@ func TestDraftFlagsPossibleRenames(t *testing.T) {
 	before, parseBefore := hero(t, "string id = 1; int32 coins = 2; string name = 3;")
 	after, parseAfter := hero(t, "string id = 1; int64 gold = 2; string name = 3; string title = 4;")
 	dsn := devpostgres.Test(t).NewDatabase(t)
-	open := func(m storage.Mapping) *pg.Target { return openOne(t, dsn, m) }
+	open := func(m rkcyimpl.Mapping) *pg.Target { return openOne(t, dsn, m) }
 	migrations := fstest.MapFS{"00001_first.sql": {Data: []byte("-- +goose Up\n" + pg.Schema(before))}}
 	migrate := func() error {
 		_, err := pgmigrate.Up(t.Context(), dsn, migrations, nil)
@@ -152,7 +152,7 @@ func TestDraftFlagsPossibleRenames(t *testing.T) {
 	}); err != nil {
 		t.Fatal(err)
 	}
-	finish := func(m storage.Mapping, file string, replace ...string) {
+	finish := func(m rkcyimpl.Mapping, file string, replace ...string) {
 		t.Helper()
 		text, err := open(m).Draft(t.Context())
 		if err != nil {
@@ -201,12 +201,12 @@ func TestDraftFlagsPossibleRenames(t *testing.T) {
 }
 
 func TestDraftSuspectsNoRenameOfPlatformTables(t *testing.T) {
-	table := func(name string) storage.Mapping {
+	table := func(name string) rkcyimpl.Mapping {
 		m, _ := hero(t, "string id = 1; string name = 2;")
 		m.Table = name
 		return m
 	}
-	for added, unused := range map[string][]storage.Mapping{
+	for added, unused := range map[string][]rkcyimpl.Mapping{
 		"hero":     {storageapi.ListMapping("quest_queue", nil), storageapi.UniqueMapping("quest_name", nil), table("rkcy_job")},
 		"rkcy_job": {table("hero")},
 	} {
@@ -217,7 +217,7 @@ func TestDraftSuspectsNoRenameOfPlatformTables(t *testing.T) {
 		if _, err := pgmigrate.Up(t.Context(), dsn, fstest.MapFS{"00001_unused.sql": {Data: []byte(schema)}}, nil); err != nil {
 			t.Fatal(err)
 		}
-		target, err := pg.Open(pg.Config{DSN: dsn, Mappings: []storage.Mapping{table(added)}})
+		target, err := pg.Open(pg.Config{DSN: dsn, Mappings: []rkcyimpl.Mapping{table(added)}})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -242,7 +242,7 @@ func TestDraftAddsPlatformColumnsToExistingTable(t *testing.T) {
 	if _, err := pgmigrate.Up(t.Context(), dsn, migrations, nil); err != nil {
 		t.Fatal(err)
 	}
-	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: []storage.Mapping{m}})
+	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: []rkcyimpl.Mapping{m}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -272,7 +272,7 @@ func TestDraftKeepsColumnOfRemovedField(t *testing.T) {
 	if _, err := pgmigrate.Up(t.Context(), dsn, migrations, nil); err != nil {
 		t.Fatal(err)
 	}
-	open := func(m storage.Mapping) *pg.Target { return openOne(t, dsn, m) }
+	open := func(m rkcyimpl.Mapping) *pg.Target { return openOne(t, dsn, m) }
 	target := open(after)
 	text, err := target.Draft(t.Context())
 	if err != nil {

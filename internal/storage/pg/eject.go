@@ -11,7 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -27,7 +27,7 @@ const (
 //
 // writer is a database role used only by storage workers. If it is "", the guard prevents mistakes
 // but can be bypassed deliberately. Use Grant to run the statements and Eject to undo them.
-func Guards(mappings []storage.Mapping, writer string) []string {
+func Guards(mappings []rkcyimpl.Mapping, writer string) []string {
 	statements := []string{`CREATE OR REPLACE FUNCTION ` + guardFunction +
 		`() RETURNS trigger LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN
@@ -55,7 +55,7 @@ END $$`}
 const readOwnTables = `SELECT format('%I.%I', n.nspname, c.relname) FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
 WHERE c.relnamespace = (SELECT relnamespace FROM pg_class WHERE oid = '` + pgtable.PositionTable + `'::regclass) AND c.relkind IN ('r', 'p')
 AND (c.relname = ANY($1) OR starts_with(c.relname, 'rkcy_')
-    AND ARRAY['value', '` + storage.VersionColumn + `']::name[] <@ ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = c.oid))
+    AND ARRAY['value', '` + rkcyimpl.VersionColumn + `']::name[] <@ ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = c.oid))
 ORDER BY 1`
 
 // readOwnFunctions lists the functions named in $1 that are in the schema of the position table.

@@ -19,17 +19,17 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // hero returns the mapping that the generator would produce for one version of a message.
-func hero(t *testing.T, fields string) (m storage.Mapping, parse func(json string) proto.Message) {
+func hero(t *testing.T, fields string) (m rkcyimpl.Mapping, parse func(json string) proto.Message) {
 	t.Helper()
 	return heroAt(t, fields, "string city = 1;")
 }
 
-func heroAt(t *testing.T, fields, place string) (m storage.Mapping, parse func(json string) proto.Message) {
+func heroAt(t *testing.T, fields, place string) (m rkcyimpl.Mapping, parse func(json string) proto.Message) {
 	t.Helper()
 	compiler := protocompile.Compiler{
 		Resolver: protocompile.WithStandardImports(&protocompile.SourceResolver{
@@ -44,7 +44,7 @@ func heroAt(t *testing.T, fields, place string) (m storage.Mapping, parse func(j
 		t.Fatal(err)
 	}
 	desc := files[0].Messages().ByName("Hero")
-	m = storage.Mapping{Concern: "hero", Table: "hero", New: func() proto.Message { return dynamicpb.NewMessage(desc) }}
+	m = rkcyimpl.Mapping{Concern: "hero", Table: "hero", New: func() proto.Message { return dynamicpb.NewMessage(desc) }}
 	var numbers []protowire.Number
 	for i := range desc.Fields().Len() {
 		fd := desc.Fields().Get(i)
@@ -52,7 +52,7 @@ func heroAt(t *testing.T, fields, place string) (m storage.Mapping, parse func(j
 			continue
 		}
 		numbers = append(numbers, fd.Number())
-		c := storage.Column{Name: string(fd.Name()), Type: pgtype.Type(fd), Key: fd.Number() == 1, NotNull: !pgtype.Nullable(fd)}
+		c := rkcyimpl.Column{Name: string(fd.Name()), Type: pgtype.Type(fd), Key: fd.Number() == 1, NotNull: !pgtype.Nullable(fd)}
 		if pgtype.Textual(fd) {
 			c.Type, c.Text = pgtype.Described(fd)[0].GetType(), true
 		}
@@ -91,7 +91,7 @@ func TestSchemaEvolution(t *testing.T) {
 		}
 	}
 	exec(pg.Schema(before))
-	target := func(m storage.Mapping) *pg.Target { return openOne(t, dsn, m) }
+	target := func(m rkcyimpl.Mapping) *pg.Target { return openOne(t, dsn, m) }
 	old, next := target(before), target(after)
 	put := func(o *pg.Target, version uint64, h proto.Message) {
 		t.Helper()
@@ -103,7 +103,7 @@ func TestSchemaEvolution(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	want := func(o *pg.Target, m storage.Mapping, id string, want proto.Message) {
+	want := func(o *pg.Target, m rkcyimpl.Mapping, id string, want proto.Message) {
 		t.Helper()
 		found, err := o.Load(t.Context(), "hero", []string{id})
 		if err != nil {
@@ -163,7 +163,7 @@ func TestFieldsOfNewerPrograms(t *testing.T) {
 	if _, err := conn.Exec(t.Context(), pg.Schema(before)); err != nil {
 		t.Fatal(err)
 	}
-	old, err := pg.Open(pg.Config{DSN: dsn, Mappings: []storage.Mapping{before}})
+	old, err := pg.Open(pg.Config{DSN: dsn, Mappings: []rkcyimpl.Mapping{before}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -191,9 +191,9 @@ func TestFieldsOfNewerPrograms(t *testing.T) {
 }
 
 // openOne opens a target with a single table until the test ends.
-func openOne(t *testing.T, dsn string, m storage.Mapping) *pg.Target {
+func openOne(t *testing.T, dsn string, m rkcyimpl.Mapping) *pg.Target {
 	t.Helper()
-	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: []storage.Mapping{m}})
+	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: []rkcyimpl.Mapping{m}})
 	if err != nil {
 		t.Fatal(err)
 	}

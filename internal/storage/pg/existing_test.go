@@ -9,7 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
 // pieces holds the fragments from which random values are built, by type.
@@ -67,7 +67,7 @@ func TestFormsMatchPostgreSQLOutput(t *testing.T) {
 				texts = append(texts, fmt.Sprintf("%d.%0*de%d", r.IntN(2000)-1000, r.IntN(5)+1, r.IntN(100), r.IntN(9)-4))
 			}
 		}
-		c := storage.Column{Name: "v", Type: typ, Text: true}
+		c := rkcyimpl.Column{Name: "v", Type: typ, Text: true}
 		execute(t, target.cfg.DSN, `DROP TABLE IF EXISTS v; CREATE TABLE v (v `+typ+`)`)
 		held := 0
 		for _, text := range texts {

@@ -16,7 +16,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pglist"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
 // modelColumn describes a column to an evaluator of lists that shares no code with the target. All values are text.
@@ -300,7 +300,7 @@ func TestFilterForSetFields(t *testing.T) {
 	nested := part(k, "x", 0)
 	nested.Set(nested.Descriptor().Fields().ByName("raw"), protoreflect.ValueOfBytes([]byte{1}))
 	nested.Mutable(nested.Descriptor().Fields().ByName("parts")).List().Append(protoreflect.ValueOfMessage(part(k, "y", 1)))
-	target := ready(t, []storage.Mapping{k.Mapping("thing", "thing")})
+	target := ready(t, []rkcyimpl.Mapping{k.Mapping("thing", "thing")})
 	writeChanges(t, target, batch("thing", storagetest.Put(k.Thing("b", nil), 1),
 		storagetest.Put(k.Thing("c", map[string]any{"part": part(k, "", 0)}), 1),
 		storagetest.Put(k.Thing("a", map[string]any{"user": "u", "flag": true, "huge": uint64(1), "raw": []byte{0}, "part": nested}), 1)))

@@ -13,7 +13,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pglist"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -54,7 +54,7 @@ func TestTypeScriptQueriesWorkInBothLists(t *testing.T) {
 		}
 		changes = append(changes, storagetest.Put(m, 1))
 	}
-	target := ready(t, []storage.Mapping{k.Mapping("sample", "sample")})
+	target := ready(t, []rkcyimpl.Mapping{k.Mapping("sample", "sample")})
 	writeChanges(t, target, batch("sample", append(changes, storagetest.Put(k.Thing("f", nil), 1))...))
 	list := func(filter, orderBy string) []string {
 		in := pglist.Request{Concern: "sample", Filter: filter, OrderBy: orderBy, PageSize: 4}

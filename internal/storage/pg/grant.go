@@ -14,7 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -36,7 +36,7 @@ func GrantsOnSchema(r Roles) []string {
 
 // Grants returns the statements that the Migration role must run after each migration. They give
 // the other roles the minimum privileges that they need.
-func Grants(mappings []storage.Mapping, r Roles) []string {
+func Grants(mappings []rkcyimpl.Mapping, r Roles) []string {
 	tables := map[string]bool{}
 	for _, m := range mappings {
 		tables[pgtable.NameOf(m)] = true

@@ -9,7 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
 const (
@@ -94,7 +94,7 @@ END $rkcy$`, literal("", table), function, literal("", concern),
 
 // ownGuards returns the quoted names of the tables that are not imported, and for each the statement
 // that creates its guard.
-func ownGuards(mappings []storage.Mapping) (tables []string, create map[string]string) {
+func ownGuards(mappings []rkcyimpl.Mapping) (tables []string, create map[string]string) {
 	create = map[string]string{}
 	for _, m := range mappings {
 		if m.Existing {

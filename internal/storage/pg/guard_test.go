@@ -9,7 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
 func wantUnguarded(t *testing.T, target *Target, want int) {
@@ -38,7 +38,7 @@ func wantGuarded(t *testing.T, target *Target, sql string, want bool) {
 
 // The platform's own writes pass the guards.
 func TestConformanceWithGuards(t *testing.T) {
-	storagetest.Run(t, func(t *testing.T, mappings []storage.Mapping) storagetest.Target {
+	storagetest.Run(t, func(t *testing.T, mappings []rkcyimpl.Mapping) storagetest.Target {
 		target := ready(t, mappings)
 		installGuards(t, target)
 		return target
@@ -88,7 +88,7 @@ ALTER TABLE first ALTER "order" TYPE bigint, DROP big;`)}
 }
 
 func TestGuardCoversPartitions(t *testing.T) {
-	target := ready(t, []storage.Mapping{storagetest.NewKind().Mapping("thing", "thing")})
+	target := ready(t, []rkcyimpl.Mapping{storagetest.NewKind().Mapping("thing", "thing")})
 	key := pgtable.Quote(target.cfg.Mappings[0].KeyColumns()[0].Name)
 	execute(t, target.cfg.DSN, `ALTER TABLE thing RENAME TO old; CREATE TABLE thing (LIKE old INCLUDING ALL) PARTITION BY LIST (`+key+`);
 CREATE TABLE early PARTITION OF thing FOR VALUES IN ('b')`)

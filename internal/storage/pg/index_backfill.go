@@ -13,7 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -83,7 +83,7 @@ func (t *Target) CompleteValues(ctx context.Context, at storageapi.Position, onl
 }
 
 // addMark gives an index its first mark, unless it has one.
-func (t *Target) addMark(ctx context.Context, index storage.Mapping, state string, total int64) error {
+func (t *Target) addMark(ctx context.Context, index rkcyimpl.Mapping, state string, total int64) error {
 	return t.transact(ctx, func(tx pgx.Tx) error {
 		work := &pgx.Batch{}
 		work.Queue(lockPosition)
@@ -94,7 +94,7 @@ func (t *Target) addMark(ctx context.Context, index storage.Mapping, state strin
 }
 
 // backfill fills an index table in steps, each of which saves its progress. Several processes can take turns.
-func (t *Target) backfill(ctx context.Context, index storage.Mapping, at storageapi.Position, onlySmall bool) error {
+func (t *Target) backfill(ctx context.Context, index rkcyimpl.Mapping, at storageapi.Position, onlySmall bool) error {
 	var rows int64
 	source := pgtable.NameOf(index.Index.Of)
 	// The planner's estimate is missing or too low for a table that was just loaded, and a full count would be slow.
@@ -130,7 +130,7 @@ FROM pg_class WHERE oid = to_regclass($1)`, source, smallTable+1)
 // The steps need no common snapshot, because a transaction that changes an indexed field must load the entry, which fails
 // until the backfill has ended.
 type fill struct {
-	index storage.Mapping
+	index rkcyimpl.Mapping
 	// The next fields are the columns of the index's mark. done counts each row when it is read, and again when it is listed.
 	cursor      *string
 	changed     bool
@@ -235,7 +235,7 @@ func (f *fill) readRows(ctx context.Context, tx pgx.Tx) error {
 
 // selectAfter returns the query for the next fillStep rows after a key, in the order of the primary key. If the key is
 // empty, it selects the first ones.
-func selectAfter(m storage.Mapping, key string) (query string, args []any) {
+func selectAfter(m rkcyimpl.Mapping, key string) (query string, args []any) {
 	var columns, values []string
 	for i, c := range m.KeyColumns() {
 		columns = append(columns, "t."+pgtable.Quote(c.Name)) // the name alone would mean the output column, which may be text
@@ -264,11 +264,11 @@ func (f *fill) undo(ctx context.Context, tx pgx.Tx) error {
 	return tx.SendBatch(ctx, work).Close()
 }
 
-func addValues(ctx context.Context, tx pgx.Tx, index storage.Mapping, values, owners []string) error {
+func addValues(ctx context.Context, tx pgx.Tx, index rkcyimpl.Mapping, values, owners []string) error {
 	table := pgtable.Quote(index.Table)
 	_, err := tx.Exec(ctx, fmt.Sprintf(
 		`INSERT INTO %s (value, owner, %s, %s) SELECT u.value, u.owner, 1, now() FROM unnest($1::text[], $2::text[]) AS u(value, owner)
-ON CONFLICT (value) DO NOTHING`, table, storage.VersionColumn, storage.TimeColumn), values, owners)
+ON CONFLICT (value) DO NOTHING`, table, rkcyimpl.VersionColumn, rkcyimpl.TimeColumn), values, owners)
 	if err != nil {
 		return err
 	}

@@ -10,7 +10,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -57,7 +57,7 @@ type listFiller struct {
 
 // buildLists turns about fillStep staged entries into whole lists, and returns their number. If all is true, it takes all
 // entries, and also verifies the pages that the table has already.
-func buildLists(ctx context.Context, tx pgx.Tx, index storage.Mapping, all bool) (listed int64, err error) {
+func buildLists(ctx context.Context, tx pgx.Tx, index rkcyimpl.Mapping, all bool) (listed int64, err error) {
 	f := &listFiller{tx: tx, table: pgtable.Quote(index.Table)}
 	limit := int64(fillStep)
 	work := &pgx.Batch{}
@@ -84,7 +84,7 @@ func buildLists(ctx context.Context, tx pgx.Tx, index storage.Mapping, all bool)
 }
 
 // fillAll completes the lists of the cursor's entries.
-func (f *listFiller) fillAll(ctx context.Context, index storage.Mapping) error {
+func (f *listFiller) fillAll(ctx context.Context, index rkcyimpl.Mapping) error {
 	mismatch := func(what string) error {
 		return txn.Errorf(errcode.FailedPrecondition,
 			"%s of index %s does not match the rows of table %s; restore the database from a backup, or drop the index",
@@ -161,7 +161,7 @@ func (f *listFiller) fill(ctx context.Context, first listedRow) error {
 
 func (f *listFiller) flush(ctx context.Context) error {
 	_, err := f.tx.Exec(ctx, fmt.Sprintf("INSERT INTO %s (value, entries, %s, %s) SELECT *, 1, now() FROM unnest($1::text[], $2::bytea[])",
-		f.table, storage.VersionColumn, storage.TimeColumn), f.keys, f.contents)
+		f.table, rkcyimpl.VersionColumn, rkcyimpl.TimeColumn), f.keys, f.contents)
 	f.keys, f.contents = f.keys[:0], f.contents[:0]
 	return err
 }

@@ -10,14 +10,14 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pglist"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
 // A backfill refuses a list that contradicts the rows.
 func TestBackfillOfListsMatchesRows(t *testing.T) {
 	k := storagetest.NewKind()
 	mappings := uniqueUsers(k)
-	mappings[1] = storageapi.ListMapping(storagetest.Names, &storage.IndexSource{
+	mappings[1] = storageapi.ListMapping(storagetest.Names, &rkcyimpl.IndexSource{
 		Of: mappings[0], Value: mappings[1].Index.Value, Order: func(proto.Message) []byte { return []byte{0, 1} },
 	})
 	cfg := Config{DSN: devpostgres.Test(t).NewDatabase(t), Mappings: mappings}

@@ -12,7 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -164,7 +164,7 @@ func TakeDifferences(ctx context.Context, t *Target, index string) (some []Diffe
 }
 
 // collectEntries adds the entries that an index has, and those that it should have, to the temporary table.
-func (c *Comparison) collectEntries(ctx context.Context, tx pgx.Tx, index storage.Mapping) error {
+func (c *Comparison) collectEntries(ctx context.Context, tx pgx.Tx, index rkcyimpl.Mapping) error {
 	insert := func(rows indexedRows, stale bool) error {
 		_, err := tx.Exec(ctx, insertEntries, rows.values, rows.orders, rows.keys, stale)
 		return err
@@ -212,7 +212,7 @@ func (c *Comparison) collectEntries(ctx context.Context, tx pgx.Tx, index storag
 }
 
 // ErrDuplicate returns the error for two rows that have the same value in a unique field.
-func ErrDuplicate(index storage.Mapping, one, other string) error {
+func ErrDuplicate(index rkcyimpl.Mapping, one, other string) error {
 	return txn.Errorf(errcode.FailedPrecondition, "table %s: %s must be unique, but rows %q and %q have the same value",
 		index.Index.Of.Table, index.Index.Field, one, other)
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
 const (
@@ -19,7 +19,7 @@ const (
 WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND NOT starts_with(attname, 'rkcy_'))`
 	// readIndexTables lists those of the given tables that belong to an index.
 	readIndexTables = `SELECT t.name FROM unnest($1::text[]) AS t(name) JOIN pg_class c ON c.oid = to_regclass(t.name)
-JOIN pg_attribute a ON a.attrelid = c.oid AND a.attname = '` + storage.VersionColumn + `' WHERE ` + isIndexTable
+JOIN pg_attribute a ON a.attrelid = c.oid AND a.attname = '` + rkcyimpl.VersionColumn + `' WHERE ` + isIndexTable
 )
 
 // DropIndex drops the table of an index that the program lacks, and reports whether there was one. A dry run fails in the
@@ -27,7 +27,7 @@ JOIN pg_attribute a ON a.attrelid = c.oid AND a.attname = '` + storage.VersionCo
 func (t *Target) DropIndex(ctx context.Context, index string, dryRun bool) (found bool, _ error) {
 	var names []string
 	for _, existing := range []bool{false, true} {
-		name := pgtable.NameOf(storage.Mapping{Table: pgtype.IndexTable(index, existing)})
+		name := pgtable.NameOf(rkcyimpl.Mapping{Table: pgtype.IndexTable(index, existing)})
 		if !slices.Contains(tableNames(t.cfg.Mappings), name) {
 			names = append(names, name)
 		}

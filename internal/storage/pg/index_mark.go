@@ -11,7 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgwrite"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
 // The statements that maintain the marks of the indexes; see docs/design/indexes.md#the-completeness-mark.
@@ -94,8 +94,8 @@ func queueMarks(s *pgtable.Set, work *pgx.Batch, u *storageapi.Update, changes [
 // queueResetMarks prepares the indexes for a new log, which starts with active ones. Those that are not complete become
 // stale, so they are rebuilt before they are used. So does one that this program lacks, because the new log will not
 // maintain it.
-func queueResetMarks(work *pgx.Batch, mappings []storage.Mapping) {
-	indexes := slices.DeleteFunc(slices.Clone(mappings), func(m storage.Mapping) bool { return m.Index == nil })
+func queueResetMarks(work *pgx.Batch, mappings []rkcyimpl.Mapping) {
+	indexes := slices.DeleteFunc(slices.Clone(mappings), func(m rkcyimpl.Mapping) bool { return m.Index == nil })
 	names := []string{}                                                         // a nil slice would be NULL
 	work.Queue(passGuard + ", set_config('" + workerSetting + "', 'on', true)") // or the guards would mark every index
 	// Unfinished builds and backfills start over. Without its mark, the table of a backfill is emptied below.

@@ -14,7 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -32,7 +32,7 @@ var (
 )
 
 // checkRows returns an error unless the table of m has all changes up to the given position.
-func checkRows(ctx context.Context, tx pgx.Tx, m storage.Mapping, at storageapi.Position) error {
+func checkRows(ctx context.Context, tx pgx.Tx, m rkcyimpl.Mapping, at storageapi.Position) error {
 	var p storageapi.Position
 	err := tx.QueryRow(ctx, selectBinding).Scan(&p.Log.Platform, &p.Log.Environment, &p.Log.ID, &p.CutNumber, &p.Diverged)
 	if err != nil && !errors.Is(err, pgx.ErrNoRows) {
@@ -57,7 +57,7 @@ type indexedRows struct {
 }
 
 // add adds an instance, unless it is not indexed.
-func (r *indexedRows) add(index storage.Mapping, key string, m proto.Message) error {
+func (r *indexedRows) add(index rkcyimpl.Mapping, key string, m proto.Message) error {
 	value, order, err := PositionIn(index, key, m)
 	if err == nil && value != "" {
 		r.keys, r.values, r.orders = append(r.keys, key), append(r.values, value), append(r.orders, order)
@@ -67,7 +67,7 @@ func (r *indexedRows) add(index storage.Mapping, key string, m proto.Message) er
 
 // PositionIn returns the unique value of an instance or the key of the root of its list, and its sort key. The value is
 // empty if the instance is not indexed. The error says why the index cannot hold it.
-func PositionIn(index storage.Mapping, key string, m proto.Message) (value string, order []byte, _ error) {
+func PositionIn(index rkcyimpl.Mapping, key string, m proto.Message) (value string, order []byte, _ error) {
 	source := index.Index
 	if value = source.Value(m); value == "" {
 		return "", nil, nil
@@ -97,7 +97,7 @@ func PositionIn(index storage.Mapping, key string, m proto.Message) (value strin
 
 // scanInstances passes the decoded rows of a table to fn in batches, without their child rows. The columns in absent are
 // read as NULL.
-func scanInstances(ctx context.Context, tx pgx.Tx, m storage.Mapping, absent []string, fn func([]string, []proto.Message) error) error {
+func scanInstances(ctx context.Context, tx pgx.Tx, m rkcyimpl.Mapping, absent []string, fn func([]string, []proto.Message) error) error {
 	return inBatches(ctx, tx, selectColumns(m, absent), pgx.CollectableRow.Values, func(rows [][]any) error {
 		keys, instances, err := decodeRows(m, rows)
 		if err != nil {
@@ -108,7 +108,7 @@ func scanInstances(ctx context.Context, tx pgx.Tx, m storage.Mapping, absent []s
 }
 
 // selectColumns returns the query for decodeRows. The table has the alias t.
-func selectColumns(m storage.Mapping, absent []string) string {
+func selectColumns(m rkcyimpl.Mapping, absent []string) string {
 	columns := make([]string, len(m.Columns))
 	for i, c := range m.Columns {
 		columns[i] = pgtable.ReadAs(c, pgtable.Quote(c.Name))
@@ -119,7 +119,7 @@ func selectColumns(m storage.Mapping, absent []string) string {
 	return fmt.Sprintf("SELECT %s FROM %s AS t", strings.Join(columns, ", "), pgtable.NameOf(m))
 }
 
-func decodeRows(m storage.Mapping, rows [][]any) (keys []string, instances []proto.Message, err error) {
+func decodeRows(m rkcyimpl.Mapping, rows [][]any) (keys []string, instances []proto.Message, err error) {
 	keys, instances = make([]string, len(rows)), make([]proto.Message, len(rows))
 	for i, row := range rows {
 		keys[i] = m.KeyOf(row)

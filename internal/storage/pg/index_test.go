@@ -16,17 +16,17 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // uniqueUsers returns mappings in which the user field is unique, ignoring case.
-func uniqueUsers(k storagetest.Kind) []storage.Mapping {
+func uniqueUsers(k storagetest.Kind) []rkcyimpl.Mapping {
 	first := k.Mapping(storagetest.First, "first")
-	return []storage.Mapping{first, storageapi.UniqueMapping(storagetest.Names,
-		&storage.IndexSource{Of: first, Field: "user", Value: func(m proto.Message) string {
+	return []rkcyimpl.Mapping{first, storageapi.UniqueMapping(storagetest.Names,
+		&rkcyimpl.IndexSource{Of: first, Field: "user", Value: func(m proto.Message) string {
 			r := m.ProtoReflect()
 			return strings.ToLower(r.Get(r.Descriptor().Fields().ByName("user")).String())
 		}})}
@@ -238,8 +238,8 @@ func TestLargeTableIsBackfilledInSteps(t *testing.T) {
 	k, ctx := storagetest.NewKind(), t.Context()
 	first := k.Mapping(storagetest.First, "first")
 	read, interrupt := 0, func() {}
-	cfg := Config{DSN: devpostgres.Test(t).NewDatabase(t), Mappings: []storage.Mapping{first, storageapi.ListMapping(lists,
-		&storage.IndexSource{Of: first, Layout: "test", Value: func(m proto.Message) string {
+	cfg := Config{DSN: devpostgres.Test(t).NewDatabase(t), Mappings: []rkcyimpl.Mapping{first, storageapi.ListMapping(lists,
+		&rkcyimpl.IndexSource{Of: first, Layout: "test", Value: func(m proto.Message) string {
 			read++
 			if read == 2*fillStep+1 {
 				interrupt()

@@ -12,11 +12,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
 func TestTableVersionChangesWheneverOtherProgramsMayHaveInserted(t *testing.T) {
-	mappings := []storage.Mapping{storagetest.NewKind().Mapping("thing", "thing")}
+	mappings := []rkcyimpl.Mapping{storagetest.NewKind().Mapping("thing", "thing")}
 	target := ready(t, mappings)
 	last := ""
 	want := func(after string, present, changed bool) {
@@ -72,9 +72,9 @@ func TestTableVersionChangesWheneverOtherProgramsMayHaveInserted(t *testing.T) {
 
 func TestInsertOnlyTableNeedsNoGuardForItsFilter(t *testing.T) {
 	m := storagetest.NewKind().Mapping("thing", "thing")
-	dsn := ready(t, []storage.Mapping{m}).cfg.DSN
+	dsn := ready(t, []rkcyimpl.Mapping{m}).cfg.DSN
 	m.Existing, m.InsertOnly = true, true
-	target := open(t, Config{DSN: dsn, Mappings: []storage.Mapping{m}})
+	target := open(t, Config{DSN: dsn, Mappings: []rkcyimpl.Mapping{m}})
 	if tableVersions, err := target.TableVersions(t.Context()); err != nil || tableVersions["thing"] == "" {
 		t.Errorf("table versions %v (%v), want one for the table", tableVersions, err)
 	}
@@ -99,7 +99,7 @@ CREATE TABLE stock_0 PARTITION OF stock FOR VALUES WITH (MODULUS 1, REMAINDER 0)
 	if err := scan(); err == nil || found > 0 {
 		t.Errorf("without the guard, the scan has found %d keys (%v)", found, err)
 	}
-	if err := Grant(t.Context(), target.cfg.DSN, Guards([]storage.Mapping{m}, "")); err != nil {
+	if err := Grant(t.Context(), target.cfg.DSN, Guards([]rkcyimpl.Mapping{m}, "")); err != nil {
 		t.Fatal(err)
 	}
 	if err := scan(); err != nil || found != 1 {
@@ -112,7 +112,7 @@ func TestKeyScanCanStartWithRecentRows(t *testing.T) {
 	m := existing(t, "stock", "id integer key", "amount integer")
 	target := withTables(t, devpostgres.Test(t).NewDatabase(t), `CREATE TABLE stock (id int PRIMARY KEY, amount int NOT NULL);
 INSERT INTO stock SELECT n, 0 FROM generate_series(1, `+strconv.Itoa(rows)+`) n;`, m)
-	if err := Grant(t.Context(), target.cfg.DSN, Guards([]storage.Mapping{m}, "")); err != nil {
+	if err := Grant(t.Context(), target.cfg.DSN, Guards([]rkcyimpl.Mapping{m}, "")); err != nil {
 		t.Fatal(err)
 	}
 	var keys []string
@@ -139,7 +139,7 @@ INSERT INTO stock SELECT n, 0 FROM generate_series(1, `+strconv.Itoa(rows)+`) n;
 func TestKeyScansLeaveConnectionsForLoads(t *testing.T) {
 	kind := storagetest.NewKind()
 	target := readyAt(t, Config{
-		DSN: devpostgres.Test(t).NewDatabase(t), Mappings: []storage.Mapping{kind.Mapping("thing", "thing")},
+		DSN: devpostgres.Test(t).NewDatabase(t), Mappings: []rkcyimpl.Mapping{kind.Mapping("thing", "thing")},
 		MaxConns: 2, LoadTimeout: time.Minute,
 	})
 	if err := storagetest.WriteAll(t.Context(), target, batch("thing", storagetest.Put(kind.Thing("a", nil), 1))); err != nil {

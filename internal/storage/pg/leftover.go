@@ -11,7 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
 // A table may have columns and indexes that somebody has added by hand. Only the recorded models tell which ones belong
@@ -28,11 +28,11 @@ func (t *Target) readModels(ctx context.Context) (*pgtable.RecordedModels, error
 
 // mapsColumn reports whether the model has a column with the given name.
 func mapsColumn(m *pgtable.Model, name string) bool {
-	return slices.ContainsFunc(m.Columns, func(c storage.Column) bool { return c.Name == name })
+	return slices.ContainsFunc(m.Columns, func(c rkcyimpl.Column) bool { return c.Name == name })
 }
 
 // hadField reports whether another release has stored a field in a column of a mapping's own table.
-func hadField(r *pgtable.RecordedModels, m storage.Mapping, column string) bool {
+func hadField(r *pgtable.RecordedModels, m rkcyimpl.Mapping, column string) bool {
 	return slices.ContainsFunc(r.Others[m.Concern], func(o *pgtable.Model) bool {
 		return o.TableName() == pgtable.NameOf(m) && mapsColumn(o, column)
 	})
@@ -40,7 +40,7 @@ func hadField(r *pgtable.RecordedModels, m storage.Mapping, column string) bool 
 
 // addedByHand reports whether a column without a field is known never to have had one. Nothing is known about a new
 // database, whose migrations may have been written for any earlier release.
-func addedByHand(r *pgtable.RecordedModels, m storage.Mapping, column string) bool {
+func addedByHand(r *pgtable.RecordedModels, m rkcyimpl.Mapping, column string) bool {
 	known := r.Own[m.Concern] || len(r.Others[m.Concern]) > 0
 	return known && !hadField(r, m, column)
 }
@@ -71,7 +71,7 @@ FROM pg_class c JOIN pg_index ON indexrelid = c.oid WHERE (c.tableoid, c.oid) IN
 ORDER BY 1`
 
 // leftovers returns what covers the columns of a mapping's removed fields. have lists the columns of its table.
-func (t *Target) leftovers(ctx context.Context, models *pgtable.RecordedModels, m storage.Mapping, have []found) ([]leftover, error) {
+func (t *Target) leftovers(ctx context.Context, models *pgtable.RecordedModels, m rkcyimpl.Mapping, have []found) ([]leftover, error) {
 	removed := slices.DeleteFunc(abandonedColumns(pgtable.Wanted(m)[0], have), func(column string) bool {
 		return !hadField(models, m, column)
 	})
@@ -91,7 +91,7 @@ func (t *Target) leftovers(ctx context.Context, models *pgtable.RecordedModels, 
 // dropLeftovers writes the statements that drop the indexes that other releases have asked for, and that cover the
 // column of a removed field.
 func (t *Target) dropLeftovers(
-	ctx context.Context, up, down *strings.Builder, models *pgtable.RecordedModels, m storage.Mapping, have []found,
+	ctx context.Context, up, down *strings.Builder, models *pgtable.RecordedModels, m rkcyimpl.Mapping, have []found,
 ) error {
 	all, err := t.leftovers(ctx, models, m, have)
 	if err != nil || len(all) == 0 {

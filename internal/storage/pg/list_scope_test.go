@@ -15,7 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -29,7 +29,7 @@ func endUser(name, tenant string) txn.Caller {
 // things whose field flag is false.
 func ruled(t *testing.T, k storagetest.Kind, v *rkcyv1.Visibility, c txn.Caller) pglist.Request {
 	t.Helper()
-	def := concern.Definition{Name: "thing", New: k.New, Visibility: v}
+	def := rkcyimpl.Concern{Name: "thing", New: k.New, Visibility: v}
 	if v.GetCustom() {
 		def.Level = func(_ txn.Caller, m proto.Message) concern.Level {
 			if r := m.ProtoReflect(); r.Get(r.Descriptor().Fields().ByName("flag")).Bool() {
@@ -135,7 +135,7 @@ func TestListAppliesRuleWithoutOwnerColumn(t *testing.T) {
 	k := storagetest.NewKind()
 	m := k.Mapping("thing", "thing")
 	m.Columns[1].Name = "holder"
-	target := ready(t, []storage.Mapping{m})
+	target := ready(t, []rkcyimpl.Mapping{m})
 	var things []*rkcyv1.Change
 	for i, user := range []string{"bob", "bob", "ann", "bob", "ann", "bob"} {
 		things = append(things, storagetest.Put(k.Thing(fmt.Sprint(i), map[string]any{"user": user}), 1))
@@ -159,7 +159,7 @@ func TestListHidesPrivateFieldsOfSimilarName(t *testing.T) {
 		"CREATE EXTENSION citext; CREATE TABLE purse (id integer PRIMARY KEY, owner citext NOT NULL, gold integer NOT NULL);"+
 			"INSERT INTO purse VALUES (1, 'ANN', 1000), (2, 'ann', 50)", m)
 	target.Bind(storageapi.Log{ID: "random"})
-	rules, err := access.NewRules(concern.Definition{
+	rules, err := access.NewRules(rkcyimpl.Concern{
 		Name: "purse", New: m.New, Visibility: &rkcyv1.Visibility{Public: true, Owner: []string{"owner"}, Private: []string{"gold"}},
 	})
 	if err != nil {
@@ -177,7 +177,7 @@ func TestListHidesPrivateFieldsOfSimilarName(t *testing.T) {
 
 func TestListOfEndUserInLargeTable(t *testing.T) {
 	k, dsn := storagetest.NewKind(), devpostgres.Test(t).NewDatabase(t)
-	target := readyAt(t, Config{DSN: dsn, Mappings: []storage.Mapping{k.Mapping("thing", "thing")}})
+	target := readyAt(t, Config{DSN: dsn, Mappings: []rkcyimpl.Mapping{k.Mapping("thing", "thing")}})
 	fillThings(t, target, dsn, map[string]string{
 		"id": "'HIDDEN' || lpad(i::text, 6, '0')", "left": "'u' || i % 5000", "maybe_text": "'u' || i % 4999",
 		"flag": "i = 11000", "parts": "'{}'",

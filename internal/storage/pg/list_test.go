@@ -15,7 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -24,7 +24,7 @@ import (
 // listable returns a target that contains the given things.
 func listable(t *testing.T, things ...*rkcyv1.Change) *Target {
 	t.Helper()
-	target := ready(t, []storage.Mapping{storagetest.NewKind().Mapping("thing", "thing")})
+	target := ready(t, []rkcyimpl.Mapping{storagetest.NewKind().Mapping("thing", "thing")})
 	if err := storagetest.WriteAll(t.Context(), target, batch("thing", things...)); err != nil {
 		t.Fatal(err)
 	}
@@ -271,7 +271,7 @@ func fillThings(t *testing.T, target *Target, dsn string, columns map[string]str
 // A list that reads most of a large table is rejected, and the error names the missing index.
 func TestListNeedsIndex(t *testing.T) {
 	dsn := devpostgres.Test(t).NewDatabase(t)
-	target := readyAt(t, Config{DSN: dsn, Mappings: []storage.Mapping{storagetest.NewKind().Mapping("thing", "thing")}})
+	target := readyAt(t, Config{DSN: dsn, Mappings: []rkcyimpl.Mapping{storagetest.NewKind().Mapping("thing", "thing")}})
 	fillThings(t, target, dsn, map[string]string{
 		"id": "i::text", "user": "'u' || i % 1000", "order": "i % 5000", "double": "i", "flag": "i % 2 = 0",
 		"huge": "i", "maybe_big": "i", "parts": "'{}'",
@@ -339,7 +339,7 @@ func TestListNeedsIndex(t *testing.T) {
 // A small table is counted, and sorted by its last changes. A large one gets an estimate, and needs only its primary key.
 func TestListNewestFirst(t *testing.T) {
 	k, dsn := storagetest.NewKind(), devpostgres.Test(t).NewDatabase(t)
-	target := readyAt(t, Config{DSN: dsn, Mappings: []storage.Mapping{k.Mapping("thing", "thing")}})
+	target := readyAt(t, Config{DSN: dsn, Mappings: []rkcyimpl.Mapping{k.Mapping("thing", "thing")}})
 	var things []*rkcyv1.Change
 	for key, ms := range map[string]int64{"a": 3001, "b": 1000, "c": 3001, "d": 3000} {
 		change := storagetest.Put(k.Thing(key, nil), 1)

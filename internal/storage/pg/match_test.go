@@ -8,12 +8,12 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/nested"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
 // plantTrees inserts trees with keys of the given length. Of every 10, one has no time, one is new, and 8 are old.
 func plantTrees(t *testing.T, n, keyBytes int) (target *Target, old pgtype.Condition) {
-	target = ready(t, []storage.Mapping{nested.TreeMapping()})
+	target = ready(t, []rkcyimpl.Mapping{nested.TreeMapping()})
 	execute(t, target.cfg.DSN, fmt.Sprintf(`%s;
 INSERT INTO tree (id, planted, leaves, labels, by_number, by_bool, rkcy_version, rkcy_time)
 SELECT lpad(i::text, %d, '0'), CASE i %% 10 WHEN 0 THEN NULL WHEN 1 THEN now() ELSE now() - (100 + i) * interval '1 day' END,

@@ -16,7 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/testkit/pgbouncer"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -74,7 +74,7 @@ func TestConformanceThroughPooler(t *testing.T) {
 	if testing.Short() {
 		t.Skip("repeats TestConformance through PgBouncer")
 	}
-	storagetest.Run(t, func(t *testing.T, mappings []storage.Mapping) storagetest.Target {
+	storagetest.Run(t, func(t *testing.T, mappings []rkcyimpl.Mapping) storagetest.Target {
 		dsn := pooledDatabase(t, 3)
 		t.Cleanup(func() { wantCleanSessions(t, dsn, 3) })
 		target := readyAt(t, Config{DSN: dsn, Mappings: mappings})

@@ -14,7 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -39,7 +39,7 @@ func runList(ctx context.Context, target *Target, live bool, timeout time.Durati
 func TestQueriesLeaveConnectionsForLoadsAndWrites(t *testing.T) {
 	kind := storagetest.NewKind()
 	target := readyAt(t, Config{
-		DSN: devpostgres.Test(t).NewDatabase(t), Mappings: []storage.Mapping{kind.Mapping("thing", "thing")},
+		DSN: devpostgres.Test(t).NewDatabase(t), Mappings: []rkcyimpl.Mapping{kind.Mapping("thing", "thing")},
 		MaxConns: 2, LoadTimeout: time.Minute,
 	})
 	var queries sync.WaitGroup

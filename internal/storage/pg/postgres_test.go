@@ -20,7 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/testkit/pgstandby"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -30,7 +30,7 @@ import (
 func TestMain(m *testing.M) { os.Exit(devpostgres.Main(m)) }
 
 // migrations returns migrations that create the mappings' tables.
-func migrations(mappings []storage.Mapping) fstest.MapFS {
+func migrations(mappings []rkcyimpl.Mapping) fstest.MapFS {
 	var text strings.Builder
 	text.WriteString("-- +goose Up\n")
 	for _, m := range mappings {
@@ -50,7 +50,7 @@ func open(t *testing.T, cfg Config) *Target {
 }
 
 // ready returns a target with its tables created in a fresh database.
-func ready(t *testing.T, mappings []storage.Mapping) *Target {
+func ready(t *testing.T, mappings []rkcyimpl.Mapping) *Target {
 	t.Helper()
 	return readyAt(t, Config{DSN: devpostgres.Test(t).NewDatabase(t), Mappings: mappings})
 }
@@ -87,7 +87,7 @@ func update(from uint64, concern string, changes ...*rkcyv1.Change) storageapi.U
 }
 
 func TestConformance(t *testing.T) {
-	storagetest.Run(t, func(t *testing.T, mappings []storage.Mapping) storagetest.Target {
+	storagetest.Run(t, func(t *testing.T, mappings []rkcyimpl.Mapping) storagetest.Target {
 		target := ready(t, mappings)
 		if err := target.CheckSchema(t.Context()); err != nil {
 			t.Fatal(err)
@@ -404,10 +404,10 @@ func TestBadConfig(t *testing.T) {
 		"in the query": {Config{DSN: "postgres://localhost:x/db?password=" + secret}, []string{"DSN"}},
 		"at signs":     {Config{DSN: "postgres://u:p@" + secret + "@localhost:x/db"}, []string{"DSN"}},
 		"limits":       {Config{DSN: good, MaxConns: -1}, []string{"negative"}},
-		"twice": {Config{DSN: good, Mappings: []storage.Mapping{k.Mapping("a", "t"), k.Mapping("a", "t")}},
+		"twice": {Config{DSN: good, Mappings: []rkcyimpl.Mapping{k.Mapping("a", "t"), k.Mapping("a", "t")}},
 			[]string{"Concern a has two mappings", "share the table t"}},
-		"reserved": {Config{DSN: good, Mappings: []storage.Mapping{k.Mapping("a", appliedOffsetTable)}}, []string{appliedOffsetTable}},
-		"type": {Config{DSN: good, Mappings: []storage.Mapping{odd, {}}},
+		"reserved": {Config{DSN: good, Mappings: []rkcyimpl.Mapping{k.Mapping("a", appliedOffsetTable)}}, []string{appliedOffsetTable}},
+		"type": {Config{DSN: good, Mappings: []rkcyimpl.Mapping{odd, {}}},
 			[]string{"odd", "user", "varchar(9)", "Encode and Decode are required"}},
 	} {
 		target, err := Open(c.cfg)

@@ -8,13 +8,13 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pglist"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/realm"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 func TestListRangeOfCompositeKeys(t *testing.T) {
-	target := ready(t, []storage.Mapping{realm.GuildMapping()})
+	target := ready(t, []rkcyimpl.Mapping{realm.GuildMapping()})
 	insert := func(from, to int) {
 		execute(t, target.cfg.DSN, fmt.Sprintf(`%s; INSERT INTO guild (id, realm, rules, rkcy_version, rkcy_time)
 SELECT lpad(i::text, 32, '0')::uuid, r, false, 1, now() FROM generate_series(%d, %d) i, unnest('{a/1,b,c}'::text[]) r`,

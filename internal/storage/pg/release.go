@@ -16,7 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -52,7 +52,7 @@ type releases struct {
 	recorded atomic.Bool
 }
 
-func newReleases(db *pgxpool.Pool, mappings []storage.Mapping, signatures []Signature) *releases {
+func newReleases(db *pgxpool.Pool, mappings []rkcyimpl.Mapping, signatures []Signature) *releases {
 	r := &releases{db: db, signatures: signatures, own: pgtable.NewSet(nil)}
 	r.ownModels = sync.OnceValues(func() (map[string][]byte, error) { return encodeModels(mappings) })
 	for _, m := range mappings {
@@ -64,7 +64,7 @@ func newReleases(db *pgxpool.Pool, mappings []storage.Mapping, signatures []Sign
 }
 
 // encodeModels returns the stored form of each mapping's model, by Concern.
-func encodeModels(mappings []storage.Mapping) (models map[string][]byte, err error) {
+func encodeModels(mappings []rkcyimpl.Mapping) (models map[string][]byte, err error) {
 	models = map[string][]byte{}
 	for _, m := range mappings {
 		models[m.Concern], err = pgtable.ModelOf(m).Encode()
@@ -158,7 +158,7 @@ func (r *releases) refresh(ctx context.Context) (*pgtable.Set, error) {
 
 // otherConcerns returns empty mappings for the Concerns that only other releases define. After a rollback, the log
 // may still have their changes, and a storage worker cannot skip a part of a transaction.
-func (r *releases) otherConcerns(found *pgtable.RecordedModels) (mappings []storage.Mapping) {
+func (r *releases) otherConcerns(found *pgtable.RecordedModels) (mappings []rkcyimpl.Mapping) {
 	used := tableNames(r.own.Mappings)
 	for _, concern := range slices.Sorted(maps.Keys(found.Others)) {
 		latest := found.Others[concern][0]
@@ -243,7 +243,7 @@ func (r *releases) check(ctx context.Context) error {
 func (r *releases) ensureRecorded(ctx context.Context) error {
 	set := r.extended.Load()
 	// A restored backup may lack them. A model with a conflict is never recorded, so it does not count as missing.
-	missing := slices.ContainsFunc(r.own.Mappings, func(m storage.Mapping) bool {
+	missing := slices.ContainsFunc(r.own.Mappings, func(m rkcyimpl.Mapping) bool {
 		return !set.Basis.Own[m.Concern] && set.Conflicts[m.Concern] == nil
 	})
 	if r.recorded.Load() && !missing {

@@ -12,7 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/compat"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -77,7 +77,7 @@ func CheckStored(ctx context.Context, t *Target) error {
 
 // misread returns the ways in which a mapping's message would misread the instances of other releases. Any of them may
 // have written a row, however long ago.
-func misread(r *pgtable.RecordedModels, m storage.Mapping) (problems []string) {
+func misread(r *pgtable.RecordedModels, m rkcyimpl.Mapping) (problems []string) {
 	// A recorded model has passed this check. Later ones may have widened its fields, but a rollback must still start.
 	if r.Own[m.Concern] {
 		return nil
@@ -173,7 +173,7 @@ func (r *releases) compare(ctx context.Context) (incompatibilities, error) {
 
 // filledColumns returns the columns of e, from the given position on, in which a row differs from an unset field. have
 // lists the existing columns.
-func (r *releases) filledColumns(ctx context.Context, m storage.Mapping, e *pgtable.Extension, from int, have []string) ([]string, error) {
+func (r *releases) filledColumns(ctx context.Context, m rkcyimpl.Mapping, e *pgtable.Extension, from int, have []string) ([]string, error) {
 	var names []string
 	for _, f := range e.Fields {
 		// A transient field has no column, only a key has several, and a message that has gained fields keeps its old one.

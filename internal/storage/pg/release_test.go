@@ -20,8 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -35,7 +34,7 @@ type sharedDatabase struct {
 	first *pg.Target
 }
 
-func newSharedDatabase(t *testing.T, first storage.Mapping) *sharedDatabase {
+func newSharedDatabase(t *testing.T, first rkcyimpl.Mapping) *sharedDatabase {
 	t.Helper()
 	d := &sharedDatabase{t: t, dsn: devpostgres.Test(t).NewDatabase(t)}
 	_, err := pgmigrate.Up(t.Context(), d.dsn, nil, nil)
@@ -60,7 +59,7 @@ func (d *sharedDatabase) exec(sql string) {
 }
 
 // release does what "db draft" and "db migrate" do for a compatible release.
-func (d *sharedDatabase) release(mappings ...storage.Mapping) *pg.Target {
+func (d *sharedDatabase) release(mappings ...rkcyimpl.Mapping) *pg.Target {
 	d.t.Helper()
 	target, err := pg.Open(pg.Config{DSN: d.dsn, Mappings: mappings})
 	d.must(err)
@@ -123,7 +122,7 @@ func TestOlderReleaseStoresNewerFields(t *testing.T) {
 			c.Origin, changes = rkcyv1.Origin_ORIGIN_CREATED, append(changes, c)
 		}
 		d.must(storagetest.WriteAll(t.Context(), d.first, batchOf("hero", changes...)))
-		for _, m := range []storage.Mapping{first, second, hotfix, both} {
+		for _, m := range []rkcyimpl.Mapping{first, second, hotfix, both} {
 			d.want(openOne(t, d.dsn, m), "hero", fmt.Sprint("h", n), parse(fmt.Sprintf(example, n)))
 		}
 	}
@@ -171,7 +170,7 @@ func TestOlderReleaseWritesTablesOfNewerConcerns(t *testing.T) {
 	first, parse := hero(t, "string id = 1; int64 gold = 2;")
 	d := newSharedDatabase(t, first)
 	accounts := account.AccountMapping()
-	unique := storageapi.UniqueMapping("account_name", &storage.IndexSource{Of: accounts, Field: "name"})
+	unique := storageapi.UniqueMapping("account_name", &rkcyimpl.IndexSource{Of: accounts, Field: "name"})
 	entry, err := proto.Marshal(&rkcyv1.UniqueEntry{Value: "ann", Owner: "a"})
 	d.must(err)
 	transfer := []storageapi.Batch{
@@ -216,7 +215,7 @@ func TestConflictingReleaseIsRefused(t *testing.T) {
 
 // The recorded models stand in for the generated code of earlier releases, which a project may not have kept.
 func TestReleaseThatWouldMisreadRowsIsRefused(t *testing.T) {
-	release := func(roles, place string) storage.Mapping {
+	release := func(roles, place string) rkcyimpl.Mapping {
 		m, _ := heroAt(t, "string id = 1; Role role = 2; Place home = 3; enum Role {"+roles+"}", place)
 		return m
 	}
@@ -224,7 +223,7 @@ func TestReleaseThatWouldMisreadRowsIsRefused(t *testing.T) {
 	d := newSharedDatabase(t, release(roles, "int32 zip = 1;"))
 	// A release without the last value is harmless by itself, but must not make the database forget that value.
 	d.release(release("VIEWER = 0; EDITOR = 1;", "int64 zip = 1;"))
-	for want, m := range map[string]storage.Mapping{
+	for want, m := range map[string]rkcyimpl.Mapping{
 		"value ADMIN had the number 2":           release("VIEWER = 0; COMMENTER = 1; EDITOR = 2; ADMIN = 3;", "int64 zip = 1;"),
 		"for ADMIN, and would be read as GUEST":  release("VIEWER = 0; EDITOR = 1; GUEST = 2;", "int64 zip = 1;"),
 		"Place.zip: number 1 had the type int64": release(roles+"OWNER = 3;", "int32 zip = 1;"),
@@ -244,13 +243,13 @@ func TestReleaseThatWouldMisreadRowsIsRefused(t *testing.T) {
 }
 
 // signed opens the database with a function and a config Concern, whose messages have the given fields.
-func (d *sharedDatabase) signed(m storage.Mapping, request, config string) *pg.Target {
+func (d *sharedDatabase) signed(m rkcyimpl.Mapping, request, config string) *pg.Target {
 	d.t.Helper()
 	in, _ := hero(d.t, request)
 	instance, _ := hero(d.t, config)
-	target, err := pg.Open(pg.Config{DSN: d.dsn, Mappings: []storage.Mapping{m}, Signatures: pg.Signatures(
+	target, err := pg.Open(pg.Config{DSN: d.dsn, Mappings: []rkcyimpl.Mapping{m}, Signatures: pg.Signatures(
 		[]txn.Function{{Name: "expire", NewInput: in.New, NewResult: m.New}}, nil,
-		[]concern.ConfigDefinition{{Name: "prices", New: instance.New}},
+		[]rkcyimpl.ConfigConcern{{Name: "prices", New: instance.New}},
 	)})
 	d.must(err)
 	d.t.Cleanup(target.Close)
@@ -319,7 +318,7 @@ func TestSignaturesProtectWhatIsStored(t *testing.T) {
 }
 
 // asMembership returns m with the option membership, which the files of these tests cannot import.
-func asMembership(t *testing.T, m storage.Mapping) storage.Mapping {
+func asMembership(t *testing.T, m rkcyimpl.Mapping) rkcyimpl.Mapping {
 	file := protodesc.ToFileDescriptorProto(m.New().ProtoReflect().Descriptor().ParentFile())
 	options := &descriptorpb.MessageOptions{}
 	proto.SetExtension(options, rkcyv1.E_Concern, &rkcyv1.ConcernOptions{Membership: &rkcyv1.Membership{Role: "role"}})
@@ -335,7 +334,7 @@ func asMembership(t *testing.T, m storage.Mapping) storage.Mapping {
 }
 
 func TestNamesInPendingCallsKeepTheirMeaning(t *testing.T) {
-	release := func(fields, roles string) storage.Mapping {
+	release := func(fields, roles string) rkcyimpl.Mapping {
 		m, _ := hero(t, "string id = 1; Role role = 2; enum Role { VIEWER = 0; "+roles+"}"+fields)
 		return asMembership(t, m)
 	}
@@ -347,7 +346,7 @@ func TestNamesInPendingCallsKeepTheirMeaning(t *testing.T) {
 	call.Call = &rkcyv1.Step{Concern: "hero", Key: "h", Command: txn.CommandUpdate, Payload: payload}
 	call.KeptRoles = []*rkcyv1.KeptRole{{Key: "acme/ann", Role: "ADMIN"}}
 	d.must(storagetest.WriteAll(t.Context(), d.first, batchOf("hero", storagetest.Schedule(call))))
-	want := func(m storage.Mapping, conflict string, refused bool) {
+	want := func(m rkcyimpl.Mapping, conflict string, refused bool) {
 		t.Helper()
 		next := openOne(t, d.dsn, m)
 		check, err := pg.CheckCalls(t.Context(), next)
@@ -418,8 +417,8 @@ func TestDraftOfIndexIgnoresUnusedTables(t *testing.T) {
 	accounts := account.AccountMapping()
 	d := newSharedDatabase(t, unused)
 	d.exec(pg.Schema(accounts))
-	target, err := pg.Open(pg.Config{DSN: d.dsn, Mappings: []storage.Mapping{
-		accounts, storageapi.UniqueMapping("account_name", &storage.IndexSource{Of: accounts, Field: "name"}),
+	target, err := pg.Open(pg.Config{DSN: d.dsn, Mappings: []rkcyimpl.Mapping{
+		accounts, storageapi.UniqueMapping("account_name", &rkcyimpl.IndexSource{Of: accounts, Field: "name"}),
 	}})
 	d.must(err)
 	defer target.Close()

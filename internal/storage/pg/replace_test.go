@@ -21,7 +21,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -33,19 +33,19 @@ const (
 
 // existing returns the mapping of an existing table. Each column is a name and a type, optionally followed by "key"
 // or "null". The key columns come first. A composite key has the field name "key".
-func existing(t *testing.T, table string, columns ...string) storage.Mapping {
+func existing(t *testing.T, table string, columns ...string) rkcyimpl.Mapping {
 	t.Helper()
 	kinds := map[string]descriptorpb.FieldDescriptorProto_Type{
 		pgtype.Smallint: descriptorpb.FieldDescriptorProto_TYPE_INT32, pgtype.Integer: descriptorpb.FieldDescriptorProto_TYPE_INT32,
 		pgtype.Real: descriptorpb.FieldDescriptorProto_TYPE_FLOAT, pgtype.Double: descriptorpb.FieldDescriptorProto_TYPE_DOUBLE,
 		pgtype.Boolean: descriptorpb.FieldDescriptorProto_TYPE_BOOL,
 	}
-	m := storage.Mapping{Concern: table, Table: table, Existing: true}
+	m := rkcyimpl.Mapping{Concern: table, Table: table, Existing: true}
 	message := &descriptorpb.DescriptorProto{Name: new("Row")}
 	var numbers []protowire.Number
 	var keyOptions *rkcyv1.FieldOptions
 	for _, text := range columns {
-		var c storage.Column
+		var c rkcyimpl.Column
 		var null bool
 		text, c.Key = strings.CutSuffix(text, " key")
 		text, null = strings.CutSuffix(text, " null")
@@ -92,7 +92,7 @@ func existing(t *testing.T, table string, columns ...string) storage.Mapping {
 }
 
 // withTables returns a target for the tables that a script creates.
-func withTables(t *testing.T, dsn, script string, mappings ...storage.Mapping) *Target {
+func withTables(t *testing.T, dsn, script string, mappings ...rkcyimpl.Mapping) *Target {
 	t.Helper()
 	if _, err := pgmigrate.Up(t.Context(), dsn, nil, nil); err != nil {
 		t.Fatal(err)
@@ -102,7 +102,7 @@ func withTables(t *testing.T, dsn, script string, mappings ...storage.Mapping) *
 }
 
 // put returns a batch with the change that writes a row. An int stands for an int32.
-func put(t *testing.T, m storage.Mapping, origin rkcyv1.Origin, values ...any) storageapi.Batch {
+func put(t *testing.T, m rkcyimpl.Mapping, origin rkcyv1.Origin, values ...any) storageapi.Batch {
 	t.Helper()
 	for i, v := range values {
 		if n, ok := v.(int); ok {
@@ -118,7 +118,7 @@ func put(t *testing.T, m storage.Mapping, origin rkcyv1.Origin, values ...any) s
 	return batch(m.Concern, c)
 }
 
-func remove(m storage.Mapping, key string) storageapi.Batch {
+func remove(m rkcyimpl.Mapping, key string) storageapi.Batch {
 	return batch(m.Concern, storagetest.Delete(key))
 }
 
@@ -144,9 +144,9 @@ func wantTable(t *testing.T, target *Target, sql, want string) {
 }
 
 // sharedDatabase returns a function that empties one database, and then is like withTables.
-func sharedDatabase(t *testing.T) func(t *testing.T, script string, mappings ...storage.Mapping) *Target {
+func sharedDatabase(t *testing.T) func(t *testing.T, script string, mappings ...rkcyimpl.Mapping) *Target {
 	dsn := withTables(t, devpostgres.Test(t).NewDatabase(t), "CREATE SCHEMA app").cfg.DSN + "&search_path=app,public"
-	return func(t *testing.T, script string, mappings ...storage.Mapping) *Target {
+	return func(t *testing.T, script string, mappings ...rkcyimpl.Mapping) *Target {
 		t.Helper()
 		execute(t, dsn, "DROP SCHEMA app CASCADE; CREATE SCHEMA app; "+
 			"SET rkcy.writer = 'on'; DELETE FROM rkcy_rejected; RESET rkcy.writer; "+
@@ -357,7 +357,7 @@ CREATE TABLE seat_1 PARTITION OF seat DEFAULT; INSERT INTO seat VALUES (1, 1, 1)
 // including the column that the platform does not write.
 func TestUpdatesEqualTheirOperations(t *testing.T) {
 	fresh := sharedDatabase(t)
-	mappings := []storage.Mapping{
+	mappings := []rkcyimpl.Mapping{
 		existing(t, "owner", "id integer key", "place integer", "parent integer null"),
 		existing(t, "pet", "id integer key", "place integer", "parent integer null"),
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/catalog"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -35,7 +35,7 @@ func (s *Session) Tables(ctx context.Context, names ...string) ([]*catalog.Table
 // the application's migrations create, only fatal rules count: its constraints and triggers are the
 // application's own, and a violation becomes a rejected row.
 func checkRules(ctx context.Context, t *Target) error {
-	broken, err := brokenRules(ctx, t, func(m storage.Mapping, rule catalog.Rule) bool {
+	broken, err := brokenRules(ctx, t, func(m rkcyimpl.Mapping, rule catalog.Rule) bool {
 		return m.Existing || rule.Severity == catalog.Fatal
 	})
 	if len(broken) > 0 {
@@ -48,7 +48,7 @@ func checkRules(ctx context.Context, t *Target) error {
 // committed, and that the user may not expect to. They stop nothing: a process must still start after an administrator
 // or a newer release has added an index, and such a row is only set aside.
 func Warnings(ctx context.Context, t *Target) ([]string, error) {
-	unlimited, err := brokenRules(ctx, t, func(m storage.Mapping, rule catalog.Rule) bool {
+	unlimited, err := brokenRules(ctx, t, func(m rkcyimpl.Mapping, rule catalog.Rule) bool {
 		return m.Concern != "" && len(rule.Option.GetSizeLimit()) > 0
 	})
 	if err != nil {
@@ -65,10 +65,10 @@ func Warnings(ctx context.Context, t *Target) ([]string, error) {
 }
 
 // brokenRules returns the problems with the rules that selected accepts. For a child table, it passes the zero Mapping.
-func brokenRules(ctx context.Context, t *Target, selected func(storage.Mapping, catalog.Rule) bool) (broken []error, err error) {
+func brokenRules(ctx context.Context, t *Target, selected func(rkcyimpl.Mapping, catalog.Rule) bool) (broken []error, err error) {
 	var names []string
 	var uses []catalog.Use
-	mappings, declared := map[int]storage.Mapping{}, map[int]*rkcyv1.ConcernOptions{} // by index in uses
+	mappings, declared := map[int]rkcyimpl.Mapping{}, map[int]*rkcyv1.ConcernOptions{} // by index in uses
 	for _, m := range t.cfg.Mappings {
 		desc := m.New().ProtoReflect().Descriptor()
 		u := catalog.Use{
@@ -83,6 +83,12 @@ func brokenRules(ctx context.Context, t *Target, selected func(storage.Mapping, 
 		options := &rkcyv1.ConcernOptions{}
 		if own, _ := proto.GetExtension(desc.Options(), rkcyv1.E_Concern).(*rkcyv1.ConcernOptions); own != nil {
 			options = proto.CloneOf(own)
+		}
+		for i := range desc.Fields().Len() {
+			fd := desc.Fields().Get(i)
+			if field, _ := proto.GetExtension(fd.Options(), rkcyv1.E_Field).(*rkcyv1.FieldOptions); field.GetUnique() {
+				options.Unique = append(options.Unique, pgtype.UniqueShorthand(fd))
+			}
 		}
 		options.SizeLimit = pgtype.SizeLimits(desc)
 		mappings[len(uses)], declared[len(uses)] = m, options

@@ -11,19 +11,19 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
 // Schema returns the statements that create a mapping's tables, each terminated by ";" and a
 // newline. It returns "" for an existing table.
-func Schema(m storage.Mapping) string {
+func Schema(m rkcyimpl.Mapping) string {
 	if m.Existing {
 		return ""
 	}
-	columns := append([]storage.Column{}, m.Columns...)
+	columns := append([]rkcyimpl.Column{}, m.Columns...)
 	columns = append(columns,
-		storage.Column{Name: storage.VersionColumn, Type: pgtype.Bigint, NotNull: true},
-		storage.Column{Name: storage.TimeColumn, Type: timestamp, NotNull: true})
+		rkcyimpl.Column{Name: rkcyimpl.VersionColumn, Type: pgtype.Bigint, NotNull: true},
+		rkcyimpl.Column{Name: rkcyimpl.TimeColumn, Type: timestamp, NotNull: true})
 	var b strings.Builder
 	pgtype.CreateTable(&b, pgtable.NameOf(m), columns, "")
 	for _, index := range m.Indexes {
@@ -44,7 +44,7 @@ const readIndexes = `SELECT substring(pg_get_indexdef(indexrelid) from ' USING .
 
 // keyIndex returns the index that lists in the default order need if the key has text. In a table that Schema has
 // created, it is the primary key. Any other table may have another collation.
-func keyIndex(m storage.Mapping) []string {
+func keyIndex(m rkcyimpl.Mapping) []string {
 	var order []pgtype.Order
 	for _, c := range m.KeyColumns() {
 		order = append(order, pgtype.Order{Path: pgtype.ColumnPath(c.Name, c.Type)})
@@ -56,7 +56,7 @@ func keyIndex(m storage.Mapping) []string {
 }
 
 // missingIndexes returns the indexes of a mapping that its table lacks.
-func missingIndexes(ctx context.Context, pool *pgxpool.Pool, m storage.Mapping) (missing []string, err error) {
+func missingIndexes(ctx context.Context, pool *pgxpool.Pool, m rkcyimpl.Mapping) (missing []string, err error) {
 	indexes := slices.Concat(m.Indexes, keyIndex(m))
 	if len(indexes) == 0 {
 		return nil, nil
@@ -86,7 +86,7 @@ func missingIndexes(ctx context.Context, pool *pgxpool.Pool, m storage.Mapping) 
 // indexDefinitions returns what readIndexes would say about each of the given indexes, if the table had them and all of
 // columns. PostgreSQL normalizes index expressions, so they are created on an empty temporary table and then rolled back.
 func indexDefinitions(
-	ctx context.Context, pool *pgxpool.Pool, table string, columns []storage.Column, clauses []string,
+	ctx context.Context, pool *pgxpool.Pool, table string, columns []rkcyimpl.Column, clauses []string,
 ) (definitions []string, err error) {
 	tx, err := pool.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.ReadCommitted})
 	if err != nil {

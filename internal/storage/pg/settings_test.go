@@ -9,7 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/testkit/pgbouncer"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
 // hostileDatabase returns the DSN of a fresh database in which the settings that can affect results have unusual
@@ -48,7 +48,7 @@ func TestConformanceUnderHostileSettings(t *testing.T) {
 		t.Skip("creates a database for each case")
 	}
 	underHostileSettings(t, func(t *testing.T, fresh func(*testing.T) string) {
-		storagetest.Run(t, func(t *testing.T, mappings []storage.Mapping) storagetest.Target {
+		storagetest.Run(t, func(t *testing.T, mappings []rkcyimpl.Mapping) storagetest.Target {
 			return readyAt(t, Config{DSN: fresh(t), Mappings: mappings})
 		})
 	})

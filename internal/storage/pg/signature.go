@@ -18,7 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/compat"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -49,7 +49,7 @@ type Signature struct {
 }
 
 // Signatures returns the signatures of a program.
-func Signatures(functions []txn.Function, concerns []concern.Definition, configs []concern.ConfigDefinition) (all []Signature) {
+func Signatures(functions []txn.Function, concerns []rkcyimpl.Concern, configs []rkcyimpl.ConfigConcern) (all []Signature) {
 	for _, f := range functions {
 		all = append(all, Signature{name: functionName(f.Name, f.Saga), messages: []func() proto.Message{f.NewInput, f.NewResult}})
 	}

@@ -8,7 +8,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -21,7 +21,7 @@ func roleName(name string) string { return "role " + name }
 
 // changedNames returns the names of fields and roles that other releases have and the mappings lack, and the names of
 // fields that the mappings give to another number.
-func changedNames(r *pgtable.RecordedModels, mappings []storage.Mapping) (lacking, moved []string) {
+func changedNames(r *pgtable.RecordedModels, mappings []rkcyimpl.Mapping) (lacking, moved []string) {
 	for _, m := range mappings {
 		now := m.New().ProtoReflect().Descriptor()
 		// Only the latest meaning of a name counts, because the release that has introduced it has passed this check.

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
 // An update succeeds although the table would reject the same values as a new row.
@@ -20,7 +20,7 @@ ALTER TABLE own ADD mail mail DEFAULT 'a'; ALTER TABLE own ALTER mail DROP DEFAU
 CREATE TRIGGER closed BEFORE INSERT ON own FOR EACH ROW EXECUTE FUNCTION closed()`,
 	} {
 		t.Run(name, func(t *testing.T) {
-			target := ready(t, []storage.Mapping{k.ChildMapping("own", "own")})
+			target := ready(t, []rkcyimpl.Mapping{k.ChildMapping("own", "own")})
 			bisect(t, target, batch("own", storagetest.Put(worded(k, "a", 3, 1), 1)))
 			execute(t, target.cfg.DSN, change)
 			const versions = `SELECT string_agg(xmin::text, ' ' ORDER BY "order") FROM own_word`

@@ -19,7 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
 // Target is a PostgreSQL database. It implements storageapi.Target and loads instances for processors.
@@ -92,7 +92,7 @@ type Config struct {
 	// password.
 	DSN string
 	// Mappings lists the mappings of all Concerns that the target stores.
-	Mappings []storage.Mapping
+	Mappings []rkcyimpl.Mapping
 	// Signatures lists the other messages that the program stores. They are recorded with the models of the mappings.
 	Signatures []Signature
 	// MaxConns is the maximum number of connections for loads and writes. The default is 8. Queries have their own.
@@ -147,7 +147,7 @@ func (c Config) Validate() error {
 			errs = append(errs, fmt.Errorf("the Concern %s has two mappings; remove one", m.Concern))
 		}
 		concerns[m.Concern] = true
-		check := func(table string, columns []storage.Column) { // table is quoted
+		check := func(table string, columns []rkcyimpl.Column) { // table is quoted
 			if other, ok := tables[table]; ok {
 				errs = append(errs, fmt.Errorf("mappings of %s and %s share the table %s", other, m.Concern, table))
 			}

@@ -15,7 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgwrite"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -41,7 +41,7 @@ func (v *Verification) fault(key string, err error) {
 const copyTable = "rkcy_copy"
 
 // Verify checks that every row of a Concern's existing table survives a round trip. It decodes each
-// row, applies fit as a commit would (see concern.Definition.Fit), writes the result to a temporary
+// row, applies fit as a commit would (see rkcyimpl.Concern.Fit), writes the result to a temporary
 // table, and compares it with the original. It does not modify the table, but needs the privilege
 // to create temporary tables.
 func (t *Target) Verify(ctx context.Context, concern string, fit func(time.Time, proto.Message) error) (out Verification, err error) {
@@ -65,7 +65,7 @@ func (t *Target) Verify(ctx context.Context, concern string, fit func(time.Time,
 	return out, nil
 }
 
-func verify(ctx context.Context, tx pgx.Tx, m storage.Mapping, fit func(time.Time, proto.Message) error, out *Verification) error {
+func verify(ctx context.Context, tx pgx.Tx, m rkcyimpl.Mapping, fit func(time.Time, proto.Message) error, out *Verification) error {
 	columns, read, key := make([]string, len(m.Columns)), make([]string, len(m.Columns)), []string{}
 	different := make([]string, len(m.Columns))
 	for i, c := range m.Columns {
@@ -142,7 +142,7 @@ func verify(ctx context.Context, tx pgx.Tx, m storage.Mapping, fit func(time.Tim
 	return rows.Err()
 }
 
-func qualified(m storage.Mapping, table string) []string {
+func qualified(m rkcyimpl.Mapping, table string) []string {
 	out := make([]string, len(m.Columns))
 	for i, c := range m.Columns {
 		out[i] = pgtable.ReadAs(c, table+pgtable.Quote(c.Name))
@@ -151,7 +151,7 @@ func qualified(m storage.Mapping, table string) []string {
 }
 
 // through decodes a row, applies fit, and encodes it again.
-func through(m storage.Mapping, fit func(time.Time, proto.Message) error, values []any) ([]any, error) {
+func through(m rkcyimpl.Mapping, fit func(time.Time, proto.Message) error, values []any) ([]any, error) {
 	instance, err := m.Decode(values)
 	if err != nil {
 		return nil, err

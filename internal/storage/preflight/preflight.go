@@ -14,8 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -23,10 +22,10 @@ import (
 
 // Check compares the Concerns of a program, including its index Concerns, with the state of the platform and with the
 // primary database, which may be nil.
-func Check(ctx context.Context, concerns []concern.Definition, s *registry.State, db *pg.Target) *adminv1.ReleaseCheck {
+func Check(ctx context.Context, concerns []rkcyimpl.Concern, s *registry.State, db *pg.Target) *adminv1.ReleaseCheck {
 	out := &adminv1.ReleaseCheck{}
 	has := func(name string) bool {
-		return slices.ContainsFunc(concerns, func(c concern.Definition) bool { return c.Name == name })
+		return slices.ContainsFunc(concerns, func(c rkcyimpl.Concern) bool { return c.Name == name })
 	}
 	for _, x := range s.Indexes() {
 		if x.GetPhase() == rkcyv1.IndexState_PHASE_ACTIVE && has(x.GetOf()) && !has(x.GetName()) {
@@ -35,7 +34,7 @@ func Check(ctx context.Context, concerns []concern.Definition, s *registry.State
 				x.GetName()))
 		}
 	}
-	inactive := map[string][]storage.Mapping{} // by indexed Concern
+	inactive := map[string][]rkcyimpl.Mapping{} // by indexed Concern
 	for _, c := range concerns {
 		source := c.Mapping.Index
 		if source == nil || s.Index(c.Name).GetPhase() == rkcyv1.IndexState_PHASE_ACTIVE {
@@ -106,8 +105,8 @@ type violation struct {
 // tableCheck tests the rows of one Concern against its limits, and against the indexes that are not active.
 type tableCheck struct {
 	db      *pg.Target
-	concern concern.Definition
-	indexes []storage.Mapping
+	concern rkcyimpl.Concern
+	indexes []rkcyimpl.Mapping
 	// owners maps a unique index and a value to the key of the first row that has it.
 	owners map[[2]string]string
 	// parents holds the keys of each Concern to which a new reference points.
@@ -126,7 +125,7 @@ func (t *tableCheck) add(constraint, example string) {
 
 func (t *tableCheck) check(ctx context.Context, keys []string, instances []proto.Message) error {
 	for _, r := range t.concern.References {
-		if slices.ContainsFunc(t.indexes, func(m storage.Mapping) bool { return m.Concern == r.Index }) {
+		if slices.ContainsFunc(t.indexes, func(m rkcyimpl.Mapping) bool { return m.Concern == r.Index }) {
 			if err := t.checkParents(ctx, r, keys, instances); err != nil {
 				return err
 			}
@@ -155,7 +154,7 @@ func (t *tableCheck) check(ctx context.Context, keys []string, instances []proto
 	return nil
 }
 
-func (t *tableCheck) checkParents(ctx context.Context, r concern.Reference, keys []string, instances []proto.Message) error {
+func (t *tableCheck) checkParents(ctx context.Context, r rkcyimpl.Reference, keys []string, instances []proto.Message) error {
 	exists := t.parents[r.Concern]
 	if exists == nil {
 		exists = map[string]bool{}

@@ -5,7 +5,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -13,17 +13,17 @@ import (
 // committed state of an instance. An absent instance or row is nil or has version 0.
 //
 // The function ignores the fields that the table does not store.
-func Matcher(mappings []storage.Mapping) func(concern, key string, committed, found *rkcyv1.Instance) bool {
+func Matcher(mappings []rkcyimpl.Mapping) func(concern, key string, committed, found *rkcyv1.Instance) bool {
 	return func(concern, key string, committed, found *rkcyv1.Instance) bool {
 		return tableOf(mappings, concern).matches(key, committed, found)
 	}
 }
 
 // table is the mapping of a Concern.
-type table struct{ storage.Mapping }
+type table struct{ rkcyimpl.Mapping }
 
 // tableOf returns the table of a Concern, or the zero value if it has no mapping.
-func tableOf(mappings []storage.Mapping, concern string) table {
+func tableOf(mappings []rkcyimpl.Mapping, concern string) table {
 	for _, m := range mappings {
 		if m.Concern == concern {
 			return table{m}

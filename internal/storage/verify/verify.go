@@ -17,8 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -34,9 +33,9 @@ type Config struct {
 	// Published is the published configuration.
 	Published *rkcyv1.PlatformConfig
 	// Mappings lists the mappings of all Concerns.
-	Mappings []storage.Mapping
+	Mappings []rkcyimpl.Mapping
 	// References lists the references of each Concern, by its name. It may be nil.
-	References map[string][]concern.Reference
+	References map[string][]rkcyimpl.Reference
 	// Targets holds the storage targets, by name.
 	Targets map[string]*pg.Target
 	// Primary is the name of the primary target.

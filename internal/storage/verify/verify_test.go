@@ -13,20 +13,20 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 func TestMatcherComparesOnlyWhatThePlatformStores(t *testing.T) {
 	k := storagetest.NewKind()
 	plain, lossy := k.Mapping("plain", "plain"), k.Mapping("lossy", "lossy")
-	big := slices.IndexFunc(plain.Columns, func(c storage.Column) bool { return c.Name == "big" })
+	big := slices.IndexFunc(plain.Columns, func(c rkcyimpl.Column) bool { return c.Name == "big" })
 	lossy.Encode = func(m proto.Message) ([]any, error) {
 		values, err := plain.Encode(m)
 		values[big] = int64(0)
 		return values, err
 	}
-	matches := Matcher([]storage.Mapping{plain, lossy})
+	matches := Matcher([]rkcyimpl.Mapping{plain, lossy})
 	thing := func(version uint64, user string, big int64) *rkcyv1.Instance {
 		return storagetest.Put(k.Thing("k", map[string]any{"user": user, "big": big}), version).GetAfter()
 	}

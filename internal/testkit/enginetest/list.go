@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -22,19 +23,19 @@ func NewList() proto.Message { return &List{} }
 // ListDefinition returns a Concern whose instances are lists. It has four commands: Append appends
 // the id of its transaction, Look reads the list, Refuse fails with FAILED_PRECONDITION, and Panic
 // panics.
-func ListDefinition(name string) concern.Definition {
-	own := func(name string, readOnly bool, run func(ctx concern.Context, l, payload *List) (proto.Message, error)) concern.Command {
-		return concern.Command{
+func ListDefinition(name string) rkcyimpl.Concern {
+	own := func(name string, readOnly bool, run func(ctx concern.Context, l, payload *List) (proto.Message, error)) rkcyimpl.Command {
+		return rkcyimpl.Command{
 			Name: name, ReadOnly: readOnly, NewPayload: NewList, NewResult: NewList,
 			Run: func(ctx concern.Context, instance, payload proto.Message) (proto.Message, error) {
 				return run(ctx, instance.(*List), payload.(*List)) //nolint:forcetypeassert // NewList created the message
 			},
 		}
 	}
-	return concern.Definition{
+	return rkcyimpl.Concern{
 		//nolint:forcetypeassert // NewList created the message
 		Name: name, New: NewList, KeyOf: func(m proto.Message) string { return string(m.(*List).GetValue()) },
-		Commands: []concern.Command{
+		Commands: []rkcyimpl.Command{
 			own("Append", false, func(ctx concern.Context, l, payload *List) (proto.Message, error) {
 				l.Paths = append(l.Paths, ctx.TxnID().String())
 				return Appended(l, payload)

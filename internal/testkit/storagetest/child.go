@@ -8,15 +8,15 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
 // ChildMapping returns a mapping with one child table of each form: TABLE_word has an integer row
 // key, TABLE_part has a text row key, and TABLE_note has at most one row per instance.
-func (k Kind) ChildMapping(concern, table string) storage.Mapping {
+func (k Kind) ChildMapping(concern, table string) rkcyimpl.Mapping {
 	m := k.Mapping(concern, table)
 	inChildTables := []string{"words", "parts", "maybe_text"}
-	var kept []storage.Column
+	var kept []rkcyimpl.Column
 	for _, c := range m.Columns {
 		if !slices.Contains(inChildTables, c.Name) {
 			kept = append(kept, c)
@@ -49,23 +49,23 @@ func (k Kind) ChildMapping(concern, table string) storage.Mapping {
 		}
 		return decode(values)
 	}
-	owner := storage.Column{Name: "thing_id", Type: pgtype.Text, Key: true}
-	m.Children = []storage.ChildTable{
+	owner := rkcyimpl.Column{Name: "thing_id", Type: pgtype.Text, Key: true}
+	m.Children = []rkcyimpl.ChildTable{
 		{
 			Table: table + "_word", RowKey: "order",
-			Columns: []storage.Column{
+			Columns: []rkcyimpl.Column{
 				owner, {Name: "order", Type: pgtype.Integer}, {Name: "word", Type: pgtype.Text, NotNull: true, Index: true},
 			},
 			Encode: k.encodeWords, Decode: k.decodeWords,
 		},
 		{
 			Table: table + "_part", RowKey: "name",
-			Columns: []storage.Column{{Name: "part", Type: pgtype.Bytea, NotNull: true}, {Name: "name", Type: pgtype.Text}, owner},
+			Columns: []rkcyimpl.Column{{Name: "part", Type: pgtype.Bytea, NotNull: true}, {Name: "name", Type: pgtype.Text}, owner},
 			Encode:  k.encodeParts, Decode: k.decodeParts,
 		},
 		{
 			Table:   table + "_note",
-			Columns: []storage.Column{owner, {Name: "note", Type: pgtype.Text}},
+			Columns: []rkcyimpl.Column{owner, {Name: "note", Type: pgtype.Text}},
 			Encode:  k.encodeNote, Decode: k.decodeNote,
 		},
 	}

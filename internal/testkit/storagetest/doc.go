@@ -2,6 +2,6 @@
 // tests: a Concern with a column of every type.
 //
 //	func TestConformance(t *testing.T) {
-//		storagetest.Run(t, func(t *testing.T, mappings []storage.Mapping) storagetest.Target { … })
+//		storagetest.Run(t, func(t *testing.T, mappings []rkcyimpl.Mapping) storagetest.Target { … })
 //	}
 package storagetest

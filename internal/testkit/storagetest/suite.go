@@ -19,7 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -47,15 +47,15 @@ const (
 )
 
 // Mappings returns the mappings of the suite's Concerns.
-func Mappings(k Kind) []storage.Mapping {
-	return []storage.Mapping{
+func Mappings(k Kind) []rkcyimpl.Mapping {
+	return []rkcyimpl.Mapping{
 		k.Mapping(First, "first"), k.Mapping(Second, "user"), storageapi.UniqueMapping(Names, nil),
 		k.ChildMapping(WithChildren, "own"),
 	}
 }
 
 // Run runs the conformance suite. open must return a new, empty target for the given mappings.
-func Run(t *testing.T, open func(t *testing.T, mappings []storage.Mapping) Target) {
+func Run(t *testing.T, open func(t *testing.T, mappings []rkcyimpl.Mapping) Target) {
 	for _, c := range []struct {
 		name string
 		run  func(s *suite)

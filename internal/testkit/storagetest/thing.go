@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/types/dynamicpb"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -69,13 +69,13 @@ func KindOf(desc protoreflect.MessageDescriptor) Kind { return Kind{desc} }
 func (k Kind) New() proto.Message { return dynamicpb.NewMessage(k.desc) }
 
 // Mapping returns a mapping that stores a Concern of this message type in one table.
-func (k Kind) Mapping(concern, table string) storage.Mapping {
-	m := storage.Mapping{Concern: concern, Table: table, New: k.New}
+func (k Kind) Mapping(concern, table string) rkcyimpl.Mapping {
+	m := rkcyimpl.Mapping{Concern: concern, Table: table, New: k.New}
 	var numbers []protowire.Number
 	for i := range k.desc.Fields().Len() {
 		fd := k.desc.Fields().Get(i)
 		numbers = append(numbers, fd.Number())
-		m.Columns = append(m.Columns, storage.Column{
+		m.Columns = append(m.Columns, rkcyimpl.Column{
 			Name: string(fd.Name()), Type: pgtype.Type(fd), Key: fd.Number() == 1, NotNull: !pgtype.Nullable(fd),
 			Index: fd.Name() == "user" || fd.Name() == "big" || fd.Name() == "part" || fd.Name() == "raw",
 		})

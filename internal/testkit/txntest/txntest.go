@@ -2,6 +2,7 @@
 package txntest
 
 import (
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -22,6 +23,6 @@ func (OneTopic) IdempotencyCoordinator() string { return "thing" }
 // Thing returns a write step with the given command and key on the Concern "thing". Its payload and result are
 // Visit messages, only because that type is at hand.
 func Thing(command, key string) txn.TypedStep[*rkcyv1.Visit] {
-	return txn.NewStep("thing", key, command, rkcyv1.Access_ACCESS_WRITE, &rkcyv1.Visit{Attempt: 1},
+	return rkcyimpl.NewStep("thing", key, command, rkcyv1.Access_ACCESS_WRITE, &rkcyv1.Visit{Attempt: 1},
 		func() *rkcyv1.Visit { return &rkcyv1.Visit{} })
 }

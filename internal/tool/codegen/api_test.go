@@ -24,6 +24,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/edgetest"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -110,7 +111,7 @@ func newBranch(t *testing.T) *branch {
 	t.Helper()
 	s := teller.NewTeller(clerk{})
 	r := concerntest.NewRunner(t, concerntest.Config{
-		Concerns: []concern.Definition{account.NewAccount(accounts{}), existing.NewSeat(nil)}, Functions: s.Functions,
+		Concerns: []rkcyimpl.Concern{account.NewAccount(accounts{}), existing.NewSeat(nil)}, Functions: s.Functions,
 	})
 	r.Put(&account.Account{Id: "a", Balance: 10}, &account.Account{Id: "b"})
 	e := edgetest.Start(t, edgetest.Config{Services: []service.Definition{s}, Runner: r})

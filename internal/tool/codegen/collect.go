@@ -161,7 +161,7 @@ func (c *collector) insertOnly(concern *concernModel) {
 	for _, parent := range concern.references {
 		if parent.insertOnly {
 			c.errorf(concern.message.Desc,
-				"option (rkcy.v1.concern).reference: %s is insert-only, so its rows cannot be referenced",
+				"option (rkcy.v1.concern).foreign_key: %s is insert-only, so its rows cannot be referenced",
 				parent.message.Desc.Name())
 		}
 	}

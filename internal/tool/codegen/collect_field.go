@@ -19,9 +19,6 @@ func (c *collector) fields(concern *concernModel) {
 		if options.GetKey() {
 			c.key(concern, f, options)
 		}
-		if options.GetUnique() && !options.GetKey() {
-			c.rejectRedaction(f)
-		}
 		if options.GetTransient() {
 			if options.GetSqlIndex() {
 				c.errorf(f.Desc,

@@ -1,6 +1,7 @@
 package codegen
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 
@@ -74,22 +75,21 @@ func (c *collector) relations(concern *concernModel, file *fileModel, byMessage 
 	}
 }
 
-// unique collects a Concern's unique fields and UNIQUE constraints. Each of them is enforced by a
-// separate Concern and table, which record the values that are in use.
+// unique collects a Concern's UNIQUE constraints, including those for which the options of its fields are short. Each is
+// enforced by a separate Concern and table, which record the values that are in use.
 func (c *collector) unique(concern *concernModel) {
 	if concern.config {
 		return
 	}
+	desc := concern.message.Desc
 	for _, f := range concern.message.Fields {
-		options := fieldOptions(f)
-		if !options.GetUnique() {
-			if options.GetNormalize() {
+		options, u := fieldOptions(f), pgtype.UniqueShorthand(f.Desc)
+		switch {
+		case !options.GetUnique():
+			isOfField := func(u *rkcyv1.Unique) bool { return pgtype.UniqueField(desc, u) == f.Desc }
+			if options.GetNormalize() && !slices.ContainsFunc(concernOptions(concern.message).GetUnique(), isOfField) {
 				c.errorf(f.Desc, "the \"normalize\" option applies only to unique fields; remove \"normalize\", or add \"unique\"")
 			}
-			continue
-		}
-		u := uniqueModel{field: f, label: string(f.Desc.Name()), index: concern.name + "_" + string(f.Desc.Name())}
-		switch {
 		case options.GetKey():
 			c.errorf(f.Desc, "a key is always unique; remove the \"unique\" option")
 		case !oneString(f):
@@ -97,30 +97,37 @@ func (c *collector) unique(concern *concernModel) {
 		case options.GetTransient():
 			c.errorf(f.Desc, "a transient field is not stored, so its unique value could never be released; "+
 				"remove the \"unique\" or \"transient\" option")
-		case slices.Contains(concern.methods(), u.method()):
-			c.errorf(f.Desc, "a unique field generates the method %s, which is the name of a command; rename the command", u.method())
+		case pgtype.UniqueField(desc, u) == nil:
+			c.errorf(f.Desc, "the \"unique\" option of a field compares text, but this column's type can spell one value in several "+
+				"ways; add unique: {column: %q} to the options of the Concern instead", u.GetColumn()[0])
 		default:
-			c.values(concern, u, f.Desc, "rename the field")
+			c.constraint(concern, u, 0, f.Desc, "rename the field")
 		}
 	}
 	for i, u := range concernOptions(concern.message).GetUnique() {
-		name := u.GetName()
-		if name == "" {
-			name = concern.name + "_" + strings.Join(u.GetColumn(), "_")
-		}
-		for _, col := range concern.columns {
-			if slices.Contains(u.GetColumn(), col.name()) {
-				c.rejectRedaction(col.field)
-			}
-		}
-		c.values(concern, uniqueModel{i: i, label: strings.Join(u.GetColumn(), ", "), index: name},
-			concern.message.Desc, "set name in option unique")
+		c.constraint(concern, u, i, desc, "set name in option unique")
 	}
 }
 
-// values adds u to concern.unique if the name of its index Concern can be reserved.
-func (c *collector) values(concern *concernModel, u uniqueModel, d protoreflect.Descriptor, hint string) {
-	if c.reserveIndex(concern, u.index, "the values of a unique field", d, hint) {
+// constraint adds a UNIQUE constraint to concern.unique, or records an error at the .proto element d. i is its position
+// in the Concern's options, which matters only if no field's option is short for it.
+func (c *collector) constraint(concern *concernModel, option *rkcyv1.Unique, i int, d protoreflect.Descriptor, hint string) {
+	u, names := uniqueModel{i: i}, option.GetColumn()
+	if field := pgtype.UniqueField(concern.message.Desc, option); field != nil {
+		u.field = concern.message.Fields[field.Index()]
+		names = []string{string(field.Name())}
+	}
+	u.label = strings.Join(names, ", ")
+	u.index = cmp.Or(option.GetName(), concern.name+"_"+strings.Join(names, "_"))
+	for _, col := range concern.columns {
+		if slices.Contains(option.GetColumn(), col.name()) {
+			c.rejectRedaction(col.field)
+		}
+	}
+	switch {
+	case u.field != nil && slices.Contains(concern.methods(), u.method()):
+		c.errorf(d, "a unique field generates the method %s, which is the name of a command; rename the command", u.method())
+	case c.reserveIndex(concern, u.index, "the values of a unique field", d, hint):
 		concern.unique = append(concern.unique, u)
 	}
 }
@@ -152,7 +159,13 @@ func (c *collector) reserveIndex(of *concernModel, name, contents string, d prot
 
 // references resolves the Concerns that FOREIGN KEY constraints refer to.
 func (c *collector) references(concern *concernModel, byMessage map[string]*concernModel) {
-	for _, r := range concernOptions(concern.message).GetReference() {
+	options := concernOptions(concern.message)
+	if !concern.existing && len(options.GetForeignKey()) > 0 {
+		c.errorf(concern.message.Desc, "the \"foreign_key\" option describes a constraint of an existing table; "+
+			"to refer to another instance, give a field the option refers_to")
+		return
+	}
+	for _, r := range options.GetForeignKey() {
 		parent := byMessage[r.GetConcern()]
 		keys := 0
 		if parent != nil {
@@ -160,7 +173,7 @@ func (c *collector) references(concern *concernModel, byMessage map[string]*conc
 		}
 		if keys == 0 || keys != len(r.GetColumn()) {
 			c.errorf(concern.message.Desc,
-				"the \"reference\" option names %q, which must be a Concern in this file whose key has %d columns",
+				"the \"foreign_key\" option names %q, which must be a Concern in this file whose key has %d columns",
 				r.GetConcern(), len(r.GetColumn()))
 			continue
 		}

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/compiler/protogen"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -116,9 +117,9 @@ func (c *collector) outside(m *protogen.Method, options *rkcyv1.CommandOptions) 
 		return d
 	}
 	out := &outsideModel{duration("within", o.GetWithin()), duration("timeout", o.GetTimeout()), o.GetBestEffort()}
-	defaultWithin := txn.DefaultWithin
+	defaultWithin := txnlimit.DefaultWithin
 	if out.bestEffort {
-		defaultWithin = txn.DefaultBestEffortWithin
+		defaultWithin = txnlimit.DefaultBestEffortWithin
 		if options.GetCompensation() != "" || options.GetNoCompensation() {
 			c.errorf(m.Desc, "a best-effort command needs no compensation; remove \"compensation\" and \"no_compensation\"")
 		}

@@ -21,9 +21,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/kinds"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/nested"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -71,7 +70,7 @@ func TestExistingTables(t *testing.T) {
 	if _, err := pgmigrate.Up(t.Context(), dsn, nil, nil); err != nil {
 		t.Fatal(err)
 	}
-	mappings := []storage.Mapping{existing.OrderMapping(), existing.SeatMapping(), existing.PriceMapping()}
+	mappings := []rkcyimpl.Mapping{existing.OrderMapping(), existing.SeatMapping(), existing.PriceMapping()}
 	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: mappings})
 	if err != nil {
 		t.Fatal(err)
@@ -220,7 +219,7 @@ func TestTextWithSQLIndexMustFitIntoBtree(t *testing.T) {
 
 // Foreign keys and multi-column UNIQUE constraints are enforced.
 func TestExistingConstraints(t *testing.T) {
-	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []concern.Definition{existing.NewOrder(nil), existing.NewCustomer(nil)}})
+	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []rkcyimpl.Concern{existing.NewOrder(nil), existing.NewCustomer(nil)}})
 	run := func(code errcode.Code, steps ...txn.Step) {
 		t.Helper()
 		if _, err := r.Run(t.Context(), txnfunc.List(steps...).Step); txn.CodeOf(err) != code {
@@ -241,11 +240,11 @@ func TestExistingConstraints(t *testing.T) {
 	moved.Id, moved.Email = "2", "nobody"
 	run(errcode.NotFound, existing.OrderUpdate(moved, "email").Step)
 	run(errcode.AlreadyExists, existing.OrderUpdate(moved, "state").Step)
-	run(0, existing.OrderDelete("1").Step, existing.OrderUpdate(moved, "state").Step)
+	run(0, existing.OrderDelete(existing.OrderKey{Id: 1}).Step, existing.OrderUpdate(moved, "state").Step)
 }
 
 func TestExistingDefinitions(t *testing.T) {
-	for _, d := range []concern.Definition{existing.NewOrder(nil), existing.NewSeat(nil), existing.NewPrice(nil)} {
+	for _, d := range []rkcyimpl.Concern{existing.NewOrder(nil), existing.NewSeat(nil), existing.NewPrice(nil)} {
 		if err := d.Validate(); err != nil || d.Fit == nil {
 			t.Errorf("%s: %v", d.Name, err)
 		}
@@ -256,7 +255,7 @@ func TestExistingDefinitions(t *testing.T) {
 func TestInsertOnlyConcernOnlyCreates(t *testing.T) {
 	d := existing.NewPrice(nil)
 	d.Mapping.Existing, d.Mapping.InsertOnly = true, true
-	r, price := concerntest.NewRunner(t, concerntest.Config{Concerns: []concern.Definition{d}}), &existing.Price{Id: "a", Amount: "1"}
+	r, price := concerntest.NewRunner(t, concerntest.Config{Concerns: []rkcyimpl.Concern{d}}), &existing.Price{Id: "a", Amount: "1"}
 	if _, err := txn.Do(t.Context(), r, existing.PriceCreate(price)); err != nil {
 		t.Fatal(err)
 	}

@@ -1,6 +1,7 @@
 package codegen
 
 import (
+	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -18,8 +19,7 @@ const (
 	txnPackage     = protogen.GoImportPath(module + "pkg/txn")
 	concernPackage = protogen.GoImportPath(module + "pkg/concern")
 	implPackage    = protogen.GoImportPath(module + "pkg/rkcyimpl")
-	storagePackage = protogen.GoImportPath(module + "pkg/storage")
-	columnPackage  = protogen.GoImportPath(module + "pkg/storage/column")
+	columnPackage  = protogen.GoImportPath(module + "pkg/rkcyimpl/column")
 	rkcyPackage    = protogen.GoImportPath(module + "proto/rkcy/v1")
 	timePackage    = protogen.GoImportPath("time")
 	protoPackage   = protogen.GoImportPath("google.golang.org/protobuf/proto")
@@ -46,6 +46,11 @@ func (p *goPrinter) importMessages(messages ...*protogen.Message) {
 	}
 }
 
+// packageName imports a package, and returns the name under which it is imported.
+func (p *goPrinter) packageName(path protogen.GoImportPath) string {
+	return strings.TrimSuffix(p.QualifiedGoIdent(path.Ident("X")), ".X")
+}
+
 // local returns name, with underscores appended if necessary so that a variable of that name does
 // not shadow an imported package. Any name can collide, because a command's messages may come from
 // any package.
@@ -68,7 +73,7 @@ func writeGo(g *protogen.GeneratedFile, f *fileModel) {
 			typ:           c.message.GoIdent.GoName,
 			context:       g.QualifiedGoIdent(concernPackage.Ident("Context")),
 			message:       g.QualifiedGoIdent(protoPackage.Ident("Message")),
-			definition:    g.QualifiedGoIdent(concernPackage.Ident("Definition")),
+			definition:    g.QualifiedGoIdent(implPackage.Ident("Concern")),
 			imported:      map[string]bool{},
 		}
 		for _, cmd := range c.commands {
@@ -122,62 +127,88 @@ func (p *goPrinter) name() {
 	p.P("const ", p.typ, "Concern = ", strconv.Quote(p.concernModel.name))
 }
 
+// builtinStep returns the expression that builds the step of one of c's built-in commands, such as "Read". key is an
+// expression of type string.
+func (p *goPrinter) builtinStep(c *concernModel, command, key, payload string) string {
+	access := "Access_ACCESS_WRITE"
+	if command == "Read" {
+		access = "Access_ACCESS_READ"
+	}
+	if payload == "" {
+		payload = "&" + p.QualifiedGoIdent(rkcyPackage.Ident("Empty")) + "{}"
+	}
+	step := p.newStep(c, key, p.QualifiedGoIdent(txnPackage.Ident("Command"+command)), access, payload, c.message)
+	if c.insertOnly {
+		step += `.CompensatedBy("")` // the row cannot be deleted
+	}
+	return step
+}
+
+// commandStep is like builtinStep, for a user-defined command.
+func (p *goPrinter) commandStep(c *concernModel, cmd commandModel, key, payload string) string {
+	access := "Access_ACCESS_WRITE"
+	if cmd.readOnly || cmd.bestEffort() { // neither leaves anything to undo
+		access = "Access_ACCESS_READ"
+	}
+	step := p.newStep(c, key, strconv.Quote(string(cmd.method.Desc.Name())), access, payload, cmd.method.Output) + cmd.compensation
+	if cmd.outside != nil {
+		return p.QualifiedGoIdent(implPackage.Ident("AsExternal")) + "(" + step + ")"
+	}
+	return step
+}
+
+func (p *goPrinter) newStep(c *concernModel, key, command, access, payload string, result *protogen.Message) string {
+	name := c.message.GoIdent.GoImportPath.Ident(c.message.GoIdent.GoName + "Concern")
+	return fmt.Sprintf("%s(%s, %s, %s, %s, %s, func() *%[7]s { return new(%[7]s) })",
+		p.QualifiedGoIdent(implPackage.Ident("NewStep")), p.QualifiedGoIdent(name), key, command,
+		p.QualifiedGoIdent(rkcyPackage.Ident(access)), payload, p.QualifiedGoIdent(result.GoIdent))
+}
+
 // provided prints the step constructors for the built-in commands.
 func (p *goPrinter) provided() {
-	var (
-		t       = p.typ
-		write   = p.QualifiedGoIdent(rkcyPackage.Ident("Access_ACCESS_WRITE"))
-		read    = p.QualifiedGoIdent(rkcyPackage.Ident("Access_ACCESS_READ"))
-		empty   = "&" + p.QualifiedGoIdent(rkcyPackage.Ident("Empty")) + "{}"
-		newStep = p.QualifiedGoIdent(txnPackage.Ident("NewStep"))
-		key     = "in." + getter(p.key) + "()"
-	)
-	compensation := ""
-	if p.insertOnly {
-		compensation = `.CompensatedBy("")` // the row cannot be deleted
-	}
-	step := func(name, parameters, key, command, access, payload string) {
-		p.P("func ", t, name, "(", parameters, ") ", p.step, "[*", t, "] {")
-		p.P("return ", newStep, "(", t, "Concern, ", key, ", ", p.QualifiedGoIdent(txnPackage.Ident("Command"+command)), ", ",
-			access, ", ", payload, ", func() *", t, " { return new(", t, ") })", compensation)
+	t, key := p.typ, "in."+getter(p.key)+"()"
+	step := func(command, parameters, key, payload string) {
+		p.P("func ", t, command, "(", parameters, ") ", p.step, "[*", t, "] {")
+		p.P("return ", p.builtinStep(p.concernModel, command, key, payload))
 		p.P("}")
 	}
 	p.doc(t+"Create returns a step that creates in. Its result is the new instance.", "")
-	step("Create", "in *"+t, key, "Create", write, "in")
+	step("Create", "in *"+t, key, "in")
 	if p.insertOnly {
 		return
 	}
+	update := p.QualifiedGoIdent(implPackage.Ident("UpdatePayload")) + "(in, paths...)"
 	p.doc(t+"Read returns a step that reads the "+t+" with the given "+string(p.key.Desc.Name())+".", "")
-	step("Read", "id string", "id", "Read", read, empty)
+	step("Read", "id "+p.keyType(), p.keyText("id"), "")
 	p.doc(t+"Update returns a step that copies the fields named by paths from in. At least one path is required;", "")
 	p.P("// ", "txn.AllFields selects every field. The step's result is the updated ", t, ".")
-	step("Update", "in *"+t+", paths ...string", key, "Update", write,
-		p.QualifiedGoIdent(implPackage.Ident("UpdatePayload"))+"(in, paths...)")
+	step("Update", "in *"+t+", paths ...string", key, update)
 	p.doc(t+"Upsert returns a step that creates in if it does not exist, and is otherwise like "+t+"Update.", "")
-	step("Upsert", "in *"+t+", paths ...string", key, "Upsert", write,
-		p.QualifiedGoIdent(implPackage.Ident("UpdatePayload"))+"(in, paths...)")
+	step("Upsert", "in *"+t+", paths ...string", key, update)
 	p.doc(t+"Ensure returns a step that creates in if it does not exist. Its result is the new or the existing instance.", "")
-	step("Ensure", "in *"+t, key, "Ensure", write, "in")
+	step("Ensure", "in *"+t, key, "in")
 	p.doc(t+"Delete returns a step that deletes the "+t+" with the given "+string(p.key.Desc.Name())+
 		". Its result is the deleted instance.", "")
-	step("Delete", "id string", "id", "Delete", write, empty)
+	step("Delete", "id "+p.keyType(), p.keyText("id"), "")
 }
 
 // command prints the step constructor for a user-defined command.
 func (p *goPrinter) command(cmd commandModel) {
 	m := cmd.method
-	access := "Access_ACCESS_WRITE"
-	if cmd.readOnly || cmd.bestEffort() { // neither leaves anything to undo
-		access = "Access_ACCESS_READ"
-	}
-	result := p.QualifiedGoIdent(m.Output.GoIdent)
 	id, in := p.local("id"), p.local("in")
 	p.doc(p.typ+m.GoName+" returns a step that runs "+m.GoName+" on the "+p.typ+" with the given "+string(p.key.Desc.Name())+".",
 		m.Comments.Leading)
-	p.P("func ", p.typ, m.GoName, "(", id, " string, ", in, " *", m.Input.GoIdent, ") ", p.step, "[*", result, "] {")
-	p.P("return ", txnPackage.Ident("NewStep"), "(", p.typ, "Concern, ", id, ", ", strconv.Quote(string(m.Desc.Name())), ", ",
-		rkcyPackage.Ident(access), ", ", in, ", func() *", result, " { return new(", result, ") })", cmd.compensation, cmd.externalMark())
+	p.P("func ", p.typ, m.GoName, "(", id, " ", p.keyType(), ", ", in, " *", m.Input.GoIdent, ") ", p.step, "[*", m.Output.GoIdent, "] {")
+	p.P("return ", p.commandStep(p.concernModel, cmd, p.keyText(id), in))
 	p.P("}")
+}
+
+// readFunc returns the source text of a function that takes a key as a string, and returns the step that reads it.
+func (p *goPrinter) readFunc() string {
+	if p.keyParts() == nil {
+		return p.typ + "Read"
+	}
+	return "func(key string) " + p.step + "[*" + p.typ + "] {\nreturn " + p.builtinStep(p.concernModel, "Read", "key", "") + "\n}"
 }
 
 // accessor prints the type through which functions call the Concern's commands.
@@ -203,11 +234,11 @@ func (p *goPrinter) accessor() {
 	if p.insertOnly {
 		return
 	}
-	method("Read", "id "+p.keyType(), p.keyText("id"), t, "")
+	method("Read", "id "+p.keyType(), "id", t, "")
 	method("Update", "in *"+t+", paths ...string", "in, paths...", t, "")
 	method("Upsert", "in *"+t+", paths ...string", "in, paths...", t, "")
 	method("Ensure", "in *"+t, "in", t, "")
-	method("Delete", "id "+p.keyType(), p.keyText("id"), t, "")
+	method("Delete", "id "+p.keyType(), "id", t, "")
 	scheduling := func(name, doc, parameters, arguments string) {
 		p.doc(name+" "+doc+"; see txn."+name+".", "")
 		p.P("func (", c, " ", calls, ") ", name, "(id ", p.keyType(), ", ", parameters, ") ", txnPackage.Ident("Future"),
@@ -221,17 +252,9 @@ func (p *goPrinter) accessor() {
 	scheduling("CancelCall", "cancels the scheduled call with the given name", "name string", "name")
 	for _, cmd := range p.commands {
 		m := cmd.method
-		method(m.GoName, id+" "+p.keyType()+", "+in+" *"+p.QualifiedGoIdent(m.Input.GoIdent), p.keyText(id)+", "+in,
+		method(m.GoName, id+" "+p.keyType()+", "+in+" *"+p.QualifiedGoIdent(m.Input.GoIdent), id+", "+in,
 			p.QualifiedGoIdent(m.Output.GoIdent), m.Comments.Leading)
 	}
-}
-
-// externalMark returns the source text that marks a generated step as an external call, or "" for another command.
-func (cmd commandModel) externalMark() string {
-	if cmd.outside == nil {
-		return ""
-	}
-	return ".External()"
 }
 
 // duration returns a Go expression for d, using the largest unit that divides it.
@@ -300,10 +323,10 @@ func (p *goPrinter) contextOf(cmd commandModel) string {
 	return p.context
 }
 
-// constructor prints the function that builds a concern.Definition from a handler.
+// constructor prints the function that builds a rkcyimpl.Concern from a handler.
 func (p *goPrinter) constructor() {
 	t := p.typ
-	p.doc("New"+t+" returns the Concern's definition, with the default mapping and the methods of h.", "")
+	p.doc("New"+t+" returns the Concern's definition, with the methods of h.", "")
 	if p.needsHandler() {
 		p.P("// It panics if h is nil, or if a validation method has the wrong signature.")
 	} else {
@@ -325,7 +348,7 @@ func (p *goPrinter) constructor() {
 	}
 	p.P("Mapping: ", t, "Mapping(),")
 	if len(p.commands) > 0 {
-		p.P("Commands: []", concernPackage.Ident("Command"), "{")
+		p.P("Commands: []", implPackage.Ident("Command"), "{")
 		for _, cmd := range p.commands {
 			p.definedCommand(h, cmd)
 		}
@@ -363,7 +386,7 @@ func (p *goPrinter) definedCommand(h string, cmd commandModel) {
 	p.P("NewResult: func() ", p.message, " { return new(", m.Output.GoIdent, ") },")
 	run := "Run: "
 	if o := cmd.outside; o != nil {
-		p.P("External: &", concernPackage.Ident("External"), "{")
+		p.P("External: &", implPackage.Ident("External"), "{")
 		if o.within > 0 {
 			p.P("Within: ", p.duration(o.within), ",")
 		}
@@ -405,7 +428,7 @@ func (p *goPrinter) rule(h, d, name string, parameters ...string) {
 func (p *goPrinter) mapping() {
 	t := p.typ
 	p.doc(t+"Mapping returns the storage mapping between "+t+" and table "+p.table+".", "")
-	p.P("func ", t, "Mapping() ", storagePackage.Ident("Mapping"), " {")
+	p.P("func ", t, "Mapping() ", implPackage.Ident("Mapping"), " {")
 	p.P("newMessage := func() ", p.message, " { return new(", t, ") }")
 	var numbers []string
 	for _, c := range p.columns {
@@ -413,7 +436,7 @@ func (p *goPrinter) mapping() {
 	}
 	numbers = slices.Compact(numbers) // a multi-column key repeats its field number
 	p.P("codec := ", columnPackage.Ident("NewCodec"), "(newMessage, ", strings.Join(numbers, ", "), ")")
-	p.P("return ", storagePackage.Ident("Mapping"), "{")
+	p.P("return ", implPackage.Ident("Mapping"), "{")
 	p.P("Concern: ", t, "Concern,")
 	p.P("Table: ", strconv.Quote(p.table), ",")
 	if p.schema != "" {
@@ -425,7 +448,7 @@ func (p *goPrinter) mapping() {
 	if p.insertOnly {
 		p.P("InsertOnly: true,")
 	}
-	p.P("Columns: []", storagePackage.Ident("Column"), "{")
+	p.P("Columns: []", implPackage.Ident("Column"), "{")
 	for _, c := range p.columns {
 		var flags string
 		switch {

@@ -265,7 +265,8 @@ func (p *apiPrinter) generatedMethods() {
 // do prints the statement that returns a step.
 func (p *apiPrinter) do(step ...any) { p.P(slices.Concat([]any{"return "}, step, []any{", nil"})...) }
 
-// directBody prints the statements that build the step of an edge method that runs a single command.
+// directBody prints the statements that build the step of an edge method that runs a single command. The
+// request has its key as a string, which the step constructors do not take if the Concern has a key type.
 func (p *apiPrinter) directBody(d *directModel) {
 	in, keyName := p.local("in"), string(d.concern.key.Desc.Name())
 	body := d.bodyOf(in)
@@ -282,9 +283,9 @@ func (p *apiPrinter) directBody(d *directModel) {
 	case rkcyv1.Crud_CREATE:
 		p.do(d.step("Create"), "(", body, ").AsCaller()")
 	case rkcyv1.Crud_READ:
-		p.do(d.step("Read"), "(", key, ").AsCaller()")
+		p.do(p.builtinStep(d.concern, "Read", key, ""), ".AsCaller()")
 	case rkcyv1.Crud_DELETE:
-		p.do(d.step("Delete"), "(", key, ").AsCaller()")
+		p.do(p.builtinStep(d.concern, "Delete", key, ""), ".AsCaller()")
 	case rkcyv1.Crud_UPDATE:
 		paths, err := p.local("paths"), p.local("err")
 		p.P(paths, ", ", err, " := ", servicePackage.Ident("UpdatePaths"), "(", body, ", ", strconv.Quote(keyName), ", ", in,
@@ -298,7 +299,7 @@ func (p *apiPrinter) directBody(d *directModel) {
 			body = p.QualifiedGoIdent(implPackage.Ident("Payload")) + "(new(" +
 				p.QualifiedGoIdent(d.command.method.Input.GoIdent) + "), " + in + ")"
 		}
-		p.do(d.step(d.command.method.GoName), "(", key, ", ", body, ").AsCaller()")
+		p.do(p.commandStep(d.concern, *d.command, key, body), ".AsCaller()")
 	}
 }
 

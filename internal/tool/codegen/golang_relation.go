@@ -6,10 +6,10 @@ import (
 	"strings"
 )
 
-// derived prints the Unique and References fields of the Concern's concern.Definition.
+// derived prints the Unique and References fields of the Concern's rkcyimpl.Concern.
 func (p *goPrinter) derived() {
 	if len(p.unique) > 0 {
-		p.P("Unique: []", concernPackage.Ident("Unique"), "{")
+		p.P("Unique: []", implPackage.Ident("Unique"), "{")
 		for _, u := range p.unique {
 			p.P("{")
 			p.P("Field: ", strconv.Quote(u.label), ",")
@@ -29,7 +29,7 @@ func (p *goPrinter) derived() {
 	}
 	relations := slices.DeleteFunc(slices.Clone(p.secondary), func(x indexModel) bool { return x.parent == nil })
 	if len(p.references)+len(relations) > 0 {
-		p.P("References: []", concernPackage.Ident("Reference"), "{")
+		p.P("References: []", implPackage.Ident("Reference"), "{")
 		for i, parent := range p.references {
 			p.P("{Concern: ", parent.message.GoIdent.GoName, "Concern, Key: ", columnPackage.Ident("Reference"),
 				"(new(", p.typ, "), ", i, ")},")
@@ -78,7 +78,7 @@ func list(words []string) string {
 // config prints all the code for a config Concern.
 func (p *goPrinter) config() {
 	t := p.typ
-	definition := p.QualifiedGoIdent(concernPackage.Ident("ConfigDefinition"))
+	definition := p.QualifiedGoIdent(implPackage.Ident("ConfigConcern"))
 	p.doc("New"+t+"Config returns the config Concern's definition. If validate is not nil, it can reject", "")
 	p.P("// an instance before it is published.")
 	p.P("func New", t, "Config(validate func(*", t, ") error) ", definition, " {")
@@ -95,6 +95,6 @@ func (p *goPrinter) config() {
 	p.doc(t+"Of returns the "+t+" with the given "+string(p.key.Desc.Name())+", as published when the current batch began.", "")
 	p.P("// ok is false if there is no such instance.")
 	p.P("func ", t, "Of(ctx ", p.context, ", id string) (found *", t, ", ok bool) {")
-	p.P("return ", concernPackage.Ident("ConfigOf"), "[*", t, "](ctx, ", t, "Concern, id)")
+	p.P("return ", implPackage.Ident("ConfigOf"), "[*", t, "](ctx, ", t, "Concern, id)")
 	p.P("}")
 }

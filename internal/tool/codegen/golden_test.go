@@ -6,13 +6,13 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/emptypb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
+	"github.com/rocketcycle/rocketcycle/internal/core/handlerctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/awkward"
@@ -28,7 +28,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/saga"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -114,8 +113,8 @@ func (stocks) SendBack(concern.Call, *saga.Stock, *saga.Order) (*saga.Reservatio
 	return &saga.Reservation{}, nil
 }
 
-func definitions() []concern.Definition {
-	return []concern.Definition{
+func definitions() []rkcyimpl.Concern {
+	return []rkcyimpl.Concern{
 		plain.NewWallet(&wallets{}), plain.NewHTTPLog2Entry(nil), kinds.NewEverything(nil), kinds.NewIndexed(nil),
 		nested.NewTree(struct{}{}), foreign.NewCounter(counters{}), readonly.NewShelf(shelves{}),
 		renamedpb.NewUser(nil), renamedpb.NewThing(nil), saga.NewStock(stocks{}),
@@ -129,8 +128,8 @@ func definitions() []concern.Definition {
 	}
 }
 
-func mappings() map[string][]storage.Mapping {
-	return map[string][]storage.Mapping{
+func mappings() map[string][]rkcyimpl.Mapping {
+	return map[string][]rkcyimpl.Mapping{
 		"awkward": {awkward.PlaceMapping()},
 		"opaque": {
 			opaque.ViolinMapping(), storageapi.UniqueMapping("violin_reset", nil), storageapi.ListMapping("violin_by_descriptor", nil),
@@ -152,7 +151,7 @@ func mappings() map[string][]storage.Mapping {
 }
 
 func TestDefinitionsAndMappingsAreValid(t *testing.T) {
-	tables := map[string]storage.Mapping{}
+	tables := map[string]rkcyimpl.Mapping{}
 	for _, list := range mappings() {
 		for _, m := range list {
 			if err := m.Validate(); err != nil {
@@ -270,7 +269,7 @@ func TestSteps(t *testing.T) {
 func TestDefinitionCallsTheHandler(t *testing.T) {
 	h := &wallets{}
 	d := plain.NewWallet(h)
-	ctx := concern.NewContext(txn.ID{}, "wallet", "w1", time.Time{})
+	ctx := concern.Context(handlerctx.New(handlerctx.Inputs{Concern: "wallet", Key: "w1"}))
 	wallet := d.New().(*plain.Wallet)
 	wallet.WalletId, wallet.Owner = "w1", "ann"
 	if key := d.KeyOf(wallet); key != "w1" {

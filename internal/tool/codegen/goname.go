@@ -96,8 +96,8 @@ func (n goNames) addConcern(c *collector, concern *concernModel) {
 }
 
 var (
-	// validConcern and validIdentifier match the names accepted by concern.Definition and
-	// storage.Mapping.
+	// validConcern and validIdentifier match the names accepted by rkcyimpl.Concern and
+	// rkcyimpl.Mapping.
 	validConcern    = regexp.MustCompile(`^[a-z][a-z0-9_]{0,63}$`)
 	validIdentifier = regexp.MustCompile(`^[a-z_][a-z0-9_]{0,62}$`)
 )

@@ -13,7 +13,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -34,7 +34,7 @@ type indexModel struct {
 var validIndexName = regexp.MustCompile(`^[a-z][a-z0-9]*(_[a-z0-9]+)*$`)
 
 // listColumns are the columns of the table of a secondary index.
-var listColumns = []storage.Column{
+var listColumns = []rkcyimpl.Column{
 	{Name: "value", Type: pgtype.Text, Key: true},
 	{Name: "entries", Type: pgtype.Bytea, NotNull: true},
 }
@@ -99,12 +99,12 @@ func camelCase(name string, exported bool) string {
 // variable returns the name of the package-level variable that holds the index's column.Index.
 func (x indexModel) variable() string { return "index_" + x.name }
 
-// indexDefinitions prints the Indexes field of the Concern's concern.Definition.
+// indexDefinitions prints the Indexes field of the Concern's rkcyimpl.Concern.
 func (p *goPrinter) indexDefinitions() {
 	if len(p.secondary) == 0 {
 		return
 	}
-	p.P("Indexes: []", concernPackage.Ident("Index"), "{")
+	p.P("Indexes: []", implPackage.Ident("Index"), "{")
 	for _, x := range p.secondary {
 		v, partitionKey := x.variable(), ""
 		if part := p.indexPartitionKey(x); part != 0 {
@@ -133,7 +133,10 @@ func (p *goPrinter) indexMethods() {
 		}
 		p.P()
 		p.P("var ", x.variable(), " = ", columnPackage.Ident("NewIndex"), "(new(", p.typ, "), ", x.i, ")")
-		taken := []string{"c", x.variable(), strings.TrimSuffix(p.QualifiedGoIdent(concernPackage.Ident("Range")), ".Range")}
+		taken := []string{"c", x.variable(), p.packageName(concernPackage), p.packageName(implPackage)}
+		if p.keyParts() != nil { // see readFunc
+			taken = append(taken, p.packageName(txnPackage), p.packageName(rkcyPackage))
+		}
 		var fields, names, parameters []string
 		for i, f := range x.parsed.By {
 			name := camelCase(f.Name, false)
@@ -170,9 +173,9 @@ func (p *goPrinter) rangeMethod(x indexModel, parameters, value string) {
 	}
 	p.P("func (c ", p.typ, "Calls) ", x.method, "(", parameters, ") ", concernPackage.Ident("Range"),
 		"[", keyAndInstance, ", ", bound, "] {")
-	p.P("return ", concernPackage.Ident("NewRange"), "[", bound, "](c.tx, ", concernPackage.Ident("Source"), "[", keyAndInstance, "]{")
-	source := "Concern: " + p.typ + "Concern, Index: " + strconv.Quote(x.name) + ", Read: " + p.typ +
-		"Read, KeyOf: (*" + p.typ + ")." + getter(p.key) + ","
+	p.P("return ", implPackage.Ident("NewRange"), "[", bound, "](c.tx, ", implPackage.Ident("Source"), "[", keyAndInstance, "]{")
+	source := "Concern: " + p.typ + "Concern, Index: " + strconv.Quote(x.name) + ", Read: " + p.readFunc() +
+		", KeyOf: (*" + p.typ + ")." + getter(p.key) + ","
 	if x.parsed != nil {
 		source += " Sorter: " + x.variable() + ","
 	}
@@ -196,7 +199,7 @@ func (p *goPrinter) lookupMethods() {
 		p.doc(u.method()+" reads the "+p.typ+" that has the given "+u.label+". If there is none, the error has errcode.NotFound.", "")
 		p.P("func (c ", p.typ, "Calls) ", u.method(), "(value string) (*", p.typ, ", error) {")
 		p.P("return ", implPackage.Ident("Lookup"), "(c.tx, ", strconv.Quote(u.index), ", ", p.uniqueForm(u, "value"),
-			", ", p.typ, "Read, ", p.uniqueValue(u), ")")
+			", ", p.readFunc(), ", ", p.uniqueValue(u), ")")
 		p.P("}")
 	}
 }

@@ -16,8 +16,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/indexed"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/column"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/column"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
@@ -68,7 +68,7 @@ func TestIndexSchemaMatchesMapping(t *testing.T) {
 		t.Fatal(err)
 	}
 	if want := pg.Schema(storageapi.ListMapping("shipment_unsent",
-		&storage.IndexSource{Of: storage.Mapping{Existing: true}})); !strings.Contains(string(raw), want) {
+		&rkcyimpl.IndexSource{Of: rkcyimpl.Mapping{Existing: true}})); !strings.Contains(string(raw), want) {
 		t.Errorf("the generated schema lacks\n%s", want)
 	}
 }

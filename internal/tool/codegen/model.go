@@ -44,7 +44,7 @@ type concernModel struct {
 	secondary []indexModel
 	// indexes holds the SQL column list of each index that the list and visibility options need.
 	indexes []string
-	// references holds the target Concern of each entry of the reference option.
+	// references holds the target Concern of each entry of the foreign_key option.
 	references []*concernModel
 	// visibility is the rule for end users. It is nil if the rule is invalid.
 	visibility *access.Rule
@@ -55,9 +55,9 @@ type concernModel struct {
 // needsHandler reports whether the Concern's handler has required methods.
 func (c *concernModel) needsHandler() bool { return len(c.commands) > 0 || c.visibility.Custom }
 
-// uniqueModel is a unique field or a UNIQUE constraint.
+// uniqueModel is a UNIQUE constraint.
 type uniqueModel struct {
-	// field is the unique field, or nil if this is a UNIQUE constraint.
+	// field is set if the constraint makes one field unique; see pgtype.UniqueField.
 	field *protogen.Field
 	// i is the index of the constraint in the Concern's unique option.
 	i int
@@ -144,7 +144,7 @@ func (c *concernModel) goNames() map[string]string {
 // uses pgtype.Fit to check before each commit that the instance can be stored in its table.
 func (c *concernModel) fitted() bool {
 	options := concernOptions(c.message)
-	return len(options.GetCheck())+len(options.GetReference()) > 0 || pgtype.Limited(c.message.Desc) ||
+	return len(options.GetCheck())+len(options.GetForeignKey()) > 0 || pgtype.Limited(c.message.Desc) ||
 		slices.ContainsFunc(c.columns, func(col columnModel) bool { return col.described != nil })
 }
 

@@ -87,7 +87,7 @@ func (p *apiPrinter) near(r *rpcModel, in string) string {
 	return ".Near(" + value + ")"
 }
 
-// partitionPart returns the value of concern.Definition.PartitionKey for keys that join the named columns.
+// partitionPart returns the value of rkcyimpl.Concern.PartitionKey for keys that join the named columns.
 func (c *concernModel) partitionPart(columns []string) int {
 	i := slices.Index(columns, c.partitionColumn)
 	if i == 0 && len(columns) == 1 {
@@ -108,7 +108,7 @@ func (c *concernModel) uniquePartitionKey(u uniqueModel) int {
 }
 
 // indexPartitionKey returns the partition key of the Concern that holds the lists of x. The list of a parent's children
-// has the parent's key. The key of any other list is escaped even if it has only one part, so concern.WholeKey does
+// has the parent's key. The key of any other list is escaped even if it has only one part, so rkcyimpl.WholeKey does
 // not apply to it.
 func (c *concernModel) indexPartitionKey(x indexModel) int {
 	if x.parent != nil {
@@ -120,7 +120,7 @@ func (c *concernModel) indexPartitionKey(x indexModel) int {
 // partitionKeyField returns the source text that sets the field PartitionKey in a composite literal.
 func (p *goPrinter) partitionKeyField(part int) string {
 	if part == int(logrecord.WholeKey) {
-		return "PartitionKey: " + p.QualifiedGoIdent(concernPackage.Ident("WholeKey"))
+		return "PartitionKey: " + p.QualifiedGoIdent(implPackage.Ident("WholeKey"))
 	}
 	return "PartitionKey: " + strconv.Itoa(part)
 }

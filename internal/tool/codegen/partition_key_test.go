@@ -15,11 +15,10 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/realm"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/edgetest"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
@@ -30,7 +29,7 @@ func TestIndexesWithThePartitionKeyAreColocated(t *testing.T) {
 		purse := &realm.Purse{Id: realm.PurseKey{Realm: name, Id: "p/1"}.String(), Owner: "ann/bob"}
 		guild := &realm.Guild{Id: realm.GuildKey{Id: txn.NewID().String(), Realm: name}.String(), Rules: true}
 		for _, c := range []struct {
-			concern.Definition
+			rkcyimpl.Concern
 			key string
 		}{
 			{realm.NewRealm(nil), name},
@@ -55,7 +54,7 @@ func TestIndexesWithThePartitionKeyAreColocated(t *testing.T) {
 func TestCreateGeneratesKeyWithinRealm(t *testing.T) {
 	s := realm.NewRegistry(nil)
 	r := concerntest.NewRunner(t, concerntest.Config{
-		Concerns: []concern.Definition{realm.NewPurse(nil), realm.NewGuild(nil)}, Functions: s.Functions,
+		Concerns: []rkcyimpl.Concern{realm.NewPurse(nil), realm.NewGuild(nil)}, Functions: s.Functions,
 	})
 	client := realm.NewRegistryClient(edgetest.Start(t, edgetest.Config{Services: []service.Definition{s}, Runner: r}).GRPC())
 
@@ -91,7 +90,7 @@ func TestSchemaWithCompositeKey(t *testing.T) {
 	if _, err := pgmigrate.Up(t.Context(), dsn, nil, nil); err != nil {
 		t.Fatal(err)
 	}
-	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: []storage.Mapping{realm.GuildMapping()}})
+	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: []rkcyimpl.Mapping{realm.GuildMapping()}})
 	if err != nil {
 		t.Fatal(err)
 	}

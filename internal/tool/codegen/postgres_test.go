@@ -22,7 +22,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/testkit/random"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -40,7 +40,7 @@ func tables(t *testing.T) *pg.Target {
 		t.Fatal(err)
 	}
 	defer func() { _ = conn.Close(context.Background()) }()
-	var all []storage.Mapping
+	var all []rkcyimpl.Mapping
 	for _, name := range slices.Sorted(maps.Keys(mappings())) {
 		schema, err := os.ReadFile(filepath.Join(golden, name, name+".rkcy.sql"))
 		if err != nil {
@@ -88,7 +88,7 @@ func TestRowsOnPostgreSQL(t *testing.T) {
 					}
 					for i := range reflected.Descriptor().Fields().Len() { // clear the fields that have no column
 						fd := reflected.Descriptor().Fields().Get(i)
-						if !slices.ContainsFunc(m.Columns, func(c storage.Column) bool { return c.Name == string(fd.Name()) }) {
+						if !slices.ContainsFunc(m.Columns, func(c rkcyimpl.Column) bool { return c.Name == string(fd.Name()) }) {
 							reflected.Clear(fd)
 						}
 					}
@@ -144,7 +144,7 @@ func TestQuotedKeywordsMatchPostgreSQL(t *testing.T) {
 		t.Fatalf("PostgreSQL names %d words only", len(words))
 	}
 	for _, word := range words {
-		m := storage.Mapping{Table: word}
+		m := rkcyimpl.Mapping{Table: word}
 		if schema := pg.Schema(m); schema[:len(`CREATE TABLE "`)+len(word)] != `CREATE TABLE "`+word {
 			t.Errorf("pg.Schema does not quote %s", word)
 		}

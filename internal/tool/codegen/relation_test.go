@@ -10,12 +10,13 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/plain"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/relation"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
 func TestRelations(t *testing.T) {
 	full := &relation.Employee{Id: "e1", CompanyId: "c/1", Boss: proto.String("e0")}
 	for _, c := range []struct {
-		definition    concern.Definition
+		definition    rkcyimpl.Concern
 		i             int
 		index, parent string
 		child         proto.Message

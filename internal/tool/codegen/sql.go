@@ -7,17 +7,17 @@ import (
 	"google.golang.org/protobuf/compiler/protogen"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
 // indexColumns are the columns of a table that records which values of a unique field are in use.
-var indexColumns = []storage.Column{
+var indexColumns = []rkcyimpl.Column{
 	{Name: "value", Type: pgtype.Text, Key: true},
 	{Name: "owner", Type: pgtype.Text, NotNull: true},
 }
 
 // platformColumns are added to every table. Package storage documents their contents.
-var platformColumns = []storage.Column{
+var platformColumns = []rkcyimpl.Column{
 	{Name: "rkcy_version", Type: pgtype.Bigint, NotNull: true},
 	{Name: "rkcy_time", Type: "timestamptz", NotNull: true},
 }
@@ -30,9 +30,9 @@ func writeSQL(g *protogen.GeneratedFile, f *fileModel) {
 		if c.config {
 			continue
 		}
-		var columns []storage.Column
+		var columns []rkcyimpl.Column
 		for _, col := range c.columns {
-			columns = append(columns, storage.Column{
+			columns = append(columns, rkcyimpl.Column{
 				Name: col.name(), Type: col.typ(), Key: col.key, NotNull: !col.nullable(), Index: col.index,
 			})
 		}
@@ -57,7 +57,7 @@ func writeSQL(g *protogen.GeneratedFile, f *fileModel) {
 }
 
 // createTable returns the statements that create a table and its indexes.
-func createTable(table string, columns []storage.Column, indexes ...string) string {
+func createTable(table string, columns []rkcyimpl.Column, indexes ...string) string {
 	var b strings.Builder
 	pgtype.CreateTable(&b, pgtype.Quote(table), slices.Concat(columns, platformColumns), "")
 	for _, index := range indexes {

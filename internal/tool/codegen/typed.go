@@ -70,7 +70,7 @@ func partNames(columns []string) []string {
 	return names
 }
 
-// keyType returns the Go type in which functions pass the Concern's keys.
+// keyType returns the Go type in which an application passes the Concern's keys.
 func (c *concernModel) keyType() string {
 	if c.keyParts() == nil {
 		return "string"
@@ -131,7 +131,7 @@ func (p *goPrinter) typedKey() {
 		texts, pointers = append(texts, text), append(pointers, "&k."+part.name)
 	}
 	p.P("}")
-	p.doc("String returns the key as it appears in the field "+string(p.key.Desc.Name())+", in steps and in tools.", "")
+	p.doc("String returns the key as it appears in the field "+string(p.key.Desc.Name())+" and in tools.", "")
 	p.P("func (k ", typ, ") String() string {")
 	p.P("return ", txnPackage.Ident("JoinKey"), "(", strings.Join(texts, ", "), ")")
 	p.P("}")

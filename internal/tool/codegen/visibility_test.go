@@ -20,6 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/edgetest"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -111,7 +112,7 @@ func ledger() *guarded.Ledger {
 func newGuild(t *testing.T, functions ...txn.Function) *concerntest.Runner {
 	t.Helper()
 	r := concerntest.NewRunner(t, concerntest.Config{
-		Concerns: []concern.Definition{
+		Concerns: []rkcyimpl.Concern{
 			guarded.NewHero(heroes{}), guarded.NewDiary(nil), guarded.NewLedger(nil), guarded.NewClub(clubs{}), guarded.NewVault(nil),
 		},
 		Functions: append(guarded.NewGuild(nil).Functions, functions...),
@@ -213,7 +214,7 @@ func TestAsCallerFillsInAndMasks(t *testing.T) {
 func TestGeneratedMethodsRunAsCaller(t *testing.T) {
 	e := edgetest.Start(t, edgetest.Config{
 		Services: []service.Definition{guarded.NewGuild(nil)}, Runner: newGuild(t), RequireCredentials: true,
-		Edge: edge.Config{Concerns: []concern.Definition{guarded.NewRank(nil)}},
+		Edge: edge.Config{Concerns: []rkcyimpl.Concern{guarded.NewRank(nil)}},
 	})
 	guild, ctx := guarded.NewGuildClient(e.As(e.Token(auth.Principal{Name: "mallory"})).GRPC()), t.Context()
 	if got, err := guild.CreateHero(ctx, &guarded.Hero{Name: "Brock"}); err != nil || got.GetOwner() != "mallory" {

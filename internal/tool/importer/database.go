@@ -10,7 +10,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
 // listTables lists the tables on the search path, except for partitions and the tables of PostgreSQL, of its
@@ -105,7 +105,7 @@ func Draft(ctx context.Context, dsn string, file compile.File) (migration string
 	mappings := mappingsOf(concerns)
 	for _, m := range concerns {
 		for _, values := range m.Values {
-			mappings = append(mappings, storageapi.UniqueMapping(values, &storage.IndexSource{Of: m.Mapping}))
+			mappings = append(mappings, storageapi.UniqueMapping(values, &rkcyimpl.IndexSource{Of: m.Mapping}))
 		}
 	}
 	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: mappings})
@@ -116,7 +116,7 @@ func Draft(ctx context.Context, dsn string, file compile.File) (migration string
 	return target.Draft(ctx)
 }
 
-func mappingsOf(concerns []Mapped) (mappings []storage.Mapping) {
+func mappingsOf(concerns []Mapped) (mappings []rkcyimpl.Mapping) {
 	for _, m := range concerns {
 		mappings = append(mappings, m.Mapping)
 	}

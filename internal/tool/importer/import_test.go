@@ -18,7 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -151,7 +151,7 @@ CREATE TABLE rows (LIKE it INCLUDING INDEXES);`
 		}
 		mapping := concerns[0].Mapping
 		mapping.Table = "rows"
-		target, err := pg.Open(pg.Config{DSN: dsn, Mappings: []storage.Mapping{mapping}})
+		target, err := pg.Open(pg.Config{DSN: dsn, Mappings: []rkcyimpl.Mapping{mapping}})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -20,7 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -48,7 +48,7 @@ func TestInsertOnlyTable(t *testing.T) {
 	history := concerns[0].Mapping
 	_, err = pgmigrate.Up(ctx, dsn, nil, nil)
 	must(err)
-	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: []storage.Mapping{history}, LoadTimeout: time.Minute})
+	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: []rkcyimpl.Mapping{history}, LoadTimeout: time.Minute})
 	must(err)
 	defer target.Close()
 	draft, err := target.Draft(ctx)

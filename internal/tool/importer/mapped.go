@@ -18,14 +18,14 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // Mapped describes the Concern of an imported table. It is built at run time from .proto
 // descriptors, so it is available without generating and compiling code.
 type Mapped struct {
-	Mapping storage.Mapping
+	Mapping rkcyimpl.Mapping
 	Fit     func(time.Time, proto.Message) error
 	// Values names the Concerns that hold the values of the table's UNIQUE constraints.
 	Values []string
@@ -68,7 +68,7 @@ func Load(ctx context.Context, protos, file string) ([]Mapped, error) {
 func mappingOf(desc protoreflect.MessageDescriptor, options *rkcyv1.ConcernOptions) (Mapped, error) {
 	newMessage := func() proto.Message { return dynamicpb.NewMessage(desc) }
 	name := cmp.Or(options.GetName(), codegen.ConcernName(string(desc.Name())))
-	m := storage.Mapping{
+	m := rkcyimpl.Mapping{
 		Concern: name, Table: options.GetTable(), Schema: options.GetSchema(), Existing: true,
 		InsertOnly: options.GetInsertOnly(), New: newMessage,
 	}
@@ -92,7 +92,7 @@ func mappingOf(desc protoreflect.MessageDescriptor, options *rkcyv1.ConcernOptio
 			described = []*rkcyv1.Column{{Name: string(fd.Name()), Type: pgtype.Type(fd)}}
 		}
 		for _, c := range described {
-			m.Columns = append(m.Columns, storage.Column{
+			m.Columns = append(m.Columns, rkcyimpl.Column{
 				Name: c.GetName(), Type: c.GetType(), Text: pgtype.Textual(fd), Key: field.GetKey(),
 				NotNull: !field.GetKey() && (!pgtype.Nullable(fd) || c.GetNotNull()),
 			})

@@ -41,8 +41,8 @@ func (m Message) write(b *strings.Builder) {
 	for _, u := range m.Options.GetUnique() {
 		options = append(options, catalog.UniqueOption(u))
 	}
-	for _, r := range m.Options.GetReference() {
-		options = append(options, catalog.ReferenceOption(r))
+	for _, r := range m.Options.GetForeignKey() {
+		options = append(options, catalog.ForeignKeyOption(r))
 	}
 	for _, l := range m.Options.GetSizeLimit() {
 		options = append(options, catalog.SizeLimitOption(l))

@@ -9,7 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/catalog"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -48,7 +48,7 @@ func (m *Message) use() catalog.Use {
 	u := catalog.Use{Table: m.Table.Table, Message: m.Name, InsertOnly: m.InsertOnly}
 	for _, f := range m.Fields {
 		for _, c := range f.stored() {
-			u.Columns = append(u.Columns, storage.Column{Name: c.Name, Type: c.Type, Key: f.Key})
+			u.Columns = append(u.Columns, rkcyimpl.Column{Name: c.Name, Type: c.Type, Key: f.Key})
 		}
 	}
 	return u

@@ -23,7 +23,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -94,7 +94,7 @@ func load(t *testing.T, messages []Message) ([]Mapped, string) {
 	return concerns, text
 }
 
-func (d database) open(t *testing.T, concerns []Mapped, more ...storage.Mapping) *pg.Target {
+func (d database) open(t *testing.T, concerns []Mapped, more ...rkcyimpl.Mapping) *pg.Target {
 	t.Helper()
 	for _, c := range concerns {
 		more = append(more, c.Mapping)
@@ -262,7 +262,7 @@ var features = []struct {
 	// Foreign keys and triggers.
 	{
 		sql:    `ALTER TABLE it ADD FOREIGN KEY (m, n) REFERENCES other (b, a) ON UPDATE CASCADE`,
-		option: `reference: {column: ["n", "m"], concern: "Other"}`,
+		option: `foreign_key: {column: ["n", "m"], concern: "Other"}`,
 	},
 	{sql: `ALTER TABLE it ADD FOREIGN KEY (n, m) REFERENCES other MATCH FULL`, option: `(num_nonnulls(n, m) = 0)`},
 	{sql: `ALTER TABLE it ADD FOREIGN KEY (n, m) REFERENCES other ON DELETE SET NULL (m)`, option: `referenced_by: ["it_n_m_fkey"]`},
@@ -489,7 +489,7 @@ INSERT INTO ledger VALUES (1, 100); INSERT INTO heir VALUES (1, 1)`)
 		t.Fatal(refused)
 	}
 	for range 2 {
-		if err := pg.Grant(t.Context(), d.dsn, pg.Guards([]storage.Mapping{concerns[0].Mapping, concerns[1].Mapping}, "")); err != nil {
+		if err := pg.Grant(t.Context(), d.dsn, pg.Guards([]rkcyimpl.Mapping{concerns[0].Mapping, concerns[1].Mapping}, "")); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -523,14 +523,14 @@ UNION ALL SELECT tgname FROM pg_trigger UNION ALL SELECT proname FROM pg_proc WH
 	d.exec(t, `SET search_path = public; DROP SCHEMA app; CREATE TABLE users (id integer PRIMARY KEY, email text NOT NULL UNIQUE);
 CREATE TABLE user_email (user_id integer, address text); CREATE TABLE rkcy_notes (value text)`)
 	concerns, _, _ := d.imported(t, Choices{}, "users")
-	index := storageapi.UniqueMapping(concerns[0].Values[0], &storage.IndexSource{Of: concerns[0].Mapping})
+	index := storageapi.UniqueMapping(concerns[0].Values[0], &rkcyimpl.IndexSource{Of: concerns[0].Mapping})
 	target := d.open(t, concerns, index)
 	draft, err := target.Draft(t.Context())
 	if err != nil || strings.Contains(draft, "ALTER") {
 		t.Fatalf("the draft is %s, %v", draft, err)
 	}
 	up, _, _ := strings.Cut(draft, "-- +goose Down")
-	d.exec(t, up+strings.Join(pg.Guards([]storage.Mapping{concerns[0].Mapping}, ""), ";")+"; CREATE SCHEMA app")
+	d.exec(t, up+strings.Join(pg.Guards([]rkcyimpl.Mapping{concerns[0].Mapping}, ""), ";")+"; CREATE SCHEMA app")
 	const giveUp = "SET LOCAL rkcy.writer = 'on'; DELETE FROM "
 	for _, c := range []struct{ do, undo, refused string }{
 		{"INSERT INTO rkcy_rejected VALUES ('user', '7', 1, 0, '', 'no')", giveUp + "rkcy_rejected", "1 rows were rejected"},

@@ -23,7 +23,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -303,7 +303,7 @@ func TestRealTables(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	mappings := make([]storage.Mapping, len(concerns))
+	mappings := make([]rkcyimpl.Mapping, len(concerns))
 	for i, c := range concerns {
 		mappings[i] = c.Mapping
 	}

@@ -18,8 +18,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/cli"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/tool/scaffold"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/job"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
@@ -42,7 +42,7 @@ func rpg(t *testing.T) *cobra.Command {
 			rpgv1.NewCharacter(logic.Character{}).WithMapping(store.CharacterMapping()),
 			rpgv1.NewOffer(logic.Offer{}),
 		},
-		ConfigConcerns: []concern.ConfigDefinition{rpgv1.NewLimitsConfig(logic.ValidateLimits)},
+		ConfigConcerns: []rkcyimpl.ConfigConcern{rpgv1.NewLimitsConfig(logic.ValidateLimits)},
 		Jobs:           []job.Definition{job.New("example", func(txn.Tx, *rpgv1.Character) error { return nil })}, // for the job commands
 		Services:       edge.Services(),
 		Migrations:     db.Migrations(), PlatformFile: file,

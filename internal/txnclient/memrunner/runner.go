@@ -18,12 +18,13 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/idempotency"
+	"github.com/rocketcycle/rocketcycle/internal/core/handlerctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/saga"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -35,7 +36,7 @@ const responseTopic = "response"
 // Config configures a Runner.
 type Config struct {
 	// Concerns lists the Concerns. New adds an index Concern for each of their unique fields and indexes.
-	Concerns []concern.Definition
+	Concerns []rkcyimpl.Concern
 	// Functions lists the functions. They are replayed whenever they need a result.
 	Functions txnfunc.Set
 	// Observer, if not nil, is notified of each command and each run of a function.
@@ -61,7 +62,7 @@ type Runner struct {
 	// applied maps each process partition to the sequence number of its last change.
 	applied     map[logrecord.TopicPartition]uint64
 	now         time.Time
-	config      *concern.ConfigSet
+	config      *handlerctx.ConfigSet
 	results     []*driver.CallResult // results of external calls, for the next Step
 	loads       []*engine.Load       // loads that have run, for the next Step
 	responses   [][]byte
@@ -93,7 +94,7 @@ func New(cfg Config) (*Runner, error) {
 		state:   map[string]map[string]*rkcyv1.Instance{},
 		deleted: map[string]logrecord.DeletedVersions{},
 	}
-	var all []concern.Definition
+	var all []rkcyimpl.Concern
 	for _, d := range cfg.Concerns {
 		all = append(all, d)
 		for _, u := range d.Unique {
@@ -172,7 +173,7 @@ func (r *Runner) Keys(concern string) []string {
 }
 
 // Configure replaces the instances of config Concerns.
-func (r *Runner) Configure(set *concern.ConfigSet) { r.config = set }
+func (r *Runner) Configure(set *handlerctx.ConfigSet) { r.config = set }
 
 // Responses returns the serialized responses since the last call.
 func (r *Runner) Responses() [][]byte {

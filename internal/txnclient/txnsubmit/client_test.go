@@ -12,8 +12,10 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/txntest"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -381,8 +383,8 @@ func TestSubmit(t *testing.T) {
 func TestClientWaitsForExternalCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := newTestClient(t, nil)
-		saga, start := txnfunc.SagaList(txntest.Thing("pay", "k").WithoutCompensation().External().Step), time.Now()
-		if _, err := txn.Do(t.Context(), c, saga); !isUnknown(err) || time.Since(start) != txn.DefaultWithin+32*time.Second {
+		saga, start := txnfunc.SagaList(rkcyimpl.AsExternal(txntest.Thing("pay", "k").WithoutCompensation()).Step), time.Now()
+		if _, err := txn.Do(t.Context(), c, saga); !isUnknown(err) || time.Since(start) != txnlimit.DefaultWithin+32*time.Second {
 			t.Errorf("%v after %v", err, time.Since(start))
 		}
 	})

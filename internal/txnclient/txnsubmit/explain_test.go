@@ -11,6 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/txntest"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -72,7 +73,7 @@ would commit; it was rolled back
 fails with FAILED_PRECONDITION: "too few"
 `},
 		{explained(t, txnfunc.SagaList(take.CompensatedBy("give").Step,
-			txntest.Thing("pay", "a").WithoutCompensation().External().Step).Step, errRolledBack,
+			rkcyimpl.AsExternal(txntest.Thing("pay", "a").WithoutCompensation()).Step).Step, errRolledBack,
 			&rkcyv1.Step{Concern: "thing", Key: "k", Command: "take", Compensation: "give"},
 			&rkcyv1.Step{Concern: "thing", Key: "a", Command: "pay", External: true}), `saga rkcy.SagaList
 1. thing "k" take at things[1]: writes; undone by give

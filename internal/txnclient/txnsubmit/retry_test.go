@@ -12,6 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -49,7 +50,7 @@ func newBank(t *testing.T) *bank {
 		}
 		return nil
 	}
-	k.Runner = concerntest.NewRunner(t, concerntest.Config{Concerns: []concern.Definition{accounts}, Functions: []txn.Function{
+	k.Runner = concerntest.NewRunner(t, concerntest.Config{Concerns: []rkcyimpl.Concern{accounts}, Functions: []txn.Function{
 		txn.NewFunction("bank.Call", func(tx txn.Tx, in *account.Amount) (*account.Account, error) { return k.body(tx, in) }),
 	}})
 	k.ok(txn.Do(t.Context(), k, account.AccountCreate(&account.Account{Id: "a"})))

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -192,7 +193,7 @@ func (c *Client) timeouts(ctx context.Context, s txn.Step, w waitMode) (timeout,
 	if !ok {
 		patience = c.cfg.DefaultTimeout + 2*time.Second
 		if s.Saga { // its external calls extend its deadline
-			patience += txn.DefaultWithin
+			patience += txnlimit.DefaultWithin
 		}
 		return c.cfg.DefaultTimeout, patience, nil
 	}

@@ -22,6 +22,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/saga"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -234,7 +235,7 @@ func payStep(n int64) txn.TypedStep[*account.Account] {
 
 func newRunner(t testing.TB, functions ...txn.Function) *concerntest.Runner {
 	r := concerntest.NewRunner(t, concerntest.Config{
-		Concerns: []concern.Definition{account.NewAccount(rules{})}, Functions: append(functions, pay),
+		Concerns: []platform.Concern{account.NewAccount(rules{})}, Functions: append(functions, pay),
 	})
 	r.Put(alice(10), &account.Account{Id: "bob"})
 	return r
@@ -365,7 +366,7 @@ func TestExternalCallIsRetried(t *testing.T) {
 // The clock jumps to the next timer, so the test never waits in real time.
 func TestRunnerClock(t *testing.T) {
 	refuse := 3
-	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []concern.Definition{saga.NewStock(stocks{&refuse})}, Impure: true})
+	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []platform.Concern{saga.NewStock(stocks{&refuse})}, Impure: true})
 	r.Put(&saga.Stock{Id: "a", Pieces: 5}, &saga.Stock{Id: "b"})
 	began := r.Now()
 	_, err := r.Run(t.Context(), takeBoth(1))
@@ -390,7 +391,7 @@ func TestRunnerClock(t *testing.T) {
 // A saga whose compensation fails permanently is stuck until Retry is called.
 func TestRetryResumesStuckSaga(t *testing.T) {
 	refuse := 1000
-	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []concern.Definition{saga.NewStock(stocks{&refuse})}, Impure: true})
+	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []platform.Concern{saga.NewStock(stocks{&refuse})}, Impure: true})
 	r.Put(&saga.Stock{Id: "a", Pieces: 5}, &saga.Stock{Id: "b"})
 	_, err := r.Run(t.Context(), takeBoth(2))
 	e := txn.AsError(err)
@@ -450,7 +451,7 @@ func TestRunnerPayout(t *testing.T) {
 
 // Instances added by Put have the same relations as created ones.
 func TestRunnerRelations(t *testing.T) {
-	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []concern.Definition{relation.NewCompany(nil), relation.NewEmployee(nil)}})
+	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []platform.Concern{relation.NewCompany(nil), relation.NewEmployee(nil)}})
 	r.Configure(relation.NewWagesConfig(nil), &relation.Wages{Grade: "low", Most: 1})
 	r.Put(&relation.Employee{Id: "e", CompanyId: "c", Name: "eve"}, &relation.Company{Id: "c", Name: "one"},
 		&relation.Employee{Id: "d", CompanyId: "c", Name: "dan"})
@@ -485,7 +486,7 @@ func TestRunnerRelations(t *testing.T) {
 		t.Error(err)
 	}
 	if said := failure(t, func(t testing.TB) {
-		r := concerntest.NewRunner(t, concerntest.Config{Concerns: []concern.Definition{relation.NewCompany(nil)}})
+		r := concerntest.NewRunner(t, concerntest.Config{Concerns: []platform.Concern{relation.NewCompany(nil)}})
 		r.Put(alice(1))
 	}); !strings.Contains(said, "golden.account.Account") {
 		t.Error(said)
@@ -527,7 +528,7 @@ func TestPublishes(t *testing.T) {
 	d.Topics = []string{"others"}
 	concerntest.Run(t, concerntest.Of(d).Given(bill), event.BillPay("b", &event.Payment{})).Rejected(errcode.Internal, "shop.bills")
 	// A transaction publishes the events of all its visits.
-	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []concern.Definition{event.NewBill(bills{})}})
+	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []platform.Concern{event.NewBill(bills{})}})
 	r.Put(bill, &event.Bill{Id: "c"})
 	var steps []txn.Step
 	for _, id := range []string{"b", "b", "c"} {

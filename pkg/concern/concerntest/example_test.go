@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -46,7 +46,7 @@ func ExampleRun() {
 func ExampleRunner() {
 	t := printer{}
 	r := concerntest.NewRunner(t, concerntest.Config{
-		Concerns: []concern.Definition{account.NewAccount(rules{})}, Functions: []txn.Function{pay},
+		Concerns: []platform.Concern{account.NewAccount(rules{})}, Functions: []txn.Function{pay},
 	})
 	r.Put(&account.Account{Id: "alice", Balance: 10}, &account.Account{Id: "bob"})
 
@@ -77,7 +77,7 @@ func ExampleRunner_Advance() {
 	})
 	t := printer{}
 	r := concerntest.NewRunner(t, concerntest.Config{
-		Concerns: []concern.Definition{account.NewAccount(rules{})}, Functions: []txn.Function{bonus},
+		Concerns: []platform.Concern{account.NewAccount(rules{})}, Functions: []txn.Function{bonus},
 	})
 	r.Put(&account.Account{Id: "bob"})
 

@@ -10,8 +10,9 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/handlerctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -20,16 +21,16 @@ import (
 // Concern is a test fixture: a Concern and the state in which a command runs. Its methods return
 // modified copies, so tests can share a common base.
 type Concern struct {
-	definition concern.Definition
+	definition platform.Concern
 	instance   proto.Message
-	configured []func(t testing.TB, set *concern.ConfigSet) *concern.ConfigSet
+	configured []func(t testing.TB, set *handlerctx.ConfigSet) *handlerctx.ConfigSet
 	now        time.Time
 	caller     txn.Caller
 	impure     bool
 }
 
-// Of returns a fixture with no instances. References (concern.Reference) are not checked.
-func Of(d concern.Definition) Concern {
+// Of returns a fixture with no instances. References to other instances are not checked.
+func Of(d platform.Concern) Concern {
 	d.References = nil
 	return Concern{definition: d, now: Epoch()}
 }
@@ -41,8 +42,8 @@ func (c Concern) Given(instance proto.Message) Concern {
 }
 
 // WithConfig returns a fixture in which a config Concern has the given instances.
-func (c Concern) WithConfig(d concern.ConfigDefinition, instances ...proto.Message) Concern {
-	c.configured = append(slices.Clone(c.configured), func(t testing.TB, set *concern.ConfigSet) *concern.ConfigSet {
+func (c Concern) WithConfig(d platform.ConfigConcern, instances ...proto.Message) Concern {
+	c.configured = append(slices.Clone(c.configured), func(t testing.TB, set *handlerctx.ConfigSet) *handlerctx.ConfigSet {
 		return set.With(1, d.Name, configured(t, d, instances))
 	})
 	return c
@@ -92,14 +93,14 @@ func Run[R proto.Message](t testing.TB, c Concern, step txn.TypedStep[R]) *Outco
 	if step.Concern != d.Name {
 		t.Fatalf("%s: the step is for a different Concern than the one under test, %q", out.what, d.Name)
 	}
-	r := NewRunner(t, Config{Concerns: []concern.Definition{d}, Now: c.now, Impure: c.impure})
+	r := NewRunner(t, Config{Concerns: []platform.Concern{d}, Now: c.now, Impure: c.impure})
 	if c.instance != nil {
 		if key := d.KeyOf(c.instance); key != step.Key {
 			t.Fatalf("%s: the %s passed to Given has a different key, %q", out.what, d.Name, key)
 		}
 		r.Put(c.instance)
 	}
-	var set *concern.ConfigSet
+	var set *handlerctx.ConfigSet
 	for _, configure := range c.configured {
 		set = configure(t, set)
 	}
@@ -245,14 +246,14 @@ func (o *Outcome[R]) About(field string) *Outcome[R] {
 }
 
 // Takes asserts that the command reserved the given value of a unique field. The index argument is the name of the
-// Concern that records which values of that field are in use (concern.Unique.Index).
+// Concern that records which values of that field are in use.
 func (o *Outcome[R]) Takes(index, value string) *Outcome[R] {
 	o.t.Helper()
 	return o.unique(index, value, "take", func(c Change) bool { return c.Before == nil && c.After != nil })
 }
 
 // Releases asserts that the command released the given value of a unique field. The index argument is the name of
-// the Concern that records which values of that field are in use (concern.Unique.Index).
+// the Concern that records which values of that field are in use.
 func (o *Outcome[R]) Releases(index, value string) *Outcome[R] {
 	o.t.Helper()
 	return o.unique(index, value, "release", func(c Change) bool { return c.Before != nil && c.After == nil })

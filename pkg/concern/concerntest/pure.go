@@ -8,14 +8,16 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
+	"github.com/rocketcycle/rocketcycle/internal/core/handlerctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // pure wraps the handlers of d so that each runs twice and fails the test if the outcomes differ.
-func pure(t testing.TB, d concern.Definition) concern.Definition {
+func pure(t testing.TB, d platform.Concern) platform.Concern {
 	d.Commands = slices.Clone(d.Commands)
 	for i, c := range d.Commands {
 		if c.Run == nil {
@@ -24,9 +26,9 @@ func pure(t testing.TB, d concern.Definition) concern.Definition {
 		d.Commands[i].Run = func(ctx concern.Context, instance, payload proto.Message) (proto.Message, error) {
 			before, again, in := proto.Clone(instance), proto.Clone(instance), proto.Clone(payload)
 			var events, eventsAgain []proto.Message
-			result, err := c.Run(ctx.WithEvents(&events), instance, payload)
+			result, err := c.Run(withEvents(ctx, &events), instance, payload)
 			first := texts(append([]proto.Message{instance, result}, events...)...)
-			second, errSecond := c.Run(ctx.WithEvents(&eventsAgain), again, in)
+			second, errSecond := c.Run(withEvents(ctx, &eventsAgain), again, in)
 			check(t, d.Name+" "+c.Name, before, first, append([]proto.Message{again, second}, eventsAgain...), err, errSecond)
 			for _, m := range events {
 				ctx.Publish(m)
@@ -42,7 +44,7 @@ func pure(t testing.TB, d concern.Definition) concern.Definition {
 			before, again := proto.Clone(in), proto.Clone(in)
 			err := run(ctx, in)
 			first := texts(in)
-			check(t, d.Name+" "+name, before, first, []proto.Message{again}, err, run(ctx.WithEvents(nil), again))
+			check(t, d.Name+" "+name, before, first, []proto.Message{again}, err, run(withEvents(ctx, nil), again))
 			return err
 		}
 	}
@@ -53,7 +55,7 @@ func pure(t testing.TB, d concern.Definition) concern.Definition {
 			err := validate(ctx, before, after)
 			first := texts(after)
 			check(t, d.Name+" ValidateUpdate", before, first, []proto.Message{again}, err,
-				validate(ctx.WithEvents(nil), before, again))
+				validate(withEvents(ctx, nil), before, again))
 			return err
 		}
 	}
@@ -116,4 +118,10 @@ func (c *replayCheck) Finished(e engine.Execution) {
 		c.t.Errorf("function %s is not deterministic (does it use the clock, random numbers or a global variable?)\n%s%s",
 			e.Step.GetFunction(), indent(txn.AsError(e.Err).Message), listCalls(describeCalls(txnstate.Calls(e.Visit))))
 	}
+}
+
+// withEvents returns a copy of ctx that appends published events to *events, or drops them if events is nil.
+func withEvents(ctx concern.Context, events *[]proto.Message) concern.Context {
+	(*handlerctx.Context)(&ctx).Inputs().Events = events
+	return ctx
 }

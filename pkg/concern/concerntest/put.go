@@ -5,7 +5,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/internal/core/indextree"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -24,7 +25,7 @@ func (r *Runner) Put(instances ...proto.Message) {
 func (r *Runner) put(m proto.Message) {
 	r.t.Helper()
 	name := m.ProtoReflect().Descriptor().FullName()
-	d := r.definition(func(d concern.Definition) bool { return d.New().ProtoReflect().Descriptor().FullName() == name },
+	d := r.definition(func(d platform.Concern) bool { return d.New().ProtoReflect().Descriptor().FullName() == name },
 		"of type "+string(name))
 	key := d.KeyOf(m)
 	for _, x := range d.Indexes {
@@ -43,7 +44,7 @@ func (r *Runner) put(m proto.Message) {
 
 // editList inserts or removes the entry of an instance in a secondary index.
 func (r *Runner) editList(
-	x concern.Index, key string, m proto.Message, edit func(indextree.List, indextree.Entry) ([]indextree.Page, error),
+	x rkcyimpl.Index, key string, m proto.Message, edit func(indextree.List, indextree.Entry) ([]indextree.Page, error),
 ) {
 	r.t.Helper()
 	value, order := datamodel.IndexPosition(&x, m)

@@ -17,13 +17,14 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/driver"
+	"github.com/rocketcycle/rocketcycle/internal/core/handlerctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/flows/jobrun"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/memrunner"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/job"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -35,7 +36,7 @@ func Epoch() time.Time { return time.Date(2026, time.January, 1, 12, 0, 0, 0, ti
 type Config struct {
 	// Concerns lists the Concerns under test. The index Concerns for unique fields are added
 	// automatically.
-	Concerns []concern.Definition
+	Concerns []platform.Concern
 	// Functions lists the functions under test. A function is replayed whenever it needs a result, even if a single
 	// processor would never replay it. The test fails if a replay makes different calls.
 	Functions []txn.Function
@@ -62,13 +63,13 @@ type Change struct {
 // Runner runs transactions in memory, one at a time. It implements txn.Runner and is safe for concurrent use.
 type Runner struct {
 	t        testing.TB
-	concerns []concern.Definition // including the index Concerns for unique fields
+	concerns []platform.Concern // including the index Concerns for unique fields
 	jobs     []*jobrun.Job
 	client   *txnsubmit.Client
 
 	mu      sync.Mutex
 	memory  *memrunner.Runner
-	config  *concern.ConfigSet
+	config  *handlerctx.ConfigSet
 	now     time.Time
 	changes []Change
 	// changedAt has the value of changeCount at the last change of each instance, by its hash.
@@ -95,7 +96,7 @@ func NewRunner(t testing.TB, cfg Config) *Runner {
 		cfg.Now = Epoch()
 	}
 	r := &Runner{t: t, now: quantity.FloorTime(cfg.Now), submitted: map[txn.ID]*submission{}, changedAt: map[uint64]uint64{}}
-	var checked []concern.Definition
+	var checked []platform.Concern
 	for _, d := range cfg.Concerns {
 		d = datamodel.WithReferrers(d, cfg.Concerns)
 		r.concerns = append(r.concerns, d)
@@ -301,7 +302,7 @@ func (r *Runner) Retry(id txn.ID) {
 
 // definition returns the first Concern that satisfies the predicate. It fails the test if none
 // does.
-func (r *Runner) definition(is func(concern.Definition) bool, what string) concern.Definition {
+func (r *Runner) definition(is func(platform.Concern) bool, what string) platform.Concern {
 	r.t.Helper()
 	for _, d := range r.concerns {
 		if is(d) {
@@ -309,12 +310,12 @@ func (r *Runner) definition(is func(concern.Definition) bool, what string) conce
 		}
 	}
 	r.t.Fatalf("the runner has no Concern %s", what)
-	return concern.Definition{}
+	return platform.Concern{}
 }
 
-func (r *Runner) named(name string) concern.Definition {
+func (r *Runner) named(name string) platform.Concern {
 	r.t.Helper()
-	return r.definition(func(d concern.Definition) bool { return d.Name == name }, fmt.Sprintf("%q", name))
+	return r.definition(func(d platform.Concern) bool { return d.Name == name }, fmt.Sprintf("%q", name))
 }
 
 // message decodes an instance. It returns nil if the instance does not exist.
@@ -361,7 +362,7 @@ func (r *Runner) Changes() []Change {
 }
 
 // Configure replaces all instances of a config Concern.
-func (r *Runner) Configure(d concern.ConfigDefinition, instances ...proto.Message) {
+func (r *Runner) Configure(d platform.ConfigConcern, instances ...proto.Message) {
 	r.t.Helper()
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -374,7 +375,7 @@ func (r *Runner) Configure(d concern.ConfigDefinition, instances ...proto.Messag
 	r.noteChange(txnstate.ConfigHash)
 }
 
-func configured(t testing.TB, d concern.ConfigDefinition, instances []proto.Message) map[string]proto.Message {
+func configured(t testing.TB, d platform.ConfigConcern, instances []proto.Message) map[string]proto.Message {
 	t.Helper()
 	set := map[string]proto.Message{}
 	for _, m := range instances {

@@ -8,8 +8,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/enginetest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -125,7 +125,7 @@ func TestRandDoesNotFollowFromTheID(t *testing.T) {
 		return in, nil
 	})
 	r := concerntest.NewRunner(t, concerntest.Config{
-		Concerns: []concern.Definition{enginetest.ListDefinition("list")}, Functions: []txn.Function{f},
+		Concerns: []platform.Concern{enginetest.ListDefinition("list")}, Functions: []txn.Function{f},
 	})
 	id := concerntest.Start(t, r, txn.Invoke[*account.Amount](f, &account.Amount{})).Ok().ID
 	actual := drawn

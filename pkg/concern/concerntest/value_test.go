@@ -16,6 +16,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/nested"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -87,7 +89,7 @@ func refusesResponse[R proto.Message](t *testing.T, bad R) {
 		return in, nil
 	})
 	definition := account.NewAccount(rules{})
-	definition.Commands = append(definition.Commands, concern.Command{
+	definition.Commands = append(definition.Commands, rkcyimpl.Command{
 		Name:       command.Command,
 		NewPayload: func() proto.Message { return amount(0) },
 		NewResult:  func() proto.Message { return bad.ProtoReflect().New().Interface() },
@@ -97,7 +99,7 @@ func refusesResponse[R proto.Message](t *testing.T, bad R) {
 		},
 	})
 	r := concerntest.NewRunner(t, concerntest.Config{
-		Concerns: []concern.Definition{definition}, Functions: []txn.Function{function, saga, inner},
+		Concerns: []platform.Concern{definition}, Functions: []txn.Function{function, saga, inner},
 	})
 	r.Put(alice(10), &account.Account{Id: "bob"})
 	for _, step := range []txn.Step{txn.Invoke[R](function, amount(1)).Step, txn.Invoke[R](saga, amount(1)).Step, command} {

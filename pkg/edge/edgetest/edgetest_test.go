@@ -21,13 +21,13 @@ import (
 	rpgedge "github.com/rocketcycle/rocketcycle/examples/rpg/edge"
 	"github.com/rocketcycle/rocketcycle/examples/rpg/logic"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/edgetest"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -40,7 +40,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // gold.
 func start(t *testing.T, cfg edge.Config) (*edgetest.Edge, *concerntest.Runner) {
 	t.Helper()
-	r := concerntest.NewRunner(t, concerntest.Config{Functions: rpgedge.Functions(), Concerns: []concern.Definition{
+	r := concerntest.NewRunner(t, concerntest.Config{Functions: rpgedge.Functions(), Concerns: []platform.Concern{
 		rpgv1.NewPlayer(logic.Player{}), rpgv1.NewCharacter(logic.Character{}),
 	}})
 	r.Put(&rpgv1.Player{Id: "anna", Username: "anna01"},
@@ -353,7 +353,7 @@ func TestAsEnforcesRoles(t *testing.T) {
 }
 
 func TestConfig(t *testing.T) {
-	runner := txn.Runner(concerntest.NewRunner(t, concerntest.Config{Concerns: []concern.Definition{rpgv1.NewPlayer(logic.Player{})}}))
+	runner := txn.Runner(concerntest.NewRunner(t, concerntest.Config{Concerns: []platform.Concern{rpgv1.NewPlayer(logic.Player{})}}))
 	for name, c := range map[string]struct {
 		cfg  edgetest.Config
 		want string

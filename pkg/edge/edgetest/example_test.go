@@ -13,10 +13,10 @@ import (
 	rpgedge "github.com/rocketcycle/rocketcycle/examples/rpg/edge"
 	"github.com/rocketcycle/rocketcycle/examples/rpg/logic"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/edgetest"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
 )
 
 // Test that clients on every protocol see an unavailable platform as UNAVAILABLE.
@@ -25,7 +25,7 @@ func ExampleStart() {
 		e := edgetest.Start(t, edgetest.Config{
 			Services: rpgedge.Services(),
 			Runner: concerntest.NewRunner(t, concerntest.Config{
-				Concerns: []concern.Definition{rpgv1.NewPlayer(logic.Player{})}, Functions: rpgedge.Functions(),
+				Concerns: []platform.Concern{rpgv1.NewPlayer(logic.Player{})}, Functions: rpgedge.Functions(),
 			}),
 		})
 		e.Inject(edgetest.Unavailable())
@@ -58,7 +58,7 @@ func (t *exampleT) end() {
 // startGame starts an edge whose transactions run in memory.
 func startGame(t testing.TB) *edgetest.Edge {
 	runner := concerntest.NewRunner(t, concerntest.Config{
-		Concerns: []concern.Definition{rpgv1.NewPlayer(logic.Player{})}, Functions: rpgedge.Functions(),
+		Concerns: []platform.Concern{rpgv1.NewPlayer(logic.Player{})}, Functions: rpgedge.Functions(),
 	})
 	return edgetest.Start(t, edgetest.Config{Services: rpgedge.Services(), Runner: runner})
 }

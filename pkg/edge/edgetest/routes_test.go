@@ -20,12 +20,12 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/edgetest"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -47,7 +47,7 @@ func describeRequest(txn.Runner) http.Handler {
 }
 
 func newPlayers(t *testing.T) txn.Runner {
-	return concerntest.NewRunner(t, concerntest.Config{Concerns: []concern.Definition{rpgv1.NewPlayer(logic.Player{})}})
+	return concerntest.NewRunner(t, concerntest.Config{Concerns: []platform.Concern{rpgv1.NewPlayer(logic.Player{})}})
 }
 
 func withRoutes(routes ...service.Route) []service.Definition {

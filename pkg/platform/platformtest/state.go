@@ -19,7 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/storage/kafkalog"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/logreader"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -183,7 +183,7 @@ func (p *Platform) Waiting() []*adminv1.WaitingTransaction {
 	return out.GetTransactions()
 }
 
-func (p *Platform) definition(name string) concern.Definition {
+func (p *Platform) definition(name string) platform.Concern {
 	p.t.Helper()
 	for _, c := range p.application.AllConcerns() {
 		if c.Name == name {
@@ -191,7 +191,7 @@ func (p *Platform) definition(name string) concern.Definition {
 		}
 	}
 	p.t.Fatalf("the application has no Concern %q", name)
-	return concern.Definition{}
+	return platform.Concern{}
 }
 
 // Committed returns the committed instances of a Concern, by key. It reads the log, so it includes

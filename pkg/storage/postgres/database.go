@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -16,7 +16,7 @@ type Config struct {
 	// password.
 	DSN string
 	// Mappings lists the mappings of the Concerns to read: the field Mapping of each platform.Concern.
-	Mappings []storage.Mapping
+	Mappings []rkcyimpl.Mapping
 	// LoadTimeout limits the duration of one Load. The default is 2 s.
 	LoadTimeout time.Duration
 }

@@ -92,7 +92,7 @@ type ConcernOptions struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Lowercase name used in topic and table names. Defaults to the message name in snake case.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Table used by the default PostgreSQL mapping. Defaults to the Concern's name.
+	// Name of the PostgreSQL table. Defaults to the Concern's name.
 	Table string `protobuf:"bytes,2,opt,name=table,proto3" json:"table,omitempty"`
 	// Marks a config Concern: a small set of instances that is replaced as a whole and that handlers
 	// on every processor can read. It has no commands and no table, and key is the only field option
@@ -105,11 +105,11 @@ type ConcernOptions struct {
 	Schema string `protobuf:"bytes,5,opt,name=schema,proto3" json:"schema,omitempty"`
 	// CHECK constraints of the table, enforced on every instance before commit.
 	Check []*Check `protobuf:"bytes,6,rep,name=check,proto3" json:"check,omitempty"`
-	// UNIQUE constraints of the table, other than the key and fields with the unique option.
+	// Combinations of columns in which no two instances may have the same values.
 	Unique []*Unique `protobuf:"bytes,7,rep,name=unique,proto3" json:"unique,omitempty"`
-	// FOREIGN KEY constraints of the table. An instance that refers to a missing instance is
-	// rejected.
-	Reference []*Reference `protobuf:"bytes,8,rep,name=reference,proto3" json:"reference,omitempty"`
+	// The FOREIGN KEY constraints that an existing table has in SQL. The platform checks them before a commit, so that
+	// PostgreSQL rejects no row. Set by rkcy import. To declare a reference, use the field option refers_to.
+	ForeignKey []*ForeignKey `protobuf:"bytes,8,rep,name=foreign_key,json=foreignKey,proto3" json:"foreign_key,omitempty"`
 	// Names of the FOREIGN KEY constraints that refer to the table. The platform does not look for
 	// referring rows, so it rejects every deletion unless the handler has a ValidateDelete method.
 	ReferencedBy []string `protobuf:"bytes,14,rep,name=referenced_by,json=referencedBy,proto3" json:"referenced_by,omitempty"`
@@ -222,9 +222,9 @@ func (x *ConcernOptions) GetUnique() []*Unique {
 	return nil
 }
 
-func (x *ConcernOptions) GetReference() []*Reference {
+func (x *ConcernOptions) GetForeignKey() []*ForeignKey {
 	if x != nil {
-		return x.Reference
+		return x.ForeignKey
 	}
 	return nil
 }
@@ -696,7 +696,7 @@ func (x *SizeLimit) GetMaxBytes() uint32 {
 	return 0
 }
 
-// Column describes a column that differs from the default mapping.
+// Column describes a column that differs from the default for its field's type.
 type Column struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Defaults to the field name.
@@ -792,7 +792,9 @@ func (x *Column) GetTimeZone() string {
 }
 
 // Unique is a UNIQUE constraint. As in PostgreSQL, it does not apply to rows with NULL in any of
-// its columns. Values are reserved in a separate Concern and table, as for a unique field.
+// its columns. It is enforced within the transaction: each reserved value is an instance of a separate
+// Concern, which the transaction visits when it changes one of the columns. Create that Concern's table in a
+// migration. A duplicate value fails with ALREADY_EXISTS and a "constraint" detail.
 type Unique struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name of the Concern and table that reserve the values. Defaults to the Concern name and the
@@ -866,8 +868,8 @@ func (x *Unique) GetNullsNotDistinct() bool {
 	return false
 }
 
-// Reference is a FOREIGN KEY constraint.
-type Reference struct {
+// ForeignKey is a FOREIGN KEY constraint of an existing table.
+type ForeignKey struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Column []string               `protobuf:"bytes,1,rep,name=column,proto3" json:"column,omitempty"`
 	// Name of the referenced Concern message, in the same file. The columns hold its key.
@@ -876,20 +878,20 @@ type Reference struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Reference) Reset() {
-	*x = Reference{}
+func (x *ForeignKey) Reset() {
+	*x = ForeignKey{}
 	mi := &file_rkcy_v1_options_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Reference) String() string {
+func (x *ForeignKey) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Reference) ProtoMessage() {}
+func (*ForeignKey) ProtoMessage() {}
 
-func (x *Reference) ProtoReflect() protoreflect.Message {
+func (x *ForeignKey) ProtoReflect() protoreflect.Message {
 	mi := &file_rkcy_v1_options_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -901,19 +903,19 @@ func (x *Reference) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Reference.ProtoReflect.Descriptor instead.
-func (*Reference) Descriptor() ([]byte, []int) {
+// Deprecated: Use ForeignKey.ProtoReflect.Descriptor instead.
+func (*ForeignKey) Descriptor() ([]byte, []int) {
 	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{8}
 }
 
-func (x *Reference) GetColumn() []string {
+func (x *ForeignKey) GetColumn() []string {
 	if x != nil {
 		return x.Column
 	}
 	return nil
 }
 
-func (x *Reference) GetConcern() string {
+func (x *ForeignKey) GetConcern() string {
 	if x != nil {
 		return x.Concern
 	}
@@ -928,13 +930,11 @@ type FieldOptions struct {
 	// Creates an SQL index on the column. A text value and the key may then together take about 2,600
 	// bytes.
 	SqlIndex bool `protobuf:"varint,2,opt,name=sql_index,json=sqlIndex,proto3" json:"sql_index,omitempty"`
-	// Omits the field from the default mapping, so that it has no column.
+	// The field is not stored, and has no column.
 	Transient bool `protobuf:"varint,3,opt,name=transient,proto3" json:"transient,omitempty"`
-	// No two instances may have the same non-empty value. The field must be a string, and its values
-	// must be valid keys. Uniqueness is enforced within the transaction: each reserved value is an
-	// instance of a separate Concern, <concern>_<field>, which the transaction visits when it changes
-	// the field. Create the table of that name in a migration; its topics are created along with the
-	// Concern's. A duplicate value fails with ALREADY_EXISTS and a "constraint" detail.
+	// No two instances may have the same non-empty value. On a field f, this is short for the Concern's option
+	// unique: {column: "f", where: "f <> ”"}. Either form generates the method ReadByF. The field must be a
+	// string, and its values must be valid keys.
 	Unique bool `protobuf:"varint,4,opt,name=unique,proto3" json:"unique,omitempty"`
 	// Declares that this string field is empty or holds the key of a parent, and names the parent's
 	// Concern message, which must be in the same file. A transaction fails if it sets the field to a
@@ -945,7 +945,7 @@ type FieldOptions struct {
 	// still see it. A sensitive field cannot be the key or unique, because keys are shown everywhere.
 	// Protobuf's debug_redact option has the same effect.
 	Sensitive bool `protobuf:"varint,7,opt,name=sensitive,proto3" json:"sensitive,omitempty"`
-	// With unique: treat values as equal if they differ only in case, in whitespace around or between
+	// On a unique field: treat values as equal if they differ only in case, in whitespace around or between
 	// words, or in Unicode normalization. The stored value is unchanged. Set this option before
 	// creating instances, because existing reservations are not normalized retroactively.
 	Normalize bool `protobuf:"varint,8,opt,name=normalize,proto3" json:"normalize,omitempty"`
@@ -1489,7 +1489,7 @@ var File_rkcy_v1_options_proto protoreflect.FileDescriptor
 
 const file_rkcy_v1_options_proto_rawDesc = "" +
 	"\n" +
-	"\x15rkcy/v1/options.proto\x12\arkcy.v1\x1a google/protobuf/descriptor.proto\"\xe1\x04\n" +
+	"\x15rkcy/v1/options.proto\x12\arkcy.v1\x1a google/protobuf/descriptor.proto\"\xe5\x04\n" +
 	"\x0eConcernOptions\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x16\n" +
@@ -1497,8 +1497,9 @@ const file_rkcy_v1_options_proto_rawDesc = "" +
 	"\bexisting\x18\x04 \x01(\bR\bexisting\x12\x16\n" +
 	"\x06schema\x18\x05 \x01(\tR\x06schema\x12$\n" +
 	"\x05check\x18\x06 \x03(\v2\x0e.rkcy.v1.CheckR\x05check\x12'\n" +
-	"\x06unique\x18\a \x03(\v2\x0f.rkcy.v1.UniqueR\x06unique\x120\n" +
-	"\treference\x18\b \x03(\v2\x12.rkcy.v1.ReferenceR\treference\x12#\n" +
+	"\x06unique\x18\a \x03(\v2\x0f.rkcy.v1.UniqueR\x06unique\x124\n" +
+	"\vforeign_key\x18\b \x03(\v2\x13.rkcy.v1.ForeignKeyR\n" +
+	"foreignKey\x12#\n" +
 	"\rreferenced_by\x18\x0e \x03(\tR\freferencedBy\x12\x16\n" +
 	"\x06accept\x18\x0f \x03(\tR\x06accept\x12\x12\n" +
 	"\x04list\x18\t \x03(\tR\x04list\x12$\n" +
@@ -1559,8 +1560,9 @@ const file_rkcy_v1_options_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06column\x18\x02 \x03(\tR\x06column\x12\x14\n" +
 	"\x05where\x18\x03 \x01(\tR\x05where\x12,\n" +
-	"\x12nulls_not_distinct\x18\x04 \x01(\bR\x10nullsNotDistinct\"=\n" +
-	"\tReference\x12\x16\n" +
+	"\x12nulls_not_distinct\x18\x04 \x01(\bR\x10nullsNotDistinct\">\n" +
+	"\n" +
+	"ForeignKey\x12\x16\n" +
 	"\x06column\x18\x01 \x03(\tR\x06column\x12\x18\n" +
 	"\aconcern\x18\x02 \x01(\tR\aconcern\"\xf5\x01\n" +
 	"\fFieldOptions\x12\x10\n" +
@@ -1636,7 +1638,7 @@ var file_rkcy_v1_options_proto_goTypes = []any{
 	(*SizeLimit)(nil),                   // 6: rkcy.v1.SizeLimit
 	(*Column)(nil),                      // 7: rkcy.v1.Column
 	(*Unique)(nil),                      // 8: rkcy.v1.Unique
-	(*Reference)(nil),                   // 9: rkcy.v1.Reference
+	(*ForeignKey)(nil),                  // 9: rkcy.v1.ForeignKey
 	(*FieldOptions)(nil),                // 10: rkcy.v1.FieldOptions
 	(*CommandsOptions)(nil),             // 11: rkcy.v1.CommandsOptions
 	(*CommandOptions)(nil),              // 12: rkcy.v1.CommandOptions
@@ -1651,7 +1653,7 @@ var file_rkcy_v1_options_proto_goTypes = []any{
 var file_rkcy_v1_options_proto_depIdxs = []int32{
 	5,  // 0: rkcy.v1.ConcernOptions.check:type_name -> rkcy.v1.Check
 	8,  // 1: rkcy.v1.ConcernOptions.unique:type_name -> rkcy.v1.Unique
-	9,  // 2: rkcy.v1.ConcernOptions.reference:type_name -> rkcy.v1.Reference
+	9,  // 2: rkcy.v1.ConcernOptions.foreign_key:type_name -> rkcy.v1.ForeignKey
 	4,  // 3: rkcy.v1.ConcernOptions.index:type_name -> rkcy.v1.Index
 	3,  // 4: rkcy.v1.ConcernOptions.visibility:type_name -> rkcy.v1.Visibility
 	6,  // 5: rkcy.v1.ConcernOptions.size_limit:type_name -> rkcy.v1.SizeLimit

@@ -20,7 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	"github.com/rocketcycle/rocketcycle/test/internal/sale"
 )
@@ -50,7 +50,7 @@ func application() node.Application {
 			rpgv1.NewPlayer(logic.Player{}),
 			rpgv1.NewCharacter(logic.Character{}).WithMapping(store.CharacterMapping()),
 		},
-		ConfigConcerns: []concern.ConfigDefinition{rpgv1.NewLimitsConfig(logic.ValidateLimits)},
+		ConfigConcerns: []rkcyimpl.ConfigConcern{rpgv1.NewLimitsConfig(logic.ValidateLimits)},
 		Services:       edge.Services(),
 		Migrations:     db.Migrations(),
 	}

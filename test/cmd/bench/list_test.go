@@ -16,7 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -27,7 +27,7 @@ func BenchmarkList(b *testing.B) {
 	if _, err := pgmigrate.Up(b.Context(), dsn, db.Migrations(), nil); err != nil {
 		b.Fatal(err)
 	}
-	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: []storage.Mapping{rpgv1.PlayerMapping()}})
+	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: []rkcyimpl.Mapping{rpgv1.PlayerMapping()}})
 	if err != nil {
 		b.Fatal(err)
 	}

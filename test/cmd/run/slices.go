@@ -208,7 +208,7 @@ var sequential = []string{
 	"internal/core/engine/...", "internal/core/datamodel", "internal/core/logrecord/...", "internal/core/saga",
 	"internal/tool/codegen/...", "internal/tool/importer", "internal/tool/protogen",
 	"internal/tool/reference", "internal/tool/scaffold",
-	"internal/storage/pg/...", "internal/core/pgtype", "pkg/concern/...", "pkg/storage", "pkg/storage/column",
+	"internal/storage/pg/...", "internal/core/pgtype", "pkg/concern/...", "pkg/storage", "pkg/rkcyimpl/column",
 	"examples/...",
 }
 

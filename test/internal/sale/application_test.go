@@ -12,8 +12,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
 // Hosted Kafka is priced and limited by partitions.
@@ -38,7 +38,7 @@ func TestSeveralWorkersNeedEveryPartitionKey(t *testing.T) {
 		app := PartitionByEvent(Application(partner.Client{}))
 		// The sale has no unique field of its own.
 		ticket := &app.Concerns[len(app.Concerns)-1]
-		ticket.Unique = []concern.Unique{
+		ticket.Unique = []rkcyimpl.Unique{
 			{Field: "order_id", Index: "ticket_order_id", PartitionKey: 1, Value: func(proto.Message) string { return "" }},
 		}
 		return app

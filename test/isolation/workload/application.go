@@ -14,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -46,8 +47,8 @@ type instance = rkcyv1.UpdatePayload
 
 func newInstance() *instance    { return &instance{} }
 func newMessage() proto.Message { return newInstance() }
-func definition(name string) concern.Definition {
-	change := concern.Command{
+func definition(name string) rkcyimpl.Concern {
+	change := rkcyimpl.Command{
 		Name: commandAppend, NewPayload: newMessage, NewResult: newMessage,
 		Run: func(_ concern.Context, at, in proto.Message) (proto.Message, error) {
 			l := at.(*instance)
@@ -56,7 +57,7 @@ func definition(name string) concern.Definition {
 		},
 	}
 	if name == register {
-		change = concern.Command{
+		change = rkcyimpl.Command{
 			Name: commandSet, NewPayload: newMessage, NewResult: newMessage,
 			Run: func(_ concern.Context, at, in proto.Message) (proto.Message, error) {
 				at.(*instance).Paths = in.(*instance).GetPaths()
@@ -64,9 +65,9 @@ func definition(name string) concern.Definition {
 			},
 		}
 	}
-	return concern.Definition{
+	return rkcyimpl.Concern{
 		Name: name, New: newMessage, KeyOf: func(m proto.Message) string { return string(m.(*instance).GetValue()) },
-		Commands: []concern.Command{change, {
+		Commands: []rkcyimpl.Command{change, {
 			Name: commandLook, ReadOnly: true, NewPayload: newMessage, NewResult: newMessage,
 			Run: func(_ concern.Context, at, _ proto.Message) (proto.Message, error) {
 				return &instance{Paths: at.(*instance).GetPaths()}, nil
@@ -111,17 +112,17 @@ func step(s isolation.Step) txn.TypedStep[*instance] {
 	if access == rkcyv1.Access_ACCESS_WRITE {
 		payload.Paths = []string{strconv.FormatInt(s.Value, 10)}
 	}
-	return txn.NewStep(s.Object.Concern, s.Object.Key, command, access, proto.Message(payload), newInstance)
+	return rkcyimpl.NewStep(s.Object.Concern, s.Object.Key, command, access, proto.Message(payload), newInstance)
 }
 
 // refusal returns a step that always fails.
 func refusal(o isolation.Object) txn.TypedStep[*instance] {
-	return txn.NewStep(o.Concern, o.Key, commandRefuse, rkcyv1.Access_ACCESS_WRITE, proto.Message(newInstance()), newInstance)
+	return rkcyimpl.NewStep(o.Concern, o.Key, commandRefuse, rkcyv1.Access_ACCESS_WRITE, proto.Message(newInstance()), newInstance)
 }
 
 // create returns a step that creates the instance.
 func create(o isolation.Object) txn.TypedStep[*instance] {
-	return txn.NewStep(o.Concern, o.Key, txn.CommandCreate, rkcyv1.Access_ACCESS_WRITE,
+	return rkcyimpl.NewStep(o.Concern, o.Key, txn.CommandCreate, rkcyv1.Access_ACCESS_WRITE,
 		proto.Message(&instance{Value: []byte(o.Key)}), newInstance)
 }
 

@@ -8,7 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	"github.com/rocketcycle/rocketcycle/test/isolation"
@@ -26,19 +26,19 @@ const (
 func isRanged(o isolation.Object) bool { return o.Concern == element }
 
 // elementOrder sorts by position. Its sort keys are so long that a page holds only a few.
-type elementOrder struct{ concern.Sorter }
+type elementOrder struct{ rkcyimpl.Sorter }
 
 func (elementOrder) Order(m proto.Message) []byte {
 	return fmt.Appendf(nil, "%0600s", m.(*instance).GetPaths()[0])
 }
 
 // definitions returns all Concerns of the workload.
-func definitions() (all []concern.Definition) {
+func definitions() (all []rkcyimpl.Concern) {
 	for _, name := range concerns {
 		all = append(all, definition(name))
 	}
 	d := definition(element)
-	d.Indexes = []concern.Index{{Name: elementIndex, Order: elementOrder{}.Order, Value: func(m proto.Message) string {
+	d.Indexes = []rkcyimpl.Index{{Name: elementIndex, Order: elementOrder{}.Order, Value: func(m proto.Message) string {
 		list, _, _ := strings.Cut(d.KeyOf(m), "/")
 		return list
 	}}}
@@ -47,10 +47,10 @@ func definitions() (all []concern.Definition) {
 
 // accessRanged makes a step on a ranged list, and sets its result.
 func accessRanged(tx txn.Tx, s *isolation.Step) error {
-	list := concern.NewRange[struct{}](tx, concern.Source[string, *instance]{
+	list := rkcyimpl.NewRange[struct{}](tx, rkcyimpl.Source[string, *instance]{
 		Concern: element, Index: elementIndex, Sorter: elementOrder{},
 		Read: func(key string) txn.TypedStep[*instance] {
-			return txn.NewStep(element, key, txn.CommandRead, rkcyv1.Access_ACCESS_READ, nil, newInstance)
+			return rkcyimpl.NewStep(element, key, txn.CommandRead, rkcyv1.Access_ACCESS_READ, nil, newInstance)
 		},
 	}, s.Object.Key)
 	if s.Verb == isolation.Append {
@@ -59,7 +59,7 @@ func accessRanged(tx txn.Tx, s *isolation.Step) error {
 			return err
 		}
 		key := fmt.Sprint(s.Object.Key, "/", s.Value)
-		txn.Call(tx, txn.NewStep(element, key, txn.CommandCreate, rkcyv1.Access_ACCESS_WRITE,
+		txn.Call(tx, rkcyimpl.NewStep(element, key, txn.CommandCreate, rkcyv1.Access_ACCESS_WRITE,
 			&instance{Value: []byte(key), Paths: []string{strconv.Itoa(n)}}, newInstance))
 		return nil
 	}

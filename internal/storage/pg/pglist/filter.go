@@ -11,7 +11,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -22,10 +22,10 @@ const citext = "public.citext"
 
 // columnOf returns the column that stores a path. It fails if a custom mapping stores the field
 // elsewhere.
-func columnOf(t *pgtable.Table, p pgtype.Path) (storage.Column, error) {
-	at := slices.IndexFunc(t.Mapping.Columns, func(c storage.Column) bool { return c.Name == p.In })
+func columnOf(t *pgtable.Table, p pgtype.Path) (rkcyimpl.Column, error) {
+	at := slices.IndexFunc(t.Mapping.Columns, func(c rkcyimpl.Column) bool { return c.Name == p.In })
 	if at < 0 {
-		return storage.Column{}, fmt.Errorf("%s is not stored in a column of table %s", p.Name, t.Mapping.Table)
+		return rkcyimpl.Column{}, fmt.Errorf("%s is not stored in a column of table %s", p.Name, t.Mapping.Table)
 	}
 	return t.Mapping.Columns[at], nil
 }

@@ -21,7 +21,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -159,7 +159,7 @@ func (l *Lister) preamble(q *Query, in Request) *pgx.Batch {
 	if !in.Complete { // a job counts all rows, however long that takes
 		work.Queue(pgtable.ListLimits, strconv.FormatInt(quantity.CeilMs(l.Timeout), 10))
 	}
-	if slices.ContainsFunc(q.Mapping.Columns, func(c storage.Column) bool { return c.Type == citext }) {
+	if slices.ContainsFunc(q.Mapping.Columns, func(c rkcyimpl.Column) bool { return c.Type == citext }) {
 		work.Queue(pgtable.FindCitext)
 	}
 	l.Binding.QueueCheck(work, l.Own)
@@ -381,7 +381,7 @@ func (q *Query) parseOrder(text string) (err error) {
 func (q *Query) orderNewestFirst(size Size) {
 	q.byTime = !size.Estimated && !q.Mapping.Existing // an imported table has no such column
 	if q.byTime {
-		q.Orders = slices.Insert(q.Orders, 0, pgtype.Order{Path: pgtype.ColumnPath(storage.TimeColumn, pgtype.TimestampTZ)})
+		q.Orders = slices.Insert(q.Orders, 0, pgtype.Order{Path: pgtype.ColumnPath(rkcyimpl.TimeColumn, pgtype.TimestampTZ)})
 	}
 	for i := range q.Orders {
 		q.Orders[i].Desc = true
@@ -492,7 +492,7 @@ func (q *Query) collectPage(rows pgx.Rows, found map[string]*pgtable.Loaded) (it
 		key := q.Mapping.KeyOf(values)
 		items = append(items, PageItem{Key: key, sort: values[platform:]})
 		found[key] = &pgtable.Loaded{
-			Rows:     storage.Rows{Values: values[:n:n], Children: make([][][]any, len(q.Children))},
+			Rows:     rkcyimpl.Rows{Values: values[:n:n], Children: make([][][]any, len(q.Children))},
 			Platform: values[n:platform:platform],
 		}
 	}

@@ -12,7 +12,7 @@ import (
 	pgxtype "github.com/jackc/pgx/v5/pgtype"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
 // A transfer is the type in which the values of a column are sent to the server, named as an array type.
@@ -30,11 +30,11 @@ const (
 )
 
 // TransferOf returns the transfer of a column, or "" if its type is unsupported.
-func TransferOf(c storage.Column) transfer {
+func TransferOf(c rkcyimpl.Column) transfer {
 	switch {
 	case c.Text, c.Type == pgtype.Text, c.Type == pgtype.JSONB:
 		return AsText
-	case c.Name == storage.TimeColumn:
+	case c.Name == rkcyimpl.TimeColumn:
 		return asTime
 	}
 	switch c.Type {
@@ -56,7 +56,7 @@ func TransferOf(c storage.Column) transfer {
 
 // CheckTypes returns an error if a value that a mapping has returned does not suit its column. The encoders of arrays
 // and of COPY rely on that check.
-func CheckTypes(columns []storage.Column, values []any) error {
+func CheckTypes(columns []rkcyimpl.Column, values []any) error {
 	for i, value := range values {
 		as, fits := TransferOf(columns[i]), false
 		switch value.(type) {

@@ -5,13 +5,13 @@ import (
 	"strings"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
 // Child holds the SQL statements for a child table. They leave unchanged rows untouched,
 // because most changes to an instance affect few of its child rows.
 type Child struct {
-	Mapping     storage.ChildTable
+	Mapping     rkcyimpl.ChildTable
 	Key, RowKey int // column indexes; RowKey is -1 if an instance has at most one row
 
 	selectRows, UpsertRows, MergeRows, CopyRows, DeleteRows string
@@ -19,7 +19,7 @@ type Child struct {
 	DeleteOthers string
 }
 
-func newChildTable(c storage.ChildTable) *Child {
+func newChildTable(c rkcyimpl.ChildTable) *Child {
 	t := &Child{Mapping: c, Key: c.KeyIndex(), RowKey: c.RowKeyIndex()}
 	var selected, set, have, want []string
 	for i, col := range c.Columns {
@@ -64,7 +64,7 @@ func newChildTable(c storage.ChildTable) *Child {
 
 // exactly returns an expression that distinguishes values that SQL considers equal, such as -0 and
 // 0, or 1.0 and 1.00 in JSON.
-func exactly(c storage.Column, name string) string {
+func exactly(c rkcyimpl.Column, name string) string {
 	switch c.Type {
 	case pgtype.Real, pgtype.Double, pgtype.JSONB:
 		return name + "::text"

@@ -15,15 +15,15 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
 // Extension adds the fields of other releases to a mapping. Instances keep their Go type, in which those fields are
 // unknown fields. An extension is immutable once extend has returned.
 type Extension struct {
-	own storage.Mapping
+	own rkcyimpl.Mapping
 	// Columns begins with own.Columns.
-	Columns []storage.Column
+	Columns []rkcyimpl.Column
 	// Fields holds the top-level fields that own does not define, or defines with fewer nested fields.
 	Fields map[protowire.Number]*addedField
 }
@@ -37,15 +37,15 @@ type addedField struct {
 }
 
 // EmptyMapping returns a mapping to the table of m that has no fields, for a Concern that the program does not define.
-func EmptyMapping(m *Model) storage.Mapping {
-	empty := storage.Mapping{
+func EmptyMapping(m *Model) rkcyimpl.Mapping {
+	empty := rkcyimpl.Mapping{
 		Concern: m.Concern, Schema: m.Schema, Table: m.Table, Existing: m.Existing, InsertOnly: m.InsertOnly,
 		New:    func() proto.Message { return &emptypb.Empty{} },
 		Encode: func(proto.Message) ([]any, error) { return nil, nil },
 		Decode: func([]any) (proto.Message, error) { return &emptypb.Empty{}, nil },
 	}
 	if m.IsIndex { // only a program that defines the index can backfill it
-		empty.Index = &storage.IndexSource{Retired: true}
+		empty.Index = &rkcyimpl.IndexSource{Retired: true}
 	}
 	return empty
 }
@@ -67,11 +67,11 @@ func Extend(mine *Model, others []*Model, exists func(column string) bool) (*Ext
 // consider adds a field of other, unless the extension can already store it.
 func (e *Extension) consider(mine, other *Model, fd protoreflect.FieldDescriptor, exists func(string) bool) error {
 	number, columns := fd.Number(), other.columnsOf(fd)
-	if mine.Desc.ReservedRanges().Has(number) || slices.ContainsFunc(columns, func(c storage.Column) bool { return !exists(c.Name) }) {
+	if mine.Desc.ReservedRanges().Has(number) || slices.ContainsFunc(columns, func(c rkcyimpl.Column) bool { return !exists(c.Name) }) {
 		return nil // the field was removed, or a migration has dropped or renamed its column
 	}
 	own, gained := mine.Desc.Fields().ByNumber(number), fd
-	var ownColumns []storage.Column
+	var ownColumns []rkcyimpl.Column
 	if own != nil {
 		ownColumns = mine.columnsOf(own)
 	}
@@ -102,7 +102,7 @@ func (e *Extension) consider(mine, other *Model, fd protoreflect.FieldDescriptor
 				gained.FullName(), d.lost.FullName(), columns[0].Name)
 		}
 	}
-	taken := own == nil && slices.ContainsFunc(columns, func(c storage.Column) bool { return e.Position(c.Name) >= 0 })
+	taken := own == nil && slices.ContainsFunc(columns, func(c rkcyimpl.Column) bool { return e.Position(c.Name) >= 0 })
 	switch {
 	case taken: // the column now belongs to another field
 	case columns == nil && (!other.isGenerated() || ownColumns != nil), columns != nil && own != nil && e.Position(columns[0].Name) < 0:
@@ -122,10 +122,10 @@ func KeepColumn(name string) string {
 
 // Position returns the index of a column in e.columns, or -1.
 func (e *Extension) Position(name string) int {
-	return slices.IndexFunc(e.Columns, func(c storage.Column) bool { return c.Name == name })
+	return slices.IndexFunc(e.Columns, func(c rkcyimpl.Column) bool { return c.Name == name })
 }
 
-func (e *Extension) add(fd protoreflect.FieldDescriptor, columns []storage.Column) {
+func (e *Extension) add(fd protoreflect.FieldDescriptor, columns []rkcyimpl.Column) {
 	f := &addedField{desc: fd.ContainingMessage()}
 	if columns != nil {
 		f.Codec = pgtype.NewCodec(f.Empty, fd.Number())
@@ -142,7 +142,7 @@ func (e *Extension) add(fd protoreflect.FieldDescriptor, columns []storage.Colum
 func (f *addedField) Empty() proto.Message { return dynamicpb.NewMessage(f.desc) }
 
 // Mapping returns own with the added fields. It must be called once, before any other method.
-func (e *Extension) Mapping(own storage.Mapping) storage.Mapping {
+func (e *Extension) Mapping(own rkcyimpl.Mapping) rkcyimpl.Mapping {
 	e.own = own
 	own.Columns, own.Encode, own.Decode = e.Columns, e.encode, e.decode
 	return own

@@ -9,7 +9,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
 // ForeignKey is a foreign key that refers to a mapped table.
@@ -18,7 +18,7 @@ type ForeignKey struct {
 	// Child and parent are the Concerns of the referring and the referenced table. child is empty if the
 	// referring table is not mapped.
 	Child, parent string
-	// fromChildTable and toChildTable are true if the respective table is a storage.ChildTable.
+	// fromChildTable and toChildTable are true if the respective table is a rkcyimpl.ChildTable.
 	fromChildTable, toChildTable bool
 	// table is the quoted name of the referring table.
 	table string
@@ -48,11 +48,11 @@ const (
 func (k ForeignKey) acts() bool { return k.Action != NoAction && k.Action != restrict }
 
 // managedBy returns the fields managed and hidden, given the mapping of the child Concern.
-func (k ForeignKey) managedBy(child storage.Mapping) (managed, hidden bool) {
+func (k ForeignKey) managedBy(child rkcyimpl.Mapping) (managed, hidden bool) {
 	if child.InsertOnly {
 		return false, false
 	}
-	if k.fromChildTable || slices.ContainsFunc(child.Columns, func(c storage.Column) bool {
+	if k.fromChildTable || slices.ContainsFunc(child.Columns, func(c rkcyimpl.Column) bool {
 		return slices.Contains(k.columns, c.Name)
 	}) {
 		return true, false
@@ -81,7 +81,7 @@ func ColumnList(prefix string, names []string) string {
 	return strings.Join(list, ", ")
 }
 
-func ColumnNames(columns []storage.Column) []string {
+func ColumnNames(columns []rkcyimpl.Column) []string {
 	names := make([]string, len(columns))
 	for i, c := range columns {
 		names[i] = c.Name

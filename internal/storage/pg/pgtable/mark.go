@@ -7,7 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -16,7 +16,7 @@ import (
 const SelectMark = `SELECT layout, state, stale FROM ` + IndexTable + ` WHERE name = $1`
 
 // ReadMark reads the result of SelectMark. It fails if the table was built for another layout.
-func ReadMark(row pgx.Row, index storage.Mapping) (m storageapi.IndexMark, _ error) {
+func ReadMark(row pgx.Row, index rkcyimpl.Mapping) (m storageapi.IndexMark, _ error) {
 	var layout int64
 	switch err := row.Scan(&layout, &m.State, &m.Stale); {
 	case errors.Is(err, pgx.ErrNoRows):
@@ -32,7 +32,7 @@ func ReadMark(row pgx.Row, index storage.Mapping) (m storageapi.IndexMark, _ err
 }
 
 // LayoutHash returns a non-negative hash of an index's layout, or 0 if it has none.
-func LayoutHash(index storage.Mapping) int64 {
+func LayoutHash(index rkcyimpl.Mapping) int64 {
 	if index.Index.Layout == "" {
 		return 0
 	}

@@ -8,7 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
 // selectLayouts returns the Concern and the name of each of the given tables, its number of columns, and whether it
@@ -54,7 +54,7 @@ func findMerged(ctx context.Context, db Querier, tables map[string]*Table) error
 
 // mergeStatement returns a MERGE that writes rows to a table. Like an upsert, it takes one array per column. If onlyChanged
 // is true, it leaves the rows alone that already have the values.
-func mergeStatement(table string, columns []storage.Column, key []string, overriding string, onlyChanged bool) string {
+func mergeStatement(table string, columns []rkcyimpl.Column, key []string, overriding string, onlyChanged bool) string {
 	var same, set, have, want []string
 	for _, c := range columns {
 		name := Quote(c.Name)

@@ -12,7 +12,7 @@ import (
 	"google.golang.org/protobuf/types/descriptorpb"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -26,8 +26,8 @@ type Model struct {
 	IsIndex    bool   `json:"is_index,omitempty"`
 	Children   int    `json:"children,omitempty"`
 
-	Columns []storage.Column `json:"columns"`
-	Indexes []string         `json:"indexes,omitempty"`
+	Columns []rkcyimpl.Column `json:"columns"`
+	Indexes []string          `json:"indexes,omitempty"`
 	// Message names the type of the instances. Types is a FileDescriptorSet with that type and those of its fields.
 	Message protoreflect.FullName `json:"message"`
 	Types   []byte                `json:"types"`
@@ -36,7 +36,7 @@ type Model struct {
 }
 
 // ModelOf returns the model of a mapping, without Types.
-func ModelOf(m storage.Mapping) *Model {
+func ModelOf(m rkcyimpl.Mapping) *Model {
 	desc := m.New().ProtoReflect().Descriptor()
 	return &Model{
 		Concern: m.Concern, Schema: m.Schema, Table: m.Table, Existing: m.Existing, InsertOnly: m.InsertOnly, IsIndex: m.Index != nil,
@@ -76,7 +76,7 @@ func (m Model) Encode() (raw []byte, err error) {
 	if err != nil {
 		return nil, err
 	}
-	return json.Marshal(m) //nolint:musttag // the names of storage.Column's fields are public API
+	return json.Marshal(m) //nolint:musttag // the names of rkcyimpl.Column's fields are public API
 }
 
 // DecodeModel is the inverse of model.encode.
@@ -101,10 +101,10 @@ func DecodeModel(raw []byte) (*Model, error) {
 }
 
 // TableName returns the quoted name of the model's table.
-func (m *Model) TableName() string { return NameOf(storage.Mapping{Schema: m.Schema, Table: m.Table}) }
+func (m *Model) TableName() string { return NameOf(rkcyimpl.Mapping{Schema: m.Schema, Table: m.Table}) }
 
 // columnsOf returns the columns of a field, or nil unless it is stored as in a generated mapping.
-func (m *Model) columnsOf(fd protoreflect.FieldDescriptor) (columns []storage.Column) {
+func (m *Model) columnsOf(fd protoreflect.FieldDescriptor) (columns []rkcyimpl.Column) {
 	options, _ := proto.GetExtension(fd.Options(), rkcyv1.E_Field).(*rkcyv1.FieldOptions)
 	if options.GetTransient() || pgtype.CheckDescribed(fd) != nil {
 		return nil
@@ -114,7 +114,7 @@ func (m *Model) columnsOf(fd protoreflect.FieldDescriptor) (columns []storage.Co
 		declared = []*rkcyv1.Column{{Name: string(fd.Name()), Type: pgtype.Type(fd)}}
 	}
 	for _, d := range declared {
-		i := slices.IndexFunc(m.Columns, func(c storage.Column) bool { return c.Name == d.GetName() && c.Type == d.GetType() })
+		i := slices.IndexFunc(m.Columns, func(c rkcyimpl.Column) bool { return c.Name == d.GetName() && c.Type == d.GetType() })
 		if i < 0 {
 			return nil
 		}

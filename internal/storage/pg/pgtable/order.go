@@ -7,7 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
 // selectForeignKeys lists the foreign keys that refer to the given tables, as the fields of ForeignKey. It omits the
@@ -75,7 +75,7 @@ func (s *Set) WriteOrder(ctx context.Context, db Querier, reload bool) ([]string
 }
 
 // foreignKeysTo returns the foreign keys that refer to mapped tables.
-func foreignKeysTo(ctx context.Context, db Querier, mappings []storage.Mapping) ([]ForeignKey, error) {
+func foreignKeysTo(ctx context.Context, db Querier, mappings []rkcyimpl.Mapping) ([]ForeignKey, error) {
 	var concerns, names []string
 	var isChild []bool
 	for _, m := range mappings {
@@ -93,7 +93,7 @@ func foreignKeysTo(ctx context.Context, db Querier, mappings []storage.Mapping) 
 			&k.refers, &k.Action, &k.Readable, &k.Stored, &k.Numbered)
 		if k.Child != "" {
 			k.Managed, k.Hidden = k.managedBy(mappings[slices.IndexFunc(mappings,
-				func(m storage.Mapping) bool { return m.Concern == k.Child })])
+				func(m rkcyimpl.Mapping) bool { return m.Concern == k.Child })])
 		}
 		return k, err
 	})

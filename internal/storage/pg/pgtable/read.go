@@ -9,7 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -58,7 +58,7 @@ func Storable(s string) bool { return utf8.ValidString(s) && strings.IndexByte(s
 
 // Loaded is an instance whose rows are being read.
 type Loaded struct {
-	Rows     storage.Rows
+	Rows     rkcyimpl.Rows
 	Platform []any // values of the platform's own columns, of which only the version is read
 }
 
@@ -120,7 +120,7 @@ func (t *Table) Collect(rows pgx.Rows, found map[string]*Loaded) error {
 			return ScanError{err}
 		}
 		found[t.Mapping.KeyOf(values)] = &Loaded{
-			Rows: storage.Rows{Values: values[:n], Children: make([][][]any, len(t.Children))}, Platform: values[n:],
+			Rows: rkcyimpl.Rows{Values: values[:n], Children: make([][][]any, len(t.Children))}, Platform: values[n:],
 		}
 	}
 	return rows.Err()

@@ -5,7 +5,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -13,7 +13,7 @@ import (
 // Set holds the tables of all Concerns, either as the program defines them or extended by other releases. Once it is
 // built, only what WriteOrder caches can change.
 type Set struct {
-	Mappings []storage.Mapping
+	Mappings []rkcyimpl.Mapping
 	Tables   map[string]*Table // by Concern
 	// order caches the result of WriteOrder.
 	order atomic.Pointer[[]string]
@@ -28,7 +28,7 @@ func NewSet(basis *RecordedModels) *Set {
 }
 
 // Add adds the table of a mapping. e is nil unless m includes fields of other releases.
-func (s *Set) Add(m storage.Mapping, e *Extension) {
+func (s *Set) Add(m rkcyimpl.Mapping, e *Extension) {
 	t := New(m)
 	t.Extension = e
 	s.Tables[m.Concern] = t

@@ -13,14 +13,14 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/catalog"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // Table holds the SQL statements for one Concern's table.
 type Table struct {
-	Mapping  storage.Mapping
+	Mapping  rkcyimpl.Mapping
 	Children []*Child
 	// Extension is set if mapping includes fields of other releases.
 	Extension *Extension
@@ -40,7 +40,7 @@ type Table struct {
 	Merged atomic.Bool
 }
 
-func New(m storage.Mapping) *Table {
+func New(m rkcyimpl.Mapping) *Table {
 	t := &Table{Mapping: m}
 	for _, c := range m.Children {
 		t.Children = append(t.Children, newChildTable(c))
@@ -53,7 +53,7 @@ func New(m storage.Mapping) *Table {
 		} else {
 			set = append(set, name+" = EXCLUDED."+name)
 		}
-		if c.Name != storage.TimeColumn {
+		if c.Name != rkcyimpl.TimeColumn {
 			selected = append(selected, ReadAs(c, name))
 		}
 	}
@@ -96,7 +96,7 @@ type input struct {
 	from string
 }
 
-func inputOf(columns []storage.Column) input {
+func inputOf(columns []rkcyimpl.Column) input {
 	var names, values, params []string
 	for i, c := range columns {
 		name := Quote(c.Name)
@@ -154,7 +154,7 @@ func (t *Table) KeyArgs(keys []string) (args []any, some bool) {
 }
 
 // NameOf returns a mapping's table name, quoted and schema-qualified as needed.
-func NameOf(m storage.Mapping) string {
+func NameOf(m rkcyimpl.Mapping) string {
 	if m.Schema != "" {
 		return pgtype.Quote(m.Schema) + "." + pgtype.Quote(m.Table)
 	}
@@ -167,7 +167,7 @@ func Quote(name string) string { return pgx.Identifier{name}.Sanitize() }
 // ReadAs returns the expression that selects a column. Columns of type jsonb and columns marked
 // Text are transferred as text. Times go through to_json, whose format does not depend on session
 // settings.
-func ReadAs(c storage.Column, name string) string {
+func ReadAs(c rkcyimpl.Column, name string) string {
 	switch typ := WithoutLimit(c.Type); {
 	case c.Text && typ == pgtype.TimestampTZ:
 		return fmt.Sprintf("CASE WHEN isfinite(%[1]s) THEN (to_json(%[1]s AT TIME ZONE 'UTC') #>> '{}') || 'Z' ELSE %[1]s::text END", name)
@@ -179,7 +179,7 @@ func ReadAs(c storage.Column, name string) string {
 	return name
 }
 
-func WriteAs(c storage.Column, name string) string {
+func WriteAs(c rkcyimpl.Column, name string) string {
 	if c.Text || c.Type == pgtype.JSONB {
 		return name + "::" + CastType(c.Type)
 	}
@@ -203,27 +203,27 @@ func CastType(typ string) string {
 // WantedTable is a table definition that a mapping requires.
 type WantedTable struct {
 	Table   string // quoted for SQL
-	Columns []storage.Column
+	Columns []rkcyimpl.Column
 	Primary []string // primary key columns, sorted by name
 }
 
 // written returns the columns that a write passes for a mapping's own table, including those of the platform.
-func written(m storage.Mapping) []storage.Column {
+func written(m rkcyimpl.Mapping) []rkcyimpl.Column {
 	columns := slices.Clone(m.Columns)
 	if !m.Existing {
 		columns = append(columns,
-			storage.Column{Name: storage.VersionColumn, Type: pgtype.Bigint, NotNull: true},
-			storage.Column{Name: storage.TimeColumn, Type: pgtype.TimestampTZ, NotNull: true})
+			rkcyimpl.Column{Name: rkcyimpl.VersionColumn, Type: pgtype.Bigint, NotNull: true},
+			rkcyimpl.Column{Name: rkcyimpl.TimeColumn, Type: pgtype.TimestampTZ, NotNull: true})
 	}
 	return columns
 }
 
 // Wanted returns the tables of a mapping.
-func Wanted(m storage.Mapping) []WantedTable {
+func Wanted(m rkcyimpl.Mapping) []WantedTable {
 	columns, key := written(m), ColumnNames(m.KeyColumns())
 	slices.Sort(key)
 	if m.InsertOnly {
-		columns, key = slices.DeleteFunc(columns, func(c storage.Column) bool { return c.Key }), nil
+		columns, key = slices.DeleteFunc(columns, func(c rkcyimpl.Column) bool { return c.Key }), nil
 	}
 	out := []WantedTable{{NameOf(m), columns, key}}
 	for _, c := range m.Children {

@@ -5,11 +5,11 @@ import (
 	"math"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
 // columnArray returns the values in the column with index c of rows, whose types must have been checked.
-func columnArray(columns []storage.Column, rows []Row, c int) *pgtable.Array {
+func columnArray(columns []rkcyimpl.Column, rows []Row, c int) *pgtable.Array {
 	wide := pgtable.TransferOf(columns[c]) == pgtable.AsInt8
 	return &pgtable.Array{Length: len(rows), Element: func(b []byte, i int) []byte {
 		switch v := rows[i].Values[c].(type) {
@@ -40,7 +40,7 @@ func columnArray(columns []storage.Column, rows []Row, c int) *pgtable.Array {
 
 // ColumnArrays returns one array for each column of rows. The first reserves room for all, and for the platform's
 // columns.
-func ColumnArrays(columns []storage.Column, rows []Row) []any {
+func ColumnArrays(columns []rkcyimpl.Column, rows []Row) []any {
 	args, reserve := make([]any, len(columns), len(columns)+2), pgtable.ArrayHeaderBytes*(len(columns)+2)
 	for i := range rows {
 		reserve += pgtable.SizeOf(rows[i].Values) + platformBytes

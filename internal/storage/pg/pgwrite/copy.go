@@ -11,7 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -155,7 +155,7 @@ func appendRow(t *pgtable.Table, b []byte, r Row) []byte {
 const copyNull = `\N`
 
 // appendFields appends values, separated by tabs. Their types must have been checked.
-func appendFields(b []byte, columns []storage.Column, values []any) []byte {
+func appendFields(b []byte, columns []rkcyimpl.Column, values []any) []byte {
 	for i, value := range values {
 		if i > 0 {
 			b = append(b, '\t')

@@ -15,7 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
 // selectIndex describes the index with the given schema and name, if it belongs to one of the given tables or to a
@@ -47,7 +47,7 @@ type conflict struct {
 	table *pgtable.Table
 	// columns lists the mapped columns on which the index depends, and equal those among them that are equal in
 	// conflicting rows.
-	columns, equal []storage.Column
+	columns, equal []rkcyimpl.Column
 	// canReinsert is true if deleting a row and inserting it again has no other effect.
 	canReinsert bool
 }
@@ -152,7 +152,7 @@ var lengthLimit = regexp.MustCompile(`^character.*\((\d+)\)$`)
 
 // spareValues returns alternative expressions for a value that no row has or will have in a column. The database
 // decides which of them the table's other constraints allow.
-func spareValues(table string, c storage.Column) (values []string) {
+func spareValues(table string, c rkcyimpl.Column) (values []string) {
 	if c.Key {
 		return nil
 	}

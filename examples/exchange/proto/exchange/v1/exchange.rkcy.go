@@ -7,9 +7,8 @@ import (
 	context "context"
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
+	column "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/column"
 	service "github.com/rocketcycle/rocketcycle/pkg/service"
-	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
-	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	grpc "google.golang.org/grpc"
@@ -24,50 +23,50 @@ const AccountConcern = "account"
 
 // AccountCreate returns a step that creates in. Its result is the new instance.
 func AccountCreate(in *Account) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
 }
 
 // AccountRead returns a step that reads the Account with the given id.
 func AccountRead(id string) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Account { return new(Account) })
 }
 
 // AccountUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Account.
 func AccountUpdate(in *Account, paths ...string) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Account { return new(Account) })
 }
 
 // AccountUpsert returns a step that creates in if it does not exist, and is otherwise like AccountUpdate.
 func AccountUpsert(in *Account, paths ...string) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Account { return new(Account) })
 }
 
 // AccountEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func AccountEnsure(in *Account) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
 }
 
 // AccountDelete returns a step that deletes the Account with the given id. Its result is the deleted instance.
 func AccountDelete(id string) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Account { return new(Account) })
 }
 
 // AccountCredit returns a step that runs Credit on the Account with the given id.
 func AccountCredit(id string, in *Funds) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, id, "Credit", v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, id, "Credit", v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
 }
 
 // AccountDebit returns a step that runs Debit on the Account with the given id.
 func AccountDebit(id string, in *Funds) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, id, "Debit", v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) }).CompensatedBy("Credit")
+	return rkcyimpl.NewStep(AccountConcern, id, "Debit", v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) }).CompensatedBy("Credit")
 }
 
 // AccountSettle returns a step that runs Settle on the Account with the given id.
 //
 // Credits one side of a trade.
 func AccountSettle(id string, in *Settlement) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, id, "Settle", v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, id, "Settle", v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
 }
 
 // AccountCalls calls the commands of Account instances within a function.
@@ -151,18 +150,18 @@ type AccountHandler interface {
 	Settle(ctx concern.Context, a *Account, in *Settlement) (*Account, error)
 }
 
-// NewAccount returns the Concern's definition, with the default mapping and the methods of h.
+// NewAccount returns the Concern's definition, with the methods of h.
 // It panics if h is nil, or if a validation method has the wrong signature.
-func NewAccount(h AccountHandler) concern.Definition {
+func NewAccount(h AccountHandler) rkcyimpl.Concern {
 	if h == nil {
 		panic("NewAccount: the handler is nil")
 	}
-	d := concern.Definition{
+	d := rkcyimpl.Concern{
 		Name:    AccountConcern,
 		New:     func() proto.Message { return new(Account) },
 		KeyOf:   func(m proto.Message) string { return m.(*Account).GetId() },
 		Mapping: AccountMapping(),
-		Commands: []concern.Command{
+		Commands: []rkcyimpl.Command{
 			{
 				Name:       "Credit",
 				NewPayload: func() proto.Message { return new(Funds) },
@@ -214,13 +213,13 @@ func NewAccount(h AccountHandler) concern.Definition {
 }
 
 // AccountMapping returns the storage mapping between Account and table account.
-func AccountMapping() storage.Mapping {
+func AccountMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Account) }
 	codec := column.NewCodec(newMessage, 1, 2, 3)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: AccountConcern,
 		Table:   "account",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "balances", Type: column.JSONB, NotNull: true},
 			{Name: "volume", Type: column.Bigint, NotNull: true},
@@ -241,40 +240,40 @@ const MarketConcern = "market"
 
 // MarketCreate returns a step that creates in. Its result is the new instance.
 func MarketCreate(in *Market) txn.TypedStep[*Market] {
-	return txn.NewStep(MarketConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Market { return new(Market) })
+	return rkcyimpl.NewStep(MarketConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Market { return new(Market) })
 }
 
 // MarketRead returns a step that reads the Market with the given id.
 func MarketRead(id string) txn.TypedStep[*Market] {
-	return txn.NewStep(MarketConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Market { return new(Market) })
+	return rkcyimpl.NewStep(MarketConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Market { return new(Market) })
 }
 
 // MarketUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Market.
 func MarketUpdate(in *Market, paths ...string) txn.TypedStep[*Market] {
-	return txn.NewStep(MarketConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Market { return new(Market) })
+	return rkcyimpl.NewStep(MarketConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Market { return new(Market) })
 }
 
 // MarketUpsert returns a step that creates in if it does not exist, and is otherwise like MarketUpdate.
 func MarketUpsert(in *Market, paths ...string) txn.TypedStep[*Market] {
-	return txn.NewStep(MarketConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Market { return new(Market) })
+	return rkcyimpl.NewStep(MarketConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Market { return new(Market) })
 }
 
 // MarketEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func MarketEnsure(in *Market) txn.TypedStep[*Market] {
-	return txn.NewStep(MarketConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Market { return new(Market) })
+	return rkcyimpl.NewStep(MarketConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Market { return new(Market) })
 }
 
 // MarketDelete returns a step that deletes the Market with the given id. Its result is the deleted instance.
 func MarketDelete(id string) txn.TypedStep[*Market] {
-	return txn.NewStep(MarketConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Market { return new(Market) })
+	return rkcyimpl.NewStep(MarketConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Market { return new(Market) })
 }
 
 // MarketAdmit returns a step that runs Admit on the Market with the given id.
 //
 // Increments the sequence number.
 func MarketAdmit(id string, in *emptypb.Empty) txn.TypedStep[*Market] {
-	return txn.NewStep(MarketConcern, id, "Admit", v1.Access_ACCESS_WRITE, in, func() *Market { return new(Market) })
+	return rkcyimpl.NewStep(MarketConcern, id, "Admit", v1.Access_ACCESS_WRITE, in, func() *Market { return new(Market) })
 }
 
 // MarketCalls calls the commands of Market instances within a function.
@@ -346,18 +345,18 @@ type MarketHandler interface {
 	Admit(ctx concern.Context, m *Market, in *emptypb.Empty) (*Market, error)
 }
 
-// NewMarket returns the Concern's definition, with the default mapping and the methods of h.
+// NewMarket returns the Concern's definition, with the methods of h.
 // It panics if h is nil, or if a validation method has the wrong signature.
-func NewMarket(h MarketHandler) concern.Definition {
+func NewMarket(h MarketHandler) rkcyimpl.Concern {
 	if h == nil {
 		panic("NewMarket: the handler is nil")
 	}
-	d := concern.Definition{
+	d := rkcyimpl.Concern{
 		Name:    MarketConcern,
 		New:     func() proto.Message { return new(Market) },
 		KeyOf:   func(m proto.Message) string { return m.(*Market).GetId() },
 		Mapping: MarketMapping(),
-		Commands: []concern.Command{
+		Commands: []rkcyimpl.Command{
 			{
 				Name:       "Admit",
 				NewPayload: func() proto.Message { return new(emptypb.Empty) },
@@ -393,13 +392,13 @@ func NewMarket(h MarketHandler) concern.Definition {
 }
 
 // MarketMapping returns the storage mapping between Market and table market.
-func MarketMapping() storage.Mapping {
+func MarketMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Market) }
 	codec := column.NewCodec(newMessage, 1, 2, 3)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: MarketConcern,
 		Table:   "market",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "name", Type: column.Text, NotNull: true},
 			{Name: "sequence", Type: column.Bigint, NotNull: true},
@@ -417,33 +416,33 @@ const OrderConcern = "order"
 
 // OrderCreate returns a step that creates in. Its result is the new instance.
 func OrderCreate(in *Order) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
+	return rkcyimpl.NewStep(OrderConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
 }
 
 // OrderRead returns a step that reads the Order with the given id.
 func OrderRead(id string) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Order { return new(Order) })
+	return rkcyimpl.NewStep(OrderConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Order { return new(Order) })
 }
 
 // OrderUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Order.
 func OrderUpdate(in *Order, paths ...string) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Order { return new(Order) })
+	return rkcyimpl.NewStep(OrderConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Order { return new(Order) })
 }
 
 // OrderUpsert returns a step that creates in if it does not exist, and is otherwise like OrderUpdate.
 func OrderUpsert(in *Order, paths ...string) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Order { return new(Order) })
+	return rkcyimpl.NewStep(OrderConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Order { return new(Order) })
 }
 
 // OrderEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func OrderEnsure(in *Order) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
+	return rkcyimpl.NewStep(OrderConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
 }
 
 // OrderDelete returns a step that deletes the Order with the given id. Its result is the deleted instance.
 func OrderDelete(id string) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Order { return new(Order) })
+	return rkcyimpl.NewStep(OrderConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Order { return new(Order) })
 }
 
 // OrderCalls calls the commands of Order instances within a function.
@@ -500,7 +499,7 @@ var index_order_bids = column.NewIndex(new(Order), 0)
 // Bids returns the Order instances with the given market, ordered by price desc, then by sequence, then by key.
 // The index contains only the instances where side = BUY.
 func (c OrderCalls) Bids(market string) concern.Range[string, *Order, int64] {
-	return concern.NewRange[int64](c.tx, concern.Source[string, *Order]{
+	return rkcyimpl.NewRange[int64](c.tx, rkcyimpl.Source[string, *Order]{
 		Concern: OrderConcern, Index: "order_bids", Read: OrderRead, KeyOf: (*Order).GetId, Sorter: index_order_bids,
 	}, index_order_bids.ValueOf(market))
 }
@@ -510,7 +509,7 @@ var index_order_asks = column.NewIndex(new(Order), 1)
 // Asks returns the Order instances with the given market, ordered by price, then by sequence, then by key.
 // The index contains only the instances where side = SELL.
 func (c OrderCalls) Asks(market string) concern.Range[string, *Order, int64] {
-	return concern.NewRange[int64](c.tx, concern.Source[string, *Order]{
+	return rkcyimpl.NewRange[int64](c.tx, rkcyimpl.Source[string, *Order]{
 		Concern: OrderConcern, Index: "order_asks", Read: OrderRead, KeyOf: (*Order).GetId, Sorter: index_order_asks,
 	}, index_order_asks.ValueOf(market))
 }
@@ -523,15 +522,15 @@ func (c OrderCalls) Asks(market string) concern.Range[string, *Order, int64] {
 type OrderHandler interface {
 }
 
-// NewOrder returns the Concern's definition, with the default mapping and the methods of h.
+// NewOrder returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewOrder(h OrderHandler) concern.Definition {
-	d := concern.Definition{
+func NewOrder(h OrderHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    OrderConcern,
 		New:     func() proto.Message { return new(Order) },
 		KeyOf:   func(m proto.Message) string { return m.(*Order).GetId() },
 		Mapping: OrderMapping(),
-		Indexes: []concern.Index{
+		Indexes: []rkcyimpl.Index{
 			{Name: "order_bids", Value: index_order_bids.Value, Order: index_order_bids.Order, Layout: index_order_bids.Layout(), Inputs: index_order_bids.Inputs},
 			{Name: "order_asks", Value: index_order_asks.Value, Order: index_order_asks.Order, Layout: index_order_asks.Layout(), Inputs: index_order_asks.Inputs},
 		},
@@ -562,13 +561,13 @@ func NewOrder(h OrderHandler) concern.Definition {
 }
 
 // OrderMapping returns the storage mapping between Order and table orders.
-func OrderMapping() storage.Mapping {
+func OrderMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Order) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6, 7, 8, 9)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: OrderConcern,
 		Table:   "orders",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "owner", Type: column.Text, NotNull: true},
 			{Name: "market", Type: column.Text, NotNull: true},
@@ -596,33 +595,33 @@ const TradeConcern = "trade"
 
 // TradeCreate returns a step that creates in. Its result is the new instance.
 func TradeCreate(in *Trade) txn.TypedStep[*Trade] {
-	return txn.NewStep(TradeConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Trade { return new(Trade) })
+	return rkcyimpl.NewStep(TradeConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Trade { return new(Trade) })
 }
 
 // TradeRead returns a step that reads the Trade with the given id.
 func TradeRead(id string) txn.TypedStep[*Trade] {
-	return txn.NewStep(TradeConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Trade { return new(Trade) })
+	return rkcyimpl.NewStep(TradeConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Trade { return new(Trade) })
 }
 
 // TradeUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Trade.
 func TradeUpdate(in *Trade, paths ...string) txn.TypedStep[*Trade] {
-	return txn.NewStep(TradeConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Trade { return new(Trade) })
+	return rkcyimpl.NewStep(TradeConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Trade { return new(Trade) })
 }
 
 // TradeUpsert returns a step that creates in if it does not exist, and is otherwise like TradeUpdate.
 func TradeUpsert(in *Trade, paths ...string) txn.TypedStep[*Trade] {
-	return txn.NewStep(TradeConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Trade { return new(Trade) })
+	return rkcyimpl.NewStep(TradeConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Trade { return new(Trade) })
 }
 
 // TradeEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func TradeEnsure(in *Trade) txn.TypedStep[*Trade] {
-	return txn.NewStep(TradeConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Trade { return new(Trade) })
+	return rkcyimpl.NewStep(TradeConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Trade { return new(Trade) })
 }
 
 // TradeDelete returns a step that deletes the Trade with the given id. Its result is the deleted instance.
 func TradeDelete(id string) txn.TypedStep[*Trade] {
-	return txn.NewStep(TradeConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Trade { return new(Trade) })
+	return rkcyimpl.NewStep(TradeConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Trade { return new(Trade) })
 }
 
 // TradeCalls calls the commands of Trade instances within a function.
@@ -682,10 +681,10 @@ func (c TradeCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 type TradeHandler interface {
 }
 
-// NewTrade returns the Concern's definition, with the default mapping and the methods of h.
+// NewTrade returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewTrade(h TradeHandler) concern.Definition {
-	d := concern.Definition{
+func NewTrade(h TradeHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    TradeConcern,
 		New:     func() proto.Message { return new(Trade) },
 		KeyOf:   func(m proto.Message) string { return m.(*Trade).GetId() },
@@ -717,13 +716,13 @@ func NewTrade(h TradeHandler) concern.Definition {
 }
 
 // TradeMapping returns the storage mapping between Trade and table trade.
-func TradeMapping() storage.Mapping {
+func TradeMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Trade) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6, 7, 8, 9)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: TradeConcern,
 		Table:   "trade",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "taker", Type: column.Text, NotNull: true},
 			{Name: "maker", Type: column.Text, NotNull: true},
@@ -752,40 +751,40 @@ const WithdrawalConcern = "withdrawal"
 
 // WithdrawalCreate returns a step that creates in. Its result is the new instance.
 func WithdrawalCreate(in *Withdrawal) txn.TypedStep[*Withdrawal] {
-	return txn.NewStep(WithdrawalConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Withdrawal { return new(Withdrawal) })
+	return rkcyimpl.NewStep(WithdrawalConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Withdrawal { return new(Withdrawal) })
 }
 
 // WithdrawalRead returns a step that reads the Withdrawal with the given id.
 func WithdrawalRead(id string) txn.TypedStep[*Withdrawal] {
-	return txn.NewStep(WithdrawalConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Withdrawal { return new(Withdrawal) })
+	return rkcyimpl.NewStep(WithdrawalConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Withdrawal { return new(Withdrawal) })
 }
 
 // WithdrawalUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Withdrawal.
 func WithdrawalUpdate(in *Withdrawal, paths ...string) txn.TypedStep[*Withdrawal] {
-	return txn.NewStep(WithdrawalConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Withdrawal { return new(Withdrawal) })
+	return rkcyimpl.NewStep(WithdrawalConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Withdrawal { return new(Withdrawal) })
 }
 
 // WithdrawalUpsert returns a step that creates in if it does not exist, and is otherwise like WithdrawalUpdate.
 func WithdrawalUpsert(in *Withdrawal, paths ...string) txn.TypedStep[*Withdrawal] {
-	return txn.NewStep(WithdrawalConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Withdrawal { return new(Withdrawal) })
+	return rkcyimpl.NewStep(WithdrawalConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Withdrawal { return new(Withdrawal) })
 }
 
 // WithdrawalEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func WithdrawalEnsure(in *Withdrawal) txn.TypedStep[*Withdrawal] {
-	return txn.NewStep(WithdrawalConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Withdrawal { return new(Withdrawal) })
+	return rkcyimpl.NewStep(WithdrawalConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Withdrawal { return new(Withdrawal) })
 }
 
 // WithdrawalDelete returns a step that deletes the Withdrawal with the given id. Its result is the deleted instance.
 func WithdrawalDelete(id string) txn.TypedStep[*Withdrawal] {
-	return txn.NewStep(WithdrawalConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Withdrawal { return new(Withdrawal) })
+	return rkcyimpl.NewStep(WithdrawalConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Withdrawal { return new(Withdrawal) })
 }
 
 // WithdrawalPay returns a step that runs Pay on the Withdrawal with the given id.
 //
 // Tells the bank to pay, and returns the id and the reference. A payment cannot be undone.
 func WithdrawalPay(id string, in *emptypb.Empty) txn.TypedStep[*Withdrawal] {
-	return txn.NewStep(WithdrawalConcern, id, "Pay", v1.Access_ACCESS_WRITE, in, func() *Withdrawal { return new(Withdrawal) }).WithoutCompensation().External()
+	return rkcyimpl.AsExternal(rkcyimpl.NewStep(WithdrawalConcern, id, "Pay", v1.Access_ACCESS_WRITE, in, func() *Withdrawal { return new(Withdrawal) }).WithoutCompensation())
 }
 
 // WithdrawalCalls calls the commands of Withdrawal instances within a function.
@@ -859,23 +858,23 @@ type WithdrawalHandler interface {
 	Pay(ctx concern.Call, w *Withdrawal, in *emptypb.Empty) (*Withdrawal, error)
 }
 
-// NewWithdrawal returns the Concern's definition, with the default mapping and the methods of h.
+// NewWithdrawal returns the Concern's definition, with the methods of h.
 // It panics if h is nil, or if a validation method has the wrong signature.
-func NewWithdrawal(h WithdrawalHandler) concern.Definition {
+func NewWithdrawal(h WithdrawalHandler) rkcyimpl.Concern {
 	if h == nil {
 		panic("NewWithdrawal: the handler is nil")
 	}
-	d := concern.Definition{
+	d := rkcyimpl.Concern{
 		Name:    WithdrawalConcern,
 		New:     func() proto.Message { return new(Withdrawal) },
 		KeyOf:   func(m proto.Message) string { return m.(*Withdrawal).GetId() },
 		Mapping: WithdrawalMapping(),
-		Commands: []concern.Command{
+		Commands: []rkcyimpl.Command{
 			{
 				Name:       "Pay",
 				NewPayload: func() proto.Message { return new(emptypb.Empty) },
 				NewResult:  func() proto.Message { return new(Withdrawal) },
-				External: &concern.External{
+				External: &rkcyimpl.External{
 					Call: func(ctx concern.Call, instance, payload proto.Message) (proto.Message, error) {
 						return h.Pay(ctx, instance.(*Withdrawal), payload.(*emptypb.Empty))
 					},
@@ -909,13 +908,13 @@ func NewWithdrawal(h WithdrawalHandler) concern.Definition {
 }
 
 // WithdrawalMapping returns the storage mapping between Withdrawal and table withdrawal.
-func WithdrawalMapping() storage.Mapping {
+func WithdrawalMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Withdrawal) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: WithdrawalConcern,
 		Table:   "withdrawal",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "owner", Type: column.Text, NotNull: true},
 			{Name: "funds", Type: column.JSONB},

@@ -9,6 +9,7 @@ import (
 	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	service "github.com/rocketcycle/rocketcycle/pkg/service"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
+	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	grpc "google.golang.org/grpc"
 )
 
@@ -182,7 +183,7 @@ func (*rpgServiceEdge) stepDeletePlayer(in *DeletePlayerRequest) (none txn.Typed
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return PlayerDelete(in.GetId()).AsCaller(), nil
+	return rkcyimpl.NewStep(PlayerConcern, in.GetId(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Player { return new(Player) }).AsCaller(), nil
 }
 
 func (s *rpgServiceEdge) CreateCharacter(ctx context.Context, in *CreateCharacterRequest) (*Character, error) {
@@ -201,7 +202,7 @@ func (*rpgServiceEdge) stepReadCharacter(in *ReadCharacterRequest) (none txn.Typ
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return CharacterRead(in.GetId()).AsCaller(), nil
+	return rkcyimpl.NewStep(CharacterConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Character { return new(Character) }).AsCaller(), nil
 }
 
 func (s *rpgServiceEdge) UpdateCharacter(ctx context.Context, in *UpdateCharacterRequest) (*Character, error) {
@@ -220,7 +221,7 @@ func (*rpgServiceEdge) stepDeleteCharacter(in *DeleteCharacterRequest) (none txn
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return CharacterDelete(in.GetId()).AsCaller(), nil
+	return rkcyimpl.NewStep(CharacterConcern, in.GetId(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Character { return new(Character) }).AsCaller(), nil
 }
 
 func (s *rpgServiceEdge) FundCharacter(ctx context.Context, in *FundCharacterRequest) (*Character, error) {
@@ -231,7 +232,7 @@ func (*rpgServiceEdge) stepFundCharacter(in *FundCharacterRequest) (none txn.Typ
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return CharacterFund(in.GetId(), rkcyimpl.Payload(new(Funds), in)).AsCaller(), nil
+	return rkcyimpl.NewStep(CharacterConcern, in.GetId(), "Fund", v1.Access_ACCESS_WRITE, rkcyimpl.Payload(new(Funds), in), func() *Character { return new(Character) }).CompensatedBy("DebitFunds").AsCaller(), nil
 }
 
 func (s *rpgServiceEdge) Trade(ctx context.Context, in *TradeRequest) (*TradeResponse, error) {
@@ -282,7 +283,7 @@ func (*rpgServiceEdge) stepCancelOffer(in *CancelOfferRequest) (none txn.TypedSt
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return OfferDelete(in.GetId()).AsCaller(), nil
+	return rkcyimpl.NewStep(OfferConcern, in.GetId(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Offer { return new(Offer) }).AsCaller(), nil
 }
 
 // RkcyMethods implements rkcyimpl.Service.

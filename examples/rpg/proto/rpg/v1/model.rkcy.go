@@ -6,8 +6,7 @@ package rpgv1
 import (
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
-	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
-	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
+	column "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	proto "google.golang.org/protobuf/proto"
@@ -21,47 +20,47 @@ const PlayerConcern = "player"
 
 // PlayerCreate returns a step that creates in. Its result is the new instance.
 func PlayerCreate(in *Player) txn.TypedStep[*Player] {
-	return txn.NewStep(PlayerConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Player { return new(Player) })
+	return rkcyimpl.NewStep(PlayerConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Player { return new(Player) })
 }
 
 // PlayerRead returns a step that reads the Player with the given id.
 func PlayerRead(id string) txn.TypedStep[*Player] {
-	return txn.NewStep(PlayerConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Player { return new(Player) })
+	return rkcyimpl.NewStep(PlayerConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Player { return new(Player) })
 }
 
 // PlayerUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Player.
 func PlayerUpdate(in *Player, paths ...string) txn.TypedStep[*Player] {
-	return txn.NewStep(PlayerConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Player { return new(Player) })
+	return rkcyimpl.NewStep(PlayerConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Player { return new(Player) })
 }
 
 // PlayerUpsert returns a step that creates in if it does not exist, and is otherwise like PlayerUpdate.
 func PlayerUpsert(in *Player, paths ...string) txn.TypedStep[*Player] {
-	return txn.NewStep(PlayerConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Player { return new(Player) })
+	return rkcyimpl.NewStep(PlayerConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Player { return new(Player) })
 }
 
 // PlayerEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func PlayerEnsure(in *Player) txn.TypedStep[*Player] {
-	return txn.NewStep(PlayerConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Player { return new(Player) })
+	return rkcyimpl.NewStep(PlayerConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Player { return new(Player) })
 }
 
 // PlayerDelete returns a step that deletes the Player with the given id. Its result is the deleted instance.
 func PlayerDelete(id string) txn.TypedStep[*Player] {
-	return txn.NewStep(PlayerConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Player { return new(Player) })
+	return rkcyimpl.NewStep(PlayerConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Player { return new(Player) })
 }
 
 // PlayerReadCapacity returns a step that runs ReadCapacity on the Player with the given id.
 //
 // Returns the limits that apply to the player.
 func PlayerReadCapacity(id string, in *emptypb.Empty) txn.TypedStep[*Capacity] {
-	return txn.NewStep(PlayerConcern, id, "ReadCapacity", v1.Access_ACCESS_READ, in, func() *Capacity { return new(Capacity) })
+	return rkcyimpl.NewStep(PlayerConcern, id, "ReadCapacity", v1.Access_ACCESS_READ, in, func() *Capacity { return new(Capacity) })
 }
 
 // PlayerSetOwner returns a step that runs SetOwner on the Player with the given id.
 //
 // Gives the player to another user. Only UpdatePlayer calls it, once it has found that the player has no characters.
 func PlayerSetOwner(id string, in *Owner) txn.TypedStep[*Player] {
-	return txn.NewStep(PlayerConcern, id, "SetOwner", v1.Access_ACCESS_WRITE, in, func() *Player { return new(Player) }).WithoutCompensation()
+	return rkcyimpl.NewStep(PlayerConcern, id, "SetOwner", v1.Access_ACCESS_WRITE, in, func() *Player { return new(Player) }).WithoutCompensation()
 }
 
 // PlayerCalls calls the commands of Player instances within a function.
@@ -149,18 +148,18 @@ type PlayerHandler interface {
 	SetOwner(ctx concern.Context, p *Player, in *Owner) (*Player, error)
 }
 
-// NewPlayer returns the Concern's definition, with the default mapping and the methods of h.
+// NewPlayer returns the Concern's definition, with the methods of h.
 // It panics if h is nil, or if a validation method has the wrong signature.
-func NewPlayer(h PlayerHandler) concern.Definition {
+func NewPlayer(h PlayerHandler) rkcyimpl.Concern {
 	if h == nil {
 		panic("NewPlayer: the handler is nil")
 	}
-	d := concern.Definition{
+	d := rkcyimpl.Concern{
 		Name:    PlayerConcern,
 		New:     func() proto.Message { return new(Player) },
 		KeyOf:   func(m proto.Message) string { return m.(*Player).GetId() },
 		Mapping: PlayerMapping(),
-		Commands: []concern.Command{
+		Commands: []rkcyimpl.Command{
 			{
 				Name:       "ReadCapacity",
 				ReadOnly:   true,
@@ -179,7 +178,7 @@ func NewPlayer(h PlayerHandler) concern.Definition {
 				},
 			},
 		},
-		Unique: []concern.Unique{
+		Unique: []rkcyimpl.Unique{
 			{
 				Field: "username",
 				Index: "player_username",
@@ -213,13 +212,13 @@ func NewPlayer(h PlayerHandler) concern.Definition {
 }
 
 // PlayerMapping returns the storage mapping between Player and table player.
-func PlayerMapping() storage.Mapping {
+func PlayerMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Player) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: PlayerConcern,
 		Table:   "player",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "username", Type: column.Text, NotNull: true},
 			{Name: "active", Type: column.Boolean, NotNull: true},
@@ -243,8 +242,8 @@ const LimitsConcern = "limits"
 
 // NewLimitsConfig returns the config Concern's definition. If validate is not nil, it can reject
 // an instance before it is published.
-func NewLimitsConfig(validate func(*Limits) error) concern.ConfigDefinition {
-	d := concern.ConfigDefinition{
+func NewLimitsConfig(validate func(*Limits) error) rkcyimpl.ConfigConcern {
+	d := rkcyimpl.ConfigConcern{
 		Name:  LimitsConcern,
 		New:   func() proto.Message { return new(Limits) },
 		KeyOf: func(m proto.Message) string { return m.(*Limits).GetId() },
@@ -258,7 +257,7 @@ func NewLimitsConfig(validate func(*Limits) error) concern.ConfigDefinition {
 // LimitsOf returns the Limits with the given id, as published when the current batch began.
 // ok is false if there is no such instance.
 func LimitsOf(ctx concern.Context, id string) (found *Limits, ok bool) {
-	return concern.ConfigOf[*Limits](ctx, LimitsConcern, id)
+	return rkcyimpl.ConfigOf[*Limits](ctx, LimitsConcern, id)
 }
 
 // CharacterConcern is the name of the Concern whose instances are of type Character.
@@ -268,54 +267,54 @@ const CharacterConcern = "character"
 
 // CharacterCreate returns a step that creates in. Its result is the new instance.
 func CharacterCreate(in *Character) txn.TypedStep[*Character] {
-	return txn.NewStep(CharacterConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Character { return new(Character) })
+	return rkcyimpl.NewStep(CharacterConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Character { return new(Character) })
 }
 
 // CharacterRead returns a step that reads the Character with the given id.
 func CharacterRead(id string) txn.TypedStep[*Character] {
-	return txn.NewStep(CharacterConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Character { return new(Character) })
+	return rkcyimpl.NewStep(CharacterConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Character { return new(Character) })
 }
 
 // CharacterUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Character.
 func CharacterUpdate(in *Character, paths ...string) txn.TypedStep[*Character] {
-	return txn.NewStep(CharacterConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Character { return new(Character) })
+	return rkcyimpl.NewStep(CharacterConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Character { return new(Character) })
 }
 
 // CharacterUpsert returns a step that creates in if it does not exist, and is otherwise like CharacterUpdate.
 func CharacterUpsert(in *Character, paths ...string) txn.TypedStep[*Character] {
-	return txn.NewStep(CharacterConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Character { return new(Character) })
+	return rkcyimpl.NewStep(CharacterConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Character { return new(Character) })
 }
 
 // CharacterEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func CharacterEnsure(in *Character) txn.TypedStep[*Character] {
-	return txn.NewStep(CharacterConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Character { return new(Character) })
+	return rkcyimpl.NewStep(CharacterConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Character { return new(Character) })
 }
 
 // CharacterDelete returns a step that deletes the Character with the given id. Its result is the deleted instance.
 func CharacterDelete(id string) txn.TypedStep[*Character] {
-	return txn.NewStep(CharacterConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Character { return new(Character) })
+	return rkcyimpl.NewStep(CharacterConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Character { return new(Character) })
 }
 
 // CharacterFund returns a step that runs Fund on the Character with the given id.
 //
 // Adds money and items.
 func CharacterFund(id string, in *Funds) txn.TypedStep[*Character] {
-	return txn.NewStep(CharacterConcern, id, "Fund", v1.Access_ACCESS_WRITE, in, func() *Character { return new(Character) }).CompensatedBy("DebitFunds")
+	return rkcyimpl.NewStep(CharacterConcern, id, "Fund", v1.Access_ACCESS_WRITE, in, func() *Character { return new(Character) }).CompensatedBy("DebitFunds")
 }
 
 // CharacterDebitFunds returns a step that runs DebitFunds on the Character with the given id.
 //
 // Removes money and items, and returns the removed funds.
 func CharacterDebitFunds(id string, in *Funds) txn.TypedStep[*Funds] {
-	return txn.NewStep(CharacterConcern, id, "DebitFunds", v1.Access_ACCESS_WRITE, in, func() *Funds { return new(Funds) }).CompensatedBy("CreditFunds")
+	return rkcyimpl.NewStep(CharacterConcern, id, "DebitFunds", v1.Access_ACCESS_WRITE, in, func() *Funds { return new(Funds) }).CompensatedBy("CreditFunds")
 }
 
 // CharacterCreditFunds returns a step that runs CreditFunds on the Character with the given id.
 //
 // Adds money and items received from another character.
 func CharacterCreditFunds(id string, in *Funds) txn.TypedStep[*Character] {
-	return txn.NewStep(CharacterConcern, id, "CreditFunds", v1.Access_ACCESS_WRITE, in, func() *Character { return new(Character) }).CompensatedBy("DebitFunds")
+	return rkcyimpl.NewStep(CharacterConcern, id, "CreditFunds", v1.Access_ACCESS_WRITE, in, func() *Character { return new(Character) }).CompensatedBy("DebitFunds")
 }
 
 // CharacterCalls calls the commands of Character instances within a function.
@@ -390,7 +389,7 @@ func (c CharacterCalls) CreditFunds(id string, in *Funds) txn.Future[*Character]
 
 // ByPlayerId returns the Character instances that refer to the given Player, ordered by key.
 func (c CharacterCalls) ByPlayerId(parentKey string) concern.Range[string, *Character, struct{}] {
-	return concern.NewRange[struct{}](c.tx, concern.Source[string, *Character]{
+	return rkcyimpl.NewRange[struct{}](c.tx, rkcyimpl.Source[string, *Character]{
 		Concern: CharacterConcern, Index: "character_by_player_id", Read: CharacterRead, KeyOf: (*Character).GetId,
 	}, parentKey)
 }
@@ -412,18 +411,18 @@ type CharacterHandler interface {
 	CreditFunds(ctx concern.Context, c *Character, in *Funds) (*Character, error)
 }
 
-// NewCharacter returns the Concern's definition, with the default mapping and the methods of h.
+// NewCharacter returns the Concern's definition, with the methods of h.
 // It panics if h is nil, or if a validation method has the wrong signature.
-func NewCharacter(h CharacterHandler) concern.Definition {
+func NewCharacter(h CharacterHandler) rkcyimpl.Concern {
 	if h == nil {
 		panic("NewCharacter: the handler is nil")
 	}
-	d := concern.Definition{
+	d := rkcyimpl.Concern{
 		Name:    CharacterConcern,
 		New:     func() proto.Message { return new(Character) },
 		KeyOf:   func(m proto.Message) string { return m.(*Character).GetId() },
 		Mapping: CharacterMapping(),
-		Commands: []concern.Command{
+		Commands: []rkcyimpl.Command{
 			{
 				Name:       "Fund",
 				NewPayload: func() proto.Message { return new(Funds) },
@@ -449,10 +448,10 @@ func NewCharacter(h CharacterHandler) concern.Definition {
 				},
 			},
 		},
-		References: []concern.Reference{
+		References: []rkcyimpl.Reference{
 			{Concern: PlayerConcern, Key: func(m proto.Message) string { return m.(*Character).GetPlayerId() }, Index: "character_by_player_id"},
 		},
-		Indexes: []concern.Index{
+		Indexes: []rkcyimpl.Index{
 			{Name: "character_by_player_id", Value: func(m proto.Message) string { return m.(*Character).GetPlayerId() }, Layout: "refers_to 2",
 				Inputs: rkcyimpl.ReferenceInputs("player_id")},
 		},
@@ -483,13 +482,13 @@ func NewCharacter(h CharacterHandler) concern.Definition {
 }
 
 // CharacterMapping returns the storage mapping between Character and table character.
-func CharacterMapping() storage.Mapping {
+func CharacterMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Character) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6, 7)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: CharacterConcern,
 		Table:   "character",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "player_id", Type: column.Text, NotNull: true},
 			{Name: "fullname", Type: column.Text, NotNull: true},
@@ -517,33 +516,33 @@ const OfferConcern = "offer"
 
 // OfferCreate returns a step that creates in. Its result is the new instance.
 func OfferCreate(in *Offer) txn.TypedStep[*Offer] {
-	return txn.NewStep(OfferConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Offer { return new(Offer) })
+	return rkcyimpl.NewStep(OfferConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Offer { return new(Offer) })
 }
 
 // OfferRead returns a step that reads the Offer with the given id.
 func OfferRead(id string) txn.TypedStep[*Offer] {
-	return txn.NewStep(OfferConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Offer { return new(Offer) })
+	return rkcyimpl.NewStep(OfferConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Offer { return new(Offer) })
 }
 
 // OfferUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Offer.
 func OfferUpdate(in *Offer, paths ...string) txn.TypedStep[*Offer] {
-	return txn.NewStep(OfferConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Offer { return new(Offer) })
+	return rkcyimpl.NewStep(OfferConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Offer { return new(Offer) })
 }
 
 // OfferUpsert returns a step that creates in if it does not exist, and is otherwise like OfferUpdate.
 func OfferUpsert(in *Offer, paths ...string) txn.TypedStep[*Offer] {
-	return txn.NewStep(OfferConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Offer { return new(Offer) })
+	return rkcyimpl.NewStep(OfferConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Offer { return new(Offer) })
 }
 
 // OfferEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func OfferEnsure(in *Offer) txn.TypedStep[*Offer] {
-	return txn.NewStep(OfferConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Offer { return new(Offer) })
+	return rkcyimpl.NewStep(OfferConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Offer { return new(Offer) })
 }
 
 // OfferDelete returns a step that deletes the Offer with the given id. Its result is the deleted instance.
 func OfferDelete(id string) txn.TypedStep[*Offer] {
-	return txn.NewStep(OfferConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Offer { return new(Offer) })
+	return rkcyimpl.NewStep(OfferConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Offer { return new(Offer) })
 }
 
 // OfferCalls calls the commands of Offer instances within a function.
@@ -599,7 +598,7 @@ var index_offer_by_recipient = column.NewIndex(new(Offer), 0)
 
 // ByRecipient returns the Offer instances with the given recipient, ordered by key.
 func (c OfferCalls) ByRecipient(recipient string) concern.Range[string, *Offer, struct{}] {
-	return concern.NewRange[struct{}](c.tx, concern.Source[string, *Offer]{
+	return rkcyimpl.NewRange[struct{}](c.tx, rkcyimpl.Source[string, *Offer]{
 		Concern: OfferConcern, Index: "offer_by_recipient", Read: OfferRead, KeyOf: (*Offer).GetId, Sorter: index_offer_by_recipient,
 	}, index_offer_by_recipient.ValueOf(recipient))
 }
@@ -608,7 +607,7 @@ var index_offer_by_sender = column.NewIndex(new(Offer), 1)
 
 // BySender returns the Offer instances with the given sender, ordered by key.
 func (c OfferCalls) BySender(sender string) concern.Range[string, *Offer, struct{}] {
-	return concern.NewRange[struct{}](c.tx, concern.Source[string, *Offer]{
+	return rkcyimpl.NewRange[struct{}](c.tx, rkcyimpl.Source[string, *Offer]{
 		Concern: OfferConcern, Index: "offer_by_sender", Read: OfferRead, KeyOf: (*Offer).GetId, Sorter: index_offer_by_sender,
 	}, index_offer_by_sender.ValueOf(sender))
 }
@@ -621,15 +620,15 @@ func (c OfferCalls) BySender(sender string) concern.Range[string, *Offer, struct
 type OfferHandler interface {
 }
 
-// NewOffer returns the Concern's definition, with the default mapping and the methods of h.
+// NewOffer returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewOffer(h OfferHandler) concern.Definition {
-	d := concern.Definition{
+func NewOffer(h OfferHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    OfferConcern,
 		New:     func() proto.Message { return new(Offer) },
 		KeyOf:   func(m proto.Message) string { return m.(*Offer).GetId() },
 		Mapping: OfferMapping(),
-		Indexes: []concern.Index{
+		Indexes: []rkcyimpl.Index{
 			{Name: "offer_by_recipient", Value: index_offer_by_recipient.Value, Order: index_offer_by_recipient.Order, Layout: index_offer_by_recipient.Layout(), Inputs: index_offer_by_recipient.Inputs},
 			{Name: "offer_by_sender", Value: index_offer_by_sender.Value, Order: index_offer_by_sender.Order, Layout: index_offer_by_sender.Layout(), Inputs: index_offer_by_sender.Inputs},
 		},
@@ -660,13 +659,13 @@ func NewOffer(h OfferHandler) concern.Definition {
 }
 
 // OfferMapping returns the storage mapping between Offer and table offer.
-func OfferMapping() storage.Mapping {
+func OfferMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Offer) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: OfferConcern,
 		Table:   "offer",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "sender", Type: column.Text, NotNull: true},
 			{Name: "recipient", Type: column.Text, NotNull: true},

@@ -6,8 +6,7 @@ package shopv1
 import (
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
-	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
-	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
+	column "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	proto "google.golang.org/protobuf/proto"
@@ -20,47 +19,47 @@ const ProductConcern = "product"
 
 // ProductCreate returns a step that creates in. Its result is the new instance.
 func ProductCreate(in *Product) txn.TypedStep[*Product] {
-	return txn.NewStep(ProductConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Product { return new(Product) })
+	return rkcyimpl.NewStep(ProductConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Product { return new(Product) })
 }
 
 // ProductRead returns a step that reads the Product with the given id.
 func ProductRead(id string) txn.TypedStep[*Product] {
-	return txn.NewStep(ProductConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Product { return new(Product) })
+	return rkcyimpl.NewStep(ProductConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Product { return new(Product) })
 }
 
 // ProductUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Product.
 func ProductUpdate(in *Product, paths ...string) txn.TypedStep[*Product] {
-	return txn.NewStep(ProductConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Product { return new(Product) })
+	return rkcyimpl.NewStep(ProductConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Product { return new(Product) })
 }
 
 // ProductUpsert returns a step that creates in if it does not exist, and is otherwise like ProductUpdate.
 func ProductUpsert(in *Product, paths ...string) txn.TypedStep[*Product] {
-	return txn.NewStep(ProductConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Product { return new(Product) })
+	return rkcyimpl.NewStep(ProductConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Product { return new(Product) })
 }
 
 // ProductEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func ProductEnsure(in *Product) txn.TypedStep[*Product] {
-	return txn.NewStep(ProductConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Product { return new(Product) })
+	return rkcyimpl.NewStep(ProductConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Product { return new(Product) })
 }
 
 // ProductDelete returns a step that deletes the Product with the given id. Its result is the deleted instance.
 func ProductDelete(id string) txn.TypedStep[*Product] {
-	return txn.NewStep(ProductConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Product { return new(Product) })
+	return rkcyimpl.NewStep(ProductConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Product { return new(Product) })
 }
 
 // ProductReserve returns a step that runs Reserve on the Product with the given id.
 //
 // Removes an ordered item from stock. Fails if the price has changed.
 func ProductReserve(id string, in *Item) txn.TypedStep[*Product] {
-	return txn.NewStep(ProductConcern, id, "Reserve", v1.Access_ACCESS_WRITE, in, func() *Product { return new(Product) })
+	return rkcyimpl.NewStep(ProductConcern, id, "Reserve", v1.Access_ACCESS_WRITE, in, func() *Product { return new(Product) })
 }
 
 // ProductRestock returns a step that runs Restock on the Product with the given id.
 //
 // Adds units to stock, after a delivery or a failed order.
 func ProductRestock(id string, in *Item) txn.TypedStep[*Product] {
-	return txn.NewStep(ProductConcern, id, "Restock", v1.Access_ACCESS_WRITE, in, func() *Product { return new(Product) })
+	return rkcyimpl.NewStep(ProductConcern, id, "Restock", v1.Access_ACCESS_WRITE, in, func() *Product { return new(Product) })
 }
 
 // ProductCalls calls the commands of Product instances within a function.
@@ -141,18 +140,18 @@ type ProductHandler interface {
 	Restock(ctx concern.Context, p *Product, in *Item) (*Product, error)
 }
 
-// NewProduct returns the Concern's definition, with the default mapping and the methods of h.
+// NewProduct returns the Concern's definition, with the methods of h.
 // It panics if h is nil, or if a validation method has the wrong signature.
-func NewProduct(h ProductHandler) concern.Definition {
+func NewProduct(h ProductHandler) rkcyimpl.Concern {
 	if h == nil {
 		panic("NewProduct: the handler is nil")
 	}
-	d := concern.Definition{
+	d := rkcyimpl.Concern{
 		Name:    ProductConcern,
 		New:     func() proto.Message { return new(Product) },
 		KeyOf:   func(m proto.Message) string { return m.(*Product).GetId() },
 		Mapping: ProductMapping(),
-		Commands: []concern.Command{
+		Commands: []rkcyimpl.Command{
 			{
 				Name:       "Reserve",
 				NewPayload: func() proto.Message { return new(Item) },
@@ -197,13 +196,13 @@ func NewProduct(h ProductHandler) concern.Definition {
 }
 
 // ProductMapping returns the storage mapping between Product and table product.
-func ProductMapping() storage.Mapping {
+func ProductMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Product) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: ProductConcern,
 		Table:   "product",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "name", Type: column.Text, NotNull: true},
 			{Name: "price", Type: column.Bigint, NotNull: true},
@@ -225,40 +224,40 @@ const CartConcern = "cart"
 
 // CartCreate returns a step that creates in. Its result is the new instance.
 func CartCreate(in *Cart) txn.TypedStep[*Cart] {
-	return txn.NewStep(CartConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Cart { return new(Cart) })
+	return rkcyimpl.NewStep(CartConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Cart { return new(Cart) })
 }
 
 // CartRead returns a step that reads the Cart with the given id.
 func CartRead(id string) txn.TypedStep[*Cart] {
-	return txn.NewStep(CartConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Cart { return new(Cart) })
+	return rkcyimpl.NewStep(CartConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Cart { return new(Cart) })
 }
 
 // CartUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Cart.
 func CartUpdate(in *Cart, paths ...string) txn.TypedStep[*Cart] {
-	return txn.NewStep(CartConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Cart { return new(Cart) })
+	return rkcyimpl.NewStep(CartConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Cart { return new(Cart) })
 }
 
 // CartUpsert returns a step that creates in if it does not exist, and is otherwise like CartUpdate.
 func CartUpsert(in *Cart, paths ...string) txn.TypedStep[*Cart] {
-	return txn.NewStep(CartConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Cart { return new(Cart) })
+	return rkcyimpl.NewStep(CartConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Cart { return new(Cart) })
 }
 
 // CartEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func CartEnsure(in *Cart) txn.TypedStep[*Cart] {
-	return txn.NewStep(CartConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Cart { return new(Cart) })
+	return rkcyimpl.NewStep(CartConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Cart { return new(Cart) })
 }
 
 // CartDelete returns a step that deletes the Cart with the given id. Its result is the deleted instance.
 func CartDelete(id string) txn.TypedStep[*Cart] {
-	return txn.NewStep(CartConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Cart { return new(Cart) })
+	return rkcyimpl.NewStep(CartConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Cart { return new(Cart) })
 }
 
 // CartPut returns a step that runs Put on the Cart with the given id.
 //
 // Sets the quantity of a product in the cart. Zero removes the product.
 func CartPut(id string, in *Item) txn.TypedStep[*Cart] {
-	return txn.NewStep(CartConcern, id, "Put", v1.Access_ACCESS_WRITE, in, func() *Cart { return new(Cart) })
+	return rkcyimpl.NewStep(CartConcern, id, "Put", v1.Access_ACCESS_WRITE, in, func() *Cart { return new(Cart) })
 }
 
 // CartCalls calls the commands of Cart instances within a function.
@@ -330,18 +329,18 @@ type CartHandler interface {
 	Put(ctx concern.Context, c *Cart, in *Item) (*Cart, error)
 }
 
-// NewCart returns the Concern's definition, with the default mapping and the methods of h.
+// NewCart returns the Concern's definition, with the methods of h.
 // It panics if h is nil, or if a validation method has the wrong signature.
-func NewCart(h CartHandler) concern.Definition {
+func NewCart(h CartHandler) rkcyimpl.Concern {
 	if h == nil {
 		panic("NewCart: the handler is nil")
 	}
-	d := concern.Definition{
+	d := rkcyimpl.Concern{
 		Name:    CartConcern,
 		New:     func() proto.Message { return new(Cart) },
 		KeyOf:   func(m proto.Message) string { return m.(*Cart).GetId() },
 		Mapping: CartMapping(),
-		Commands: []concern.Command{
+		Commands: []rkcyimpl.Command{
 			{
 				Name:       "Put",
 				NewPayload: func() proto.Message { return new(Item) },
@@ -378,13 +377,13 @@ func NewCart(h CartHandler) concern.Definition {
 }
 
 // CartMapping returns the storage mapping between Cart and table cart.
-func CartMapping() storage.Mapping {
+func CartMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Cart) }
 	codec := column.NewCodec(newMessage, 1, 2, 3)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: CartConcern,
 		Table:   "cart",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "items", Type: column.JSONB, NotNull: true},
 			{Name: "customer", Type: column.Text, NotNull: true},
@@ -405,33 +404,33 @@ const OrderConcern = "order"
 
 // OrderCreate returns a step that creates in. Its result is the new instance.
 func OrderCreate(in *Order) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
+	return rkcyimpl.NewStep(OrderConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
 }
 
 // OrderRead returns a step that reads the Order with the given id.
 func OrderRead(id string) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Order { return new(Order) })
+	return rkcyimpl.NewStep(OrderConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Order { return new(Order) })
 }
 
 // OrderUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Order.
 func OrderUpdate(in *Order, paths ...string) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Order { return new(Order) })
+	return rkcyimpl.NewStep(OrderConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Order { return new(Order) })
 }
 
 // OrderUpsert returns a step that creates in if it does not exist, and is otherwise like OrderUpdate.
 func OrderUpsert(in *Order, paths ...string) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Order { return new(Order) })
+	return rkcyimpl.NewStep(OrderConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Order { return new(Order) })
 }
 
 // OrderEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func OrderEnsure(in *Order) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
+	return rkcyimpl.NewStep(OrderConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
 }
 
 // OrderDelete returns a step that deletes the Order with the given id. Its result is the deleted instance.
 func OrderDelete(id string) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Order { return new(Order) })
+	return rkcyimpl.NewStep(OrderConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Order { return new(Order) })
 }
 
 // OrderPay returns a step that runs Pay on the Order with the given id.
@@ -439,28 +438,28 @@ func OrderDelete(id string) txn.TypedStep[*Order] {
 // Charges the order total. The call is retried for up to ten minutes, until the provider
 // responds.
 func OrderPay(id string, in *Card) txn.TypedStep[*Payment] {
-	return txn.NewStep(OrderConcern, id, "Pay", v1.Access_ACCESS_WRITE, in, func() *Payment { return new(Payment) }).CompensatedBy("Refund").External()
+	return rkcyimpl.AsExternal(rkcyimpl.NewStep(OrderConcern, id, "Pay", v1.Access_ACCESS_WRITE, in, func() *Payment { return new(Payment) }).CompensatedBy("Refund"))
 }
 
 // OrderRefund returns a step that runs Refund on the Order with the given id.
 //
 // Refunds the order's payment, if there was one, or cancels it if it is pending.
 func OrderRefund(id string, in *Card) txn.TypedStep[*Payment] {
-	return txn.NewStep(OrderConcern, id, "Refund", v1.Access_ACCESS_WRITE, in, func() *Payment { return new(Payment) }).WithoutCompensation().External()
+	return rkcyimpl.AsExternal(rkcyimpl.NewStep(OrderConcern, id, "Refund", v1.Access_ACCESS_WRITE, in, func() *Payment { return new(Payment) }).WithoutCompensation())
 }
 
 // OrderRecordPayment returns a step that runs RecordPayment on the Order with the given id.
 //
 // Records the provider's decision on a pending payment. Only the first decision counts.
 func OrderRecordPayment(id string, in *Payment) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, id, "RecordPayment", v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
+	return rkcyimpl.NewStep(OrderConcern, id, "RecordPayment", v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
 }
 
 // OrderConfirm returns a step that runs Confirm on the Order with the given id.
 //
 // Marks the order as paid.
 func OrderConfirm(id string, in *Payment) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, id, "Confirm", v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) }).WithoutCompensation()
+	return rkcyimpl.NewStep(OrderConcern, id, "Confirm", v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) }).WithoutCompensation()
 }
 
 // OrderCalls calls the commands of Order instances within a function.
@@ -565,23 +564,23 @@ type OrderHandler interface {
 	Confirm(ctx concern.Context, o *Order, in *Payment) (*Order, error)
 }
 
-// NewOrder returns the Concern's definition, with the default mapping and the methods of h.
+// NewOrder returns the Concern's definition, with the methods of h.
 // It panics if h is nil, or if a validation method has the wrong signature.
-func NewOrder(h OrderHandler) concern.Definition {
+func NewOrder(h OrderHandler) rkcyimpl.Concern {
 	if h == nil {
 		panic("NewOrder: the handler is nil")
 	}
-	d := concern.Definition{
+	d := rkcyimpl.Concern{
 		Name:    OrderConcern,
 		New:     func() proto.Message { return new(Order) },
 		KeyOf:   func(m proto.Message) string { return m.(*Order).GetId() },
 		Mapping: OrderMapping(),
-		Commands: []concern.Command{
+		Commands: []rkcyimpl.Command{
 			{
 				Name:       "Pay",
 				NewPayload: func() proto.Message { return new(Card) },
 				NewResult:  func() proto.Message { return new(Payment) },
-				External: &concern.External{
+				External: &rkcyimpl.External{
 					Call: func(ctx concern.Call, instance, payload proto.Message) (proto.Message, error) {
 						return h.Pay(ctx, instance.(*Order), payload.(*Card))
 					},
@@ -591,7 +590,7 @@ func NewOrder(h OrderHandler) concern.Definition {
 				Name:       "Refund",
 				NewPayload: func() proto.Message { return new(Card) },
 				NewResult:  func() proto.Message { return new(Payment) },
-				External: &concern.External{
+				External: &rkcyimpl.External{
 					Call: func(ctx concern.Call, instance, payload proto.Message) (proto.Message, error) {
 						return h.Refund(ctx, instance.(*Order), payload.(*Card))
 					},
@@ -641,13 +640,13 @@ func NewOrder(h OrderHandler) concern.Definition {
 }
 
 // OrderMapping returns the storage mapping between Order and table orders.
-func OrderMapping() storage.Mapping {
+func OrderMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Order) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6, 7, 8, 9)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: OrderConcern,
 		Table:   "orders",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "email", Type: column.Text, NotNull: true},
 			{Name: "items", Type: column.JSONB, NotNull: true},
@@ -676,33 +675,33 @@ const ReportConcern = "report"
 
 // ReportCreate returns a step that creates in. Its result is the new instance.
 func ReportCreate(in *Report) txn.TypedStep[*Report] {
-	return txn.NewStep(ReportConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Report { return new(Report) })
+	return rkcyimpl.NewStep(ReportConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Report { return new(Report) })
 }
 
 // ReportRead returns a step that reads the Report with the given id.
 func ReportRead(id string) txn.TypedStep[*Report] {
-	return txn.NewStep(ReportConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Report { return new(Report) })
+	return rkcyimpl.NewStep(ReportConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Report { return new(Report) })
 }
 
 // ReportUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Report.
 func ReportUpdate(in *Report, paths ...string) txn.TypedStep[*Report] {
-	return txn.NewStep(ReportConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Report { return new(Report) })
+	return rkcyimpl.NewStep(ReportConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Report { return new(Report) })
 }
 
 // ReportUpsert returns a step that creates in if it does not exist, and is otherwise like ReportUpdate.
 func ReportUpsert(in *Report, paths ...string) txn.TypedStep[*Report] {
-	return txn.NewStep(ReportConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Report { return new(Report) })
+	return rkcyimpl.NewStep(ReportConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Report { return new(Report) })
 }
 
 // ReportEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func ReportEnsure(in *Report) txn.TypedStep[*Report] {
-	return txn.NewStep(ReportConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Report { return new(Report) })
+	return rkcyimpl.NewStep(ReportConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Report { return new(Report) })
 }
 
 // ReportDelete returns a step that deletes the Report with the given id. Its result is the deleted instance.
 func ReportDelete(id string) txn.TypedStep[*Report] {
-	return txn.NewStep(ReportConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Report { return new(Report) })
+	return rkcyimpl.NewStep(ReportConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Report { return new(Report) })
 }
 
 // ReportCalls calls the commands of Report instances within a function.
@@ -762,10 +761,10 @@ func (c ReportCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 type ReportHandler interface {
 }
 
-// NewReport returns the Concern's definition, with the default mapping and the methods of h.
+// NewReport returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewReport(h ReportHandler) concern.Definition {
-	d := concern.Definition{
+func NewReport(h ReportHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    ReportConcern,
 		New:     func() proto.Message { return new(Report) },
 		KeyOf:   func(m proto.Message) string { return m.(*Report).GetId() },
@@ -796,13 +795,13 @@ func NewReport(h ReportHandler) concern.Definition {
 }
 
 // ReportMapping returns the storage mapping between Report and table report.
-func ReportMapping() storage.Mapping {
+func ReportMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Report) }
 	codec := column.NewCodec(newMessage, 1, 2, 3)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: ReportConcern,
 		Table:   "report",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "orders", Type: column.Bigint, NotNull: true},
 			{Name: "revenue", Type: column.Bigint, NotNull: true},

@@ -9,6 +9,7 @@ import (
 	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	service "github.com/rocketcycle/rocketcycle/pkg/service"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
+	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	grpc "google.golang.org/grpc"
 )
 
@@ -100,7 +101,7 @@ func (*shopServiceEdge) stepRestock(in *RestockRequest) (none txn.TypedStep[*Pro
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return ProductRestock(in.GetId(), rkcyimpl.Payload(new(Item), in)).AsCaller(), nil
+	return rkcyimpl.NewStep(ProductConcern, in.GetId(), "Restock", v1.Access_ACCESS_WRITE, rkcyimpl.Payload(new(Item), in), func() *Product { return new(Product) }).AsCaller(), nil
 }
 
 func (s *shopServiceEdge) CreateCart(ctx context.Context, in *CreateCartRequest) (*Cart, error) {
@@ -135,7 +136,7 @@ func (*shopServiceEdge) stepReadOrder(in *ReadOrderRequest) (none txn.TypedStep[
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return OrderRead(in.GetId()).AsCaller(), nil
+	return rkcyimpl.NewStep(OrderConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Order { return new(Order) }).AsCaller(), nil
 }
 
 func (s *shopServiceEdge) MakeReport(ctx context.Context, in *MakeReportRequest) (*Report, error) {

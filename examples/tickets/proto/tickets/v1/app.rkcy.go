@@ -8,9 +8,8 @@ import (
 	_ "embed"
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
+	column "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/column"
 	service "github.com/rocketcycle/rocketcycle/pkg/service"
-	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
-	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	grpc "google.golang.org/grpc"
@@ -23,33 +22,33 @@ const ShowConcern = "show"
 
 // ShowCreate returns a step that creates in. Its result is the new instance.
 func ShowCreate(in *Show) txn.TypedStep[*Show] {
-	return txn.NewStep(ShowConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Show { return new(Show) })
+	return rkcyimpl.NewStep(ShowConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Show { return new(Show) })
 }
 
 // ShowRead returns a step that reads the Show with the given id.
 func ShowRead(id string) txn.TypedStep[*Show] {
-	return txn.NewStep(ShowConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Show { return new(Show) })
+	return rkcyimpl.NewStep(ShowConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Show { return new(Show) })
 }
 
 // ShowUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Show.
 func ShowUpdate(in *Show, paths ...string) txn.TypedStep[*Show] {
-	return txn.NewStep(ShowConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Show { return new(Show) })
+	return rkcyimpl.NewStep(ShowConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Show { return new(Show) })
 }
 
 // ShowUpsert returns a step that creates in if it does not exist, and is otherwise like ShowUpdate.
 func ShowUpsert(in *Show, paths ...string) txn.TypedStep[*Show] {
-	return txn.NewStep(ShowConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Show { return new(Show) })
+	return rkcyimpl.NewStep(ShowConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Show { return new(Show) })
 }
 
 // ShowEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func ShowEnsure(in *Show) txn.TypedStep[*Show] {
-	return txn.NewStep(ShowConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Show { return new(Show) })
+	return rkcyimpl.NewStep(ShowConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Show { return new(Show) })
 }
 
 // ShowDelete returns a step that deletes the Show with the given id. Its result is the deleted instance.
 func ShowDelete(id string) txn.TypedStep[*Show] {
-	return txn.NewStep(ShowConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Show { return new(Show) })
+	return rkcyimpl.NewStep(ShowConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Show { return new(Show) })
 }
 
 // ShowCalls calls the commands of Show instances within a function.
@@ -114,15 +113,15 @@ func (c ShowCalls) ReadByTitle(value string) (*Show, error) {
 type ShowHandler interface {
 }
 
-// NewShow returns the Concern's definition, with the default mapping and the methods of h.
+// NewShow returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewShow(h ShowHandler) concern.Definition {
-	d := concern.Definition{
+func NewShow(h ShowHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    ShowConcern,
 		New:     func() proto.Message { return new(Show) },
 		KeyOf:   func(m proto.Message) string { return m.(*Show).GetId() },
 		Mapping: ShowMapping(),
-		Unique: []concern.Unique{
+		Unique: []rkcyimpl.Unique{
 			{
 				Field: "title",
 				Index: "show_title",
@@ -155,13 +154,13 @@ func NewShow(h ShowHandler) concern.Definition {
 }
 
 // ShowMapping returns the storage mapping between Show and table show.
-func ShowMapping() storage.Mapping {
+func ShowMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Show) }
 	codec := column.NewCodec(newMessage, 1, 2)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: ShowConcern,
 		Table:   "show",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "title", Type: column.Text, NotNull: true},
 		},
@@ -176,68 +175,68 @@ const SeatConcern = "seat"
 
 // SeatCreate returns a step that creates in. Its result is the new instance.
 func SeatCreate(in *Seat) txn.TypedStep[*Seat] {
-	return txn.NewStep(SeatConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Seat { return new(Seat) })
+	return rkcyimpl.NewStep(SeatConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Seat { return new(Seat) })
 }
 
 // SeatRead returns a step that reads the Seat with the given id.
 func SeatRead(id string) txn.TypedStep[*Seat] {
-	return txn.NewStep(SeatConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Seat { return new(Seat) })
+	return rkcyimpl.NewStep(SeatConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Seat { return new(Seat) })
 }
 
 // SeatUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Seat.
 func SeatUpdate(in *Seat, paths ...string) txn.TypedStep[*Seat] {
-	return txn.NewStep(SeatConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Seat { return new(Seat) })
+	return rkcyimpl.NewStep(SeatConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Seat { return new(Seat) })
 }
 
 // SeatUpsert returns a step that creates in if it does not exist, and is otherwise like SeatUpdate.
 func SeatUpsert(in *Seat, paths ...string) txn.TypedStep[*Seat] {
-	return txn.NewStep(SeatConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Seat { return new(Seat) })
+	return rkcyimpl.NewStep(SeatConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Seat { return new(Seat) })
 }
 
 // SeatEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func SeatEnsure(in *Seat) txn.TypedStep[*Seat] {
-	return txn.NewStep(SeatConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Seat { return new(Seat) })
+	return rkcyimpl.NewStep(SeatConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Seat { return new(Seat) })
 }
 
 // SeatDelete returns a step that deletes the Seat with the given id. Its result is the deleted instance.
 func SeatDelete(id string) txn.TypedStep[*Seat] {
-	return txn.NewStep(SeatConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Seat { return new(Seat) })
+	return rkcyimpl.NewStep(SeatConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Seat { return new(Seat) })
 }
 
 // SeatHold returns a step that runs Hold on the Seat with the given id.
 func SeatHold(id string, in *Customer) txn.TypedStep[*Seat] {
-	return txn.NewStep(SeatConcern, id, "Hold", v1.Access_ACCESS_WRITE, in, func() *Seat { return new(Seat) })
+	return rkcyimpl.NewStep(SeatConcern, id, "Hold", v1.Access_ACCESS_WRITE, in, func() *Seat { return new(Seat) })
 }
 
 // SeatDropHold returns a step that runs DropHold on the Seat with the given id.
 func SeatDropHold(id string, in *Customer) txn.TypedStep[*Seat] {
-	return txn.NewStep(SeatConcern, id, "DropHold", v1.Access_ACCESS_WRITE, in, func() *Seat { return new(Seat) })
+	return rkcyimpl.NewStep(SeatConcern, id, "DropHold", v1.Access_ACCESS_WRITE, in, func() *Seat { return new(Seat) })
 }
 
 // SeatClaim returns a step that runs Claim on the Seat with the given id.
 func SeatClaim(id string, in *Customer) txn.TypedStep[*Seat] {
-	return txn.NewStep(SeatConcern, id, "Claim", v1.Access_ACCESS_WRITE, in, func() *Seat { return new(Seat) }).CompensatedBy("Release")
+	return rkcyimpl.NewStep(SeatConcern, id, "Claim", v1.Access_ACCESS_WRITE, in, func() *Seat { return new(Seat) }).CompensatedBy("Release")
 }
 
 // SeatRelease returns a step that runs Release on the Seat with the given id.
 func SeatRelease(id string, in *Customer) txn.TypedStep[*Seat] {
-	return txn.NewStep(SeatConcern, id, "Release", v1.Access_ACCESS_WRITE, in, func() *Seat { return new(Seat) })
+	return rkcyimpl.NewStep(SeatConcern, id, "Release", v1.Access_ACCESS_WRITE, in, func() *Seat { return new(Seat) })
 }
 
 // SeatCharge returns a step that runs Charge on the Seat with the given id.
 func SeatCharge(id string, in *Card) txn.TypedStep[*Payment] {
-	return txn.NewStep(SeatConcern, id, "Charge", v1.Access_ACCESS_WRITE, in, func() *Payment { return new(Payment) }).CompensatedBy("Refund").External()
+	return rkcyimpl.AsExternal(rkcyimpl.NewStep(SeatConcern, id, "Charge", v1.Access_ACCESS_WRITE, in, func() *Payment { return new(Payment) }).CompensatedBy("Refund"))
 }
 
 // SeatRefund returns a step that runs Refund on the Seat with the given id.
 func SeatRefund(id string, in *Card) txn.TypedStep[*Payment] {
-	return txn.NewStep(SeatConcern, id, "Refund", v1.Access_ACCESS_WRITE, in, func() *Payment { return new(Payment) }).WithoutCompensation().External()
+	return rkcyimpl.AsExternal(rkcyimpl.NewStep(SeatConcern, id, "Refund", v1.Access_ACCESS_WRITE, in, func() *Payment { return new(Payment) }).WithoutCompensation())
 }
 
 // SeatSell returns a step that runs Sell on the Seat with the given id.
 func SeatSell(id string, in *Payment) txn.TypedStep[*Seat] {
-	return txn.NewStep(SeatConcern, id, "Sell", v1.Access_ACCESS_WRITE, in, func() *Seat { return new(Seat) }).WithoutCompensation()
+	return rkcyimpl.NewStep(SeatConcern, id, "Sell", v1.Access_ACCESS_WRITE, in, func() *Seat { return new(Seat) }).WithoutCompensation()
 }
 
 // SeatCalls calls the commands of Seat instances within a function.
@@ -329,14 +328,14 @@ var index_seat_available = column.NewIndex(new(Seat), 0)
 // Available returns the Seat instances with the given show_id, ordered by price, then by key.
 // The index contains only the instances where state = FREE.
 func (c SeatCalls) Available(showId string) concern.Range[string, *Seat, int64] {
-	return concern.NewRange[int64](c.tx, concern.Source[string, *Seat]{
+	return rkcyimpl.NewRange[int64](c.tx, rkcyimpl.Source[string, *Seat]{
 		Concern: SeatConcern, Index: "seat_available", Read: SeatRead, KeyOf: (*Seat).GetId, Sorter: index_seat_available,
 	}, index_seat_available.ValueOf(showId))
 }
 
 // ByShowId returns the Seat instances that refer to the given Show, ordered by key.
 func (c SeatCalls) ByShowId(parentKey string) concern.Range[string, *Seat, struct{}] {
-	return concern.NewRange[struct{}](c.tx, concern.Source[string, *Seat]{
+	return rkcyimpl.NewRange[struct{}](c.tx, rkcyimpl.Source[string, *Seat]{
 		Concern: SeatConcern, Index: "seat_by_show_id", Read: SeatRead, KeyOf: (*Seat).GetId,
 	}, parentKey)
 }
@@ -361,18 +360,18 @@ type SeatHandler interface {
 	Sell(ctx concern.Context, s *Seat, in *Payment) (*Seat, error)
 }
 
-// NewSeat returns the Concern's definition, with the default mapping and the methods of h.
+// NewSeat returns the Concern's definition, with the methods of h.
 // It panics if h is nil, or if a validation method has the wrong signature.
-func NewSeat(h SeatHandler) concern.Definition {
+func NewSeat(h SeatHandler) rkcyimpl.Concern {
 	if h == nil {
 		panic("NewSeat: the handler is nil")
 	}
-	d := concern.Definition{
+	d := rkcyimpl.Concern{
 		Name:    SeatConcern,
 		New:     func() proto.Message { return new(Seat) },
 		KeyOf:   func(m proto.Message) string { return m.(*Seat).GetId() },
 		Mapping: SeatMapping(),
-		Commands: []concern.Command{
+		Commands: []rkcyimpl.Command{
 			{
 				Name:       "Hold",
 				NewPayload: func() proto.Message { return new(Customer) },
@@ -409,7 +408,7 @@ func NewSeat(h SeatHandler) concern.Definition {
 				Name:       "Charge",
 				NewPayload: func() proto.Message { return new(Card) },
 				NewResult:  func() proto.Message { return new(Payment) },
-				External: &concern.External{
+				External: &rkcyimpl.External{
 					Within: 5 * time.Minute,
 					Call: func(ctx concern.Call, instance, payload proto.Message) (proto.Message, error) {
 						return h.Charge(ctx, instance.(*Seat), payload.(*Card))
@@ -420,7 +419,7 @@ func NewSeat(h SeatHandler) concern.Definition {
 				Name:       "Refund",
 				NewPayload: func() proto.Message { return new(Card) },
 				NewResult:  func() proto.Message { return new(Payment) },
-				External: &concern.External{
+				External: &rkcyimpl.External{
 					Call: func(ctx concern.Call, instance, payload proto.Message) (proto.Message, error) {
 						return h.Refund(ctx, instance.(*Seat), payload.(*Card))
 					},
@@ -435,10 +434,10 @@ func NewSeat(h SeatHandler) concern.Definition {
 				},
 			},
 		},
-		References: []concern.Reference{
+		References: []rkcyimpl.Reference{
 			{Concern: ShowConcern, Key: func(m proto.Message) string { return m.(*Seat).GetShowId() }, Index: "seat_by_show_id"},
 		},
-		Indexes: []concern.Index{
+		Indexes: []rkcyimpl.Index{
 			{Name: "seat_available", Value: index_seat_available.Value, Order: index_seat_available.Order, Layout: index_seat_available.Layout(), Inputs: index_seat_available.Inputs},
 			{Name: "seat_by_show_id", Value: func(m proto.Message) string { return m.(*Seat).GetShowId() }, Layout: "refers_to 2",
 				Inputs: rkcyimpl.ReferenceInputs("show_id")},
@@ -470,13 +469,13 @@ func NewSeat(h SeatHandler) concern.Definition {
 }
 
 // SeatMapping returns the storage mapping between Seat and table seat.
-func SeatMapping() storage.Mapping {
+func SeatMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Seat) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: SeatConcern,
 		Table:   "seat",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "show_id", Type: column.Text, NotNull: true},
 			{Name: "price", Type: column.Bigint, NotNull: true},
@@ -596,7 +595,7 @@ func (*ticketsServiceEdge) stepReadSeat(in *SeatRequest) (none txn.TypedStep[*Se
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return SeatRead(in.GetId()).AsCaller(), nil
+	return rkcyimpl.NewStep(SeatConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Seat { return new(Seat) }).AsCaller(), nil
 }
 
 func (s *ticketsServiceEdge) Reserve(ctx context.Context, in *ReserveRequest) (*Reservation, error) {

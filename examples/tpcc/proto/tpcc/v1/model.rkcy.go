@@ -6,8 +6,7 @@ package tpccv1
 import (
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
-	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
-	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
+	column "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	decimal "github.com/shopspring/decimal"
@@ -25,7 +24,7 @@ type WarehouseKey struct {
 	Id int32 // column "w_id"
 }
 
-// String returns the key as it appears in the field w_id, in steps and in tools.
+// String returns the key as it appears in the field w_id and in tools.
 func (k WarehouseKey) String() string {
 	return txn.JoinKey(strconv.FormatInt(int64(k.Id), 10))
 }
@@ -61,40 +60,40 @@ func (x *Warehouse) SetWYtdDecimal(d decimal.Decimal) { column.SetDecimal(x, 9, 
 
 // WarehouseCreate returns a step that creates in. Its result is the new instance.
 func WarehouseCreate(in *Warehouse) txn.TypedStep[*Warehouse] {
-	return txn.NewStep(WarehouseConcern, in.GetWId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Warehouse { return new(Warehouse) })
+	return rkcyimpl.NewStep(WarehouseConcern, in.GetWId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Warehouse { return new(Warehouse) })
 }
 
 // WarehouseRead returns a step that reads the Warehouse with the given w_id.
-func WarehouseRead(id string) txn.TypedStep[*Warehouse] {
-	return txn.NewStep(WarehouseConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Warehouse { return new(Warehouse) })
+func WarehouseRead(id WarehouseKey) txn.TypedStep[*Warehouse] {
+	return rkcyimpl.NewStep(WarehouseConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Warehouse { return new(Warehouse) })
 }
 
 // WarehouseUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Warehouse.
 func WarehouseUpdate(in *Warehouse, paths ...string) txn.TypedStep[*Warehouse] {
-	return txn.NewStep(WarehouseConcern, in.GetWId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Warehouse { return new(Warehouse) })
+	return rkcyimpl.NewStep(WarehouseConcern, in.GetWId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Warehouse { return new(Warehouse) })
 }
 
 // WarehouseUpsert returns a step that creates in if it does not exist, and is otherwise like WarehouseUpdate.
 func WarehouseUpsert(in *Warehouse, paths ...string) txn.TypedStep[*Warehouse] {
-	return txn.NewStep(WarehouseConcern, in.GetWId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Warehouse { return new(Warehouse) })
+	return rkcyimpl.NewStep(WarehouseConcern, in.GetWId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Warehouse { return new(Warehouse) })
 }
 
 // WarehouseEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func WarehouseEnsure(in *Warehouse) txn.TypedStep[*Warehouse] {
-	return txn.NewStep(WarehouseConcern, in.GetWId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Warehouse { return new(Warehouse) })
+	return rkcyimpl.NewStep(WarehouseConcern, in.GetWId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Warehouse { return new(Warehouse) })
 }
 
 // WarehouseDelete returns a step that deletes the Warehouse with the given w_id. Its result is the deleted instance.
-func WarehouseDelete(id string) txn.TypedStep[*Warehouse] {
-	return txn.NewStep(WarehouseConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Warehouse { return new(Warehouse) })
+func WarehouseDelete(id WarehouseKey) txn.TypedStep[*Warehouse] {
+	return rkcyimpl.NewStep(WarehouseConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Warehouse { return new(Warehouse) })
 }
 
 // WarehouseCollect returns a step that runs Collect on the Warehouse with the given w_id.
 //
 // Adds a payment to the year's total.
-func WarehouseCollect(id string, in *Amount) txn.TypedStep[*Warehouse] {
-	return txn.NewStep(WarehouseConcern, id, "Collect", v1.Access_ACCESS_WRITE, in, func() *Warehouse { return new(Warehouse) })
+func WarehouseCollect(id WarehouseKey, in *Amount) txn.TypedStep[*Warehouse] {
+	return rkcyimpl.NewStep(WarehouseConcern, id.String(), "Collect", v1.Access_ACCESS_WRITE, in, func() *Warehouse { return new(Warehouse) })
 }
 
 // WarehouseCalls calls the commands of Warehouse instances within a function.
@@ -113,7 +112,7 @@ func (c WarehouseCalls) Create(in *Warehouse) txn.Future[*Warehouse] {
 
 // Read calls the step WarehouseRead.
 func (c WarehouseCalls) Read(id WarehouseKey) txn.Future[*Warehouse] {
-	return txn.Call(c.tx, WarehouseRead(id.String()))
+	return txn.Call(c.tx, WarehouseRead(id))
 }
 
 // Update calls the step WarehouseUpdate.
@@ -133,7 +132,7 @@ func (c WarehouseCalls) Ensure(in *Warehouse) txn.Future[*Warehouse] {
 
 // Delete calls the step WarehouseDelete.
 func (c WarehouseCalls) Delete(id WarehouseKey) txn.Future[*Warehouse] {
-	return txn.Call(c.tx, WarehouseDelete(id.String()))
+	return txn.Call(c.tx, WarehouseDelete(id))
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Warehouse; see txn.ScheduleCall.
@@ -150,7 +149,7 @@ func (c WarehouseCalls) CancelCall(id WarehouseKey, name string) txn.Future[*v1.
 //
 // Adds a payment to the year's total.
 func (c WarehouseCalls) Collect(id WarehouseKey, in *Amount) txn.Future[*Warehouse] {
-	return txn.Call(c.tx, WarehouseCollect(id.String(), in))
+	return txn.Call(c.tx, WarehouseCollect(id, in))
 }
 
 // WarehouseHandler implements the Concern's commands. Its methods are called concurrently for different
@@ -166,19 +165,19 @@ type WarehouseHandler interface {
 	Collect(ctx concern.Context, w *Warehouse, in *Amount) (*Warehouse, error)
 }
 
-// NewWarehouse returns the Concern's definition, with the default mapping and the methods of h.
+// NewWarehouse returns the Concern's definition, with the methods of h.
 // It panics if h is nil, or if a validation method has the wrong signature.
-func NewWarehouse(h WarehouseHandler) concern.Definition {
+func NewWarehouse(h WarehouseHandler) rkcyimpl.Concern {
 	if h == nil {
 		panic("NewWarehouse: the handler is nil")
 	}
-	d := concern.Definition{
+	d := rkcyimpl.Concern{
 		Name:         WarehouseConcern,
 		New:          func() proto.Message { return new(Warehouse) },
 		KeyOf:        func(m proto.Message) string { return m.(*Warehouse).GetWId() },
-		PartitionKey: concern.WholeKey,
+		PartitionKey: rkcyimpl.WholeKey,
 		Mapping:      WarehouseMapping(),
-		Commands: []concern.Command{
+		Commands: []rkcyimpl.Command{
 			{
 				Name:       "Collect",
 				NewPayload: func() proto.Message { return new(Amount) },
@@ -224,14 +223,14 @@ func NewWarehouse(h WarehouseHandler) concern.Definition {
 }
 
 // WarehouseMapping returns the storage mapping between Warehouse and table warehouse.
-func WarehouseMapping() storage.Mapping {
+func WarehouseMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Warehouse) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6, 7, 8, 9)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern:  WarehouseConcern,
 		Table:    "warehouse",
 		Existing: true,
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "w_id", Type: column.Integer, Key: true, Text: true},
 			{Name: "w_name", Type: "character varying(10)", Text: true},
 			{Name: "w_street_1", Type: "character varying(20)", Text: true},
@@ -259,7 +258,7 @@ type DistrictKey struct {
 	Id  int32 // column "d_id"
 }
 
-// String returns the key as it appears in the field id, in steps and in tools.
+// String returns the key as it appears in the field id and in tools.
 func (k DistrictKey) String() string {
 	return txn.JoinKey(strconv.FormatInt(int64(k.WId), 10), strconv.FormatInt(int64(k.Id), 10))
 }
@@ -295,47 +294,47 @@ func (x *District) SetDYtdDecimal(d decimal.Decimal) { column.SetDecimal(x, 9, d
 
 // DistrictCreate returns a step that creates in. Its result is the new instance.
 func DistrictCreate(in *District) txn.TypedStep[*District] {
-	return txn.NewStep(DistrictConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *District { return new(District) })
+	return rkcyimpl.NewStep(DistrictConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *District { return new(District) })
 }
 
 // DistrictRead returns a step that reads the District with the given id.
-func DistrictRead(id string) txn.TypedStep[*District] {
-	return txn.NewStep(DistrictConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *District { return new(District) })
+func DistrictRead(id DistrictKey) txn.TypedStep[*District] {
+	return rkcyimpl.NewStep(DistrictConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *District { return new(District) })
 }
 
 // DistrictUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated District.
 func DistrictUpdate(in *District, paths ...string) txn.TypedStep[*District] {
-	return txn.NewStep(DistrictConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *District { return new(District) })
+	return rkcyimpl.NewStep(DistrictConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *District { return new(District) })
 }
 
 // DistrictUpsert returns a step that creates in if it does not exist, and is otherwise like DistrictUpdate.
 func DistrictUpsert(in *District, paths ...string) txn.TypedStep[*District] {
-	return txn.NewStep(DistrictConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *District { return new(District) })
+	return rkcyimpl.NewStep(DistrictConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *District { return new(District) })
 }
 
 // DistrictEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func DistrictEnsure(in *District) txn.TypedStep[*District] {
-	return txn.NewStep(DistrictConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *District { return new(District) })
+	return rkcyimpl.NewStep(DistrictConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *District { return new(District) })
 }
 
 // DistrictDelete returns a step that deletes the District with the given id. Its result is the deleted instance.
-func DistrictDelete(id string) txn.TypedStep[*District] {
-	return txn.NewStep(DistrictConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *District { return new(District) })
+func DistrictDelete(id DistrictKey) txn.TypedStep[*District] {
+	return rkcyimpl.NewStep(DistrictConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *District { return new(District) })
 }
 
 // DistrictCollect returns a step that runs Collect on the District with the given id.
 //
 // Adds a payment to the year's total.
-func DistrictCollect(id string, in *Amount) txn.TypedStep[*District] {
-	return txn.NewStep(DistrictConcern, id, "Collect", v1.Access_ACCESS_WRITE, in, func() *District { return new(District) })
+func DistrictCollect(id DistrictKey, in *Amount) txn.TypedStep[*District] {
+	return rkcyimpl.NewStep(DistrictConcern, id.String(), "Collect", v1.Access_ACCESS_WRITE, in, func() *District { return new(District) })
 }
 
 // DistrictNumberOrder returns a step that runs NumberOrder on the District with the given id.
 //
 // Uses up an order number, which is the result's d_next_o_id minus one.
-func DistrictNumberOrder(id string, in *Nothing) txn.TypedStep[*District] {
-	return txn.NewStep(DistrictConcern, id, "NumberOrder", v1.Access_ACCESS_WRITE, in, func() *District { return new(District) })
+func DistrictNumberOrder(id DistrictKey, in *Nothing) txn.TypedStep[*District] {
+	return rkcyimpl.NewStep(DistrictConcern, id.String(), "NumberOrder", v1.Access_ACCESS_WRITE, in, func() *District { return new(District) })
 }
 
 // DistrictCalls calls the commands of District instances within a function.
@@ -354,7 +353,7 @@ func (c DistrictCalls) Create(in *District) txn.Future[*District] {
 
 // Read calls the step DistrictRead.
 func (c DistrictCalls) Read(id DistrictKey) txn.Future[*District] {
-	return txn.Call(c.tx, DistrictRead(id.String()))
+	return txn.Call(c.tx, DistrictRead(id))
 }
 
 // Update calls the step DistrictUpdate.
@@ -374,7 +373,7 @@ func (c DistrictCalls) Ensure(in *District) txn.Future[*District] {
 
 // Delete calls the step DistrictDelete.
 func (c DistrictCalls) Delete(id DistrictKey) txn.Future[*District] {
-	return txn.Call(c.tx, DistrictDelete(id.String()))
+	return txn.Call(c.tx, DistrictDelete(id))
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given District; see txn.ScheduleCall.
@@ -391,14 +390,14 @@ func (c DistrictCalls) CancelCall(id DistrictKey, name string) txn.Future[*v1.Em
 //
 // Adds a payment to the year's total.
 func (c DistrictCalls) Collect(id DistrictKey, in *Amount) txn.Future[*District] {
-	return txn.Call(c.tx, DistrictCollect(id.String(), in))
+	return txn.Call(c.tx, DistrictCollect(id, in))
 }
 
 // NumberOrder calls the step DistrictNumberOrder.
 //
 // Uses up an order number, which is the result's d_next_o_id minus one.
 func (c DistrictCalls) NumberOrder(id DistrictKey, in *Nothing) txn.Future[*District] {
-	return txn.Call(c.tx, DistrictNumberOrder(id.String(), in))
+	return txn.Call(c.tx, DistrictNumberOrder(id, in))
 }
 
 // DistrictHandler implements the Concern's commands. Its methods are called concurrently for different
@@ -416,19 +415,19 @@ type DistrictHandler interface {
 	NumberOrder(ctx concern.Context, d *District, in *Nothing) (*District, error)
 }
 
-// NewDistrict returns the Concern's definition, with the default mapping and the methods of h.
+// NewDistrict returns the Concern's definition, with the methods of h.
 // It panics if h is nil, or if a validation method has the wrong signature.
-func NewDistrict(h DistrictHandler) concern.Definition {
+func NewDistrict(h DistrictHandler) rkcyimpl.Concern {
 	if h == nil {
 		panic("NewDistrict: the handler is nil")
 	}
-	d := concern.Definition{
+	d := rkcyimpl.Concern{
 		Name:         DistrictConcern,
 		New:          func() proto.Message { return new(District) },
 		KeyOf:        func(m proto.Message) string { return m.(*District).GetId() },
 		PartitionKey: 1,
 		Mapping:      DistrictMapping(),
-		Commands: []concern.Command{
+		Commands: []rkcyimpl.Command{
 			{
 				Name:       "Collect",
 				NewPayload: func() proto.Message { return new(Amount) },
@@ -482,14 +481,14 @@ func NewDistrict(h DistrictHandler) concern.Definition {
 }
 
 // DistrictMapping returns the storage mapping between District and table district.
-func DistrictMapping() storage.Mapping {
+func DistrictMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(District) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern:  DistrictConcern,
 		Table:    "district",
 		Existing: true,
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "d_w_id", Type: column.Integer, Key: true, Text: true},
 			{Name: "d_id", Type: column.Integer, Key: true, Text: true},
 			{Name: "d_name", Type: "character varying(10)", Text: true},
@@ -520,7 +519,7 @@ type CustomerKey struct {
 	Id  int32 // column "c_id"
 }
 
-// String returns the key as it appears in the field id, in steps and in tools.
+// String returns the key as it appears in the field id and in tools.
 func (k CustomerKey) String() string {
 	return txn.JoinKey(strconv.FormatInt(int64(k.WId), 10), strconv.FormatInt(int64(k.DId), 10), strconv.FormatInt(int64(k.Id), 10))
 }
@@ -568,47 +567,47 @@ func (x *Customer) SetCYtdPaymentDecimal(d decimal.Decimal) { column.SetDecimal(
 
 // CustomerCreate returns a step that creates in. Its result is the new instance.
 func CustomerCreate(in *Customer) txn.TypedStep[*Customer] {
-	return txn.NewStep(CustomerConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Customer { return new(Customer) })
+	return rkcyimpl.NewStep(CustomerConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Customer { return new(Customer) })
 }
 
 // CustomerRead returns a step that reads the Customer with the given id.
-func CustomerRead(id string) txn.TypedStep[*Customer] {
-	return txn.NewStep(CustomerConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Customer { return new(Customer) })
+func CustomerRead(id CustomerKey) txn.TypedStep[*Customer] {
+	return rkcyimpl.NewStep(CustomerConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Customer { return new(Customer) })
 }
 
 // CustomerUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Customer.
 func CustomerUpdate(in *Customer, paths ...string) txn.TypedStep[*Customer] {
-	return txn.NewStep(CustomerConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Customer { return new(Customer) })
+	return rkcyimpl.NewStep(CustomerConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Customer { return new(Customer) })
 }
 
 // CustomerUpsert returns a step that creates in if it does not exist, and is otherwise like CustomerUpdate.
 func CustomerUpsert(in *Customer, paths ...string) txn.TypedStep[*Customer] {
-	return txn.NewStep(CustomerConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Customer { return new(Customer) })
+	return rkcyimpl.NewStep(CustomerConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Customer { return new(Customer) })
 }
 
 // CustomerEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func CustomerEnsure(in *Customer) txn.TypedStep[*Customer] {
-	return txn.NewStep(CustomerConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Customer { return new(Customer) })
+	return rkcyimpl.NewStep(CustomerConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Customer { return new(Customer) })
 }
 
 // CustomerDelete returns a step that deletes the Customer with the given id. Its result is the deleted instance.
-func CustomerDelete(id string) txn.TypedStep[*Customer] {
-	return txn.NewStep(CustomerConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Customer { return new(Customer) })
+func CustomerDelete(id CustomerKey) txn.TypedStep[*Customer] {
+	return rkcyimpl.NewStep(CustomerConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Customer { return new(Customer) })
 }
 
 // CustomerPay returns a step that runs Pay on the Customer with the given id.
 //
 // Subtracts a payment from the balance.
-func CustomerPay(id string, in *CustomerPayment) txn.TypedStep[*Customer] {
-	return txn.NewStep(CustomerConcern, id, "Pay", v1.Access_ACCESS_WRITE, in, func() *Customer { return new(Customer) })
+func CustomerPay(id CustomerKey, in *CustomerPayment) txn.TypedStep[*Customer] {
+	return rkcyimpl.NewStep(CustomerConcern, id.String(), "Pay", v1.Access_ACCESS_WRITE, in, func() *Customer { return new(Customer) })
 }
 
 // CustomerBill returns a step that runs Bill on the Customer with the given id.
 //
 // Adds a delivered order to the balance.
-func CustomerBill(id string, in *Amount) txn.TypedStep[*Nothing] {
-	return txn.NewStep(CustomerConcern, id, "Bill", v1.Access_ACCESS_WRITE, in, func() *Nothing { return new(Nothing) })
+func CustomerBill(id CustomerKey, in *Amount) txn.TypedStep[*Nothing] {
+	return rkcyimpl.NewStep(CustomerConcern, id.String(), "Bill", v1.Access_ACCESS_WRITE, in, func() *Nothing { return new(Nothing) })
 }
 
 // CustomerCalls calls the commands of Customer instances within a function.
@@ -627,7 +626,7 @@ func (c CustomerCalls) Create(in *Customer) txn.Future[*Customer] {
 
 // Read calls the step CustomerRead.
 func (c CustomerCalls) Read(id CustomerKey) txn.Future[*Customer] {
-	return txn.Call(c.tx, CustomerRead(id.String()))
+	return txn.Call(c.tx, CustomerRead(id))
 }
 
 // Update calls the step CustomerUpdate.
@@ -647,7 +646,7 @@ func (c CustomerCalls) Ensure(in *Customer) txn.Future[*Customer] {
 
 // Delete calls the step CustomerDelete.
 func (c CustomerCalls) Delete(id CustomerKey) txn.Future[*Customer] {
-	return txn.Call(c.tx, CustomerDelete(id.String()))
+	return txn.Call(c.tx, CustomerDelete(id))
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Customer; see txn.ScheduleCall.
@@ -664,14 +663,14 @@ func (c CustomerCalls) CancelCall(id CustomerKey, name string) txn.Future[*v1.Em
 //
 // Subtracts a payment from the balance.
 func (c CustomerCalls) Pay(id CustomerKey, in *CustomerPayment) txn.Future[*Customer] {
-	return txn.Call(c.tx, CustomerPay(id.String(), in))
+	return txn.Call(c.tx, CustomerPay(id, in))
 }
 
 // Bill calls the step CustomerBill.
 //
 // Adds a delivered order to the balance.
 func (c CustomerCalls) Bill(id CustomerKey, in *Amount) txn.Future[*Nothing] {
-	return txn.Call(c.tx, CustomerBill(id.String(), in))
+	return txn.Call(c.tx, CustomerBill(id, in))
 }
 
 var index_customer_by_name = column.NewIndex(new(Customer), 0)
@@ -679,8 +678,10 @@ var index_customer_by_name = column.NewIndex(new(Customer), 0)
 // ByName returns the Customer instances with the given c_w_id, c_d_id and c_last, ordered by c_first, then by key.
 // A nil argument selects the instances in which the field is not set.
 func (c CustomerCalls) ByName(cWId int32, cDId int32, cLast *string) concern.Range[CustomerKey, *Customer, string] {
-	return concern.NewRange[string](c.tx, concern.Source[CustomerKey, *Customer]{
-		Concern: CustomerConcern, Index: "customer_by_name", Read: CustomerRead, KeyOf: (*Customer).GetId, Sorter: index_customer_by_name, Parse: ParseCustomerKey,
+	return rkcyimpl.NewRange[string](c.tx, rkcyimpl.Source[CustomerKey, *Customer]{
+		Concern: CustomerConcern, Index: "customer_by_name", Read: func(key string) txn.TypedStep[*Customer] {
+			return rkcyimpl.NewStep(CustomerConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Customer { return new(Customer) })
+		}, KeyOf: (*Customer).GetId, Sorter: index_customer_by_name, Parse: ParseCustomerKey,
 	}, index_customer_by_name.ValueOf(cWId, cDId, cLast))
 }
 
@@ -699,19 +700,19 @@ type CustomerHandler interface {
 	Bill(ctx concern.Context, c *Customer, in *Amount) (*Nothing, error)
 }
 
-// NewCustomer returns the Concern's definition, with the default mapping and the methods of h.
+// NewCustomer returns the Concern's definition, with the methods of h.
 // It panics if h is nil, or if a validation method has the wrong signature.
-func NewCustomer(h CustomerHandler) concern.Definition {
+func NewCustomer(h CustomerHandler) rkcyimpl.Concern {
 	if h == nil {
 		panic("NewCustomer: the handler is nil")
 	}
-	d := concern.Definition{
+	d := rkcyimpl.Concern{
 		Name:         CustomerConcern,
 		New:          func() proto.Message { return new(Customer) },
 		KeyOf:        func(m proto.Message) string { return m.(*Customer).GetId() },
 		PartitionKey: 1,
 		Mapping:      CustomerMapping(),
-		Commands: []concern.Command{
+		Commands: []rkcyimpl.Command{
 			{
 				Name:       "Pay",
 				NewPayload: func() proto.Message { return new(CustomerPayment) },
@@ -729,7 +730,7 @@ func NewCustomer(h CustomerHandler) concern.Definition {
 				},
 			},
 		},
-		Indexes: []concern.Index{
+		Indexes: []rkcyimpl.Index{
 			{Name: "customer_by_name", Value: index_customer_by_name.Value, Order: index_customer_by_name.Order, Layout: index_customer_by_name.Layout(), Inputs: index_customer_by_name.Inputs, PartitionKey: 1},
 		},
 		Fit: column.Fit(new(Customer)),
@@ -768,14 +769,14 @@ func NewCustomer(h CustomerHandler) concern.Definition {
 }
 
 // CustomerMapping returns the storage mapping between Customer and table customer.
-func CustomerMapping() storage.Mapping {
+func CustomerMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Customer) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern:  CustomerConcern,
 		Table:    "customer",
 		Existing: true,
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "c_w_id", Type: column.Integer, Key: true, Text: true},
 			{Name: "c_d_id", Type: column.Integer, Key: true, Text: true},
 			{Name: "c_id", Type: column.Integer, Key: true, Text: true},
@@ -815,7 +816,7 @@ type HistoryKey struct {
 	Id  string // column "h_id"
 }
 
-// String returns the key as it appears in the field id, in steps and in tools.
+// String returns the key as it appears in the field id and in tools.
 func (k HistoryKey) String() string {
 	return txn.JoinKey(strconv.FormatInt(int64(k.WId), 10), k.Id)
 }
@@ -845,33 +846,33 @@ func (x *History) SetHAmountDecimal(d decimal.Decimal) { column.SetDecimal(x, 7,
 
 // HistoryCreate returns a step that creates in. Its result is the new instance.
 func HistoryCreate(in *History) txn.TypedStep[*History] {
-	return txn.NewStep(HistoryConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *History { return new(History) })
+	return rkcyimpl.NewStep(HistoryConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *History { return new(History) })
 }
 
 // HistoryRead returns a step that reads the History with the given id.
-func HistoryRead(id string) txn.TypedStep[*History] {
-	return txn.NewStep(HistoryConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *History { return new(History) })
+func HistoryRead(id HistoryKey) txn.TypedStep[*History] {
+	return rkcyimpl.NewStep(HistoryConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *History { return new(History) })
 }
 
 // HistoryUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated History.
 func HistoryUpdate(in *History, paths ...string) txn.TypedStep[*History] {
-	return txn.NewStep(HistoryConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *History { return new(History) })
+	return rkcyimpl.NewStep(HistoryConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *History { return new(History) })
 }
 
 // HistoryUpsert returns a step that creates in if it does not exist, and is otherwise like HistoryUpdate.
 func HistoryUpsert(in *History, paths ...string) txn.TypedStep[*History] {
-	return txn.NewStep(HistoryConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *History { return new(History) })
+	return rkcyimpl.NewStep(HistoryConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *History { return new(History) })
 }
 
 // HistoryEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func HistoryEnsure(in *History) txn.TypedStep[*History] {
-	return txn.NewStep(HistoryConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *History { return new(History) })
+	return rkcyimpl.NewStep(HistoryConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *History { return new(History) })
 }
 
 // HistoryDelete returns a step that deletes the History with the given id. Its result is the deleted instance.
-func HistoryDelete(id string) txn.TypedStep[*History] {
-	return txn.NewStep(HistoryConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *History { return new(History) })
+func HistoryDelete(id HistoryKey) txn.TypedStep[*History] {
+	return rkcyimpl.NewStep(HistoryConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *History { return new(History) })
 }
 
 // HistoryCalls calls the commands of History instances within a function.
@@ -890,7 +891,7 @@ func (c HistoryCalls) Create(in *History) txn.Future[*History] {
 
 // Read calls the step HistoryRead.
 func (c HistoryCalls) Read(id HistoryKey) txn.Future[*History] {
-	return txn.Call(c.tx, HistoryRead(id.String()))
+	return txn.Call(c.tx, HistoryRead(id))
 }
 
 // Update calls the step HistoryUpdate.
@@ -910,7 +911,7 @@ func (c HistoryCalls) Ensure(in *History) txn.Future[*History] {
 
 // Delete calls the step HistoryDelete.
 func (c HistoryCalls) Delete(id HistoryKey) txn.Future[*History] {
-	return txn.Call(c.tx, HistoryDelete(id.String()))
+	return txn.Call(c.tx, HistoryDelete(id))
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given History; see txn.ScheduleCall.
@@ -931,10 +932,10 @@ func (c HistoryCalls) CancelCall(id HistoryKey, name string) txn.Future[*v1.Empt
 type HistoryHandler interface {
 }
 
-// NewHistory returns the Concern's definition, with the default mapping and the methods of h.
+// NewHistory returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewHistory(h HistoryHandler) concern.Definition {
-	d := concern.Definition{
+func NewHistory(h HistoryHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:         HistoryConcern,
 		New:          func() proto.Message { return new(History) },
 		KeyOf:        func(m proto.Message) string { return m.(*History).GetId() },
@@ -976,14 +977,14 @@ func NewHistory(h HistoryHandler) concern.Definition {
 }
 
 // HistoryMapping returns the storage mapping between History and table history.
-func HistoryMapping() storage.Mapping {
+func HistoryMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(History) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6, 7, 8)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern:  HistoryConcern,
 		Table:    "history",
 		Existing: true,
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "h_w_id", Type: column.Integer, Key: true, Text: true},
 			{Name: "h_id", Type: "uuid", Key: true, Text: true},
 			{Name: "h_c_id", Type: column.Integer, NotNull: true},
@@ -1012,7 +1013,7 @@ type OrderKey struct {
 	Id  int32 // column "o_id"
 }
 
-// String returns the key as it appears in the field id, in steps and in tools.
+// String returns the key as it appears in the field id and in tools.
 func (k OrderKey) String() string {
 	return txn.JoinKey(strconv.FormatInt(int64(k.WId), 10), strconv.FormatInt(int64(k.DId), 10), strconv.FormatInt(int64(k.Id), 10))
 }
@@ -1036,40 +1037,40 @@ func (x *Order) Key() OrderKey {
 
 // OrderCreate returns a step that creates in. Its result is the new instance.
 func OrderCreate(in *Order) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
+	return rkcyimpl.NewStep(OrderConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
 }
 
 // OrderRead returns a step that reads the Order with the given id.
-func OrderRead(id string) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Order { return new(Order) })
+func OrderRead(id OrderKey) txn.TypedStep[*Order] {
+	return rkcyimpl.NewStep(OrderConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Order { return new(Order) })
 }
 
 // OrderUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Order.
 func OrderUpdate(in *Order, paths ...string) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Order { return new(Order) })
+	return rkcyimpl.NewStep(OrderConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Order { return new(Order) })
 }
 
 // OrderUpsert returns a step that creates in if it does not exist, and is otherwise like OrderUpdate.
 func OrderUpsert(in *Order, paths ...string) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Order { return new(Order) })
+	return rkcyimpl.NewStep(OrderConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Order { return new(Order) })
 }
 
 // OrderEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func OrderEnsure(in *Order) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
+	return rkcyimpl.NewStep(OrderConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
 }
 
 // OrderDelete returns a step that deletes the Order with the given id. Its result is the deleted instance.
-func OrderDelete(id string) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Order { return new(Order) })
+func OrderDelete(id OrderKey) txn.TypedStep[*Order] {
+	return rkcyimpl.NewStep(OrderConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Order { return new(Order) })
 }
 
 // OrderShip returns a step that runs Ship on the Order with the given id.
 //
 // Hands the order to a carrier.
-func OrderShip(id string, in *Carrier) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, id, "Ship", v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
+func OrderShip(id OrderKey, in *Carrier) txn.TypedStep[*Order] {
+	return rkcyimpl.NewStep(OrderConcern, id.String(), "Ship", v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
 }
 
 // OrderCalls calls the commands of Order instances within a function.
@@ -1088,7 +1089,7 @@ func (c OrderCalls) Create(in *Order) txn.Future[*Order] {
 
 // Read calls the step OrderRead.
 func (c OrderCalls) Read(id OrderKey) txn.Future[*Order] {
-	return txn.Call(c.tx, OrderRead(id.String()))
+	return txn.Call(c.tx, OrderRead(id))
 }
 
 // Update calls the step OrderUpdate.
@@ -1108,7 +1109,7 @@ func (c OrderCalls) Ensure(in *Order) txn.Future[*Order] {
 
 // Delete calls the step OrderDelete.
 func (c OrderCalls) Delete(id OrderKey) txn.Future[*Order] {
-	return txn.Call(c.tx, OrderDelete(id.String()))
+	return txn.Call(c.tx, OrderDelete(id))
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Order; see txn.ScheduleCall.
@@ -1125,7 +1126,7 @@ func (c OrderCalls) CancelCall(id OrderKey, name string) txn.Future[*v1.Empty] {
 //
 // Hands the order to a carrier.
 func (c OrderCalls) Ship(id OrderKey, in *Carrier) txn.Future[*Order] {
-	return txn.Call(c.tx, OrderShip(id.String(), in))
+	return txn.Call(c.tx, OrderShip(id, in))
 }
 
 var index_order_by_customer = column.NewIndex(new(Order), 0)
@@ -1133,8 +1134,10 @@ var index_order_by_customer = column.NewIndex(new(Order), 0)
 // ByCustomer returns the Order instances with the given o_w_id, o_d_id and o_c_id, ordered by o_id, then by key.
 // A nil argument selects the instances in which the field is not set.
 func (c OrderCalls) ByCustomer(oWId int32, oDId int32, oCId *int32) concern.Range[OrderKey, *Order, int32] {
-	return concern.NewRange[int32](c.tx, concern.Source[OrderKey, *Order]{
-		Concern: OrderConcern, Index: "order_by_customer", Read: OrderRead, KeyOf: (*Order).GetId, Sorter: index_order_by_customer, Parse: ParseOrderKey,
+	return rkcyimpl.NewRange[int32](c.tx, rkcyimpl.Source[OrderKey, *Order]{
+		Concern: OrderConcern, Index: "order_by_customer", Read: func(key string) txn.TypedStep[*Order] {
+			return rkcyimpl.NewStep(OrderConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Order { return new(Order) })
+		}, KeyOf: (*Order).GetId, Sorter: index_order_by_customer, Parse: ParseOrderKey,
 	}, index_order_by_customer.ValueOf(oWId, oDId, oCId))
 }
 
@@ -1151,19 +1154,19 @@ type OrderHandler interface {
 	Ship(ctx concern.Context, o *Order, in *Carrier) (*Order, error)
 }
 
-// NewOrder returns the Concern's definition, with the default mapping and the methods of h.
+// NewOrder returns the Concern's definition, with the methods of h.
 // It panics if h is nil, or if a validation method has the wrong signature.
-func NewOrder(h OrderHandler) concern.Definition {
+func NewOrder(h OrderHandler) rkcyimpl.Concern {
 	if h == nil {
 		panic("NewOrder: the handler is nil")
 	}
-	d := concern.Definition{
+	d := rkcyimpl.Concern{
 		Name:         OrderConcern,
 		New:          func() proto.Message { return new(Order) },
 		KeyOf:        func(m proto.Message) string { return m.(*Order).GetId() },
 		PartitionKey: 1,
 		Mapping:      OrderMapping(),
-		Commands: []concern.Command{
+		Commands: []rkcyimpl.Command{
 			{
 				Name:       "Ship",
 				NewPayload: func() proto.Message { return new(Carrier) },
@@ -1173,7 +1176,7 @@ func NewOrder(h OrderHandler) concern.Definition {
 				},
 			},
 		},
-		Indexes: []concern.Index{
+		Indexes: []rkcyimpl.Index{
 			{Name: "order_by_customer", Value: index_order_by_customer.Value, Order: index_order_by_customer.Order, Layout: index_order_by_customer.Layout(), Inputs: index_order_by_customer.Inputs, PartitionKey: 1},
 		},
 		Fit: column.Fit(new(Order)),
@@ -1206,14 +1209,14 @@ func NewOrder(h OrderHandler) concern.Definition {
 }
 
 // OrderMapping returns the storage mapping between Order and table orders.
-func OrderMapping() storage.Mapping {
+func OrderMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Order) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern:  OrderConcern,
 		Table:    "orders",
 		Existing: true,
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "o_w_id", Type: column.Integer, Key: true, Text: true},
 			{Name: "o_d_id", Type: column.Integer, Key: true, Text: true},
 			{Name: "o_id", Type: column.Integer, Key: true, Text: true},
@@ -1241,7 +1244,7 @@ type NewOrderRowKey struct {
 	OId int32 // column "no_o_id"
 }
 
-// String returns the key as it appears in the field id, in steps and in tools.
+// String returns the key as it appears in the field id and in tools.
 func (k NewOrderRowKey) String() string {
 	return txn.JoinKey(strconv.FormatInt(int64(k.WId), 10), strconv.FormatInt(int64(k.DId), 10), strconv.FormatInt(int64(k.OId), 10))
 }
@@ -1265,33 +1268,33 @@ func (x *NewOrderRow) Key() NewOrderRowKey {
 
 // NewOrderRowCreate returns a step that creates in. Its result is the new instance.
 func NewOrderRowCreate(in *NewOrderRow) txn.TypedStep[*NewOrderRow] {
-	return txn.NewStep(NewOrderRowConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *NewOrderRow { return new(NewOrderRow) })
+	return rkcyimpl.NewStep(NewOrderRowConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *NewOrderRow { return new(NewOrderRow) })
 }
 
 // NewOrderRowRead returns a step that reads the NewOrderRow with the given id.
-func NewOrderRowRead(id string) txn.TypedStep[*NewOrderRow] {
-	return txn.NewStep(NewOrderRowConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *NewOrderRow { return new(NewOrderRow) })
+func NewOrderRowRead(id NewOrderRowKey) txn.TypedStep[*NewOrderRow] {
+	return rkcyimpl.NewStep(NewOrderRowConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *NewOrderRow { return new(NewOrderRow) })
 }
 
 // NewOrderRowUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated NewOrderRow.
 func NewOrderRowUpdate(in *NewOrderRow, paths ...string) txn.TypedStep[*NewOrderRow] {
-	return txn.NewStep(NewOrderRowConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *NewOrderRow { return new(NewOrderRow) })
+	return rkcyimpl.NewStep(NewOrderRowConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *NewOrderRow { return new(NewOrderRow) })
 }
 
 // NewOrderRowUpsert returns a step that creates in if it does not exist, and is otherwise like NewOrderRowUpdate.
 func NewOrderRowUpsert(in *NewOrderRow, paths ...string) txn.TypedStep[*NewOrderRow] {
-	return txn.NewStep(NewOrderRowConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *NewOrderRow { return new(NewOrderRow) })
+	return rkcyimpl.NewStep(NewOrderRowConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *NewOrderRow { return new(NewOrderRow) })
 }
 
 // NewOrderRowEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func NewOrderRowEnsure(in *NewOrderRow) txn.TypedStep[*NewOrderRow] {
-	return txn.NewStep(NewOrderRowConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *NewOrderRow { return new(NewOrderRow) })
+	return rkcyimpl.NewStep(NewOrderRowConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *NewOrderRow { return new(NewOrderRow) })
 }
 
 // NewOrderRowDelete returns a step that deletes the NewOrderRow with the given id. Its result is the deleted instance.
-func NewOrderRowDelete(id string) txn.TypedStep[*NewOrderRow] {
-	return txn.NewStep(NewOrderRowConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *NewOrderRow { return new(NewOrderRow) })
+func NewOrderRowDelete(id NewOrderRowKey) txn.TypedStep[*NewOrderRow] {
+	return rkcyimpl.NewStep(NewOrderRowConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *NewOrderRow { return new(NewOrderRow) })
 }
 
 // NewOrderRowCalls calls the commands of NewOrderRow instances within a function.
@@ -1312,7 +1315,7 @@ func (c NewOrderRowCalls) Create(in *NewOrderRow) txn.Future[*NewOrderRow] {
 
 // Read calls the step NewOrderRowRead.
 func (c NewOrderRowCalls) Read(id NewOrderRowKey) txn.Future[*NewOrderRow] {
-	return txn.Call(c.tx, NewOrderRowRead(id.String()))
+	return txn.Call(c.tx, NewOrderRowRead(id))
 }
 
 // Update calls the step NewOrderRowUpdate.
@@ -1332,7 +1335,7 @@ func (c NewOrderRowCalls) Ensure(in *NewOrderRow) txn.Future[*NewOrderRow] {
 
 // Delete calls the step NewOrderRowDelete.
 func (c NewOrderRowCalls) Delete(id NewOrderRowKey) txn.Future[*NewOrderRow] {
-	return txn.Call(c.tx, NewOrderRowDelete(id.String()))
+	return txn.Call(c.tx, NewOrderRowDelete(id))
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given NewOrderRow; see txn.ScheduleCall.
@@ -1349,8 +1352,10 @@ var index_new_order_row_by_district = column.NewIndex(new(NewOrderRow), 0)
 
 // ByDistrict returns the NewOrderRow instances with the given no_w_id and no_d_id, ordered by no_o_id, then by key.
 func (c NewOrderRowCalls) ByDistrict(noWId int32, noDId int32) concern.Range[NewOrderRowKey, *NewOrderRow, int32] {
-	return concern.NewRange[int32](c.tx, concern.Source[NewOrderRowKey, *NewOrderRow]{
-		Concern: NewOrderRowConcern, Index: "new_order_row_by_district", Read: NewOrderRowRead, KeyOf: (*NewOrderRow).GetId, Sorter: index_new_order_row_by_district, Parse: ParseNewOrderRowKey,
+	return rkcyimpl.NewRange[int32](c.tx, rkcyimpl.Source[NewOrderRowKey, *NewOrderRow]{
+		Concern: NewOrderRowConcern, Index: "new_order_row_by_district", Read: func(key string) txn.TypedStep[*NewOrderRow] {
+			return rkcyimpl.NewStep(NewOrderRowConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *NewOrderRow { return new(NewOrderRow) })
+		}, KeyOf: (*NewOrderRow).GetId, Sorter: index_new_order_row_by_district, Parse: ParseNewOrderRowKey,
 	}, index_new_order_row_by_district.ValueOf(noWId, noDId))
 }
 
@@ -1362,16 +1367,16 @@ func (c NewOrderRowCalls) ByDistrict(noWId int32, noDId int32) concern.Range[New
 type NewOrderRowHandler interface {
 }
 
-// NewNewOrderRow returns the Concern's definition, with the default mapping and the methods of h.
+// NewNewOrderRow returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewNewOrderRow(h NewOrderRowHandler) concern.Definition {
-	d := concern.Definition{
+func NewNewOrderRow(h NewOrderRowHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:         NewOrderRowConcern,
 		New:          func() proto.Message { return new(NewOrderRow) },
 		KeyOf:        func(m proto.Message) string { return m.(*NewOrderRow).GetId() },
 		PartitionKey: 1,
 		Mapping:      NewOrderRowMapping(),
-		Indexes: []concern.Index{
+		Indexes: []rkcyimpl.Index{
 			{Name: "new_order_row_by_district", Value: index_new_order_row_by_district.Value, Order: index_new_order_row_by_district.Order, Layout: index_new_order_row_by_district.Layout(), Inputs: index_new_order_row_by_district.Inputs, PartitionKey: 1},
 		},
 		Fit: column.Fit(new(NewOrderRow)),
@@ -1404,14 +1409,14 @@ func NewNewOrderRow(h NewOrderRowHandler) concern.Definition {
 }
 
 // NewOrderRowMapping returns the storage mapping between NewOrderRow and table new_order.
-func NewOrderRowMapping() storage.Mapping {
+func NewOrderRowMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(NewOrderRow) }
 	codec := column.NewCodec(newMessage, 1)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern:  NewOrderRowConcern,
 		Table:    "new_order",
 		Existing: true,
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "no_w_id", Type: column.Integer, Key: true, Text: true},
 			{Name: "no_d_id", Type: column.Integer, Key: true, Text: true},
 			{Name: "no_o_id", Type: column.Integer, Key: true, Text: true},
@@ -1435,7 +1440,7 @@ type OrderLineKey struct {
 	Number int32 // column "ol_number"
 }
 
-// String returns the key as it appears in the field id, in steps and in tools.
+// String returns the key as it appears in the field id and in tools.
 func (k OrderLineKey) String() string {
 	return txn.JoinKey(strconv.FormatInt(int64(k.WId), 10), strconv.FormatInt(int64(k.DId), 10), strconv.FormatInt(int64(k.OId), 10), strconv.FormatInt(int64(k.Number), 10))
 }
@@ -1465,40 +1470,40 @@ func (x *OrderLine) SetOlAmountDecimal(d decimal.Decimal) { column.SetDecimal(x,
 
 // OrderLineCreate returns a step that creates in. Its result is the new instance.
 func OrderLineCreate(in *OrderLine) txn.TypedStep[*OrderLine] {
-	return txn.NewStep(OrderLineConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *OrderLine { return new(OrderLine) })
+	return rkcyimpl.NewStep(OrderLineConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *OrderLine { return new(OrderLine) })
 }
 
 // OrderLineRead returns a step that reads the OrderLine with the given id.
-func OrderLineRead(id string) txn.TypedStep[*OrderLine] {
-	return txn.NewStep(OrderLineConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *OrderLine { return new(OrderLine) })
+func OrderLineRead(id OrderLineKey) txn.TypedStep[*OrderLine] {
+	return rkcyimpl.NewStep(OrderLineConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *OrderLine { return new(OrderLine) })
 }
 
 // OrderLineUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated OrderLine.
 func OrderLineUpdate(in *OrderLine, paths ...string) txn.TypedStep[*OrderLine] {
-	return txn.NewStep(OrderLineConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *OrderLine { return new(OrderLine) })
+	return rkcyimpl.NewStep(OrderLineConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *OrderLine { return new(OrderLine) })
 }
 
 // OrderLineUpsert returns a step that creates in if it does not exist, and is otherwise like OrderLineUpdate.
 func OrderLineUpsert(in *OrderLine, paths ...string) txn.TypedStep[*OrderLine] {
-	return txn.NewStep(OrderLineConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *OrderLine { return new(OrderLine) })
+	return rkcyimpl.NewStep(OrderLineConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *OrderLine { return new(OrderLine) })
 }
 
 // OrderLineEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func OrderLineEnsure(in *OrderLine) txn.TypedStep[*OrderLine] {
-	return txn.NewStep(OrderLineConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *OrderLine { return new(OrderLine) })
+	return rkcyimpl.NewStep(OrderLineConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *OrderLine { return new(OrderLine) })
 }
 
 // OrderLineDelete returns a step that deletes the OrderLine with the given id. Its result is the deleted instance.
-func OrderLineDelete(id string) txn.TypedStep[*OrderLine] {
-	return txn.NewStep(OrderLineConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *OrderLine { return new(OrderLine) })
+func OrderLineDelete(id OrderLineKey) txn.TypedStep[*OrderLine] {
+	return rkcyimpl.NewStep(OrderLineConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *OrderLine { return new(OrderLine) })
 }
 
 // OrderLineDeliver returns a step that runs Deliver on the OrderLine with the given id.
 //
 // Sets the delivery date.
-func OrderLineDeliver(id string, in *Nothing) txn.TypedStep[*OrderLine] {
-	return txn.NewStep(OrderLineConcern, id, "Deliver", v1.Access_ACCESS_WRITE, in, func() *OrderLine { return new(OrderLine) })
+func OrderLineDeliver(id OrderLineKey, in *Nothing) txn.TypedStep[*OrderLine] {
+	return rkcyimpl.NewStep(OrderLineConcern, id.String(), "Deliver", v1.Access_ACCESS_WRITE, in, func() *OrderLine { return new(OrderLine) })
 }
 
 // OrderLineCalls calls the commands of OrderLine instances within a function.
@@ -1517,7 +1522,7 @@ func (c OrderLineCalls) Create(in *OrderLine) txn.Future[*OrderLine] {
 
 // Read calls the step OrderLineRead.
 func (c OrderLineCalls) Read(id OrderLineKey) txn.Future[*OrderLine] {
-	return txn.Call(c.tx, OrderLineRead(id.String()))
+	return txn.Call(c.tx, OrderLineRead(id))
 }
 
 // Update calls the step OrderLineUpdate.
@@ -1537,7 +1542,7 @@ func (c OrderLineCalls) Ensure(in *OrderLine) txn.Future[*OrderLine] {
 
 // Delete calls the step OrderLineDelete.
 func (c OrderLineCalls) Delete(id OrderLineKey) txn.Future[*OrderLine] {
-	return txn.Call(c.tx, OrderLineDelete(id.String()))
+	return txn.Call(c.tx, OrderLineDelete(id))
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given OrderLine; see txn.ScheduleCall.
@@ -1554,7 +1559,7 @@ func (c OrderLineCalls) CancelCall(id OrderLineKey, name string) txn.Future[*v1.
 //
 // Sets the delivery date.
 func (c OrderLineCalls) Deliver(id OrderLineKey, in *Nothing) txn.Future[*OrderLine] {
-	return txn.Call(c.tx, OrderLineDeliver(id.String(), in))
+	return txn.Call(c.tx, OrderLineDeliver(id, in))
 }
 
 // OrderLineHandler implements the Concern's commands. Its methods are called concurrently for different
@@ -1570,19 +1575,19 @@ type OrderLineHandler interface {
 	Deliver(ctx concern.Context, o *OrderLine, in *Nothing) (*OrderLine, error)
 }
 
-// NewOrderLine returns the Concern's definition, with the default mapping and the methods of h.
+// NewOrderLine returns the Concern's definition, with the methods of h.
 // It panics if h is nil, or if a validation method has the wrong signature.
-func NewOrderLine(h OrderLineHandler) concern.Definition {
+func NewOrderLine(h OrderLineHandler) rkcyimpl.Concern {
 	if h == nil {
 		panic("NewOrderLine: the handler is nil")
 	}
-	d := concern.Definition{
+	d := rkcyimpl.Concern{
 		Name:         OrderLineConcern,
 		New:          func() proto.Message { return new(OrderLine) },
 		KeyOf:        func(m proto.Message) string { return m.(*OrderLine).GetId() },
 		PartitionKey: 1,
 		Mapping:      OrderLineMapping(),
-		Commands: []concern.Command{
+		Commands: []rkcyimpl.Command{
 			{
 				Name:       "Deliver",
 				NewPayload: func() proto.Message { return new(Nothing) },
@@ -1628,14 +1633,14 @@ func NewOrderLine(h OrderLineHandler) concern.Definition {
 }
 
 // OrderLineMapping returns the storage mapping between OrderLine and table order_line.
-func OrderLineMapping() storage.Mapping {
+func OrderLineMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(OrderLine) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6, 7)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern:  OrderLineConcern,
 		Table:    "order_line",
 		Existing: true,
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "ol_w_id", Type: column.Integer, Key: true, Text: true},
 			{Name: "ol_d_id", Type: column.Integer, Key: true, Text: true},
 			{Name: "ol_o_id", Type: column.Integer, Key: true, Text: true},
@@ -1663,7 +1668,7 @@ type ItemKey struct {
 	Id int32 // column "i_id"
 }
 
-// String returns the key as it appears in the field i_id, in steps and in tools.
+// String returns the key as it appears in the field i_id and in tools.
 func (k ItemKey) String() string {
 	return txn.JoinKey(strconv.FormatInt(int64(k.Id), 10))
 }
@@ -1693,33 +1698,33 @@ func (x *Item) SetIPriceDecimal(d decimal.Decimal) { column.SetDecimal(x, 4, d) 
 
 // ItemCreate returns a step that creates in. Its result is the new instance.
 func ItemCreate(in *Item) txn.TypedStep[*Item] {
-	return txn.NewStep(ItemConcern, in.GetIId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Item { return new(Item) })
+	return rkcyimpl.NewStep(ItemConcern, in.GetIId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Item { return new(Item) })
 }
 
 // ItemRead returns a step that reads the Item with the given i_id.
-func ItemRead(id string) txn.TypedStep[*Item] {
-	return txn.NewStep(ItemConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Item { return new(Item) })
+func ItemRead(id ItemKey) txn.TypedStep[*Item] {
+	return rkcyimpl.NewStep(ItemConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Item { return new(Item) })
 }
 
 // ItemUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Item.
 func ItemUpdate(in *Item, paths ...string) txn.TypedStep[*Item] {
-	return txn.NewStep(ItemConcern, in.GetIId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Item { return new(Item) })
+	return rkcyimpl.NewStep(ItemConcern, in.GetIId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Item { return new(Item) })
 }
 
 // ItemUpsert returns a step that creates in if it does not exist, and is otherwise like ItemUpdate.
 func ItemUpsert(in *Item, paths ...string) txn.TypedStep[*Item] {
-	return txn.NewStep(ItemConcern, in.GetIId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Item { return new(Item) })
+	return rkcyimpl.NewStep(ItemConcern, in.GetIId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Item { return new(Item) })
 }
 
 // ItemEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func ItemEnsure(in *Item) txn.TypedStep[*Item] {
-	return txn.NewStep(ItemConcern, in.GetIId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Item { return new(Item) })
+	return rkcyimpl.NewStep(ItemConcern, in.GetIId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Item { return new(Item) })
 }
 
 // ItemDelete returns a step that deletes the Item with the given i_id. Its result is the deleted instance.
-func ItemDelete(id string) txn.TypedStep[*Item] {
-	return txn.NewStep(ItemConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Item { return new(Item) })
+func ItemDelete(id ItemKey) txn.TypedStep[*Item] {
+	return rkcyimpl.NewStep(ItemConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Item { return new(Item) })
 }
 
 // ItemCalls calls the commands of Item instances within a function.
@@ -1738,7 +1743,7 @@ func (c ItemCalls) Create(in *Item) txn.Future[*Item] {
 
 // Read calls the step ItemRead.
 func (c ItemCalls) Read(id ItemKey) txn.Future[*Item] {
-	return txn.Call(c.tx, ItemRead(id.String()))
+	return txn.Call(c.tx, ItemRead(id))
 }
 
 // Update calls the step ItemUpdate.
@@ -1758,7 +1763,7 @@ func (c ItemCalls) Ensure(in *Item) txn.Future[*Item] {
 
 // Delete calls the step ItemDelete.
 func (c ItemCalls) Delete(id ItemKey) txn.Future[*Item] {
-	return txn.Call(c.tx, ItemDelete(id.String()))
+	return txn.Call(c.tx, ItemDelete(id))
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Item; see txn.ScheduleCall.
@@ -1779,10 +1784,10 @@ func (c ItemCalls) CancelCall(id ItemKey, name string) txn.Future[*v1.Empty] {
 type ItemHandler interface {
 }
 
-// NewItem returns the Concern's definition, with the default mapping and the methods of h.
+// NewItem returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewItem(h ItemHandler) concern.Definition {
-	d := concern.Definition{
+func NewItem(h ItemHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    ItemConcern,
 		New:     func() proto.Message { return new(Item) },
 		KeyOf:   func(m proto.Message) string { return m.(*Item).GetIId() },
@@ -1823,14 +1828,14 @@ func NewItem(h ItemHandler) concern.Definition {
 }
 
 // ItemMapping returns the storage mapping between Item and table item.
-func ItemMapping() storage.Mapping {
+func ItemMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Item) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern:  ItemConcern,
 		Table:    "item",
 		Existing: true,
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "i_id", Type: column.Integer, Key: true, Text: true},
 			{Name: "i_im_id", Type: column.Integer},
 			{Name: "i_name", Type: "character varying(24)", Text: true},
@@ -1854,7 +1859,7 @@ type StockKey struct {
 	IId int32 // column "s_i_id"
 }
 
-// String returns the key as it appears in the field id, in steps and in tools.
+// String returns the key as it appears in the field id and in tools.
 func (k StockKey) String() string {
 	return txn.JoinKey(strconv.FormatInt(int64(k.WId), 10), strconv.FormatInt(int64(k.IId), 10))
 }
@@ -1878,47 +1883,47 @@ func (x *Stock) Key() StockKey {
 
 // StockCreate returns a step that creates in. Its result is the new instance.
 func StockCreate(in *Stock) txn.TypedStep[*Stock] {
-	return txn.NewStep(StockConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) })
+	return rkcyimpl.NewStep(StockConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) })
 }
 
 // StockRead returns a step that reads the Stock with the given id.
-func StockRead(id string) txn.TypedStep[*Stock] {
-	return txn.NewStep(StockConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Stock { return new(Stock) })
+func StockRead(id StockKey) txn.TypedStep[*Stock] {
+	return rkcyimpl.NewStep(StockConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Stock { return new(Stock) })
 }
 
 // StockUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Stock.
 func StockUpdate(in *Stock, paths ...string) txn.TypedStep[*Stock] {
-	return txn.NewStep(StockConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Stock { return new(Stock) })
+	return rkcyimpl.NewStep(StockConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Stock { return new(Stock) })
 }
 
 // StockUpsert returns a step that creates in if it does not exist, and is otherwise like StockUpdate.
 func StockUpsert(in *Stock, paths ...string) txn.TypedStep[*Stock] {
-	return txn.NewStep(StockConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Stock { return new(Stock) })
+	return rkcyimpl.NewStep(StockConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Stock { return new(Stock) })
 }
 
 // StockEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func StockEnsure(in *Stock) txn.TypedStep[*Stock] {
-	return txn.NewStep(StockConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) })
+	return rkcyimpl.NewStep(StockConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) })
 }
 
 // StockDelete returns a step that deletes the Stock with the given id. Its result is the deleted instance.
-func StockDelete(id string) txn.TypedStep[*Stock] {
-	return txn.NewStep(StockConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Stock { return new(Stock) })
+func StockDelete(id StockKey) txn.TypedStep[*Stock] {
+	return rkcyimpl.NewStep(StockConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Stock { return new(Stock) })
 }
 
 // StockTake returns a step that runs Take on the Stock with the given id.
 //
 // Removes items for an order line, and restocks if few remain.
-func StockTake(id string, in *Withdrawal) txn.TypedStep[*StockSummary] {
-	return txn.NewStep(StockConcern, id, "Take", v1.Access_ACCESS_WRITE, in, func() *StockSummary { return new(StockSummary) })
+func StockTake(id StockKey, in *Withdrawal) txn.TypedStep[*StockSummary] {
+	return rkcyimpl.NewStep(StockConcern, id.String(), "Take", v1.Access_ACCESS_WRITE, in, func() *StockSummary { return new(StockSummary) })
 }
 
 // StockCount returns a step that runs Count on the Stock with the given id.
 //
 // Returns the quantity, which is a small part of the row.
-func StockCount(id string, in *Nothing) txn.TypedStep[*StockSummary] {
-	return txn.NewStep(StockConcern, id, "Count", v1.Access_ACCESS_READ, in, func() *StockSummary { return new(StockSummary) })
+func StockCount(id StockKey, in *Nothing) txn.TypedStep[*StockSummary] {
+	return rkcyimpl.NewStep(StockConcern, id.String(), "Count", v1.Access_ACCESS_READ, in, func() *StockSummary { return new(StockSummary) })
 }
 
 // StockCalls calls the commands of Stock instances within a function.
@@ -1937,7 +1942,7 @@ func (c StockCalls) Create(in *Stock) txn.Future[*Stock] {
 
 // Read calls the step StockRead.
 func (c StockCalls) Read(id StockKey) txn.Future[*Stock] {
-	return txn.Call(c.tx, StockRead(id.String()))
+	return txn.Call(c.tx, StockRead(id))
 }
 
 // Update calls the step StockUpdate.
@@ -1957,7 +1962,7 @@ func (c StockCalls) Ensure(in *Stock) txn.Future[*Stock] {
 
 // Delete calls the step StockDelete.
 func (c StockCalls) Delete(id StockKey) txn.Future[*Stock] {
-	return txn.Call(c.tx, StockDelete(id.String()))
+	return txn.Call(c.tx, StockDelete(id))
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Stock; see txn.ScheduleCall.
@@ -1974,14 +1979,14 @@ func (c StockCalls) CancelCall(id StockKey, name string) txn.Future[*v1.Empty] {
 //
 // Removes items for an order line, and restocks if few remain.
 func (c StockCalls) Take(id StockKey, in *Withdrawal) txn.Future[*StockSummary] {
-	return txn.Call(c.tx, StockTake(id.String(), in))
+	return txn.Call(c.tx, StockTake(id, in))
 }
 
 // Count calls the step StockCount.
 //
 // Returns the quantity, which is a small part of the row.
 func (c StockCalls) Count(id StockKey, in *Nothing) txn.Future[*StockSummary] {
-	return txn.Call(c.tx, StockCount(id.String(), in))
+	return txn.Call(c.tx, StockCount(id, in))
 }
 
 // StockHandler implements the Concern's commands. Its methods are called concurrently for different
@@ -2001,19 +2006,19 @@ type StockHandler interface {
 	Count(ctx concern.Context, s *Stock, in *Nothing) (*StockSummary, error)
 }
 
-// NewStock returns the Concern's definition, with the default mapping and the methods of h.
+// NewStock returns the Concern's definition, with the methods of h.
 // It panics if h is nil, or if a validation method has the wrong signature.
-func NewStock(h StockHandler) concern.Definition {
+func NewStock(h StockHandler) rkcyimpl.Concern {
 	if h == nil {
 		panic("NewStock: the handler is nil")
 	}
-	d := concern.Definition{
+	d := rkcyimpl.Concern{
 		Name:         StockConcern,
 		New:          func() proto.Message { return new(Stock) },
 		KeyOf:        func(m proto.Message) string { return m.(*Stock).GetId() },
 		PartitionKey: 1,
 		Mapping:      StockMapping(),
-		Commands: []concern.Command{
+		Commands: []rkcyimpl.Command{
 			{
 				Name:       "Take",
 				NewPayload: func() proto.Message { return new(Withdrawal) },
@@ -2062,14 +2067,14 @@ func NewStock(h StockHandler) concern.Definition {
 }
 
 // StockMapping returns the storage mapping between Stock and table stock.
-func StockMapping() storage.Mapping {
+func StockMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Stock) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern:  StockConcern,
 		Table:    "stock",
 		Existing: true,
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "s_w_id", Type: column.Integer, Key: true, Text: true},
 			{Name: "s_i_id", Type: column.Integer, Key: true, Text: true},
 			{Name: "s_quantity", Type: column.Integer},

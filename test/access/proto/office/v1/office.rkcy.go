@@ -8,9 +8,8 @@ import (
 	_ "embed"
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
+	column "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/column"
 	service "github.com/rocketcycle/rocketcycle/pkg/service"
-	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
-	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	grpc "google.golang.org/grpc"
@@ -24,33 +23,33 @@ const NoteConcern = "note"
 
 // NoteCreate returns a step that creates in. Its result is the new instance.
 func NoteCreate(in *Note) txn.TypedStep[*Note] {
-	return txn.NewStep(NoteConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Note { return new(Note) })
+	return rkcyimpl.NewStep(NoteConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Note { return new(Note) })
 }
 
 // NoteRead returns a step that reads the Note with the given id.
 func NoteRead(id string) txn.TypedStep[*Note] {
-	return txn.NewStep(NoteConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Note { return new(Note) })
+	return rkcyimpl.NewStep(NoteConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Note { return new(Note) })
 }
 
 // NoteUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Note.
 func NoteUpdate(in *Note, paths ...string) txn.TypedStep[*Note] {
-	return txn.NewStep(NoteConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Note { return new(Note) })
+	return rkcyimpl.NewStep(NoteConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Note { return new(Note) })
 }
 
 // NoteUpsert returns a step that creates in if it does not exist, and is otherwise like NoteUpdate.
 func NoteUpsert(in *Note, paths ...string) txn.TypedStep[*Note] {
-	return txn.NewStep(NoteConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Note { return new(Note) })
+	return rkcyimpl.NewStep(NoteConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Note { return new(Note) })
 }
 
 // NoteEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func NoteEnsure(in *Note) txn.TypedStep[*Note] {
-	return txn.NewStep(NoteConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Note { return new(Note) })
+	return rkcyimpl.NewStep(NoteConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Note { return new(Note) })
 }
 
 // NoteDelete returns a step that deletes the Note with the given id. Its result is the deleted instance.
 func NoteDelete(id string) txn.TypedStep[*Note] {
-	return txn.NewStep(NoteConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Note { return new(Note) })
+	return rkcyimpl.NewStep(NoteConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Note { return new(Note) })
 }
 
 // NoteCalls calls the commands of Note instances within a function.
@@ -106,7 +105,7 @@ var index_note_by_text = column.NewIndex(new(Note), 0)
 
 // ByText returns the Note instances with the given text, ordered by key.
 func (c NoteCalls) ByText(text string) concern.Range[string, *Note, struct{}] {
-	return concern.NewRange[struct{}](c.tx, concern.Source[string, *Note]{
+	return rkcyimpl.NewRange[struct{}](c.tx, rkcyimpl.Source[string, *Note]{
 		Concern: NoteConcern, Index: "note_by_text", Read: NoteRead, KeyOf: (*Note).GetId, Sorter: index_note_by_text,
 	}, index_note_by_text.ValueOf(text))
 }
@@ -124,22 +123,22 @@ func (c NoteCalls) ReadByAlias(value string) (*Note, error) {
 type NoteHandler interface {
 }
 
-// NewNote returns the Concern's definition, with the default mapping and the methods of h.
+// NewNote returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewNote(h NoteHandler) concern.Definition {
-	d := concern.Definition{
+func NewNote(h NoteHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    NoteConcern,
 		New:     func() proto.Message { return new(Note) },
 		KeyOf:   func(m proto.Message) string { return m.(*Note).GetId() },
 		Mapping: NoteMapping(),
-		Unique: []concern.Unique{
+		Unique: []rkcyimpl.Unique{
 			{
 				Field: "alias",
 				Index: "note_alias",
 				Value: func(m proto.Message) string { return m.(*Note).GetAlias() },
 			},
 		},
-		Indexes: []concern.Index{
+		Indexes: []rkcyimpl.Index{
 			{Name: "note_by_text", Value: index_note_by_text.Value, Order: index_note_by_text.Order, Layout: index_note_by_text.Layout(), Inputs: index_note_by_text.Inputs},
 		},
 		Fit: column.Fit(new(Note)),
@@ -169,13 +168,13 @@ func NewNote(h NoteHandler) concern.Definition {
 }
 
 // NoteMapping returns the storage mapping between Note and table note.
-func NoteMapping() storage.Mapping {
+func NoteMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Note) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: NoteConcern,
 		Table:   "note",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "owner", Type: column.Text, NotNull: true},
 			{Name: "tenant", Type: column.Text, NotNull: true},
@@ -199,47 +198,47 @@ const ProfileConcern = "profile"
 
 // ProfileCreate returns a step that creates in. Its result is the new instance.
 func ProfileCreate(in *Profile) txn.TypedStep[*Profile] {
-	return txn.NewStep(ProfileConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Profile { return new(Profile) })
+	return rkcyimpl.NewStep(ProfileConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Profile { return new(Profile) })
 }
 
 // ProfileRead returns a step that reads the Profile with the given id.
 func ProfileRead(id string) txn.TypedStep[*Profile] {
-	return txn.NewStep(ProfileConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Profile { return new(Profile) })
+	return rkcyimpl.NewStep(ProfileConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Profile { return new(Profile) })
 }
 
 // ProfileUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Profile.
 func ProfileUpdate(in *Profile, paths ...string) txn.TypedStep[*Profile] {
-	return txn.NewStep(ProfileConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Profile { return new(Profile) })
+	return rkcyimpl.NewStep(ProfileConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Profile { return new(Profile) })
 }
 
 // ProfileUpsert returns a step that creates in if it does not exist, and is otherwise like ProfileUpdate.
 func ProfileUpsert(in *Profile, paths ...string) txn.TypedStep[*Profile] {
-	return txn.NewStep(ProfileConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Profile { return new(Profile) })
+	return rkcyimpl.NewStep(ProfileConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Profile { return new(Profile) })
 }
 
 // ProfileEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func ProfileEnsure(in *Profile) txn.TypedStep[*Profile] {
-	return txn.NewStep(ProfileConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Profile { return new(Profile) })
+	return rkcyimpl.NewStep(ProfileConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Profile { return new(Profile) })
 }
 
 // ProfileDelete returns a step that deletes the Profile with the given id. Its result is the deleted instance.
 func ProfileDelete(id string) txn.TypedStep[*Profile] {
-	return txn.NewStep(ProfileConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Profile { return new(Profile) })
+	return rkcyimpl.NewStep(ProfileConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Profile { return new(Profile) })
 }
 
 // ProfileSalary returns a step that runs Salary on the Profile with the given id.
 //
 // Returns the salary.
 func ProfileSalary(id string, in *Text) txn.TypedStep[*Text] {
-	return txn.NewStep(ProfileConcern, id, "Salary", v1.Access_ACCESS_READ, in, func() *Text { return new(Text) })
+	return rkcyimpl.NewStep(ProfileConcern, id, "Salary", v1.Access_ACCESS_READ, in, func() *Text { return new(Text) })
 }
 
 // ProfileRaise returns a step that runs Raise on the Profile with the given id.
 //
 // Fails with an error that quotes the salary.
 func ProfileRaise(id string, in *Text) txn.TypedStep[*Profile] {
-	return txn.NewStep(ProfileConcern, id, "Raise", v1.Access_ACCESS_WRITE, in, func() *Profile { return new(Profile) })
+	return rkcyimpl.NewStep(ProfileConcern, id, "Raise", v1.Access_ACCESS_WRITE, in, func() *Profile { return new(Profile) })
 }
 
 // ProfileCalls calls the commands of Profile instances within a function.
@@ -325,18 +324,18 @@ type ProfileHandler interface {
 	Raise(ctx concern.Context, p *Profile, in *Text) (*Profile, error)
 }
 
-// NewProfile returns the Concern's definition, with the default mapping and the methods of h.
+// NewProfile returns the Concern's definition, with the methods of h.
 // It panics if h is nil, or if a validation method has the wrong signature.
-func NewProfile(h ProfileHandler) concern.Definition {
+func NewProfile(h ProfileHandler) rkcyimpl.Concern {
 	if h == nil {
 		panic("NewProfile: the handler is nil")
 	}
-	d := concern.Definition{
+	d := rkcyimpl.Concern{
 		Name:    ProfileConcern,
 		New:     func() proto.Message { return new(Profile) },
 		KeyOf:   func(m proto.Message) string { return m.(*Profile).GetId() },
 		Mapping: ProfileMapping(),
-		Commands: []concern.Command{
+		Commands: []rkcyimpl.Command{
 			{
 				Name:       "Salary",
 				ReadOnly:   true,
@@ -385,13 +384,13 @@ func NewProfile(h ProfileHandler) concern.Definition {
 }
 
 // ProfileMapping returns the storage mapping between Profile and table profile.
-func ProfileMapping() storage.Mapping {
+func ProfileMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Profile) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: ProfileConcern,
 		Table:   "profile",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "owner", Type: column.Text, NotNull: true},
 			{Name: "tenant", Type: column.Text, NotNull: true},
@@ -416,33 +415,33 @@ const BoardConcern = "board"
 
 // BoardCreate returns a step that creates in. Its result is the new instance.
 func BoardCreate(in *Board) txn.TypedStep[*Board] {
-	return txn.NewStep(BoardConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Board { return new(Board) })
+	return rkcyimpl.NewStep(BoardConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Board { return new(Board) })
 }
 
 // BoardRead returns a step that reads the Board with the given id.
 func BoardRead(id string) txn.TypedStep[*Board] {
-	return txn.NewStep(BoardConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Board { return new(Board) })
+	return rkcyimpl.NewStep(BoardConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Board { return new(Board) })
 }
 
 // BoardUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Board.
 func BoardUpdate(in *Board, paths ...string) txn.TypedStep[*Board] {
-	return txn.NewStep(BoardConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Board { return new(Board) })
+	return rkcyimpl.NewStep(BoardConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Board { return new(Board) })
 }
 
 // BoardUpsert returns a step that creates in if it does not exist, and is otherwise like BoardUpdate.
 func BoardUpsert(in *Board, paths ...string) txn.TypedStep[*Board] {
-	return txn.NewStep(BoardConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Board { return new(Board) })
+	return rkcyimpl.NewStep(BoardConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Board { return new(Board) })
 }
 
 // BoardEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func BoardEnsure(in *Board) txn.TypedStep[*Board] {
-	return txn.NewStep(BoardConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Board { return new(Board) })
+	return rkcyimpl.NewStep(BoardConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Board { return new(Board) })
 }
 
 // BoardDelete returns a step that deletes the Board with the given id. Its result is the deleted instance.
 func BoardDelete(id string) txn.TypedStep[*Board] {
-	return txn.NewStep(BoardConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Board { return new(Board) })
+	return rkcyimpl.NewStep(BoardConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Board { return new(Board) })
 }
 
 // BoardCalls calls the commands of Board instances within a function.
@@ -502,10 +501,10 @@ func (c BoardCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 type BoardHandler interface {
 }
 
-// NewBoard returns the Concern's definition, with the default mapping and the methods of h.
+// NewBoard returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewBoard(h BoardHandler) concern.Definition {
-	d := concern.Definition{
+func NewBoard(h BoardHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    BoardConcern,
 		New:     func() proto.Message { return new(Board) },
 		KeyOf:   func(m proto.Message) string { return m.(*Board).GetId() },
@@ -537,13 +536,13 @@ func NewBoard(h BoardHandler) concern.Definition {
 }
 
 // BoardMapping returns the storage mapping between Board and table board.
-func BoardMapping() storage.Mapping {
+func BoardMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Board) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: BoardConcern,
 		Table:   "board",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "tenant", Type: column.Text, NotNull: true},
 			{Name: "topic", Type: column.Text, NotNull: true},
@@ -566,33 +565,33 @@ const LedgerConcern = "ledger"
 
 // LedgerCreate returns a step that creates in. Its result is the new instance.
 func LedgerCreate(in *Ledger) txn.TypedStep[*Ledger] {
-	return txn.NewStep(LedgerConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Ledger { return new(Ledger) })
+	return rkcyimpl.NewStep(LedgerConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Ledger { return new(Ledger) })
 }
 
 // LedgerRead returns a step that reads the Ledger with the given id.
 func LedgerRead(id string) txn.TypedStep[*Ledger] {
-	return txn.NewStep(LedgerConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Ledger { return new(Ledger) })
+	return rkcyimpl.NewStep(LedgerConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Ledger { return new(Ledger) })
 }
 
 // LedgerUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Ledger.
 func LedgerUpdate(in *Ledger, paths ...string) txn.TypedStep[*Ledger] {
-	return txn.NewStep(LedgerConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Ledger { return new(Ledger) })
+	return rkcyimpl.NewStep(LedgerConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Ledger { return new(Ledger) })
 }
 
 // LedgerUpsert returns a step that creates in if it does not exist, and is otherwise like LedgerUpdate.
 func LedgerUpsert(in *Ledger, paths ...string) txn.TypedStep[*Ledger] {
-	return txn.NewStep(LedgerConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Ledger { return new(Ledger) })
+	return rkcyimpl.NewStep(LedgerConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Ledger { return new(Ledger) })
 }
 
 // LedgerEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func LedgerEnsure(in *Ledger) txn.TypedStep[*Ledger] {
-	return txn.NewStep(LedgerConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Ledger { return new(Ledger) })
+	return rkcyimpl.NewStep(LedgerConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Ledger { return new(Ledger) })
 }
 
 // LedgerDelete returns a step that deletes the Ledger with the given id. Its result is the deleted instance.
 func LedgerDelete(id string) txn.TypedStep[*Ledger] {
-	return txn.NewStep(LedgerConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Ledger { return new(Ledger) })
+	return rkcyimpl.NewStep(LedgerConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Ledger { return new(Ledger) })
 }
 
 // LedgerCalls calls the commands of Ledger instances within a function.
@@ -652,10 +651,10 @@ func (c LedgerCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 type LedgerHandler interface {
 }
 
-// NewLedger returns the Concern's definition, with the default mapping and the methods of h.
+// NewLedger returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewLedger(h LedgerHandler) concern.Definition {
-	d := concern.Definition{
+func NewLedger(h LedgerHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    LedgerConcern,
 		New:     func() proto.Message { return new(Ledger) },
 		KeyOf:   func(m proto.Message) string { return m.(*Ledger).GetId() },
@@ -686,13 +685,13 @@ func NewLedger(h LedgerHandler) concern.Definition {
 }
 
 // LedgerMapping returns the storage mapping between Ledger and table ledger.
-func LedgerMapping() storage.Mapping {
+func LedgerMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Ledger) }
 	codec := column.NewCodec(newMessage, 1, 2)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: LedgerConcern,
 		Table:   "ledger",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "entry", Type: column.Text, NotNull: true},
 		},
@@ -709,8 +708,8 @@ const SettingConcern = "setting"
 
 // NewSettingConfig returns the config Concern's definition. If validate is not nil, it can reject
 // an instance before it is published.
-func NewSettingConfig(validate func(*Setting) error) concern.ConfigDefinition {
-	d := concern.ConfigDefinition{
+func NewSettingConfig(validate func(*Setting) error) rkcyimpl.ConfigConcern {
+	d := rkcyimpl.ConfigConcern{
 		Name:  SettingConcern,
 		New:   func() proto.Message { return new(Setting) },
 		KeyOf: func(m proto.Message) string { return m.(*Setting).GetId() },
@@ -724,7 +723,7 @@ func NewSettingConfig(validate func(*Setting) error) concern.ConfigDefinition {
 // SettingOf returns the Setting with the given id, as published when the current batch began.
 // ok is false if there is no such instance.
 func SettingOf(ctx concern.Context, id string) (found *Setting, ok bool) {
-	return concern.ConfigOf[*Setting](ctx, SettingConcern, id)
+	return rkcyimpl.ConfigOf[*Setting](ctx, SettingConcern, id)
 }
 
 // OfficeShowProfile returns a step that calls the function ShowProfile.
@@ -839,7 +838,7 @@ func (*officeEdge) stepReadNote(in *Ref) (none txn.TypedStep[*Note], _ error) {
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return NoteRead(in.GetId()).AsCaller(), nil
+	return rkcyimpl.NewStep(NoteConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Note { return new(Note) }).AsCaller(), nil
 }
 
 func (s *officeEdge) UpdateNote(ctx context.Context, in *UpdateNoteRequest) (*Note, error) {
@@ -865,7 +864,7 @@ func (*officeEdge) stepDeleteNote(in *Ref) (none txn.TypedStep[*Note], _ error) 
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return NoteDelete(in.GetId()).AsCaller(), nil
+	return rkcyimpl.NewStep(NoteConcern, in.GetId(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Note { return new(Note) }).AsCaller(), nil
 }
 
 func (s *officeEdge) ReadSalary(ctx context.Context, in *Ref) (*Text, error) {
@@ -876,7 +875,7 @@ func (*officeEdge) stepReadSalary(in *Ref) (none txn.TypedStep[*Text], _ error) 
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return ProfileSalary(in.GetId(), rkcyimpl.Payload(new(Text), in)).AsCaller(), nil
+	return rkcyimpl.NewStep(ProfileConcern, in.GetId(), "Salary", v1.Access_ACCESS_READ, rkcyimpl.Payload(new(Text), in), func() *Text { return new(Text) }).AsCaller(), nil
 }
 
 func (s *officeEdge) ShowProfile(ctx context.Context, in *Ref) (*Profile, error) {

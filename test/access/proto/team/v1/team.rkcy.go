@@ -8,9 +8,8 @@ import (
 	_ "embed"
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
+	column "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/column"
 	service "github.com/rocketcycle/rocketcycle/pkg/service"
-	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
-	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	grpc "google.golang.org/grpc"
@@ -22,33 +21,33 @@ const OrgConcern = "org"
 
 // OrgCreate returns a step that creates in. Its result is the new instance.
 func OrgCreate(in *Org) txn.TypedStep[*Org] {
-	return txn.NewStep(OrgConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Org { return new(Org) })
+	return rkcyimpl.NewStep(OrgConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Org { return new(Org) })
 }
 
 // OrgRead returns a step that reads the Org with the given id.
 func OrgRead(id string) txn.TypedStep[*Org] {
-	return txn.NewStep(OrgConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Org { return new(Org) })
+	return rkcyimpl.NewStep(OrgConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Org { return new(Org) })
 }
 
 // OrgUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Org.
 func OrgUpdate(in *Org, paths ...string) txn.TypedStep[*Org] {
-	return txn.NewStep(OrgConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Org { return new(Org) })
+	return rkcyimpl.NewStep(OrgConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Org { return new(Org) })
 }
 
 // OrgUpsert returns a step that creates in if it does not exist, and is otherwise like OrgUpdate.
 func OrgUpsert(in *Org, paths ...string) txn.TypedStep[*Org] {
-	return txn.NewStep(OrgConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Org { return new(Org) })
+	return rkcyimpl.NewStep(OrgConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Org { return new(Org) })
 }
 
 // OrgEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func OrgEnsure(in *Org) txn.TypedStep[*Org] {
-	return txn.NewStep(OrgConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Org { return new(Org) })
+	return rkcyimpl.NewStep(OrgConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Org { return new(Org) })
 }
 
 // OrgDelete returns a step that deletes the Org with the given id. Its result is the deleted instance.
 func OrgDelete(id string) txn.TypedStep[*Org] {
-	return txn.NewStep(OrgConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Org { return new(Org) })
+	return rkcyimpl.NewStep(OrgConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Org { return new(Org) })
 }
 
 // OrgCalls calls the commands of Org instances within a function.
@@ -108,10 +107,10 @@ func (c OrgCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 type OrgHandler interface {
 }
 
-// NewOrg returns the Concern's definition, with the default mapping and the methods of h.
+// NewOrg returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewOrg(h OrgHandler) concern.Definition {
-	d := concern.Definition{
+func NewOrg(h OrgHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    OrgConcern,
 		New:     func() proto.Message { return new(Org) },
 		KeyOf:   func(m proto.Message) string { return m.(*Org).GetId() },
@@ -142,13 +141,13 @@ func NewOrg(h OrgHandler) concern.Definition {
 }
 
 // OrgMapping returns the storage mapping between Org and table org.
-func OrgMapping() storage.Mapping {
+func OrgMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Org) }
 	codec := column.NewCodec(newMessage, 1, 2)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: OrgConcern,
 		Table:   "org",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "name", Type: column.Text, NotNull: true},
 		},
@@ -167,7 +166,7 @@ type MemberKey struct {
 	User string // column "user"
 }
 
-// String returns the key as it appears in the field id, in steps and in tools.
+// String returns the key as it appears in the field id and in tools.
 func (k MemberKey) String() string {
 	return txn.JoinKey(k.Org, k.User)
 }
@@ -191,33 +190,33 @@ func (x *Member) Key() MemberKey {
 
 // MemberCreate returns a step that creates in. Its result is the new instance.
 func MemberCreate(in *Member) txn.TypedStep[*Member] {
-	return txn.NewStep(MemberConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Member { return new(Member) })
+	return rkcyimpl.NewStep(MemberConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Member { return new(Member) })
 }
 
 // MemberRead returns a step that reads the Member with the given id.
-func MemberRead(id string) txn.TypedStep[*Member] {
-	return txn.NewStep(MemberConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Member { return new(Member) })
+func MemberRead(id MemberKey) txn.TypedStep[*Member] {
+	return rkcyimpl.NewStep(MemberConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Member { return new(Member) })
 }
 
 // MemberUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Member.
 func MemberUpdate(in *Member, paths ...string) txn.TypedStep[*Member] {
-	return txn.NewStep(MemberConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Member { return new(Member) })
+	return rkcyimpl.NewStep(MemberConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Member { return new(Member) })
 }
 
 // MemberUpsert returns a step that creates in if it does not exist, and is otherwise like MemberUpdate.
 func MemberUpsert(in *Member, paths ...string) txn.TypedStep[*Member] {
-	return txn.NewStep(MemberConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Member { return new(Member) })
+	return rkcyimpl.NewStep(MemberConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Member { return new(Member) })
 }
 
 // MemberEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func MemberEnsure(in *Member) txn.TypedStep[*Member] {
-	return txn.NewStep(MemberConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Member { return new(Member) })
+	return rkcyimpl.NewStep(MemberConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Member { return new(Member) })
 }
 
 // MemberDelete returns a step that deletes the Member with the given id. Its result is the deleted instance.
-func MemberDelete(id string) txn.TypedStep[*Member] {
-	return txn.NewStep(MemberConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Member { return new(Member) })
+func MemberDelete(id MemberKey) txn.TypedStep[*Member] {
+	return rkcyimpl.NewStep(MemberConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Member { return new(Member) })
 }
 
 // MemberCalls calls the commands of Member instances within a function.
@@ -243,7 +242,7 @@ func (c MemberCalls) Create(in *Member) txn.Future[*Member] {
 
 // Read calls the step MemberRead.
 func (c MemberCalls) Read(id MemberKey) txn.Future[*Member] {
-	return txn.Call(c.tx, MemberRead(id.String()))
+	return txn.Call(c.tx, MemberRead(id))
 }
 
 // Update calls the step MemberUpdate.
@@ -263,7 +262,7 @@ func (c MemberCalls) Ensure(in *Member) txn.Future[*Member] {
 
 // Delete calls the step MemberDelete.
 func (c MemberCalls) Delete(id MemberKey) txn.Future[*Member] {
-	return txn.Call(c.tx, MemberDelete(id.String()))
+	return txn.Call(c.tx, MemberDelete(id))
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Member; see txn.ScheduleCall.
@@ -280,8 +279,10 @@ var index_member_of_org = column.NewIndex(new(Member), 0)
 
 // OfOrg returns the Member instances with the given org, ordered by key.
 func (c MemberCalls) OfOrg(org string) concern.Range[MemberKey, *Member, string] {
-	return concern.NewRange[string](c.tx, concern.Source[MemberKey, *Member]{
-		Concern: MemberConcern, Index: "member_of_org", Read: MemberRead, KeyOf: (*Member).GetId, Sorter: index_member_of_org, Parse: ParseMemberKey,
+	return rkcyimpl.NewRange[string](c.tx, rkcyimpl.Source[MemberKey, *Member]{
+		Concern: MemberConcern, Index: "member_of_org", Read: func(key string) txn.TypedStep[*Member] {
+			return rkcyimpl.NewStep(MemberConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Member { return new(Member) })
+		}, KeyOf: (*Member).GetId, Sorter: index_member_of_org, Parse: ParseMemberKey,
 	}, index_member_of_org.ValueOf(org))
 }
 
@@ -290,8 +291,10 @@ var index_member_admins = column.NewIndex(new(Member), 1)
 // Admins returns the Member instances with the given org, ordered by key.
 // The index contains only the instances where role = ADMIN.
 func (c MemberCalls) Admins(org string) concern.Range[MemberKey, *Member, string] {
-	return concern.NewRange[string](c.tx, concern.Source[MemberKey, *Member]{
-		Concern: MemberConcern, Index: "member_admins", Read: MemberRead, KeyOf: (*Member).GetId, Sorter: index_member_admins, Parse: ParseMemberKey,
+	return rkcyimpl.NewRange[string](c.tx, rkcyimpl.Source[MemberKey, *Member]{
+		Concern: MemberConcern, Index: "member_admins", Read: func(key string) txn.TypedStep[*Member] {
+			return rkcyimpl.NewStep(MemberConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Member { return new(Member) })
+		}, KeyOf: (*Member).GetId, Sorter: index_member_admins, Parse: ParseMemberKey,
 	}, index_member_admins.ValueOf(org))
 }
 
@@ -303,15 +306,15 @@ func (c MemberCalls) Admins(org string) concern.Range[MemberKey, *Member, string
 type MemberHandler interface {
 }
 
-// NewMember returns the Concern's definition, with the default mapping and the methods of h.
+// NewMember returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewMember(h MemberHandler) concern.Definition {
-	d := concern.Definition{
+func NewMember(h MemberHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    MemberConcern,
 		New:     func() proto.Message { return new(Member) },
 		KeyOf:   func(m proto.Message) string { return m.(*Member).GetId() },
 		Mapping: MemberMapping(),
-		Indexes: []concern.Index{
+		Indexes: []rkcyimpl.Index{
 			{Name: "member_of_org", Value: index_member_of_org.Value, Order: index_member_of_org.Order, Layout: index_member_of_org.Layout(), Inputs: index_member_of_org.Inputs},
 			{Name: "member_admins", Value: index_member_admins.Value, Order: index_member_admins.Order, Layout: index_member_admins.Layout(), Inputs: index_member_admins.Inputs},
 		},
@@ -345,13 +348,13 @@ func NewMember(h MemberHandler) concern.Definition {
 }
 
 // MemberMapping returns the storage mapping between Member and table member.
-func MemberMapping() storage.Mapping {
+func MemberMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Member) }
 	codec := column.NewCodec(newMessage, 1, 2, 3)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: MemberConcern,
 		Table:   "member",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "org", Type: column.Text, Key: true, Text: true},
 			{Name: "user", Type: column.Text, Key: true, Text: true},
 			{Name: "role", Type: column.Integer, NotNull: true},
@@ -371,33 +374,33 @@ const InvitationConcern = "invitation"
 
 // InvitationCreate returns a step that creates in. Its result is the new instance.
 func InvitationCreate(in *Invitation) txn.TypedStep[*Invitation] {
-	return txn.NewStep(InvitationConcern, in.GetCode(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Invitation { return new(Invitation) })
+	return rkcyimpl.NewStep(InvitationConcern, in.GetCode(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Invitation { return new(Invitation) })
 }
 
 // InvitationRead returns a step that reads the Invitation with the given code.
 func InvitationRead(id string) txn.TypedStep[*Invitation] {
-	return txn.NewStep(InvitationConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Invitation { return new(Invitation) })
+	return rkcyimpl.NewStep(InvitationConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Invitation { return new(Invitation) })
 }
 
 // InvitationUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Invitation.
 func InvitationUpdate(in *Invitation, paths ...string) txn.TypedStep[*Invitation] {
-	return txn.NewStep(InvitationConcern, in.GetCode(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Invitation { return new(Invitation) })
+	return rkcyimpl.NewStep(InvitationConcern, in.GetCode(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Invitation { return new(Invitation) })
 }
 
 // InvitationUpsert returns a step that creates in if it does not exist, and is otherwise like InvitationUpdate.
 func InvitationUpsert(in *Invitation, paths ...string) txn.TypedStep[*Invitation] {
-	return txn.NewStep(InvitationConcern, in.GetCode(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Invitation { return new(Invitation) })
+	return rkcyimpl.NewStep(InvitationConcern, in.GetCode(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Invitation { return new(Invitation) })
 }
 
 // InvitationEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func InvitationEnsure(in *Invitation) txn.TypedStep[*Invitation] {
-	return txn.NewStep(InvitationConcern, in.GetCode(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Invitation { return new(Invitation) })
+	return rkcyimpl.NewStep(InvitationConcern, in.GetCode(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Invitation { return new(Invitation) })
 }
 
 // InvitationDelete returns a step that deletes the Invitation with the given code. Its result is the deleted instance.
 func InvitationDelete(id string) txn.TypedStep[*Invitation] {
-	return txn.NewStep(InvitationConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Invitation { return new(Invitation) })
+	return rkcyimpl.NewStep(InvitationConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Invitation { return new(Invitation) })
 }
 
 // InvitationCalls calls the commands of Invitation instances within a function.
@@ -457,10 +460,10 @@ func (c InvitationCalls) CancelCall(id string, name string) txn.Future[*v1.Empty
 type InvitationHandler interface {
 }
 
-// NewInvitation returns the Concern's definition, with the default mapping and the methods of h.
+// NewInvitation returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewInvitation(h InvitationHandler) concern.Definition {
-	d := concern.Definition{
+func NewInvitation(h InvitationHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    InvitationConcern,
 		New:     func() proto.Message { return new(Invitation) },
 		KeyOf:   func(m proto.Message) string { return m.(*Invitation).GetCode() },
@@ -492,13 +495,13 @@ func NewInvitation(h InvitationHandler) concern.Definition {
 }
 
 // InvitationMapping returns the storage mapping between Invitation and table invitation.
-func InvitationMapping() storage.Mapping {
+func InvitationMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Invitation) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: InvitationConcern,
 		Table:   "invitation",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "code", Type: column.Text, Key: true},
 			{Name: "org", Type: column.Text, NotNull: true},
 			{Name: "role", Type: column.Integer, NotNull: true},
@@ -526,7 +529,7 @@ type DocKey struct {
 	Name string // column "name"
 }
 
-// String returns the key as it appears in the field id, in steps and in tools.
+// String returns the key as it appears in the field id and in tools.
 func (k DocKey) String() string {
 	return txn.JoinKey(k.Org, k.Name)
 }
@@ -550,45 +553,45 @@ func (x *Doc) Key() DocKey {
 
 // DocCreate returns a step that creates in. Its result is the new instance.
 func DocCreate(in *Doc) txn.TypedStep[*Doc] {
-	return txn.NewStep(DocConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Doc { return new(Doc) })
+	return rkcyimpl.NewStep(DocConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Doc { return new(Doc) })
 }
 
 // DocRead returns a step that reads the Doc with the given id.
-func DocRead(id string) txn.TypedStep[*Doc] {
-	return txn.NewStep(DocConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Doc { return new(Doc) })
+func DocRead(id DocKey) txn.TypedStep[*Doc] {
+	return rkcyimpl.NewStep(DocConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Doc { return new(Doc) })
 }
 
 // DocUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Doc.
 func DocUpdate(in *Doc, paths ...string) txn.TypedStep[*Doc] {
-	return txn.NewStep(DocConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Doc { return new(Doc) })
+	return rkcyimpl.NewStep(DocConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Doc { return new(Doc) })
 }
 
 // DocUpsert returns a step that creates in if it does not exist, and is otherwise like DocUpdate.
 func DocUpsert(in *Doc, paths ...string) txn.TypedStep[*Doc] {
-	return txn.NewStep(DocConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Doc { return new(Doc) })
+	return rkcyimpl.NewStep(DocConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Doc { return new(Doc) })
 }
 
 // DocEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func DocEnsure(in *Doc) txn.TypedStep[*Doc] {
-	return txn.NewStep(DocConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Doc { return new(Doc) })
+	return rkcyimpl.NewStep(DocConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Doc { return new(Doc) })
 }
 
 // DocDelete returns a step that deletes the Doc with the given id. Its result is the deleted instance.
-func DocDelete(id string) txn.TypedStep[*Doc] {
-	return txn.NewStep(DocConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Doc { return new(Doc) })
+func DocDelete(id DocKey) txn.TypedStep[*Doc] {
+	return rkcyimpl.NewStep(DocConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Doc { return new(Doc) })
 }
 
 // DocQuote returns a step that runs Quote on the Doc with the given id.
 //
 // Fails with an error that quotes the text.
-func DocQuote(id string, in *Ref) txn.TypedStep[*Doc] {
-	return txn.NewStep(DocConcern, id, "Quote", v1.Access_ACCESS_WRITE, in, func() *Doc { return new(Doc) })
+func DocQuote(id DocKey, in *Ref) txn.TypedStep[*Doc] {
+	return rkcyimpl.NewStep(DocConcern, id.String(), "Quote", v1.Access_ACCESS_WRITE, in, func() *Doc { return new(Doc) })
 }
 
 // DocMail returns a step that runs Mail on the Doc with the given id.
-func DocMail(id string, in *Ref) txn.TypedStep[*Ref] {
-	return txn.NewStep(DocConcern, id, "Mail", v1.Access_ACCESS_WRITE, in, func() *Ref { return new(Ref) }).WithoutCompensation().External()
+func DocMail(id DocKey, in *Ref) txn.TypedStep[*Ref] {
+	return rkcyimpl.AsExternal(rkcyimpl.NewStep(DocConcern, id.String(), "Mail", v1.Access_ACCESS_WRITE, in, func() *Ref { return new(Ref) }).WithoutCompensation())
 }
 
 // DocCalls calls the commands of Doc instances within a function.
@@ -607,7 +610,7 @@ func (c DocCalls) Create(in *Doc) txn.Future[*Doc] {
 
 // Read calls the step DocRead.
 func (c DocCalls) Read(id DocKey) txn.Future[*Doc] {
-	return txn.Call(c.tx, DocRead(id.String()))
+	return txn.Call(c.tx, DocRead(id))
 }
 
 // Update calls the step DocUpdate.
@@ -627,7 +630,7 @@ func (c DocCalls) Ensure(in *Doc) txn.Future[*Doc] {
 
 // Delete calls the step DocDelete.
 func (c DocCalls) Delete(id DocKey) txn.Future[*Doc] {
-	return txn.Call(c.tx, DocDelete(id.String()))
+	return txn.Call(c.tx, DocDelete(id))
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Doc; see txn.ScheduleCall.
@@ -644,12 +647,12 @@ func (c DocCalls) CancelCall(id DocKey, name string) txn.Future[*v1.Empty] {
 //
 // Fails with an error that quotes the text.
 func (c DocCalls) Quote(id DocKey, in *Ref) txn.Future[*Doc] {
-	return txn.Call(c.tx, DocQuote(id.String(), in))
+	return txn.Call(c.tx, DocQuote(id, in))
 }
 
 // Mail calls the step DocMail.
 func (c DocCalls) Mail(id DocKey, in *Ref) txn.Future[*Ref] {
-	return txn.Call(c.tx, DocMail(id.String(), in))
+	return txn.Call(c.tx, DocMail(id, in))
 }
 
 // DocHandler implements the Concern's commands. Its methods are called concurrently for different
@@ -670,18 +673,18 @@ type DocHandler interface {
 	Mail(ctx concern.Call, d *Doc, in *Ref) (*Ref, error)
 }
 
-// NewDoc returns the Concern's definition, with the default mapping and the methods of h.
+// NewDoc returns the Concern's definition, with the methods of h.
 // It panics if h is nil, or if a validation method has the wrong signature.
-func NewDoc(h DocHandler) concern.Definition {
+func NewDoc(h DocHandler) rkcyimpl.Concern {
 	if h == nil {
 		panic("NewDoc: the handler is nil")
 	}
-	d := concern.Definition{
+	d := rkcyimpl.Concern{
 		Name:    DocConcern,
 		New:     func() proto.Message { return new(Doc) },
 		KeyOf:   func(m proto.Message) string { return m.(*Doc).GetId() },
 		Mapping: DocMapping(),
-		Commands: []concern.Command{
+		Commands: []rkcyimpl.Command{
 			{
 				Name:       "Quote",
 				NewPayload: func() proto.Message { return new(Ref) },
@@ -694,7 +697,7 @@ func NewDoc(h DocHandler) concern.Definition {
 				Name:       "Mail",
 				NewPayload: func() proto.Message { return new(Ref) },
 				NewResult:  func() proto.Message { return new(Ref) },
-				External: &concern.External{
+				External: &rkcyimpl.External{
 					Call: func(ctx concern.Call, instance, payload proto.Message) (proto.Message, error) {
 						return h.Mail(ctx, instance.(*Doc), payload.(*Ref))
 					},
@@ -734,13 +737,13 @@ func NewDoc(h DocHandler) concern.Definition {
 }
 
 // DocMapping returns the storage mapping between Doc and table doc.
-func DocMapping() storage.Mapping {
+func DocMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Doc) }
 	codec := column.NewCodec(newMessage, 1, 2, 3)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: DocConcern,
 		Table:   "doc",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "org", Type: column.Text, Key: true, Text: true},
 			{Name: "name", Type: column.Text, Key: true, Text: true},
 			{Name: "text", Type: column.Text, NotNull: true},
@@ -763,7 +766,7 @@ type TaskKey struct {
 	Org  string // column "org"
 }
 
-// String returns the key as it appears in the field id, in steps and in tools.
+// String returns the key as it appears in the field id and in tools.
 func (k TaskKey) String() string {
 	return txn.JoinKey(k.Name, k.Org)
 }
@@ -787,33 +790,33 @@ func (x *Task) Key() TaskKey {
 
 // TaskCreate returns a step that creates in. Its result is the new instance.
 func TaskCreate(in *Task) txn.TypedStep[*Task] {
-	return txn.NewStep(TaskConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Task { return new(Task) })
+	return rkcyimpl.NewStep(TaskConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Task { return new(Task) })
 }
 
 // TaskRead returns a step that reads the Task with the given id.
-func TaskRead(id string) txn.TypedStep[*Task] {
-	return txn.NewStep(TaskConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Task { return new(Task) })
+func TaskRead(id TaskKey) txn.TypedStep[*Task] {
+	return rkcyimpl.NewStep(TaskConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Task { return new(Task) })
 }
 
 // TaskUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Task.
 func TaskUpdate(in *Task, paths ...string) txn.TypedStep[*Task] {
-	return txn.NewStep(TaskConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Task { return new(Task) })
+	return rkcyimpl.NewStep(TaskConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Task { return new(Task) })
 }
 
 // TaskUpsert returns a step that creates in if it does not exist, and is otherwise like TaskUpdate.
 func TaskUpsert(in *Task, paths ...string) txn.TypedStep[*Task] {
-	return txn.NewStep(TaskConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Task { return new(Task) })
+	return rkcyimpl.NewStep(TaskConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Task { return new(Task) })
 }
 
 // TaskEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func TaskEnsure(in *Task) txn.TypedStep[*Task] {
-	return txn.NewStep(TaskConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Task { return new(Task) })
+	return rkcyimpl.NewStep(TaskConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Task { return new(Task) })
 }
 
 // TaskDelete returns a step that deletes the Task with the given id. Its result is the deleted instance.
-func TaskDelete(id string) txn.TypedStep[*Task] {
-	return txn.NewStep(TaskConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Task { return new(Task) })
+func TaskDelete(id TaskKey) txn.TypedStep[*Task] {
+	return rkcyimpl.NewStep(TaskConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Task { return new(Task) })
 }
 
 // TaskCalls calls the commands of Task instances within a function.
@@ -832,7 +835,7 @@ func (c TaskCalls) Create(in *Task) txn.Future[*Task] {
 
 // Read calls the step TaskRead.
 func (c TaskCalls) Read(id TaskKey) txn.Future[*Task] {
-	return txn.Call(c.tx, TaskRead(id.String()))
+	return txn.Call(c.tx, TaskRead(id))
 }
 
 // Update calls the step TaskUpdate.
@@ -852,7 +855,7 @@ func (c TaskCalls) Ensure(in *Task) txn.Future[*Task] {
 
 // Delete calls the step TaskDelete.
 func (c TaskCalls) Delete(id TaskKey) txn.Future[*Task] {
-	return txn.Call(c.tx, TaskDelete(id.String()))
+	return txn.Call(c.tx, TaskDelete(id))
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Task; see txn.ScheduleCall.
@@ -869,8 +872,10 @@ var index_task_of_org = column.NewIndex(new(Task), 0)
 
 // OfOrg returns the Task instances with the given org, ordered by key.
 func (c TaskCalls) OfOrg(org string) concern.Range[TaskKey, *Task, string] {
-	return concern.NewRange[string](c.tx, concern.Source[TaskKey, *Task]{
-		Concern: TaskConcern, Index: "task_of_org", Read: TaskRead, KeyOf: (*Task).GetId, Sorter: index_task_of_org, Parse: ParseTaskKey,
+	return rkcyimpl.NewRange[string](c.tx, rkcyimpl.Source[TaskKey, *Task]{
+		Concern: TaskConcern, Index: "task_of_org", Read: func(key string) txn.TypedStep[*Task] {
+			return rkcyimpl.NewStep(TaskConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Task { return new(Task) })
+		}, KeyOf: (*Task).GetId, Sorter: index_task_of_org, Parse: ParseTaskKey,
 	}, index_task_of_org.ValueOf(org))
 }
 
@@ -882,15 +887,15 @@ func (c TaskCalls) OfOrg(org string) concern.Range[TaskKey, *Task, string] {
 type TaskHandler interface {
 }
 
-// NewTask returns the Concern's definition, with the default mapping and the methods of h.
+// NewTask returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewTask(h TaskHandler) concern.Definition {
-	d := concern.Definition{
+func NewTask(h TaskHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    TaskConcern,
 		New:     func() proto.Message { return new(Task) },
 		KeyOf:   func(m proto.Message) string { return m.(*Task).GetId() },
 		Mapping: TaskMapping(),
-		Indexes: []concern.Index{
+		Indexes: []rkcyimpl.Index{
 			{Name: "task_of_org", Value: index_task_of_org.Value, Order: index_task_of_org.Order, Layout: index_task_of_org.Layout(), Inputs: index_task_of_org.Inputs},
 		},
 		Fit: column.Fit(new(Task)),
@@ -923,13 +928,13 @@ func NewTask(h TaskHandler) concern.Definition {
 }
 
 // TaskMapping returns the storage mapping between Task and table task.
-func TaskMapping() storage.Mapping {
+func TaskMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Task) }
 	codec := column.NewCodec(newMessage, 1)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: TaskConcern,
 		Table:   "task",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "name", Type: column.Text, Key: true, Text: true},
 			{Name: "org", Type: column.Text, Key: true, Text: true},
 		},
@@ -946,33 +951,33 @@ const InvoiceConcern = "invoice"
 
 // InvoiceCreate returns a step that creates in. Its result is the new instance.
 func InvoiceCreate(in *Invoice) txn.TypedStep[*Invoice] {
-	return txn.NewStep(InvoiceConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Invoice { return new(Invoice) })
+	return rkcyimpl.NewStep(InvoiceConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Invoice { return new(Invoice) })
 }
 
 // InvoiceRead returns a step that reads the Invoice with the given id.
 func InvoiceRead(id string) txn.TypedStep[*Invoice] {
-	return txn.NewStep(InvoiceConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Invoice { return new(Invoice) })
+	return rkcyimpl.NewStep(InvoiceConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Invoice { return new(Invoice) })
 }
 
 // InvoiceUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Invoice.
 func InvoiceUpdate(in *Invoice, paths ...string) txn.TypedStep[*Invoice] {
-	return txn.NewStep(InvoiceConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Invoice { return new(Invoice) })
+	return rkcyimpl.NewStep(InvoiceConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Invoice { return new(Invoice) })
 }
 
 // InvoiceUpsert returns a step that creates in if it does not exist, and is otherwise like InvoiceUpdate.
 func InvoiceUpsert(in *Invoice, paths ...string) txn.TypedStep[*Invoice] {
-	return txn.NewStep(InvoiceConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Invoice { return new(Invoice) })
+	return rkcyimpl.NewStep(InvoiceConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Invoice { return new(Invoice) })
 }
 
 // InvoiceEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func InvoiceEnsure(in *Invoice) txn.TypedStep[*Invoice] {
-	return txn.NewStep(InvoiceConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Invoice { return new(Invoice) })
+	return rkcyimpl.NewStep(InvoiceConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Invoice { return new(Invoice) })
 }
 
 // InvoiceDelete returns a step that deletes the Invoice with the given id. Its result is the deleted instance.
 func InvoiceDelete(id string) txn.TypedStep[*Invoice] {
-	return txn.NewStep(InvoiceConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Invoice { return new(Invoice) })
+	return rkcyimpl.NewStep(InvoiceConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Invoice { return new(Invoice) })
 }
 
 // InvoiceCalls calls the commands of Invoice instances within a function.
@@ -1032,10 +1037,10 @@ func (c InvoiceCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 type InvoiceHandler interface {
 }
 
-// NewInvoice returns the Concern's definition, with the default mapping and the methods of h.
+// NewInvoice returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewInvoice(h InvoiceHandler) concern.Definition {
-	d := concern.Definition{
+func NewInvoice(h InvoiceHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    InvoiceConcern,
 		New:     func() proto.Message { return new(Invoice) },
 		KeyOf:   func(m proto.Message) string { return m.(*Invoice).GetId() },
@@ -1067,13 +1072,13 @@ func NewInvoice(h InvoiceHandler) concern.Definition {
 }
 
 // InvoiceMapping returns the storage mapping between Invoice and table invoice.
-func InvoiceMapping() storage.Mapping {
+func InvoiceMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Invoice) }
 	codec := column.NewCodec(newMessage, 1, 2, 3)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: InvoiceConcern,
 		Table:   "invoice",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "org", Type: column.Text, NotNull: true},
 			{Name: "text", Type: column.Text, NotNull: true},
@@ -1301,7 +1306,7 @@ func (*teamEdge) stepReadInvoice(in *Ref) (none txn.TypedStep[*Invoice], _ error
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return InvoiceRead(in.GetId()).AsCaller(), nil
+	return rkcyimpl.NewStep(InvoiceConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Invoice { return new(Invoice) }).AsCaller(), nil
 }
 
 func (s *teamEdge) Gather(ctx context.Context, in *Ref) (*Folder, error) {

@@ -7,9 +7,8 @@ import (
 	context "context"
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
+	column "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/column"
 	service "github.com/rocketcycle/rocketcycle/pkg/service"
-	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
-	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	grpc "google.golang.org/grpc"
@@ -24,33 +23,33 @@ const AccountConcern = "account"
 
 // AccountCreate returns a step that creates in. Its result is the new instance.
 func AccountCreate(in *Account) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
 }
 
 // AccountRead returns a step that reads the Account with the given id.
 func AccountRead(id string) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Account { return new(Account) })
 }
 
 // AccountUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Account.
 func AccountUpdate(in *Account, paths ...string) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Account { return new(Account) })
 }
 
 // AccountUpsert returns a step that creates in if it does not exist, and is otherwise like AccountUpdate.
 func AccountUpsert(in *Account, paths ...string) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Account { return new(Account) })
 }
 
 // AccountEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func AccountEnsure(in *Account) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
 }
 
 // AccountDelete returns a step that deletes the Account with the given id. Its result is the deleted instance.
 func AccountDelete(id string) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Account { return new(Account) })
 }
 
 // AccountCalls calls the commands of Account instances within a function.
@@ -106,7 +105,7 @@ var index_account_by_balance = column.NewIndex(new(Account), 0)
 
 // ByBalance returns the Account instances with the given branch, ordered by balance, then by key.
 func (c AccountCalls) ByBalance(branch int32) concern.Range[string, *Account, int64] {
-	return concern.NewRange[int64](c.tx, concern.Source[string, *Account]{
+	return rkcyimpl.NewRange[int64](c.tx, rkcyimpl.Source[string, *Account]{
 		Concern: AccountConcern, Index: "account_by_balance", Read: AccountRead, KeyOf: (*Account).GetId, Sorter: index_account_by_balance,
 	}, index_account_by_balance.ValueOf(branch))
 }
@@ -119,15 +118,15 @@ func (c AccountCalls) ByBalance(branch int32) concern.Range[string, *Account, in
 type AccountHandler interface {
 }
 
-// NewAccount returns the Concern's definition, with the default mapping and the methods of h.
+// NewAccount returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewAccount(h AccountHandler) concern.Definition {
-	d := concern.Definition{
+func NewAccount(h AccountHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    AccountConcern,
 		New:     func() proto.Message { return new(Account) },
 		KeyOf:   func(m proto.Message) string { return m.(*Account).GetId() },
 		Mapping: AccountMapping(),
-		Indexes: []concern.Index{
+		Indexes: []rkcyimpl.Index{
 			{Name: "account_by_balance", Value: index_account_by_balance.Value, Order: index_account_by_balance.Order, Layout: index_account_by_balance.Layout(), Inputs: index_account_by_balance.Inputs},
 		},
 	}
@@ -156,13 +155,13 @@ func NewAccount(h AccountHandler) concern.Definition {
 }
 
 // AccountMapping returns the storage mapping between Account and table account.
-func AccountMapping() storage.Mapping {
+func AccountMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Account) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: AccountConcern,
 		Table:   "account",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "branch", Type: column.Integer, NotNull: true},
 			{Name: "balance", Type: column.Bigint, NotNull: true},

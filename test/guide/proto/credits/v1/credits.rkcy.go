@@ -7,9 +7,8 @@ import (
 	context "context"
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
+	column "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/column"
 	service "github.com/rocketcycle/rocketcycle/pkg/service"
-	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
-	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	grpc "google.golang.org/grpc"
@@ -22,43 +21,43 @@ const AccountConcern = "account"
 
 // AccountCreate returns a step that creates in. Its result is the new instance.
 func AccountCreate(in *Account) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
 }
 
 // AccountRead returns a step that reads the Account with the given id.
 func AccountRead(id string) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Account { return new(Account) })
 }
 
 // AccountUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Account.
 func AccountUpdate(in *Account, paths ...string) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Account { return new(Account) })
 }
 
 // AccountUpsert returns a step that creates in if it does not exist, and is otherwise like AccountUpdate.
 func AccountUpsert(in *Account, paths ...string) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Account { return new(Account) })
 }
 
 // AccountEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func AccountEnsure(in *Account) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
 }
 
 // AccountDelete returns a step that deletes the Account with the given id. Its result is the deleted instance.
 func AccountDelete(id string) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Account { return new(Account) })
 }
 
 // AccountAdd returns a step that runs Add on the Account with the given id.
 func AccountAdd(id string, in *Amount) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, id, "Add", v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, id, "Add", v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
 }
 
 // AccountPostBalance returns a step that runs PostBalance on the Account with the given id.
 func AccountPostBalance(id string, in *Amount) txn.TypedStep[*emptypb.Empty] {
-	return txn.NewStep(AccountConcern, id, "PostBalance", v1.Access_ACCESS_READ, in, func() *emptypb.Empty { return new(emptypb.Empty) }).External()
+	return rkcyimpl.AsExternal(rkcyimpl.NewStep(AccountConcern, id, "PostBalance", v1.Access_ACCESS_READ, in, func() *emptypb.Empty { return new(emptypb.Empty) }))
 }
 
 // AccountCalls calls the commands of Account instances within a function.
@@ -134,18 +133,18 @@ type AccountHandler interface {
 	PostBalance(ctx concern.Call, a *Account, in *Amount) (*emptypb.Empty, error)
 }
 
-// NewAccount returns the Concern's definition, with the default mapping and the methods of h.
+// NewAccount returns the Concern's definition, with the methods of h.
 // It panics if h is nil, or if a validation method has the wrong signature.
-func NewAccount(h AccountHandler) concern.Definition {
+func NewAccount(h AccountHandler) rkcyimpl.Concern {
 	if h == nil {
 		panic("NewAccount: the handler is nil")
 	}
-	d := concern.Definition{
+	d := rkcyimpl.Concern{
 		Name:    AccountConcern,
 		New:     func() proto.Message { return new(Account) },
 		KeyOf:   func(m proto.Message) string { return m.(*Account).GetId() },
 		Mapping: AccountMapping(),
-		Commands: []concern.Command{
+		Commands: []rkcyimpl.Command{
 			{
 				Name:       "Add",
 				NewPayload: func() proto.Message { return new(Amount) },
@@ -158,7 +157,7 @@ func NewAccount(h AccountHandler) concern.Definition {
 				Name:       "PostBalance",
 				NewPayload: func() proto.Message { return new(Amount) },
 				NewResult:  func() proto.Message { return new(emptypb.Empty) },
-				External: &concern.External{
+				External: &rkcyimpl.External{
 					BestEffort: true,
 					Call: func(ctx concern.Call, instance, payload proto.Message) (proto.Message, error) {
 						return h.PostBalance(ctx, instance.(*Account), payload.(*Amount))
@@ -192,13 +191,13 @@ func NewAccount(h AccountHandler) concern.Definition {
 }
 
 // AccountMapping returns the storage mapping between Account and table account.
-func AccountMapping() storage.Mapping {
+func AccountMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Account) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: AccountConcern,
 		Table:   "account",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "balance", Type: column.Bigint, NotNull: true},
 			{Name: "webhook_url", Type: column.Text, NotNull: true},
@@ -216,33 +215,33 @@ const PaymentEventConcern = "payment_event"
 
 // PaymentEventCreate returns a step that creates in. Its result is the new instance.
 func PaymentEventCreate(in *PaymentEvent) txn.TypedStep[*PaymentEvent] {
-	return txn.NewStep(PaymentEventConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *PaymentEvent { return new(PaymentEvent) })
+	return rkcyimpl.NewStep(PaymentEventConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *PaymentEvent { return new(PaymentEvent) })
 }
 
 // PaymentEventRead returns a step that reads the PaymentEvent with the given id.
 func PaymentEventRead(id string) txn.TypedStep[*PaymentEvent] {
-	return txn.NewStep(PaymentEventConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *PaymentEvent { return new(PaymentEvent) })
+	return rkcyimpl.NewStep(PaymentEventConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *PaymentEvent { return new(PaymentEvent) })
 }
 
 // PaymentEventUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated PaymentEvent.
 func PaymentEventUpdate(in *PaymentEvent, paths ...string) txn.TypedStep[*PaymentEvent] {
-	return txn.NewStep(PaymentEventConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *PaymentEvent { return new(PaymentEvent) })
+	return rkcyimpl.NewStep(PaymentEventConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *PaymentEvent { return new(PaymentEvent) })
 }
 
 // PaymentEventUpsert returns a step that creates in if it does not exist, and is otherwise like PaymentEventUpdate.
 func PaymentEventUpsert(in *PaymentEvent, paths ...string) txn.TypedStep[*PaymentEvent] {
-	return txn.NewStep(PaymentEventConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *PaymentEvent { return new(PaymentEvent) })
+	return rkcyimpl.NewStep(PaymentEventConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *PaymentEvent { return new(PaymentEvent) })
 }
 
 // PaymentEventEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func PaymentEventEnsure(in *PaymentEvent) txn.TypedStep[*PaymentEvent] {
-	return txn.NewStep(PaymentEventConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *PaymentEvent { return new(PaymentEvent) })
+	return rkcyimpl.NewStep(PaymentEventConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *PaymentEvent { return new(PaymentEvent) })
 }
 
 // PaymentEventDelete returns a step that deletes the PaymentEvent with the given id. Its result is the deleted instance.
 func PaymentEventDelete(id string) txn.TypedStep[*PaymentEvent] {
-	return txn.NewStep(PaymentEventConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *PaymentEvent { return new(PaymentEvent) })
+	return rkcyimpl.NewStep(PaymentEventConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *PaymentEvent { return new(PaymentEvent) })
 }
 
 // PaymentEventCalls calls the commands of PaymentEvent instances within a function.
@@ -304,10 +303,10 @@ func (c PaymentEventCalls) CancelCall(id string, name string) txn.Future[*v1.Emp
 type PaymentEventHandler interface {
 }
 
-// NewPaymentEvent returns the Concern's definition, with the default mapping and the methods of h.
+// NewPaymentEvent returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewPaymentEvent(h PaymentEventHandler) concern.Definition {
-	d := concern.Definition{
+func NewPaymentEvent(h PaymentEventHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    PaymentEventConcern,
 		New:     func() proto.Message { return new(PaymentEvent) },
 		KeyOf:   func(m proto.Message) string { return m.(*PaymentEvent).GetId() },
@@ -339,13 +338,13 @@ func NewPaymentEvent(h PaymentEventHandler) concern.Definition {
 }
 
 // PaymentEventMapping returns the storage mapping between PaymentEvent and table payment_event.
-func PaymentEventMapping() storage.Mapping {
+func PaymentEventMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(PaymentEvent) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: PaymentEventConcern,
 		Table:   "payment_event",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "account", Type: column.Text, NotNull: true},
 			{Name: "amount", Type: column.Bigint, NotNull: true},
@@ -367,33 +366,33 @@ const StatementConcern = "statement"
 
 // StatementCreate returns a step that creates in. Its result is the new instance.
 func StatementCreate(in *Statement) txn.TypedStep[*Statement] {
-	return txn.NewStep(StatementConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Statement { return new(Statement) })
+	return rkcyimpl.NewStep(StatementConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Statement { return new(Statement) })
 }
 
 // StatementRead returns a step that reads the Statement with the given id.
 func StatementRead(id string) txn.TypedStep[*Statement] {
-	return txn.NewStep(StatementConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Statement { return new(Statement) })
+	return rkcyimpl.NewStep(StatementConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Statement { return new(Statement) })
 }
 
 // StatementUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Statement.
 func StatementUpdate(in *Statement, paths ...string) txn.TypedStep[*Statement] {
-	return txn.NewStep(StatementConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Statement { return new(Statement) })
+	return rkcyimpl.NewStep(StatementConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Statement { return new(Statement) })
 }
 
 // StatementUpsert returns a step that creates in if it does not exist, and is otherwise like StatementUpdate.
 func StatementUpsert(in *Statement, paths ...string) txn.TypedStep[*Statement] {
-	return txn.NewStep(StatementConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Statement { return new(Statement) })
+	return rkcyimpl.NewStep(StatementConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Statement { return new(Statement) })
 }
 
 // StatementEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func StatementEnsure(in *Statement) txn.TypedStep[*Statement] {
-	return txn.NewStep(StatementConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Statement { return new(Statement) })
+	return rkcyimpl.NewStep(StatementConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Statement { return new(Statement) })
 }
 
 // StatementDelete returns a step that deletes the Statement with the given id. Its result is the deleted instance.
 func StatementDelete(id string) txn.TypedStep[*Statement] {
-	return txn.NewStep(StatementConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Statement { return new(Statement) })
+	return rkcyimpl.NewStep(StatementConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Statement { return new(Statement) })
 }
 
 // StatementCalls calls the commands of Statement instances within a function.
@@ -447,7 +446,7 @@ func (c StatementCalls) CancelCall(id string, name string) txn.Future[*v1.Empty]
 
 // ByAccount returns the Statement instances that refer to the given Account, ordered by key.
 func (c StatementCalls) ByAccount(parentKey string) concern.Range[string, *Statement, struct{}] {
-	return concern.NewRange[struct{}](c.tx, concern.Source[string, *Statement]{
+	return rkcyimpl.NewRange[struct{}](c.tx, rkcyimpl.Source[string, *Statement]{
 		Concern: StatementConcern, Index: "statement_by_account", Read: StatementRead, KeyOf: (*Statement).GetId,
 	}, parentKey)
 }
@@ -460,18 +459,18 @@ func (c StatementCalls) ByAccount(parentKey string) concern.Range[string, *State
 type StatementHandler interface {
 }
 
-// NewStatement returns the Concern's definition, with the default mapping and the methods of h.
+// NewStatement returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewStatement(h StatementHandler) concern.Definition {
-	d := concern.Definition{
+func NewStatement(h StatementHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    StatementConcern,
 		New:     func() proto.Message { return new(Statement) },
 		KeyOf:   func(m proto.Message) string { return m.(*Statement).GetId() },
 		Mapping: StatementMapping(),
-		References: []concern.Reference{
+		References: []rkcyimpl.Reference{
 			{Concern: AccountConcern, Key: func(m proto.Message) string { return m.(*Statement).GetAccount() }, Index: "statement_by_account"},
 		},
-		Indexes: []concern.Index{
+		Indexes: []rkcyimpl.Index{
 			{Name: "statement_by_account", Value: func(m proto.Message) string { return m.(*Statement).GetAccount() }, Layout: "refers_to 2",
 				Inputs: rkcyimpl.ReferenceInputs("account")},
 		},
@@ -501,13 +500,13 @@ func NewStatement(h StatementHandler) concern.Definition {
 }
 
 // StatementMapping returns the storage mapping between Statement and table statement.
-func StatementMapping() storage.Mapping {
+func StatementMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Statement) }
 	codec := column.NewCodec(newMessage, 1, 2, 3)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: StatementConcern,
 		Table:   "statement",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "account", Type: column.Text, NotNull: true},
 			{Name: "pdf", Type: column.Bytea, NotNull: true},

@@ -8,9 +8,8 @@ import (
 	_ "embed"
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
+	column "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/column"
 	service "github.com/rocketcycle/rocketcycle/pkg/service"
-	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
-	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	grpc "google.golang.org/grpc"
@@ -23,33 +22,33 @@ const UserAccountConcern = "user_account"
 
 // UserAccountCreate returns a step that creates in. Its result is the new instance.
 func UserAccountCreate(in *UserAccount) txn.TypedStep[*UserAccount] {
-	return txn.NewStep(UserAccountConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *UserAccount { return new(UserAccount) })
+	return rkcyimpl.NewStep(UserAccountConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *UserAccount { return new(UserAccount) })
 }
 
 // UserAccountRead returns a step that reads the UserAccount with the given id.
 func UserAccountRead(id string) txn.TypedStep[*UserAccount] {
-	return txn.NewStep(UserAccountConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *UserAccount { return new(UserAccount) })
+	return rkcyimpl.NewStep(UserAccountConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *UserAccount { return new(UserAccount) })
 }
 
 // UserAccountUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated UserAccount.
 func UserAccountUpdate(in *UserAccount, paths ...string) txn.TypedStep[*UserAccount] {
-	return txn.NewStep(UserAccountConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *UserAccount { return new(UserAccount) })
+	return rkcyimpl.NewStep(UserAccountConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *UserAccount { return new(UserAccount) })
 }
 
 // UserAccountUpsert returns a step that creates in if it does not exist, and is otherwise like UserAccountUpdate.
 func UserAccountUpsert(in *UserAccount, paths ...string) txn.TypedStep[*UserAccount] {
-	return txn.NewStep(UserAccountConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *UserAccount { return new(UserAccount) })
+	return rkcyimpl.NewStep(UserAccountConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *UserAccount { return new(UserAccount) })
 }
 
 // UserAccountEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func UserAccountEnsure(in *UserAccount) txn.TypedStep[*UserAccount] {
-	return txn.NewStep(UserAccountConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *UserAccount { return new(UserAccount) })
+	return rkcyimpl.NewStep(UserAccountConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *UserAccount { return new(UserAccount) })
 }
 
 // UserAccountDelete returns a step that deletes the UserAccount with the given id. Its result is the deleted instance.
 func UserAccountDelete(id string) txn.TypedStep[*UserAccount] {
-	return txn.NewStep(UserAccountConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *UserAccount { return new(UserAccount) })
+	return rkcyimpl.NewStep(UserAccountConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *UserAccount { return new(UserAccount) })
 }
 
 // UserAccountCalls calls the commands of UserAccount instances within a function.
@@ -116,15 +115,15 @@ func (c UserAccountCalls) ReadByName(value string) (*UserAccount, error) {
 type UserAccountHandler interface {
 }
 
-// NewUserAccount returns the Concern's definition, with the default mapping and the methods of h.
+// NewUserAccount returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewUserAccount(h UserAccountHandler) concern.Definition {
-	d := concern.Definition{
+func NewUserAccount(h UserAccountHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    UserAccountConcern,
 		New:     func() proto.Message { return new(UserAccount) },
 		KeyOf:   func(m proto.Message) string { return m.(*UserAccount).GetId() },
 		Mapping: UserAccountMapping(),
-		Unique: []concern.Unique{
+		Unique: []rkcyimpl.Unique{
 			{
 				Field: "name",
 				Index: "user_account_name",
@@ -158,13 +157,13 @@ func NewUserAccount(h UserAccountHandler) concern.Definition {
 }
 
 // UserAccountMapping returns the storage mapping between UserAccount and table user_account.
-func UserAccountMapping() storage.Mapping {
+func UserAccountMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(UserAccount) }
 	codec := column.NewCodec(newMessage, 1, 2, 3)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: UserAccountConcern,
 		Table:   "user_account",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "name", Type: column.Text, NotNull: true},
 			{Name: "password_hash", Type: column.Text, NotNull: true},
@@ -185,33 +184,33 @@ const QuotaConcern = "quota"
 
 // QuotaCreate returns a step that creates in. Its result is the new instance.
 func QuotaCreate(in *Quota) txn.TypedStep[*Quota] {
-	return txn.NewStep(QuotaConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Quota { return new(Quota) })
+	return rkcyimpl.NewStep(QuotaConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Quota { return new(Quota) })
 }
 
 // QuotaRead returns a step that reads the Quota with the given id.
 func QuotaRead(id string) txn.TypedStep[*Quota] {
-	return txn.NewStep(QuotaConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Quota { return new(Quota) })
+	return rkcyimpl.NewStep(QuotaConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Quota { return new(Quota) })
 }
 
 // QuotaUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Quota.
 func QuotaUpdate(in *Quota, paths ...string) txn.TypedStep[*Quota] {
-	return txn.NewStep(QuotaConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Quota { return new(Quota) })
+	return rkcyimpl.NewStep(QuotaConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Quota { return new(Quota) })
 }
 
 // QuotaUpsert returns a step that creates in if it does not exist, and is otherwise like QuotaUpdate.
 func QuotaUpsert(in *Quota, paths ...string) txn.TypedStep[*Quota] {
-	return txn.NewStep(QuotaConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Quota { return new(Quota) })
+	return rkcyimpl.NewStep(QuotaConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Quota { return new(Quota) })
 }
 
 // QuotaEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func QuotaEnsure(in *Quota) txn.TypedStep[*Quota] {
-	return txn.NewStep(QuotaConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Quota { return new(Quota) })
+	return rkcyimpl.NewStep(QuotaConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Quota { return new(Quota) })
 }
 
 // QuotaDelete returns a step that deletes the Quota with the given id. Its result is the deleted instance.
 func QuotaDelete(id string) txn.TypedStep[*Quota] {
-	return txn.NewStep(QuotaConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Quota { return new(Quota) })
+	return rkcyimpl.NewStep(QuotaConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Quota { return new(Quota) })
 }
 
 // QuotaCalls calls the commands of Quota instances within a function.
@@ -271,10 +270,10 @@ func (c QuotaCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 type QuotaHandler interface {
 }
 
-// NewQuota returns the Concern's definition, with the default mapping and the methods of h.
+// NewQuota returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewQuota(h QuotaHandler) concern.Definition {
-	d := concern.Definition{
+func NewQuota(h QuotaHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    QuotaConcern,
 		New:     func() proto.Message { return new(Quota) },
 		KeyOf:   func(m proto.Message) string { return m.(*Quota).GetId() },
@@ -306,13 +305,13 @@ func NewQuota(h QuotaHandler) concern.Definition {
 }
 
 // QuotaMapping returns the storage mapping between Quota and table quota.
-func QuotaMapping() storage.Mapping {
+func QuotaMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Quota) }
 	codec := column.NewCodec(newMessage, 1, 2, 3)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: QuotaConcern,
 		Table:   "quota",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "attempts", Type: column.Integer, NotNull: true},
 			{Name: "since", Type: column.TimestampTZ, Text: true},

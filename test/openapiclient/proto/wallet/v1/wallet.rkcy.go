@@ -8,9 +8,8 @@ import (
 	_ "embed"
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
+	column "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/column"
 	service "github.com/rocketcycle/rocketcycle/pkg/service"
-	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
-	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	grpc "google.golang.org/grpc"
@@ -22,38 +21,38 @@ const WalletConcern = "wallet"
 
 // WalletCreate returns a step that creates in. Its result is the new instance.
 func WalletCreate(in *Wallet) txn.TypedStep[*Wallet] {
-	return txn.NewStep(WalletConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
+	return rkcyimpl.NewStep(WalletConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
 }
 
 // WalletRead returns a step that reads the Wallet with the given id.
 func WalletRead(id string) txn.TypedStep[*Wallet] {
-	return txn.NewStep(WalletConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Wallet { return new(Wallet) })
+	return rkcyimpl.NewStep(WalletConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Wallet { return new(Wallet) })
 }
 
 // WalletUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Wallet.
 func WalletUpdate(in *Wallet, paths ...string) txn.TypedStep[*Wallet] {
-	return txn.NewStep(WalletConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
+	return rkcyimpl.NewStep(WalletConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
 }
 
 // WalletUpsert returns a step that creates in if it does not exist, and is otherwise like WalletUpdate.
 func WalletUpsert(in *Wallet, paths ...string) txn.TypedStep[*Wallet] {
-	return txn.NewStep(WalletConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
+	return rkcyimpl.NewStep(WalletConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
 }
 
 // WalletEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func WalletEnsure(in *Wallet) txn.TypedStep[*Wallet] {
-	return txn.NewStep(WalletConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
+	return rkcyimpl.NewStep(WalletConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
 }
 
 // WalletDelete returns a step that deletes the Wallet with the given id. Its result is the deleted instance.
 func WalletDelete(id string) txn.TypedStep[*Wallet] {
-	return txn.NewStep(WalletConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Wallet { return new(Wallet) })
+	return rkcyimpl.NewStep(WalletConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Wallet { return new(Wallet) })
 }
 
 // WalletAdd returns a step that runs Add on the Wallet with the given id.
 func WalletAdd(id string, in *Amount) txn.TypedStep[*Wallet] {
-	return txn.NewStep(WalletConcern, id, "Add", v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
+	return rkcyimpl.NewStep(WalletConcern, id, "Add", v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
 }
 
 // WalletCalls calls the commands of Wallet instances within a function.
@@ -122,18 +121,18 @@ type WalletHandler interface {
 	Add(ctx concern.Context, w *Wallet, in *Amount) (*Wallet, error)
 }
 
-// NewWallet returns the Concern's definition, with the default mapping and the methods of h.
+// NewWallet returns the Concern's definition, with the methods of h.
 // It panics if h is nil, or if a validation method has the wrong signature.
-func NewWallet(h WalletHandler) concern.Definition {
+func NewWallet(h WalletHandler) rkcyimpl.Concern {
 	if h == nil {
 		panic("NewWallet: the handler is nil")
 	}
-	d := concern.Definition{
+	d := rkcyimpl.Concern{
 		Name:    WalletConcern,
 		New:     func() proto.Message { return new(Wallet) },
 		KeyOf:   func(m proto.Message) string { return m.(*Wallet).GetId() },
 		Mapping: WalletMapping(),
-		Commands: []concern.Command{
+		Commands: []rkcyimpl.Command{
 			{
 				Name:       "Add",
 				NewPayload: func() proto.Message { return new(Amount) },
@@ -170,13 +169,13 @@ func NewWallet(h WalletHandler) concern.Definition {
 }
 
 // WalletMapping returns the storage mapping between Wallet and table wallet.
-func WalletMapping() storage.Mapping {
+func WalletMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Wallet) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: WalletConcern,
 		Table:   "wallet",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "owner_name", Type: column.Text, NotNull: true},
 			{Name: "balance_cents", Type: column.Bigint, NotNull: true},
@@ -259,7 +258,7 @@ func (*walletServiceEdge) stepGet(in *Key) (none txn.TypedStep[*Wallet], _ error
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return WalletRead(in.GetId()).AsCaller(), nil
+	return rkcyimpl.NewStep(WalletConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Wallet { return new(Wallet) }).AsCaller(), nil
 }
 
 func (s *walletServiceEdge) Update(ctx context.Context, in *UpdateRequest) (*Wallet, error) {
@@ -285,7 +284,7 @@ func (*walletServiceEdge) stepClose(in *Key) (none txn.TypedStep[*Wallet], _ err
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return WalletDelete(in.GetId()).AsCaller(), nil
+	return rkcyimpl.NewStep(WalletConcern, in.GetId(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Wallet { return new(Wallet) }).AsCaller(), nil
 }
 
 func (s *walletServiceEdge) Post(ctx context.Context, in *PostRequest) (*Receipt, error) {

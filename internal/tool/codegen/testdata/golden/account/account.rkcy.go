@@ -7,9 +7,8 @@ import (
 	context "context"
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
+	column "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/column"
 	service "github.com/rocketcycle/rocketcycle/pkg/service"
-	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
-	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	grpc "google.golang.org/grpc"
@@ -21,43 +20,43 @@ const AccountConcern = "account"
 
 // AccountCreate returns a step that creates in. Its result is the new instance.
 func AccountCreate(in *Account) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
 }
 
 // AccountRead returns a step that reads the Account with the given id.
 func AccountRead(id string) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Account { return new(Account) })
 }
 
 // AccountUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Account.
 func AccountUpdate(in *Account, paths ...string) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Account { return new(Account) })
 }
 
 // AccountUpsert returns a step that creates in if it does not exist, and is otherwise like AccountUpdate.
 func AccountUpsert(in *Account, paths ...string) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Account { return new(Account) })
 }
 
 // AccountEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func AccountEnsure(in *Account) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
 }
 
 // AccountDelete returns a step that deletes the Account with the given id. Its result is the deleted instance.
 func AccountDelete(id string) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Account { return new(Account) })
 }
 
 // AccountCredit returns a step that runs Credit on the Account with the given id.
 func AccountCredit(id string, in *Amount) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, id, "Credit", v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, id, "Credit", v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
 }
 
 // AccountDebit returns a step that runs Debit on the Account with the given id.
 func AccountDebit(id string, in *Amount) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, id, "Debit", v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) }).CompensatedBy("Credit")
+	return rkcyimpl.NewStep(AccountConcern, id, "Debit", v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) }).CompensatedBy("Credit")
 }
 
 // AccountCalls calls the commands of Account instances within a function.
@@ -132,18 +131,18 @@ type AccountHandler interface {
 	Debit(ctx concern.Context, a *Account, in *Amount) (*Account, error)
 }
 
-// NewAccount returns the Concern's definition, with the default mapping and the methods of h.
+// NewAccount returns the Concern's definition, with the methods of h.
 // It panics if h is nil, or if a validation method has the wrong signature.
-func NewAccount(h AccountHandler) concern.Definition {
+func NewAccount(h AccountHandler) rkcyimpl.Concern {
 	if h == nil {
 		panic("NewAccount: the handler is nil")
 	}
-	d := concern.Definition{
+	d := rkcyimpl.Concern{
 		Name:    AccountConcern,
 		New:     func() proto.Message { return new(Account) },
 		KeyOf:   func(m proto.Message) string { return m.(*Account).GetId() },
 		Mapping: AccountMapping(),
-		Commands: []concern.Command{
+		Commands: []rkcyimpl.Command{
 			{
 				Name:       "Credit",
 				NewPayload: func() proto.Message { return new(Amount) },
@@ -187,13 +186,13 @@ func NewAccount(h AccountHandler) concern.Definition {
 }
 
 // AccountMapping returns the storage mapping between Account and table account.
-func AccountMapping() storage.Mapping {
+func AccountMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Account) }
 	codec := column.NewCodec(newMessage, 1, 2)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: AccountConcern,
 		Table:   "account",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "balance", Type: column.Bigint, NotNull: true},
 		},
@@ -208,33 +207,33 @@ const InvoiceConcern = "invoice"
 
 // InvoiceCreate returns a step that creates in. Its result is the new instance.
 func InvoiceCreate(in *Invoice) txn.TypedStep[*Invoice] {
-	return txn.NewStep(InvoiceConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Invoice { return new(Invoice) })
+	return rkcyimpl.NewStep(InvoiceConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Invoice { return new(Invoice) })
 }
 
 // InvoiceRead returns a step that reads the Invoice with the given id.
 func InvoiceRead(id string) txn.TypedStep[*Invoice] {
-	return txn.NewStep(InvoiceConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Invoice { return new(Invoice) })
+	return rkcyimpl.NewStep(InvoiceConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Invoice { return new(Invoice) })
 }
 
 // InvoiceUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Invoice.
 func InvoiceUpdate(in *Invoice, paths ...string) txn.TypedStep[*Invoice] {
-	return txn.NewStep(InvoiceConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Invoice { return new(Invoice) })
+	return rkcyimpl.NewStep(InvoiceConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Invoice { return new(Invoice) })
 }
 
 // InvoiceUpsert returns a step that creates in if it does not exist, and is otherwise like InvoiceUpdate.
 func InvoiceUpsert(in *Invoice, paths ...string) txn.TypedStep[*Invoice] {
-	return txn.NewStep(InvoiceConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Invoice { return new(Invoice) })
+	return rkcyimpl.NewStep(InvoiceConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Invoice { return new(Invoice) })
 }
 
 // InvoiceEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func InvoiceEnsure(in *Invoice) txn.TypedStep[*Invoice] {
-	return txn.NewStep(InvoiceConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Invoice { return new(Invoice) })
+	return rkcyimpl.NewStep(InvoiceConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Invoice { return new(Invoice) })
 }
 
 // InvoiceDelete returns a step that deletes the Invoice with the given id. Its result is the deleted instance.
 func InvoiceDelete(id string) txn.TypedStep[*Invoice] {
-	return txn.NewStep(InvoiceConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Invoice { return new(Invoice) })
+	return rkcyimpl.NewStep(InvoiceConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Invoice { return new(Invoice) })
 }
 
 // InvoiceCalls calls the commands of Invoice instances within a function.
@@ -294,10 +293,10 @@ func (c InvoiceCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 type InvoiceHandler interface {
 }
 
-// NewInvoice returns the Concern's definition, with the default mapping and the methods of h.
+// NewInvoice returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewInvoice(h InvoiceHandler) concern.Definition {
-	d := concern.Definition{
+func NewInvoice(h InvoiceHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    InvoiceConcern,
 		New:     func() proto.Message { return new(Invoice) },
 		KeyOf:   func(m proto.Message) string { return m.(*Invoice).GetId() },
@@ -328,13 +327,13 @@ func NewInvoice(h InvoiceHandler) concern.Definition {
 }
 
 // InvoiceMapping returns the storage mapping between Invoice and table invoice.
-func InvoiceMapping() storage.Mapping {
+func InvoiceMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Invoice) }
 	codec := column.NewCodec(newMessage, 1, 2, 3)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: InvoiceConcern,
 		Table:   "invoice",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "payee_id", Type: column.Text, NotNull: true},
 			{Name: "amount", Type: column.JSONB},

@@ -6,8 +6,7 @@ package awkward
 import (
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
-	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
-	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
+	column "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	proto "google.golang.org/protobuf/proto"
@@ -20,33 +19,33 @@ const PlaceConcern = "place"
 
 // PlaceCreate returns a step that creates in. Its result is the new instance.
 func PlaceCreate(in *Place) txn.TypedStep[*Place] {
-	return txn.NewStep(PlaceConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Place { return new(Place) })
+	return rkcyimpl.NewStep(PlaceConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Place { return new(Place) })
 }
 
 // PlaceRead returns a step that reads the Place with the given id.
 func PlaceRead(id string) txn.TypedStep[*Place] {
-	return txn.NewStep(PlaceConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Place { return new(Place) })
+	return rkcyimpl.NewStep(PlaceConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Place { return new(Place) })
 }
 
 // PlaceUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Place.
 func PlaceUpdate(in *Place, paths ...string) txn.TypedStep[*Place] {
-	return txn.NewStep(PlaceConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Place { return new(Place) })
+	return rkcyimpl.NewStep(PlaceConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Place { return new(Place) })
 }
 
 // PlaceUpsert returns a step that creates in if it does not exist, and is otherwise like PlaceUpdate.
 func PlaceUpsert(in *Place, paths ...string) txn.TypedStep[*Place] {
-	return txn.NewStep(PlaceConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Place { return new(Place) })
+	return rkcyimpl.NewStep(PlaceConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Place { return new(Place) })
 }
 
 // PlaceEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func PlaceEnsure(in *Place) txn.TypedStep[*Place] {
-	return txn.NewStep(PlaceConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Place { return new(Place) })
+	return rkcyimpl.NewStep(PlaceConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Place { return new(Place) })
 }
 
 // PlaceDelete returns a step that deletes the Place with the given id. Its result is the deleted instance.
 func PlaceDelete(id string) txn.TypedStep[*Place] {
-	return txn.NewStep(PlaceConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Place { return new(Place) })
+	return rkcyimpl.NewStep(PlaceConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Place { return new(Place) })
 }
 
 // PlaceCalls calls the commands of Place instances within a function.
@@ -106,10 +105,10 @@ func (c PlaceCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 type PlaceHandler interface {
 }
 
-// NewPlace returns the Concern's definition, with the default mapping and the methods of h.
+// NewPlace returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewPlace(h PlaceHandler) concern.Definition {
-	d := concern.Definition{
+func NewPlace(h PlaceHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    PlaceConcern,
 		New:     func() proto.Message { return new(Place) },
 		KeyOf:   func(m proto.Message) string { return m.(*Place).GetId() },
@@ -141,13 +140,13 @@ func NewPlace(h PlaceHandler) concern.Definition {
 }
 
 // PlaceMapping returns the storage mapping between Place and table place.
-func PlaceMapping() storage.Mapping {
+func PlaceMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Place) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6, 7, 8, 9)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: PlaceConcern,
 		Table:   "place",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "tags", Type: column.JSONB, NotNull: true},
 			{Name: "labels", Type: column.JSONB, NotNull: true},

@@ -5,6 +5,7 @@ package config
 
 import (
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
+	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	proto "google.golang.org/protobuf/proto"
 )
 
@@ -15,8 +16,8 @@ const FeeConcern = "fee"
 
 // NewFeeConfig returns the config Concern's definition. If validate is not nil, it can reject
 // an instance before it is published.
-func NewFeeConfig(validate func(*Fee) error) concern.ConfigDefinition {
-	d := concern.ConfigDefinition{
+func NewFeeConfig(validate func(*Fee) error) rkcyimpl.ConfigConcern {
+	d := rkcyimpl.ConfigConcern{
 		Name:  FeeConcern,
 		New:   func() proto.Message { return new(Fee) },
 		KeyOf: func(m proto.Message) string { return m.(*Fee).GetCountry() },
@@ -30,5 +31,5 @@ func NewFeeConfig(validate func(*Fee) error) concern.ConfigDefinition {
 // FeeOf returns the Fee with the given country, as published when the current batch began.
 // ok is false if there is no such instance.
 func FeeOf(ctx concern.Context, id string) (found *Fee, ok bool) {
-	return concern.ConfigOf[*Fee](ctx, FeeConcern, id)
+	return rkcyimpl.ConfigOf[*Fee](ctx, FeeConcern, id)
 }

@@ -6,8 +6,7 @@ package event
 import (
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
-	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
-	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
+	column "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	proto "google.golang.org/protobuf/proto"
@@ -18,43 +17,43 @@ const BillConcern = "bill"
 
 // BillCreate returns a step that creates in. Its result is the new instance.
 func BillCreate(in *Bill) txn.TypedStep[*Bill] {
-	return txn.NewStep(BillConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Bill { return new(Bill) })
+	return rkcyimpl.NewStep(BillConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Bill { return new(Bill) })
 }
 
 // BillRead returns a step that reads the Bill with the given id.
 func BillRead(id string) txn.TypedStep[*Bill] {
-	return txn.NewStep(BillConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Bill { return new(Bill) })
+	return rkcyimpl.NewStep(BillConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Bill { return new(Bill) })
 }
 
 // BillUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Bill.
 func BillUpdate(in *Bill, paths ...string) txn.TypedStep[*Bill] {
-	return txn.NewStep(BillConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Bill { return new(Bill) })
+	return rkcyimpl.NewStep(BillConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Bill { return new(Bill) })
 }
 
 // BillUpsert returns a step that creates in if it does not exist, and is otherwise like BillUpdate.
 func BillUpsert(in *Bill, paths ...string) txn.TypedStep[*Bill] {
-	return txn.NewStep(BillConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Bill { return new(Bill) })
+	return rkcyimpl.NewStep(BillConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Bill { return new(Bill) })
 }
 
 // BillEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func BillEnsure(in *Bill) txn.TypedStep[*Bill] {
-	return txn.NewStep(BillConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Bill { return new(Bill) })
+	return rkcyimpl.NewStep(BillConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Bill { return new(Bill) })
 }
 
 // BillDelete returns a step that deletes the Bill with the given id. Its result is the deleted instance.
 func BillDelete(id string) txn.TypedStep[*Bill] {
-	return txn.NewStep(BillConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Bill { return new(Bill) })
+	return rkcyimpl.NewStep(BillConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Bill { return new(Bill) })
 }
 
 // BillPay returns a step that runs Pay on the Bill with the given id.
 func BillPay(id string, in *Payment) txn.TypedStep[*Bill] {
-	return txn.NewStep(BillConcern, id, "Pay", v1.Access_ACCESS_WRITE, in, func() *Bill { return new(Bill) })
+	return rkcyimpl.NewStep(BillConcern, id, "Pay", v1.Access_ACCESS_WRITE, in, func() *Bill { return new(Bill) })
 }
 
 // BillShow returns a step that runs Show on the Bill with the given id.
 func BillShow(id string, in *Payment) txn.TypedStep[*Bill] {
-	return txn.NewStep(BillConcern, id, "Show", v1.Access_ACCESS_READ, in, func() *Bill { return new(Bill) })
+	return rkcyimpl.NewStep(BillConcern, id, "Show", v1.Access_ACCESS_READ, in, func() *Bill { return new(Bill) })
 }
 
 // BillCalls calls the commands of Bill instances within a function.
@@ -130,18 +129,18 @@ type BillHandler interface {
 	Show(ctx concern.Context, b *Bill, in *Payment) (*Bill, error)
 }
 
-// NewBill returns the Concern's definition, with the default mapping and the methods of h.
+// NewBill returns the Concern's definition, with the methods of h.
 // It panics if h is nil, or if a validation method has the wrong signature.
-func NewBill(h BillHandler) concern.Definition {
+func NewBill(h BillHandler) rkcyimpl.Concern {
 	if h == nil {
 		panic("NewBill: the handler is nil")
 	}
-	d := concern.Definition{
+	d := rkcyimpl.Concern{
 		Name:    BillConcern,
 		New:     func() proto.Message { return new(Bill) },
 		KeyOf:   func(m proto.Message) string { return m.(*Bill).GetId() },
 		Mapping: BillMapping(),
-		Commands: []concern.Command{
+		Commands: []rkcyimpl.Command{
 			{
 				Name:       "Pay",
 				NewPayload: func() proto.Message { return new(Payment) },
@@ -186,13 +185,13 @@ func NewBill(h BillHandler) concern.Definition {
 }
 
 // BillMapping returns the storage mapping between Bill and table bill.
-func BillMapping() storage.Mapping {
+func BillMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Bill) }
 	codec := column.NewCodec(newMessage, 1, 2, 3)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: BillConcern,
 		Table:   "bill",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "cents", Type: column.Bigint, NotNull: true},
 			{Name: "paid", Type: column.Bigint, NotNull: true},

@@ -6,8 +6,7 @@ package existing
 import (
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
-	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
-	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
+	column "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	decimal "github.com/shopspring/decimal"
@@ -25,7 +24,7 @@ type OrderKey struct {
 	Id int64 // column "id"
 }
 
-// String returns the key as it appears in the field id, in steps and in tools.
+// String returns the key as it appears in the field id and in tools.
 func (k OrderKey) String() string {
 	return txn.JoinKey(strconv.FormatInt(k.Id, 10))
 }
@@ -61,33 +60,33 @@ func (x *Order) SetDiscountDecimal(d decimal.Decimal) { column.SetDecimal(x, 4, 
 
 // OrderCreate returns a step that creates in. Its result is the new instance.
 func OrderCreate(in *Order) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
+	return rkcyimpl.NewStep(OrderConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
 }
 
 // OrderRead returns a step that reads the Order with the given id.
-func OrderRead(id string) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Order { return new(Order) })
+func OrderRead(id OrderKey) txn.TypedStep[*Order] {
+	return rkcyimpl.NewStep(OrderConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Order { return new(Order) })
 }
 
 // OrderUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Order.
 func OrderUpdate(in *Order, paths ...string) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Order { return new(Order) })
+	return rkcyimpl.NewStep(OrderConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Order { return new(Order) })
 }
 
 // OrderUpsert returns a step that creates in if it does not exist, and is otherwise like OrderUpdate.
 func OrderUpsert(in *Order, paths ...string) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Order { return new(Order) })
+	return rkcyimpl.NewStep(OrderConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Order { return new(Order) })
 }
 
 // OrderEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func OrderEnsure(in *Order) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
+	return rkcyimpl.NewStep(OrderConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
 }
 
 // OrderDelete returns a step that deletes the Order with the given id. Its result is the deleted instance.
-func OrderDelete(id string) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Order { return new(Order) })
+func OrderDelete(id OrderKey) txn.TypedStep[*Order] {
+	return rkcyimpl.NewStep(OrderConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Order { return new(Order) })
 }
 
 // OrderCalls calls the commands of Order instances within a function.
@@ -106,7 +105,7 @@ func (c OrderCalls) Create(in *Order) txn.Future[*Order] {
 
 // Read calls the step OrderRead.
 func (c OrderCalls) Read(id OrderKey) txn.Future[*Order] {
-	return txn.Call(c.tx, OrderRead(id.String()))
+	return txn.Call(c.tx, OrderRead(id))
 }
 
 // Update calls the step OrderUpdate.
@@ -126,7 +125,7 @@ func (c OrderCalls) Ensure(in *Order) txn.Future[*Order] {
 
 // Delete calls the step OrderDelete.
 func (c OrderCalls) Delete(id OrderKey) txn.Future[*Order] {
-	return txn.Call(c.tx, OrderDelete(id.String()))
+	return txn.Call(c.tx, OrderDelete(id))
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Order; see txn.ScheduleCall.
@@ -147,22 +146,22 @@ func (c OrderCalls) CancelCall(id OrderKey, name string) txn.Future[*v1.Empty] {
 type OrderHandler interface {
 }
 
-// NewOrder returns the Concern's definition, with the default mapping and the methods of h.
+// NewOrder returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewOrder(h OrderHandler) concern.Definition {
-	d := concern.Definition{
+func NewOrder(h OrderHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    OrderConcern,
 		New:     func() proto.Message { return new(Order) },
 		KeyOf:   func(m proto.Message) string { return m.(*Order).GetId() },
 		Mapping: OrderMapping(),
-		Unique: []concern.Unique{
+		Unique: []rkcyimpl.Unique{
 			{
 				Field: "customerId, created_at",
 				Index: "order_customer",
 				Value: column.Unique(new(Order), 0),
 			},
 		},
-		References: []concern.Reference{
+		References: []rkcyimpl.Reference{
 			{Concern: CustomerConcern, Key: column.Reference(new(Order), 0)},
 		},
 		Fit: column.Fit(new(Order)),
@@ -201,15 +200,15 @@ func NewOrder(h OrderHandler) concern.Definition {
 }
 
 // OrderMapping returns the storage mapping between Order and table Orders.
-func OrderMapping() storage.Mapping {
+func OrderMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Order) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern:  OrderConcern,
 		Table:    "Orders",
 		Schema:   "shop",
 		Existing: true,
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Bigint, Key: true, Text: true},
 			{Name: "customerId", Type: "uuid", NotNull: true, Text: true},
 			{Name: "total", Type: "numeric(10,2)", NotNull: true, Text: true},
@@ -240,33 +239,33 @@ const CustomerConcern = "customer"
 
 // CustomerCreate returns a step that creates in. Its result is the new instance.
 func CustomerCreate(in *Customer) txn.TypedStep[*Customer] {
-	return txn.NewStep(CustomerConcern, in.GetEmail(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Customer { return new(Customer) })
+	return rkcyimpl.NewStep(CustomerConcern, in.GetEmail(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Customer { return new(Customer) })
 }
 
 // CustomerRead returns a step that reads the Customer with the given email.
 func CustomerRead(id string) txn.TypedStep[*Customer] {
-	return txn.NewStep(CustomerConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Customer { return new(Customer) })
+	return rkcyimpl.NewStep(CustomerConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Customer { return new(Customer) })
 }
 
 // CustomerUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Customer.
 func CustomerUpdate(in *Customer, paths ...string) txn.TypedStep[*Customer] {
-	return txn.NewStep(CustomerConcern, in.GetEmail(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Customer { return new(Customer) })
+	return rkcyimpl.NewStep(CustomerConcern, in.GetEmail(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Customer { return new(Customer) })
 }
 
 // CustomerUpsert returns a step that creates in if it does not exist, and is otherwise like CustomerUpdate.
 func CustomerUpsert(in *Customer, paths ...string) txn.TypedStep[*Customer] {
-	return txn.NewStep(CustomerConcern, in.GetEmail(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Customer { return new(Customer) })
+	return rkcyimpl.NewStep(CustomerConcern, in.GetEmail(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Customer { return new(Customer) })
 }
 
 // CustomerEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func CustomerEnsure(in *Customer) txn.TypedStep[*Customer] {
-	return txn.NewStep(CustomerConcern, in.GetEmail(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Customer { return new(Customer) })
+	return rkcyimpl.NewStep(CustomerConcern, in.GetEmail(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Customer { return new(Customer) })
 }
 
 // CustomerDelete returns a step that deletes the Customer with the given email. Its result is the deleted instance.
 func CustomerDelete(id string) txn.TypedStep[*Customer] {
-	return txn.NewStep(CustomerConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Customer { return new(Customer) })
+	return rkcyimpl.NewStep(CustomerConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Customer { return new(Customer) })
 }
 
 // CustomerCalls calls the commands of Customer instances within a function.
@@ -326,10 +325,10 @@ func (c CustomerCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] 
 type CustomerHandler interface {
 }
 
-// NewCustomer returns the Concern's definition, with the default mapping and the methods of h.
+// NewCustomer returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewCustomer(h CustomerHandler) concern.Definition {
-	d := concern.Definition{
+func NewCustomer(h CustomerHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    CustomerConcern,
 		New:     func() proto.Message { return new(Customer) },
 		KeyOf:   func(m proto.Message) string { return m.(*Customer).GetEmail() },
@@ -360,13 +359,13 @@ func NewCustomer(h CustomerHandler) concern.Definition {
 }
 
 // CustomerMapping returns the storage mapping between Customer and table customer.
-func CustomerMapping() storage.Mapping {
+func CustomerMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Customer) }
 	codec := column.NewCodec(newMessage, 1)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: CustomerConcern,
 		Table:   "customer",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "email", Type: column.Text, Key: true},
 		},
 		New:    newMessage,
@@ -389,7 +388,7 @@ type SeatKey struct {
 	Since  string // column "since"
 }
 
-// String returns the key as it appears in the field id, in steps and in tools.
+// String returns the key as it appears in the field id and in tools.
 func (k SeatKey) String() string {
 	return txn.JoinKey(k.Event, k.Row, strconv.FormatInt(int64(k.Number), 10), k.State, k.Since)
 }
@@ -413,33 +412,33 @@ func (x *Seat) Key() SeatKey {
 
 // SeatCreate returns a step that creates in. Its result is the new instance.
 func SeatCreate(in *Seat) txn.TypedStep[*Seat] {
-	return txn.NewStep(SeatConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Seat { return new(Seat) })
+	return rkcyimpl.NewStep(SeatConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Seat { return new(Seat) })
 }
 
 // SeatRead returns a step that reads the Seat with the given id.
-func SeatRead(id string) txn.TypedStep[*Seat] {
-	return txn.NewStep(SeatConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Seat { return new(Seat) })
+func SeatRead(id SeatKey) txn.TypedStep[*Seat] {
+	return rkcyimpl.NewStep(SeatConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Seat { return new(Seat) })
 }
 
 // SeatUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Seat.
 func SeatUpdate(in *Seat, paths ...string) txn.TypedStep[*Seat] {
-	return txn.NewStep(SeatConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Seat { return new(Seat) })
+	return rkcyimpl.NewStep(SeatConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Seat { return new(Seat) })
 }
 
 // SeatUpsert returns a step that creates in if it does not exist, and is otherwise like SeatUpdate.
 func SeatUpsert(in *Seat, paths ...string) txn.TypedStep[*Seat] {
-	return txn.NewStep(SeatConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Seat { return new(Seat) })
+	return rkcyimpl.NewStep(SeatConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Seat { return new(Seat) })
 }
 
 // SeatEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func SeatEnsure(in *Seat) txn.TypedStep[*Seat] {
-	return txn.NewStep(SeatConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Seat { return new(Seat) })
+	return rkcyimpl.NewStep(SeatConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Seat { return new(Seat) })
 }
 
 // SeatDelete returns a step that deletes the Seat with the given id. Its result is the deleted instance.
-func SeatDelete(id string) txn.TypedStep[*Seat] {
-	return txn.NewStep(SeatConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Seat { return new(Seat) })
+func SeatDelete(id SeatKey) txn.TypedStep[*Seat] {
+	return rkcyimpl.NewStep(SeatConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Seat { return new(Seat) })
 }
 
 // SeatCalls calls the commands of Seat instances within a function.
@@ -458,7 +457,7 @@ func (c SeatCalls) Create(in *Seat) txn.Future[*Seat] {
 
 // Read calls the step SeatRead.
 func (c SeatCalls) Read(id SeatKey) txn.Future[*Seat] {
-	return txn.Call(c.tx, SeatRead(id.String()))
+	return txn.Call(c.tx, SeatRead(id))
 }
 
 // Update calls the step SeatUpdate.
@@ -478,7 +477,7 @@ func (c SeatCalls) Ensure(in *Seat) txn.Future[*Seat] {
 
 // Delete calls the step SeatDelete.
 func (c SeatCalls) Delete(id SeatKey) txn.Future[*Seat] {
-	return txn.Call(c.tx, SeatDelete(id.String()))
+	return txn.Call(c.tx, SeatDelete(id))
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Seat; see txn.ScheduleCall.
@@ -499,10 +498,10 @@ func (c SeatCalls) CancelCall(id SeatKey, name string) txn.Future[*v1.Empty] {
 type SeatHandler interface {
 }
 
-// NewSeat returns the Concern's definition, with the default mapping and the methods of h.
+// NewSeat returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewSeat(h SeatHandler) concern.Definition {
-	d := concern.Definition{
+func NewSeat(h SeatHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    SeatConcern,
 		New:     func() proto.Message { return new(Seat) },
 		KeyOf:   func(m proto.Message) string { return m.(*Seat).GetId() },
@@ -537,14 +536,14 @@ func NewSeat(h SeatHandler) concern.Definition {
 }
 
 // SeatMapping returns the storage mapping between Seat and table seat.
-func SeatMapping() storage.Mapping {
+func SeatMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Seat) }
 	codec := column.NewCodec(newMessage, 1, 2)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern:  SeatConcern,
 		Table:    "seat",
 		Existing: true,
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "event", Type: "uuid", Key: true, Text: true},
 			{Name: "row", Type: column.Text, Key: true, Text: true},
 			{Name: "number", Type: column.Smallint, Key: true, Text: true},
@@ -571,33 +570,33 @@ func (x *Price) SetAmountDecimal(d decimal.Decimal) { column.SetDecimal(x, 2, d)
 
 // PriceCreate returns a step that creates in. Its result is the new instance.
 func PriceCreate(in *Price) txn.TypedStep[*Price] {
-	return txn.NewStep(PriceConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Price { return new(Price) })
+	return rkcyimpl.NewStep(PriceConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Price { return new(Price) })
 }
 
 // PriceRead returns a step that reads the Price with the given id.
 func PriceRead(id string) txn.TypedStep[*Price] {
-	return txn.NewStep(PriceConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Price { return new(Price) })
+	return rkcyimpl.NewStep(PriceConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Price { return new(Price) })
 }
 
 // PriceUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Price.
 func PriceUpdate(in *Price, paths ...string) txn.TypedStep[*Price] {
-	return txn.NewStep(PriceConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Price { return new(Price) })
+	return rkcyimpl.NewStep(PriceConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Price { return new(Price) })
 }
 
 // PriceUpsert returns a step that creates in if it does not exist, and is otherwise like PriceUpdate.
 func PriceUpsert(in *Price, paths ...string) txn.TypedStep[*Price] {
-	return txn.NewStep(PriceConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Price { return new(Price) })
+	return rkcyimpl.NewStep(PriceConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Price { return new(Price) })
 }
 
 // PriceEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func PriceEnsure(in *Price) txn.TypedStep[*Price] {
-	return txn.NewStep(PriceConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Price { return new(Price) })
+	return rkcyimpl.NewStep(PriceConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Price { return new(Price) })
 }
 
 // PriceDelete returns a step that deletes the Price with the given id. Its result is the deleted instance.
 func PriceDelete(id string) txn.TypedStep[*Price] {
-	return txn.NewStep(PriceConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Price { return new(Price) })
+	return rkcyimpl.NewStep(PriceConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Price { return new(Price) })
 }
 
 // PriceCalls calls the commands of Price instances within a function.
@@ -657,10 +656,10 @@ func (c PriceCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 type PriceHandler interface {
 }
 
-// NewPrice returns the Concern's definition, with the default mapping and the methods of h.
+// NewPrice returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewPrice(h PriceHandler) concern.Definition {
-	d := concern.Definition{
+func NewPrice(h PriceHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    PriceConcern,
 		New:     func() proto.Message { return new(Price) },
 		KeyOf:   func(m proto.Message) string { return m.(*Price).GetId() },
@@ -698,13 +697,13 @@ func NewPrice(h PriceHandler) concern.Definition {
 }
 
 // PriceMapping returns the storage mapping between Price and table price.
-func PriceMapping() storage.Mapping {
+func PriceMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Price) }
 	codec := column.NewCodec(newMessage, 1, 2)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: PriceConcern,
 		Table:   "price",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "amount", Type: "numeric(12,2)", NotNull: true, Text: true},
 		},

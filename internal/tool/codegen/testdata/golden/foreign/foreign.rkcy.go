@@ -7,8 +7,7 @@ import (
 	payload "github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/foreign/payload"
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
-	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
-	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
+	column "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	proto "google.golang.org/protobuf/proto"
@@ -21,43 +20,43 @@ const CounterConcern = "counter"
 
 // CounterCreate returns a step that creates in. Its result is the new instance.
 func CounterCreate(in *Counter) txn.TypedStep[*Counter] {
-	return txn.NewStep(CounterConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Counter { return new(Counter) })
+	return rkcyimpl.NewStep(CounterConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Counter { return new(Counter) })
 }
 
 // CounterRead returns a step that reads the Counter with the given id.
 func CounterRead(id string) txn.TypedStep[*Counter] {
-	return txn.NewStep(CounterConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Counter { return new(Counter) })
+	return rkcyimpl.NewStep(CounterConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Counter { return new(Counter) })
 }
 
 // CounterUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Counter.
 func CounterUpdate(in *Counter, paths ...string) txn.TypedStep[*Counter] {
-	return txn.NewStep(CounterConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Counter { return new(Counter) })
+	return rkcyimpl.NewStep(CounterConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Counter { return new(Counter) })
 }
 
 // CounterUpsert returns a step that creates in if it does not exist, and is otherwise like CounterUpdate.
 func CounterUpsert(in *Counter, paths ...string) txn.TypedStep[*Counter] {
-	return txn.NewStep(CounterConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Counter { return new(Counter) })
+	return rkcyimpl.NewStep(CounterConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Counter { return new(Counter) })
 }
 
 // CounterEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func CounterEnsure(in *Counter) txn.TypedStep[*Counter] {
-	return txn.NewStep(CounterConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Counter { return new(Counter) })
+	return rkcyimpl.NewStep(CounterConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Counter { return new(Counter) })
 }
 
 // CounterDelete returns a step that deletes the Counter with the given id. Its result is the deleted instance.
 func CounterDelete(id string) txn.TypedStep[*Counter] {
-	return txn.NewStep(CounterConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Counter { return new(Counter) })
+	return rkcyimpl.NewStep(CounterConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Counter { return new(Counter) })
 }
 
 // CounterAdd returns a step that runs Add on the Counter with the given id.
 func CounterAdd(id string, in *payload.In) txn.TypedStep[*payload.Out] {
-	return txn.NewStep(CounterConcern, id, "Add", v1.Access_ACCESS_WRITE, in, func() *payload.Out { return new(payload.Out) })
+	return rkcyimpl.NewStep(CounterConcern, id, "Add", v1.Access_ACCESS_WRITE, in, func() *payload.Out { return new(payload.Out) })
 }
 
 // CounterReset returns a step that runs Reset on the Counter with the given id.
 func CounterReset(id string, in *emptypb.Empty) txn.TypedStep[*wrapperspb.Int64Value] {
-	return txn.NewStep(CounterConcern, id, "Reset", v1.Access_ACCESS_WRITE, in, func() *wrapperspb.Int64Value { return new(wrapperspb.Int64Value) })
+	return rkcyimpl.NewStep(CounterConcern, id, "Reset", v1.Access_ACCESS_WRITE, in, func() *wrapperspb.Int64Value { return new(wrapperspb.Int64Value) })
 }
 
 // CounterCalls calls the commands of Counter instances within a function.
@@ -132,18 +131,18 @@ type CounterHandler interface {
 	Reset(ctx concern.Context, c *Counter, in *emptypb.Empty) (*wrapperspb.Int64Value, error)
 }
 
-// NewCounter returns the Concern's definition, with the default mapping and the methods of h.
+// NewCounter returns the Concern's definition, with the methods of h.
 // It panics if h is nil, or if a validation method has the wrong signature.
-func NewCounter(h CounterHandler) concern.Definition {
+func NewCounter(h CounterHandler) rkcyimpl.Concern {
 	if h == nil {
 		panic("NewCounter: the handler is nil")
 	}
-	d := concern.Definition{
+	d := rkcyimpl.Concern{
 		Name:    CounterConcern,
 		New:     func() proto.Message { return new(Counter) },
 		KeyOf:   func(m proto.Message) string { return m.(*Counter).GetId() },
 		Mapping: CounterMapping(),
-		Commands: []concern.Command{
+		Commands: []rkcyimpl.Command{
 			{
 				Name:       "Add",
 				NewPayload: func() proto.Message { return new(payload.In) },
@@ -187,13 +186,13 @@ func NewCounter(h CounterHandler) concern.Definition {
 }
 
 // CounterMapping returns the storage mapping between Counter and table counter.
-func CounterMapping() storage.Mapping {
+func CounterMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Counter) }
 	codec := column.NewCodec(newMessage, 1, 2)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: CounterConcern,
 		Table:   "counter",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "value", Type: column.Bigint, NotNull: true},
 		},

@@ -7,9 +7,8 @@ import (
 	context "context"
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
+	column "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/column"
 	service "github.com/rocketcycle/rocketcycle/pkg/service"
-	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
-	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	grpc "google.golang.org/grpc"
@@ -23,55 +22,55 @@ const HeroConcern = "hero"
 
 // HeroCreate returns a step that creates in. Its result is the new instance.
 func HeroCreate(in *Hero) txn.TypedStep[*Hero] {
-	return txn.NewStep(HeroConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Hero { return new(Hero) })
+	return rkcyimpl.NewStep(HeroConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Hero { return new(Hero) })
 }
 
 // HeroRead returns a step that reads the Hero with the given id.
 func HeroRead(id string) txn.TypedStep[*Hero] {
-	return txn.NewStep(HeroConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Hero { return new(Hero) })
+	return rkcyimpl.NewStep(HeroConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Hero { return new(Hero) })
 }
 
 // HeroUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Hero.
 func HeroUpdate(in *Hero, paths ...string) txn.TypedStep[*Hero] {
-	return txn.NewStep(HeroConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Hero { return new(Hero) })
+	return rkcyimpl.NewStep(HeroConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Hero { return new(Hero) })
 }
 
 // HeroUpsert returns a step that creates in if it does not exist, and is otherwise like HeroUpdate.
 func HeroUpsert(in *Hero, paths ...string) txn.TypedStep[*Hero] {
-	return txn.NewStep(HeroConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Hero { return new(Hero) })
+	return rkcyimpl.NewStep(HeroConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Hero { return new(Hero) })
 }
 
 // HeroEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func HeroEnsure(in *Hero) txn.TypedStep[*Hero] {
-	return txn.NewStep(HeroConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Hero { return new(Hero) })
+	return rkcyimpl.NewStep(HeroConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Hero { return new(Hero) })
 }
 
 // HeroDelete returns a step that deletes the Hero with the given id. Its result is the deleted instance.
 func HeroDelete(id string) txn.TypedStep[*Hero] {
-	return txn.NewStep(HeroConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Hero { return new(Hero) })
+	return rkcyimpl.NewStep(HeroConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Hero { return new(Hero) })
 }
 
 // HeroSpend returns a step that runs Spend on the Hero with the given id.
 func HeroSpend(id string, in *Gold) txn.TypedStep[*Hero] {
-	return txn.NewStep(HeroConcern, id, "Spend", v1.Access_ACCESS_WRITE, in, func() *Hero { return new(Hero) }).WithoutCompensation()
+	return rkcyimpl.NewStep(HeroConcern, id, "Spend", v1.Access_ACCESS_WRITE, in, func() *Hero { return new(Hero) }).WithoutCompensation()
 }
 
 // HeroCount returns a step that runs Count on the Hero with the given id.
 func HeroCount(id string, in *Gold) txn.TypedStep[*Gold] {
-	return txn.NewStep(HeroConcern, id, "Count", v1.Access_ACCESS_READ, in, func() *Gold { return new(Gold) })
+	return rkcyimpl.NewStep(HeroConcern, id, "Count", v1.Access_ACCESS_READ, in, func() *Gold { return new(Gold) })
 }
 
 // HeroAfford returns a step that runs Afford on the Hero with the given id.
 //
 // Fails unless the hero has the given amount.
 func HeroAfford(id string, in *Gold) txn.TypedStep[*Hero] {
-	return txn.NewStep(HeroConcern, id, "Afford", v1.Access_ACCESS_READ, in, func() *Hero { return new(Hero) })
+	return rkcyimpl.NewStep(HeroConcern, id, "Afford", v1.Access_ACCESS_READ, in, func() *Hero { return new(Hero) })
 }
 
 // HeroMail returns a step that runs Mail on the Hero with the given id.
 func HeroMail(id string, in *Gold) txn.TypedStep[*Hero] {
-	return txn.NewStep(HeroConcern, id, "Mail", v1.Access_ACCESS_WRITE, in, func() *Hero { return new(Hero) }).WithoutCompensation().External()
+	return rkcyimpl.AsExternal(rkcyimpl.NewStep(HeroConcern, id, "Mail", v1.Access_ACCESS_WRITE, in, func() *Hero { return new(Hero) }).WithoutCompensation())
 }
 
 // HeroCalls calls the commands of Hero instances within a function.
@@ -149,7 +148,7 @@ var index_hero_by_name = column.NewIndex(new(Hero), 0)
 
 // ByName returns the Hero instances with the given name, ordered by key.
 func (c HeroCalls) ByName(name string) concern.Range[string, *Hero, struct{}] {
-	return concern.NewRange[struct{}](c.tx, concern.Source[string, *Hero]{
+	return rkcyimpl.NewRange[struct{}](c.tx, rkcyimpl.Source[string, *Hero]{
 		Concern: HeroConcern, Index: "hero_by_name", Read: HeroRead, KeyOf: (*Hero).GetId, Sorter: index_hero_by_name,
 	}, index_hero_by_name.ValueOf(name))
 }
@@ -179,18 +178,18 @@ type HeroHandler interface {
 	Mail(ctx concern.Call, h *Hero, in *Gold) (*Hero, error)
 }
 
-// NewHero returns the Concern's definition, with the default mapping and the methods of h.
+// NewHero returns the Concern's definition, with the methods of h.
 // It panics if h is nil, or if a validation method has the wrong signature.
-func NewHero(h HeroHandler) concern.Definition {
+func NewHero(h HeroHandler) rkcyimpl.Concern {
 	if h == nil {
 		panic("NewHero: the handler is nil")
 	}
-	d := concern.Definition{
+	d := rkcyimpl.Concern{
 		Name:    HeroConcern,
 		New:     func() proto.Message { return new(Hero) },
 		KeyOf:   func(m proto.Message) string { return m.(*Hero).GetId() },
 		Mapping: HeroMapping(),
-		Commands: []concern.Command{
+		Commands: []rkcyimpl.Command{
 			{
 				Name:       "Spend",
 				NewPayload: func() proto.Message { return new(Gold) },
@@ -221,21 +220,21 @@ func NewHero(h HeroHandler) concern.Definition {
 				Name:       "Mail",
 				NewPayload: func() proto.Message { return new(Gold) },
 				NewResult:  func() proto.Message { return new(Hero) },
-				External: &concern.External{
+				External: &rkcyimpl.External{
 					Call: func(ctx concern.Call, instance, payload proto.Message) (proto.Message, error) {
 						return h.Mail(ctx, instance.(*Hero), payload.(*Gold))
 					},
 				},
 			},
 		},
-		Unique: []concern.Unique{
+		Unique: []rkcyimpl.Unique{
 			{
 				Field: "email",
 				Index: "hero_email",
 				Value: func(m proto.Message) string { return m.(*Hero).GetEmail() },
 			},
 		},
-		Indexes: []concern.Index{
+		Indexes: []rkcyimpl.Index{
 			{Name: "hero_by_name", Value: index_hero_by_name.Value, Order: index_hero_by_name.Order, Layout: index_hero_by_name.Layout(), Inputs: index_hero_by_name.Inputs},
 		},
 		Fit: column.Fit(new(Hero)),
@@ -265,13 +264,13 @@ func NewHero(h HeroHandler) concern.Definition {
 }
 
 // HeroMapping returns the storage mapping between Hero and table hero.
-func HeroMapping() storage.Mapping {
+func HeroMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Hero) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6, 7, 8)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: HeroConcern,
 		Table:   "hero",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "owner", Type: column.Text, NotNull: true},
 			{Name: "guardian", Type: column.Text, NotNull: true},
@@ -298,33 +297,33 @@ const DiaryConcern = "diary"
 
 // DiaryCreate returns a step that creates in. Its result is the new instance.
 func DiaryCreate(in *Diary) txn.TypedStep[*Diary] {
-	return txn.NewStep(DiaryConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Diary { return new(Diary) })
+	return rkcyimpl.NewStep(DiaryConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Diary { return new(Diary) })
 }
 
 // DiaryRead returns a step that reads the Diary with the given id.
 func DiaryRead(id string) txn.TypedStep[*Diary] {
-	return txn.NewStep(DiaryConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Diary { return new(Diary) })
+	return rkcyimpl.NewStep(DiaryConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Diary { return new(Diary) })
 }
 
 // DiaryUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Diary.
 func DiaryUpdate(in *Diary, paths ...string) txn.TypedStep[*Diary] {
-	return txn.NewStep(DiaryConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Diary { return new(Diary) })
+	return rkcyimpl.NewStep(DiaryConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Diary { return new(Diary) })
 }
 
 // DiaryUpsert returns a step that creates in if it does not exist, and is otherwise like DiaryUpdate.
 func DiaryUpsert(in *Diary, paths ...string) txn.TypedStep[*Diary] {
-	return txn.NewStep(DiaryConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Diary { return new(Diary) })
+	return rkcyimpl.NewStep(DiaryConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Diary { return new(Diary) })
 }
 
 // DiaryEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func DiaryEnsure(in *Diary) txn.TypedStep[*Diary] {
-	return txn.NewStep(DiaryConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Diary { return new(Diary) })
+	return rkcyimpl.NewStep(DiaryConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Diary { return new(Diary) })
 }
 
 // DiaryDelete returns a step that deletes the Diary with the given id. Its result is the deleted instance.
 func DiaryDelete(id string) txn.TypedStep[*Diary] {
-	return txn.NewStep(DiaryConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Diary { return new(Diary) })
+	return rkcyimpl.NewStep(DiaryConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Diary { return new(Diary) })
 }
 
 // DiaryCalls calls the commands of Diary instances within a function.
@@ -384,10 +383,10 @@ func (c DiaryCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 type DiaryHandler interface {
 }
 
-// NewDiary returns the Concern's definition, with the default mapping and the methods of h.
+// NewDiary returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewDiary(h DiaryHandler) concern.Definition {
-	d := concern.Definition{
+func NewDiary(h DiaryHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    DiaryConcern,
 		New:     func() proto.Message { return new(Diary) },
 		KeyOf:   func(m proto.Message) string { return m.(*Diary).GetId() },
@@ -419,13 +418,13 @@ func NewDiary(h DiaryHandler) concern.Definition {
 }
 
 // DiaryMapping returns the storage mapping between Diary and table diary.
-func DiaryMapping() storage.Mapping {
+func DiaryMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Diary) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: DiaryConcern,
 		Table:   "diary",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "author", Type: column.Text, NotNull: true},
 			{Name: "realm", Type: column.Text, NotNull: true},
@@ -448,33 +447,33 @@ const LedgerConcern = "ledger"
 
 // LedgerCreate returns a step that creates in. Its result is the new instance.
 func LedgerCreate(in *Ledger) txn.TypedStep[*Ledger] {
-	return txn.NewStep(LedgerConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Ledger { return new(Ledger) })
+	return rkcyimpl.NewStep(LedgerConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Ledger { return new(Ledger) })
 }
 
 // LedgerRead returns a step that reads the Ledger with the given id.
 func LedgerRead(id string) txn.TypedStep[*Ledger] {
-	return txn.NewStep(LedgerConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Ledger { return new(Ledger) })
+	return rkcyimpl.NewStep(LedgerConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Ledger { return new(Ledger) })
 }
 
 // LedgerUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Ledger.
 func LedgerUpdate(in *Ledger, paths ...string) txn.TypedStep[*Ledger] {
-	return txn.NewStep(LedgerConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Ledger { return new(Ledger) })
+	return rkcyimpl.NewStep(LedgerConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Ledger { return new(Ledger) })
 }
 
 // LedgerUpsert returns a step that creates in if it does not exist, and is otherwise like LedgerUpdate.
 func LedgerUpsert(in *Ledger, paths ...string) txn.TypedStep[*Ledger] {
-	return txn.NewStep(LedgerConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Ledger { return new(Ledger) })
+	return rkcyimpl.NewStep(LedgerConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Ledger { return new(Ledger) })
 }
 
 // LedgerEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func LedgerEnsure(in *Ledger) txn.TypedStep[*Ledger] {
-	return txn.NewStep(LedgerConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Ledger { return new(Ledger) })
+	return rkcyimpl.NewStep(LedgerConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Ledger { return new(Ledger) })
 }
 
 // LedgerDelete returns a step that deletes the Ledger with the given id. Its result is the deleted instance.
 func LedgerDelete(id string) txn.TypedStep[*Ledger] {
-	return txn.NewStep(LedgerConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Ledger { return new(Ledger) })
+	return rkcyimpl.NewStep(LedgerConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Ledger { return new(Ledger) })
 }
 
 // LedgerCalls calls the commands of Ledger instances within a function.
@@ -534,10 +533,10 @@ func (c LedgerCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 type LedgerHandler interface {
 }
 
-// NewLedger returns the Concern's definition, with the default mapping and the methods of h.
+// NewLedger returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewLedger(h LedgerHandler) concern.Definition {
-	d := concern.Definition{
+func NewLedger(h LedgerHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    LedgerConcern,
 		New:     func() proto.Message { return new(Ledger) },
 		KeyOf:   func(m proto.Message) string { return m.(*Ledger).GetId() },
@@ -569,13 +568,13 @@ func NewLedger(h LedgerHandler) concern.Definition {
 }
 
 // LedgerMapping returns the storage mapping between Ledger and table ledger.
-func LedgerMapping() storage.Mapping {
+func LedgerMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Ledger) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: LedgerConcern,
 		Table:   "ledger",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "realm", Type: column.Text, NotNull: true},
 			{Name: "text", Type: column.Text, NotNull: true},
@@ -597,33 +596,33 @@ const ClubConcern = "club"
 
 // ClubCreate returns a step that creates in. Its result is the new instance.
 func ClubCreate(in *Club) txn.TypedStep[*Club] {
-	return txn.NewStep(ClubConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Club { return new(Club) })
+	return rkcyimpl.NewStep(ClubConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Club { return new(Club) })
 }
 
 // ClubRead returns a step that reads the Club with the given id.
 func ClubRead(id string) txn.TypedStep[*Club] {
-	return txn.NewStep(ClubConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Club { return new(Club) })
+	return rkcyimpl.NewStep(ClubConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Club { return new(Club) })
 }
 
 // ClubUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Club.
 func ClubUpdate(in *Club, paths ...string) txn.TypedStep[*Club] {
-	return txn.NewStep(ClubConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Club { return new(Club) })
+	return rkcyimpl.NewStep(ClubConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Club { return new(Club) })
 }
 
 // ClubUpsert returns a step that creates in if it does not exist, and is otherwise like ClubUpdate.
 func ClubUpsert(in *Club, paths ...string) txn.TypedStep[*Club] {
-	return txn.NewStep(ClubConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Club { return new(Club) })
+	return rkcyimpl.NewStep(ClubConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Club { return new(Club) })
 }
 
 // ClubEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func ClubEnsure(in *Club) txn.TypedStep[*Club] {
-	return txn.NewStep(ClubConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Club { return new(Club) })
+	return rkcyimpl.NewStep(ClubConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Club { return new(Club) })
 }
 
 // ClubDelete returns a step that deletes the Club with the given id. Its result is the deleted instance.
 func ClubDelete(id string) txn.TypedStep[*Club] {
-	return txn.NewStep(ClubConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Club { return new(Club) })
+	return rkcyimpl.NewStep(ClubConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Club { return new(Club) })
 }
 
 // ClubCalls calls the commands of Club instances within a function.
@@ -689,13 +688,13 @@ type ClubHandler interface {
 	Visibility(caller txn.Caller, c *Club) concern.Level
 }
 
-// NewClub returns the Concern's definition, with the default mapping and the methods of h.
+// NewClub returns the Concern's definition, with the methods of h.
 // It panics if h is nil, or if a validation method has the wrong signature.
-func NewClub(h ClubHandler) concern.Definition {
+func NewClub(h ClubHandler) rkcyimpl.Concern {
 	if h == nil {
 		panic("NewClub: the handler is nil")
 	}
-	d := concern.Definition{
+	d := rkcyimpl.Concern{
 		Name:    ClubConcern,
 		New:     func() proto.Message { return new(Club) },
 		KeyOf:   func(m proto.Message) string { return m.(*Club).GetId() },
@@ -729,13 +728,13 @@ func NewClub(h ClubHandler) concern.Definition {
 }
 
 // ClubMapping returns the storage mapping between Club and table club.
-func ClubMapping() storage.Mapping {
+func ClubMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Club) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: ClubConcern,
 		Table:   "club",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "members", Type: column.JSONB, NotNull: true},
 			{Name: "listed", Type: column.Boolean, NotNull: true},
@@ -758,7 +757,7 @@ type RankKey struct {
 	Guild  string // column "guild"
 }
 
-// String returns the key as it appears in the field id, in steps and in tools.
+// String returns the key as it appears in the field id and in tools.
 func (k RankKey) String() string {
 	return txn.JoinKey(k.Player, k.Guild)
 }
@@ -782,33 +781,33 @@ func (x *Rank) Key() RankKey {
 
 // RankCreate returns a step that creates in. Its result is the new instance.
 func RankCreate(in *Rank) txn.TypedStep[*Rank] {
-	return txn.NewStep(RankConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Rank { return new(Rank) })
+	return rkcyimpl.NewStep(RankConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Rank { return new(Rank) })
 }
 
 // RankRead returns a step that reads the Rank with the given id.
-func RankRead(id string) txn.TypedStep[*Rank] {
-	return txn.NewStep(RankConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Rank { return new(Rank) })
+func RankRead(id RankKey) txn.TypedStep[*Rank] {
+	return rkcyimpl.NewStep(RankConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Rank { return new(Rank) })
 }
 
 // RankUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Rank.
 func RankUpdate(in *Rank, paths ...string) txn.TypedStep[*Rank] {
-	return txn.NewStep(RankConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Rank { return new(Rank) })
+	return rkcyimpl.NewStep(RankConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Rank { return new(Rank) })
 }
 
 // RankUpsert returns a step that creates in if it does not exist, and is otherwise like RankUpdate.
 func RankUpsert(in *Rank, paths ...string) txn.TypedStep[*Rank] {
-	return txn.NewStep(RankConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Rank { return new(Rank) })
+	return rkcyimpl.NewStep(RankConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Rank { return new(Rank) })
 }
 
 // RankEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func RankEnsure(in *Rank) txn.TypedStep[*Rank] {
-	return txn.NewStep(RankConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Rank { return new(Rank) })
+	return rkcyimpl.NewStep(RankConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Rank { return new(Rank) })
 }
 
 // RankDelete returns a step that deletes the Rank with the given id. Its result is the deleted instance.
-func RankDelete(id string) txn.TypedStep[*Rank] {
-	return txn.NewStep(RankConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Rank { return new(Rank) })
+func RankDelete(id RankKey) txn.TypedStep[*Rank] {
+	return rkcyimpl.NewStep(RankConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Rank { return new(Rank) })
 }
 
 // RankCalls calls the commands of Rank instances within a function.
@@ -834,7 +833,7 @@ func (c RankCalls) Create(in *Rank) txn.Future[*Rank] {
 
 // Read calls the step RankRead.
 func (c RankCalls) Read(id RankKey) txn.Future[*Rank] {
-	return txn.Call(c.tx, RankRead(id.String()))
+	return txn.Call(c.tx, RankRead(id))
 }
 
 // Update calls the step RankUpdate.
@@ -854,7 +853,7 @@ func (c RankCalls) Ensure(in *Rank) txn.Future[*Rank] {
 
 // Delete calls the step RankDelete.
 func (c RankCalls) Delete(id RankKey) txn.Future[*Rank] {
-	return txn.Call(c.tx, RankDelete(id.String()))
+	return txn.Call(c.tx, RankDelete(id))
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Rank; see txn.ScheduleCall.
@@ -875,10 +874,10 @@ func (c RankCalls) CancelCall(id RankKey, name string) txn.Future[*v1.Empty] {
 type RankHandler interface {
 }
 
-// NewRank returns the Concern's definition, with the default mapping and the methods of h.
+// NewRank returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewRank(h RankHandler) concern.Definition {
-	d := concern.Definition{
+func NewRank(h RankHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    RankConcern,
 		New:     func() proto.Message { return new(Rank) },
 		KeyOf:   func(m proto.Message) string { return m.(*Rank).GetId() },
@@ -913,13 +912,13 @@ func NewRank(h RankHandler) concern.Definition {
 }
 
 // RankMapping returns the storage mapping between Rank and table rank.
-func RankMapping() storage.Mapping {
+func RankMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Rank) }
 	codec := column.NewCodec(newMessage, 1, 2)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: RankConcern,
 		Table:   "rank",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "player", Type: column.Text, Key: true, Text: true},
 			{Name: "guild", Type: column.Text, Key: true, Text: true},
 			{Name: "title", Type: column.Text, NotNull: true},
@@ -937,33 +936,33 @@ const VaultConcern = "vault"
 
 // VaultCreate returns a step that creates in. Its result is the new instance.
 func VaultCreate(in *Vault) txn.TypedStep[*Vault] {
-	return txn.NewStep(VaultConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Vault { return new(Vault) })
+	return rkcyimpl.NewStep(VaultConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Vault { return new(Vault) })
 }
 
 // VaultRead returns a step that reads the Vault with the given id.
 func VaultRead(id string) txn.TypedStep[*Vault] {
-	return txn.NewStep(VaultConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Vault { return new(Vault) })
+	return rkcyimpl.NewStep(VaultConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Vault { return new(Vault) })
 }
 
 // VaultUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Vault.
 func VaultUpdate(in *Vault, paths ...string) txn.TypedStep[*Vault] {
-	return txn.NewStep(VaultConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Vault { return new(Vault) })
+	return rkcyimpl.NewStep(VaultConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Vault { return new(Vault) })
 }
 
 // VaultUpsert returns a step that creates in if it does not exist, and is otherwise like VaultUpdate.
 func VaultUpsert(in *Vault, paths ...string) txn.TypedStep[*Vault] {
-	return txn.NewStep(VaultConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Vault { return new(Vault) })
+	return rkcyimpl.NewStep(VaultConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Vault { return new(Vault) })
 }
 
 // VaultEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func VaultEnsure(in *Vault) txn.TypedStep[*Vault] {
-	return txn.NewStep(VaultConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Vault { return new(Vault) })
+	return rkcyimpl.NewStep(VaultConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Vault { return new(Vault) })
 }
 
 // VaultDelete returns a step that deletes the Vault with the given id. Its result is the deleted instance.
 func VaultDelete(id string) txn.TypedStep[*Vault] {
-	return txn.NewStep(VaultConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Vault { return new(Vault) })
+	return rkcyimpl.NewStep(VaultConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Vault { return new(Vault) })
 }
 
 // VaultCalls calls the commands of Vault instances within a function.
@@ -1023,10 +1022,10 @@ func (c VaultCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 type VaultHandler interface {
 }
 
-// NewVault returns the Concern's definition, with the default mapping and the methods of h.
+// NewVault returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewVault(h VaultHandler) concern.Definition {
-	d := concern.Definition{
+func NewVault(h VaultHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    VaultConcern,
 		New:     func() proto.Message { return new(Vault) },
 		KeyOf:   func(m proto.Message) string { return m.(*Vault).GetId() },
@@ -1057,13 +1056,13 @@ func NewVault(h VaultHandler) concern.Definition {
 }
 
 // VaultMapping returns the storage mapping between Vault and table vault.
-func VaultMapping() storage.Mapping {
+func VaultMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Vault) }
 	codec := column.NewCodec(newMessage, 1, 2)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: VaultConcern,
 		Table:   "vault",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "hero", Type: column.Text, NotNull: true},
 		},
@@ -1116,7 +1115,7 @@ func (*guildEdge) stepReadHero(in *Hero) (none txn.TypedStep[*Hero], _ error) {
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return HeroRead(in.GetId()).AsCaller(), nil
+	return rkcyimpl.NewStep(HeroConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Hero { return new(Hero) }).AsCaller(), nil
 }
 
 func (s *guildEdge) UpdateHero(ctx context.Context, in *UpdateHeroRequest) (*Hero, error) {
@@ -1142,7 +1141,7 @@ func (*guildEdge) stepDeleteHero(in *Hero) (none txn.TypedStep[*Hero], _ error) 
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return HeroDelete(in.GetId()).AsCaller(), nil
+	return rkcyimpl.NewStep(HeroConcern, in.GetId(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Hero { return new(Hero) }).AsCaller(), nil
 }
 
 func (s *guildEdge) Spend(ctx context.Context, in *SpendRequest) (*Hero, error) {
@@ -1153,7 +1152,7 @@ func (*guildEdge) stepSpend(in *SpendRequest) (none txn.TypedStep[*Hero], _ erro
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return HeroSpend(in.GetId(), rkcyimpl.Payload(new(Gold), in)).AsCaller(), nil
+	return rkcyimpl.NewStep(HeroConcern, in.GetId(), "Spend", v1.Access_ACCESS_WRITE, rkcyimpl.Payload(new(Gold), in), func() *Hero { return new(Hero) }).WithoutCompensation().AsCaller(), nil
 }
 
 // RkcyMethods implements rkcyimpl.Service.

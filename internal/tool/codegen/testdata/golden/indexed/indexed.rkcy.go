@@ -6,8 +6,7 @@ package indexed
 import (
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
-	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
-	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
+	column "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	decimal "github.com/shopspring/decimal"
@@ -27,7 +26,7 @@ type ShipmentKey struct {
 	Id  int64 // column "s_id"
 }
 
-// String returns the key as it appears in the field id, in steps and in tools.
+// String returns the key as it appears in the field id and in tools.
 func (k ShipmentKey) String() string {
 	return txn.JoinKey(strconv.FormatInt(int64(k.WId), 10), strconv.FormatInt(k.Id, 10))
 }
@@ -57,33 +56,33 @@ func (x *Shipment) SetTotalDecimal(d decimal.Decimal) { column.SetDecimal(x, 4, 
 
 // ShipmentCreate returns a step that creates in. Its result is the new instance.
 func ShipmentCreate(in *Shipment) txn.TypedStep[*Shipment] {
-	return txn.NewStep(ShipmentConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Shipment { return new(Shipment) })
+	return rkcyimpl.NewStep(ShipmentConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Shipment { return new(Shipment) })
 }
 
 // ShipmentRead returns a step that reads the Shipment with the given id.
-func ShipmentRead(id string) txn.TypedStep[*Shipment] {
-	return txn.NewStep(ShipmentConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Shipment { return new(Shipment) })
+func ShipmentRead(id ShipmentKey) txn.TypedStep[*Shipment] {
+	return rkcyimpl.NewStep(ShipmentConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Shipment { return new(Shipment) })
 }
 
 // ShipmentUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Shipment.
 func ShipmentUpdate(in *Shipment, paths ...string) txn.TypedStep[*Shipment] {
-	return txn.NewStep(ShipmentConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Shipment { return new(Shipment) })
+	return rkcyimpl.NewStep(ShipmentConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Shipment { return new(Shipment) })
 }
 
 // ShipmentUpsert returns a step that creates in if it does not exist, and is otherwise like ShipmentUpdate.
 func ShipmentUpsert(in *Shipment, paths ...string) txn.TypedStep[*Shipment] {
-	return txn.NewStep(ShipmentConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Shipment { return new(Shipment) })
+	return rkcyimpl.NewStep(ShipmentConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Shipment { return new(Shipment) })
 }
 
 // ShipmentEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func ShipmentEnsure(in *Shipment) txn.TypedStep[*Shipment] {
-	return txn.NewStep(ShipmentConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Shipment { return new(Shipment) })
+	return rkcyimpl.NewStep(ShipmentConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Shipment { return new(Shipment) })
 }
 
 // ShipmentDelete returns a step that deletes the Shipment with the given id. Its result is the deleted instance.
-func ShipmentDelete(id string) txn.TypedStep[*Shipment] {
-	return txn.NewStep(ShipmentConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Shipment { return new(Shipment) })
+func ShipmentDelete(id ShipmentKey) txn.TypedStep[*Shipment] {
+	return rkcyimpl.NewStep(ShipmentConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Shipment { return new(Shipment) })
 }
 
 // ShipmentCalls calls the commands of Shipment instances within a function.
@@ -102,7 +101,7 @@ func (c ShipmentCalls) Create(in *Shipment) txn.Future[*Shipment] {
 
 // Read calls the step ShipmentRead.
 func (c ShipmentCalls) Read(id ShipmentKey) txn.Future[*Shipment] {
-	return txn.Call(c.tx, ShipmentRead(id.String()))
+	return txn.Call(c.tx, ShipmentRead(id))
 }
 
 // Update calls the step ShipmentUpdate.
@@ -122,7 +121,7 @@ func (c ShipmentCalls) Ensure(in *Shipment) txn.Future[*Shipment] {
 
 // Delete calls the step ShipmentDelete.
 func (c ShipmentCalls) Delete(id ShipmentKey) txn.Future[*Shipment] {
-	return txn.Call(c.tx, ShipmentDelete(id.String()))
+	return txn.Call(c.tx, ShipmentDelete(id))
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Shipment; see txn.ScheduleCall.
@@ -139,8 +138,10 @@ var index_shipment_by_customer = column.NewIndex(new(Shipment), 0)
 
 // ByCustomer returns the Shipment instances with the given s_w_id and customer, ordered by key.
 func (c ShipmentCalls) ByCustomer(sWId int32, customer string) concern.Range[ShipmentKey, *Shipment, int64] {
-	return concern.NewRange[int64](c.tx, concern.Source[ShipmentKey, *Shipment]{
-		Concern: ShipmentConcern, Index: "shipment_by_customer", Read: ShipmentRead, KeyOf: (*Shipment).GetId, Sorter: index_shipment_by_customer, Parse: ParseShipmentKey,
+	return rkcyimpl.NewRange[int64](c.tx, rkcyimpl.Source[ShipmentKey, *Shipment]{
+		Concern: ShipmentConcern, Index: "shipment_by_customer", Read: func(key string) txn.TypedStep[*Shipment] {
+			return rkcyimpl.NewStep(ShipmentConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Shipment { return new(Shipment) })
+		}, KeyOf: (*Shipment).GetId, Sorter: index_shipment_by_customer, Parse: ParseShipmentKey,
 	}, index_shipment_by_customer.ValueOf(sWId, customer))
 }
 
@@ -149,8 +150,10 @@ var index_shipment_by_carrier = column.NewIndex(new(Shipment), 1)
 // ByCarrier returns the Shipment instances with the given carrier, ordered by total desc, then by key.
 // A nil argument selects the instances in which the field is not set.
 func (c ShipmentCalls) ByCarrier(carrier *int32) concern.Range[ShipmentKey, *Shipment, string] {
-	return concern.NewRange[string](c.tx, concern.Source[ShipmentKey, *Shipment]{
-		Concern: ShipmentConcern, Index: "shipment_by_carrier", Read: ShipmentRead, KeyOf: (*Shipment).GetId, Sorter: index_shipment_by_carrier, Parse: ParseShipmentKey,
+	return rkcyimpl.NewRange[string](c.tx, rkcyimpl.Source[ShipmentKey, *Shipment]{
+		Concern: ShipmentConcern, Index: "shipment_by_carrier", Read: func(key string) txn.TypedStep[*Shipment] {
+			return rkcyimpl.NewStep(ShipmentConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Shipment { return new(Shipment) })
+		}, KeyOf: (*Shipment).GetId, Sorter: index_shipment_by_carrier, Parse: ParseShipmentKey,
 	}, index_shipment_by_carrier.ValueOf(carrier))
 }
 
@@ -159,8 +162,10 @@ var index_shipment_unsent = column.NewIndex(new(Shipment), 2)
 // Unsent returns the Shipment instances with the given s_w_id, ordered by id, then by key.
 // The index contains only the instances where NOT carrier:*.
 func (c ShipmentCalls) Unsent(sWId int32) concern.Range[ShipmentKey, *Shipment, int64] {
-	return concern.NewRange[int64](c.tx, concern.Source[ShipmentKey, *Shipment]{
-		Concern: ShipmentConcern, Index: "shipment_unsent", Read: ShipmentRead, KeyOf: (*Shipment).GetId, Sorter: index_shipment_unsent, Parse: ParseShipmentKey,
+	return rkcyimpl.NewRange[int64](c.tx, rkcyimpl.Source[ShipmentKey, *Shipment]{
+		Concern: ShipmentConcern, Index: "shipment_unsent", Read: func(key string) txn.TypedStep[*Shipment] {
+			return rkcyimpl.NewStep(ShipmentConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Shipment { return new(Shipment) })
+		}, KeyOf: (*Shipment).GetId, Sorter: index_shipment_unsent, Parse: ParseShipmentKey,
 	}, index_shipment_unsent.ValueOf(sWId))
 }
 
@@ -172,15 +177,15 @@ func (c ShipmentCalls) Unsent(sWId int32) concern.Range[ShipmentKey, *Shipment, 
 type ShipmentHandler interface {
 }
 
-// NewShipment returns the Concern's definition, with the default mapping and the methods of h.
+// NewShipment returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewShipment(h ShipmentHandler) concern.Definition {
-	d := concern.Definition{
+func NewShipment(h ShipmentHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    ShipmentConcern,
 		New:     func() proto.Message { return new(Shipment) },
 		KeyOf:   func(m proto.Message) string { return m.(*Shipment).GetId() },
 		Mapping: ShipmentMapping(),
-		Indexes: []concern.Index{
+		Indexes: []rkcyimpl.Index{
 			{Name: "shipment_by_customer", Value: index_shipment_by_customer.Value, Order: index_shipment_by_customer.Order, Layout: index_shipment_by_customer.Layout(), Inputs: index_shipment_by_customer.Inputs},
 			{Name: "shipment_by_carrier", Value: index_shipment_by_carrier.Value, Order: index_shipment_by_carrier.Order, Layout: index_shipment_by_carrier.Layout(), Inputs: index_shipment_by_carrier.Inputs},
 			{Name: "shipment_unsent", Value: index_shipment_unsent.Value, Order: index_shipment_unsent.Order, Layout: index_shipment_unsent.Layout(), Inputs: index_shipment_unsent.Inputs},
@@ -221,14 +226,14 @@ func NewShipment(h ShipmentHandler) concern.Definition {
 }
 
 // ShipmentMapping returns the storage mapping between Shipment and table shipment.
-func ShipmentMapping() storage.Mapping {
+func ShipmentMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Shipment) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern:  ShipmentConcern,
 		Table:    "shipment",
 		Existing: true,
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "s_w_id", Type: column.Integer, Key: true, Text: true},
 			{Name: "s_id", Type: column.Bigint, Key: true, Text: true},
 			{Name: "customer", Type: "character(8)", NotNull: true, Text: true},
@@ -248,33 +253,33 @@ const TicketConcern = "ticket"
 
 // TicketCreate returns a step that creates in. Its result is the new instance.
 func TicketCreate(in *Ticket) txn.TypedStep[*Ticket] {
-	return txn.NewStep(TicketConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Ticket { return new(Ticket) })
+	return rkcyimpl.NewStep(TicketConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Ticket { return new(Ticket) })
 }
 
 // TicketRead returns a step that reads the Ticket with the given id.
 func TicketRead(id string) txn.TypedStep[*Ticket] {
-	return txn.NewStep(TicketConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Ticket { return new(Ticket) })
+	return rkcyimpl.NewStep(TicketConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Ticket { return new(Ticket) })
 }
 
 // TicketUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Ticket.
 func TicketUpdate(in *Ticket, paths ...string) txn.TypedStep[*Ticket] {
-	return txn.NewStep(TicketConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Ticket { return new(Ticket) })
+	return rkcyimpl.NewStep(TicketConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Ticket { return new(Ticket) })
 }
 
 // TicketUpsert returns a step that creates in if it does not exist, and is otherwise like TicketUpdate.
 func TicketUpsert(in *Ticket, paths ...string) txn.TypedStep[*Ticket] {
-	return txn.NewStep(TicketConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Ticket { return new(Ticket) })
+	return rkcyimpl.NewStep(TicketConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Ticket { return new(Ticket) })
 }
 
 // TicketEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func TicketEnsure(in *Ticket) txn.TypedStep[*Ticket] {
-	return txn.NewStep(TicketConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Ticket { return new(Ticket) })
+	return rkcyimpl.NewStep(TicketConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Ticket { return new(Ticket) })
 }
 
 // TicketDelete returns a step that deletes the Ticket with the given id. Its result is the deleted instance.
 func TicketDelete(id string) txn.TypedStep[*Ticket] {
-	return txn.NewStep(TicketConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Ticket { return new(Ticket) })
+	return rkcyimpl.NewStep(TicketConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Ticket { return new(Ticket) })
 }
 
 // TicketCalls calls the commands of Ticket instances within a function.
@@ -330,7 +335,7 @@ var index_ticket_queue = column.NewIndex(new(Ticket), 0)
 
 // Queue returns the Ticket instances, ordered by state, then by due, then by score desc, then by key.
 func (c TicketCalls) Queue() concern.Range[string, *Ticket, Ticket_State] {
-	return concern.NewRange[Ticket_State](c.tx, concern.Source[string, *Ticket]{
+	return rkcyimpl.NewRange[Ticket_State](c.tx, rkcyimpl.Source[string, *Ticket]{
 		Concern: TicketConcern, Index: "ticket_queue", Read: TicketRead, KeyOf: (*Ticket).GetId, Sorter: index_ticket_queue,
 	}, index_ticket_queue.ValueOf())
 }
@@ -340,7 +345,7 @@ var index_ticket_by_kinds = column.NewIndex(new(Ticket), 1)
 // ByKinds returns the Ticket instances with the given type, state, due, urgent, tag and size, ordered by key.
 // A nil argument selects the instances in which the field is not set.
 func (c TicketCalls) ByKinds(by1_type string, state Ticket_State, due *timestamppb.Timestamp, urgent bool, tag []byte, size uint64) concern.Range[string, *Ticket, struct{}] {
-	return concern.NewRange[struct{}](c.tx, concern.Source[string, *Ticket]{
+	return rkcyimpl.NewRange[struct{}](c.tx, rkcyimpl.Source[string, *Ticket]{
 		Concern: TicketConcern, Index: "ticket_by_kinds", Read: TicketRead, KeyOf: (*Ticket).GetId, Sorter: index_ticket_by_kinds,
 	}, index_ticket_by_kinds.ValueOf(by1_type, state, due, urgent, tag, size))
 }
@@ -350,7 +355,7 @@ var index_ticket_by_owner = column.NewIndex(new(Ticket), 2)
 // ByOwner returns the Ticket instances with the given owner, ordered by type desc, then by tag, then by urgent, then by size, then by key.
 // A nil argument selects the instances in which the field is not set.
 func (c TicketCalls) ByOwner(owner *string) concern.Range[string, *Ticket, string] {
-	return concern.NewRange[string](c.tx, concern.Source[string, *Ticket]{
+	return rkcyimpl.NewRange[string](c.tx, rkcyimpl.Source[string, *Ticket]{
 		Concern: TicketConcern, Index: "ticket_by_owner", Read: TicketRead, KeyOf: (*Ticket).GetId, Sorter: index_ticket_by_owner,
 	}, index_ticket_by_owner.ValueOf(owner))
 }
@@ -363,15 +368,15 @@ func (c TicketCalls) ByOwner(owner *string) concern.Range[string, *Ticket, strin
 type TicketHandler interface {
 }
 
-// NewTicket returns the Concern's definition, with the default mapping and the methods of h.
+// NewTicket returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewTicket(h TicketHandler) concern.Definition {
-	d := concern.Definition{
+func NewTicket(h TicketHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    TicketConcern,
 		New:     func() proto.Message { return new(Ticket) },
 		KeyOf:   func(m proto.Message) string { return m.(*Ticket).GetId() },
 		Mapping: TicketMapping(),
-		Indexes: []concern.Index{
+		Indexes: []rkcyimpl.Index{
 			{Name: "ticket_queue", Value: index_ticket_queue.Value, Order: index_ticket_queue.Order, Layout: index_ticket_queue.Layout(), Inputs: index_ticket_queue.Inputs},
 			{Name: "ticket_by_kinds", Value: index_ticket_by_kinds.Value, Order: index_ticket_by_kinds.Order, Layout: index_ticket_by_kinds.Layout(), Inputs: index_ticket_by_kinds.Inputs},
 			{Name: "ticket_by_owner", Value: index_ticket_by_owner.Value, Order: index_ticket_by_owner.Order, Layout: index_ticket_by_owner.Layout(), Inputs: index_ticket_by_owner.Inputs},
@@ -403,13 +408,13 @@ func NewTicket(h TicketHandler) concern.Definition {
 }
 
 // TicketMapping returns the storage mapping between Ticket and table ticket.
-func TicketMapping() storage.Mapping {
+func TicketMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Ticket) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6, 7, 8, 9)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: TicketConcern,
 		Table:   "ticket",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "type", Type: column.Text, NotNull: true},
 			{Name: "state", Type: column.Integer, NotNull: true},

@@ -6,8 +6,7 @@ package kinds
 import (
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
-	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
-	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
+	column "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	proto "google.golang.org/protobuf/proto"
@@ -20,33 +19,33 @@ const EverythingConcern = "everything"
 
 // EverythingCreate returns a step that creates in. Its result is the new instance.
 func EverythingCreate(in *Everything) txn.TypedStep[*Everything] {
-	return txn.NewStep(EverythingConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Everything { return new(Everything) })
+	return rkcyimpl.NewStep(EverythingConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Everything { return new(Everything) })
 }
 
 // EverythingRead returns a step that reads the Everything with the given id.
 func EverythingRead(id string) txn.TypedStep[*Everything] {
-	return txn.NewStep(EverythingConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Everything { return new(Everything) })
+	return rkcyimpl.NewStep(EverythingConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Everything { return new(Everything) })
 }
 
 // EverythingUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Everything.
 func EverythingUpdate(in *Everything, paths ...string) txn.TypedStep[*Everything] {
-	return txn.NewStep(EverythingConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Everything { return new(Everything) })
+	return rkcyimpl.NewStep(EverythingConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Everything { return new(Everything) })
 }
 
 // EverythingUpsert returns a step that creates in if it does not exist, and is otherwise like EverythingUpdate.
 func EverythingUpsert(in *Everything, paths ...string) txn.TypedStep[*Everything] {
-	return txn.NewStep(EverythingConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Everything { return new(Everything) })
+	return rkcyimpl.NewStep(EverythingConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Everything { return new(Everything) })
 }
 
 // EverythingEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func EverythingEnsure(in *Everything) txn.TypedStep[*Everything] {
-	return txn.NewStep(EverythingConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Everything { return new(Everything) })
+	return rkcyimpl.NewStep(EverythingConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Everything { return new(Everything) })
 }
 
 // EverythingDelete returns a step that deletes the Everything with the given id. Its result is the deleted instance.
 func EverythingDelete(id string) txn.TypedStep[*Everything] {
-	return txn.NewStep(EverythingConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Everything { return new(Everything) })
+	return rkcyimpl.NewStep(EverythingConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Everything { return new(Everything) })
 }
 
 // EverythingCalls calls the commands of Everything instances within a function.
@@ -106,10 +105,10 @@ func (c EverythingCalls) CancelCall(id string, name string) txn.Future[*v1.Empty
 type EverythingHandler interface {
 }
 
-// NewEverything returns the Concern's definition, with the default mapping and the methods of h.
+// NewEverything returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewEverything(h EverythingHandler) concern.Definition {
-	d := concern.Definition{
+func NewEverything(h EverythingHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    EverythingConcern,
 		New:     func() proto.Message { return new(Everything) },
 		KeyOf:   func(m proto.Message) string { return m.(*Everything).GetId() },
@@ -140,13 +139,13 @@ func NewEverything(h EverythingHandler) concern.Definition {
 }
 
 // EverythingMapping returns the storage mapping between Everything and table everything.
-func EverythingMapping() storage.Mapping {
+func EverythingMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Everything) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 22, 23, 26, 28, 31, 33, 34, 35, 36, 37, 42, 43, 51, 54, 55, 56, 57)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: EverythingConcern,
 		Table:   "everything",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "a_bool", Type: column.Boolean, NotNull: true},
 			{Name: "an_int32", Type: column.Integer, NotNull: true},
@@ -195,33 +194,33 @@ const IndexedConcern = "indexed"
 
 // IndexedCreate returns a step that creates in. Its result is the new instance.
 func IndexedCreate(in *Indexed) txn.TypedStep[*Indexed] {
-	return txn.NewStep(IndexedConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Indexed { return new(Indexed) })
+	return rkcyimpl.NewStep(IndexedConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Indexed { return new(Indexed) })
 }
 
 // IndexedRead returns a step that reads the Indexed with the given id.
 func IndexedRead(id string) txn.TypedStep[*Indexed] {
-	return txn.NewStep(IndexedConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Indexed { return new(Indexed) })
+	return rkcyimpl.NewStep(IndexedConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Indexed { return new(Indexed) })
 }
 
 // IndexedUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Indexed.
 func IndexedUpdate(in *Indexed, paths ...string) txn.TypedStep[*Indexed] {
-	return txn.NewStep(IndexedConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Indexed { return new(Indexed) })
+	return rkcyimpl.NewStep(IndexedConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Indexed { return new(Indexed) })
 }
 
 // IndexedUpsert returns a step that creates in if it does not exist, and is otherwise like IndexedUpdate.
 func IndexedUpsert(in *Indexed, paths ...string) txn.TypedStep[*Indexed] {
-	return txn.NewStep(IndexedConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Indexed { return new(Indexed) })
+	return rkcyimpl.NewStep(IndexedConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Indexed { return new(Indexed) })
 }
 
 // IndexedEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func IndexedEnsure(in *Indexed) txn.TypedStep[*Indexed] {
-	return txn.NewStep(IndexedConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Indexed { return new(Indexed) })
+	return rkcyimpl.NewStep(IndexedConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Indexed { return new(Indexed) })
 }
 
 // IndexedDelete returns a step that deletes the Indexed with the given id. Its result is the deleted instance.
 func IndexedDelete(id string) txn.TypedStep[*Indexed] {
-	return txn.NewStep(IndexedConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Indexed { return new(Indexed) })
+	return rkcyimpl.NewStep(IndexedConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Indexed { return new(Indexed) })
 }
 
 // IndexedCalls calls the commands of Indexed instances within a function.
@@ -281,10 +280,10 @@ func (c IndexedCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 type IndexedHandler interface {
 }
 
-// NewIndexed returns the Concern's definition, with the default mapping and the methods of h.
+// NewIndexed returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewIndexed(h IndexedHandler) concern.Definition {
-	d := concern.Definition{
+func NewIndexed(h IndexedHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    IndexedConcern,
 		New:     func() proto.Message { return new(Indexed) },
 		KeyOf:   func(m proto.Message) string { return m.(*Indexed).GetId() },
@@ -316,13 +315,13 @@ func NewIndexed(h IndexedHandler) concern.Definition {
 }
 
 // IndexedMapping returns the storage mapping between Indexed and table indexed.
-func IndexedMapping() storage.Mapping {
+func IndexedMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Indexed) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: IndexedConcern,
 		Table:   "indexed",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "name", Type: column.Text, NotNull: true},
 			{Name: "digest", Type: column.Bytea, NotNull: true, Index: true},

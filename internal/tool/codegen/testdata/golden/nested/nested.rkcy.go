@@ -6,8 +6,7 @@ package nested
 import (
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
-	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
-	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
+	column "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	proto "google.golang.org/protobuf/proto"
@@ -20,33 +19,33 @@ const TreeConcern = "tree"
 
 // TreeCreate returns a step that creates in. Its result is the new instance.
 func TreeCreate(in *Tree) txn.TypedStep[*Tree] {
-	return txn.NewStep(TreeConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Tree { return new(Tree) })
+	return rkcyimpl.NewStep(TreeConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Tree { return new(Tree) })
 }
 
 // TreeRead returns a step that reads the Tree with the given id.
 func TreeRead(id string) txn.TypedStep[*Tree] {
-	return txn.NewStep(TreeConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Tree { return new(Tree) })
+	return rkcyimpl.NewStep(TreeConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Tree { return new(Tree) })
 }
 
 // TreeUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Tree.
 func TreeUpdate(in *Tree, paths ...string) txn.TypedStep[*Tree] {
-	return txn.NewStep(TreeConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Tree { return new(Tree) })
+	return rkcyimpl.NewStep(TreeConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Tree { return new(Tree) })
 }
 
 // TreeUpsert returns a step that creates in if it does not exist, and is otherwise like TreeUpdate.
 func TreeUpsert(in *Tree, paths ...string) txn.TypedStep[*Tree] {
-	return txn.NewStep(TreeConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Tree { return new(Tree) })
+	return rkcyimpl.NewStep(TreeConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Tree { return new(Tree) })
 }
 
 // TreeEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func TreeEnsure(in *Tree) txn.TypedStep[*Tree] {
-	return txn.NewStep(TreeConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Tree { return new(Tree) })
+	return rkcyimpl.NewStep(TreeConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Tree { return new(Tree) })
 }
 
 // TreeDelete returns a step that deletes the Tree with the given id. Its result is the deleted instance.
 func TreeDelete(id string) txn.TypedStep[*Tree] {
-	return txn.NewStep(TreeConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Tree { return new(Tree) })
+	return rkcyimpl.NewStep(TreeConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Tree { return new(Tree) })
 }
 
 // TreeCalls calls the commands of Tree instances within a function.
@@ -106,10 +105,10 @@ func (c TreeCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 type TreeHandler interface {
 }
 
-// NewTree returns the Concern's definition, with the default mapping and the methods of h.
+// NewTree returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewTree(h TreeHandler) concern.Definition {
-	d := concern.Definition{
+func NewTree(h TreeHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    TreeConcern,
 		New:     func() proto.Message { return new(Tree) },
 		KeyOf:   func(m proto.Message) string { return m.(*Tree).GetId() },
@@ -141,13 +140,13 @@ func NewTree(h TreeHandler) concern.Definition {
 }
 
 // TreeMapping returns the storage mapping between Tree and table tree.
-func TreeMapping() storage.Mapping {
+func TreeMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Tree) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: TreeConcern,
 		Table:   "tree",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "leaf", Type: column.JSONB},
 			{Name: "leaves", Type: column.JSONB, NotNull: true},

@@ -6,8 +6,7 @@ package opaque
 import (
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
-	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
-	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
+	column "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	proto "google.golang.org/protobuf/proto"
@@ -18,33 +17,33 @@ const ViolinConcern = "violin"
 
 // ViolinCreate returns a step that creates in. Its result is the new instance.
 func ViolinCreate(in *Violin) txn.TypedStep[*Violin] {
-	return txn.NewStep(ViolinConcern, in.GetString(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Violin { return new(Violin) })
+	return rkcyimpl.NewStep(ViolinConcern, in.GetString(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Violin { return new(Violin) })
 }
 
 // ViolinRead returns a step that reads the Violin with the given string.
 func ViolinRead(id string) txn.TypedStep[*Violin] {
-	return txn.NewStep(ViolinConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Violin { return new(Violin) })
+	return rkcyimpl.NewStep(ViolinConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Violin { return new(Violin) })
 }
 
 // ViolinUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Violin.
 func ViolinUpdate(in *Violin, paths ...string) txn.TypedStep[*Violin] {
-	return txn.NewStep(ViolinConcern, in.GetString(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Violin { return new(Violin) })
+	return rkcyimpl.NewStep(ViolinConcern, in.GetString(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Violin { return new(Violin) })
 }
 
 // ViolinUpsert returns a step that creates in if it does not exist, and is otherwise like ViolinUpdate.
 func ViolinUpsert(in *Violin, paths ...string) txn.TypedStep[*Violin] {
-	return txn.NewStep(ViolinConcern, in.GetString(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Violin { return new(Violin) })
+	return rkcyimpl.NewStep(ViolinConcern, in.GetString(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Violin { return new(Violin) })
 }
 
 // ViolinEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func ViolinEnsure(in *Violin) txn.TypedStep[*Violin] {
-	return txn.NewStep(ViolinConcern, in.GetString(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Violin { return new(Violin) })
+	return rkcyimpl.NewStep(ViolinConcern, in.GetString(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Violin { return new(Violin) })
 }
 
 // ViolinDelete returns a step that deletes the Violin with the given string. Its result is the deleted instance.
 func ViolinDelete(id string) txn.TypedStep[*Violin] {
-	return txn.NewStep(ViolinConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Violin { return new(Violin) })
+	return rkcyimpl.NewStep(ViolinConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Violin { return new(Violin) })
 }
 
 // ViolinCalls calls the commands of Violin instances within a function.
@@ -98,7 +97,7 @@ func (c ViolinCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 
 // ByDescriptor returns the Violin instances that refer to the given Violin, ordered by key.
 func (c ViolinCalls) ByDescriptor(parentKey string) concern.Range[string, *Violin, struct{}] {
-	return concern.NewRange[struct{}](c.tx, concern.Source[string, *Violin]{
+	return rkcyimpl.NewRange[struct{}](c.tx, rkcyimpl.Source[string, *Violin]{
 		Concern: ViolinConcern, Index: "violin_by_descriptor", Read: ViolinRead, KeyOf: (*Violin).GetString,
 	}, parentKey)
 }
@@ -116,25 +115,25 @@ func (c ViolinCalls) ReadByReset(value string) (*Violin, error) {
 type ViolinHandler interface {
 }
 
-// NewViolin returns the Concern's definition, with the default mapping and the methods of h.
+// NewViolin returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewViolin(h ViolinHandler) concern.Definition {
-	d := concern.Definition{
+func NewViolin(h ViolinHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    ViolinConcern,
 		New:     func() proto.Message { return new(Violin) },
 		KeyOf:   func(m proto.Message) string { return m.(*Violin).GetString() },
 		Mapping: ViolinMapping(),
-		Unique: []concern.Unique{
+		Unique: []rkcyimpl.Unique{
 			{
 				Field: "reset",
 				Index: "violin_reset",
 				Value: func(m proto.Message) string { return m.(*Violin).GetReset() },
 			},
 		},
-		References: []concern.Reference{
+		References: []rkcyimpl.Reference{
 			{Concern: ViolinConcern, Key: func(m proto.Message) string { return m.(*Violin).GetDescriptor() }, Index: "violin_by_descriptor"},
 		},
-		Indexes: []concern.Index{
+		Indexes: []rkcyimpl.Index{
 			{Name: "violin_by_descriptor", Value: func(m proto.Message) string { return m.(*Violin).GetDescriptor() }, Layout: "refers_to 3",
 				Inputs: rkcyimpl.ReferenceInputs("descriptor")},
 		},
@@ -164,13 +163,13 @@ func NewViolin(h ViolinHandler) concern.Definition {
 }
 
 // ViolinMapping returns the storage mapping between Violin and table violin.
-func ViolinMapping() storage.Mapping {
+func ViolinMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Violin) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: ViolinConcern,
 		Table:   "violin",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "string", Type: column.Text, Key: true},
 			{Name: "reset", Type: column.Text, NotNull: true},
 			{Name: "descriptor", Type: column.Text, NotNull: true},
@@ -187,8 +186,8 @@ const TuningConcern = "tuning"
 
 // NewTuningConfig returns the config Concern's definition. If validate is not nil, it can reject
 // an instance before it is published.
-func NewTuningConfig(validate func(*Tuning) error) concern.ConfigDefinition {
-	d := concern.ConfigDefinition{
+func NewTuningConfig(validate func(*Tuning) error) rkcyimpl.ConfigConcern {
+	d := rkcyimpl.ConfigConcern{
 		Name:  TuningConcern,
 		New:   func() proto.Message { return new(Tuning) },
 		KeyOf: func(m proto.Message) string { return m.(*Tuning).GetString() },
@@ -202,5 +201,5 @@ func NewTuningConfig(validate func(*Tuning) error) concern.ConfigDefinition {
 // TuningOf returns the Tuning with the given string, as published when the current batch began.
 // ok is false if there is no such instance.
 func TuningOf(ctx concern.Context, id string) (found *Tuning, ok bool) {
-	return concern.ConfigOf[*Tuning](ctx, TuningConcern, id)
+	return rkcyimpl.ConfigOf[*Tuning](ctx, TuningConcern, id)
 }

@@ -6,8 +6,7 @@ package plain
 import (
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
-	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
-	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
+	column "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	proto "google.golang.org/protobuf/proto"
@@ -22,33 +21,33 @@ const WalletConcern = "wallet"
 
 // WalletCreate returns a step that creates in. Its result is the new instance.
 func WalletCreate(in *Wallet) txn.TypedStep[*Wallet] {
-	return txn.NewStep(WalletConcern, in.GetWalletId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
+	return rkcyimpl.NewStep(WalletConcern, in.GetWalletId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
 }
 
 // WalletRead returns a step that reads the Wallet with the given wallet_id.
 func WalletRead(id string) txn.TypedStep[*Wallet] {
-	return txn.NewStep(WalletConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Wallet { return new(Wallet) })
+	return rkcyimpl.NewStep(WalletConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Wallet { return new(Wallet) })
 }
 
 // WalletUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Wallet.
 func WalletUpdate(in *Wallet, paths ...string) txn.TypedStep[*Wallet] {
-	return txn.NewStep(WalletConcern, in.GetWalletId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
+	return rkcyimpl.NewStep(WalletConcern, in.GetWalletId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
 }
 
 // WalletUpsert returns a step that creates in if it does not exist, and is otherwise like WalletUpdate.
 func WalletUpsert(in *Wallet, paths ...string) txn.TypedStep[*Wallet] {
-	return txn.NewStep(WalletConcern, in.GetWalletId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
+	return rkcyimpl.NewStep(WalletConcern, in.GetWalletId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
 }
 
 // WalletEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func WalletEnsure(in *Wallet) txn.TypedStep[*Wallet] {
-	return txn.NewStep(WalletConcern, in.GetWalletId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
+	return rkcyimpl.NewStep(WalletConcern, in.GetWalletId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
 }
 
 // WalletDelete returns a step that deletes the Wallet with the given wallet_id. Its result is the deleted instance.
 func WalletDelete(id string) txn.TypedStep[*Wallet] {
-	return txn.NewStep(WalletConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Wallet { return new(Wallet) })
+	return rkcyimpl.NewStep(WalletConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Wallet { return new(Wallet) })
 }
 
 // WalletDeposit returns a step that runs Deposit on the Wallet with the given wallet_id.
@@ -57,17 +56,17 @@ func WalletDelete(id string) txn.TypedStep[*Wallet] {
 //
 // Never refused.
 func WalletDeposit(id string, in *Amount) txn.TypedStep[*Wallet] {
-	return txn.NewStep(WalletConcern, id, "Deposit", v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
+	return rkcyimpl.NewStep(WalletConcern, id, "Deposit", v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
 }
 
 // WalletTakeOut returns a step that runs TakeOut on the Wallet with the given wallet_id.
 func WalletTakeOut(id string, in *Amount) txn.TypedStep[*Amount] {
-	return txn.NewStep(WalletConcern, id, "take_out", v1.Access_ACCESS_WRITE, in, func() *Amount { return new(Amount) })
+	return rkcyimpl.NewStep(WalletConcern, id, "take_out", v1.Access_ACCESS_WRITE, in, func() *Amount { return new(Amount) })
 }
 
 // WalletClose returns a step that runs Close on the Wallet with the given wallet_id.
 func WalletClose(id string, in *Amount) txn.TypedStep[*Wallet] {
-	return txn.NewStep(WalletConcern, id, "Close", v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
+	return rkcyimpl.NewStep(WalletConcern, id, "Close", v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
 }
 
 // WalletCalls calls the commands of Wallet instances within a function.
@@ -155,18 +154,18 @@ type WalletHandler interface {
 	Close(ctx concern.Context, w *Wallet, in *Amount) (*Wallet, error)
 }
 
-// NewWallet returns the Concern's definition, with the default mapping and the methods of h.
+// NewWallet returns the Concern's definition, with the methods of h.
 // It panics if h is nil, or if a validation method has the wrong signature.
-func NewWallet(h WalletHandler) concern.Definition {
+func NewWallet(h WalletHandler) rkcyimpl.Concern {
 	if h == nil {
 		panic("NewWallet: the handler is nil")
 	}
-	d := concern.Definition{
+	d := rkcyimpl.Concern{
 		Name:    WalletConcern,
 		New:     func() proto.Message { return new(Wallet) },
 		KeyOf:   func(m proto.Message) string { return m.(*Wallet).GetWalletId() },
 		Mapping: WalletMapping(),
-		Commands: []concern.Command{
+		Commands: []rkcyimpl.Command{
 			{
 				Name:       "Deposit",
 				NewPayload: func() proto.Message { return new(Amount) },
@@ -219,13 +218,13 @@ func NewWallet(h WalletHandler) concern.Definition {
 }
 
 // WalletMapping returns the storage mapping between Wallet and table wallet.
-func WalletMapping() storage.Mapping {
+func WalletMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Wallet) }
 	codec := column.NewCodec(newMessage, 3, 1, 2)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: WalletConcern,
 		Table:   "wallet",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "owner", Type: column.Text, NotNull: true},
 			{Name: "wallet_id", Type: column.Text, Key: true},
 			{Name: "cents", Type: column.Bigint, NotNull: true},
@@ -247,33 +246,33 @@ const HTTPLog2EntryConcern = "http_log2_entry"
 
 // HTTPLog2EntryCreate returns a step that creates in. Its result is the new instance.
 func HTTPLog2EntryCreate(in *HTTPLog2Entry) txn.TypedStep[*HTTPLog2Entry] {
-	return txn.NewStep(HTTPLog2EntryConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *HTTPLog2Entry { return new(HTTPLog2Entry) })
+	return rkcyimpl.NewStep(HTTPLog2EntryConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *HTTPLog2Entry { return new(HTTPLog2Entry) })
 }
 
 // HTTPLog2EntryRead returns a step that reads the HTTPLog2Entry with the given id.
 func HTTPLog2EntryRead(id string) txn.TypedStep[*HTTPLog2Entry] {
-	return txn.NewStep(HTTPLog2EntryConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *HTTPLog2Entry { return new(HTTPLog2Entry) })
+	return rkcyimpl.NewStep(HTTPLog2EntryConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *HTTPLog2Entry { return new(HTTPLog2Entry) })
 }
 
 // HTTPLog2EntryUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated HTTPLog2Entry.
 func HTTPLog2EntryUpdate(in *HTTPLog2Entry, paths ...string) txn.TypedStep[*HTTPLog2Entry] {
-	return txn.NewStep(HTTPLog2EntryConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *HTTPLog2Entry { return new(HTTPLog2Entry) })
+	return rkcyimpl.NewStep(HTTPLog2EntryConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *HTTPLog2Entry { return new(HTTPLog2Entry) })
 }
 
 // HTTPLog2EntryUpsert returns a step that creates in if it does not exist, and is otherwise like HTTPLog2EntryUpdate.
 func HTTPLog2EntryUpsert(in *HTTPLog2Entry, paths ...string) txn.TypedStep[*HTTPLog2Entry] {
-	return txn.NewStep(HTTPLog2EntryConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *HTTPLog2Entry { return new(HTTPLog2Entry) })
+	return rkcyimpl.NewStep(HTTPLog2EntryConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *HTTPLog2Entry { return new(HTTPLog2Entry) })
 }
 
 // HTTPLog2EntryEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func HTTPLog2EntryEnsure(in *HTTPLog2Entry) txn.TypedStep[*HTTPLog2Entry] {
-	return txn.NewStep(HTTPLog2EntryConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *HTTPLog2Entry { return new(HTTPLog2Entry) })
+	return rkcyimpl.NewStep(HTTPLog2EntryConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *HTTPLog2Entry { return new(HTTPLog2Entry) })
 }
 
 // HTTPLog2EntryDelete returns a step that deletes the HTTPLog2Entry with the given id. Its result is the deleted instance.
 func HTTPLog2EntryDelete(id string) txn.TypedStep[*HTTPLog2Entry] {
-	return txn.NewStep(HTTPLog2EntryConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *HTTPLog2Entry { return new(HTTPLog2Entry) })
+	return rkcyimpl.NewStep(HTTPLog2EntryConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *HTTPLog2Entry { return new(HTTPLog2Entry) })
 }
 
 // HTTPLog2EntryCalls calls the commands of HTTPLog2Entry instances within a function.
@@ -335,10 +334,10 @@ func (c HTTPLog2EntryCalls) CancelCall(id string, name string) txn.Future[*v1.Em
 type HTTPLog2EntryHandler interface {
 }
 
-// NewHTTPLog2Entry returns the Concern's definition, with the default mapping and the methods of h.
+// NewHTTPLog2Entry returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewHTTPLog2Entry(h HTTPLog2EntryHandler) concern.Definition {
-	d := concern.Definition{
+func NewHTTPLog2Entry(h HTTPLog2EntryHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    HTTPLog2EntryConcern,
 		New:     func() proto.Message { return new(HTTPLog2Entry) },
 		KeyOf:   func(m proto.Message) string { return m.(*HTTPLog2Entry).GetId() },
@@ -369,13 +368,13 @@ func NewHTTPLog2Entry(h HTTPLog2EntryHandler) concern.Definition {
 }
 
 // HTTPLog2EntryMapping returns the storage mapping between HTTPLog2Entry and table http_log2_entry.
-func HTTPLog2EntryMapping() storage.Mapping {
+func HTTPLog2EntryMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(HTTPLog2Entry) }
 	codec := column.NewCodec(newMessage, 1)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: HTTPLog2EntryConcern,
 		Table:   "http_log2_entry",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 		},
 		New:    newMessage,

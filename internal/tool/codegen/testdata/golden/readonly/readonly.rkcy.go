@@ -6,8 +6,7 @@ package readonly
 import (
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
-	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
-	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
+	column "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	proto "google.golang.org/protobuf/proto"
@@ -18,50 +17,50 @@ const ShelfConcern = "shelf"
 
 // ShelfCreate returns a step that creates in. Its result is the new instance.
 func ShelfCreate(in *Shelf) txn.TypedStep[*Shelf] {
-	return txn.NewStep(ShelfConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Shelf { return new(Shelf) })
+	return rkcyimpl.NewStep(ShelfConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Shelf { return new(Shelf) })
 }
 
 // ShelfRead returns a step that reads the Shelf with the given id.
 func ShelfRead(id string) txn.TypedStep[*Shelf] {
-	return txn.NewStep(ShelfConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Shelf { return new(Shelf) })
+	return rkcyimpl.NewStep(ShelfConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Shelf { return new(Shelf) })
 }
 
 // ShelfUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Shelf.
 func ShelfUpdate(in *Shelf, paths ...string) txn.TypedStep[*Shelf] {
-	return txn.NewStep(ShelfConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Shelf { return new(Shelf) })
+	return rkcyimpl.NewStep(ShelfConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Shelf { return new(Shelf) })
 }
 
 // ShelfUpsert returns a step that creates in if it does not exist, and is otherwise like ShelfUpdate.
 func ShelfUpsert(in *Shelf, paths ...string) txn.TypedStep[*Shelf] {
-	return txn.NewStep(ShelfConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Shelf { return new(Shelf) })
+	return rkcyimpl.NewStep(ShelfConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Shelf { return new(Shelf) })
 }
 
 // ShelfEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func ShelfEnsure(in *Shelf) txn.TypedStep[*Shelf] {
-	return txn.NewStep(ShelfConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Shelf { return new(Shelf) })
+	return rkcyimpl.NewStep(ShelfConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Shelf { return new(Shelf) })
 }
 
 // ShelfDelete returns a step that deletes the Shelf with the given id. Its result is the deleted instance.
 func ShelfDelete(id string) txn.TypedStep[*Shelf] {
-	return txn.NewStep(ShelfConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Shelf { return new(Shelf) })
+	return rkcyimpl.NewStep(ShelfConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Shelf { return new(Shelf) })
 }
 
 // ShelfHas returns a step that runs Has on the Shelf with the given id.
 //
 // Asks whether a book is there.
 func ShelfHas(id string, in *Question) txn.TypedStep[*Answer] {
-	return txn.NewStep(ShelfConcern, id, "Has", v1.Access_ACCESS_READ, in, func() *Answer { return new(Answer) })
+	return rkcyimpl.NewStep(ShelfConcern, id, "Has", v1.Access_ACCESS_READ, in, func() *Answer { return new(Answer) })
 }
 
 // ShelfIsEmpty returns a step that runs IsEmpty on the Shelf with the given id.
 func ShelfIsEmpty(id string, in *Question) txn.TypedStep[*Answer] {
-	return txn.NewStep(ShelfConcern, id, "IsEmpty", v1.Access_ACCESS_READ, in, func() *Answer { return new(Answer) })
+	return rkcyimpl.NewStep(ShelfConcern, id, "IsEmpty", v1.Access_ACCESS_READ, in, func() *Answer { return new(Answer) })
 }
 
 // ShelfPut returns a step that runs Put on the Shelf with the given id.
 func ShelfPut(id string, in *Question) txn.TypedStep[*Shelf] {
-	return txn.NewStep(ShelfConcern, id, "Put", v1.Access_ACCESS_WRITE, in, func() *Shelf { return new(Shelf) })
+	return rkcyimpl.NewStep(ShelfConcern, id, "Put", v1.Access_ACCESS_WRITE, in, func() *Shelf { return new(Shelf) })
 }
 
 // ShelfCalls calls the commands of Shelf instances within a function.
@@ -148,18 +147,18 @@ type ShelfHandler interface {
 	Put(ctx concern.Context, s *Shelf, in *Question) (*Shelf, error)
 }
 
-// NewShelf returns the Concern's definition, with the default mapping and the methods of h.
+// NewShelf returns the Concern's definition, with the methods of h.
 // It panics if h is nil, or if a validation method has the wrong signature.
-func NewShelf(h ShelfHandler) concern.Definition {
+func NewShelf(h ShelfHandler) rkcyimpl.Concern {
 	if h == nil {
 		panic("NewShelf: the handler is nil")
 	}
-	d := concern.Definition{
+	d := rkcyimpl.Concern{
 		Name:    ShelfConcern,
 		New:     func() proto.Message { return new(Shelf) },
 		KeyOf:   func(m proto.Message) string { return m.(*Shelf).GetId() },
 		Mapping: ShelfMapping(),
-		Commands: []concern.Command{
+		Commands: []rkcyimpl.Command{
 			{
 				Name:       "Has",
 				ReadOnly:   true,
@@ -213,13 +212,13 @@ func NewShelf(h ShelfHandler) concern.Definition {
 }
 
 // ShelfMapping returns the storage mapping between Shelf and table shelf.
-func ShelfMapping() storage.Mapping {
+func ShelfMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Shelf) }
 	codec := column.NewCodec(newMessage, 1, 2)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: ShelfConcern,
 		Table:   "shelf",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "books", Type: column.JSONB, NotNull: true},
 		},

@@ -7,9 +7,8 @@ import (
 	context "context"
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
+	column "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/column"
 	service "github.com/rocketcycle/rocketcycle/pkg/service"
-	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
-	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	grpc "google.golang.org/grpc"
@@ -23,33 +22,33 @@ const RealmConcern = "realm"
 
 // RealmCreate returns a step that creates in. Its result is the new instance.
 func RealmCreate(in *Realm) txn.TypedStep[*Realm] {
-	return txn.NewStep(RealmConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Realm { return new(Realm) })
+	return rkcyimpl.NewStep(RealmConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Realm { return new(Realm) })
 }
 
 // RealmRead returns a step that reads the Realm with the given id.
 func RealmRead(id string) txn.TypedStep[*Realm] {
-	return txn.NewStep(RealmConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Realm { return new(Realm) })
+	return rkcyimpl.NewStep(RealmConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Realm { return new(Realm) })
 }
 
 // RealmUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Realm.
 func RealmUpdate(in *Realm, paths ...string) txn.TypedStep[*Realm] {
-	return txn.NewStep(RealmConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Realm { return new(Realm) })
+	return rkcyimpl.NewStep(RealmConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Realm { return new(Realm) })
 }
 
 // RealmUpsert returns a step that creates in if it does not exist, and is otherwise like RealmUpdate.
 func RealmUpsert(in *Realm, paths ...string) txn.TypedStep[*Realm] {
-	return txn.NewStep(RealmConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Realm { return new(Realm) })
+	return rkcyimpl.NewStep(RealmConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Realm { return new(Realm) })
 }
 
 // RealmEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func RealmEnsure(in *Realm) txn.TypedStep[*Realm] {
-	return txn.NewStep(RealmConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Realm { return new(Realm) })
+	return rkcyimpl.NewStep(RealmConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Realm { return new(Realm) })
 }
 
 // RealmDelete returns a step that deletes the Realm with the given id. Its result is the deleted instance.
 func RealmDelete(id string) txn.TypedStep[*Realm] {
-	return txn.NewStep(RealmConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Realm { return new(Realm) })
+	return rkcyimpl.NewStep(RealmConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Realm { return new(Realm) })
 }
 
 // RealmCalls calls the commands of Realm instances within a function.
@@ -109,14 +108,14 @@ func (c RealmCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 type RealmHandler interface {
 }
 
-// NewRealm returns the Concern's definition, with the default mapping and the methods of h.
+// NewRealm returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewRealm(h RealmHandler) concern.Definition {
-	d := concern.Definition{
+func NewRealm(h RealmHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:         RealmConcern,
 		New:          func() proto.Message { return new(Realm) },
 		KeyOf:        func(m proto.Message) string { return m.(*Realm).GetId() },
-		PartitionKey: concern.WholeKey,
+		PartitionKey: rkcyimpl.WholeKey,
 		Mapping:      RealmMapping(),
 	}
 	if v, ok := rkcyimpl.Optional[interface {
@@ -144,13 +143,13 @@ func NewRealm(h RealmHandler) concern.Definition {
 }
 
 // RealmMapping returns the storage mapping between Realm and table realm.
-func RealmMapping() storage.Mapping {
+func RealmMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Realm) }
 	codec := column.NewCodec(newMessage, 1, 2)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: RealmConcern,
 		Table:   "realm",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "transfers", Type: column.Bigint, NotNull: true},
 		},
@@ -171,7 +170,7 @@ type PurseKey struct {
 	Id    string // column "id"
 }
 
-// String returns the key as it appears in the field id, in steps and in tools.
+// String returns the key as it appears in the field id and in tools.
 func (k PurseKey) String() string {
 	return txn.JoinKey(k.Realm, k.Id)
 }
@@ -195,33 +194,33 @@ func (x *Purse) Key() PurseKey {
 
 // PurseCreate returns a step that creates in. Its result is the new instance.
 func PurseCreate(in *Purse) txn.TypedStep[*Purse] {
-	return txn.NewStep(PurseConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Purse { return new(Purse) })
+	return rkcyimpl.NewStep(PurseConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Purse { return new(Purse) })
 }
 
 // PurseRead returns a step that reads the Purse with the given id.
-func PurseRead(id string) txn.TypedStep[*Purse] {
-	return txn.NewStep(PurseConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Purse { return new(Purse) })
+func PurseRead(id PurseKey) txn.TypedStep[*Purse] {
+	return rkcyimpl.NewStep(PurseConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Purse { return new(Purse) })
 }
 
 // PurseUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Purse.
 func PurseUpdate(in *Purse, paths ...string) txn.TypedStep[*Purse] {
-	return txn.NewStep(PurseConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Purse { return new(Purse) })
+	return rkcyimpl.NewStep(PurseConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Purse { return new(Purse) })
 }
 
 // PurseUpsert returns a step that creates in if it does not exist, and is otherwise like PurseUpdate.
 func PurseUpsert(in *Purse, paths ...string) txn.TypedStep[*Purse] {
-	return txn.NewStep(PurseConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Purse { return new(Purse) })
+	return rkcyimpl.NewStep(PurseConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Purse { return new(Purse) })
 }
 
 // PurseEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func PurseEnsure(in *Purse) txn.TypedStep[*Purse] {
-	return txn.NewStep(PurseConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Purse { return new(Purse) })
+	return rkcyimpl.NewStep(PurseConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Purse { return new(Purse) })
 }
 
 // PurseDelete returns a step that deletes the Purse with the given id. Its result is the deleted instance.
-func PurseDelete(id string) txn.TypedStep[*Purse] {
-	return txn.NewStep(PurseConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Purse { return new(Purse) })
+func PurseDelete(id PurseKey) txn.TypedStep[*Purse] {
+	return rkcyimpl.NewStep(PurseConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Purse { return new(Purse) })
 }
 
 // PurseCalls calls the commands of Purse instances within a function.
@@ -240,7 +239,7 @@ func (c PurseCalls) Create(in *Purse) txn.Future[*Purse] {
 
 // Read calls the step PurseRead.
 func (c PurseCalls) Read(id PurseKey) txn.Future[*Purse] {
-	return txn.Call(c.tx, PurseRead(id.String()))
+	return txn.Call(c.tx, PurseRead(id))
 }
 
 // Update calls the step PurseUpdate.
@@ -260,7 +259,7 @@ func (c PurseCalls) Ensure(in *Purse) txn.Future[*Purse] {
 
 // Delete calls the step PurseDelete.
 func (c PurseCalls) Delete(id PurseKey) txn.Future[*Purse] {
-	return txn.Call(c.tx, PurseDelete(id.String()))
+	return txn.Call(c.tx, PurseDelete(id))
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Purse; see txn.ScheduleCall.
@@ -277,8 +276,10 @@ var index_purse_by_gold = column.NewIndex(new(Purse), 0)
 
 // ByGold returns the Purse instances with the given realm, ordered by gold desc, then by key.
 func (c PurseCalls) ByGold(realm string) concern.Range[PurseKey, *Purse, int64] {
-	return concern.NewRange[int64](c.tx, concern.Source[PurseKey, *Purse]{
-		Concern: PurseConcern, Index: "purse_by_gold", Read: PurseRead, KeyOf: (*Purse).GetId, Sorter: index_purse_by_gold, Parse: ParsePurseKey,
+	return rkcyimpl.NewRange[int64](c.tx, rkcyimpl.Source[PurseKey, *Purse]{
+		Concern: PurseConcern, Index: "purse_by_gold", Read: func(key string) txn.TypedStep[*Purse] {
+			return rkcyimpl.NewStep(PurseConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Purse { return new(Purse) })
+		}, KeyOf: (*Purse).GetId, Sorter: index_purse_by_gold, Parse: ParsePurseKey,
 	}, index_purse_by_gold.ValueOf(realm))
 }
 
@@ -286,8 +287,10 @@ var index_purse_by_owner = column.NewIndex(new(Purse), 1)
 
 // ByOwner returns the Purse instances with the given owner and realm, ordered by key.
 func (c PurseCalls) ByOwner(owner string, realm string) concern.Range[PurseKey, *Purse, string] {
-	return concern.NewRange[string](c.tx, concern.Source[PurseKey, *Purse]{
-		Concern: PurseConcern, Index: "purse_by_owner", Read: PurseRead, KeyOf: (*Purse).GetId, Sorter: index_purse_by_owner, Parse: ParsePurseKey,
+	return rkcyimpl.NewRange[string](c.tx, rkcyimpl.Source[PurseKey, *Purse]{
+		Concern: PurseConcern, Index: "purse_by_owner", Read: func(key string) txn.TypedStep[*Purse] {
+			return rkcyimpl.NewStep(PurseConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Purse { return new(Purse) })
+		}, KeyOf: (*Purse).GetId, Sorter: index_purse_by_owner, Parse: ParsePurseKey,
 	}, index_purse_by_owner.ValueOf(owner, realm))
 }
 
@@ -296,14 +299,18 @@ var index_purse_by_sponsor = column.NewIndex(new(Purse), 2)
 // BySponsor returns the Purse instances with the given sponsor, ordered by key.
 // The index contains only the instances where sponsor != ”.
 func (c PurseCalls) BySponsor(sponsor string) concern.Range[PurseKey, *Purse, string] {
-	return concern.NewRange[string](c.tx, concern.Source[PurseKey, *Purse]{
-		Concern: PurseConcern, Index: "purse_by_sponsor", Read: PurseRead, KeyOf: (*Purse).GetId, Sorter: index_purse_by_sponsor, Parse: ParsePurseKey,
+	return rkcyimpl.NewRange[string](c.tx, rkcyimpl.Source[PurseKey, *Purse]{
+		Concern: PurseConcern, Index: "purse_by_sponsor", Read: func(key string) txn.TypedStep[*Purse] {
+			return rkcyimpl.NewStep(PurseConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Purse { return new(Purse) })
+		}, KeyOf: (*Purse).GetId, Sorter: index_purse_by_sponsor, Parse: ParsePurseKey,
 	}, index_purse_by_sponsor.ValueOf(sponsor))
 }
 
 // ReadByEmail reads the Purse that has the given email. If there is none, the error has errcode.NotFound.
 func (c PurseCalls) ReadByEmail(value string) (*Purse, error) {
-	return rkcyimpl.Lookup(c.tx, "purse_email", value, PurseRead, func(m proto.Message) string { return m.(*Purse).GetEmail() })
+	return rkcyimpl.Lookup(c.tx, "purse_email", value, func(key string) txn.TypedStep[*Purse] {
+		return rkcyimpl.NewStep(PurseConcern, key, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Purse { return new(Purse) })
+	}, func(m proto.Message) string { return m.(*Purse).GetEmail() })
 }
 
 // PurseHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
@@ -314,16 +321,16 @@ func (c PurseCalls) ReadByEmail(value string) (*Purse, error) {
 type PurseHandler interface {
 }
 
-// NewPurse returns the Concern's definition, with the default mapping and the methods of h.
+// NewPurse returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewPurse(h PurseHandler) concern.Definition {
-	d := concern.Definition{
+func NewPurse(h PurseHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:         PurseConcern,
 		New:          func() proto.Message { return new(Purse) },
 		KeyOf:        func(m proto.Message) string { return m.(*Purse).GetId() },
 		PartitionKey: 1,
 		Mapping:      PurseMapping(),
-		Unique: []concern.Unique{
+		Unique: []rkcyimpl.Unique{
 			{
 				Field: "email",
 				Index: "purse_email",
@@ -336,7 +343,7 @@ func NewPurse(h PurseHandler) concern.Definition {
 				Value:        column.Unique(new(Purse), 0),
 			},
 		},
-		Indexes: []concern.Index{
+		Indexes: []rkcyimpl.Index{
 			{Name: "purse_by_gold", Value: index_purse_by_gold.Value, Order: index_purse_by_gold.Order, Layout: index_purse_by_gold.Layout(), Inputs: index_purse_by_gold.Inputs, PartitionKey: 1},
 			{Name: "purse_by_owner", Value: index_purse_by_owner.Value, Order: index_purse_by_owner.Order, Layout: index_purse_by_owner.Layout(), Inputs: index_purse_by_owner.Inputs, PartitionKey: 2},
 			{Name: "purse_by_sponsor", Value: index_purse_by_sponsor.Value, Order: index_purse_by_sponsor.Order, Layout: index_purse_by_sponsor.Layout(), Inputs: index_purse_by_sponsor.Inputs},
@@ -371,13 +378,13 @@ func NewPurse(h PurseHandler) concern.Definition {
 }
 
 // PurseMapping returns the storage mapping between Purse and table purse.
-func PurseMapping() storage.Mapping {
+func PurseMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Purse) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: PurseConcern,
 		Table:   "purse",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "realm", Type: column.Text, Key: true, Text: true},
 			{Name: "id", Type: column.Text, Key: true, Text: true},
 			{Name: "owner", Type: column.Text, NotNull: true},
@@ -402,7 +409,7 @@ type GuildKey struct {
 	Realm string // column "realm"
 }
 
-// String returns the key as it appears in the field id, in steps and in tools.
+// String returns the key as it appears in the field id and in tools.
 func (k GuildKey) String() string {
 	return txn.JoinKey(k.Id, k.Realm)
 }
@@ -426,33 +433,33 @@ func (x *Guild) Key() GuildKey {
 
 // GuildCreate returns a step that creates in. Its result is the new instance.
 func GuildCreate(in *Guild) txn.TypedStep[*Guild] {
-	return txn.NewStep(GuildConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Guild { return new(Guild) })
+	return rkcyimpl.NewStep(GuildConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Guild { return new(Guild) })
 }
 
 // GuildRead returns a step that reads the Guild with the given id.
-func GuildRead(id string) txn.TypedStep[*Guild] {
-	return txn.NewStep(GuildConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Guild { return new(Guild) })
+func GuildRead(id GuildKey) txn.TypedStep[*Guild] {
+	return rkcyimpl.NewStep(GuildConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Guild { return new(Guild) })
 }
 
 // GuildUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Guild.
 func GuildUpdate(in *Guild, paths ...string) txn.TypedStep[*Guild] {
-	return txn.NewStep(GuildConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Guild { return new(Guild) })
+	return rkcyimpl.NewStep(GuildConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Guild { return new(Guild) })
 }
 
 // GuildUpsert returns a step that creates in if it does not exist, and is otherwise like GuildUpdate.
 func GuildUpsert(in *Guild, paths ...string) txn.TypedStep[*Guild] {
-	return txn.NewStep(GuildConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Guild { return new(Guild) })
+	return rkcyimpl.NewStep(GuildConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Guild { return new(Guild) })
 }
 
 // GuildEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func GuildEnsure(in *Guild) txn.TypedStep[*Guild] {
-	return txn.NewStep(GuildConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Guild { return new(Guild) })
+	return rkcyimpl.NewStep(GuildConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Guild { return new(Guild) })
 }
 
 // GuildDelete returns a step that deletes the Guild with the given id. Its result is the deleted instance.
-func GuildDelete(id string) txn.TypedStep[*Guild] {
-	return txn.NewStep(GuildConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Guild { return new(Guild) })
+func GuildDelete(id GuildKey) txn.TypedStep[*Guild] {
+	return rkcyimpl.NewStep(GuildConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Guild { return new(Guild) })
 }
 
 // GuildCalls calls the commands of Guild instances within a function.
@@ -471,7 +478,7 @@ func (c GuildCalls) Create(in *Guild) txn.Future[*Guild] {
 
 // Read calls the step GuildRead.
 func (c GuildCalls) Read(id GuildKey) txn.Future[*Guild] {
-	return txn.Call(c.tx, GuildRead(id.String()))
+	return txn.Call(c.tx, GuildRead(id))
 }
 
 // Update calls the step GuildUpdate.
@@ -491,7 +498,7 @@ func (c GuildCalls) Ensure(in *Guild) txn.Future[*Guild] {
 
 // Delete calls the step GuildDelete.
 func (c GuildCalls) Delete(id GuildKey) txn.Future[*Guild] {
-	return txn.Call(c.tx, GuildDelete(id.String()))
+	return txn.Call(c.tx, GuildDelete(id))
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Guild; see txn.ScheduleCall.
@@ -512,20 +519,20 @@ func (c GuildCalls) CancelCall(id GuildKey, name string) txn.Future[*v1.Empty] {
 type GuildHandler interface {
 }
 
-// NewGuild returns the Concern's definition, with the default mapping and the methods of h.
+// NewGuild returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewGuild(h GuildHandler) concern.Definition {
-	d := concern.Definition{
+func NewGuild(h GuildHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:         GuildConcern,
 		New:          func() proto.Message { return new(Guild) },
 		KeyOf:        func(m proto.Message) string { return m.(*Guild).GetId() },
 		PartitionKey: 2,
 		Mapping:      GuildMapping(),
-		Unique: []concern.Unique{
+		Unique: []rkcyimpl.Unique{
 			{
 				Field:        "realm",
 				Index:        "guild_ruler",
-				PartitionKey: concern.WholeKey,
+				PartitionKey: rkcyimpl.WholeKey,
 				Value:        column.Unique(new(Guild), 0),
 			},
 		},
@@ -559,13 +566,13 @@ func NewGuild(h GuildHandler) concern.Definition {
 }
 
 // GuildMapping returns the storage mapping between Guild and table guild.
-func GuildMapping() storage.Mapping {
+func GuildMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Guild) }
 	codec := column.NewCodec(newMessage, 1, 2)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: GuildConcern,
 		Table:   "guild",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: "uuid", Key: true, Text: true},
 			{Name: "realm", Type: column.Text, Key: true, Text: true},
 			{Name: "rules", Type: column.Boolean, NotNull: true},

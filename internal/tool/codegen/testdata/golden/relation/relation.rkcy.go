@@ -6,8 +6,7 @@ package relation
 import (
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
-	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
-	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
+	column "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	proto "google.golang.org/protobuf/proto"
@@ -18,33 +17,33 @@ const CompanyConcern = "firm"
 
 // CompanyCreate returns a step that creates in. Its result is the new instance.
 func CompanyCreate(in *Company) txn.TypedStep[*Company] {
-	return txn.NewStep(CompanyConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Company { return new(Company) })
+	return rkcyimpl.NewStep(CompanyConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Company { return new(Company) })
 }
 
 // CompanyRead returns a step that reads the Company with the given id.
 func CompanyRead(id string) txn.TypedStep[*Company] {
-	return txn.NewStep(CompanyConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Company { return new(Company) })
+	return rkcyimpl.NewStep(CompanyConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Company { return new(Company) })
 }
 
 // CompanyUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Company.
 func CompanyUpdate(in *Company, paths ...string) txn.TypedStep[*Company] {
-	return txn.NewStep(CompanyConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Company { return new(Company) })
+	return rkcyimpl.NewStep(CompanyConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Company { return new(Company) })
 }
 
 // CompanyUpsert returns a step that creates in if it does not exist, and is otherwise like CompanyUpdate.
 func CompanyUpsert(in *Company, paths ...string) txn.TypedStep[*Company] {
-	return txn.NewStep(CompanyConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Company { return new(Company) })
+	return rkcyimpl.NewStep(CompanyConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Company { return new(Company) })
 }
 
 // CompanyEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func CompanyEnsure(in *Company) txn.TypedStep[*Company] {
-	return txn.NewStep(CompanyConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Company { return new(Company) })
+	return rkcyimpl.NewStep(CompanyConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Company { return new(Company) })
 }
 
 // CompanyDelete returns a step that deletes the Company with the given id. Its result is the deleted instance.
 func CompanyDelete(id string) txn.TypedStep[*Company] {
-	return txn.NewStep(CompanyConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Company { return new(Company) })
+	return rkcyimpl.NewStep(CompanyConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Company { return new(Company) })
 }
 
 // CompanyCalls calls the commands of Company instances within a function.
@@ -114,15 +113,15 @@ func (c CompanyCalls) ReadByTaxNumber(value string) (*Company, error) {
 type CompanyHandler interface {
 }
 
-// NewCompany returns the Concern's definition, with the default mapping and the methods of h.
+// NewCompany returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewCompany(h CompanyHandler) concern.Definition {
-	d := concern.Definition{
+func NewCompany(h CompanyHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    CompanyConcern,
 		New:     func() proto.Message { return new(Company) },
 		KeyOf:   func(m proto.Message) string { return m.(*Company).GetId() },
 		Mapping: CompanyMapping(),
-		Unique: []concern.Unique{
+		Unique: []rkcyimpl.Unique{
 			{
 				Field: "name",
 				Index: "firm_name",
@@ -161,13 +160,13 @@ func NewCompany(h CompanyHandler) concern.Definition {
 }
 
 // CompanyMapping returns the storage mapping between Company and table firms.
-func CompanyMapping() storage.Mapping {
+func CompanyMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Company) }
 	codec := column.NewCodec(newMessage, 1, 2, 3)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: CompanyConcern,
 		Table:   "firms",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "name", Type: column.Text, NotNull: true},
 			{Name: "tax_number", Type: column.Text},
@@ -188,33 +187,33 @@ const EmployeeConcern = "employee"
 
 // EmployeeCreate returns a step that creates in. Its result is the new instance.
 func EmployeeCreate(in *Employee) txn.TypedStep[*Employee] {
-	return txn.NewStep(EmployeeConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Employee { return new(Employee) })
+	return rkcyimpl.NewStep(EmployeeConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Employee { return new(Employee) })
 }
 
 // EmployeeRead returns a step that reads the Employee with the given id.
 func EmployeeRead(id string) txn.TypedStep[*Employee] {
-	return txn.NewStep(EmployeeConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Employee { return new(Employee) })
+	return rkcyimpl.NewStep(EmployeeConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Employee { return new(Employee) })
 }
 
 // EmployeeUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Employee.
 func EmployeeUpdate(in *Employee, paths ...string) txn.TypedStep[*Employee] {
-	return txn.NewStep(EmployeeConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Employee { return new(Employee) })
+	return rkcyimpl.NewStep(EmployeeConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Employee { return new(Employee) })
 }
 
 // EmployeeUpsert returns a step that creates in if it does not exist, and is otherwise like EmployeeUpdate.
 func EmployeeUpsert(in *Employee, paths ...string) txn.TypedStep[*Employee] {
-	return txn.NewStep(EmployeeConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Employee { return new(Employee) })
+	return rkcyimpl.NewStep(EmployeeConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Employee { return new(Employee) })
 }
 
 // EmployeeEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func EmployeeEnsure(in *Employee) txn.TypedStep[*Employee] {
-	return txn.NewStep(EmployeeConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Employee { return new(Employee) })
+	return rkcyimpl.NewStep(EmployeeConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Employee { return new(Employee) })
 }
 
 // EmployeeDelete returns a step that deletes the Employee with the given id. Its result is the deleted instance.
 func EmployeeDelete(id string) txn.TypedStep[*Employee] {
-	return txn.NewStep(EmployeeConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Employee { return new(Employee) })
+	return rkcyimpl.NewStep(EmployeeConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Employee { return new(Employee) })
 }
 
 // EmployeeCalls calls the commands of Employee instances within a function.
@@ -268,14 +267,14 @@ func (c EmployeeCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] 
 
 // ByCompanyId returns the Employee instances that refer to the given Company, ordered by key.
 func (c EmployeeCalls) ByCompanyId(parentKey string) concern.Range[string, *Employee, struct{}] {
-	return concern.NewRange[struct{}](c.tx, concern.Source[string, *Employee]{
+	return rkcyimpl.NewRange[struct{}](c.tx, rkcyimpl.Source[string, *Employee]{
 		Concern: EmployeeConcern, Index: "employee_by_company_id", Read: EmployeeRead, KeyOf: (*Employee).GetId,
 	}, parentKey)
 }
 
 // ByBoss returns the Employee instances that refer to the given Employee, ordered by key.
 func (c EmployeeCalls) ByBoss(parentKey string) concern.Range[string, *Employee, struct{}] {
-	return concern.NewRange[struct{}](c.tx, concern.Source[string, *Employee]{
+	return rkcyimpl.NewRange[struct{}](c.tx, rkcyimpl.Source[string, *Employee]{
 		Concern: EmployeeConcern, Index: "employee_by_boss", Read: EmployeeRead, KeyOf: (*Employee).GetId,
 	}, parentKey)
 }
@@ -288,19 +287,19 @@ func (c EmployeeCalls) ByBoss(parentKey string) concern.Range[string, *Employee,
 type EmployeeHandler interface {
 }
 
-// NewEmployee returns the Concern's definition, with the default mapping and the methods of h.
+// NewEmployee returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewEmployee(h EmployeeHandler) concern.Definition {
-	d := concern.Definition{
+func NewEmployee(h EmployeeHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    EmployeeConcern,
 		New:     func() proto.Message { return new(Employee) },
 		KeyOf:   func(m proto.Message) string { return m.(*Employee).GetId() },
 		Mapping: EmployeeMapping(),
-		References: []concern.Reference{
+		References: []rkcyimpl.Reference{
 			{Concern: CompanyConcern, Key: func(m proto.Message) string { return m.(*Employee).GetCompanyId() }, Index: "employee_by_company_id"},
 			{Concern: EmployeeConcern, Key: func(m proto.Message) string { return m.(*Employee).GetBoss() }, Index: "employee_by_boss"},
 		},
-		Indexes: []concern.Index{
+		Indexes: []rkcyimpl.Index{
 			{Name: "employee_by_company_id", Value: func(m proto.Message) string { return m.(*Employee).GetCompanyId() }, Layout: "refers_to 2",
 				Inputs: rkcyimpl.ReferenceInputs("company_id")},
 			{Name: "employee_by_boss", Value: func(m proto.Message) string { return m.(*Employee).GetBoss() }, Layout: "refers_to 3",
@@ -332,13 +331,13 @@ func NewEmployee(h EmployeeHandler) concern.Definition {
 }
 
 // EmployeeMapping returns the storage mapping between Employee and table employee.
-func EmployeeMapping() storage.Mapping {
+func EmployeeMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Employee) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: EmployeeConcern,
 		Table:   "employee",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "company_id", Type: column.Text, NotNull: true},
 			{Name: "boss", Type: column.Text},
@@ -363,33 +362,33 @@ const SubsidiaryConcern = "subsidiary"
 
 // SubsidiaryCreate returns a step that creates in. Its result is the new instance.
 func SubsidiaryCreate(in *Subsidiary) txn.TypedStep[*Subsidiary] {
-	return txn.NewStep(SubsidiaryConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Subsidiary { return new(Subsidiary) })
+	return rkcyimpl.NewStep(SubsidiaryConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Subsidiary { return new(Subsidiary) })
 }
 
 // SubsidiaryRead returns a step that reads the Subsidiary with the given id.
 func SubsidiaryRead(id string) txn.TypedStep[*Subsidiary] {
-	return txn.NewStep(SubsidiaryConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Subsidiary { return new(Subsidiary) })
+	return rkcyimpl.NewStep(SubsidiaryConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Subsidiary { return new(Subsidiary) })
 }
 
 // SubsidiaryUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Subsidiary.
 func SubsidiaryUpdate(in *Subsidiary, paths ...string) txn.TypedStep[*Subsidiary] {
-	return txn.NewStep(SubsidiaryConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Subsidiary { return new(Subsidiary) })
+	return rkcyimpl.NewStep(SubsidiaryConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Subsidiary { return new(Subsidiary) })
 }
 
 // SubsidiaryUpsert returns a step that creates in if it does not exist, and is otherwise like SubsidiaryUpdate.
 func SubsidiaryUpsert(in *Subsidiary, paths ...string) txn.TypedStep[*Subsidiary] {
-	return txn.NewStep(SubsidiaryConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Subsidiary { return new(Subsidiary) })
+	return rkcyimpl.NewStep(SubsidiaryConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Subsidiary { return new(Subsidiary) })
 }
 
 // SubsidiaryEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func SubsidiaryEnsure(in *Subsidiary) txn.TypedStep[*Subsidiary] {
-	return txn.NewStep(SubsidiaryConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Subsidiary { return new(Subsidiary) })
+	return rkcyimpl.NewStep(SubsidiaryConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Subsidiary { return new(Subsidiary) })
 }
 
 // SubsidiaryDelete returns a step that deletes the Subsidiary with the given id. Its result is the deleted instance.
 func SubsidiaryDelete(id string) txn.TypedStep[*Subsidiary] {
-	return txn.NewStep(SubsidiaryConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Subsidiary { return new(Subsidiary) })
+	return rkcyimpl.NewStep(SubsidiaryConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Subsidiary { return new(Subsidiary) })
 }
 
 // SubsidiaryCalls calls the commands of Subsidiary instances within a function.
@@ -443,7 +442,7 @@ func (c SubsidiaryCalls) CancelCall(id string, name string) txn.Future[*v1.Empty
 
 // ById returns the Subsidiary instances that refer to the given Company, ordered by key.
 func (c SubsidiaryCalls) ById(parentKey string) concern.Range[string, *Subsidiary, struct{}] {
-	return concern.NewRange[struct{}](c.tx, concern.Source[string, *Subsidiary]{
+	return rkcyimpl.NewRange[struct{}](c.tx, rkcyimpl.Source[string, *Subsidiary]{
 		Concern: SubsidiaryConcern, Index: "subsidiary_by_id", Read: SubsidiaryRead, KeyOf: (*Subsidiary).GetId,
 	}, parentKey)
 }
@@ -456,18 +455,18 @@ func (c SubsidiaryCalls) ById(parentKey string) concern.Range[string, *Subsidiar
 type SubsidiaryHandler interface {
 }
 
-// NewSubsidiary returns the Concern's definition, with the default mapping and the methods of h.
+// NewSubsidiary returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewSubsidiary(h SubsidiaryHandler) concern.Definition {
-	d := concern.Definition{
+func NewSubsidiary(h SubsidiaryHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    SubsidiaryConcern,
 		New:     func() proto.Message { return new(Subsidiary) },
 		KeyOf:   func(m proto.Message) string { return m.(*Subsidiary).GetId() },
 		Mapping: SubsidiaryMapping(),
-		References: []concern.Reference{
+		References: []rkcyimpl.Reference{
 			{Concern: CompanyConcern, Key: func(m proto.Message) string { return m.(*Subsidiary).GetId() }, Index: "subsidiary_by_id"},
 		},
-		Indexes: []concern.Index{
+		Indexes: []rkcyimpl.Index{
 			{Name: "subsidiary_by_id", Value: func(m proto.Message) string { return m.(*Subsidiary).GetId() }, Layout: "refers_to 1",
 				Inputs: rkcyimpl.ReferenceInputs("id")},
 		},
@@ -497,13 +496,13 @@ func NewSubsidiary(h SubsidiaryHandler) concern.Definition {
 }
 
 // SubsidiaryMapping returns the storage mapping between Subsidiary and table subsidiary.
-func SubsidiaryMapping() storage.Mapping {
+func SubsidiaryMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Subsidiary) }
 	codec := column.NewCodec(newMessage, 1)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: SubsidiaryConcern,
 		Table:   "subsidiary",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 		},
 		New:    newMessage,
@@ -519,8 +518,8 @@ const WagesConcern = "wages"
 
 // NewWagesConfig returns the config Concern's definition. If validate is not nil, it can reject
 // an instance before it is published.
-func NewWagesConfig(validate func(*Wages) error) concern.ConfigDefinition {
-	d := concern.ConfigDefinition{
+func NewWagesConfig(validate func(*Wages) error) rkcyimpl.ConfigConcern {
+	d := rkcyimpl.ConfigConcern{
 		Name:  WagesConcern,
 		New:   func() proto.Message { return new(Wages) },
 		KeyOf: func(m proto.Message) string { return m.(*Wages).GetGrade() },
@@ -534,5 +533,5 @@ func NewWagesConfig(validate func(*Wages) error) concern.ConfigDefinition {
 // WagesOf returns the Wages with the given grade, as published when the current batch began.
 // ok is false if there is no such instance.
 func WagesOf(ctx concern.Context, id string) (found *Wages, ok bool) {
-	return concern.ConfigOf[*Wages](ctx, WagesConcern, id)
+	return rkcyimpl.ConfigOf[*Wages](ctx, WagesConcern, id)
 }

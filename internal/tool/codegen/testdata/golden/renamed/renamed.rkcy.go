@@ -6,8 +6,7 @@ package renamedpb
 import (
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
-	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
-	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
+	column "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	proto "google.golang.org/protobuf/proto"
@@ -18,33 +17,33 @@ const UserConcern = "user"
 
 // UserCreate returns a step that creates in. Its result is the new instance.
 func UserCreate(in *User) txn.TypedStep[*User] {
-	return txn.NewStep(UserConcern, in.GetOrder(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *User { return new(User) })
+	return rkcyimpl.NewStep(UserConcern, in.GetOrder(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *User { return new(User) })
 }
 
 // UserRead returns a step that reads the User with the given order.
 func UserRead(id string) txn.TypedStep[*User] {
-	return txn.NewStep(UserConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *User { return new(User) })
+	return rkcyimpl.NewStep(UserConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *User { return new(User) })
 }
 
 // UserUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated User.
 func UserUpdate(in *User, paths ...string) txn.TypedStep[*User] {
-	return txn.NewStep(UserConcern, in.GetOrder(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *User { return new(User) })
+	return rkcyimpl.NewStep(UserConcern, in.GetOrder(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *User { return new(User) })
 }
 
 // UserUpsert returns a step that creates in if it does not exist, and is otherwise like UserUpdate.
 func UserUpsert(in *User, paths ...string) txn.TypedStep[*User] {
-	return txn.NewStep(UserConcern, in.GetOrder(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *User { return new(User) })
+	return rkcyimpl.NewStep(UserConcern, in.GetOrder(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *User { return new(User) })
 }
 
 // UserEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func UserEnsure(in *User) txn.TypedStep[*User] {
-	return txn.NewStep(UserConcern, in.GetOrder(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *User { return new(User) })
+	return rkcyimpl.NewStep(UserConcern, in.GetOrder(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *User { return new(User) })
 }
 
 // UserDelete returns a step that deletes the User with the given order. Its result is the deleted instance.
 func UserDelete(id string) txn.TypedStep[*User] {
-	return txn.NewStep(UserConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *User { return new(User) })
+	return rkcyimpl.NewStep(UserConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *User { return new(User) })
 }
 
 // UserCalls calls the commands of User instances within a function.
@@ -104,10 +103,10 @@ func (c UserCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 type UserHandler interface {
 }
 
-// NewUser returns the Concern's definition, with the default mapping and the methods of h.
+// NewUser returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewUser(h UserHandler) concern.Definition {
-	d := concern.Definition{
+func NewUser(h UserHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    UserConcern,
 		New:     func() proto.Message { return new(User) },
 		KeyOf:   func(m proto.Message) string { return m.(*User).GetOrder() },
@@ -139,13 +138,13 @@ func NewUser(h UserHandler) concern.Definition {
 }
 
 // UserMapping returns the storage mapping between User and table user.
-func UserMapping() storage.Mapping {
+func UserMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(User) }
 	codec := column.NewCodec(newMessage, 1, 2, 3)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: UserConcern,
 		Table:   "user",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "order", Type: column.Text, Key: true},
 			{Name: "select", Type: column.Text, NotNull: true},
 			{Name: "type", Type: column.Integer, NotNull: true},
@@ -164,33 +163,33 @@ const ThingConcern = "object"
 
 // ThingCreate returns a step that creates in. Its result is the new instance.
 func ThingCreate(in *Thing) txn.TypedStep[*Thing] {
-	return txn.NewStep(ThingConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Thing { return new(Thing) })
+	return rkcyimpl.NewStep(ThingConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Thing { return new(Thing) })
 }
 
 // ThingRead returns a step that reads the Thing with the given id.
 func ThingRead(id string) txn.TypedStep[*Thing] {
-	return txn.NewStep(ThingConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Thing { return new(Thing) })
+	return rkcyimpl.NewStep(ThingConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Thing { return new(Thing) })
 }
 
 // ThingUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Thing.
 func ThingUpdate(in *Thing, paths ...string) txn.TypedStep[*Thing] {
-	return txn.NewStep(ThingConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Thing { return new(Thing) })
+	return rkcyimpl.NewStep(ThingConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Thing { return new(Thing) })
 }
 
 // ThingUpsert returns a step that creates in if it does not exist, and is otherwise like ThingUpdate.
 func ThingUpsert(in *Thing, paths ...string) txn.TypedStep[*Thing] {
-	return txn.NewStep(ThingConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Thing { return new(Thing) })
+	return rkcyimpl.NewStep(ThingConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Thing { return new(Thing) })
 }
 
 // ThingEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func ThingEnsure(in *Thing) txn.TypedStep[*Thing] {
-	return txn.NewStep(ThingConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Thing { return new(Thing) })
+	return rkcyimpl.NewStep(ThingConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Thing { return new(Thing) })
 }
 
 // ThingDelete returns a step that deletes the Thing with the given id. Its result is the deleted instance.
 func ThingDelete(id string) txn.TypedStep[*Thing] {
-	return txn.NewStep(ThingConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Thing { return new(Thing) })
+	return rkcyimpl.NewStep(ThingConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Thing { return new(Thing) })
 }
 
 // ThingCalls calls the commands of Thing instances within a function.
@@ -250,10 +249,10 @@ func (c ThingCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 type ThingHandler interface {
 }
 
-// NewThing returns the Concern's definition, with the default mapping and the methods of h.
+// NewThing returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewThing(h ThingHandler) concern.Definition {
-	d := concern.Definition{
+func NewThing(h ThingHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    ThingConcern,
 		New:     func() proto.Message { return new(Thing) },
 		KeyOf:   func(m proto.Message) string { return m.(*Thing).GetId() },
@@ -284,13 +283,13 @@ func NewThing(h ThingHandler) concern.Definition {
 }
 
 // ThingMapping returns the storage mapping between Thing and table group.
-func ThingMapping() storage.Mapping {
+func ThingMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Thing) }
 	codec := column.NewCodec(newMessage, 1)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: ThingConcern,
 		Table:   "group",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 		},
 		New:    newMessage,

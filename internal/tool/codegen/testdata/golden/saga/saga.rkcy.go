@@ -6,8 +6,7 @@ package saga
 import (
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
-	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
-	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
+	column "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	proto "google.golang.org/protobuf/proto"
@@ -19,74 +18,74 @@ const StockConcern = "stock"
 
 // StockCreate returns a step that creates in. Its result is the new instance.
 func StockCreate(in *Stock) txn.TypedStep[*Stock] {
-	return txn.NewStep(StockConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) })
+	return rkcyimpl.NewStep(StockConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) })
 }
 
 // StockRead returns a step that reads the Stock with the given id.
 func StockRead(id string) txn.TypedStep[*Stock] {
-	return txn.NewStep(StockConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Stock { return new(Stock) })
+	return rkcyimpl.NewStep(StockConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Stock { return new(Stock) })
 }
 
 // StockUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Stock.
 func StockUpdate(in *Stock, paths ...string) txn.TypedStep[*Stock] {
-	return txn.NewStep(StockConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Stock { return new(Stock) })
+	return rkcyimpl.NewStep(StockConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Stock { return new(Stock) })
 }
 
 // StockUpsert returns a step that creates in if it does not exist, and is otherwise like StockUpdate.
 func StockUpsert(in *Stock, paths ...string) txn.TypedStep[*Stock] {
-	return txn.NewStep(StockConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Stock { return new(Stock) })
+	return rkcyimpl.NewStep(StockConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Stock { return new(Stock) })
 }
 
 // StockEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func StockEnsure(in *Stock) txn.TypedStep[*Stock] {
-	return txn.NewStep(StockConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) })
+	return rkcyimpl.NewStep(StockConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) })
 }
 
 // StockDelete returns a step that deletes the Stock with the given id. Its result is the deleted instance.
 func StockDelete(id string) txn.TypedStep[*Stock] {
-	return txn.NewStep(StockConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Stock { return new(Stock) })
+	return rkcyimpl.NewStep(StockConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Stock { return new(Stock) })
 }
 
 // StockTake returns a step that runs Take on the Stock with the given id.
 //
 // Undone with the same payload.
 func StockTake(id string, in *Order) txn.TypedStep[*Stock] {
-	return txn.NewStep(StockConcern, id, "Take", v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) }).CompensatedBy("Return")
+	return rkcyimpl.NewStep(StockConcern, id, "Take", v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) }).CompensatedBy("Return")
 }
 
 // StockReturn returns a step that runs Return on the Stock with the given id.
 func StockReturn(id string, in *Order) txn.TypedStep[*Stock] {
-	return txn.NewStep(StockConcern, id, "Return", v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) })
+	return rkcyimpl.NewStep(StockConcern, id, "Return", v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) })
 }
 
 // StockReserve returns a step that runs Reserve on the Stock with the given id.
 //
 // Undone with its result.
 func StockReserve(id string, in *Order) txn.TypedStep[*Reservation] {
-	return txn.NewStep(StockConcern, id, "Reserve", v1.Access_ACCESS_WRITE, in, func() *Reservation { return new(Reservation) }).CompensatedByResult("Cancel")
+	return rkcyimpl.NewStep(StockConcern, id, "Reserve", v1.Access_ACCESS_WRITE, in, func() *Reservation { return new(Reservation) }).CompensatedByResult("Cancel")
 }
 
 // StockCancel returns a step that runs Cancel on the Stock with the given id.
 func StockCancel(id string, in *Reservation) txn.TypedStep[*Stock] {
-	return txn.NewStep(StockConcern, id, "Cancel", v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) })
+	return rkcyimpl.NewStep(StockConcern, id, "Cancel", v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) })
 }
 
 // StockCount returns a step that runs Count on the Stock with the given id.
 func StockCount(id string, in *Order) txn.TypedStep[*Stock] {
-	return txn.NewStep(StockConcern, id, "Count", v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) }).WithoutCompensation()
+	return rkcyimpl.NewStep(StockConcern, id, "Count", v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) }).WithoutCompensation()
 }
 
 // StockBuy returns a step that runs Buy on the Stock with the given id.
 //
 // Asks the supplier for more.
 func StockBuy(id string, in *Order) txn.TypedStep[*Reservation] {
-	return txn.NewStep(StockConcern, id, "Buy", v1.Access_ACCESS_WRITE, in, func() *Reservation { return new(Reservation) }).CompensatedBy("SendBack").External()
+	return rkcyimpl.AsExternal(rkcyimpl.NewStep(StockConcern, id, "Buy", v1.Access_ACCESS_WRITE, in, func() *Reservation { return new(Reservation) }).CompensatedBy("SendBack"))
 }
 
 // StockSendBack returns a step that runs SendBack on the Stock with the given id.
 func StockSendBack(id string, in *Order) txn.TypedStep[*Reservation] {
-	return txn.NewStep(StockConcern, id, "SendBack", v1.Access_ACCESS_WRITE, in, func() *Reservation { return new(Reservation) }).WithoutCompensation().External()
+	return rkcyimpl.AsExternal(rkcyimpl.NewStep(StockConcern, id, "SendBack", v1.Access_ACCESS_WRITE, in, func() *Reservation { return new(Reservation) }).WithoutCompensation())
 }
 
 // StockCalls calls the commands of Stock instances within a function.
@@ -203,18 +202,18 @@ type StockHandler interface {
 	SendBack(ctx concern.Call, s *Stock, in *Order) (*Reservation, error)
 }
 
-// NewStock returns the Concern's definition, with the default mapping and the methods of h.
+// NewStock returns the Concern's definition, with the methods of h.
 // It panics if h is nil, or if a validation method has the wrong signature.
-func NewStock(h StockHandler) concern.Definition {
+func NewStock(h StockHandler) rkcyimpl.Concern {
 	if h == nil {
 		panic("NewStock: the handler is nil")
 	}
-	d := concern.Definition{
+	d := rkcyimpl.Concern{
 		Name:    StockConcern,
 		New:     func() proto.Message { return new(Stock) },
 		KeyOf:   func(m proto.Message) string { return m.(*Stock).GetId() },
 		Mapping: StockMapping(),
-		Commands: []concern.Command{
+		Commands: []rkcyimpl.Command{
 			{
 				Name:       "Take",
 				NewPayload: func() proto.Message { return new(Order) },
@@ -259,7 +258,7 @@ func NewStock(h StockHandler) concern.Definition {
 				Name:       "Buy",
 				NewPayload: func() proto.Message { return new(Order) },
 				NewResult:  func() proto.Message { return new(Reservation) },
-				External: &concern.External{
+				External: &rkcyimpl.External{
 					Within:  90 * time.Second,
 					Timeout: 1500 * time.Millisecond,
 					Call: func(ctx concern.Call, instance, payload proto.Message) (proto.Message, error) {
@@ -271,7 +270,7 @@ func NewStock(h StockHandler) concern.Definition {
 				Name:       "SendBack",
 				NewPayload: func() proto.Message { return new(Order) },
 				NewResult:  func() proto.Message { return new(Reservation) },
-				External: &concern.External{
+				External: &rkcyimpl.External{
 					Call: func(ctx concern.Call, instance, payload proto.Message) (proto.Message, error) {
 						return h.SendBack(ctx, instance.(*Stock), payload.(*Order))
 					},
@@ -304,13 +303,13 @@ func NewStock(h StockHandler) concern.Definition {
 }
 
 // StockMapping returns the storage mapping between Stock and table stock.
-func StockMapping() storage.Mapping {
+func StockMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Stock) }
 	codec := column.NewCodec(newMessage, 1, 2)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: StockConcern,
 		Table:   "stock",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "pieces", Type: column.Bigint, NotNull: true},
 		},

@@ -6,8 +6,7 @@ package shop
 import (
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
-	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
-	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
+	column "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	proto "google.golang.org/protobuf/proto"
@@ -24,7 +23,7 @@ type StockKey struct {
 	Id int32 // column "id"
 }
 
-// String returns the key as it appears in the field id, in steps and in tools.
+// String returns the key as it appears in the field id and in tools.
 func (k StockKey) String() string {
 	return txn.JoinKey(strconv.FormatInt(int64(k.Id), 10))
 }
@@ -48,38 +47,38 @@ func (x *Stock) Key() StockKey {
 
 // StockCreate returns a step that creates in. Its result is the new instance.
 func StockCreate(in *Stock) txn.TypedStep[*Stock] {
-	return txn.NewStep(StockConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) })
+	return rkcyimpl.NewStep(StockConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) })
 }
 
 // StockRead returns a step that reads the Stock with the given id.
-func StockRead(id string) txn.TypedStep[*Stock] {
-	return txn.NewStep(StockConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Stock { return new(Stock) })
+func StockRead(id StockKey) txn.TypedStep[*Stock] {
+	return rkcyimpl.NewStep(StockConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Stock { return new(Stock) })
 }
 
 // StockUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Stock.
 func StockUpdate(in *Stock, paths ...string) txn.TypedStep[*Stock] {
-	return txn.NewStep(StockConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Stock { return new(Stock) })
+	return rkcyimpl.NewStep(StockConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Stock { return new(Stock) })
 }
 
 // StockUpsert returns a step that creates in if it does not exist, and is otherwise like StockUpdate.
 func StockUpsert(in *Stock, paths ...string) txn.TypedStep[*Stock] {
-	return txn.NewStep(StockConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Stock { return new(Stock) })
+	return rkcyimpl.NewStep(StockConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Stock { return new(Stock) })
 }
 
 // StockEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func StockEnsure(in *Stock) txn.TypedStep[*Stock] {
-	return txn.NewStep(StockConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) })
+	return rkcyimpl.NewStep(StockConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) })
 }
 
 // StockDelete returns a step that deletes the Stock with the given id. Its result is the deleted instance.
-func StockDelete(id string) txn.TypedStep[*Stock] {
-	return txn.NewStep(StockConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Stock { return new(Stock) })
+func StockDelete(id StockKey) txn.TypedStep[*Stock] {
+	return rkcyimpl.NewStep(StockConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Stock { return new(Stock) })
 }
 
 // StockTake returns a step that runs Take on the Stock with the given id.
-func StockTake(id string, in *Order) txn.TypedStep[*Stock] {
-	return txn.NewStep(StockConcern, id, "Take", v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) })
+func StockTake(id StockKey, in *Order) txn.TypedStep[*Stock] {
+	return rkcyimpl.NewStep(StockConcern, id.String(), "Take", v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) })
 }
 
 // StockCalls calls the commands of Stock instances within a function.
@@ -98,7 +97,7 @@ func (c StockCalls) Create(in *Stock) txn.Future[*Stock] {
 
 // Read calls the step StockRead.
 func (c StockCalls) Read(id StockKey) txn.Future[*Stock] {
-	return txn.Call(c.tx, StockRead(id.String()))
+	return txn.Call(c.tx, StockRead(id))
 }
 
 // Update calls the step StockUpdate.
@@ -118,7 +117,7 @@ func (c StockCalls) Ensure(in *Stock) txn.Future[*Stock] {
 
 // Delete calls the step StockDelete.
 func (c StockCalls) Delete(id StockKey) txn.Future[*Stock] {
-	return txn.Call(c.tx, StockDelete(id.String()))
+	return txn.Call(c.tx, StockDelete(id))
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Stock; see txn.ScheduleCall.
@@ -133,7 +132,7 @@ func (c StockCalls) CancelCall(id StockKey, name string) txn.Future[*v1.Empty] {
 
 // Take calls the step StockTake.
 func (c StockCalls) Take(id StockKey, in *Order) txn.Future[*Stock] {
-	return txn.Call(c.tx, StockTake(id.String(), in))
+	return txn.Call(c.tx, StockTake(id, in))
 }
 
 // StockHandler implements the Concern's commands. Its methods are called concurrently for different
@@ -148,18 +147,18 @@ type StockHandler interface {
 	Take(ctx concern.Context, s *Stock, in *Order) (*Stock, error)
 }
 
-// NewStock returns the Concern's definition, with the default mapping and the methods of h.
+// NewStock returns the Concern's definition, with the methods of h.
 // It panics if h is nil, or if a validation method has the wrong signature.
-func NewStock(h StockHandler) concern.Definition {
+func NewStock(h StockHandler) rkcyimpl.Concern {
 	if h == nil {
 		panic("NewStock: the handler is nil")
 	}
-	d := concern.Definition{
+	d := rkcyimpl.Concern{
 		Name:    StockConcern,
 		New:     func() proto.Message { return new(Stock) },
 		KeyOf:   func(m proto.Message) string { return m.(*Stock).GetId() },
 		Mapping: StockMapping(),
-		Commands: []concern.Command{
+		Commands: []rkcyimpl.Command{
 			{
 				Name:       "Take",
 				NewPayload: func() proto.Message { return new(Order) },
@@ -199,15 +198,15 @@ func NewStock(h StockHandler) concern.Definition {
 }
 
 // StockMapping returns the storage mapping between Stock and table stock.
-func StockMapping() storage.Mapping {
+func StockMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Stock) }
 	codec := column.NewCodec(newMessage, 1, 2, 3)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern:  StockConcern,
 		Table:    "stock",
 		Schema:   "shop",
 		Existing: true,
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Integer, Key: true, Text: true},
 			{Name: "amount", Type: column.Integer, NotNull: true},
 			{Name: "price", Type: column.Integer, NotNull: true},
@@ -228,7 +227,7 @@ type WalletKey struct {
 	Id int64 // column "id"
 }
 
-// String returns the key as it appears in the field id, in steps and in tools.
+// String returns the key as it appears in the field id and in tools.
 func (k WalletKey) String() string {
 	return txn.JoinKey(strconv.FormatInt(k.Id, 10))
 }
@@ -252,38 +251,38 @@ func (x *Wallet) Key() WalletKey {
 
 // WalletCreate returns a step that creates in. Its result is the new instance.
 func WalletCreate(in *Wallet) txn.TypedStep[*Wallet] {
-	return txn.NewStep(WalletConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
+	return rkcyimpl.NewStep(WalletConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
 }
 
 // WalletRead returns a step that reads the Wallet with the given id.
-func WalletRead(id string) txn.TypedStep[*Wallet] {
-	return txn.NewStep(WalletConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Wallet { return new(Wallet) })
+func WalletRead(id WalletKey) txn.TypedStep[*Wallet] {
+	return rkcyimpl.NewStep(WalletConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Wallet { return new(Wallet) })
 }
 
 // WalletUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Wallet.
 func WalletUpdate(in *Wallet, paths ...string) txn.TypedStep[*Wallet] {
-	return txn.NewStep(WalletConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
+	return rkcyimpl.NewStep(WalletConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
 }
 
 // WalletUpsert returns a step that creates in if it does not exist, and is otherwise like WalletUpdate.
 func WalletUpsert(in *Wallet, paths ...string) txn.TypedStep[*Wallet] {
-	return txn.NewStep(WalletConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
+	return rkcyimpl.NewStep(WalletConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
 }
 
 // WalletEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func WalletEnsure(in *Wallet) txn.TypedStep[*Wallet] {
-	return txn.NewStep(WalletConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
+	return rkcyimpl.NewStep(WalletConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
 }
 
 // WalletDelete returns a step that deletes the Wallet with the given id. Its result is the deleted instance.
-func WalletDelete(id string) txn.TypedStep[*Wallet] {
-	return txn.NewStep(WalletConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Wallet { return new(Wallet) })
+func WalletDelete(id WalletKey) txn.TypedStep[*Wallet] {
+	return rkcyimpl.NewStep(WalletConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Wallet { return new(Wallet) })
 }
 
 // WalletPay returns a step that runs Pay on the Wallet with the given id.
-func WalletPay(id string, in *Order) txn.TypedStep[*Wallet] {
-	return txn.NewStep(WalletConcern, id, "Pay", v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
+func WalletPay(id WalletKey, in *Order) txn.TypedStep[*Wallet] {
+	return rkcyimpl.NewStep(WalletConcern, id.String(), "Pay", v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
 }
 
 // WalletCalls calls the commands of Wallet instances within a function.
@@ -302,7 +301,7 @@ func (c WalletCalls) Create(in *Wallet) txn.Future[*Wallet] {
 
 // Read calls the step WalletRead.
 func (c WalletCalls) Read(id WalletKey) txn.Future[*Wallet] {
-	return txn.Call(c.tx, WalletRead(id.String()))
+	return txn.Call(c.tx, WalletRead(id))
 }
 
 // Update calls the step WalletUpdate.
@@ -322,7 +321,7 @@ func (c WalletCalls) Ensure(in *Wallet) txn.Future[*Wallet] {
 
 // Delete calls the step WalletDelete.
 func (c WalletCalls) Delete(id WalletKey) txn.Future[*Wallet] {
-	return txn.Call(c.tx, WalletDelete(id.String()))
+	return txn.Call(c.tx, WalletDelete(id))
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Wallet; see txn.ScheduleCall.
@@ -337,7 +336,7 @@ func (c WalletCalls) CancelCall(id WalletKey, name string) txn.Future[*v1.Empty]
 
 // Pay calls the step WalletPay.
 func (c WalletCalls) Pay(id WalletKey, in *Order) txn.Future[*Wallet] {
-	return txn.Call(c.tx, WalletPay(id.String(), in))
+	return txn.Call(c.tx, WalletPay(id, in))
 }
 
 // WalletHandler implements the Concern's commands. Its methods are called concurrently for different
@@ -352,18 +351,18 @@ type WalletHandler interface {
 	Pay(ctx concern.Context, w *Wallet, in *Order) (*Wallet, error)
 }
 
-// NewWallet returns the Concern's definition, with the default mapping and the methods of h.
+// NewWallet returns the Concern's definition, with the methods of h.
 // It panics if h is nil, or if a validation method has the wrong signature.
-func NewWallet(h WalletHandler) concern.Definition {
+func NewWallet(h WalletHandler) rkcyimpl.Concern {
 	if h == nil {
 		panic("NewWallet: the handler is nil")
 	}
-	d := concern.Definition{
+	d := rkcyimpl.Concern{
 		Name:    WalletConcern,
 		New:     func() proto.Message { return new(Wallet) },
 		KeyOf:   func(m proto.Message) string { return m.(*Wallet).GetId() },
 		Mapping: WalletMapping(),
-		Commands: []concern.Command{
+		Commands: []rkcyimpl.Command{
 			{
 				Name:       "Pay",
 				NewPayload: func() proto.Message { return new(Order) },
@@ -404,15 +403,15 @@ func NewWallet(h WalletHandler) concern.Definition {
 }
 
 // WalletMapping returns the storage mapping between Wallet and table wallet.
-func WalletMapping() storage.Mapping {
+func WalletMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Wallet) }
 	codec := column.NewCodec(newMessage, 1, 2)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern:  WalletConcern,
 		Table:    "wallet",
 		Schema:   "shop",
 		Existing: true,
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Bigint, Key: true, Text: true},
 			{Name: "cents", Type: column.Bigint, NotNull: true},
 		},

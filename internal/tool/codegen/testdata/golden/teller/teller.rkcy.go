@@ -11,6 +11,7 @@ import (
 	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	service "github.com/rocketcycle/rocketcycle/pkg/service"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
+	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	grpc "google.golang.org/grpc"
 )
 
@@ -105,7 +106,7 @@ func (*tellerEdge) stepRead(in *Key) (none txn.TypedStep[*account.Account], _ er
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return account.AccountRead(in.GetId()).AsCaller(), nil
+	return rkcyimpl.NewStep(account.AccountConcern, in.GetId(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *account.Account { return new(account.Account) }).AsCaller(), nil
 }
 
 func (s *tellerEdge) Update(ctx context.Context, in *UpdateRequest) (*account.Account, error) {
@@ -131,7 +132,7 @@ func (*tellerEdge) stepDelete(in *account.Account) (none txn.TypedStep[*account.
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return account.AccountDelete(in.GetId()).AsCaller(), nil
+	return rkcyimpl.NewStep(account.AccountConcern, in.GetId(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *account.Account { return new(account.Account) }).AsCaller(), nil
 }
 
 func (s *tellerEdge) CreateSeat(ctx context.Context, in *existing.Seat) (*existing.Seat, error) {
@@ -153,7 +154,7 @@ func (*tellerEdge) stepCredit(in *CreditRequest) (none txn.TypedStep[*account.Ac
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return account.AccountCredit(in.GetId(), rkcyimpl.Payload(new(account.Amount), in)).AsCaller(), nil
+	return rkcyimpl.NewStep(account.AccountConcern, in.GetId(), "Credit", v1.Access_ACCESS_WRITE, rkcyimpl.Payload(new(account.Amount), in), func() *account.Account { return new(account.Account) }).AsCaller(), nil
 }
 
 func (s *tellerEdge) Debit(ctx context.Context, in *DebitRequest) (*account.Account, error) {
@@ -164,7 +165,7 @@ func (*tellerEdge) stepDebit(in *DebitRequest) (none txn.TypedStep[*account.Acco
 	if err := service.Require("id", in.GetId()); err != nil {
 		return none, err
 	}
-	return account.AccountDebit(in.GetId(), in.GetAmount()).AsCaller(), nil
+	return rkcyimpl.NewStep(account.AccountConcern, in.GetId(), "Debit", v1.Access_ACCESS_WRITE, in.GetAmount(), func() *account.Account { return new(account.Account) }).CompensatedBy("Credit").AsCaller(), nil
 }
 
 func (s *tellerEdge) Move(ctx context.Context, in *MoveRequest) (*account.Account, error) {

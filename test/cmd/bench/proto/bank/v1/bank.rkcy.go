@@ -8,9 +8,8 @@ import (
 	fmt "fmt"
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
+	column "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/column"
 	service "github.com/rocketcycle/rocketcycle/pkg/service"
-	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
-	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	grpc "google.golang.org/grpc"
@@ -25,38 +24,38 @@ const AccountConcern = "account"
 
 // AccountCreate returns a step that creates in. Its result is the new instance.
 func AccountCreate(in *Account) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
 }
 
 // AccountRead returns a step that reads the Account with the given id.
 func AccountRead(id string) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Account { return new(Account) })
 }
 
 // AccountUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Account.
 func AccountUpdate(in *Account, paths ...string) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Account { return new(Account) })
 }
 
 // AccountUpsert returns a step that creates in if it does not exist, and is otherwise like AccountUpdate.
 func AccountUpsert(in *Account, paths ...string) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Account { return new(Account) })
 }
 
 // AccountEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func AccountEnsure(in *Account) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
 }
 
 // AccountDelete returns a step that deletes the Account with the given id. Its result is the deleted instance.
 func AccountDelete(id string) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Account { return new(Account) })
 }
 
 // AccountAdd returns a step that runs Add on the Account with the given id.
 func AccountAdd(id string, in *Amount) txn.TypedStep[*Account] {
-	return txn.NewStep(AccountConcern, id, "Add", v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
+	return rkcyimpl.NewStep(AccountConcern, id, "Add", v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
 }
 
 // AccountCalls calls the commands of Account instances within a function.
@@ -125,18 +124,18 @@ type AccountHandler interface {
 	Add(ctx concern.Context, a *Account, in *Amount) (*Account, error)
 }
 
-// NewAccount returns the Concern's definition, with the default mapping and the methods of h.
+// NewAccount returns the Concern's definition, with the methods of h.
 // It panics if h is nil, or if a validation method has the wrong signature.
-func NewAccount(h AccountHandler) concern.Definition {
+func NewAccount(h AccountHandler) rkcyimpl.Concern {
 	if h == nil {
 		panic("NewAccount: the handler is nil")
 	}
-	d := concern.Definition{
+	d := rkcyimpl.Concern{
 		Name:    AccountConcern,
 		New:     func() proto.Message { return new(Account) },
 		KeyOf:   func(m proto.Message) string { return m.(*Account).GetId() },
 		Mapping: AccountMapping(),
-		Commands: []concern.Command{
+		Commands: []rkcyimpl.Command{
 			{
 				Name:       "Add",
 				NewPayload: func() proto.Message { return new(Amount) },
@@ -172,13 +171,13 @@ func NewAccount(h AccountHandler) concern.Definition {
 }
 
 // AccountMapping returns the storage mapping between Account and table account.
-func AccountMapping() storage.Mapping {
+func AccountMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Account) }
 	codec := column.NewCodec(newMessage, 1, 2)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: AccountConcern,
 		Table:   "account",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "balance", Type: column.Bigint, NotNull: true},
 		},
@@ -199,7 +198,7 @@ type WalletKey struct {
 	Number int32 // column "number"
 }
 
-// String returns the key as it appears in the field id, in steps and in tools.
+// String returns the key as it appears in the field id and in tools.
 func (k WalletKey) String() string {
 	return txn.JoinKey(strconv.FormatInt(int64(k.Realm), 10), strconv.FormatInt(int64(k.Number), 10))
 }
@@ -223,38 +222,38 @@ func (x *Wallet) Key() WalletKey {
 
 // WalletCreate returns a step that creates in. Its result is the new instance.
 func WalletCreate(in *Wallet) txn.TypedStep[*Wallet] {
-	return txn.NewStep(WalletConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
+	return rkcyimpl.NewStep(WalletConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
 }
 
 // WalletRead returns a step that reads the Wallet with the given id.
-func WalletRead(id string) txn.TypedStep[*Wallet] {
-	return txn.NewStep(WalletConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Wallet { return new(Wallet) })
+func WalletRead(id WalletKey) txn.TypedStep[*Wallet] {
+	return rkcyimpl.NewStep(WalletConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Wallet { return new(Wallet) })
 }
 
 // WalletUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Wallet.
 func WalletUpdate(in *Wallet, paths ...string) txn.TypedStep[*Wallet] {
-	return txn.NewStep(WalletConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
+	return rkcyimpl.NewStep(WalletConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
 }
 
 // WalletUpsert returns a step that creates in if it does not exist, and is otherwise like WalletUpdate.
 func WalletUpsert(in *Wallet, paths ...string) txn.TypedStep[*Wallet] {
-	return txn.NewStep(WalletConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
+	return rkcyimpl.NewStep(WalletConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
 }
 
 // WalletEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func WalletEnsure(in *Wallet) txn.TypedStep[*Wallet] {
-	return txn.NewStep(WalletConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
+	return rkcyimpl.NewStep(WalletConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
 }
 
 // WalletDelete returns a step that deletes the Wallet with the given id. Its result is the deleted instance.
-func WalletDelete(id string) txn.TypedStep[*Wallet] {
-	return txn.NewStep(WalletConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Wallet { return new(Wallet) })
+func WalletDelete(id WalletKey) txn.TypedStep[*Wallet] {
+	return rkcyimpl.NewStep(WalletConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Wallet { return new(Wallet) })
 }
 
 // WalletAdd returns a step that runs Add on the Wallet with the given id.
-func WalletAdd(id string, in *Amount) txn.TypedStep[*Wallet] {
-	return txn.NewStep(WalletConcern, id, "Add", v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
+func WalletAdd(id WalletKey, in *Amount) txn.TypedStep[*Wallet] {
+	return rkcyimpl.NewStep(WalletConcern, id.String(), "Add", v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
 }
 
 // WalletCalls calls the commands of Wallet instances within a function.
@@ -273,7 +272,7 @@ func (c WalletCalls) Create(in *Wallet) txn.Future[*Wallet] {
 
 // Read calls the step WalletRead.
 func (c WalletCalls) Read(id WalletKey) txn.Future[*Wallet] {
-	return txn.Call(c.tx, WalletRead(id.String()))
+	return txn.Call(c.tx, WalletRead(id))
 }
 
 // Update calls the step WalletUpdate.
@@ -293,7 +292,7 @@ func (c WalletCalls) Ensure(in *Wallet) txn.Future[*Wallet] {
 
 // Delete calls the step WalletDelete.
 func (c WalletCalls) Delete(id WalletKey) txn.Future[*Wallet] {
-	return txn.Call(c.tx, WalletDelete(id.String()))
+	return txn.Call(c.tx, WalletDelete(id))
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Wallet; see txn.ScheduleCall.
@@ -308,7 +307,7 @@ func (c WalletCalls) CancelCall(id WalletKey, name string) txn.Future[*v1.Empty]
 
 // Add calls the step WalletAdd.
 func (c WalletCalls) Add(id WalletKey, in *Amount) txn.Future[*Wallet] {
-	return txn.Call(c.tx, WalletAdd(id.String(), in))
+	return txn.Call(c.tx, WalletAdd(id, in))
 }
 
 // WalletHandler implements the Concern's commands. Its methods are called concurrently for different
@@ -323,19 +322,19 @@ type WalletHandler interface {
 	Add(ctx concern.Context, w *Wallet, in *Amount) (*Wallet, error)
 }
 
-// NewWallet returns the Concern's definition, with the default mapping and the methods of h.
+// NewWallet returns the Concern's definition, with the methods of h.
 // It panics if h is nil, or if a validation method has the wrong signature.
-func NewWallet(h WalletHandler) concern.Definition {
+func NewWallet(h WalletHandler) rkcyimpl.Concern {
 	if h == nil {
 		panic("NewWallet: the handler is nil")
 	}
-	d := concern.Definition{
+	d := rkcyimpl.Concern{
 		Name:         WalletConcern,
 		New:          func() proto.Message { return new(Wallet) },
 		KeyOf:        func(m proto.Message) string { return m.(*Wallet).GetId() },
 		PartitionKey: 1,
 		Mapping:      WalletMapping(),
-		Commands: []concern.Command{
+		Commands: []rkcyimpl.Command{
 			{
 				Name:       "Add",
 				NewPayload: func() proto.Message { return new(Amount) },
@@ -375,14 +374,14 @@ func NewWallet(h WalletHandler) concern.Definition {
 }
 
 // WalletMapping returns the storage mapping between Wallet and table wallet.
-func WalletMapping() storage.Mapping {
+func WalletMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Wallet) }
 	codec := column.NewCodec(newMessage, 1, 2, 3)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern:  WalletConcern,
 		Table:    "wallet",
 		Existing: true,
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "realm", Type: column.Integer, Key: true, Text: true},
 			{Name: "number", Type: column.Integer, Key: true, Text: true},
 			{Name: "balance", Type: column.Bigint, NotNull: true},

@@ -7,9 +7,8 @@ import (
 	context "context"
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
+	column "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/column"
 	service "github.com/rocketcycle/rocketcycle/pkg/service"
-	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
-	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	grpc "google.golang.org/grpc"
@@ -24,33 +23,33 @@ const EventConcern = "event"
 
 // EventCreate returns a step that creates in. Its result is the new instance.
 func EventCreate(in *Event) txn.TypedStep[*Event] {
-	return txn.NewStep(EventConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Event { return new(Event) })
+	return rkcyimpl.NewStep(EventConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Event { return new(Event) })
 }
 
 // EventRead returns a step that reads the Event with the given id.
 func EventRead(id string) txn.TypedStep[*Event] {
-	return txn.NewStep(EventConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Event { return new(Event) })
+	return rkcyimpl.NewStep(EventConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Event { return new(Event) })
 }
 
 // EventUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Event.
 func EventUpdate(in *Event, paths ...string) txn.TypedStep[*Event] {
-	return txn.NewStep(EventConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Event { return new(Event) })
+	return rkcyimpl.NewStep(EventConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Event { return new(Event) })
 }
 
 // EventUpsert returns a step that creates in if it does not exist, and is otherwise like EventUpdate.
 func EventUpsert(in *Event, paths ...string) txn.TypedStep[*Event] {
-	return txn.NewStep(EventConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Event { return new(Event) })
+	return rkcyimpl.NewStep(EventConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Event { return new(Event) })
 }
 
 // EventEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func EventEnsure(in *Event) txn.TypedStep[*Event] {
-	return txn.NewStep(EventConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Event { return new(Event) })
+	return rkcyimpl.NewStep(EventConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Event { return new(Event) })
 }
 
 // EventDelete returns a step that deletes the Event with the given id. Its result is the deleted instance.
 func EventDelete(id string) txn.TypedStep[*Event] {
-	return txn.NewStep(EventConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Event { return new(Event) })
+	return rkcyimpl.NewStep(EventConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Event { return new(Event) })
 }
 
 // EventCalls calls the commands of Event instances within a function.
@@ -110,10 +109,10 @@ func (c EventCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 type EventHandler interface {
 }
 
-// NewEvent returns the Concern's definition, with the default mapping and the methods of h.
+// NewEvent returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewEvent(h EventHandler) concern.Definition {
-	d := concern.Definition{
+func NewEvent(h EventHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    EventConcern,
 		New:     func() proto.Message { return new(Event) },
 		KeyOf:   func(m proto.Message) string { return m.(*Event).GetId() },
@@ -144,13 +143,13 @@ func NewEvent(h EventHandler) concern.Definition {
 }
 
 // EventMapping returns the storage mapping between Event and table event.
-func EventMapping() storage.Mapping {
+func EventMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Event) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: EventConcern,
 		Table:   "event",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "title", Type: column.Text, NotNull: true},
 			{Name: "hold_seconds", Type: column.Integer, NotNull: true},
@@ -169,38 +168,38 @@ const SectionConcern = "section"
 
 // SectionCreate returns a step that creates in. Its result is the new instance.
 func SectionCreate(in *Section) txn.TypedStep[*Section] {
-	return txn.NewStep(SectionConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Section { return new(Section) })
+	return rkcyimpl.NewStep(SectionConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Section { return new(Section) })
 }
 
 // SectionRead returns a step that reads the Section with the given id.
 func SectionRead(id string) txn.TypedStep[*Section] {
-	return txn.NewStep(SectionConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Section { return new(Section) })
+	return rkcyimpl.NewStep(SectionConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Section { return new(Section) })
 }
 
 // SectionUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Section.
 func SectionUpdate(in *Section, paths ...string) txn.TypedStep[*Section] {
-	return txn.NewStep(SectionConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Section { return new(Section) })
+	return rkcyimpl.NewStep(SectionConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Section { return new(Section) })
 }
 
 // SectionUpsert returns a step that creates in if it does not exist, and is otherwise like SectionUpdate.
 func SectionUpsert(in *Section, paths ...string) txn.TypedStep[*Section] {
-	return txn.NewStep(SectionConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Section { return new(Section) })
+	return rkcyimpl.NewStep(SectionConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Section { return new(Section) })
 }
 
 // SectionEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func SectionEnsure(in *Section) txn.TypedStep[*Section] {
-	return txn.NewStep(SectionConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Section { return new(Section) })
+	return rkcyimpl.NewStep(SectionConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Section { return new(Section) })
 }
 
 // SectionDelete returns a step that deletes the Section with the given id. Its result is the deleted instance.
 func SectionDelete(id string) txn.TypedStep[*Section] {
-	return txn.NewStep(SectionConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Section { return new(Section) })
+	return rkcyimpl.NewStep(SectionConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Section { return new(Section) })
 }
 
 // SectionAddFree returns a step that runs AddFree on the Section with the given id.
 func SectionAddFree(id string, in *Count) txn.TypedStep[*Section] {
-	return txn.NewStep(SectionConcern, id, "AddFree", v1.Access_ACCESS_WRITE, in, func() *Section { return new(Section) })
+	return rkcyimpl.NewStep(SectionConcern, id, "AddFree", v1.Access_ACCESS_WRITE, in, func() *Section { return new(Section) })
 }
 
 // SectionCalls calls the commands of Section instances within a function.
@@ -259,7 +258,7 @@ func (c SectionCalls) AddFree(id string, in *Count) txn.Future[*Section] {
 
 // ByEventId returns the Section instances that refer to the given Event, ordered by key.
 func (c SectionCalls) ByEventId(parentKey string) concern.Range[string, *Section, struct{}] {
-	return concern.NewRange[struct{}](c.tx, concern.Source[string, *Section]{
+	return rkcyimpl.NewRange[struct{}](c.tx, rkcyimpl.Source[string, *Section]{
 		Concern: SectionConcern, Index: "section_by_event_id", Read: SectionRead, KeyOf: (*Section).GetId,
 	}, parentKey)
 }
@@ -276,18 +275,18 @@ type SectionHandler interface {
 	AddFree(ctx concern.Context, s *Section, in *Count) (*Section, error)
 }
 
-// NewSection returns the Concern's definition, with the default mapping and the methods of h.
+// NewSection returns the Concern's definition, with the methods of h.
 // It panics if h is nil, or if a validation method has the wrong signature.
-func NewSection(h SectionHandler) concern.Definition {
+func NewSection(h SectionHandler) rkcyimpl.Concern {
 	if h == nil {
 		panic("NewSection: the handler is nil")
 	}
-	d := concern.Definition{
+	d := rkcyimpl.Concern{
 		Name:    SectionConcern,
 		New:     func() proto.Message { return new(Section) },
 		KeyOf:   func(m proto.Message) string { return m.(*Section).GetId() },
 		Mapping: SectionMapping(),
-		Commands: []concern.Command{
+		Commands: []rkcyimpl.Command{
 			{
 				Name:       "AddFree",
 				NewPayload: func() proto.Message { return new(Count) },
@@ -297,10 +296,10 @@ func NewSection(h SectionHandler) concern.Definition {
 				},
 			},
 		},
-		References: []concern.Reference{
+		References: []rkcyimpl.Reference{
 			{Concern: EventConcern, Key: func(m proto.Message) string { return m.(*Section).GetEventId() }, Index: "section_by_event_id"},
 		},
-		Indexes: []concern.Index{
+		Indexes: []rkcyimpl.Index{
 			{Name: "section_by_event_id", Value: func(m proto.Message) string { return m.(*Section).GetEventId() }, Layout: "refers_to 2",
 				Inputs: rkcyimpl.ReferenceInputs("event_id")},
 		},
@@ -331,13 +330,13 @@ func NewSection(h SectionHandler) concern.Definition {
 }
 
 // SectionMapping returns the storage mapping between Section and table section.
-func SectionMapping() storage.Mapping {
+func SectionMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Section) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6, 7)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: SectionConcern,
 		Table:   "section",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "event_id", Type: column.Text, NotNull: true},
 			{Name: "name", Type: column.Text, NotNull: true},
@@ -362,43 +361,43 @@ const RowConcern = "row"
 
 // RowCreate returns a step that creates in. Its result is the new instance.
 func RowCreate(in *Row) txn.TypedStep[*Row] {
-	return txn.NewStep(RowConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Row { return new(Row) })
+	return rkcyimpl.NewStep(RowConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Row { return new(Row) })
 }
 
 // RowRead returns a step that reads the Row with the given id.
 func RowRead(id string) txn.TypedStep[*Row] {
-	return txn.NewStep(RowConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Row { return new(Row) })
+	return rkcyimpl.NewStep(RowConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Row { return new(Row) })
 }
 
 // RowUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Row.
 func RowUpdate(in *Row, paths ...string) txn.TypedStep[*Row] {
-	return txn.NewStep(RowConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Row { return new(Row) })
+	return rkcyimpl.NewStep(RowConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Row { return new(Row) })
 }
 
 // RowUpsert returns a step that creates in if it does not exist, and is otherwise like RowUpdate.
 func RowUpsert(in *Row, paths ...string) txn.TypedStep[*Row] {
-	return txn.NewStep(RowConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Row { return new(Row) })
+	return rkcyimpl.NewStep(RowConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Row { return new(Row) })
 }
 
 // RowEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func RowEnsure(in *Row) txn.TypedStep[*Row] {
-	return txn.NewStep(RowConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Row { return new(Row) })
+	return rkcyimpl.NewStep(RowConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Row { return new(Row) })
 }
 
 // RowDelete returns a step that deletes the Row with the given id. Its result is the deleted instance.
 func RowDelete(id string) txn.TypedStep[*Row] {
-	return txn.NewStep(RowConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Row { return new(Row) })
+	return rkcyimpl.NewStep(RowConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Row { return new(Row) })
 }
 
 // RowTake returns a step that runs Take on the Row with the given id.
 func RowTake(id string, in *Count) txn.TypedStep[*Span] {
-	return txn.NewStep(RowConcern, id, "Take", v1.Access_ACCESS_WRITE, in, func() *Span { return new(Span) })
+	return rkcyimpl.NewStep(RowConcern, id, "Take", v1.Access_ACCESS_WRITE, in, func() *Span { return new(Span) })
 }
 
 // RowGive returns a step that runs Give on the Row with the given id.
 func RowGive(id string, in *Span) txn.TypedStep[*Row] {
-	return txn.NewStep(RowConcern, id, "Give", v1.Access_ACCESS_WRITE, in, func() *Row { return new(Row) })
+	return rkcyimpl.NewStep(RowConcern, id, "Give", v1.Access_ACCESS_WRITE, in, func() *Row { return new(Row) })
 }
 
 // RowCalls calls the commands of Row instances within a function.
@@ -465,7 +464,7 @@ var index_row_fitting = column.NewIndex(new(Row), 0)
 // Fitting returns the Row instances with the given event_id and fits, ordered by rank, then by key.
 // The index contains only the instances where fits > 0.
 func (c RowCalls) Fitting(eventId string, fits int32) concern.Range[string, *Row, int32] {
-	return concern.NewRange[int32](c.tx, concern.Source[string, *Row]{
+	return rkcyimpl.NewRange[int32](c.tx, rkcyimpl.Source[string, *Row]{
 		Concern: RowConcern, Index: "row_fitting", Read: RowRead, KeyOf: (*Row).GetId, Sorter: index_row_fitting,
 	}, index_row_fitting.ValueOf(eventId, fits))
 }
@@ -483,18 +482,18 @@ type RowHandler interface {
 	Give(ctx concern.Context, r *Row, in *Span) (*Row, error)
 }
 
-// NewRow returns the Concern's definition, with the default mapping and the methods of h.
+// NewRow returns the Concern's definition, with the methods of h.
 // It panics if h is nil, or if a validation method has the wrong signature.
-func NewRow(h RowHandler) concern.Definition {
+func NewRow(h RowHandler) rkcyimpl.Concern {
 	if h == nil {
 		panic("NewRow: the handler is nil")
 	}
-	d := concern.Definition{
+	d := rkcyimpl.Concern{
 		Name:    RowConcern,
 		New:     func() proto.Message { return new(Row) },
 		KeyOf:   func(m proto.Message) string { return m.(*Row).GetId() },
 		Mapping: RowMapping(),
-		Commands: []concern.Command{
+		Commands: []rkcyimpl.Command{
 			{
 				Name:       "Take",
 				NewPayload: func() proto.Message { return new(Count) },
@@ -512,7 +511,7 @@ func NewRow(h RowHandler) concern.Definition {
 				},
 			},
 		},
-		Indexes: []concern.Index{
+		Indexes: []rkcyimpl.Index{
 			{Name: "row_fitting", Value: index_row_fitting.Value, Order: index_row_fitting.Order, Layout: index_row_fitting.Layout(), Inputs: index_row_fitting.Inputs},
 		},
 	}
@@ -541,13 +540,13 @@ func NewRow(h RowHandler) concern.Definition {
 }
 
 // RowMapping returns the storage mapping between Row and table row.
-func RowMapping() storage.Mapping {
+func RowMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Row) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6, 7)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: RowConcern,
 		Table:   "row",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "event_id", Type: column.Text, NotNull: true},
 			{Name: "section_id", Type: column.Text, NotNull: true},
@@ -567,33 +566,33 @@ const SeatConcern = "seat"
 
 // SeatCreate returns a step that creates in. Its result is the new instance.
 func SeatCreate(in *Seat) txn.TypedStep[*Seat] {
-	return txn.NewStep(SeatConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Seat { return new(Seat) })
+	return rkcyimpl.NewStep(SeatConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Seat { return new(Seat) })
 }
 
 // SeatRead returns a step that reads the Seat with the given id.
 func SeatRead(id string) txn.TypedStep[*Seat] {
-	return txn.NewStep(SeatConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Seat { return new(Seat) })
+	return rkcyimpl.NewStep(SeatConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Seat { return new(Seat) })
 }
 
 // SeatUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Seat.
 func SeatUpdate(in *Seat, paths ...string) txn.TypedStep[*Seat] {
-	return txn.NewStep(SeatConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Seat { return new(Seat) })
+	return rkcyimpl.NewStep(SeatConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Seat { return new(Seat) })
 }
 
 // SeatUpsert returns a step that creates in if it does not exist, and is otherwise like SeatUpdate.
 func SeatUpsert(in *Seat, paths ...string) txn.TypedStep[*Seat] {
-	return txn.NewStep(SeatConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Seat { return new(Seat) })
+	return rkcyimpl.NewStep(SeatConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Seat { return new(Seat) })
 }
 
 // SeatEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func SeatEnsure(in *Seat) txn.TypedStep[*Seat] {
-	return txn.NewStep(SeatConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Seat { return new(Seat) })
+	return rkcyimpl.NewStep(SeatConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Seat { return new(Seat) })
 }
 
 // SeatDelete returns a step that deletes the Seat with the given id. Its result is the deleted instance.
 func SeatDelete(id string) txn.TypedStep[*Seat] {
-	return txn.NewStep(SeatConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Seat { return new(Seat) })
+	return rkcyimpl.NewStep(SeatConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Seat { return new(Seat) })
 }
 
 // SeatCalls calls the commands of Seat instances within a function.
@@ -653,10 +652,10 @@ func (c SeatCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 type SeatHandler interface {
 }
 
-// NewSeat returns the Concern's definition, with the default mapping and the methods of h.
+// NewSeat returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewSeat(h SeatHandler) concern.Definition {
-	d := concern.Definition{
+func NewSeat(h SeatHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    SeatConcern,
 		New:     func() proto.Message { return new(Seat) },
 		KeyOf:   func(m proto.Message) string { return m.(*Seat).GetId() },
@@ -687,13 +686,13 @@ func NewSeat(h SeatHandler) concern.Definition {
 }
 
 // SeatMapping returns the storage mapping between Seat and table seat.
-func SeatMapping() storage.Mapping {
+func SeatMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Seat) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: SeatConcern,
 		Table:   "seat",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "event_id", Type: column.Text, NotNull: true},
 			{Name: "section_id", Type: column.Text, NotNull: true},
@@ -713,53 +712,53 @@ const OrderConcern = "order"
 
 // OrderCreate returns a step that creates in. Its result is the new instance.
 func OrderCreate(in *Order) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
+	return rkcyimpl.NewStep(OrderConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
 }
 
 // OrderRead returns a step that reads the Order with the given id.
 func OrderRead(id string) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Order { return new(Order) })
+	return rkcyimpl.NewStep(OrderConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Order { return new(Order) })
 }
 
 // OrderUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Order.
 func OrderUpdate(in *Order, paths ...string) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Order { return new(Order) })
+	return rkcyimpl.NewStep(OrderConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Order { return new(Order) })
 }
 
 // OrderUpsert returns a step that creates in if it does not exist, and is otherwise like OrderUpdate.
 func OrderUpsert(in *Order, paths ...string) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Order { return new(Order) })
+	return rkcyimpl.NewStep(OrderConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Order { return new(Order) })
 }
 
 // OrderEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func OrderEnsure(in *Order) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
+	return rkcyimpl.NewStep(OrderConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
 }
 
 // OrderDelete returns a step that deletes the Order with the given id. Its result is the deleted instance.
 func OrderDelete(id string) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Order { return new(Order) })
+	return rkcyimpl.NewStep(OrderConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Order { return new(Order) })
 }
 
 // OrderClaim returns a step that runs Claim on the Order with the given id.
 func OrderClaim(id string, in *Card) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, id, "Claim", v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) }).CompensatedBy("Unclaim")
+	return rkcyimpl.NewStep(OrderConcern, id, "Claim", v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) }).CompensatedBy("Unclaim")
 }
 
 // OrderUnclaim returns a step that runs Unclaim on the Order with the given id.
 func OrderUnclaim(id string, in *Card) txn.TypedStep[*Order] {
-	return txn.NewStep(OrderConcern, id, "Unclaim", v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
+	return rkcyimpl.NewStep(OrderConcern, id, "Unclaim", v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
 }
 
 // OrderCharge returns a step that runs Charge on the Order with the given id.
 func OrderCharge(id string, in *Card) txn.TypedStep[*Payment] {
-	return txn.NewStep(OrderConcern, id, "Charge", v1.Access_ACCESS_WRITE, in, func() *Payment { return new(Payment) }).CompensatedBy("Refund").External()
+	return rkcyimpl.AsExternal(rkcyimpl.NewStep(OrderConcern, id, "Charge", v1.Access_ACCESS_WRITE, in, func() *Payment { return new(Payment) }).CompensatedBy("Refund"))
 }
 
 // OrderRefund returns a step that runs Refund on the Order with the given id.
 func OrderRefund(id string, in *Card) txn.TypedStep[*Payment] {
-	return txn.NewStep(OrderConcern, id, "Refund", v1.Access_ACCESS_WRITE, in, func() *Payment { return new(Payment) }).WithoutCompensation().External()
+	return rkcyimpl.AsExternal(rkcyimpl.NewStep(OrderConcern, id, "Refund", v1.Access_ACCESS_WRITE, in, func() *Payment { return new(Payment) }).WithoutCompensation())
 }
 
 // OrderCalls calls the commands of Order instances within a function.
@@ -836,7 +835,7 @@ var index_order_active = column.NewIndex(new(Order), 0)
 // Active returns the Order instances with the given event_id and buyer, ordered by key.
 // The index contains only the instances where state != RELEASED.
 func (c OrderCalls) Active(eventId string, buyer string) concern.Range[string, *Order, struct{}] {
-	return concern.NewRange[struct{}](c.tx, concern.Source[string, *Order]{
+	return rkcyimpl.NewRange[struct{}](c.tx, rkcyimpl.Source[string, *Order]{
 		Concern: OrderConcern, Index: "order_active", Read: OrderRead, KeyOf: (*Order).GetId, Sorter: index_order_active,
 	}, index_order_active.ValueOf(eventId, buyer))
 }
@@ -858,18 +857,18 @@ type OrderHandler interface {
 	Refund(ctx concern.Call, o *Order, in *Card) (*Payment, error)
 }
 
-// NewOrder returns the Concern's definition, with the default mapping and the methods of h.
+// NewOrder returns the Concern's definition, with the methods of h.
 // It panics if h is nil, or if a validation method has the wrong signature.
-func NewOrder(h OrderHandler) concern.Definition {
+func NewOrder(h OrderHandler) rkcyimpl.Concern {
 	if h == nil {
 		panic("NewOrder: the handler is nil")
 	}
-	d := concern.Definition{
+	d := rkcyimpl.Concern{
 		Name:    OrderConcern,
 		New:     func() proto.Message { return new(Order) },
 		KeyOf:   func(m proto.Message) string { return m.(*Order).GetId() },
 		Mapping: OrderMapping(),
-		Commands: []concern.Command{
+		Commands: []rkcyimpl.Command{
 			{
 				Name:       "Claim",
 				NewPayload: func() proto.Message { return new(Card) },
@@ -890,7 +889,7 @@ func NewOrder(h OrderHandler) concern.Definition {
 				Name:       "Charge",
 				NewPayload: func() proto.Message { return new(Card) },
 				NewResult:  func() proto.Message { return new(Payment) },
-				External: &concern.External{
+				External: &rkcyimpl.External{
 					Within: 20 * time.Second,
 					Call: func(ctx concern.Call, instance, payload proto.Message) (proto.Message, error) {
 						return h.Charge(ctx, instance.(*Order), payload.(*Card))
@@ -901,14 +900,14 @@ func NewOrder(h OrderHandler) concern.Definition {
 				Name:       "Refund",
 				NewPayload: func() proto.Message { return new(Card) },
 				NewResult:  func() proto.Message { return new(Payment) },
-				External: &concern.External{
+				External: &rkcyimpl.External{
 					Call: func(ctx concern.Call, instance, payload proto.Message) (proto.Message, error) {
 						return h.Refund(ctx, instance.(*Order), payload.(*Card))
 					},
 				},
 			},
 		},
-		Indexes: []concern.Index{
+		Indexes: []rkcyimpl.Index{
 			{Name: "order_active", Value: index_order_active.Value, Order: index_order_active.Order, Layout: index_order_active.Layout(), Inputs: index_order_active.Inputs},
 		},
 		Fit: column.Fit(new(Order)),
@@ -938,13 +937,13 @@ func NewOrder(h OrderHandler) concern.Definition {
 }
 
 // OrderMapping returns the storage mapping between Order and table order.
-func OrderMapping() storage.Mapping {
+func OrderMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Order) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: OrderConcern,
 		Table:   "order",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "event_id", Type: column.Text, NotNull: true},
 			{Name: "buyer", Type: column.Text, NotNull: true},
@@ -973,33 +972,33 @@ const WaiterConcern = "waiter"
 
 // WaiterCreate returns a step that creates in. Its result is the new instance.
 func WaiterCreate(in *Waiter) txn.TypedStep[*Waiter] {
-	return txn.NewStep(WaiterConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Waiter { return new(Waiter) })
+	return rkcyimpl.NewStep(WaiterConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Waiter { return new(Waiter) })
 }
 
 // WaiterRead returns a step that reads the Waiter with the given id.
 func WaiterRead(id string) txn.TypedStep[*Waiter] {
-	return txn.NewStep(WaiterConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Waiter { return new(Waiter) })
+	return rkcyimpl.NewStep(WaiterConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Waiter { return new(Waiter) })
 }
 
 // WaiterUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Waiter.
 func WaiterUpdate(in *Waiter, paths ...string) txn.TypedStep[*Waiter] {
-	return txn.NewStep(WaiterConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Waiter { return new(Waiter) })
+	return rkcyimpl.NewStep(WaiterConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Waiter { return new(Waiter) })
 }
 
 // WaiterUpsert returns a step that creates in if it does not exist, and is otherwise like WaiterUpdate.
 func WaiterUpsert(in *Waiter, paths ...string) txn.TypedStep[*Waiter] {
-	return txn.NewStep(WaiterConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Waiter { return new(Waiter) })
+	return rkcyimpl.NewStep(WaiterConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Waiter { return new(Waiter) })
 }
 
 // WaiterEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func WaiterEnsure(in *Waiter) txn.TypedStep[*Waiter] {
-	return txn.NewStep(WaiterConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Waiter { return new(Waiter) })
+	return rkcyimpl.NewStep(WaiterConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Waiter { return new(Waiter) })
 }
 
 // WaiterDelete returns a step that deletes the Waiter with the given id. Its result is the deleted instance.
 func WaiterDelete(id string) txn.TypedStep[*Waiter] {
-	return txn.NewStep(WaiterConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Waiter { return new(Waiter) })
+	return rkcyimpl.NewStep(WaiterConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Waiter { return new(Waiter) })
 }
 
 // WaiterCalls calls the commands of Waiter instances within a function.
@@ -1055,7 +1054,7 @@ var index_waiter_queue = column.NewIndex(new(Waiter), 0)
 
 // Queue returns the Waiter instances with the given event_id, ordered by priority desc, then by joined_at, then by key.
 func (c WaiterCalls) Queue(eventId string) concern.Range[string, *Waiter, int32] {
-	return concern.NewRange[int32](c.tx, concern.Source[string, *Waiter]{
+	return rkcyimpl.NewRange[int32](c.tx, rkcyimpl.Source[string, *Waiter]{
 		Concern: WaiterConcern, Index: "waiter_queue", Read: WaiterRead, KeyOf: (*Waiter).GetId, Sorter: index_waiter_queue,
 	}, index_waiter_queue.ValueOf(eventId))
 }
@@ -1068,15 +1067,15 @@ func (c WaiterCalls) Queue(eventId string) concern.Range[string, *Waiter, int32]
 type WaiterHandler interface {
 }
 
-// NewWaiter returns the Concern's definition, with the default mapping and the methods of h.
+// NewWaiter returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewWaiter(h WaiterHandler) concern.Definition {
-	d := concern.Definition{
+func NewWaiter(h WaiterHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    WaiterConcern,
 		New:     func() proto.Message { return new(Waiter) },
 		KeyOf:   func(m proto.Message) string { return m.(*Waiter).GetId() },
 		Mapping: WaiterMapping(),
-		Indexes: []concern.Index{
+		Indexes: []rkcyimpl.Index{
 			{Name: "waiter_queue", Value: index_waiter_queue.Value, Order: index_waiter_queue.Order, Layout: index_waiter_queue.Layout(), Inputs: index_waiter_queue.Inputs},
 		},
 		Fit: column.Fit(new(Waiter)),
@@ -1106,13 +1105,13 @@ func NewWaiter(h WaiterHandler) concern.Definition {
 }
 
 // WaiterMapping returns the storage mapping between Waiter and table waiter.
-func WaiterMapping() storage.Mapping {
+func WaiterMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Waiter) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: WaiterConcern,
 		Table:   "waiter",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "event_id", Type: column.Text, NotNull: true},
 			{Name: "buyer", Type: column.Text, NotNull: true},
@@ -1136,33 +1135,33 @@ const TicketConcern = "ticket"
 
 // TicketCreate returns a step that creates in. Its result is the new instance.
 func TicketCreate(in *Ticket) txn.TypedStep[*Ticket] {
-	return txn.NewStep(TicketConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Ticket { return new(Ticket) })
+	return rkcyimpl.NewStep(TicketConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Ticket { return new(Ticket) })
 }
 
 // TicketRead returns a step that reads the Ticket with the given id.
 func TicketRead(id string) txn.TypedStep[*Ticket] {
-	return txn.NewStep(TicketConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Ticket { return new(Ticket) })
+	return rkcyimpl.NewStep(TicketConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Ticket { return new(Ticket) })
 }
 
 // TicketUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Ticket.
 func TicketUpdate(in *Ticket, paths ...string) txn.TypedStep[*Ticket] {
-	return txn.NewStep(TicketConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Ticket { return new(Ticket) })
+	return rkcyimpl.NewStep(TicketConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Ticket { return new(Ticket) })
 }
 
 // TicketUpsert returns a step that creates in if it does not exist, and is otherwise like TicketUpdate.
 func TicketUpsert(in *Ticket, paths ...string) txn.TypedStep[*Ticket] {
-	return txn.NewStep(TicketConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Ticket { return new(Ticket) })
+	return rkcyimpl.NewStep(TicketConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Ticket { return new(Ticket) })
 }
 
 // TicketEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func TicketEnsure(in *Ticket) txn.TypedStep[*Ticket] {
-	return txn.NewStep(TicketConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Ticket { return new(Ticket) })
+	return rkcyimpl.NewStep(TicketConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Ticket { return new(Ticket) })
 }
 
 // TicketDelete returns a step that deletes the Ticket with the given id. Its result is the deleted instance.
 func TicketDelete(id string) txn.TypedStep[*Ticket] {
-	return txn.NewStep(TicketConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Ticket { return new(Ticket) })
+	return rkcyimpl.NewStep(TicketConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Ticket { return new(Ticket) })
 }
 
 // TicketCalls calls the commands of Ticket instances within a function.
@@ -1222,10 +1221,10 @@ func (c TicketCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 type TicketHandler interface {
 }
 
-// NewTicket returns the Concern's definition, with the default mapping and the methods of h.
+// NewTicket returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewTicket(h TicketHandler) concern.Definition {
-	d := concern.Definition{
+func NewTicket(h TicketHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    TicketConcern,
 		New:     func() proto.Message { return new(Ticket) },
 		KeyOf:   func(m proto.Message) string { return m.(*Ticket).GetId() },
@@ -1257,13 +1256,13 @@ func NewTicket(h TicketHandler) concern.Definition {
 }
 
 // TicketMapping returns the storage mapping between Ticket and table ticket.
-func TicketMapping() storage.Mapping {
+func TicketMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Ticket) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: TicketConcern,
 		Table:   "ticket",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "holder", Type: column.Text, NotNull: true},
 			{Name: "order_id", Type: column.Text, NotNull: true},

@@ -1,4 +1,4 @@
-package concern
+package rkcyimpl
 
 import (
 	"errors"
@@ -10,13 +10,14 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/indextree"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Definition describes a Concern. It is normally generated.
-type Definition struct {
+// Concern describes an entity type. Applications know it as platform.Concern.
+type Concern struct {
 	// Name is used in topic and table names. It must match [a-z][a-z0-9_]* and be at most 64 bytes.
 	Name string
 	// New returns an empty instance.
@@ -28,21 +29,21 @@ type Definition struct {
 	// also be WholeKey, or 0 for no partition key. It cannot change once the Concern has had several partitions.
 	PartitionKey int32
 	// Mapping describes how instances are stored in the database.
-	Mapping storage.Mapping
+	Mapping Mapping
 	// Commands lists the Concern's commands, other than the built-in ones, such as create and read.
 	Commands []Command
 	// ValidateCreate, if set, can reject a create command or modify the new instance.
-	ValidateCreate func(ctx Context, in proto.Message) error
+	ValidateCreate func(ctx concern.Context, in proto.Message) error
 	// ValidateUpdate, if set, can reject an update command or modify the updated instance (after). The
 	// command fails if it modifies before.
-	ValidateUpdate func(ctx Context, before, after proto.Message) error
+	ValidateUpdate func(ctx concern.Context, before, after proto.Message) error
 	// ValidateDelete, if set, can reject a delete command. The command fails if it modifies before.
-	ValidateDelete func(ctx Context, before proto.Message) error
+	ValidateDelete func(ctx concern.Context, before proto.Message) error
 	// Visibility, if set, replaces the visibility rule in the options of the Concern's message.
 	Visibility *rkcyv1.Visibility
 	// Level is the predicate of a visibility rule that has the option custom. It must be a pure function, must not
 	// modify the instance, and is called concurrently. It is called only for end users.
-	Level func(caller txn.Caller, instance proto.Message) Level
+	Level func(caller txn.Caller, instance proto.Message) concern.Level
 	// Unique lists the fields whose values must be unique across instances.
 	Unique []Unique
 	// Indexes lists the secondary indexes, which functions can read.
@@ -54,45 +55,28 @@ type Definition struct {
 	// store it.
 	Fit func(effective time.Time, m proto.Message) error
 
+	// The platform sets the remaining fields.
+
 	// If Before is true, each change also carries the previous state, for use by change handlers.
 	Before bool
 	// Topics lists the topics to which commands may publish events. If nil, any topic is allowed.
 	Topics []string
-
-	derived
-}
-
-// derived holds the fields of a Definition that only the platform sets. It is embedded, so that they stay out of the
-// documentation.
-type derived struct {
 	// IndexOf is set only in the definition of a secondary index. It is the indexed Concern.
-	IndexOf *Definition
+	IndexOf *Concern
 	// ReferencedBy names the indexes that list the children of an instance.
 	ReferencedBy []string
 	// Memberships is the application's Concern with the option membership, or nil.
-	Memberships *Definition
+	Memberships *Concern
 	// Taken is set only in the definition of a unique field's index. It returns the error for a value that is in use.
-	Taken func(ctx Context) error
+	Taken func(ctx concern.Context) error
 }
-
-// Level is how much of an instance a caller sees.
-type Level int
-
-const (
-	// None means that the instance does not exist for the caller.
-	None Level = iota
-	// Shared means that the caller sees the instance without its private fields.
-	Shared
-	// Full means that the caller sees the whole instance.
-	Full
-)
 
 // WholeKey is the PartitionKey of a Concern whose key has only one part, and is itself the partition key.
 const WholeKey = -1
 
 // WithMapping returns a copy of d that is stored with a custom mapping. A command fails if a child table of the mapping
 // cannot hold the instance that it is about to store.
-func (d Definition) WithMapping(m storage.Mapping) Definition {
+func (d Concern) WithMapping(m Mapping) Concern {
 	d.Mapping = m
 	for _, child := range m.Children {
 		fit := d.Fit
@@ -122,7 +106,7 @@ type Command struct {
 	// Run is the handler. instance is a private copy. The handler either modifies it, or leaves it alone and returns
 	// a modified copy with the same key, which then replaces the instance. The command fails if its handler makes
 	// different changes in both ways, or if it is ReadOnly and modifies instance.
-	Run func(ctx Context, instance, payload proto.Message) (result proto.Message, err error)
+	Run func(ctx concern.Context, instance, payload proto.Message) (result proto.Message, err error)
 	// External is set instead of Run if the command calls an external service.
 	External *External
 }
@@ -130,7 +114,7 @@ type Command struct {
 var validName = regexp.MustCompile(`^[a-z][a-z0-9_]{0,63}$`)
 
 // Validate returns an error that lists every problem with the definition.
-func (d Definition) Validate() error {
+func (d Concern) Validate() error {
 	var errs []error
 	if !validName.MatchString(d.Name) {
 		errs = append(errs, fmt.Errorf("name %q does not match %s", d.Name, validName))
@@ -143,7 +127,7 @@ func (d Definition) Validate() error {
 	}
 	seen := map[string]bool{
 		txn.CommandCreate: true, txn.CommandRead: true, txn.CommandUpdate: true, txn.CommandDelete: true,
-		txn.CommandUpsert: true, txn.CommandEnsure: true, txn.CommandSchedule: true, txn.CommandCancel: true, txn.CommandRole: true,
+		txn.CommandUpsert: true, txn.CommandEnsure: true, txn.CommandSchedule: true, txn.CommandCancel: true, txnctx.CommandRole: true,
 		// The platform recognizes them by name, and AsCaller does not restrict a lookup.
 		indextree.CommandScan: true, indextree.CommandLookup: true,
 	}

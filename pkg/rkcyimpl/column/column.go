@@ -9,7 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
 )
 
-// PostgreSQL column types, for storage.Column.Type.
+// PostgreSQL column types, for rkcyimpl.Column.Type.
 const (
 	Text        = "text"
 	Boolean     = "boolean"

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/column"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/column"
 )
 
 // The constants are written as literals, so that the documentation shows their values.

@@ -1,9 +1,5 @@
 // Package column converts the fields of a protobuf message to and from the values of a row.
-// It supports generated code. An application needs only [Codec], and only for a hand-written storage.Mapping:
-//
-//	codec := column.NewCodec(func() proto.Message { return new(rpgv1.Player) }, 1, 2, 3, 4)
-//	row, err := codec.Encode(player)  // []any{"p1", "brock01", true, ""}
-//	again, err := codec.Decode(row)   // equal to player
+// Like package rkcyimpl, it supports generated code, and applications do not call it.
 //
 // The field type determines the column type:
 //

@@ -1,11 +1,6 @@
-package concern
+package rkcyimpl
 
 import (
-	"strings"
-	"unicode"
-
-	"golang.org/x/text/cases"
-	"golang.org/x/text/unicode/norm"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -17,7 +12,7 @@ type Unique struct {
 	Index string
 	// Value returns the value of the field. Empty values need not be unique.
 	Value func(proto.Message) string
-	// PartitionKey selects the partition key in the results of Value; see Definition.PartitionKey.
+	// PartitionKey selects the partition key in the results of Value; see Concern.PartitionKey.
 	PartitionKey int32
 }
 
@@ -33,24 +28,6 @@ type Reference struct {
 	Index string
 }
 
-// Normalize returns the canonical form of a value. Unique fields that have the normalize option are
-// compared in this form. "Zoe", "zoe" and " ZOE " have the same form, as do the different Unicode
-// encodings of "é". Normalize applies NFKC and case folding, removes invisible characters, and
-// trims and collapses whitespace. If the result would be empty, it returns value unchanged.
-func Normalize(value string) string {
-	seen := strings.Map(func(r rune) rune {
-		if unicode.In(r, unicode.Cf, unicode.Variation_Selector) {
-			return -1
-		}
-		return r
-	}, norm.NFKC.String(value))
-	out := strings.Join(strings.Fields(norm.NFKC.String(cases.Fold().String(seen))), " ")
-	if out == "" {
-		return value
-	}
-	return out
-}
-
 // Index declares a secondary index. For each value of the indexed fields, it keeps an ordered list of keys, of any
 // length. The pages of that list are instances of a separate Concern, so a function that reads it locks it like any other
 // instance, and sees no phantoms.
@@ -60,7 +37,7 @@ type Index struct {
 	// Value returns the value of the indexed fields, which must be a valid key. An instance whose value is empty is
 	// not indexed.
 	Value func(proto.Message) string
-	// PartitionKey selects the partition key in the results of Value; see Definition.PartitionKey.
+	// PartitionKey selects the partition key in the results of Value; see Concern.PartitionKey.
 	PartitionKey int32
 	// Order, if set, returns the sort key of an instance. Sort keys are compared bytewise, and ties are sorted by key.
 	// A command fails if it would store an instance whose sort key has more than 1,024 bytes.

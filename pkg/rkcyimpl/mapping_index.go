@@ -1,4 +1,4 @@
-package storage
+package rkcyimpl
 
 import (
 	"google.golang.org/protobuf/proto"

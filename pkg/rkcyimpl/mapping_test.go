@@ -1,4 +1,4 @@
-package storage_test
+package rkcyimpl_test
 
 import (
 	"strings"
@@ -8,8 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -22,7 +21,7 @@ func TestValidateListsEveryProblem(t *testing.T) {
 	m := k.ChildMapping("thing", "thing")
 	m.Children[0].RowKey = "nowhere"
 	m.Children[1].Table, m.Children[1].Encode = "thing", nil
-	m.Children[2].Columns = append(m.Children[2].Columns, storage.Column{Name: "note", Type: "text", Key: true})
+	m.Children[2].Columns = append(m.Children[2].Columns, rkcyimpl.Column{Name: "note", Type: "text", Key: true})
 	more := k.ChildMapping("thing", "other").Children
 	more[0].Table, more[0].RowKey = "", "thing_id"
 	m.Children = append(m.Children, more[0])
@@ -91,7 +90,7 @@ func TestDefinitionChecksChildRows(t *testing.T) {
 			}
 			return rows, nil
 		}
-		d := concern.Definition{KeyOf: func(proto.Message) string { return "a" }}.WithMapping(m)
+		d := rkcyimpl.Concern{KeyOf: func(proto.Message) string { return "a" }}.WithMapping(m)
 		switch err := d.Fit(time.Time{}, k.Thing("a", nil)); {
 		case c.want == "" && err == nil:
 		case c.want == "" || txn.CodeOf(err) != errcode.InvalidArgument || !strings.Contains(err.Error(), c.want):

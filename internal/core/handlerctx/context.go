@@ -1,0 +1,74 @@
+// Package handlerctx holds what is inside a concern.Context and a concern.Call, so that the platform can create them
+// and applications cannot. It must not depend on package concern.
+package handlerctx
+
+import (
+	"context"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+)
+
+// Inputs are a handler's inputs other than its instance and payload.
+type Inputs struct {
+	TxnID        txn.ID
+	Concern, Key string
+	Effective    time.Time
+	Caller       txn.Caller
+	// Config is nil if there are no config Concerns. Read it with ReadConfig.
+	Config *ConfigSet
+	// Events, if not nil, receives the published events.
+	Events *[]proto.Message
+	// Tracker may be nil.
+	Tracker Tracker
+}
+
+// A Tracker is told when a handler uses an input that a live query must follow.
+type Tracker interface {
+	// UsedCaller is called when the handler asks for its caller.
+	UsedCaller()
+	// UsedConfig is called with ConfigSet.Position when the handler reads the configuration.
+	UsedConfig(position uint64)
+}
+
+// ReadConfig returns the config Concerns, or nil if there are none. Even that is a result, which a first version changes.
+func (in *Inputs) ReadConfig() *ConfigSet {
+	if in.Tracker != nil {
+		var position uint64
+		if in.Config != nil {
+			position = in.Config.Position
+		}
+		in.Tracker.UsedConfig(position)
+	}
+	return in.Config
+}
+
+// Context converts to and from a concern.Context. It has no exported field, because that type would have it too.
+type Context struct{ inputs Inputs }
+
+// New returns a Context with the given inputs.
+func New(in Inputs) Context { return Context{in} }
+
+// Inputs returns the contents of c.
+func (c *Context) Inputs() *Inputs { return &c.inputs }
+
+// CallInputs are the inputs of an external call. Its fields are documented in concern.Call.
+type CallInputs struct {
+	Step                   Context
+	IdempotencyKey, Undoes string
+	Attempt                int
+}
+
+// Call converts to and from a concern.Call.
+type Call struct {
+	context.Context //nolint:containedctx // Call is itself a context
+	inputs          CallInputs
+}
+
+// NewCall returns a Call with the given inputs. Its Context field is context.Background, and may be replaced.
+func NewCall(in CallInputs) Call { return Call{context.Background(), in} }
+
+// Inputs returns the contents of c.
+func (c *Call) Inputs() *CallInputs { return &c.inputs }
