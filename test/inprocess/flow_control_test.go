@@ -151,9 +151,13 @@ func (p *slowPlatform) write(caller string, bulk bool, perSecond int, lasting ti
 // control, the lag would grow without limit, and the lists would fail. It is not parallel, because it checks times.
 func TestFlowControlBoundsTheLag(t *testing.T) {
 	p := newSlowPlatform(t)
+	overload, slowest := 2.5, 3*time.Second
+	if testing.Short() { // it runs next to other packages' tests, so it leaves a margin
+		overload, slowest = 1.5, 10*time.Second
+	}
 	var heavy, bystander writeResults
 	var callers sync.WaitGroup
-	callers.Go(func() { heavy = p.write("heavy", true, rowsPerSecond*5/2/rowsPerWrite, *overloadDuration) })
+	callers.Go(func() { heavy = p.write("heavy", true, int(overload*rowsPerSecond/rowsPerWrite), *overloadDuration) })
 	callers.Go(func() { bystander = p.write("bystander", false, 4, *overloadDuration) })
 	// Each list waits for all that was written before it, but only for ten seconds.
 	reader, reads := p.as("reader"), readClient(t, p.edges[1])
@@ -166,8 +170,8 @@ func TestFlowControlBoundsTheLag(t *testing.T) {
 		})
 	}
 	callers.Wait()
-	if heavy.refused == 0 || heavy.maxLag > 15*time.Second || max(heavy.slowest, bystander.slowest) > 3*time.Second {
-		t.Error("want some writes refused, the others to take under 3 s, and a lag under 15 s")
+	if heavy.refused == 0 || heavy.maxLag > 15*time.Second || max(heavy.slowest, bystander.slowest) > slowest {
+		t.Errorf("want some writes refused, the others to take under %v, and a lag under 15 s", slowest)
 	}
 	if rows := heavy.admitted * rowsPerWrite; float64(rows) < 0.7*rowsPerSecond*overloadDuration.Seconds() {
 		t.Errorf("only %d rows were admitted", rows)

@@ -15,6 +15,9 @@ const (
 	// The spacing doubles with each further doublingBacklog, which must be about as long as it takes to measure its
 	// effect, or the rate of writes would oscillate.
 	doublingBacklog = 500 * time.Millisecond
+	// A lasting excess over delayBacklog adds its doublings once more in each learningTime. Without that, many edges or
+	// large writes would keep the backlog near the ten seconds after which lists fail.
+	learningTime = 30 * time.Second
 	// maxSpacing keeps one huge write from stopping all others until the database has applied it.
 	maxSpacing = time.Second
 
@@ -55,6 +58,8 @@ type flowMeter struct {
 	recent []timedCount
 
 	backlog, spacing time.Duration
+	// learned is the number of doublings of the spacing that make up for the number of edges and the size of the writes.
+	learned float64
 }
 
 type finishedWork struct {
@@ -122,12 +127,7 @@ func (m *flowMeter) observe(now time.Time, s flowSample) (backlog, spacing time.
 	// depends on how long changes have actually waited.
 	seconds = min(seconds, 2*m.age(now).Seconds())
 	m.backlog = time.Duration(seconds * float64(time.Second))
-	// If the spacing ended where it begins, each dip of the backlog would let in a flood of writes.
-	if m.backlog >= delayBacklog || m.spacing > 0 && m.backlog >= releaseBacklog {
-		m.spacing = spacingFor(m.backlog, perChange)
-	} else {
-		m.spacing = 0
-	}
+	m.adjustSpacing(perChange, elapsed)
 	return m.backlog, m.spacing
 }
 
@@ -146,11 +146,20 @@ func (m *flowMeter) secondsPerChange(inProgress uint64) float64 {
 	return max(seconds, 1e-6)
 }
 
-// spacingFor returns the spacing of an edge's writes. At delayBacklog, it lets one edge with the smallest writes keep the
-// database busy. More edges and larger writes each need only a few doublings.
-func spacingFor(backlog time.Duration, secondsPerChange float64) time.Duration {
-	doublings := float64(backlog-delayBacklog) / float64(doublingBacklog)
-	return time.Duration(min(secondsPerChange*math.Exp2(doublings), maxSpacing.Seconds()) * float64(time.Second))
+// adjustSpacing derives the spacing from the backlog, as a proportional-integral controller of its logarithm. It starts
+// at the value with which one edge and the smallest writes keep the database busy.
+func (m *flowMeter) adjustSpacing(secondsPerChange float64, elapsed time.Duration) {
+	// If the spacing ended where it begins, each dip of the backlog would let in a flood of writes.
+	if m.backlog < releaseBacklog || m.backlog < delayBacklog && m.spacing == 0 {
+		m.spacing, m.learned = 0, 0
+		return
+	}
+	doublings := float64(m.backlog-delayBacklog) / float64(doublingBacklog)
+	if m.spacing < maxSpacing { // beyond it, more doublings would have no effect, and would have to be unlearned
+		m.learned = max(m.learned+doublings*elapsed.Seconds()/learningTime.Seconds(), 0)
+	}
+	seconds := min(secondsPerChange*math.Exp2(m.learned+doublings), maxSpacing.Seconds())
+	m.spacing = time.Duration(seconds * float64(time.Second))
 }
 
 // age returns the age of the oldest owed change, up to maxAge. The owed changes are the most recent ones.

@@ -152,8 +152,8 @@ func TestFlowControlBoundsTheLagIfCallersDoNotWaitForEachOther(t *testing.T) {
 		m := newOverloadModel(independent, c.overload*c.capacity/c.changesPerWrite, c.capacity)
 		m.edges, m.changesPerWrite = c.edges, c.changesPerWrite
 		first := m.run(time.Minute)
-		if r := m.run(5 * time.Minute); first.maxLag > 15*time.Second || r.maxLag > 10*time.Second || r.rate < 0.95*c.capacity {
-			t.Errorf("%+v: %+v and then %+v, want a lag under 15 s and then 10 s, at the database's full rate", c, first, r)
+		if r := m.run(5 * time.Minute); first.maxLag > 15*time.Second || r.maxLag > 8*time.Second || r.rate < 0.95*c.capacity {
+			t.Errorf("%+v: %+v and then %+v, want a lag under 15 s and then 8 s, at the database's full rate", c, first, r)
 		}
 	}
 }
