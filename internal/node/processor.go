@@ -15,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/member"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
@@ -238,7 +239,9 @@ func (r *processorRole) config(m *member.Member, v *rkcyv1.PlatformVersion) proc
 	limits := r.cfg.Platform.GetProcessor()
 	names := router.Names()
 	fence := &registry.RepartitionFence{Log: r.cfg.log(), Names: names, State: m.State}
+	rules, _ := access.NewRules(r.cfg.Application.Concerns...) // Application.Validate reports the error
 	cfg := processor.Config{
+		Rules:          rules,
 		Functions:      r.cfg.Application.FunctionSet(),
 		EdgeWaiters:    txnsubmit.InstanceShare(int(r.cfg.Platform.GetEdge().GetMaxInFlight())),
 		Budgets:        r.budgets,

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
+	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
@@ -92,6 +93,8 @@ type Config struct {
 	Concerns []Served
 	// Functions holds the application's functions.
 	Functions txnfunc.Set
+	// Rules holds the visibility rules of all Concerns of the application; see datamodel.Concern.
+	Rules *access.Rules
 	// EdgeWaiters is engine.Config.EdgeWaiters.
 	EdgeWaiters int
 	// Budgets is charged for the transactions of end users. Default: a ledger with the default limits.
@@ -308,6 +311,7 @@ func New(cfg Config) (*Processor, error) {
 			if set, err = datamodel.New(s.Definition); err != nil {
 				return nil, fmt.Errorf("processor: %w", err)
 			}
+			set.Rules = cfg.Rules
 		}
 		for c := range set.All() {
 			if c.External != nil {

@@ -39,10 +39,11 @@ func ExampleRequire() {
 
 // An update method checks its request's mask, and passes the paths to the generated Update.
 func ExampleUpdatePaths() {
-	for _, path := range []string{"username", "id"} {
-		fmt.Println(service.UpdatePaths(&rpgv1.Player{}, "id", &fieldmaskpb.FieldMask{Paths: []string{path}}))
+	for _, paths := range [][]string{{"username"}, {"id", "username"}, {"id"}} {
+		fmt.Println(service.UpdatePaths(&rpgv1.Player{}, "id", &fieldmaskpb.FieldMask{Paths: paths}))
 	}
 	// Output:
+	// [username] <nil>
 	// [username] <nil>
 	// [] INVALID_ARGUMENT: the id cannot be changed (field=update_mask)
 }

@@ -20,18 +20,19 @@ func Require(field, value string) error {
 	return nil
 }
 
-// UpdatePaths returns the paths of a request's update_mask. It returns an InvalidArgument error if the mask is
-// empty, or names the key field or a field that the instance does not have.
+// UpdatePaths returns the paths of a request's update_mask, without the key field, which selects the instance. It
+// returns an InvalidArgument error if no path is left, or if one names a field that the instance does not have.
 func UpdatePaths(instance proto.Message, key string, mask *fieldmaskpb.FieldMask) ([]string, error) {
 	reject := func(format string, args ...any) error {
 		return txn.Errorf(errcode.InvalidArgument, format, args...).With(errdetail.Field, "update_mask")
 	}
-	switch paths := mask.GetPaths(); {
-	case len(paths) == 0:
+	paths := slices.DeleteFunc(slices.Clone(mask.GetPaths()), func(path string) bool { return path == key })
+	switch {
+	case len(mask.GetPaths()) == 0:
 		return nil, reject("there is nothing to change: update_mask names no field")
-	case slices.Contains(paths, key):
+	case len(paths) == 0:
 		return nil, reject("the %s cannot be changed", key)
-	case !mask.IsValid(instance) && !slices.Equal(paths, []string{txn.AllFields}):
+	case !mask.IsValid(instance) && !slices.Equal(mask.GetPaths(), []string{txn.AllFields}):
 		return nil, reject("update_mask names a field that a %s does not have, in %q", instance.ProtoReflect().Descriptor().Name(), paths)
 	default:
 		return paths, nil

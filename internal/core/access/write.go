@@ -2,11 +2,11 @@ package access
 
 import (
 	"slices"
-	"strings"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -82,8 +82,8 @@ func (r *Rule) PrepareCreate(c txn.Caller, instance proto.Message) error {
 		return errField(r.Tenant, "%s must be a tenant in which the caller is a member whose role may create a %s",
 			r.TenantColumn.Name, m.Descriptor().Name())
 	case r.Tenant != nil && c.Tenant == "":
-		return errField(r.Tenant, "the caller has no tenant, so it may not create a %s; "+
-			"its token needs the claim that tenant_claim in edge.auth.issuers names", m.Descriptor().Name())
+		return errField(r.Tenant, "the caller has no tenant, so it may not create a %s%s", m.Descriptor().Name(),
+			staffnote.New("its token needs the claim that tenant_claim in edge.auth.issuers names"))
 	case r.TenantColumn.Parts == 0:
 		return fill(m, r.Tenant, "tenant", c.Tenant)
 	case r.TenantColumn.Of(m) != c.Tenant: // the step has been routed by the key, so that cannot be filled in
@@ -104,41 +104,6 @@ func fill(m protoreflect.Message, fd protoreflect.FieldDescriptor, attribute, va
 		return errField(fd, "%s is %q, but must be the caller's %s, %q", fd.Name(), m.Get(fd).String(), attribute, value)
 	}
 	return nil
-}
-
-// PrepareUpdate checks the paths with which an end user wants to update an instance, and returns the paths to apply.
-// An empty list stands for every field that the caller may set.
-func (r *Rule) PrepareUpdate(instance proto.Message, paths []string) ([]string, error) {
-	m := instance.ProtoReflect()
-	fields := m.Descriptor().Fields()
-	if len(paths) == 0 {
-		for i := range fields.Len() {
-			if fd := fields.Get(i); r.isWritable(fd) && !r.isIdentity(fd) {
-				paths = append(paths, string(fd.Name()))
-			}
-		}
-	}
-	if len(paths) == 0 { // an update without paths would replace the whole instance
-		return nil, txn.Errorf(errcode.PermissionDenied, "end users may not set any field of a %s", m.Descriptor().Name())
-	}
-	for _, path := range paths {
-		name, _, _ := strings.Cut(path, ".")
-		fd := fields.ByName(protoreflect.Name(name))
-		if fd == nil {
-			fd = fields.ByJSONName(name)
-		}
-		switch {
-		case fd == nil:
-			return nil, txn.Errorf(errcode.InvalidArgument, "a %s has no field %q", m.Descriptor().Name(), name).With(errdetail.Field, path)
-		case !r.isWritable(fd) && !r.isIdentity(fd):
-			return nil, errNotWritable(fd)
-		case fd.ContainingOneof() != nil: // setting a member of a oneof clears the current one
-			if current := m.WhichOneof(fd.ContainingOneof()); current != nil && current != fd && !r.isWritable(current) {
-				return nil, errNotWritable(fd)
-			}
-		}
-	}
-	return paths, nil
 }
 
 // CheckChange checks the instance that an end user's create or update has produced. before is nil for a create.

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
@@ -53,8 +54,12 @@ func (c *Command) ReadOnly() bool { return c.readOnly }
 // Concern holds the commands of a Concern. It implements modelapi.Model.
 type Concern struct {
 	Definition rkcyimpl.Concern
-	traits     modelapi.Traits
-	byName     map[string]*Command
+	// Rules holds the rules of all Concerns of the application, whose instances can be within those of this one. If it is
+	// nil, the options of their messages apply.
+	Rules *access.Rules
+
+	traits modelapi.Traits
+	byName map[string]*Command
 	// restore is the create command that undoes a delete.
 	restore *Command
 	rule    *access.Rule
@@ -182,15 +187,15 @@ func (s *Concern) unknown(name string) *txn.Error {
 		}
 	}
 	slices.Sort(known)
-	return txn.Errorf(errcode.Unimplemented, "concern %s has no command %q; available commands: %s",
-		s.Definition.Name, name, strings.Join(known, ", "))
+	return txn.Errorf(errcode.Unimplemented, "concern %s has no command %q%s",
+		s.Definition.Name, name, staffnote.New("available commands: %s", strings.Join(known, ", ")))
 }
 
 // errInsertOnly returns the error for any access to an insert-only Concern other than a create.
 func (s *Concern) errInsertOnly() *txn.Error {
 	return txn.Errorf(errcode.FailedPrecondition,
-		"instances of %s can only be created, because their table has no key; use SQL to read or change its rows",
-		s.Definition.Name)
+		"instances of %s can only be created%s",
+		s.Definition.Name, staffnote.New("their table has no key; use SQL to read or change its rows"))
 }
 
 func (s *Concern) missing(key string) error {

@@ -70,7 +70,7 @@ func (s *Concern) permit(v *rkcyv1.Visit, c *Command, step *rkcyv1.Step, instanc
 			"the result of %s could reveal private fields of %s %q, which the caller may not see",
 			c.Name, name, step.GetKey())
 	case c.Name == txn.CommandUpdate:
-		p.payload, err = s.prepareUpdate(instance, p.payload, cannotKnow(v, c, instance))
+		p.payload, err = s.prepareUpdate(caller, instance, p.payload, cannotKnow(v, c, instance))
 	}
 	p.denial = txn.AsError(err)
 	return p
@@ -89,7 +89,7 @@ func (s *Concern) prepareCreate(caller txn.Caller, raw []byte) ([]byte, error) {
 }
 
 // prepareUpdate returns the payload of an end user's update, which names only fields that the caller may set.
-func (s *Concern) prepareUpdate(instance proto.Message, raw []byte, sameSchema bool) (_ []byte, err error) {
+func (s *Concern) prepareUpdate(caller txn.Caller, instance proto.Message, raw []byte, sameSchema bool) (_ []byte, err error) {
 	change := &rkcyv1.UpdatePayload{}
 	if err = decodePayload(raw, "payload", txn.CommandUpdate, change); err != nil {
 		return nil, err
@@ -97,7 +97,15 @@ func (s *Concern) prepareUpdate(instance proto.Message, raw []byte, sameSchema b
 	if len(change.GetPaths()) == 0 && !sameSchema && hasUnknown(instance) {
 		return nil, errNewer(s, instance.ProtoReflect().Descriptor()) // the paths would omit fields that the sender knows
 	}
-	change.Paths, err = s.rule.PrepareUpdate(instance, change.GetPaths())
+	in := s.Definition.New()
+	if err = decodePayload(change.GetValue(), "value", txn.CommandUpdate, in); err != nil {
+		return nil, err
+	}
+	change.Paths, err = s.rule.PrepareUpdate(s.Rules, caller, instance, in, change.GetPaths())
+	if err != nil {
+		return nil, err
+	}
+	change.Value, err = codec.Marshal(in)
 	if err != nil {
 		return nil, err
 	}

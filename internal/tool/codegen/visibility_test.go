@@ -211,6 +211,26 @@ func TestAsCallerFillsInAndMasks(t *testing.T) {
 		guarded.HeroDelete("h").AsCaller()).Rejected(errcode.PermissionDenied)
 }
 
+func TestEndUserMaySendBackWhatItHasRead(t *testing.T) {
+	r := newGuild(t)
+	edited := hero()
+	edited.Name = "Brock"
+	all := []string{"owner", "guardian", "name", "gold", "email", "motto", "title"}
+	concerntest.StartAs(t, r, alice, guarded.HeroUpdate(edited, all...).AsCaller()).Returns(edited)
+	concerntest.StartAs(t, r, alice, guarded.HeroUpdate(edited, "gold").AsCaller()).Returns(edited) // nothing is left to change
+
+	// A member reads an empty rating. Neither the stored rating nor any other counts as unchanged.
+	read := &guarded.Ledger{Id: "l", Realm: "north", Text: "b"}
+	concerntest.StartAs(t, r, mallory, guarded.LedgerUpdate(read, "realm", "text", "rating").AsCaller()).Returns(read)
+	concerntest.Start(t, r, guarded.LedgerRead("l")).Returns(&guarded.Ledger{Id: "l", Realm: "north", Text: "b", Rating: "secret"})
+	guess := func(rating string) string {
+		return failure(t, r, mallory, guarded.LedgerUpdate(&guarded.Ledger{Id: "l", Rating: rating}, "rating").AsCaller().Step)
+	}
+	if right, wrong := guess("secret"), guess("other"); right == "" || right != wrong {
+		t.Errorf("the right guess gets %q, and a wrong one %q", right, wrong)
+	}
+}
+
 func TestGeneratedMethodsRunAsCaller(t *testing.T) {
 	e := edgetest.Start(t, edgetest.Config{
 		Services: []service.Definition{guarded.NewGuild(nil)}, Runner: newGuild(t), RequireCredentials: true,

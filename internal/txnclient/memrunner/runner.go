@@ -14,6 +14,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/driver"
@@ -104,11 +105,13 @@ func New(cfg Config) (*Runner, error) {
 			all = append(all, datamodel.IndexConcern(x, d))
 		}
 	}
+	rules, _ := access.NewRules(cfg.Concerns...) // a test may list only some Concerns, and New reports an invalid rule
 	for _, d := range all {
 		set, err := datamodel.New(d)
 		if err != nil {
 			return nil, fmt.Errorf("runner: %w", err)
 		}
+		set.Rules = rules
 		c := &engine.Concern{Model: set, Topics: engine.Topics{
 			Process: d.Name + ".process", State: d.Name + ".state", Storage: d.Name + ".storage", DeadLetter: d.Name + ".error",
 		}}

@@ -1,0 +1,132 @@
+package access
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+)
+
+// PrepareUpdate checks the paths with which the end user c wants to copy fields of in to an instance, and returns the
+// paths to apply. An empty list stands for every field that the caller may set. It may modify in. all has the rules of
+// any instances within the instance.
+//
+// A client may send back all that it has read, so a field that it may not set is skipped if it is unchanged. Every
+// decision rests on the instance as c would read it. Otherwise c could test guesses at a hidden value.
+func (r *Rule) PrepareUpdate(all *Rules, c txn.Caller, instance, in proto.Message, paths []string) ([]string, error) {
+	md := instance.ProtoReflect().Descriptor()
+	if len(paths) == 0 {
+		for i := range md.Fields().Len() {
+			if fd := md.Fields().Get(i); r.isWritable(fd) && !r.isIdentity(fd) {
+				paths = append(paths, string(fd.Name()))
+			}
+		}
+	}
+	if len(paths) == 0 { // an update without paths would replace the whole instance
+		return nil, txn.Errorf(errcode.PermissionDenied, "end users may not set any field of a %s", md.Name())
+	}
+	v := r.viewOf(cmp.Or(all, &Rules{}), c, instance)
+	var apply []string
+	for _, path := range paths {
+		name, _, nested := strings.Cut(path, ".")
+		fd := fieldNamed(md, name)
+		if fd == nil {
+			return nil, txn.Errorf(errcode.InvalidArgument, "a %s has no field %q", md.Name(), name).With(errdetail.Field, path)
+		}
+		mayChange := r.isWritable(fd) || r.isIdentity(fd) // CheckChange checks the latter
+		// Writing back what was read of a partly hidden field would erase the rest.
+		if (!mayChange || v.mayHide(fd)) && equalAt(v.visible, in.ProtoReflect(), path) {
+			continue
+		}
+		sets := nested || in.ProtoReflect().Has(fd)
+		if !mayChange || sets && v.mayDisplace(fd) {
+			return nil, errField(fd, "end users may not change the field %s of a %s; leave it out, or send its current value",
+				fd.Name(), md.Name())
+		}
+		apply = append(apply, path)
+	}
+	if len(apply) > 0 {
+		return apply, nil
+	}
+	// Nothing changes, but an update needs a path, so it assigns a field to itself.
+	fd := cmp.Or(r.key, md.Fields().Get(0))
+	in.ProtoReflect().Clear(fd)
+	if stored := codec.Clone(instance).ProtoReflect(); stored.Has(fd) {
+		in.ProtoReflect().Set(fd, stored.Get(fd))
+	}
+	return []string{string(fd.Name())}, nil
+}
+
+// view is an instance as an end user would read it.
+type view struct {
+	rule    *Rule
+	level   Level
+	visible protoreflect.Message
+	// nesting lists the fields that can contain instances, which have rules of their own.
+	nesting []protoreflect.FieldDescriptor
+}
+
+func (r *Rule) viewOf(all *Rules, c txn.Caller, instance proto.Message) view {
+	p := all.planOf(instance.ProtoReflect().Descriptor())
+	v := view{rule: r, level: r.Level(c, instance), nesting: p.fields}
+	if len(p.fields) > 0 { // the application's predicates get the instances within it, and must not reach the stored one
+		instance = codec.Clone(instance)
+	}
+	instance = txnlimit.WithoutUnknown(instance)
+	if v.level < Full {
+		instance = r.Mask(instance)
+	}
+	v.visible, _ = all.filterFields(viewer{Caller: c}, instance.ProtoReflect(), p, false)
+	return v
+}
+
+// mayHide reports whether the view can lack some or all of a field's value.
+func (v view) mayHide(fd protoreflect.FieldDescriptor) bool {
+	return v.level < Full && slices.Contains(v.rule.Private, fd) || slices.Contains(v.nesting, fd)
+}
+
+// mayDisplace reports whether setting fd could clear a member of its oneof that end users may not change.
+func (v view) mayDisplace(fd protoreflect.FieldDescriptor) bool {
+	oneof := fd.ContainingOneof()
+	if oneof == nil {
+		return false
+	}
+	if current := v.visible.WhichOneof(oneof); current != nil {
+		return current != fd && !v.rule.isWritable(current)
+	}
+	// The oneof looks empty. Whether it is must make no difference.
+	for i := range oneof.Fields().Len() {
+		if other := oneof.Fields().Get(i); other != fd && !v.rule.isWritable(other) && v.mayHide(other) {
+			return true
+		}
+	}
+	return false
+}
+
+// equalAt reports whether two messages of one type have the same value at a dotted path. It is false for an invalid path.
+func equalAt(a, b protoreflect.Message, path string) bool {
+	name, rest, nested := strings.Cut(path, ".")
+	switch fd := fieldNamed(a.Descriptor(), name); {
+	case fd == nil:
+		return false
+	case !nested:
+		return a.Has(fd) == b.Has(fd) && (!a.Has(fd) || a.Get(fd).Equal(b.Get(fd)))
+	case fd.Message() == nil || fd.IsList() || fd.IsMap():
+		return false
+	default:
+		return equalAt(a.Get(fd).Message(), b.Get(fd).Message(), rest)
+	}
+}
+
+// fieldNamed returns the field with the given .proto name or JSON name, or nil.
+func fieldNamed(md protoreflect.MessageDescriptor, name string) protoreflect.FieldDescriptor {
+	return cmp.Or(md.Fields().ByName(protoreflect.Name(name)), md.Fields().ByJSONName(name))
+}
