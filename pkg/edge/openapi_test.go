@@ -62,17 +62,22 @@ func TestOpenAPIOfTheEdge(t *testing.T) {
 	for _, p := range patch.Parameters {
 		names = append(names, p.In+p.Name+strings.TrimPrefix(p.Ref, "#/components/parameters/"))
 	}
-	for _, want := range []string{"pathid", "If-Match", "If-None-Match", "Idempotency-Key", "Prefer", "Traceparent"} {
+	for _, want := range []string{"pathid", "If-Match", "If-None-Match", "Idempotency-Key", "Traceparent"} {
 		if !slices.Contains(names, want) {
 			t.Errorf("PATCH lacks %s: %v", want, names)
 		}
 	}
-	for _, want := range []string{"200", "202", "400", "404", "409", "412", "413", "429", "503", "504", "default"} {
+	for _, want := range []string{"200", "400", "404", "409", "412", "413", "429", "503", "504", "default"} {
 		if patch.Responses[want] == nil {
 			t.Errorf("PATCH lacks %s", want)
 		}
 	}
-	if get := doc.Paths["/v1/players/{id}"]["get"]; get.Responses["304"] == nil || get.Responses["202"] != nil {
+	for code := range patch.Responses { // a generated client would merge the types of all successes
+		if strings.HasPrefix(code, "2") && code != "200" {
+			t.Errorf("PATCH has a second success, %s", code)
+		}
+	}
+	if get := doc.Paths["/v1/players/{id}"]["get"]; get.Responses["304"] == nil {
 		t.Errorf("GET has %v", get.Responses)
 	}
 	if got := doc.Paths["/v1/players"]["post"].RequestBody.Content["application/json"].Example; got.(map[string]any)["username"] !=

@@ -58,12 +58,11 @@ assert status.code == 9 and "70" in status.message, status
 status, _ = rpg("read_character", 404, id="nobody")
 assert status.code == 5, status
 
-# Asynchronous requests.
+# The state of a transaction.
 fund = m.RpgServiceFundCharacterBody(currency=m.RpgV1Currency(gold="5"))
-pending, headers = rpg("fund_character", 202, id="c1", body=fund, prefer="respond-async")
-assert isinstance(pending, m.RkcyEdgeV1Pending) and headers["Location"] == pending.location, pending
+_, headers = rpg("fund_character", 200, id="c1", body=fund)
 for _ in range(600):
-    ended, _ = call("transaction_service", "get_transaction", 200, id=pending.txn_id)
+    ended, _ = call("transaction_service", "get_transaction", 200, id=headers["Rkcy-Txn-Id"])
     if ended.state == "STATE_COMMITTED":
         break
     time.sleep(0.1)

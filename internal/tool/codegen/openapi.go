@@ -97,9 +97,7 @@ func finishOpenAPI(content string, source protoreflect.FileDescriptor, types *pr
 		member(doc, "components")[kind] = member(shared, "components", kind)
 	}
 	schemas := member(doc, "components", "schemas")
-	for _, name := range []string{statusSchema, pendingSchema} {
-		schemas[name] = member(shared, "components", "schemas", name)
-	}
+	schemas[statusSchema] = member(shared, "components", "schemas", statusSchema)
 	for name, schema := range schemas {
 		d, err := types.FindDescriptorByName(protoreflect.FullName(name))
 		if md, ok := d.(protoreflect.MessageDescriptor); err == nil && ok {
@@ -133,9 +131,8 @@ func finishOpenAPI(content string, source protoreflect.FileDescriptor, types *pr
 }
 
 const (
-	statusSchema  = "google.rpc.Status"
-	pendingSchema = "rkcy.edge.v1.Pending"
-	exampleTxn    = "019aab31-7c52-7d8e-9f3a-2b6c4d8e0f12"
+	statusSchema = "google.rpc.Status"
+	exampleTxn   = "019aab31-7c52-7d8e-9f3a-2b6c4d8e0f12"
 )
 
 // asServed changes a field so that protobuf's standard JSON for it is what the edge writes. protoc-gen-openapiv3 then gets
@@ -262,12 +259,9 @@ func finishOperation(doc, operation object, reads bool, source protoreflect.File
 				"headers":     headerRefs("ETag", "Traceparent"),
 			}
 		} else {
-			requestHeaders = append(requestHeaders, "Idempotency-Key", "Prefer")
-			responses["202"] = object{
-				"description": "The transaction is in the log, and the client asked not to wait for its outcome.",
-				"headers":     headerRefs("Location", "Preference-Applied", "Rkcy-Txn-Id", "Traceparent"),
-				"content":     object{"application/json": object{"schema": ref("schemas", pendingSchema)}},
-			}
+			// Prefer and its status 202 are left out. Generators merge the bodies of all successes into one type, so every
+			// caller would have to handle a response that it has not asked for.
+			requestHeaders = append(requestHeaders, "Idempotency-Key")
 		}
 	}
 	maps.Copy(member(responses, "200", "headers"), headerRefs(responseHeaders...))
@@ -280,7 +274,7 @@ func finishOperation(doc, operation object, reads bool, source protoreflect.File
 	for _, e := range []struct {
 		of   any
 		text string
-	}{{operation["requestBody"], options.GetRequestExample()}, {responses["200"], options.GetResponseExample()}, {responses["202"], ""}} {
+	}{{operation["requestBody"], options.GetRequestExample()}, {responses["200"], options.GetResponseExample()}} {
 		if err := exemplify(doc, e.of, e.text); err != nil {
 			return fmt.Errorf("invalid example %s: %w", e.text, err)
 		}

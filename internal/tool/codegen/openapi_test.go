@@ -76,7 +76,7 @@ func TestOpenAPI(t *testing.T) {
 		made := doc.Paths["/a/{id}"]["patch"]
 		if body := made.RequestBody.Content["application/json"]; body.Example["first_name"] != "x" ||
 			body.Schema.Properties["first_name"] == nil ||
-			made.Responses["412"] == nil || doc.Paths["/a/{id}"]["post"].Responses["202"] == nil ||
+			made.Responses["412"] == nil || doc.Paths["/a/{id}"]["post"].Responses["202"] != nil ||
 			doc.Components.Schemas["p.Thing"].Properties["inner_thing"].(map[string]any)["anyOf"] == nil {
 			t.Errorf("%s: %s", c.name, files[0].Content)
 		}
