@@ -202,14 +202,16 @@ func (b *batch) add(line []byte) error {
 	}
 	request := dynamicpb.NewMessage(m.Input())
 	if len(e.GetBody()) > 0 {
-		if err := protojson.Unmarshal(e.GetBody(), request); err != nil {
+		if _, err := jsonfield.Unmarshal(e.GetBody(), request, httprule.IgnoresUnknown(m)); err != nil {
 			// protojson randomly uses non-breaking spaces in its errors.
 			return fmt.Errorf("body: %s", strings.TrimPrefix(strings.ReplaceAll(err.Error(), "\u00a0", " "), "proto: "))
 		}
 		if err := jsonfield.CheckNumbers(e.GetBody(), m.Input()); err != nil {
 			return fmt.Errorf("body: %w", err)
 		}
-		httprule.MaskOf(m).Fill(request, e.GetBody())
+		mask := httprule.MaskOf(m)
+		mask.Resolve(request)
+		mask.Fill(request, e.GetBody())
 	}
 	e.Body, err = proto.Marshal(request)
 	if err != nil {

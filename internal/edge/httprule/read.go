@@ -36,7 +36,8 @@ type Received struct {
 // mask is the method's update mask, or nil.
 func (r *Rule) Read(in proto.Message, from Received, mask *Mask) error {
 	m := in.ProtoReflect()
-	if err := r.checkQuery(m.Descriptor(), from.URL); err != nil {
+	given, err := r.queryOf(m.Descriptor(), from.URL)
+	if err != nil {
 		return err
 	}
 	if err := r.readBody(m, from); err != nil {
@@ -61,7 +62,7 @@ func (r *Rule) Read(in proto.Message, from Received, mask *Mask) error {
 		bound = append(bound, strings.Split(name, "."))
 	}
 	query := url.Values{}
-	for key, values := range from.URL.Query() {
+	for key, values := range given {
 		// grpc-gateway prefers a .proto name to another field's json_name, unlike the body and the OpenAPI document.
 		name, _, _ := strings.Cut(key, "[")
 		resolved := canonical(m.Descriptor(), name) + key[len(name):]
@@ -119,19 +120,25 @@ func (r *Rule) readBody(m protoreflect.Message, from Received) error {
 	}
 }
 
-// checkQuery rejects unknown query parameters. Otherwise a misspelled filter would silently match
-// everything.
-func (r *Rule) checkQuery(md protoreflect.MessageDescriptor, u *url.URL) error {
-	if u.RawQuery == "" {
-		return nil
+// queryOf returns the parameters of a query. It rejects unknown ones, unless the method ignores them. Otherwise a
+// misspelled filter would silently match everything.
+func (r *Rule) queryOf(md protoreflect.MessageDescriptor, u *url.URL) (url.Values, error) {
+	query := u.Query()
+	if len(query) == 0 {
+		return query, nil
 	}
 	known := map[string]string{}
 	if r.Body != "*" {
 		r.parameters(known, md, "", "", 0)
 	}
-	for key := range u.Query() {
+	for key := range query {
 		name, _, _ := strings.Cut(key, "[") // map fields are written as name[key]
 		if known[canonical(md, name)] != "" {
+			continue
+		}
+		// A field of the request is not unknown, only misplaced, and its sender expects it to take effect.
+		if r.ignoresUnknown && fieldAt(md, name) == nil {
+			delete(query, key)
 			continue
 		}
 		names := slices.Sorted(maps.Values(known))
@@ -139,10 +146,10 @@ func (r *Rule) checkQuery(md protoreflect.MessageDescriptor, u *url.URL) error {
 		if has == "" {
 			has = "none"
 		}
-		return txn.Errorf(errcode.InvalidArgument, "unknown query parameter %q%s; %s %s accepts: %s",
+		return nil, txn.Errorf(errcode.InvalidArgument, "unknown query parameter %q%s; %s %s accepts: %s",
 			key, suggest.Hint(name, names), r.Verb, u.Path, has)
 	}
-	return nil
+	return query, nil
 }
 
 // parameters adds the valid query parameters to known, which maps their .proto paths to those in the OpenAPI document.
@@ -228,4 +235,14 @@ func (r *Rule) Pattern() *regexp.Regexp {
 		rest = rest[at[1]:]
 	}
 	return regexp.MustCompile("^" + b.String() + regexp.QuoteMeta(rest) + "$")
+}
+
+// HasEmptySegment reports whether a variable has matched an empty segment of an escaped path, which grpc-gateway
+// allows. values has the path's variables. Only "**" may match nothing.
+func (r *Rule) HasEmptySegment(path string, values map[string]string) bool {
+	if strings.Contains(r.Path, "**") {
+		return false
+	}
+	trailing := strings.HasSuffix(path, "/") && !strings.HasSuffix(r.Path, "/")
+	return trailing || strings.Contains(path, "//") || slices.Contains(slices.Collect(maps.Values(values)), "")
 }

@@ -28,6 +28,14 @@ var (
 	errorStatuses   = []int{400, 402, 403, 404, 406, 409, 410, 415, 422, 423, 424, 428, 451}
 )
 
+// sharedCacheHeaders matches the headers that a CDN or a proxy obeys in place of Cache-Control.
+const sharedCacheHeaders = `surrogate-control|edge-control|x-accel-expires|.*-cache-control`
+
+var sharedCacheHeader = regexp.MustCompile(`^(?i:` + sharedCacheHeaders + `)$`)
+
+// ControlsSharedCache reports whether a header could make a CDN or a proxy share a response that is marked as private.
+func ControlsSharedCache(name string) bool { return sharedCacheHeader.MatchString(name) }
+
 // reservedHeader matches the lower-case names of the headers that an application cannot set.
 var reservedHeader = regexp.MustCompile(`^(` + strings.Join([]string{
 	// They frame the response.
@@ -35,8 +43,8 @@ var reservedHeader = regexp.MustCompile(`^(` + strings.Join([]string{
 	// The edge or one of its protocols sets them.
 	`etag|retry-after|ratelimit.*|idempotent-replayed|preference-applied|trace(parent|state)|www-authenticate`,
 	`x-content-type-options|x-http-code|(rkcy|grpc|connect|access-control)-.*|.*-bin`,
-	// They control a proxy. The last two would let it share a private response.
-	`(proxy|x-accel)-.*|x-sendfile|surrogate-control|.*-cache-control`,
+	// They control a proxy.
+	`(proxy|x-accel)-.*|x-sendfile`, sharedCacheHeaders,
 	// They affect the whole site. Scripts could also read a cookie in the metadata of other protocols.
 	`set-cookie|strict-transport-security|alt-svc|clear-site-data`,
 }, "|") + `)$`)

@@ -19,6 +19,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/apijson"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
 // Rule is one HTTP binding of a method.
@@ -34,6 +35,8 @@ type Rule struct {
 	name, responseBody string
 	// responseMember is the JSON name of the field responseBody.
 	responseMember string
+	// ignoresUnknown is set if the method's file has the option ignore_unknown.
+	ignoresUnknown bool
 }
 
 // Of returns the primary HTTP binding of a method, named as /package.Service/Method.
@@ -55,6 +58,7 @@ func All(method protoreflect.Descriptor) (out []*Rule) {
 	option, _ := proto.GetExtension(method.Options(), annotations.E_Http).(*annotations.HttpRule)
 	for _, o := range append([]*annotations.HttpRule{option}, option.GetAdditionalBindings()...) {
 		r := &Rule{name: string(method.FullName()), Body: o.GetBody(), responseBody: o.GetResponseBody()}
+		r.ignoresUnknown = IgnoresUnknown(method)
 		if m, ok := method.(protoreflect.MethodDescriptor); ok {
 			if fd := m.Output().Fields().ByTextName(r.responseBody); fd != nil {
 				r.responseMember = apijson.Name(fd)
@@ -79,6 +83,12 @@ func All(method protoreflect.Descriptor) (out []*Rule) {
 		out = append(out, r)
 	}
 	return out
+}
+
+// IgnoresUnknown reports whether a method ignores the JSON fields and query parameters that its request does not have.
+func IgnoresUnknown(method protoreflect.Descriptor) bool {
+	options, _ := proto.GetExtension(method.ParentFile().Options(), edgev1.E_File).(*edgev1.FileOptions)
+	return options.GetIgnoreUnknown()
 }
 
 // Variables returns the names of the request fields that appear in the path.

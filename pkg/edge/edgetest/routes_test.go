@@ -176,17 +176,22 @@ func TestRouteLimitsEachUserOfOneAddress(t *testing.T) {
 }
 
 func TestRouteIsNotCachedAcrossUsers(t *testing.T) {
+	forProxies := []string{"CDN-Cache-Control", "Cloudflare-Cdn-Cache-Control", "Surrogate-Control", "Edge-Control", "X-Accel-Expires"}
 	cached := func(txn.Runner) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Cache-Control", "public, max-age=60")
 			w.Header().Add("Cache-Control", "must-revalidate")
+			for _, name := range forProxies {
+				w.Header()[name] = []string{"max-age=60"}
+			}
 		})
 	}
 	e := edgetest.Start(t, edgetest.Config{
 		Runner: newPlayers(t), RequireCredentials: true,
 		Services: withRoutes(service.Route{Pattern: "GET /anyone", Anonymous: true, Handler: cached}),
 	})
-	if _, header := send(t, http.MethodGet, e.URL()+"/anyone", ""); header.Get("Cache-Control") != "public, max-age=60" {
+	_, header := send(t, http.MethodGet, e.URL()+"/anyone", "")
+	if header.Get("Cache-Control") != "public, max-age=60" || header.Get("CDN-Cache-Control") != "max-age=60" {
 		t.Errorf("without a token: %v", header)
 	}
 	for _, role := range []auth.Role{auth.None, auth.Viewer} {
@@ -194,6 +199,11 @@ func TestRouteIsNotCachedAcrossUsers(t *testing.T) {
 		_, header := send(t, http.MethodGet, e.URL()+"/anyone", "", "Authorization", token)
 		if header.Get("Cache-Control") != "private, max-age=60, must-revalidate" {
 			t.Errorf("with the role %v: %v", role, header)
+		}
+		for _, name := range forProxies {
+			if header.Get(name) != "" {
+				t.Errorf("with the role %v, the response has %s", role, name)
+			}
 		}
 	}
 }

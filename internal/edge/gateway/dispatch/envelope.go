@@ -64,7 +64,7 @@ func DecodeBody(format frame.Codec, m *Method, body []byte, v any) error {
 	case len(bytes.TrimSpace(body)) == 0:
 		return nil // an empty message
 	}
-	err := UnmarshalJSON(body, in)
+	err := m.DecodeJSON(body, in)
 	if err == nil {
 		err = apijson.CheckNumbers(in)
 	}

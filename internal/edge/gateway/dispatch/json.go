@@ -10,7 +10,6 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/known/anypb"
@@ -79,9 +78,9 @@ func logWithoutJSON(logger *slog.Logger, m proto.Message) {
 	}
 }
 
-// UnmarshalJSON decodes a message, accepting both proto and JSON field names. It rejects unknown
-// fields and numbers that would lose precision.
-func UnmarshalJSON(data []byte, m proto.Message) error {
+// DecodeJSON decodes a request of the method, or a part of one, accepting both proto and JSON field names. It rejects
+// numbers that would lose precision, and unknown fields unless the method ignores them.
+func (m *Method) DecodeJSON(data []byte, in proto.Message) error {
 	if !utf8.Valid(data) {
 		return fmt.Errorf("the body is not valid UTF-8 (at byte %d)", invalidAt(data))
 	}
@@ -95,8 +94,8 @@ func UnmarshalJSON(data []byte, m proto.Message) error {
 	if err := frame.CheckEscapes(data); err != nil {
 		return err
 	}
-	md := m.ProtoReflect().Descriptor()
-	err := protojson.Unmarshal(data, m)
+	md := in.ProtoReflect().Descriptor()
+	data, err := jsonfield.Unmarshal(data, in, m.ignoresUnknown)
 	if err == nil {
 		return jsonfield.CheckNumbers(data, md)
 	}

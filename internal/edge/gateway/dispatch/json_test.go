@@ -22,7 +22,7 @@ func TestNumbersAreNeverRounded(t *testing.T) {
 		`{"value":{"score":9007199254740992,"n":[0.1,1e300]}}`: "",
 	} {
 		m := &nested.Tree{}
-		err := UnmarshalJSON([]byte(body), m)
+		err := (&Method{}).DecodeJSON([]byte(body), m)
 		if want != "" {
 			if err == nil || !strings.HasPrefix(err.Error(), want) {
 				t.Errorf("%s: %v", body, err)

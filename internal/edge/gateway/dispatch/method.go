@@ -57,6 +57,8 @@ type Method struct {
 	paths         []*regexp.Regexp // path pattern of each rule
 	Mask          *httprule.Mask
 	Response      *httprule.Response
+	// ignoresUnknown is set if its file has the option ignore_unknown.
+	ignoresUnknown bool
 
 	// maxUserBytes is the option max_request_bytes, or 0.
 	maxUserBytes int
@@ -159,6 +161,7 @@ func NewMethod(d protoreflect.MethodDescriptor) (*Method, error) {
 		Input: messageType(d.Input()), Output: messageType(d.Output()), Rules: httprule.All(d), Mask: httprule.MaskOf(d),
 	}
 	m.maxUserBytes = int(options.GetMaxRequestBytes())
+	m.ignoresUnknown = httprule.IgnoresUnknown(d)
 	m.TakesPassword = protowalk.HasField(d.Input(), sensitive.Password)
 	m.Info = &grpc.StreamServerInfo{FullMethod: m.Name, IsClientStream: d.IsStreamingClient(), IsServerStream: d.IsStreamingServer()}
 	m.Tunneled = m.Internal && !isGenerated(d) && !d.IsStreamingClient() && !d.IsStreamingServer()

@@ -108,7 +108,7 @@ func (g *Handler) serveAPI(w http.ResponseWriter, r *http.Request) {
 	case g.Config.RESTDisabled:
 		g.noRoute(w, r, http.StatusNotFound)
 	default:
-		g.mux.ServeHTTP(w, r)
+		g.mux.ServeHTTP(w, g.withoutTrailingSlash(r))
 	}
 }
 

@@ -124,15 +124,29 @@ const exposeHeaders = "Access-Control-Expose-Headers"
 
 // limitCaching keeps a cache from passing the response for r to another caller, who may be allowed to see less or more.
 func limitCaching(h http.Header, r *http.Request) {
+	p, identified := auth.PrincipalFrom(r.Context())
+	private := identified && p.Kind != auth.KindAnonymous
 	policy := strings.Join(h.Values("Cache-Control"), ",") // a route can have several
+	cacheable := policy != ""
+	for name := range h {
+		if !httprule.ControlsSharedCache(name) {
+			continue
+		}
+		cacheable = true
+		if private {
+			delete(h, name)
+		}
+	}
+	if cacheable {
+		h.Add("Vary", "Authorization, X-Api-Key")
+	}
 	if policy == "" {
 		if h.Get("Etag") != "" {
 			h.Set("Cache-Control", dispatch.CachePolicy)
 		}
 		return
 	}
-	h.Add("Vary", "Authorization, X-Api-Key")
-	if p, ok := auth.PrincipalFrom(r.Context()); !ok || p.Kind == auth.KindAnonymous {
+	if !private {
 		return
 	}
 	// Vary is not enough: some CDNs ignore it, and an Authenticator may rely on a certificate.

@@ -136,11 +136,13 @@ func (g *Handler) route(m *dispatch.Method, rule *httprule.Rule) runtime.Handler
 			if !ok {
 				return dispatch.ErrNoMessage
 			}
-			return rule.Read(in, httprule.Received{URL: r.URL, Path: path, Body: body, Unmarshal: dispatch.UnmarshalJSON}, m.Mask)
+			return rule.Read(in, httprule.Received{URL: r.URL, Path: path, Body: body, Unmarshal: m.DecodeJSON}, m.Mask)
 		}
 	}
 	return func(w http.ResponseWriter, r *http.Request, path map[string]string) {
 		switch {
+		case rule.HasEmptySegment(r.URL.EscapedPath(), path):
+			g.bounded(w, r, func(received) { g.noRoute(w, r, http.StatusNotFound) })
 		case m.Subscription:
 			g.serveSubscription(w, r, m, read(r, path, nil))
 		case m.Info.IsServerStream:
@@ -157,6 +159,24 @@ func (g *Handler) route(m *dispatch.Method, rule *httprule.Rule) runtime.Handler
 			g.bounded(w, r, func(in received) { g.serveMethod(w, r, m, rule, in, read(r, path, in.body)) })
 		}
 	}
+}
+
+// withoutTrailingSlash returns r with the path of the method that it means, if that differs only by a trailing slash.
+func (g *Handler) withoutTrailingSlash(r *http.Request) *http.Request {
+	path := r.URL.EscapedPath()
+	without, found := strings.CutSuffix(path, "/")
+	serves := func(path string) bool { return slices.Contains(g.Methods.Verbs(path), r.Method) }
+	if !found || serves(path) || !serves(without) {
+		return r
+	}
+	// The client may have put an empty key into the path. A write to one item must not become a write to all of them.
+	if safe := r.Method == http.MethodGet || r.Method == http.MethodHead; !safe && serves(path+"key") {
+		return r
+	}
+	r = r.Clone(r.Context())
+	r.URL.Path = strings.TrimSuffix(r.URL.Path, "/")
+	r.URL.RawPath = strings.TrimSuffix(r.URL.RawPath, "/")
+	return r
 }
 
 // serveMethod calls a unary method and writes its response.
@@ -213,7 +233,7 @@ func (g *Handler) noRoute(w http.ResponseWriter, r *http.Request, code int) {
 		fail(w, rpcstatus.New(codes.InvalidArgument, "", nil, "%q is not a valid path", r.URL.Path))
 	case code == http.StatusMethodNotAllowed && len(verbs) > 0:
 		notAllowed(w, r, verbs)
-	default: // includes an empty path variable, which grpc-gateway treats as a match
+	default:
 		hint := "see /openapi.json for the available paths"
 		if g.Config.RESTDisabled {
 			hint = "REST is disabled; use the Connect protocol, or the WebSocket at " + dispatch.SocketPath

@@ -372,7 +372,10 @@ type FileOptions struct {
 	// they use the names in the file, such as first_name. All files of a package must agree.
 	CamelCase bool `protobuf:"varint,1,opt,name=camel_case,json=camelCase,proto3" json:"camel_case,omitempty"`
 	// HTTP statuses of the errors of this file's unary methods, by code.
-	Errors        *ErrorStatuses `protobuf:"bytes,2,opt,name=errors,proto3" json:"errors,omitempty"`
+	Errors *ErrorStatuses `protobuf:"bytes,2,opt,name=errors,proto3" json:"errors,omitempty"`
+	// The methods of this file ignore JSON fields and query parameters that their requests do not have. By default, they
+	// refuse them, which catches misspellings. An unknown value of an enum is still refused.
+	IgnoreUnknown bool `protobuf:"varint,3,opt,name=ignore_unknown,json=ignoreUnknown,proto3" json:"ignore_unknown,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -419,6 +422,13 @@ func (x *FileOptions) GetErrors() *ErrorStatuses {
 		return x.Errors
 	}
 	return nil
+}
+
+func (x *FileOptions) GetIgnoreUnknown() bool {
+	if x != nil {
+		return x.IgnoreUnknown
+	}
+	return false
 }
 
 var file_rkcy_edge_v1_options_proto_extTypes = []protoimpl.ExtensionInfo{
@@ -495,11 +505,12 @@ const file_rkcy_edge_v1_options_proto_rawDesc = "" +
 	"\x13failed_precondition\x18\x02 \x01(\rR\x12failedPrecondition\x12\x1b\n" +
 	"\tnot_found\x18\x03 \x01(\rR\bnotFound\x12%\n" +
 	"\x0ealready_exists\x18\x04 \x01(\rR\ralreadyExists\x12+\n" +
-	"\x11permission_denied\x18\x05 \x01(\rR\x10permissionDenied\"a\n" +
+	"\x11permission_denied\x18\x05 \x01(\rR\x10permissionDenied\"\x88\x01\n" +
 	"\vFileOptions\x12\x1d\n" +
 	"\n" +
 	"camel_case\x18\x01 \x01(\bR\tcamelCase\x123\n" +
-	"\x06errors\x18\x02 \x01(\v2\x1b.rkcy.edge.v1.ErrorStatusesR\x06errors*d\n" +
+	"\x06errors\x18\x02 \x01(\v2\x1b.rkcy.edge.v1.ErrorStatusesR\x06errors\x12%\n" +
+	"\x0eignore_unknown\x18\x03 \x01(\bR\rignoreUnknown*d\n" +
 	"\x04Role\x12\x14\n" +
 	"\x10ROLE_UNSPECIFIED\x10\x00\x12\x0f\n" +
 	"\vROLE_VIEWER\x10\x01\x12\x12\n" +
