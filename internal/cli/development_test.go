@@ -98,7 +98,7 @@ func TestEdgeServesAdminAPIAndTokensOnlyOnRequest(t *testing.T) {
 	if err := os.WriteFile(token, []byte(run("ey", "platform", "token", "alice", "--dev-key", key)), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	run("jwt:alice has no staff role", "status", "--nodes", "--edge", dev.at.GRPC, "--token-file", token)
+	run("is not open to end users", "status", "--nodes", "--edge", dev.at.GRPC, "--token-file", token)
 	run("run --embedded", "platform", "token", "alice", "--dev-key", key+".missing")
 	run("cannot be combined with authentication",
 		append([]string{"run", "--role", "edge", "--dev-key", key, "--set", "edge.auth.keys=" + token}, free...)...)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -79,7 +80,7 @@ func sendError(ctx context.Context, topic string, err error) error {
 		return unknown(txn.Errorf(errcode.Unavailable, "write to %s: %w", topic, err))
 	}
 	if isInvalidRecord(err) {
-		return txn.Errorf(errcode.InvalidArgument, "the record is too large or not valid for %s: %w", topic, err)
+		return txn.Errorf(errcode.InvalidArgument, "the record is too large or not valid%s", staffnote.New("for %s: %v", topic, err))
 	}
 	switch e.Code() {
 	case kafka.ErrUnknownTopicOrPart, kafka.ErrUnknownTopic, kafka.ErrUnknownPartition:

@@ -7,8 +7,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/datamodel"
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // rejectionLife is how long a queue is reported as full after it has rejected a call. An operator hears of the
@@ -86,7 +86,7 @@ func (q *callQueue) reject() *txn.Error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.rejected = time.Now()
-	return txn.Errorf(errcode.ResourceExhausted,
+	return txnstate.ErrOverloaded(
 		"the queue of the external command %s of %s is full, so the call was not made; its max_calls is %d",
 		q.command, q.concern, q.limit)
 }

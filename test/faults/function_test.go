@@ -137,7 +137,8 @@ func unversionedUpgrade(t *testing.T) {
 			}
 			return err
 		})
-		want := fmt.Sprintf("%s differs from its earlier run: call 1 is counter %q Enter instead of left %[2]q Enter", remitSaga, r.From)
+		want := fmt.Sprintf("%s differs from its earlier run [for staff: call 1 is counter %q Enter instead of left %[2]q Enter",
+			remitSaga, r.From)
 		if got := s.GetError().GetDetails()[errdetail.ReplayError]; !strings.Contains(got, want) {
 			t.Errorf("%+v is stuck with %q, want %q", r.transfer, got, want)
 		}

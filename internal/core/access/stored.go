@@ -4,6 +4,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -15,13 +16,15 @@ import (
 func (rs *Rules) CheckOpen(c txn.Caller, concern string) error {
 	if IsAnonymous(c) && !rs.Concern(concern).Anonymous {
 		return txn.Errorf(errcode.Unauthenticated,
-			"credentials are missing, and no Concern named %q is open to anonymous users; sign in, or set visibility.anonymous", concern)
+			"credentials are missing, and no Concern named %q is open to anonymous users; sign in%s",
+			concern, staffnote.New("to open a Concern, set visibility.anonymous"))
 	}
 	if !c.EndUser || rs.Concern(concern).Declared() {
 		return nil
 	}
 	return txn.Errorf(errcode.PermissionDenied,
-		"no Concern named %q is open to end users; check the name, or declare option (rkcy.v1.concern).visibility", concern)
+		"no Concern named %q is open to end users; check the name%s",
+		concern, staffnote.New("to open a Concern, declare option (rkcy.v1.concern).visibility"))
 }
 
 // Decode decodes a stored instance, without its unknown fields. It returns nil, which no end user can see, if the
@@ -99,14 +102,14 @@ func (rs *Rules) NestingFields(concern string) []protoreflect.FieldDescriptor {
 // that redirects it, is kept, and withheld is then false.
 func ReadError(concern string, err error) (public *txn.Error, withheld bool) {
 	e := txn.AsError(err)
-	advice := "the edge's log has the cause"
+	advice := staffnote.New("the edge's log has the cause")
 	switch {
 	case e.Code == errcode.InvalidArgument, e.Details[errdetail.Field] != "", e.Details[errdetail.NotOwner] != "", budget.WaitOf(e) > 0:
 		return e, false
 	case e.Details["missing_sql_index"] != "":
-		advice = "the list needs an index, which the edge's log names"
+		advice = "; the list needs an index" + staffnote.New("the edge's log names it")
 	case e.Code == errcode.Unavailable, e.Code == errcode.DeadlineExceeded, e.Code == errcode.ResourceExhausted:
-		advice = "try again later"
+		advice = "; try again later"
 	}
-	return txn.Errorf(e.Code, "%s cannot be read; %s", concern, advice), true
+	return txn.Errorf(e.Code, "%s cannot be read%s", concern, advice), true
 }

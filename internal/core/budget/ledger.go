@@ -14,6 +14,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/base/semaphore"
+	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -205,8 +206,8 @@ func (l *Ledger) Adopt(d *rkcyv1.Throttle) {
 func Exhausted(wait time.Duration) *txn.Error {
 	waitMs := quantity.CeilMs(wait)
 	return txn.Errorf(errcode.ResourceExhausted,
-		"the caller's recent requests have used up its budget; try again in %v. "+
-			"The limit is budget_ms of edge.callers in the platform file", time.Duration(waitMs)*time.Millisecond).
+		"the caller's recent requests have used up its budget; try again in %v%s", time.Duration(waitMs)*time.Millisecond,
+		staffnote.New("the limit is budget_ms of edge.callers in the platform file")).
 		With("kind", "budget").With(errdetail.RetryAfter, strconv.FormatInt(waitMs, 10))
 }
 

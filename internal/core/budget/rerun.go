@@ -48,7 +48,7 @@ func (w *Worker) AdmitRerun(t *rkcyv1.Transaction) *txn.Error {
 	}
 	// If reruns came back as soon as there was room for one, most of them would be refused again.
 	waitMs := quantity.CeilMs(untilFull - rerunWindow/2)
-	return txn.Errorf(errcode.ResourceExhausted, "live queries have used up their share of the worker").
+	return txn.Errorf(errcode.ResourceExhausted, "live queries have used up their share of the server").
 		With("kind", "reruns").With(errdetail.RetryAfter, strconv.FormatInt(waitMs, 10))
 }
 

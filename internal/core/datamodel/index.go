@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/indextree"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
@@ -288,10 +289,9 @@ func (s *Concern) checkScan(caller txn.Caller, step *rkcyv1.Step) *txn.Error {
 		return nil
 	}
 	return txn.Errorf(errcode.PermissionDenied,
-		"this list of index %s could reveal instances or fields of %s that the caller may not see; "+
-			"with AsCaller, its \"by\" fields must select the caller's own instances, "+
-			"or the index must use only fields that the caller sees in all of them",
-		s.Definition.Name, s.Definition.IndexOf.Name)
+		"this list of index %s could reveal instances or fields of %s that the caller may not see%s",
+		s.Definition.Name, s.Definition.IndexOf.Name, staffnote.New("with AsCaller, its \"by\" fields must select the caller's own instances, "+
+			"or the index must use only fields that the caller sees in all of them"))
 }
 
 // listInputs returns the inputs of the list that a step scans. It returns nil for another step, or if they are unknown.

@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
@@ -48,8 +49,8 @@ func (s *Concern) checkRole(call *modelapi.Call, after proto.Message) error {
 	if before, _ := s.decode(call.Instance.Committed, key); s.members.UndefinedRole(before) == role {
 		return nil // a newer program has set it, and this call changes another field
 	}
-	return txn.Errorf(errcode.InvalidArgument, "%s %q cannot have the role %d, which is not a value of the enum %s; "+
-		"if a newer release defines it, run that release", s.Definition.Name, key, role, s.members.Role.Enum().FullName())
+	return txn.Errorf(errcode.InvalidArgument, "%s %q cannot have the role %d, which is not a value of the enum %s%s",
+		s.Definition.Name, key, role, s.members.Role.Enum().FullName(), staffnote.New("if a newer release defines it, run that release"))
 }
 
 // followsMembers reports whether what the caller of v sees of the Concern depends on its memberships.
@@ -118,6 +119,7 @@ func (s *Concern) awaitsRole(call *modelapi.Call, out *modelapi.Effect) bool {
 // errOutsideTransaction is the error for an external call or an Await that would have to check a membership. Both last too
 // long to hold its lock.
 func (s *Concern) errOutsideTransaction() error {
-	return txn.Errorf(errcode.FailedPrecondition, "the rule of %s follows memberships, which an external call or Await cannot check; "+
-		"use AsCaller or RequireRole in an earlier step instead", s.Definition.Name)
+	return txn.Errorf(errcode.FailedPrecondition, "the caller's access to %s cannot be checked%s", s.Definition.Name,
+		staffnote.New("the rule of %s follows memberships, which an external call or Await cannot check; "+
+			"use AsCaller or RequireRole in an earlier step instead", s.Definition.Name))
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/base/protowalk"
+	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
@@ -31,7 +32,7 @@ func Placeholder(name string, isIndex bool) *Concern {
 	s := &Concern{
 		Definition: rkcyimpl.Concern{Name: name, New: func() proto.Message { return &emptypb.Empty{} }},
 		traits:     modelapi.Traits{Name: name}, rule: &access.Rule{},
-		undefined: txn.Errorf(code, "this program does not define the Concern %s; run a release that does", name),
+		undefined: txn.Errorf(code, "this program does not define the Concern %s%s", name, staffnote.New("run a release that does")),
 	}
 	// A call that an instance has scheduled may use only Concerns that the program does define.
 	s.byName = map[string]*Command{
@@ -247,6 +248,6 @@ func errNewer(s *Concern, d protoreflect.Descriptor) error {
 	}
 	return txn.Errorf(errcode.Unimplemented,
 		"this program cannot replace %s without losing fields that a newer release has stored in this %s; "+
-			"change only some of its fields, or run that release",
-		d.FullName(), s.Definition.Name)
+			"change only some of its fields%s",
+		d.FullName(), s.Definition.Name, staffnote.New("or run that release"))
 }

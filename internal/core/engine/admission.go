@@ -68,10 +68,10 @@ func (x *executor) admit(p *partition, v *rkcyv1.Visit) {
 	case txnstate.WaitLimitMs(v) < env.nowMs:
 		x.fail(p, v, driver.Transient, txnstate.ErrDeadline(v))
 	case mayWrite && tooManyChanges && txnstate.CanShed(v) && !deletesUnflushed(p, v):
-		x.shed(p, v, "more than %d MiB of changes are waiting for the database, which is this processor's limit; try again later",
+		x.shed(p, v, "more than %d MiB of changes are waiting for the database, which is this processor's limit",
 			env.cfg.UnflushedBytes>>20)
 	case mayWrite && tooManyOutcomes && yieldsToOutcomeLimit(p, v):
-		x.shed(p, v, "more than %d MiB of outcome records are waiting for the database, which is a partition's limit; try again later",
+		x.shed(p, v, "more than %d MiB of outcome records are waiting for the database, which is a partition's limit",
 			env.outcomeLimit(p)>>20)
 	case !kind.Isolated && env.refusesSaga(p, v):
 		x.shedSaga(p, v)
@@ -122,7 +122,7 @@ func (x *executor) checkKey(p *partition, v *rkcyv1.Visit) {
 
 // awaitLoads makes a visit wait for fetches (see loadWaiters.add), or sheds it if too many are waiting.
 func (x *executor) awaitLoads(p *partition, v *rkcyv1.Visit, fetches []*fetch, needed []instanceRef) {
-	const format = "more than %d MiB of transactions are waiting for the database, which is the limit of a partition; try again later"
+	const format = "more than %d MiB of transactions are waiting for the database, which is the limit of a partition"
 	for _, f := range fetches {
 		f.forVisit = true
 	}
@@ -133,7 +133,7 @@ func (x *executor) awaitLoads(p *partition, v *rkcyv1.Visit, fetches []*fetch, n
 	case v.GetCheckIdempotency():
 		// Without the lookup, we cannot tell whether an earlier request with this key has taken effect.
 		x.env.stats.Shed++
-		x.keys.reject(p, v, txn.Errorf(errcode.ResourceExhausted, format, limit>>20).With(errdetail.Outcome, errdetail.OutcomeUnknown))
+		x.keys.reject(p, v, txnstate.ErrOverloaded(format, limit>>20).With(errdetail.Outcome, errdetail.OutcomeUnknown))
 	default:
 		x.shed(p, v, format, limit>>20)
 	}
@@ -166,8 +166,8 @@ func (x *executor) rejectOverdue(p *partition, v *rkcyv1.Visit) {
 	}
 	// This may be the retry of a request that has committed, so the error must not say that nothing took effect.
 	x.keys.respondError(p, v, txn.Errorf(errcode.Unavailable,
-		"the deadline passed before the database had been searched for idempotency key %q; retry with the same key",
-		v.GetTxn().GetIdempotency().GetKey()).With(errdetail.Outcome, errdetail.OutcomeUnknown))
+		"the deadline passed before the database had been searched for the idempotency key; retry with the same key").
+		With(errdetail.Outcome, errdetail.OutcomeUnknown))
 }
 
 // yieldsToOutcomeLimit reports whether v is rejected while p has too many outcome records. Holding locks does not exempt
@@ -190,7 +190,7 @@ func deletesUnflushed(p *partition, v *rkcyv1.Visit) bool {
 
 // shed rejects a visit because a memory limit is reached.
 func (x *executor) shed(p *partition, v *rkcyv1.Visit, format string, args ...any) {
-	x.fail(p, v, driver.Shed, txn.Errorf(errcode.ResourceExhausted, format, args...))
+	x.fail(p, v, driver.Shed, txnstate.ErrOverloaded(format, args...))
 }
 
 // requestLock applies wait-die to a visit.
@@ -257,8 +257,7 @@ func (env *environment) checkRoomToWait(p *partition, key string) *txn.Error {
 	instanceLimit := env.cfg.waitingBytes / 4
 	switch limit := env.waitingLimit(p); {
 	case p.locks.WaiterBytes() > limit:
-		return txn.Errorf(errcode.ResourceExhausted,
-			"more than %d MiB of transactions are waiting for locks, which is the limit of a partition; try again later", limit>>20)
+		return txnstate.ErrOverloaded("more than %d MiB of transactions are waiting for locks, which is the limit of a partition", limit>>20)
 	case p.locks.WaiterBytesOn(key) > instanceLimit: // leave room for waiters on other instances
 		return txn.Errorf(errcode.ResourceExhausted,
 			"more than %d MiB of transactions are waiting for %s %q, which is the limit for one instance; try again later",

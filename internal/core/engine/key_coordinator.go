@@ -8,6 +8,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
+	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/invariant"
@@ -101,9 +102,9 @@ func (k *keyCoordinator) find(p *partition, want *rkcyv1.Idempotency, digest ide
 	ms, dated := idempotency.Timestamp(key)
 	if dated && ms < quantity.CeilUnixMs(lookup.Since) && want.GetRedrive() == nil {
 		return nil, txn.Errorf(errcode.FailedPrecondition,
-			"idempotency key %q is a UUIDv7 from %s, and records from before %s have expired; "+
+			"the idempotency key is a UUIDv7 from %s, and records from before %s have expired; "+
 				"check whether the request took effect, then use a new key",
-			key, time.UnixMilli(ms).UTC().Format(time.RFC3339), lookup.Since.UTC().Format(time.RFC3339)).
+			time.UnixMilli(ms).UTC().Format(time.RFC3339), lookup.Since.UTC().Format(time.RFC3339)).
 			With(errdetail.Outcome, errdetail.OutcomeUnknown)
 	}
 	return nil, nil
@@ -168,10 +169,10 @@ func (k *keyCoordinator) begin(p *partition, v *rkcyv1.Visit, digest idempotency
 	case accepted && k.mayHaveExpired(t):
 		// Only accepted work can arrive this late. Any other request has missed its deadline by then.
 		k.reject(p, v, txn.Errorf(errcode.FailedPrecondition,
-			"the request was submitted at %s, so the record of an earlier one with idempotency key %q may have expired; "+
-				"check whether that took effect, then redrive or discard the dead letter",
-			time.UnixMilli(t.GetSubmitTimeMs()).UTC().Format(time.RFC3339), want.GetKey()).With(errdetail.Outcome,
-			errdetail.OutcomeUnknown))
+			"the request was submitted at %s, so the record of an earlier one with its idempotency key may have expired; "+
+				"check whether that took effect%s", time.UnixMilli(t.GetSubmitTimeMs()).UTC().Format(time.RFC3339),
+			staffnote.New("the key is stored as %q; redrive or discard the dead letter", want.GetKey())).
+			With(errdetail.Outcome, errdetail.OutcomeUnknown))
 		return nil
 	case !accepted && t.GetDeadlineMs() < k.env.nowMs:
 		// The key gets no record, so a retry can still use it.
@@ -179,9 +180,9 @@ func (k *keyCoordinator) begin(p *partition, v *rkcyv1.Visit, digest idempotency
 		return nil
 	case p.keys.bytes() > limit:
 		k.env.stats.Shed++
-		k.reject(p, v, txn.Errorf(errcode.ResourceExhausted,
+		k.reject(p, v, txnstate.ErrOverloaded(
 			"the partition has reached its limit: more than %d MiB of idempotency records are waiting for their "+
-				"transactions or for the database; try again later", limit>>20))
+				"transactions or for the database", limit>>20))
 		return nil
 	}
 	p.keys.running.Begin(runningRecord(p.keys.running.Blank(), v), digest)
@@ -221,8 +222,8 @@ func (k *keyCoordinator) repeat(p *partition, v *rkcyv1.Visit, rec *rkcyv1.Idemp
 	case !matchesAny && !bytes.Equal(rec.GetFingerprint(), want.GetFingerprint()):
 		// The stored response would answer a question that this caller has not asked.
 		k.respondError(p, v, txn.Errorf(errcode.InvalidArgument,
-			"idempotency key %q was used with another request or by another caller; use a new key for a new request",
-			want.GetKey()).With(errdetail.Field, "idempotency_key"))
+			"the idempotency key was used with another request or by another caller; use a new key for a new request").
+			With(errdetail.Field, "idempotency_key"))
 	case rec.GetOutcome() != nil: // the transaction has ended, or its saga is stuck
 		k.env.stats.Repeats++
 		k.out.respond(p, v, retryResponse(rec, rec.GetOutcome(), t.GetId()))

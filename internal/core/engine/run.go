@@ -6,6 +6,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/locktable"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/indextree"
@@ -292,9 +293,8 @@ func (r *run) addCall(s *rkcyv1.Step) error {
 	// The constraints have been derived from the calls of the run that returned. A further write would escape them.
 	if r.returned {
 		r.diverged = true
-		return txn.Errorf(errcode.Aborted, "a replay of function %s differs from its earlier run: "+
-			"it makes an additional call, %s; if it was not being upgraded, make it deterministic",
-			r.unit.GetFunction(), txnstate.Describe(s))
+		return txn.Errorf(errcode.Aborted, "a replay of function %s differs from its earlier run%s", r.unit.GetFunction(),
+			staffnote.New("it makes an additional call, %s; if it was not being upgraded, make it deterministic", txnstate.Describe(s)))
 	}
 	// The call is not even recorded, because steps on one instance run in order. The replay makes it again.
 	if r.mustWaitForIndex(s) {
@@ -396,7 +396,8 @@ func (r *run) try(s *rkcyv1.Step) *txn.Error {
 	// The edge may have another version of the command. It sends a read more than once, which would repeat the write.
 	if !c.ReadOnly() && r.v.GetTxn().GetReplyTo().GetAsksAgain() {
 		return txnstate.StepError(txn.Errorf(errcode.FailedPrecondition,
-			"the command was submitted as read-only, but may write in this processor's version; upgrade the edge"), s)
+			"the command was submitted as read-only, but may write%s",
+			staffnote.New("it writes in this processor's version; upgrade the edge")), s)
 	}
 	// If earlier runs show that the function writes this instance, even its first read needs the exclusive lock. Two
 	// transactions that shared the lock could not both upgrade it, and one would restart.

@@ -5,6 +5,7 @@ import (
 	"strconv"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/modelapi"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/statelog"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
@@ -111,8 +112,8 @@ func (cfg *Config) checkLocks(heldBytes int, e *entry) *txn.Error {
 		return nil
 	}
 	return txn.Errorf(errcode.InvalidArgument,
-		"the transaction's changes in one partition, with events and previous values, have grown to %d bytes; "+
-			"at most %d are allowed, so split the transaction", n, limit).
+		"the transaction's changes have grown to %d bytes; at most %d are allowed, so split the transaction%s",
+		n, limit, staffnote.New("the limit is for the changes in one partition, with events and previous values")).
 		With(errdetail.LimitBytes, strconv.Itoa(limit))
 }
 

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -235,9 +236,9 @@ func CheckDelete(m proto.Message) error {
 	if len(names) == 0 {
 		return nil
 	}
-	return txn.Errorf(errcode.FailedPrecondition, "a %s cannot be deleted, because other rows may refer to it through %s; "+
-		"to allow deletions, give its handler a ValidateDelete method",
-		desc.Name(), strings.Join(names, ", ")).With(errdetail.Constraint, names[0])
+	return txn.Errorf(errcode.FailedPrecondition, "a %s cannot be deleted, because other rows may refer to it through %s%s",
+		desc.Name(), strings.Join(names, ", "), staffnote.New("to allow deletions, give its handler a ValidateDelete method")).
+		With(errdetail.Constraint, names[0])
 }
 
 // equalityText returns the same text for all values of a type that PostgreSQL considers equal.

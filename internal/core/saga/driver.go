@@ -38,9 +38,8 @@ func reject(v *rkcyv1.Visit, err *txn.Error) driver.Next {
 
 // shed rejects a saga because timers take more than limit bytes.
 func shed(v *rkcyv1.Visit, limit int64) driver.Next {
-	return driver.Failure(v, driver.Shed, txn.Errorf(errcode.ResourceExhausted,
-		"more than %d MiB of transactions are waiting for external calls or timers, "+
-			"which is the limit of a partition; try again later", limit>>20))
+	return driver.Failure(v, driver.Shed, txnstate.ErrOverloaded(
+		"more than %d MiB of transactions are waiting for external calls or timers, which is the limit of a partition", limit>>20))
 }
 
 // Begin implements driver.Driver.

@@ -20,6 +20,7 @@ import (
 	"github.com/petermattis/goid"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
+	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -152,7 +153,9 @@ func (s Set) RunSaga(v *rkcyv1.Visit) Outcome {
 	}
 	if f := s.Find(call.GetFunction()); f != nil && f.Version < t.version {
 		return Outcome{State: Diverged, Err: txn.Errorf(errcode.FailedPrecondition,
-			"the saga started with version %d of %s, but this processor has version %d; upgrade it", t.version, f.Name, f.Version)}
+			"function %s cannot continue%s", f.Name,
+			staffnote.New("the saga started with version %d of %s, but this processor has version %d; upgrade it",
+				t.version, f.Name, f.Version))}
 	}
 	out := s.run(t)
 	if t.unmatched > 0 && out.State != Diverged { // never compensate because of a function that has changed
@@ -166,12 +169,12 @@ func (s Set) run(t *tx) (out Outcome) {
 	f := s.Find(name)
 	switch {
 	case f == nil:
-		return Outcome{State: Invalid, Err: txn.Errorf(errcode.Unimplemented, "this program has no function %q; available functions: %s",
-			name, cmp.Or(strings.Join(slices.Sorted(maps.Keys(s)), ", "), "none"))}
+		return Outcome{State: Invalid, Err: txn.Errorf(errcode.Unimplemented, "this program has no function %q%s",
+			name, staffnote.New("available functions: %s", cmp.Or(strings.Join(slices.Sorted(maps.Keys(s)), ", "), "none")))}
 	case f.Saga != t.saga:
 		return Outcome{
 			State: Invalid, Err: txn.Errorf(errcode.Unimplemented,
-				"function %s cannot change between a transaction and a saga; give it a new name", name),
+				"function %s cannot change between a transaction and a saga%s", name, staffnote.New("give it a new name")),
 		}
 	}
 	in := f.NewInput()

@@ -15,6 +15,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
+	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -445,8 +446,8 @@ func (t *tx) errDiverged(format string, args ...any) *txn.Error {
 	if t.saga {
 		code, remedy = errcode.FailedPrecondition, "roll it back, or keep the old calls for sagas with an older Version"
 	}
-	return txn.Errorf(code, "a replay of function %s differs from its earlier run: "+format+"; %s",
-		slices.Concat([]any{t.call.GetFunction()}, args, []any{remedy})...)
+	return txn.Errorf(code, "a replay of function %s differs from its earlier run%s",
+		t.call.GetFunction(), staffnote.New(format+"; %s", slices.Concat(args, []any{remedy})...))
 }
 
 // Get implements txn.RawFuture.

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -53,6 +54,12 @@ func ApplicationError(err error) *txn.Error {
 		return e.With(errdetail.NoRetry, "true")
 	}
 	return e
+}
+
+// ErrOverloaded returns the error for a transaction that a limit of the platform refuses. The arguments describe that
+// limit to staff.
+func ErrOverloaded(format string, args ...any) *txn.Error {
+	return txn.Errorf(errcode.ResourceExhausted, "the service is overloaded; try again later%s", staffnote.New(format, args...))
 }
 
 // Size limits of an error in a record. Without them, a handler that puts a whole document into its
@@ -132,7 +139,7 @@ func messageBeforeCause(e *txn.Error) string {
 	case errcode.Unavailable:
 		return "a part of the platform is unavailable; try again later"
 	case errcode.PermissionDenied:
-		return `the platform lacks a permission; run "platform acls" to list the permissions that each role needs`
+		return "the platform lacks a permission" + staffnote.New(`run "platform acls" to list the permissions that each role needs`)
 	default:
 		return "internal error"
 	}

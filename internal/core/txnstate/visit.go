@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
+	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -349,9 +350,9 @@ func CheckWire(t *rkcyv1.Transaction) *txn.Error {
 		return nil
 	}
 	return txn.Errorf(errcode.Unimplemented,
-		"the transaction needs version %d of the protocol, but this processor supports version %d; "+
-			"upgrade processors before edges, or roll back the edges",
-		t.GetWire(), WireVersion)
+		"the service is being upgraded%s",
+		staffnote.New("the transaction needs version %d of the protocol, but this processor supports version %d; "+
+			"upgrade processors before edges, or roll back the edges", t.GetWire(), WireVersion))
 }
 
 // DeadlineMs returns the time after which a visit must not run, in Unix ms. A compensation has no deadline.

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -46,17 +47,17 @@ func fullStatus(r Resource, capacity int) *status.Status {
 }
 
 // statusOf describes a refusal. It does not claim that nothing was done, because the response of a write can be refused.
-func (t *Table) statusOf(r refusal) *status.Status {
+func (t *Table) statusOf(who Caller, r refusal) *status.Status {
 	switch r.kind {
 	case edgeFull:
 		return t.full[r.resource]
 	case overBudget:
 		e := budget.Exhausted(r.wait)
-		return exhausted(errreason.CallerLimit, e.Details, budget.WaitOf(e), e.Message)
+		return exhausted(errreason.CallerLimit, e.Details, budget.WaitOf(e), t.notes.Withhold(e.Message)) // only end users have a budget
 	}
 	d := r.resource.describe()
 	details := map[string]string{"limit": r.limit.GetCaller(), "kind": r.kind, "resource": d.name}
-	remedy := fmt.Sprintf("The limit is set by entry %q of edge.callers in the platform file", r.limit.GetCaller())
+	remedy := staffnote.New("the limit is set by entry %q of edge.callers in the platform file", r.limit.GetCaller())
 	cause, wait := "", RetryDelay
 	switch {
 	case r.kind == overRate:
@@ -64,14 +65,19 @@ func (t *Table) statusOf(r refusal) *status.Status {
 		wait = r.wait
 	case r.kind == overMaximum:
 		cause = fmt.Sprintf("the caller has %d %s, its maximum", r.has, d.unit)
-		remedy = "Plain calls need no shared stream"
+		remedy = ", or make plain calls, which need no shared stream"
 	case r.shortage:
 		cause = fmt.Sprintf("the caller has %d %s, its share while the edge is short of memory", r.has, d.unit)
-		remedy = "The edge needs more memory, or fewer clients"
+		remedy = staffnote.New("the edge needs more memory, or fewer clients")
 	default:
 		cause = fmt.Sprintf("the caller has %d %s, its share of what other callers leave free", r.has, d.unit)
 	}
-	return exhausted(errreason.CallerLimit, details, wait, cause+"; try again later. "+remedy)
+	message := cause + "; try again later" + remedy
+	if who.isEndUser() {
+		message = t.notes.Withhold(message)
+		delete(details, "limit")
+	}
+	return exhausted(errreason.CallerLimit, details, wait, message)
 }
 
 func exhausted(reason string, details map[string]string, wait time.Duration, message string) *status.Status {

@@ -114,7 +114,7 @@ func (r *Reservation) add(more *Cost) *status.Status {
 	// The message is built without the lock. A goroutine that allocates may have to wait for the garbage collector, and
 	// a flood would meanwhile pile up behind the lock, with all of its input.
 	if why := r.tryAdd(d); why.kind != "" {
-		return t.statusOf(why)
+		return t.statusOf(r.who, why)
 	}
 	return nil
 }

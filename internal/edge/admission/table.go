@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/heap"
+	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -32,6 +33,8 @@ type Config struct {
 	Limits []*platformv1.CallerLimit
 	// Now is the clock for rates. It is required.
 	Now func() time.Time
+	// Notes gets the remedies that the refusals of end users lack. It may be nil.
+	Notes *staffnote.Log
 }
 
 // Table knows what each caller of an edge uses. It is safe for concurrent use.
@@ -39,6 +42,7 @@ type Table struct {
 	capacity Cost
 	now      func() time.Time
 	budgets  *budget.Ledger
+	notes    *staffnote.Log
 	// full has the refusal for each resource of which the edge has no more. An overloaded edge must not allocate for it.
 	full [resources]*status.Status
 	// Memory is short while the live data of the process exceeds shortAbove.
@@ -57,7 +61,7 @@ type Table struct {
 // NewTable returns a table in which nothing is reserved.
 func NewTable(cfg Config) *Table {
 	t := &Table{
-		capacity: cfg.Capacity, now: cfg.Now, budgets: budget.NewLedger(), shortAbove: heap.Capacity() / 3 * 2,
+		capacity: cfg.Capacity, now: cfg.Now, notes: cfg.Notes, budgets: budget.NewLedger(), shortAbove: heap.Capacity() / 3 * 2,
 		callers: map[Caller]*entry{}, sweepAt: fewCallers, usage: Usage{Limited: map[string]uint64{}},
 	}
 	for r := range Methods {

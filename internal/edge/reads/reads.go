@@ -23,6 +23,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/base/semaphore"
+	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
@@ -333,7 +334,7 @@ func (s *Service) toAny(concern string, instance *rkcyv1.Instance) *anypb.Any {
 func (s *Service) errUnreadable(concern string) error {
 	if _, known := s.cfg.Types[concern]; known {
 		return txn.Errorf(errcode.FailedPrecondition,
-			"%s cannot be read or listed, because its table has no key; query the table with SQL", concern)
+			"%s cannot be read or listed%s", concern, staffnote.New("its table has no key; query the table with SQL"))
 	}
 	names := slices.Sorted(maps.Keys(s.cfg.Types))
 	return txn.Errorf(errcode.Unimplemented, "unknown Concern %q%s; available Concerns: %s",

@@ -3,6 +3,7 @@ package reads
 import (
 	"context"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -17,6 +18,7 @@ func (s *Service) visible(ctx context.Context, resolve access.Resolver, concern 
 	switch {
 	case r.GetError() != nil:
 		out.Error = txnstate.ErrorToProto(txn.AsError(s.withhold(ctx, concern, txnstate.ErrorFromProto(r.GetError()))))
+		out.Error.Message, _ = staffnote.Split(out.GetError().GetMessage()) // it is in a response, so the gateway leaves it alone
 	case r.GetVersion() > 0:
 		caller, stored := access.CallerFrom(ctx), r.GetInstance().GetValue()
 		if rule := s.cfg.Rules.Concern(concern); rule.Members != nil {

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
 	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
@@ -133,8 +134,8 @@ func (c tunnelConn) Invoke(ctx context.Context, method string, in, out any, opts
 	}
 	client := c.server.cfg.Peers.ApplicationTunnel()
 	if client == nil {
-		return status.Error(codes.FailedPrecondition, "this edge has no tunnel; set edge.Config.Tunnel or, in a platform, "+
-			"run without --no-gossip, and with --tunnel-cert if the edge authenticates its callers")
+		return status.Error(codes.FailedPrecondition, "this edge has no tunnel"+staffnote.New("set edge.Config.Tunnel or, in a platform, "+
+			"run without --no-gossip, and with --tunnel-cert if the edge authenticates its callers"))
 	}
 	if _, ok := ctx.Deadline(); !ok {
 		var cancel context.CancelFunc

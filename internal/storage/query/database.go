@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
@@ -159,7 +160,8 @@ func (f *Database) awaited(named []string) ([]string, error) {
 
 // ErrNoDatabase returns the error for a query when there is no Target.
 func ErrNoDatabase() error {
-	return txn.Errorf(errcode.Unimplemented, "this edge has no address for the primary storage target; add it to the platform file")
+	return txn.Errorf(errcode.Unimplemented, "this edge cannot run queries%s",
+		staffnote.New("it has no address for the primary storage target; add it to the platform file"))
 }
 
 // Await waits until the database has applied the changes that the listed transactions made to the

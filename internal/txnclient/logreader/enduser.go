@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 	"google.golang.org/protobuf/types/known/anypb"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -44,8 +45,12 @@ func EndUserValue(rules *access.Rules, c txn.Caller, resolve access.Resolver, r 
 // none. The text of an error that is the platform's fault is written for operators, so it is withheld too.
 func EndUserError(r *rkcyv1.Response) *rkcyv1.Error {
 	e := r.GetError()
-	if e == nil || ForSubmitter(CallOf(r)) && !access.WithholdsMessage(e.GetCode(), e.GetDetails()) {
-		return e
+	if e == nil {
+		return nil
+	}
+	if ForSubmitter(CallOf(r)) && !access.WithholdsMessage(e.GetCode(), e.GetDetails()) {
+		message, _ := staffnote.Split(e.GetMessage())
+		return &rkcyv1.Error{Code: e.GetCode(), Message: message, Details: e.GetDetails()}
 	}
 	details := maps.Clone(e.GetDetails())
 	maps.DeleteFunc(details, func(key, _ string) bool { return !access.IsOutcomeDetail(key) })

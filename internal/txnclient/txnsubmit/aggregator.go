@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord/writerid"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
@@ -168,8 +169,8 @@ func (a *Aggregator) Add(_ context.Context, r *txnstate.Request, receipt Receipt
 	if size := l.bytes; size >= laneBytes && a.waitingBytes() >= sharedBytes {
 		a.mu.Unlock()
 		receipt.Sent(txn.Errorf(errcode.ResourceExhausted,
-			"%d MiB of requests are waiting to be sent to %s[%d], the limit; nothing was submitted, try again later",
-			size>>20, r.Topic, r.Partition))
+			"the service is overloaded; nothing was submitted, try again later%s",
+			staffnote.New("%d MiB of requests are waiting to be sent to partition %d of %s, the limit", size>>20, r.Partition, r.Topic)))
 		return
 	}
 	if len(l.waiting) == 0 {

@@ -5,6 +5,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -96,8 +97,9 @@ func (b *blockedCall) awaitPosition(ctx context.Context) error {
 				return txn.Errorf(errcode.Unavailable, "the edge is shutting down")
 			case at.GetTopic() != topic || at.GetPartition() != partition:
 				return txn.Errorf(errcode.Aborted,
-					"%s[%d] has been replaced by topic %s, because the Concern was repartitioned; try again",
-					topic, partition, at.GetTopic())
+					"the data has moved; try again%s",
+					staffnote.New("partition %d of %s has been replaced by topic %s, because the Concern was repartitioned",
+						partition, topic, at.GetTopic()))
 			}
 			return nil
 		case <-ctx.Done():

@@ -189,7 +189,7 @@ func (a *Authenticator) ofCertificate(c *x509.Certificate) (Principal, error) {
 			return p, nil
 		}
 	}
-	return Principal{}, unauthenticated("the client certificate of %q is not in the key file, and no other credentials are given", names)
+	return Principal{}, unauthenticated("the client certificate of %q is not known, and no other credentials are given", names)
 }
 
 func unauthenticated(format string, args ...any) error {

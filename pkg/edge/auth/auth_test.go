@@ -103,8 +103,8 @@ func TestKeys(t *testing.T) {
 		"basic":           {auth.Credentials{Authorization: []string{"Basic abc"}}, "Bearer TOKEN"},
 		"no token":        {auth.Credentials{Authorization: []string{"Bearer "}}, "Bearer TOKEN"},
 		"jwt":             {bearer("a.b.c"), "tokens are not accepted"},
-		"certificate":     {auth.Credentials{Certificate: &x509.Certificate{DNSNames: []string{"other.example"}}}, "not in the key file"},
-		"certificate, ''": {auth.Credentials{Certificate: &x509.Certificate{}}, "not in the key file"},
+		"certificate":     {auth.Credentials{Certificate: &x509.Certificate{DNSNames: []string{"other.example"}}}, "is not known"},
+		"certificate, ''": {auth.Credentials{Certificate: &x509.Certificate{}}, "is not known"},
 	} {
 		_, err := a.Authenticate(t.Context(), c.with)
 		refused(t, err, "UNAUTHENTICATED", c.text)

@@ -15,6 +15,7 @@ import (
 	"go.etcd.io/bbolt"
 	bbolterrors "go.etcd.io/bbolt/errors"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -107,7 +108,8 @@ func (s *Store) use(key string, transact func(*bbolt.DB, func(*bbolt.Tx) error) 
 		s.mu.Unlock()
 	case errors.Is(err, errFull):
 		return txn.Errorf(errcode.ResourceExhausted,
-			"the edge's store has reached its limit of %d bytes; wait for keys to expire, delete some, or raise the limit", s.cfg.MaxBytes)
+			"the edge's store has reached its limit of %d bytes%s", s.cfg.MaxBytes,
+			staffnote.New("wait for keys to expire, delete some, or raise the limit"))
 	}
 	// The cause may name files. The edge logs a wrapped cause, and keeps it from its client.
 	return txn.Errorf(errcode.Unavailable, "the edge's store cannot be used: %w", err)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
+	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
@@ -27,8 +28,8 @@ type Limits struct {
 	defaultTimeout time.Duration
 }
 
-func newLimits(cfg Config) *Limits {
-	table := admission.NewTable(admission.Config{Limits: cfg.Callers, Now: cfg.Clock, Capacity: admission.Cost{
+func newLimits(cfg Config, notes *staffnote.Log) *Limits {
+	table := admission.NewTable(admission.Config{Limits: cfg.Callers, Now: cfg.Clock, Notes: notes, Capacity: admission.Cost{
 		admission.Requests:      cfg.MaxInFlight,
 		admission.Sockets:       cfg.WebSocket.MaxConnections,
 		admission.Streams:       cfg.WebSocket.MaxConnections,

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
@@ -208,9 +209,9 @@ func (i *Identity) authorize(m *Method, c *Client) *status.Status {
 		if m.Route {
 			option = "Route.EndUsers"
 		}
+		message := m.Name[1:] + " is not open to end users" + staffnote.New("it requires the role %s, or %s", m.Role, option)
 		return rpcstatus.New(codes.PermissionDenied, errreason.Role,
-			map[string]string{"required": m.Role.String(), "role": p.Role.String()},
-			"%s is not open to end users, and %s has no staff role; it requires the role %s, or %s", m.Name[1:], p.ID(), m.Role, option)
+			map[string]string{"required": m.Role.String(), "role": p.Role.String()}, "%s", i.errorMapper.Notes.Withhold(message))
 	case !p.EndUser() && p.Role < m.Role:
 		return rpcstatus.New(codes.PermissionDenied, errreason.Role,
 			map[string]string{"required": m.Role.String(), "role": p.Role.String()},

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
@@ -48,9 +49,10 @@ type Calls struct {
 
 // New returns the path of calls for a configuration. It has no methods until Register adds them.
 func New(cfg Config) (_ *Calls, err error) {
+	notes := &staffnote.Log{Logger: cfg.Logger}
 	c := &Calls{
-		Config: cfg, Methods: MethodTable{}, ErrorMapper: rpcstatus.Mapper{Logger: cfg.Logger, Rules: cfg.Rules},
-		Admission: newLimits(cfg), Warnings: &Warnings{logger: cfg.Logger}, visibility: &visibility{rules: cfg.Rules},
+		Config: cfg, Methods: MethodTable{}, ErrorMapper: rpcstatus.Mapper{Logger: cfg.Logger, Rules: cfg.Rules, Notes: notes},
+		Admission: newLimits(cfg, notes), Warnings: &Warnings{logger: cfg.Logger}, visibility: &visibility{rules: cfg.Rules},
 	}
 	table := c.Admission.Table
 	c.Memory = &Memory{

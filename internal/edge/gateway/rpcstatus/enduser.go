@@ -21,12 +21,12 @@ import (
 var retryDetails = []string{errdetail.TxnID, errdetail.ErrorID, errdetail.RetryAfter}
 
 // endUserStatus returns an error status as an end user may see it. The visibility rules apply to its details. If
-// the server is at fault, the message is replaced.
+// the server is at fault, the message is replaced. Otherwise it loses its notes for staff.
 func (f Mapper) endUserStatus(ctx context.Context, st *status.Status) *status.Status {
 	if !access.WithholdsMessage(TxnCode(st.Code()), outcome.Info(st).GetMetadata()) {
 		//nolint:forcetypeassert // Filter keeps the type
 		visible := f.Rules.Filter(access.CallerFrom(ctx), st.Proto()).(*spb.Status)
-		visible.Message = Elide(visible.GetMessage(), maxEndUserMessage)
+		visible.Message = Elide(f.Notes.Withhold(visible.GetMessage()), maxEndUserMessage)
 		return status.FromProto(visible)
 	}
 	message := "internal error"

@@ -20,6 +20,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
+	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
@@ -200,6 +201,8 @@ func canRetry(e *txn.Error) bool {
 type Mapper struct {
 	Logger *slog.Logger
 	Rules  *access.Rules
+	// Notes gets what is removed from the messages for end users. It may be nil.
+	Notes *staffnote.Log
 }
 
 // ClientStatus returns the status that a client receives for err. Details that are withheld from the

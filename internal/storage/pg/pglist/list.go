@@ -18,6 +18,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
+	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
@@ -204,7 +205,8 @@ type Query struct {
 func Compile(t *pgtable.Table, in Request) (*Query, error) {
 	if t.Mapping.InsertOnly {
 		return nil, txn.Errorf(errcode.FailedPrecondition,
-			"%s cannot be listed, because its table has no key; query table %s with SQL", t.Mapping.Concern, pgtable.NameOf(t.Mapping))
+			"%s cannot be listed%s", t.Mapping.Concern,
+			staffnote.New("its table has no key; query table %s with SQL", pgtable.NameOf(t.Mapping)))
 	}
 	q := &Query{Table: t, filter: filter{table: t}, size: in.PageSize, anyCollation: in.Complete}
 	switch {
