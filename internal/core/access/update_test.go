@@ -8,7 +8,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/guarded"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -17,7 +17,7 @@ import (
 // A digest stands in for a Concern whose instances contain others. Each case runs against several stored values that
 // look the same to the caller, and all must get the same answer.
 func TestUpdateDoesNotDependOnHiddenValues(t *testing.T) {
-	rule, err := access.NewRule(concern.Definition{
+	rule, err := access.NewRule(rkcyimpl.Concern{
 		New:        func() proto.Message { return &guarded.Digest{} },
 		Visibility: &rkcyv1.Visibility{Custom: true, Writable: []string{"totals", "club", "diaries"}},
 		Level:      func(txn.Caller, proto.Message) access.Level { return access.Full },
