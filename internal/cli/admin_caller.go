@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
@@ -62,6 +63,9 @@ func (f *platformFlags) call(
 func (f *platformFlags) atEdge(cmd *cobra.Command, app node.Application, do func(context.Context, caller) error) error {
 	return edgecmd.Ask(cmd, edgeConfig(app), func(ctx context.Context, conn grpc.ClientConnInterface, asked edgecmd.Asked) error {
 		f.json = asked.JSON
+		if f.reveal {
+			ctx = metadata.AppendToOutgoingContext(ctx, dispatch.RevealKey, revealReason)
+		}
 		return do(ctx, func(
 			ctx context.Context, m protoreflect.MethodDescriptor, in proto.Message, began func(),
 			each func(proto.Message) error,

@@ -57,10 +57,13 @@ func (f *platformFlags) addEdge(cmd *cobra.Command) {
 		"or of an edge with edge.admin_api, instead of connecting to the Kafka brokers directly")
 }
 
+// revealReason is the reason that the audit log has for --reveal.
+const revealReason = "--reveal on the command line"
+
 // addReveal adds the flag that shows sensitive fields.
 func (f *platformFlags) addReveal(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&f.reveal, "reveal", false,
-		"show the values of fields that are marked as sensitive, which are otherwise hidden (not available with --edge)")
+		"show the values of fields that are marked as sensitive, which are otherwise hidden, and record that in the audit log")
 }
 
 // platformAccess is a command's direct access to a published platform through its brokers.
@@ -110,6 +113,12 @@ func (f *platformFlags) withPlatform(cmd *cobra.Command, app node.Application, d
 		return err
 	}
 	l.router = topology.NewRouter(l.version.GetConfig())
+	if f.reveal {
+		subject := strings.Join(append([]string{cmd.CommandPath()}, cmd.Flags().Args()...), " ")
+		if err := l.auditLog().Reveal(ctx, revealReason, subject); err != nil {
+			return err
+		}
+	}
 	return do(ctx, l)
 }
 

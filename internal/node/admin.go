@@ -150,6 +150,15 @@ type adminAPI struct {
 // start makes the services accept calls. Only its first call has an effect.
 func (a *adminAPI) start(router *topology.Router) { a.deferred.Start(a.newAdmin(router)) }
 
+// auditReveal is a dispatch.Auditor.
+func (a *adminAPI) auditReveal(ctx context.Context, reason, subject string) error {
+	s, err := a.deferred.Service()
+	if err != nil {
+		return err
+	}
+	return s.Reveal(ctx, reason, subject)
+}
+
 // newAdmin returns an admin service that uses the databases of the process.
 func (p *process) newAdmin(router *topology.Router) *admin.Service {
 	c := p.cfg.Application.Admin(p.cfg.Platform, p.cfg.log(), router, p.targets)

@@ -75,6 +75,7 @@ func (e *edgeRole) open() (err error) {
 	}
 	e.gateway = e.server.Gateway()
 	e.gateway.SetMembers(e.reads.Members())
+	e.gateway.SetAuditor(e.api.auditReveal)
 	return nil
 }
 

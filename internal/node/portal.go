@@ -90,12 +90,17 @@ func (p *portalRole) newServer(addr string) (*server.Server, error) {
 	if err != nil {
 		return nil, err
 	}
-	return server.New(p.security.Apply(p.serverConfig(addr)), append(services, service.Definition{
+	s, err := server.New(p.security.Apply(p.serverConfig(addr)), append(services, service.Definition{
 		Register: func(r grpc.ServiceRegistrar, _ txn.Runner) {
 			adminv1.RegisterPortalServiceServer(r, portalService{node: p.process})
 		},
 		OpenAPI: adminv1.PortalOpenAPI,
 	})...)
+	if err != nil {
+		return nil, err
+	}
+	s.Gateway().SetAuditor(p.api.auditReveal)
+	return s, nil
 }
 
 // serverConfig configures the portal's server. Its drain timeout is short, so that open pages do

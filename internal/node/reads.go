@@ -84,6 +84,7 @@ func listInstances(
 	list.Concern, list.Filter, list.OrderBy = in.GetConcern(), in.GetFilter(), in.GetOrderBy()
 	list.PageSize, list.PageToken = int(in.GetPageSize()), in.GetPageToken()
 	list.Caller = access.CallerFrom(ctx)
+	list.Masked = access.Masks(ctx)
 	page, err := db.List(ctx, list)
 	if err != nil {
 		return nil, err

@@ -19,6 +19,9 @@ const (
 	// and their results are returned as the message of an ABORTED status with the reason errreason.Explained.
 	// If the edge authenticates callers, the header requires the operator role.
 	ExplainKey = "rkcy-explain"
+	// RevealKey is a request header with which an admin gets the sensitive fields that the platform's reads, lists and
+	// crud methods mask for staff. Its value is the reason, which is recorded in the audit log.
+	RevealKey = "rkcy-reveal"
 	// ETagKey is a response header with the version of the instance that the request addressed.
 	ETagKey = "etag"
 	// IfMatchKey is a request header. The request fails unless the instance's version matches one

@@ -18,6 +18,7 @@ func TestConstantsMatchTheImplementation(t *testing.T) {
 		{edge.ReplayedKey, dispatch.ReplayedKey},
 		{edge.OutcomeKey, dispatch.OutcomeKey},
 		{edge.ExplainKey, dispatch.ExplainKey},
+		{edge.RevealKey, dispatch.RevealKey},
 		{edge.ETagKey, dispatch.ETagKey},
 		{edge.IfMatchKey, dispatch.IfMatchKey},
 		{edge.IfNoneMatchKey, dispatch.IfNoneMatchKey},

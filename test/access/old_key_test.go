@@ -139,7 +139,7 @@ func oldKeysKeepNoRights(t *testing.T, w *world) {
 	remove := func(user string) { run(w, teamv1.MemberDelete(memberKey("acme", user))) }
 	demote := func(user string) { run(w, teamv1.MemberUpdate(member("acme", user, teamv1.Role_VIEWER), "role")) }
 	disown := func(user string) {
-		run(w, teamv1.InvitationUpdate(&teamv1.Invitation{Code: user, Inviter: "alice"}, "inviter"))
+		run(w, teamv1.InvitationUpdate(&teamv1.Invitation{CodeHash: user, Inviter: "alice"}, "inviter"))
 	}
 	const ok, missing, denied = codes.OK, codes.NotFound, codes.PermissionDenied
 	const committed = codes.FailedPrecondition
@@ -196,7 +196,7 @@ func oldKeysKeepNoRights(t *testing.T, w *world) {
 			who := w.join()
 			run(w, teamv1.DocCreate(&teamv1.Doc{Id: "acme/" + who.Name, Text: "original"}))
 			run(w, teamv1.InvoiceCreate(&teamv1.Invoice{Id: who.Name, Org: "acme", Text: "earlier"}))
-			run(w, teamv1.InvitationCreate(&teamv1.Invitation{Code: who.Name, Org: "acme", Inviter: who.Name}))
+			run(w, teamv1.InvitationCreate(&teamv1.Invitation{CodeHash: who.Name, Org: "acme", Inviter: who.Name}))
 			send := func(headers ...string) (*call, *status.Status) {
 				request := &call{
 					method: method(teamv1.Team_Improvise_FullMethodName), request: &teamv1.Ref{Id: c.actions},

@@ -1,7 +1,9 @@
 package access
 
 import (
+	"crypto/sha256"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -11,6 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/sensitive"
 	teamv1 "github.com/rocketcycle/rocketcycle/test/access/proto/team/v1"
 )
 
@@ -22,7 +25,7 @@ func (team) Found(tx txn.Tx, in *teamv1.Org) (*teamv1.Org, error) {
 	return teamv1.Orgs(tx).Create(&teamv1.Org{Id: founder.Org, Name: in.GetName()}).Get()
 }
 
-func (team) Invite(tx txn.Tx, in *teamv1.Invitation) (*teamv1.Invitation, error) {
+func (team) Invite(tx txn.Tx, in *teamv1.Invitation) (*teamv1.InvitationCode, error) {
 	if err := teamv1.Members(tx).RequireRole(in.GetOrg(), teamv1.Role_ADMIN); err != nil {
 		return nil, err
 	}
@@ -31,19 +34,25 @@ func (team) Invite(tx txn.Tx, in *teamv1.Invitation) (*teamv1.Invitation, error)
 		return nil, err
 	}
 	code := fmt.Sprintf("%016x%016x", tx.Rand().Uint64(), tx.Rand().Uint64())
-	invitations := teamv1.Invitations(tx)
-	invitations.ScheduleCall(code, "expire", teamv1.InvitationDelete(code).At(tx.Now().Add(7*24*time.Hour)))
-	return invitations.Create(&teamv1.Invitation{
-		Code: code, Org: in.GetOrg(), Role: in.GetRole(), Inviter: tx.Caller().Name, InviterRevision: inviter.GetRevision(),
-	}).Get()
+	key, invitations := hashOf(code), teamv1.Invitations(tx)
+	invitations.ScheduleCall(key, "expire", teamv1.InvitationDelete(key).At(tx.Now().Add(7*24*time.Hour)))
+	invitations.Create(&teamv1.Invitation{
+		CodeHash: key, Org: in.GetOrg(), Role: in.GetRole(), Inviter: tx.Caller().Name, InviterRevision: inviter.GetRevision(),
+	})
+	return &teamv1.InvitationCode{Code: code}, nil
 }
 
-func (team) Accept(tx txn.Tx, in *teamv1.Ref) (*teamv1.Member, error) {
-	invitation, err := teamv1.Invitations(tx).Delete(in.GetId()).Get()
+// hashOf returns the key of the invitation with a code. Keys appear in lists, logs and tools.
+func hashOf(code string) string {
+	return fmt.Sprintf("%x", sha256.Sum256([]byte(code)))
+}
+
+func (team) Accept(tx txn.Tx, in *teamv1.InvitationCode) (*teamv1.Member, error) {
+	invitation, err := teamv1.Invitations(tx).Delete(hashOf(in.GetCode())).Get()
 	if err != nil {
 		return nil, err
 	}
-	teamv1.Invitations(tx).CancelCall(in.GetId(), "expire")
+	teamv1.Invitations(tx).CancelCall(invitation.GetCodeHash(), "expire")
 	// Without this check, an admin could keep a code, and return after her removal.
 	inviter, err := teamv1.Members(tx).Read(teamv1.MemberKey{Org: invitation.GetOrg(), User: invitation.GetInviter()}).Get()
 	if err != nil || inviter.GetRevision() != invitation.GetInviterRevision() {
@@ -161,13 +170,13 @@ func (o *organization) as(user string, step txn.TypedStep[*teamv1.Member]) *conc
 	return concerntest.StartAs(o.t, o.Runner, teamUser(user), step)
 }
 
-func (o *organization) invite(inviter string, role teamv1.Role) *concerntest.Transaction[*teamv1.Invitation] {
+func (o *organization) invite(inviter string, role teamv1.Role) *concerntest.Transaction[*teamv1.InvitationCode] {
 	return concerntest.StartAs(o.t, o.Runner, teamUser(inviter), teamv1.TeamInvite(&teamv1.Invitation{Org: o.id, Role: role}))
 }
 
 // acceptance returns the step that accepts a new invitation.
 func (o *organization) acceptance(inviter string, role teamv1.Role) txn.TypedStep[*teamv1.Member] {
-	return teamv1.TeamAccept(&teamv1.Ref{Id: resultOf(o.invite(inviter, role)).GetCode()})
+	return teamv1.TeamAccept(resultOf(o.invite(inviter, role)))
 }
 
 func TestFounderCannotChooseTheKey(t *testing.T) {
@@ -186,7 +195,7 @@ func TestOnlyAnInvitationAddsAMember(t *testing.T) {
 	o.as("ann", teamv1.MemberCreate(victim).AsCaller()).Rejected(errcode.PermissionDenied)
 	o.as("ann", teamv1.TeamSetRole(victim)).Rejected(errcode.NotFound)
 	o.invite("mallory", teamv1.Role_ADMIN).Rejected(errcode.PermissionDenied)
-	o.as("mallory", teamv1.TeamAccept(&teamv1.Ref{Id: "a guess"})).Rejected(errcode.NotFound)
+	o.as("mallory", teamv1.TeamAccept(&teamv1.InvitationCode{Code: "a guess"})).Rejected(errcode.NotFound)
 
 	once, late := o.acceptance("ann", teamv1.Role_EDITOR), o.acceptance("ann", teamv1.Role_EDITOR)
 	if got := resultOf(o.as("bob", once)); got.Key().User != "bob" || got.GetRole() != teamv1.Role_EDITOR {
@@ -200,10 +209,26 @@ func TestOnlyAnInvitationAddsAMember(t *testing.T) {
 	o.as("mallory", late).Rejected(errcode.NotFound)
 }
 
+func TestStoredInvitationDoesNotAdmit(t *testing.T) {
+	o := found(t)
+	code := resultOf(o.invite("ann", teamv1.Role_ADMIN))
+	stored := o.Instances(teamv1.InvitationConcern)
+	if len(stored) != 1 || strings.Contains(fmt.Sprint(stored), code.GetCode()) {
+		t.Fatalf("staff can list the invitations %v, whose code is %s", stored, code.GetCode())
+	}
+	for key := range stored {
+		o.as("viewer", teamv1.TeamAccept(&teamv1.InvitationCode{Code: key})).Rejected(errcode.NotFound)
+	}
+	if shown, err := sensitive.Masked(code); err != nil || strings.Contains(fmt.Sprint(shown), code.GetCode()) {
+		t.Errorf("the history shows the response as %v, %v", shown, err)
+	}
+	o.as("bob", teamv1.TeamAccept(code)).Ok()
+}
+
 func TestRemovedAdminCannotReturnWithAnInvitation(t *testing.T) {
 	o := found(t)
 	o.as("mallory", o.acceptance("ann", teamv1.Role_ADMIN)).Ok()
-	others := resultOf(o.invite("ann", teamv1.Role_ADMIN)).GetCode()
+	others := hashOf(resultOf(o.invite("ann", teamv1.Role_ADMIN)).GetCode())
 	concerntest.StartAs(t, o.Runner, teamUser("mallory"), teamv1.InvitationRead(others).AsCaller()).Rejected(errcode.NotFound)
 	kept := o.acceptance("mallory", teamv1.Role_ADMIN)
 	o.as("ann", teamv1.TeamSetRole(member(o.id, "mallory", teamv1.Role_VIEWER))).Ok()

@@ -27,6 +27,11 @@ func SeesTransaction(c txn.Caller, t *rkcyv1.Transaction) bool {
 	return !c.EndUser || c.ID != "" && !IsAnonymous(c) && txnstate.CallerOf(t) == c
 }
 
+// IsOwnResponse reports whether c, who is staff, has submitted the call of a function that r responds to.
+func IsOwnResponse(c txn.Caller, r *rkcyv1.Response) bool {
+	return r.GetFunction() != "" && bytes.Equal(r.GetSubmitter(), txnstate.StaffSubmitter(c))
+}
+
 // SeesResponse is like SeesTransaction for the transaction that r responds to.
 func SeesResponse(c txn.Caller, r *rkcyv1.Response) bool {
 	return !c.EndUser || c.ID != "" && !IsAnonymous(c) && bytes.Equal(r.GetSubmitter(), txnstate.Submitter(c))

@@ -57,6 +57,8 @@ type Rule struct {
 	key protoreflect.FieldDescriptor
 	// keyColumns is the number of columns of a composite key. It is less than 2 for any other key.
 	keyColumns int
+	// sensitive is true if an instance can hold a sensitive field.
+	sensitive bool
 	// newInstance returns an empty instance. It is nil in a Rule that has no Concern definition.
 	newInstance func() proto.Message
 }
@@ -88,6 +90,7 @@ func newRule(def rkcyimpl.Concern, members *Memberships) (*Rule, error) {
 	}
 	r.predicate, r.newInstance = def.Level, def.New
 	r.keyColumns = len(columnsOf(keyOf(message)))
+	r.sensitive = CanBeSensitive(message)
 	if members == nil || r.Tenant == nil {
 		return r, nil
 	}
@@ -153,6 +156,14 @@ func keyOf(message protoreflect.MessageDescriptor) protoreflect.FieldDescriptor 
 		}
 	}
 	return nil
+}
+
+// KeyName returns the name of a message's key field, or "" if it marks none.
+func KeyName(message protoreflect.MessageDescriptor) protoreflect.Name {
+	if key := keyOf(message); key != nil {
+		return key.Name()
+	}
+	return ""
 }
 
 // columnsOf returns the option column of a field, which may be nil.

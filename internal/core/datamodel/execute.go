@@ -189,6 +189,11 @@ func (s *Concern) store(call *modelapi.Call, instance proto.Message) (value []by
 		return nil, err
 	}
 	value, unknown, err := s.encode(call, instance)
+	if err == nil && !txnstate.Undoing(call.Visit) {
+		if err := s.rule.CheckUnmasked(instance, value, w.Committed.GetValue()); err != nil {
+			return nil, err
+		}
+	}
 	// Compensations may introduce unknown fields, because they restore what their saga has removed.
 	if unknown && !txnstate.Undoing(call.Visit) {
 		before, _ := s.decode(w.Committed, key)

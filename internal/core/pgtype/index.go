@@ -107,26 +107,13 @@ func NewSecondaryIndex(desc protoreflect.MessageDescriptor, i int) (*SecondaryIn
 				name, _, _ := strings.Cut(p.Name, ".")
 				top = desc.Fields().ByName(protoreflect.Name(name))
 			}
-			if isSensitive(desc, p) || fieldOptions(top).GetTransient() {
+			if p.Sensitive || fieldOptions(top).GetTransient() {
 				return nil, fmt.Errorf("\"where\" cannot use %s, which is sensitive or transient", p.Name)
 			}
 			x.whereFields = append(x.whereFields, top)
 		}
 	}
 	return x, nil
-}
-
-// isSensitive reports whether a path leads to or through a sensitive field.
-func isSensitive(desc protoreflect.MessageDescriptor, p Path) bool {
-	names := strings.Split(p.Name, ".")
-	for _, name := range names[:len(names)-1] {
-		fd := desc.Fields().ByName(protoreflect.Name(name))
-		if sensitive.Field(fd) {
-			return true
-		}
-		desc = fd.Message()
-	}
-	return sensitive.Field(p.Field)
 }
 
 // IndexTable returns the name of the table of an index Concern. If the indexed table predates the platform,

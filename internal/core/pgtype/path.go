@@ -12,6 +12,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
 	"github.com/rocketcycle/rocketcycle/internal/core/apijson"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/sensitive"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -33,6 +34,8 @@ type Path struct {
 	Zero string
 	// Unset is true if SQL may evaluate to NULL. Such a value sorts first, but is neither less nor greater than a literal.
 	Unset bool
+	// Sensitive is true if the path leads to or through a sensitive field.
+	Sensitive bool
 }
 
 // zeros holds the literal that replaces NULL for each column type. Times have none: a ticket that has not been closed
@@ -117,6 +120,7 @@ func PathOf(md protoreflect.MessageDescriptor, path string) (Path, error) {
 			return p, fmt.Errorf("%s has no field %q%s; available fields: %s",
 				in.Name(), name, suggest.Hint(name, known), strings.Join(known, ", "))
 		}
+		p.Sensitive = p.Sensitive || sensitive.Field(p.Field)
 		if i == len(names)-1 {
 			break
 		}

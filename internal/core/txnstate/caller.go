@@ -44,6 +44,19 @@ func Submitter(c txn.Caller) []byte {
 	if !c.EndUser {
 		return nil
 	}
+	return hashOf(c)
+}
+
+// StaffSubmitter is like Submitter for the functions that staff call. It is nil if c has no name, and never equals a
+// result of Submitter, since the same person may lose its role.
+func StaffSubmitter(c txn.Caller) []byte {
+	if c.Name == "" {
+		return nil
+	}
+	return hashOf(c)[:12]
+}
+
+func hashOf(c txn.Caller) []byte {
 	var room [128]byte
 	// The length keeps an ID and a tenant from colliding with another pair that joins to the same text.
 	sum := sha256.Sum256(append(append(binary.AppendUvarint(room[:0], uint64(len(c.ID))), c.ID...), c.Tenant...))

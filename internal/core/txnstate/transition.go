@@ -88,6 +88,8 @@ func response(v *rkcyv1.Visit, r *rkcyv1.Response) *rkcyv1.Response {
 	if v.GetTxn().GetEndUser() {
 		r.Submitter = Submitter(CallerOf(v.GetTxn()))
 		concealError(v, r)
+	} else if v.GetTxn().GetCall().GetFunction() != "" {
+		r.Submitter = StaffSubmitter(CallerOf(v.GetTxn()))
 	}
 	if IsLive(v.GetTxn()) {
 		r.Reads = readSetOf(v)

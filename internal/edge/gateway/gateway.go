@@ -324,6 +324,9 @@ func (s *Gateway) Admission() *admission.Table { return s.calls.Admission.Table 
 // It must be called before Serve.
 func (s *Gateway) SetMembers(cache *memberships.Cache) { s.calls.SetMembers(cache) }
 
+// SetAuditor sets the audit log, without which nobody can reveal sensitive fields. It must be called before Serve.
+func (s *Gateway) SetAuditor(audit dispatch.Auditor) { s.calls.SetAuditor(audit) }
+
 // OpenQuery starts a live query for a stream of this gateway.
 func (s *Gateway) OpenQuery(ctx context.Context, in *edgev1.SubscribeQueryRequest) (*dispatch.Query, error) {
 	return s.calls.OpenQuery(ctx, in)

@@ -121,14 +121,27 @@ func (m *Mask) Name(in proto.Message, resource []byte) {
 
 // Set sets the mask to paths, omitting m.Keys.
 func (m *Mask) Set(in proto.Message, paths []string) {
+	m.Replace(in, slices.DeleteFunc(slices.Clone(paths), func(p string) bool { return slices.Contains(m.Keys, p) }))
+}
+
+// Replace sets the mask to paths.
+func (m *Mask) Replace(in proto.Message, paths []string) {
 	request := in.ProtoReflect()
 	request.Clear(m.Field)
 	for _, p := range paths {
-		if !slices.Contains(m.Keys, p) {
-			mask := request.Mutable(m.Field).Message()
-			mask.Mutable(pathsOf(mask)).List().Append(protoreflect.ValueOfString(p))
-		}
+		mask := request.Mutable(m.Field).Message()
+		mask.Mutable(pathsOf(mask)).List().Append(protoreflect.ValueOfString(p))
 	}
+}
+
+// Paths returns the paths of the mask.
+func (m *Mask) Paths(in proto.Message) (paths []string) {
+	mask := in.ProtoReflect().Get(m.Field).Message()
+	list := mask.Get(pathsOf(mask)).List()
+	for i := range list.Len() {
+		paths = append(paths, list.Get(i).String())
+	}
+	return paths
 }
 
 func pathsOf(mask protoreflect.Message) protoreflect.FieldDescriptor {

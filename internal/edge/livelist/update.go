@@ -159,13 +159,17 @@ func (v viewer) encode(p *part) (*dispatch.Prepared, error) {
 	return dispatch.Prepare(e), nil
 }
 
-// describe returns a row as the caller sees it. Its position depends only on that, so it reveals no private field.
+// describe returns a row as the caller sees it. Its position depends only on that, so it reveals no hidden field.
 func (v viewer) describe(r placed) (_ *edgev1.ListRow, err error) {
 	var value []byte
 	if v.caller.EndUser {
 		value, _ = v.rules.View(v.caller, v.concern, r.message) // the window has checked the level
-	} else if value, err = (proto.MarshalOptions{Deterministic: true}).Marshal(r.message); err != nil {
-		return nil, err
+	} else {
+		value, err = proto.MarshalOptions{Deterministic: true}.Marshal(r.message)
+		if err != nil {
+			return nil, err
+		}
+		value = v.window.rule.MaskStored(value)
 	}
 	sum := sha256.Sum256(append(binary.AppendUvarint(nil, r.version), value...))
 	return &edgev1.ListRow{

@@ -105,6 +105,8 @@ func (s *Service) view(
 		if level == access.None {
 			return &edgev1.InstanceEvent{}, nil
 		}
+	} else {
+		value = s.cfg.Rules.Concern(in.GetConcern()).MaskStored(value)
 	}
 	event := &edgev1.InstanceEvent{Version: state.Version}
 	if in.GetContent() == edgev1.SubscribeRequest_STATE {

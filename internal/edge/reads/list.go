@@ -80,9 +80,9 @@ func (s *Service) list(ctx context.Context, in *edgev1.ListRequest) (*edgev1.Lis
 	}
 	defer done()
 	out.NextPageToken, err = s.cfg.Database.List(ctx, in, func(key string, instance *rkcyv1.Instance) {
-		out.Instances = append(out.Instances, &edgev1.ReadResult{
-			Key: key, Version: instance.GetVersion(), Instance: s.toAny(in.GetConcern(), instance),
-		})
+		result := &edgev1.ReadResult{Key: key, Version: instance.GetVersion(), Instance: s.toAny(in.GetConcern(), instance)}
+		s.maskSensitive(ctx, in.GetConcern(), result)
+		out.Instances = append(out.Instances, result)
 	})
 	if err != nil {
 		return nil, err

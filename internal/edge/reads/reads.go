@@ -135,6 +135,7 @@ func (s *Service) Read(ctx context.Context, in *edgev1.ReadRequest) (*edgev1.Rea
 					return nil, err
 				}
 			}
+			s.maskSensitive(ctx, in.GetConcern(), result)
 			for _, i := range places[result.GetKey()] {
 				out.Results[i] = result
 				size += codec.Size(result)

@@ -34,6 +34,13 @@ func (s *Service) visible(ctx context.Context, resolve access.Resolver, concern 
 	return out, nil
 }
 
+// maskSensitive masks the sensitive fields of a result's instance, if the client in ctx gets them masked.
+func (s *Service) maskSensitive(ctx context.Context, concern string, r *edgev1.ReadResult) {
+	if r.GetInstance() != nil && access.Masks(ctx) {
+		r.Instance.Value = s.cfg.Rules.Concern(concern).MaskStored(r.GetInstance().GetValue())
+	}
+}
+
 // withhold returns err, which may be nil, as the caller in ctx may see it. It logs an error that it replaces.
 func (s *Service) withhold(ctx context.Context, concern string, err error) error {
 	if err == nil || !access.CallerFrom(ctx).EndUser {

@@ -57,6 +57,12 @@ func (a *AuditLog) Run(ctx context.Context, reason, action, subject string, do f
 	return op.GetId(), a.End(ctx, op, outcome)
 }
 
+// Reveal records that the caller is about to see sensitive fields. If it fails, they must stay masked.
+func (a *AuditLog) Reveal(ctx context.Context, reason, subject string) error {
+	_, err := a.Run(ctx, reason, "reveal", subject, func() (string, error) { return "granted", nil })
+	return err
+}
+
 func (a *AuditLog) append(ctx context.Context, op *rkcyv1.Operation) error {
 	err := registry.Append(ctx, a.cfg.Log, a.cfg.Router.Names(),
 		"operation", &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Operation{Operation: op}})

@@ -102,7 +102,7 @@ func (s *deadLetterAPI) GetDeadLetter(ctx context.Context, in *adminv1.GetDeadLe
 	if r == nil {
 		return nil, errNoDeadLetter(in.GetConcern(), in.GetOffset())
 	}
-	return r.describe(NewDecoder(s.Types).Decode(r.record)), nil
+	return r.describe(NewDecoder(s.Types.For(ctx)).Decode(r.record)), nil
 }
 
 // selectConcerns returns the named Concern, or all of them if the name is empty.

@@ -58,7 +58,7 @@ func (s *instanceAPI) InstanceHistory(ctx context.Context, in *adminv1.InstanceH
 				return
 			}
 			if !c.GetDeleted() {
-				c.value = s.Types.Value(in.GetConcern(), m.GetAfter())
+				c.value = s.Types.For(ctx).Value(in.GetConcern(), m.GetAfter())
 			}
 			// Keep two extra changes: one to detect a next page, and one to diff against.
 			if all = slices.Insert(all, n, c); len(all) > limit+2 {

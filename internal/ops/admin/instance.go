@@ -1,19 +1,17 @@
 package admin
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
-	"strings"
 
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/logreader"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -41,13 +39,13 @@ func (s *instanceAPI) ListInstances(ctx context.Context, in *adminv1.ListInstanc
 		return nil, txn.Errorf(errcode.FailedPrecondition,
 			"listing instances requires the primary database, whose address is not configured in this process")
 	}
-	if err := s.Types.searchable(in.GetConcern(), in.GetFilter()+" "+in.GetOrderBy()); err != nil {
-		return nil, err
+	if s.Types.revealed { // the filter and the order may then use sensitive fields
+		ctx = access.WithReveal(ctx)
 	}
 	var instances []*adminv1.ListedInstance
 	zeros := s.Types.zeroValues(in.GetConcern())
 	out, err := s.List(ctx, in, func(key string, i *rkcyv1.Instance) {
-		value := s.Types.Value(in.GetConcern(), i)
+		value := s.Types.For(ctx).Value(in.GetConcern(), i)
 		if m, ok := value.(map[string]any); ok && m["value"] != nil { // omit the version
 			value = m["value"]
 		}
@@ -103,37 +101,6 @@ func (t Types) zeroValues(concern string) map[string]any {
 	return zeros
 }
 
-// fieldPaths matches the field paths in a filter. It also matches quoted strings, so that their
-// contents are not mistaken for field paths.
-var fieldPaths = regexp.MustCompile(`"(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*'|[A-Za-z_][\w.]*`)
-
-// searchable returns an error if text names a masked field, because the results of filtering or
-// sorting by it would reveal its value.
-func (t Types) searchable(concern, text string) error {
-	if t.revealed || t.Concerns[concern].Instance == nil {
-		return nil
-	}
-	for _, path := range fieldPaths.FindAllString(text, -1) {
-		d := t.Concerns[concern].Instance().ProtoReflect().Descriptor()
-		for name := range strings.SplitSeq(path, ".") {
-			if d == nil {
-				break
-			}
-			f := cmp.Or(d.Fields().ByTextName(name), d.Fields().ByJSONName(name)) // as in pgtype.PathOf
-			if f == nil {
-				break
-			}
-			if sensitive.Field(f) {
-				return txn.Errorf(errcode.PermissionDenied,
-					"field %s is sensitive and cannot be used to filter or sort; if it is meant as a value, put it in quotes",
-					path)
-			}
-			d = f.Message()
-		}
-	}
-	return nil
-}
-
 // ShowInstance implements adminv1.PlatformServiceServer.
 func (s *instanceAPI) ShowInstance(ctx context.Context, in *adminv1.ShowInstanceRequest) (*adminv1.InstanceView, error) {
 	concern, key := in.GetConcern(), in.GetKey()
@@ -157,7 +124,7 @@ func (s *instanceAPI) ShowInstance(ctx context.Context, in *adminv1.ShowInstance
 			own.Error = err.Error()
 		} else {
 			rows[i] = found
-			own.Version, own.Row = found.GetVersion(), Tree(s.Types.Value(concern, found))
+			own.Version, own.Row = found.GetVersion(), Tree(s.Types.For(ctx).Value(concern, found))
 			if d.Primary {
 				primary, known = found, true
 			}
@@ -184,11 +151,11 @@ func (s *instanceAPI) ShowInstance(ctx context.Context, in *adminv1.ShowInstance
 	case committed != nil:
 		out.Source = "database"
 	}
-	value := s.Types.Value(concern, committed)
+	value := s.Types.For(ctx).Value(concern, committed)
 	out.Committed, out.Version = Tree(value), committed.GetVersion()
 	for i, d := range out.GetDatabases() {
 		if d.GetError() == "" && !s.Matches(concern, key, committed, rows[i]) {
-			d.Differs = differences(value, s.Types.Value(concern, rows[i]))
+			d.Differs = differences(value, s.Types.For(ctx).Value(concern, rows[i]))
 		}
 	}
 	waiting, err := s.transactions.withCalls(ctx, &adminv1.ListTransactionsRequest{Concern: concern, Key: key}, DefaultPage, false)

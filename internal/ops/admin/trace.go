@@ -40,8 +40,10 @@ func (s *transactionAPI) TraceTransaction(ctx context.Context, in *adminv1.Trace
 	if err != nil {
 		return nil, err
 	}
+	cfg := *s.Config
+	cfg.Types = cfg.Types.For(ctx)
 	t := &tracer{
-		cfg: s.Config, id: id, state: found.State(), outcome: found.Outcome, txn: &rkcyv1.Transaction{},
+		cfg: &cfg, id: id, state: found.State(), outcome: found.Outcome, txn: &rkcyv1.Transaction{},
 		changes: map[instance][]*tracedChange{},
 	}
 	_ = proto.Unmarshal(t.outcome.Response.GetTxn(), t.txn) // the trace is useful without it

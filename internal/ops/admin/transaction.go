@@ -14,6 +14,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+
+	"google.golang.org/protobuf/types/known/anypb"
 )
 
 // transactionAPI finds, traces, cancels, retries and resolves transactions. It owns the connection and the read permits
@@ -122,12 +124,21 @@ func (s *TransactionService) serve(
 	case adminv1.TransactionStatus_STATE_COMMITTED:
 		out.Response, out.Version = logreader.Typed(s.Platform.Types.ResultName(logreader.CallOf(response)), response.GetValue()),
 			response.GetVersion()
+		if out.GetResponse() != nil && !s.Platform.Types.For(ctx).revealed && !isCallersOwn(ctx, response) {
+			out.Response, _ = access.MaskSensitive(out.GetResponse()).(*anypb.Any)
+		}
 	case adminv1.TransactionStatus_STATE_RUNNING, adminv1.TransactionStatus_STATE_DELAYED,
 		adminv1.TransactionStatus_STATE_SLEEPING, adminv1.TransactionStatus_STATE_AWAITING:
 		out.Error = nil // the saga was stuck, but has continued
 	default:
 	}
 	return out, nil
+}
+
+// isCallersOwn reports whether the caller, who is staff, would have got a response unmasked by waiting for it. It may be
+// a new secret, which the caller has no other way to learn.
+func isCallersOwn(ctx context.Context, r *rkcyv1.Response) bool {
+	return access.IsOwnResponse(access.CallerFrom(ctx), r) && logreader.ReturnsUnmasked(r.GetFunction())
 }
 
 // originalOf returns the ID of the transaction whose idempotency key the transaction of r has repeated, or "".

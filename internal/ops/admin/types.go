@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"context"
 	"encoding/base64"
 	"encoding/json"
 	"fmt"
@@ -16,6 +17,7 @@ import (
 	"google.golang.org/protobuf/types/known/structpb"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
+	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/logreader"
@@ -46,6 +48,12 @@ type Types struct {
 // Revealed returns a copy of t that does not mask sensitive fields.
 func (t Types) Revealed() Types {
 	t.revealed = true
+	return t
+}
+
+// For returns t as it applies to the client of a request, who may have revealed sensitive fields.
+func (t Types) For(ctx context.Context) Types {
+	t.revealed = t.revealed || access.Reveals(ctx)
 	return t
 }
 

@@ -17,7 +17,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -79,18 +78,6 @@ func TestSensitiveFieldsAreMasked(t *testing.T) {
 	}
 	if changes := Changes(before, types.Value("thing", value("4711"))); len(changes) != 0 {
 		t.Errorf("no changes %q", changes)
-	}
-	// Filtering or sorting by the field would reveal it.
-	for text, allowed := range map[string]bool{
-		`id = "a*" AND code>="47"`: false, "code desc": false, `id = "code"`: true,
-		`id = 'code "x' OR idx.code = 1`: true, "": true,
-	} {
-		if err := types.searchable("thing", text); (err == nil) != allowed || err != nil && txn.CodeOf(err) != errcode.PermissionDenied {
-			t.Errorf("search for %s: %v", text, err)
-		}
-		if err := types.Revealed().searchable("thing", text); err != nil {
-			t.Errorf("revealed: %v", err)
-		}
 	}
 	// Undecodable bytes are masked, because they may contain sensitive values.
 	broken := &rkcyv1.Instance{Version: 1, Value: []byte("\x0a\xff4711")}

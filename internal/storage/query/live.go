@@ -22,7 +22,9 @@ func (l Live) Selection(concern, filter, orderBy string, rules *access.Rules, ca
 	if l.Target == nil {
 		return pgtype.Selection{}, ErrNoDatabase()
 	}
-	return l.Target.Selection(pglist.Request{Concern: concern, Filter: filter, OrderBy: orderBy, Caller: caller, Rules: rules})
+	return l.Target.Selection(pglist.Request{
+		Concern: concern, Filter: filter, OrderBy: orderBy, Caller: caller, Rules: rules, Masked: !caller.EndUser,
+	})
 }
 
 // Scan calls pg.Target.Scan.

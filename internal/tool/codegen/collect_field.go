@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/types/descriptorpb"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/sensitive"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -85,6 +86,9 @@ func (c *collector) rejectRedaction(f *protogen.Field) {
 	}
 	if f.Desc.Options().(*descriptorpb.FieldOptions).GetDebugRedact() {
 		c.errorf(f.Desc, reason+"the \"debug_redact\" option")
+	}
+	if sensitive.Password(f.Desc) {
+		c.errorf(f.Desc, "keys and unique values appear in logs and tools, but this field is named like a password; store a hash instead")
 	}
 }
 

@@ -19,13 +19,30 @@ import (
 // is the function of a method that end users may call, or a command that runs as the caller. Any other transaction was
 // run by a hand-written method with the application's rights, so the user may not see its result.
 func ForSubmitter(call *rkcyv1.Step) bool {
-	d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(call.GetFunction()))
-	method, ok := d.(protoreflect.MethodDescriptor)
-	if err != nil || !ok {
+	method := methodOf(call.GetFunction())
+	if method == nil {
 		return call.GetAsCaller()
 	}
 	options, _ := proto.GetExtension(method.Options(), edgev1.E_Method).(*edgev1.MethodOptions)
 	return access.OpenToEndUsers(options) && !options.GetInternal()
+}
+
+// ReturnsUnmasked reports whether staff who call the named function get its response with the sensitive fields: it is
+// the application's own, and not internal. The function of a crud method is the platform's.
+func ReturnsUnmasked(function string) bool {
+	method := methodOf(function)
+	if method == nil || proto.HasExtension(method.Options(), rkcyv1.E_Crud) {
+		return false
+	}
+	options, _ := proto.GetExtension(method.Options(), edgev1.E_Method).(*edgev1.MethodOptions)
+	return !options.GetInternal()
+}
+
+// methodOf returns the method that declares a function, or nil.
+func methodOf(function string) protoreflect.MethodDescriptor {
+	d, _ := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(function))
+	method, _ := d.(protoreflect.MethodDescriptor)
+	return method
 }
 
 // EndUserValue returns the part of a committed transaction's result that its submitter c may see, or nil. value

@@ -86,6 +86,9 @@ func New(cfg Config) (_ *Calls, err error) {
 // SetMembers sets the source of end users' roles. It must be called before the first call.
 func (c *Calls) SetMembers(cache *memberships.Cache) { c.visibility.members = cache }
 
+// SetAuditor sets the audit log for reveals. It must be called before the first call.
+func (c *Calls) SetAuditor(audit Auditor) { c.visibility.audit = audit }
+
 // EndSubscriptions tells all subscribers, including later ones, to reconnect to another edge.
 func (c *Calls) EndSubscriptions() { c.subscriptions.end() }
 

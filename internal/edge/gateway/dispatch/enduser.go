@@ -14,6 +14,7 @@ import (
 type visibility struct {
 	rules   *access.Rules
 	members *memberships.Cache // nil unless the rules follow memberships
+	audit   Auditor            // nil unless the edge belongs to a platform
 }
 
 // mask returns the response of a unary method as the client of r may see it. An ETag is computed from the result.

@@ -64,7 +64,7 @@ func newFastPath(c *Calls, m *Method) *fastPath {
 // start queues the transaction of an admitted call, and returns the client that the caller must flush. The
 // call then finishes by itself. If the result is nil, nothing was done, and the call needs RunHandler. s may be nil.
 func (s *fastPath) start(r *RequestCtx) *txnsubmit.Client {
-	if s == nil || r.Submitted != nil || r.hasOptions() {
+	if s == nil || r.Submitted != nil || r.hasOptions() || r.Target.masksFor(r.Client.Caller) {
 		return nil
 	}
 	if s.wrapped && r.Conn.written != nil { // middleware can add values to the context of an HTTP request

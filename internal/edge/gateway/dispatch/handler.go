@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
@@ -41,6 +42,9 @@ func (c *Invoker) callStream(r *RequestCtx, stream grpc.ServerStream, handler gr
 	defer cancel()
 	ctx = c.WithLayers(ctx, r)
 	setContext(stream, ctx)
+	if r.Target.appliesRules && len(r.values(RevealKey)) > 0 {
+		return c.failures.fail(ctx, r, errRevealInStream())
+	}
 	if err := handler(r.Target.Impl, stream); err != nil {
 		return c.failures.fail(ctx, r, err)
 	}
@@ -75,6 +79,10 @@ func (c *Invoker) callHandler(r *RequestCtx) (st *status.Status) {
 		ctx = txnsubmit.WithSubmitted(ctx, r.Submitted)
 	}
 	around := func(ctx context.Context, in any, info *grpc.UnaryServerInfo, end grpc.UnaryHandler) (any, error) {
+		ctx, err := c.visibility.withReveal(ctx, r, in)
+		if err != nil {
+			return nil, err
+		}
 		return c.withOptions(ctx, r, in, func(ctx context.Context, in any) (any, error) { return c.intercept(ctx, r, in, info, end) })
 	}
 	out, err := r.Target.Unary(r.Target.Impl, ctx, r.decodeRequest, around)
@@ -122,6 +130,9 @@ func (c *Invoker) intercept(ctx context.Context, r *RequestCtx, in any, info *gr
 	for _, i := range slices.Backward(c.interceptors) {
 		next := end
 		end = func(ctx context.Context, in any) (any, error) { return i(ctx, in, info, next) }
+	}
+	if r.Target.masksFor(r.Client.Caller) && access.Masks(ctx) {
+		return callMasked(ctx, r.Target, in, end)
 	}
 	out, err := end(ctx, in)
 	if response, ok := out.(proto.Message); ok && err == nil {

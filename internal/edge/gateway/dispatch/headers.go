@@ -9,11 +9,15 @@ import (
 const MaxHeaderBytes = 64 << 10
 
 // OwnHeaders lists the request headers that the edge itself interprets, and may put into a transaction.
-var OwnHeaders = []string{"Idempotency-Key", "Traceparent", "Tracestate", "X-Request-Id", "If-Match", "If-None-Match", "Prefer"}
+var OwnHeaders = []string{
+	"Idempotency-Key", "Traceparent", "Tracestate", "X-Request-Id", "If-Match", "If-None-Match", "Prefer", "Rkcy-Reveal",
+}
 
 // perRequestKeys holds the metadata keys that apply to a single request. The requests in frames do not inherit them from
 // their connection.
-var perRequestKeys = map[string]bool{IdempotencyKey: true, IfMatchKey: true, IfNoneMatchKey: true, PreferKey: true, ExplainKey: true}
+var perRequestKeys = map[string]bool{
+	IdempotencyKey: true, IfMatchKey: true, IfNoneMatchKey: true, PreferKey: true, ExplainKey: true, RevealKey: true,
+}
 
 // ReturnedHeaders maps the response metadata keys that are passed to HTTP clients to their header names.
 var ReturnedHeaders = map[string]string{

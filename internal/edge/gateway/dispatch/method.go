@@ -62,6 +62,8 @@ type Method struct {
 
 	// maxUserBytes is the option max_request_bytes, or 0.
 	maxUserBytes int
+	// sensitiveCrud is the built-in command that the method runs, if it does and its instances can have sensitive fields.
+	sensitiveCrud rkcyv1.Crud
 
 	fastPath    *fastPath // nil if every call needs RunHandler
 	spanOptions []trace.SpanStartOption
@@ -163,6 +165,7 @@ func NewMethod(d protoreflect.MethodDescriptor) (*Method, error) {
 	m.maxUserBytes = int(options.GetMaxRequestBytes())
 	m.ignoresUnknown = httprule.IgnoresUnknown(d)
 	m.TakesPassword = protowalk.HasField(d.Input(), sensitive.Password)
+	m.sensitiveCrud = sensitiveCrud(d)
 	m.Info = &grpc.StreamServerInfo{FullMethod: m.Name, IsClientStream: d.IsStreamingClient(), IsServerStream: d.IsStreamingServer()}
 	m.Tunneled = m.Internal && !isGenerated(d) && !d.IsStreamingClient() && !d.IsStreamingServer()
 	for _, r := range m.Rules {

@@ -223,6 +223,11 @@ func Compile(t *pgtable.Table, in Request) (*Query, error) {
 	if err := q.parseOrder(in.OrderBy); err != nil {
 		return nil, err
 	}
+	if in.Masked {
+		if err := q.checkSensitive(); err != nil {
+			return nil, err
+		}
+	}
 	newestFirst := in.NewestFirst && in.OrderBy == ""
 	if newestFirst {
 		q.orderNewestFirst(in.size)

@@ -20,6 +20,8 @@ type Request struct {
 	// that Rules lets it see.
 	Caller txn.Caller
 	Rules  *access.Rules
+	// Masked is true if the client gets sensitive fields masked, so that it must not filter or sort by them.
+	Masked bool
 	// After and Last, if not empty, select the keys above After and up to Last. They need an empty OrderBy.
 	After, Last string
 	// Complete makes the list fail while the database has rejected rows, instead of omitting them.

@@ -123,6 +123,26 @@ func (q *Query) checkPrivate(rule *access.Rule, nesting []protoreflect.FieldDesc
 	return nil
 }
 
+// checkSensitive returns an error if the list filters or sorts by a sensitive field, whose value would show in the
+// presence and the position of an instance, and in the page token.
+func (q *Query) checkSensitive() error {
+	refuse := func(clause, name string) error {
+		return txn.Errorf(errcode.PermissionDenied, "%s: %s is sensitive, so only an admin who reveals it can filter or sort by it",
+			clause, name).With(errdetail.Field, clause)
+	}
+	for _, at := range q.filter.named {
+		if at.Sensitive {
+			return refuse("filter", at.Name)
+		}
+	}
+	for _, o := range q.Orders {
+		if o.Sensitive {
+			return refuse("order_by", o.Name)
+		}
+	}
+	return nil
+}
+
 // within reports whether p names one of the given top-level fields, or a field inside one.
 func within(p pgtype.Path, fields []protoreflect.FieldDescriptor) bool {
 	if p.Field == nil { // a key column that breaks ties

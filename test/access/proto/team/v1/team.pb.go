@@ -188,12 +188,13 @@ func (x *Member) GetRevision() string {
 }
 
 type Invitation struct {
-	state           protoimpl.MessageState `protogen:"open.v1"`
-	Code            string                 `protobuf:"bytes,1,opt,name=code,proto3" json:"code,omitempty"`
-	Org             string                 `protobuf:"bytes,2,opt,name=org,proto3" json:"org,omitempty"`
-	Role            Role                   `protobuf:"varint,3,opt,name=role,proto3,enum=team.v1.Role" json:"role,omitempty"`
-	Inviter         string                 `protobuf:"bytes,4,opt,name=inviter,proto3" json:"inviter,omitempty"`
-	InviterRevision string                 `protobuf:"bytes,5,opt,name=inviter_revision,json=inviterRevision,proto3" json:"inviter_revision,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Staff see every key, so the code itself must not be one.
+	CodeHash        string `protobuf:"bytes,1,opt,name=code_hash,json=codeHash,proto3" json:"code_hash,omitempty"`
+	Org             string `protobuf:"bytes,2,opt,name=org,proto3" json:"org,omitempty"`
+	Role            Role   `protobuf:"varint,3,opt,name=role,proto3,enum=team.v1.Role" json:"role,omitempty"`
+	Inviter         string `protobuf:"bytes,4,opt,name=inviter,proto3" json:"inviter,omitempty"`
+	InviterRevision string `protobuf:"bytes,5,opt,name=inviter_revision,json=inviterRevision,proto3" json:"inviter_revision,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -228,9 +229,9 @@ func (*Invitation) Descriptor() ([]byte, []int) {
 	return file_team_v1_team_proto_rawDescGZIP(), []int{2}
 }
 
-func (x *Invitation) GetCode() string {
+func (x *Invitation) GetCodeHash() string {
 	if x != nil {
-		return x.Code
+		return x.CodeHash
 	}
 	return ""
 }
@@ -263,6 +264,51 @@ func (x *Invitation) GetInviterRevision() string {
 	return ""
 }
 
+// InvitationCode makes a member of whoever has it.
+type InvitationCode struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Code          string                 `protobuf:"bytes,1,opt,name=code,proto3" json:"code,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *InvitationCode) Reset() {
+	*x = InvitationCode{}
+	mi := &file_team_v1_team_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InvitationCode) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InvitationCode) ProtoMessage() {}
+
+func (x *InvitationCode) ProtoReflect() protoreflect.Message {
+	mi := &file_team_v1_team_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InvitationCode.ProtoReflect.Descriptor instead.
+func (*InvitationCode) Descriptor() ([]byte, []int) {
+	return file_team_v1_team_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *InvitationCode) GetCode() string {
+	if x != nil {
+		return x.Code
+	}
+	return ""
+}
+
 // Doc has its tenant in its key. Viewers see no drafts.
 type Doc struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -275,7 +321,7 @@ type Doc struct {
 
 func (x *Doc) Reset() {
 	*x = Doc{}
-	mi := &file_team_v1_team_proto_msgTypes[3]
+	mi := &file_team_v1_team_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -287,7 +333,7 @@ func (x *Doc) String() string {
 func (*Doc) ProtoMessage() {}
 
 func (x *Doc) ProtoReflect() protoreflect.Message {
-	mi := &file_team_v1_team_proto_msgTypes[3]
+	mi := &file_team_v1_team_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -300,7 +346,7 @@ func (x *Doc) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Doc.ProtoReflect.Descriptor instead.
 func (*Doc) Descriptor() ([]byte, []int) {
-	return file_team_v1_team_proto_rawDescGZIP(), []int{3}
+	return file_team_v1_team_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Doc) GetId() string {
@@ -334,7 +380,7 @@ type Task struct {
 
 func (x *Task) Reset() {
 	*x = Task{}
-	mi := &file_team_v1_team_proto_msgTypes[4]
+	mi := &file_team_v1_team_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -346,7 +392,7 @@ func (x *Task) String() string {
 func (*Task) ProtoMessage() {}
 
 func (x *Task) ProtoReflect() protoreflect.Message {
-	mi := &file_team_v1_team_proto_msgTypes[4]
+	mi := &file_team_v1_team_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -359,7 +405,7 @@ func (x *Task) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Task.ProtoReflect.Descriptor instead.
 func (*Task) Descriptor() ([]byte, []int) {
-	return file_team_v1_team_proto_rawDescGZIP(), []int{4}
+	return file_team_v1_team_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Task) GetId() string {
@@ -381,7 +427,7 @@ type Invoice struct {
 
 func (x *Invoice) Reset() {
 	*x = Invoice{}
-	mi := &file_team_v1_team_proto_msgTypes[5]
+	mi := &file_team_v1_team_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -393,7 +439,7 @@ func (x *Invoice) String() string {
 func (*Invoice) ProtoMessage() {}
 
 func (x *Invoice) ProtoReflect() protoreflect.Message {
-	mi := &file_team_v1_team_proto_msgTypes[5]
+	mi := &file_team_v1_team_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -406,7 +452,7 @@ func (x *Invoice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Invoice.ProtoReflect.Descriptor instead.
 func (*Invoice) Descriptor() ([]byte, []int) {
-	return file_team_v1_team_proto_rawDescGZIP(), []int{5}
+	return file_team_v1_team_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Invoice) GetId() string {
@@ -439,7 +485,7 @@ type Ref struct {
 
 func (x *Ref) Reset() {
 	*x = Ref{}
-	mi := &file_team_v1_team_proto_msgTypes[6]
+	mi := &file_team_v1_team_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -451,7 +497,7 @@ func (x *Ref) String() string {
 func (*Ref) ProtoMessage() {}
 
 func (x *Ref) ProtoReflect() protoreflect.Message {
-	mi := &file_team_v1_team_proto_msgTypes[6]
+	mi := &file_team_v1_team_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -464,7 +510,7 @@ func (x *Ref) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ref.ProtoReflect.Descriptor instead.
 func (*Ref) Descriptor() ([]byte, []int) {
-	return file_team_v1_team_proto_rawDescGZIP(), []int{6}
+	return file_team_v1_team_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Ref) GetId() string {
@@ -484,7 +530,7 @@ type Folder struct {
 
 func (x *Folder) Reset() {
 	*x = Folder{}
-	mi := &file_team_v1_team_proto_msgTypes[7]
+	mi := &file_team_v1_team_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -496,7 +542,7 @@ func (x *Folder) String() string {
 func (*Folder) ProtoMessage() {}
 
 func (x *Folder) ProtoReflect() protoreflect.Message {
-	mi := &file_team_v1_team_proto_msgTypes[7]
+	mi := &file_team_v1_team_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -509,7 +555,7 @@ func (x *Folder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Folder.ProtoReflect.Descriptor instead.
 func (*Folder) Descriptor() ([]byte, []int) {
-	return file_team_v1_team_proto_rawDescGZIP(), []int{7}
+	return file_team_v1_team_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Folder) GetDoc() *Doc {
@@ -542,14 +588,16 @@ const file_team_v1_team_proto_rawDesc = "" +
 	"\brevision\x18\x03 \x01(\tR\brevision:T\xa2\x86\x19PJ\x04userR\r\n" +
 	"\x06of_org\x12\x03orgR\x1b\n" +
 	"\x06admins\x12\x03org\"\frole = ADMIN\x82\x01\a\b\x01\x1a\x03org\x92\x01\x11\n" +
-	"\x03org\x12\x04user\x1a\x04role\"\xb9\x01\n" +
+	"\x03org\x12\x04user\x1a\x04role\"\xc2\x01\n" +
 	"\n" +
-	"Invitation\x12\x1a\n" +
-	"\x04code\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\x04code\x12\x10\n" +
+	"Invitation\x12#\n" +
+	"\tcode_hash\x18\x01 \x01(\tB\x06\xaa\x86\x19\x02\b\x01R\bcodeHash\x12\x10\n" +
 	"\x03org\x18\x02 \x01(\tR\x03org\x12!\n" +
 	"\x04role\x18\x03 \x01(\x0e2\r.team.v1.RoleR\x04role\x12\x18\n" +
 	"\ainviter\x18\x04 \x01(\tR\ainviter\x12)\n" +
-	"\x10inviter_revision\x18\x05 \x01(\tR\x0finviterRevision:\x15\xa2\x86\x19\x11\x82\x01\x0e\x12\ainviter\x1a\x03org\"\x84\x01\n" +
+	"\x10inviter_revision\x18\x05 \x01(\tR\x0finviterRevision:\x15\xa2\x86\x19\x11\x82\x01\x0e\x12\ainviter\x1a\x03org\")\n" +
+	"\x0eInvitationCode\x12\x17\n" +
+	"\x04code\x18\x01 \x01(\tB\x03\x80\x01\x01R\x04code\"\x84\x01\n" +
 	"\x03Doc\x121\n" +
 	"\x02id\x18\x01 \x01(\tB!\xaa\x86\x19\x1d\b\x01J\v\n" +
 	"\x03org\x12\x04textJ\f\n" +
@@ -579,11 +627,11 @@ const file_team_v1_team_proto_rawDesc = "" +
 	"\vDocCommands\x12#\n" +
 	"\x05Quote\x12\f.team.v1.Ref\x1a\f.team.v1.Doc\x12,\n" +
 	"\x04Mail\x12\f.team.v1.Ref\x1a\f.team.v1.Ref\"\b\xba\x86\x19\x04\x18\x01\"\x00\x1a\t\xb2\x86\x19\x05\n" +
-	"\x03Doc2\x93\b\n" +
+	"\x03Doc2\xa2\b\n" +
 	"\x04Team\x12B\n" +
-	"\x05Found\x12\f.team.v1.Org\x1a\f.team.v1.Org\"\x1dʆ\x19\x00\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\r:\x01*\"\b/v1/orgs\x12X\n" +
-	"\x06Invite\x12\x13.team.v1.Invitation\x1a\x13.team.v1.Invitation\"$ʆ\x19\x00\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x14:\x01*\"\x0f/v1/invitations\x12I\n" +
-	"\x06Accept\x12\f.team.v1.Ref\x1a\x0f.team.v1.Member\" ʆ\x19\x00\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x10:\x01*\"\v/v1/members\x12U\n" +
+	"\x05Found\x12\f.team.v1.Org\x1a\f.team.v1.Org\"\x1dʆ\x19\x00\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\r:\x01*\"\b/v1/orgs\x12\\\n" +
+	"\x06Invite\x12\x13.team.v1.Invitation\x1a\x17.team.v1.InvitationCode\"$ʆ\x19\x00\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x14:\x01*\"\x0f/v1/invitations\x12T\n" +
+	"\x06Accept\x12\x17.team.v1.InvitationCode\x1a\x0f.team.v1.Member\" ʆ\x19\x00\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x10:\x01*\"\v/v1/members\x12U\n" +
 	"\aSetRole\x12\x0f.team.v1.Member\x1a\x0f.team.v1.Member\"(ʆ\x19\x00\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x18:\x01*\"\x13/v1/members:setRole\x12S\n" +
 	"\x06Remove\x12\x0f.team.v1.Member\x1a\x0f.team.v1.Member\"'ʆ\x19\x00\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x17:\x01*\"\x12/v1/members:remove\x12M\n" +
 	"\x05Leave\x12\f.team.v1.Ref\x1a\x0f.team.v1.Member\"%ʆ\x19\x00\xf2\x86\x19\x020\x01\x82\xd3\xe4\x93\x02\x15\"\x13/v1/orgs/{id}:leave\x12G\n" +
@@ -611,55 +659,56 @@ func file_team_v1_team_proto_rawDescGZIP() []byte {
 }
 
 var file_team_v1_team_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_team_v1_team_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
+var file_team_v1_team_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
 var file_team_v1_team_proto_goTypes = []any{
-	(Role)(0),          // 0: team.v1.Role
-	(*Org)(nil),        // 1: team.v1.Org
-	(*Member)(nil),     // 2: team.v1.Member
-	(*Invitation)(nil), // 3: team.v1.Invitation
-	(*Doc)(nil),        // 4: team.v1.Doc
-	(*Task)(nil),       // 5: team.v1.Task
-	(*Invoice)(nil),    // 6: team.v1.Invoice
-	(*Ref)(nil),        // 7: team.v1.Ref
-	(*Folder)(nil),     // 8: team.v1.Folder
+	(Role)(0),              // 0: team.v1.Role
+	(*Org)(nil),            // 1: team.v1.Org
+	(*Member)(nil),         // 2: team.v1.Member
+	(*Invitation)(nil),     // 3: team.v1.Invitation
+	(*InvitationCode)(nil), // 4: team.v1.InvitationCode
+	(*Doc)(nil),            // 5: team.v1.Doc
+	(*Task)(nil),           // 6: team.v1.Task
+	(*Invoice)(nil),        // 7: team.v1.Invoice
+	(*Ref)(nil),            // 8: team.v1.Ref
+	(*Folder)(nil),         // 9: team.v1.Folder
 }
 var file_team_v1_team_proto_depIdxs = []int32{
 	0,  // 0: team.v1.Member.role:type_name -> team.v1.Role
 	0,  // 1: team.v1.Invitation.role:type_name -> team.v1.Role
-	4,  // 2: team.v1.Folder.doc:type_name -> team.v1.Doc
-	6,  // 3: team.v1.Folder.invoice:type_name -> team.v1.Invoice
-	7,  // 4: team.v1.DocCommands.Quote:input_type -> team.v1.Ref
-	7,  // 5: team.v1.DocCommands.Mail:input_type -> team.v1.Ref
+	5,  // 2: team.v1.Folder.doc:type_name -> team.v1.Doc
+	7,  // 3: team.v1.Folder.invoice:type_name -> team.v1.Invoice
+	8,  // 4: team.v1.DocCommands.Quote:input_type -> team.v1.Ref
+	8,  // 5: team.v1.DocCommands.Mail:input_type -> team.v1.Ref
 	1,  // 6: team.v1.Team.Found:input_type -> team.v1.Org
 	3,  // 7: team.v1.Team.Invite:input_type -> team.v1.Invitation
-	7,  // 8: team.v1.Team.Accept:input_type -> team.v1.Ref
+	4,  // 8: team.v1.Team.Accept:input_type -> team.v1.InvitationCode
 	2,  // 9: team.v1.Team.SetRole:input_type -> team.v1.Member
 	2,  // 10: team.v1.Team.Remove:input_type -> team.v1.Member
-	7,  // 11: team.v1.Team.Leave:input_type -> team.v1.Ref
-	7,  // 12: team.v1.Team.Dissolve:input_type -> team.v1.Ref
-	7,  // 13: team.v1.Team.DeleteTasks:input_type -> team.v1.Ref
-	7,  // 14: team.v1.Team.DeleteTaskBatch:input_type -> team.v1.Ref
-	7,  // 15: team.v1.Team.Improvise:input_type -> team.v1.Ref
-	4,  // 16: team.v1.Team.CreateDoc:input_type -> team.v1.Doc
-	7,  // 17: team.v1.Team.ReadInvoice:input_type -> team.v1.Ref
-	7,  // 18: team.v1.Team.Gather:input_type -> team.v1.Ref
-	7,  // 19: team.v1.Team.Follow:input_type -> team.v1.Ref
-	4,  // 20: team.v1.DocCommands.Quote:output_type -> team.v1.Doc
-	7,  // 21: team.v1.DocCommands.Mail:output_type -> team.v1.Ref
+	8,  // 11: team.v1.Team.Leave:input_type -> team.v1.Ref
+	8,  // 12: team.v1.Team.Dissolve:input_type -> team.v1.Ref
+	8,  // 13: team.v1.Team.DeleteTasks:input_type -> team.v1.Ref
+	8,  // 14: team.v1.Team.DeleteTaskBatch:input_type -> team.v1.Ref
+	8,  // 15: team.v1.Team.Improvise:input_type -> team.v1.Ref
+	5,  // 16: team.v1.Team.CreateDoc:input_type -> team.v1.Doc
+	8,  // 17: team.v1.Team.ReadInvoice:input_type -> team.v1.Ref
+	8,  // 18: team.v1.Team.Gather:input_type -> team.v1.Ref
+	8,  // 19: team.v1.Team.Follow:input_type -> team.v1.Ref
+	5,  // 20: team.v1.DocCommands.Quote:output_type -> team.v1.Doc
+	8,  // 21: team.v1.DocCommands.Mail:output_type -> team.v1.Ref
 	1,  // 22: team.v1.Team.Found:output_type -> team.v1.Org
-	3,  // 23: team.v1.Team.Invite:output_type -> team.v1.Invitation
+	4,  // 23: team.v1.Team.Invite:output_type -> team.v1.InvitationCode
 	2,  // 24: team.v1.Team.Accept:output_type -> team.v1.Member
 	2,  // 25: team.v1.Team.SetRole:output_type -> team.v1.Member
 	2,  // 26: team.v1.Team.Remove:output_type -> team.v1.Member
 	2,  // 27: team.v1.Team.Leave:output_type -> team.v1.Member
 	1,  // 28: team.v1.Team.Dissolve:output_type -> team.v1.Org
-	7,  // 29: team.v1.Team.DeleteTasks:output_type -> team.v1.Ref
-	7,  // 30: team.v1.Team.DeleteTaskBatch:output_type -> team.v1.Ref
-	7,  // 31: team.v1.Team.Improvise:output_type -> team.v1.Ref
-	4,  // 32: team.v1.Team.CreateDoc:output_type -> team.v1.Doc
-	6,  // 33: team.v1.Team.ReadInvoice:output_type -> team.v1.Invoice
-	8,  // 34: team.v1.Team.Gather:output_type -> team.v1.Folder
-	8,  // 35: team.v1.Team.Follow:output_type -> team.v1.Folder
+	8,  // 29: team.v1.Team.DeleteTasks:output_type -> team.v1.Ref
+	8,  // 30: team.v1.Team.DeleteTaskBatch:output_type -> team.v1.Ref
+	8,  // 31: team.v1.Team.Improvise:output_type -> team.v1.Ref
+	5,  // 32: team.v1.Team.CreateDoc:output_type -> team.v1.Doc
+	7,  // 33: team.v1.Team.ReadInvoice:output_type -> team.v1.Invoice
+	9,  // 34: team.v1.Team.Gather:output_type -> team.v1.Folder
+	9,  // 35: team.v1.Team.Follow:output_type -> team.v1.Folder
 	20, // [20:36] is the sub-list for method output_type
 	4,  // [4:20] is the sub-list for method input_type
 	4,  // [4:4] is the sub-list for extension type_name
@@ -678,7 +727,7 @@ func file_team_v1_team_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_team_v1_team_proto_rawDesc), len(file_team_v1_team_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   8,
+			NumMessages:   9,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

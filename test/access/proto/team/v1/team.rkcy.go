@@ -374,10 +374,10 @@ const InvitationConcern = "invitation"
 
 // InvitationCreate returns a step that creates in. Its result is the new instance.
 func InvitationCreate(in *Invitation) txn.TypedStep[*Invitation] {
-	return rkcyimpl.NewStep(InvitationConcern, in.GetCode(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Invitation { return new(Invitation) })
+	return rkcyimpl.NewStep(InvitationConcern, in.GetCodeHash(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Invitation { return new(Invitation) })
 }
 
-// InvitationRead returns a step that reads the Invitation with the given code.
+// InvitationRead returns a step that reads the Invitation with the given code_hash.
 func InvitationRead(id string) txn.TypedStep[*Invitation] {
 	return rkcyimpl.NewStep(InvitationConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Invitation { return new(Invitation) })
 }
@@ -385,20 +385,20 @@ func InvitationRead(id string) txn.TypedStep[*Invitation] {
 // InvitationUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Invitation.
 func InvitationUpdate(in *Invitation, paths ...string) txn.TypedStep[*Invitation] {
-	return rkcyimpl.NewStep(InvitationConcern, in.GetCode(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Invitation { return new(Invitation) })
+	return rkcyimpl.NewStep(InvitationConcern, in.GetCodeHash(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Invitation { return new(Invitation) })
 }
 
 // InvitationUpsert returns a step that creates in if it does not exist, and is otherwise like InvitationUpdate.
 func InvitationUpsert(in *Invitation, paths ...string) txn.TypedStep[*Invitation] {
-	return rkcyimpl.NewStep(InvitationConcern, in.GetCode(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Invitation { return new(Invitation) })
+	return rkcyimpl.NewStep(InvitationConcern, in.GetCodeHash(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Invitation { return new(Invitation) })
 }
 
 // InvitationEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func InvitationEnsure(in *Invitation) txn.TypedStep[*Invitation] {
-	return rkcyimpl.NewStep(InvitationConcern, in.GetCode(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Invitation { return new(Invitation) })
+	return rkcyimpl.NewStep(InvitationConcern, in.GetCodeHash(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Invitation { return new(Invitation) })
 }
 
-// InvitationDelete returns a step that deletes the Invitation with the given code. Its result is the deleted instance.
+// InvitationDelete returns a step that deletes the Invitation with the given code_hash. Its result is the deleted instance.
 func InvitationDelete(id string) txn.TypedStep[*Invitation] {
 	return rkcyimpl.NewStep(InvitationConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Invitation { return new(Invitation) })
 }
@@ -466,7 +466,7 @@ func NewInvitation(h InvitationHandler) rkcyimpl.Concern {
 	d := rkcyimpl.Concern{
 		Name:    InvitationConcern,
 		New:     func() proto.Message { return new(Invitation) },
-		KeyOf:   func(m proto.Message) string { return m.(*Invitation).GetCode() },
+		KeyOf:   func(m proto.Message) string { return m.(*Invitation).GetCodeHash() },
 		Mapping: InvitationMapping(),
 		Fit:     column.Fit(new(Invitation)),
 	}
@@ -502,15 +502,15 @@ func InvitationMapping() rkcyimpl.Mapping {
 		Concern: InvitationConcern,
 		Table:   "invitation",
 		Columns: []rkcyimpl.Column{
-			{Name: "code", Type: column.Text, Key: true},
+			{Name: "code_hash", Type: column.Text, Key: true},
 			{Name: "org", Type: column.Text, NotNull: true},
 			{Name: "role", Type: column.Integer, NotNull: true},
 			{Name: "inviter", Type: column.Text, NotNull: true},
 			{Name: "inviter_revision", Type: column.Text, NotNull: true},
 		},
 		Indexes: []string{
-			"org COLLATE \"C\", code COLLATE \"C\"",
-			"inviter COLLATE \"C\", code COLLATE \"C\"",
+			"org COLLATE \"C\", code_hash COLLATE \"C\"",
+			"inviter COLLATE \"C\", code_hash COLLATE \"C\"",
 		},
 		New:    newMessage,
 		Encode: codec.Encode,
@@ -1100,14 +1100,14 @@ func TeamFound(in *Org) txn.TypedStep[*Org] {
 }
 
 // TeamInvite returns a step that calls the function Invite.
-func TeamInvite(in *Invitation) txn.TypedStep[*Invitation] {
-	return txn.Invoke[*Invitation](txn.Function{Name: "team.v1.Team.Invite"}, in)
+func TeamInvite(in *Invitation) txn.TypedStep[*InvitationCode] {
+	return txn.Invoke[*InvitationCode](txn.Function{Name: "team.v1.Team.Invite"}, in)
 }
 
 // TeamAccept returns a step that calls the function Accept.
 //
 // Makes the caller a member, given the code of an invitation.
-func TeamAccept(in *Ref) txn.TypedStep[*Member] {
+func TeamAccept(in *InvitationCode) txn.TypedStep[*Member] {
 	return txn.Invoke[*Member](txn.Function{Name: "team.v1.Team.Accept"}, in)
 }
 
@@ -1159,9 +1159,9 @@ func TeamGather(in *Ref) txn.TypedStep[*Folder] {
 type TeamHandler interface {
 	// Makes the caller the admin of a new organization.
 	Found(tx txn.Tx, in *Org) (*Org, error)
-	Invite(tx txn.Tx, in *Invitation) (*Invitation, error)
+	Invite(tx txn.Tx, in *Invitation) (*InvitationCode, error)
 	// Makes the caller a member, given the code of an invitation.
-	Accept(tx txn.Tx, in *Ref) (*Member, error)
+	Accept(tx txn.Tx, in *InvitationCode) (*Member, error)
 	SetRole(tx txn.Tx, in *Member) (*Member, error)
 	Remove(tx txn.Tx, in *Member) (*Member, error)
 	// Removes the caller from an organization.
@@ -1227,19 +1227,19 @@ func (*teamEdge) stepFound(in *Org) (none txn.TypedStep[*Org], _ error) {
 	return TeamFound(in), nil
 }
 
-func (s *teamEdge) Invite(ctx context.Context, in *Invitation) (*Invitation, error) {
+func (s *teamEdge) Invite(ctx context.Context, in *Invitation) (*InvitationCode, error) {
 	return rkcyimpl.Run(ctx, s.runner, s.stepInvite, in)
 }
 
-func (*teamEdge) stepInvite(in *Invitation) (none txn.TypedStep[*Invitation], _ error) {
+func (*teamEdge) stepInvite(in *Invitation) (none txn.TypedStep[*InvitationCode], _ error) {
 	return TeamInvite(in), nil
 }
 
-func (s *teamEdge) Accept(ctx context.Context, in *Ref) (*Member, error) {
+func (s *teamEdge) Accept(ctx context.Context, in *InvitationCode) (*Member, error) {
 	return rkcyimpl.Run(ctx, s.runner, s.stepAccept, in)
 }
 
-func (*teamEdge) stepAccept(in *Ref) (none txn.TypedStep[*Member], _ error) {
+func (*teamEdge) stepAccept(in *InvitationCode) (none txn.TypedStep[*Member], _ error) {
 	return TeamAccept(in), nil
 }
 

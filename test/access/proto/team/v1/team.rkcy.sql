@@ -39,7 +39,7 @@ CREATE TABLE member_admins (
 
 -- Invitation: the instances of Concern invitation.
 CREATE TABLE invitation (
-    code             text        PRIMARY KEY COLLATE "C",
+    code_hash        text        PRIMARY KEY COLLATE "C",
     org              text        NOT NULL COLLATE "C",
     role             integer     NOT NULL,
     inviter          text        NOT NULL COLLATE "C",
@@ -47,8 +47,8 @@ CREATE TABLE invitation (
     rkcy_version     bigint      NOT NULL,
     rkcy_time        timestamptz NOT NULL
 ) WITH (fillfactor = 85);
-CREATE INDEX ON invitation (org COLLATE "C", code COLLATE "C");
-CREATE INDEX ON invitation (inviter COLLATE "C", code COLLATE "C");
+CREATE INDEX ON invitation (org COLLATE "C", code_hash COLLATE "C");
+CREATE INDEX ON invitation (inviter COLLATE "C", code_hash COLLATE "C");
 
 -- Doc: the instances of Concern doc.
 CREATE TABLE doc (

@@ -185,9 +185,9 @@ const (
 type TeamClient interface {
 	// Makes the caller the admin of a new organization.
 	Found(ctx context.Context, in *Org, opts ...grpc.CallOption) (*Org, error)
-	Invite(ctx context.Context, in *Invitation, opts ...grpc.CallOption) (*Invitation, error)
+	Invite(ctx context.Context, in *Invitation, opts ...grpc.CallOption) (*InvitationCode, error)
 	// Makes the caller a member, given the code of an invitation.
-	Accept(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Member, error)
+	Accept(ctx context.Context, in *InvitationCode, opts ...grpc.CallOption) (*Member, error)
 	SetRole(ctx context.Context, in *Member, opts ...grpc.CallOption) (*Member, error)
 	Remove(ctx context.Context, in *Member, opts ...grpc.CallOption) (*Member, error)
 	// Removes the caller from an organization.
@@ -225,9 +225,9 @@ func (c *teamClient) Found(ctx context.Context, in *Org, opts ...grpc.CallOption
 	return out, nil
 }
 
-func (c *teamClient) Invite(ctx context.Context, in *Invitation, opts ...grpc.CallOption) (*Invitation, error) {
+func (c *teamClient) Invite(ctx context.Context, in *Invitation, opts ...grpc.CallOption) (*InvitationCode, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(Invitation)
+	out := new(InvitationCode)
 	err := c.cc.Invoke(ctx, Team_Invite_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
@@ -235,7 +235,7 @@ func (c *teamClient) Invite(ctx context.Context, in *Invitation, opts ...grpc.Ca
 	return out, nil
 }
 
-func (c *teamClient) Accept(ctx context.Context, in *Ref, opts ...grpc.CallOption) (*Member, error) {
+func (c *teamClient) Accept(ctx context.Context, in *InvitationCode, opts ...grpc.CallOption) (*Member, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Member)
 	err := c.cc.Invoke(ctx, Team_Accept_FullMethodName, in, out, cOpts...)
@@ -370,9 +370,9 @@ type Team_FollowClient = grpc.ServerStreamingClient[Folder]
 type TeamServer interface {
 	// Makes the caller the admin of a new organization.
 	Found(context.Context, *Org) (*Org, error)
-	Invite(context.Context, *Invitation) (*Invitation, error)
+	Invite(context.Context, *Invitation) (*InvitationCode, error)
 	// Makes the caller a member, given the code of an invitation.
-	Accept(context.Context, *Ref) (*Member, error)
+	Accept(context.Context, *InvitationCode) (*Member, error)
 	SetRole(context.Context, *Member) (*Member, error)
 	Remove(context.Context, *Member) (*Member, error)
 	// Removes the caller from an organization.
@@ -403,10 +403,10 @@ type UnimplementedTeamServer struct{}
 func (UnimplementedTeamServer) Found(context.Context, *Org) (*Org, error) {
 	return nil, status.Error(codes.Unimplemented, "method Found not implemented")
 }
-func (UnimplementedTeamServer) Invite(context.Context, *Invitation) (*Invitation, error) {
+func (UnimplementedTeamServer) Invite(context.Context, *Invitation) (*InvitationCode, error) {
 	return nil, status.Error(codes.Unimplemented, "method Invite not implemented")
 }
-func (UnimplementedTeamServer) Accept(context.Context, *Ref) (*Member, error) {
+func (UnimplementedTeamServer) Accept(context.Context, *InvitationCode) (*Member, error) {
 	return nil, status.Error(codes.Unimplemented, "method Accept not implemented")
 }
 func (UnimplementedTeamServer) SetRole(context.Context, *Member) (*Member, error) {
@@ -500,7 +500,7 @@ func _Team_Invite_Handler(srv interface{}, ctx context.Context, dec func(interfa
 }
 
 func _Team_Accept_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(Ref)
+	in := new(InvitationCode)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
@@ -512,7 +512,7 @@ func _Team_Accept_Handler(srv interface{}, ctx context.Context, dec func(interfa
 		FullMethod: Team_Accept_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(TeamServer).Accept(ctx, req.(*Ref))
+		return srv.(TeamServer).Accept(ctx, req.(*InvitationCode))
 	}
 	return interceptor(ctx, in, info, handler)
 }
