@@ -116,6 +116,18 @@ func adminCommands() []adminCommand {
 			empty: "the change feed has no changes of this instance",
 		},
 		{
+			use: "instance create CONCERN" + assignments, method: "PlatformService.CreateInstance",
+			examples: []string{`{c} id=ID name=Ann --reason "ticket 4711"`}, timeout: long, text: printerFor(printEdit),
+		},
+		{
+			use: "instance update CONCERN KEY" + assignments, method: "PlatformService.UpdateInstance",
+			examples: []string{`{c} ID name=Anne --version 3 --reason "ticket 4711"`}, timeout: long, text: printerFor(printEdit),
+		},
+		{
+			use: "instance delete CONCERN KEY", method: "PlatformService.DeleteInstance",
+			examples: []string{`{c} ID --version 3 --reason "abuse"`}, timeout: long, text: printerFor(printEdit),
+		},
+		{
 			use: "txn list", method: "PlatformService.ListTransactions",
 			examples: []string{
 				"", "--state waiting --older-than 5s", "--state sleeping,awaiting --function Checkout",

@@ -106,6 +106,10 @@ func (o adminCommand) command(app node.Application, comments edgecmd.Comments) *
 	if o.edge && o.mode != "" {
 		cmd.Long += "\nThis asks an edge instead of the brokers; --edge then has the same default as for \"edge\"."
 	}
+	assigns := strings.HasSuffix(o.use, assignments)
+	if assigns {
+		cmd.Long += "\n" + assignmentsHelp
+	}
 	if m.IsStreamingServer() {
 		cmd.Annotations[responseAnnotation] += ", one per line"
 	}
@@ -148,9 +152,18 @@ func (o adminCommand) command(app node.Application, comments edgecmd.Comments) *
 		return admin.Values(request, field)
 	})
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		in, err := fields.Request(args)
+		named := len(args)
+		if assigns {
+			named = min(named, fields.Args())
+		}
+		in, err := fields.Request(args[:named])
 		if err != nil {
 			return err
+		}
+		if named < len(args) {
+			if err := assign(app, in, args[named:]); err != nil {
+				return err
+			}
 		}
 		if o.prepare != nil {
 			if err := o.prepare(app, &f, in); err != nil {

@@ -1,19 +1,15 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
 	"github.com/rocketcycle/rocketcycle/internal/cli/datadir"
 	"github.com/rocketcycle/rocketcycle/internal/control/configset"
@@ -192,44 +188,10 @@ see "db restore" and "log recover".`,
 func connectClient(
 	ctx context.Context, log kafka.Config, router *topology.Router, timeout time.Duration,
 ) (client *txnsubmit.Client, closeClient func(), err error) {
-	session, err := submit.Open(submit.Config{
+	return submit.Connect(ctx, submit.Config{
 		Log: log, ResponseTopic: router.Names().ResponseTopic(), Logger: log.Logger,
-		Client: txnsubmit.Config{Router: router, EdgeID: rand.Uint64(), DefaultTimeout: timeout}, //nolint:gosec // the ID is not a secret
+		Client: txnsubmit.Config{Router: router, DefaultTimeout: timeout},
 	})
-	if err != nil {
-		return nil, nil, err
-	}
-	ctx, cancel := context.WithCancel(ctx)
-	var reader sync.WaitGroup
-	// A failure at the start, such as a missing ACL, is the command's error. After a later one, the session reads on.
-	failed := make(chan error, 1)
-	reader.Go(func() {
-		supervise.Run(ctx, log.Logger, "responses", func(ctx context.Context) error {
-			err := session.Run(ctx)
-			select {
-			case failed <- cmp.Or(err, ctx.Err()):
-			default:
-			}
-			return err
-		})
-	})
-	closeClient = func() {
-		cancel()
-		reader.Wait()
-		session.Close()
-	}
-	select {
-	case <-session.Ready():
-		return session.Client(), closeClient, nil
-	case err = <-failed:
-		err = kafka.Unavailable(err)
-	case <-ctx.Done():
-		err = kafka.Unavailable(context.Cause(ctx))
-	case <-time.After(publishedTimeout):
-		err = txn.Errorf(errcode.Unavailable, "the response topic cannot be read within %v; check \"status\"", publishedTimeout)
-	}
-	closeClient()
-	return nil, nil, err
 }
 
 func newDatabaseRestore(app node.Application) *cobra.Command {

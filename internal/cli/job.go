@@ -19,12 +19,10 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/flows/jobrun"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/ops/admin"
-	"github.com/rocketcycle/rocketcycle/internal/storage/query"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	jobv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/job/v1"
-	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // jobCommand is a command that shows or controls a job. It needs access to the brokers: edges have no API for jobs.
@@ -191,16 +189,11 @@ func (c *jobCommand) runDry(ctx context.Context, l *platformAccess, client *txns
 	if l.cfg.Primary().GetDsn() == "" {
 		return usagef("--dry-run reads the primary database; set its dsn in the platform file, or override it with --set")
 	}
-	target, err := openTarget(c.app, l.cfg.Primary(), l.log.Logger)
+	database, closeDatabase, err := l.primaryDatabase(client)
 	if err != nil {
 		return err
 	}
-	defer target.Close()
-	connect := func() (*txnsubmit.Client, error) { return client, nil }
-	database := &query.Database{
-		Target: target, Client: connect,
-		Published: func() (*rkcyv1.PlatformConfig, <-chan struct{}) { return l.router.Config(), nil },
-	}
+	defer closeDatabase()
 	d := &jobrun.Driver{Job: j, Database: database}
 	return c.withProgress(func(progress func(*jobv1.Job)) (*jobv1.Job, error) {
 		failed := func(f *jobv1.Failure) { c.print(c.cmd.ErrOrStderr(), f, failureText(f)) }

@@ -28,10 +28,10 @@ func Main(app node.Application) int {
 func New(app node.Application) *cobra.Command {
 	root := program.NewRoot(app.Name, app.Name+", an application on Rocketcycle", longHelp(app.Name))
 	root.CompletionOptions.HiddenDefaultCmd = true // longHelp mentions it
-	platform, db, instance := newPlatform(app), newDatabase(app), group("instance", "Inspect, repair and erase instances")
+	platform, db, instance := newPlatform(app), newDatabase(app), group("instance", "Inspect, edit, load, repair and erase instances")
 	log := group("log", "Recover from the loss of the log")
 	db.AddCommand(newBackup(app), newVerify(app))
-	instance.AddCommand(newRepair(app), newErase(app))
+	instance.AddCommand(newLoad(app), newRepair(app), newErase(app))
 	log.AddCommand(newRecover(app))
 	root.AddCommand(newRun(app), platform, db, newTransactions(app), instance, log,
 		group("dead-letters", "List, redrive and discard dead letters"), group("schedule", "Run a schedule"))
@@ -40,7 +40,7 @@ func New(app node.Application) *cobra.Command {
 		root.AddCommand(newConfig(app))
 	}
 	if len(app.Jobs) > 0 {
-		instance.Short = "Inspect, repair and erase instances, and run bulk jobs"
+		instance.Short = "Inspect, edit, load, repair and erase instances, and run bulk jobs"
 		instance.AddCommand(newJob(app))
 		modes["platform pause"] = []mode{newJobMode(app, "pause", "Stop a job until it is resumed")}
 		modes["platform resume"] = append(modes["platform resume"],

@@ -21,6 +21,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/ops/admin"
 	"github.com/rocketcycle/rocketcycle/internal/ops/repartition"
+	"github.com/rocketcycle/rocketcycle/internal/storage/query"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -213,6 +214,19 @@ func (l *platformAccess) withClient(ctx context.Context, do func(*txnsubmit.Clie
 	}
 	defer closeClient()
 	return do(client)
+}
+
+// primaryDatabase opens the primary database, whose address must be configured.
+func (l *platformAccess) primaryDatabase(client *txnsubmit.Client) (_ *query.Database, closeDatabase func(), _ error) {
+	target, err := openTarget(l.app, l.cfg.Primary(), l.log.Logger)
+	if err != nil {
+		return nil, nil, err
+	}
+	return &query.Database{
+		Target:    target,
+		Client:    func() (*txnsubmit.Client, error) { return client, nil },
+		Published: func() (*rkcyv1.PlatformConfig, <-chan struct{}) { return l.router.Config(), nil },
+	}, target.Close, nil
 }
 
 // checkFile implements admin.Config.CheckFile.

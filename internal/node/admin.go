@@ -18,6 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/memberships"
 	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
+	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/ops/admin"
 	"github.com/rocketcycle/rocketcycle/internal/ops/healthcheck"
@@ -28,6 +29,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/storage/preflight"
 	"github.com/rocketcycle/rocketcycle/internal/storage/verify"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -43,6 +45,12 @@ func (a Application) Admin(
 ) admin.Config {
 	c := admin.Config{
 		Log: log, Program: a.Name, Router: router, Types: a.Types(), Read: a.readPlatform, Matches: verify.Matcher(a.Mappings()),
+	}
+	c.Connect = func(ctx context.Context) (txn.Runner, func(), error) {
+		return submit.Connect(ctx, submit.Config{
+			Log: log, ResponseTopic: router.Names().ResponseTopic(), Logger: log.Logger,
+			Client: txnsubmit.Config{Router: router, RecordBytes: router.RecordBytes, Describe: c.Types.Describe},
+		})
 	}
 	primary := platform.Primary()
 	for _, t := range platform.GetStorage().GetTargets() {
@@ -127,6 +135,9 @@ func (a Application) Types() admin.Types {
 		for _, command := range slices.Concat(c.Commands, datamodel.IndexCommands(c)) {
 			m.Payload[command.Name], m.Result[command.Name] = command.NewPayload, command.NewResult
 		}
+		if slices.ContainsFunc(a.Concerns, func(own Concern) bool { return own.Name == c.Name }) {
+			m.KeyOf = c.KeyOf
+		}
 		types.Concerns[c.Name] = m
 	}
 	for _, c := range a.ConfigConcerns {
@@ -205,7 +216,14 @@ func (a *adminAPI) services(all bool) ([]service.Definition, error) {
 }
 
 func (a *adminAPI) clusterService() service.Definition {
-	s := &peers.Service{
+	return service.Definition{
+		Register: func(r grpc.ServiceRegistrar, _ txn.Runner) { adminv1.RegisterClusterServiceServer(r, a.cluster()) },
+		OpenAPI:  adminv1.ClusterOpenAPI,
+	}
+}
+
+func (a *adminAPI) cluster() *peers.Service {
+	return &peers.Service{
 		Peers: a.peers, ID: a.id, Callers: a.callers,
 		CheckStarted: func() error {
 			_, err := a.deferred.Service()
@@ -219,9 +237,5 @@ func (a *adminAPI) clusterService() service.Definition {
 			}
 			return topology.NewNames(v.GetConfig()).ProcessTopic(name), c.GetPartitions(), nil
 		},
-	}
-	return service.Definition{
-		Register: func(r grpc.ServiceRegistrar, _ txn.Runner) { adminv1.RegisterClusterServiceServer(r, s) },
-		OpenAPI:  adminv1.ClusterOpenAPI,
 	}
 }

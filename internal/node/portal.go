@@ -64,6 +64,8 @@ type portalRole struct {
 	api      *adminAPI
 	security Security
 
+	sampler portal.Sampler
+
 	// server is nil until the portal is serving.
 	server atomic.Pointer[server.Server]
 }
@@ -92,7 +94,7 @@ func (p *portalRole) newServer(addr string) (*server.Server, error) {
 	}
 	s, err := server.New(p.security.Apply(p.serverConfig(addr)), append(services, service.Definition{
 		Register: func(r grpc.ServiceRegistrar, _ txn.Runner) {
-			adminv1.RegisterPortalServiceServer(r, portalService{node: p.process})
+			adminv1.RegisterPortalServiceServer(r, portalService{node: p.process, sampler: &p.sampler})
 		},
 		OpenAPI: adminv1.PortalOpenAPI,
 	})...)
@@ -135,6 +137,8 @@ func (p *portalRole) start(ctx context.Context, router *topology.Router, c *comp
 	if err != nil {
 		return fmt.Errorf("portal: %w", err)
 	}
+	c.Go(func() { p.sampler.SampleTraffic(ctx, p.api.cluster()) })
+	c.Go(func() { p.sampler.SampleLags(ctx, p.newAdmin(router).StorageLags) })
 	return nil
 }
 
@@ -166,7 +170,13 @@ func (p *portalRole) serve(ctx context.Context, addr string, c *components) erro
 // portalService implements adminv1.PortalServiceServer.
 type portalService struct {
 	adminv1.UnimplementedPortalServiceServer
-	node *process
+	node    *process
+	sampler *portal.Sampler
+}
+
+// GetSamples implements adminv1.PortalServiceServer.
+func (s portalService) GetSamples(context.Context, *adminv1.GetSamplesRequest) (*adminv1.Samples, error) {
+	return s.sampler.Samples(), nil
 }
 
 // GetPortal implements adminv1.PortalServiceServer.
@@ -177,6 +187,13 @@ func (s portalService) GetPortal(ctx context.Context, _ *adminv1.GetPortalReques
 		Version: n.versions.Version().GetVersion(), StorageTargets: p.GetStorageTargets(),
 		TraceUrl: n.cfg.Portal.TraceURL, User: author(ctx), NowMs: time.Now().UnixMilli(),
 		Functions: slices.Sorted(maps.Keys(n.cfg.Application.FunctionSet())),
+		Forms:     map[string]*adminv1.InstanceForm{},
+	}
+	types := n.cfg.Application.Types()
+	for name := range types.Concerns {
+		if model, err := types.Model(name); err == nil { // the others cannot be edited
+			out.Forms[name] = model.Form()
+		}
 	}
 	if caller, known := auth.PrincipalFrom(ctx); known {
 		out.User, out.Role = caller.ID(), caller.Role.String()

@@ -46,6 +46,20 @@ func TestBrowserOverview(t *testing.T) {
 		return err == nil && seconds >= 2
 	})
 
+	// A page that is opened later shows the earlier traffic and lag too.
+	p.await("the server has sampled the traffic and the lag", `(fetch('/v1/portal/samples').then((r) => r.json()).then((s) => {
+		const answered = (sample) => sample.edges[0]?.codes[0];
+		window.sampled = s.traffic.some((a, i) => a.age_ms > 3000 && answered(a) - answered(s.traffic[i - 1] ?? a) > 0) &&
+			s.lags.some((l) => l.lag_ms.main > 0);
+	}), window.sampled)`)
+	eval[string](p, "window.stale = true; location.reload(); ''")
+	p.await("the charts begin before the page was opened", `!window.stale && ['Requests', 'Database lag'].every((name) => {
+		const minutes = parseInt(document.querySelector('.chart[aria-label="' + name + '"] footer').innerText);
+		const box = document.querySelector('.chart[aria-label="' + name + '"] .line').getBBox();
+		return box.y < 100 && (100 - box.x) / 100 * minutes * 60_000 > performance.now() + 2000;
+	})`)
+	p.inspect("overview-reopened")
+
 	// Edge a answers 10 requests per second and b 30, all within 0.71 to 1 ms. The totals of a new edge are not a rate.
 	got := eval[string](p, `import('/assets/js/traffic.js').then(({rates, quantile}) => {
 		const edge = (edge, time_ms, n) =>

@@ -2,8 +2,10 @@ package inprocess
 
 import (
 	"context"
+	"errors"
 	"flag"
 	"fmt"
+	"io/fs"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -30,6 +32,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/ops/admin"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/audit"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/txntest"
@@ -68,7 +71,8 @@ type site struct {
 	keys map[auth.Role]string
 }
 
-func newSite(t *testing.T, authenticated bool) *site {
+// newSite starts the rpg, with any further Concerns.
+func newSite(t *testing.T, authenticated bool, more ...node.Concern) *site {
 	t.Helper()
 	log := kafkatest.Config(t)
 	w := &site{t: t, keys: map[auth.Role]string{}}
@@ -81,7 +85,8 @@ func newSite(t *testing.T, authenticated bool) *site {
 		Functions: []txn.Function{payWages},
 		Services:  append(rpgedge.Services(), node.Service{Register: func(_ grpc.ServiceRegistrar, r txn.Runner) { w.runner = r }}),
 	}
-	file := newFile(t, log, db.Migrations(), partitioned("player", 2), partitioned("character", 4))
+	app.Concerns = append(app.Concerns, more...)
+	file := newFile(t, log, rpgMigrationsWith(t, more), partitioned("player", 2), partitioned("character", 4))
 	file.Routing = new("log") // the pages show visits
 	file.Storage.TraceCalls = new(true)
 	// The schedule runs only when a test triggers it, and then fails because it names no character.
@@ -117,6 +122,24 @@ func newSite(t *testing.T, authenticated bool) *site {
 		}))
 	w.game = rpgv1.NewRpgServiceClient(conn)
 	return w
+}
+
+// rpgMigrationsWith returns the migrations of the rpg, and one that creates the tables of further Concerns.
+func rpgMigrationsWith(t *testing.T, more []node.Concern) fs.FS {
+	t.Helper()
+	if len(more) == 0 {
+		return db.Migrations()
+	}
+	sql := "-- +goose Up\n"
+	for _, m := range (node.Application{Concerns: more}).Mappings() {
+		sql += pg.Schema(m)
+	}
+	dir := t.TempDir()
+	added := filepath.Join(dir, "00099_more.sql")
+	if err := errors.Join(os.CopyFS(dir, db.Migrations()), os.WriteFile(added, []byte(sql), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	return os.DirFS(dir)
 }
 
 // keyFile creates a key for each role, and returns the path of the key file.

@@ -70,6 +70,9 @@ func NewFields(cmd *cobra.Command, m protoreflect.MethodDescriptor, c Comments, 
 	return f
 }
 
+// Args returns the number of fields that are positional arguments.
+func (f *Fields) Args() int { return len(f.args) }
+
 // flagName returns a field's name on the command line.
 func flagName(fd protoreflect.FieldDescriptor) string {
 	name := strings.TrimSuffix(strings.TrimSuffix(string(fd.Name()), "_ms"), "_id")
@@ -189,6 +192,8 @@ func (v *fieldValue) Type() string {
 		return "bool"
 	case fd.Kind() == protoreflect.StringKind:
 		return "string"
+	case fd.Message() != nil:
+		return "json"
 	}
 	return "int"
 }

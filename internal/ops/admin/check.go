@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/structpb"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -89,6 +90,12 @@ func Check(in proto.Message) error {
 			return invalid("abort", "choose either commit or abort")
 		}
 		return firstError(transactionID("id", cmp.Or(in.GetId(), "none")), requireReason(in))
+	case *adminv1.CreateInstanceRequest:
+		return firstError(requireValues(in.GetValues()), requireReason(in))
+	case *adminv1.UpdateInstanceRequest:
+		return firstError(requireValues(in.GetValues()), requireVersion(in.GetVersion()), requireReason(in))
+	case *adminv1.DeleteInstanceRequest:
+		return firstError(requireVersion(in.GetVersion()), requireReason(in))
 	case *adminv1.SkipRequest:
 		return requireReason(in)
 	case *adminv1.RunScheduleRequest:
@@ -172,6 +179,21 @@ func within(field string, value, limit int64) error {
 func requireFilter(filtered, everything bool) error {
 	if !filtered && !everything {
 		return invalid("all", "specify a filter, or set this option to select everything")
+	}
+	return nil
+}
+
+func requireValues(values *structpb.Struct) error {
+	if len(values.GetFields()) == 0 {
+		return invalid("values", "give at least one field")
+	}
+	return nil
+}
+
+// requireVersion keeps an admin from overwriting a change that they have not seen.
+func requireVersion(version uint64) error {
+	if version == 0 {
+		return invalid("version", "give the version with which the instance was shown")
 	}
 	return nil
 }

@@ -70,6 +70,9 @@ type Config struct {
 	List func(
 		ctx context.Context, in *adminv1.ListInstancesRequest, each func(key string, instance *rkcyv1.Instance),
 	) (*adminv1.ListInstancesResponse, error)
+	// Connect returns a runner for the transactions of one request, and a function that closes it. It is required for
+	// editing instances.
+	Connect func(context.Context) (runner txn.Runner, disconnect func(), err error)
 	// MaxFeed limits the number of offsets that one request reads from a storage partition. It reads fewer if they
 	// hold more than changesPerOffset changes on average. The default is no limit.
 	MaxFeed int64
@@ -97,6 +100,7 @@ type Service struct {
 	*versionAPI
 	*transactionAPI
 	*instanceAPI
+	*editAPI
 	*deadLetterAPI
 	*controlAPI
 	*topicAPI
@@ -122,6 +126,7 @@ func New(cfg Config) *Service {
 	s.versionAPI = &versionAPI{c}
 	s.transactionAPI = &transactionAPI{Config: c, catalog: names, audit: s.AuditLog}
 	s.instanceAPI = &instanceAPI{Config: c, catalog: names, feed: changeFeed{c, names}, transactions: s.transactionAPI}
+	s.editAPI = &editAPI{Config: c, catalog: names, audit: s.AuditLog}
 	s.deadLetterAPI = &deadLetterAPI{Config: c, catalog: names, audit: s.AuditLog}
 	s.controlAPI = &controlAPI{Config: c, catalog: names, audit: s.AuditLog}
 	s.topicAPI = &topicAPI{Config: c, catalog: names, audit: s.AuditLog}

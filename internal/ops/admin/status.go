@@ -2,6 +2,7 @@ package admin
 
 import (
 	"context"
+	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/ops/healthcheck"
@@ -25,6 +26,11 @@ func (s *statusAPI) Problems(ctx context.Context, state *registry.State) ([]*rkc
 		cfg.State = func(context.Context) (*registry.State, error) { return state, nil }
 	}
 	return healthcheck.Problems(ctx, cfg)
+}
+
+// StorageLags returns the lag of each storage target; see healthcheck.StorageLags.
+func (s *statusAPI) StorageLags(ctx context.Context) (map[string]time.Duration, error) {
+	return healthcheck.StorageLags(ctx, s.checkerConfig())
 }
 
 func (s *statusAPI) checkerConfig() healthcheck.Config {

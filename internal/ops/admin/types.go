@@ -31,6 +31,8 @@ import (
 type Messages struct {
 	// Instance returns an empty instance.
 	Instance func() proto.Message
+	// KeyOf returns the key of an instance. It is set only for the application's own Concerns, which admins can edit.
+	KeyOf func(proto.Message) string
 	// Payload and Result map command names to functions that create an empty payload or result. The
 	// maps do not include the built-in commands.
 	Payload, Result map[string]func() proto.Message

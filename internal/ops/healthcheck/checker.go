@@ -72,6 +72,33 @@ func Problems(ctx context.Context, cfg Config) ([]*rkcyv1.Problem, error) {
 	return status.GetProblems(), err
 }
 
+// StorageLags returns the highest StorageStatus.lag_ms of each storage target. It skips the rest of Status, so that a
+// process can call it periodically.
+func StorageLags(ctx context.Context, cfg Config) (map[string]time.Duration, error) {
+	admin, err := kafka.SharedAdmin(cfg.Log)
+	if err != nil {
+		return nil, err
+	}
+	defer admin.Close()
+	col := &collector{facts: &facts{cfg: &cfg}, admin: admin, figures: true}
+	col.topics, err = admin.Topics(ctx)
+	if err != nil {
+		return nil, kafka.Unavailable(err)
+	}
+	if err := col.measure(ctx, col.readDatabases(ctx)); err != nil {
+		return nil, err
+	}
+	lags := map[string]time.Duration{}
+	for _, target := range cfg.Router.Config().GetStorageTargets() {
+		lags[target] = 0
+		group := cfg.Router.Names().TargetGroup(target)
+		for tp := range col.positions.committed[group] {
+			lags[target] = max(lags[target], col.age(group, tp))
+		}
+	}
+	return lags, nil
+}
+
 func check(ctx context.Context, col *collector) (*adminv1.PlatformStatus, error) {
 	if err := col.collect(ctx); err != nil {
 		return nil, err

@@ -142,6 +142,14 @@ func (f *facts) lag(group string, tp logrecord.TopicPartition) (n int64, exact b
 	return f.positions.backlog[group][tp], true
 }
 
+// age returns the age of the first change that a group has yet to apply, or 0 if there is none.
+func (f *facts) age(group string, tp logrecord.TopicPartition) time.Duration {
+	if n, _ := f.lag(group, tp); n <= 0 { // any unprocessed records are only the copies of a repartitioning
+		return 0
+	}
+	return f.positions.ages[group][tp]
+}
+
 func (f *facts) position(group string, tp logrecord.TopicPartition) int64 {
 	return max(f.positions.committed[group][tp], f.positions.low[tp], 0)
 }

@@ -211,9 +211,7 @@ func (j *judge) storage(s *adminv1.PlatformStatus, c *rkcyv1.ConcernConfig, targ
 			lag, exact := j.lag(group, tp)
 			out.Lag += lag
 			out.Exact = out.GetExact() && exact
-			if lag > 0 { // otherwise the unprocessed records are only the copies of a repartitioning
-				out.LagMs = max(out.GetLagMs(), quantity.CeilMs(j.positions.ages[group][tp]))
-			}
+			out.LagMs = max(out.GetLagMs(), quantity.CeilMs(j.age(group, tp)))
 		}
 	}
 }

@@ -7,5 +7,5 @@
 // PortalService. They have no more access than any other client, because
 // the wrapped server makes all authorization decisions.
 //
-// The package does not depend on the rest of the platform.
+// A Sampler keeps the recent past for their charts. The package knows the rest of the platform only by its API.
 package portal

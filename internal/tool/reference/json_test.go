@@ -42,6 +42,7 @@ func jsonCommands() map[string]printed {
 		"db backup":            {once, "cli.backupResult"},
 		"db restore":           {once, "cli.backupResult"},
 		"db verify":            {once, "cli.verifyResult"},
+		"instance load":        {once, "cli.loadResult"},
 		"instance repair":      {once, "cli.repairResult"},
 		"instance erase":       {once, "cli.eraseResult"},
 	}

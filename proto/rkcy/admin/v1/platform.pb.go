@@ -5476,6 +5476,305 @@ func (x *DatabaseRow) GetError() string {
 	return ""
 }
 
+type CreateInstanceRequest struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Concern string                 `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
+	// The fields as a JSON object, including the key. A composite key can be given by the names of its parts.
+	Values *structpb.Struct `protobuf:"bytes,2,opt,name=values,proto3" json:"values,omitempty"`
+	// Reason to record in the audit log.
+	Reason        string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CreateInstanceRequest) Reset() {
+	*x = CreateInstanceRequest{}
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[65]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CreateInstanceRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CreateInstanceRequest) ProtoMessage() {}
+
+func (x *CreateInstanceRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[65]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CreateInstanceRequest.ProtoReflect.Descriptor instead.
+func (*CreateInstanceRequest) Descriptor() ([]byte, []int) {
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{65}
+}
+
+func (x *CreateInstanceRequest) GetConcern() string {
+	if x != nil {
+		return x.Concern
+	}
+	return ""
+}
+
+func (x *CreateInstanceRequest) GetValues() *structpb.Struct {
+	if x != nil {
+		return x.Values
+	}
+	return nil
+}
+
+func (x *CreateInstanceRequest) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+type UpdateInstanceRequest struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Concern string                 `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
+	Key     string                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	// The version that was shown; the update is refused if the instance has another one.
+	Version uint64 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
+	// The changes as a JSON merge patch: objects are merged, lists are replaced, and null clears a field.
+	Values *structpb.Struct `protobuf:"bytes,4,opt,name=values,proto3" json:"values,omitempty"`
+	// Allow the update to replace or remove the values of sensitive fields.
+	OverwriteSensitive bool `protobuf:"varint,5,opt,name=overwrite_sensitive,json=overwriteSensitive,proto3" json:"overwrite_sensitive,omitempty"`
+	// Reason to record in the audit log.
+	Reason        string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UpdateInstanceRequest) Reset() {
+	*x = UpdateInstanceRequest{}
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[66]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpdateInstanceRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpdateInstanceRequest) ProtoMessage() {}
+
+func (x *UpdateInstanceRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[66]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpdateInstanceRequest.ProtoReflect.Descriptor instead.
+func (*UpdateInstanceRequest) Descriptor() ([]byte, []int) {
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{66}
+}
+
+func (x *UpdateInstanceRequest) GetConcern() string {
+	if x != nil {
+		return x.Concern
+	}
+	return ""
+}
+
+func (x *UpdateInstanceRequest) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *UpdateInstanceRequest) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *UpdateInstanceRequest) GetValues() *structpb.Struct {
+	if x != nil {
+		return x.Values
+	}
+	return nil
+}
+
+func (x *UpdateInstanceRequest) GetOverwriteSensitive() bool {
+	if x != nil {
+		return x.OverwriteSensitive
+	}
+	return false
+}
+
+func (x *UpdateInstanceRequest) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+type DeleteInstanceRequest struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Concern string                 `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
+	Key     string                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	// The version that was shown; the deletion is refused if the instance has another one.
+	Version uint64 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
+	// Reason to record in the audit log.
+	Reason        string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteInstanceRequest) Reset() {
+	*x = DeleteInstanceRequest{}
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[67]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteInstanceRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteInstanceRequest) ProtoMessage() {}
+
+func (x *DeleteInstanceRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[67]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteInstanceRequest.ProtoReflect.Descriptor instead.
+func (*DeleteInstanceRequest) Descriptor() ([]byte, []int) {
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{67}
+}
+
+func (x *DeleteInstanceRequest) GetConcern() string {
+	if x != nil {
+		return x.Concern
+	}
+	return ""
+}
+
+func (x *DeleteInstanceRequest) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *DeleteInstanceRequest) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *DeleteInstanceRequest) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+// EditedInstance is the result of creating, updating or deleting an instance.
+type EditedInstance struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Concern string                 `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
+	Key     string                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	// The new version; 0 after a deletion.
+	Version uint64 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
+	TxnId   string `protobuf:"bytes,4,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
+	// ID of the entry in the audit log.
+	AuditId       string `protobuf:"bytes,5,opt,name=audit_id,json=auditId,proto3" json:"audit_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EditedInstance) Reset() {
+	*x = EditedInstance{}
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[68]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EditedInstance) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EditedInstance) ProtoMessage() {}
+
+func (x *EditedInstance) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[68]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EditedInstance.ProtoReflect.Descriptor instead.
+func (*EditedInstance) Descriptor() ([]byte, []int) {
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{68}
+}
+
+func (x *EditedInstance) GetConcern() string {
+	if x != nil {
+		return x.Concern
+	}
+	return ""
+}
+
+func (x *EditedInstance) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *EditedInstance) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *EditedInstance) GetTxnId() string {
+	if x != nil {
+		return x.TxnId
+	}
+	return ""
+}
+
+func (x *EditedInstance) GetAuditId() string {
+	if x != nil {
+		return x.AuditId
+	}
+	return ""
+}
+
 type InstanceHistoryRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Concern string                 `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
@@ -5489,7 +5788,7 @@ type InstanceHistoryRequest struct {
 
 func (x *InstanceHistoryRequest) Reset() {
 	*x = InstanceHistoryRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[65]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5501,7 +5800,7 @@ func (x *InstanceHistoryRequest) String() string {
 func (*InstanceHistoryRequest) ProtoMessage() {}
 
 func (x *InstanceHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[65]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5514,7 +5813,7 @@ func (x *InstanceHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceHistoryRequest.ProtoReflect.Descriptor instead.
 func (*InstanceHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{65}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *InstanceHistoryRequest) GetConcern() string {
@@ -5557,7 +5856,7 @@ type InstanceHistoryResponse struct {
 
 func (x *InstanceHistoryResponse) Reset() {
 	*x = InstanceHistoryResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[66]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5569,7 +5868,7 @@ func (x *InstanceHistoryResponse) String() string {
 func (*InstanceHistoryResponse) ProtoMessage() {}
 
 func (x *InstanceHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[66]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5582,7 +5881,7 @@ func (x *InstanceHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceHistoryResponse.ProtoReflect.Descriptor instead.
 func (*InstanceHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{66}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *InstanceHistoryResponse) GetChanges() []*InstanceChange {
@@ -5625,7 +5924,7 @@ type InstanceChange struct {
 
 func (x *InstanceChange) Reset() {
 	*x = InstanceChange{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[67]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5637,7 +5936,7 @@ func (x *InstanceChange) String() string {
 func (*InstanceChange) ProtoMessage() {}
 
 func (x *InstanceChange) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[67]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5650,7 +5949,7 @@ func (x *InstanceChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceChange.ProtoReflect.Descriptor instead.
 func (*InstanceChange) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{67}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *InstanceChange) GetOffset() int64 {
@@ -5733,7 +6032,7 @@ type WatchRecordsRequest struct {
 
 func (x *WatchRecordsRequest) Reset() {
 	*x = WatchRecordsRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[68]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5745,7 +6044,7 @@ func (x *WatchRecordsRequest) String() string {
 func (*WatchRecordsRequest) ProtoMessage() {}
 
 func (x *WatchRecordsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[68]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5758,7 +6057,7 @@ func (x *WatchRecordsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRecordsRequest.ProtoReflect.Descriptor instead.
 func (*WatchRecordsRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{68}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *WatchRecordsRequest) GetConcern() string {
@@ -5837,7 +6136,7 @@ type WatchedRecord struct {
 
 func (x *WatchedRecord) Reset() {
 	*x = WatchedRecord{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[69]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5849,7 +6148,7 @@ func (x *WatchedRecord) String() string {
 func (*WatchedRecord) ProtoMessage() {}
 
 func (x *WatchedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[69]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5862,7 +6161,7 @@ func (x *WatchedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchedRecord.ProtoReflect.Descriptor instead.
 func (*WatchedRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{69}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *WatchedRecord) GetTimeMs() int64 {
@@ -6415,7 +6714,29 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\x03row\x18\x02 \x01(\v2\x16.google.protobuf.ValueR\x03row\x12\x18\n" +
 	"\aversion\x18\x03 \x01(\x04R\aversion\x12\x18\n" +
 	"\adiffers\x18\x04 \x03(\tR\adiffers\x12\x14\n" +
-	"\x05error\x18\x05 \x01(\tR\x05error\"\x80\x01\n" +
+	"\x05error\x18\x05 \x01(\tR\x05error\"\x7f\n" +
+	"\x15CreateInstanceRequest\x12\x18\n" +
+	"\aconcern\x18\x01 \x01(\tR\aconcern\x124\n" +
+	"\x06values\x18\x02 \x01(\v2\x17.google.protobuf.StructB\x03\x80\x01\x01R\x06values\x12\x16\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\"\xdc\x01\n" +
+	"\x15UpdateInstanceRequest\x12\x18\n" +
+	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key\x12\x18\n" +
+	"\aversion\x18\x03 \x01(\x04R\aversion\x124\n" +
+	"\x06values\x18\x04 \x01(\v2\x17.google.protobuf.StructB\x03\x80\x01\x01R\x06values\x12/\n" +
+	"\x13overwrite_sensitive\x18\x05 \x01(\bR\x12overwriteSensitive\x12\x16\n" +
+	"\x06reason\x18\x06 \x01(\tR\x06reason\"u\n" +
+	"\x15DeleteInstanceRequest\x12\x18\n" +
+	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key\x12\x18\n" +
+	"\aversion\x18\x03 \x01(\x04R\aversion\x12\x16\n" +
+	"\x06reason\x18\x04 \x01(\tR\x06reason\"\x88\x01\n" +
+	"\x0eEditedInstance\x12\x18\n" +
+	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\tR\x03key\x12\x18\n" +
+	"\aversion\x18\x03 \x01(\x04R\aversion\x12\x15\n" +
+	"\x06txn_id\x18\x04 \x01(\tR\x05txnId\x12\x19\n" +
+	"\baudit_id\x18\x05 \x01(\tR\aauditId\"\x80\x01\n" +
 	"\x16InstanceHistoryRequest\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x1b\n" +
@@ -6460,7 +6781,7 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\x03key\x18\t \x01(\tR\x03key\x12\x12\n" +
 	"\x04text\x18\n" +
 	" \x01(\tR\x04text\x12.\n" +
-	"\x06record\x18\v \x01(\v2\x16.google.protobuf.ValueR\x06record2\x81\x19\n" +
+	"\x06record\x18\v \x01(\v2\x16.google.protobuf.ValueR\x06record2\x99\x1c\n" +
 	"\x0fPlatformService\x12`\n" +
 	"\vGetPlatform\x12!.rkcy.admin.v1.GetPlatformRequest\x1a\x18.rkcy.v1.PlatformVersion\"\x14\x82\xd3\xe4\x93\x02\x0e\x12\f/v1/platform\x12v\n" +
 	"\fListVersions\x12\".rkcy.admin.v1.ListVersionsRequest\x1a#.rkcy.admin.v1.ListVersionsResponse\"\x1d\x82\xd3\xe4\x93\x02\x17\x12\x15/v1/platform/versions\x12\x83\x01\n" +
@@ -6485,7 +6806,10 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\tListAudit\x12\x1f.rkcy.admin.v1.ListAuditRequest\x1a .rkcy.admin.v1.ListAuditResponse\"\x1a\x82\xd3\xe4\x93\x02\x14\x12\x12/v1/platform/audit\x12\x84\x01\n" +
 	"\rListInstances\x12#.rkcy.admin.v1.ListInstancesRequest\x1a$.rkcy.admin.v1.ListInstancesResponse\"(\x82\xd3\xe4\x93\x02\"\x12 /v1/platform/instances/{concern}\x12\x7f\n" +
 	"\fShowInstance\x12\".rkcy.admin.v1.ShowInstanceRequest\x1a\x1b.rkcy.admin.v1.InstanceView\".\x82\xd3\xe4\x93\x02(\x12&/v1/platform/instances/{concern}/{key}\x12\x98\x01\n" +
-	"\x0fInstanceHistory\x12%.rkcy.admin.v1.InstanceHistoryRequest\x1a&.rkcy.admin.v1.InstanceHistoryResponse\"6\x82\xd3\xe4\x93\x020\x12./v1/platform/instances/{concern}/{key}/history\x12|\n" +
+	"\x0fInstanceHistory\x12%.rkcy.admin.v1.InstanceHistoryRequest\x1a&.rkcy.admin.v1.InstanceHistoryResponse\"6\x82\xd3\xe4\x93\x020\x12./v1/platform/instances/{concern}/{key}/history\x12\x85\x01\n" +
+	"\x0eCreateInstance\x12$.rkcy.admin.v1.CreateInstanceRequest\x1a\x1d.rkcy.admin.v1.EditedInstance\".\xf2\x86\x19\x02\x18\x04\x82\xd3\xe4\x93\x02\":\x01*\"\x1d/v1/platform/instances:create\x12\x85\x01\n" +
+	"\x0eUpdateInstance\x12$.rkcy.admin.v1.UpdateInstanceRequest\x1a\x1d.rkcy.admin.v1.EditedInstance\".\xf2\x86\x19\x02\x18\x04\x82\xd3\xe4\x93\x02\":\x01*\"\x1d/v1/platform/instances:update\x12\x85\x01\n" +
+	"\x0eDeleteInstance\x12$.rkcy.admin.v1.DeleteInstanceRequest\x1a\x1d.rkcy.admin.v1.EditedInstance\".\xf2\x86\x19\x02\x18\x04\x82\xd3\xe4\x93\x02\":\x01*\"\x1d/v1/platform/instances:delete\x12|\n" +
 	"\fWatchRecords\x12\".rkcy.admin.v1.WatchRecordsRequest\x1a\x1c.rkcy.admin.v1.WatchedRecord\"(\xf2\x86\x19\x02\x10\x01\x82\xd3\xe4\x93\x02\x1c\x12\x1a/v1/platform/records:watch0\x01B@Z>github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1;adminv1b\x06proto3"
 
 var (
@@ -6500,7 +6824,7 @@ func file_rkcy_admin_v1_platform_proto_rawDescGZIP() []byte {
 	return file_rkcy_admin_v1_platform_proto_rawDescData
 }
 
-var file_rkcy_admin_v1_platform_proto_msgTypes = make([]protoimpl.MessageInfo, 73)
+var file_rkcy_admin_v1_platform_proto_msgTypes = make([]protoimpl.MessageInfo, 77)
 var file_rkcy_admin_v1_platform_proto_goTypes = []any{
 	(*GetPlatformRequest)(nil),         // 0: rkcy.admin.v1.GetPlatformRequest
 	(*ListVersionsRequest)(nil),        // 1: rkcy.admin.v1.ListVersionsRequest
@@ -6567,74 +6891,79 @@ var file_rkcy_admin_v1_platform_proto_goTypes = []any{
 	(*ShowInstanceRequest)(nil),        // 62: rkcy.admin.v1.ShowInstanceRequest
 	(*InstanceView)(nil),               // 63: rkcy.admin.v1.InstanceView
 	(*DatabaseRow)(nil),                // 64: rkcy.admin.v1.DatabaseRow
-	(*InstanceHistoryRequest)(nil),     // 65: rkcy.admin.v1.InstanceHistoryRequest
-	(*InstanceHistoryResponse)(nil),    // 66: rkcy.admin.v1.InstanceHistoryResponse
-	(*InstanceChange)(nil),             // 67: rkcy.admin.v1.InstanceChange
-	(*WatchRecordsRequest)(nil),        // 68: rkcy.admin.v1.WatchRecordsRequest
-	(*WatchedRecord)(nil),              // 69: rkcy.admin.v1.WatchedRecord
-	nil,                                // 70: rkcy.admin.v1.PlatformAction.SettingsEntry
-	nil,                                // 71: rkcy.admin.v1.PlatformStatus.WaitingEntry
-	nil,                                // 72: rkcy.admin.v1.WorkerLoad.WaitingEntry
-	(*v1.PlatformVersion)(nil),         // 73: rkcy.v1.PlatformVersion
-	(*WaitingTransaction)(nil),         // 74: rkcy.admin.v1.WaitingTransaction
-	(*v1.Problem)(nil),                 // 75: rkcy.v1.Problem
-	(*v1.Error)(nil),                   // 76: rkcy.v1.Error
-	(*structpb.Value)(nil),             // 77: google.protobuf.Value
-	(TransactionStatus_State)(0),       // 78: rkcy.admin.v1.TransactionStatus.State
-	(*v1.ScheduleRun)(nil),             // 79: rkcy.v1.ScheduleRun
+	(*CreateInstanceRequest)(nil),      // 65: rkcy.admin.v1.CreateInstanceRequest
+	(*UpdateInstanceRequest)(nil),      // 66: rkcy.admin.v1.UpdateInstanceRequest
+	(*DeleteInstanceRequest)(nil),      // 67: rkcy.admin.v1.DeleteInstanceRequest
+	(*EditedInstance)(nil),             // 68: rkcy.admin.v1.EditedInstance
+	(*InstanceHistoryRequest)(nil),     // 69: rkcy.admin.v1.InstanceHistoryRequest
+	(*InstanceHistoryResponse)(nil),    // 70: rkcy.admin.v1.InstanceHistoryResponse
+	(*InstanceChange)(nil),             // 71: rkcy.admin.v1.InstanceChange
+	(*WatchRecordsRequest)(nil),        // 72: rkcy.admin.v1.WatchRecordsRequest
+	(*WatchedRecord)(nil),              // 73: rkcy.admin.v1.WatchedRecord
+	nil,                                // 74: rkcy.admin.v1.PlatformAction.SettingsEntry
+	nil,                                // 75: rkcy.admin.v1.PlatformStatus.WaitingEntry
+	nil,                                // 76: rkcy.admin.v1.WorkerLoad.WaitingEntry
+	(*v1.PlatformVersion)(nil),         // 77: rkcy.v1.PlatformVersion
+	(*WaitingTransaction)(nil),         // 78: rkcy.admin.v1.WaitingTransaction
+	(*v1.Problem)(nil),                 // 79: rkcy.v1.Problem
+	(*v1.Error)(nil),                   // 80: rkcy.v1.Error
+	(*structpb.Value)(nil),             // 81: google.protobuf.Value
+	(TransactionStatus_State)(0),       // 82: rkcy.admin.v1.TransactionStatus.State
+	(*v1.ScheduleRun)(nil),             // 83: rkcy.v1.ScheduleRun
+	(*structpb.Struct)(nil),            // 84: google.protobuf.Struct
 }
 var file_rkcy_admin_v1_platform_proto_depIdxs = []int32{
 	3,  // 0: rkcy.admin.v1.ListVersionsResponse.versions:type_name -> rkcy.admin.v1.VersionEntry
-	73, // 1: rkcy.admin.v1.VersionEntry.version:type_name -> rkcy.v1.PlatformVersion
+	77, // 1: rkcy.admin.v1.VersionEntry.version:type_name -> rkcy.v1.PlatformVersion
 	7,  // 2: rkcy.admin.v1.UpdatePlatformResponse.actions:type_name -> rkcy.admin.v1.PlatformAction
 	19, // 3: rkcy.admin.v1.UpdatePlatformResponse.acknowledged:type_name -> rkcy.admin.v1.Member
 	19, // 4: rkcy.admin.v1.UpdatePlatformResponse.missing:type_name -> rkcy.admin.v1.Member
 	19, // 5: rkcy.admin.v1.UpdatePlatformResponse.fenced:type_name -> rkcy.admin.v1.Member
 	8,  // 6: rkcy.admin.v1.UpdatePlatformResponse.repartition:type_name -> rkcy.admin.v1.Repartition
 	6,  // 7: rkcy.admin.v1.UpdatePlatformResponse.check:type_name -> rkcy.admin.v1.ReleaseCheck
-	70, // 8: rkcy.admin.v1.PlatformAction.settings:type_name -> rkcy.admin.v1.PlatformAction.SettingsEntry
+	74, // 8: rkcy.admin.v1.PlatformAction.settings:type_name -> rkcy.admin.v1.PlatformAction.SettingsEntry
 	13, // 9: rkcy.admin.v1.PlatformStatus.workers:type_name -> rkcy.admin.v1.Worker
 	16, // 10: rkcy.admin.v1.PlatformStatus.concerns:type_name -> rkcy.admin.v1.ConcernStatus
 	18, // 11: rkcy.admin.v1.PlatformStatus.storage:type_name -> rkcy.admin.v1.StorageStatus
 	19, // 12: rkcy.admin.v1.PlatformStatus.members:type_name -> rkcy.admin.v1.Member
 	50, // 13: rkcy.admin.v1.PlatformStatus.pauses:type_name -> rkcy.admin.v1.PauseState
-	74, // 14: rkcy.admin.v1.PlatformStatus.oldest_open:type_name -> rkcy.admin.v1.WaitingTransaction
-	75, // 15: rkcy.admin.v1.PlatformStatus.problems:type_name -> rkcy.v1.Problem
-	71, // 16: rkcy.admin.v1.PlatformStatus.waiting:type_name -> rkcy.admin.v1.PlatformStatus.WaitingEntry
+	78, // 14: rkcy.admin.v1.PlatformStatus.oldest_open:type_name -> rkcy.admin.v1.WaitingTransaction
+	79, // 15: rkcy.admin.v1.PlatformStatus.problems:type_name -> rkcy.v1.Problem
+	75, // 16: rkcy.admin.v1.PlatformStatus.waiting:type_name -> rkcy.admin.v1.PlatformStatus.WaitingEntry
 	12, // 17: rkcy.admin.v1.PlatformStatus.databases:type_name -> rkcy.admin.v1.DatabaseStatus
 	11, // 18: rkcy.admin.v1.PlatformStatus.sources:type_name -> rkcy.admin.v1.SourceStatus
 	14, // 19: rkcy.admin.v1.Worker.loads:type_name -> rkcy.admin.v1.WorkerLoad
 	15, // 20: rkcy.admin.v1.WorkerLoad.hottest:type_name -> rkcy.admin.v1.HotInstance
-	72, // 21: rkcy.admin.v1.WorkerLoad.waiting:type_name -> rkcy.admin.v1.WorkerLoad.WaitingEntry
-	74, // 22: rkcy.admin.v1.WorkerLoad.oldest_open:type_name -> rkcy.admin.v1.WaitingTransaction
+	76, // 21: rkcy.admin.v1.WorkerLoad.waiting:type_name -> rkcy.admin.v1.WorkerLoad.WaitingEntry
+	78, // 22: rkcy.admin.v1.WorkerLoad.oldest_open:type_name -> rkcy.admin.v1.WaitingTransaction
 	17, // 23: rkcy.admin.v1.ConcernStatus.partitions:type_name -> rkcy.admin.v1.PartitionStatus
-	74, // 24: rkcy.admin.v1.ResolveTransactionResponse.at:type_name -> rkcy.admin.v1.WaitingTransaction
-	74, // 25: rkcy.admin.v1.ListTransactionsResponse.transactions:type_name -> rkcy.admin.v1.WaitingTransaction
+	78, // 24: rkcy.admin.v1.ResolveTransactionResponse.at:type_name -> rkcy.admin.v1.WaitingTransaction
+	78, // 25: rkcy.admin.v1.ListTransactionsResponse.transactions:type_name -> rkcy.admin.v1.WaitingTransaction
 	27, // 26: rkcy.admin.v1.SearchTransactionsResponse.transactions:type_name -> rkcy.admin.v1.Activity
 	26, // 27: rkcy.admin.v1.SearchTransactionsResponse.instances:type_name -> rkcy.admin.v1.InstanceName
 	28, // 28: rkcy.admin.v1.Activity.steps:type_name -> rkcy.admin.v1.ActivityStep
-	76, // 29: rkcy.admin.v1.Activity.error:type_name -> rkcy.v1.Error
-	76, // 30: rkcy.admin.v1.TransactionTrace.error:type_name -> rkcy.v1.Error
+	80, // 29: rkcy.admin.v1.Activity.error:type_name -> rkcy.v1.Error
+	80, // 30: rkcy.admin.v1.TransactionTrace.error:type_name -> rkcy.v1.Error
 	32, // 31: rkcy.admin.v1.TransactionTrace.steps:type_name -> rkcy.admin.v1.TracedStep
-	69, // 32: rkcy.admin.v1.TransactionTrace.records:type_name -> rkcy.admin.v1.WatchedRecord
-	77, // 33: rkcy.admin.v1.TransactionTrace.payload:type_name -> google.protobuf.Value
-	77, // 34: rkcy.admin.v1.TransactionTrace.response:type_name -> google.protobuf.Value
-	76, // 35: rkcy.admin.v1.TracedStep.error:type_name -> rkcy.v1.Error
-	77, // 36: rkcy.admin.v1.TracedStep.payload:type_name -> google.protobuf.Value
-	77, // 37: rkcy.admin.v1.TracedStep.result:type_name -> google.protobuf.Value
-	77, // 38: rkcy.admin.v1.TracedStep.before:type_name -> google.protobuf.Value
-	77, // 39: rkcy.admin.v1.TracedStep.after:type_name -> google.protobuf.Value
+	73, // 32: rkcy.admin.v1.TransactionTrace.records:type_name -> rkcy.admin.v1.WatchedRecord
+	81, // 33: rkcy.admin.v1.TransactionTrace.payload:type_name -> google.protobuf.Value
+	81, // 34: rkcy.admin.v1.TransactionTrace.response:type_name -> google.protobuf.Value
+	80, // 35: rkcy.admin.v1.TracedStep.error:type_name -> rkcy.v1.Error
+	81, // 36: rkcy.admin.v1.TracedStep.payload:type_name -> google.protobuf.Value
+	81, // 37: rkcy.admin.v1.TracedStep.result:type_name -> google.protobuf.Value
+	81, // 38: rkcy.admin.v1.TracedStep.before:type_name -> google.protobuf.Value
+	81, // 39: rkcy.admin.v1.TracedStep.after:type_name -> google.protobuf.Value
 	32, // 40: rkcy.admin.v1.TracedStep.calls:type_name -> rkcy.admin.v1.TracedStep
 	22, // 41: rkcy.admin.v1.BulkRequest.filter:type_name -> rkcy.admin.v1.ListTransactionsRequest
 	35, // 42: rkcy.admin.v1.BulkResponse.items:type_name -> rkcy.admin.v1.BulkItem
-	78, // 43: rkcy.admin.v1.BulkItem.state:type_name -> rkcy.admin.v1.TransactionStatus.State
-	76, // 44: rkcy.admin.v1.BulkItem.error:type_name -> rkcy.v1.Error
+	82, // 43: rkcy.admin.v1.BulkItem.state:type_name -> rkcy.admin.v1.TransactionStatus.State
+	80, // 44: rkcy.admin.v1.BulkItem.error:type_name -> rkcy.v1.Error
 	38, // 45: rkcy.admin.v1.ListDeadLettersResponse.dead_letters:type_name -> rkcy.admin.v1.DeadLetter
-	77, // 46: rkcy.admin.v1.DeadLetter.record:type_name -> google.protobuf.Value
+	81, // 46: rkcy.admin.v1.DeadLetter.record:type_name -> google.protobuf.Value
 	42, // 47: rkcy.admin.v1.RedriveResponse.items:type_name -> rkcy.admin.v1.RedriveItem
-	78, // 48: rkcy.admin.v1.RedriveItem.state:type_name -> rkcy.admin.v1.TransactionStatus.State
+	82, // 48: rkcy.admin.v1.RedriveItem.state:type_name -> rkcy.admin.v1.TransactionStatus.State
 	46, // 49: rkcy.admin.v1.ListSchedulesResponse.schedules:type_name -> rkcy.admin.v1.ScheduleStatus
-	79, // 50: rkcy.admin.v1.ScheduleStatus.runs:type_name -> rkcy.v1.ScheduleRun
+	83, // 50: rkcy.admin.v1.ScheduleStatus.runs:type_name -> rkcy.v1.ScheduleRun
 	47, // 51: rkcy.admin.v1.PauseRequest.scope:type_name -> rkcy.admin.v1.Scope
 	50, // 52: rkcy.admin.v1.PauseResponse.pauses:type_name -> rkcy.admin.v1.PauseState
 	47, // 53: rkcy.admin.v1.PauseState.scope:type_name -> rkcy.admin.v1.Scope
@@ -6643,70 +6972,78 @@ var file_rkcy_admin_v1_platform_proto_depIdxs = []int32{
 	61, // 56: rkcy.admin.v1.ListInstancesResponse.instances:type_name -> rkcy.admin.v1.ListedInstance
 	59, // 57: rkcy.admin.v1.ListInstancesResponse.table:type_name -> rkcy.admin.v1.InstanceTable
 	60, // 58: rkcy.admin.v1.InstanceTable.fields:type_name -> rkcy.admin.v1.InstanceField
-	77, // 59: rkcy.admin.v1.ListedInstance.instance:type_name -> google.protobuf.Value
-	77, // 60: rkcy.admin.v1.InstanceView.committed:type_name -> google.protobuf.Value
-	74, // 61: rkcy.admin.v1.InstanceView.holders:type_name -> rkcy.admin.v1.WaitingTransaction
-	74, // 62: rkcy.admin.v1.InstanceView.queue:type_name -> rkcy.admin.v1.WaitingTransaction
+	81, // 59: rkcy.admin.v1.ListedInstance.instance:type_name -> google.protobuf.Value
+	81, // 60: rkcy.admin.v1.InstanceView.committed:type_name -> google.protobuf.Value
+	78, // 61: rkcy.admin.v1.InstanceView.holders:type_name -> rkcy.admin.v1.WaitingTransaction
+	78, // 62: rkcy.admin.v1.InstanceView.queue:type_name -> rkcy.admin.v1.WaitingTransaction
 	64, // 63: rkcy.admin.v1.InstanceView.databases:type_name -> rkcy.admin.v1.DatabaseRow
-	77, // 64: rkcy.admin.v1.DatabaseRow.row:type_name -> google.protobuf.Value
-	67, // 65: rkcy.admin.v1.InstanceHistoryResponse.changes:type_name -> rkcy.admin.v1.InstanceChange
-	77, // 66: rkcy.admin.v1.InstanceChange.instance:type_name -> google.protobuf.Value
-	77, // 67: rkcy.admin.v1.WatchedRecord.record:type_name -> google.protobuf.Value
-	0,  // 68: rkcy.admin.v1.PlatformService.GetPlatform:input_type -> rkcy.admin.v1.GetPlatformRequest
-	1,  // 69: rkcy.admin.v1.PlatformService.ListVersions:input_type -> rkcy.admin.v1.ListVersionsRequest
-	4,  // 70: rkcy.admin.v1.PlatformService.UpdatePlatform:input_type -> rkcy.admin.v1.UpdatePlatformRequest
-	9,  // 71: rkcy.admin.v1.PlatformService.GetStatus:input_type -> rkcy.admin.v1.GetStatusRequest
-	22, // 72: rkcy.admin.v1.PlatformService.ListTransactions:input_type -> rkcy.admin.v1.ListTransactionsRequest
-	24, // 73: rkcy.admin.v1.PlatformService.SearchTransactions:input_type -> rkcy.admin.v1.SearchTransactionsRequest
-	29, // 74: rkcy.admin.v1.PlatformService.FollowTransactions:input_type -> rkcy.admin.v1.FollowTransactionsRequest
-	30, // 75: rkcy.admin.v1.PlatformService.TraceTransaction:input_type -> rkcy.admin.v1.TraceTransactionRequest
-	33, // 76: rkcy.admin.v1.PlatformService.CancelTransactions:input_type -> rkcy.admin.v1.BulkRequest
-	33, // 77: rkcy.admin.v1.PlatformService.RetryTransactions:input_type -> rkcy.admin.v1.BulkRequest
-	20, // 78: rkcy.admin.v1.PlatformService.ResolveTransaction:input_type -> rkcy.admin.v1.ResolveTransactionRequest
-	36, // 79: rkcy.admin.v1.PlatformService.ListDeadLetters:input_type -> rkcy.admin.v1.ListDeadLettersRequest
-	39, // 80: rkcy.admin.v1.PlatformService.GetDeadLetter:input_type -> rkcy.admin.v1.GetDeadLetterRequest
-	40, // 81: rkcy.admin.v1.PlatformService.Redrive:input_type -> rkcy.admin.v1.RedriveRequest
-	40, // 82: rkcy.admin.v1.PlatformService.Discard:input_type -> rkcy.admin.v1.RedriveRequest
-	43, // 83: rkcy.admin.v1.PlatformService.ListSchedules:input_type -> rkcy.admin.v1.ListSchedulesRequest
-	45, // 84: rkcy.admin.v1.PlatformService.RunSchedule:input_type -> rkcy.admin.v1.RunScheduleRequest
-	48, // 85: rkcy.admin.v1.PlatformService.Pause:input_type -> rkcy.admin.v1.PauseRequest
-	48, // 86: rkcy.admin.v1.PlatformService.Resume:input_type -> rkcy.admin.v1.PauseRequest
-	51, // 87: rkcy.admin.v1.PlatformService.Skip:input_type -> rkcy.admin.v1.SkipRequest
-	54, // 88: rkcy.admin.v1.PlatformService.ListAudit:input_type -> rkcy.admin.v1.ListAuditRequest
-	57, // 89: rkcy.admin.v1.PlatformService.ListInstances:input_type -> rkcy.admin.v1.ListInstancesRequest
-	62, // 90: rkcy.admin.v1.PlatformService.ShowInstance:input_type -> rkcy.admin.v1.ShowInstanceRequest
-	65, // 91: rkcy.admin.v1.PlatformService.InstanceHistory:input_type -> rkcy.admin.v1.InstanceHistoryRequest
-	68, // 92: rkcy.admin.v1.PlatformService.WatchRecords:input_type -> rkcy.admin.v1.WatchRecordsRequest
-	73, // 93: rkcy.admin.v1.PlatformService.GetPlatform:output_type -> rkcy.v1.PlatformVersion
-	2,  // 94: rkcy.admin.v1.PlatformService.ListVersions:output_type -> rkcy.admin.v1.ListVersionsResponse
-	5,  // 95: rkcy.admin.v1.PlatformService.UpdatePlatform:output_type -> rkcy.admin.v1.UpdatePlatformResponse
-	10, // 96: rkcy.admin.v1.PlatformService.GetStatus:output_type -> rkcy.admin.v1.PlatformStatus
-	23, // 97: rkcy.admin.v1.PlatformService.ListTransactions:output_type -> rkcy.admin.v1.ListTransactionsResponse
-	25, // 98: rkcy.admin.v1.PlatformService.SearchTransactions:output_type -> rkcy.admin.v1.SearchTransactionsResponse
-	27, // 99: rkcy.admin.v1.PlatformService.FollowTransactions:output_type -> rkcy.admin.v1.Activity
-	31, // 100: rkcy.admin.v1.PlatformService.TraceTransaction:output_type -> rkcy.admin.v1.TransactionTrace
-	34, // 101: rkcy.admin.v1.PlatformService.CancelTransactions:output_type -> rkcy.admin.v1.BulkResponse
-	34, // 102: rkcy.admin.v1.PlatformService.RetryTransactions:output_type -> rkcy.admin.v1.BulkResponse
-	21, // 103: rkcy.admin.v1.PlatformService.ResolveTransaction:output_type -> rkcy.admin.v1.ResolveTransactionResponse
-	37, // 104: rkcy.admin.v1.PlatformService.ListDeadLetters:output_type -> rkcy.admin.v1.ListDeadLettersResponse
-	38, // 105: rkcy.admin.v1.PlatformService.GetDeadLetter:output_type -> rkcy.admin.v1.DeadLetter
-	41, // 106: rkcy.admin.v1.PlatformService.Redrive:output_type -> rkcy.admin.v1.RedriveResponse
-	41, // 107: rkcy.admin.v1.PlatformService.Discard:output_type -> rkcy.admin.v1.RedriveResponse
-	44, // 108: rkcy.admin.v1.PlatformService.ListSchedules:output_type -> rkcy.admin.v1.ListSchedulesResponse
-	44, // 109: rkcy.admin.v1.PlatformService.RunSchedule:output_type -> rkcy.admin.v1.ListSchedulesResponse
-	49, // 110: rkcy.admin.v1.PlatformService.Pause:output_type -> rkcy.admin.v1.PauseResponse
-	49, // 111: rkcy.admin.v1.PlatformService.Resume:output_type -> rkcy.admin.v1.PauseResponse
-	52, // 112: rkcy.admin.v1.PlatformService.Skip:output_type -> rkcy.admin.v1.SkipResponse
-	55, // 113: rkcy.admin.v1.PlatformService.ListAudit:output_type -> rkcy.admin.v1.ListAuditResponse
-	58, // 114: rkcy.admin.v1.PlatformService.ListInstances:output_type -> rkcy.admin.v1.ListInstancesResponse
-	63, // 115: rkcy.admin.v1.PlatformService.ShowInstance:output_type -> rkcy.admin.v1.InstanceView
-	66, // 116: rkcy.admin.v1.PlatformService.InstanceHistory:output_type -> rkcy.admin.v1.InstanceHistoryResponse
-	69, // 117: rkcy.admin.v1.PlatformService.WatchRecords:output_type -> rkcy.admin.v1.WatchedRecord
-	93, // [93:118] is the sub-list for method output_type
-	68, // [68:93] is the sub-list for method input_type
-	68, // [68:68] is the sub-list for extension type_name
-	68, // [68:68] is the sub-list for extension extendee
-	0,  // [0:68] is the sub-list for field type_name
+	81, // 64: rkcy.admin.v1.DatabaseRow.row:type_name -> google.protobuf.Value
+	84, // 65: rkcy.admin.v1.CreateInstanceRequest.values:type_name -> google.protobuf.Struct
+	84, // 66: rkcy.admin.v1.UpdateInstanceRequest.values:type_name -> google.protobuf.Struct
+	71, // 67: rkcy.admin.v1.InstanceHistoryResponse.changes:type_name -> rkcy.admin.v1.InstanceChange
+	81, // 68: rkcy.admin.v1.InstanceChange.instance:type_name -> google.protobuf.Value
+	81, // 69: rkcy.admin.v1.WatchedRecord.record:type_name -> google.protobuf.Value
+	0,  // 70: rkcy.admin.v1.PlatformService.GetPlatform:input_type -> rkcy.admin.v1.GetPlatformRequest
+	1,  // 71: rkcy.admin.v1.PlatformService.ListVersions:input_type -> rkcy.admin.v1.ListVersionsRequest
+	4,  // 72: rkcy.admin.v1.PlatformService.UpdatePlatform:input_type -> rkcy.admin.v1.UpdatePlatformRequest
+	9,  // 73: rkcy.admin.v1.PlatformService.GetStatus:input_type -> rkcy.admin.v1.GetStatusRequest
+	22, // 74: rkcy.admin.v1.PlatformService.ListTransactions:input_type -> rkcy.admin.v1.ListTransactionsRequest
+	24, // 75: rkcy.admin.v1.PlatformService.SearchTransactions:input_type -> rkcy.admin.v1.SearchTransactionsRequest
+	29, // 76: rkcy.admin.v1.PlatformService.FollowTransactions:input_type -> rkcy.admin.v1.FollowTransactionsRequest
+	30, // 77: rkcy.admin.v1.PlatformService.TraceTransaction:input_type -> rkcy.admin.v1.TraceTransactionRequest
+	33, // 78: rkcy.admin.v1.PlatformService.CancelTransactions:input_type -> rkcy.admin.v1.BulkRequest
+	33, // 79: rkcy.admin.v1.PlatformService.RetryTransactions:input_type -> rkcy.admin.v1.BulkRequest
+	20, // 80: rkcy.admin.v1.PlatformService.ResolveTransaction:input_type -> rkcy.admin.v1.ResolveTransactionRequest
+	36, // 81: rkcy.admin.v1.PlatformService.ListDeadLetters:input_type -> rkcy.admin.v1.ListDeadLettersRequest
+	39, // 82: rkcy.admin.v1.PlatformService.GetDeadLetter:input_type -> rkcy.admin.v1.GetDeadLetterRequest
+	40, // 83: rkcy.admin.v1.PlatformService.Redrive:input_type -> rkcy.admin.v1.RedriveRequest
+	40, // 84: rkcy.admin.v1.PlatformService.Discard:input_type -> rkcy.admin.v1.RedriveRequest
+	43, // 85: rkcy.admin.v1.PlatformService.ListSchedules:input_type -> rkcy.admin.v1.ListSchedulesRequest
+	45, // 86: rkcy.admin.v1.PlatformService.RunSchedule:input_type -> rkcy.admin.v1.RunScheduleRequest
+	48, // 87: rkcy.admin.v1.PlatformService.Pause:input_type -> rkcy.admin.v1.PauseRequest
+	48, // 88: rkcy.admin.v1.PlatformService.Resume:input_type -> rkcy.admin.v1.PauseRequest
+	51, // 89: rkcy.admin.v1.PlatformService.Skip:input_type -> rkcy.admin.v1.SkipRequest
+	54, // 90: rkcy.admin.v1.PlatformService.ListAudit:input_type -> rkcy.admin.v1.ListAuditRequest
+	57, // 91: rkcy.admin.v1.PlatformService.ListInstances:input_type -> rkcy.admin.v1.ListInstancesRequest
+	62, // 92: rkcy.admin.v1.PlatformService.ShowInstance:input_type -> rkcy.admin.v1.ShowInstanceRequest
+	69, // 93: rkcy.admin.v1.PlatformService.InstanceHistory:input_type -> rkcy.admin.v1.InstanceHistoryRequest
+	65, // 94: rkcy.admin.v1.PlatformService.CreateInstance:input_type -> rkcy.admin.v1.CreateInstanceRequest
+	66, // 95: rkcy.admin.v1.PlatformService.UpdateInstance:input_type -> rkcy.admin.v1.UpdateInstanceRequest
+	67, // 96: rkcy.admin.v1.PlatformService.DeleteInstance:input_type -> rkcy.admin.v1.DeleteInstanceRequest
+	72, // 97: rkcy.admin.v1.PlatformService.WatchRecords:input_type -> rkcy.admin.v1.WatchRecordsRequest
+	77, // 98: rkcy.admin.v1.PlatformService.GetPlatform:output_type -> rkcy.v1.PlatformVersion
+	2,  // 99: rkcy.admin.v1.PlatformService.ListVersions:output_type -> rkcy.admin.v1.ListVersionsResponse
+	5,  // 100: rkcy.admin.v1.PlatformService.UpdatePlatform:output_type -> rkcy.admin.v1.UpdatePlatformResponse
+	10, // 101: rkcy.admin.v1.PlatformService.GetStatus:output_type -> rkcy.admin.v1.PlatformStatus
+	23, // 102: rkcy.admin.v1.PlatformService.ListTransactions:output_type -> rkcy.admin.v1.ListTransactionsResponse
+	25, // 103: rkcy.admin.v1.PlatformService.SearchTransactions:output_type -> rkcy.admin.v1.SearchTransactionsResponse
+	27, // 104: rkcy.admin.v1.PlatformService.FollowTransactions:output_type -> rkcy.admin.v1.Activity
+	31, // 105: rkcy.admin.v1.PlatformService.TraceTransaction:output_type -> rkcy.admin.v1.TransactionTrace
+	34, // 106: rkcy.admin.v1.PlatformService.CancelTransactions:output_type -> rkcy.admin.v1.BulkResponse
+	34, // 107: rkcy.admin.v1.PlatformService.RetryTransactions:output_type -> rkcy.admin.v1.BulkResponse
+	21, // 108: rkcy.admin.v1.PlatformService.ResolveTransaction:output_type -> rkcy.admin.v1.ResolveTransactionResponse
+	37, // 109: rkcy.admin.v1.PlatformService.ListDeadLetters:output_type -> rkcy.admin.v1.ListDeadLettersResponse
+	38, // 110: rkcy.admin.v1.PlatformService.GetDeadLetter:output_type -> rkcy.admin.v1.DeadLetter
+	41, // 111: rkcy.admin.v1.PlatformService.Redrive:output_type -> rkcy.admin.v1.RedriveResponse
+	41, // 112: rkcy.admin.v1.PlatformService.Discard:output_type -> rkcy.admin.v1.RedriveResponse
+	44, // 113: rkcy.admin.v1.PlatformService.ListSchedules:output_type -> rkcy.admin.v1.ListSchedulesResponse
+	44, // 114: rkcy.admin.v1.PlatformService.RunSchedule:output_type -> rkcy.admin.v1.ListSchedulesResponse
+	49, // 115: rkcy.admin.v1.PlatformService.Pause:output_type -> rkcy.admin.v1.PauseResponse
+	49, // 116: rkcy.admin.v1.PlatformService.Resume:output_type -> rkcy.admin.v1.PauseResponse
+	52, // 117: rkcy.admin.v1.PlatformService.Skip:output_type -> rkcy.admin.v1.SkipResponse
+	55, // 118: rkcy.admin.v1.PlatformService.ListAudit:output_type -> rkcy.admin.v1.ListAuditResponse
+	58, // 119: rkcy.admin.v1.PlatformService.ListInstances:output_type -> rkcy.admin.v1.ListInstancesResponse
+	63, // 120: rkcy.admin.v1.PlatformService.ShowInstance:output_type -> rkcy.admin.v1.InstanceView
+	70, // 121: rkcy.admin.v1.PlatformService.InstanceHistory:output_type -> rkcy.admin.v1.InstanceHistoryResponse
+	68, // 122: rkcy.admin.v1.PlatformService.CreateInstance:output_type -> rkcy.admin.v1.EditedInstance
+	68, // 123: rkcy.admin.v1.PlatformService.UpdateInstance:output_type -> rkcy.admin.v1.EditedInstance
+	68, // 124: rkcy.admin.v1.PlatformService.DeleteInstance:output_type -> rkcy.admin.v1.EditedInstance
+	73, // 125: rkcy.admin.v1.PlatformService.WatchRecords:output_type -> rkcy.admin.v1.WatchedRecord
+	98, // [98:126] is the sub-list for method output_type
+	70, // [70:98] is the sub-list for method input_type
+	70, // [70:70] is the sub-list for extension type_name
+	70, // [70:70] is the sub-list for extension extendee
+	0,  // [0:70] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_admin_v1_platform_proto_init() }
@@ -6723,7 +7060,7 @@ func file_rkcy_admin_v1_platform_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_admin_v1_platform_proto_rawDesc), len(file_rkcy_admin_v1_platform_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   73,
+			NumMessages:   77,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

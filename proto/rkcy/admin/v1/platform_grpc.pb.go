@@ -46,6 +46,9 @@ const (
 	PlatformService_ListInstances_FullMethodName      = "/rkcy.admin.v1.PlatformService/ListInstances"
 	PlatformService_ShowInstance_FullMethodName       = "/rkcy.admin.v1.PlatformService/ShowInstance"
 	PlatformService_InstanceHistory_FullMethodName    = "/rkcy.admin.v1.PlatformService/InstanceHistory"
+	PlatformService_CreateInstance_FullMethodName     = "/rkcy.admin.v1.PlatformService/CreateInstance"
+	PlatformService_UpdateInstance_FullMethodName     = "/rkcy.admin.v1.PlatformService/UpdateInstance"
+	PlatformService_DeleteInstance_FullMethodName     = "/rkcy.admin.v1.PlatformService/DeleteInstance"
 	PlatformService_WatchRecords_FullMethodName       = "/rkcy.admin.v1.PlatformService/WatchRecords"
 )
 
@@ -200,6 +203,21 @@ type PlatformServiceClient interface {
 	ShowInstance(ctx context.Context, in *ShowInstanceRequest, opts ...grpc.CallOption) (*InstanceView, error)
 	// List the changes of an instance in the change feed, newest first.
 	InstanceHistory(ctx context.Context, in *InstanceHistoryRequest, opts ...grpc.CallOption) (*InstanceHistoryResponse, error)
+	// Create an instance.
+	//
+	// This runs the built-in create command, with the application's validation. The audit log gets the names of the
+	// fields, but not their values.
+	CreateInstance(ctx context.Context, in *CreateInstanceRequest, opts ...grpc.CallOption) (*EditedInstance, error)
+	// Change fields of an instance, unless it has changed since it was shown.
+	//
+	// This runs the built-in update command, with the application's validation. The audit log gets the names of the
+	// fields, but not their values.
+	UpdateInstance(ctx context.Context, in *UpdateInstanceRequest, opts ...grpc.CallOption) (*EditedInstance, error)
+	// Delete an instance, unless it has changed since it was shown.
+	//
+	// This runs the built-in delete command, with the application's validation. The history keeps the instance's
+	// earlier states; "instance erase" removes those too.
+	DeleteInstance(ctx context.Context, in *DeleteInstanceRequest, opts ...grpc.CallOption) (*EditedInstance, error)
 	// Follow the log and show each record as it is written.
 	//
 	// With "routing: log" in the platform file, a transaction can be seen moving from topic to topic.
@@ -467,6 +485,36 @@ func (c *platformServiceClient) InstanceHistory(ctx context.Context, in *Instanc
 	return out, nil
 }
 
+func (c *platformServiceClient) CreateInstance(ctx context.Context, in *CreateInstanceRequest, opts ...grpc.CallOption) (*EditedInstance, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(EditedInstance)
+	err := c.cc.Invoke(ctx, PlatformService_CreateInstance_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *platformServiceClient) UpdateInstance(ctx context.Context, in *UpdateInstanceRequest, opts ...grpc.CallOption) (*EditedInstance, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(EditedInstance)
+	err := c.cc.Invoke(ctx, PlatformService_UpdateInstance_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *platformServiceClient) DeleteInstance(ctx context.Context, in *DeleteInstanceRequest, opts ...grpc.CallOption) (*EditedInstance, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(EditedInstance)
+	err := c.cc.Invoke(ctx, PlatformService_DeleteInstance_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *platformServiceClient) WatchRecords(ctx context.Context, in *WatchRecordsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchedRecord], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	stream, err := c.cc.NewStream(ctx, &PlatformService_ServiceDesc.Streams[1], PlatformService_WatchRecords_FullMethodName, cOpts...)
@@ -637,6 +685,21 @@ type PlatformServiceServer interface {
 	ShowInstance(context.Context, *ShowInstanceRequest) (*InstanceView, error)
 	// List the changes of an instance in the change feed, newest first.
 	InstanceHistory(context.Context, *InstanceHistoryRequest) (*InstanceHistoryResponse, error)
+	// Create an instance.
+	//
+	// This runs the built-in create command, with the application's validation. The audit log gets the names of the
+	// fields, but not their values.
+	CreateInstance(context.Context, *CreateInstanceRequest) (*EditedInstance, error)
+	// Change fields of an instance, unless it has changed since it was shown.
+	//
+	// This runs the built-in update command, with the application's validation. The audit log gets the names of the
+	// fields, but not their values.
+	UpdateInstance(context.Context, *UpdateInstanceRequest) (*EditedInstance, error)
+	// Delete an instance, unless it has changed since it was shown.
+	//
+	// This runs the built-in delete command, with the application's validation. The history keeps the instance's
+	// earlier states; "instance erase" removes those too.
+	DeleteInstance(context.Context, *DeleteInstanceRequest) (*EditedInstance, error)
 	// Follow the log and show each record as it is written.
 	//
 	// With "routing: log" in the platform file, a transaction can be seen moving from topic to topic.
@@ -726,6 +789,15 @@ func (UnimplementedPlatformServiceServer) ShowInstance(context.Context, *ShowIns
 }
 func (UnimplementedPlatformServiceServer) InstanceHistory(context.Context, *InstanceHistoryRequest) (*InstanceHistoryResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method InstanceHistory not implemented")
+}
+func (UnimplementedPlatformServiceServer) CreateInstance(context.Context, *CreateInstanceRequest) (*EditedInstance, error) {
+	return nil, status.Error(codes.Unimplemented, "method CreateInstance not implemented")
+}
+func (UnimplementedPlatformServiceServer) UpdateInstance(context.Context, *UpdateInstanceRequest) (*EditedInstance, error) {
+	return nil, status.Error(codes.Unimplemented, "method UpdateInstance not implemented")
+}
+func (UnimplementedPlatformServiceServer) DeleteInstance(context.Context, *DeleteInstanceRequest) (*EditedInstance, error) {
+	return nil, status.Error(codes.Unimplemented, "method DeleteInstance not implemented")
 }
 func (UnimplementedPlatformServiceServer) WatchRecords(*WatchRecordsRequest, grpc.ServerStreamingServer[WatchedRecord]) error {
 	return status.Error(codes.Unimplemented, "method WatchRecords not implemented")
@@ -1176,6 +1248,60 @@ func _PlatformService_InstanceHistory_Handler(srv interface{}, ctx context.Conte
 	return interceptor(ctx, in, info, handler)
 }
 
+func _PlatformService_CreateInstance_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CreateInstanceRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PlatformServiceServer).CreateInstance(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PlatformService_CreateInstance_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PlatformServiceServer).CreateInstance(ctx, req.(*CreateInstanceRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _PlatformService_UpdateInstance_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(UpdateInstanceRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PlatformServiceServer).UpdateInstance(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PlatformService_UpdateInstance_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PlatformServiceServer).UpdateInstance(ctx, req.(*UpdateInstanceRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _PlatformService_DeleteInstance_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DeleteInstanceRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PlatformServiceServer).DeleteInstance(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PlatformService_DeleteInstance_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PlatformServiceServer).DeleteInstance(ctx, req.(*DeleteInstanceRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _PlatformService_WatchRecords_Handler(srv interface{}, stream grpc.ServerStream) error {
 	m := new(WatchRecordsRequest)
 	if err := stream.RecvMsg(m); err != nil {
@@ -1285,6 +1411,18 @@ var PlatformService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "InstanceHistory",
 			Handler:    _PlatformService_InstanceHistory_Handler,
+		},
+		{
+			MethodName: "CreateInstance",
+			Handler:    _PlatformService_CreateInstance_Handler,
+		},
+		{
+			MethodName: "UpdateInstance",
+			Handler:    _PlatformService_UpdateInstance_Handler,
+		},
+		{
+			MethodName: "DeleteInstance",
+			Handler:    _PlatformService_DeleteInstance_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

@@ -82,7 +82,9 @@ type Portal struct {
 	// Names of the Concerns that the platform has added, for indexes and jobs.
 	InternalConcerns []string `protobuf:"bytes,11,rep,name=internal_concerns,json=internalConcerns,proto3" json:"internal_concerns,omitempty"`
 	// Full names of the application's functions, sorted.
-	Functions     []string `protobuf:"bytes,12,rep,name=functions,proto3" json:"functions,omitempty"`
+	Functions []string `protobuf:"bytes,12,rep,name=functions,proto3" json:"functions,omitempty"`
+	// The forms of the Concerns whose instances an admin can edit, by name.
+	Forms         map[string]*InstanceForm `protobuf:"bytes,13,rep,name=forms,proto3" json:"forms,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -201,12 +203,358 @@ func (x *Portal) GetFunctions() []string {
 	return nil
 }
 
+func (x *Portal) GetForms() map[string]*InstanceForm {
+	if x != nil {
+		return x.Forms
+	}
+	return nil
+}
+
+// InstanceForm describes the inputs for the instances of a Concern.
+type InstanceForm struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the key field.
+	KeyField string `protobuf:"bytes,1,opt,name=key_field,json=keyField,proto3" json:"key_field,omitempty"`
+	// The names of the parts of a composite key; empty for any other key.
+	KeyParts []string `protobuf:"bytes,2,rep,name=key_parts,json=keyParts,proto3" json:"key_parts,omitempty"`
+	// The other fields, in the order of their declaration. The fields of a message take its place, but theirs do not.
+	Fields        []*FormField `protobuf:"bytes,3,rep,name=fields,proto3" json:"fields,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *InstanceForm) Reset() {
+	*x = InstanceForm{}
+	mi := &file_rkcy_admin_v1_portal_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InstanceForm) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InstanceForm) ProtoMessage() {}
+
+func (x *InstanceForm) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_admin_v1_portal_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InstanceForm.ProtoReflect.Descriptor instead.
+func (*InstanceForm) Descriptor() ([]byte, []int) {
+	return file_rkcy_admin_v1_portal_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *InstanceForm) GetKeyField() string {
+	if x != nil {
+		return x.KeyField
+	}
+	return ""
+}
+
+func (x *InstanceForm) GetKeyParts() []string {
+	if x != nil {
+		return x.KeyParts
+	}
+	return nil
+}
+
+func (x *InstanceForm) GetFields() []*FormField {
+	if x != nil {
+		return x.Fields
+	}
+	return nil
+}
+
+type FormField struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Such as "currency.gold".
+	Path string `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	// One of "text", "number", "bool", "enum" and "json".
+	Input string `protobuf:"bytes,2,opt,name=input,proto3" json:"input,omitempty"`
+	// The type as the .proto file declares it, such as "repeated Item".
+	Type string `protobuf:"bytes,3,opt,name=type,proto3" json:"type,omitempty"`
+	// The values of an enum.
+	Choices []string `protobuf:"bytes,4,rep,name=choices,proto3" json:"choices,omitempty"`
+	// An unset field differs from one that has its zero value.
+	Optional      bool `protobuf:"varint,5,opt,name=optional,proto3" json:"optional,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FormField) Reset() {
+	*x = FormField{}
+	mi := &file_rkcy_admin_v1_portal_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FormField) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FormField) ProtoMessage() {}
+
+func (x *FormField) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_admin_v1_portal_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FormField.ProtoReflect.Descriptor instead.
+func (*FormField) Descriptor() ([]byte, []int) {
+	return file_rkcy_admin_v1_portal_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *FormField) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *FormField) GetInput() string {
+	if x != nil {
+		return x.Input
+	}
+	return ""
+}
+
+func (x *FormField) GetType() string {
+	if x != nil {
+		return x.Type
+	}
+	return ""
+}
+
+func (x *FormField) GetChoices() []string {
+	if x != nil {
+		return x.Choices
+	}
+	return nil
+}
+
+func (x *FormField) GetOptional() bool {
+	if x != nil {
+		return x.Optional
+	}
+	return false
+}
+
+type GetSamplesRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetSamplesRequest) Reset() {
+	*x = GetSamplesRequest{}
+	mi := &file_rkcy_admin_v1_portal_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetSamplesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetSamplesRequest) ProtoMessage() {}
+
+func (x *GetSamplesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_admin_v1_portal_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetSamplesRequest.ProtoReflect.Descriptor instead.
+func (*GetSamplesRequest) Descriptor() ([]byte, []int) {
+	return file_rkcy_admin_v1_portal_proto_rawDescGZIP(), []int{4}
+}
+
+// Samples holds measurements, oldest first. A measurement that has failed has only its age.
+type Samples struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Traffic       []*TrafficSample       `protobuf:"bytes,1,rep,name=traffic,proto3" json:"traffic,omitempty"`
+	Lags          []*LagSample           `protobuf:"bytes,2,rep,name=lags,proto3" json:"lags,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Samples) Reset() {
+	*x = Samples{}
+	mi := &file_rkcy_admin_v1_portal_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Samples) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Samples) ProtoMessage() {}
+
+func (x *Samples) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_admin_v1_portal_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Samples.ProtoReflect.Descriptor instead.
+func (*Samples) Descriptor() ([]byte, []int) {
+	return file_rkcy_admin_v1_portal_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *Samples) GetTraffic() []*TrafficSample {
+	if x != nil {
+		return x.Traffic
+	}
+	return nil
+}
+
+func (x *Samples) GetLags() []*LagSample {
+	if x != nil {
+		return x.Lags
+	}
+	return nil
+}
+
+type TrafficSample struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	AgeMs         int64                  `protobuf:"varint,1,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
+	Edges         []*EdgeTraffic         `protobuf:"bytes,2,rep,name=edges,proto3" json:"edges,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TrafficSample) Reset() {
+	*x = TrafficSample{}
+	mi := &file_rkcy_admin_v1_portal_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TrafficSample) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TrafficSample) ProtoMessage() {}
+
+func (x *TrafficSample) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_admin_v1_portal_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TrafficSample.ProtoReflect.Descriptor instead.
+func (*TrafficSample) Descriptor() ([]byte, []int) {
+	return file_rkcy_admin_v1_portal_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *TrafficSample) GetAgeMs() int64 {
+	if x != nil {
+		return x.AgeMs
+	}
+	return 0
+}
+
+func (x *TrafficSample) GetEdges() []*EdgeTraffic {
+	if x != nil {
+		return x.Edges
+	}
+	return nil
+}
+
+type LagSample struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	AgeMs int64                  `protobuf:"varint,1,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
+	// The age of the oldest change that each storage target had yet to apply.
+	LagMs         map[string]int64 `protobuf:"bytes,2,rep,name=lag_ms,json=lagMs,proto3" json:"lag_ms,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LagSample) Reset() {
+	*x = LagSample{}
+	mi := &file_rkcy_admin_v1_portal_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LagSample) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LagSample) ProtoMessage() {}
+
+func (x *LagSample) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_admin_v1_portal_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LagSample.ProtoReflect.Descriptor instead.
+func (*LagSample) Descriptor() ([]byte, []int) {
+	return file_rkcy_admin_v1_portal_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *LagSample) GetAgeMs() int64 {
+	if x != nil {
+		return x.AgeMs
+	}
+	return 0
+}
+
+func (x *LagSample) GetLagMs() map[string]int64 {
+	if x != nil {
+		return x.LagMs
+	}
+	return nil
+}
+
 var File_rkcy_admin_v1_portal_proto protoreflect.FileDescriptor
 
 const file_rkcy_admin_v1_portal_proto_rawDesc = "" +
 	"\n" +
-	"\x1arkcy/admin/v1/portal.proto\x12\rrkcy.admin.v1\x1a\x1cgoogle/api/annotations.proto\"\x12\n" +
-	"\x10GetPortalRequest\"\xee\x02\n" +
+	"\x1arkcy/admin/v1/portal.proto\x12\rrkcy.admin.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x1brkcy/admin/v1/cluster.proto\"\x12\n" +
+	"\x10GetPortalRequest\"\xfd\x03\n" +
 	"\x06Portal\x12 \n" +
 	"\vapplication\x18\x01 \x01(\tR\vapplication\x12\x1a\n" +
 	"\bplatform\x18\x02 \x01(\tR\bplatform\x12 \n" +
@@ -220,10 +568,41 @@ const file_rkcy_admin_v1_portal_proto_rawDesc = "" +
 	"\x06now_ms\x18\n" +
 	" \x01(\x03R\x05nowMs\x12+\n" +
 	"\x11internal_concerns\x18\v \x03(\tR\x10internalConcerns\x12\x1c\n" +
-	"\tfunctions\x18\f \x03(\tR\tfunctions2h\n" +
+	"\tfunctions\x18\f \x03(\tR\tfunctions\x126\n" +
+	"\x05forms\x18\r \x03(\v2 .rkcy.admin.v1.Portal.FormsEntryR\x05forms\x1aU\n" +
+	"\n" +
+	"FormsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x121\n" +
+	"\x05value\x18\x02 \x01(\v2\x1b.rkcy.admin.v1.InstanceFormR\x05value:\x028\x01\"z\n" +
+	"\fInstanceForm\x12\x1b\n" +
+	"\tkey_field\x18\x01 \x01(\tR\bkeyField\x12\x1b\n" +
+	"\tkey_parts\x18\x02 \x03(\tR\bkeyParts\x120\n" +
+	"\x06fields\x18\x03 \x03(\v2\x18.rkcy.admin.v1.FormFieldR\x06fields\"\x7f\n" +
+	"\tFormField\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\tR\x04path\x12\x14\n" +
+	"\x05input\x18\x02 \x01(\tR\x05input\x12\x12\n" +
+	"\x04type\x18\x03 \x01(\tR\x04type\x12\x18\n" +
+	"\achoices\x18\x04 \x03(\tR\achoices\x12\x1a\n" +
+	"\boptional\x18\x05 \x01(\bR\boptional\"\x13\n" +
+	"\x11GetSamplesRequest\"o\n" +
+	"\aSamples\x126\n" +
+	"\atraffic\x18\x01 \x03(\v2\x1c.rkcy.admin.v1.TrafficSampleR\atraffic\x12,\n" +
+	"\x04lags\x18\x02 \x03(\v2\x18.rkcy.admin.v1.LagSampleR\x04lags\"X\n" +
+	"\rTrafficSample\x12\x15\n" +
+	"\x06age_ms\x18\x01 \x01(\x03R\x05ageMs\x120\n" +
+	"\x05edges\x18\x02 \x03(\v2\x1a.rkcy.admin.v1.EdgeTrafficR\x05edges\"\x98\x01\n" +
+	"\tLagSample\x12\x15\n" +
+	"\x06age_ms\x18\x01 \x01(\x03R\x05ageMs\x12:\n" +
+	"\x06lag_ms\x18\x02 \x03(\v2#.rkcy.admin.v1.LagSample.LagMsEntryR\x05lagMs\x1a8\n" +
+	"\n" +
+	"LagMsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x012\xcc\x01\n" +
 	"\rPortalService\x12W\n" +
 	"\tGetPortal\x12\x1f.rkcy.admin.v1.GetPortalRequest\x1a\x15.rkcy.admin.v1.Portal\"\x12\x82\xd3\xe4\x93\x02\f\x12\n" +
-	"/v1/portalB@Z>github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1;adminv1b\x06proto3"
+	"/v1/portal\x12b\n" +
+	"\n" +
+	"GetSamples\x12 .rkcy.admin.v1.GetSamplesRequest\x1a\x16.rkcy.admin.v1.Samples\"\x1a\x82\xd3\xe4\x93\x02\x14\x12\x12/v1/portal/samplesB@Z>github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1;adminv1b\x06proto3"
 
 var (
 	file_rkcy_admin_v1_portal_proto_rawDescOnce sync.Once
@@ -237,19 +616,37 @@ func file_rkcy_admin_v1_portal_proto_rawDescGZIP() []byte {
 	return file_rkcy_admin_v1_portal_proto_rawDescData
 }
 
-var file_rkcy_admin_v1_portal_proto_msgTypes = make([]protoimpl.MessageInfo, 2)
+var file_rkcy_admin_v1_portal_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_rkcy_admin_v1_portal_proto_goTypes = []any{
-	(*GetPortalRequest)(nil), // 0: rkcy.admin.v1.GetPortalRequest
-	(*Portal)(nil),           // 1: rkcy.admin.v1.Portal
+	(*GetPortalRequest)(nil),  // 0: rkcy.admin.v1.GetPortalRequest
+	(*Portal)(nil),            // 1: rkcy.admin.v1.Portal
+	(*InstanceForm)(nil),      // 2: rkcy.admin.v1.InstanceForm
+	(*FormField)(nil),         // 3: rkcy.admin.v1.FormField
+	(*GetSamplesRequest)(nil), // 4: rkcy.admin.v1.GetSamplesRequest
+	(*Samples)(nil),           // 5: rkcy.admin.v1.Samples
+	(*TrafficSample)(nil),     // 6: rkcy.admin.v1.TrafficSample
+	(*LagSample)(nil),         // 7: rkcy.admin.v1.LagSample
+	nil,                       // 8: rkcy.admin.v1.Portal.FormsEntry
+	nil,                       // 9: rkcy.admin.v1.LagSample.LagMsEntry
+	(*EdgeTraffic)(nil),       // 10: rkcy.admin.v1.EdgeTraffic
 }
 var file_rkcy_admin_v1_portal_proto_depIdxs = []int32{
-	0, // 0: rkcy.admin.v1.PortalService.GetPortal:input_type -> rkcy.admin.v1.GetPortalRequest
-	1, // 1: rkcy.admin.v1.PortalService.GetPortal:output_type -> rkcy.admin.v1.Portal
-	1, // [1:2] is the sub-list for method output_type
-	0, // [0:1] is the sub-list for method input_type
-	0, // [0:0] is the sub-list for extension type_name
-	0, // [0:0] is the sub-list for extension extendee
-	0, // [0:0] is the sub-list for field type_name
+	8,  // 0: rkcy.admin.v1.Portal.forms:type_name -> rkcy.admin.v1.Portal.FormsEntry
+	3,  // 1: rkcy.admin.v1.InstanceForm.fields:type_name -> rkcy.admin.v1.FormField
+	6,  // 2: rkcy.admin.v1.Samples.traffic:type_name -> rkcy.admin.v1.TrafficSample
+	7,  // 3: rkcy.admin.v1.Samples.lags:type_name -> rkcy.admin.v1.LagSample
+	10, // 4: rkcy.admin.v1.TrafficSample.edges:type_name -> rkcy.admin.v1.EdgeTraffic
+	9,  // 5: rkcy.admin.v1.LagSample.lag_ms:type_name -> rkcy.admin.v1.LagSample.LagMsEntry
+	2,  // 6: rkcy.admin.v1.Portal.FormsEntry.value:type_name -> rkcy.admin.v1.InstanceForm
+	0,  // 7: rkcy.admin.v1.PortalService.GetPortal:input_type -> rkcy.admin.v1.GetPortalRequest
+	4,  // 8: rkcy.admin.v1.PortalService.GetSamples:input_type -> rkcy.admin.v1.GetSamplesRequest
+	1,  // 9: rkcy.admin.v1.PortalService.GetPortal:output_type -> rkcy.admin.v1.Portal
+	5,  // 10: rkcy.admin.v1.PortalService.GetSamples:output_type -> rkcy.admin.v1.Samples
+	9,  // [9:11] is the sub-list for method output_type
+	7,  // [7:9] is the sub-list for method input_type
+	7,  // [7:7] is the sub-list for extension type_name
+	7,  // [7:7] is the sub-list for extension extendee
+	0,  // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_admin_v1_portal_proto_init() }
@@ -257,13 +654,14 @@ func file_rkcy_admin_v1_portal_proto_init() {
 	if File_rkcy_admin_v1_portal_proto != nil {
 		return
 	}
+	file_rkcy_admin_v1_cluster_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_admin_v1_portal_proto_rawDesc), len(file_rkcy_admin_v1_portal_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   2,
+			NumMessages:   10,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

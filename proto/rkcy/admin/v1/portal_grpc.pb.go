@@ -21,7 +21,8 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	PortalService_GetPortal_FullMethodName = "/rkcy.admin.v1.PortalService/GetPortal"
+	PortalService_GetPortal_FullMethodName  = "/rkcy.admin.v1.PortalService/GetPortal"
+	PortalService_GetSamples_FullMethodName = "/rkcy.admin.v1.PortalService/GetSamples"
 )
 
 // PortalServiceClient is the client API for PortalService service.
@@ -32,6 +33,8 @@ const (
 type PortalServiceClient interface {
 	// Describe the platform and the caller.
 	GetPortal(ctx context.Context, in *GetPortalRequest, opts ...grpc.CallOption) (*Portal, error)
+	// Return the samples that the portal has taken for its charts in the last ten minutes.
+	GetSamples(ctx context.Context, in *GetSamplesRequest, opts ...grpc.CallOption) (*Samples, error)
 }
 
 type portalServiceClient struct {
@@ -52,6 +55,16 @@ func (c *portalServiceClient) GetPortal(ctx context.Context, in *GetPortalReques
 	return out, nil
 }
 
+func (c *portalServiceClient) GetSamples(ctx context.Context, in *GetSamplesRequest, opts ...grpc.CallOption) (*Samples, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Samples)
+	err := c.cc.Invoke(ctx, PortalService_GetSamples_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // PortalServiceServer is the server API for PortalService service.
 // All implementations must embed UnimplementedPortalServiceServer
 // for forward compatibility.
@@ -60,6 +73,8 @@ func (c *portalServiceClient) GetPortal(ctx context.Context, in *GetPortalReques
 type PortalServiceServer interface {
 	// Describe the platform and the caller.
 	GetPortal(context.Context, *GetPortalRequest) (*Portal, error)
+	// Return the samples that the portal has taken for its charts in the last ten minutes.
+	GetSamples(context.Context, *GetSamplesRequest) (*Samples, error)
 	mustEmbedUnimplementedPortalServiceServer()
 }
 
@@ -72,6 +87,9 @@ type UnimplementedPortalServiceServer struct{}
 
 func (UnimplementedPortalServiceServer) GetPortal(context.Context, *GetPortalRequest) (*Portal, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetPortal not implemented")
+}
+func (UnimplementedPortalServiceServer) GetSamples(context.Context, *GetSamplesRequest) (*Samples, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetSamples not implemented")
 }
 func (UnimplementedPortalServiceServer) mustEmbedUnimplementedPortalServiceServer() {}
 func (UnimplementedPortalServiceServer) testEmbeddedByValue()                       {}
@@ -112,6 +130,24 @@ func _PortalService_GetPortal_Handler(srv interface{}, ctx context.Context, dec 
 	return interceptor(ctx, in, info, handler)
 }
 
+func _PortalService_GetSamples_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetSamplesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PortalServiceServer).GetSamples(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PortalService_GetSamples_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PortalServiceServer).GetSamples(ctx, req.(*GetSamplesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // PortalService_ServiceDesc is the grpc.ServiceDesc for PortalService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -122,6 +158,10 @@ var PortalService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetPortal",
 			Handler:    _PortalService_GetPortal_Handler,
+		},
+		{
+			MethodName: "GetSamples",
+			Handler:    _PortalService_GetSamples_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -10,7 +10,9 @@ export const close = () => opened?.close();
 export function dialog(title, body, { wide } = {}) {
   close();
   const before = document.activeElement;
-  const el = h('dialog', { class: wide ? 'wide' : '', 'aria-labelledby': 'dialog-title', onclose: () => { el.remove(); opened = null; before?.focus?.(); }, onclick: (e) => { if (e.target === el) el.close(); } },
+  // A stray click on the backdrop must not discard a form.
+  const onclick = (e) => { if (e.target === el && !el.querySelector('.form')) el.close(); };
+  const el = h('dialog', { class: wide ? 'wide' : '', 'aria-labelledby': 'dialog-title', onclose: () => { el.remove(); opened = null; before?.focus?.(); }, onclick },
     h('div', { class: 'dialog' }, h('header', null, h('h2', { id: 'dialog-title' }, title), h('button', { type: 'button', class: 'ghost tiny', 'aria-label': 'Close', onclick: () => el.close() }, icon('cross', 16))),
       h('div', { class: 'content' }, body)));
   document.body.append(el);
@@ -21,7 +23,7 @@ export function dialog(title, body, { wide } = {}) {
 
 // confirm asks for confirmation. run receives the reason and returns a success message. The dialog
 // stays open while run is pending, and shows its error if it fails. preview returns the result of a dry run.
-export function confirm({ title, text, action, tone = 'primary', body, preview, run }) {
+export function confirm({ title, text, action, tone = 'primary', body, wide, preview, run }) {
   const plan = preview && h('div', null, 'Running a preview…');
   preview?.().then((result) => put(plan, result), (err) => put(plan, callout('bad', 'The preview failed', err.message)));
   const why = h('input', { type: 'text', id: 'reason', autocomplete: 'off', maxlength: '1000', placeholder: 'Recorded in the audit log' });
@@ -43,9 +45,9 @@ export function confirm({ title, text, action, tone = 'primary', body, preview, 
       go.removeAttribute('aria-busy');
       refresh(); // even a failed action may have had effects
     },
-  }, text ? h('p', null, text) : null, body, plan, field('Reason', why), problem,
-  h('footer', null, h('button', { type: 'button', onclick: () => el.close() }, 'Back'), go));
-  const el = dialog(title, form);
-  why.focus();
+  }, text ? h('p', null, text) : null, body, plan, h('div', { class: 'decide' }, field('Reason', why), problem,
+    h('footer', null, h('button', { type: 'button', onclick: () => el.close() }, 'Back'), go)));
+  const el = dialog(title, form, { wide });
+  (form.querySelector('.form :is(input, select, textarea)') ?? why).focus();
   return el;
 }

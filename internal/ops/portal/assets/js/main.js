@@ -7,7 +7,7 @@ import { close as closeDialog, dialog, isOpen } from './dialog.js';
 import { ago } from './format.js';
 import { moveChoice } from './list.js';
 import { leave, refresh } from './poll.js';
-import { sample } from './traffic.js';
+import { startSampling } from './traffic.js';
 import { overview } from './pages/overview.js';
 import { transactions } from './pages/transactions.js';
 import { transaction } from './pages/transaction.js';
@@ -163,7 +163,7 @@ const isDark = () => theme() === 'dark' || theme() === 'system' && matchMedia('(
 
 function start() {
   frame();
-  sample();
+  startSampling();
   show();
 }
 

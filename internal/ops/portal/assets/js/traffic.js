@@ -1,4 +1,5 @@
-// Rates and latencies, computed from the counters of the edges. They are sampled for as long as the portal is open.
+// Rates and latencies, computed from the counters of the edges. The server provides the samples from
+// before the page was opened, and the page takes the later ones more often.
 import { get } from './api.js';
 import { sum } from './format.js';
 import { patienceMs } from './poll.js';
@@ -13,20 +14,39 @@ const windowMs = 10_000;
 export const points = [];
 let timer;
 
-export async function sample() {
+// serverSamples returns the server's samples { traffic, lags }, each with its time in "at". After a failure there are none.
+export async function serverSamples() {
+  const res = await get('/v1/portal/samples', {}, { signal: AbortSignal.timeout(patienceMs) }).catch(() => ({}));
+  const timed = (list = []) => list.map((p) => ({ ...p, at: Date.now() - p.age_ms }));
+  return { traffic: timed(res.traffic), lags: timed(res.lags) };
+}
+
+function add(at, edges) {
+  const first = Math.max(0, points.findLastIndex((p) => at - p.at >= windowMs));
+  points.push({ at, edges, ...rates(points.slice(first).flatMap((p) => p.edges ?? []), edges ?? []) });
+  while (at - points[0].at > keptMs) points.shift();
+}
+
+// startSampling fills points, and keeps them up to date until the user is signed out.
+export async function startSampling() {
+  clearTimeout(timer);
+  const { traffic } = await serverSamples();
+  points.length = 0;
+  for (const p of traffic) add(p.at, p.edges);
+  await sample();
+}
+
+async function sample() {
   let edges;
   try {
     ({ edges } = await get('/v1/cluster/callers', {}, { signal: AbortSignal.timeout(patienceMs) }));
   } catch (err) {
     if (err.status === 401) return; // any other failure leaves a gap in the charts
   }
-  const at = Date.now();
-  const first = Math.max(0, points.findLastIndex((p) => at - p.at >= windowMs));
-  points.push({ at, edges, ...rates(points.slice(first).flatMap((p) => p.edges ?? []), edges ?? []) });
-  while (at - points[0].at > keptMs) points.shift();
+  add(Date.now(), edges);
   dispatchEvent(new Event('sample'));
   clearTimeout(timer);
-  timer = setTimeout(sample, points.length === 1 ? 500 : intervalMs);
+  timer = setTimeout(sample, intervalMs);
 }
 
 // rates compares each edge with its first entry in earlier, by the edge's own clock. A restarted edge has a new ID, so

@@ -1,6 +1,7 @@
 // Shared UI components.
 import { h, put, icon } from './dom.js';
 import { ago, code, full, shortId, stamp } from './format.js';
+import { portal } from './session.js';
 
 const tones = {
   committed: 'good', aborted: 'bad', stuck: 'bad', running: 'info', waiting: 'warn', calling: 'info', prepared: 'info', restarting: 'warn', unknown: '',
@@ -159,7 +160,14 @@ export function tabs(label, list, current, href) {
   return h('nav', { class: 'tabs', 'aria-label': label }, list.map(([id, text]) => h('a', { href: href(id), 'aria-current': id === current ? 'page' : null }, text)));
 }
 
-// shortKey keeps the end of a long key, which is the part that differs.
-export const shortKey = (key) => (key.length > 20 ? `…${key.slice(-12)}` : key);
+// keyParts splits a key that txn.JoinKey has made of n parts. Any other key is returned as one part.
+export function keyParts(key, n) {
+  const parts = key.split('/');
+  return n > 1 && parts.length === n ? parts.map((part) => part.replace(/%2F|%25/g, decodeURIComponent)) : [key];
+}
+
+// shorten keeps the end of a long key, or part of a key, because that is where keys differ.
+export const shorten = (text, most = 20) => (text.length > most ? `…${text.slice(8 - most)}` : text);
+export const shortKey = (concern, key) => keyParts(key, portal.forms[concern]?.key_parts.length).map((part) => shorten(part)).join(' / ');
 export const instanceHref = (concern, key) => `#/instances/${encodeURIComponent(concern)}/${encodeURIComponent(key)}`;
-export const instanceLink = (concern, key, { short } = {}) => h('a', { href: instanceHref(concern, key), class: 'inst', title: `${concern} ${key}` }, h('small', null, concern), h('span', { class: 'mono' }, short ? shortKey(key) : key));
+export const instanceLink = (concern, key, { short } = {}) => h('a', { href: instanceHref(concern, key), class: 'inst', title: `${concern} ${key}` }, h('small', null, concern), h('span', { class: 'mono' }, short ? shortKey(concern, key) : key));

@@ -2,9 +2,10 @@
 import { h, icon } from '../dom.js';
 import { get, segment } from '../api.js';
 import { full, functionName, plural } from '../format.js';
-import { badge, callout, card, diff, empty, facts, ident, instanceHref, pageHead, shortKey, table, tabs, td, tree, when } from '../ui.js';
+import { badge, callout, card, diff, empty, facts, ident, instanceHref, keyParts, pageHead, shorten, table, tabs, td, tree, when } from '../ui.js';
 import { filters, href, row, searchBox, term } from '../list.js';
-import { portal } from '../session.js';
+import { createInstance, deleteInstance, editInstance } from '../edit.js';
+import { act, portal } from '../session.js';
 import { once, paged, section } from '../poll.js';
 
 export function instances(r) {
@@ -33,6 +34,8 @@ function rowCount({ rows, estimated }) {
 function list(r) {
   const { concern = portal.concerns[0], filter, order_by: order, by } = r.query;
   const newestFirst = !order && by !== 'key';
+  const form = portal.forms[concern];
+  const partNames = form?.key_parts ?? [];
   const filterBox = searchBox(r, 'filter', 'Filter');
   const openKey = (e) => {
     e.preventDefault();
@@ -58,16 +61,21 @@ function list(r) {
     paths.sort((a, b) => fieldOf(a).position - fieldOf(b).position);
     const example = paths.find((path) => values[0][path]);
     if (example) filterBox.lastChild.placeholder = `Filter, such as ${example} = ${JSON.stringify(values[0][example]).replace(/^"(-?\d+)"$/, '$1')}`;
-    const rows = found.map(({ key }, n) => row(instanceHref(concern, key), [
-      td(h('a', { href: instanceHref(concern, key), title: key }, shortKey(key)), 'mono clip'),
+    const keyCells = (key) => {
+      const parts = keyParts(key, partNames.length);
+      const cell = (part = '') => td(part && h('a', { href: instanceHref(concern, key), title: part }, shorten(part, partNames.length ? 36 : 20)), 'mono nowrap');
+      return partNames.length ? partNames.map((_, i) => cell(parts[i])) : cell(key);
+    };
+    const rows = found.map(({ key }, n) => row(instanceHref(concern, key), [keyCells(key),
       paths.map((path) => td(String(values[n][path] ?? ''), fieldOf(path).numeric ? 'num' : 'clip'))]));
     const byKey = h('a', { href: href('instances', { concern, filter, by: 'key' }), title: 'Sort by key' }, 'Key', !order && !newestFirst && ' ↑');
     const sorted = newestFirst ? h('span', { class: 'muted small' }, described.by_time ? 'Last changed first' : 'Highest key first')
       : h('a', { class: 'small', href: href('instances', { concern, filter }) }, 'Newest first');
     return card(rowCount(described) + (filter ? ' before the filter' : ''), { flush: true, actions: sorted },
-      table(`Instances of ${concern}`, [byKey, ...paths.map(heading)], rows));
+      table(`Instances of ${concern}`, [...(partNames.length ? partNames.map(heading) : [byKey]), ...paths.map(heading)], rows));
   }
-  return [pageHead('Instances', 'From the primary database, which can be a moment behind.'),
+  return [pageHead('Instances', 'From the primary database, which can be a moment behind.',
+    form && act(`New ${concern}…`, 'admin', () => createInstance(concern), { icon: icon('plus') })),
     tabs('Concerns', portal.concerns.map((c) => [c, c]), concern, (c) => href('instances', { concern: c })),
     h('div', { class: 'cols' }, h('form', { class: 'filters', onsubmit: openKey }, searchBox(r, 'key', 'Open by key')), filters(r, filterBox)),
     paged(load, draw, once)];
@@ -76,7 +84,7 @@ function list(r) {
 function one(concern, key, tab) {
   const path = `/v1/platform/instances/${segment(concern)}/${segment(key)}`;
   return [
-    pageHead([h('span', { class: 'muted' }, concern), h('span', { class: 'mono' }, key)],
+    pageHead([h('span', { class: 'muted' }, concern), h('span', { class: 'mono' }, keyParts(key, portal.forms[concern]?.key_parts.length).join(' / '))],
       h('a', { href: href('transactions', { q: `${term('key', key)} concern:${concern}` }) }, 'Its transactions')),
     tabs('Instance', [['state', 'State'], ['history', 'History']], tab, (t) => `${instanceHref(concern, key)}/${t}`),
     tab === 'history' ? section((signal) => get(`${path}/history`, { page_size: 200 }, { signal }), history, once) // too expensive to poll
@@ -87,11 +95,17 @@ const value = (v) => (v && typeof v === 'object' && 'value' in v ? v.value : v);
 
 function state(v) {
   const held = v.holders.find((w) => w.intent);
+  const form = portal.forms[v.concern];
+  const parts = keyParts(v.key, form?.key_parts.length);
+  const actions = form && v.committed && [
+    act('Edit…', 'admin', () => editInstance(v, value(v.committed)), { small: true, icon: icon('edit', 14) }),
+    act('Delete…', 'admin', () => deleteInstance(v), { small: true, tone: 'danger' })];
   return h('div', null,
-    facts(['Version', v.version], ['Partition', String(v.partition)], ['Last change', v.txn_id ? ident(v.txn_id, { short: true, href: `#/transactions/${v.txn_id}` }) : h('a', { href: `${instanceHref(v.concern, v.key)}/history` }, 'see the history')],
+    facts(...(parts.length > 1 ? parts.map((part, i) => [form.key_parts[i], ident(part)]) : []),
+      ['Version', v.version], ['Partition', String(v.partition)], ['Last change', v.txn_id ? ident(v.txn_id, { short: true, href: `#/transactions/${v.txn_id}` }) : h('a', { href: `${instanceHref(v.concern, v.key)}/history` }, 'see the history')],
       Number(v.offset) >= 0 ? ['Offset', h('span', { class: 'mono' }, v.offset)] : null, ['Read from', v.source === 'feed' ? 'change feed' : v.source || 'nowhere']),
     h('div', { class: 'cols' },
-      card('Committed', {}, v.committed ? tree(value(v.committed)) : h('p', { class: 'muted' }, 'It does not exist.')),
+      card('Committed', { actions }, v.committed ? tree(value(v.committed)) : h('p', { class: 'muted' }, 'It does not exist.')),
       card('Write intent', {}, held ? h('div', null, h('p', { class: 'small' }, badge('prepared'), ' ', h('a', { class: 'mono', href: `#/transactions/${held.txn_id}` }, held.txn_id.slice(-12)), ` since `, when(held.submitted_ms)), diff(value(v.committed), value(held.intent), { labels: ['committed', 'intent'] }))
         : h('p', { class: 'muted' }, 'No transaction has an uncommitted change.'))),
     card('Locks and waiters', { flush: v.holders.length + v.queue.length > 0 }, v.holders.length + v.queue.length ? table('Locks and waiters', ['State', 'Transaction', 'Access', 'Function', 'Attempt', 'Since'],

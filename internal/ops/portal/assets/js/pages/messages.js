@@ -62,6 +62,6 @@ function line(e) {
       e.key && e.concern && ['Key', instanceLink(e.concern, e.key, { short: true })]),
     h('p', { class: 'hint' }, e.text), tree(e.record)], { wide: true });
   return row(`record ${e.number}`, [
-    td(clock(e.time_ms), 'mono muted'), td([h('i', { class: `dot ${tones[e.kind]}` }), e.what], 'nowrap'), td(shortKey(e.key), 'mono nowrap'),
+    td(clock(e.time_ms), 'mono muted'), td([h('i', { class: `dot ${tones[e.kind]}` }), e.what], 'nowrap'), td(shortKey(e.concern, e.key), 'mono nowrap'),
     td(place, 'mono nowrap wide-only'), td(e.text, 'muted clip wide-only')], open);
 }

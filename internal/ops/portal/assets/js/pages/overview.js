@@ -7,7 +7,7 @@ import { chart } from '../chart.js';
 import { href } from '../list.js';
 import { pageSignal, redraw, section } from '../poll.js';
 import { portal } from '../session.js';
-import { keptMs, points, quantile } from '../traffic.js';
+import { keptMs, points, quantile, serverSamples } from '../traffic.js';
 import { stateOfWait } from './transactions.js';
 
 const grpcCodes = ['ok', 'cancelled', 'unknown', 'invalid argument', 'deadline exceeded', 'not found', 'already exists',
@@ -15,10 +15,18 @@ const grpcCodes = ['ok', 'cancelled', 'unknown', 'invalid argument', 'deadline e
   'unavailable', 'data loss', 'unauthenticated'];
 const severityTones = { critical: 'bad', error: 'bad', warning: 'warn', info: 'info' };
 
-// lags holds { at, storage }, oldest first. The status is too expensive to sample while another page is open.
+// lags holds { at, lag_ms }, oldest first. The second maps storage targets to their lag, unless the measurement has failed.
 let lags = [];
 function addLag(storage) {
-  lags = [...lags.filter((p) => Date.now() - p.at < keptMs), { at: Date.now(), storage }];
+  const lagOf = (target) => Math.max(0, ...storage.filter((x) => x.target === target).map((x) => Number(x.lag_ms)));
+  const measured = storage && Object.fromEntries(portal.storage_targets.map((target) => [target, lagOf(target)]));
+  lags = [...lags.filter((p) => Date.now() - p.at < keptMs), { at: Date.now(), lag_ms: measured }];
+}
+
+// loadLags fills in the time during which another page or tab was shown, and so nothing asked for the status.
+async function loadLags() {
+  const earlier = (await serverSamples()).lags;
+  lags = [...earlier, ...lags.filter((p) => p.at > (earlier.at(-1)?.at ?? 0))];
 }
 
 export function overview() {
@@ -29,16 +37,15 @@ export function overview() {
     return put(charts, trafficCharts(), lagChart());
   };
   addEventListener('sample', drawCharts, { signal: pageSignal() });
-  // The lag was not sampled while another page or tab was shown, so the chart gets a gap.
-  addLag();
-  addEventListener('visibilitychange', () => addLag(), { signal: pageSignal() });
+  loadLags().then(drawCharts);
+  addEventListener('visibilitychange', () => document.hidden || loadLags(), { signal: pageSignal() });
   const load = async (signal) => {
     let status;
     try {
       status = await get('/v1/platform/status', {}, { signal });
       return status;
     } finally {
-      addLag(status?.storage);
+      if (!signal.aborted) addLag(status?.storage);
       drawCharts();
     }
   };
@@ -47,7 +54,7 @@ export function overview() {
     redraw(work, openWork(status));
     return problems(status);
   });
-  return [pageHead('Overview', 'The charts begin when you open the portal, and keep ten minutes.'), health, drawCharts(),
+  return [pageHead('Overview', 'The charts show up to the last ten minutes.'), health, drawCharts(),
     h('div', { class: 'cols three' }, functions, instances, work)];
 }
 
@@ -85,7 +92,7 @@ function trafficCharts() {
 function lagChart() {
   return chart('Database lag', lags, (seconds) => `${figure(seconds)} s`, portal.storage_targets.map((name, i) => ({
     name, tone: ['good', 'violet', 'warn'][i % 3],
-    value: (p) => p.storage && Math.max(0, ...p.storage.filter((x) => x.target === name).map((x) => x.lag_ms / 1000)),
+    value: (p) => (p.lag_ms?.[name] === undefined ? undefined : p.lag_ms[name] / 1000),
   })));
 }
 

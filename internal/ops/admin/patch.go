@@ -1,0 +1,187 @@
+package admin
+
+import (
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/jsonfield"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/sensitive"
+)
+
+// patch applies a JSON merge patch (RFC 7396) to a stored instance. It returns the names of the fields that change, and
+// a message that has only their new values.
+//
+// The author of the patch has seen masks instead of sensitive values. A mask that comes back where it was shown keeps
+// the stored value. No other mask is accepted, and no sensitive value is lost unless overwrite is true.
+func (m *Model) patch(stored proto.Message, patch map[string]any, overwrite bool) (changes proto.Message, fields []string, _ error) {
+	shown, err := sensitive.Masked(stored)
+	if err != nil {
+		return nil, nil, errNoJSON(err)
+	}
+	tree, err := sensitive.Revealed(stored)
+	if err != nil {
+		return nil, nil, errNoJSON(err)
+	}
+	tree, err = merge(m.message, tree, shown, patch)
+	if err != nil {
+		return nil, nil, invalid("values", "%v", err)
+	}
+	object, err := json.Marshal(tree)
+	if err != nil {
+		return nil, nil, invalid("values", "%v", err)
+	}
+	after, err := m.unmarshal(object)
+	if err != nil {
+		return nil, nil, invalid("values", "%v", err)
+	}
+	if m.keyOf(after) != m.keyOf(stored) {
+		return nil, nil, invalid("values", "the key cannot be changed; create another instance, and delete this one")
+	}
+	changes, fields = changedFields(stored, after, patch)
+	if len(fields) == 0 {
+		return nil, nil, invalid("values", "the instance has these values already")
+	}
+	if err := m.checkNoMask(changes); err != nil {
+		return nil, nil, invalid("values", "%v", err)
+	}
+	if !overwrite {
+		if err := checkSensitiveKept(shown, after); err != nil {
+			return nil, nil, err
+		}
+	}
+	return changes, fields, nil
+}
+
+func errNoJSON(err error) error {
+	return txn.Errorf(errcode.FailedPrecondition, "the instance cannot be edited, because it has no JSON form in this program: %w", err)
+}
+
+// merge returns the result of applying patch to stored, which it may modify. shown is the masked form of stored. message
+// is their type, or nil if their members are not fields.
+func merge(message protoreflect.MessageDescriptor, stored, shown any, patch map[string]any) (any, error) {
+	out, ok := stored.(map[string]any)
+	if !ok {
+		out = map[string]any{}
+	}
+	seen, _ := shown.(map[string]any)
+	for _, name := range slices.Sorted(maps.Keys(patch)) {
+		value := patch[name]
+		var inner protoreflect.MessageDescriptor
+		if message != nil {
+			fd := jsonfield.Of(message, name)
+			if fd == nil {
+				return nil, errNoField(message, name)
+			}
+			name = fd.TextName()
+			inner = nestedMessage(fd)
+		}
+		object, isObject := value.(map[string]any)
+		switch {
+		case canonical(value) == canonical(seen[name]): // unchanged, whatever its masks stand for
+		case value == nil:
+			delete(out, name)
+		case isObject:
+			merged, err := merge(inner, out[name], seen[name], object)
+			if err != nil {
+				return nil, err
+			}
+			out[name] = merged
+		default:
+			out[name] = value
+		}
+	}
+	return out, nil
+}
+
+// changedFields returns those fields of the patch that differ between two states, and a message with their later values.
+// Other fields may differ too, because JSON drops what only a newer release defines. The update must leave them alone.
+func changedFields(before, after proto.Message, patch map[string]any) (changes proto.Message, names []string) {
+	a, b := before.ProtoReflect(), after.ProtoReflect()
+	out := b.New()
+	for fd := range fieldsOf(b.Descriptor()) {
+		_, byName := patch[fd.TextName()]
+		_, byJSONName := patch[fd.JSONName()]
+		same := a.Has(fd) == b.Has(fd) && a.Get(fd).Equal(b.Get(fd))
+		if same || !byName && !byJSONName {
+			continue
+		}
+		names = append(names, fd.TextName())
+		if b.Has(fd) {
+			out.Set(fd, b.Get(fd))
+		}
+	}
+	return out.Interface(), names
+}
+
+// checkNoMask returns an error if a sensitive field of an instance holds a mask instead of a value.
+func (m *Model) checkNoMask(instance proto.Message) error {
+	if !m.hasSensitive {
+		return nil
+	}
+	masked, err := sensitive.Masked(instance)
+	if err != nil {
+		return err
+	}
+	revealed, err := sensitive.Revealed(instance)
+	if err != nil {
+		return err
+	}
+	isMask := func(_ sensitive.Mask, value any) bool {
+		return strings.Contains(canonical(value), strconv.Quote(sensitive.MaskText))
+	}
+	if path := findMask(masked, revealed, "", isMask); path != "" {
+		return fmt.Errorf("%s is sensitive, and %q only stands for a value that was not shown; give the real value", path, sensitive.MaskText)
+	}
+	return nil
+}
+
+// checkSensitiveKept returns an error unless every value that was shown as a mask is still in its place.
+func checkSensitiveKept(shown any, after proto.Message) error {
+	masked, err := sensitive.Masked(after)
+	if err != nil {
+		return errNoJSON(err)
+	}
+	if path := findMask(shown, masked, "", func(was sensitive.Mask, is any) bool { return is != any(was) }); path != "" {
+		return invalid("overwrite_sensitive", "the update would replace or remove the sensitive value of %s; set this option to allow that", path)
+	}
+	return nil
+}
+
+// findMask returns the path of the first mask in a tree for which match is true, or "". match also gets the value that
+// the other tree has in the same place.
+func findMask(tree, other any, path string, match func(sensitive.Mask, any) bool) string {
+	switch tree := tree.(type) {
+	case sensitive.Mask:
+		if match(tree, other) {
+			return strings.TrimPrefix(path, ".")
+		}
+	case map[string]any:
+		members, _ := other.(map[string]any)
+		for _, name := range slices.Sorted(maps.Keys(tree)) {
+			if found := findMask(tree[name], members[name], path+"."+name, match); found != "" {
+				return found
+			}
+		}
+	case []any:
+		elements, _ := other.([]any)
+		for i, element := range tree {
+			var counterpart any
+			if i < len(elements) {
+				counterpart = elements[i]
+			}
+			if found := findMask(element, counterpart, fmt.Sprintf("%s[%d]", path, i), match); found != "" {
+				return found
+			}
+		}
+	}
+	return ""
+}
