@@ -43,8 +43,7 @@ const defaultParallel, maxParallel = 16, 500
 const maxLineBytes = 16 << 20
 
 func newBatch(cfg Config, opts *options) *cobra.Command {
-	var file, mode, output, prefix string
-	var resume bool
+	var file, mode, prefix string
 	var parallel uint32
 	cmd := &cobra.Command{
 		Use:   "batch -f FILE --mode ordered|parallel|stop",
@@ -57,18 +56,18 @@ func newBatch(cfg Config, opts *options) *cobra.Command {
 The other fields are optional. For each request, the command prints one line of
 JSON that contains the response body or an error, in the order of the input.
 
-Use --output to write the results to a file, and --resume to continue an
-interrupted run. A request without a result may already have taken effect, so
-resuming requires idempotency keys, which make it safe to send a request again.
-Put the keys in the file, or pass the same --key-prefix to both runs.
+If a run is interrupted, a request without a result may already have taken
+effect. It is safe to send the file again if every request has an idempotency
+key. Put the keys in the file, or pass the same --key-prefix to both runs.
 
 A batch is not a transaction: each request succeeds or fails independently.
+To create many instances, "instance load" is much faster.
 
 The first failed request determines the exit code.`, cfg.Service.FullName()),
 		Example: fmt.Sprintf("  %s %s batch -f requests.jsonl --mode ordered", cfg.App, cfg.Use),
 		Args:    cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			b := &batch{cfg: cfg, opts: opts, parallel: 1, stop: mode == "stop", out: cmd.OutOrStdout(), errs: cmd.ErrOrStderr()}
+			b := &batch{cfg: cfg, opts: opts, parallel: 1, stop: mode == "stop", out: cmd.OutOrStdout()}
 			switch mode {
 			case "ordered", "stop":
 			case "parallel":
@@ -94,30 +93,14 @@ The first failed request determines the exit code.`, cfg.Service.FullName()),
 				return &ExitError{Code: ExitUsage, Err: err}
 			}
 			b.key(prefix)
-			closing, err := b.into(output, resume)
-			if err != nil {
-				return err
-			}
 			ctx := cmd.Context()
 			if ctx == nil {
 				ctx = context.Background()
 			}
-			if resume && b.done == len(b.items) {
-				_, _ = terminal.Fprintf(b.errs, "nothing is left to send: %s has the results of all %d requests\n", output, b.done)
-			}
-			err = b.run(ctx)
-			if failed := closing(); err == nil && failed != nil {
-				err = &ExitError{Code: ExitOther, Err: failed}
-			}
-			return err
+			return b.run(ctx)
 		},
 	}
 	cmd.Flags().StringVarP(&file, "file", "f", "", "file with one JSON request per line, or - for standard input")
-	cmd.Flags().StringVarP(&output, "output", "o", "",
-		"write the results to this file instead of standard output, and also report failed requests on standard error")
-	cmd.Flags().BoolVar(&resume, "resume", false,
-		"continue an interrupted run, skipping the requests that already have a result in the --output file.\n"+
-			"Each remaining request needs an idempotency key, because the interrupted run may already have sent it")
 	cmd.Flags().StringVar(&prefix, "key-prefix", "",
 		"if a request has no idempotency key, use PREFIX-N as its key, where N is its line number in the file")
 	cmd.Flags().StringVar(&mode, "mode", "ordered", "how to run the requests: ordered (one at a time, in file order), "+
@@ -133,14 +116,10 @@ type batch struct {
 	parallel int  // number of concurrent requests
 	stop     bool // send nothing after a failure
 	out      io.Writer
-	errs     io.Writer
-	results  *os.File // the --output file; nil if results go to standard output
 
 	items   []*edgev1.Envelope
 	methods []protoreflect.MethodDescriptor // method of each item
 	lines   []int                           // line number of each item
-	done    int                             // number of items that an earlier run completed
-	doubted int                             // an earlier run may have sent the items from done up to this index
 	failed  int
 	first   *status.Status // status of the first failed request
 }
@@ -222,6 +201,19 @@ func (b *batch) add(line []byte) error {
 	return nil
 }
 
+// key assigns an idempotency key to each request that lacks one. The key is "PREFIX-N", where N is
+// the request's line number. It does nothing if prefix is empty.
+func (b *batch) key(prefix string) {
+	if prefix == "" {
+		return
+	}
+	for i, item := range b.items {
+		if item.GetIdempotencyKey() == "" {
+			item.IdempotencyKey = fmt.Sprintf("%s-%d", prefix, b.lines[i])
+		}
+	}
+}
+
 // run sends the items, and prints their results in order.
 func (b *batch) run(ctx context.Context) error {
 	addr, err := address(b.cfg, b.opts)
@@ -233,14 +225,12 @@ func (b *batch) run(ctx context.Context) error {
 		return err
 	}
 	defer conn.Close()
-	report, end := b.progress()
-	defer end()
 	var running sync.WaitGroup
 	defer running.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var window []chan result // of the items from i on that have been sent
-	for i := b.done; i < len(b.items); i++ {
+	for i := range b.items {
 		if b.first != nil && b.stop {
 			if err := b.skip(i); err != nil {
 				return &ExitError{Code: ExitOther, Err: err}
@@ -252,7 +242,6 @@ func (b *batch) run(ctx context.Context) error {
 			window = append(window, done)
 			running.Go(func() { done <- b.call(ctx, conn, next) })
 		}
-		// Take the results in order, so that the output is always a prefix from which --resume can continue.
 		r := <-window[0]
 		window = window[1:]
 		if r.concernsAll() {
@@ -261,10 +250,9 @@ func (b *batch) run(ctx context.Context) error {
 		if err := b.show(i, r); err != nil {
 			return &ExitError{Code: ExitOther, Err: err}
 		}
-		report(1)
 	}
 	if b.first != nil {
-		return &ExitError{Code: exitCode(b.first), Err: fmt.Errorf("%d of %d requests failed", b.failed, len(b.items)-b.done)}
+		return &ExitError{Code: exitCode(b.first), Err: fmt.Errorf("%d of %d requests failed", b.failed, len(b.items))}
 	}
 	return nil
 }
@@ -277,7 +265,7 @@ type result struct {
 }
 
 // concernsAll reports whether the error lies with the connection or the credentials. The run then ends without a result
-// for the item, so that --resume sends it again.
+// for the item.
 func (r result) concernsAll() bool {
 	st := status.Convert(r.err)
 	if outcome.IsFinal(st) {
@@ -340,16 +328,11 @@ func (b *batch) show(i int, r result) error {
 	}
 	if r.err != nil {
 		st := status.Convert(r.err)
-		// The interrupted run may have sent this write. Unless the error is the stored outcome of its key, it proves nothing.
-		if i < b.doubted && !httprule.IsReadOnly(b.methods[i]) && !outcome.IsRecorded(st) {
-			st = outcome.Unknown(st)
-		}
 		a.Outcome = &edgev1.Response_Error{Error: st.Proto()}
 		b.failed++
 		if b.first == nil {
 			b.first = st
 		}
-		b.reportFailure(i, st)
 	} else {
 		body, err := protojson.MarshalOptions{UseProtoNames: true, EmitUnpopulated: true}.Marshal(r.response)
 		if err != nil {

@@ -1,12 +1,9 @@
 package edgecmd_test
 
 import (
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 
-	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
@@ -45,18 +42,21 @@ func TestWriteFailsOverWithTheKeyThatItReports(t *testing.T) {
 	}
 }
 
-func TestRejectionInResumedBatchIsUnknownOutcome(t *testing.T) {
-	s, _ := batchServer(t)
+// An interrupted batch can be sent again, because each request keeps its key.
+func TestRepeatedBatchHasTheSameKeys(t *testing.T) {
+	s := serve(t, rpg())
+	var keys []string
 	s.answer = func(string, proto.Message) (proto.Message, error) {
-		return nil, refusal(t, codes.ResourceExhausted, "busy", &errdetails.ErrorInfo{})
+		keys = append(keys, s.header.Get("idempotency-key")...)
+		return nil, status.Error(codes.Unavailable, "gone")
 	}
-	requests := fileOf(t, `{"method":"FundCharacter","idempotency_key":"k"}`)
-	// The empty file is that of an interrupted run.
-	for results, unknown := range map[string]bool{fileOf(t): true, filepath.Join(t.TempDir(), "new"): false} {
-		o := s.run(t, rpg(), "batch", "-f", requests, "-o", results, "--resume")
-		text, err := os.ReadFile(results)
-		if err != nil || !strings.Contains(string(text), "busy") || strings.Contains(string(text), `"unknown"`) != unknown {
-			t.Errorf("got %s (%v, %s), want an unknown outcome: %t", text, err, o.err, unknown)
+	requests := fileOf(t, "", `{"method":"FundCharacter"}`, `{"method":"FundCharacter"}`)
+	for range 2 {
+		if o := s.run(t, rpg(), "batch", "-f", requests, "--key-prefix", "run1"); o.code != 4 {
+			t.Errorf("exit %d %s", o.code, o.err)
 		}
+	}
+	if got := strings.Join(keys, " "); got != "run1-2 run1-2" {
+		t.Errorf("the edge has received the keys %q", got)
 	}
 }
