@@ -71,7 +71,8 @@ func TestDBCommandsStartStoppedEmbeddedDatabase(t *testing.T) {
 	run(0, []string{"n  note\n0  NULL\n"}, "sql", "SELECT count(*) AS n, NULL AS note FROM player")
 	run(0, []string{"one  two\n1    2\n", "three\na\\nb\n"}, "sql", "SELECT 1 AS one,\n 2 AS two;\nSELECT 'a\nb' AS three")
 	run(3, []string{"read-only"}, "sql", "DELETE FROM player")
-	run(3, []string{"DELETE of table player is reserved for the Concern player"}, "sql", "--write", "DELETE FROM player")
+	run(3, []string{"DELETE of table player is reserved for the Concern player", `"instance delete"`},
+		"sql", "--write", "DELETE FROM player")
 	run(0, []string{"DELETE 0"}, "sql", "--write", "SET LOCAL rkcy.writer = 'on'; DELETE FROM player")
 	run(4, []string{"may have been committed"}, "sql", "--write", "SELECT pg_terminate_backend(pg_backend_pid()), pg_sleep(60)")
 	run(3, []string{"nonsense"}, "sql", "SELECT nonsense;\nSELECT 1 AS later;")

@@ -28,9 +28,8 @@ For an interactive session, use psql.
 
 The tables are only a copy of the platform's committed state, and lag slightly behind it.
 Statements are therefore read-only by default. With --write, statements may change rows,
-except in the tables of Concerns, which have a write guard. To bypass it, begin with
-"SET LOCAL rkcy.writer = 'on';". The log and the processors do not see such a change until
-you run "instance repair --from database", and may overwrite it.`,
+except in the tables of Concerns, which have a write guard. Change those with
+"instance create", "instance update", "instance delete", "instance load" or a job.`,
 		Example: "  " + app.Name + " db sql \"SELECT count(*) FROM " + firstConcern(app) + "\"",
 		Args:    cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -130,7 +130,7 @@ func TestDrillRowUpdatedByHand(t *testing.T) {
 	d, p := newDrill(t, "")
 	id := d.ledger.pairs[0].payer
 	d.ledger.duringOthers(p, func() {
-		d.command("db", "sql", "--write", giveGold(id)).want(t, exitRefused, "reserved for the Concern character", "submit a transaction")
+		d.command("db", "sql", "--write", giveGold(id)).want(t, exitRefused, "reserved for the Concern character", "instance update")
 		d.wantDifferences()
 
 		d.editByHand(giveGold(id))

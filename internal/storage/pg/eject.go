@@ -33,7 +33,8 @@ func Guards(mappings []rkcyimpl.Mapping, writer string) []string {
 BEGIN
     IF current_setting('` + guardSetting + `', true) IS DISTINCT FROM 'on' OR TG_ARGV[1] NOT IN ('', current_user) THEN
         RAISE EXCEPTION '% of table % is reserved for the Concern %', TG_OP, TG_TABLE_NAME, TG_ARGV[0]
-            USING ERRCODE = 'insufficient_privilege', HINT = 'Submit a transaction to the platform instead.';
+            USING ERRCODE = 'insufficient_privilege',
+            HINT = 'Use the portal, or the commands "instance create", "instance update" and "instance delete".';
     END IF;
     ` + recordInsert + `
     RETURN NULL;

@@ -41,11 +41,9 @@ BEGIN
             END IF;
         END IF;
         RAISE EXCEPTION '% of table % is reserved for the Concern %; ` +
-		`submit a transaction to the platform instead', TG_OP, TG_TABLE_NAME, TG_ARGV[0]
+		`use the portal, or the commands "instance create", "instance update" and "instance delete"', TG_OP, TG_TABLE_NAME, TG_ARGV[0]
             USING ERRCODE = 'insufficient_privilege',
-            HINT = 'To edit rows anyway, run SET LOCAL ` + guardSetting +
-		` = ''on'' in the same transaction, and then "instance repair --from database" for each instance. ` +
-		`The indexes of the table cannot be used until they have been compared with its rows.';
+            HINT = 'For many rows, use "instance load" or a job.';
     END IF;
     RETURN NULL;
 END $$`

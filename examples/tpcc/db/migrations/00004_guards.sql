@@ -7,7 +7,8 @@ CREATE OR REPLACE FUNCTION rkcy_guard() RETURNS trigger LANGUAGE plpgsql SET sea
 BEGIN
     IF current_setting('rkcy.writer', true) IS DISTINCT FROM 'on' OR TG_ARGV[1] NOT IN ('', current_user) THEN
         RAISE EXCEPTION '% of table % is reserved for the Concern %', TG_OP, TG_TABLE_NAME, TG_ARGV[0]
-            USING ERRCODE = 'insufficient_privilege', HINT = 'Submit a transaction to the platform instead.';
+            USING ERRCODE = 'insufficient_privilege',
+            HINT = 'Use the portal, or the commands "instance create", "instance update" and "instance delete".';
     END IF;
     IF current_setting('rkcy.storage_worker', true) IS DISTINCT FROM 'on' OR TG_OP = 'INSERT' AND pg_trigger_depth() > 1 THEN
         PERFORM rkcy_inserted(TG_ARGV[0]);
