@@ -103,6 +103,12 @@ func TestBrowserAdminEditsInstances(t *testing.T) {
 	eval[string](p, "document.querySelector('dialog [name=overwrite_sensitive]').click(); ''")
 	p.submit("leaked", "Saved as version 3")
 	wantSecret("second-secret")
+	p.visit("#/instances?concern=account")
+	p.button("main", "New account")
+	p.fill("id", "copy")
+	p.fill("webhook_secret", "(masked)")
+	p.submit("a copy", `webhook_secret cannot be set to "(masked)"`)
+	p.button("dialog", "Back")
 
 	// The parts of a composite key are inputs and columns.
 	for _, user := range []string{"https://login.example/ann", "bob"} {

@@ -18,9 +18,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
+	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/sensitive"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -32,8 +32,7 @@ type Model struct {
 	keyOf   func(proto.Message) string
 	message protoreflect.MessageDescriptor
 	// keyParts is nil unless the key is composite.
-	keyParts     []pgtype.Path
-	hasSensitive bool
+	keyParts []pgtype.Path
 }
 
 // Model returns the model of a Concern, or an error if admins cannot edit its instances.
@@ -46,7 +45,7 @@ func (t Types) Model(concern string) (*Model, error) {
 	message := messages.Instance().ProtoReflect().Descriptor()
 	return &Model{
 		Concern: concern, empty: messages.Instance, keyOf: messages.KeyOf, message: message,
-		keyParts: pgtype.KeyParts(message), hasSensitive: sensitive.Has(message),
+		keyParts: pgtype.KeyParts(message),
 	}, nil
 }
 
@@ -56,7 +55,7 @@ func (m *Model) Step(key, command string, payload proto.Message) txn.TypedStep[p
 	if command == txn.CommandRead {
 		access = rkcyv1.Access_ACCESS_READ
 	}
-	return txn.NewStep(m.Concern, key, command, access, payload, m.empty)
+	return rkcyimpl.NewStep(m.Concern, key, command, access, payload, m.empty)
 }
 
 // Decode returns the new instance that a JSON object describes, and its key. The object may give a composite key by
@@ -74,7 +73,7 @@ func (m *Model) Decode(object []byte) (instance proto.Message, key string, err e
 	if err := txnlimit.CheckKey(key); err != nil {
 		return nil, "", err
 	}
-	return instance, key, m.checkNoMask(instance)
+	return instance, key, nil
 }
 
 // joinKey replaces the parts of a composite key in a JSON object with the key field.

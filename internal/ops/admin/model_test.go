@@ -63,7 +63,7 @@ func compact(t *testing.T, m protoreflect.ProtoMessage) string {
 	return canonical(tree)
 }
 
-func TestPatchNeitherStoresMasksNorLosesSensitiveValues(t *testing.T) {
+func TestPatchKeepsSensitiveValues(t *testing.T) {
 	model := memberModel(t)
 	stored, _, err := model.Decode([]byte(`{"id": "acme/ann", "full_name": "Ann", "points": 3, "hash": "h", "pin": 1234,
 		"card": {"label": "a", "number": "1"}, "cards": [{"label": "b", "number": "2"}, {"label": "c", "number": "3"}]}`))
@@ -95,8 +95,8 @@ func TestPatchNeitherStoresMasksNorLosesSensitiveValues(t *testing.T) {
 		{patch: `{"pin": null, "provider": "x"}`, want: lost + "pin"},
 		{patch: `{"provider": "x"}`, want: "oneof"},
 		{patch: `{"hash": "new", "cards": []}`, overwrite: true, want: `hash,cards {"hash":"new"}`},
-		// The mask cannot say whose value it stands for once the list has changed.
-		{patch: `{"cards": [` + c + `]}`, overwrite: true, want: `cards[0].number is sensitive, and "(masked)" only stands for`},
+		// A mask cannot say whose value it stands for once its list has changed.
+		{patch: `{"cards": [` + c + `]}`, want: lost + "cards[0].number"},
 		{patch: `{"id": "acme/bob"}`, want: "the key cannot be changed"},
 		{patch: `{"points": 3}`, want: "has these values already"},
 		{patch: `{"pionts": null}`, want: `did you mean "points"`},
@@ -116,19 +116,16 @@ func TestPatchNeitherStoresMasksNorLosesSensitiveValues(t *testing.T) {
 	}
 }
 
-func TestDecodeChecksKeysAndMasks(t *testing.T) {
+func TestDecodeJoinsAndChecksKeys(t *testing.T) {
 	model := memberModel(t)
 	for object, want := range map[string]string{
 		`{"id": "acme/ann"}`:                        `{"id":"acme/ann"}`,
 		`{"org": 7, "user": "https://a/b"}`:         `{"id":"7/https:%2F%2Fa%2Fb"}`,
-		`{"id": "a/b", "full_name": "(masked)"}`:    `{"full_name":"(masked)","id":"a/b"}`,
 		`{"id": "a/b", "points": 9007199254740993}`: `{"id":"a/b","points":"9007199254740993"}`,
 		`{"org": "acme"}`:                           "the key lacks its part user",
 		`{"id": "a/b", "org": "acme", "user": "x"}`: "give either id or its parts, not both",
 		`{"full_name": "Ann"}`:                      "the key is empty",
 		`{"id": "a/b", "nam": "Ann"}`:               `unknown field "nam"`,
-		`{"id": "a/b", "card": {"number": "(masked)"}}`: `card.number is sensitive, and "(masked)" only stands for a value that ` +
-			`was not shown; give the real value`,
 	} {
 		instance, _, err := model.Decode([]byte(object))
 		if err != nil && err.Error() != want || err == nil && compact(t, instance) != want {

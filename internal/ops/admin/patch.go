@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strconv"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
@@ -21,7 +20,7 @@ import (
 // a message that has only their new values.
 //
 // The author of the patch has seen masks instead of sensitive values. A mask that comes back where it was shown keeps
-// the stored value. No other mask is accepted, and no sensitive value is lost unless overwrite is true.
+// the stored value, and the built-in update refuses any other. No sensitive value is lost unless overwrite is true.
 func (m *Model) patch(stored proto.Message, patch map[string]any, overwrite bool) (changes proto.Message, fields []string, _ error) {
 	shown, err := sensitive.Masked(stored)
 	if err != nil {
@@ -49,9 +48,6 @@ func (m *Model) patch(stored proto.Message, patch map[string]any, overwrite bool
 	changes, fields = changedFields(stored, after, patch)
 	if len(fields) == 0 {
 		return nil, nil, invalid("values", "the instance has these values already")
-	}
-	if err := m.checkNoMask(changes); err != nil {
-		return nil, nil, invalid("values", "%v", err)
 	}
 	if !overwrite {
 		if err := checkSensitiveKept(shown, after); err != nil {
@@ -122,52 +118,30 @@ func changedFields(before, after proto.Message, patch map[string]any) (changes p
 	return out.Interface(), names
 }
 
-// checkNoMask returns an error if a sensitive field of an instance holds a mask instead of a value.
-func (m *Model) checkNoMask(instance proto.Message) error {
-	if !m.hasSensitive {
-		return nil
-	}
-	masked, err := sensitive.Masked(instance)
-	if err != nil {
-		return err
-	}
-	revealed, err := sensitive.Revealed(instance)
-	if err != nil {
-		return err
-	}
-	isMask := func(_ sensitive.Mask, value any) bool {
-		return strings.Contains(canonical(value), strconv.Quote(sensitive.MaskText))
-	}
-	if path := findMask(masked, revealed, "", isMask); path != "" {
-		return fmt.Errorf("%s is sensitive, and %q only stands for a value that was not shown; give the real value", path, sensitive.MaskText)
-	}
-	return nil
-}
-
 // checkSensitiveKept returns an error unless every value that was shown as a mask is still in its place.
 func checkSensitiveKept(shown any, after proto.Message) error {
 	masked, err := sensitive.Masked(after)
 	if err != nil {
 		return errNoJSON(err)
 	}
-	if path := findMask(shown, masked, "", func(was sensitive.Mask, is any) bool { return is != any(was) }); path != "" {
-		return invalid("overwrite_sensitive", "the update would replace or remove the sensitive value of %s; set this option to allow that", path)
+	if path := lostMask(shown, masked, ""); path != "" {
+		return invalid("overwrite_sensitive",
+			"the update would replace or remove the sensitive value of %s; set this option to allow that", path)
 	}
 	return nil
 }
 
-// findMask returns the path of the first mask in a tree for which match is true, or "". match also gets the value that
-// the other tree has in the same place.
-func findMask(tree, other any, path string, match func(sensitive.Mask, any) bool) string {
+// lostMask returns the path of the first mask in a tree that the other tree does not have in the same place, or "".
+func lostMask(tree, other any, path string) string {
 	switch tree := tree.(type) {
 	case sensitive.Mask:
-		if match(tree, other) {
+		if other != any(tree) { // masks are equal if their values are
 			return strings.TrimPrefix(path, ".")
 		}
 	case map[string]any:
 		members, _ := other.(map[string]any)
 		for _, name := range slices.Sorted(maps.Keys(tree)) {
-			if found := findMask(tree[name], members[name], path+"."+name, match); found != "" {
+			if found := lostMask(tree[name], members[name], path+"."+name); found != "" {
 				return found
 			}
 		}
@@ -178,7 +152,7 @@ func findMask(tree, other any, path string, match func(sensitive.Mask, any) bool
 			if i < len(elements) {
 				counterpart = elements[i]
 			}
-			if found := findMask(element, counterpart, fmt.Sprintf("%s[%d]", path, i), match); found != "" {
+			if found := lostMask(element, counterpart, fmt.Sprintf("%s[%d]", path, i)); found != "" {
 				return found
 			}
 		}
