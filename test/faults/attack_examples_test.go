@@ -21,6 +21,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/examples/shop/partner"
 	shopv1 "github.com/rocketcycle/rocketcycle/examples/shop/proto/shop/v1"
+	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -31,6 +32,10 @@ import (
 // requests maps the short name of a method to a request for it.
 type requests map[protoreflect.Name]proto.Message
 
+func optionsOf(m protoreflect.MethodDescriptor) *edgev1.MethodOptions {
+	return proto.GetExtension(m.Options(), edgev1.E_Method).(*edgev1.MethodOptions)
+}
+
 // onEveryMethod returns attacks on all methods that some protobuf packages open to end users. They fail unless prepare
 // returns a request for each, so a new method cannot be forgotten.
 func onEveryMethod(name string, prepare func(user string) (requests, error), packages ...protoreflect.FullName) []attack {
@@ -40,7 +45,7 @@ func onEveryMethod(name string, prepare func(user string) (requests, error), pac
 			for i := range file.Services().Len() {
 				all := file.Services().Get(i).Methods()
 				for j := range all.Len() {
-					if access.OpenToEndUsers(proto.GetExtension(all.Get(j).Options(), edgev1.E_Method).(*edgev1.MethodOptions)) {
+					if access.OpenToEndUsers(optionsOf(all.Get(j))) {
 						methods = append(methods, all.Get(j))
 					}
 				}
@@ -63,7 +68,9 @@ func onEveryMethod(name string, prepare func(user string) (requests, error), pac
 	}
 	byMethod := sync.OnceValue(func() (all [][][]byte) {
 		for _, m := range methods {
-			all = append(all, paddings(m.Input()))
+			const otherFields = 28 << 10
+			limit := max(int(optionsOf(m).GetMaxRequestBytes()), defaults.UserRequestBytes)
+			all = append(all, paddings(m.Input(), limit-otherFields))
 		}
 		return all
 	})
@@ -227,7 +234,7 @@ func besiegeExchange(t *testing.T) (*besieged, []attack) {
 	}
 	// An end user's order ignores the field owner, so that can take the padding.
 	paddedFailures := func(string) ([]shot, error) { // the user has no account
-		return []shot{{method: exchangev1.Exchange_PlaceOrder_FullMethodName, message: bid(randomText(paddingBytes), "HE3")}}, nil
+		return []shot{{method: exchangev1.Exchange_PlaceOrder_FullMethodName, message: bid(randomText(60_000), "HE3")}}, nil
 	}
 	// Each of paddedSweeps costs more at the processor than at the edge, which therefore accepts more than can run. A
 	// small budget keeps those waiting for the whole attack.
@@ -276,10 +283,13 @@ func besiegeExchange(t *testing.T) (*besieged, []attack) {
 		{name: "live-lists", prepare: liveLists, send: unreadGRPC},
 		{name: "sweeps", prepare: sweeps, send: readingAll},
 	}, own, builtin, []attack{
-		{name: "history", prepare: paddedFailures, send: readingAll, stored: b.historyBytes, most: 16 << 10},
+		{name: "history", prepare: paddedFailures, send: readingAll, alone: true, stored: b.historyBytes, most: 16 << 10},
 		// A postponed request is at least in the journal. At most, it is in its process topic, and twice each in the journal
 		// and in the topics that follow from it.
-		{name: "postponed", prepare: paddedSweeps, send: asynchronously, stored: b.kafkaBytes, least: sweepBytes / 2, most: 7 * sweepBytes},
+		{
+			name: "postponed", prepare: paddedSweeps, send: asynchronously, alone: true,
+			stored: b.kafkaBytes, least: sweepBytes / 2, most: 7 * sweepBytes,
+		},
 	})
 }
 

@@ -10,9 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"runtime"
-	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -44,9 +42,10 @@ const (
 // containerMiB has the memory limits of deploy/kubernetes, by role. GOMEMLIMIT is three quarters of each.
 var containerMiB = map[string]int{"edge": 512, "process": 1024, "storage": 512}
 
-// attacks is the scenario in which one end user, and then 50, attack the examples, which have their default settings
-// and are behind the shipped proxy. With one attacker, another user must lose no request. With 50, each process must
-// stay within the memory of its container, and rows must keep reaching the database.
+// attacks is the scenario in which one end user, and then 50, attack the examples and the forum, which have their default
+// settings and are behind the shipped proxy. With one attacker, another user must lose no request. With 50, each process
+// must stay within the memory of its container, and rows must keep reaching the database. No attacker may use much more
+// than its budget.
 func attacks(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("the scenario reads the memory of processes from /proc")
@@ -54,16 +53,20 @@ func attacks(t *testing.T) {
 	for _, e := range []struct {
 		name string
 		open func(*testing.T) (*besieged, []attack)
-	}{{"rpg", besiegeGame}, {"exchange", besiegeExchange}, {"shop", besiegeShop}} {
+	}{{"rpg", besiegeGame}, {"exchange", besiegeExchange}, {"shop", besiegeShop}, {"forum", besiegeForum}} {
 		t.Run(e.name, func(t *testing.T) {
 			b, list := e.open(t)
+			b.idle = b.observe(t, *duration, nil)
 			for _, users := range []int{1, 50} {
 				for _, a := range list {
-					if a.stored != nil && users > 1 { // the claim is about what one user can cause
+					if a.alone && users > 1 {
 						continue
 					}
 					t.Run(fmt.Sprint(a.name, "-", users), func(t *testing.T) { b.withstand(t, a, users) })
 				}
+			}
+			if b.probe != nil {
+				b.probe(t)
 			}
 			awaitVerified(t, func() error { return oncall.Run(b.command("db", "verify")) })
 		})
@@ -76,6 +79,16 @@ type attack struct {
 	// prepare creates what a new user needs, and returns the requests that it repeats.
 	prepare func(user string) ([]shot, error)
 	send    sender
+	// hold, if not nil, returns the subscriptions that a user opens first, and then keeps reading.
+	hold func(user string) []shot
+	// inOrder is true if each of those must have begun before the next is opened.
+	inOrder bool
+	// interval, if not 0, is the time between an attacker's requests. By default, it floods the edge.
+	interval time.Duration
+	// anonymous attackers have no accounts.
+	anonymous bool
+	// alone is true if one attacker proves all there is to prove.
+	alone bool
 	// stored, if not nil, starts to count the bytes that are written to a store, and returns the function that ends the
 	// count. They must be between least and most for each request that is not refused.
 	stored      func(*testing.T) (end func() int64)
@@ -96,17 +109,32 @@ type besieged struct {
 	write          func(context.Context, grpc.ClientConnInterface) (key string, err error)
 	concern, table string
 	command        func(args ...string) *exec.Cmd
+	// watch, if not nil, opens the bystander's live queries, and checks them in the background until ctx ends.
+	watch func(ctx context.Context, t *testing.T, running *sync.WaitGroup)
+	// probe, if not nil, runs the attacks that are after secrets rather than resources.
+	probe func(t *testing.T)
+
+	// idle is what the platform uses without attackers.
+	idle consumption
+	// rounds counts the attacks, so that each can have new addresses.
+	rounds byte
 }
 
 // besiege starts an example.
 func besiege(t *testing.T, example string, env ...string) *besieged {
 	t.Helper()
+	text, err := os.ReadFile("../../examples/" + example + "/platform.yaml")
+	noError(t, err)
+	return besiegeProgram(t, example, childproc.Build(t, "examples/"+example), text, env...)
+}
+
+// besiegeProgram starts a program with the text of its platform file.
+func besiegeProgram(t *testing.T, example, program string, text []byte, env ...string) *besieged {
+	t.Helper()
 	dir, kafka, dsn := t.TempDir(), broker(t), devpostgres.Test(t).NewDatabase(t)
 	name := example + "-" + strings.ToLower(rand.Text()[:8])
 	(&arena{t: t, directKafka: kafka, site: site{Name: name}}).deleteTopicsAfterwards()
-	program, file, keyFile := childproc.Build(t, "examples/"+example), filepath.Join(dir, "platform.yaml"), filepath.Join(dir, "key")
-	text, err := os.ReadFile("../../examples/" + example + "/platform.yaml")
-	noError(t, err)
+	file, keyFile := filepath.Join(dir, "platform.yaml"), filepath.Join(dir, "key")
 	noError(t, os.WriteFile(file, bytes.Replace(text, []byte("name: "+example), []byte("name: "+name), 1), 0o600))
 	command := func(args ...string) *exec.Cmd {
 		cmd := exec.Command(program, append(args, "-f", file)...)
@@ -118,9 +146,9 @@ func besiege(t *testing.T, example string, env ...string) *besieged {
 			t.Fatalf("%v: %v\n%s", args, err, out)
 		}
 	}
-	b := &besieged{running: map[string]*process{}, command: command, kafka: kafka, name: name}
-	b.tokens, err = devtoken.LoadOrCreate(keyFile)
+	tokens, err := devtoken.LoadOrCreate(keyFile)
 	noError(t, err)
+	b := &besieged{running: map[string]*process{}, command: command, kafka: kafka, name: name, tokens: tokens}
 	for role, mib := range containerMiB {
 		args := []string{"run", "--role", role, "--ready-file", filepath.Join(dir, role)}
 		if role == "edge" {
@@ -256,24 +284,50 @@ func (b *besieged) connectAs(user string) (*client.Client, error) {
 func (b *besieged) withstand(t *testing.T, a attack, users int) {
 	// The proxy has a connection to the edge for each call of the previous attack, and the edge may still be closing them.
 	testkit.Eventually(t, "the edge has recovered", func() error { return b.writeRow(t.Context()) })
+	b.rounds++
 	attackers, results := make([]*attacker, users), &attackResults{count: map[string]int{}}
 	noError(t, inParallel(users, func(i int) (err error) {
 		attackers[i], err = b.newAttacker(fmt.Sprint(a.name, "-", users, "-", i), i, a, results)
 		return err
 	}))
+	if a.stored != nil {
+		defer watchStore(t, a, results)()
+	}
+	lasting := *duration
+	if users > 1 || a.stored != nil || b.watch != nil { // it takes a while to fill the memory or a store, or to empty a budget
+		lasting *= 5
+	}
+	used := b.observe(t, lasting, attackers)
+	t.Logf("attackers got %v", results)
+	if n := results.count; len(n)+results.held == 0 || n["Unauthenticated"]+n["Internal"] > 0 {
+		t.Errorf("the attack has missed the edge, or has caused internal errors: %v", results.internal)
+	}
+	if a.hold != nil && results.held < users {
+		t.Errorf("only %d subscriptions of %d attackers have worked", results.held, users)
+	}
+	if len(attackers[0].shots) > 0 && results.sent == 0 {
+		t.Error("the attack has ended before its first request")
+	}
+	used.checkBudgets(t, b.idle, a, users)
+}
+
+// observe lets the attackers run, if there are any, checks that the platform keeps serving others, and returns what it
+// has used.
+func (b *besieged) observe(t *testing.T, lasting time.Duration, attackers []*attacker) consumption {
 	user, err := b.connectAs(bystander)
 	noError(t, err)
 	defer user.Close()
 	noError(t, b.visit(t.Context(), user))
 
-	if a.stored != nil {
-		defer watchStore(t, a, results)()
-	}
-
+	measure := b.startMeter(t)
 	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
 	var running sync.WaitGroup
+	if b.watch != nil {
+		b.watch(ctx, t, &running)
+	}
 	for i, who := range attackers {
-		running.Go(func() { who.run(ctx, i, users) })
+		running.Go(func() { who.run(ctx, i, len(attackers)) })
 	}
 	var visits, lost int
 	var slowest, lag time.Duration
@@ -286,15 +340,11 @@ func (b *besieged) withstand(t *testing.T, a attack, users int) {
 			if err != nil {
 				lost++
 			}
-			if err != nil && users == 1 {
+			if err != nil && len(attackers) <= 1 {
 				t.Errorf("another user has lost a request: %v", err)
 			}
 		}
 	})
-	lasting := *duration
-	if users > 1 || a.stored != nil { // it takes a while to fill the memory, or a store
-		lasting *= 5
-	}
 	during(t, lasting, func() {
 		began := time.Now()
 		if err := b.writeRow(ctx); err != nil {
@@ -305,19 +355,15 @@ func (b *besieged) withstand(t *testing.T, a attack, users int) {
 	stop()
 	running.Wait()
 
-	peaks := map[string]int{}
+	used := measure()
 	for role, limit := range containerMiB {
-		peaks[role] = takePeakMiB(t, b.running[role])
-		if peaks[role] > limit {
-			t.Errorf("the role %s has used %d MiB, but its container has %d", role, peaks[role], limit)
+		if peak := used.peakMiB[role]; peak > limit {
+			t.Errorf("the role %s has used %d MiB, but its container has %d", role, peak, limit)
 		}
 	}
-	peaks["proxy"] = takePeakMiB(t, b.running["proxy"])
-	if n := results.count; len(n) == 0 || n["Unauthenticated"]+n["Internal"] > 0 {
-		t.Errorf("the attack has missed the edge, or has caused internal errors: %v", results.internal)
-	}
-	t.Logf("%d of %d visits failed, slowest %v; rows within %v; MiB %v; attackers got %v",
-		lost, visits, slowest.Round(time.Millisecond), lag.Round(time.Millisecond), peaks, results.count)
+	t.Logf("%d of %d visits failed, slowest %v; rows within %v; MiB %v",
+		lost, visits, slowest.Round(time.Millisecond), lag.Round(time.Millisecond), used.peakMiB)
+	return used
 }
 
 // watchStore measures the store of an attack, and returns the function that checks its growth.
@@ -369,20 +415,4 @@ func (b *besieged) writeRow(ctx context.Context) error {
 		err = b.db.QueryRow(ctx, "SELECT EXISTS (SELECT FROM "+b.table+" WHERE id = $1)", key).Scan(&found)
 	}
 	return err
-}
-
-var peakMemory = regexp.MustCompile(`VmHWM:\s*(\d+) kB`)
-
-// takePeakMiB returns the most resident memory that a process has had since the last call.
-func takePeakMiB(t *testing.T, p *process) int {
-	t.Helper()
-	dir := fmt.Sprint("/proc/", p.cmd.Process.Pid)
-	text, err := os.ReadFile(dir + "/status")
-	match := peakMemory.FindSubmatch(text)
-	if match == nil {
-		t.Fatalf("%s has exited: %v\n%s", p.name, err, p.log(4<<10))
-	}
-	_ = os.WriteFile(dir+"/clear_refs", []byte("5"), 0) // without the reset, later attacks report this peak again
-	kib, _ := strconv.Atoi(string(match[1]))
-	return kib >> 10
 }

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/coder/websocket"
+	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
@@ -32,9 +33,6 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// paddingBytes leaves just enough of the limit of a request for its other fields.
-const paddingBytes = 950_000
-
 // shot is a request of an attacker.
 type shot struct {
 	method  string
@@ -43,11 +41,18 @@ type shot struct {
 	padding []byte
 }
 
-// shotCodec sends a shot without copying its padding, and discards responses, which leaves the CPU to the platform.
+// shotCodec sends a shot without copying its padding, and discards responses that nobody asks for, which leaves the CPU to
+// the platform.
 type shotCodec struct{}
 
-func (shotCodec) Name() string                         { return "proto" }
-func (shotCodec) Unmarshal(mem.BufferSlice, any) error { return nil }
+func (shotCodec) Name() string { return "proto" }
+
+func (shotCodec) Unmarshal(data mem.BufferSlice, v any) error {
+	if m, ok := v.(proto.Message); ok {
+		return proto.Unmarshal(data.Materialize(), m)
+	}
+	return nil
+}
 
 func (shotCodec) Marshal(v any) (mem.BufferSlice, error) {
 	s := v.(shot)
@@ -55,8 +60,8 @@ func (shotCodec) Marshal(v any) (mem.BufferSlice, error) {
 	return mem.BufferSlice{mem.SliceBuffer(body), mem.SliceBuffer(s.padding)}, err
 }
 
-// paddings returns an encoding for each field of a message that can be large, in which it fills a request.
-func paddings(md protoreflect.MessageDescriptor) (all [][]byte) {
+// paddings returns an encoding for each field of a message that can be large, in which it has about paddingBytes.
+func paddings(md protoreflect.MessageDescriptor, paddingBytes int) (all [][]byte) {
 	field := func(n protowire.Number, value []byte) []byte {
 		return protowire.AppendBytes(protowire.AppendTag(nil, n, protowire.BytesType), value)
 	}
@@ -75,7 +80,7 @@ func paddings(md protoreflect.MessageDescriptor) (all [][]byte) {
 				all = append(all, field(fd.Number(), []byte(strings.Repeat(filler, paddingBytes))))
 			}
 		case fd.Message() != nil:
-			for _, inner := range paddings(fd.Message()) {
+			for _, inner := range paddings(fd.Message(), paddingBytes) {
 				all = append(all, field(fd.Number(), inner))
 			}
 		}
@@ -91,6 +96,20 @@ type attackResults struct {
 	mu       sync.Mutex
 	count    map[string]int
 	internal error // the last error with the code Internal
+	// held counts the subscriptions that have begun with a result, and updates their later messages.
+	held, updates int
+	// sent counts the other requests.
+	sent int
+}
+
+func (r *attackResults) String() string {
+	return fmt.Sprintf("%v, and %d updates of %d held subscriptions", r.count, r.updates, r.held)
+}
+
+func (r *attackResults) increment(counter *int) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	*counter++
 }
 
 func (r *attackResults) add(method string, err error) {
@@ -104,12 +123,14 @@ func (r *attackResults) add(method string, err error) {
 
 // attacker is a hostile end user. It ignores rejections and their delays.
 type attacker struct {
+	attack
+	user string
+	// bearer is empty if the attacker is anonymous.
 	httpAddr, bearer string
 	// from has an address that only this attacker uses.
 	from    *net.Dialer
 	conn    *grpc.ClientConn
 	shots   []shot
-	send    sender
 	results *attackResults
 }
 
@@ -121,11 +142,16 @@ func (b *besieged) newAttacker(user string, index int, plan attack, results *att
 	if err != nil {
 		return nil, err
 	}
-	a := &attacker{httpAddr: b.at.HTTP, bearer: "Bearer " + token, send: plan.send, results: results}
-	a.from = &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 1, byte(1+index))}}
-	a.shots, err = plan.prepare(user)
-	if err != nil {
-		return nil, err
+	a := &attacker{attack: plan, user: user, httpAddr: b.at.HTTP, results: results}
+	if !plan.anonymous {
+		a.bearer = "Bearer " + token
+	}
+	a.from = &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, b.rounds, byte(1+index))}}
+	if plan.prepare != nil {
+		a.shots, err = plan.prepare(user)
+		if err != nil {
+			return nil, err
+		}
 	}
 	a.conn, err = grpc.NewClient(b.at.GRPC, grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithStaticStreamWindowSize(64<<10),
@@ -142,17 +168,67 @@ func (a *attacker) run(ctx context.Context, index, attackers int) {
 	if attackers > 1 {
 		burst, interval = burst/10, interval*10
 	}
-	ctx = metadata.AppendToOutgoingContext(ctx, "authorization", a.bearer)
-	order := source(uint64(index)).Perm(len(a.shots))
+	if a.interval > 0 {
+		burst, interval = 0, a.interval
+	}
+	if a.bearer != "" {
+		ctx = metadata.AppendToOutgoingContext(ctx, "authorization", a.bearer)
+	}
 	var sending sync.WaitGroup
 	defer sending.Wait()
-	for i := 0; ctx.Err() == nil; i++ {
+	if a.hold != nil {
+		var opening errgroup.Group
+		opening.SetLimit(16)
+		if a.inOrder {
+			opening.SetLimit(1)
+		}
+		for _, s := range a.hold(a.user) {
+			opening.Go(func() error {
+				a.subscribe(ctx, s, &sending)
+				return nil
+			})
+		}
+		_ = opening.Wait() // the results have the errors
+	}
+	order := source(uint64(index)).Perm(len(a.shots))
+	for i := 0; ctx.Err() == nil && len(order) > 0; i++ {
 		s := a.shots[order[i%len(order)]]
+		a.results.increment(&a.results.sent)
 		sending.Go(func() { a.results.add(s.method, a.send(ctx, a, s)) })
 		if i >= burst {
 			time.Sleep(interval)
 		}
 	}
+}
+
+// subscribe waits for the first event of a subscription, and reads the others in the background.
+func (a *attacker) subscribe(ctx context.Context, s shot, reading *sync.WaitGroup) {
+	var first any
+	event := &edgev1.QueryEvent{}
+	if s.method == edgev1.PushService_SubscribeQuery_FullMethodName { // only a query can go on after an error
+		first = event
+	}
+	stream, err := a.start(ctx, s)
+	if err == nil || errors.Is(err, io.EOF) { // the stream has the reason why it has ended
+		err = stream.RecvMsg(first)
+	}
+	if err == nil {
+		err = status.ErrorProto(event.GetError())
+	}
+	if err != nil {
+		a.results.add(s.method, err)
+		return
+	}
+	a.results.increment(&a.results.held)
+	reading.Go(func() {
+		for {
+			if err := stream.RecvMsg(nil); err != nil {
+				a.results.add(s.method, err)
+				return
+			}
+			a.results.increment(&a.results.updates)
+		}
+	})
 }
 
 func (a *attacker) start(ctx context.Context, s shot) (grpc.ClientStream, error) {

@@ -27,6 +27,7 @@ var (
 func TestMain(m *testing.M) {
 	Child()
 	runStadium()
+	runForum()
 	flag.Parse()
 	code := devpostgres.Main(m)
 	if err := stopSharedBrokers(); err != nil {
