@@ -307,9 +307,10 @@ func ThroughLog(ctx context.Context, runner txn.Runner, concern, key string) (*r
 	ctx = txn.WithCaller(ctx, txn.Caller{})
 	result, err := runner.Run(ctx, txn.Step{Concern: concern, Key: key, Command: txn.CommandRead, Access: rkcyv1.Access_ACCESS_READ})
 	// Without a caller, nobody else charges for the result, or for a request that has been written to a process topic.
-	budget.From(ctx).Charge(budget.Logged(len(key)) + budget.Bytes(len(result.Value)))
+	budget.From(ctx).Charge(budget.Logged(len(key)))
 	switch {
 	case err == nil:
+		budget.From(ctx).Charge(budget.Bytes(len(result.Value)))
 		return &rkcyv1.Instance{Value: result.Value, Version: result.Version}, nil
 	case txn.CodeOf(err) == errcode.NotFound:
 		return nil, nil
