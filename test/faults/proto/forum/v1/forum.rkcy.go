@@ -7,9 +7,8 @@ import (
 	context "context"
 	concern "github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyimpl "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
+	column "github.com/rocketcycle/rocketcycle/pkg/rkcyimpl/column"
 	service "github.com/rocketcycle/rocketcycle/pkg/service"
-	storage "github.com/rocketcycle/rocketcycle/pkg/storage"
-	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	grpc "google.golang.org/grpc"
@@ -24,33 +23,33 @@ const ArticleConcern = "article"
 
 // ArticleCreate returns a step that creates in. Its result is the new instance.
 func ArticleCreate(in *Article) txn.TypedStep[*Article] {
-	return txn.NewStep(ArticleConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Article { return new(Article) })
+	return rkcyimpl.NewStep(ArticleConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Article { return new(Article) })
 }
 
 // ArticleRead returns a step that reads the Article with the given id.
 func ArticleRead(id string) txn.TypedStep[*Article] {
-	return txn.NewStep(ArticleConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Article { return new(Article) })
+	return rkcyimpl.NewStep(ArticleConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Article { return new(Article) })
 }
 
 // ArticleUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Article.
 func ArticleUpdate(in *Article, paths ...string) txn.TypedStep[*Article] {
-	return txn.NewStep(ArticleConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Article { return new(Article) })
+	return rkcyimpl.NewStep(ArticleConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Article { return new(Article) })
 }
 
 // ArticleUpsert returns a step that creates in if it does not exist, and is otherwise like ArticleUpdate.
 func ArticleUpsert(in *Article, paths ...string) txn.TypedStep[*Article] {
-	return txn.NewStep(ArticleConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Article { return new(Article) })
+	return rkcyimpl.NewStep(ArticleConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Article { return new(Article) })
 }
 
 // ArticleEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func ArticleEnsure(in *Article) txn.TypedStep[*Article] {
-	return txn.NewStep(ArticleConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Article { return new(Article) })
+	return rkcyimpl.NewStep(ArticleConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Article { return new(Article) })
 }
 
 // ArticleDelete returns a step that deletes the Article with the given id. Its result is the deleted instance.
 func ArticleDelete(id string) txn.TypedStep[*Article] {
-	return txn.NewStep(ArticleConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Article { return new(Article) })
+	return rkcyimpl.NewStep(ArticleConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Article { return new(Article) })
 }
 
 // ArticleCalls calls the commands of Article instances within a function.
@@ -110,10 +109,10 @@ func (c ArticleCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 type ArticleHandler interface {
 }
 
-// NewArticle returns the Concern's definition, with the default mapping and the methods of h.
+// NewArticle returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewArticle(h ArticleHandler) concern.Definition {
-	d := concern.Definition{
+func NewArticle(h ArticleHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    ArticleConcern,
 		New:     func() proto.Message { return new(Article) },
 		KeyOf:   func(m proto.Message) string { return m.(*Article).GetId() },
@@ -145,13 +144,13 @@ func NewArticle(h ArticleHandler) concern.Definition {
 }
 
 // ArticleMapping returns the storage mapping between Article and table article.
-func ArticleMapping() storage.Mapping {
+func ArticleMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Article) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: ArticleConcern,
 		Table:   "article",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "author", Type: column.Text, NotNull: true},
 			{Name: "tags", Type: column.JSONB, NotNull: true},
@@ -172,33 +171,33 @@ const NoteConcern = "note"
 
 // NoteCreate returns a step that creates in. Its result is the new instance.
 func NoteCreate(in *Note) txn.TypedStep[*Note] {
-	return txn.NewStep(NoteConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Note { return new(Note) })
+	return rkcyimpl.NewStep(NoteConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Note { return new(Note) })
 }
 
 // NoteRead returns a step that reads the Note with the given id.
 func NoteRead(id string) txn.TypedStep[*Note] {
-	return txn.NewStep(NoteConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Note { return new(Note) })
+	return rkcyimpl.NewStep(NoteConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Note { return new(Note) })
 }
 
 // NoteUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Note.
 func NoteUpdate(in *Note, paths ...string) txn.TypedStep[*Note] {
-	return txn.NewStep(NoteConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Note { return new(Note) })
+	return rkcyimpl.NewStep(NoteConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Note { return new(Note) })
 }
 
 // NoteUpsert returns a step that creates in if it does not exist, and is otherwise like NoteUpdate.
 func NoteUpsert(in *Note, paths ...string) txn.TypedStep[*Note] {
-	return txn.NewStep(NoteConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Note { return new(Note) })
+	return rkcyimpl.NewStep(NoteConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Note { return new(Note) })
 }
 
 // NoteEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func NoteEnsure(in *Note) txn.TypedStep[*Note] {
-	return txn.NewStep(NoteConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Note { return new(Note) })
+	return rkcyimpl.NewStep(NoteConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Note { return new(Note) })
 }
 
 // NoteDelete returns a step that deletes the Note with the given id. Its result is the deleted instance.
 func NoteDelete(id string) txn.TypedStep[*Note] {
-	return txn.NewStep(NoteConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Note { return new(Note) })
+	return rkcyimpl.NewStep(NoteConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Note { return new(Note) })
 }
 
 // NoteCalls calls the commands of Note instances within a function.
@@ -258,10 +257,10 @@ func (c NoteCalls) CancelCall(id string, name string) txn.Future[*v1.Empty] {
 type NoteHandler interface {
 }
 
-// NewNote returns the Concern's definition, with the default mapping and the methods of h.
+// NewNote returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewNote(h NoteHandler) concern.Definition {
-	d := concern.Definition{
+func NewNote(h NoteHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    NoteConcern,
 		New:     func() proto.Message { return new(Note) },
 		KeyOf:   func(m proto.Message) string { return m.(*Note).GetId() },
@@ -293,13 +292,13 @@ func NewNote(h NoteHandler) concern.Definition {
 }
 
 // NoteMapping returns the storage mapping between Note and table note.
-func NoteMapping() storage.Mapping {
+func NoteMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Note) }
 	codec := column.NewCodec(newMessage, 1, 2, 3)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: NoteConcern,
 		Table:   "note",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "id", Type: column.Text, Key: true},
 			{Name: "author", Type: column.Text, NotNull: true},
 			{Name: "text", Type: column.Text, NotNull: true},
@@ -322,7 +321,7 @@ type MemberKey struct {
 	User string // column "user"
 }
 
-// String returns the key as it appears in the field id, in steps and in tools.
+// String returns the key as it appears in the field id and in tools.
 func (k MemberKey) String() string {
 	return txn.JoinKey(k.Org, k.User)
 }
@@ -346,33 +345,33 @@ func (x *Member) Key() MemberKey {
 
 // MemberCreate returns a step that creates in. Its result is the new instance.
 func MemberCreate(in *Member) txn.TypedStep[*Member] {
-	return txn.NewStep(MemberConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Member { return new(Member) })
+	return rkcyimpl.NewStep(MemberConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Member { return new(Member) })
 }
 
 // MemberRead returns a step that reads the Member with the given id.
-func MemberRead(id string) txn.TypedStep[*Member] {
-	return txn.NewStep(MemberConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Member { return new(Member) })
+func MemberRead(id MemberKey) txn.TypedStep[*Member] {
+	return rkcyimpl.NewStep(MemberConcern, id.String(), txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Member { return new(Member) })
 }
 
 // MemberUpdate returns a step that copies the fields named by paths from in. At least one path is required;
 // txn.AllFields selects every field. The step's result is the updated Member.
 func MemberUpdate(in *Member, paths ...string) txn.TypedStep[*Member] {
-	return txn.NewStep(MemberConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Member { return new(Member) })
+	return rkcyimpl.NewStep(MemberConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Member { return new(Member) })
 }
 
 // MemberUpsert returns a step that creates in if it does not exist, and is otherwise like MemberUpdate.
 func MemberUpsert(in *Member, paths ...string) txn.TypedStep[*Member] {
-	return txn.NewStep(MemberConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Member { return new(Member) })
+	return rkcyimpl.NewStep(MemberConcern, in.GetId(), txn.CommandUpsert, v1.Access_ACCESS_WRITE, rkcyimpl.UpdatePayload(in, paths...), func() *Member { return new(Member) })
 }
 
 // MemberEnsure returns a step that creates in if it does not exist. Its result is the new or the existing instance.
 func MemberEnsure(in *Member) txn.TypedStep[*Member] {
-	return txn.NewStep(MemberConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Member { return new(Member) })
+	return rkcyimpl.NewStep(MemberConcern, in.GetId(), txn.CommandEnsure, v1.Access_ACCESS_WRITE, in, func() *Member { return new(Member) })
 }
 
 // MemberDelete returns a step that deletes the Member with the given id. Its result is the deleted instance.
-func MemberDelete(id string) txn.TypedStep[*Member] {
-	return txn.NewStep(MemberConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Member { return new(Member) })
+func MemberDelete(id MemberKey) txn.TypedStep[*Member] {
+	return rkcyimpl.NewStep(MemberConcern, id.String(), txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Member { return new(Member) })
 }
 
 // MemberCalls calls the commands of Member instances within a function.
@@ -398,7 +397,7 @@ func (c MemberCalls) Create(in *Member) txn.Future[*Member] {
 
 // Read calls the step MemberRead.
 func (c MemberCalls) Read(id MemberKey) txn.Future[*Member] {
-	return txn.Call(c.tx, MemberRead(id.String()))
+	return txn.Call(c.tx, MemberRead(id))
 }
 
 // Update calls the step MemberUpdate.
@@ -418,7 +417,7 @@ func (c MemberCalls) Ensure(in *Member) txn.Future[*Member] {
 
 // Delete calls the step MemberDelete.
 func (c MemberCalls) Delete(id MemberKey) txn.Future[*Member] {
-	return txn.Call(c.tx, MemberDelete(id.String()))
+	return txn.Call(c.tx, MemberDelete(id))
 }
 
 // ScheduleCall schedules a call, under a name that belongs to the given Member; see txn.ScheduleCall.
@@ -439,10 +438,10 @@ func (c MemberCalls) CancelCall(id MemberKey, name string) txn.Future[*v1.Empty]
 type MemberHandler interface {
 }
 
-// NewMember returns the Concern's definition, with the default mapping and the methods of h.
+// NewMember returns the Concern's definition, with the methods of h.
 // It panics if a validation method has the wrong signature.
-func NewMember(h MemberHandler) concern.Definition {
-	d := concern.Definition{
+func NewMember(h MemberHandler) rkcyimpl.Concern {
+	d := rkcyimpl.Concern{
 		Name:    MemberConcern,
 		New:     func() proto.Message { return new(Member) },
 		KeyOf:   func(m proto.Message) string { return m.(*Member).GetId() },
@@ -477,13 +476,13 @@ func NewMember(h MemberHandler) concern.Definition {
 }
 
 // MemberMapping returns the storage mapping between Member and table member.
-func MemberMapping() storage.Mapping {
+func MemberMapping() rkcyimpl.Mapping {
 	newMessage := func() proto.Message { return new(Member) }
 	codec := column.NewCodec(newMessage, 1, 2)
-	return storage.Mapping{
+	return rkcyimpl.Mapping{
 		Concern: MemberConcern,
 		Table:   "member",
-		Columns: []storage.Column{
+		Columns: []rkcyimpl.Column{
 			{Name: "org", Type: column.Text, Key: true, Text: true},
 			{Name: "user", Type: column.Text, Key: true, Text: true},
 			{Name: "role", Type: column.Text, NotNull: true},
