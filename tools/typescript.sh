@@ -87,7 +87,7 @@ if [ "$(cat node_modules/.built 2>/dev/null)" != "$sources" ] || [ ! -d clients/
 	npm run --silent build --workspace clients/typescript
 	echo "$sources" >node_modules/.built
 fi
-bundle rpg examples/rpg/edge/page/play.js
+bundle rpg examples/rpg/page/play.js
 bundle exchange examples/exchange/page/trade.js
 
 case $command in

@@ -3,7 +3,6 @@ package main
 
 import (
 	"embed"
-	"io/fs"
 	"os"
 	"strings"
 
@@ -15,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/exchange/logic"
 	pb "github.com/rocketcycle/rocketcycle/examples/exchange/proto/exchange/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/frontend"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/cli"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/embedded"
@@ -32,13 +32,11 @@ var files embed.FS
 func main() { os.Exit(cli.Main(application())) }
 
 func application() platform.Application {
-	service := pb.NewExchange(logic.Exchange{})
-	service.PagesPath = "/trade/"
-	service.Pages, _ = fs.Sub(files, "page") // fails only for an invalid path
 	return platform.Application{
 		Name:         "exchange",
 		Concerns:     logic.Concerns(fakeBank{}),
-		Services:     []platform.Service{service},
+		Services:     []platform.Service{pb.NewExchange(logic.Exchange{})},
+		Frontend:     frontend.New(frontend.Config{Files: files, Dir: "page"}),
 		Migrations:   db.Migrations,
 		PlatformFile: platformFile,
 		Embedded:     embedded.Servers{},

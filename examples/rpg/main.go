@@ -3,7 +3,7 @@
 package main
 
 import (
-	_ "embed"
+	"embed"
 	"os"
 
 	"github.com/spf13/cobra"
@@ -14,6 +14,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/examples/rpg/sim"
 	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/frontend"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/cli"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/embedded"
@@ -21,6 +22,11 @@ import (
 
 //go:embed platform.yaml
 var platformFile []byte
+
+// The page's script is bundled from ./web by make build. Without the script, the page explains how to build it.
+//
+//go:embed page
+var files embed.FS
 
 func main() { os.Exit(cli.Main(application())) }
 
@@ -34,6 +40,7 @@ func application() platform.Application {
 		},
 		ConfigConcerns: []platform.ConfigConcern{rpgv1.NewLimitsConfig(logic.ValidateLimits)},
 		Services:       edge.Services(),
+		Frontend:       frontend.New(frontend.Config{Files: files, Dir: "page"}),
 		Examples: map[string]string{
 			"CreatePlayer":    "username=brock01",
 			"ReadPlayer":      "id=ID",

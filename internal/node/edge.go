@@ -61,6 +61,7 @@ func (e *edgeRole) open() (err error) {
 	cfg.Concerns, cfg.Interceptors, cfg.StreamInterceptors = app.Concerns, app.Interceptors, app.StreamInterceptors
 	cfg.Clock, cfg.Logger, cfg.TracerProvider, cfg.MeterProvider = e.cfg.Now, e.cfg.Logger, e.cfg.TracerProvider, e.cfg.MeterProvider
 	cfg.Store = e.cfg.Store
+	cfg.Frontend = app.Frontend
 	cfg.Wrap = app.Wrap
 	cfg.Runner = serviceRunner{&e.runner, e.database}
 	cfg.ID = e.id

@@ -61,7 +61,7 @@ type Config struct {
 	// WebSocket configures connections to /v1/ws.
 	WebSocket WebSocketConfig
 	// RESTDisabled turns off the services' HTTP routes. The HTTP address still
-	// serves Connect, gRPC-Web, WebSockets, health checks and static pages.
+	// serves Connect, gRPC-Web, WebSockets, health checks and Frontend.
 	RESTDisabled bool
 	// MaxSubscriptions limits the number of open subscriptions across all protocols. A subscription is a call of a
 	// streaming method that has the option "subscription". Default 10,000.
@@ -75,7 +75,11 @@ type Config struct {
 	// AccessLog selects the requests to log at level Info: "off", "failed", "all", or "1/N" for all
 	// failures and one in N successes. By default, all requests are logged at level Debug.
 	AccessLog string
-	// Wrap, if set, is middleware around the HTTP handler for the methods, routes and pages. It runs before the edge
+	// Frontend, if set, serves the HTTP paths that the API does not claim; see package frontend. The API claims its
+	// routes, and every path whose first segment is that of a method's path, such as /v1. The server does not
+	// authenticate the other requests, and limits only the size of their bodies and the time to send them.
+	Frontend http.Handler
+	// Wrap, if set, is middleware around the HTTP handler for the methods, routes and Frontend. It runs before the edge
 	// authenticates or limits a request. It does not see the gRPC address, WebSockets or the health checks.
 	Wrap func(api http.Handler) http.Handler
 	// Authenticator, if set, identifies callers. The server rejects a caller that cannot be
@@ -158,6 +162,7 @@ func (c Config) server() server.Config {
 			MaxSubscriptions:   c.MaxSubscriptions,
 			SlowReader:         c.SlowReader,
 			AccessLog:          c.AccessLog,
+			Frontend:           c.Frontend,
 			Wrap:               c.Wrap,
 			Authenticator:      c.Authenticator,
 			Interceptors:       c.Interceptors,

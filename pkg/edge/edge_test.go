@@ -109,7 +109,7 @@ func (r *running) Serving() bool { return r.gateway().Serving() }
 func newServer(cfg edge.Config, services ...dispatch.Service) (*edge.Server, error) {
 	definitions := make([]service.Definition, len(services))
 	for i, s := range services {
-		definitions[i] = service.Definition{OpenAPI: s.OpenAPI, Pages: s.Pages, PagesPath: s.PagesPath}
+		definitions[i] = service.Definition{OpenAPI: s.OpenAPI}
 		if s.Register != nil {
 			definitions[i].Register = func(r grpc.ServiceRegistrar, _ txn.Runner) { s.Register(r) }
 		}

@@ -44,6 +44,9 @@ type Application struct {
 	Interceptors []grpc.UnaryServerInterceptor
 	// StreamInterceptors is the equivalent of Interceptors for streaming methods.
 	StreamInterceptors []grpc.StreamServerInterceptor
+	// Frontend, if set, serves the HTTP paths that the API does not claim, without authentication. For a built web
+	// application, use package frontend. See edge.Config.Frontend.
+	Frontend http.Handler
 	// Wrap, if set, is middleware around the edge's HTTP handler; see edge.Config.Wrap. Clients can bypass it with gRPC
 	// or a WebSocket, so use Interceptors to restrict access.
 	Wrap func(http.Handler) http.Handler

@@ -1,7 +1,6 @@
 package service
 
 import (
-	"io/fs"
 	"net/http"
 
 	"google.golang.org/grpc"
@@ -24,10 +23,6 @@ type Definition struct {
 	// OpenAPI is the service's OpenAPI document, or nil. The edge serves it, and the help of the "edge …"
 	// commands is taken from it.
 	OpenAPI []byte
-	// Pages holds optional static files, which the edge serves under PagesPath without authentication.
-	Pages fs.FS
-	// PagesPath is the URL prefix for Pages, in the form "/name/".
-	PagesPath string
 	// Routes lists ordinary HTTP handlers, such as webhooks, which the edge serves next to the methods.
 	Routes []Route
 }

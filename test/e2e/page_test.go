@@ -239,7 +239,7 @@ type gamePage struct {
 func (f *fleet) signIn(name string) *gamePage {
 	f.t.Helper()
 	p := &gamePage{f.t, browser.New(f.t, "Failed to load resource", "WebSocket connection")}
-	if err := chromedp.Do(p.ctx, chromedp.Navigate(f.origins[0]+"/play/?"+url.Values{"edge": f.origins[1:]}.Encode())); err != nil {
+	if err := chromedp.Do(p.ctx, chromedp.Navigate(f.origins[0]+"/?"+url.Values{"edge": f.origins[1:]}.Encode())); err != nil {
 		f.t.Fatal(err)
 	}
 	p.await("#sign-in:not([hidden]) button", "Sign in")

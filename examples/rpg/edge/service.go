@@ -9,12 +9,8 @@ import (
 // Game implements the functions of RpgService. The other methods are generated from their options.
 type Game struct{}
 
-// Services returns the services of the game: RpgService, with a page that shows a trade.
-func Services() []service.Definition {
-	s := rpgv1.NewRpgService(Game{})
-	s.Pages, s.PagesPath = pages(), "/play/"
-	return []service.Definition{s}
-}
+// Services returns the services of the game.
+func Services() []service.Definition { return []service.Definition{rpgv1.NewRpgService(Game{})} }
 
 // Functions returns the functions of the game, for tests that run without an application.
 func Functions() []txn.Function { return rpgv1.NewRpgService(Game{}).Functions }

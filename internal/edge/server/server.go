@@ -146,7 +146,7 @@ func (s *Server) GRPCAddr() string {
 func servicesOf(runner txn.Runner, definitions []service.Definition) []dispatch.Service {
 	out := make([]dispatch.Service, len(definitions))
 	for i, d := range definitions {
-		out[i] = dispatch.Service{OpenAPI: d.OpenAPI, Pages: d.Pages, PagesPath: d.PagesPath}
+		out[i] = dispatch.Service{OpenAPI: d.OpenAPI}
 		if d.Register != nil { // the gateway reports a missing function
 			out[i].Register = func(r grpc.ServiceRegistrar) { d.Register(r, dispatch.Runner{Runner: runner}) }
 		}

@@ -126,7 +126,7 @@ func TestDev(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.awaitReady()
-	s.send(http.MethodGet, "/app/prices.json", "", "[42]")
+	s.send(http.MethodGet, "/prices.json", "", "[42]")
 
 	// A new field gets its column.
 	const proto = "proto/ledger/v1/app.proto"
@@ -203,7 +203,7 @@ func TestDevWithEmptyProject(t *testing.T) {
 	s = startDev(t, dir)
 	s.awaitReady()
 	s.post("/v1/things", `{"id":"first"}`, "first")
-	s.send(http.MethodGet, "/app/main.js", "", "ThingSchema")
+	s.send(http.MethodGet, "/main.js", "", "ThingSchema")
 
 	// The page's queries are checked against the types, and an error there does not stop the program.
 	s.edit("web/src/main.ts", "limit: 50", `orderBy: "colour"`)

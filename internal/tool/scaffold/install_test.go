@@ -45,7 +45,7 @@ func TestInstall(t *testing.T) {
 	s := startDev(t, dir, env...)
 	s.awaitReady()
 	s.post("/v1/accounts", `{"id":"alice"}`, "alice")
-	s.send(http.MethodGet, "/app/main.js", "", "EdgeClient")
+	s.send(http.MethodGet, "/main.js", "", "EdgeClient")
 }
 
 // checkoutFile implements zip.File.

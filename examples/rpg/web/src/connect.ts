@@ -1,10 +1,15 @@
 import { EdgeClient } from "@rocketcycle/client";
 
 /**
- * urls lists the page's own edge, and then those in its "edge" query parameters. The page's Content-Security-Policy
- * admits only the origins in edge.allowed_origins, so a link cannot divert a token to another server.
+ * urls lists the page's own edge, and then those in its "edge" query parameters. They must be on the page's host, or a
+ * link could divert a token to another server.
  */
-const urls = [location.origin, ...new URLSearchParams(location.search).getAll("edge")];
+const urls = [location.origin, ...new URLSearchParams(location.search).getAll("edge").filter(isOnThisHost)];
+
+function isOnThisHost(url: string): boolean {
+  const host = `${location.protocol}//${location.hostname}:`;
+  return url.startsWith(host) && /^\d+$/.test(url.slice(host.length));
+}
 
 /** connect returns a client for an end user or, with a role, for a member of staff. */
 export function connect(user: string, role?: string): EdgeClient {

@@ -2,7 +2,6 @@ package dispatch
 
 import (
 	"crypto/tls"
-	"io/fs"
 	"log/slog"
 	"math"
 	"net/http"
@@ -35,6 +34,7 @@ type Config struct {
 	MaxSubscriptions   int
 	SlowReader         time.Duration
 	AccessLog          string
+	Frontend           http.Handler
 	Wrap               func(api http.Handler) http.Handler
 	Authenticator      Authenticator
 	Interceptors       []grpc.UnaryServerInterceptor
@@ -76,10 +76,6 @@ type Service struct {
 	// OpenAPI is the service's generated OpenAPI document, or nil. The server merges the documents
 	// of all services and serves the result at /openapi.json.
 	OpenAPI []byte
-	// Pages holds optional static files to serve under PagesPath, without authentication.
-	Pages fs.FS
-	// PagesPath is the URL prefix for Pages, in the form "/name/".
-	PagesPath string
 	// Routes lists the service's own HTTP handlers.
 	Routes []Route
 }

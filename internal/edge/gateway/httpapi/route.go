@@ -48,11 +48,7 @@ func NewHandler(c *dispatch.Calls, s *Sockets, services []dispatch.Service, docu
 	if err != nil {
 		return nil, err
 	}
-	g.api, err = withPages(services, pagesPolicy(s.Origins.Pages),
-		s.Origins.crossOrigin(authenticating(c.Identity, http.HandlerFunc(g.serveAPI))))
-	if err != nil {
-		return nil, err
-	}
+	g.api = g.withFrontend(s.Origins.crossOrigin(authenticating(c.Identity, http.HandlerFunc(g.serveAPI))))
 	g.connect = newConnectServer(g)
 	clock := s.Origins.crossOrigin(Clock{Now: c.Config.Clock}.handler())
 	g.builtins = map[string]http.HandlerFunc{

@@ -1,0 +1,12 @@
+console.log("this line repeats, so the file compresses well");
+console.log("this line repeats, so the file compresses well");
+console.log("this line repeats, so the file compresses well");
+console.log("this line repeats, so the file compresses well");
+console.log("this line repeats, so the file compresses well");
+console.log("this line repeats, so the file compresses well");
+console.log("this line repeats, so the file compresses well");
+console.log("this line repeats, so the file compresses well");
+console.log("this line repeats, so the file compresses well");
+console.log("this line repeats, so the file compresses well");
+console.log("this line repeats, so the file compresses well");
+console.log("this line repeats, so the file compresses well");
