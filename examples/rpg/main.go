@@ -13,7 +13,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/rpg/logic"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/examples/rpg/sim"
-	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/frontend"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/cli"
@@ -35,7 +34,7 @@ func application() platform.Application {
 		Name: "rpg",
 		Concerns: []platform.Concern{
 			rpgv1.NewPlayer(logic.Player{}),
-			rpgv1.NewCharacter(logic.Character{}).WithMapping(store.CharacterMapping()),
+			rpgv1.NewCharacter(logic.Character{}),
 			rpgv1.NewOffer(logic.Offer{}),
 		},
 		ConfigConcerns: []platform.ConfigConcern{rpgv1.NewLimitsConfig(logic.ValidateLimits)},

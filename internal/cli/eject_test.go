@@ -34,7 +34,7 @@ func TestEjectWaitsForAcknowledgedChanges(t *testing.T) {
 	defer func() { _ = conn.Close(t.Context()) }()
 	// Unlike imported tables, these are created again by the migrations.
 	if _, err := conn.Exec(t.Context(), "DROP TABLE player, player_username, character, character_by_player_id, "+
-		"character_item, offer, offer_by_recipient, offer_by_sender"); err != nil {
+		"offer, offer_by_recipient, offer_by_sender"); err != nil {
 		t.Fatal(err)
 	}
 	s.want(t, 0, nil, "platform", "update")

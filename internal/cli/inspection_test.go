@@ -18,7 +18,6 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/examples/rpg/logic"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
 	"github.com/rocketcycle/rocketcycle/internal/cli"
 	"github.com/rocketcycle/rocketcycle/internal/cli/program"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
@@ -49,7 +48,7 @@ func (c clumsy) Fund(ctx concern.Context, to *rpgv1.Character, in *rpgv1.Funds) 
 
 func clumsyApp() node.Application {
 	a := app()
-	a.Concerns[1] = rpgv1.NewCharacter(clumsy{}).WithMapping(store.CharacterMapping())
+	a.Concerns[1] = rpgv1.NewCharacter(clumsy{})
 	return a
 }
 

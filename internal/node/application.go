@@ -137,9 +137,6 @@ func (a Application) Validate() error {
 	for _, c := range a.AllConcerns() {
 		name := c.Name
 		errs = append(errs, c.Validate(), c.Mapping.Validate())
-		if name != c.Mapping.Concern {
-			errs = append(errs, fmt.Errorf("application: Concern %q was given the mapping of Concern %q", name, c.Mapping.Concern))
-		}
 		if _, twice := known[name]; twice {
 			errs = append(errs, fmt.Errorf("application: Concern %q is listed twice", name))
 		}
@@ -193,14 +190,15 @@ func (a Application) AllConcerns() []Concern {
 		c.Before = slices.ContainsFunc(a.ChangeHandlers, func(o platform.ChangeHandler) bool { return a.concernOf(o) == c.Name })
 		out = append(out, c)
 		for _, u := range c.Unique {
-			out = append(out, datamodel.UniqueConcern(u).WithMapping(storageapi.UniqueMapping(u.Index, &rkcyimpl.IndexSource{
-				Of: c.Mapping, Field: u.Field, Value: u.Value,
-			})))
+			index := datamodel.UniqueConcern(u)
+			index.Mapping = storageapi.UniqueMapping(u.Index, &rkcyimpl.IndexSource{Of: c.Mapping, Field: u.Field, Value: u.Value})
+			out = append(out, index)
 		}
 		for _, x := range c.Indexes {
-			out = append(out, datamodel.IndexConcern(x, c).WithMapping(storageapi.ListMapping(x.Name, &rkcyimpl.IndexSource{
-				Of: c.Mapping, Value: x.Value, Order: x.Order, Layout: x.Layout,
-			})))
+			index := datamodel.IndexConcern(x, c)
+			index.Mapping = storageapi.ListMapping(x.Name,
+				&rkcyimpl.IndexSource{Of: c.Mapping, Value: x.Value, Order: x.Order, Layout: x.Layout})
+			out = append(out, index)
 		}
 	}
 	if len(a.Jobs) > 0 {

@@ -74,24 +74,6 @@ type Concern struct {
 // WholeKey is the PartitionKey of a Concern whose key has only one part, and is itself the partition key.
 const WholeKey = -1
 
-// WithMapping returns a copy of d that is stored with a custom mapping. A command fails if a child table of the mapping
-// cannot hold the instance that it is about to store.
-func (d Concern) WithMapping(m Mapping) Concern {
-	d.Mapping = m
-	for _, child := range m.Children {
-		fit := d.Fit
-		d.Fit = func(effective time.Time, instance proto.Message) error {
-			if fit != nil {
-				if err := fit(effective, instance); err != nil {
-					return err
-				}
-			}
-			return child.Check(d.KeyOf(instance), instance)
-		}
-	}
-	return d
-}
-
 // Command is an application-defined command of a Concern.
 type Command struct {
 	// Name is the name of the rpc in the .proto file.

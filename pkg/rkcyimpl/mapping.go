@@ -37,8 +37,6 @@ type Mapping struct {
 	Encode func(proto.Message) ([]any, error)
 	// Decode is the inverse of Encode. It must be safe for concurrent use.
 	Decode func([]any) (proto.Message, error)
-	// Children lists the tables that store parts of an instance.
-	Children []ChildTable
 	// Index is set only by the platform, in the mappings of its index tables.
 	Index *IndexSource
 }
@@ -82,22 +80,9 @@ func (m Mapping) Validate() error {
 	if !validIdentifier.MatchString(m.Table) {
 		errs = append(errs, fmt.Errorf("the table name %q must have 1 to 63 characters, and no NUL", m.Table))
 	}
-	errs = append(errs, checkColumns(m.Columns, map[string]bool{VersionColumn: true, TimeColumn: true})...)
-	if m.Existing && len(m.Children) > 0 {
-		errs = append(errs, errors.New("an existing table cannot have child tables; unset Mapping.Existing, or remove Mapping.Children"))
-	}
+	errs = append(errs, checkColumns(m.Columns)...)
 	if m.InsertOnly && !m.Existing {
 		errs = append(errs, errors.New("an insert-only table must be an existing table"))
-	}
-	tables := map[string]bool{m.Table: true}
-	for _, c := range m.Children {
-		if tables[c.Table] {
-			errs = append(errs, fmt.Errorf("table %q is listed twice", c.Table))
-		}
-		tables[c.Table] = true
-		if err := errors.Join(c.check()...); err != nil {
-			errs = append(errs, fmt.Errorf("child table %q: %w", c.Table, err))
-		}
 	}
 	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("mapping of %s: %w", m.Concern, err)
@@ -105,9 +90,9 @@ func (m Mapping) Validate() error {
 	return nil
 }
 
-// checkColumns returns the problems with a list of columns. The map "seen" holds the column names that are
-// reserved or already in use; checkColumns adds the names of these columns to it.
-func checkColumns(columns []Column, seen map[string]bool) (errs []error) {
+// checkColumns returns the problems with a list of columns.
+func checkColumns(columns []Column) (errs []error) {
+	seen := map[string]bool{VersionColumn: true, TimeColumn: true}
 	keys := 0
 	for _, c := range columns {
 		if !validIdentifier.MatchString(c.Name) || seen[c.Name] {
@@ -152,4 +137,19 @@ func (m Mapping) KeyOf(values []any) string {
 		}
 	}
 	return txn.JoinKey(parts...)
+}
+
+// Row encodes an instance. It returns an error if the row does not fit the columns or does not have the given key.
+func (m Mapping) Row(key string, instance proto.Message) ([]any, error) {
+	values, err := m.Encode(instance)
+	if err != nil {
+		return nil, err
+	}
+	if len(values) != len(m.Columns) {
+		return nil, fmt.Errorf("the mapping returned %d values for %d columns", len(values), len(m.Columns))
+	}
+	if has := m.KeyOf(values); has != key {
+		return nil, fmt.Errorf("the instance has the key %q, which differs from the key that it is stored under", has)
+	}
+	return values, nil
 }

@@ -14,7 +14,6 @@ import (
 	rpgedge "github.com/rocketcycle/rocketcycle/examples/rpg/edge"
 	rpglogic "github.com/rocketcycle/rocketcycle/examples/rpg/logic"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
 	shopdb "github.com/rocketcycle/rocketcycle/examples/shop/db"
 	shopedge "github.com/rocketcycle/rocketcycle/examples/shop/edge"
 	shoplogic "github.com/rocketcycle/rocketcycle/examples/shop/logic"
@@ -32,7 +31,7 @@ func TestRPG(t *testing.T) {
 	w := start(t, platformtest.Config{Application: platform.Application{
 		Name: "rpg",
 		Concerns: []platform.Concern{
-			rpgv1.NewPlayer(rpglogic.Player{}), rpgv1.NewCharacter(rpglogic.Character{}).WithMapping(store.CharacterMapping()),
+			rpgv1.NewPlayer(rpglogic.Player{}), rpgv1.NewCharacter(rpglogic.Character{}),
 			rpgv1.NewOffer(rpglogic.Offer{}),
 		},
 		ConfigConcerns: []rkcyimpl.ConfigConcern{rpgv1.NewLimitsConfig(rpglogic.ValidateLimits)},

@@ -7,7 +7,6 @@ import (
 
 	rpgdb "github.com/rocketcycle/rocketcycle/examples/rpg/db"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
 	shopdb "github.com/rocketcycle/rocketcycle/examples/shop/db"
 	shopv1 "github.com/rocketcycle/rocketcycle/examples/shop/proto/shop/v1"
 	tpccdb "github.com/rocketcycle/rocketcycle/examples/tpcc/db"
@@ -49,7 +48,7 @@ func models() []model {
 	return []model{
 		{"rpg", []platform.Concern{
 			rpgv1.NewPlayer(struct{ rpgv1.PlayerHandler }{}), rpgv1.NewOffer(nil),
-			rpgv1.NewCharacter(struct{ rpgv1.CharacterHandler }{}).WithMapping(store.CharacterMapping()),
+			rpgv1.NewCharacter(struct{ rpgv1.CharacterHandler }{}),
 		}, rpgdb.Migrations(), 270},
 		{"shop", []platform.Concern{
 			shopv1.NewProduct(struct{ shopv1.ProductHandler }{}), shopv1.NewCart(struct{ shopv1.CartHandler }{}),

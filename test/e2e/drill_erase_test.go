@@ -23,7 +23,6 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/examples/rpg/logic"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
 	"github.com/rocketcycle/rocketcycle/internal/control/maintenance"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
@@ -149,7 +148,7 @@ func (d *drill) runLater(ahead *atomic.Int64) (stop func()) {
 		Name: "rpg",
 		Concerns: []platform.Concern{
 			rpgv1.NewPlayer(logic.Player{}),
-			rpgv1.NewCharacter(logic.Character{}).WithMapping(store.CharacterMapping()),
+			rpgv1.NewCharacter(logic.Character{}),
 			rpgv1.NewOffer(logic.Offer{}),
 		},
 		ConfigConcerns: []rkcyimpl.ConfigConcern{rpgv1.NewLimitsConfig(logic.ValidateLimits)},

@@ -14,7 +14,6 @@ import (
 	"google.golang.org/grpc/status"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -160,9 +159,9 @@ func TestDrillRowsEditedWhileStopped(t *testing.T) {
 	d.command("db", "migrate").want(t, 0)
 	d.command("db", "sql", "--write", giveGold(a.payer)).want(t, exitRefused, "reserved")
 	d.editByHand(fmt.Sprintf(
-		`INSERT INTO "character" SELECT 'ghost', player_id, fullname, active, currency, 1, now() FROM "character" WHERE id = '%[1]s';
+		`INSERT INTO "character" SELECT 'ghost', player_id, fullname, active, currency, items, 1, now() FROM "character" WHERE id = '%[1]s';
 DELETE FROM "character" WHERE id = '%[1]s';
-INSERT INTO character_item VALUES ('%[2]s', 0, 'sword', '');
+UPDATE "character" SET items = '[{"id": "sword"}]' WHERE id = '%[2]s';
 UPDATE "character" SET currency = '[1]' WHERE id = '%[3]s';
 UPDATE player SET username = 'renamed' WHERE id = 'owner0'`, a.payee, b.payer, b.payee))
 	rows := []string{
@@ -259,7 +258,7 @@ func (s *system) verifyInPasses() verify.Summary {
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	mappings := []rkcyimpl.Mapping{store.CharacterMapping()}
+	mappings := []rkcyimpl.Mapping{rpgv1.CharacterMapping()}
 	target, err := pg.Open(pg.Config{DSN: s.dsn, Mappings: mappings})
 	if err != nil {
 		s.t.Fatal(err)

@@ -310,7 +310,9 @@ func application(r release) node.Application {
 	sql := "-- +goose Up\n"
 	app := node.Application{Name: "chaos", Functions: r.functions(), Services: []node.Service{{Register: register}}}
 	for _, c := range concerns {
-		app.Concerns = append(app.Concerns, definition(c).WithMapping(mapping(c)))
+		d := definition(c)
+		d.Mapping = mapping(c)
+		app.Concerns = append(app.Concerns, d)
 		sql += fmt.Sprintf("CREATE TABLE %s (id text PRIMARY KEY, entries text NOT NULL, rkcy_version bigint NOT NULL, "+
 			"rkcy_time timestamptz NOT NULL);\n", table(c))
 	}

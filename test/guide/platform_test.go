@@ -12,7 +12,6 @@ import (
 	rpgedge "github.com/rocketcycle/rocketcycle/examples/rpg/edge"
 	"github.com/rocketcycle/rocketcycle/examples/rpg/logic"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
@@ -32,7 +31,7 @@ func platformOf(t *testing.T) txn.Runner {
 			Name: "game",
 			Concerns: []platform.Concern{
 				rpgv1.NewPlayer(logic.Player{}),
-				rpgv1.NewCharacter(logic.Character{}).WithMapping(store.CharacterMapping()),
+				rpgv1.NewCharacter(logic.Character{}),
 			},
 			Functions: guideFunctions(), Services: rpgedge.Services(), Migrations: db.Migrations(),
 		},

@@ -11,7 +11,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/rpg/edge"
 	"github.com/rocketcycle/rocketcycle/examples/rpg/logic"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -49,7 +48,7 @@ func application() node.Application {
 		Name: "game",
 		Concerns: []node.Concern{
 			rpgv1.NewPlayer(logic.Player{}),
-			rpgv1.NewCharacter(clumsy{}).WithMapping(store.CharacterMapping()),
+			rpgv1.NewCharacter(clumsy{}),
 		},
 		Services:  edge.Services(),
 		Functions: []txn.Function{payOnce, payInSteps},
@@ -104,14 +103,14 @@ func client(t *testing.T, n *node.Node, opts ...grpc.DialOption) rpgv1.RpgServic
 
 func TestConfigValidateReportsEveryProblem(t *testing.T) {
 	err := node.Config{Application: node.Application{Concerns: []node.Concern{
-		rpgv1.NewPlayer(logic.Player{}).WithMapping(store.CharacterMapping()),
+		rpgv1.NewPlayer(logic.Player{}), rpgv1.NewPlayer(logic.Player{}),
 	}}, Platform: platformfile.Config{File: &platformv1.File{Name: new("UPPER")}}}.WithDefaults().Validate()
 	if err == nil {
 		t.Fatal("Validate returned no error")
 	}
 	// Every problem is reported at once.
 	for _, want := range []string{
-		"Name and at least one Concern", `Concern "player" was given the mapping of Concern "character"`, "UPPER",
+		"Name and at least one Concern", `Concern "player" is listed twice`, "UPPER",
 		"kafka.bootstrap", "no role", "no primary",
 	} {
 		if !strings.Contains(err.Error(), want) {

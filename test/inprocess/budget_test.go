@@ -15,7 +15,6 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/examples/rpg/logic"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/internal/node"
@@ -54,7 +53,7 @@ func TestBudgets(t *testing.T) {
 	publish(t, w.stream, w.cfg)
 	var runs atomic.Int64
 	app := w.application(nil)
-	app.Concerns[1] = rpgv1.NewCharacter(wasteful{runs: &runs}).WithMapping(store.CharacterMapping())
+	app.Concerns[1] = rpgv1.NewCharacter(wasteful{runs: &runs})
 	n, _ := startNode(t, node.Config{Roles: node.AllRoles(), Application: app, Platform: w.cfg, DevTokens: tokens})
 	conn := dialEdge(t, n)
 	game, reads := rpgv1.NewRpgServiceClient(conn), edgev1.NewReadServiceClient(conn)

@@ -69,7 +69,7 @@ func TestHandlersSeeWholeConfigVersions(t *testing.T) {
 	w := newWorld(t, allActive)
 	seen := &observant{}
 	app := application()
-	app.Concerns[1] = rpgv1.NewCharacter(seen).WithMapping(app.Concerns[1].Mapping)
+	app.Concerns[1] = rpgv1.NewCharacter(seen)
 	app.ConfigConcerns = []rkcyimpl.ConfigConcern{quota}
 	start := func() (*node.Node, func()) { return w.startApplication(t, app, node.AllRoles()) }
 	one, stopOne := start()

@@ -250,8 +250,9 @@ func TestPublishedUniqueFieldCannotBeRemoved(t *testing.T) {
 
 	// This program satisfies the published platform with an ordinary Concern that has the name of the index.
 	disguised := depotApplication()
-	disguised.Concerns = append(disguised.Concerns,
-		datamodel.UniqueConcern(app.Concerns[1].Unique[0]).WithMapping(storageapi.UniqueMapping("ticket_type", nil)))
+	notAnIndex := datamodel.UniqueConcern(app.Concerns[1].Unique[0])
+	notAnIndex.Mapping = storageapi.UniqueMapping("ticket_type", nil)
+	disguised.Concerns = append(disguised.Concerns, notAnIndex)
 	w.wantError(w.publish(depotApplication()), remedy)
 	w.wantError(w.publish(exchanged), remedy)
 	for _, other := range []platform.Application{depotApplication(), exchanged, disguised} {

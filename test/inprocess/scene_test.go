@@ -20,7 +20,6 @@ import (
 	rpgedge "github.com/rocketcycle/rocketcycle/examples/rpg/edge"
 	"github.com/rocketcycle/rocketcycle/examples/rpg/logic"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -116,7 +115,7 @@ func (w *scene) application(runner *txn.Runner) node.Application {
 		Name: "game",
 		Concerns: []node.Concern{
 			rpgv1.NewPlayer(logic.Player{}),
-			rpgv1.NewCharacter(gate{world: w}).WithMapping(store.CharacterMapping()),
+			rpgv1.NewCharacter(gate{world: w}),
 		},
 		Functions: []txn.Function{charge, gift, w.subscription()},
 		Services: append(rpgedge.Services(), node.Service{Register: func(_ grpc.ServiceRegistrar, r txn.Runner) {

@@ -24,7 +24,6 @@ import (
 	rpgedge "github.com/rocketcycle/rocketcycle/examples/rpg/edge"
 	"github.com/rocketcycle/rocketcycle/examples/rpg/logic"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
@@ -80,7 +79,7 @@ func newSite(t *testing.T, authenticated bool, more ...node.Concern) *site {
 		Name: "rpg",
 		Concerns: []node.Concern{
 			rpgv1.NewPlayer(logic.Player{}),
-			rpgv1.NewCharacter(breakable{broken: &w.broken}).WithMapping(store.CharacterMapping()),
+			rpgv1.NewCharacter(breakable{broken: &w.broken}),
 		},
 		Functions: []txn.Function{payWages},
 		Services:  append(rpgedge.Services(), node.Service{Register: func(_ grpc.ServiceRegistrar, r txn.Runner) { w.runner = r }}),

@@ -30,7 +30,7 @@ func dump(t *testing.T, dsn string) (string, error) {
 	defer func() { _ = conn.Close(context.Background()) }()
 	var out strings.Builder
 	for _, table := range []string{
-		"player", "player_username", `"character"`, "character_by_player_id", "character_item",
+		"player", "player_username", `"character"`, "character_by_player_id",
 		"(SELECT concern, partition, next_offset FROM rkcy_applied_offset WHERE concern NOT LIKE ':%')",
 	} {
 		rows, err := conn.Query(ctx, "SELECT t::text FROM "+table+" AS t ORDER BY 1")

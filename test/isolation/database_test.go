@@ -15,7 +15,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/rpg/db"
 	"github.com/rocketcycle/rocketcycle/examples/rpg/logic"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint/failpointtest"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
@@ -47,7 +46,7 @@ func newRegisters(t *testing.T) *registers {
 		Application: platform.Application{
 			Name: "registers", Migrations: db.Migrations(), Concerns: []platform.Concern{
 				rpgv1.NewPlayer(logic.Player{}),
-				rpgv1.NewCharacter(logic.Character{}).WithMapping(store.CharacterMapping()),
+				rpgv1.NewCharacter(logic.Character{}),
 			},
 		},
 		// The clients do not retry, and authentication can take seconds under the race detector.

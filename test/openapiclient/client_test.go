@@ -19,7 +19,6 @@ import (
 	rpgedge "github.com/rocketcycle/rocketcycle/examples/rpg/edge"
 	"github.com/rocketcycle/rocketcycle/examples/rpg/logic"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/childproc"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
@@ -34,7 +33,7 @@ func application() platform.Application {
 		Name:           "game",
 		Concerns: []platform.Concern{
 			rpgv1.NewPlayer(logic.Player{}),
-			rpgv1.NewCharacter(logic.Character{}).WithMapping(store.CharacterMapping()),
+			rpgv1.NewCharacter(logic.Character{}),
 		},
 		Services:   rpgedge.Services(),
 		Migrations: db.Migrations(),

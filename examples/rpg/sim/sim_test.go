@@ -18,7 +18,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/rpg/logic"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/examples/rpg/sim"
-	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
@@ -43,7 +42,7 @@ func application(t testing.TB) platform.Application {
 		Name: "rpg",
 		Concerns: []platform.Concern{
 			rpgv1.NewPlayer(logic.Player{}),
-			rpgv1.NewCharacter(logic.Character{}).WithMapping(store.CharacterMapping()),
+			rpgv1.NewCharacter(logic.Character{}),
 		},
 		Services:   edge.Services(),
 		Migrations: db.Migrations(),

@@ -402,7 +402,7 @@ func numbersOf(m proto.Message) (numbers []protowire.Number) {
 	return numbers
 }
 
-// The generator rejects optional keys, but a hand-written mapping can have one.
+// The generator rejects optional keys, but the codec does not rely on that.
 func TestUnsetKeyIsNullInEveryColumn(t *testing.T) {
 	options := &descriptorpb.FieldOptions{}
 	proto.SetExtension(options, rkcyv1.E_Field, &rkcyv1.FieldOptions{Key: true, Column: []*rkcyv1.Column{{Name: "shop"}, {Name: "sku"}}})

@@ -27,7 +27,7 @@ type Operand struct {
 	field   IndexField
 }
 
-// newOperand returns nil if the path is a key column that no field describes, as in some custom mappings.
+// newOperand returns nil if the path is a key column that no field describes.
 func newOperand(md protoreflect.MessageDescriptor, p Path) *Operand {
 	o := &Operand{Path: p}
 	if p.Whole() {

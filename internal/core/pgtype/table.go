@@ -24,9 +24,8 @@ func Collation(typ string) string {
 // An update that stays within its page and changes no indexed column writes no index (a heap-only tuple).
 const fillfactor = 85
 
-// CreateTable writes the statements that create one table. table must be quoted. rowKey, if not
-// empty, is the last column of the primary key.
-func CreateTable(b *strings.Builder, table string, columns []rkcyimpl.Column, rowKey string) {
+// CreateTable writes the statements that create one table. table must be quoted.
+func CreateTable(b *strings.Builder, table string, columns []rkcyimpl.Column) {
 	name, typ := 0, 0
 	for _, c := range columns {
 		name, typ = max(name, len(Quote(c.Name))), max(typ, len(c.Type))
@@ -38,15 +37,12 @@ func CreateTable(b *strings.Builder, table string, columns []rkcyimpl.Column, ro
 			primary = append(primary, Quote(c.Name))
 		}
 	}
-	if rowKey != "" {
-		primary = append(primary, Quote(rowKey))
-	}
 	for i, c := range columns {
 		line := fmt.Sprintf("    %-*s %-*s", name, Quote(c.Name), typ, c.Type)
 		switch {
 		case c.Key && len(primary) == 1:
 			line += " PRIMARY KEY"
-		case c.Key || c.NotNull || c.Name == rowKey:
+		case c.Key || c.NotNull:
 			line += " NOT NULL"
 		}
 		b.WriteString(strings.TrimRight(line+Collation(c.Type), " "))

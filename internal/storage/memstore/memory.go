@@ -59,7 +59,7 @@ type rejectedChange struct {
 
 // memoryRow is an instance as encoded by its mapping.
 type memoryRow struct {
-	rows    rkcyimpl.Rows
+	values  []any
 	version uint64
 }
 
@@ -175,35 +175,35 @@ func (m *Memory) RetryRejected(ctx context.Context) ([]storageapi.RejectedRow, e
 	return out, ctx.Err()
 }
 
-func (m *Memory) write(concern string, c *rkcyv1.Change, rows rkcyimpl.Rows) {
+func (m *Memory) write(concern string, c *rkcyv1.Change, values []any) {
 	m.rejected = slices.DeleteFunc(m.rejected, func(p rejectedChange) bool { return p.Concern == concern && p.Key == c.GetKey() })
 	m.log = append(m.log, c)
 	if a := c.GetAfter(); a.GetVersion() == 0 {
 		delete(m.rows[concern], c.GetKey())
 	} else {
-		m.rows[concern][c.GetKey()] = memoryRow{rows: rows, version: a.GetVersion()}
+		m.rows[concern][c.GetKey()] = memoryRow{values: values, version: a.GetVersion()}
 	}
 }
 
-func (m *Memory) encode(concern string, c *rkcyv1.Change) (rkcyimpl.Rows, error) {
+func (m *Memory) encode(concern string, c *rkcyv1.Change) ([]any, error) {
 	if m.Reject != nil {
 		if err := m.Reject(concern, c); err != nil {
-			return rkcyimpl.Rows{}, err
+			return nil, err
 		}
 	}
 	mapping := m.mappings[concern]
 	if c.GetAfter().GetVersion() == 0 {
-		return rkcyimpl.Rows{}, nil
+		return nil, nil
 	}
 	message := mapping.New()
 	if err := proto.Unmarshal(c.GetAfter().GetValue(), message); err != nil {
-		return rkcyimpl.Rows{}, err
+		return nil, err
 	}
-	return mapping.Rows(c.GetKey(), message)
+	return mapping.Row(c.GetKey(), message)
 }
 
 func (m *Memory) decode(concern string, r memoryRow) (*rkcyv1.Instance, error) {
-	message, err := m.mappings[concern].Instance(r.rows)
+	message, err := m.mappings[concern].Decode(r.values)
 	if err != nil {
 		return nil, err
 	}

@@ -74,13 +74,12 @@ func (t *Target) CheckSchema(ctx context.Context) error {
 		}
 	}
 	for _, m := range t.cfg.Mappings {
-		for _, w := range pgtable.Wanted(m) {
-			if len(have[w.Table]) == 0 {
-				errs = append(errs, fmt.Errorf("table %s of %s is missing", w.Table, m.Concern))
-				continue
-			}
-			errs = append(errs, tableDifferences(w, m.Concern, have[w.Table], unique[w.Table])...)
+		w := pgtable.Wanted(m)
+		if len(have[w.Table]) == 0 {
+			errs = append(errs, fmt.Errorf("table %s of %s is missing", w.Table, m.Concern))
+			continue
 		}
+		errs = append(errs, tableDifferences(w, m.Concern, have[w.Table], unique[w.Table])...)
 	}
 	if len(errs) > 0 {
 		return fmt.Errorf("postgres: the database schema does not match the mappings; %s\n%w", pgclient.MigrateHint, errors.Join(errs...))
@@ -96,9 +95,6 @@ func tableNames(mappings []rkcyimpl.Mapping) []string {
 	names := slices.Clone(platformTables)
 	for _, m := range mappings {
 		names = append(names, pgtable.NameOf(m))
-		for _, child := range m.Children {
-			names = append(names, pgtype.Quote(child.Table))
-		}
 	}
 	return names
 }

@@ -109,30 +109,30 @@ func TestCopyWritesTheSameRowsAsUpsert(t *testing.T) {
 	}
 }
 
-// One update inserts, changes and deletes several chunks of instances with child rows.
-func TestBulkUpdateWithChildRows(t *testing.T) {
+// One update inserts, changes and deletes several chunks of instances.
+func TestBulkUpdateWithSeveralChunks(t *testing.T) {
 	const n = pgwrite.ChunkRows + 100
 	k := storagetest.NewKind()
-	target := ready(t, []rkcyimpl.Mapping{k.ChildMapping("own", "own")})
-	logStatements(t, target, "own", "own_word")
-	withWords := func(words int) func(string, int) proto.Message {
-		return func(key string, _ int) proto.Message { return worded(k, key, words, 0) }
+	target := ready(t, []rkcyimpl.Mapping{k.Mapping("own", "own")})
+	logStatements(t, target, "own")
+	withOrder := func(order int32) func(string, int) proto.Message {
+		return func(key string, _ int) proto.Message { return k.Thing(key, map[string]any{"order": order}) }
 	}
-	writeInBulk(t, target, batch("own", creations(numbered(0, n+10, 1, withWords(3)))...))
-	wantStatements(t, target, "COPY own, COPY own_word")
-	execute(t, target.cfg.DSN, `DELETE FROM own WHERE id = '00010'`) // leaves its child rows behind
-	changes := numbered(10, 2*n+10, 2, withWords(2))
+	writeInBulk(t, target, batch("own", creations(numbered(0, n+10, 1, withOrder(3)))...))
+	wantStatements(t, target, "COPY own")
+	execute(t, target.cfg.DSN, `DELETE FROM own WHERE id = '00010'`)
+	changes := numbered(10, 2*n+10, 2, withOrder(2))
 	creations(changes[:1])
 	creations(changes[n:])
 	for i := range 10 {
 		changes = append(changes, storagetest.Delete(fmt.Sprintf("%05d", i)))
 	}
 	writeInBulk(t, target, batch("own", changes...))
-	wantStatements(t, target, "COPY own, COPY own_word, INSERT own, INSERT own_word")
+	wantStatements(t, target, "COPY own, INSERT own")
 	got := query[string](t, target,
-		`SELECT format('%s %s %s %s', count(*), min(id), min(rkcy_version), (SELECT count(*) FROM own_word)) FROM own`)
+		`SELECT format('%s %s %s %s', count(*), min(id), min(rkcy_version), sum("order")) FROM own`)
 	if want := fmt.Sprintf("%d 00010 2 %d", 2*n, 4*n); got != want {
-		t.Errorf("the rows, first key, lowest version and child rows are %s, want %s", got, want)
+		t.Errorf("the rows, first key, lowest version and sum of the values are %s, want %s", got, want)
 	}
 }
 

@@ -26,7 +26,7 @@ import (
 // unset field, both for existing rows and for rows that an older program continues to write.
 //
 // Ambiguous changes are left to the user, as marked lines that pgmigrate.Up rejects: possible renames,
-// changed column types, and the value of a new child table column in existing rows.
+// changed column types, and the value of a new column in existing rows if it has no default.
 func (t *Target) Draft(ctx context.Context) (string, error) {
 	have, unique, err := t.inspect(ctx)
 	if err != nil {
@@ -49,35 +49,24 @@ func (t *Target) Draft(ctx context.Context) (string, error) {
 			}
 			empty = append(empty, int64(1), now{}) // the platform's columns; versions start at 1
 		}
-		for i, w := range pgtable.Wanted(m) {
-			if len(have[w.Table]) == 0 {
-				// A new index is always built afresh, and the platform never renames its own tables.
-				if i == 0 && m.Index == nil && !strings.HasPrefix(m.Table, "rkcy_") && len(orphanTables) > 0 {
-					fmt.Fprintf(&up,
-						"%stable %s is new, or was renamed from %s, which no Concern uses now. If it is new, delete this line; "+
-							"if not, delete this migration, and keep the table with the option (rkcy.v1.concern).table\n",
-						pgmigrate.ByHand, w.Table, strings.Join(orphanTables, " or "))
-				}
-				if i == 0 {
-					pgtype.CreateTable(&up, w.Table, spelledColumns(w), "")
-				} else {
-					pgtype.CreateTable(&up, w.Table, spelledColumns(w), m.Children[i-1].RowKey)
-				}
-				fmt.Fprintf(&down, "DROP TABLE %s;\n", w.Table)
-				continue
+		w := pgtable.Wanted(m)
+		if len(have[w.Table]) == 0 {
+			// A new index is always built afresh, and the platform never renames its own tables.
+			if m.Index == nil && !strings.HasPrefix(m.Table, "rkcy_") && len(orphanTables) > 0 {
+				fmt.Fprintf(&up,
+					"%stable %s is new, or was renamed from %s, which no Concern uses now. If it is new, delete this line; "+
+						"if not, delete this migration, and keep the table with the option (rkcy.v1.concern).table\n",
+					pgmigrate.ByHand, w.Table, strings.Join(orphanTables, " or "))
 			}
-			byHand := func(column string) bool { return addedByHand(models, m, column) }
-			if i > 0 {
-				empty = nil                                 // an empty instance has no child row to take defaults from
-				byHand = func(string) bool { return false } // models do not describe child tables
-			}
-			draftTable(w, &up, &down, m.Concern, have[w.Table], unique[w.Table], empty, byHand)
-		}
-		if len(have[pgtable.NameOf(m)]) == 0 {
+			pgtype.CreateTable(&up, w.Table, spelledColumns(w))
 			for _, columns := range m.Indexes {
-				up.WriteString(pgtype.CreateIndex(pgtable.NameOf(m), columns))
+				up.WriteString(pgtype.CreateIndex(w.Table, columns))
 			}
+			fmt.Fprintf(&down, "DROP TABLE %s;\n", w.Table)
+			continue
 		}
+		byHand := func(column string) bool { return addedByHand(models, m, column) }
+		draftTable(w, &up, &down, m.Concern, have[w.Table], unique[w.Table], empty, byHand)
 	}
 	if up.Len() == 0 {
 		return "", nil
@@ -119,12 +108,11 @@ func (t *Target) DraftIndexes(ctx context.Context) (string, error) {
 		fmt.Fprintf(&down, "DROP INDEX %sIF EXISTS %s;\n", how, name)
 	}
 	for _, m := range t.cfg.Mappings {
-		for _, w := range pgtable.Wanted(m) {
-			for _, c := range w.Columns {
-				exists := slices.ContainsFunc(have[w.Table], func(f found) bool { return f.name == c.Name })
-				if c.Index && !exists && len(have[w.Table]) > 0 {
-					add(m, w.Table, "USING "+pgtype.LookupIndex(c))
-				}
+		w := pgtable.Wanted(m)
+		for _, c := range w.Columns {
+			exists := slices.ContainsFunc(have[w.Table], func(f found) bool { return f.name == c.Name })
+			if c.Index && !exists && len(have[w.Table]) > 0 {
+				add(m, w.Table, "USING "+pgtype.LookupIndex(c))
 			}
 		}
 		if len(have[pgtable.NameOf(m)]) == 0 {

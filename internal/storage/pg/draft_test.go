@@ -63,7 +63,7 @@ func TestDraft(t *testing.T) {
 		}
 	}
 	kind := storagetest.NewKind()
-	own := kind.ChildMapping(storagetest.WithChildren, "own")
+	own := kind.Mapping("own", "own")
 	if _, err := pgmigrate.Up(t.Context(), dsn, nil, nil); err != nil {
 		t.Fatal(err)
 	}

@@ -142,9 +142,6 @@ func (t *Target) empty(ctx context.Context, transact func(context.Context, func(
 			continue
 		}
 		names = append(names, pgtable.NameOf(m))
-		for _, c := range m.Children {
-			names = append(names, pgtable.Quote(c.Table))
-		}
 	}
 	// A single TRUNCATE is atomic and allows foreign keys among these tables. It fails if any other
 	// table references one of them.

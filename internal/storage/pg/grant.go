@@ -10,7 +10,6 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgclient"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
@@ -40,9 +39,6 @@ func Grants(mappings []rkcyimpl.Mapping, r Roles) []string {
 	tables := map[string]bool{}
 	for _, m := range mappings {
 		tables[pgtable.NameOf(m)] = true
-		for _, c := range m.Children {
-			tables[pgtype.Quote(c.Table)] = true
-		}
 	}
 	written := strings.Join(slices.Concat(slices.Sorted(maps.Keys(tables)), stateTables), ", ")
 	position := strings.Join(positionTables, ", ")

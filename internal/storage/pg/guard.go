@@ -98,11 +98,10 @@ func ownGuards(mappings []rkcyimpl.Mapping) (tables []string, create map[string]
 		if m.Existing {
 			continue
 		}
-		for _, w := range pgtable.Wanted(m) {
-			tables = append(tables, w.Table)
-			create[w.Table] = fmt.Sprintf(noteFirstRows, literal("", m.Concern), w.Table, literal("", w.Table)) +
-				createGuard(ownGuard, w.Table, rowEvents, m.Concern, "")
-		}
+		w := pgtable.Wanted(m)
+		tables = append(tables, w.Table)
+		create[w.Table] = fmt.Sprintf(noteFirstRows, literal("", m.Concern), w.Table, literal("", w.Table)) +
+			createGuard(ownGuard, w.Table, rowEvents, m.Concern, "")
 	}
 	return tables, create
 }

@@ -48,9 +48,9 @@ func TestConformanceWithGuards(t *testing.T) {
 func TestGuardRejectsOtherPrograms(t *testing.T) {
 	mappings := storagetest.Mappings(storagetest.NewKind())
 	target := ready(t, mappings)
-	wantUnguarded(t, target, 7)
+	wantUnguarded(t, target, 4)
 	installGuards(t, target)
-	for _, table := range []string{"first", "own_word"} {
+	for _, table := range []string{"first", "spare"} {
 		for _, sql := range []string{"DELETE FROM " + table, "TRUNCATE " + table, "INSERT INTO " + table + " SELECT * FROM " + table} {
 			wantGuarded(t, target, "SET LOCAL rkcy.writer = 'on'; "+sql, false)
 			wantGuarded(t, target, sql, true)
@@ -69,7 +69,7 @@ func TestGuardRejectsOtherPrograms(t *testing.T) {
 
 	files := migrations(mappings)
 	// Processors and standbys hold the rows in memory, so a migration must not change them by accident.
-	for _, sql := range []string{"UPDATE first SET flag = true;", "DELETE FROM own_word;", "TRUNCATE first;"} {
+	for _, sql := range []string{"UPDATE first SET flag = true;", "DELETE FROM spare;", "TRUNCATE first;"} {
 		files["00002_data.sql"] = &fstest.MapFile{Data: []byte("-- +goose Up\n" + sql)}
 		if _, err := pgmigrate.Up(t.Context(), target.cfg.DSN, files, nil); err == nil || !strings.Contains(err.Error(), "use a job") {
 			t.Errorf("a migration with %q: %v, want a refusal that names the remedy", sql, err)
@@ -80,7 +80,7 @@ SET LOCAL rkcy.writer = 'on';
 UPDATE first SET flag = true;
 ALTER TABLE first ALTER "order" TYPE bigint, DROP big;`)}
 	files["00003_more.sql"] = &fstest.MapFile{
-		Data: []byte("-- +goose NO TRANSACTION\n-- +goose Up\nINSERT INTO own_word SELECT * FROM own_word;\n"),
+		Data: []byte("-- +goose NO TRANSACTION\n-- +goose Up\nINSERT INTO spare SELECT * FROM spare;\n"),
 	}
 	if applied, err := pgmigrate.Up(t.Context(), target.cfg.DSN, files, nil); err != nil || len(applied) != 2 {
 		t.Errorf("applied %v, want both migrations (%v)", applied, err)

@@ -217,7 +217,7 @@ func ErrDuplicate(index rkcyimpl.Mapping, one, other string) error {
 		index.Index.Of.Table, index.Index.Field, one, other)
 }
 
-// ScanRows passes the rows of a Concern to fn in batches, from one snapshot, and without their child rows. It works before
+// ScanRows passes the rows of a Concern to fn in batches, from one snapshot. It works before
 // the Concern's migrations have run: a missing table has no rows, and a missing column leaves its field unset.
 func ScanRows(ctx context.Context, t *Target, concern string, fn func(keys []string, instances []proto.Message) error) error {
 	tbl, err := t.releases.own.TableOf(concern)

@@ -95,7 +95,7 @@ func PositionIn(index rkcyimpl.Mapping, key string, m proto.Message) (value stri
 	return value, order, nil
 }
 
-// scanInstances passes the decoded rows of a table to fn in batches, without their child rows. The columns in absent are
+// scanInstances passes the decoded rows of a table to fn in batches. The columns in absent are
 // read as NULL.
 func scanInstances(ctx context.Context, tx pgx.Tx, m rkcyimpl.Mapping, absent []string, fn func([]string, []proto.Message) error) error {
 	return inBatches(ctx, tx, selectColumns(m, absent), pgx.CollectableRow.Values, func(rows [][]any) error {

@@ -72,7 +72,7 @@ ORDER BY 1`
 
 // leftovers returns what covers the columns of a mapping's removed fields. have lists the columns of its table.
 func (t *Target) leftovers(ctx context.Context, models *pgtable.RecordedModels, m rkcyimpl.Mapping, have []found) ([]leftover, error) {
-	removed := slices.DeleteFunc(abandonedColumns(pgtable.Wanted(m)[0], have), func(column string) bool {
+	removed := slices.DeleteFunc(abandonedColumns(pgtable.Wanted(m), have), func(column string) bool {
 		return !hadField(models, m, column)
 	})
 	if m.Existing || len(removed) == 0 { // other programs may use any column of an existing table

@@ -126,7 +126,7 @@ const beginRead = "BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY"
 
 // read returns the readable instances, and an error for each unreadable one. deleted is as for LoadWithDeleted.
 //
-// It makes one round trip. If an instance spans several tables, it uses a snapshot, because a writer may commit between
+// It makes one round trip. For an existing table, it uses a snapshot, because a writer may commit between
 // two statements. Otherwise it is enough to read rejected changes first: a row read afterward is at least as recent.
 func (l *loader) read(
 	ctx context.Context, set *pgtable.Set, tbl *pgtable.Table, keys []string, deleted logrecord.DeletedVersions,
@@ -134,7 +134,7 @@ func (l *loader) read(
 	found := map[string]*pgtable.Loaded{}
 	var rejected map[string]*rkcyv1.Instance
 	work := &pgx.Batch{}
-	if tbl.Several() {
+	if tbl.Tracked() {
 		work.Queue(beginRead)
 	}
 	// The position is checked with every read, because the database can be restored between any two of them.
@@ -146,9 +146,9 @@ func (l *loader) read(
 	})
 	args, _ := tbl.KeyArgs(keys)
 	work.Queue(tbl.SelectRows, args...).Query(func(rows pgx.Rows) error { return tbl.Collect(rows, found) })
-	tbl.QueueOthers(work, keys, found)
+	tbl.QueueVersions(work, keys, found)
 	queueReadDeleted(tbl, work, keys, deleted) // after the rows, so that it sees the deletion of each missing one
-	if tbl.Several() {
+	if tbl.Tracked() {
 		work.Queue("COMMIT")
 	}
 	// The pool closes the connection if it is released with an open transaction.

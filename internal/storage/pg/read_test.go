@@ -63,22 +63,25 @@ func TestCompleteReadFailsWhileRowIsRejected(t *testing.T) {
 }
 
 func TestEveryReadChecksThePosition(t *testing.T) {
-	target := ready(t, storagetest.Mappings(storagetest.NewKind()))
+	// Reading an existing table takes several statements.
+	kind := storagetest.NewKind()
+	old := kind.Mapping("old", "old")
+	create := Schema(old)
+	old.Existing = true
+	target := ready(t, append(storagetest.Mappings(kind), old))
+	execute(t, target.cfg.DSN, create+"ALTER TABLE old DROP rkcy_version, DROP rkcy_time")
 	ctx := t.Context()
 	reads := map[string]func() error{
-		"Load":               func() error { _, err := target.Load(ctx, storagetest.First, []string{"a"}); return err },
-		"Load with children": func() error { _, err := target.Load(ctx, storagetest.WithChildren, []string{"a"}); return err },
-		"LoadKeys":           func() error { _, _, err := target.LoadKeys(ctx, []string{"a"}, time.Hour); return err },
+		"Load, existing": func() error { _, err := target.Load(ctx, "old", []string{"a"}); return err },
+		"List, existing": func() error { _, err := target.List(ctx, pglist.Request{Concern: "old"}); return err },
+		"Load":           func() error { _, err := target.Load(ctx, storagetest.First, []string{"a"}); return err },
+		"LoadKeys":       func() error { _, _, err := target.LoadKeys(ctx, []string{"a"}, time.Hour); return err },
 		"ScanInstanceKeys": func() error {
 			return target.ScanInstanceKeys(ctx, storagetest.First, 0, func([]string) error { return nil })
 		},
 		"ScanKeys": func() error { return target.ScanKeys(ctx, 1, 0, time.Hour, func([]int64) {}) },
 		"List":     func() error { _, err := target.List(ctx, pglist.Request{Concern: storagetest.First}); return err },
-		"List with children": func() error {
-			_, err := target.List(ctx, pglist.Request{Concern: storagetest.WithChildren})
-			return err
-		},
-		"Read": func() error { return target.Read(ctx, false, func(pgx.Tx) error { return nil }) },
+		"Read":     func() error { return target.Read(ctx, false, func(pgx.Tx) error { return nil }) },
 	}
 	// want checks that all reads fail for the given reason, or succeed if it is empty.
 	want := func(reason string) {

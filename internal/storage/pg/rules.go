@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 
 	"google.golang.org/protobuf/proto"
 
@@ -64,11 +63,11 @@ func Warnings(ctx context.Context, t *Target) ([]string, error) {
 	return warnings, nil
 }
 
-// brokenRules returns the problems with the rules that selected accepts. For a child table, it passes the zero Mapping.
+// brokenRules returns the problems with the rules that selected accepts.
 func brokenRules(ctx context.Context, t *Target, selected func(rkcyimpl.Mapping, catalog.Rule) bool) (broken []error, err error) {
 	var names []string
 	var uses []catalog.Use
-	mappings, declared := map[int]rkcyimpl.Mapping{}, map[int]*rkcyv1.ConcernOptions{} // by index in uses
+	var declared []*rkcyv1.ConcernOptions
 	for _, m := range t.cfg.Mappings {
 		desc := m.New().ProtoReflect().Descriptor()
 		u := catalog.Use{
@@ -91,15 +90,8 @@ func brokenRules(ctx context.Context, t *Target, selected func(rkcyimpl.Mapping,
 			}
 		}
 		options.SizeLimit = pgtype.SizeLimits(desc)
-		mappings[len(uses)], declared[len(uses)] = m, options
+		declared = append(declared, options)
 		names, uses = append(names, pgtable.NameOf(m)), append(uses, u)
-		for _, c := range m.Children {
-			child := catalog.Use{Message: u.Message, Columns: slices.Clone(c.Columns)}
-			if i := c.RowKeyIndex(); i >= 0 && c.Columns[i].Type == pgtype.Text {
-				child.Columns[i].Key = true
-			}
-			names, uses = append(names, pgtype.Quote(c.Table)), append(uses, child)
-		}
 	}
 	tables, err := catalog.Read(ctx, t.pool, names...)
 	if err != nil {
@@ -113,7 +105,7 @@ func brokenRules(ctx context.Context, t *Target, selected func(rkcyimpl.Mapping,
 	}
 	for i, u := range uses {
 		for _, rule := range catalog.Rules(u, uses) {
-			if err := rule.Check(u, declared[i]); err != nil && selected(mappings[i], rule) {
+			if err := rule.Check(u, declared[i]); err != nil && selected(t.cfg.Mappings[i], rule) {
 				broken = append(broken, fmt.Errorf("table %s: %w", names[i], err))
 			}
 		}

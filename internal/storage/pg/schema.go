@@ -14,7 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 )
 
-// Schema returns the statements that create a mapping's tables, each terminated by ";" and a
+// Schema returns the statements that create a mapping's table, each terminated by ";" and a
 // newline. It returns "" for an existing table.
 func Schema(m rkcyimpl.Mapping) string {
 	if m.Existing {
@@ -25,12 +25,9 @@ func Schema(m rkcyimpl.Mapping) string {
 		rkcyimpl.Column{Name: rkcyimpl.VersionColumn, Type: pgtype.Bigint, NotNull: true},
 		rkcyimpl.Column{Name: rkcyimpl.TimeColumn, Type: timestamp, NotNull: true})
 	var b strings.Builder
-	pgtype.CreateTable(&b, pgtable.NameOf(m), columns, "")
+	pgtype.CreateTable(&b, pgtable.NameOf(m), columns)
 	for _, index := range m.Indexes {
 		b.WriteString(pgtype.CreateIndex(pgtable.NameOf(m), index))
-	}
-	for _, c := range m.Children {
-		pgtype.CreateTable(&b, pgtype.Quote(c.Table), c.Columns, c.RowKey)
 	}
 	return b.String()
 }

@@ -51,18 +51,13 @@ func ReadSnapshot(ctx context.Context, t *Target, concern string, fn func(*Snaps
 	return cmp.Or(failure, err)
 }
 
-// Size returns an estimate of the number of instances, and the size of their tables in bytes.
+// Size returns an estimate of the number of instances, and the size of their table in bytes.
 func (s *Snapshot) Size(ctx context.Context) (instances, bytes int64, err error) {
-	var tables []string
-	for _, w := range pgtable.Wanted(s.table.Mapping) {
-		tables = append(tables, w.Table)
-	}
 	// pg_partition_tree returns nothing for an ordinary table.
-	const query = `SELECT coalesce(sum(greatest(c.reltuples, 0)) FILTER (WHERE t.n = 1), 0)::bigint,
-		coalesce(sum(pg_table_size(c.oid)), 0)::bigint
-FROM unnest($1::text[]) WITH ORDINALITY AS t(name, n) LEFT JOIN LATERAL pg_partition_tree(to_regclass(t.name)) AS p ON p.isleaf
-JOIN pg_class c ON c.oid = coalesce(p.relid, to_regclass(t.name))`
-	if err := s.tx.QueryRow(ctx, query, tables).Scan(&instances, &bytes); err != nil {
+	const query = `SELECT coalesce(sum(greatest(c.reltuples, 0)), 0)::bigint, coalesce(sum(pg_table_size(c.oid)), 0)::bigint
+FROM (SELECT to_regclass($1) AS oid) AS t LEFT JOIN LATERAL pg_partition_tree(t.oid) AS p ON p.isleaf
+JOIN pg_class c ON c.oid = coalesce(p.relid, t.oid)`
+	if err := s.tx.QueryRow(ctx, query, pgtable.NameOf(s.table.Mapping)).Scan(&instances, &bytes); err != nil {
 		return 0, 0, pgtable.LoadError(s.table.Mapping.Concern, err)
 	}
 	return instances, bytes, nil
@@ -112,7 +107,7 @@ func (s *Snapshot) Load(
 	})
 	if args, some := tbl.KeyArgs(keys); some {
 		work.Queue(tbl.SelectRows, args...).Query(func(rows pgx.Rows) error { return tbl.Collect(rows, found) })
-		tbl.QueueOthers(work, keys, found)
+		tbl.QueueVersions(work, keys, found)
 	}
 	err = s.tx.SendBatch(ctx, work).Close()
 	switch _, undecodable := errors.AsType[pgtable.ScanError](err); {

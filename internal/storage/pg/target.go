@@ -13,7 +13,6 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
-	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pglist"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pgtable"
@@ -147,23 +146,18 @@ func (c Config) Validate() error {
 			errs = append(errs, fmt.Errorf("the Concern %s has two mappings; remove one", m.Concern))
 		}
 		concerns[m.Concern] = true
-		check := func(table string, columns []rkcyimpl.Column) { // table is quoted
-			if other, ok := tables[table]; ok {
-				errs = append(errs, fmt.Errorf("mappings of %s and %s share the table %s", other, m.Concern, table))
-			}
-			tables[table] = m.Concern
-			if slices.Contains(platformTables, table) || table == pgmigrate.PlatformVersions || table == pgmigrate.ApplicationVersions {
-				errs = append(errs, fmt.Errorf("mapping of %s: the table %s is reserved for the platform", m.Concern, table))
-			}
-			for _, col := range columns {
-				if pgtable.TransferOf(col) == "" {
-					errs = append(errs, fmt.Errorf("mapping of %s: column %s has the unknown type %q", m.Concern, col.Name, col.Type))
-				}
-			}
+		table := pgtable.NameOf(m)
+		if other, ok := tables[table]; ok {
+			errs = append(errs, fmt.Errorf("mappings of %s and %s share the table %s", other, m.Concern, table))
 		}
-		check(pgtable.NameOf(m), m.Columns)
-		for _, c := range m.Children {
-			check(pgtype.Quote(c.Table), c.Columns)
+		tables[table] = m.Concern
+		if slices.Contains(platformTables, table) || table == pgmigrate.PlatformVersions || table == pgmigrate.ApplicationVersions {
+			errs = append(errs, fmt.Errorf("mapping of %s: the table %s is reserved for the platform", m.Concern, table))
+		}
+		for _, col := range m.Columns {
+			if pgtable.TransferOf(col) == "" {
+				errs = append(errs, fmt.Errorf("mapping of %s: column %s has the unknown type %q", m.Concern, col.Name, col.Type))
+			}
 		}
 	}
 	return errors.Join(errs...)

@@ -163,6 +163,5 @@ func through(m rkcyimpl.Mapping, fit func(time.Time, proto.Message) error, value
 	if err := fit(time.UnixMilli(0), instance); err != nil {
 		return nil, err
 	}
-	rows, err := m.Rows(key, instance)
-	return rows.Values, err
+	return m.Row(key, instance)
 }

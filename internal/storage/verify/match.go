@@ -53,15 +53,15 @@ func (t table) matches(key string, committed, found *rkcyv1.Instance) bool {
 	return wantErr == nil && gotErr == nil && proto.Equal(want, got)
 }
 
-// stored returns an instance as it would be read back from its rows.
+// stored returns an instance as it would be read back from its row.
 func (t table) stored(key string, instance *rkcyv1.Instance) (proto.Message, error) {
 	m := t.New()
 	if err := (proto.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(instance.GetValue(), m); err != nil {
 		return nil, err
 	}
-	rows, err := t.Rows(key, m)
+	row, err := t.Row(key, m)
 	if err != nil {
 		return nil, err
 	}
-	return t.Instance(rows)
+	return t.Decode(row)
 }

@@ -42,15 +42,15 @@ const (
 	Second = "second"
 	// Names is the index of a unique field.
 	Names = "first_name"
-	// WithChildren has child tables.
-	WithChildren = "own"
+	// Spare has that type too.
+	Spare = "spare"
 )
 
 // Mappings returns the mappings of the suite's Concerns.
 func Mappings(k Kind) []rkcyimpl.Mapping {
 	return []rkcyimpl.Mapping{
 		k.Mapping(First, "first"), k.Mapping(Second, "user"), storageapi.UniqueMapping(Names, nil),
-		k.ChildMapping(WithChildren, "own"),
+		k.Mapping(Spare, "spare"),
 	}
 }
 
@@ -74,8 +74,6 @@ func Run(t *testing.T, open func(t *testing.T, mappings []rkcyimpl.Mapping) Targ
 		{"RejectedRows", (*suite).rejected},
 		{"TwoWriters", (*suite).twoWriters},
 		{"ManyRows", (*suite).manyRows},
-		{"Children", (*suite).children},
-		{"ManyChildren", (*suite).manyChildren},
 		{"ScheduledCalls", (*suite).scheduledCalls},
 		{"CallTotals", (*suite).callTotals},
 		{"UniqueValues", (*suite).uniqueValues},
@@ -278,21 +276,21 @@ func (s *suite) rejected() {
 		return Put(s.k.Thing("a", map[string]any{"user": "a\x00b"}), version)
 	}
 	garbage := &rkcyv1.Change{Key: "c", After: &rkcyv1.Instance{Value: []byte{0xff, 0xff, 0xff}, Version: 2}}
-	s.update(step(0, 1, batch(First, s.k.number("a", 1), s.k.number("b", 1)), batch(WithChildren, s.k.number("c", 1))))
-	u := step(1, 2, batch(First, s.k.number("d", 1), nul(2), Delete("b")), batch(WithChildren, garbage, s.k.number("e", 1)))
+	s.update(step(0, 1, batch(First, s.k.number("a", 1), s.k.number("b", 1)), batch(Spare, s.k.number("c", 1))))
+	u := step(1, 2, batch(First, s.k.number("d", 1), nul(2), Delete("b")), batch(Spare, garbage, s.k.number("e", 1)))
 	u.To.Applied = offsets{part(First, 0): {Next: 5, Number: 5}}
 	s.update(u)
 	s.wantPosition(u.To)
 	s.want(First, "a", nul(2))
 	s.want(First, "b", nil)
 	s.want(First, "d", s.k.number("d", 1))
-	s.want(WithChildren, "e", s.k.number("e", 1))
-	want(s.target.RejectedRows, "first a", "own c")
-	want(s.target.RetryRejected, "first a", "own c")
+	s.want(Spare, "e", s.k.number("e", 1))
+	want(s.target.RejectedRows, "first a", "spare c")
+	want(s.target.RetryRejected, "first a", "spare c")
 	s.update(step(2, 3, batch(First, nul(3))))
 	s.want(First, "a", nul(3))
-	s.update(step(3, 4, batch(WithChildren, s.k.number("c", 3)))) // a successful write clears the rejected change
-	s.want(WithChildren, "c", s.k.number("c", 3))
+	s.update(step(3, 4, batch(Spare, s.k.number("c", 3)))) // a successful write clears the rejected change
+	s.want(Spare, "c", s.k.number("c", 3))
 	want(s.target.RejectedRows, "first a")
 	s.apply(First, Delete("a"))
 	s.want(First, "a", nil)

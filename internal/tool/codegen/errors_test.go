@@ -161,9 +161,9 @@ func TestInvalidOptionsAreRejected(t *testing.T) {
 			[]string{
 				"shop.proto:4: field Cart.id: keys and unique values appear in logs and tools, and cannot be redacted; " +
 					"remove the \"debug_redact\" option",
-				"shop.proto:5: field Cart.x: keys and unique values appear in logs and tools, and cannot be redacted; " +
-					"remove the \"debug_redact\" option",
 				"shop.proto:10: field Limit.id: keys and unique values appear in logs and tools, and cannot be redacted; " +
+					"remove the \"debug_redact\" option",
+				"shop.proto:5: field Cart.x: keys and unique values appear in logs and tools, and cannot be redacted; " +
 					"remove the \"debug_redact\" option",
 			},
 		},

@@ -59,7 +59,7 @@ func writeSQL(g *protogen.GeneratedFile, f *fileModel) {
 // createTable returns the statements that create a table and its indexes.
 func createTable(table string, columns []rkcyimpl.Column, indexes ...string) string {
 	var b strings.Builder
-	pgtype.CreateTable(&b, pgtype.Quote(table), slices.Concat(columns, platformColumns), "")
+	pgtype.CreateTable(&b, pgtype.Quote(table), slices.Concat(columns, platformColumns))
 	for _, index := range indexes {
 		b.WriteString(pgtype.CreateIndex(pgtype.Quote(table), index))
 	}

@@ -11,7 +11,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/rpg/edge"
 	"github.com/rocketcycle/rocketcycle/examples/rpg/logic"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
 	"github.com/rocketcycle/rocketcycle/examples/shop/partner"
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
@@ -48,7 +47,7 @@ func application() node.Application {
 		Name: "rpg",
 		Concerns: []node.Concern{
 			rpgv1.NewPlayer(logic.Player{}),
-			rpgv1.NewCharacter(logic.Character{}).WithMapping(store.CharacterMapping()),
+			rpgv1.NewCharacter(logic.Character{}),
 		},
 		ConfigConcerns: []rkcyimpl.ConfigConcern{rpgv1.NewLimitsConfig(logic.ValidateLimits)},
 		Services:       edge.Services(),

@@ -25,6 +25,7 @@ CREATE TABLE character (
     fullname     text        NOT NULL COLLATE "C",
     active       boolean     NOT NULL,
     currency     jsonb,
+    items        jsonb       NOT NULL DEFAULT '[]',
     rkcy_version bigint      NOT NULL,
     rkcy_time    timestamptz NOT NULL
 ) WITH (fillfactor = 85);
@@ -39,18 +40,7 @@ CREATE TABLE character_by_player_id (
     rkcy_time    timestamptz NOT NULL
 ) WITH (fillfactor = 85);
 
--- The items of a character, in order of position.
-CREATE TABLE character_item (
-    character_id text    NOT NULL COLLATE "C",
-    position     integer NOT NULL,
-    id           text    NOT NULL COLLATE "C",
-    description  text    NOT NULL COLLATE "C",
-    PRIMARY KEY (character_id, position)
-) WITH (fillfactor = 85);
-CREATE INDEX ON character_item USING hash (id);
-
 -- +goose Down
-DROP TABLE character_item;
 DROP TABLE character_by_player_id;
 DROP TABLE character;
 DROP TABLE player_username;

@@ -20,8 +20,7 @@ import (
 // citext is the type of case-insensitive text.
 const citext = "public.citext"
 
-// columnOf returns the column that stores a path. It fails if a custom mapping stores the field
-// elsewhere.
+// columnOf returns the column that stores a path. It fails if the field has none.
 func columnOf(t *pgtable.Table, p pgtype.Path) (rkcyimpl.Column, error) {
 	at := slices.IndexFunc(t.Mapping.Columns, func(c rkcyimpl.Column) bool { return c.Name == p.In })
 	if at < 0 {

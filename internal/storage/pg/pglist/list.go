@@ -99,7 +99,7 @@ func (l *Lister) List(ctx context.Context, in Request) (*Page, error) {
 	switch {
 	case in.Complete:
 		err = l.Read(ctx, true, func(tx pgx.Tx) error { return read(ctx, tx) })
-	case tbl.Several() || q.scope.inexact: // several queries must read from one snapshot
+	case tbl.Tracked() || q.scope.inexact: // several queries must read from one snapshot
 		err = l.withTimeout(ctx, func(ctx context.Context, conn *pgxpool.Conn) error {
 			return pgx.BeginTxFunc(ctx, conn, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly},
 				func(tx pgx.Tx) error { return read(ctx, tx) })
@@ -458,7 +458,7 @@ func (q *Query) read(ctx context.Context, db pgtable.Querier, work *pgx.Batch) (
 	if err := db.SendBatch(ctx, work).Close(); err != nil {
 		return nil, err
 	}
-	if q.Several() && len(page.Instances) > 0 {
+	if q.Tracked() && len(page.Instances) > 0 {
 		keys := make([]string, len(page.Instances))
 		for i, item := range page.Instances {
 			keys[i] = item.Key
@@ -499,7 +499,7 @@ func (q *Query) collectPage(rows pgx.Rows, found map[string]*pgtable.Loaded) (it
 		key := q.Mapping.KeyOf(values)
 		items = append(items, PageItem{Key: key, sort: values[platform:]})
 		found[key] = &pgtable.Loaded{
-			Rows:     rkcyimpl.Rows{Values: values[:n:n], Children: make([][][]any, len(q.Children))},
+			Values:   values[:n:n],
 			Platform: values[n:platform:platform],
 		}
 	}
@@ -523,9 +523,9 @@ func (q *Query) Token(values []any) (string, error) {
 	return base64.RawURLEncoding.EncodeToString(raw), err
 }
 
-// complete reads the child rows and metadata that the instances have in other tables.
+// complete reads the versions that the instances of an existing table have in another table.
 func (q *Query) complete(ctx context.Context, db pgtable.Querier, keys []string, found map[string]*pgtable.Loaded) error {
 	work := &pgx.Batch{}
-	q.QueueOthers(work, keys, found)
+	q.QueueVersions(work, keys, found)
 	return db.SendBatch(ctx, work).Close()
 }

@@ -153,7 +153,7 @@ func within(p pgtype.Path, fields []protoreflect.FieldDescriptor) bool {
 }
 
 // ruleField resolves a field, or a column of the key, that a rule names. ok is false if a field has no column of its own, as
-// in some custom mappings and in composite keys.
+// in a composite key.
 func (q *Query) ruleField(name string) (at field, ok bool) {
 	path, err := pgtype.PathOf(q.Mapping.New().ProtoReflect().Descriptor(), name)
 	if err == nil {

@@ -18,8 +18,6 @@ type ForeignKey struct {
 	// Child and parent are the Concerns of the referring and the referenced table. child is empty if the
 	// referring table is not mapped.
 	Child, parent string
-	// fromChildTable and toChildTable are true if the respective table is a rkcyimpl.ChildTable.
-	fromChildTable, toChildTable bool
 	// table is the quoted name of the referring table.
 	table string
 	// columns are the referring columns, and refers the referenced ones.
@@ -52,7 +50,7 @@ func (k ForeignKey) managedBy(child rkcyimpl.Mapping) (managed, hidden bool) {
 	if child.InsertOnly {
 		return false, false
 	}
-	if k.fromChildTable || slices.ContainsFunc(child.Columns, func(c rkcyimpl.Column) bool {
+	if slices.ContainsFunc(child.Columns, func(c rkcyimpl.Column) bool {
 		return slices.Contains(k.columns, c.Name)
 	}) {
 		return true, false
@@ -89,7 +87,7 @@ func ColumnNames(columns []rkcyimpl.Column) []string {
 	return names
 }
 
-// Referrers returns the foreign keys that refer to the table, except for those of its own child tables.
+// Referrers returns the foreign keys that refer to the table.
 func (t *Table) Referrers() []ForeignKey {
 	if keys := t.foreignKeys.Load(); keys != nil {
 		return *keys

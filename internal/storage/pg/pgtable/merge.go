@@ -28,9 +28,9 @@ func findMerged(ctx context.Context, db Querier, tables map[string]*Table) error
 	var concerns, names []string
 	mapped, merged := map[string]int{}, map[string]bool{}
 	for concern, t := range tables {
-		for _, w := range Wanted(t.Mapping) {
-			concerns, names, mapped[w.Table] = append(concerns, concern), append(names, w.Table), len(w.Columns)
-		}
+		w := Wanted(t.Mapping)
+		concerns, names = append(concerns, concern), append(names, w.Table)
+		mapped[w.Table] = len(w.Columns)
 	}
 	rows, err := db.Query(ctx, selectLayouts, concerns, names)
 	if err != nil {
@@ -40,7 +40,7 @@ func findMerged(ctx context.Context, db Querier, tables map[string]*Table) error
 	var columns int
 	var triggered bool
 	_, err = pgx.ForEachRow(rows, []any{&concern, &name, &columns, &triggered}, func() error {
-		merged[concern] = merged[concern] || triggered || columns > mapped[name]
+		merged[concern] = triggered || columns > mapped[name]
 		return nil
 	})
 	if err != nil {
@@ -52,25 +52,21 @@ func findMerged(ctx context.Context, db Querier, tables map[string]*Table) error
 	return nil
 }
 
-// mergeStatement returns a MERGE that writes rows to a table. Like an upsert, it takes one array per column. If onlyChanged
-// is true, it leaves the rows alone that already have the values.
-func mergeStatement(table string, columns []rkcyimpl.Column, key []string, overriding string, onlyChanged bool) string {
-	var same, set, have, want []string
+// mergeStatement returns a MERGE that writes rows to a table. Like an upsert, it takes one array per column.
+func mergeStatement(table string, columns []rkcyimpl.Column, key []string, overriding string) string {
+	var same, set []string
 	for _, c := range columns {
 		name := Quote(c.Name)
 		value := WriteAs(c, "u."+name)
 		if slices.Contains(key, c.Name) {
 			same = append(same, "p."+name+" = "+value)
 		} else {
-			set, have, want = append(set, name+" = "+value), append(have, exactly(c, "p."+name)), append(want, exactly(c, value))
+			set = append(set, name+" = "+value)
 		}
 	}
 	matched := "THEN DO NOTHING"
 	if len(set) > 0 {
 		matched = "THEN UPDATE SET " + strings.Join(set, ", ")
-	}
-	if len(set) > 0 && onlyChanged {
-		matched = fmt.Sprintf("AND ROW(%s) IS DISTINCT FROM ROW(%s) %s", strings.Join(have, ", "), strings.Join(want, ", "), matched)
 	}
 	in := inputOf(columns)
 	return fmt.Sprintf("MERGE INTO %s AS p USING %s ON %s WHEN MATCHED %s WHEN NOT MATCHED THEN INSERT (%s) %sVALUES (%s)",

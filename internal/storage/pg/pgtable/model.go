@@ -24,7 +24,6 @@ type Model struct {
 	Existing   bool   `json:"existing,omitempty"`
 	InsertOnly bool   `json:"insert_only,omitempty"`
 	IsIndex    bool   `json:"is_index,omitempty"`
-	Children   int    `json:"children,omitempty"`
 
 	Columns []rkcyimpl.Column `json:"columns"`
 	Indexes []string          `json:"indexes,omitempty"`
@@ -40,7 +39,7 @@ func ModelOf(m rkcyimpl.Mapping) *Model {
 	desc := m.New().ProtoReflect().Descriptor()
 	return &Model{
 		Concern: m.Concern, Schema: m.Schema, Table: m.Table, Existing: m.Existing, InsertOnly: m.InsertOnly, IsIndex: m.Index != nil,
-		Children: len(m.Children), Columns: m.Columns, Indexes: m.Indexes, Message: desc.FullName(), Desc: desc,
+		Columns: m.Columns, Indexes: m.Indexes, Message: desc.FullName(), Desc: desc,
 	}
 }
 
@@ -124,13 +123,13 @@ func (m *Model) columnsOf(fd protoreflect.FieldDescriptor) (columns []rkcyimpl.C
 }
 
 // isGenerated reports whether columnsOf accounts for everything that the mapping stores. A field without columns is
-// then not stored at all.
+// then not stored at all. Only the mappings of the platform's own Concerns can be written by hand.
 func (m *Model) isGenerated() bool {
 	n := 0
 	for i := range m.Desc.Fields().Len() {
 		n += len(m.columnsOf(m.Desc.Fields().Get(i)))
 	}
-	return m.Children == 0 && n == len(m.Columns)
+	return n == len(m.Columns)
 }
 
 // nestedDifference describes how two versions of a field's type differ, at any depth.

@@ -12,9 +12,8 @@ import (
 
 // selectForeignKeys lists the foreign keys that refer to the given tables, as the fields of ForeignKey. It omits the
 // copies that partitions have.
-const selectForeignKeys = `WITH t AS (SELECT concern, to_regclass(name) AS oid, child
-    FROM unnest($1::text[], $2::text[], $3::boolean[]) AS u(concern, name, child))
-SELECT k.conname::text, coalesce(c.concern, ''), p.concern, coalesce(c.child, false), p.child, k.conrelid::regclass::text,
+const selectForeignKeys = `WITH t AS (SELECT concern, to_regclass(name) AS oid FROM unnest($1::text[], $2::text[]) AS u(concern, name))
+SELECT k.conname::text, coalesce(c.concern, ''), p.concern, k.conrelid::regclass::text,
 ARRAY(SELECT attname::text FROM unnest(k.conkey) WITH ORDINALITY AS u(num, n)
     JOIN pg_attribute ON attrelid = k.conrelid AND attnum = num ORDER BY n),
 ARRAY(SELECT attname::text FROM unnest(k.confkey) WITH ORDINALITY AS u(num, n)
@@ -49,10 +48,7 @@ func (s *Set) WriteOrder(ctx context.Context, db Querier, reload bool) ([]string
 	parents, referrers := map[string][]string{}, map[string][]ForeignKey{}
 	for _, k := range keys {
 		parents[k.Child] = append(parents[k.Child], k.parent)
-		// The child rows of an instance are deleted with it, so they never keep its row from being deleted.
-		if !k.toChildTable && (k.Child != k.parent || !k.fromChildTable) {
-			referrers[k.parent] = append(referrers[k.parent], k)
-		}
+		referrers[k.parent] = append(referrers[k.parent], k)
 	}
 	for name, table := range s.Tables {
 		table.foreignKeys.Store(new(referrers[name]))
@@ -77,19 +73,15 @@ func (s *Set) WriteOrder(ctx context.Context, db Querier, reload bool) ([]string
 // foreignKeysTo returns the foreign keys that refer to mapped tables.
 func foreignKeysTo(ctx context.Context, db Querier, mappings []rkcyimpl.Mapping) ([]ForeignKey, error) {
 	var concerns, names []string
-	var isChild []bool
 	for _, m := range mappings {
-		concerns, names, isChild = append(concerns, m.Concern), append(names, NameOf(m)), append(isChild, false)
-		for _, c := range m.Children {
-			concerns, names, isChild = append(concerns, m.Concern), append(names, Quote(c.Table)), append(isChild, true)
-		}
+		concerns, names = append(concerns, m.Concern), append(names, NameOf(m))
 	}
-	rows, err := db.Query(ctx, selectForeignKeys, concerns, names, isChild)
+	rows, err := db.Query(ctx, selectForeignKeys, concerns, names)
 	if err != nil {
 		return nil, err
 	}
 	return pgx.CollectRows(rows, func(row pgx.CollectableRow) (k ForeignKey, err error) {
-		err = row.Scan(&k.name, &k.Child, &k.parent, &k.fromChildTable, &k.toChildTable, &k.table, &k.columns,
+		err = row.Scan(&k.name, &k.Child, &k.parent, &k.table, &k.columns,
 			&k.refers, &k.Action, &k.Readable, &k.Stored, &k.Numbered)
 		if k.Child != "" {
 			k.Managed, k.Hidden = k.managedBy(mappings[slices.IndexFunc(mappings,

@@ -9,7 +9,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
-	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -56,9 +55,9 @@ func collectInstances(rows pgx.Rows, found map[string]*Loaded) error {
 // would fail.
 func Storable(s string) bool { return utf8.ValidString(s) && strings.IndexByte(s, 0) < 0 }
 
-// Loaded is an instance whose rows are being read.
+// Loaded is an instance whose row is being read.
 type Loaded struct {
-	Rows     rkcyimpl.Rows
+	Values   []any
 	Platform []any // values of the platform's own columns, of which only the version is read
 }
 
@@ -97,18 +96,12 @@ func (t *Table) ErrUnreadable(key string, err error) error {
 		With(errdetail.Concern, t.Mapping.Concern).With(errdetail.Key, key)
 }
 
-// QueueOthers adds the statements that read the child rows and the metadata of the instances in found.
-func (t *Table) QueueOthers(work *pgx.Batch, keys []string, found map[string]*Loaded) {
-	for i, c := range t.Children {
-		work.Queue(c.selectRows, keys).Query(func(rows pgx.Rows) error { return c.collect(rows, found, i) })
-	}
+// QueueVersions adds the statement that reads the versions of the instances in found, if the table is tracked.
+func (t *Table) QueueVersions(work *pgx.Batch, keys []string, found map[string]*Loaded) {
 	if t.Tracked() {
 		work.Queue(selectInstances, t.Mapping.Concern, keys).Query(func(rows pgx.Rows) error { return collectInstances(rows, found) })
 	}
 }
-
-// Several reports whether an instance is stored in more than one table.
-func (t *Table) Several() bool { return len(t.Children) > 0 || t.Tracked() }
 
 // Collect reads the rows of instances.
 func (t *Table) Collect(rows pgx.Rows, found map[string]*Loaded) error {
@@ -119,25 +112,7 @@ func (t *Table) Collect(rows pgx.Rows, found map[string]*Loaded) error {
 		if err != nil {
 			return ScanError{err}
 		}
-		found[t.Mapping.KeyOf(values)] = &Loaded{
-			Rows: rkcyimpl.Rows{Values: values[:n], Children: make([][][]any, len(t.Children))}, Platform: values[n:],
-		}
-	}
-	return rows.Err()
-}
-
-// collect attaches child rows to their instances in found.
-func (t *Child) collect(rows pgx.Rows, found map[string]*Loaded, number int) error {
-	defer rows.Close()
-	for rows.Next() {
-		values, err := rows.Values()
-		if err != nil {
-			return ScanError{err}
-		}
-		key, _ := values[t.Key].(string)
-		if l := found[key]; l != nil {
-			l.Rows.Children[number] = append(l.Rows.Children[number], values)
-		}
+		found[t.Mapping.KeyOf(values)] = &Loaded{Values: values[:n], Platform: values[n:]}
 	}
 	return rows.Err()
 }
@@ -148,7 +123,7 @@ func (t *Table) Decode(key string, l *Loaded) (*rkcyv1.Instance, error) {
 	if !ok || version < 1 {
 		return nil, fail(fmt.Errorf("the version column contains %v, which is not a positive integer", l.Platform[0]))
 	}
-	m, err := t.Mapping.Instance(l.Rows)
+	m, err := t.Mapping.Decode(l.Values)
 	if err != nil {
 		return nil, fail(err)
 	}

@@ -20,8 +20,7 @@ import (
 
 // Table holds the SQL statements for one Concern's table.
 type Table struct {
-	Mapping  rkcyimpl.Mapping
-	Children []*Child
+	Mapping rkcyimpl.Mapping
 	// Extension is set if mapping includes fields of other releases.
 	Extension *Extension
 	// Split splits a key into column values. ok is false if no row can have the key.
@@ -36,15 +35,12 @@ type Table struct {
 
 	// foreignKeys holds the result of referrers. Set.WriteOrder sets it.
 	foreignKeys atomic.Pointer[[]ForeignKey]
-	// Merged is true if the table and its child tables are updated with MERGE; see findMerged. Set.WriteOrder sets it.
+	// Merged is true if the table is updated with MERGE; see findMerged. Set.WriteOrder sets it.
 	Merged atomic.Bool
 }
 
 func New(m rkcyimpl.Mapping) *Table {
 	t := &Table{Mapping: m}
-	for _, c := range m.Children {
-		t.Children = append(t.Children, newChildTable(c))
-	}
 	var selected, set, key, selectedKey []string
 	for _, c := range written(m) {
 		name := Quote(c.Name)
@@ -75,7 +71,7 @@ func New(m rkcyimpl.Mapping) *Table {
 	t.SelectRows = fmt.Sprintf("SELECT %s FROM %s WHERE %s", t.Selected, table, where)
 	t.InsertRows = fmt.Sprintf("INSERT INTO %s (%s) %sSELECT %s FROM %s", table, in.names, overriding, in.values, in.from)
 	t.UpsertRows = fmt.Sprintf("%s ON CONFLICT (%s) DO %s", t.InsertRows, strings.Join(key, ", "), onConflict)
-	t.MergeRows = mergeStatement(table, written(m), ColumnNames(m.KeyColumns()), overriding, false)
+	t.MergeRows = mergeStatement(table, written(m), ColumnNames(m.KeyColumns()), overriding)
 	t.DeleteRows = fmt.Sprintf("DELETE FROM %s WHERE %s", table, where)
 	// Pass the keys through a subquery, which hides them from the planner. It would otherwise spend time
 	// estimating the selectivity of every key.
@@ -207,7 +203,7 @@ type WantedTable struct {
 	Primary []string // primary key columns, sorted by name
 }
 
-// written returns the columns that a write passes for a mapping's own table, including those of the platform.
+// written returns the columns that a write passes for a mapping's table, including those of the platform.
 func written(m rkcyimpl.Mapping) []rkcyimpl.Column {
 	columns := slices.Clone(m.Columns)
 	if !m.Existing {
@@ -218,24 +214,14 @@ func written(m rkcyimpl.Mapping) []rkcyimpl.Column {
 	return columns
 }
 
-// Wanted returns the tables of a mapping.
-func Wanted(m rkcyimpl.Mapping) []WantedTable {
+// Wanted returns the table of a mapping.
+func Wanted(m rkcyimpl.Mapping) WantedTable {
 	columns, key := written(m), ColumnNames(m.KeyColumns())
 	slices.Sort(key)
 	if m.InsertOnly {
 		columns, key = slices.DeleteFunc(columns, func(c rkcyimpl.Column) bool { return c.Key }), nil
 	}
-	out := []WantedTable{{NameOf(m), columns, key}}
-	for _, c := range m.Children {
-		w := WantedTable{pgtype.Quote(c.Table), slices.Clone(c.Columns), []string{c.Columns[c.KeyIndex()].Name}}
-		if i := c.RowKeyIndex(); i >= 0 {
-			w.Columns[i].NotNull = true
-			w.Primary = append(w.Primary, c.RowKey)
-			slices.Sort(w.Primary)
-		}
-		out = append(out, w)
-	}
-	return out
+	return WantedTable{NameOf(m), columns, key}
 }
 
 // copyStatement returns the statement that copies into a list of columns.

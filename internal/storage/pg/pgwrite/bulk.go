@@ -1,6 +1,7 @@
 package pgwrite
 
 import (
+	"bytes"
 	"context"
 	"iter"
 	"slices"
@@ -113,19 +114,20 @@ func (b *BulkWriter) copyRows(ctx context.Context, t *pgtable.Table, added []Bat
 	if len(added) == 0 {
 		return nil
 	}
-	for _, c := range t.Children { // a row that was deleted by hand may have left child rows behind
-		b.Work.Queue(c.DeleteRows, storableKeys(added))
-	}
 	// COPY is a request of its own, and must not overtake the statements that are still queued.
 	if err := b.flush(ctx); err != nil {
 		return err
 	}
 	for chunk := range chunks(added) {
-		copies, err := encodeCopies(t, chunk)
+		data, err := encodeCopy(t, chunk)
 		if err != nil {
 			return err
 		}
-		if err := b.submit(ctx, func(ctx context.Context) error { return sendCopies(ctx, b.Conn, copies) }); err != nil {
+		err = b.submit(ctx, func(ctx context.Context) error {
+			_, err := b.Conn.PgConn().CopyFrom(ctx, bytes.NewReader(data), t.CopyRows)
+			return err
+		})
+		if err != nil {
 			return err
 		}
 	}

@@ -1,8 +1,6 @@
 package pgwrite
 
 import (
-	"bytes"
-	"context"
 	"encoding/hex"
 	"strconv"
 	"strings"
@@ -16,12 +14,9 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-const (
-	// selectObstacles reports whether row-level security, which rules out COPY, applies to any of the
-	// given tables, and whether a Concern has rejected rows.
-	selectObstacles = `SELECT bool_or(row_security_active(name)), EXISTS (SELECT FROM ` + pgtable.RejectedTable + ` WHERE concern = $2)
-FROM unnest($1::text[]) AS name`
-)
+// selectObstacles reports whether row-level security, which rules out COPY, applies to a table, and whether a Concern has
+// rejected rows.
+const selectObstacles = `SELECT row_security_active($1::text), EXISTS (SELECT FROM ` + pgtable.RejectedTable + ` WHERE concern = $2)`
 
 // probe finds the new instances that have no row yet. COPY can write those, at about half the cost of an
 // upsert.
@@ -47,11 +42,8 @@ func queueProbe(t *pgtable.Table, work *pgx.Batch, changes []BatchChange) *probe
 		}
 	}
 	p := &probe{created: len(created), stored: map[string]bool{}}
-	names := []string{pgtable.NameOf(t.Mapping)}
-	for _, c := range t.Children {
-		names = append(names, pgtable.Quote(c.Mapping.Table))
-	}
-	work.Queue(selectObstacles, names, t.Mapping.Concern).QueryRow(func(row pgx.Row) error { return row.Scan(&p.rowSecurity, &p.rejected) })
+	work.Queue(selectObstacles, pgtable.NameOf(t.Mapping), t.Mapping.Concern).
+		QueryRow(func(row pgx.Row) error { return row.Scan(&p.rowSecurity, &p.rejected) })
 	work.Queue(pgtable.BeginProbe)
 	defer work.Queue(pgtable.EndProbe)
 	if p.created < MinBulkRows {
@@ -93,56 +85,28 @@ func (p *probe) split(changes []BatchChange) (others, added []BatchChange) {
 	return others, added
 }
 
-// copyIn is a COPY statement with its data. The data is in text format, which the server parses
-// according to the actual type of a column. It would misread binary data after a migration has
-// changed that type.
-type copyIn struct {
-	sql  string
-	data []byte
-}
-
-// sendCopies runs the statements that have data. The data is encoded in advance, because no server
-// timeout ends a COPY whose client stalls midway.
-func sendCopies(ctx context.Context, conn *pgx.Conn, copies []copyIn) error {
-	for _, c := range copies {
-		if len(c.data) == 0 {
-			continue
-		}
-		if _, err := conn.PgConn().CopyFrom(ctx, bytes.NewReader(c.data), c.sql); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// encodeCopies returns the statements that insert instances: one for the table, and then one for each
-// child table.
-func encodeCopies(t *pgtable.Table, changes []BatchChange) ([]copyIn, error) {
+// encodeCopy returns the data for the table's COPY statement. It is encoded in advance, because no server timeout ends a
+// COPY whose client stalls midway.
+//
+// The data is in text format, which the server parses according to the actual type of a column. It would misread binary
+// data after a migration has changed that type.
+func encodeCopy(t *pgtable.Table, changes []BatchChange) ([]byte, error) {
 	size := 0
 	for _, l := range changes {
 		size += len(l.Change.GetAfter().GetValue()) + 100 // a guess, which avoids most reallocations
 	}
-	copies := []copyIn{{sql: t.CopyRows, data: make([]byte, 0, size)}}
-	for _, c := range t.Children {
-		copies = append(copies, copyIn{sql: c.CopyRows})
-	}
+	data := make([]byte, 0, size)
 	for _, l := range changes {
 		r, err := encodeRow(t, l)
 		if err != nil {
 			return nil, err
 		}
-		copies[0].data = appendRow(t, copies[0].data, r)
-		for i, rows := range r.children {
-			to := &copies[1+i]
-			for _, values := range rows {
-				to.data = append(appendFields(to.data, t.Children[i].Mapping.Columns, values), '\n')
-			}
-		}
+		data = appendRow(t, data, r)
 	}
-	return copies, nil
+	return data, nil
 }
 
-// appendRow appends the line for an instance's own row, including the platform's columns.
+// appendRow appends the line for an instance's row, including the platform's columns.
 func appendRow(t *pgtable.Table, b []byte, r Row) []byte {
 	b = appendFields(b, t.Mapping.Columns, r.Values)
 	c := r.Change.Change

@@ -130,9 +130,6 @@ func queueClear(work *pgx.Batch, tables map[string]*pgtable.Table, runs [][]Batc
 			continue
 		}
 		t.QueueVisible(work) // DELETE would skip a hidden row
-		for _, c := range t.Children {
-			work.Queue(c.DeleteRows, keys...)
-		}
 		statement := fmt.Sprintf("DELETE FROM %s AS p WHERE %s", pgtable.NameOf(t.Mapping), t.Where(1))
 		for _, k := range t.Referrers() {
 			if k.Managed {

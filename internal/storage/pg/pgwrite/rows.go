@@ -50,9 +50,7 @@ func (l BatchChange) reject(err error) error {
 type Row struct {
 	Change BatchChange
 	Values []any
-	// children has the rows of each child table.
-	children [][][]any
-	bytes    int
+	bytes  int
 }
 
 // LastChanges returns the last change of each instance, sorted by the given order of Concerns and
@@ -206,11 +204,6 @@ func queueDeletes(t *pgtable.Table, work *pgx.Batch, changes []BatchChange) {
 		return
 	}
 	t.QueueNoCascade(work, keys)
-	// Child rows may reference their instance, so they are deleted first and inserted last.
-	for _, c := range t.Children {
-		// A child table has the whole key in one column.
-		work.Queue(c.DeleteRows, slices.DeleteFunc(slices.Clone(gone), func(key string) bool { return !pgtable.Storable(key) }))
-	}
 	work.Queue(t.DeleteRows, keys...)
 	if t.Tracked() {
 		work.Queue(deleteInstances, t.Mapping.Concern, gone)
@@ -220,9 +213,6 @@ func queueDeletes(t *pgtable.Table, work *pgx.Batch, changes []BatchChange) {
 // queuePut adds the statements that write instances. They refer to rows until they have been sent.
 func queuePut(t *pgtable.Table, work *pgx.Batch, rows []Row) {
 	QueueUpsert(t, work, rows)
-	for i, c := range t.Children {
-		queueChildRows(c, work, rows, i, t.Merged.Load())
-	}
 	if t.Tracked() {
 		queueInstances(t, work, rows)
 	}
@@ -246,23 +236,14 @@ func encodeRow(t *pgtable.Table, l BatchChange) (Row, error) {
 	if l.Change.GetAfter().GetVersion() > math.MaxInt64 {
 		return Row{}, l.reject(fmt.Errorf("version %d is too large for a bigint column", l.Change.GetAfter().GetVersion()))
 	}
-	rows, err := t.Mapping.Rows(l.Change.GetKey(), m)
+	values, err := t.Mapping.Row(l.Change.GetKey(), m)
 	if err == nil {
-		err = pgtable.CheckTypes(t.Mapping.Columns, rows.Values)
+		err = pgtable.CheckTypes(t.Mapping.Columns, values)
 	}
 	if err != nil {
 		return Row{}, l.reject(err)
 	}
-	r := Row{Change: l, Values: rows.Values, children: rows.Children, bytes: platformBytes + pgtable.SizeOf(rows.Values)}
-	for i, table := range rows.Children {
-		for _, values := range table {
-			if err := pgtable.CheckTypes(t.Mapping.Children[i].Columns, values); err != nil {
-				return Row{}, l.reject(err)
-			}
-			r.bytes += pgtable.SizeOf(values)
-		}
-	}
-	return r, nil
+	return Row{Change: l, Values: values, bytes: platformBytes + pgtable.SizeOf(values)}, nil
 }
 
 // QueueUpsert adds the statement that writes rows, whose changes must have the same operation.
@@ -283,36 +264,5 @@ func QueueUpsert(t *pgtable.Table, work *pgx.Batch, rows []Row) {
 		queueOverwrite(t, work, rows, args)
 	default:
 		queueReplace(t, work, rows, args)
-	}
-}
-
-// queueChildRows adds the statements that bring the child rows of instances up to date. number is the
-// table's index in the mapping's Children. merge selects MERGE instead of an upsert.
-func queueChildRows(t *pgtable.Child, work *pgx.Batch, instances []Row, number int, merge bool) {
-	write := t.UpsertRows
-	if merge {
-		write = t.MergeRows
-	}
-	keys := make([]string, len(instances))
-	var rows []Row
-	for i, in := range instances {
-		keys[i] = in.Change.Change.GetKey()
-		for _, values := range in.children[number] {
-			rows = append(rows, Row{Change: in.Change, Values: values, bytes: pgtable.SizeOf(values)})
-		}
-	}
-	args := []any{pgtable.TextArray(keys), columnArray(t.Mapping.Columns, rows, t.Key)}
-	if t.RowKey >= 0 {
-		args = append(args, columnArray(t.Mapping.Columns, rows, t.RowKey))
-	}
-	work.Queue(t.DeleteOthers, args...)
-	for len(rows) > 0 {
-		n, size := 0, 0
-		for n < len(rows) && (n == 0 || size+rows[n].bytes <= MaxStatementBytes) {
-			size += rows[n].bytes
-			n++
-		}
-		work.Queue(write, ColumnArrays(t.Mapping.Columns, rows[:n])...)
-		rows = rows[n:]
 	}
 }

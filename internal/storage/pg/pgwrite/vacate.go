@@ -80,7 +80,7 @@ func conflictOf(ctx context.Context, s *pgtable.Set, db pgtable.Querier, cause e
 		}
 	}
 	// Reinserting a row would reset the columns that have no field.
-	c.canReinsert = stored == len(m.Columns) && len(m.Children) == 0 &&
+	c.canReinsert = stored == len(m.Columns) &&
 		!slices.ContainsFunc(c.table.Referrers(), func(k pgtable.ForeignKey) bool { return k.Action != pgtable.NoAction })
 	return c, nil
 }

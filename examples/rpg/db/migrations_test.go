@@ -1,18 +1,20 @@
-package store_test
+package db_test
 
 import (
+	"os"
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/examples/rpg/db"
 	"github.com/rocketcycle/rocketcycle/examples/rpg/logic"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pgmigrate"
 	"github.com/rocketcycle/rocketcycle/internal/tool/devpostgres"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
 )
+
+func TestMain(m *testing.M) { os.Exit(devpostgres.Main(m)) }
 
 // The migrations create the tables that the mappings need.
 func TestMigrationsFitMappings(t *testing.T) {
@@ -22,7 +24,7 @@ func TestMigrationsFitMappings(t *testing.T) {
 	}
 	app := platform.Application{Name: "rpg", Concerns: []platform.Concern{
 		rpgv1.NewPlayer(logic.Player{}),
-		rpgv1.NewCharacter(logic.Character{}).WithMapping(store.CharacterMapping()),
+		rpgv1.NewCharacter(logic.Character{}),
 		rpgv1.NewOffer(logic.Offer{}),
 	}}
 	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: node.Application(app).Mappings()})

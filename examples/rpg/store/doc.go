@@ -1,2 +1,0 @@
-// Package store maps characters to tables. Players use the default mapping.
-package store
