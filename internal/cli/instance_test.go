@@ -51,7 +51,8 @@ func TestEditRunsBuiltInCommandsAndAuditsNoValues(t *testing.T) {
 	s.want(t, 2, []string{"--reason"}, "instance", "delete", "player", "p2", "--version", "2")
 
 	log := s.want(t, 0, []string{
-		"create instance", `player \"p1\": id, username, active`, "update instance", "delete instance", "ticket 7", "failed: ALREADY_EXISTS",
+		"create instance", `player \"p1\": id, username, active`, "update instance", "delete instance",
+		"ticket 7", "failed: ALREADY_EXISTS",
 	}, "platform", "show", "--audit", "--json")
 	for _, value := range []string{"anna", "berta", "carla", "dora"} {
 		if strings.Contains(log.out, value) {
@@ -88,5 +89,6 @@ func TestLoadNamesBadLinesAndResumes(t *testing.T) {
 		`{"id": "c1", "player_id": "p1", "fullname": "Brock", "currency": {"gold": 5}}`,
 		`{"id": "c2", "player_id": "nobody", "fullname": "Thora"}`))
 	s.want(t, 0, []string{"Brock"}, "instance", "list", "character")
-	s.want(t, 0, []string{"load instances", "player: 600 rows", "599 created, 0 skipped, 1 failed"}, "platform", "show", "--audit", "--json")
+	s.want(t, 0, []string{"load instances", "player: 600 rows", "599 created, 0 skipped, 1 failed"},
+		"platform", "show", "--audit", "--json")
 }

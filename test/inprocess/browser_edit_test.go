@@ -141,7 +141,8 @@ func TestBrowserAdminEditsInstances(t *testing.T) {
 
 	for _, verb := range []string{"create", "update", "delete"} {
 		code := eval[int](p, fmt.Sprintf(`fetch('/v1/platform/instances:%s', {method: 'POST', body: '{}', `+
-			`headers: {'Content-Type': 'application/json', Authorization: 'Bearer %s'}}).then((r) => r.status)`, verb, w.keys[auth.Operator]))
+			`headers: {'Content-Type': 'application/json', Authorization: 'Bearer %s'}}).then((r) => r.status)`,
+			verb, w.keys[auth.Operator]))
 		if code != http.StatusForbidden {
 			t.Errorf("%s by an operator: status %d", verb, code)
 		}

@@ -130,7 +130,8 @@ func (l *Load) store(ctx context.Context, rows []row) error {
 	l.Bad(rows[0].line, failure)
 	l.counts.Failed++
 	if l.counts.Failed == maxFailures {
-		return txn.Errorf(errcode.FailedPrecondition, "stopped at line %d, because %d rows have failed", rows[0].line, maxFailures)
+		return txn.Errorf(errcode.FailedPrecondition,
+			"stopped at line %d, because %d rows have failed; correct those that are invalid", rows[0].line, maxFailures)
 	}
 	return nil
 }
