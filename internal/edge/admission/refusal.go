@@ -59,18 +59,22 @@ func (t *Table) statusOf(who Caller, r refusal) *status.Status {
 	details := map[string]string{"limit": r.limit.GetCaller(), "kind": r.kind, "resource": d.name}
 	remedy := staffnote.New("the limit is set by entry %q of edge.callers in the platform file", r.limit.GetCaller())
 	cause, wait := "", RetryDelay
+	has := fmt.Sprintf("the caller has %d %s,", r.has, d.unit)
+	if r.resource.isMemory() { // the amount can include data that the caller may not see
+		has = fmt.Sprintf("the caller needs more %s than", d.unit)
+	}
 	switch {
 	case r.kind == overRate:
 		cause = fmt.Sprintf("the caller sends more than %d requests per second", r.limit.GetRate())
 		wait = r.wait
 	case r.kind == overMaximum:
-		cause = fmt.Sprintf("the caller has %d %s, its maximum", r.has, d.unit)
+		cause = has + " its maximum"
 		remedy = ", or make plain calls, which need no shared stream"
 	case r.shortage:
-		cause = fmt.Sprintf("the caller has %d %s, its share while the edge is short of memory", r.has, d.unit)
+		cause = has + " its share while the edge is short of memory"
 		remedy = staffnote.New("the edge needs more memory, or fewer clients")
 	default:
-		cause = fmt.Sprintf("the caller has %d %s, its share of what other callers leave free", r.has, d.unit)
+		cause = has + " its share of what other callers leave free"
 	}
 	message := cause + "; try again later" + remedy
 	if who.isEndUser() {

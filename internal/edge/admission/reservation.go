@@ -170,7 +170,7 @@ func (r *Reservation) check(d demand, now time.Time) refusal {
 
 // isSmall reports whether the caller would have so little memory that no limit applies.
 func (r *Reservation) isSmall(of Resource, d demand) bool {
-	return of == Bytes && r.entry.reserved[of]+d.more[of] <= SmallBytes
+	return of.isMemory() && r.entry.reserved[of]+d.more[of] <= SmallBytes
 }
 
 // free returns what would be left of a resource without r.
@@ -194,9 +194,14 @@ func (r *Reservation) checkCaller(e *entry, d demand, now time.Time) refusal {
 	}
 	shortage := d.shortage && e == r.entry
 	for of := range Methods {
-		// Only the caller's other reservations count, so that it can always get one, even if that exceeds its share.
 		has := e.reserved[of] - r.cost[of]
-		if d.more[of] == 0 || has == 0 || r.isSmall(of, d) {
+		// Only the caller's other reservations count, so that it can always get one, even if that exceeds its share. Live
+		// memory is never given back unless the caller wants to, so a few such reservations could take all of it for good.
+		counted := has
+		if of == ListBytes {
+			counted = e.reserved[of] + d.more[of]
+		}
+		if d.more[of] == 0 || counted == 0 || r.isSmall(of, d) {
 			continue
 		}
 		if of == Streams && e.who.isEndUser() && has >= userStreams {
@@ -206,7 +211,7 @@ func (r *Reservation) checkCaller(e *entry, d demand, now time.Time) refusal {
 		if shortage {
 			share /= shortageDivisor
 		}
-		if has >= share {
+		if counted >= share {
 			return refusal{kind: overShare, limit: e.limit, resource: of, has: has, shortage: shortage}
 		}
 	}

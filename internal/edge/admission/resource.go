@@ -1,6 +1,10 @@
 package admission
 
-import "github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
+import (
+	"math/bits"
+
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
+)
 
 // Resource is something of which an edge has a limited amount.
 type Resource int
@@ -35,7 +39,14 @@ type Cost [resources]int
 // shared stream is not, because the Go client opens one without the application's asking.
 func (c *Cost) isRequest() bool { return c[Requests]+c[Sockets]+c[Subscriptions] > 0 }
 
-// SmallBytes is the memory that a caller always gets. It is less than its connection costs anyway.
+// isMemory reports whether r is counted in bytes.
+func (r Resource) isMemory() bool { return r == Bytes || r == ListBytes }
+
+// Coarse rounds up the size of data that a caller may not see in full, to a power of two. A caller can find out exactly
+// where its refusals begin, and would learn the size from that.
+func Coarse(bytes int) int { return 1 << bits.Len(uint(max(bytes-1, 0))) } //nolint:gosec // it is not negative
+
+// SmallBytes is the memory of each kind that a caller always gets. It is less than its connection costs anyway.
 const SmallBytes = 16 << 10
 
 // description is what clients are told about a resource.

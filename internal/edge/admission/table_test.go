@@ -29,7 +29,8 @@ type fixture struct {
 func newFixture(t *testing.T, requests int, limits ...*platformv1.CallerLimit) *fixture {
 	f := &fixture{t: t, at: time.Unix(1e9, 0), cost: Cost{Requests: 1}}
 	f.Table = NewTable(Config{
-		Capacity: Cost{Requests: requests, Streams: 10_000, Bytes: 128 << 20}, Limits: limits, Now: func() time.Time { return f.at },
+		Capacity: Cost{Requests: requests, Streams: 10_000, Bytes: 128 << 20, ListBytes: 128 << 20},
+		Limits:   limits, Now: func() time.Time { return f.at },
 	})
 	return f
 }
@@ -131,6 +132,37 @@ func TestGreedyUsersLeaveMemoryForOthers(t *testing.T) {
 	for who, e := range f.callers {
 		if e.reserved != (Cost{}) || e.reservations != 0 || f.Usage().Reserved != (Cost{}) {
 			t.Fatalf("%v still has %v in %d reservations, and the edge %v", who, e.reserved, e.reservations, f.Usage().Reserved)
+		}
+	}
+}
+
+func TestFirstReservationOfLiveMemoryIsLimitedToShare(t *testing.T) {
+	f := newFixture(t, 0)
+	for i := range 50 { // each takes the most that it can get at once
+		r := f.Empty(named(fmt.Sprint("anonymous:192.0.2.", i)))
+		for size := 32 << 20; r.Grow(ListBytes, size) != nil; {
+			size -= size / 10
+		}
+		if got := r.Amount(ListBytes); got > 128<<20/50 || r.Grow(ListBytes, got) == nil {
+			t.Fatalf("address %d has got %d bytes, or could double them", i, got)
+		}
+	}
+	f.cost = Cost{ListBytes: 2 << 20}
+	f.want("user:ann", 2, 1, overShare)
+	// A small live query survives any number of callers.
+	forced := f.Empty(named("key:backend"))
+	forced.Force(ListBytes, 128<<20)
+	f.cost = Cost{ListBytes: SmallBytes / 2}
+	f.want("user:bob", 3, 2, edgeFull)
+}
+
+func TestRefusalOfMemoryStatesNoAmount(t *testing.T) {
+	for _, of := range []Resource{Bytes, ListBytes} {
+		f := newFixture(t, 0)
+		f.cost[Requests], f.cost[of] = 0, 1_234_567
+		_, refused := f.fill("user:mallory", 100)
+		if text := refused.Message(); !strings.Contains(text, "its share") || strings.ContainsAny(text, "0123456789") {
+			t.Errorf("got %q", text)
 		}
 	}
 }
