@@ -59,9 +59,10 @@ const (
 
 // Ledger holds the budgets of all callers. It is safe for concurrent use.
 type Ledger struct {
-	seed    maphash.Seed
-	start   time.Time
-	queries semaphore.Keyed[uint64]
+	seed  maphash.Seed
+	start time.Time
+	// These have one permit for each Account.key; see BeginQuery and Turn.
+	queries, turns, updates semaphore.Keyed[uint64]
 
 	mu sync.Mutex
 	// rates holds CallerLimit.budget_ms by entry.
@@ -85,7 +86,10 @@ type balance struct {
 // NewLedger returns a ledger in which every caller has the default budget.
 func NewLedger() *Ledger {
 	return &Ledger{
-		seed: maphash.MakeSeed(), start: time.Now(), queries: semaphore.Keyed[uint64]{Permits: 1}, balances: map[uint64]balance{},
+		seed: maphash.MakeSeed(), start: time.Now(), balances: map[uint64]balance{},
+		queries: semaphore.Keyed[uint64]{Permits: 1},
+		turns:   semaphore.Keyed[uint64]{Permits: 1},
+		updates: semaphore.Keyed[uint64]{Permits: 1},
 	}
 }
 
@@ -181,11 +185,11 @@ func (l *Ledger) ChargeAppend(t *rkcyv1.Transaction, bytes int) {
 	if !t.GetEndUser() {
 		return
 	}
-	a, limit := l.accountOf(t), maxRun
-	if txnstate.IsRerun(t) { // it must not get the subscriber's own requests refused
-		limit = max(window*3/4-a.charge(0, 0), 0)
+	if txnstate.IsRerun(t) {
+		l.accountOf(t).ChargeRerun(Logged(bytes))
+		return
 	}
-	a.charge(Logged(bytes), limit)
+	l.accountOf(t).charge(Logged(bytes), maxRun)
 }
 
 // Adopt throttles a caller whom a processor has throttled. It is idempotent.

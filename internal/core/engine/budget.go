@@ -6,6 +6,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/driver"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/timers"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -18,6 +19,10 @@ type Budgets interface {
 	BeginRun(t *rkcyv1.Transaction) (now time.Time, wait time.Duration)
 	// AdmitRerun returns the error with which to refuse the rerun of a live query, or nil.
 	AdmitRerun(t *rkcyv1.Transaction) *txn.Error
+	// BeginHold is called when the rerun of a live query takes its first locks. end charges for the time since then.
+	BeginHold(t *rkcyv1.Transaction) (end func())
+	// Now returns the current time.
+	Now() time.Time
 	// EndRun charges the caller for the time since began, and for the bytes that t has added to the batch. Of those,
 	// logged go to the journal.
 	EndRun(t *rkcyv1.Transaction, began time.Time, bytes, logged int)
@@ -60,6 +65,46 @@ func (x *executor) checkRerun(v *rkcyv1.Visit) *txn.Error {
 		return nil
 	}
 	return x.env.cfg.Budgets.AdmitRerun(v.GetTxn())
+}
+
+// runTimed is like runWatched. If r belongs to a live query, its response then tells the edge how expensive that is.
+func (x *executor) runTimed(r *run) txnfunc.Outcome {
+	budgets := x.env.cfg.Budgets
+	if budgets == nil || !txnstate.IsLive(r.v.GetTxn()) {
+		return r.runWatched()
+	}
+	began := budgets.Now()
+	out := r.runWatched()
+	txnstate.TrackerOf(r.v).Worked(budgets.Now().Sub(began))
+	return out
+}
+
+// hold identifies an attempt that has locks in a partition.
+type hold struct {
+	id      txn.ID
+	attempt uint32
+}
+
+// beginHold starts to charge for the locks that v is about to take in p, if it is the rerun of a live query. They cost the
+// worker no time, but writers wait for them, usually for several commits. The first locks are held the longest, so the
+// later ones are not charged.
+func (x *executor) beginHold(p *partition, v *rkcyv1.Visit) {
+	if x.env.cfg.Budgets == nil || !txnstate.IsRerun(v.GetTxn()) || len(v.GetParticipants()) > 0 {
+		return
+	}
+	if p.holds == nil {
+		p.holds = map[hold]func(){}
+	}
+	p.holds[hold{txn.ID(v.GetTxn().GetId()), v.GetAttempt()}] = x.env.cfg.Budgets.BeginHold(v.GetTxn())
+}
+
+// endHold charges for the locks that a marker releases in p, if beginHold has noted them.
+func (p *partition) endHold(m *rkcyv1.Marker) {
+	h := hold{txn.ID(m.GetTxnId()), m.GetAttempt()}
+	if end := p.holds[h]; end != nil {
+		delete(p.holds, h)
+		end()
+	}
 }
 
 // chargeRetry charges for a transient failure of v. Accepted work is then written again for its next try, as a timer

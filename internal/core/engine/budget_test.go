@@ -18,6 +18,20 @@ type fixedThrottle struct {
 	runs, bytes, logged int
 	// refusal is the answer to every rerun of a live query.
 	refusal *txn.Error
+	// begunHolds and endedHolds count the reruns that have taken locks, and those that have released them.
+	begunHolds, endedHolds int
+	// now advances by a millisecond whenever it is read.
+	now time.Time
+}
+
+func (d *fixedThrottle) BeginHold(*rkcyv1.Transaction) func() {
+	d.begunHolds++
+	return func() { d.endedHolds++ }
+}
+
+func (d *fixedThrottle) Now() time.Time {
+	d.now = d.now.Add(time.Millisecond)
+	return d.now
 }
 
 func (d *fixedThrottle) BeginRun(*rkcyv1.Transaction) (time.Time, time.Duration) {
@@ -151,6 +165,37 @@ func TestRerunOfStaffIsChargedAndYieldsUntilItHasBegun(t *testing.T) {
 	}
 	if reads := begun.response.GetReads(); len(reads.GetInstances()) != 2 || !slices.Equal(reads.GetConcerns(), []string{"alpha", "beta"}) {
 		t.Errorf("got the read set %v, want the instances of both workers", reads)
+	}
+	x.wantFree()
+}
+
+func TestRerunIsChargedWhileItHoldsLocks(t *testing.T) {
+	x, throttle := newTable(t), &fixedThrottle{}
+	x.cache("alpha/k0", "alpha/k1", "beta/k0")
+	for _, e := range x.engines {
+		e.engine.env.cfg.Budgets = throttle
+	}
+	wantHolds := func(begun, ended int) {
+		t.Helper()
+		if throttle.begunHolds != begun || throttle.endedHolds != ended {
+			t.Errorf("%d holds have begun and %d have ended, want %d and %d", throttle.begunHolds, throttle.endedHolds, begun, ended)
+		}
+	}
+	rerun := request{live: rkcyv1.LiveRun_LIVE_RUN_SMALL}
+	local := x.submitAs(rerun, "alpha/k0 read", "alpha/k1 read")
+	x.submitAs(request{}, "alpha/k0 read", "beta/k0 read")
+	x.rest()
+	wantHolds(0, 0)
+
+	spanning := x.submitAs(rerun, "alpha/k0 read", "alpha/k1 read", "beta/k0 read")
+	x.work("alpha")
+	wantHolds(1, 0)
+	x.rest()
+	wantHolds(1, 1)
+	for runs, s := range []*simTxn{local, spanning} {
+		if got, want := time.Duration(s.response.GetReads().GetWorkNs()), time.Duration(runs+1)*time.Millisecond; got != want {
+			t.Errorf("the response reports %v of work, want %v", got, want)
+		}
 	}
 	x.wantFree()
 }

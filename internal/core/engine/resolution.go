@@ -129,6 +129,7 @@ func (x *executor) resolveLocks(p *partition, m *rkcyv1.Marker) (done bool) {
 	if m.GetEndsTurns() { // the markers of restartInTurn lack the flag, because that transaction keeps its turns
 		p.locks.EndTurns(txn.ID(m.GetTxnId()), m.GetAttempt(), func(s *locktable.Entry) { x.scheduleWake(p, s) })
 	}
+	p.endHold(m)
 	return p.locks.Release(txn.ID(m.GetTxnId()), m.GetAttempt(), func(l *locktable.Lock, s *locktable.Entry) bool {
 		if m.GetCommit() && x.out.mustSplit() { // an abort writes no change, so it always fits
 			return false

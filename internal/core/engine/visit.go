@@ -72,7 +72,7 @@ func (x *executor) runUnit(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) {
 	}
 	x.env.setTime(v)
 	r := x.newRun(p, v, unit, kind)
-	out := r.runWatched()
+	out := x.runTimed(r)
 	x.crashes.endAttempt(out.State != txnfunc.Suspended)
 	// Running again is cheaper than making other transactions wait for the database behind our locks.
 	if out.State == txnfunc.Suspended && r.canReload() {
@@ -176,6 +176,7 @@ func (x *executor) suspend(r *run) {
 			err = x.env.cfg.checkLocks(e.part.locks.BytesOf(txn.ID(v.GetTxn().GetId())), e)
 		}
 		if err == nil {
+			x.beginHold(e.part, v)
 			x.lock(v, e)
 		}
 	}

@@ -3,6 +3,7 @@ package txnstate
 import (
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/cespare/xxhash/v2"
 
@@ -27,7 +28,7 @@ func InstanceHash(concern, key string) uint64 {
 func IsLive(t *rkcyv1.Transaction) bool { return t.GetLive() != rkcyv1.LiveRun_LIVE_RUN_NONE }
 
 // IsRerun reports whether t is a run of a live query for which no new subscriber waits.
-func IsRerun(t *rkcyv1.Transaction) bool { return t.GetLive() == rkcyv1.LiveRun_LIVE_RUN_AGAIN }
+func IsRerun(t *rkcyv1.Transaction) bool { return IsLive(t) && t.GetLive() != rkcyv1.LiveRun_LIVE_RUN_FIRST }
 
 // Tracker notes in a visit the inputs that leave no trace in its steps. It implements handlerctx.Tracker. A nil Tracker notes
 // nothing.
@@ -58,10 +59,17 @@ func (t *Tracker) UsedConfig(version uint64) {
 	}
 }
 
+// Worked notes the time that a worker has spent on the run.
+func (t *Tracker) Worked(d time.Duration) {
+	if t != nil {
+		t.WorkNs += d.Nanoseconds()
+	}
+}
+
 // readSetOf returns the read set of the attempt that ends with v. A call counts even if it has failed, because its instance
 // may be created or changed so that it succeeds.
 func readSetOf(v *rkcyv1.Visit) *rkcyv1.ReadSet {
-	out := &rkcyv1.ReadSet{Caller: v.GetReads().GetCaller()}
+	out := &rkcyv1.ReadSet{Caller: v.GetReads().GetCaller(), WorkNs: v.GetReads().GetWorkNs()}
 	versions := make(map[uint64]uint64, len(v.GetSteps()))
 	add := func(hash, version uint64) {
 		// An instance that the caller may not see has version 0 in some calls, and two instances can have one hash.

@@ -221,6 +221,8 @@ const (
 	LiveRun_LIVE_RUN_FIRST LiveRun = 1
 	// Something that the query has read has changed. The run yields to requests.
 	LiveRun_LIVE_RUN_AGAIN LiveRun = 2
+	// Like LIVE_RUN_AGAIN, for a query whose last run was cheap. It does not wait for the reruns of expensive ones.
+	LiveRun_LIVE_RUN_SMALL LiveRun = 3
 )
 
 // Enum value maps for LiveRun.
@@ -229,11 +231,13 @@ var (
 		0: "LIVE_RUN_NONE",
 		1: "LIVE_RUN_FIRST",
 		2: "LIVE_RUN_AGAIN",
+		3: "LIVE_RUN_SMALL",
 	}
 	LiveRun_value = map[string]int32{
 		"LIVE_RUN_NONE":  0,
 		"LIVE_RUN_FIRST": 1,
 		"LIVE_RUN_AGAIN": 2,
+		"LIVE_RUN_SMALL": 3,
 	}
 )
 
@@ -1213,7 +1217,9 @@ type ReadSet struct {
 	// Set if a handler has read a config Concern: the lowest version up to which its processor had read the config topic.
 	Config *uint64 `protobuf:"varint,5,opt,name=config,proto3,oneof" json:"config,omitempty"`
 	// The caller's memberships that the run has read. The role is empty if the caller is not a member.
-	Roles         []*KeptRole `protobuf:"bytes,6,rep,name=roles,proto3" json:"roles,omitempty"`
+	Roles []*KeptRole `protobuf:"bytes,6,rep,name=roles,proto3" json:"roles,omitempty"`
+	// The time for which workers have run the transaction's function or command, in nanoseconds.
+	WorkNs        int64 `protobuf:"varint,7,opt,name=work_ns,json=workNs,proto3" json:"work_ns,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1288,6 +1294,13 @@ func (x *ReadSet) GetRoles() []*KeptRole {
 		return x.Roles
 	}
 	return nil
+}
+
+func (x *ReadSet) GetWorkNs() int64 {
+	if x != nil {
+		return x.WorkNs
+	}
+	return 0
 }
 
 // KeptRole is the role that a membership once gave to the caller of a transaction.
@@ -1948,7 +1961,7 @@ type Visit struct {
 	// The time that the unit sees, in Unix ms: that of the worker on which its attempt has made the first call. It is 0
 	// for a delayed or scheduled transaction, and for an external call.
 	TimeMs int64 `protobuf:"varint,20,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
-	// In the run of a live query, the fields "caller" and "config" so far. The other fields follow from the steps.
+	// In the run of a live query, the fields "caller", "config" and "work_ns" so far. The other fields follow from the steps.
 	Reads         *ReadSet `protobuf:"bytes,21,opt,name=reads,proto3" json:"reads,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6126,14 +6139,15 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x06secret\x18d \x01(\fR\x06secret\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc8\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xe1\x01\n" +
 	"\aReadSet\x12\x1a\n" +
 	"\bconcerns\x18\x01 \x03(\tR\bconcerns\x12\x1c\n" +
 	"\tinstances\x18\x02 \x03(\x06R\tinstances\x12\x1a\n" +
 	"\bversions\x18\x03 \x03(\x04R\bversions\x12\x16\n" +
 	"\x06caller\x18\x04 \x01(\bR\x06caller\x12\x1b\n" +
 	"\x06config\x18\x05 \x01(\x04H\x00R\x06config\x88\x01\x01\x12'\n" +
-	"\x05roles\x18\x06 \x03(\v2\x11.rkcy.v1.KeptRoleR\x05rolesB\t\n" +
+	"\x05roles\x18\x06 \x03(\v2\x11.rkcy.v1.KeptRoleR\x05roles\x12\x17\n" +
+	"\awork_ns\x18\a \x01(\x03R\x06workNsB\t\n" +
 	"\a_config\"0\n" +
 	"\bKeptRole\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x12\n" +
@@ -6533,11 +6547,12 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x06Access\x12\x10\n" +
 	"\fACCESS_WRITE\x10\x00\x12\x0f\n" +
 	"\vACCESS_READ\x10\x01\x12\x0f\n" +
-	"\vACCESS_NONE\x10\x02*D\n" +
+	"\vACCESS_NONE\x10\x02*X\n" +
 	"\aLiveRun\x12\x11\n" +
 	"\rLIVE_RUN_NONE\x10\x00\x12\x12\n" +
 	"\x0eLIVE_RUN_FIRST\x10\x01\x12\x12\n" +
-	"\x0eLIVE_RUN_AGAIN\x10\x02*I\n" +
+	"\x0eLIVE_RUN_AGAIN\x10\x02\x12\x12\n" +
+	"\x0eLIVE_RUN_SMALL\x10\x03*I\n" +
 	"\x06Origin\x12\x16\n" +
 	"\x12ORIGIN_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eORIGIN_CREATED\x10\x01\x12\x13\n" +

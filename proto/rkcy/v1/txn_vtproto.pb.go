@@ -264,6 +264,7 @@ func (m *ReadSet) CloneVT() *ReadSet {
 	}
 	r := new(ReadSet)
 	r.Caller = m.Caller
+	r.WorkNs = m.WorkNs
 	if rhs := m.Concerns; rhs != nil {
 		tmpContainer := make([]string, len(rhs))
 		copy(tmpContainer, rhs)
@@ -2389,6 +2390,9 @@ func (this *ReadSet) EqualVT(that *ReadSet) bool {
 				return false
 			}
 		}
+	}
+	if this.WorkNs != that.WorkNs {
+		return false
 	}
 	return string(this.unknownFields) == string(that.unknownFields)
 }
@@ -5776,6 +5780,11 @@ func (m *ReadSet) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	if m.unknownFields != nil {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
+	}
+	if m.WorkNs != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.WorkNs))
+		i--
+		dAtA[i] = 0x38
 	}
 	if len(m.Roles) > 0 {
 		for iNdEx := len(m.Roles) - 1; iNdEx >= 0; iNdEx-- {
@@ -10485,6 +10494,9 @@ func (m *ReadSet) SizeVT() (n int) {
 			n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
 		}
 	}
+	if m.WorkNs != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.WorkNs))
+	}
 	n += len(m.unknownFields)
 	return n
 }
@@ -14722,6 +14734,25 @@ func (m *ReadSet) UnmarshalVT(dAtA []byte) error {
 				return err
 			}
 			iNdEx = postIndex
+		case 7:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field WorkNs", wireType)
+			}
+			m.WorkNs = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.WorkNs |= int64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])

@@ -1,0 +1,112 @@
+package budget
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
+)
+
+// Turn is how a subscription pays for making its events: for decoding, masking and encoding them, whether or not it then
+// sends one. One change can concern hundreds of a caller's subscriptions, and nobody knows in advance what an event
+// costs. Only one subscription of a caller therefore has its turn at a time, and pays before the next one begins.
+//
+// A subscription must end its turn before it waits for its client. It is safe for concurrent use.
+type Turn struct {
+	account Account
+
+	mu sync.Mutex
+	// release is nil between turns.
+	release func()
+	// began is the start of the turn, plus the time that is not charged.
+	began time.Time
+}
+
+// NewTurn returns the Turn of one of the caller's subscriptions. Without a limit, it never waits.
+func (a Account) NewTurn() *Turn { return &Turn{account: a} }
+
+// Begin waits for the turn of an event that the caller has requested, and fails if the caller is then over budget. It
+// does nothing during a turn.
+func (t *Turn) Begin(ctx context.Context) error {
+	acquired, err := t.acquire(ctx)
+	if !acquired {
+		return err
+	}
+	if err = t.account.Check(); err != nil {
+		t.end(false)
+	}
+	return err
+}
+
+// BeginUpdate waits for the turn of an event that a change has caused, and until half of the budget is left. Updates
+// thus slow down instead of failing, and leave the other half for requests.
+func (t *Turn) BeginUpdate(ctx context.Context) error {
+	l := t.account.ledger
+	if l == nil {
+		return nil
+	}
+	// Only the first of the waiting updates watches the budget. It does so without the turn, which Begin may need.
+	leave, err := l.updates.Acquire(ctx, t.account.key)
+	if err != nil {
+		return err
+	}
+	defer leave()
+	for {
+		if acquired, err := t.acquire(ctx); !acquired {
+			return err
+		}
+		pause := t.account.PauseTime()
+		if pause == 0 {
+			return nil
+		}
+		t.end(false)
+		if supervise.Sleep(ctx, pause) != nil {
+			return context.Cause(ctx)
+		}
+	}
+}
+
+// acquire waits for the turn, unless t has it already or needs none.
+func (t *Turn) acquire(ctx context.Context) (acquired bool, err error) {
+	l := t.account.ledger
+	if l == nil {
+		return false, nil
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.release != nil {
+		return false, nil
+	}
+	if ctx.Err() != nil { // the subscription may have called End for the last time
+		return false, context.Cause(ctx)
+	}
+	t.release, err = l.turns.Acquire(ctx, t.account.key)
+	t.began = time.Now()
+	return err == nil, err
+}
+
+// Exempt calls wait, and does not charge for its time. The turn continues, because the event is in memory meanwhile.
+func (t *Turn) Exempt(wait func()) {
+	began := time.Now()
+	wait()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.began = t.began.Add(time.Since(began))
+}
+
+// End charges for the turn, and passes it on. It does nothing between turns.
+func (t *Turn) End() { t.end(true) }
+
+func (t *Turn) end(charged bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.release == nil {
+		return
+	}
+	if charged {
+		t.account.charge(time.Since(t.began), window/2) // so that an update cannot overdraw the budget
+	}
+	t.release()
+	t.release = nil
+}

@@ -1,0 +1,78 @@
+package budget
+
+import (
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+)
+
+func TestBurstOfFirstEventsOverdrawsByOne(t *testing.T) {
+	run(t, func(t *testing.T, _ *Ledger, ann Account) {
+		var all sync.WaitGroup
+		var made atomic.Int32
+		for range 100 {
+			all.Go(func() {
+				turn := ann.NewTurn()
+				if err := turn.Begin(t.Context()); err != nil {
+					if WaitOf(txn.AsError(err)) == 0 {
+						t.Errorf("got %v, want the refusal", err)
+					}
+					return
+				}
+				defer turn.End()
+				time.Sleep(600 * time.Millisecond)
+				made.Add(1)
+			})
+		}
+		all.Wait()
+		if made.Load() != 4 {
+			t.Errorf("%d events of 600 ms were made with a budget of 2 s, want 4", made.Load())
+		}
+	})
+}
+
+func TestUpdatesLeaveHalfOfTheBudgetForRequests(t *testing.T) {
+	run(t, func(t *testing.T, _ *Ledger, ann Account) {
+		const cost = 50 * time.Millisecond
+		var all sync.WaitGroup
+		began := time.Now()
+		for range 200 {
+			all.Go(func() {
+				turn := ann.NewTurn()
+				if err := turn.BeginUpdate(t.Context()); err != nil {
+					t.Error(err)
+				}
+				time.Sleep(cost)
+				turn.End()
+			})
+		}
+		time.Sleep(30 * time.Second)
+		asked, first := time.Now(), ann.NewTurn()
+		if err := first.Begin(t.Context()); err != nil || time.Since(asked) > cost || ann.Used() > 53 {
+			t.Errorf("a new subscription got %v after %v, with %d%% of the budget used", err, time.Since(asked), ann.Used())
+		}
+		first.End()
+		all.Wait()
+		if took := time.Since(began); took < 89*time.Second || took > 91*time.Second {
+			t.Errorf("10 s of work took %v, want 90 s: half of a budget, and then 100 ms per second", took)
+		}
+	})
+}
+
+func TestExemptWaitIsFree(t *testing.T) {
+	run(t, func(t *testing.T, _ *Ledger, ann Account) {
+		turn := ann.NewTurn()
+		if err := turn.Begin(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		turn.Exempt(func() { time.Sleep(time.Second) })
+		time.Sleep(200 * time.Millisecond)
+		turn.End()
+		if got := ann.Used(); got != 10 {
+			t.Errorf("%d%% of the budget are used, want 200 ms of 2 s", got)
+		}
+	})
+}
