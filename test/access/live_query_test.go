@@ -235,6 +235,10 @@ func TestLiveQueries(t *testing.T) {
 		q.wantText("1")
 		w.subscribe(t, w.callers[0], ask, "count:public").wantEnd(codes.Unauthenticated, "sign in")
 	})
+	t.Run("the request of an end user is small", func(t *testing.T) {
+		w.subscribe(t, w.owner, ask, strings.Repeat("x", 16<<10-20)).wantText("")
+		w.subscribe(t, w.owner, ask, strings.Repeat("x", 16<<10)).wantEnd(codes.ResourceExhausted, "16384 bytes, the limit of a live query")
+	})
 	t.Run("what cannot be followed is refused", func(t *testing.T) {
 		w.subscribe(t, w.owner, ask, "random").wantEnd(codes.FailedPrecondition, "uses Rand")
 		w.subscribe(t, w.owner, ask, "key").wantEnd(codes.FailedPrecondition, "uses NewKey")

@@ -56,7 +56,22 @@ func (rs *Rules) View(c txn.Caller, concern string, instance proto.Message) (val
 // ViewStored is like View for a serialized instance. It is faster, because it need not copy the decoded instance.
 func (rs *Rules) ViewStored(c txn.Caller, concern string, stored []byte) (value []byte, level Level) {
 	rule := rs.Concern(concern)
+	return rs.viewOwned(c, rule, rule.Decode(stored))
+}
+
+// ViewResolving is like ViewStored for a caller whose membership in the instance's tenant has yet to be resolved.
+func (rs *Rules) ViewResolving(c txn.Caller, resolve Resolver, concern string, stored []byte) (value []byte, level Level, err error) {
+	rule := rs.Concern(concern)
 	instance := rule.Decode(stored)
+	if c, err = resolve.Caller(c, rule, instance); err != nil {
+		return nil, None, err
+	}
+	value, level = rs.viewOwned(c, rule, instance)
+	return value, level, nil
+}
+
+// viewOwned is like View for an instance that it may modify.
+func (rs *Rules) viewOwned(c txn.Caller, rule *Rule, instance proto.Message) (value []byte, level Level) {
 	if level = rule.Level(c, instance); level == None {
 		return nil, None
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
+	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -36,13 +37,6 @@ type Database interface {
 	// Scan reads a superset of a live list in order, from one state of the database; see pg.Target.Scan.
 	Scan(ctx context.Context, s pgtype.Selection, pageSize int, rules *access.Rules, caller txn.Caller,
 		each func(key string, instance *rkcyv1.Instance, rejected bool) bool) (storageapi.Position, error)
-}
-
-// Heartbeat keeps a quiet stream alive. While the stream's goroutine waits for changes, it calls Send each time that
-// Due fires. The zero value sends nothing.
-type Heartbeat struct {
-	Due  <-chan time.Time
-	Send func() error
 }
 
 // Config configures a Hub.
@@ -131,20 +125,23 @@ func (h *Hub) stream(ctx context.Context, in *edgev1.SubscribeListRequest, calle
 	defer h.release(t)
 	ctx, end := context.WithCancelCause(ctx)
 	defer end(nil)
-	sub := &subscriber{account: budget.From(ctx), end: end}
+	sub := &subscriber{account: budget.From(ctx), memory: admission.EmptyFrom(ctx), end: end}
 	w, s, err := t.open(ctx, sub, newWindow(selection, int(in.GetLimit()), rules, caller))
 	if err != nil {
 		return err
 	}
 	defer t.leave(w, sub)
-	v := viewer{concern: concern, rules: rules, caller: caller, window: w}
-	update := v.resume(in.GetAfter(), s)
+	v := viewer{concern: concern, rules: rules, caller: caller, window: w, turn: sub.account.NewTurn(), logger: h.cfg.Logger}
+	update, err := v.resume(ctx, in.GetAfter(), s)
+	if err != nil {
+		return err
+	}
 	in.After = nil // the request lives as long as its stream, and the positions take ten times their encoded size
 	for s.err == nil {
-		if err := v.send(update, send); err != nil {
+		if err := v.send(ctx, update, s, send); err != nil {
 			return err
 		}
-		update = nil
+		update, v.beat = nil, beat
 		select {
 		case <-s.replaced:
 			time.Sleep(w.pace.Reserve().Delay()) // at most one interval for each other subscriber

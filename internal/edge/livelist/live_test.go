@@ -15,9 +15,11 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
+	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/livelist"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -410,16 +412,64 @@ func TestListsOfEndUserAreLimitedInBytes(t *testing.T) {
 		w.put("a", of("ann", strings.Repeat("x", 3<<20)))
 		w.apply()
 		var last *client
-		for _, limit := range []uint32{1, 1, 1, 2, 3} { // equal lists count once
+		for _, limit := range []uint32{1, 1, 1, 2} { // equal lists count once
 			last = w.client(user("ann"), "").first(limit, "").subscribe(h)
 			last.expect("[a]")
 		}
 		c := w.client(user("ann"), "").first(4, "").subscribe(h)
 		if err := c.failure(); status.Code(err) != codes.ResourceExhausted {
-			t.Fatalf("a fourth list of 3 MiB: %v", err)
+			t.Fatalf("a third list of 3 MiB: %v", err)
 		}
 		last.disconnect()
 		c.subscribe(h).expect("[a]")
+	})
+}
+
+func TestSubscriberWithoutMemoryEndsNoOther(t *testing.T) {
+	run(t, &rkcyv1.Visibility{Public: true}, func(t *testing.T, w *world, h *livelist.Hub) {
+		w.limitUsers(&platformv1.CallerLimit{Caller: new("user:mallory"), Share: new(int32(1))})
+		mallory := w.client(user("mallory"), "").subscribe(h)
+		mallory.expect("[]")
+		ann := w.client(user("ann"), "").subscribe(h)
+		ann.expect("[]")
+		w.put("a", of("bob", strings.Repeat("x", 2<<20)))
+		ann.expect("[a]")
+		if err := mallory.failure(); status.Code(err) != codes.ResourceExhausted {
+			t.Errorf("the list's creator got %v, want the refusal", err)
+		}
+	})
+}
+
+func TestMemoryOfListDoesNotRevealSizeOfPrivateField(t *testing.T) {
+	var reserved []int
+	for _, size := range []int{33_000, 65_000} {
+		run(t, &rkcyv1.Visibility{Public: true, Owner: []string{"owner"}, Private: []string{"fullname"}},
+			func(_ *testing.T, w *world, h *livelist.Hub) {
+				w.limitUsers()
+				w.put("a", of("ann", strings.Repeat("x", size)))
+				w.client(user("bob"), "").subscribe(h).expect("[a]")
+				reserved = append(reserved, w.admission.Usage().Reserved[admission.ListBytes])
+			})
+	}
+	if reserved[0] != reserved[1] {
+		t.Errorf("the lists have reserved %d bytes", reserved)
+	}
+}
+
+func TestUpdatesOfListWaitForTheBudget(t *testing.T) {
+	run(t, &rkcyv1.Visibility{Owner: []string{"owner"}}, func(t *testing.T, w *world, h *livelist.Hub) {
+		w.limitUsers()
+		ann := w.client(user("ann"), "").subscribe(h)
+		ann.expect("[]")
+		account := w.admission.Budget(admission.CallerOf(auth.Principal{Kind: auth.KindJWT, Name: "ann", Tenant: "p"}, ""))
+		account.Charge(1500 * time.Millisecond) // of 2 s, which refill in 20 s
+		w.put("a", of("ann", ""))
+		time.Sleep(4 * time.Second)
+		if n := ann.received(); n != 1 {
+			t.Errorf("Ann has %d events before half of her budget is back", n)
+		}
+		time.Sleep(2 * time.Second)
+		ann.expect("[a]")
 	})
 }
 

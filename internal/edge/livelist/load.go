@@ -133,7 +133,7 @@ func (t *tracker) scan(w *window) (*snapshot, error) {
 		if last != nil && w.within(e.sort, last) {
 			return txn.Errorf(errcode.Internal, "the database sorts %s %q differently from the edge", t.concern.GetName(), key)
 		}
-		last, count, size = e.sort, count+1, size+r.size
+		last, count, size = e.sort, count+1, size+w.sizeOf(r)
 		if count == w.capacity || size > maxBytes {
 			s.bound = last
 		}
@@ -192,11 +192,30 @@ func (t *tracker) settle(w *window) {
 		t.load(w)
 	default:
 		t.index.truncate(w, max(n, 1))
-		if refused := w.reservation.Resize(admission.ListBytes, w.bytes()); refused != nil {
-			t.endWindow(w, refused.Err())
-			return
+		if reserved := t.reserve(w); reserved {
+			w.publish()
 		}
-		w.publish()
+	}
+}
+
+// reserve counts the entries of a window toward the memory of its owner. If that has no room, its list ends, and another
+// subscriber takes over. reserve returns false if none is left. mu must be held.
+func (t *tracker) reserve(w *window) bool {
+	size := w.bytes()
+	for {
+		refused := w.reservation.Resize(admission.ListBytes, size)
+		if refused == nil {
+			return true
+		}
+		t.endSubscriber(w, w.owner, refused.Err())
+		if len(w.subscribers) == 0 {
+			return false
+		}
+		w.reservation.Release()
+		for sub := range w.subscribers {
+			w.owner, w.reservation = sub, sub.memory
+			break
+		}
 	}
 }
 

@@ -15,7 +15,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/core/storageapi"
-	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/changefeed"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/logreader"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -320,7 +319,7 @@ func (t *tracker) open(ctx context.Context, sub *subscriber, fresh *window) (*wi
 	}
 	defer done()
 	fresh.creator = sub.account
-	fresh.reservation = admission.EmptyFrom(ctx)
+	fresh.owner, fresh.reservation = sub, sub.memory
 	w, s, current := t.join(sub, fresh)
 	if current {
 		return w, s, nil

@@ -1,9 +1,11 @@
 package livelist
 
 import (
+	"context"
 	"crypto/sha256"
 	"encoding/base64"
 	"encoding/binary"
+	"log/slog"
 	"maps"
 	"slices"
 	"sync"
@@ -12,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
+	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/logreader"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -102,23 +105,31 @@ type viewer struct {
 	rules   *access.Rules
 	caller  txn.Caller
 	window  *window
+	// turn pays for masking and encoding. beat is the zero value during the first update.
+	turn   *budget.Turn
+	beat   Heartbeat
+	logger *slog.Logger
 }
 
 // resume returns the update for a client that has the rows with the given positions.
-func (v viewer) resume(after map[string]string, s *state) []*part {
+func (v viewer) resume(ctx context.Context, after map[string]string, s *state) ([]*part, error) {
 	if len(after) == 0 {
-		return s.since(&state{})
+		return s.since(&state{}), nil
 	}
+	if err := v.beat.AwaitTurn(ctx, v.turn); err != nil { // it masks every row, and may then send none
+		return nil, err
+	}
+	defer v.turn.End()
 	return diff(after, s.rows, func(position string, r *row) bool {
 		described, err := v.describe(placed{row: r})
 		return err == nil && described.GetPosition() == position // encode reports the error
-	})
+	}), nil
 }
 
-// send sends the events of an update.
-func (v viewer) send(update []*part, send func(any) error) error {
+// send sends the events of an update that leads to s.
+func (v viewer) send(ctx context.Context, update []*part, s *state, send func(any) error) error {
 	for _, p := range update {
-		e, err := v.event(p)
+		e, err := v.event(ctx, p, s)
 		if err != nil {
 			return err
 		}
@@ -130,24 +141,42 @@ func (v viewer) send(update []*part, send func(any) error) error {
 }
 
 // event returns the event of a part. It is shared, unless the caller sees more of its rows than the audience does.
-func (v viewer) event(p *part) (*dispatch.Prepared, error) {
+func (v viewer) event(ctx context.Context, p *part, s *state) (*dispatch.Prepared, error) {
 	w := v.window
-	if v.caller.EndUser && v.caller != w.audience && len(w.rule.Private) > 0 &&
-		slices.ContainsFunc(p.rows, func(r placed) bool { return w.rule.Level(v.caller, r.message) == access.Full }) {
-		return v.encode(p)
+	personal := v.caller.EndUser && v.caller != w.audience && len(w.rule.Private) > 0 &&
+		slices.ContainsFunc(p.rows, func(r placed) bool { return w.rule.Level(v.caller, r.message) == access.Full })
+	if e := p.shared(); e != nil && !personal {
+		return e, nil
+	}
+	// The first state comes from a load, which has had its turn. It must be delivered even if that has overdrawn the budget.
+	if personal || s.number > 1 {
+		if err := v.beat.AwaitTurn(ctx, v.turn); err != nil {
+			return nil, err
+		}
+		defer v.turn.End()
+	}
+	if personal {
+		return v.encode(ctx, p)
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if e := p.event.Value(); e != nil {
+	if e := p.event.Value(); e != nil { // another subscriber has made it meanwhile
 		return e, nil
 	}
 	v.caller = w.audience
-	e, err := v.encode(p)
+	e, err := v.encode(ctx, p)
 	p.event = weak.Make(e)
 	return e, err
 }
 
-func (v viewer) encode(p *part) (*dispatch.Prepared, error) {
+// shared returns the event that the audience sees, or nil if it has to be made.
+func (p *part) shared() *dispatch.Prepared {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.event.Value()
+}
+
+func (v viewer) encode(ctx context.Context, p *part) (*dispatch.Prepared, error) {
 	e := &edgev1.ListEvent{Removed: p.removed, More: p.more}
 	for _, r := range p.rows {
 		described, err := v.describe(r)
@@ -156,7 +185,9 @@ func (v viewer) encode(p *part) (*dispatch.Prepared, error) {
 		}
 		e.Rows = append(e.Rows, described)
 	}
-	return dispatch.Prepare(e), nil
+	prepared := dispatch.Prepare(e)
+	prepared.EncodeFor(ctx, v.logger)
+	return prepared, nil
 }
 
 // describe returns a row as the caller sees it. Its position depends only on that, so it reveals no hidden field.

@@ -53,6 +53,8 @@ type window struct {
 	// level is the level at which the audience must see a member. It is Full if the filter or the order has a private
 	// field, whose value the list would otherwise reveal.
 	level access.Level
+	// masks is true if the audience may not see all of a row.
+	masks bool
 	// need is the number of entries that determine the list, and capacity is the number that the window keeps.
 	need, capacity int
 	// state is the list as of the last cut for which the window had enough entries.
@@ -71,8 +73,9 @@ type window struct {
 	subscribers map[*subscriber]struct{}
 	// unpaid is the time that the window has taken since its subscribers were last charged.
 	unpaid time.Duration
-	// reservation counts the entries toward the memory of the first subscriber. Further subscribers add none.
+	// reservation counts the entries toward the memory of owner, which may have left. Further subscribers add none.
 	reservation admission.Reservation
+	owner       *subscriber
 	// entries holds all members up to and including bound, as of the tracker's cut. If bound is nil, there are no others.
 	entries []entry
 	bound   pgtype.SortKey
@@ -85,7 +88,9 @@ type window struct {
 // subscriber is a stream that follows a window.
 type subscriber struct {
 	account budget.Account
-	end     context.CancelCauseFunc
+	// memory stays empty. A window reserves its memory in a copy.
+	memory admission.Reservation
+	end    context.CancelCauseFunc
 }
 
 // entry is a member of a window.
@@ -107,6 +112,7 @@ func newWindow(s pgtype.Selection, limit int, rules *access.Rules, caller txn.Ca
 		slices.ContainsFunc(s.Sorter.Order, func(o pgtype.Order) bool { return w.isPrivate(o.Path) }) {
 		w.level = access.Full
 	}
+	w.masks = caller.EndUser && (len(w.rule.Private) > 0 || rules.Nests(s.New()))
 	switch {
 	case !caller.EndUser:
 		w.audience = txn.Caller{}
@@ -130,6 +136,14 @@ func (w *window) includes(r *row) bool {
 	return r.message != nil && w.Filter.Matches(&r.fields) && w.rule.Level(w.audience, r.message) >= w.level
 }
 
+// sizeOf returns the size with which a row counts toward the limits.
+func (w *window) sizeOf(r *row) int {
+	if w.masks {
+		return admission.Coarse(r.size)
+	}
+	return r.size
+}
+
 func (w *window) entryOf(r *row) entry {
 	return entry{r, w.Sorter.Key(r.key, &r.fields)}
 }
@@ -149,7 +163,7 @@ func (w *window) search(key pgtype.SortKey) int {
 func (w *window) fitting() (n int, exceeded bool) {
 	size := 0
 	for i, e := range w.entries {
-		size += e.size
+		size += w.sizeOf(e.row)
 		if size > maxBytes {
 			return i + 1, true
 		}
@@ -161,7 +175,7 @@ func (w *window) fitting() (n int, exceeded bool) {
 func (w *window) bytes() (n int) {
 	n = 2*len(w.filter) + w.Filter.Listed*literalBytes // the text, and the literals that were parsed from it
 	for _, e := range w.entries {
-		n += entryBytes + e.size
+		n += entryBytes + w.sizeOf(e.row)
 	}
 	return n
 }

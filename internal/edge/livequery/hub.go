@@ -5,6 +5,7 @@ import (
 	"context"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/codec"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
@@ -14,9 +15,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
-
-// maxReruns limits the reruns that an edge has in flight. The others wait in the order in which they became due.
-const maxReruns = 64
 
 // Runner runs a transaction; see txnsubmit.Client.RunLive.
 type Runner func(ctx context.Context, step txn.Step, why rkcyv1.LiveRun) (*txn.Result, *rkcyv1.ReadSet, error)
@@ -44,8 +42,8 @@ type Hub struct {
 	ctx     context.Context //nolint:containedctx // it sets the lifetime of all queries
 	stop    context.CancelFunc
 	running sync.WaitGroup
-	// reruns is a semaphore.
-	reruns chan struct{}
+	// small and large order the reruns.
+	small, large *lane
 	// active counts the queries whose goroutine runs.
 	active atomic.Int64
 
@@ -59,7 +57,10 @@ type Hub struct {
 
 // New returns a Hub, which uses the feeds only on demand. The caller must call Close.
 func New(cfg Config) *Hub {
-	h := &Hub{cfg: cfg, reruns: make(chan struct{}, maxReruns), queries: map[queryKey]*query{}}
+	h := &Hub{
+		cfg: cfg, queries: map[queryKey]*query{},
+		small: newLane(rkcyv1.LiveRun_LIVE_RUN_SMALL), large: newLane(rkcyv1.LiveRun_LIVE_RUN_AGAIN),
+	}
 	h.ctx, h.stop = context.WithCancel(context.Background())
 	return h
 }
@@ -79,6 +80,19 @@ func (h *Hub) Stats() Stats {
 	s := h.stats
 	s.Queries = int(h.active.Load())
 	return s
+}
+
+// Delay returns the longest time for which a query has been waiting to show a change.
+func (h *Hub) Delay() (longest time.Duration) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	now := time.Now()
+	for _, q := range h.queries {
+		if !q.outdated.IsZero() {
+			longest = max(longest, now.Sub(q.outdated))
+		}
+	}
+	return longest
 }
 
 // Take notes the changes that a feed has read. It does not block.

@@ -3,7 +3,6 @@ package livequery
 import (
 	"context"
 	"math"
-	"sync"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -11,16 +10,14 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
-	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/livelist"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// slowRun is the time after which a rerun no longer counts toward maxReruns. It then waits for a failover, a lock, the
-// database or the share of a worker, and must not hold up the queries that need none of them.
-const slowRun = time.Second
+// minResultBytes is the least memory that a query reserves for its result. It covers the query's goroutine too.
+const minResultBytes = 4 << 10
 
 // queryKey identifies the watchers that share their runs.
 type queryKey struct {
@@ -58,6 +55,8 @@ type query struct {
 	feeds map[string]heldFeed // by Concern
 	// timeout limits a run.
 	timeout supervise.Backoff
+	// cost is the price of the last run that a worker has admitted.
+	cost time.Duration
 
 	// hub.mu guards the remaining fields.
 	key queryKey
@@ -70,6 +69,8 @@ type query struct {
 	// successor is a later result that a feed has supplied since the last run began, or nil; see watch.offer.
 	successor *Result
 	stale     bool
+	// outdated is the time since which the watchers may lack a change, or zero. Unlike stale, it lasts during a run.
+	outdated time.Time
 	// instances is the size of the last read set.
 	instances int
 	// memory counts toward the share of owner, which is one of the watchers once there is a result.
@@ -126,7 +127,8 @@ func (q *query) reserve() {
 			break
 		}
 	}
-	size := 2*len(q.result.Value) + watchBytes*q.instances // the value is in memory as a result, and as an event
+	// The value is in memory as a result, and as an event. It is not masked, and may be an instance that the owner cannot see.
+	size := max(admission.Coarse(2*len(q.result.Value)), minResultBytes) + watchBytes*q.instances
 	if refusal := q.memory.Resize(admission.ListBytes, size); refusal != nil {
 		q.owner.fail(refusal.Err())
 	}
@@ -142,9 +144,16 @@ func (q *query) unlist() {
 // invalidate makes the query run again.
 func (q *query) invalidate() {
 	if !q.stale {
-		q.stale = true
+		q.markStale()
 		q.unwatch()
 		supervise.Signal(q.wake)
+	}
+}
+
+func (q *query) markStale() {
+	q.stale = true
+	if q.outdated.IsZero() {
+		q.outdated = time.Now()
 	}
 }
 
@@ -201,59 +210,6 @@ func (q *query) sleep(ctx context.Context, d time.Duration) bool {
 	case <-ctx.Done():
 	}
 	return false
-}
-
-// rerun waits for the query's turn, and runs it. It may also return without having run, for example for a newcomer.
-func (q *query) rerun(ctx context.Context) error {
-	select {
-	case q.hub.reruns <- struct{}{}:
-	case <-q.wake:
-		return nil
-	case <-ctx.Done():
-		return nil
-	}
-	pause, err := q.useTurn(ctx)
-	if pause > 0 {
-		q.sleep(ctx, pause)
-	}
-	return err
-}
-
-// useTurn runs the query, and releases its place in hub.reruns. If no watcher can pay for that, it returns the time until one can.
-func (q *query) useTurn(ctx context.Context) (pause time.Duration, _ error) {
-	release := sync.OnceFunc(func() { <-q.hub.reruns })
-	defer release()
-	defer time.AfterFunc(slowRun, release).Stop()
-	for {
-		payer, pause := q.payer()
-		if payer == nil {
-			return pause, nil
-		}
-		err := q.run(ctx, payer, rkcyv1.LiveRun_LIVE_RUN_AGAIN)
-		if err == nil {
-			return 0, nil
-		}
-		// While the worker has no time for reruns, the query keeps its turn. The others then do not even try.
-		if wait := budget.RerunWaitOf(txn.AsError(err)); wait == 0 || !q.sleep(ctx, wait) {
-			return 0, err
-		}
-	}
-}
-
-// payer returns a watcher that has more than half of its budget, or else the time until one has. The order of the map
-// spreads the cost among the watchers.
-func (q *query) payer() (_ *Watcher, pause time.Duration) {
-	q.hub.mu.Lock()
-	defer q.hub.mu.Unlock()
-	pause = math.MaxInt64
-	for w := range q.watchers {
-		wait := w.account.PauseTime()
-		if wait == 0 {
-			return w, 0
-		}
-		pause = min(pause, wait)
-	}
-	return nil, pause
 }
 
 // close releases all that the query holds.

@@ -30,6 +30,7 @@ var errAgain = errors.New("the query has to run again")
 // start describes the moment before a run.
 type start struct {
 	origin
+	time time.Time
 	// number counts the runs of the query, including this one.
 	number uint64
 	// position is that of the hub's recent changes, and feeds the result of changefeed.Set.Started.
@@ -54,10 +55,10 @@ func (q *query) run(ctx context.Context, payer *Watcher, why rkcyv1.LiveRun) (er
 		if err != nil {
 			h.mu.Lock()
 			defer h.mu.Unlock()
-			q.stale = true
+			q.markStale()
 		}
 	}()
-	result, reads, err := q.execute(ctx, at.origin, why)
+	result, reads, err := q.execute(ctx, payer.account, at.origin, why)
 	if err != nil {
 		return q.handleRefusal(payer, why, err)
 	}
@@ -76,14 +77,25 @@ func (q *query) begin(payer *Watcher) (_ start, ok bool) {
 	q.unwatch()
 	q.stale, q.successor = false, nil
 	q.begun++
-	return start{origin: payer.origin, number: q.begun, position: h.watches.position, feeds: h.cfg.Feeds.Started()}, true
+	return start{
+		origin: payer.origin, time: time.Now(), number: q.begun, position: h.watches.position, feeds: h.cfg.Feeds.Started(),
+	}, true
 }
 
 // execute runs the transaction. It returns an error if that has had no outcome, or one that depends on more than its reads.
-func (q *query) execute(ctx context.Context, o origin, why rkcyv1.LiveRun) (*Result, *rkcyv1.ReadSet, error) {
+func (q *query) execute(ctx context.Context, payer budget.Account, o origin, why rkcyv1.LiveRun) (*Result, *rkcyv1.ReadSet, error) {
 	ctx, cancel := context.WithTimeout(ctx, q.timeout.Last)
 	defer cancel()
 	done, reads, err := q.hub.cfg.Run(txnctx.WithRequest(txn.WithCaller(ctx, o.caller), o.method, o.from), q.step, why)
+	if err == nil || reads.GetWorkNs() > 0 { // a refusal says nothing about the cost, but any other error does
+		q.cost = time.Duration(reads.GetWorkNs())
+		if done != nil {
+			q.cost += budget.Bytes(len(done.Value))
+		}
+		if !o.caller.EndUser { // no processor knows whom to charge
+			payer.ChargeRerun(q.cost)
+		}
+	}
 	result := &Result{Roles: reads.GetRoles()}
 	if err != nil {
 		// The id differs in each run, and belongs to the payer. A read has no outcome about which to be in doubt.
@@ -224,9 +236,12 @@ func (q *query) watch(ctx context.Context, at start, reads *rkcyv1.ReadSet) erro
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	q.stale = q.stale || !covered || h.watches.changedSince(at.position, reads)
-	if !q.stale {
-		q.watching = h.watches.add(q, reads)
+	if q.stale {
+		q.outdated = at.time
+		return nil
 	}
+	q.outdated = time.Time{}
+	q.watching = h.watches.add(q, reads)
 	return nil
 }
 

@@ -95,6 +95,14 @@ func (s *Service) QueryStats() livequery.Stats {
 	return livequery.Stats{}
 }
 
+// QueryDelay returns the longest time for which a live query has been waiting to show a change.
+func (s *Service) QueryDelay() time.Duration {
+	if h := s.hubs.Load(); h != nil {
+		return h.queries.Delay()
+	}
+	return 0
+}
+
 // Close stops reading the log. Streams that are still running fail.
 func (s *Service) Close() {
 	if h := s.hubs.Load(); h != nil {

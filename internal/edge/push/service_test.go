@@ -50,16 +50,23 @@ type processor struct {
 	runs      []rkcyv1.LiveRun
 	// after, if set, is called at the end of each run, and can replace its read set or return an error.
 	after func(ctx context.Context, result *txn.Result, reads *rkcyv1.ReadSet) error
+	// worker, if set, admits each run and takes its time.
+	worker *worker
 }
 
 func (p *processor) run(ctx context.Context, s txn.Step, why rkcyv1.LiveRun) (*txn.Result, *rkcyv1.ReadSet, error) {
 	p.mu.Lock()
-	found, after := p.instances[s.Key], p.after
+	found, after, worker := p.instances[s.Key], p.after, p.worker
 	p.runs = append(p.runs, why)
 	p.mu.Unlock()
 	result := &txn.Result{Value: found.GetValue(), Version: found.GetVersion()}
 	reads := &rkcyv1.ReadSet{
 		Concerns: []string{s.Concern}, Instances: []uint64{txnstate.InstanceHash(s.Concern, s.Key)}, Versions: []uint64{result.Version},
+	}
+	if worker != nil {
+		if err := worker.run(ctx, s.Key, why, reads); err != nil {
+			return nil, nil, err
+		}
 	}
 	if after != nil {
 		if err := after(ctx, result, reads); err != nil {

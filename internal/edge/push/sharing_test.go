@@ -35,7 +35,7 @@ type callers struct {
 	watchers map[string]*livequery.Watcher
 }
 
-const listBytes = 1 << 20
+const listBytes = 128 << 20
 
 func withCallers(t *testing.T, test func(t *testing.T, c callers)) {
 	t.Helper()
@@ -65,10 +65,15 @@ func (c callers) budgetOf(p auth.Principal) budget.Account {
 
 // watch returns a function that returns the first value, and then each next one.
 func (c callers) watch(p auth.Principal) (next func() (string, error)) {
+	return c.watchKey(p, "k", "Show")
+}
+
+// watchKey is like watch for any command of any instance.
+func (c callers) watchKey(p auth.Principal, key, command string) (next func() (string, error)) {
 	ctx := c.admission.NewContext(auth.WithPrincipal(c.t.Context(), p), admission.CallerOf(p, ""))
 	w := c.hub.NewWatcher(ctx)
 	c.watchers[p.Name] = w
-	step := txn.Step{Concern: "a", Key: "k", Command: "Show", Access: rkcyv1.Access_ACCESS_READ}
+	step := txn.Step{Concern: "a", Key: key, Command: command, Access: rkcyv1.Access_ACCESS_READ}
 	started := false
 	return func() (string, error) {
 		ctx, cancel := context.WithTimeout(ctx, time.Minute)

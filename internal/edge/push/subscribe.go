@@ -5,10 +5,11 @@ import (
 	"errors"
 
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
-	"github.com/rocketcycle/rocketcycle/internal/edge/livequery"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/logreader"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -28,22 +29,12 @@ func (s *Service) Subscribe(in *edgev1.SubscribeRequest, out grpc.ServerStreamin
 	beat := h.heartbeats.start(in.GetHeartbeatMs(), func() error {
 		return out.Send(&edgev1.InstanceEvent{Kind: edgev1.InstanceEvent_HEARTBEAT})
 	})
-	kind := edgev1.InstanceEvent_CURRENT
-	return s.follow(out, h, beat, func(ctx context.Context, sub *subscriber) error {
-		result, err := s.read(ctx, sub, in)
+	return s.follow(out, h, beat, func(ctx context.Context, resolve access.Resolver, run dispatch.QueryRunner) (proto.Message, error) {
+		state, err := s.read(ctx, in, run)
 		if err != nil {
-			return err
+			return nil, err
 		}
-		event, err := s.view(ctx, sub, in, result)
-		if err != nil {
-			return err
-		}
-		if isNews, err := sub.note(event); !isNews {
-			return err
-		}
-		event.Kind = kind
-		kind = edgev1.InstanceEvent_CHANGED
-		return sub.stream.Send(result.Prepare(event))
+		return s.instanceEvent(ctx, in, resolve, state)
 	})
 }
 
@@ -66,44 +57,39 @@ func (s *Service) checkSubscription(caller txn.Caller, in *edgev1.SubscribeReque
 	return nil
 }
 
-// read returns the latest state of the instance. The read has no caller, so that all subscribers share it.
-func (s *Service) read(ctx context.Context, sub *subscriber, in *edgev1.SubscribeRequest) (*livequery.Result, error) {
+// read returns the latest state of the instance, which has version 0 if there is none. The read has no caller, so that all
+// subscribers share it.
+func (s *Service) read(ctx context.Context, in *edgev1.SubscribeRequest, run dispatch.QueryRunner) (dispatch.QueryOutcome, error) {
 	trusted, cancel := context.WithTimeout(txn.WithCaller(ctx, txn.Caller{}), lookupTimeout)
 	defer cancel()
-	result, err := sub.watcher.Latest(trusted,
+	state, err := run(trusted,
 		txn.Step{Concern: in.GetConcern(), Key: in.GetKey(), Command: txn.CommandRead, Access: rkcyv1.Access_ACCESS_READ})
-	if err == nil && result.Failure != nil && txn.CodeOf(result.Failure) != errcode.NotFound {
-		err = result.Failure
+	if err == nil && state.Failure != nil && txn.CodeOf(state.Failure) != errcode.NotFound {
+		err = state.Failure
 	}
 	if _, ours := errors.AsType[*txn.Error](err); !ours || !access.CallerFrom(ctx).EndUser {
-		return result, err
+		return state, err
 	}
 	public, withheld := access.ReadError(in.GetConcern(), err)
 	if withheld && ctx.Err() == nil {
 		s.cfg.Logger.WarnContext(ctx, "an end user's read has failed", "concern", in.GetConcern(), "error", err)
 	}
-	return nil, public
+	return dispatch.QueryOutcome{}, public
 }
 
-// view returns what the caller may see of a state. A hidden instance gives the same event as a missing one.
-func (s *Service) view(
-	ctx context.Context, sub *subscriber, in *edgev1.SubscribeRequest, state *livequery.Result,
-) (*edgev1.InstanceEvent, error) {
-	if state.Failure != nil {
-		return &edgev1.InstanceEvent{}, nil //nolint:nilerr // the read has found no instance, which is a state like any other
+// instanceEvent shows a state as a plain read does. A hidden instance gives the same event as a missing one.
+func (s *Service) instanceEvent(
+	ctx context.Context, in *edgev1.SubscribeRequest, resolve access.Resolver, state dispatch.QueryOutcome,
+) (_ *edgev1.InstanceEvent, err error) {
+	if state.Version == 0 {
+		return &edgev1.InstanceEvent{}, nil
 	}
 	value := state.Value
-	if access.CallerFrom(ctx).EndUser {
-		rule := s.cfg.Rules.Concern(in.GetConcern())
-		instance := rule.Decode(value)
-		caller, err := sub.stream.Resolve(ctx, rule, instance)
-		if err != nil {
-			return nil, err
-		}
+	if caller := access.CallerFrom(ctx); caller.EndUser {
 		var level access.Level
-		value, level = s.cfg.Rules.View(caller, in.GetConcern(), instance)
-		if level == access.None {
-			return &edgev1.InstanceEvent{}, nil
+		value, level, err = s.cfg.Rules.ViewResolving(caller, resolve, in.GetConcern(), value)
+		if err != nil || level == access.None {
+			return &edgev1.InstanceEvent{}, err
 		}
 	} else {
 		value = s.cfg.Rules.Concern(in.GetConcern()).MaskStored(value)

@@ -38,7 +38,12 @@ func subscribe(t *testing.T, s *push.Service, in *edgev1.SubscribeRequest) *subs
 
 func subscribeAs(t *testing.T, s *push.Service, caller txn.Caller, in *edgev1.SubscribeRequest) *subscription {
 	t.Helper()
-	ctx, cancel := context.WithCancel(txn.WithCaller(t.Context(), caller))
+	return subscribeIn(txn.WithCaller(t.Context(), caller), t, s, in)
+}
+
+func subscribeIn(ctx context.Context, t *testing.T, s *push.Service, in *edgev1.SubscribeRequest) *subscription {
+	t.Helper()
+	ctx, cancel := context.WithCancel(ctx)
 	w := &subscription{t: t, events: make(chan *edgev1.InstanceEvent), done: make(chan error, 1), stop: cancel}
 	go func() {
 		w.done <- s.Subscribe(in, eventStream[edgev1.InstanceEvent]{ctx: ctx, events: w.events})

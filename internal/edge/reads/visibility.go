@@ -20,14 +20,11 @@ func (s *Service) visible(ctx context.Context, resolve access.Resolver, concern 
 		out.Error = txnstate.ErrorToProto(txn.AsError(s.withhold(ctx, concern, txnstate.ErrorFromProto(r.GetError()))))
 		out.Error.Message, _ = staffnote.Split(out.GetError().GetMessage()) // it is in a response, so the gateway leaves it alone
 	case r.GetVersion() > 0:
-		caller, stored := access.CallerFrom(ctx), r.GetInstance().GetValue()
-		if rule := s.cfg.Rules.Concern(concern); rule.Members != nil {
-			var err error
-			if caller, err = resolve(rule, rule.Decode(stored)); err != nil {
-				return nil, err
-			}
+		value, level, err := s.cfg.Rules.ViewResolving(access.CallerFrom(ctx), resolve, concern, r.GetInstance().GetValue())
+		if err != nil {
+			return nil, err
 		}
-		if value, level := s.cfg.Rules.ViewStored(caller, concern, stored); level > access.None {
+		if level > access.None {
 			out.Version, out.Instance = r.GetVersion(), s.toAny(concern, &rkcyv1.Instance{Value: value})
 		}
 	}

@@ -1,6 +1,7 @@
 package dispatch
 
 import (
+	"context"
 	"errors"
 	"log/slog"
 	"sync"
@@ -98,6 +99,18 @@ func (p *Prepared) Message() proto.Message { return p.message }
 
 // ProtoReflect implements proto.Message, so that interceptors can inspect the underlying message.
 func (p *Prepared) ProtoReflect() protoreflect.Message { return p.message.ProtoReflect() }
+
+// streamCodecKey is the context key of the frame.Codec of a LocalStream. Other streams use the binary encoding.
+type streamCodecKey struct{}
+
+// EncodeFor encodes p for the stream with the context ctx, so that sending it there costs no more than its bytes.
+func (p *Prepared) EncodeFor(ctx context.Context, logger *slog.Logger) {
+	codec, ok := ctx.Value(streamCodecKey{}).(frame.Codec)
+	if !ok {
+		codec = frame.Proto
+	}
+	_, _ = p.encoded(codec, logger) // sending p returns the error
+}
 
 func (p *Prepared) encoded(codec frame.Codec, logger *slog.Logger) ([]byte, error) {
 	f := &p.forms[codec]

@@ -3,6 +3,7 @@ package dispatch
 import (
 	"context"
 	"maps"
+	"strconv"
 	"sync/atomic"
 	"time"
 
@@ -20,11 +21,16 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/logreader"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
+
+// maxQueryBytes limits the request of an end user's live query, which is decoded for each event and sent for each run.
+const maxQueryBytes = 16 << 10
 
 // Query is one subscriber's live query, as a call of a method that is made again for each event. Only the transaction
 // inside that call can be shared, so the checks, the interceptors and the masking are always the subscriber's own. See
@@ -43,6 +49,8 @@ type Query struct {
 // QueryOutcome is what the transaction of a live query has returned.
 type QueryOutcome struct {
 	Value []byte
+	// Version is that of the instance, if the transaction is a single command.
+	Version uint64
 	// Failure is the error of the function, or nil.
 	Failure error
 }
@@ -79,11 +87,20 @@ func (c *Calls) OpenQuery(ctx context.Context, in *edgev1.SubscribeQueryRequest)
 		}
 		q.conn.Codec, q.body = frame.JSON, []byte(in.GetJson())
 	}
+	if r.Client.Caller.EndUser && len(q.body) > maxQueryBytes {
+		return nil, errQueryTooLarge()
+	}
 	// Unlike that of other streams, the request stays in memory until the end.
 	if st := q.memory.Grow(admission.ListBytes, requestBytes(m, q.conn.Codec, q.body)); st != nil {
 		return nil, st.Err()
 	}
 	return q, nil
+}
+
+func errQueryTooLarge() error {
+	details := map[string]string{errdetail.LimitBytes: strconv.Itoa(maxQueryBytes)}
+	return rpcstatus.New(codes.ResourceExhausted, errreason.TooLarge, details,
+		"the request is larger than %d bytes, the limit of a live query; ask for less at once", maxQueryBytes).Err()
 }
 
 // Close releases the memory of the request.

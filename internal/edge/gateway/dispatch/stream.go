@@ -261,6 +261,7 @@ func NewLocalStream(ctx context.Context, o Origin, md metadata.MD, m *Method, de
 	if o.peer != nil {
 		ctx = peer.NewContext(ctx, &peer.Peer{Addr: o.peer})
 	}
+	ctx = context.WithValue(ctx, streamCodecKey{}, o.codec)
 	s := &LocalStream{headerStream: &headerStream{method: m.Name}, decode: decode}
 	s.Ctx = metadata.NewIncomingContext(grpc.NewContextWithServerTransportStream(ctx, s.headerStream), md)
 	return s

@@ -210,7 +210,7 @@ func connectCallOf(ctx context.Context) *connectCall {
 
 // newStream returns the in-process call of the method.
 func (c *connectCall) newStream(ctx context.Context, decode func(any) error) *dispatch.LocalStream {
-	return dispatch.NewLocalStream(ctx, dispatch.HTTPOrigin("connect", frame.Proto, c.request),
+	return dispatch.NewLocalStream(ctx, dispatch.HTTPOrigin("connect", c.codec(), c.request),
 		dispatch.MetadataOf(c.request.Header, true), c.method, decode)
 }
 
