@@ -29,6 +29,7 @@ func (n *Node) monitorConfig(router *topology.Router) monitor.Config {
 	if n.cfg.Roles.Edge {
 		cfg.Edge = n.edge.gateway.Status
 		cfg.Callers = n.edge.gateway.Admission().Busiest
+		cfg.QueryDelay = n.edge.push.QueryDelay
 		cfg.Triggers = func() (uint64, uint64) { return n.edge.triggers.Load().Failures() }
 		cfg.Probe = func(ctx context.Context) monitor.Diagnosis { return n.edge.diagnose(ctx, router) }
 	}

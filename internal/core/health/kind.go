@@ -62,6 +62,7 @@ var (
 	EdgeShedding      = declare("edge_shedding", Error)
 	ProcessorShedding = declare("processor_shedding", Error)
 	RequestsPaused    = declare("requests_paused", Error)
+	LiveQueriesLate   = declare("live_queries_late", Warning)
 	CallersLimited    = declare("callers_limited", Info)
 	Advice            = declare("advice", Info)
 )

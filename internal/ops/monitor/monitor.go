@@ -9,6 +9,7 @@ import (
 	"errors"
 	"log/slog"
 	"sync/atomic"
+	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/generation"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
@@ -44,6 +45,8 @@ type Config struct {
 	Probe func(context.Context) Diagnosis
 	// Callers returns the busiest callers of the local edge, beginning with those that it limits.
 	Callers func(n int) []admission.CallerUse
+	// QueryDelay returns the longest time for which one of its live queries has been out of date.
+	QueryDelay func() time.Duration
 	// Triggers returns the counters of its schedules and sources.
 	Triggers func() (retries, deadLetters uint64)
 	Tasks    *TaskFailures

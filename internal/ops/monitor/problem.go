@@ -79,6 +79,7 @@ func (m *Monitor) collect(now time.Time) (out []*rkcyv1.Problem) {
 	s.checkFlowControl()
 	if m.cfg.Edge != nil {
 		s.checkEdge(m.cfg.Edge(), m.cfg.Callers)
+		s.checkLiveQueries(m.cfg.QueryDelay())
 		retries, deadLetters := m.cfg.Triggers()
 		s.checkTriggers(retries)
 		status.Stats.DeadLetters += deadLetters

@@ -35,6 +35,10 @@ const (
 	// Flow control is reported once it has acted for overloadGrace, with no gap as long as delayLife. Near the database's
 	// capacity, the delay comes and goes.
 	overloadGrace, delayLife = 15 * time.Second, 10 * time.Second
+	// Late live queries are reported likewise, because they catch up in rounds.
+	lateGrace, lateLife = 15 * time.Second, 10 * time.Second
+	// maxQueryDelay is the time for which a live query may be behind a change without being late.
+	maxQueryDelay = 2 * time.Second
 	// namedCallers is the number of limited callers that a problem names, and namingInterval how often they are
 	// looked up, which blocks the admission of requests.
 	namedCallers   = 3
@@ -56,6 +60,8 @@ type symptoms struct {
 	named   time.Time
 	// delayedAt is when flow control was last seen to delay writes.
 	delayedAt time.Time
+	// lateAt is when a live query was last seen to be late.
+	lateAt time.Time
 }
 
 type symptomID struct{ reason, concern, target string }
@@ -231,6 +237,17 @@ func (s *symptoms) checkEdge(e dispatch.Status, callers func(int) []admission.Ca
 	if len(s.callers) > 0 {
 		s.note(0, health.CallersLimited.New(fmt.Sprintf("callers have exceeded their rate, share or budget, above all %q", s.callers),
 			`"status --callers" shows their use; if it is legitimate, raise their limit in edge.callers`))
+	}
+}
+
+// checkLiveQueries takes the longest time for which one of the edge's live queries has been out of date.
+func (s *symptoms) checkLiveQueries(delay time.Duration) {
+	if delay > maxQueryDelay {
+		s.lateAt = s.now
+	}
+	if s.now.Sub(s.lateAt) < lateLife {
+		s.note(lateGrace, health.LiveQueriesLate.New(fmt.Sprintf("live queries are updated more than %v after a change", maxQueryDelay),
+			"fix any other problem; then make the expensive queries read less, or let their subscribers share them"))
 	}
 }
 

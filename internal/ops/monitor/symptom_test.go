@@ -65,6 +65,13 @@ func TestSymptomsBecomeProblemsAndClear(t *testing.T) {
 		}},
 		{"rows_rejected", 10, end, reader(writer.Status{Rejected: 1})},
 		{"trigger_retrying", 360, end, func(s *symptoms, i uint64) { s.checkTriggers(i / 60) }},
+		{"live_queries_late", 15, 105, func(s *symptoms, i uint64) {
+			delay := time.Second
+			if i < 100 && i%5 == 0 || i == 500 { // the last is a single burst
+				delay = 3 * time.Second
+			}
+			s.checkLiveQueries(delay)
+		}},
 		{"edge_shedding", 0, 60, edge(dispatch.Status{Shed: 1})},
 		{`["user:eve"]`, 0, 60, edge(dispatch.Status{Limited: map[string]uint64{"user:*": 9}})},
 		{`"trim"`, 300, end, func(s *symptoms, i uint64) {
