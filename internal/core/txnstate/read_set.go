@@ -28,7 +28,9 @@ func InstanceHash(concern, key string) uint64 {
 func IsLive(t *rkcyv1.Transaction) bool { return t.GetLive() != rkcyv1.LiveRun_LIVE_RUN_NONE }
 
 // IsRerun reports whether t is a run of a live query for which no new subscriber waits.
-func IsRerun(t *rkcyv1.Transaction) bool { return IsLive(t) && t.GetLive() != rkcyv1.LiveRun_LIVE_RUN_FIRST }
+func IsRerun(t *rkcyv1.Transaction) bool {
+	return IsLive(t) && t.GetLive() != rkcyv1.LiveRun_LIVE_RUN_FIRST
+}
 
 // Tracker notes in a visit the inputs that leave no trace in its steps. It implements handlerctx.Tracker. A nil Tracker notes
 // nothing.
