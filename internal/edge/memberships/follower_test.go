@@ -2,6 +2,7 @@ package memberships
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"testing"
 	"testing/synctest"
@@ -37,6 +38,23 @@ func (r *rig) confirm(user, role, prefix string, n int) (<-chan error, context.C
 	}()
 	synctest.Wait()
 	return ended, cancel
+}
+
+func TestRemovalThatTransactionSeesFirstEndsStream(t *testing.T) {
+	withRig(t, func(t *testing.T, r *rig) {
+		const key = "ann/acme"
+		r.change(func() { r.roles[key] = "ADMIN" })
+		err := r.cache.Serve(r.as("ann"), nil, func(ctx context.Context, s *Stream) error {
+			if err := s.Confirm(ctx, key, "ADMIN"); err != nil {
+				t.Errorf("the member got %v", err)
+			}
+			r.change(func() { delete(r.roles, key) })
+			return s.Confirm(ctx, key, "")
+		})
+		if !errors.Is(err, ErrRemoved) {
+			t.Errorf("got %v, want the end of the stream", err)
+		}
+	})
 }
 
 func TestInventedTenantsAreNotFollowed(t *testing.T) {

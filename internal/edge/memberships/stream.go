@@ -79,13 +79,17 @@ func (s *Stream) ResolveList(ctx context.Context, rule *access.Rule, filter stri
 
 // Confirm makes the stream depend on a membership that a transaction has read. It fails if the role has changed since.
 func (s *Stream) Confirm(ctx context.Context, key, role string) error {
-	// A user who is no member has nothing to lose, and can name any number of tenants that do not exist. If it joins one, the
-	// transaction runs again, because it has read the missing membership.
-	if s.cache == nil || !s.caller.EndUser || role == "" {
+	if s.cache == nil || !s.caller.EndUser {
 		return nil
 	}
 	tenant := s.cache.members.Tenant.In(key)
 	if key != s.cache.members.Key(tenant, s.caller.Name) { // it is not the caller's
+		return nil
+	}
+	// A user who is no member has nothing to lose, and can name any number of tenants that do not exist. If it joins one, the
+	// transaction runs again, because it has read the missing membership. A removal must end the stream all the same, even
+	// if the transaction has seen it before the cache.
+	if _, followed := s.followed[tenant]; role == "" && !followed {
 		return nil
 	}
 	return s.follow(ctx, tenant, role)
