@@ -29,3 +29,13 @@ func TestRequestsLoseUnknownFields(t *testing.T) {
 		t.Errorf("the request of a stream is %v, %v", streamed, err)
 	}
 }
+
+// An event that is encoded only when it is sent would not be charged to its subscriber's turn.
+func TestEventIsEncodedInAdvanceForItsStream(t *testing.T) {
+	stream := NewLocalStream(t.Context(), Origin{codec: frame.JSON}, nil, &Method{}, nil)
+	event := Prepare(&rkcyv1.Step{Key: "k"})
+	event.EncodeFor(stream.Context(), nil)
+	if event.forms[frame.JSON].raw == nil || event.forms[frame.Proto].raw != nil {
+		t.Errorf("the event has the encodings %q and %q, want only JSON", event.forms[frame.JSON].raw, event.forms[frame.Proto].raw)
+	}
+}
