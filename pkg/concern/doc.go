@@ -13,7 +13,8 @@
 //	}
 //
 // The handler of a command that calls an external service receives a [Call] instead of a Context. A transaction
-// function reads a secondary index through a [Range], which a generated method returns.
+// function reads a secondary index through a [Range], which a generated method returns. A handler reads a config
+// Concern, such as Fee, by passing its Context to the generated function FeeOf.
 //
 // The generated constructor, here bankv1.NewAccount(Account{}), returns the platform.Concern to list in a
 // platform.Application.

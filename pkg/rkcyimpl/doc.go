@@ -6,5 +6,7 @@
 //
 //	bankv1.Accounts(tx).AsCaller().Update(account, "nickname")
 //
+// The package also holds the description of a [Concern] that generated code fills in and the platform reads.
+//
 // The API for applications is in the packages txn, concern and service.
 package rkcyimpl

@@ -61,9 +61,7 @@ line is invalid, and 4 if the edge or a database cannot be reached.`,
 			return nil
 		},
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			for _, c := range concerns {
-				f.Mappings = append(f.Mappings, c.Mapping)
-			}
+			f.Concerns = concerns
 			return f.run(cmd)
 		},
 	}

@@ -6,7 +6,7 @@ import (
 	"net"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
 )
 
 // Database is a database to compare.
@@ -19,8 +19,8 @@ type Config struct {
 	// Edge is the gRPC address of the edge, host:port.
 	Edge      string
 	Databases []Database
-	// Mappings are the storage mappings used to read the databases.
-	Mappings []rkcyimpl.Mapping
+	// Concerns describe the tables of the databases.
+	Concerns []platform.Concern
 	// Mix is one of Mixes.
 	Mix string
 	// Runners is the number of concurrent clients. Count is the total number of requests.

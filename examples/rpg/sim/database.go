@@ -33,7 +33,7 @@ func openAll(cfg Config) ([]*database, func(), error) {
 	}
 	for _, d := range cfg.Databases {
 		// Allow as much time as for a request, because tables may be large.
-		target, err := postgres.Open(postgres.Config{DSN: d.DSN, Mappings: cfg.Mappings, LoadTimeout: cfg.Timeout})
+		target, err := postgres.Open(postgres.Config{DSN: d.DSN, Concerns: cfg.Concerns, LoadTimeout: cfg.Timeout})
 		if err != nil {
 			closeAll()
 			return nil, nil, &platform.ExitError{Code: platform.ExitUsage, Err: err}

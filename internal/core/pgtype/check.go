@@ -149,7 +149,7 @@ func (p *checkParser) binary(level int) (check, error) {
 			}
 		}
 		if i >= 0 {
-			p.postfix = append(p.postfix, operators[level][i])
+			p.postfix = append(p.postfix, strings.Replace(operators[level][i], "!=", "<>", 1)) // one operator has two spellings
 		}
 	}
 	return left, err

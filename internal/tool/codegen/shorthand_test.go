@@ -49,22 +49,23 @@ func TestUniqueFieldIsShortForAConstraint(t *testing.T) {
 	}
 }
 
-// The short form would compare the text of these values, and so admit a duplicate that the constraint forbids.
+// These constraints also apply to the empty string, which the short form exempts.
 func TestOtherConstraintsKeepTheirMeaning(t *testing.T) {
-	const citext = `column: {type: "public.citext"}`
-	for constraint, fieldOptions := range map[string]string{
-		`column: "email"`: "",
-		`column: "email", where: "email <> ''", nulls_not_distinct: true`: "",
-		`column: "email", where: "email <> ''"`:                           citext,
-	} {
-		code, err := generateUser(t, "unique: {"+constraint+"}", "string email = 2 [(rkcy.v1.field) = {"+fieldOptions+"}]")
+	for _, constraint := range []string{`column: "email"`, `column: "email", where: "email <> '' OR id <> ''"`} {
+		code, err := generateUser(t, "unique: {"+constraint+"}", "string email = 2")
 		if err != nil || !strings.Contains(code, "column.Unique(new(User), 0)") {
 			t.Errorf("%s is not evaluated as a constraint (%v)", constraint, err)
 		}
 	}
-	_, err := generateUser(t, "", "string email = 2 [(rkcy.v1.field) = {unique: true "+citext+"}]")
-	if !strings.Contains(fmt.Sprint(err), `add unique: {column: "email"}`) {
-		t.Errorf("the short form on a case-insensitive column: %v", err)
+}
+
+// The short form compares text, so it would admit two values that PostgreSQL considers equal.
+func TestUniqueFieldNeedsAColumnThatComparesText(t *testing.T) {
+	for _, typ := range []string{"public.citext", "numeric(10,2)"} {
+		_, err := generateUser(t, "", `string email = 2 [(rkcy.v1.field) = {unique: true, column: {type: "`+typ+`"}}]`)
+		if !strings.Contains(fmt.Sprint(err), `add unique: {column: "email"}`) {
+			t.Errorf("%s: %v", typ, err)
+		}
 	}
 }
 

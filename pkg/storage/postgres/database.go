@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -15,8 +16,8 @@ type Config struct {
 	// of keyword=value pairs. The extra parameter password_file names a file that contains the
 	// password.
 	DSN string
-	// Mappings lists the mappings of the Concerns to read: the field Mapping of each platform.Concern.
-	Mappings []rkcyimpl.Mapping
+	// Concerns lists the Concerns to read.
+	Concerns []platform.Concern
 	// LoadTimeout limits the duration of one Load. The default is 2 s.
 	LoadTimeout time.Duration
 }
@@ -27,14 +28,18 @@ type Database struct{ target *pg.Target }
 
 // Open returns a Database without connecting. While the server is unavailable, calls fail.
 func Open(cfg Config) (*Database, error) {
-	target, err := pg.Open(pg.Config{DSN: cfg.DSN, Mappings: cfg.Mappings, LoadTimeout: cfg.LoadTimeout})
+	var mappings []rkcyimpl.Mapping
+	for _, c := range cfg.Concerns {
+		mappings = append(mappings, c.Mapping)
+	}
+	target, err := pg.Open(pg.Config{DSN: cfg.DSN, Mappings: mappings, LoadTimeout: cfg.LoadTimeout})
 	if err != nil {
 		return nil, err
 	}
 	return &Database{target}, nil
 }
 
-// CheckSchema returns an error unless the tables match the mappings. The error has the code
+// CheckSchema returns an error unless the tables match the Concerns. The error has the code
 // errcode.Unavailable if the server is unavailable.
 func (d *Database) CheckSchema(ctx context.Context) error { return d.target.CheckSchema(ctx) }
 
