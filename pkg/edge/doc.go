@@ -8,7 +8,7 @@
 //	func (Bank) Report(ctx context.Context, runner txn.Runner, in *bankv1.ReportRequest) (*bankv1.Account, error) {
 //		addr, _ := edge.ClientAddr(ctx)
 //		slog.InfoContext(ctx, "card reported stolen", "from", addr)
-//		return txn.Do(ctx, runner, bankv1.AccountFreeze(in.Id, in))
+//		return txn.Do(ctx, runner, bankv1.AccountFreeze(in.Id, in).Final())
 //	}
 //
 // Clients use the header names that this package defines, such as [IdempotencyKey] and [IfMatchKey]. Package client

@@ -37,22 +37,19 @@ func WithExplain(ctx context.Context) context.Context {
 	return txnctx.WithExplanation(ctx)
 }
 
-// WithIdempotency returns a context whose transactions all belong to one idempotent request. A
-// retry with the same key and fingerprint gets their original results instead of running them
-// again. The fingerprint identifies the request's content, typically as a hash; if it is nil, the
-// step of each transaction is used instead.
+// WithIdempotency returns a context for a request whose write takes effect at most once, however often it is
+// retried with the same key and fingerprint. The fingerprint identifies the request's content, typically as a hash; if
+// it is nil, the step that writes is used instead.
 //
 // The key belongs to the caller in ctx, like a key in a request's header: another caller's use of it is unrelated. To
 // make a transaction take effect once among all callers, pass a context with the zero Caller (see [WithCaller]), and
 // a key that no client can choose. All anonymous users count as one caller, whose keys must be random UUIDs.
 //
 // A request may read freely, but has only one transaction that writes. Running that again in the same context is a retry,
-// and any other write fails. A retry must make the same write, with the same key and payload (but see TypedStep.Final).
-// Otherwise it fails with errcode.AlreadyExists and the detail errdetail.OriginalTxnID. Let a function generate keys,
-// secrets and times, and read them from its result.
-//
-// The retry of an end user reads and writes nothing new with rights that the user has lost. If its write has taken effect, it may
-// therefore fail with errcode.FailedPrecondition and errdetail.OutcomeKept.
+// and any other write fails. The reads of a retry return current data. Its write gets the stored result if it is the same
+// step as before, so let a function generate keys, secrets and times. For an end user, the step must also be marked with
+// [TypedStep.Final], and follow no read. Otherwise it fails with errcode.FailedPrecondition, and with the detail
+// errdetail.OutcomeKept if the earlier write has committed.
 func WithIdempotency(ctx context.Context, key string, fingerprint []byte) (context.Context, error) {
 	switch {
 	case key == "":

@@ -136,8 +136,9 @@ func (s TypedStep[R]) AsCaller() TypedStep[R] {
 
 // Final returns a copy of s for a method of an edge that does nothing afterwards but return the result, or the id from
 // [Submit]. Its client may then decide not to wait, and a retry gets the original result even if its step has another
-// payload, or creates an instance with another key. Generated methods mark their transaction. The mark has no effect
-// within a function.
+// payload, or creates an instance with another key. An end user's retry gets the original result only from such a step,
+// and only if the method reads nothing else. Generated methods mark their transaction. The mark has no effect within a
+// function.
 //
 // If the request has "Prefer: respond-async", [Do] returns an error as soon as the transaction is in the log. The
 // method must return that error, which the edge turns into the response 202.

@@ -32,7 +32,7 @@ func (lobby) Sign(tx txn.Tx, in *officev1.Text) (*officev1.Text, error) {
 }
 
 func (lobby) SignByHand(ctx context.Context, runner txn.Runner, in *officev1.Text) (*officev1.Text, error) {
-	return txn.Do(ctx, runner, officev1.LobbySign(in))
+	return txn.Do(ctx, runner, officev1.LobbySign(in).Final())
 }
 
 func (lobby) Tamper(tx txn.Tx, in *officev1.Ref) (*officev1.Text, error) {

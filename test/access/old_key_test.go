@@ -4,8 +4,10 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"sync"
 	"testing"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
@@ -24,6 +26,9 @@ import (
 
 // cutHeader makes the action "io" fail, as a deadline would.
 const cutHeader = "x-cut"
+
+// usersWithIO maps the users who have performed "countIO" to whether they have done so only once.
+var usersWithIO sync.Map
 
 func requireAdmin() txn.Function {
 	f := script("requireAdmin", func(tx txn.Tx) error { return teamv1.Members(tx).RequireRole("acme", teamv1.Role_ADMIN) })
@@ -97,6 +102,22 @@ func perform(ctx context.Context, runner txn.Runner, action string) (text string
 		if _, err = txn.Do(ctx, runner, edit(own, "edited")); err != nil {
 			err = txn.Errorf(errcode.NotFound, "there is no such document")
 		}
+	case "editOnce": // a retry finds the work done, and makes no write
+		var doc *teamv1.Doc
+		doc, err = txn.Do(ctx, runner, teamv1.DocRead(own))
+		if err == nil && doc.GetText() != "edited" {
+			_, err = txn.Do(ctx, runner, edit(own, "edited"))
+		}
+	case "editAnyway":
+		_, _ = txn.Do(ctx, runner, edit(own, "edited"))
+	case "sqlAnyway":
+		_ = query("SELECT text FROM invoice WHERE id = $1")
+	case "setCookie":
+		err = grpc.SetHeader(ctx, metadata.Pairs("set-cookie", "session"))
+	case "countIO": // no error could undo it
+		if _, again := usersWithIO.LoadOrStore(user, true); again {
+			usersWithIO.Store(user, false)
+		}
 	case "ownIO":
 		text = "a signed link"
 	case "io":
@@ -142,7 +163,7 @@ func oldKeysKeepNoRights(t *testing.T, w *world) {
 		run(w, teamv1.InvitationUpdate(&teamv1.Invitation{CodeHash: user, Inviter: "alice"}, "inviter"))
 	}
 	const ok, missing, denied = codes.OK, codes.NotFound, codes.PermissionDenied
-	const committed = codes.FailedPrecondition
+	const committed, exists = codes.FailedPrecondition, codes.AlreadyExists
 	for _, c := range []struct {
 		actions string
 		lose    func(user string)
@@ -161,13 +182,19 @@ func oldKeysKeepNoRights(t *testing.T, w *world) {
 		{"checkByHand io promote", demote, denied, ""},
 		{"checkRole readInvoice io promote", keep, ok, "later"},
 		// The write has failed, but in a way that has shown the caller's right.
-		{"sql ensureDoc", remove, denied, ""},
-		{"sql ensureDoc sql", remove, denied, ""},
-		{"ensureDoc ownIO", remove, denied, ""},
-		{"ensureDoc sql", keep, ok, "later"},
-		{"ensureDocBySaga sql", remove, codes.AlreadyExists, ""},
-		{"sql ensureDocBySaga", remove, codes.AlreadyExists, ""},
+		{"sql ensureDoc", remove, exists, ""},
+		{"sql ensureDoc sql", remove, exists, ""},
+		{"ensureDoc ownIO", remove, exists, ""},
+		{"ensureDoc sql", keep, exists, ""},
+		{"ensureDocBySaga sql", remove, exists, ""},
+		{"sql ensureDocBySaga", remove, exists, ""},
+		{"ensureDoc countIO", remove, exists, ""},
+		{"checkRole ensureDoc", remove, exists, ""},
 		// The write has taken effect.
+		{"edit countIO", remove, committed, ""},
+		{"editOnce", keep, committed, ""},
+		{"editOnce setCookie", keep, committed, ""},
+		{"editAnyway ownIO", remove, committed, ""},
 		{"sql checkUnedited edit", keep, committed, ""},
 		{"editOrHide", remove, committed, ""},
 		{"checkRole trustedEdit sql", remove, committed, ""},
@@ -176,16 +203,18 @@ func oldKeysKeepNoRights(t *testing.T, w *world) {
 		{"sql checkByHand trustedEdit", demote, committed, ""},
 		{"edit sql", demote, committed, ""},
 		{"sql edit", remove, committed, ""},
-		{"edit sql", keep, ok, "later"},
-		{"readDoc edit readInvoice", keep, ok, "originalearlier"},
+		{"edit sql", keep, committed, ""},
+		{"readDoc edit readInvoice", keep, committed, ""},
 		// The method relies on a write that is marked Final to check its caller.
 		{"editFinally sql", remove, committed, ""},
 		{"editFinally io readInvoice", remove, committed, ""},
 		{"sql editFinally", remove, committed, ""},
-		{"sql editFinally", keep, ok, "later"},
-		{"ensureDocFinally sql", remove, codes.AlreadyExists, ""},
-		{"sql ensureDocFinally", remove, denied, ""},
-		{"readDoc editFinally", keep, ok, "original"},
+		{"sql editFinally", keep, committed, ""},
+		{"ensureDocFinally sql", remove, exists, ""},
+		{"sql ensureDocFinally", remove, exists, ""},
+		{"readDoc editFinally", keep, committed, ""},
+		{"editFinally sqlAnyway", remove, committed, ""},
+		{"editFinally", remove, ok, ""},
 		// The write has removed its own caller.
 		{"checkRole leave", keep, committed, ""},
 		{"checkBySQL leave", keep, committed, ""},
@@ -194,6 +223,7 @@ func oldKeysKeepNoRights(t *testing.T, w *world) {
 	} {
 		t.Run(c.actions, func(t *testing.T) {
 			who := w.join()
+			defer usersWithIO.Delete(who.Name)
 			run(w, teamv1.DocCreate(&teamv1.Doc{Id: "acme/" + who.Name, Text: "original"}))
 			run(w, teamv1.InvoiceCreate(&teamv1.Invoice{Id: who.Name, Org: "acme", Text: "earlier"}))
 			run(w, teamv1.InvitationCreate(&teamv1.Invitation{CodeHash: who.Name, Org: "acme", Inviter: who.Name}))
@@ -204,8 +234,10 @@ func oldKeysKeepNoRights(t *testing.T, w *world) {
 				}
 				return request, w.send(t, protocols()[0], who, request)
 			}
-			if _, st := send(cutHeader, "true"); st.Err() != nil && !strings.Contains(st.Message(), "cut short") {
-				t.Fatal(st.Err())
+			_, first := send(cutHeader, "true")
+			wasCut := strings.Contains(first.Message(), "cut short")
+			if first.Err() != nil && !wasCut {
+				t.Fatal(first.Err())
 			}
 			c.lose(who.Name)
 			run(w, teamv1.InvoiceUpdate(&teamv1.Invoice{Id: who.Name, Text: "later"}, "text"))
@@ -214,9 +246,18 @@ func oldKeysKeepNoRights(t *testing.T, w *world) {
 				if st.Code() != c.want || c.want == ok && !retry.has(c.response) {
 					t.Fatalf("the retry got %v, %v; want %v and %q", retry.messages, st.Err(), c.want, c.response)
 				}
+				if len(retry.header.Get("set-cookie")) > 0 {
+					t.Fatal("the retry got a header of its method")
+				}
+				if once, _ := usersWithIO.Load(who.Name); once == false {
+					t.Fatal("the method has gone on after its write")
+				}
 				saysCommitted := outcome.Info(st).GetMetadata()[errdetail.Outcome] == errdetail.OutcomeKept && outcome.IsRecorded(st)
 				if saysCommitted != (c.want == committed) {
 					t.Fatalf("the retry got %v with %v", st.Err(), outcome.Info(st))
+				}
+				if wasCut && c.want == ok { // this retry has made the write
+					c.want = committed
 				}
 			}
 		})

@@ -27,7 +27,7 @@ import (
 func act(runner txn.Runner) http.Handler {
 	perform := func(ctx context.Context, action, id string) (string, error) {
 		create := func(ctx context.Context, id string) (string, error) {
-			ledger, err := txn.Do(ctx, runner, officev1.LedgerCreate(&officev1.Ledger{Id: id, Entry: txnctx.CallerOf(ctx).ID}))
+			ledger, err := txn.Do(ctx, runner, officev1.LedgerCreate(&officev1.Ledger{Id: id, Entry: txnctx.CallerOf(ctx).ID}).Final())
 			return "created by " + ledger.GetEntry(), err
 		}
 		switch action {

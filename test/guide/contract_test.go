@@ -46,7 +46,8 @@ func spend(runner txn.Runner) http.Handler {
 			return
 		}
 		user, _ := auth.PrincipalFrom(r.Context())
-		account, err := txn.Do(r.Context(), runner, pb.CreditsServiceSpend(&pb.SpendRequest{Account: user.Name, Amount: amount}))
+		step := pb.CreditsServiceSpend(&pb.SpendRequest{Account: user.Name, Amount: amount})
+		account, err := txn.Do(r.Context(), runner, step.Final())
 		if err != nil {
 			edge.WriteError(w, r, err)
 			return

@@ -373,7 +373,7 @@ func TestRouteCannotCheckAPasswordWithoutCountingIt(t *testing.T) {
 	var output bytes.Buffer
 	route := startLoginRoute(t, edge.Config{Logger: slog.New(slog.NewTextHandler(&output, &slog.HandlerOptions{Level: slog.LevelWarn}))})
 	// Only a request with the same fingerprint learns of the earlier commit, so the fingerprint lacks the password.
-	const same, different = "the request has a password", "INVALID_ARGUMENT"
+	const same, different = `"outcome":"kept"`, "INVALID_ARGUMENT"
 	for _, c := range []struct{ query, body, want string }{
 		{"", `{"user": {"newPassword" : "VALUE"}}`, same},
 		{"", "name=ann&user%5Bpassword%5D=VALUE", same},
@@ -426,6 +426,34 @@ func TestPreferCannotCheckAPasswordWithoutCountingIt(t *testing.T) {
 	must(login.LogIn(ctx, &pb.Credentials{Name: "ann", Password: "a guess"}))
 	if _, err := login.LogIn(ctx, &pb.Credentials{Name: "ann", Password: "another guess"}); status.Code(err) != codes.FailedPrecondition {
 		t.Errorf("the second guess with one key: %v", err)
+	}
+}
+
+// lenientLogin counts only the wrong passwords, so the right one makes no write.
+type lenientLogin struct{ Login }
+
+func (lenientLogin) LogIn(ctx context.Context, runner txn.Runner, in *pb.Credentials) (*pb.Session, error) {
+	if in.GetPassword() == "right" {
+		return &pb.Session{Token: "a token"}, grpc.SetHeader(ctx, metadata.Pairs("set-cookie", "a token"))
+	}
+	_, _ = txn.Do(ctx, runner, pb.LoginServiceCountAttempt(&pb.Quota{Id: in.GetName()}).Final())
+	return nil, errWrongCredentials
+}
+
+func TestUsedKeyDoesNotShowWhetherAPasswordIsRight(t *testing.T) {
+	for name, role := range map[string]auth.Role{"end user": 0, "staff": auth.Submitter} {
+		login, e, _ := startLoginEdge(t, lenientLogin{}, edge.Config{})
+		ctx := metadata.AppendToOutgoingContext(t.Context(), "idempotency-key", "1",
+			"authorization", "Bearer "+e.Token(auth.Principal{Name: "mallory", Role: role}))
+		guess := func(password string) string {
+			var header metadata.MD
+			_, err := login.LogIn(ctx, &pb.Credentials{Name: "ann", Password: password}, grpc.Header(&header))
+			return fmt.Sprint(err, status.Convert(err).Details(), header)
+		}
+		guess("the first")
+		if wrong, right := guess("wrong"), guess("right"); wrong != right || !strings.Contains(right, "has taken effect") {
+			t.Errorf("%s: a wrong password gives %s, and the right one %s", name, wrong, right)
+		}
 	}
 }
 

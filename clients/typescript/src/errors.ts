@@ -62,6 +62,23 @@ export class UnknownOutcomeError extends EdgeError {
   }
 }
 
+/**
+ * CommittedError reports that a request has taken effect, but that its response was lost and cannot be repeated. It is
+ * not a failure: read the data to see the result, and do not send the request again. Its code is Unknown, so that no
+ * handler of an application's refusals takes it for one.
+ */
+export class CommittedError extends EdgeError {
+  /** The id of the transaction that has committed. */
+  readonly txnId: string;
+
+  constructor(last: EdgeError) {
+    const source = new ConnectError("the request has taken effect, but its response was lost", Code.Unknown, last.metadata);
+    source.details = last.details;
+    super(source);
+    this.txnId = last.info["txn_id"] ?? "";
+  }
+}
+
 /** localError returns an error that did not come from an edge. */
 export function localError(code: Code, message: string, cause?: unknown): EdgeError {
   return new EdgeError(new ConnectError(message, code, undefined, undefined, cause));
@@ -117,11 +134,9 @@ export function leavesDoubt(error: EdgeError): boolean {
  */
 export function isRecorded(error: EdgeError): boolean {
   const kept = [Code.InvalidArgument, Code.NotFound, Code.AlreadyExists, Code.FailedPrecondition, Code.PermissionDenied];
-  // ALREADY_EXISTS with original_txn_id means that an earlier attempt ran a different transaction.
-  const diverged = error.code === Code.AlreadyExists && "original_txn_id" in error.info;
   const reused = error.info["field"] === "idempotency_key"; // the key's record belongs to another request or caller
   const rejection = kept.includes(error.code) || "no_retry" in error.info;
-  const recorded = rejection ? "txn_id" in error.info && !diverged && !reused : isFinal(error);
+  const recorded = rejection ? "txn_id" in error.info && !reused : isFinal(error);
   return recorded && !leavesDoubt(error);
 }
 

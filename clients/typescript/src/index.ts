@@ -2,7 +2,7 @@ export { Code } from "@connectrpc/connect";
 export { EdgeClient, type ListQuery } from "./client.js";
 export type { Row } from "./concern.js";
 export type { Config } from "./config.js";
-export { EdgeError, fromTxnError, isRecorded, type Reason, UnknownOutcomeError } from "./errors.js";
+export { CommittedError, EdgeError, fromTxnError, isRecorded, type Reason, UnknownOutcomeError } from "./errors.js";
 export { type TransactionStatus, TransactionStatus_State } from "./gen/rkcy/admin/v1/admin_pb.js";
 export { Consistency } from "./gen/rkcy/edge/v1/read_pb.js";
 export { joinKey, splitKey } from "./key.js";

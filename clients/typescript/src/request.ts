@@ -2,7 +2,9 @@ import { create, type DescMessage, type DescMethodUnary, fromBinary, type Messag
 import { Code, type ContextValues, type UnaryResponse } from "@connectrpc/connect";
 import type { Clock } from "./clock.js";
 import { authorized, type Edges } from "./edges.js";
-import { attemptError, blamesEdge, type EdgeError, isFinal, isRecorded, leavesDoubt, localError, UnknownOutcomeError } from "./errors.js";
+import {
+  attemptError, blamesEdge, CommittedError, type EdgeError, isFinal, isRecorded, leavesDoubt, localError, UnknownOutcomeError,
+} from "./errors.js";
 import { ClockService } from "./gen/rkcy/edge/v1/clock_pb.js";
 import { honorsKeys, isRandomKey, isReadOnly, newIdempotencyKey, partitionKeyOf } from "./idempotency.js";
 import type { Session } from "./session.js";
@@ -76,6 +78,10 @@ export async function send<I extends DescMessage, O extends DescMessage>(
       }
       remember(error.metadata);
       inDoubt = writes && (leavesDoubt(error) || (inDoubt && !isRecorded(error)));
+      if (key !== undefined && error.info["outcome"] === "kept") {
+        inDoubt = false;
+        throw new CommittedError(error);
+      }
 
       const unavailable = blamesEdge(error);
       if (unavailable) {

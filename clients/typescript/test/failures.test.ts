@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
-import { Code, EdgeError, UnknownOutcomeError } from "../src/index.js";
+import { Code, CommittedError, EdgeError, isRecorded, UnknownOutcomeError } from "../src/index.js";
 import { setup } from "./fake.js";
 import { AccountSchema, Bank } from "./gen/test_pb.js";
 
@@ -14,6 +14,7 @@ interface Row {
   edges: number[];
   code?: string;
   unknown: boolean;
+  committed?: string;
 }
 
 const table = new URL("../../../../pkg/edge/client/testdata/failures.json", import.meta.url); // from build/test
@@ -78,6 +79,7 @@ for (const row of JSON.parse(readFileSync(table, "utf8")) as Row[]) {
       assert.equal(error?.code, row.code === "OK" ? undefined : codeOf(row.code));
     }
     assert.equal(error instanceof UnknownOutcomeError, row.unknown);
+    assert.equal(error instanceof CommittedError && isRecorded(error) ? error.txnId : undefined, row.committed);
     if (error instanceof UnknownOutcomeError) {
       assert.deepEqual([error.idempotencyKey, error.retryAfterMs], [row.method ? undefined : key, undefined]);
     }

@@ -329,9 +329,10 @@ func (b *batch) show(i int, r result) error {
 	if r.err != nil {
 		st := status.Convert(r.err)
 		a.Outcome = &edgev1.Response_Error{Error: st.Proto()}
-		b.failed++
-		if b.first == nil {
-			b.first = st
+		if !outcome.IsCommitted(st) { // otherwise the write has succeeded, and only its response is missing
+			b.failed++
+			b.first = cmp.Or(b.first, st)
+			b.reportFailure(i, st)
 		}
 	} else {
 		body, err := protojson.MarshalOptions{UseProtoNames: true, EmitUnpopulated: true}.Marshal(r.response)

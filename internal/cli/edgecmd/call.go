@@ -78,6 +78,8 @@ func callError(err error, addr string, opts *options, cfg Config) error {
 	switch own := outcome.Info(st) == nil; { // the error does not come from an edge
 	case unknown != nil && unknown.IdempotencyKey != "":
 		e.hint = fmt.Sprintf("Repeat the request only with the idempotency key %q, so that it takes effect once.", unknown.IdempotencyKey)
+	case outcome.IsCommitted(st) && st.Code() == codes.Unknown: // a client.CommittedError
+		e.hint = "The request has taken effect. Do not repeat it."
 	case outcome.IsUnknown(st):
 		e.hint = "Check whether the request took effect before you repeat it."
 	case outcome.IsApplicationError(st): // its code says nothing about the edge or the credentials

@@ -73,8 +73,8 @@ type request struct {
 	// key is the idempotency key, and the other field is the request's fingerprint.
 	key, print string
 	redrive    *rkcyv1.RedriveAttempt
-	// repeatOnly and replace are as in Idempotency.
-	repeatOnly, replace bool
+	// repeatOnly is as in Idempotency.
+	repeatOnly bool
 	// require is a precondition on the subject of the transaction.
 	require *txn.Precondition
 }
@@ -111,7 +111,7 @@ func (x *table) submitCall(r request, call txn.Step) *simTxn {
 		topic, partition, _ := x.Route(x.IdempotencyCoordinator(), txnstate.CoordinatorKey(r.key))
 		t.Idempotency = &rkcyv1.Idempotency{
 			Key: r.key, Fingerprint: []byte(r.print), Coordinator: &rkcyv1.Participant{Topic: topic, Partition: partition},
-			Redrive: r.redrive, RepeatOnly: r.repeatOnly, Replace: r.replace,
+			Redrive: r.redrive, RepeatOnly: r.repeatOnly,
 		}
 		x.deliver(txnstate.FirstVisit(t, "", x))
 		return s

@@ -132,8 +132,8 @@ func TestKeysDoNotRunOut(t *testing.T) {
 	}
 }
 
-// A replaced record stays replaced, and a request that may only repeat leaves its key unused, wherever the records are.
-func TestReadReplacesItsRecord(t *testing.T) {
+// A request that may only repeat leaves its key unused, and gets the record of a used one, wherever the records are.
+func TestRepeatOnlyNeverRuns(t *testing.T) {
 	for name, settle := range map[string]func(*table){
 		"in memory":        func(*table) {},
 		"after a takeover": func(x *table) { x.takeOver("alpha") },
@@ -149,13 +149,11 @@ func TestReadReplacesItsRecord(t *testing.T) {
 				return s
 			}
 			wantCode(t, read(request{repeatOnly: true}), errcode.Aborted)
-			for _, r := range []request{{}, {replace: true}, {replace: true}} {
-				latest := read(r)
-				if latest.response.GetOriginalTxnId() != nil {
-					t.Errorf("the read has not run: %v", latest.response)
-				}
-				wantRepeat(t, read(request{repeatOnly: true}), latest)
+			first := read(request{})
+			if first.response.GetOriginalTxnId() != nil {
+				t.Errorf("the transaction has not run: %v", first.response)
 			}
+			wantRepeat(t, read(request{repeatOnly: true}), first)
 		})
 	}
 }

@@ -440,7 +440,11 @@ func TestWaitingRetriesAreBounded(t *testing.T) {
 	for _, s := range all[:maxWaitingRetries] {
 		wantRepeat(t, s, first)
 	}
-	wantCode(t, all[maxWaitingRetries], errcode.ResourceExhausted)
+	excess := all[maxWaitingRetries]
+	wantCode(t, excess, errcode.ResourceExhausted)
+	if excess.response.GetError().GetDetails()[errdetail.Outcome] != errdetail.OutcomeUnknown {
+		t.Errorf("%v denies an effect of a transaction that is running", excess.response.GetError())
+	}
 	for _, c := range simConcerns {
 		if x.stats(c).Shed > 0 {
 			t.Errorf("%s counts one client's excess as an overload, which makes status fail", c)

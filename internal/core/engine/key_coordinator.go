@@ -131,19 +131,16 @@ func (k *keyCoordinator) check(p *partition, v *rkcyv1.Visit, overBudget *txn.Er
 	if err == nil {
 		p.loads.forgetFailure(want.GetKey())
 	}
+	isFree := rec == nil || supersedes(want, rec)
 	switch {
 	case err != nil && lookup != nil && lookup.Err != nil && txnstate.IsAccepted(v): // whatever is wrong with the database
 		p.loads.failure = loadFailure{key: want.GetKey(), err: err, timeMs: k.env.nowMs}
 		k.checkLater(p, v)
 	case err != nil:
 		k.reject(p, v, err)
-	case rec == nil && want.GetRepeatOnly():
+	case isFree && want.GetRepeatOnly():
 		k.respondError(p, v, txnstate.ErrNothingToRepeat())
-	case rec == nil, supersedes(want, rec) && !want.GetRepeatOnly():
-		return k.begin(p, v, digest)
-	case want.GetReplace() && rec.GetOutcome() != nil && bytes.Equal(rec.GetFingerprint(), want.GetFingerprint()):
-		// Of several records with one key, lookups return the one with the highest run number.
-		want.Redrive = &rkcyv1.RedriveAttempt{Number: rec.GetRedrive() + 1, SinceMs: k.env.nowMs}
+	case isFree:
 		return k.begin(p, v, digest)
 	case overBudget != nil:
 		k.reject(p, v, overBudget)
@@ -240,7 +237,8 @@ func (k *keyCoordinator) repeat(p *partition, v *rkcyv1.Visit, rec *rkcyv1.Idemp
 	case len(rec.GetWaiters()) >= maxWaitingRetries: // each one enlarges the record, which is written again in full
 		// This is not counted as shed. One client can cause it at will, and must not make status report a full processor.
 		k.respondError(p, v, txn.Errorf(errcode.ResourceExhausted,
-			"%d retries of the request are already waiting for its outcome; try again later", maxWaitingRetries))
+			"%d retries of the request are already waiting for its outcome; try again later", maxWaitingRetries).
+			With(errdetail.Outcome, errdetail.OutcomeUnknown))
 	default:
 		k.env.stats.Repeats++
 		rec = codec.Clone(rec) // the state log may still refer to the old one

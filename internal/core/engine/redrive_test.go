@@ -36,6 +36,11 @@ func TestRedriveSupersedesFailure(t *testing.T) {
 			x.wantDispositions("alpha", rkcyv1.Disposition_DISPOSITION_ABORTED, rkcyv1.Disposition_DISPOSITION_ABORTED)
 			settle(x)
 			wantRepeat(t, x.runRedrive(keyed.key, 1, x.now, "alpha/k0 Append"), first)
+			// The old failure must not end a redrive whose method no longer writes.
+			next := &rkcyv1.RedriveAttempt{Number: 2, SinceMs: x.now.UnixMilli()}
+			lookup := x.submitAs(request{key: keyed.key, print: "a", redrive: next, repeatOnly: true}, "alpha/k0 Look")
+			x.restAll()
+			wantCode(t, lookup, errcode.Aborted)
 			second := x.runRedrive(keyed.key, 2, x.now, "alpha/k0 Append")
 			wantCode(t, second, 0)
 			settle(x)

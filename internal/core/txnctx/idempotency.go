@@ -7,7 +7,6 @@ import (
 	"encoding/hex"
 	"strconv"
 	"strings"
-	"sync"
 
 	"github.com/google/uuid"
 
@@ -24,28 +23,6 @@ type Key struct {
 	fingerprint []byte
 	// redrive is nil unless the request is the redrive of a dead letter.
 	redrive *rkcyv1.RedriveAttempt
-}
-
-// A Request assigns idempotency records to the transactions that run in the context of a Key. The original request and
-// each retry have their own Request.
-//
-// The key itself belongs to the one transaction that writes. Each read has a record too, so that a retry sees what
-// the original request saw, instead of that request's effect, and arrives at the same write.
-//
-// A stored result may be the one that authorized an end user, so such a request gets either outdated results or new
-// data, but never both. See docs/design/outcomes.md#retries-after-a-loss-of-rights.
-type Request struct {
-	key     Key
-	endUser bool
-
-	mu    sync.Mutex
-	reads map[uint64]int // the number of reads so far, by content hash
-	// write is the content hash of the transaction that writes, or nil if there has been none.
-	write *uint64
-	// readAnew is set once the request has been given data that no earlier attempt has stored.
-	readAnew bool
-	// outdated is set once it has been given a stored result that may no longer hold. It is the error of any new read.
-	outdated error
 }
 
 type requestKey struct{}
@@ -107,7 +84,7 @@ func NewKey(c Caller, key string, fingerprint []byte) Key {
 // WithKey returns a context for a request with an idempotency key of the Caller in ctx; see NewKey.
 func WithKey(ctx context.Context, key string, fingerprint []byte) context.Context {
 	caller := CallerOf(ctx)
-	r := &Request{key: NewKey(caller, key, bytes.Clone(fingerprint)), endUser: caller.EndUser, reads: map[uint64]int{}}
+	r := &Request{key: NewKey(caller, key, bytes.Clone(fingerprint)), endUser: caller.EndUser}
 	redrive, _ := ctx.Value(redriveKey{}).(*rkcyv1.RedriveAttempt)
 	r.key.redrive = redrive.CloneVT()
 	return context.WithValue(ctx, requestKey{}, r)
@@ -137,11 +114,6 @@ func scoped(id, key string) string {
 	return own
 }
 
-// WithoutIdempotency returns a context whose transactions have no idempotency records.
-func WithoutIdempotency(ctx context.Context) context.Context {
-	return context.WithValue(ctx, requestKey{}, nil)
-}
-
 // RequestOf returns the keyed request of ctx, or nil if its transactions are not idempotent.
 func RequestOf(ctx context.Context) *Request {
 	r, ok := ctx.Value(requestKey{}).(*Request)
@@ -151,110 +123,10 @@ func RequestOf(ctx context.Context) *Request {
 	return r
 }
 
-// Assign fills in t.Idempotency, except for the coordinator and the signature. It returns false if t writes, and the
-// request already has a different transaction that does.
-func (r *Request) Assign(t *rkcyv1.Transaction) (ok bool) {
-	content := contentOf(t)
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	t.Idempotency.RepeatOnly = r.outdated != nil
-	if t.GetCall().GetAccess() == rkcyv1.Access_ACCESS_READ {
-		r.reads[content]++
-		r.key.assign(t, "#r"+strconv.FormatUint(content, 16)+"."+strconv.Itoa(r.reads[content]))
-		return true
-	}
-	// Another write would be taken for a retry of the first, and could report success without having run.
-	if r.write != nil && *r.write != content {
-		return false
-	}
-	r.write = &content
-	r.key.AssignWrite(t)
-	return true
-}
-
-// AssignLookup is like Assign for a transaction that only asks for the record of the request's write.
-func (r *Request) AssignLookup(t *rkcyv1.Transaction) {
-	r.key.AssignWrite(t)
-	t.Idempotency.RepeatOnly = true
-	if r.key.fingerprint == nil { // the record has the fingerprint of the write, which is not known yet
-		t.Idempotency.Fingerprint = nil
-	}
-}
-
-// AssignReplacement is like Assign for a read that runs again, and replaces its record. key is what Assign gave it.
-func (r *Request) AssignReplacement(t *rkcyv1.Transaction, key string) {
-	r.key.assign(t, "")
-	t.Idempotency.Key = key
-	t.Idempotency.Replace = true
-}
-
-// IsOfEndUser reports whether the key belongs to an end user. r may be nil.
-func (r *Request) IsOfEndUser() bool { return r != nil && r.endUser }
-
-// ReadAnew must be called before the request is given data that does not come from its records. If it returns an error,
-// the request must get that instead. r may be nil.
-func (r *Request) ReadAnew() error {
-	if r == nil {
-		return nil
-	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.outdated == nil {
-		r.readAnew = true
-	}
-	return r.outdated
-}
-
-// HasReadAnew reports whether a call of ReadAnew has succeeded.
-func (r *Request) HasReadAnew() bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.readAnew
-}
-
-// Outdate must be called before the request is given a stored result that may no longer hold. From then on, its
-// transactions only repeat, and ReadAnew returns refusal. Outdate returns false if the request has new data already.
-func (r *Request) Outdate(refusal error) (ok bool) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.outdated = refusal
-	return !r.readAnew
-}
-
-// CheckResponse returns the error that must replace the response of a request that has both new data and an outdated
-// result. r may be nil.
-func (r *Request) CheckResponse() error {
-	if r == nil {
-		return nil
-	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if !r.readAnew {
-		return nil
-	}
-	return r.outdated
-}
-
-// ForgetWrite lets another write have the key. The caller must know that the request's writes so far have had no effect,
-// and have left no record.
-func (r *Request) ForgetWrite() {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.write = nil
-}
-
-// AssignWrite is like Request.Assign for a request that consists of t, which writes.
-func (k Key) AssignWrite(t *rkcyv1.Transaction) {
-	suffix := ""
-	if strings.Contains(k.stored, "#") { // without a suffix, it could be the key of another request's read
-		suffix = "#1"
-	}
-	k.assign(t, suffix)
-}
-
-func (k Key) assign(t *rkcyv1.Transaction, suffix string) {
+// Assign fills in t.Idempotency, except for the coordinator and the signature.
+func (k Key) Assign(t *rkcyv1.Transaction) {
 	out := t.GetIdempotency()
-	out.Key = k.stored + suffix
+	out.Key = k.stored
 	out.Redrive = k.redrive
 	out.Fingerprint = k.fingerprint
 	if out.Fingerprint == nil {

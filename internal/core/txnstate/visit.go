@@ -82,9 +82,6 @@ func CheckVisit(v *rkcyv1.Visit) error {
 		return errors.New("the visit's attempt is 0; attempts are numbered from 1")
 	case v.GetCheckIdempotency() && (t.GetIdempotency().GetKey() == "" || v.GetVisit() != 0):
 		return errors.New("an idempotency check requires a key and must be the first visit")
-	case t.GetIdempotency().GetReplace() && t.GetCall().GetAccess() != rkcyv1.Access_ACCESS_READ:
-		// A write that replaced its record would take effect a second time.
-		return errors.New("only a read can replace an idempotency record")
 	case t.GetCall().GetResult() != nil || t.GetCall().GetWait() != nil:
 		return errors.New("the call of a transaction cannot have a result or wait")
 	case t.GetCall().GetFunction() == "":

@@ -16,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
+	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
@@ -60,6 +61,9 @@ func (s *Gateway) Call(ctx context.Context, caller auth.Principal, asJSON bool, 
 		c.RunHandler(r) // the values in ctx, such as a redrive, must reach the transaction
 	}
 	txnIDs = strings.Join(dispatch.ToMetadata(r.ResponseHeader)[dispatch.TxnIDKey], ", ")
+	if outcome.IsCommitted(r.Status) { // only the response is missing, which nobody reads
+		return txnIDs, false, nil
+	}
 	return txnIDs, r.Status != nil && rpcstatus.Repeatable(r.Status), r.Status.Err()
 }
 

@@ -61,6 +61,11 @@ func IsUnknown(st *status.Status) bool {
 	return Info(st).GetMetadata()[errdetail.Outcome] == errdetail.OutcomeUnknown
 }
 
+// IsCommitted reports whether st stands in for the response of a request that has taken effect.
+func IsCommitted(st *status.Status) bool {
+	return Info(st).GetMetadata()[errdetail.Outcome] == errdetail.OutcomeKept
+}
+
 // IsFinal reports whether every retry with the same idempotency key would fail with st, whatever its code suggests. See
 // errdetail.Final.
 func IsFinal(st *status.Status) bool {
@@ -89,9 +94,8 @@ func IsRecorded(st *status.Status) bool {
 		return IsFinal(st) && !LeavesDoubt(st)
 	}
 	details := Info(st).GetMetadata()
-	diverged := st.Code() == codes.AlreadyExists && details[errdetail.OriginalTxnID] != ""
 	reused := details[errdetail.Field] == "idempotency_key" // the key's record belongs to another request or caller
-	return details[errdetail.TxnID] != "" && !diverged && !reused && !LeavesDoubt(st)
+	return details[errdetail.TxnID] != "" && !reused && !LeavesDoubt(st)
 }
 
 // isRejection reports whether st refuses the request itself, so that sending it again would not help.

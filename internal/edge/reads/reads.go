@@ -27,7 +27,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
-	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/edge/memberships"
@@ -270,7 +269,6 @@ func (s *Service) readRemote(ctx context.Context, read tunnel.Read, redirect boo
 
 // readThroughLog reads the remaining keys with one transaction each.
 func (s *Service) readThroughLog(ctx context.Context, concern string, out *edgev1.ReadResponse) error {
-	ctx = txnctx.WithoutIdempotency(ctx)
 	var g errgroup.Group
 	g.SetLimit(maxLogReads)
 	for _, a := range out.Results {

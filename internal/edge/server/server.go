@@ -12,6 +12,7 @@ import (
 	"github.com/google/uuid"
 	"google.golang.org/grpc"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/edge/memberships"
@@ -170,6 +171,9 @@ func servicesOf(runner txn.Runner, definitions []service.Definition) []dispatch.
 type noRunner struct{}
 
 // Run implements txn.Runner.
-func (noRunner) Run(context.Context, txn.Step) (*txn.Result, error) {
+func (noRunner) Run(_ context.Context, step txn.Step) (*txn.Result, error) {
+	if step.Function == txnstate.LookupFunction { // without transactions, no idempotency key has a record
+		return &txn.Result{}, nil
+	}
 	return nil, txn.Errorf(errcode.Unimplemented, "this server cannot run transactions; list the service in platform.Application")
 }

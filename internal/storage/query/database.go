@@ -110,8 +110,8 @@ func (f *Database) Read(ctx context.Context, level storage.Consistency, fn func(
 	if f.Target == nil {
 		return ErrNoDatabase()
 	}
-	// A retry may have been authorized by a stored result that no longer holds.
-	if err := txnctx.RequestOf(ctx).ReadAnew(); err != nil {
+	// A retry may have been authorized by the stored result of its write, which may no longer hold.
+	if err := txnctx.RequestOf(ctx).BeginRead(); err != nil {
 		return err
 	}
 	concerns, err := f.awaited(concerns)

@@ -134,7 +134,7 @@ func TestOnlyAwaitedReadWithoutKeyIsAskedAgain(t *testing.T) {
 		}
 		for name, run := range map[string]func(*Client){
 			"write":         func(c *Client) { _, _ = c.Run(t.Context(), oneStep()) },
-			"keyed read":    func(c *Client) { _, _ = c.Run(keyed, readStep()) },
+			"key lookup":    func(c *Client) { _, _ = c.Run(keyed, Lookup()) },
 			"accepted read": func(c *Client) { _, _, _ = c.RunFor(t.Context(), readStep(), time.Minute) },
 		} {
 			queue := &confirmingQueue{}

@@ -8,7 +8,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
-	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // sendError returns the error of transaction id, whose first record could not be sent.
@@ -49,18 +48,4 @@ func ErrSecondWrite(s txn.Step) error {
 	return txn.Errorf(errcode.Internal, "%s was not submitted: a request can run only one transaction that writes; "+
 		"make the changes in one transaction function, or use a saga; "+
 		"a function counts as a write unless it has the option (rkcy.v1.function).read_only", s.String())
-}
-
-// errDiverged returns the error for a retry that runs a different transaction than the original request did.
-func errDiverged(original *rkcyv1.Response) error {
-	id, _ := txnstate.IDFromBytes(original.GetOriginalTxnId()) // the coordinator has validated it
-	outcome := "took effect"
-	if failure := original.GetError(); failure != nil {
-		outcome = "failed with " + errcode.Name(failure.GetCode())
-	}
-	return txn.Errorf(errcode.AlreadyExists,
-		"an earlier request with this idempotency key ran a different transaction, %v, which %s; "+
-			"this retry makes no further changes; look up the result by that id. "+
-			"If the method generates keys, secrets or times, let a function generate them",
-		id, outcome).With(errdetail.OriginalTxnID, id.String())
 }

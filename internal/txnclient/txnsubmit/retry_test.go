@@ -95,12 +95,13 @@ func (k *bank) ok(a *account.Account, err error) *account.Account {
 	return a
 }
 
-func (k *bank) diverged(_ any, err error) string {
+// committed expects the error that stands in for the response of an earlier write, and returns the id of that write.
+func (k *bank) committed(_ any, err error) string {
 	k.t.Helper()
-	if txn.CodeOf(err) != errcode.AlreadyExists || txn.AsError(err).Details[errdetail.OriginalTxnID] == "" {
-		k.t.Fatalf("got %v, want ALREADY_EXISTS with the original transaction", err)
+	if txn.CodeOf(err) != errcode.FailedPrecondition || txn.AsError(err).Details[errdetail.Outcome] != errdetail.OutcomeKept {
+		k.t.Fatalf("got %v, want an error that says that the write has committed", err)
 	}
-	return txn.AsError(err).Details[errdetail.OriginalTxnID]
+	return txn.AsError(err).Details[errdetail.TxnID]
 }
 
 func (k *bank) unavailable(_ any, err error) {
@@ -130,16 +131,13 @@ func TestRetryWithAnExtraRead(t *testing.T) {
 	k.want(1, 0)
 }
 
-func TestRetryReplaysReads(t *testing.T) {
+func TestRetryReadsCurrentData(t *testing.T) {
 	k := newBank(t)
-	for range 2 {
+	for attempt := range int64(2) {
 		ctx := k.request("K")
-		before := k.ok(txn.Do(ctx, k, account.AccountRead("a")))
+		k.wantBalance(ctx, "a", attempt)
 		k.ok(k.credit(ctx, "a", 1))
-		after := k.ok(txn.Do(ctx, k, account.AccountRead("a")))
-		if before.GetBalance() != 0 || after.GetBalance() != 1 {
-			t.Errorf("read %v, then %v", before, after)
-		}
+		k.wantBalance(ctx, "a", 1)
 	}
 }
 
@@ -150,7 +148,7 @@ func TestRetryWithAnotherWriteStops(t *testing.T) {
 		t.Fatal(err)
 	}
 	retry := k.request("K")
-	if id := k.diverged(k.credit(retry, "b", 1)); id != first.ID.String() {
+	if id := k.committed(k.credit(retry, "b", 1)); id != first.ID.String() {
 		t.Errorf("the error names %s, want %v", id, first.ID)
 	}
 	k.want(1, 0)
@@ -164,9 +162,9 @@ func TestRetryWithGeneratedValuesStops(t *testing.T) {
 	}
 	k.ok(create(&account.Account{Id: "hash of a secret"}))
 	k.ok(create(&account.Account{Id: "hash of a secret"}))
-	k.diverged(create(&account.Account{Id: "hash of another secret"}))
+	k.committed(create(&account.Account{Id: "hash of another secret"}))
 	k.ok(k.credit(k.request("credit"), "a", 1))
-	k.diverged(k.credit(k.request("credit"), "a", 2))
+	k.committed(k.credit(k.request("credit"), "a", 2))
 	k.want(1, 0)
 }
 
@@ -273,7 +271,7 @@ func TestRetryWithFunctionOnAnotherInstanceStops(t *testing.T) {
 	}
 	k.ok(k.call(k.request("K"), 2))
 	retry := k.request("K")
-	k.diverged(k.call(retry, 1))
+	k.committed(k.call(retry, 1))
 	k.want(2, 0)
 }
 
@@ -283,7 +281,7 @@ func TestRetryWithAnotherArgumentOfFunctionStops(t *testing.T) {
 	k.body = func(txn.Tx, *account.Amount) (*account.Account, error) { return &account.Account{}, nil }
 	k.ok(k.call(k.request("K"), 2))
 	k.ok(k.call(k.request("K"), 2))
-	k.diverged(k.call(k.request("K"), 1))
+	k.committed(k.call(k.request("K"), 1))
 }
 
 // An upgrade can change the payload of a generated method, because edges drop the fields that they do not know.
@@ -297,8 +295,8 @@ func TestRetryOfFinalFunctionGetsOriginalResponse(t *testing.T) {
 	if got := k.ok(final("bank.Call", 2)); got.GetBalance() != 1 {
 		t.Errorf("the retry got %v", got)
 	}
-	k.diverged(final("bank.Other", 1))
-	k.diverged(k.call(k.request("K"), 2))
+	k.committed(final("bank.Other", 1))
+	k.committed(k.call(k.request("K"), 2))
 	k.want(1, 0)
 }
 
@@ -357,49 +355,50 @@ func (k *bank) wantBalance(ctx context.Context, key string, want int64) {
 	}
 }
 
-func TestUserGetsOutdatedReadOnlyIfTheWriteTookEffect(t *testing.T) {
+func TestUserGetsStoredResultOnlyFromFinalStepWithoutReads(t *testing.T) {
 	k := newBank(t)
-	k.wantBalance(k.userRequest("cut"), "a", 0)
-	for range 2 {
-		ctx := k.userRequest("complete")
-		k.wantBalance(ctx, "a", 0)
-		k.ok(k.credit(ctx, "a", 1))
+	k.ok(k.credit(k.userRequest("plain"), "a", 1))
+	k.committed(k.credit(k.userRequest("plain"), "a", 1))
+
+	final := credit("a", 1).Final()
+	k.ok(txn.Do(k.userRequest("final"), k, final))
+	retry := k.userRequest("final")
+	if got := k.ok(txn.Do(retry, k, final)); got.GetBalance() != 2 {
+		t.Errorf("the retry got %v", got)
 	}
-	for range 2 { // the second retry sees what the first one saw, because that has made the write
-		retry := k.userRequest("cut")
-		k.wantBalance(retry, "a", 1)
-		k.ok(k.credit(retry, "a", 1))
-	}
+	k.committed(txn.Do(retry, k, account.AccountRead("b")))
+
+	retry = k.userRequest("final")
+	k.wantBalance(retry, "a", 2)
+	k.committed(txn.Do(retry, k, final))
 	k.want(2, 0)
 }
 
-func TestUserReadsNothingNewAfterOutdatedRead(t *testing.T) {
+// A method may go on after ALREADY_EXISTS, which only a caller with the right to create would have got.
+func TestUserDoesNotGetCodeOfStoredFailure(t *testing.T) {
 	k := newBank(t)
-	ctx := k.userRequest("K")
-	k.wantBalance(ctx, "a", 0)
-	k.ok(k.credit(ctx, "a", 1))
-	for range 2 {
-		ctx = k.userRequest("K")
-		k.wantBalance(ctx, "a", 0)
-		got, err := txn.Do(ctx, k, account.AccountRead("b"))
-		if err == nil || txn.AsError(err).Details[errdetail.Outcome] != errdetail.OutcomeKept {
-			t.Errorf("got %v, %v; want an error that says that the write has committed", got, err)
+	for _, want := range []errcode.Code{errcode.AlreadyExists, errcode.FailedPrecondition} {
+		_, err := txn.Do(k.userRequest("K"), k, account.AccountCreate(&account.Account{Id: "a"}))
+		if txn.CodeOf(err) != want || errdetail.KeptEffects(txn.AsError(err).Details) {
+			t.Errorf("got %v, want %v without effect", err, want)
 		}
 	}
 }
 
-func TestUserRetryDoesNotWaitForScheduledCall(t *testing.T) {
+func TestUserRetryOfSubmitAfterReadStops(t *testing.T) {
 	k := newBank(t)
-	start := k.Now()
-	for i := range 2 {
+	submit := func() (txn.ID, error) {
 		ctx := k.userRequest("K")
 		k.wantBalance(ctx, "b", 0)
-		later := txn.ScheduleCall(account.AccountConcern, "a", "", credit("a", 1).At(start.Add(time.Hour)))
-		if _, err := txn.Submit(ctx, k, later); err != nil || k.Now().Sub(start) > time.Minute {
-			t.Fatalf("attempt %d ends after %v with %v", i, k.Now().Sub(start), err)
-		}
-		k.ok(k.credit(t.Context(), "b", 1))
+		return txn.Submit(ctx, k, txn.ScheduleCall(account.AccountConcern, "a", "", credit("a", 1).At(k.Now().Add(time.Hour))).Final())
+	}
+	first, err := submit()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if id := k.committed(submit()); id != first.String() {
+		t.Errorf("the error names %s, want %v", id, first)
 	}
 	k.Advance(2 * time.Hour)
-	k.want(1, 2)
+	k.want(1, 0)
 }

@@ -53,8 +53,8 @@ type waitMode struct {
 	until <-chan time.Time
 	// rollBack sets Transaction.explain.
 	rollBack bool
-	// replace, if not empty, is the key of the idempotency record that a read replaces.
-	replace string
+	// keyed, if not nil, is the request whose idempotency key the transaction carries.
+	keyed *txnctx.Request
 	// live is the value of Transaction.live.
 	live rkcyv1.LiveRun
 }
@@ -68,11 +68,11 @@ func (c *Client) run(ctx context.Context, s txn.Step, w waitMode) (*txn.Result, 
 		return c.explain(ctx, e, s)
 	}
 	b := newBlockedCall()
-	result, err := c.await(ctx, b, s, w)
-	hasOutcome := result != nil || err != nil
-	if hasOutcome && txnctx.RequestOf(ctx).IsOfEndUser() {
-		result, err = c.recheck(ctx, b, s, outcome{result, err})
+	if keyed := txnctx.RequestOf(ctx); keyed != nil {
+		result, err := c.awaitKeyed(ctx, keyed, b, s, w)
+		return result, b.id, err
 	}
+	result, err := c.await(ctx, b, s, w)
 	return result, b.id, err
 }
 
@@ -80,9 +80,7 @@ func (c *Client) run(ctx context.Context, s txn.Step, w waitMode) (*txn.Result, 
 type blockedCall struct {
 	Call
 	// txn is a copy of the transaction if that is to be rolled back.
-	txn *rkcyv1.Transaction
-	// key is that of the transaction's idempotency record, if any.
-	key  string
+	txn  *rkcyv1.Transaction
 	sent chan error
 	// done is closed once the remaining fields are set.
 	done   chan struct{}
@@ -114,11 +112,6 @@ func (b *blockedCall) received() *rkcyv1.Response {
 	}
 }
 
-// isRepeat reports whether b has got the outcome of an earlier transaction. result comes from await.
-func (b *blockedCall) isRepeat(result *txn.Result) bool {
-	return result != nil && result.Repeated || len(b.received().GetOriginalTxnId()) > 0
-}
-
 // await starts the transaction of s as the call b, and returns its outcome. Both results are nil if w ends the wait first.
 func (c *Client) await(ctx context.Context, b *blockedCall, s txn.Step, w waitMode) (*txn.Result, error) {
 	if !s.ReadOnly() && !w.rollBack {
@@ -137,9 +130,6 @@ func (c *Client) await(ctx context.Context, b *blockedCall, s txn.Step, w waitMo
 	}
 	r := Request{Step: s, Caller: txn.Caller(txnctx.CallerOf(ctx)), timeout: timeout, mode: w}
 	r.Method, r.From = txnctx.OriginOf(ctx)
-	if !w.rollBack { // a trial must not use up the key
-		r.keyed = txnctx.RequestOf(ctx)
-	}
 	if err := c.Start(ctx, &b.Call, &r, b); err != nil {
 		return nil, err
 	}

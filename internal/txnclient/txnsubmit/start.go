@@ -34,7 +34,6 @@ type Request struct {
 
 	// Run and its variants watch a context, and set these fields in place of Deadline and Key.
 	timeout time.Duration
-	keyed   *txnctx.Request
 	mode    waitMode
 }
 
@@ -94,9 +93,6 @@ func (c *Client) Start(ctx context.Context, call *Call, r *Request, w Waiter) er
 	if f.replyTo.GetAsksAgain() {
 		call.repeats.request = &f.Request
 	}
-	if r.keyed != nil {
-		call.blocked.key = f.idempotency.GetKey()
-	}
 	if r.mode.rollBack {
 		call.blocked.txn = f.txn.CloneVT()
 	}
@@ -150,21 +146,20 @@ func (c *Client) build(ctx context.Context, f *firstVisit, r *Request) error {
 
 // setKey adds the idempotency key of r, if it has one, to the transaction.
 func (f *firstVisit) setKey(r *Request) error {
-	if r.Key == "" && r.keyed == nil {
+	keyed := r.mode.keyed
+	if r.Key == "" && keyed == nil {
 		return nil
 	}
 	f.txn.Idempotency = &f.idempotency
 	f.idempotency.Coordinator = &f.coordinator
 	switch {
-	case r.keyed == nil:
+	case keyed == nil:
 		f.fingerprint = r.Fingerprint
-		txnctx.NewKey(txnctx.Caller(r.Caller), r.Key, f.fingerprint[:]).AssignWrite(&f.txn)
+		txnctx.NewKey(txnctx.Caller(r.Caller), r.Key, f.fingerprint[:]).Assign(&f.txn)
 	case r.Step.Function == txnstate.LookupFunction:
-		r.keyed.AssignLookup(&f.txn)
-	case r.mode.replace != "":
-		r.keyed.AssignReplacement(&f.txn, r.mode.replace)
+		keyed.AssignLookup(&f.txn)
 	default:
-		if ok := r.keyed.Assign(&f.txn); !ok {
+		if ok := keyed.AssignWrite(&f.txn); !ok {
 			return ErrSecondWrite(r.Step)
 		}
 	}
@@ -240,11 +235,9 @@ func (call *Call) fail(err error) {
 
 // outcomeOf returns the result or the error in the response to a call.
 func (call *Call) outcomeOf(r *rkcyv1.Response) (txn.Result, error) {
-	signed := call.signature != txnctx.Signature{}
-	// After a transient failure the key is free again, so it does not matter which transaction has failed.
-	replayed := len(r.GetOriginalTxnId()) > 0 && !txnstate.MayRunAgain(r.GetError())
-	if signed && replayed && !bytes.Equal(call.signature[:], r.GetSignature()) {
-		return txn.Result{}, errDiverged(r)
+	if signed := (call.signature != txnctx.Signature{}); signed && isRepeat(r) && !call.repeatsSameWrite(r) {
+		e, _ := endingOf(r)
+		return txn.Result{}, e.Outcome
 	}
 	if r.GetError() != nil {
 		return txn.Result{}, txnstate.ErrorFromProto(r.GetError()).With(errdetail.TxnID, txn.ID(r.GetTxnId()).String())

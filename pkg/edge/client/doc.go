@@ -8,7 +8,8 @@
 // Each request with side effects has an idempotency key, which the client generates if the caller
 // supplies none. The client can therefore retry a request, on another edge if necessary, and it
 // still takes effect only once. If it gives up without learning the outcome, it returns an
-// UnknownOutcomeError with the key. Subscribe and SubscribeList resume from their last position after a
+// UnknownOutcomeError with the key, and if the request has taken effect but its response is lost, a CommittedError.
+// Neither is a failure. Subscribe and SubscribeList resume from their last position after a
 // failover or an outage of any length. Read reflects every transaction whose response the client has received.
 //
 // Concurrent calls share one gRPC stream, so use one Client for the whole process. Each call still has its own

@@ -33,13 +33,14 @@ import (
 // failure is a row of testdata/failures.json, which the TypeScript client's failures.test.ts runs too. The client has
 // two edges and may make three attempts.
 type failure struct {
-	Name     string
-	Method   string // "read", "admin" for a method that ignores keys, "stream", "outcome", or empty for a write
-	Key      string // the caller's own idempotency key
-	Attempts []attempt
-	Edges    []int       // the edge of each attempt, and then of the next call
-	Code     *codes.Code // nil if the clients may differ
-	Unknown  bool        // the error must report an unknown outcome; otherwise it must not
+	Name      string
+	Method    string // "read", "admin" for a method that ignores keys, "stream", "outcome", or empty for a write
+	Key       string // the caller's own idempotency key
+	Attempts  []attempt
+	Edges     []int       // the edge of each attempt, and then of the next call
+	Code      *codes.Code // nil if the clients may differ
+	Unknown   bool        // the error must report an unknown outcome; otherwise it must not
+	Committed string      // the transaction of a CommittedError; empty for any other result
 }
 
 // attempt describes what happens to one attempt.
@@ -268,6 +269,10 @@ func (row failure) run(t *testing.T, shares bool) {
 	doubt, unknown := errors.AsType[*client.UnknownOutcomeError](err)
 	if row.Code != nil && st.Code() != *row.Code || unknown != row.Unknown || outcome.IsUnknown(st) != row.Unknown {
 		t.Fatalf("got %v with the details %v, want the code %v and an unknown outcome: %t", err, st.Details(), row.Code, row.Unknown)
+	}
+	committed, isCommitted := errors.AsType[*client.CommittedError](err)
+	if isCommitted != (row.Committed != "") || isCommitted && (committed.TxnID != row.Committed || !client.IsRecorded(err)) {
+		t.Errorf("got %v, want the committed transaction %q", err, row.Committed)
 	}
 	if _, invited := outcome.RetryDelay(st); unknown && (invited || doubt.IdempotencyKey != key) {
 		t.Errorf("got %v with the details %v, want the key %q and no RetryInfo", err, st.Details(), key)

@@ -7,12 +7,14 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/edge/httprule"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -43,6 +45,30 @@ func (e *UnknownOutcomeError) GRPCStatus() *status.Status {
 	return outcome.Unknown(status.Convert(e.Err))
 }
 
+// CommittedError reports that a request has taken effect, but that its response was lost and cannot be repeated. It is
+// not a failure: read the data to see the result, and do not send the request again. Its code is Unknown, so that no
+// handler of an application's refusals takes it for one.
+type CommittedError struct {
+	// TxnID is the id of the transaction that has committed.
+	TxnID string
+
+	status *status.Status
+}
+
+func newCommittedError(st *status.Status) *CommittedError {
+	p := st.Proto()
+	p.Code = int32(codes.Unknown)
+	return &CommittedError{TxnID: outcome.Info(st).GetMetadata()[errdetail.TxnID], status: status.FromProto(p)}
+}
+
+// Error implements error.
+func (e *CommittedError) Error() string {
+	return "the request has taken effect, in transaction " + e.TxnID + ", but its response was lost"
+}
+
+// GRPCStatus lets package status convert the error.
+func (e *CommittedError) GRPCStatus() *status.Status { return e.status }
+
 // IsRecorded reports whether err is the outcome that the platform keeps for the request's idempotency key. A call
 // knows only its own attempts: if a caller repeats a request after an UnknownOutcomeError, the outcome stays unknown
 // until a call succeeds or fails with such an error.
@@ -50,7 +76,8 @@ func IsRecorded(err error) bool { return outcome.IsRecorded(status.Convert(err))
 
 // Invoke implements grpc.ClientConnInterface. It sends the outgoing metadata in ctx. If the method has side effects and
 // the metadata has no idempotency-key, it generates one. If it gives up without learning whether the request took
-// effect, it returns an *UnknownOutcomeError. The only supported call option is grpc.Header.
+// effect, it returns an *UnknownOutcomeError. If it learns only that the request did, it returns a *CommittedError. The
+// only supported call option is grpc.Header.
 func (c *Client) Invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
 	r := &request{method: method, in: args, out: reply, writes: !httprule.IsReadOnlyCall(method)}
 	for _, o := range opts {
@@ -60,7 +87,13 @@ func (c *Client) Invoke(ctx context.Context, method string, args, reply any, opt
 		}
 	}
 	err := c.send(ctx, r)
-	if err != nil && r.inDoubt {
+	if err == nil {
+		return nil
+	}
+	if st := status.Convert(err); r.key != "" && outcome.IsCommitted(st) {
+		return newCommittedError(st)
+	}
+	if r.inDoubt {
 		return &UnknownOutcomeError{IdempotencyKey: r.key, Err: err}
 	}
 	return err

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -111,6 +112,9 @@ func (f *faults) Read(ctx context.Context, consistency storage.Consistency, fn f
 
 // Run implements txn.Runner.
 func (f *faults) Run(ctx context.Context, step txn.Step) (*txn.Result, error) {
+	if step.Function == txnstate.LookupFunction { // the edge has asked for it, not a handler
+		return f.runner.Run(ctx, step)
+	}
 	return f.before(ctx, step, func(ctx context.Context) (*txn.Result, error) { return f.runner.Run(ctx, step) })
 }
 

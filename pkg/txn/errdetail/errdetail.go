@@ -4,10 +4,6 @@ package errdetail
 const (
 	// TxnID is the transaction's id, as text.
 	TxnID = "txn_id"
-	// OriginalTxnID is set with errcode.AlreadyExists if a retry runs a different transaction than
-	// the original request with the same idempotency key did. It is the id of the original
-	// transaction.
-	OriginalTxnID = "original_txn_id"
 	// Outcome is set to OutcomeUnknown if the transaction may or may not have taken effect.
 	Outcome = "outcome"
 	// OutcomeUnknown is a value of Outcome.
@@ -16,7 +12,7 @@ const (
 	// processor has aborted it without effect.
 	OutcomeNone = "none"
 	// OutcomeKept is the value of Outcome if the transaction took effect, and the error stands in for a response that
-	// is no longer available.
+	// is no longer available. This is the "committed" error of a retry; see txn.WithIdempotency.
 	OutcomeKept = "kept"
 	// Concern is the Concern of the step that failed.
 	Concern = "concern"

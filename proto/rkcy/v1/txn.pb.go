@@ -1599,9 +1599,7 @@ type Idempotency struct {
 	Redrive *RedriveAttempt `protobuf:"bytes,10,opt,name=redrive,proto3" json:"redrive,omitempty"`
 	// The transaction never runs, and the key gets no record. The response is the one in the key's record, or ABORTED
 	// with the outcome "none" if there is no record. An empty fingerprint then matches any.
-	RepeatOnly bool `protobuf:"varint,11,opt,name=repeat_only,json=repeatOnly,proto3" json:"repeat_only,omitempty"`
-	// The transaction is a read that runs even if its key has a completed record, and replaces that record.
-	Replace       bool `protobuf:"varint,12,opt,name=replace,proto3" json:"replace,omitempty"`
+	RepeatOnly    bool `protobuf:"varint,11,opt,name=repeat_only,json=repeatOnly,proto3" json:"repeat_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1674,13 +1672,6 @@ func (x *Idempotency) GetRedrive() *RedriveAttempt {
 func (x *Idempotency) GetRepeatOnly() bool {
 	if x != nil {
 		return x.RepeatOnly
-	}
-	return false
-}
-
-func (x *Idempotency) GetReplace() bool {
-	if x != nil {
-		return x.Replace
 	}
 	return false
 }
@@ -6168,7 +6159,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\n" +
 	"CallChange\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
-	"\x03txn\x18\x02 \x01(\fR\x03txn\"\x85\x02\n" +
+	"\x03txn\x18\x02 \x01(\fR\x03txn\"\xeb\x01\n" +
 	"\vIdempotency\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12 \n" +
 	"\vfingerprint\x18\x02 \x01(\fR\vfingerprint\x126\n" +
@@ -6177,8 +6168,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\aredrive\x18\n" +
 	" \x01(\v2\x17.rkcy.v1.RedriveAttemptR\aredrive\x12\x1f\n" +
 	"\vrepeat_only\x18\v \x01(\bR\n" +
-	"repeatOnly\x12\x18\n" +
-	"\areplace\x18\f \x01(\bR\areplace\"C\n" +
+	"repeatOnly\"C\n" +
 	"\x0eRedriveAttempt\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x19\n" +
 	"\bsince_ms\x18\x02 \x01(\x03R\asinceMs\"\xfc\x01\n" +

@@ -394,7 +394,6 @@ func (m *Idempotency) CloneVT() *Idempotency {
 	r.Coordinator = m.Coordinator.CloneVT()
 	r.Redrive = m.Redrive.CloneVT()
 	r.RepeatOnly = m.RepeatOnly
-	r.Replace = m.Replace
 	if rhs := m.Fingerprint; rhs != nil {
 		tmpBytes := make([]byte, len(rhs))
 		copy(tmpBytes, rhs)
@@ -2535,9 +2534,6 @@ func (this *Idempotency) EqualVT(that *Idempotency) bool {
 		return false
 	}
 	if this.RepeatOnly != that.RepeatOnly {
-		return false
-	}
-	if this.Replace != that.Replace {
 		return false
 	}
 	return string(this.unknownFields) == string(that.unknownFields)
@@ -6131,16 +6127,6 @@ func (m *Idempotency) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	if m.unknownFields != nil {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
-	}
-	if m.Replace {
-		i--
-		if m.Replace {
-			dAtA[i] = 1
-		} else {
-			dAtA[i] = 0
-		}
-		i--
-		dAtA[i] = 0x60
 	}
 	if m.RepeatOnly {
 		i--
@@ -10623,9 +10609,6 @@ func (m *Idempotency) SizeVT() (n int) {
 		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
 	}
 	if m.RepeatOnly {
-		n += 2
-	}
-	if m.Replace {
 		n += 2
 	}
 	n += len(m.unknownFields)
@@ -15628,26 +15611,6 @@ func (m *Idempotency) UnmarshalVT(dAtA []byte) error {
 				}
 			}
 			m.RepeatOnly = bool(v != 0)
-		case 12:
-			if wireType != 0 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Replace", wireType)
-			}
-			var v int
-			for shift := uint(0); ; shift += 7 {
-				if shift >= 64 {
-					return protohelpers.ErrIntOverflow
-				}
-				if iNdEx >= l {
-					return io.ErrUnexpectedEOF
-				}
-				b := dAtA[iNdEx]
-				iNdEx++
-				v |= int(b&0x7F) << shift
-				if b < 0x80 {
-					break
-				}
-			}
-			m.Replace = bool(v != 0)
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])

@@ -1,4 +1,4 @@
-import { Code, type EdgeClient, EdgeError, isRecorded, UnknownOutcomeError } from "@rocketcycle/client";
+import { Code, CommittedError, type EdgeClient, EdgeError, isRecorded, UnknownOutcomeError } from "@rocketcycle/client";
 import type { CallOptions } from "@connectrpc/connect";
 import { button, byId, element } from "./dom.js";
 
@@ -23,6 +23,10 @@ export function act(edge: EdgeClient, title: string, request: (options: CallOpti
       show("done");
       return true;
     } catch (error) {
+      if (error instanceof CommittedError) { // only the response is missing
+        show("done");
+        return true;
+      }
       unknown = error instanceof UnknownOutcomeError || (unknown && !(error instanceof EdgeError && isRecorded(error)));
       if (unknown) {
         show("unknown", "This may or may not have happened. ", button("Try again", "retry", run));

@@ -12,7 +12,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
@@ -22,8 +21,6 @@ type effects struct {
 	begun     atomic.Bool
 	committed atomic.Bool
 	unknown   atomic.Bool
-	// original is set if this request, and not an earlier one with its key, has committed the write.
-	original atomic.Bool
 }
 
 // begin returns an error if step would be the request's second write. Otherwise the caller must call end.
@@ -74,38 +71,11 @@ func (e *effects) qualify(err error) error {
 	return err
 }
 
-// checkRefusal returns the error for a method that has failed with err. If the method refuses an end user's retry whose
-// write has taken effect, perhaps because that write has removed the caller, the error must say so.
-func (c *Invoker) checkRefusal(ctx context.Context, err error) error {
-	o, _ := ctx.Value(requestOptionsKey{}).(*requestOptions)
-	runner, ok := c.runner.(clientRunner)
-	if !ok || o == nil || !txnctx.RequestOf(ctx).IsOfEndUser() || !txnsubmit.IsRefusal(rpcstatus.TxnCode(rpcstatus.Of(err).Code())) {
-		return err
-	}
-	// A method may refuse on purpose after its own write, for example one that counts a wrong password.
-	writeFailed := o.effects.begun.Load() && !o.effects.committed.Load()
-	if writeFailed || o.effects.original.Load() {
-		return err
-	}
-	client, failure := runner.Client()
-	var committed *txn.Error
-	if failure == nil {
-		committed, failure = client.LookUpWrite(ctx)
-	}
-	switch {
-	case committed != nil:
-		return committed
-	case failure == nil, txn.CodeOf(failure) == errcode.InvalidArgument: // the latter: the key belongs to another request
-		return err
-	}
-	return rpcstatus.UnfinishedError{Err: err}
-}
-
 // unrecorded returns the error of a read without the transaction ID, by which a client would take it for the outcome
 // of its idempotency key. A retry may read other instances than the first attempt did, for example if its token names
 // another caller, and then fails before it meets the record of that attempt's write.
 func unrecorded(err error) error {
-	aboutWrite := errdetail.KeptEffects(txn.AsError(err).Details) // it is the key's outcome; see txnsubmit.LookUpWrite
+	aboutWrite := errdetail.KeptEffects(txn.AsError(err).Details) // it is the key's outcome
 	if aboutWrite || !outcome.IsRecorded(rpcstatus.Of(err)) {
 		return err
 	}

@@ -61,7 +61,7 @@ func TestOnlyTransientFailureFreesKeyForAnotherWrite(t *testing.T) {
 		ctx := txnctx.WithKey(t.Context(), "k", nil)
 		assign := func(payload string) bool {
 			call := &rkcyv1.Step{Payload: []byte(payload)}
-			return txnctx.RequestOf(ctx).Assign(&rkcyv1.Transaction{Call: call, Idempotency: &rkcyv1.Idempotency{}})
+			return txnctx.RequestOf(ctx).AssignWrite(&rkcyv1.Transaction{Call: call, Idempotency: &rkcyv1.Idempotency{}})
 		}
 		assign("10:00")
 		var e effects

@@ -95,6 +95,9 @@ func (f *failures) fail(ctx context.Context, r *RequestCtx, err error) *status.S
 	} else if b := blameFor(err, hurried); b != blameOthers && !r.Target.Subscription { // subscriptions end with errors in normal operation
 		f.add(b, r.Target.Name, err)
 	}
+	if details := txn.AsError(err).Details; details[errdetail.Outcome] == errdetail.OutcomeKept && details[errdetail.TxnID] != "" {
+		r.setHeader(TxnIDKey, details[errdetail.TxnID]) // the client's next read must reflect that write
+	}
 	return f.mapper.ClientStatus(ctx, r.Target.Name, err)
 }
 

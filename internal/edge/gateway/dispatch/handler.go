@@ -118,11 +118,13 @@ func (r *RequestCtx) cancelWith(cancel context.CancelFunc) {
 // because they can replace the response.
 func (c *Invoker) intercept(ctx context.Context, r *RequestCtx, in any, info *grpc.UnaryServerInfo, call grpc.UnaryHandler) (any, error) {
 	end := func(ctx context.Context, in any) (any, error) {
+		headers := r.headerCount()
 		out, err := call(ctx, in)
-		if err != nil {
-			return out, c.checkRefusal(ctx, err)
+		err = checkResponse(ctx, err)
+		if txnctx.RequestOf(ctx).Outcome() != nil {
+			r.dropHeaders(headers)
 		}
-		if err := txnctx.RequestOf(ctx).CheckResponse(); err != nil {
+		if err != nil {
 			return nil, err
 		}
 		return out, nil

@@ -47,6 +47,7 @@ type Method struct {
 	EndUsers      bool      // end users may call it
 	Anonymous     bool      // so may anonymous users
 	appliesRules  bool      // it is a method of the platform, which applies the visibility rules itself
+	generated     bool      // the generator has implemented it
 	TakesPassword bool      // its request has a field for a password
 	Internal      bool      // clients may not call it
 	Tunneled      bool      // other edges may call it
@@ -167,7 +168,8 @@ func NewMethod(d protoreflect.MethodDescriptor) (*Method, error) {
 	m.TakesPassword = protowalk.HasField(d.Input(), sensitive.Password)
 	m.sensitiveCrud = sensitiveCrud(d)
 	m.Info = &grpc.StreamServerInfo{FullMethod: m.Name, IsClientStream: d.IsStreamingClient(), IsServerStream: d.IsStreamingServer()}
-	m.Tunneled = m.Internal && !isGenerated(d) && !d.IsStreamingClient() && !d.IsStreamingServer()
+	m.generated = isGenerated(d)
+	m.Tunneled = m.Internal && !m.generated && !d.IsStreamingClient() && !d.IsStreamingServer()
 	for _, r := range m.Rules {
 		m.paths = append(m.paths, r.Pattern())
 	}

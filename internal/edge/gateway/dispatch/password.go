@@ -15,7 +15,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
-	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -74,19 +73,13 @@ var passwordHash = regexp.MustCompile(`\$(2[aby]|argon2(i|d|id)|scrypt|pbkdf2[-a
 // runWithPassword runs a transaction of a request that has a password. Its fingerprint lacks the password, so the edge
 // cannot tell a retry from another guess, and the method must never go on from a stored result.
 func (r Runner) runWithPassword(ctx context.Context, step txn.Step) (*txn.Result, error) {
-	if step.ReadOnly() {
-		ctx = txnctx.WithoutIdempotency(ctx)
-	} else {
-		step.Final = true // a retry has another salt, which is no reason to report a different transaction
-	}
+	// If the write counts an attempt, the method would check this password without counting it. If it creates an account,
+	// the method would issue a token to anyone who knows the key.
+	txnctx.RequestOf(ctx).RepeatNothing()
+	step.Final = true // this leaves the payload out of the stored signature, which is a fast hash too
 	result, err := r.Runner.Run(ctx, step)
 	if err != nil {
 		return nil, err
-	}
-	// If the write counts an attempt, the method would check this password without counting it. If it creates an account,
-	// the method would issue a token to anyone who knows the key.
-	if result.Repeated {
-		return nil, txnsubmit.ErrCommitted(result.ID, "the request has a password")
 	}
 	// It is too late for this hash, but such a method fails its first test, and so is never released.
 	for _, hash := range passwordHash.FindAll(result.Value, -1) {

@@ -73,9 +73,6 @@ func (r Runner) Run(ctx context.Context, step txn.Step) (*txn.Result, error) {
 			setHeader(ctx, ReplayedKey, "true")
 		}
 	}
-	if isOnlyWrite {
-		o.effects.original.Store(!result.Repeated)
-	}
 	if o != nil {
 		o.remember(step, result)
 	}
@@ -149,6 +146,8 @@ type requestOptions struct {
 	wait                 time.Duration
 	hasPassword          bool
 	effects              effects
+	// lookups is the runner that checkResponse asks for the key's record, or nil if the method needs no such check.
+	lookups txn.Runner
 
 	mu      sync.Mutex
 	version uint64 // version of the instance that the last transaction addressed; 0 if unknown
@@ -176,6 +175,10 @@ func (c *Invoker) withOptions(ctx context.Context, r *RequestCtx, in any, next g
 		defer cancel()
 	}
 	o.hasPassword = hasPassword
+	// A generated method always gets to its write, unless the request is invalid, and the platform's own ignore keys.
+	if !m.generated && !m.appliesRules {
+		o.lookups = c.runner
+	}
 	// An anonymous user could not look up the outcome, and the write of a request with a password needs runWithPassword.
 	if access.IsAnonymous(r.Client.Caller) || hasPassword {
 		o.async = false

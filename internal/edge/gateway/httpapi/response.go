@@ -61,7 +61,7 @@ func isRefusal(st *status.Status) bool {
 		return false
 	case outcome.IsUnknown(st), errdetail.KeptEffects(details):
 		return false
-	case details[errdetail.OriginalTxnID] != "", details[errdetail.Field] == "idempotency_key": // the key's first use may have committed
+	case details[errdetail.Field] == "idempotency_key": // the key's first use may have committed
 		return false
 	}
 	return httprule.CanChooseStatus(code)

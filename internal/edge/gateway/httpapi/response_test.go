@@ -34,7 +34,6 @@ func TestErrorThatMayHaveEffectsIsNoRefusal(t *testing.T) {
 		{errdetail.Outcome: errdetail.OutcomeKept},
 		{errdetail.Saga: errdetail.SagaStuck},
 		{errdetail.Kept: "1"},
-		{errdetail.OriginalTxnID: "id"},
 	} {
 		if isRefusal(rpcstatus.New(codes.FailedPrecondition, "", details, "failed")) {
 			t.Errorf("an error with %v is a refusal", details)

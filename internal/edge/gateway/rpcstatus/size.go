@@ -90,7 +90,7 @@ func shorten(st *status.Status, limit int) *status.Status {
 
 // isEssential reports whether a client needs the detail with the given key to tell what has become of its request.
 func isEssential(key string) bool {
-	return access.IsOutcomeDetail(key) || slices.Contains(retryDetails, key) || key == errdetail.OriginalTxnID || key == errdetail.Field
+	return access.IsOutcomeDetail(key) || slices.Contains(retryDetails, key) || key == errdetail.Field
 }
 
 // Elide shortens text to at most limit bytes. It removes the middle, because an error ends with its remedy or its outcome.

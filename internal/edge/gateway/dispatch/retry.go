@@ -1,0 +1,62 @@
+package dispatch
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
+	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
+)
+
+// This file lets the stored outcome of an idempotency key end a retry, whatever its method has done. See
+// docs/design/outcomes.md#retries-of-hand-written-methods.
+
+// checkResponse returns the error of a request whose method is about to respond with err, which may be nil. Nothing of
+// the response may be sent before. It may be called more than once, and asks for the key's record at most until it has
+// an answer.
+func checkResponse(ctx context.Context, err error) error {
+	keyed := txnctx.RequestOf(ctx)
+	o, _ := ctx.Value(requestOptionsKey{}).(*requestOptions)
+	var failure error
+	// A retry need not get as far as its write: it may be refused, or find that the first attempt has done the work.
+	if keyed != nil && o != nil && o.lookups != nil && !keyed.Checked() {
+		_, failure = o.lookups.Run(ctx, txnsubmit.Lookup())
+	}
+	if stored := keyed.Outcome(); stored != nil {
+		return stored
+	}
+	if failure == nil {
+		return err
+	}
+	// Under overload, the method's refusal stands. Like one at admission, it says nothing about earlier attempts.
+	if err != nil && asksForRetry(err) && asksForRetry(failure) {
+		return err
+	}
+	return rpcstatus.UnfinishedError{Err: cmp.Or(err, failure)}
+}
+
+func asksForRetry(err error) bool {
+	st := rpcstatus.Of(err)
+	_, requested := outcome.RetryDelay(st)
+	return requested && !outcome.IsUnknown(st)
+}
+
+// dropHeaders drops the trailers and all but the first n headers of a request that its stored outcome has ended. The
+// method may have put a session into them, and even their number could show whether a password was right.
+func (r *RequestCtx) dropHeaders(n int) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !r.ended {
+		r.ResponseHeader = r.ResponseHeader[:n:n]
+		r.Trailer = nil
+	}
+}
+
+// headerCount returns the number of response headers so far.
+func (r *RequestCtx) headerCount() int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return len(r.ResponseHeader)
+}
