@@ -59,6 +59,8 @@ func (e *edgeRole) open() (err error) {
 	app, cfg := e.cfg.Application, e.security.Edge(e.cfg.Platform.GetEdge())
 	warnWithoutTenants(e.cfg.Platform.GetEdge(), app.Concerns, e.rules, e.cfg.Logger)
 	cfg.Concerns, cfg.Interceptors, cfg.StreamInterceptors = app.Concerns, app.Interceptors, app.StreamInterceptors
+	cfg.CheckCall = app.CheckCall
+	cfg.ObserveCall = app.ObserveCall
 	cfg.Clock, cfg.Logger, cfg.TracerProvider, cfg.MeterProvider = e.cfg.Now, e.cfg.Logger, e.cfg.TracerProvider, e.cfg.MeterProvider
 	cfg.Store = e.cfg.Store
 	cfg.Frontend = app.Frontend

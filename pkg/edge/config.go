@@ -9,6 +9,7 @@ import (
 	"go.opentelemetry.io/otel/metric"
 	"go.opentelemetry.io/otel/trace"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/reload"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
@@ -17,6 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/store"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
@@ -90,7 +92,15 @@ type Config struct {
 	// For a Concern that is not listed, the rule in its .proto file applies; if that rule needs a predicate, it
 	// hides every instance. If the services' .proto files declare memberships, their Concern must be listed.
 	Concerns []platform.Concern
-	// Interceptors wrap every unary method on every protocol.
+	// CheckCall, if set, can refuse a call by returning a txn.Error, for example to ban a user. It runs after
+	// authorization, and again for each message of a stream. method has the form "/package.Service/Method", or is a
+	// slash and the pattern of a route. It is called concurrently, and must not block: other calls wait for it.
+	CheckCall func(caller txn.Caller, method string) error
+	// ObserveCall, if set, is called after each authenticated call, for example to record metrics. Like CheckCall, it is
+	// called concurrently, and must not block.
+	ObserveCall func(caller txn.Caller, method string, code codes.Code, took time.Duration)
+	// Interceptors wrap every unary method on every protocol. With any interceptor, each call of a generated method needs
+	// a goroutine, a context and decoded messages, so prefer CheckCall and ObserveCall.
 	// The first interceptor is the outermost. Interceptors run after authorization, so they
 	// never see unauthorized callers, and see internal methods only through the tunnel. They have access to the
 	// principal, the decoded request and the response, and can reject a request by returning a
@@ -165,6 +175,8 @@ func (c Config) server() server.Config {
 			Frontend:           c.Frontend,
 			Wrap:               c.Wrap,
 			Authenticator:      c.Authenticator,
+			CheckCall:          c.CheckCall,
+			ObserveCall:        c.ObserveCall,
 			Interceptors:       c.Interceptors,
 			StreamInterceptors: c.StreamInterceptors,
 			TrustedProxies:     c.TrustedProxies,

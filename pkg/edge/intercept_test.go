@@ -5,7 +5,9 @@ import (
 	"net/http"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -74,6 +76,36 @@ func TestContractInterceptors(t *testing.T) {
 			}
 			if text := strings.Join(seen, ", "); text != c.want {
 				t.Errorf("%s, %+v: seen %q, want %q", w.name, c.ask, text, c.want)
+			}
+		}
+	}
+}
+
+// The hooks see each request on every protocol, and a panic in one fails no more than its call.
+func TestContractHooks(t *testing.T) {
+	var verdict atomic.Pointer[func() error]
+	observed := make(chan string, 1)
+	f := &fake{read: func(context.Context, *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) { return &rpgv1.Player{}, nil }}
+	s := start(t, edge.Config{
+		CheckCall: func(txn.Caller, string) error { return (*verdict.Load())() },
+		ObserveCall: func(_ txn.Caller, method string, code codes.Code, _ time.Duration) {
+			observed <- method + " " + code.String()
+			panic("on purpose")
+		},
+	}, f)
+	for want, check := range map[codes.Code]func() error{
+		codes.OK:               func() error { return nil },
+		codes.PermissionDenied: func() error { return txn.Errorf(errcode.PermissionDenied, "you are banned") },
+		codes.Internal:         func() error { panic("on purpose") },
+	} {
+		verdict.Store(&check)
+		for _, w := range ways() {
+			got, err := w.ask(t.Context(), s, ask{method: readPlayer, player: "p"})
+			if err != nil || got.code() != want {
+				t.Fatalf("%s: got %v, %v; want %v", w.name, got.status, err, want)
+			}
+			if seen := <-observed; seen != rpgv1.RpgService_ReadPlayer_FullMethodName+" "+want.String() {
+				t.Errorf("%s: observed %q, want %v", w.name, seen, want)
 			}
 		}
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 
 	"github.com/rocketcycle/rocketcycle/pkg/job"
 	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
@@ -36,11 +37,19 @@ type Application struct {
 	// Services lists the gRPC services that the edge serves, with their functions. The edge role
 	// requires at least one.
 	Services []Service
+	// CheckCall, if set, can refuse a call at the edge by returning a txn.Error, for example to ban a user. It must not
+	// block. See edge.Config.CheckCall.
+	CheckCall func(caller txn.Caller, method string) error
+	// ObserveCall, if set, is called after each call at the edge, for example to record metrics. It must not block.
+	ObserveCall func(caller txn.Caller, method string, code codes.Code, took time.Duration)
 	// Interceptors wrap every call of a unary method at the edge: on every protocol, for each item of a batch, for
 	// schedules and sources, and for the platform's own methods. The first is the outermost. They run after the
 	// caller has been authorized, and can reject the request with a txn.Error. The visibility rules apply to the
 	// response that they return. They also wrap routes that are not public, whose request and response they see as
 	// empty messages. They do not run in the portal.
+	//
+	// Even one that does nothing raises the CPU time of a simple transaction by 60 to 85%, because each call then needs a
+	// goroutine, a context and decoded messages. CheckCall and ObserveCall have no such cost.
 	Interceptors []grpc.UnaryServerInterceptor
 	// StreamInterceptors is the equivalent of Interceptors for streaming methods.
 	StreamInterceptors []grpc.StreamServerInterceptor
@@ -48,7 +57,7 @@ type Application struct {
 	// application, use package frontend. See edge.Config.Frontend.
 	Frontend http.Handler
 	// Wrap, if set, is middleware around the edge's HTTP handler; see edge.Config.Wrap. Clients can bypass it with gRPC
-	// or a WebSocket, so use Interceptors to restrict access.
+	// or a WebSocket, so use CheckCall to restrict access.
 	Wrap func(http.Handler) http.Handler
 	// Examples holds example arguments for the help of the "edge …" commands, by method name:
 	// {"Deposit": "id=alice amount=100"}.

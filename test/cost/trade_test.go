@@ -22,6 +22,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 
 	"github.com/rocketcycle/rocketcycle/examples/rpg/db"
 	"github.com/rocketcycle/rocketcycle/examples/rpg/edge"
@@ -50,6 +51,12 @@ const (
 	maxKafkaBytes  = 650
 )
 
+// The limits for one trade through an interceptor, which turns off the fast path.
+const (
+	maxInterceptedAllocations = 200
+	maxInterceptedHeapBytes   = 20 << 10
+)
+
 const (
 	// characters is small, so that the rows written per trade, and their cost, hardly depend on the machine's speed.
 	characters = 200
@@ -59,6 +66,9 @@ const (
 
 // These environment variables make the test binary run the node.
 const envBootstrap, envDSN = "RKCY_COST_BOOTSTRAP", "RKCY_COST_DSN"
+
+// envIntercept, if it is "true", gives that node an interceptor.
+const envIntercept = "RKCY_COST_INTERCEPT"
 
 func TestMain(m *testing.M) {
 	if os.Getenv(envBootstrap) == "" {
@@ -101,6 +111,16 @@ func serve() error {
 	app.Services = append(app.Services, node.Service{
 		Register: func(_ grpc.ServiceRegistrar, r txn.Runner) { database = postgres.ReaderOf(r) },
 	})
+	// The limits must hold with these hooks, whose purpose is to keep the fast path.
+	app.CheckCall = func(txn.Caller, string) error { return nil }
+	app.ObserveCall = func(txn.Caller, string, codes.Code, time.Duration) {}
+	if os.Getenv(envIntercept) == "true" {
+		app.Interceptors = append(app.Interceptors, func(
+			ctx context.Context, in any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler,
+		) (any, error) {
+			return next(ctx, in)
+		})
+	}
 	n, err := node.New(node.Config{
 		Application: app, Platform: platform(os.Getenv(envBootstrap), os.Getenv(envDSN)), Roles: node.AllRoles(),
 		Logger: slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn})),
@@ -137,10 +157,11 @@ func must(t *testing.T, err error) {
 }
 
 // startNode starts the child process. It returns the node's address, and a function that sends it a line; see serve.
-func startNode(t *testing.T, bootstrap, dsn string) (addr string, ask func(line string) (objects, bytes int64)) {
+func startNode(t *testing.T, bootstrap, dsn string, intercept bool) (addr string, ask func(line string) (objects, bytes int64)) {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), os.Args[0]) //nolint:gosec // runs this same executable
-	cmd.Env, cmd.Stderr = append(os.Environ(), envBootstrap+"="+bootstrap, envDSN+"="+dsn), t.Output()
+	cmd.Env = append(os.Environ(), envBootstrap+"="+bootstrap, envDSN+"="+dsn, envIntercept+"="+strconv.FormatBool(intercept))
+	cmd.Stderr = t.Output()
 	in, err := cmd.StdinPipe()
 	must(t, err)
 	pipe, err := cmd.StdoutPipe()
@@ -206,6 +227,19 @@ type rig struct {
 func TestCosts(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
+	r := startRig(ctx, t, false)
+	t.Run("Read", func(t *testing.T) { testReads(ctx, t, r) })
+	t.Run("Trade", func(t *testing.T) { testTrade(ctx, t, r, maxAllocations, maxHeapBytes) })
+}
+
+func TestCostWithInterceptor(t *testing.T) {
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+	defer cancel()
+	testTrade(ctx, t, startRig(ctx, t, true), maxInterceptedAllocations, maxInterceptedHeapBytes)
+}
+
+func startRig(ctx context.Context, t *testing.T, intercept bool) *rig {
+	t.Helper()
 	cluster, dsn := kafkatest.Cluster(t, kfake.NumBrokers(1)), devpostgres.Test(t).NewDatabase(t)
 	produced, bootstrap := countProduced(cluster), cluster.ListenAddrs()[0]
 	_, err := pgmigrate.Up(ctx, dsn, db.Migrations(), nil)
@@ -214,21 +248,18 @@ func TestCosts(t *testing.T) {
 	must(t, err)
 	_, err = update.Apply(ctx, "test")
 	must(t, err)
-	addr, ask := startNode(t, bootstrap, dsn)
+	addr, ask := startNode(t, bootstrap, dsn, intercept)
 	conn, err := client.New(client.Config{Addrs: []string{addr}})
 	must(t, err)
-	defer conn.Close()
+	t.Cleanup(func() { conn.Close() })
 	database, err := pgx.Connect(ctx, dsn)
 	must(t, err)
-	defer func() { _ = database.Close(ctx) }()
-
-	r := &rig{game: rpgv1.NewRpgServiceClient(conn), database: database, produced: produced, ask: ask}
-	t.Run("Read", func(t *testing.T) { testReads(ctx, t, r) })
-	t.Run("Trade", func(t *testing.T) { testTrade(ctx, t, r) })
+	t.Cleanup(func() { _ = database.Close(context.WithoutCancel(ctx)) })
+	return &rig{game: rpgv1.NewRpgServiceClient(conn), database: database, produced: produced, ask: ask}
 }
 
 // A keyed trade from the Go client stays within its limits on allocations in the node and on bytes written to Kafka.
-func testTrade(ctx context.Context, t *testing.T, r *rig) {
+func testTrade(ctx context.Context, t *testing.T, r *rig, allocations, heapBytes int64) {
 	game, id := r.game, func(i int) string { return "c" + strconv.Itoa(characters+i%characters) }
 	concurrently(t, characters, func(i int) error {
 		_, err := game.CreatePlayer(ctx, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: id(i), Username: "user" + id(i)}})
@@ -266,8 +297,8 @@ func testTrade(ctx context.Context, t *testing.T, r *rig) {
 		what         string
 		total, limit int64
 	}{
-		{"allocations", objects - objectsBefore, maxAllocations},
-		{"allocated bytes", bytes - bytesBefore, maxHeapBytes},
+		{"allocations", objects - objectsBefore, allocations},
+		{"allocated bytes", bytes - bytesBefore, heapBytes},
 		{"bytes written to Kafka", r.produced.total.Load() - producedBefore, maxKafkaBytes},
 	} {
 		t.Logf("%s per trade: %d", c.what, c.total/trades)

@@ -2,12 +2,14 @@ package platformtest_test
 
 import (
 	"context"
+	"sync/atomic"
 	"testing"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -56,4 +58,31 @@ func TestInterceptorsOfApplicationSeeCaller(t *testing.T) {
 			t.Errorf("without a token: %v", err)
 		}
 	})
+}
+
+func TestBanEndsOpenSubscription(t *testing.T) {
+	var banned atomic.Bool
+	app := application()
+	app.CheckCall = func(caller txn.Caller, _ string) error {
+		if banned.Load() {
+			return txn.Errorf(errcode.PermissionDenied, "%s is banned", caller.Name)
+		}
+		return nil
+	}
+	p := platformtest.Start(t, platformtest.Config{Application: app, RequireCredentials: true})
+	vera := p.Clients().As(p.Token(auth.Principal{Name: "vera", Role: auth.Viewer}))
+	events, err := edgev1.NewPushServiceClient(vera.GRPC()).Subscribe(within(t), &edgev1.SubscribeRequest{Concern: "account", Key: "a"})
+	if err == nil {
+		_, err = events.Recv()
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	banned.Store(true)
+	if _, err := txn.Do(within(t), p, account.AccountCreate(&account.Account{Id: "a"})); err != nil {
+		t.Fatal(err)
+	}
+	if event, err := events.Recv(); status.Convert(err).Message() != "vera is banned" {
+		t.Errorf("got %v, %v", event, err)
+	}
 }

@@ -10,6 +10,7 @@ import (
 	"go.opentelemetry.io/otel/metric"
 	"go.opentelemetry.io/otel/trace"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -37,6 +38,8 @@ type Config struct {
 	Frontend           http.Handler
 	Wrap               func(api http.Handler) http.Handler
 	Authenticator      Authenticator
+	CheckCall          func(caller txn.Caller, method string) error
+	ObserveCall        func(caller txn.Caller, method string, code codes.Code, took time.Duration)
 	Interceptors       []grpc.UnaryServerInterceptor
 	StreamInterceptors []grpc.StreamServerInterceptor
 	TrustedProxies     []string

@@ -45,6 +45,7 @@ type Calls struct {
 	visibility    *visibility
 	development   *development
 	failures      *failures
+	hooks         *hooks
 }
 
 // New returns the path of calls for a configuration. It has no methods until Register adds them.
@@ -64,6 +65,7 @@ func New(cfg Config) (_ *Calls, err error) {
 	c.subscriptions = newSubscriptions(table, cfg.SlowReader, c.ErrorMapper)
 	c.development = &development{on: cfg.Development() != nil, rules: cfg.Rules, methods: c.Methods, warnings: c.Warnings}
 	c.failures = &failures{mapper: c.ErrorMapper, admission: table}
+	c.hooks = &hooks{check: cfg.CheckCall, observe: cfg.ObserveCall, failures: c.failures}
 	c.Invoker = &Invoker{
 		server: cfg.Server, runner: cfg.Runner, interceptors: cfg.Interceptors, maxResponse: c.Memory.MaxResponse, logger: cfg.Logger,
 		admission: table, visibility: c.visibility, development: c.development, failures: c.failures, warnings: c.Warnings,
@@ -277,7 +279,7 @@ func (c *Calls) permit(r *RequestCtx) *status.Status {
 		}
 		c.development.apply(r)
 	}
-	return nil
+	return c.hooks.before(r)
 }
 
 // admit checks the role and the limits of an authenticated call, and makes its reservation. A subscription makes its own.
@@ -332,6 +334,7 @@ func (c *Calls) Finish(r *RequestCtx, st *status.Status) {
 	r.message.release()
 	c.Observer.end(r)
 	c.Access.call(r)
+	c.hooks.after(r)
 	r.reservation.Release()
 	if r.finished != nil {
 		close(r.finished)

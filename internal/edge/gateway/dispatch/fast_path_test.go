@@ -242,7 +242,7 @@ func TestFastPathEqualsHandler(t *testing.T) {
 			response: &rkcyv1.Response{Error: &rkcyv1.Error{Code: errcode.Internal, Message: "a secret"}}},
 		"rejection": {method: tradeMethod, key: "k", header: staff, body: trade, want: codes.FailedPrecondition,
 			response: &rkcyv1.Response{Error: &rkcyv1.Error{Code: errcode.FailedPrecondition, Message: "no gold"}}},
-		"diverged": {method: tradeMethod, key: "k", header: staff, body: trade, want: codes.AlreadyExists,
+		"diverged": {method: tradeMethod, key: "k", header: staff, body: trade, want: codes.FailedPrecondition,
 			response: &rkcyv1.Response{OriginalTxnId: original[:], Signature: make([]byte, 16)}},
 		"not written": {
 			method: tradeMethod, header: staff, body: trade, want: codes.Unavailable,
@@ -387,7 +387,11 @@ func TestWaitingCallsEndByDeadlineCancelOrClose(t *testing.T) {
 // A keyed trade allocates little on its way to the worker, and a full edge rejects one without allocating.
 func TestFastPathAllocations(t *testing.T) {
 	const runs = 200
-	b := newBench(t, func(cfg *Config) { cfg.MaxInFlight = runs + 1 })
+	b := newBench(t, func(cfg *Config) {
+		cfg.MaxInFlight = runs + 1
+		cfg.CheckCall = func(txn.Caller, string) error { return nil }
+		cfg.ObserveCall = func(txn.Caller, string, codes.Code, time.Duration) {}
+	})
 	b.discard, b.receipts = true, make([]txnsubmit.Receipt, 0, 1)
 	body, requests, d := encode(t, tradeRequest()), make([]RequestCtx, 2*(runs+1)),
 		&DispatchCtx{Conn: b.conn, Requests: make([]*RequestCtx, 1)}

@@ -316,6 +316,9 @@ func (c *Calls) prepare(m *Method) {
 		around = append(around, c.subscriptions.intercept)
 	}
 	around = append(around, c.Memory.reserveUntilStarted, c.Identity.endWithCredentials, paceStream)
+	if c.hooks.check != nil {
+		around = append(around, c.hooks.checkStream)
+	}
 	if !m.appliesRules {
 		around = append(around, c.visibility.filterStream)
 	}
