@@ -175,7 +175,7 @@ func TestQueryChoosesPoorestCharacter(t *testing.T) {
 		}
 	}
 	// A retried request selects a different character, and must not report it as funded.
-	for _, want := range []errcode.Code{0, errcode.AlreadyExists} {
+	for _, want := range []errcode.Code{0, errcode.FailedPrecondition} {
 		ctx, err := txn.WithIdempotency(within(t), "once", []byte("fund the poorest"))
 		if err != nil {
 			t.Fatal(err)

@@ -366,7 +366,7 @@ func TestIdempotencyKeyIsScopedToPrincipal(t *testing.T) {
 	}
 	t.Cleanup(client.Close)
 	run := func(ctx context.Context, _ *rpgv1.CreatePlayerRequest) (*rpgv1.Player, error) {
-		step := txn.Step{Concern: "player", Key: "p", Command: txn.CommandRead, Access: rkcyv1.Access_ACCESS_READ}
+		step := txn.Step{Concern: "player", Key: "p", Command: txn.CommandDelete, Access: rkcyv1.Access_ACCESS_WRITE}
 		if _, err := client.Run(ctx, step); err == nil {
 			return nil, errors.New("the log took it")
 		}

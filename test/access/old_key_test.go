@@ -104,7 +104,7 @@ func perform(ctx context.Context, runner txn.Runner, action string) (text string
 		}
 	case "editOnce": // a retry finds the work done, and makes no write
 		var doc *teamv1.Doc
-		doc, err = txn.Do(ctx, runner, teamv1.DocRead(own))
+		doc, err = txn.Do(ctx, runner, teamv1.DocRead(docKey("acme", user)))
 		if err == nil && doc.GetText() != "edited" {
 			_, err = txn.Do(ctx, runner, edit(own, "edited"))
 		}

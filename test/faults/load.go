@@ -204,9 +204,9 @@ func (l *load) start() {
 				var o *operation
 				var err error
 				steps := l.choose(rng)
-				// Most reads have no key, as from our clients, and are then unrecorded.
+				// Reads have no key, because a retry would get current data instead of the same response.
 				writes := slices.ContainsFunc(steps, func(s step) bool { return s.Command != commandLook })
-				if key := l.newIdempotencyKey(i); key != "" && (writes || rng.IntN(4) == 0) {
+				if key := l.newIdempotencyKey(i); key != "" && writes {
 					o, err = l.doKeyed(ctx, i, rng, key, steps)
 				} else {
 					o, err = l.do(i, l.edge(rng), steps)

@@ -3,6 +3,8 @@ package edgetest_test
 import (
 	"context"
 	"errors"
+	"net/http"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -12,13 +14,17 @@ import (
 	"google.golang.org/grpc/status"
 
 	rpgedge "github.com/rocketcycle/rocketcycle/examples/rpg/edge"
+	"github.com/rocketcycle/rocketcycle/examples/rpg/logic"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
+	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/edgetest"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
+	"github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -156,6 +162,51 @@ func TestClockNeedsNoCredentials(t *testing.T) {
 	for _, conn := range []grpc.ClientConnInterface{e.GRPC(), e.Connect()} {
 		if got, err := edgev1.NewClockServiceClient(conn).GetTime(within(t), &edgev1.GetTimeRequest{}); got.GetUnixMs() != 4711 {
 			t.Errorf("got %v, %v", got, err)
+		}
+	}
+}
+
+// Whatever a retry's handler responds without a write, the record of the key has the last word.
+func TestRetryWithoutWriteGetsOutcomeOfItsKey(t *testing.T) {
+	nap := txn.NewSaga("nap", func(s txn.Saga, in *rpgv1.Player) (*rpgv1.Player, error) {
+		txn.Sleep(s, time.Hour)
+		return in, nil
+	})
+	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []platform.Concern{rpgv1.NewPlayer(logic.Player{})}, Functions: []txn.Function{nap}})
+	steps := map[string]txn.TypedStep[*rpgv1.Player]{
+		"commit": rpgv1.PlayerCreate(&rpgv1.Player{Id: "p", Username: "anna"}),
+		"fail":   rpgv1.PlayerDelete("missing"),
+		"run":    txn.Invoke[*rpgv1.Player](nap, &rpgv1.Player{}),
+	}
+	routes := rpgedge.Services()[0]
+	routes.Routes = []service.Route{{Pattern: "POST /act/{step}", Handler: func(runner txn.Runner) http.Handler {
+		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			var err error
+			switch r.Header.Get("X-Do") {
+			case "write":
+				_, err = txn.Submit(r.Context(), runner, steps[r.PathValue("step")].Final())
+			case "refuse":
+				err = txn.Errorf(errcode.ResourceExhausted, "busy")
+			}
+			if err != nil {
+				edge.WriteError(w, r, err)
+			}
+		})
+	}}}
+	e := edgetest.Start(t, edgetest.Config{Services: []service.Definition{routes}, Runner: r})
+	for step, want := range map[string]string{"commit": `"outcome":"kept"`, "fail": "NOT_FOUND", "run": `"outcome":"unknown"`} {
+		post := func(do string) (*http.Response, string) {
+			return send(t, http.MethodPost, e.URL()+"/act/"+step, "", "Idempotency-Key", step, "X-Do", do)
+		}
+		for _, do := range []string{"nothing", "write"} {
+			if response, body := post(do); response.StatusCode != http.StatusOK {
+				t.Fatalf("%s: %s with an unused key: %s", step, do, body)
+			}
+		}
+		for _, do := range []string{"nothing", "refuse"} {
+			if response, body := post(do); !strings.Contains(body, want) || response.Header.Get("Retry-After") != "" {
+				t.Errorf("%s: %s in a retry: %s %s, want %s", step, do, response.Status, body, want)
+			}
 		}
 	}
 }

@@ -19,22 +19,23 @@ import (
 func checkResponse(ctx context.Context, err error) error {
 	keyed := txnctx.RequestOf(ctx)
 	o, _ := ctx.Value(requestOptionsKey{}).(*requestOptions)
+	if keyed == nil || o == nil {
+		return err
+	}
+	// Shedding must not add load. Like a refusal at admission, such an error says nothing about earlier attempts.
+	passesOnShedding := o.shed.Load() && asksForRetry(err)
 	var failure error
 	// A retry need not get as far as its write: it may be refused, or find that the first attempt has done the work.
-	if keyed != nil && o != nil && o.lookups != nil && !keyed.Checked() {
+	if o.lookups != nil && !keyed.Checked() && !passesOnShedding {
 		_, failure = o.lookups.Run(ctx, txnsubmit.Lookup())
 	}
 	if stored := keyed.Outcome(); stored != nil {
 		return stored
 	}
-	if failure == nil {
-		return err
+	if failure != nil {
+		return rpcstatus.UnfinishedError{Err: cmp.Or(err, failure)}
 	}
-	// Under overload, the method's refusal stands. Like one at admission, it says nothing about earlier attempts.
-	if err != nil && asksForRetry(err) && asksForRetry(failure) {
-		return err
-	}
-	return rpcstatus.UnfinishedError{Err: cmp.Or(err, failure)}
+	return err
 }
 
 func asksForRetry(err error) bool {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -58,6 +59,9 @@ func (r Runner) Run(ctx context.Context, step txn.Step) (*txn.Result, error) {
 	}
 	o, _ := ctx.Value(requestOptionsKey{}).(*requestOptions)
 	result, err := r.run(ctx, o, step)
+	if err != nil && o != nil && asksForRetry(err) {
+		o.shed.Store(true)
+	}
 	if err != nil && step.ReadOnly() && txnctx.RequestOf(ctx) != nil {
 		err = unrecorded(err)
 	}
@@ -148,6 +152,8 @@ type requestOptions struct {
 	effects              effects
 	// lookups is the runner that checkResponse asks for the key's record, or nil if the method needs no such check.
 	lookups txn.Runner
+	// shed is set once the platform has refused a transaction of the request for the time being.
+	shed atomic.Bool
 
 	mu      sync.Mutex
 	version uint64 // version of the instance that the last transaction addressed; 0 if unknown
