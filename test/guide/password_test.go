@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -212,7 +213,7 @@ func TestLoginRecipe(t *testing.T) {
 	call := func(what string, m method, key string, in *pb.Credentials, want codes.Code) string {
 		t.Helper()
 		session, err := m(client.WithIdempotencyKey(t.Context(), key), in) // if key is empty, the client generates one
-		if status.Code(err) != want {
+		if _, committed := errors.AsType[*client.CommittedError](err); status.Code(err) != want || committed != (want == codes.Unknown) {
 			t.Fatalf("%s: %v, want %v", what, err, want)
 		}
 		if err == nil {
@@ -229,6 +230,7 @@ func TestLoginRecipe(t *testing.T) {
 	if _, err := p.WhoAmI(t.Context(), &emptypb.Empty{}); status.Code(err) != codes.Unauthenticated {
 		t.Errorf("without a token: %v", err)
 	}
+	const committed = codes.Unknown // the code of a client.CommittedError
 	key := uuid.NewString()
 	signedUp := call("sign-up", p.SignUp, key, ann, codes.OK)
 	if user := userOf(signedUp); !strings.HasPrefix(user, "app|") || user != userOf(call("login", p.LogIn, "", ann, codes.OK)) {
@@ -241,7 +243,7 @@ func TestLoginRecipe(t *testing.T) {
 		call("login with an invalid name", p.LogIn, "", lookalike, codes.PermissionDenied)
 	}
 	// The history has the key, so whoever can read it could otherwise get a token.
-	call("the key of the sign-up", p.SignUp, key, &pb.Credentials{Name: "ann", Password: guess.GetPassword()}, codes.FailedPrecondition)
+	call("the key of the sign-up", p.SignUp, key, &pb.Credentials{Name: "ann", Password: guess.GetPassword()}, committed)
 	call("an unknown name", p.LogIn, uuid.NewString(), &pb.Credentials{Name: "nobody", Password: old.GetPassword()}, codes.PermissionDenied)
 
 	if user := userOf(call("login with a key", p.LogIn, uuid.NewString(), old, codes.OK)); user != "app|a1" {
@@ -250,8 +252,8 @@ func TestLoginRecipe(t *testing.T) {
 	key = uuid.NewString()
 	call("a wrong password", p.LogIn, key, guess, codes.PermissionDenied)
 	// An attempt that repeats a key is not counted, so it must not show whether its password is right.
-	call("a repeated key with a wrong password", p.LogIn, key, guess, codes.FailedPrecondition)
-	call("a repeated key with the right password", p.LogIn, key, old, codes.FailedPrecondition)
+	call("a repeated key with a wrong password", p.LogIn, key, guess, committed)
+	call("a repeated key with the right password", p.LogIn, key, old, committed)
 	for range 8 {
 		call("another wrong password", p.LogIn, "", guess, codes.PermissionDenied)
 	}

@@ -332,7 +332,6 @@ func (b *batch) show(i int, r result) error {
 		if !outcome.IsCommitted(st) { // otherwise the write has succeeded, and only its response is missing
 			b.failed++
 			b.first = cmp.Or(b.first, st)
-			b.reportFailure(i, st)
 		}
 	} else {
 		body, err := protojson.MarshalOptions{UseProtoNames: true, EmitUnpopulated: true}.Marshal(r.response)

@@ -169,10 +169,11 @@ func TestClockNeedsNoCredentials(t *testing.T) {
 // Whatever a retry's handler responds without a write, the record of the key has the last word.
 func TestRetryWithoutWriteGetsOutcomeOfItsKey(t *testing.T) {
 	nap := txn.NewSaga("nap", func(s txn.Saga, in *rpgv1.Player) (*rpgv1.Player, error) {
-		txn.Sleep(s, time.Hour)
-		return in, nil
+		return in, s.Sleep(time.Hour)
 	})
-	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []platform.Concern{rpgv1.NewPlayer(logic.Player{})}, Functions: []txn.Function{nap}})
+	r := concerntest.NewRunner(t, concerntest.Config{
+		Concerns: []platform.Concern{rpgv1.NewPlayer(logic.Player{})}, Functions: []txn.Function{nap},
+	})
 	steps := map[string]txn.TypedStep[*rpgv1.Player]{
 		"commit": rpgv1.PlayerCreate(&rpgv1.Player{Id: "p", Username: "anna"}),
 		"fail":   rpgv1.PlayerDelete("missing"),
@@ -195,17 +196,17 @@ func TestRetryWithoutWriteGetsOutcomeOfItsKey(t *testing.T) {
 	}}}
 	e := edgetest.Start(t, edgetest.Config{Services: []service.Definition{routes}, Runner: r})
 	for step, want := range map[string]string{"commit": `"outcome":"kept"`, "fail": "NOT_FOUND", "run": `"outcome":"unknown"`} {
-		post := func(do string) (*http.Response, string) {
+		post := func(do string) (string, http.Header) {
 			return send(t, http.MethodPost, e.URL()+"/act/"+step, "", "Idempotency-Key", step, "X-Do", do)
 		}
 		for _, do := range []string{"nothing", "write"} {
-			if response, body := post(do); response.StatusCode != http.StatusOK {
-				t.Fatalf("%s: %s with an unused key: %s", step, do, body)
+			if got, _ := post(do); !strings.HasPrefix(got, "200") {
+				t.Fatalf("%s: %s with an unused key: %s", step, do, got)
 			}
 		}
 		for _, do := range []string{"nothing", "refuse"} {
-			if response, body := post(do); !strings.Contains(body, want) || response.Header.Get("Retry-After") != "" {
-				t.Errorf("%s: %s in a retry: %s %s, want %s", step, do, response.Status, body, want)
+			if got, header := post(do); !strings.Contains(got, want) || header.Get("Retry-After") != "" {
+				t.Errorf("%s: %s in a retry: %s, want %s", step, do, got, want)
 			}
 		}
 	}
