@@ -32,11 +32,10 @@ type Change struct {
 // String returns the problem, after the full name of its place.
 func (c Change) String() string { return fmt.Sprintf("%s: %s", c.At.FullName(), c.Problem) }
 
-// Compare returns the changes between two definitions of a message, including the messages and enums in its fields. It
-// ignores the fields of old that have the given numbers.
-func Compare(old, now protoreflect.MessageDescriptor, ignored ...protoreflect.FieldNumber) []Change {
+// Compare returns the changes between two definitions of a message, including the messages and enums in its fields.
+func Compare(old, now protoreflect.MessageDescriptor) []Change {
 	c := &comparison{seen: map[[2]protoreflect.FullName]bool{}}
-	c.message(old, now, ignored)
+	c.message(old, now, nil)
 	return c.changes
 }
 

@@ -94,7 +94,7 @@ func misread(r *pgtable.RecordedModels, m rkcyimpl.Mapping) (problems []string) 
 				removed = append(removed, n)
 			}
 		}
-		for _, change := range compat.Compare(other.Desc, now, removed...) {
+		for _, change := range compat.CompareConcern(m.Concern, other.Desc, now, removed...) {
 			// A hotfix lacks the fields of the next release, and keeps their values. The reuse of a number is still found,
 			// because no model is ever deleted.
 			if !change.Unreserved && !slices.Contains(problems, change.String()) {

@@ -126,7 +126,7 @@ func (r *evolution) concern(old protoreflect.MessageDescriptor) {
 		}
 		if other, _ := storedName(now.message); other == name {
 			r.now[old.FullName()] = now // the old services refer to the old message
-			r.message(old, now.message)
+			r.report(compat.CompareConcern(name, old, now.message))
 			return
 		}
 	}
@@ -180,7 +180,11 @@ func (r *evolution) commands(s protoreflect.ServiceDescriptor) {
 
 // message records the changes between the old and the new definition of a stored message.
 func (r *evolution) message(old, now protoreflect.MessageDescriptor) {
-	for _, change := range compat.Compare(old, now) {
+	r.report(compat.Compare(old, now))
+}
+
+func (r *evolution) report(changes []compat.Change) {
+	for _, change := range changes {
 		r.errorf(change.At, "%s", change.Problem)
 	}
 }

@@ -34,6 +34,15 @@ message Seat {
   string owner = 2;
   string payer = 3;
 }
+message Member {
+  option (rkcy.v1.concern) = {unique: {name: "member_slot", column: ["team", "shirt"]}};
+  string id = 1 [(rkcy.v1.field).key = true];
+  string email = 2 [(rkcy.v1.field).unique = true];
+  string nick = 3 [(rkcy.v1.field) = {unique: true, normalize: true}];
+  string team = 4;
+  int32 shirt = 5;
+  string cart = 6 [(rkcy.v1.field).refers_to = "Cart"];
+}
 message Payment { string from = 1; int64 cents = 2; optional int32 tip = 3; optional bool urgent = 4; }
 message Receipt { uint32 serial = 1; }
 message Query { string text = 1; }
@@ -60,6 +69,25 @@ service Shop {
 		"what is not stored":         {[]string{"message Seen { string by = 1; }", "message Seen {}"}, nil},
 		"a command": {[]string{"  rpc Empty(Add) returns (Cart);\n", ""},
 			[]string{"shop.proto:3: message Cart: the command Empty was removed", `add the entry {retired: "Empty"}`}},
+		"normalize is added": {[]string{"field).unique = true", "field) = {unique: true, normalize: true}"},
+			[]string{"field Member.email: the existing values were reserved with normalize: false"}},
+		"normalize is removed": {[]string{", normalize: true", ""}, []string{"field Member.nick", "normalize: true"}},
+		"a new unique field":   {[]string{"team = 4;", "team = 4 [(rkcy.v1.field) = {unique: true, normalize: true}];"}, nil},
+		"the columns of a constraint": {[]string{`["team", "shirt"]`, `["shirt", "team"]`},
+			[]string{"message Member: the values in member_slot were reserved for another definition"}},
+		"the condition of a constraint": {[]string{`"shirt"]}`, `"shirt"], where: "(shirt > 0)"}`}, []string{"member_slot"}},
+		"NULL in a constraint":          {[]string{`"shirt"]}`, `"shirt"], nulls_not_distinct: true}`}, []string{"member_slot"}},
+		"a caseless column": {[]string{"team = 4;", `team = 4 [(rkcy.v1.field).column = {type: "public.citext"}];`},
+			[]string{"member_slot"}},
+		"a wider and a renamed column": {[]string{
+			"int32 shirt", "int64 shirt", "team = 4;", `club = 4 [(rkcy.v1.field).column = {name: "team", type: "character varying(9)"}];`,
+		}, nil},
+		"another parent": {[]string{`refers_to = "Cart"`, `refers_to = "Member"`}, []string{"keys of Cart, not of Member"}},
+		"another part of the key": {[]string{`{name: "place"}`, `{name: "place"}, {name: "night"}`},
+			[]string{"field Seat.id: stored keys have 2 parts"}},
+		"another table":     {[]string{"concern) = {}", `concern) = {table: "carts"}`}, []string{"table public.cart, not in public.carts"}},
+		"the same table":    {[]string{"concern) = {}", `concern) = {table: "cart", schema: "public"}`}, nil},
+		"an existing table": {[]string{"concern) = {}", `concern) = {existing: true}`}, []string{"existing: false"}},
 		"a retired command": {[]string{"  rpc Empty(Add) returns (Cart);\n", "", `["Old"]`, `["Old", "Empty"]`}, nil},
 		"all commands": {[]string{
 			before[strings.Index(before, "service CartCommands"):strings.Index(before, "service Shop")], "",
