@@ -180,7 +180,7 @@ func (f *filterParser) checkCase(keywords ...string) error {
 
 // expression parses factors joined by AND, and factor parses terms joined by OR, which binds more
 // tightly in AIP-160. If their argument is true, both return the negated condition. Negation is
-// pushed down to the comparisons, each of which says what it means for NULL. As in SQL, an unset time therefore
+// pushed down to the comparisons, each of which says what it means for NULL. As in SQL, an unset field therefore
 // meets neither closed < t nor NOT closed < t, so that no way of asking for old rows selects it.
 func (f *filterParser) expression(not bool) (Condition, error) { return f.joined(And, not, f.factor) }
 func (f *filterParser) factor(not bool) (Condition, error)     { return f.joined(Or, not, f.term) }

@@ -122,7 +122,7 @@ func (f *Filter) compile(md protoreflect.MessageDescriptor, c Condition, require
 	}[c.Operator]
 	return func(m protoreflect.Message) bool {
 		v := o.Value(m)
-		return v != nil && accepts[1+o.field.compare(v, want)] // for nil, see Path.Unset
+		return v != nil && accepts[1+o.field.compare(v, want)] && o.isSet(m) // see Path.Unset and Path.IsSet
 	}, nil
 }
 

@@ -228,7 +228,8 @@ func (x *SecondaryIndex) ValueOf(arguments ...any) string {
 // Order returns the sort key of an instance.
 func (x *SecondaryIndex) Order(m proto.Message) (key []byte) {
 	for i, v := range readFields(make([]any, 0, 8), m.ProtoReflect(), x.order) {
-		key = x.order[i].appendSortKey(key, x.order[i].coalesce(v))
+		// Unlike in a list, an unset field does not sort as zero. A bound selects one range of keys, and must exclude it.
+		key = x.order[i].appendSortKey(key, v)
 	}
 	return key
 }
@@ -261,7 +262,7 @@ func (x *SecondaryIndex) Bounds(operator string, value any) (from, to []byte, er
 		}
 	}
 	at := f.appendSortKey(nil, f.exact(value))
-	if f.Nullable { // omit unset times: an instance without a deadline is not overdue
+	if f.Nullable { // omit unset fields: an instance without a deadline is not overdue
 		from = at[:1]
 	}
 	to = afterPrefix(from)

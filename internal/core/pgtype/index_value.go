@@ -208,7 +208,7 @@ func (f IndexField) compare(a, b any) int {
 	return bytes.Compare(f.appendSortKey(left[:0], a), f.appendSortKey(right[:0], b))
 }
 
-// appendSortKey appends the encoding of a result of coalesce. It defines the order of values for indexes, live lists and
+// appendSortKey appends the encoding of a canonical value. It defines the order of values for indexes, live lists and
 // filters. Encodings compare bytewise, and none is a prefix of another. nil precedes all values and, as in PostgreSQL,
 // NaN follows all numbers.
 func (f IndexField) appendSortKey(key []byte, v any) []byte {

@@ -113,6 +113,20 @@ func (o *Operand) read(m protoreflect.Message) (null protoreflect.Value) {
 	return protoreflect.ValueOfString(parts[o.field.Part])
 }
 
+// isSet reports whether the field and the messages around it are set; see Path.IsSet.
+func (o *Operand) isSet(m protoreflect.Message) bool {
+	if o.json != nil && o.isOpaque(m) {
+		return false
+	}
+	for _, fd := range o.parents {
+		if !m.Has(fd) {
+			return false
+		}
+		m = m.Get(fd).Message()
+	}
+	return !o.field.Field.HasPresence() || m.Has(o.field.Field)
+}
+
 // Value returns the operand's value in an instance. Equal values have the same result.
 func (o *Operand) Value(m protoreflect.Message) any {
 	return o.field.coalesce(o.field.canonical(o.read(m).Interface()))

@@ -34,6 +34,9 @@ type Path struct {
 	Zero string
 	// Unset is true if SQL may evaluate to NULL. Such a value sorts first, but is neither less nor greater than a literal.
 	Unset bool
+	// IsSet, if not empty, is the condition that Zero does not stand in for an unset field, or for a field of an unset
+	// message. Those equal zero and sort like it, but are neither less nor greater than a literal.
+	IsSet string
 	// Sensitive is true if the path leads to or through a sensitive field.
 	Sensitive bool
 }
@@ -162,9 +165,24 @@ func PathOf(md protoreflect.MessageDescriptor, path string) (Path, error) {
 		p.Unset = p.Zero == ""
 		if !p.Unset {
 			p.SQL = fmt.Sprintf("COALESCE(%s, %s)", p.Bare, p.Zero)
+			p.IsSet = isSet(p, names)
 		}
 	}
 	return p, nil
+}
+
+// isSet returns the value of Path.IsSet for a field that can be NULL, to which the names lead.
+func isSet(p Path, names []string) string {
+	column := Quote(p.In)
+	switch parents := names[1:max(len(names)-1, 1)]; {
+	case p.Field.HasPresence():
+		return p.Bare + " IS NOT NULL"
+	// JSON omits this field if it is zero, so only the message around it can be unset.
+	case len(parents) > 0:
+		return fmt.Sprintf("%s #> '{%s}' IS NOT NULL", column, strings.Join(parents, ","))
+	default: // nothing is known about the fields of a message that is stored in the wire format
+		return fmt.Sprintf("%[1]s IS NOT NULL AND %[1]s -> '%[2]s' IS NULL", column, wireKey)
+	}
 }
 
 // displayName returns the name by which clients know a field, unless a path would take it for another field's .proto name.

@@ -24,12 +24,12 @@ type modelColumn struct {
 	name, typ string
 	// stored lists the values of rows, and literals further values for filters.
 	stored, literals []string
-	// unset is the value as which NULL compares.
+	// unset is the value that NULL equals, and as which it sorts. It is never less or greater than a literal.
 	unset   string
 	compare func(a, b string) int
 	// fold is set if the column allows prefixes, and normalizes both the prefix and the value.
 	fold func(string) string
-	// noZero is set if NULL only sorts as unset, and is neither less nor greater than a literal.
+	// noZero is set if the empty literal stands for NULL.
 	noZero bool
 }
 
@@ -192,7 +192,7 @@ func randomFilter(rng *rand.Rand, columns []modelColumn, rows []modelRow, depth 
 		operator = pick(rng, []string{"=", "!="})
 	}
 	return fmt.Sprintf(`%s %s "%s"`, c.name, operator, escaped), func(r modelRow) truth {
-		if _, set := r[c.name]; !set && c.noZero && operator != "=" && operator != "!=" {
+		if _, set := r[c.name]; !set && operator != "=" && operator != "!=" {
 			return isUnknown
 		}
 		order := c.compare(c.of(r), literal)
@@ -313,5 +313,23 @@ func TestFilterForSetFields(t *testing.T) {
 	}
 	if _, err := target.List(t.Context(), pglist.Request{Concern: "thing", Filter: "words:a*"}); err == nil {
 		t.Error("a list was searched for a prefix")
+	}
+}
+
+// JSON omits a zero, but that is not the same as a message that is unset.
+func TestFieldOfUnsetMessageMeetsNoInequality(t *testing.T) {
+	k := storagetest.NewKind()
+	target := ready(t, []rkcyimpl.Mapping{k.Mapping("thing", "thing")})
+	writeChanges(t, target, batch("thing", storagetest.Put(k.Thing("unset", nil), 1),
+		storagetest.Put(k.Thing("empty", map[string]any{"part": part(k, "", 0)}), 1),
+		storagetest.Put(k.Thing("named", map[string]any{"part": part(k, "x", 0)}), 1)))
+	for filter, want := range map[string]string{
+		`part.name < "m"`: "empty", `NOT part.name > "m"`: "empty", `part.name >= ""`: "empty named", `part.name = ""`: "empty unset",
+	} {
+		in := pglist.Request{Concern: "thing", Filter: filter}
+		live, err := wantSameInMemory(t, target, in)
+		if got := keys(t, target, in); err != nil || strings.Join(got, " ") != want || !slices.Equal(got, live) {
+			t.Errorf("%s: %q, and %q in a live list, %v; want %q", filter, got, live, err, want)
+		}
 	}
 }

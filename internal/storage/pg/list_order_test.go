@@ -78,11 +78,61 @@ func inIndex(t *testing.T, target *Target, in pglist.Request, operator string, b
 func wantOneOrder(t *testing.T, target *Target, in pglist.Request) []string {
 	t.Helper()
 	plain, index := keys(t, target, in), inIndex(t, target, in, "", nil)
+	unset := sortedAsZero(t, target, in)
 	live, err := wantSameInMemory(t, target, in)
-	if err != nil || !slices.Equal(plain, live) || !slices.Equal(plain, index) {
+	// An unset field sorts first in an index, but as zero in a list, so such rows may have different places.
+	isSet := func(keys []string) []string {
+		return slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return slices.Contains(unset, key) })
+	}
+	sameRows := slices.Equal(slices.Sorted(slices.Values(plain)), slices.Sorted(slices.Values(index)))
+	if err != nil || !slices.Equal(plain, live) || !sameRows || !slices.Equal(isSet(plain), isSet(index)) {
 		t.Fatalf("%s by %s: %v\nplain %q\n live %q\nindex %q", in.Filter, in.OrderBy, err, plain, live, index)
 	}
 	return plain
+}
+
+// sortedAsZero returns the keys of the rows in which the order of a list takes an unset field for zero.
+func sortedAsZero(t *testing.T, target *Target, in pglist.Request) (found []string) {
+	t.Helper()
+	order, err := pgtype.OrderOf(target.Own.Tables[in.Concern].Mapping.New().ProtoReflect().Descriptor(), in.OrderBy, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, o := range order {
+		if o.Zero != "" {
+			found = append(found, keys(t, target, pglist.Request{Concern: in.Concern, Filter: "NOT " + o.Name + ":*"})...)
+		}
+	}
+	return found
+}
+
+func TestUnsetNumberMeetsNoInequality(t *testing.T) {
+	target := withTables(t, devpostgres.Test(t).NewDatabase(t),
+		`CREATE TABLE ticket (id text PRIMARY KEY, closed bigint);
+INSERT INTO ticket VALUES ('open', NULL), ('minus', -5), ('zero', 0), ('old', 10), ('new', 90)`,
+		existing(t, "ticket", "id text key", "closed bigint null"))
+	for filter, want := range map[string]string{
+		"closed < 50":                    "minus zero old",
+		"closed <= 0":                    "minus zero",
+		"closed > -1":                    "zero old new",
+		"NOT closed >= 50":               "minus zero old",
+		"NOT (closed < 0 OR closed > 0)": "zero",
+		"closed < 0 OR NOT closed:*":     "minus open",
+		"closed = 0":                     "open zero",
+		"closed != 10":                   "minus open zero new",
+	} {
+		in := pglist.Request{Concern: "ticket", Filter: filter, OrderBy: "closed", PageSize: 1}
+		if got := strings.Join(wantOneOrder(t, target, in), " "); got != want {
+			t.Errorf("%s: got %q, want %q", filter, got, want)
+		}
+	}
+	in := pglist.Request{Concern: "ticket", OrderBy: "closed"}
+	if got := strings.Join(inIndex(t, target, in, "<", "50"), " "); got != "minus zero old" {
+		t.Errorf("an index has %q below 50", got)
+	}
+	if got := strings.Join(inIndex(t, target, in, "", nil), " "); got != "open minus zero old new" {
+		t.Errorf("an index has the order %q", got)
+	}
 }
 
 func TestTiesAreInAscendingByteOrderOfKeys(t *testing.T) {

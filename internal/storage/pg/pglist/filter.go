@@ -189,6 +189,10 @@ func (f *filter) compare(at field, operator, text string) string {
 		}
 	}
 	sql := comparison(at.SQL, operator, operand, at.Type)
+	// A ticket that has not been closed was not closed before the cutoff. The COALESCE stays, because indexes have it.
+	if ordering := operator != "=" && operator != "!="; ordering && at.IsSet != "" {
+		sql = "(" + and(sql, at.IsSet) + ")"
+	}
 	// An unset time differs from every literal, whereas SQL's != would yield NULL.
 	if at.Unset && operator == "!=" {
 		sql = fmt.Sprintf("(%s OR %s IS NULL)", sql, at.Bare)
