@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -174,6 +175,38 @@ func TestPausedPartitionOfCrashedOwnerIsReleased(t *testing.T) {
 		if _, err := txn.Do(ctx, r.client, listStep("Append", fmt.Sprint("k", k))); err != nil {
 			t.Errorf("after the resume: %v", err)
 		}
+	}
+}
+
+func TestOnlyCleanStopResetsCountOfCrashes(t *testing.T) {
+	t.Parallel()
+	r := newCrashRig(t)
+	last := func() (c engine.Checkpoint) {
+		r.read(r.partitionsOf("state")[0], c.Read)
+		return c
+	}
+	stop := sync.OnceFunc(r.run(r.config(0)))
+	defer stop()
+	// Every partition is served once all keys can be written.
+	write := func() {
+		for k := range crashKeys {
+			if _, err := txn.Do(t.Context(), r.client, listStep("Append", fmt.Sprint("k", k))); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	testkit.Until(t, "the crash is counted", func() bool { return last().Crashes == 1 })
+	write()
+	r.pauses.Store(new(PauseSet).With("list", -1))
+	testkit.Until(t, "the partition is released", func() bool { return last().Writer == 0 })
+	if got := last().Crashes; got != 1 {
+		t.Errorf("after a release, the count is %d, want 1", got)
+	}
+	r.pauses.Store(nil)
+	write()
+	stop()
+	if got := last().Crashes; got != 0 {
+		t.Errorf("after a clean stop, the count is %d, want 0", got)
 	}
 }
 

@@ -201,6 +201,9 @@ func (w *worker) run(ctx context.Context) (err error) {
 	defer func() {
 		w.poller.close()
 		if owned := w.member.ownedPartitions(); len(owned) > 0 {
+			if err == nil {
+				w.engine.ForgetCrashes()
+			}
 			// An orderly release saves the next owner the replay of the journal.
 			w.onRevoked(owned, false)
 		}

@@ -2,6 +2,7 @@ package engine
 
 import (
 	"slices"
+	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/core/engine/origin"
@@ -148,8 +149,24 @@ func hasCrashedRepeatedly(p *partition) bool { return p.crashHistory.crashes >= 
 func needsRecording(p *partition) bool { return hasCrashedRepeatedly(p) && !p.crashHistory.stable }
 
 func (c *crashTracker) adopt(p *partition) {
-	if needsRecording(p) {
-		c.recording, c.inCrashLoop = true, true
+	if !needsRecording(p) {
+		return
+	}
+	if !c.inCrashLoop { // a crash counts for all partitions of its process, so one warning stands for them all
+		c.env.cfg.Logger.Warn("several processors have crashed in a row, so this one records each handler that it runs, "+
+			"which is slower; that ends by itself unless it crashes too, and a clean stop also resets the count",
+			"crashes", p.crashHistory.crashes, "ends_after", (stableAfterMs+forgetAfterMs)*time.Millisecond)
+	}
+	c.recording, c.inCrashLoop = true, true
+}
+
+// ForgetCrashes resets the crash counts, because the process is stopping in order. The FinalCheckpoints store that.
+//
+// Releasing a partition is not enough: a process that restarts after a crash takes its partitions back, so the crashes
+// would never add up.
+func (e *Engine) ForgetCrashes() {
+	for _, p := range e.env.sorted {
+		p.crashHistory.crashes = 0
 	}
 }
 

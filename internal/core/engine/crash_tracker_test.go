@@ -1,7 +1,9 @@
 package engine
 
 import (
+	"log/slog"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -22,6 +24,18 @@ func newCrashedStepper(t *testing.T) *stepper {
 	p.crashHistory.crashes = recordAfterCrashes
 	s.crashes.adopt(p)
 	return s
+}
+
+func TestCrashesOfAllPartitionsGetOneWarning(t *testing.T) {
+	var log strings.Builder
+	s := newStepper(t, 0)
+	s.env.cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
+	for range 13 {
+		s.crashes.adopt(&partition{crashHistory: crashHistory{crashes: recordAfterCrashes}})
+	}
+	if got := log.String(); strings.Count(got, "WARN") != 1 || !strings.Contains(got, "ends_after=1m33s") {
+		t.Errorf("the log is %q, want one warning that says when it ends", got)
+	}
 }
 
 func TestEngineHaltsAroundEachRecordedAttempt(t *testing.T) {

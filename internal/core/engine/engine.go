@@ -163,10 +163,6 @@ func (e *Engine) Adopt(claim *EpochClaim) {
 	e.out.beginAfter(claim.ReportOffset)
 	e.guard(func() { claim.restorer.finish(e, claim.First.Next) })
 	p.beginRevision(e.env.indexes) // only now, because it lists the restored locks
-	if hasCrashedRepeatedly(p) {
-		e.env.cfg.Logger.Warn("several owners of the partition have died in a row; it records each attempt of a handler until it is stable",
-			"topic", p.tp.Topic, "partition", p.tp.Partition, "crashes", p.crashHistory.crashes)
-	}
 }
 
 // SetIndexes sets the phases of the indexes for all later calls. A partition reports their revision once the
