@@ -23,9 +23,14 @@ type Tx interface {
 	// ID returns the id of the transaction.
 	ID() ID
 	// Now returns the worker's time at the start of the current attempt, which does not decrease from one attempt to the
-	// next that the worker starts. A scheduled call gets its due time instead. In a saga function, Now
-	// starts at the submission, and advances only with Sleep and Await. The resolution is one millisecond.
+	// next that the worker starts. In a scheduled call, it is never before the due time, but can be much later. In a
+	// saga function, it advances to the time at which a step ended when Get, Sleep or Await returns that step's result.
+	// Every replay sees the same values. The resolution is one millisecond.
 	Now() time.Time
+	// DueTime returns the time for which the transaction or saga was scheduled, however late it runs. If it was not
+	// scheduled, DueTime returns the first value of Now. Schedule the next call relative to DueTime to make up for
+	// every period that an outage has missed, and relative to Now to give each period its full length.
+	DueTime() time.Time
 	// NewKey returns a new key in the format of a UUIDv7. It sorts after the keys that the function has generated
 	// before. An instance with this key, or a composite key with it as a part, is created without a database lookup.
 	// It is checked like any other key in an end user's transaction and after a saga's first write, because a client

@@ -46,16 +46,12 @@ func newScheduled(call *modelapi.Call, in *rkcyv1.SchedulePayload) *rkcyv1.Trans
 	v, s, parent := call.Visit, call.Step, call.Visit.GetTxn()
 	id, secret := txnstate.Derive(v, txn.JoinKey(s.GetConcern(), s.GetKey(), in.GetName(), strconv.Itoa(len(call.Instance.Calls))))
 	nowMs := txnstate.EffectiveTimeMs(v)
-	dueMs := max(in.GetNotBeforeMs(), nowMs, 1)
-	// Time must advance, or a call that schedules itself would occupy its worker. A running saga does not know whether it
-	// was scheduled.
-	if parent.GetScheduled() != nil || txnstate.IsSaga(parent) && in.GetSaga() {
-		dueMs = max(dueMs, nowMs+1)
-	}
+	dueMs := max(in.GetNotBeforeMs(), earliestDueMs(parent, in, nowMs))
 	t := &rkcyv1.Transaction{
 		Id: id[:], Secret: secret, Call: in.GetCall(),
-		SubmitTimeMs: nowMs, EffectiveTimeMs: dueMs, NotBeforeMs: dueMs, DeadlineMs: dueMs + quantity.CeilMs(txnstate.DefaultTimeout),
-		Scheduled: &rkcyv1.Scheduled{Concern: s.GetConcern(), Key: s.GetKey(), Name: cmp.Or(in.GetName(), id.String()), Saga: in.GetSaga()},
+		SubmitTimeMs: min(nowMs, dueMs), EffectiveTimeMs: dueMs, NotBeforeMs: dueMs,
+		DeadlineMs: dueMs + quantity.CeilMs(txnstate.DefaultTimeout),
+		Scheduled:  &rkcyv1.Scheduled{Concern: s.GetConcern(), Key: s.GetKey(), Name: cmp.Or(in.GetName(), id.String()), Saga: in.GetSaga()},
 	}
 	if parent.GetEndUser() { // an anonymous user's address is not a part of its txn.Caller
 		t.Caller = parent.GetCaller()
@@ -63,6 +59,21 @@ func newScheduled(call *modelapi.Call, in *rkcyv1.SchedulePayload) *rkcyv1.Trans
 	txnstate.SetCaller(t, txnstate.CallerOf(parent))
 	t.KeptRoles = txnstate.KeptRoles(v)
 	return t
+}
+
+// earliestDueMs returns the earliest time for which a transaction can schedule a call.
+func earliestDueMs(parent *rkcyv1.Transaction, in *rkcyv1.SchedulePayload, nowMs int64) int64 {
+	// A call that is late may schedule its successor in the past, which then keeps its own due time and its place among the
+	// other late calls. The due time must advance, or a call that schedules itself would occupy its worker.
+	ownMs := txnstate.ScheduledForMs(parent)
+	// A saga or a redriven call may run long after its due time by design, so there a call without a time is due now.
+	if ownMs != 0 && (parent.GetScheduled() != nil || in.GetNotBeforeMs() != 0) {
+		return ownMs + 1
+	}
+	if txnstate.IsSaga(parent) && in.GetSaga() {
+		return nowMs + 1
+	}
+	return max(nowMs, 1)
 }
 
 // cancel implements txn.CommandCancel. It writes even if it knows of no such call, because the database may have one.

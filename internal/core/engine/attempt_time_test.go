@@ -7,9 +7,11 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // A handler resets its counter whenever the minute differs from the stored one. Its requests come from two edges, whose
@@ -78,9 +80,96 @@ func TestSleepCountsFromTimeOfSagaIfWorkerIsBehind(t *testing.T) {
 	workerClock := x.now
 	x.now = workerClock.Add(time.Second)
 	s := x.submitFunc(asSaga, sleeper("alpha/k0 Append", "alpha/k1 Append"))
+	x.work("alpha") // the saga starts, and has to wait for its first instance
 	x.now = workerClock
 	x.restAll()
 	if got := (&list{}); proto.Unmarshal(s.response.GetValue(), got) != nil || !slices.Equal(got.GetPaths(), []string{"24h0m0s"}) {
 		t.Errorf("the time of the saga has advanced by %v, want a day", got)
+	}
+}
+
+// The call starts 10 s late on one worker, and is replayed on another one after a takeover.
+func TestLateCallKeepsItsTimeInEveryReplay(t *testing.T) {
+	x := newTable(t)
+	x.cache("alpha/k0", "beta/k0")
+	var seen [][2]time.Time
+	due := x.now.Add(time.Minute).UTC()
+	call := x.scheduleAll("k0", x.function(func(tx txn.Tx) (proto.Message, error) {
+		seen = append(seen, [2]time.Time{tx.Now(), tx.DueTime()})
+		if _, err := callLine(tx, "alpha/k0 Append").Get(); err != nil {
+			return nil, err
+		}
+		return callLine(tx, "beta/k0 Append").Get()
+	}).At(due))[0]
+	start := due.Add(10 * time.Second)
+	x.now = start
+	x.work("alpha")
+	x.now = x.now.Add(time.Second)
+	x.takeOver("beta")
+	x.restAll()
+	x.wantPaths(call, 1, "alpha/k0", "beta/k0")
+	if want := [][2]time.Time{{start, due}}; len(seen) < 2 || !slices.Equal(slices.Compact(seen), want) {
+		t.Errorf("the runs have seen %v, want %v in each of several", seen, want)
+	}
+}
+
+func TestCallIsNeverEarlyOnWorkerThatIsBehind(t *testing.T) {
+	x := newTable(t)
+	v := &rkcyv1.Visit{Txn: &rkcyv1.Transaction{SubmitTimeMs: 1, EffectiveTimeMs: x.now.UnixMilli() + 500}}
+	x.engines["alpha"].engine.env.setTime(v)
+	if got, due := txnstate.EffectiveTimeMs(v), v.GetTxn().GetEffectiveTimeMs(); got != due {
+		t.Errorf("the call is due at %d, and sees %d", due, got)
+	}
+}
+
+// A saga starts 10 s late, its first step waits 5 s for the database, and it oversleeps by an hour.
+func TestSagaSeesRecordedTimesInEveryReplay(t *testing.T) {
+	for name, disrupt := range disruptions() {
+		t.Run(name, func(t *testing.T) {
+			x := newTable(t)
+			submitted := x.now
+			var seen [3][]time.Duration
+			s := x.submitSaga(asSaga, func(s txn.Saga, call func(string) txn.Future[*list]) error {
+				first := call("alpha/k0 Append")
+				seen[0] = append(seen[0], s.Now().Sub(submitted), s.DueTime().Sub(submitted))
+				if _, err := first.Get(); err != nil {
+					return err
+				}
+				seen[1] = append(seen[1], s.Now().Sub(submitted))
+				if err := s.Sleep(time.Hour); err != nil {
+					return err
+				}
+				seen[2] = append(seen[2], s.Now().Sub(submitted))
+				_, err := call("beta/k0 Append").Get()
+				return err
+			})
+			seen = [3][]time.Duration{} // the table has run the function to find its first partition
+			x.now = x.now.Add(10 * time.Second)
+			x.database.held = true
+			x.rest()
+			x.now = x.now.Add(5 * time.Second)
+			x.releaseLoads()
+			x.rest()
+			disrupt(x)
+			x.now = submitted.Add(15*time.Second + 2*time.Hour)
+			x.restAll()
+			x.wantPaths(s, 1, "alpha/k0", "beta/k0")
+			for i, want := range []time.Duration{10 * time.Second, 15 * time.Second, 15*time.Second + 2*time.Hour} {
+				if len(seen[i]) < 2 || slices.Min(seen[i]) != want || slices.Max(seen[i]) != want {
+					t.Errorf("at point %d, the runs have seen %v, want %v in each of several", i, seen[i], want)
+				}
+			}
+		})
+	}
+}
+
+// The keys of a saga's external calls derive from its id. If a recovery changed it, a customer would be charged twice.
+func TestIDsFromScheduledCallDoNotDependOnItsLateness(t *testing.T) {
+	id, _ := txnstate.Derive(&rkcyv1.Visit{Txn: &rkcyv1.Transaction{EffectiveTimeMs: 1000}}, "call")
+	call := &rkcyv1.Transaction{Id: id[:], SubmitTimeMs: 5000, EffectiveTimeMs: 5000}
+	punctual, _ := txnstate.Derive(&rkcyv1.Visit{Txn: call, TimeMs: 5000}, "saga")
+	late, _ := txnstate.Derive(&rkcyv1.Visit{Txn: call, TimeMs: 49_000}, "saga")
+	if punctual != late {
+		t.Errorf("the saga has the id %s, but %s if its call is late", punctual, late)
 	}
 }

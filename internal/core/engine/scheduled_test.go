@@ -192,7 +192,7 @@ func TestThousandScheduledCallsOfInstanceShareBatches(t *testing.T) {
 	x := newTable(t)
 	var times []time.Time
 	note := x.function(func(tx txn.Tx) (proto.Message, error) {
-		times = append(times, tx.Now())
+		times = append(times, tx.DueTime())
 		if len(times)%10 == 0 {
 			return nil, txn.Errorf(errcode.NotFound, "gone")
 		}

@@ -50,6 +50,7 @@ func (f *modelFuture) Get() ([]byte, error) {
 func (t *modelTx) ID() txn.ID       { return t.id }
 func (t *modelTx) Version() int     { return t.version }
 func (*modelTx) Now() time.Time     { return time.Time{} }
+func (*modelTx) DueTime() time.Time { return time.Time{} }
 func (*modelTx) Caller() txn.Caller { return txn.Caller{} }
 func (*modelTx) About(_, _ string)  {}
 func (*modelTx) RequestKey() string { return "" }

@@ -75,6 +75,8 @@ type execution struct {
 	timeMs           int64
 	// firstRunMs is the time that the unit has seen, if this is the first run of its attempt and it has no due time.
 	firstRunMs int64
+	// stale is true if a first run has seen a time that is too early.
+	stale bool
 }
 
 // committedChange is a change of the instance "concern/key".
@@ -194,9 +196,12 @@ func (l *executionLog) Finished(e Execution) {
 	if e.Command == nil {
 		x.version = l.version
 	}
-	fromWait := txnstate.EffectiveTimeMs(v) == v.GetSaga().GetTimeMs() // another worker's clock may have set it
-	if x.call != nil && !l.engine.executor.run.resumed && txnstate.DueMs(v.GetTxn()) == 0 && !fromWait {
-		x.firstRunMs = txnstate.EffectiveTimeMs(v)
+	if seenMs, dueMs := txnstate.EffectiveTimeMs(v), txnstate.DueMs(v.GetTxn()); x.call != nil && !l.engine.executor.run.resumed {
+		x.stale = seenMs < max(x.timeMs, dueMs)
+		// Another worker's clock may have set those times.
+		if seenMs > max(dueMs, v.GetSaga().GetStartMs(), v.GetSaga().GetTimeMs()) {
+			x.firstRunMs = seenMs
+		}
 	}
 	l.uncommitted = append(l.uncommitted, x)
 }
@@ -206,6 +211,9 @@ func (p *simPrograms) commit(e *Engine, b *Batch) {
 	log := e.env.cfg.Observer.(*executionLog)
 	for len(log.uncommitted) > 0 && log.uncommitted[0].batch < e.out.number {
 		x := shift(&log.uncommitted)
+		if x.stale {
+			p.sim.fail("a first run of %s has seen a time before its worker's, or before its due time", x.txn)
+		}
 		if x.firstRunMs != 0 && x.firstRunMs < log.latestMs {
 			p.sim.fail("time runs backwards: a worker has given a first run the time %d after %d", x.firstRunMs, log.latestMs)
 		}

@@ -122,12 +122,12 @@ func (x *executor) runUnit(p *partition, v *rkcyv1.Visit, unit *rkcyv1.Step) {
 // transactions that end in their first run see it in the order of their commits.
 func (env *environment) setTime(v *rkcyv1.Visit) {
 	replays := len(v.GetSteps()) > 0 // the recorded calls may depend on the time that their run has seen
-	hasDueTime := txnstate.DueMs(v.GetTxn()) != 0
-	if replays || hasDueTime || env.cfg.disabled.Has(failpoint.AttemptTime) {
+	if replays || env.cfg.disabled.Has(failpoint.AttemptTime) {
 		return
 	}
 	env.attemptMs = max(env.attemptMs, env.nowMs) // the clock may have been set back
-	v.TimeMs = env.attemptMs
+	// A scheduled call may have been started by a worker whose clock is ahead.
+	v.TimeMs = max(env.attemptMs, txnstate.DueMs(v.GetTxn()))
 }
 
 // showRoute leaves a record in each process partition that a run has used, for those who watch the topics.

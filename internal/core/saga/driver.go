@@ -79,14 +79,14 @@ func (Driver) Begin(p driver.Partition, v *rkcyv1.Visit) driver.Next {
 // which comes from another clock, and must not wake up before the time that it meant.
 func waitStartMs(v *rkcyv1.Visit, nowMs int64) int64 {
 	const maxSkewMs = 1000 // a clock that is further ahead is wrong, and must not hold up the saga
-	seenMs := max(v.GetTxn().GetEffectiveTimeMs(), v.GetSaga().GetTimeMs())
+	seenMs := max(v.GetSaga().GetStartMs(), v.GetSaga().GetTimeMs())
 	return min(max(seenMs, nowMs), nowMs+maxSkewMs)
 }
 
 // Replay implements driver.Sequencer. It runs the function of a saga against its completed steps.
 func (Driver) Replay(v *rkcyv1.Visit, functions txnfunc.Set) txnfunc.Outcome {
 	if v.GetSaga() == nil {
-		v.Saga = &rkcyv1.Saga{}
+		v.Saga = &rkcyv1.Saga{StartMs: txnstate.EffectiveTimeMs(v)}
 		// The version is fixed at the first run, so that later releases can keep the calls of this one.
 		if f := functions.Find(v.GetTxn().GetCall().GetFunction()); f != nil {
 			v.Saga.Version = uint32(f.Version) //nolint:gosec // NewSet rejects a negative version
@@ -147,8 +147,9 @@ func afterStep(p driver.Partition, v *rkcyv1.Visit, result *rkcyv1.StepResult) d
 		accept(v, nowMs) // the function may continue
 		return afterUndo(v, endUndo(v))
 	}
+	// Not only a wait can take long: an external call or an outage delays any step.
+	result.TimeMs = nowMs
 	if txnstate.IsWaiting(v) {
-		result.TimeMs = nowMs
 		driver.StartAt(v, nowMs)
 	}
 	accept(v, nowMs)

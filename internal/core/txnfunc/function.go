@@ -121,7 +121,7 @@ type Outcome struct {
 // Run runs the function that v's unit calls (see txnstate.Unit), and replays the calls recorded in v. It passes new
 // calls to host. The unit must be the call of a function.
 func (s Set) Run(v *rkcyv1.Visit, host Host) Outcome {
-	t := &tx{txn: v.GetTxn(), call: txnstate.Unit(v), host: host, nowMs: txnstate.EffectiveTimeMs(v), tracker: txnstate.TrackerOf(v)}
+	t := &tx{txn: v.GetTxn(), call: txnstate.Unit(v), host: host, startMs: txnstate.EffectiveTimeMs(v), tracker: txnstate.TrackerOf(v)}
 	if saga := v.GetSaga(); saga != nil { // each step and each compensation has its own keys and random numbers
 		t.scope = 2*saga.GetPosition() + 1
 		if txnstate.Undoing(v) {
@@ -147,7 +147,7 @@ func (s Set) Run(v *rkcyv1.Visit, host Host) Outcome {
 func (s Set) RunSaga(v *rkcyv1.Visit) Outcome {
 	saga, call := v.GetSaga(), v.GetTxn().GetCall()
 	t := &tx{
-		txn: v.GetTxn(), call: call, nowMs: v.GetTxn().GetEffectiveTimeMs(),
+		txn: v.GetTxn(), call: call, startMs: cmp.Or(saga.GetStartMs(), v.GetTxn().GetEffectiveTimeMs()),
 		saga: true, version: int(saga.GetVersion()), history: saga.GetSteps(), unmatched: len(saga.GetSteps()),
 		irreversible: txnstate.IsIrreversible(v),
 	}
@@ -165,6 +165,7 @@ func (s Set) RunSaga(v *rkcyv1.Visit) Outcome {
 }
 
 func (s Set) run(t *tx) (out Outcome) {
+	t.nowMs = t.startMs
 	name := t.call.GetFunction()
 	f := s.Find(name)
 	switch {

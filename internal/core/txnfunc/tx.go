@@ -2,6 +2,7 @@ package txnfunc
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
 	"errors"
@@ -49,7 +50,8 @@ type tx struct {
 	collected      []*rkcyv1.Step
 	saga, readOnly bool
 	version        int
-	nowMs          int64
+	// nowMs is the result of Now. It begins as startMs, and advances only in a saga.
+	startMs, nowMs int64
 	// irreversible is true if history has a step that cannot be undone.
 	irreversible bool
 
@@ -130,6 +132,10 @@ func (t *tx) remember(steps []*rkcyv1.Step) {
 func (t *tx) ID() txn.ID { return txn.ID(t.txn.GetId()) }
 
 func (t *tx) Now() time.Time { return time.UnixMilli(t.nowMs).UTC() }
+
+func (t *tx) DueTime() time.Time {
+	return time.UnixMilli(cmp.Or(txnstate.ScheduledForMs(t.txn), t.startMs)).UTC()
+}
 
 func (t *tx) Caller() txn.Caller {
 	if t.tracker != nil && t.owner.admits() {
@@ -467,6 +473,8 @@ func (c *call) Get() ([]byte, error) {
 		return nil, t.stopped
 	}
 	c.seen = true
+	// Only the steps of a saga have a time. It must not advance before this point, where every run has the result.
+	t.nowMs = max(t.nowMs, result.GetTimeMs())
 	if result.GetError() != nil {
 		err := txnstate.ErrorFromProto(result.GetError())
 		err.Details = maps.Clone(err.Details)
@@ -494,7 +502,6 @@ func (t *tx) Sleep(d time.Duration) error {
 		t.add(c, s, nil)
 	}
 	_, err := c.Get()
-	t.nowMs = max(t.nowMs, c.step.GetResult().GetTimeMs())
 	return err
 }
 
@@ -507,7 +514,6 @@ func (t *tx) Await(read txn.Step, timeout time.Duration, ready func([]byte) bool
 	}
 	c := t.begin(&read, &rkcyv1.Wait{DurationMs: max(quantity.CeilMs(timeout), 0)})
 	value, err := c.Get()
-	t.nowMs = max(t.nowMs, c.step.GetResult().GetTimeMs())
 	switch {
 	// The wait is over unless the instance is missing, or is not ready. Any other error, such as a timeout, is its result.
 	case t.stopped != nil, err == nil && t.isReady(ready, value), err != nil && txn.CodeOf(err) != errcode.NotFound:

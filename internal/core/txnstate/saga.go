@@ -33,10 +33,10 @@ func HasEffects(v *rkcyv1.Visit) bool {
 // IsWaiting reports whether v belongs to a saga that sleeps or waits for an instance.
 func IsWaiting(v *rkcyv1.Visit) bool { return !Undoing(v) && SagaStep(v).GetWait().GetUntilMs() != 0 }
 
-// EffectiveTimeMs returns the time that the unit of v sees, in Unix ms. It is never before the end of a saga's last wait,
-// which a worker with another clock may have recorded.
+// EffectiveTimeMs returns the time that the unit of v sees, in Unix ms. It is never before a time that the function of a
+// saga has seen, which a worker with another clock may have recorded.
 func EffectiveTimeMs(v *rkcyv1.Visit) int64 {
-	return max(cmp.Or(v.GetTimeMs(), v.GetTxn().GetEffectiveTimeMs()), v.GetSaga().GetTimeMs())
+	return max(cmp.Or(v.GetTimeMs(), v.GetTxn().GetEffectiveTimeMs()), v.GetSaga().GetStartMs(), v.GetSaga().GetTimeMs())
 }
 
 // SagaStep returns the step at the position of a saga, or nil.

@@ -1,6 +1,7 @@
 package txnstate
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
 	"errors"
@@ -54,7 +55,10 @@ func Unscheduled(v *rkcyv1.Visit) *rkcyv1.Visit {
 func Derive(v *rkcyv1.Visit, label string) (id txn.ID, secret []byte) {
 	input := append(append(make([]byte, 0, 256), v.GetTxn().GetId()...), v.GetTxn().GetSecret()...)
 	sum := sha256.Sum256(append(binary.BigEndian.AppendUint32(append(input, "derive"...), v.GetAttempt()), label...))
-	binary.BigEndian.PutUint64(id[:], uint64(EffectiveTimeMs(v))<<16) //nolint:gosec // the time is not negative
+	// A recovery can make a scheduled call run again, at another time. The sagas that it starts must get the same ids as
+	// before, because the keys of their external calls derive from those.
+	timeMs := cmp.Or(DueMs(v.GetTxn()), EffectiveTimeMs(v))
+	binary.BigEndian.PutUint64(id[:], uint64(timeMs)<<16) //nolint:gosec // the time is not negative
 	copy(id[6:], sum[16:])
 	id[6], id[8] = id[6]&0x0f|derivedVersion<<4, id[8]&0x3f|0x80
 	return id, sum[:16]
@@ -75,6 +79,15 @@ func DueMs(t *rkcyv1.Transaction) int64 {
 		return t.GetEffectiveTimeMs()
 	}
 	return 0
+}
+
+// ScheduledForMs returns the time for which the application has scheduled t, or 0 if it has not. Unlike DueMs, it survives
+// a redrive, which gives t another id and another effective time.
+func ScheduledForMs(t *rkcyv1.Transaction) int64 {
+	if id, _ := IDFromBytes(t.GetId()); WasScheduled(id) {
+		return t.GetEffectiveTimeMs()
+	}
+	return t.GetOriginalDueMs()
 }
 
 // schedulePayload returns the payload of txn.CommandSchedule.

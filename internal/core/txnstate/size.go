@@ -24,7 +24,7 @@ func VisitSize(v *rkcyv1.Visit) int {
 // CallsSize returns an upper bound for the size of a transaction with its calls and their results. Unlike
 // VisitSize, the result does not depend on which processors own the instances.
 func CallsSize(v *rkcyv1.Visit) int {
-	const fixed = 192 // the id and the numeric fields of the visit, the transaction and the saga
+	const fixed = 216 // the id and the numeric fields of the visit, the transaction and the saga
 	t, key := v.GetTxn(), v.GetTxn().GetIdempotency()
 	n := fixed + StepSize(t.GetCall()) + len(t.GetRequest()) + len(t.GetCaller()) + len(t.ProtoReflect().GetUnknown()) +
 		int(v.GetSaga().GetBytes())

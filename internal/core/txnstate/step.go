@@ -227,12 +227,16 @@ func ResponseCalls(t *rkcyv1.Transaction, r *rkcyv1.Response) ([]*rkcyv1.Step, e
 // StepSize returns an upper bound for the bytes that a step adds to a record. It is cheaper than proto.Size.
 func StepSize(s *rkcyv1.Step) int {
 	const framing = 43 // tags and lengths of the usual fields, the access and the version
+	const timeBytes = 10
 	if s.GetPrecondition() != nil || s.GetWait() != nil || s.GetExternal() || s.GetResult().GetError() != nil ||
 		len(s.GetCalls()) > 0 {
 		return proto.Size(s) + framing
 	}
 	n := len(s.GetFunction()) + len(s.GetConcern()) + len(s.GetKey()) + len(s.GetCommand()) + len(s.GetPayload()) +
 		len(s.GetResult().GetValue()) + framing
+	if s.GetResult().GetTimeMs() != 0 {
+		n += timeBytes
+	}
 	if extra := len(s.GetCompensation()) + len(s.GetOwner()); extra > 0 {
 		n += extra + 8
 	}

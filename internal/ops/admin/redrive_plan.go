@@ -191,6 +191,7 @@ func (p redrivePlanner) restart(r *deadLetter) (d delivery, err error) {
 		}
 	}
 	id := RedrivenID(r.origin())
+	t.OriginalDueMs = txnstate.ScheduledForMs(t) // a call that bills for a period must still know which
 	t.Id, t.NotBeforeMs, t.Pending = id[:], 0, false
 	t.DeadlineMs, t.EffectiveTimeMs = quantity.FloorUnixMs(p.now.Add(txnstate.DefaultTimeout)), p.now.UnixMilli()
 	t.Accepted = true

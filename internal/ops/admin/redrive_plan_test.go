@@ -112,6 +112,26 @@ func TestRedrivenIDDependsOnLocation(t *testing.T) {
 	}
 }
 
+func TestRedrivenScheduledCallKeepsItsDueTime(t *testing.T) {
+	p, call := testPlan(), transaction(0, "alpha/a")
+	id, _ := txnstate.Derive(&rkcyv1.Visit{Txn: call}, "call")
+	call.Id = id[:]
+	for offset := range int64(2) { // it fails again
+		s, err := p.prepare(newDeadLetter("beta", offset, abortedLetter(call)))
+		if err != nil {
+			t.Fatal(err)
+		}
+		record := &rkcyv1.ProcessRecord{}
+		if err := proto.Unmarshal(s.records[0].Value, record); err != nil {
+			t.Fatal(err)
+		}
+		call = record.GetVisit().GetTxn()
+		if got := txnstate.ScheduledForMs(call); got != 1000 {
+			t.Errorf("after redrive %d, it was scheduled for %d, want 1000", offset+1, got)
+		}
+	}
+}
+
 func TestAbortedTransactionRestartsWithNewID(t *testing.T) {
 	p := testPlan()
 	was := transaction(5, "alpha/a", "beta/b")

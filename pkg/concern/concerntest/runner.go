@@ -279,6 +279,18 @@ func (r *Runner) Advance(d time.Duration) {
 	}
 }
 
+// AdvanceLate is like Advance, but runs nothing on the way, as during an outage. The work that has become due then runs
+// late, at the new time.
+func (r *Runner) AdvanceLate(d time.Duration) {
+	r.t.Helper()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.now = quantity.CeilTime(r.now.Add(max(d, 0)))
+	if err := r.work(func(due time.Time) bool { return !due.After(r.now) }); err != nil {
+		r.t.Fatal(err)
+	}
+}
+
 // Retry resumes a saga that is stuck because a compensation or a replay keeps failing. Call it after
 // fixing the cause.
 func (r *Runner) Retry(id txn.ID) {

@@ -1,6 +1,8 @@
 package concerntest_test
 
 import (
+	"cmp"
+	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -110,6 +112,49 @@ func TestRecurringCallKeepsItsCaller(t *testing.T) {
 	p.run(func(_ txn.Tx, accounts account.AccountCalls) { accounts.CancelCall("bob", "tick") }).Ok()
 	p.Advance(time.Second)
 	wantBalances(t, p.Runner, 10, 5)
+}
+
+// A timer sets the next one 5 s ahead, and then the server is down for 44 s.
+func TestLateTimer(t *testing.T) {
+	type times struct{ now, due time.Duration }
+	const s = time.Second
+	for name, c := range map[string]struct {
+		from func(txn.Tx) time.Time
+		want []times
+	}{
+		"each turn gets its full time": {txn.Tx.Now, []times{{44 * s, 5 * s}, {49 * s, 49 * s}}},
+		"each period is billed": {txn.Tx.DueTime, []times{
+			{44 * s, 5 * s}, {44 * s, 10 * s}, {44 * s, 15 * s}, {44 * s, 20 * s}, {44 * s, 25 * s}, {44 * s, 30 * s},
+			{44 * s, 35 * s}, {44 * s, 40 * s}, {45 * s, 45 * s},
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			step := txn.Invoke[*account.Amount](txn.Function{Name: "bank.Tick"}, amount(1))
+			seen := map[txn.ID]times{} // a function may run several times
+			p := newPlanner(t, txn.NewFunction("bank.Tick", func(tx txn.Tx, in *account.Amount) (*account.Amount, error) {
+				seen[tx.ID()] = times{tx.Now().Sub(concerntest.Epoch()), tx.DueTime().Sub(concerntest.Epoch())}
+				account.Accounts(tx).ScheduleCall("alice", "tick", step.At(c.from(tx).Add(5*s)))
+				return in, nil
+			}))
+			p.schedule("tick", step.Step, 5*s)
+			p.AdvanceLate(44 * s)
+			p.Advance(5 * s)
+			got := slices.SortedFunc(maps.Values(seen), func(a, b times) int { return cmp.Compare(a.due, b.due) })
+			if !slices.Equal(got, c.want) {
+				t.Errorf("the calls have run and were due at %v, want %v", got, c.want)
+			}
+		})
+	}
+}
+
+func TestUnscheduledCallIsDueNow(t *testing.T) {
+	p := newPlanner(t)
+	p.Advance(time.Hour)
+	p.run(func(tx txn.Tx, _ account.AccountCalls) {
+		if !tx.DueTime().Equal(tx.Now()) {
+			t.Errorf("it is due at %v, and runs at %v", tx.DueTime(), tx.Now())
+		}
+	}).Ok()
 }
 
 func TestScheduledSagaRuns(t *testing.T) {

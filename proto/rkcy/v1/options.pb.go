@@ -358,7 +358,7 @@ func (x *Membership) GetRole() string {
 }
 
 // Visibility is the rule that decides what an end user, an authenticated caller without a staff role, sees of
-// an instance: nothing, everything but the private fields, or everything. Staff see everything. All fields
+// an instance: nothing, everything but the private fields, or everything. Staff see every instance. All fields
 // named here are top-level fields of the Concern's message. An empty value never matches a caller.
 type Visibility struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -498,8 +498,8 @@ type Index struct {
 	// the index has a single list.
 	By []string `protobuf:"bytes,2,rep,name=by,proto3" json:"by,omitempty"`
 	// The fields or columns that order a list, each optionally followed by " desc". Ties are ordered
-	// by ascending key. Text is compared bytewise. An unset field counts as zero, and an unset time
-	// precedes all others.
+	// by ascending key. Text is compared bytewise. An unset field precedes all values, and is outside
+	// every bound.
 	Order []string `protobuf:"bytes,3,rep,name=order,proto3" json:"order,omitempty"`
 	// If set, only the instances that match this filter are listed, as in "status = OPEN". It has
 	// the syntax of the filter of a list request.
@@ -941,13 +941,13 @@ type FieldOptions struct {
 	// parent that does not exist, or deletes a parent that still has children. The children of each
 	// parent are listed in a secondary index called by_<field>, which needs a table like any other.
 	RefersTo string `protobuf:"bytes,5,opt,name=refers_to,json=refersTo,proto3" json:"refers_to,omitempty"`
-	// Redacts the value in logs, traces, watch, the portal and other operator tools. Service callers
-	// still see it. A sensitive field cannot be the key or unique, because keys are shown everywhere.
+	// Masks the value in logs, traces and tools, and for staff in the platform's own reads, lists and
+	// subscriptions. A sensitive field cannot be the key or unique, because keys are shown everywhere.
 	// Protobuf's debug_redact option has the same effect.
 	Sensitive bool `protobuf:"varint,7,opt,name=sensitive,proto3" json:"sensitive,omitempty"`
 	// On a unique field: treat values as equal if they differ only in case, in whitespace around or between
-	// words, or in Unicode normalization. The stored value is unchanged. Set this option before
-	// creating instances, because existing reservations are not normalized retroactively.
+	// words, or in Unicode normalization. The stored value is unchanged. Add it together with unique:
+	// a later release cannot change it.
 	Normalize bool `protobuf:"varint,8,opt,name=normalize,proto3" json:"normalize,omitempty"`
 	// Overrides the default column for the field. A key may have several columns, whose values are
 	// combined by txn.JoinKey.

@@ -951,7 +951,7 @@ type Transaction struct {
 	// Time after which the transaction is aborted, in Unix ms.
 	DeadlineMs int64 `protobuf:"varint,3,opt,name=deadline_ms,json=deadlineMs,proto3" json:"deadline_ms,omitempty"`
 	// The time of submission or, if the transaction is scheduled, its due time, in Unix ms. Functions and
-	// handlers see it unless Visit.time_ms is set.
+	// handlers see Visit.time_ms or Saga.start_ms instead.
 	EffectiveTimeMs int64    `protobuf:"varint,4,opt,name=effective_time_ms,json=effectiveTimeMs,proto3" json:"effective_time_ms,omitempty"`
 	Mode            Mode     `protobuf:"varint,5,opt,name=mode,proto3,enum=rkcy.v1.Mode" json:"mode,omitempty"`
 	ReplyTo         *ReplyTo `protobuf:"bytes,6,opt,name=reply_to,json=replyTo,proto3" json:"reply_to,omitempty"`
@@ -997,6 +997,8 @@ type Transaction struct {
 	KeptRoles []*KeptRole `protobuf:"bytes,30,rep,name=kept_roles,json=keptRoles,proto3" json:"kept_roles,omitempty"`
 	// Set if the transaction is a run of a live query. Its response then has "reads".
 	Live LiveRun `protobuf:"varint,31,opt,name=live,proto3,enum=rkcy.v1.LiveRun" json:"live,omitempty"`
+	// If the transaction is the redriven dead letter of a scheduled call, that call's due time, in Unix ms.
+	OriginalDueMs int64 `protobuf:"varint,32,opt,name=original_due_ms,json=originalDueMs,proto3" json:"original_due_ms,omitempty"`
 	// 16 random bytes that seed the keys and random numbers of a function; empty if "call" is a command. Whoever knows
 	// them can predict those values, so no API returns them, and Response.txn omits them.
 	Secret        []byte `protobuf:"bytes,100,opt,name=secret,proto3" json:"secret,omitempty"`
@@ -1193,6 +1195,13 @@ func (x *Transaction) GetLive() LiveRun {
 		return x.Live
 	}
 	return LiveRun_LIVE_RUN_NONE
+}
+
+func (x *Transaction) GetOriginalDueMs() int64 {
+	if x != nil {
+		return x.OriginalDueMs
+	}
+	return 0
 }
 
 func (x *Transaction) GetSecret() []byte {
@@ -1745,7 +1754,7 @@ type StepResult struct {
 	Error *Error `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
 	// The step failed, but one of its external calls may have taken effect.
 	Uncertain bool `protobuf:"varint,4,opt,name=uncertain,proto3" json:"uncertain,omitempty"`
-	// For a step that waits, the time at which it ended, in Unix ms.
+	// For a step of a saga, the time at which it ended, in Unix ms.
 	TimeMs int64 `protobuf:"varint,5,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	// The step's compensation has run.
 	Undone bool `protobuf:"varint,6,opt,name=undone,proto3" json:"undone,omitempty"`
@@ -1949,8 +1958,8 @@ type Visit struct {
 	// The transaction has waited for a lock or a turn under "routing: log". From then on it uses all partitions of a
 	// worker without messages, as with direct routing. It affects only speed.
 	InPlace bool `protobuf:"varint,19,opt,name=in_place,json=inPlace,proto3" json:"in_place,omitempty"`
-	// The time that the unit sees, in Unix ms: that of the worker on which its attempt has made the first call. It is 0
-	// for a delayed or scheduled transaction, and for an external call.
+	// The time that the unit sees, in Unix ms: that of the worker on which its attempt has made the first call, but
+	// not before the transaction's due time. It is 0 for an external call.
 	TimeMs int64 `protobuf:"varint,20,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	// In the run of a live query, the fields "caller", "config" and "work_ns" so far. The other fields follow from the steps.
 	Reads         *ReadSet `protobuf:"bytes,21,opt,name=reads,proto3" json:"reads,omitempty"`
@@ -2140,7 +2149,7 @@ type Saga struct {
 	Version uint32 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
 	// Set while the saga is being undone: the error that made it fail.
 	Undo *Error `protobuf:"bytes,4,opt,name=undo,proto3" json:"undo,omitempty"`
-	// End of the last wait, in Unix ms, or 0. It replaces txn.effective_time_ms in later steps.
+	// The latest StepResult.time_ms, or 0. No later step sees an earlier time.
 	TimeMs int64 `protobuf:"varint,5,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	// An upper bound for the size of "steps", in bytes.
 	Bytes int64 `protobuf:"varint,6,opt,name=bytes,proto3" json:"bytes,omitempty"`
@@ -2153,7 +2162,9 @@ type Saga struct {
 	// If set, the saga is stuck because it has failed with this code after a step that cannot be undone.
 	Halted Code `protobuf:"varint,10,opt,name=halted,proto3,enum=rkcy.v1.Code" json:"halted,omitempty"`
 	// An operator has retried the saga after it halted, so partitions ignore any Cancel that they remember.
-	Resumed       bool `protobuf:"varint,11,opt,name=resumed,proto3" json:"resumed,omitempty"`
+	Resumed bool `protobuf:"varint,11,opt,name=resumed,proto3" json:"resumed,omitempty"`
+	// The time at which the function first ran, in Unix ms. Every replay begins with it.
+	StartMs       int64 `protobuf:"varint,12,opt,name=start_ms,json=startMs,proto3" json:"start_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2263,6 +2274,13 @@ func (x *Saga) GetResumed() bool {
 		return x.Resumed
 	}
 	return false
+}
+
+func (x *Saga) GetStartMs() int64 {
+	if x != nil {
+		return x.StartMs
+	}
+	return 0
 }
 
 // SentMarker is a marker and its destination.
@@ -5200,7 +5218,7 @@ type Response struct {
 	Concern string `protobuf:"bytes,20,opt,name=concern,proto3" json:"concern,omitempty"`
 	Command string `protobuf:"bytes,21,opt,name=command,proto3" json:"command,omitempty"`
 	// If an end user submitted the transaction, a hash of that user's ID and tenant. No other end user may see the
-	// response.
+	// response. If staff have called a function, a shorter hash. Other staff see the response masked.
 	Submitter []byte `protobuf:"bytes,22,opt,name=submitter,proto3" json:"submitter,omitempty"`
 	// The transaction is a single command with Step.as_caller, so its submitter may see "value".
 	AsCaller bool `protobuf:"varint,23,opt,name=as_caller,json=asCaller,proto3" json:"as_caller,omitempty"`
@@ -6098,7 +6116,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x04edge\x18\x02 \x01(\x06R\x04edge\x12\x12\n" +
 	"\x04busy\x18\x03 \x01(\bR\x04busy\x12\x1d\n" +
 	"\n" +
-	"asks_again\x18\x04 \x01(\bR\tasksAgain\"\x89\a\n" +
+	"asks_again\x18\x04 \x01(\bR\tasksAgain\"\xb1\a\n" +
 	"\vTransaction\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12$\n" +
 	"\x0esubmit_time_ms\x18\x02 \x01(\x03R\fsubmitTimeMs\x12\x1f\n" +
@@ -6126,7 +6144,8 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x06schema\x18\x17 \x01(\aR\x06schema\x120\n" +
 	"\n" +
 	"kept_roles\x18\x1e \x03(\v2\x11.rkcy.v1.KeptRoleR\tkeptRoles\x12$\n" +
-	"\x04live\x18\x1f \x01(\x0e2\x10.rkcy.v1.LiveRunR\x04live\x12\x16\n" +
+	"\x04live\x18\x1f \x01(\x0e2\x10.rkcy.v1.LiveRunR\x04live\x12&\n" +
+	"\x0foriginal_due_ms\x18  \x01(\x03R\roriginalDueMs\x12\x16\n" +
 	"\x06secret\x18d \x01(\fR\x06secret\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -6210,7 +6229,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x05turns\x18\x12 \x03(\v2\x14.rkcy.v1.ParticipantR\x05turns\x12\x19\n" +
 	"\bin_place\x18\x13 \x01(\bR\ainPlace\x12\x17\n" +
 	"\atime_ms\x18\x14 \x01(\x03R\x06timeMs\x12&\n" +
-	"\x05reads\x18\x15 \x01(\v2\x10.rkcy.v1.ReadSetR\x05reads\"\xd7\x02\n" +
+	"\x05reads\x18\x15 \x01(\v2\x10.rkcy.v1.ReadSetR\x05reads\"\xf2\x02\n" +
 	"\x04Saga\x12#\n" +
 	"\x05steps\x18\x01 \x03(\v2\r.rkcy.v1.StepR\x05steps\x12\x1a\n" +
 	"\bposition\x18\x02 \x01(\rR\bposition\x12\x18\n" +
@@ -6223,7 +6242,8 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\tundo_step\x18\t \x01(\bR\bundoStep\x12%\n" +
 	"\x06halted\x18\n" +
 	" \x01(\x0e2\r.rkcy.v1.CodeR\x06halted\x12\x18\n" +
-	"\aresumed\x18\v \x01(\bR\aresumed\"[\n" +
+	"\aresumed\x18\v \x01(\bR\aresumed\x12\x19\n" +
+	"\bstart_ms\x18\f \x01(\x03R\astartMs\"[\n" +
 	"\n" +
 	"SentMarker\x12$\n" +
 	"\x02to\x18\x01 \x01(\v2\x14.rkcy.v1.ParticipantR\x02to\x12'\n" +

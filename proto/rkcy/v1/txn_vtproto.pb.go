@@ -223,6 +223,7 @@ func (m *Transaction) CloneVT() *Transaction {
 	r.Scheduled = m.Scheduled.CloneVT()
 	r.Schema = m.Schema
 	r.Live = m.Live
+	r.OriginalDueMs = m.OriginalDueMs
 	if rhs := m.Id; rhs != nil {
 		tmpBytes := make([]byte, len(rhs))
 		copy(tmpBytes, rhs)
@@ -565,6 +566,7 @@ func (m *Saga) CloneVT() *Saga {
 	r.UndoStep = m.UndoStep
 	r.Halted = m.Halted
 	r.Resumed = m.Resumed
+	r.StartMs = m.StartMs
 	if rhs := m.Steps; rhs != nil {
 		tmpContainer := make([]*Step, len(rhs))
 		for k, v := range rhs {
@@ -2321,6 +2323,9 @@ func (this *Transaction) EqualVT(that *Transaction) bool {
 	if this.Live != that.Live {
 		return false
 	}
+	if this.OriginalDueMs != that.OriginalDueMs {
+		return false
+	}
 	if string(this.Secret) != string(that.Secret) {
 		return false
 	}
@@ -2855,6 +2860,9 @@ func (this *Saga) EqualVT(that *Saga) bool {
 		return false
 	}
 	if this.Resumed != that.Resumed {
+		return false
+	}
+	if this.StartMs != that.StartMs {
 		return false
 	}
 	return string(this.unknownFields) == string(that.unknownFields)
@@ -5539,6 +5547,13 @@ func (m *Transaction) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i--
 		dAtA[i] = 0xa2
 	}
+	if m.OriginalDueMs != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.OriginalDueMs))
+		i--
+		dAtA[i] = 0x2
+		i--
+		dAtA[i] = 0x80
+	}
 	if m.Live != 0 {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Live))
 		i--
@@ -6611,6 +6626,11 @@ func (m *Saga) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	if m.unknownFields != nil {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
+	}
+	if m.StartMs != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.StartMs))
+		i--
+		dAtA[i] = 0x60
 	}
 	if m.Resumed {
 		i--
@@ -10438,6 +10458,9 @@ func (m *Transaction) SizeVT() (n int) {
 	if m.Live != 0 {
 		n += 2 + protohelpers.SizeOfVarint(uint64(m.Live))
 	}
+	if m.OriginalDueMs != 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(m.OriginalDueMs))
+	}
 	l = len(m.Secret)
 	if l > 0 {
 		n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
@@ -10823,6 +10846,9 @@ func (m *Saga) SizeVT() (n int) {
 	}
 	if m.Resumed {
 		n += 2
+	}
+	if m.StartMs != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.StartMs))
 	}
 	n += len(m.unknownFields)
 	return n
@@ -14398,6 +14424,25 @@ func (m *Transaction) UnmarshalVT(dAtA []byte) error {
 					break
 				}
 			}
+		case 32:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field OriginalDueMs", wireType)
+			}
+			m.OriginalDueMs = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.OriginalDueMs |= int64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
 		case 100:
 			if wireType != 2 {
 				return fmt.Errorf("proto: wrong wireType = %d for field Secret", wireType)
@@ -16969,6 +17014,25 @@ func (m *Saga) UnmarshalVT(dAtA []byte) error {
 				}
 			}
 			m.Resumed = bool(v != 0)
+		case 12:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field StartMs", wireType)
+			}
+			m.StartMs = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.StartMs |= int64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])

@@ -60,11 +60,11 @@ func isPlatformFailure(cause Cause, err *txn.Error) bool {
 }
 
 // StartAt makes the attempt of v start at the Unix time ms, which turns its transaction into accepted work. The
-// deadline shifts by the same amount. The effective time, which handlers see, is unchanged.
+// deadline shifts by the same amount. The due time is unchanged.
 func StartAt(v *rkcyv1.Visit, ms int64) {
 	t := v.GetTxn()
 	earliest := max(t.GetSubmitTimeMs(), t.GetEffectiveTimeMs())
-	ms = max(ms, earliest)                                 // it must not start before the time that its handlers see
+	ms = max(ms, earliest)                                 // it must not start before it is due
 	t.DeadlineMs += ms - max(t.GetNotBeforeMs(), earliest) // NotBeforeMs is the previous start, if there was one
 	t.NotBeforeMs = ms
 }
