@@ -11,6 +11,7 @@ import (
 	"github.com/bufbuild/protocompile"
 	"google.golang.org/protobuf/encoding/protojson"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg/pglist"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/rkcyimpl"
@@ -31,7 +32,7 @@ var samples = map[string]string{
 	"c": `"maybe_text": "", "maybe_small": 0, "maybe_raw": "", "left": "", "time": "1970-01-01T00:00:00Z", "span": "0s", "object": {},
 "anything": null, "boxed_text": "", "boxed_flag": false, "boxed_huge": 0, "boxed_ratio": 0, "boxed_raw": ""`,
 	"d": `"texts": []`,
-	"e": `"boxed_text": "a\u0000", "boxed_ratio": -0.0, "texts": ["a", "\u0000"], "singles": [0.1, -0.0]`,
+	"e": `"boxed_text": "a\u0000", "texts": ["a", "\u0000"], "singles": [0.1, -0.0]`,
 }
 
 // clients/typescript/test/sample.test.ts checks that sample.txt has every condition and order that compiles.
@@ -64,13 +65,29 @@ func TestTypeScriptQueriesWorkInBothLists(t *testing.T) {
 		}
 		return live
 	}
+	// having returns the keys of the instances whose field can be less or greater than a value.
+	having := func(name string) string {
+		path, err := pgtype.PathOf(files[0].Messages().Get(0), name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		switch {
+		case path.Whole() && path.Field.HasPresence():
+			return strings.Join(list(name+":*", ""), "")
+		case path.Whole():
+			return "abcdef"
+		case !path.Field.HasPresence():
+			name = name[:strings.LastIndex(name, ".")]
+		}
+		return strings.ReplaceAll(strings.Join(list(name+":*", ""), ""), "e", "")
+	}
 	for line := range strings.Lines(string(must[[]byte](t)(os.ReadFile(filepath.Join(dir, "sample.txt"))))) {
 		conditions, orderBy, _ := strings.Cut(strings.TrimSpace(line), ";")
 		for condition := range strings.SplitSeq(conditions, " AND ") {
 			matching, others := list(condition, orderBy), list("NOT "+condition, "")
 			divided := "abcdef"
-			if strings.HasPrefix(condition, "time <") || strings.HasPrefix(condition, "time >") {
-				divided = "abc" // the others have no time
+			if name, rest, _ := strings.Cut(condition, " "); strings.HasPrefix(rest, "<") || strings.HasPrefix(rest, ">") {
+				divided = having(name)
 			}
 			if all := slices.Sorted(slices.Values(slices.Concat(matching, others))); strings.Join(all, "") != divided {
 				t.Errorf("%s selects %q, and its negation %q", condition, matching, others)

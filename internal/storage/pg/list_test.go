@@ -99,8 +99,9 @@ func TestListFilters(t *testing.T) {
 		`huge = 9`:                              "a",
 		`double > 1e0`:                          "b",
 		`part.n = 7`:                            "b",
-		`part.n = 0`:                            "ac", // unset fields compare as zero
-		`part.n < 7`:                            "ac",
+		`part.n = 0`:                            "ac", // unset fields equal zero,
+		`part.n < 7`:                            "",   // but are not less than anything
+		`maybe_int < 3`:                         "a",
 		`part.name = "x"`:                       "b",
 		`part:*`:                                "b",
 		`NOT part:*`:                            "ac",
@@ -118,7 +119,7 @@ func TestListFilters(t *testing.T) {
 		`big<0`:                                 "a",
 		`double = 0.0 AND NOT big != -5`:        "a",
 		`real = -0`:                             "abc",
-		`unsigned <= 0 AND maybe_real <= 0`:     "abc",
+		`unsigned <= 0 AND maybe_real = 0`:      "abc",
 		`left = "" AND maybe_flag = false`:      "abc",
 		"user\t=\nBrock":                        "a",
 		`order=1 OR order=2 AND id=a OR id="c"`: "ac",
