@@ -137,7 +137,10 @@ func (w *Worker) chargeShare(cost time.Duration) {
 
 func (w *Worker) chargeSmall(cost time.Duration) {
 	now := time.Since(w.start)
-	w.smallFullAt = min(max(w.smallFullAt, now)+cost*100/smallPercent, now+rerunWindow*3/2)
+	debt := cost * 100 / smallPercent
+	// The limit forgives only earlier debt. Otherwise small reruns could hold locks for most of the time if commits are slow.
+	limit := max(w.smallFullAt, now+rerunWindow+debt)
+	w.smallFullAt = min(max(w.smallFullAt, now)+debt, limit)
 }
 
 // ChargeRerun is like Charge, but leaves a quarter of the budget for requests. Several reruns can have been admitted

@@ -64,22 +64,23 @@ func TestCallerYieldsToThoseWhoHaveWaited(t *testing.T) {
 }
 
 func TestRerunsHoldLocksForAFifthOfTheTime(t *testing.T) {
-	const commits = 20 * time.Millisecond
-	for _, request := range []*rkcyv1.Transaction{rerun(false), smallRerun()} {
-		run(t, func(t *testing.T, l *Ledger, _ Account) {
-			w := &Worker{Ledger: l}
-			var locked time.Duration
-			for start := time.Now(); time.Since(start) < 100*time.Second; locked += commits {
-				admitRerun(w, request)
-				first, second := w.BeginHold(request), w.BeginHold(request)
-				time.Sleep(commits)
-				first()
-				second()
-			}
-			if locked < 19*time.Second || locked > 21*time.Second {
-				t.Errorf("%v: locks were held for %v of 100 s", request.GetLive(), locked)
-			}
-		})
+	for _, commits := range []time.Duration{20 * time.Millisecond, maxHold} {
+		for _, request := range []*rkcyv1.Transaction{rerun(false), smallRerun()} {
+			run(t, func(t *testing.T, l *Ledger, _ Account) {
+				w := &Worker{Ledger: l}
+				var locked time.Duration
+				for start := time.Now(); time.Since(start) < 100*time.Second; locked += commits {
+					admitRerun(w, request)
+					first, second := w.BeginHold(request), w.BeginHold(request)
+					time.Sleep(commits)
+					first()
+					second()
+				}
+				if locked < 19*time.Second || locked > 21*time.Second {
+					t.Errorf("%v for %v each: locks were held for %v of 100 s", request.GetLive(), commits, locked)
+				}
+			})
+		}
 	}
 }
 
