@@ -53,8 +53,8 @@ const (
 
 // The limits for one trade through an interceptor, which turns off the fast path.
 const (
-	maxInterceptedAllocations = 200
-	maxInterceptedHeapBytes   = 20 << 10
+	maxInterceptedAllocations = 180
+	maxInterceptedHeapBytes   = 17 << 10
 )
 
 const (
