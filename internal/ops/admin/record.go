@@ -153,7 +153,7 @@ func (d *Decoder) unmarshal(e *Record, value []byte, m proto.Message) bool {
 		e.Text += ": " + err.Error()
 	}
 	if !d.brief {
-		e.Record = Tree(raw(value))
+		e.Record = Tree(expander{types: d.types}.untyped(value))
 	}
 	return false
 }

@@ -170,8 +170,8 @@ func (x expander) bytes(value []byte, to proto.Message) any {
 	return x.appMessage(to)
 }
 
-// untyped formats an application message of unknown type, such as a result whose step is unknown.
-// It may have sensitive fields, so it is masked unless there are no Types at all.
+// untyped formats bytes of unknown type, such as a result whose step is unknown, or a damaged record.
+// They may hold sensitive fields, so they are masked unless there are no Types at all.
 func (x expander) untyped(value []byte) any {
 	if len(value) > 0 && len(x.types.Concerns) > 0 && !x.types.revealed {
 		return sensitive.MaskText
@@ -307,7 +307,8 @@ func (x expander) field(of protoreflect.Message, name string, value []byte) any 
 		}
 		return x.deadLetterValue(m)
 	}
-	return raw(value)
+	// Any other field may hold an application's message too, or a hash from which a short secret can be guessed.
+	return x.untyped(value)
 }
 
 // failedStep returns the step whose handler or function has caused a dead letter, or nil if it has another cause.
@@ -328,7 +329,7 @@ func (x expander) deadLetterValue(q *rkcyv1.DeadLetter) any {
 	if err := proto.Unmarshal(q.GetValue(), record); err == nil && record.GetKind() != nil {
 		return x.message(record.ProtoReflect())
 	}
-	return raw(q.GetValue())
+	return x.untyped(q.GetValue())
 }
 
 // Payload returns a step's payload as a JSON tree.

@@ -108,6 +108,16 @@ func TestSensitiveFieldsAreMasked(t *testing.T) {
 		"idempotency key": {names.StateTopic("thing"), &rkcyv1.StateRecord{
 			Kind: &rkcyv1.StateRecord_IdempotencyRecord{IdempotencyRecord: &rkcyv1.IdempotencyRecord{Key: "k", Outcome: response}},
 		}},
+		// The check of the database asks processors for whole instances.
+		"cached instance": {names.ResponseTopic(), &rkcyv1.Response{Cached: []*rkcyv1.CachedInstance{{Value: secret}}}},
+		"deferred message": {names.StateTopic("thing"), &rkcyv1.StateRecord{
+			Kind: &rkcyv1.StateRecord_Deferred{Deferred: &rkcyv1.Deferred{Value: secret}},
+		}},
+		// With the rest of the request, a short value could be found by trying them all.
+		"hash of a request": {names.StateTopic("thing"), &rkcyv1.StateRecord{
+			Kind: &rkcyv1.StateRecord_IdempotencyRecord{IdempotencyRecord: &rkcyv1.IdempotencyRecord{Fingerprint: secret}},
+		}},
+		"unreadable dead letter": {names.DeadLetterTopic("thing"), &rkcyv1.DeadLetter{Value: broken.GetValue()}},
 		"unknown command": {names.ProcessTopic("thing"), &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: &rkcyv1.Visit{
 			Txn: &rkcyv1.Transaction{Call: &rkcyv1.Step{Concern: "thing", Command: "New", Payload: secret}},
 		}}}},
@@ -127,6 +137,10 @@ func TestSensitiveFieldsAreMasked(t *testing.T) {
 		if revealed, all := read(types.Revealed()), read(Types{}); !strings.Contains(revealed, "base64") || revealed != all {
 			t.Errorf("%s, revealed: %s, without types: %s", name, revealed, all)
 		}
+	}
+	damaged := NewDecoder(types).Decode(logrecord.Record{Topic: names.ProcessTopic("thing"), Value: broken.GetValue()})
+	if text := shown(damaged.GetRecord().AsInterface()); text != `"(masked)"` {
+		t.Errorf("a damaged record: %s", text)
 	}
 	// So are the request, the response and the calls of a function, and the steps within a fixed list.
 	id := txn.NewID()
