@@ -3,6 +3,7 @@ package txnsubmit
 import (
 	"container/heap"
 	"context"
+	"errors"
 	"maps"
 	"slices"
 	"sync"
@@ -34,6 +35,9 @@ const (
 	// yieldInterval is how often background work checks whether it must still yield.
 	yieldInterval = 100 * time.Millisecond
 )
+
+// errNoTurn is the cause of a refusal by flow control.
+var errNoTurn = errors.New("writes arrive faster than they can be stored, and this one got no turn")
 
 // flowGate spaces out new writes while the primary database is overloaded; see docs/design/storage.md#flow-control. The
 // next turn goes to the waiting caller whose last turn is the oldest, so the writes that time out are those of the callers
@@ -247,11 +251,11 @@ func (c *Client) delayWrite(ctx context.Context) error {
 	case ctx.Err() != nil:
 		return notSubmitted(ctx.Err())
 	}
-	return txn.Errorf(errcode.ResourceExhausted,
-		"writes arrive faster than they can be stored, and this one got no turn; nothing was submitted, try again later")
+	return txn.Errorf(errcode.ResourceExhausted, "%w; nothing was submitted, try again later", errNoTurn)
 }
 
-// Background returns a runner for jobs and index builds. Its writes yield to all others while the database has a backlog.
+// Background returns a runner for jobs, index builds and loads. Its writes yield to all others while the database has a
+// backlog. Flow control refuses them only if their context has a deadline; otherwise they wait until they get a turn.
 func (c *Client) Background() txn.Runner { return background{c} }
 
 type background struct{ *Client }
@@ -263,5 +267,14 @@ func (b background) Run(ctx context.Context, s txn.Step) (*txn.Result, error) {
 			return nil, notSubmitted(err)
 		}
 	}
-	return b.Client.Run(ctx, s)
+	_, hasDeadline := ctx.Deadline()
+	for {
+		// The caller would respond to a refusal with smaller batches, each of which needs a turn of its own.
+		if result, err := b.Client.Run(ctx, s); hasDeadline || !errors.Is(err, errNoTurn) {
+			return result, err
+		}
+		if err := supervise.Sleep(ctx, yieldInterval); err != nil {
+			return nil, notSubmitted(err)
+		}
+	}
 }

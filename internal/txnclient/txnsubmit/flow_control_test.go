@@ -117,6 +117,33 @@ func (a *arrivals) send(t *testing.T, c *Client, caller string, interval, lastin
 	}
 }
 
+// In a crowd, each user's last turn is older than that of an index build, which would take a refusal for a fault of its batch.
+func TestBackgroundWorkOutwaitsACrowd(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const lasting = time.Minute
+		c, _ := newDelayedClient(t, 4096, 100*time.Millisecond, lasting)
+		var crowd arrivals
+		var users sync.WaitGroup
+		defer users.Wait()
+		const interval = 40 * time.Millisecond
+		for i := range lasting / interval {
+			users.Go(func() {
+				wait := (i + 1) * interval
+				crowd.send(t, c, fmt.Sprint("user", int(i)), wait, wait)
+			})
+		}
+		began := time.Now()
+		for range 3 {
+			if _, err := c.Background().Run(t.Context(), oneStep()); err != nil {
+				t.Errorf("after %v: %v", time.Since(began), err)
+			}
+		}
+		if took := time.Since(began); took >= lasting {
+			t.Errorf("the writes took %v, so they got no turn during the overload", took)
+		}
+	})
+}
+
 func TestFlowControlRefusesThoseWhoWriteTheMost(t *testing.T) {
 	const lasting = 20 * time.Second
 	for name, c := range map[string]struct {
