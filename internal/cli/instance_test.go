@@ -1,13 +1,23 @@
 package cli_test
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
+	"time"
 
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
+	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // runningServers returns servers on which all roles are running.
@@ -91,4 +101,51 @@ func TestLoadNamesBadLinesAndResumes(t *testing.T) {
 	s.want(t, 0, []string{"Brock"}, "instance", "list", "character")
 	s.want(t, 0, []string{"load instances", "player: 600 rows", "599 created, 0 skipped, 1 failed"},
 		"platform", "show", "--audit", "--json")
+}
+
+// announceBacklog tells all clients, until the test ends, that the database has a backlog which is too small to delay users.
+func (s servers) announceBacklog(t *testing.T) {
+	t.Helper()
+	cfg, err := platformfile.Load(s.file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	notice, err := proto.Marshal(&rkcyv1.Response{TxnId: make([]byte, len(txn.ID{})), FlowControl: &rkcyv1.FlowControl{}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	producer, err := kafka.NewProducer(kafka.Config{Bootstrap: s.kafka})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(producer.Close)
+	var sending sync.WaitGroup
+	t.Cleanup(sending.Wait)
+	sending.Go(func() {
+		for supervise.Sleep(t.Context(), 20*time.Millisecond) == nil {
+			if err := producer.Send(context.WithoutCancel(t.Context()), cfg.Names().ResponseTopic(), 0, nil, notice); err != nil {
+				t.Error(err)
+				return
+			}
+		}
+	})
+}
+
+func TestLoadYieldsWhileTheDatabaseHasABacklog(t *testing.T) {
+	t.Parallel()
+	s := runningServers(t)
+	// There are two batches, because the first may be submitted before a notice has arrived.
+	rows := []byte("id,username\n")
+	for i := range 501 {
+		rows = fmt.Appendf(rows, "p%d,user%d\n", i, i)
+	}
+	file := filepath.Join(t.TempDir(), "rows")
+	if err := os.WriteFile(file, rows, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	s.announceBacklog(t)
+	s.instance(t, 0, "501 created", "load", "player", file)
+	// A batch yields for five seconds, and then goes ahead so that the load does not starve.
+	s.want(t, 0, []string{"yielded"}, "db", "sql",
+		"SELECT CASE WHEN max(rkcy_time) - min(rkcy_time) >= '4.9 s' THEN 'yielded' ELSE 'hurried' END AS load FROM player")
 }
