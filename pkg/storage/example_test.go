@@ -8,7 +8,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-// A total is right only if it sees whole transactions as of one moment, so this query asks for a snapshot.
+// A total must not include half of a transfer, even while the database has a rejected row.
 func ExampleConsistency() {
 	_ = func(ctx context.Context, runner txn.Runner) (total int64, err error) {
 		err = postgres.ReaderOf(runner).Read(ctx, storage.Snapshot, func(tx postgres.Tx) error {
