@@ -83,7 +83,8 @@ func TestReleaseMustFitPendingCalls(t *testing.T) {
 	s.submit(t, patience, invoke(pay, amount).At(later).Step)
 
 	renamed := release(noOp[*rkcyv1.Wait]("charge"), noOp[*rkcyv1.Wait]("nap"))
-	renamed.Concerns[1].Commands = slices.DeleteFunc(renamed.Concerns[1].Commands, func(c rkcyimpl.Command) bool { return c.Name == "Fund" })
+	renamed.Concerns[1].Commands = slices.DeleteFunc(renamed.Concerns[1].Commands,
+		func(c rkcyimpl.Command) bool { return c.Name == "Fund" })
 	testkit.Eventually(t, "the database has the calls", func() error {
 		return run(renamed, dryRun, false, "lacks function pay, which has 2 pending calls", "lacks saga nap, which has 2 pending calls",
 			"lacks function step, which has 1 pending call", "lacks function undo, which has 1 pending call",

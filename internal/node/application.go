@@ -104,7 +104,8 @@ func (a Application) changeHandlers() []platform.ChangeHandler {
 	out := slices.Clone(a.ChangeHandlers)
 	if len(a.eventTopics()) > 0 {
 		for _, c := range a.Concerns {
-			out = append(out, platform.ChangeHandler{Name: eventsHandler, Message: c.New().ProtoReflect().Descriptor().FullName(), All: true})
+			message := c.New().ProtoReflect().Descriptor().FullName()
+			out = append(out, platform.ChangeHandler{Name: eventsHandler, Message: message, All: true})
 		}
 	}
 	return out
@@ -160,6 +161,7 @@ func (a Application) Validate() error {
 		}
 	}
 	for i, c := range a.ChangeHandlers {
+		isSame := func(o platform.ChangeHandler) bool { return o.Name == c.Name && o.Message == c.Message }
 		switch {
 		case c.Name == eventsHandler:
 			errs = append(errs, fmt.Errorf(
@@ -173,7 +175,7 @@ func (a Application) Validate() error {
 			errs = append(errs,
 				fmt.Errorf("application: change handler %q handles changes to %s, which is not the type of any Concern",
 					c.Name, c.Message))
-		case slices.ContainsFunc(a.ChangeHandlers[:i], func(o platform.ChangeHandler) bool { return o.Name == c.Name && o.Message == c.Message }):
+		case slices.ContainsFunc(a.ChangeHandlers[:i], isSame):
 			errs = append(errs, fmt.Errorf("application: change handler %q of %s is listed twice", c.Name, c.Message))
 		}
 	}

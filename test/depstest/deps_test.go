@@ -167,7 +167,8 @@ var rules = []struct {
 		forbids: func(p pkg, path string) bool {
 			directory, _ := place(p.name())
 			forGeneratedCode := within(p.name(), "pkg") && directory == "internal/core" && !isTestSupport(p.name())
-			return p.name() == "pkg/platform/cli" && within(path, "internal/tool") || forGeneratedCode && within(path, "internal/core/engine")
+			return p.name() == "pkg/platform/cli" && within(path, "internal/tool") ||
+				forGeneratedCode && within(path, "internal/core/engine")
 		},
 		indirect:   true,
 		violations: [][2]string{{"pkg/platform/cli", "internal/tool/devbroker"}, {"pkg/concern", "internal/core/engine"}},

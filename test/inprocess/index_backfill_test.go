@@ -156,7 +156,9 @@ func TestBackfillCompletesChangedTree(t *testing.T) {
 	for i := range int64(3000) {
 		ids = append(ids, 2*i+2)
 	}
-	for _, step := range []txn.Step{indexed.ShipmentCreate(shipment(1001, "ann")).Step, indexed.ShipmentDelete(indexed.ShipmentKey{WId: 1, Id: 6000}).Step} {
+	for _, step := range []txn.Step{
+		indexed.ShipmentCreate(shipment(1001, "ann")).Step, indexed.ShipmentDelete(indexed.ShipmentKey{WId: 1, Id: 6000}).Step,
+	} {
 		_, err := p.Run(t.Context(), step)
 		w.must(err)
 	}

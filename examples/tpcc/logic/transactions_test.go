@@ -122,7 +122,8 @@ func TestPaymentByNameSelectsMiddleCustomer(t *testing.T) {
 	c := do(t, r, pb.CustomerRead(out.GetCustomer().Key()))
 	expect(t, "1/7/4 Bert -1.20 1.20 1 x", c.GetId(), c.GetCFirst(), c.GetCBalance(), c.GetCYtdPayment(),
 		c.GetCPaymentCnt(), c.GetCData()[:1])
-	expect(t, "1.30 1.20", do(t, r, pb.WarehouseRead(pb.WarehouseKey{Id: 1})).GetWYtd(), do(t, r, pb.DistrictRead(pb.DistrictKey{WId: 1, Id: 2})).GetDYtd())
+	expect(t, "1.30 1.20", do(t, r, pb.WarehouseRead(pb.WarehouseKey{Id: 1})).GetWYtd(),
+		do(t, r, pb.DistrictRead(pb.DistrictKey{WId: 1, Id: 2})).GetDYtd())
 	h := do(t, r, pb.HistoryRead(out.GetHistory().Key()))
 	expect(t, "4 7 2 1.20 Leeds    North", h.GetHCId(), h.GetHCDId(), h.GetHDId(), h.GetHAmount(), h.GetHData())
 }
@@ -153,7 +154,8 @@ func TestDeliveryShipsOldestOrderOfEachDistrict(t *testing.T) {
 	c := do(t, r, pb.CustomerRead(pb.CustomerKey{WId: 1, DId: 4, Id: 1}))
 	expect(t, "24.45 1", c.GetCBalance(), c.GetCDeliveryCnt())
 	expect(t, "7 true 0", do(t, r, pb.OrderRead(pb.OrderKey{WId: 1, DId: 4, Id: 9})).GetOCarrierId(),
-		do(t, r, pb.OrderLineRead(pb.OrderLineKey{WId: 1, DId: 4, OId: 9, Number: 2})).GetOlDeliveryD() != nil, len(r.Instances(pb.NewOrderRowConcern)))
+		do(t, r, pb.OrderLineRead(pb.OrderLineKey{WId: 1, DId: 4, OId: 9, Number: 2})).GetOlDeliveryD() != nil,
+		len(r.Instances(pb.NewOrderRowConcern)))
 }
 
 func TestOrderStatusReturnsLatestOrder(t *testing.T) {

@@ -23,7 +23,8 @@ func num(n uint32) *number { return &number{Attempt: n} }
 
 // add returns a step that adds n to a counter, and returns the sum.
 func add(key string, n uint32) txn.TypedStep[*number] {
-	return rkcyimpl.NewStep("counter", key, "Add", rkcyv1.Access_ACCESS_WRITE, num(n), func() *number { return &number{} }).WithoutCompensation()
+	return rkcyimpl.NewStep("counter", key, "Add", rkcyv1.Access_ACCESS_WRITE, num(n), func() *number { return &number{} }).
+		WithoutCompensation()
 }
 
 func read(key string) txn.TypedStep[*number] {

@@ -53,7 +53,8 @@ func (e Encoder) Encode(ctx context.Context, c *rkcyv1.Change) (out []logrecord.
 		}
 		r := logrecord.Record{Topic: event.GetTopic(), Key: []byte(c.GetKey()), Value: value}
 		for _, h := range [][2]string{
-			{"ce_specversion", "1.0"}, {"ce_id", fmt.Sprintf("%s-%d", txnstate.ChangeID(c), i)}, {"ce_source", e.Source}, {"ce_type", event.GetType()},
+			{"ce_specversion", "1.0"}, {"ce_id", fmt.Sprintf("%s-%d", txnstate.ChangeID(c), i)},
+			{"ce_source", e.Source}, {"ce_type", event.GetType()},
 			{"ce_subject", c.GetKey()}, {"ce_time", time.UnixMilli(c.GetEffectiveTimeMs()).UTC().Format(time.RFC3339Nano)},
 			{"content-type", kind},
 		} {

@@ -22,7 +22,8 @@ CREATE TRIGGER closed BEFORE INSERT ON own FOR EACH ROW EXECUTE FUNCTION closed(
 			target := ready(t, []rkcyimpl.Mapping{k.Mapping("own", "own")})
 			bisect(t, target, batch("own", storagetest.Put(k.Thing("a", map[string]any{"double": 1.0}), 1)))
 			execute(t, target.cfg.DSN, change)
-			if err := storagetest.WriteAll(t.Context(), target, batch("own", storagetest.Put(k.Thing("a", map[string]any{"double": 2.0}), 2))); err != nil {
+			update := storagetest.Put(k.Thing("a", map[string]any{"double": 2.0}), 2)
+			if err := storagetest.WriteAll(t.Context(), target, batch("own", update)); err != nil {
 				t.Fatal(err)
 			}
 			if got := query[float64](t, target, `SELECT "double" FROM own WHERE rkcy_version = 2`); got != 2 {

@@ -249,7 +249,8 @@ func (p *Platform) openTarget(t *platformv1.Target) (node.Target, error) {
 	if p.memory != nil {
 		return outage{memory{p.memory}, &p.unavailable}, nil
 	}
-	db, err := pg.Open(pg.Config{DSN: t.GetDsn(), Mappings: node.Application(p.cfg.Application).Mappings(), LoadTimeout: p.cfg.Timeout, Logger: p.logger})
+	mappings := node.Application(p.cfg.Application).Mappings()
+	db, err := pg.Open(pg.Config{DSN: t.GetDsn(), Mappings: mappings, LoadTimeout: p.cfg.Timeout, Logger: p.logger})
 	if err != nil {
 		return nil, err
 	}
