@@ -160,5 +160,5 @@ func abandon(v *rkcyv1.Visit) driver.Next {
 	if s := v.GetSaga(); s != nil {
 		s.Halted = 0
 	}
-	return rollBack(v, txn.Errorf(errcode.Cancelled, "the saga was stuck, and an operator has abandoned it"))
+	return rollBack(v, txn.Errorf(errcode.Cancelled, "the saga was stuck, and staff have abandoned it"))
 }

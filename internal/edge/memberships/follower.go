@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -42,8 +43,8 @@ func (c *Cache) checkRoom(s *Stream, key string) error {
 	const pricePerSecond = refreshPrice * (time.Second / refreshInterval)
 	if limit := int(rate * refreshPercent / 100 / pricePerSecond); len(f.streams) >= limit {
 		return txn.Errorf(errcode.FailedPrecondition,
-			"the caller's subscriptions would involve more than %d tenants; close some, or ask for less at once. "+
-				"The limit follows from budget_ms of edge.callers in the platform file", len(f.streams))
+			"the caller's subscriptions would involve more than %d tenants; close some, or ask for less at once%s",
+			len(f.streams), staffnote.New("the limit follows from budget_ms of edge.callers in the platform file"))
 	}
 	return nil
 }
