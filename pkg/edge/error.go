@@ -21,5 +21,5 @@ func WithErrorWriter(ctx context.Context, write func(w http.ResponseWriter, stat
 
 // WriteError responds to the request of a route with err, which must not be nil, as if a method had returned it. The
 // edge chooses the status, logs what the caller must not see, and reports whether the request may have taken effect.
-// The handler must write nothing else.
+// The handler must write nothing else. If a part of a streamed response has been sent, the edge breaks the connection.
 func WriteError(w http.ResponseWriter, r *http.Request, err error) { httpapi.WriteError(w, r, err) }

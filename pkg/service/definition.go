@@ -27,12 +27,13 @@ type Definition struct {
 	Routes []Route
 }
 
-// Route mounts an http.Handler on the HTTP address of an edge. The edge applies its limits on size, time and rate, and
-// has read the whole body before it calls the handler. The handler gets the body and the query as they were sent.
+// Route mounts an http.Handler on the HTTP address of an edge. The edge applies its limits on size, time and rate.
+// Unless the route declares sizes, the edge reads the whole body before it calls the handler, and sends the response when
+// the handler returns. The handler gets the body and the query as they were sent.
 //
 // Unless it is Public, a route runs like a unary method: as its caller, within the interceptors, with the request's
-// idempotency key, and with at most one transaction that writes. Its response is sent when the handler returns.
-// The visibility rules do not apply to that response, so the handler must write only what the caller may see.
+// idempotency key, and with at most one transaction that writes.
+// The visibility rules do not apply to its response, so the handler must write only what the caller may see.
 type Route struct {
 	// Pattern is a pattern of http.ServeMux, such as "POST /webhooks/{provider}". It must not cover a method's path.
 	Pattern string
@@ -46,6 +47,14 @@ type Route struct {
 	// Password declares that the route's requests have a password. The edge then keeps them out of what it stores for an
 	// idempotency key, and charges the client's address for hashing it. See docs/guide/login.md.
 	Password bool
+	// MaxRequestBytes, if set, is the largest body of a request, which the handler then reads as it arrives. It must read
+	// all of it before it runs a transaction that writes. Default: 64 KiB for end users and on a Public route, and 1 MiB
+	// for staff.
+	MaxRequestBytes int64
+	// MaxResponseBytes, if set, is the largest body of a response, which is then sent as the handler writes it. The handler
+	// must first read its request, and run any transaction that writes. An error after that breaks the connection.
+	// Default: 16 MiB. See docs/guide/files.md.
+	MaxResponseBytes int64
 	// Handler returns the handler, which must pass the request's context to the runner. The runner can run any
 	// function, even an internal one. See edge.WriteError for reporting its errors.
 	Handler func(txn.Runner) http.Handler

@@ -82,6 +82,20 @@ func (a Account) Prepay(cost time.Duration) error {
 	return nil
 }
 
+// Refund takes back a Prepay.
+func (a Account) Refund(cost time.Duration) {
+	rate := a.Rate()
+	if rate == 0 {
+		return
+	}
+	a.ledger.mu.Lock()
+	defer a.ledger.mu.Unlock()
+	if b, ok := a.ledger.balances[a.key]; ok { // otherwise the budget has refilled
+		b.fullAt -= min(cost*1000/(rate/time.Millisecond), window)
+		a.ledger.balances[a.key] = b
+	}
+}
+
 // Pace charges for a message of a stream, and waits until half of the budget is left. Streams thus slow down instead
 // of failing, and leave the other half for requests.
 func (a Account) Pace(ctx context.Context, bytes int) error {

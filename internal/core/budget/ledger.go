@@ -37,6 +37,8 @@ const (
 
 	messagePrice = 35 * time.Microsecond
 	bytePrice    = 50 * time.Nanosecond
+	// streamedPrice is lower, because the edge neither decodes nor keeps such a byte. The default budget buys 10 MB per second.
+	streamedPrice = 10 * time.Nanosecond
 	// loggedPrice stands for disk space rather than time: the brokers keep a byte for a week. The default budget buys
 	// 100 KB per second.
 	loggedPrice = time.Microsecond
@@ -44,6 +46,9 @@ const (
 
 // Bytes returns the price of receiving or sending n bytes.
 func Bytes(n int) time.Duration { return time.Duration(n) * bytePrice }
+
+// Streamed returns the price of n bytes of a body that a route streams.
+func Streamed(n int) time.Duration { return time.Duration(n) * streamedPrice }
 
 // Logged returns the price of writing n bytes to the log.
 func Logged(n int) time.Duration { return time.Duration(n) * loggedPrice }

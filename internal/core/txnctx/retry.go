@@ -49,6 +49,13 @@ func (r *Request) AssignWrite(t *rkcyv1.Transaction) (ok bool) {
 	return true
 }
 
+// SetFingerprint replaces the fingerprint of a request whose content has arrived late. The key must not have been used yet.
+func (r *Request) SetFingerprint(fingerprint []byte) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.key.fingerprint = fingerprint
+}
+
 // ForgetWrite lets another write have the key. The caller must know that the request's writes so far have had no effect,
 // and have left no record.
 func (r *Request) ForgetWrite() {

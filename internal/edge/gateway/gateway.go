@@ -186,7 +186,7 @@ func (s *Gateway) Serve(ctx context.Context, httpListener, grpcListener net.List
 		// These timeouts limit requests that are rejected before their body is read, because net/http still drains the
 		// body. For an admitted request, the method Handler.bounded sets its own deadlines instead.
 		ReadTimeout:    s.calls.Config.DefaultTimeout,
-		WriteTimeout:   s.calls.Config.DefaultTimeout + httpapi.WriteGrace,
+		WriteTimeout:   s.calls.Config.DefaultTimeout + dispatch.WriteGrace,
 		MaxHeaderBytes: dispatch.MaxHeaderBytes,
 		BaseContext:    func(net.Listener) context.Context { return work },
 		ErrorLog:       slog.NewLogLogger(s.calls.Config.Logger.Handler(), slog.LevelDebug),

@@ -153,7 +153,7 @@ func servicesOf(runner txn.Runner, definitions []service.Definition) []dispatch.
 		}
 		for _, r := range d.Routes {
 			route := dispatch.Route{Pattern: r.Pattern, EndUsers: r.EndUsers, Anonymous: r.Anonymous, Public: r.Public,
-				Password: r.Password}
+				Password: r.Password, MaxRequestBytes: r.MaxRequestBytes, MaxResponseBytes: r.MaxResponseBytes}
 			switch {
 			case r.Handler == nil: // likewise
 			case r.Public:

@@ -136,6 +136,8 @@ func (f *Database) Read(ctx context.Context, level storage.Consistency, fn func(
 		return err
 	}
 	defer done()
+	released := txnctx.BeginQuery(ctx)
+	defer released()
 	return f.Target.Read(ctx, level == storage.Snapshot, fn)
 }
 

@@ -106,8 +106,9 @@ func (c Config) MaxStreams() uint32 {
 
 // Route is an application's own HTTP handler. See service.Route.
 type Route struct {
-	Pattern                     string
-	EndUsers, Anonymous, Public bool
-	Password                    bool
-	Handler                     http.Handler
+	Pattern                           string
+	EndUsers, Anonymous, Public       bool
+	Password                          bool
+	MaxRequestBytes, MaxResponseBytes int64
+	Handler                           http.Handler
 }

@@ -306,7 +306,9 @@ func (c *Calls) admit(r *RequestCtx) (st *status.Status) {
 		return st
 	}
 	// An end user gets at most the default timeout, because a request keeps its reservation, and its transaction may hold locks.
-	if latest := r.Start.Add(c.Config.DefaultTimeout); r.Client.Caller.EndUser && (r.Deadline.IsZero() || r.Deadline.After(latest)) {
+	// A route that streams is limited by its Transfer instead, and each of its transactions gets the default timeout.
+	latest := r.Start.Add(c.Config.DefaultTimeout)
+	if r.Client.Caller.EndUser && !r.Target.Transfers && (r.Deadline.IsZero() || r.Deadline.After(latest)) {
 		r.Deadline = latest
 	}
 	return nil
@@ -407,7 +409,7 @@ func (c *Calls) serveStream(conn *ConnCtx, m *Method, stream grpc.ServerStream, 
 }
 
 // ServeWeb serves the unary call of an HTTP request that is admitted, and returns its results. ctx must have a
-// deadline. If the method has not returned when ctx ends, ServeWeb gives up after the grace period.
+// deadline, or come from NewTransfer. If the method has not returned when ctx ends, ServeWeb gives up after the grace period.
 func (c *Calls) ServeWeb(
 	ctx context.Context, request *http.Request, m *Method, codec frame.Codec, body []byte, decode func(any) error,
 ) *RequestCtx {
@@ -437,3 +439,6 @@ func (c *Calls) ServeWeb(
 
 // Grace is the extra time that a handler gets to return after its context ends.
 const Grace = time.Second
+
+// WriteGrace is the extra time that a client gets to read the response after the request's timeout.
+const WriteGrace = 10 * time.Second

@@ -38,14 +38,14 @@ func (m *Memory) reserveResponse(who *Client, n int) (admission.Reservation, *st
 	case n <= SmallBytes:
 		return admission.Reservation{}, nil
 	case n > m.MaxResponse:
-		return admission.Reservation{}, responseTooLarge(m.MaxResponse)
+		return admission.Reservation{}, responseTooLarge(int64(m.MaxResponse))
 	}
 	return m.Reserve(who.Account, admission.Cost{admission.Bytes: n})
 }
 
-func responseTooLarge(limit int) *status.Status {
-	return rpcstatus.New(codes.ResourceExhausted, errreason.TooLarge, map[string]string{errdetail.LimitBytes: strconv.Itoa(limit)},
-		"the response would be larger than %d bytes, the limit of this edge; ask for less at once", limit)
+func responseTooLarge(limit int64) *status.Status {
+	return rpcstatus.New(codes.ResourceExhausted, errreason.TooLarge, map[string]string{errdetail.LimitBytes: strconv.FormatInt(limit, 10)},
+		"the response would be larger than %d bytes, the limit; ask for less at once", limit)
 }
 
 // admitResponse reserves the memory for the response of a successful call, or returns the status to send instead.
@@ -85,7 +85,7 @@ func Reserve(ctx context.Context, n int) error {
 	}
 	r.collected += n
 	if limit := call.maxResponse / weight; r.collected > limit {
-		return responseTooLarge(limit).Err()
+		return responseTooLarge(int64(limit)).Err()
 	}
 	return r.reservation.Grow(admission.Bytes, weight*n).Err()
 }

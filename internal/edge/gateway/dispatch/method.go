@@ -23,6 +23,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/base/protowalk"
+	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
@@ -54,6 +55,7 @@ type Method struct {
 	ReadOnly      bool      // it has no side effects
 	Subscription  bool      // the method is a subscription: a stream with no deadline
 	Route         bool      // it stands for a Route, and is not in the MethodTable
+	Transfers     bool      // it is a route that streams its request or its response
 	Rules         []*httprule.Rule
 	paths         []*regexp.Regexp // path pattern of each rule
 	Mask          *httprule.Mask
@@ -63,6 +65,8 @@ type Method struct {
 
 	// maxUserBytes is the option max_request_bytes, or 0.
 	maxUserBytes int
+	// notes gets the remedies that the method's refusals of end users lack.
+	notes *staffnote.Log
 	// sensitiveCrud is the built-in command that the method runs, if it does and its instances can have sensitive fields.
 	sensitiveCrud rkcyv1.Crud
 
@@ -295,6 +299,7 @@ func (c *Calls) Register(list []Service) (*Registrar, error) {
 	}
 	for _, m := range services.Methods {
 		services.Errs = append(services.Errs, m.checkSizeOption(max(c.Config.MaxRequestBytes, defaults.RequestBytes)))
+		m.notes = c.ErrorMapper.Notes
 		c.prepare(m)
 		if m.Anonymous && !m.appliesRules { // the platform's own methods are open only as far as the rules are
 			c.Identity.AdmitsAnonymous = true

@@ -5,6 +5,7 @@ import (
 	"context"
 	"regexp"
 	"strings"
+	"time"
 
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
@@ -26,16 +27,46 @@ import (
 // chargePassword charges an end user's call for the hashing of a password, which nothing else measures. The address pays,
 // because each sign-up would otherwise buy another budget. An empty password costs the same, because it takes as long.
 func (l *Limits) chargePassword(r *RequestCtx) *status.Status {
-	if !r.Target.TakesPassword || !r.Client.Caller.EndUser || r.Conn.tunneled { // the other edge knows the address
+	if !paysForPassword(r) || r.Target.mayOmitPassword() {
 		return nil
 	}
-	address := admission.CallerOf(auth.Principal{Kind: auth.KindAnonymous}, r.Conn.From)
+	address := addressOf(r)
 	if err := l.Budget(address).Prepay(budget.PasswordPrice); err != nil {
 		l.CountOverBudget(address)
 		return rpcstatus.Of(err)
 	}
 	return nil
 }
+
+// chargeOptionalPassword is chargePassword for the methods whose request must be decoded first. The caller must call
+// settle after the method.
+func (c *Invoker) chargeOptionalPassword(r *RequestCtx, hasPassword bool) (settle func(), _ error) {
+	if !paysForPassword(r) || !r.Target.mayOmitPassword() {
+		return func() {}, nil
+	}
+	if hasPassword {
+		return func() {}, c.admission.Budget(addressOf(r)).Prepay(budget.PasswordPrice)
+	}
+	// This is usually an edit of something else, which must not lock others at the address out. But the method may hash
+	// the empty password, so the user pays for as much of a hash as the call has had time for.
+	account, began := c.admission.Budget(r.Client.Account), time.Now()
+	return func() {
+		account.Refund(budget.PasswordPrice)
+		account.Charge(min(time.Since(began), budget.PasswordPrice))
+	}, account.Prepay(budget.PasswordPrice)
+}
+
+func paysForPassword(r *RequestCtx) bool {
+	return r.Target.TakesPassword && r.Client.Caller.EndUser && !r.Conn.tunneled // the other edge knows the address
+}
+
+func addressOf(r *RequestCtx) admission.Caller {
+	return admission.CallerOf(auth.Principal{Kind: auth.KindAnonymous}, r.Conn.From)
+}
+
+// mayOmitPassword reports whether m may be called for more than its password, like a method that edits a profile. One
+// that is open to anonymous users is taken for a login, and the edge cannot decode the request of a route.
+func (m *Method) mayOmitPassword() bool { return m.Unary != nil && !m.Anonymous && !m.Route }
 
 // hasPassword reports whether in, a request of m, has a password.
 func (c *Invoker) hasPassword(ctx context.Context, m *Method, in any) (found bool) {

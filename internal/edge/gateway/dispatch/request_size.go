@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
+	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -18,15 +19,20 @@ import (
 // for m. Each protocol has already applied the edge's own limit, which holds for all callers.
 func (m *Method) CheckSize(who *Client, n int) *status.Status {
 	limit := cmp.Or(m.maxUserBytes, defaults.UserRequestBytes)
-	if n <= limit || !who.Caller.EndUser || m.Route { // the body of a route is limited while it is read
+	if n <= limit || !who.Caller.EndUser { // of a streamed request, n counts only the beginning
 		return nil
 	}
-	remedy := "send less at once, or raise the method's option max_request_bytes"
-	if m.appliesRules { // the application cannot change the platform's methods
-		remedy = "ask for less at once"
+	var remedy string
+	switch {
+	case m.Route:
+		remedy = staffnote.New("to accept more, set Route.MaxRequestBytes")
+	case !m.appliesRules: // the application cannot change the platform's methods
+		remedy = staffnote.New("to accept more, raise the method's option max_request_bytes")
 	}
+	message := m.notes.Withhold(fmt.Sprintf("the request is larger than %d bytes, the limit of %s for end users; send less at once%s",
+		limit, m.Name[1:], remedy))
 	return rpcstatus.New(codes.ResourceExhausted, errreason.TooLarge, map[string]string{errdetail.LimitBytes: strconv.Itoa(limit)},
-		"the request is larger than %d bytes, the limit of %s for end users; %s", limit, m.Name[1:], remedy)
+		"%s", message)
 }
 
 // checkSizeOption returns an error if the option max_request_bytes of m would not do what it says. An edge whose own

@@ -49,6 +49,9 @@ func (r Runner) checkContext(ctx context.Context, step txn.Step) error {
 		return txn.Errorf(errcode.Internal,
 			"%s was not submitted: its context has no caller or idempotency key; derive it from the context of the route's request", step)
 	}
+	if err := RouteCallOf(ctx).checkWrite(step); err != nil {
+		return err
+	}
 	return checkTunneled(ctx, step)
 }
 
@@ -167,7 +170,12 @@ type requestOptionsKey struct{}
 func (c *Invoker) withOptions(ctx context.Context, r *RequestCtx, in any, next grpc.UnaryHandler) (any, error) {
 	m := r.Target
 	hasPassword := c.hasPassword(ctx, m, in)
-	ctx, err := withIdempotency(ctx, m, in, hasPassword)
+	settle, err := c.chargeOptionalPassword(r, hasPassword)
+	if err != nil {
+		return nil, err
+	}
+	defer settle()
+	ctx, err = withIdempotency(ctx, m, in, hasPassword)
 	if err != nil {
 		return nil, err
 	}

@@ -73,7 +73,7 @@ func (s *connectStream) readBody() error {
 		defer close(interrupted)
 		_ = s.control.SetReadDeadline(time.Now())
 	})
-	body, st := s.server.web.readBody(s.call, s.call.request)
+	body, _, st := s.server.web.readBody(s.call, s.call.request, 0)
 	stopped := stop()
 	if !stopped {
 		<-interrupted

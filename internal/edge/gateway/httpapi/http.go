@@ -4,12 +4,10 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"net/url"
-	"os"
 	"strconv"
 	"time"
 	"unicode/utf8"
@@ -25,9 +23,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 )
-
-// WriteGrace is the extra time that a client gets to read the response after the request's timeout.
-const WriteGrace = 10 * time.Second
 
 // ServeHTTP implements http.Handler.
 func (g *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -114,13 +109,15 @@ func (g *Handler) serveAPI(w http.ResponseWriter, r *http.Request) {
 
 // received holds the parts of a request that Handler.bounded has already read.
 type received struct {
-	body    []byte
+	body []byte
+	// rest is the part of a streamed body that follows, or nil.
+	rest    io.Reader
 	timeout time.Duration // timeout for the method call
 }
 
 // bounded is like boundedRaw for a request that the edge will decode.
 func (g *Handler) bounded(w http.ResponseWriter, r *http.Request, next func(received)) {
-	g.boundedRaw(w, r, func(in received) {
+	g.boundedRaw(w, r, 0, func(in received) {
 		st := checkURL(r.URL)
 		_, isConnect := w.(*connectCall) // connect-go negotiates compression
 		if e := r.Header.Get("Content-Encoding"); e != "" && e != "identity" && !isConnect {
@@ -136,8 +133,9 @@ func (g *Handler) bounded(w http.ResponseWriter, r *http.Request, next func(rece
 }
 
 // boundedRaw applies the edge's limits to a request: it admits it, sets deadlines and reads the size-limited body, and
-// then calls the next handler. Nothing is read for a request that is refused.
-func (g *Handler) boundedRaw(w http.ResponseWriter, r *http.Request, next func(received)) {
+// then calls the next handler. Nothing is read for a request that is refused. If maxStreamed is not 0, it is the limit
+// of a streamed body, of which only the beginning is read.
+func (g *Handler) boundedRaw(w http.ResponseWriter, r *http.Request, maxStreamed int64, next func(received)) {
 	who := dispatch.ClientOf(r.Context(), r.RemoteAddr).Account
 	reservation, st := g.Admission.Reserve(who, admission.Cost{admission.Requests: 1})
 	g.Admission.DescribeLimits(w.Header(), who, st == g.Admission.Full(admission.Requests))
@@ -161,43 +159,48 @@ func (g *Handler) boundedRaw(w http.ResponseWriter, r *http.Request, next func(r
 	// time for the response, not the time to send the request.
 	control := http.NewResponseController(w)
 	_ = control.SetReadDeadline(time.Now().Add(min(timeout, g.Config.DefaultTimeout)))
-	_ = control.SetWriteDeadline(time.Now().Add(timeout + WriteGrace)) // applies until the next request
-	body, st := g.readBody(w, r)
+	_ = control.SetWriteDeadline(time.Now().Add(timeout + dispatch.WriteGrace)) // applies until the next request
+	body, rest, st := g.readBody(w, r, maxStreamed)
 	g.Admission.Budget(who).Charge(budget.Bytes(len(r.RequestURI))) // Calls.Finish charges for the body
 	if st != nil {
-		w.Header().Set("Connection", "close")
-		fail(w, st)
-		// Drain the rest of the body. A client that is disconnected while it is still sending might
-		// never read the response.
-		_ = control.Flush()
-		_ = control.SetReadDeadline(time.Now().Add(dispatch.Grace))
-		_, _ = io.CopyN(io.Discard, r.Body, 8*int64(g.Config.MaxRequestBytes))
+		g.respondEarly(w, r, func() { fail(w, st) })
 		return
 	}
 	_ = control.SetReadDeadline(time.Time{})
-	next(received{body, timeout})
+	next(received{body, rest, timeout})
 }
 
-// readBody reads the request body, and fails if it exceeds MaxRequestBytes.
-func (g *Handler) readBody(w http.ResponseWriter, r *http.Request) ([]byte, *status.Status) {
-	limit := int64(g.Config.MaxRequestBytes)
+// respondEarly calls respond for a request whose body has not been read to its end, and then drains that body. A client
+// that is disconnected while it is still sending might never read the response.
+func (g *Handler) respondEarly(w http.ResponseWriter, r *http.Request, respond func()) {
+	w.Header().Set("Connection", "close")
+	respond()
+	control := http.NewResponseController(w)
+	_ = control.Flush()
+	_ = control.SetReadDeadline(time.Now().Add(dispatch.Grace))
+	n, _ := io.CopyN(io.Discard, r.Body, 8*int64(g.Config.MaxRequestBytes))
+	g.Admission.Budget(dispatch.ClientOf(r.Context(), r.RemoteAddr).Account).Charge(budget.Streamed(int(n)))
+}
+
+// readBody reads the request body, or the beginning of a streamed one, and fails if it exceeds its limit.
+func (g *Handler) readBody(w http.ResponseWriter, r *http.Request, maxStreamed int64) (body []byte, rest io.Reader, _ *status.Status) {
+	limit := cmp.Or(maxStreamed, int64(g.Config.MaxRequestBytes))
 	if r.ContentLength > limit {
-		return nil, rpcstatus.TooLarge(limit)
+		return nil, nil, rpcstatus.TooLarge(limit)
 	}
-	body, err := g.Memory.ReadAll(dispatch.ClientOf(r.Context(), r.RemoteAddr), http.MaxBytesReader(w, r.Body, limit))
-	if err == nil {
-		return body, nil
+	whole := http.MaxBytesReader(w, r.Body, limit)
+	var first io.Reader = whole
+	if maxStreamed > 0 {
+		first = io.LimitReader(whole, dispatch.SmallBytes)
 	}
-	if st, ok := status.FromError(err); ok {
-		return nil, st
+	body, err := g.Memory.ReadAll(dispatch.ClientOf(r.Context(), r.RemoteAddr), first)
+	if err != nil {
+		return nil, nil, dispatch.BodyError(err)
 	}
-	if _, ok := errors.AsType[*http.MaxBytesError](err); ok {
-		return nil, rpcstatus.TooLarge(limit)
+	if maxStreamed > 0 && len(body) == dispatch.SmallBytes {
+		rest = whole
 	}
-	if errors.Is(err, os.ErrDeadlineExceeded) {
-		return nil, rpcstatus.New(codes.InvalidArgument, "", nil, "the body did not arrive in time")
-	}
-	return nil, rpcstatus.New(codes.InvalidArgument, "", nil, "the body could not be read: %v", err)
+	return body, rest, nil
 }
 
 // checkRequest rejects a URL or header that is not valid in a protobuf message or gRPC metadata.

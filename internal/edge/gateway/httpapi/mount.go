@@ -1,29 +1,18 @@
 package httpapi
 
 import (
-	"bytes"
-	"context"
 	"errors"
 	"fmt"
-	"io"
 	"net/http"
 	"net/url"
 	"path"
 	"slices"
 	"strings"
-	"time"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/types/known/emptypb"
-
-	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/edge/devtoken"
-	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/edge/httprule"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
 // withRoutes serves the routes of the services, and passes other requests to next.
@@ -60,6 +49,9 @@ func (g *Handler) mount(mux *http.ServeMux, route dispatch.Route) (err error) {
 		return errors.New("a Public route ignores credentials, so it cannot have EndUsers or Anonymous; " +
 			"to accept a token optionally, set only Anonymous")
 	}
+	if route.MaxRequestBytes < 0 || route.MaxResponseBytes < 0 {
+		return errors.New("MaxRequestBytes and MaxResponseBytes must not be negative")
+	}
 	defer func() {
 		if p := recover(); p != nil { // this is how ServeMux reports an invalid pattern, or a conflict
 			err = fmt.Errorf("%v", p)
@@ -79,35 +71,21 @@ func (g *Handler) mount(mux *http.ServeMux, route dispatch.Route) (err error) {
 
 // handlerOf returns the handler of a route within the edge's checks.
 func (g *Handler) handlerOf(route dispatch.Route) http.Handler {
-	verb, _, _ := strings.Cut(route.Pattern, " ")
-	empty := (*emptypb.Empty)(nil).ProtoReflect().Type()
-	m := &dispatch.Method{
-		Name: "/" + route.Pattern, ShortName: route.Pattern, Route: true, Role: auth.Submitter, Input: empty, Output: empty,
-		ReadOnly: verb == http.MethodGet || verb == http.MethodHead, Anonymous: route.Public || route.Anonymous,
-	}
-	m.EndUsers = m.Anonymous || route.EndUsers
-	m.TakesPassword = route.Password
-	if m.EndUsers && m.ReadOnly { // a viewer may read whatever an end user may
-		m.Role = auth.Viewer
-	}
-	g.Observer.Prepare(m)
+	m := g.MethodOf(&route)
+	serve := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		exposeAll(w.Header())
+		g.boundedRaw(w, r, route.MaxRequestBytes, func(in received) { g.serveRoute(w, r, m, &route, in) })
+	})
 	origins := g.sockets.Origins
 	if route.Public {
 		// A public route grants nothing to a browser or a local caller, so it needs no check of the origin or the host.
 		return origins.share(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			// Each address gets the limits of an anonymous user, whatever credentials it sends.
-			r = r.WithContext(auth.WithPrincipal(r.Context(), auth.Principal{Kind: auth.KindAnonymous}))
-			exposeAll(w.Header())
-			g.boundedRaw(w, r, func(in received) { g.servePublicRoute(w, r, m, route, in) })
+			serve(w, r.WithContext(auth.WithPrincipal(r.Context(), auth.Principal{Kind: auth.KindAnonymous})))
 		}))
 	}
-	m.Unary = asMethod(m.Name, route.Handler)
 	identity := *g.Identity
 	identity.AdmitsAnonymous = route.Anonymous
-	serve := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		exposeAll(w.Header())
-		g.boundedRaw(w, r, func(in received) { g.serveRoute(w, r, m, in) })
-	})
 	return origins.requireLocalHost(origins.crossOrigin(authenticating(&identity, serve)))
 }
 
@@ -132,29 +110,4 @@ func coveredBy(t dispatch.MethodTable, pattern, host string) *dispatch.Method {
 		}
 	}
 	return nil
-}
-
-// servePublicRoute calls the handler of a public route with a request that has been admitted. The call is limited, traced
-// and measured like that of a method, but its transactions are independent of the request.
-func (g *Handler) servePublicRoute(w http.ResponseWriter, r *http.Request, m *dispatch.Method, route dispatch.Route, in received) {
-	conn := dispatch.HTTPConn(r.Context(), "", frame.JSON, r, nil) // the codec only estimates the memory of the body
-	conn.Enclosed = true
-	call := &dispatch.RequestCtx{Conn: conn, Target: m, Body: in.body, Deadline: time.Now().Add(in.timeout)}
-	if !g.Enter(call) {
-		fail(w, call.Status)
-		return
-	}
-	st := status.New(codes.Internal, "the handler has panicked")
-	defer func() { g.Finish(call, st) }()
-	ctx, cancel := g.Invoker.NewContext(call)
-	defer cancel()
-	ctx = txnctx.WithRequest(g.Invoker.WithLayers(ctx, call), m.ShortName, call.Client.Name)
-	ctx = txn.WithCaller(ctx, txn.Caller{}) // the handler authenticates the request itself
-	r = r.WithContext(context.WithValue(ctx, errorMapperKey{}, g.ErrorMapper))
-	r.Body = io.NopCloser(bytes.NewReader(in.body))
-	route.Handler.ServeHTTP(w, r)
-	st = nil
-	if rec := recorderOf(w); rec != nil { // Config.Wrap may have replaced both the writer and the context
-		call.RouteCode = rec.Code
-	}
 }

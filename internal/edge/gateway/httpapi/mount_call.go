@@ -1,89 +1,129 @@
 package httpapi
 
 import (
-	"bytes"
 	"cmp"
 	"context"
-	"io"
 	"log/slog"
-	"maps"
 	"net/http"
 	"slices"
+	"time"
 
-	"google.golang.org/grpc"
-	"google.golang.org/protobuf/types/known/emptypb"
-
+	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
+	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/dispatch"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// asMethod returns the handler of a route as the implementation of the method with the given name.
-func asMethod(name string, handler http.Handler) grpc.MethodHandler {
-	info := &grpc.UnaryServerInfo{Server: handler, FullMethod: name}
-	call := func(ctx context.Context, _ any) (any, error) {
-		c := dispatch.RouteCallOf(ctx)
-		c.Reset() // an interceptor may call the handler again
-		r := c.Request.WithContext(ctx)
-		r.Body = io.NopCloser(bytes.NewReader(c.Body))
-		handler.ServeHTTP(c, r)
-		if c.Err != nil {
-			return nil, c.Err
-		}
-		return &emptypb.Empty{}, nil
+// serveRoute calls a route with a request that boundedRaw has admitted.
+func (g *Handler) serveRoute(w http.ResponseWriter, r *http.Request, m *dispatch.Method, route *dispatch.Route, in received) {
+	// The handler may outlast this function, so it must not share the headers of w.
+	c := &dispatch.RouteCall{Route: route, Request: r, Body: in.body, Preset: w.Header().Clone(), MaxResponse: g.Memory.MaxResponse}
+	c.SendHeader = func(returned []dispatch.Field) { sendRouteHeader(w, r, c, returned) }
+	if m.Transfers {
+		g.serveTransfer(w, r, m, c, in)
+		return
 	}
-	return func(_ any, ctx context.Context, _ func(any) error, around grpc.UnaryServerInterceptor) (any, error) {
-		return around(ctx, &emptypb.Empty{}, info, call)
+	ctx, cancel := context.WithTimeout(r.Context(), in.timeout)
+	defer cancel()
+	respondToRoute(w, c, g.callRoute(ctx, m, c))
+}
+
+// serveTransfer is serveRoute for a route that streams its request or its response.
+func (g *Handler) serveTransfer(w http.ResponseWriter, r *http.Request, m *dispatch.Method, c *dispatch.RouteCall, in received) {
+	if c.Route.MaxResponseBytes > 0 && !r.ProtoAtLeast(1, 1) { // the end of the connection would be the end of the body
+		fail(w, g.ErrorMapper.ClientStatus(r.Context(), m.Name, txn.Errorf(errcode.FailedPrecondition,
+			"a streamed response needs HTTP/1.1 or newer%s", staffnote.New("in nginx, set proxy_http_version 1.1"))))
+		return
+	}
+	ctx, stop := g.Identity.WhileValid(r.Context())
+	defer stop()
+	cfg := dispatch.TransferConfig{Writer: w, Rest: in.rest, Timeout: in.timeout, SlowHolders: g.slowHolders}
+	if check, caller := g.Config.CheckCall, access.CallerFrom(ctx); check != nil {
+		cfg.Check = func() error { return check(caller, m.Name) }
+	}
+	ctx, c.Transfer = dispatch.NewTransfer(ctx, cfg)
+	call := g.callRoute(ctx, m, c)
+	switch sending, receiving := c.Transfer.Close(); {
+	case sending && (call.Status != nil || c.Err != nil): // an interceptor may have dropped the error
+		dispatch.EntryOf(r.Context()).SetEnd(call.Status.Code())
+		// Only a broken connection tells the client that the response is incomplete. The deadline breaks it even if
+		// middleware recovers from the panic.
+		_ = http.NewResponseController(w).SetWriteDeadline(time.Unix(1, 0))
+		panic(http.ErrAbortHandler)
+	case sending:
+		_, _ = w.Write(call.Response) //nolint:gosec // the application's own response
+	case receiving:
+		g.respondEarly(w, r, func() { respondToRoute(w, c, call) })
+	default:
+		respondToRoute(w, c, call)
 	}
 }
 
-// serveRoute calls a route that is not public with a request that bounded has admitted.
-func (g *Handler) serveRoute(w http.ResponseWriter, r *http.Request, m *dispatch.Method, in received) {
-	// The handler may outlast this function, so it must not share the headers of w.
-	c := &dispatch.RouteCall{Request: r, Body: in.body, Preset: w.Header().Clone(), MaxResponse: g.Memory.MaxResponse}
-	ctx, cancel := context.WithTimeout(context.WithValue(r.Context(), dispatch.RouteCallKey{}, c), in.timeout)
-	defer cancel()
+func (g *Handler) callRoute(ctx context.Context, m *dispatch.Method, c *dispatch.RouteCall) *dispatch.RequestCtx {
 	// The route's contract may give these headers another meaning, so only its handler gets them.
-	own := *r
-	own.Header = r.Header.Clone()
+	own := *c.Request
+	own.Header = own.Header.Clone()
 	for _, name := range []string{dispatch.IfMatchKey, dispatch.IfNoneMatchKey, dispatch.PreferKey} {
 		own.Header.Del(name)
 	}
-	call := g.ServeWeb(ctx, &own, m, frame.JSON, in.body, nil) // the codec only estimates the memory of the body
-	if call.Status == nil && c.ResponseHeader != nil {
-		clear(w.Header())
-		maps.Copy(w.Header(), c.ResponseHeader)
-	}
-	// An instance's version says nothing about the body that the handler has written.
-	returned := slices.DeleteFunc(call.ResponseHeader, func(f dispatch.Field) bool { return f.Name == dispatch.ETagKey })
-	dispatch.SetReturned(w.Header(), dispatch.ToMetadata(returned))
+	ctx = context.WithValue(ctx, dispatch.RouteCallKey{}, c)
+	return g.ServeWeb(ctx, &own, m, frame.JSON, c.Body, nil) // the codec only estimates the memory of the body
+}
+
+// respondToRoute sends the whole response of a finished call.
+func respondToRoute(w http.ResponseWriter, c *dispatch.RouteCall, call *dispatch.RequestCtx) {
 	if call.Status != nil {
+		setReturned(w.Header(), call.ResponseHeader)
 		fail(w, call.Status)
 		return
 	}
-	limitCaching(w.Header(), r)
-	w.WriteHeader(cmp.Or(c.Code, http.StatusOK))
+	c.SendHeader(call.ResponseHeader)
 	if len(call.Response) > 0 {
 		_, _ = w.Write(call.Response) //nolint:gosec // the application's own response
 	}
+}
+
+func sendRouteHeader(w http.ResponseWriter, r *http.Request, c *dispatch.RouteCall, returned []dispatch.Field) {
+	h := w.Header()
+	if c.ResponseHeader != nil { // otherwise an interceptor has responded in the handler's place
+		closes := h.Get("Connection") == "close"
+		clear(h)
+		for name, values := range c.ResponseHeader {
+			if http.CanonicalHeaderKey(name) == "Cache-Control" { // limitCaching must find it in any spelling
+				name = "Cache-Control"
+			}
+			h[name] = append(h[name], values...)
+		}
+		if closes {
+			h.Set("Connection", "close")
+		}
+	}
+	setReturned(h, returned)
+	limitCaching(h, r)
+	w.WriteHeader(cmp.Or(c.Code, http.StatusOK))
+}
+
+// setReturned adds the headers that the edge has set for the call of a route.
+func setReturned(h http.Header, returned []dispatch.Field) {
+	// An instance's version says nothing about the body that the handler has written.
+	returned = slices.DeleteFunc(returned, func(f dispatch.Field) bool { return f.Name == dispatch.ETagKey })
+	dispatch.SetReturned(h, dispatch.ToMetadata(returned))
 }
 
 // WriteError implements edge.WriteError.
 func WriteError(w http.ResponseWriter, r *http.Request, err error) {
 	ctx := r.Context()
 	if c := dispatch.RouteCallOf(ctx); c != nil {
-		c.Err = err
+		c.Err = cmp.Or(c.Err, err)
 		return
 	}
-	mapper, ok := ctx.Value(errorMapperKey{}).(rpcstatus.Mapper)
-	if !ok { // middleware, or a test that calls the handler itself
-		mapper = rpcstatus.Mapper{Logger: slog.Default()}
-	}
-	// Nobody has been authenticated, so the client may learn only what an anonymous user would.
+	// This is middleware, or a test that calls the handler itself. Nobody has been authenticated, so the client may learn
+	// only what an anonymous user would.
+	mapper := rpcstatus.Mapper{Logger: slog.Default()}
 	st := mapper.ClientStatus(auth.WithPrincipal(ctx, auth.Principal{Kind: auth.KindAnonymous}), r.Pattern, err)
 	fail(&appWriter{ResponseWriter: w, conn: w, writeError: errorWriterOf(ctx)}, st)
 }
-
-// errorMapperKey is set in the context of a public route.
-type errorMapperKey struct{}

@@ -35,6 +35,8 @@ type Handler struct {
 	openapi func() []byte // nil if no service has an OpenAPI document
 	mux     *runtime.ServeMux
 	connect *connectServer
+	// slowHolders is dispatch.TransferConfig.SlowHolders.
+	slowHolders chan struct{}
 	// builtins has the handlers of the edge's own paths, and api serves all others.
 	builtins map[string]http.HandlerFunc
 	api      http.Handler
@@ -42,7 +44,7 @@ type Handler struct {
 
 // NewHandler returns the HTTP handler. All methods must already be registered.
 func NewHandler(c *dispatch.Calls, s *Sockets, services []dispatch.Service, document func() []byte, serving func() bool) (*Handler, error) {
-	g := &Handler{Calls: c, sockets: s, serving: serving, openapi: document}
+	g := &Handler{Calls: c, sockets: s, serving: serving, openapi: document, slowHolders: make(chan struct{}, dispatch.SlowHolders)}
 	var err error
 	g.mux, err = g.newMux()
 	if err != nil {
