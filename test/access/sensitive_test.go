@@ -236,7 +236,8 @@ func masksAreNotStored(t *testing.T, w *world) {
 		t.Helper()
 		e.Id = "e3"
 		request := &payrollv1.UpdateEmployeeRequest{Employee: e, UpdateMask: &fieldmaskpb.FieldMask{Paths: paths}}
-		if c, st := w.grpc(t, submitter, payrollv1.Payroll_UpdateEmployee_FullMethodName, request); st.Code() != code || c.has(secretMarker) {
+		c, st := w.grpc(t, submitter, payrollv1.Payroll_UpdateEmployee_FullMethodName, request)
+		if st.Code() != code || c.has(secretMarker) {
 			t.Errorf("{%v}: %v, %v, want %v", request, c.messages, st.Err(), code)
 		}
 		check(request.String())

@@ -225,7 +225,8 @@ func UnmaskedPaths(instance proto.Message, paths []string) ([]string, error) {
 	case slices.Equal(paths, expanded):
 		return paths, nil
 	}
-	return nil, txn.Errorf(errcode.InvalidArgument, "there is nothing to change: every field is masked").With(errdetail.Field, "update_mask")
+	return nil, txn.Errorf(errcode.InvalidArgument, "there is nothing to change: every field is masked").
+		With(errdetail.Field, "update_mask")
 }
 
 func withoutMasked(root protoreflect.Message, paths []string) (kept []string, _ error) {

@@ -198,7 +198,8 @@ func (s *Concern) store(call *modelapi.Call, instance proto.Message) (value []by
 	if unknown && !txnstate.Undoing(call.Visit) {
 		before, _ := s.decode(w.Committed, key)
 		if gainsUnknown(before, instance) {
-			return nil, txn.Errorf(errcode.InvalidArgument, "%s %q cannot be stored because it would gain an unknown field%s", s.Definition.Name, key,
+			return nil, txn.Errorf(errcode.InvalidArgument, "%s %q cannot be stored because it would gain an unknown field%s",
+				s.Definition.Name, key,
 				staffnote.New("this program's .proto files do not define it; if a newer release defines it, run that release"))
 		}
 		if err := errNewer(s, eachPair(before.ProtoReflect(), instance.ProtoReflect(), true, filledOneof)); err != nil {

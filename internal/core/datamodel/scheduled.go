@@ -51,7 +51,9 @@ func newScheduled(call *modelapi.Call, in *rkcyv1.SchedulePayload) *rkcyv1.Trans
 		Id: id[:], Secret: secret, Call: in.GetCall(),
 		SubmitTimeMs: min(nowMs, dueMs), EffectiveTimeMs: dueMs, NotBeforeMs: dueMs,
 		DeadlineMs: dueMs + quantity.CeilMs(txnstate.DefaultTimeout),
-		Scheduled:  &rkcyv1.Scheduled{Concern: s.GetConcern(), Key: s.GetKey(), Name: cmp.Or(in.GetName(), id.String()), Saga: in.GetSaga()},
+		Scheduled: &rkcyv1.Scheduled{
+			Concern: s.GetConcern(), Key: s.GetKey(), Name: cmp.Or(in.GetName(), id.String()), Saga: in.GetSaga(),
+		},
 	}
 	if parent.GetEndUser() { // an anonymous user's address is not a part of its txn.Caller
 		t.Caller = parent.GetCaller()

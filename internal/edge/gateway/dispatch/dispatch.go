@@ -357,7 +357,9 @@ func (c *Calls) serveUnary(m *Method, stream grpc.ServerStream) error {
 	if at, ok := stream.Context().Deadline(); ok {
 		timeout = min(BeforeClient(time.Until(at)), MaxTimeout)
 	}
-	r := &RequestCtx{Conn: c.Peers.RemoteConn(stream.Context()), Target: m, Deadline: time.Now().Add(timeout), finished: make(chan struct{})}
+	r := &RequestCtx{
+		Conn: c.Peers.RemoteConn(stream.Context()), Target: m, Deadline: time.Now().Add(timeout), finished: make(chan struct{}),
+	}
 	defer func() { r.Unsent.Release() }()
 	if c.Enter(r) {
 		setCall(stream, r)

@@ -49,9 +49,11 @@ func (v *visibility) withReveal(ctx context.Context, r *RequestCtx, in any) (con
 	p, authenticated := auth.PrincipalFrom(ctx)
 	switch {
 	case authenticated && p.Role < auth.Admin:
-		return nil, txn.Errorf(errcode.PermissionDenied, "%s requires the role %s; %s has the role %s", RevealKey, auth.Admin, p.ID(), p.Role)
+		return nil, txn.Errorf(errcode.PermissionDenied, "%s requires the role %s; %s has the role %s",
+			RevealKey, auth.Admin, p.ID(), p.Role)
 	case reason == "" || len(reason) > maxAuditText:
-		return nil, txn.Errorf(errcode.InvalidArgument, "%s must give a reason of at most %d bytes for the audit log", RevealKey, maxAuditText)
+		return nil, txn.Errorf(errcode.InvalidArgument, "%s must give a reason of at most %d bytes for the audit log",
+			RevealKey, maxAuditText)
 	case v.audit == nil:
 		return nil, txn.Errorf(errcode.FailedPrecondition, "%s needs an audit log, which only the edge of a platform has", RevealKey)
 	}
