@@ -19,7 +19,8 @@ type Call handlerctx.Call
 
 func (c *Call) inputs() *handlerctx.CallInputs { return (*handlerctx.Call)(c).Inputs() }
 
-// Step returns the Context that a generated function needs to read a config Concern. Its Publish method has no effect.
+// Step returns the [Context] of the saga's step that makes this call. Use it to read a config Concern, such as Fee, in
+// the handler of an external command: FeeOf(call.Step(), id). Its Publish method has no effect.
 func (c Call) Step() Context { return Context(c.inputs().Step) }
 
 // TxnID returns the ID of the saga.
@@ -45,9 +46,9 @@ func (c Call) EffectiveTime() time.Time { return c.Step().EffectiveTime() }
 // since. Check a replayed response before you rely on it.
 func (c Call) IdempotencyKey() string { return c.inputs().IdempotencyKey }
 
-// Undoes returns the idempotency key of the step that this call compensates, or "" if it is not a
-// compensation. The original call may have taken effect, may have failed, or may still be in
-// flight.
+// Undoes returns the idempotency key of the step that this call compensates, or "" if it is not a compensation. Send it
+// to the external service to say which call to reverse, as in payments.Cancel(call, call.Undoes()). The original call
+// may have taken effect, may have failed, or may still be in flight.
 func (c Call) Undoes() string { return c.inputs().Undoes }
 
 // Attempt returns 1 plus the number of failed calls so far. After a takeover, the count does not

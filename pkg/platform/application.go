@@ -56,15 +56,17 @@ type Application struct {
 	// Frontend, if set, serves the HTTP paths that the API does not claim, without authentication. For a built web
 	// application, use package frontend. See edge.Config.Frontend.
 	Frontend http.Handler
-	// Wrap, if set, is middleware around the edge's HTTP handler; see edge.Config.Wrap. Clients can bypass it with gRPC
-	// or a WebSocket, so use CheckCall to restrict access.
+	// Wrap, if set, is middleware around the edge's HTTP handler, for example to add response headers or to redirect
+	// old paths. It runs before authentication; see edge.Config.Wrap. Clients can bypass it with gRPC or a WebSocket,
+	// so use CheckCall to restrict access.
 	Wrap func(http.Handler) http.Handler
 	// Examples holds example arguments for the help of the "edge …" commands, by method name:
 	// {"Deposit": "id=alice amount=100"}.
 	Examples map[string]string
 	// Migrations holds the files, named NNNNN_name.sql, with which "db migrate" creates the tables.
 	Migrations fs.FS
-	// PlatformFile is the content of the platform file to use if the command line names none.
+	// PlatformFile is the content of platform.yaml, which configures the brokers, the databases and the edge. Set it
+	// with go:embed, so that the program runs without that file. A file named on the command line is used instead.
 	PlatformFile []byte
 	// Commands are added to the built-in commands.
 	Commands []*cobra.Command
@@ -88,16 +90,18 @@ type Concern = rkcyimpl.Concern
 // NewMConfig, which the code generator writes for each Concern message M that has the option config.
 type ConfigConcern = rkcyimpl.ConfigConcern
 
-// Service is a gRPC service. For a service S with functions, the code generator writes the constructor NewS.
+// Service is a gRPC service, to list in Application.Services. For a service S with functions, the code generator writes
+// the constructor NewS. For a service that is entirely hand-written, set the field Register; see [service.Definition].
 type Service = service.Definition
 
-// Servers starts a broker and a database for development. Applications do not implement it: they use
-// embedded.Servers, which is in a package of its own so that other programs need not link the servers.
+// Servers starts a broker and a database for development. Applications neither implement it nor call its methods: they
+// set Application.Embedded to embedded.Servers{}, which is in a package of its own so that other programs need not link
+// the servers.
 type Servers interface {
-	// StartBroker starts a Kafka-compatible broker with its log in dir. It listens on addr, or on a
-	// free port if addr is empty.
+	// StartBroker is called by "run --embedded". It starts a Kafka-compatible broker with its log in dir, which listens
+	// on addr, or on a free port if addr is empty.
 	StartBroker(ctx context.Context, dir, addr string, logger *slog.Logger) (bootstrap string, stop func() error, err error)
-	// StartDatabase starts PostgreSQL with its data in dir. It passes status messages to the
-	// progress function.
+	// StartDatabase is called by "run --embedded". It starts PostgreSQL with its data in dir, and passes status
+	// messages to the progress function.
 	StartDatabase(ctx context.Context, dir string, logger *slog.Logger, progress func(string)) (dsn string, stop func() error, err error)
 }

@@ -19,12 +19,13 @@ type ChangeHandler struct {
 	// Name must be unique among the handlers of a Concern. The handler's position in the log is
 	// stored under this name. The name "events" is reserved.
 	Name string
-	// Message is the type of the Concern's instances. OnChange sets it.
+	// Message tells the platform which Concern's changes to deliver. OnChange sets it; an application does not use it.
 	Message protoreflect.FullName
 	// If All is true, a new handler starts at the oldest change in the log. Otherwise it starts at the first change
 	// that is committed after the handler has been added to the platform's published configuration.
 	All bool
-	// Do decodes a change, and passes it to the application's function. OnChange sets it.
+	// Do is what the platform calls with each serialized change. OnChange sets it; an application does not use it. To
+	// test a handler, call the function that you gave to OnChange with a Change.
 	Do func(context.Context, *rkcyv1.Change) error
 }
 

@@ -19,7 +19,8 @@ type Caller struct {
 	// Tenant is the tenant in the caller's token, or empty if it has none. It says nothing about memberships, except in
 	// the Visibility method of a rule that follows them, where it is the instance's tenant.
 	Tenant string
-	// Role is set only in such a method. It is the caller's role in that tenant: a string, or the name of an enum's value.
+	// Role is the caller's role in the instance's tenant: a string, or the name of an enum's value. Read it in the
+	// Visibility method of a Concern whose rule follows memberships (see concern.Level). It is empty everywhere else.
 	Role string
 	// EndUser is true if the caller has no staff role, so that the visibility rules of the Concerns apply.
 	EndUser bool

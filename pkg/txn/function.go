@@ -20,9 +20,11 @@ type Function struct {
 	// makes, and keep the old behavior for sagas whose Saga.Version is lower. A saga waits while its processor
 	// has a lower version than the saga started with.
 	Version int
-	// NewInput and NewResult return an empty request and an empty response.
+	// NewInput and NewResult return an empty request and an empty response, for the platform to decode into.
+	// NewFunction, NewSaga and generated code set them; an application does not use them.
 	NewInput, NewResult func() proto.Message
-	// Run is the function. If Saga is true, tx is a Saga.
+	// Run is the untyped form of the function, which the platform calls. If Saga is true, tx is a Saga. The
+	// constructors set it. To reuse a function within another, call your own Go function with the same Tx.
 	Run func(tx Tx, in proto.Message) (proto.Message, error)
 }
 

@@ -44,9 +44,12 @@ var (
 	unescapePart = strings.NewReplacer("%25", "%", "%2F", "/")
 )
 
-// JoinKey builds a composite key. It joins the parts with "/", after escaping "/" as %2F and "%" as
-// %25 in each part. A single part is returned unchanged. If the key is declared with several columns, use its generated
-// type instead.
+// JoinKey builds one key from several values, such as JoinKey(user, article) for an instance that exists once per pair.
+// Unlike concatenation, it never gives two different pairs the same key: it joins the parts with "/", after escaping
+// "/" as %2F and "%" as %25 in each part. A single part is returned unchanged.
+//
+// If the .proto file declares several columns for a Concern's key, use the key type that is generated for it instead,
+// as in SeatKey{Show: show, Row: row}.
 func JoinKey(parts ...string) string {
 	if len(parts) == 1 {
 		return parts[0]

@@ -25,21 +25,10 @@ type Runner interface {
 // later deadline is rejected.
 const MaxTimeout = 24 * time.Hour
 
-// WithExplain returns a context in which Run describes a transaction instead of committing it. The
-// transaction runs and is rolled back. Its calls and their results are returned as an Error with
-// errcode.Aborted and the detail errdetail.Plan set to "explained". A saga runs no step, so its description
-// ends at the first result that it needs.
-//
-// Read-only transactions return their results, because the caller may need them to build its next transaction. Run
-// saves their descriptions. For the transaction that writes, the message of the returned Error lists the saved
-// descriptions, followed by that transaction's own.
-func WithExplain(ctx context.Context) context.Context {
-	return txnctx.WithExplanation(ctx)
-}
-
-// WithIdempotency returns a context for a request whose write takes effect at most once, however often it is
-// retried with the same key and fingerprint. The fingerprint identifies the request's content, typically as a hash; if
-// it is nil, the step that writes is used instead.
+// WithIdempotency returns a context for a request whose write takes effect at most once, however often it is retried
+// with the same key and fingerprint. The edge calls it for a request with an Idempotency-Key header. Call it yourself
+// if the key comes from elsewhere, such as the id of the event in a webhook. The fingerprint identifies the request's
+// content, typically as a hash; if it is nil, the step that writes is used instead.
 //
 // The key belongs to the caller in ctx, like a key in a request's header: another caller's use of it is unrelated. To
 // make a transaction take effect once among all callers, pass a context with the zero Caller (see [WithCaller]), and
@@ -90,8 +79,8 @@ type Result struct {
 //
 // Submit cannot check a precondition of the client's request, such as If-Match, so it fails if there is one. Nor can it
 // tell whether an earlier request had the same idempotency key, in which case s does not run, and the id leads to the
-// earlier outcome. Do not hand out a value that you have generated for s. A unary method of an edge must promise that
-// with TypedStep.Final, or Submit fails.
+// earlier outcome. So do not give the client a key or other value that you have generated for s: it may never be stored.
+// In a unary method of an edge, pass s.Final() to declare that the method returns only the id, or Submit fails.
 //
 // Submit returns errcode.Unimplemented if runner can only run transactions synchronously. The
 // runners provided by the platform and its edges support Submit, but a type that wraps one does not.

@@ -19,9 +19,12 @@ const (
 	CommandUpsert = "upsert"
 	// CommandEnsure is a create if the instance does not exist, and otherwise a read.
 	CommandEnsure = "ensure"
-	// CommandSchedule and CommandCancel are the commands of [ScheduleCall] and [CancelCall].
+	// CommandSchedule is the command of a [ScheduleCall] step, whose Concern and Key are those of the instance that
+	// owns the call. It is only for recognizing such a step.
 	CommandSchedule = "rkcy.schedule"
-	CommandCancel   = "rkcy.cancel"
+	// CommandCancel is the command of a [CancelCall] step. To let a saga undo a ScheduleCall that has a name, add
+	// CompensatedBy(txn.CommandCancel) to that step.
+	CommandCancel = "rkcy.cancel"
 )
 
 // Step describes a call of a command on one instance, or of a function, without making it. It is what a [Runner]
@@ -38,7 +41,8 @@ type Step struct {
 	Key string
 	// Command is the name of the command.
 	Command string
-	// Access declares whether the step only reads or may write.
+	// Access tells the platform whether the step only reads or may write. The constructors set it. To find out whether
+	// a step can have an effect, call ReadOnly, which also considers external calls.
 	Access rkcyv1.Access
 	// Payload is the argument of the command or function. It is copied when the step is called.
 	Payload proto.Message
@@ -83,7 +87,8 @@ type Precondition = rkcyv1.Precondition
 // function, such as AccountDeposit(id, amount). Run the step with [Do] or [Submit] or, within a function, with [Call].
 type TypedStep[R proto.Message] struct {
 	Step
-	// NewResult returns an empty R, into which the result is decoded. The constructors set it.
+	// NewResult returns an empty R, into which the result is decoded. It is exported only so that the constructors in
+	// other packages can set it; an application does not use it.
 	NewResult func() R
 }
 
@@ -134,10 +139,14 @@ func (s TypedStep[R]) AsCaller() TypedStep[R] {
 	return s
 }
 
-// Final returns a copy of s for a method of an edge that does nothing afterwards but return the result, or the id from
-// [Submit]. Its client may then decide not to wait, and a retry gets the original result even if its step has another
-// payload, or creates an instance with another key. An end user's retry gets the original result only from such a step,
-// and only if the method reads nothing else. Generated methods mark their transaction. The mark has no effect within a
+// Final returns a copy of s that is marked as the last thing a method of an edge does. Use it when a hand-written
+// method only returns the step's result, or the id from [Submit]:
+//
+//	return txn.Do(ctx, runner, step.Final())
+//
+// The client may then decide not to wait, and a retry gets the original result even if its step has another payload, or
+// creates an instance with another key. Without the mark, or if the method reads anything else, an end user's retry
+// learns only that the write has committed. Generated methods mark their transaction. The mark has no effect within a
 // function.
 //
 // If the request has "Prefer: respond-async", [Do] returns an error as soon as the transaction is in the log. The
@@ -147,9 +156,12 @@ func (s TypedStep[R]) Final() TypedStep[R] {
 	return s
 }
 
-// Near returns a copy of s whose function starts on the worker of the instances with the given partition key, such as a
-// realm. It affects only speed, and has no effect on a command or within a saga. The option partition_key of an rpc
-// generates this call.
+// Near returns a copy of s whose function starts in the processor that holds the instances with the given partition
+// key: the value of the key column that a Concern names in its option partition_key, such as a tenant's id. If the
+// function mostly calls those instances, that saves hops between processors. Near affects only speed, and has no effect
+// on a command or within a saga.
+//
+// For an rpc, set its option partition_key, which generates this call. Call Near yourself on a step from [Invoke].
 func (s TypedStep[R]) Near(partitionKey string) TypedStep[R] {
 	s.PartitionKey = partitionKey
 	return s

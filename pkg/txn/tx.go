@@ -82,7 +82,7 @@ type Saga interface {
 	// Sleep suspends the saga for the given duration, rounded up to a millisecond. The function must return any error,
 	// as after Future.Get.
 	Sleep(time.Duration) error
-	// Await is the untyped form of the generic [Await], which is easier to use. Its instances are serialized.
+	// Await implements the generic [Await], on serialized instances. An application calls that function instead.
 	Await(read Step, timeout time.Duration, ready func(instance []byte) bool) ([]byte, error)
 }
 

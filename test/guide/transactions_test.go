@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -202,7 +203,7 @@ func reminder(ctx context.Context, runner txn.Runner) error {
 }
 
 func explained(ctx context.Context, runner txn.Runner) error {
-	_, err := txn.Do(txn.WithExplain(ctx), runner, txn.Invoke[*rpgv1.Character](gift, gold(5)))
+	_, err := txn.Do(txnctx.WithExplanation(ctx), runner, txn.Invoke[*rpgv1.Character](gift, gold(5)))
 	if e := txn.AsError(err); e == nil || e.Details[errdetail.Plan] != "explained" || !strings.Contains(e.Message, `"thora" CreditFunds`) {
 		return fmt.Errorf("there is no plan: %w", err)
 	}

@@ -57,7 +57,12 @@ type Explanation struct {
 	Plans []string
 }
 
-// WithExplanation returns a context in which plans are collected.
+// WithExplanation returns a context in which a runner describes a transaction instead of committing it. The transaction
+// runs and is rolled back. Its calls and their results are returned as an error with errcode.Aborted and the detail
+// errdetail.Plan set to "explained". A saga runs no step, so its description ends at the first result that it needs.
+//
+// Read-only transactions return their results, because the caller may need them to build its next transaction. Their
+// descriptions are saved, and precede that of the transaction that writes in the message of its error.
 func WithExplanation(ctx context.Context) context.Context {
 	return context.WithValue(ctx, explanationKey{}, &Explanation{})
 }

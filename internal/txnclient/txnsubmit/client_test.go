@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
@@ -412,7 +413,7 @@ func TestClientRunFor(t *testing.T) {
 		if result, id, err := c.RunFor(t.Context(), oneStep(), time.Second); err != nil || result.ID != id || result.Version != 4 {
 			t.Errorf("%v, %v", result, err)
 		}
-		if result, _, err := c.RunFor(txn.WithExplain(t.Context()), oneStep(), 0); result != nil ||
+		if result, _, err := c.RunFor(txnctx.WithExplanation(t.Context()), oneStep(), 0); result != nil ||
 			txn.AsError(err).Details[errdetail.Plan] == "" {
 			t.Errorf("%v, %v", result, err)
 		}

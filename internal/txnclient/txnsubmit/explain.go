@@ -71,7 +71,7 @@ func plansError(e *txnctx.Explanation) error {
 }
 
 // ExplainedBy returns the error to send for a request that ended with err. If ctx comes from
-// txn.WithExplain and the request ran transactions, the error carries their plans. Otherwise it is
+// txnctx.WithExplanation and the request ran transactions, the error carries their plans. Otherwise it is
 // err.
 func ExplainedBy(ctx context.Context, err error) error {
 	e := txnctx.ExplanationOf(ctx)

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnfunc"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/internal/testkit/txntest"
@@ -38,7 +39,7 @@ func explainedWith(t *testing.T, change func(*Config), step txn.Step, failure *t
 		})
 		return err
 	}
-	_, err := c.Submit(txn.WithExplain(t.Context()), step)
+	_, err := c.Submit(txnctx.WithExplanation(t.Context()), step)
 	if txn.CodeOf(err) != errcode.Aborted || txn.AsError(err).Details[errdetail.Plan] != "explained" {
 		t.Fatalf("got %v", err)
 	}
@@ -112,7 +113,7 @@ func TestPlanCannotBeForged(t *testing.T) {
 // includes the plans of all transactions.
 func TestExplainRunsReadOnlyTransactions(t *testing.T) {
 	c, log := newTestClient(t, nil)
-	ctx, err := txn.WithIdempotency(txn.WithExplain(t.Context()), "key", nil)
+	ctx, err := txn.WithIdempotency(txnctx.WithExplanation(t.Context()), "key", nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -38,12 +38,13 @@ type Addresses struct {
 	PortalGRPC string `json:"portal_grpc,omitempty"`
 	// Metrics is the address that Prometheus scrapes.
 	Metrics string `json:"metrics,omitempty"`
-	// PID is the ID of the process.
+	// PID is the ID of the "run" process that serves these addresses, with which a script or a test can stop it.
 	PID int `json:"pid"`
 }
 
-// LocalRun returns the addresses of the "run --embedded" process that is running in the current
-// directory, and whether there is one.
+// LocalRun returns the addresses of the "run --embedded" process that is running in the current directory, and whether
+// there is one. app is the application's Name. One of your own commands, such as a load generator, can use it to
+// connect without flags during development. It reports false if environment variables name other servers.
 func LocalRun(app string) (at Addresses, ok bool) {
 	a, ok := cli.LocalRun(app)
 	return Addresses{
@@ -53,8 +54,10 @@ func LocalRun(app string) (at Addresses, ok bool) {
 }
 
 const (
-	// DefaultGRPCAddr is the edge's gRPC address if the platform file does not set one.
+	// DefaultGRPCAddr is the edge's gRPC address if the platform file does not set one. One of your own commands can
+	// connect to it if it is given no address and [LocalRun] finds none.
 	DefaultGRPCAddr = "127.0.0.1:11371"
-	// EnvPostgresDSN is the environment variable that holds the DSN of the primary database.
+	// EnvPostgresDSN is the environment variable that holds the DSN of the primary database. One of your own commands
+	// can read it to query the same database as the built-in commands.
 	EnvPostgresDSN = "RKCY_POSTGRES_DSN"
 )

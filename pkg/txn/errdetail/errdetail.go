@@ -95,8 +95,9 @@ func Final(details map[string]string) bool {
 	return details[NoRetry] != "" || details[Saga] != "" || KeptEffects(details)
 }
 
-// Plan is the key of a detail that marks an error as the result of txn.WithExplain. Such an error does
-// not report a failure; it describes how the transaction would run. Applications have their own uses for "plan".
+// Plan is the key of a detail that marks an error as the answer to "txn explain" or the header edge.ExplainKey. Such an
+// error does not report a failure; it describes how the transaction would run. Applications have their own uses for
+// "plan".
 const Plan = "explain_plan"
 
 // Values of Saga.

@@ -243,7 +243,7 @@ func withIdempotency(ctx context.Context, m *Method, in any, hasPassword bool) (
 			return nil, txn.Errorf(errcode.PermissionDenied, "%s requires the role %s; %s has the role %s",
 				ExplainKey, auth.Operator, p.ID(), p.Role)
 		}
-		ctx = txn.WithExplain(ctx)
+		ctx = txnctx.WithExplanation(ctx)
 	}
 	keys := metadata.ValueFromIncomingContext(ctx, IdempotencyKey)
 	switch {
