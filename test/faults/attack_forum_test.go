@@ -174,16 +174,19 @@ func queryAttacks(feed []string) []attack {
 
 // membershipAttacks make the edge watch for changes of many memberships.
 func membershipAttacks(seed func(*forumv1.Content) error) []attack {
-	const queries, orgs = 100, 200
-	questions := func(string) []shot {
-		return times(queries, func(i int) shot { return queryShot(&forumv1.Question{Orgs: numbered(fmt.Sprint(i, "-"), orgs)}) })
+	questions := func(queries, orgs int) func(string) []shot {
+		return func(string) []shot {
+			return times(queries, func(i int) shot { return queryShot(&forumv1.Question{Orgs: numbered(fmt.Sprint(i, "-"), orgs)}) })
+		}
 	}
+	const mostOrgs = 200 // that a user's subscriptions may involve, so the second query is one too many
 	join := func(user string) ([]shot, error) {
-		return nil, seed(&forumv1.Content{Members: membersOf(user, slices.Concat(numbered("0-", orgs), numbered("1-", orgs))...)})
+		orgs := slices.Concat(numbered("0-", mostOrgs), numbered("1-", mostOrgs))
+		return nil, seed(&forumv1.Content{Members: membersOf(user, orgs...)})
 	}
 	return []attack{
-		{name: "invented-orgs", hold: questions},
-		{name: "own-orgs", prepare: join, hold: func(user string) []shot { return questions(user)[:2] }},
+		{name: "invented-orgs", hold: questions(100, 900)},
+		{name: "own-orgs", prepare: join, hold: questions(2, mostOrgs), inOrder: true},
 	}
 }
 
