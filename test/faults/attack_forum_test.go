@@ -136,7 +136,7 @@ func logAttacks() []attack {
 	}
 	return []attack{
 		{name: "refused", prepare: refused, send: readingAll, interval: 200 * time.Millisecond, anonymous: true},
-		{name: "large-reruns", hold: reruns, anonymous: true, alone: true},
+		{name: "large-reruns", hold: reruns, alone: true},
 		{name: "repeated-response", prepare: largeResponse, send: retrying, interval: 50 * time.Millisecond, alone: true},
 	}
 }
@@ -165,8 +165,8 @@ func queryAttacks(feed []string) []attack {
 	}
 	both := func(user string) ([]shot, error) { return slices.Concat(small(user), expensive(user)), nil }
 	return []attack{
-		{name: "commas", hold: commas, inOrder: true, anonymous: true},
-		{name: "expensive-queries", hold: expensive, anonymous: true},
+		{name: "commas", hold: commas, inOrder: true},
+		{name: "expensive-queries", hold: expensive},
 		{name: "small-queries", hold: small},
 		{name: "queries-abandoned", prepare: both, send: leavingEarly},
 	}

@@ -85,7 +85,8 @@ type attack struct {
 	inOrder bool
 	// interval, if not 0, is the time between an attacker's requests. By default, it floods the edge.
 	interval time.Duration
-	// anonymous attackers have no accounts.
+	// anonymous attackers have no accounts. They can call only the application's methods: the edge is in development mode,
+	// and would take them for staff if they subscribed. An account has the same budget as an address, and larger shares.
 	anonymous bool
 	// alone is true if one attacker proves all there is to prove.
 	alone bool
