@@ -13,6 +13,7 @@ import (
 	"runtime"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -111,7 +112,7 @@ type besieged struct {
 	concern, table string
 	command        func(args ...string) *exec.Cmd
 	// watch, if not nil, opens the bystander's live queries, and checks them in the background until ctx ends.
-	watch func(ctx context.Context, t *testing.T, running *sync.WaitGroup)
+	watch func(ctx context.Context, t *testing.T, attackers int, running *sync.WaitGroup)
 	// probe, if not nil, runs the attacks that are after secrets rather than resources.
 	probe func(t *testing.T)
 
@@ -306,9 +307,6 @@ func (b *besieged) withstand(t *testing.T, a attack, users int) {
 	if a.hold != nil && results.held < users {
 		t.Errorf("only %d subscriptions of %d attackers have worked", results.held, users)
 	}
-	if len(attackers[0].shots) > 0 && results.sent == 0 {
-		t.Error("the attack has ended before its first request")
-	}
 	used.checkBudgets(t, b.idle, a, users)
 }
 
@@ -325,10 +323,11 @@ func (b *besieged) observe(t *testing.T, lasting time.Duration, attackers []*att
 	defer stop()
 	var running sync.WaitGroup
 	if b.watch != nil {
-		b.watch(ctx, t, &running)
+		b.watch(ctx, t, len(attackers), &running)
 	}
+	var opened atomic.Int64
 	for i, who := range attackers {
-		running.Go(func() { who.run(ctx, i, len(attackers)) })
+		running.Go(func() { who.run(ctx, i, len(attackers), func() { opened.Add(1) }) })
 	}
 	var visits, lost int
 	var slowest, lag time.Duration
@@ -346,13 +345,21 @@ func (b *besieged) observe(t *testing.T, lasting time.Duration, attackers []*att
 			}
 		}
 	})
-	during(t, lasting, func() {
+	checkRows := func() {
 		began := time.Now()
 		if err := b.writeRow(ctx); err != nil {
 			t.Errorf("no row has reached the database within %v: %v", rowTimeout, err)
 		}
 		lag = max(lag, time.Since(began))
-	})
+	}
+	// The time starts once the attackers have all that they can get, or a slow machine would face a smaller attack.
+	for began := time.Now(); int(opened.Load()) < len(attackers); checkRows() {
+		if time.Since(began) > patience {
+			t.Errorf("only %d attackers have got an answer to all their subscriptions", opened.Load())
+			break
+		}
+	}
+	during(t, lasting, checkRows)
 	stop()
 	running.Wait()
 

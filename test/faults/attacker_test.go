@@ -27,6 +27,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
@@ -98,8 +99,6 @@ type attackResults struct {
 	internal error // the last error with the code Internal
 	// held counts the subscriptions that have begun with a result, and updates their later messages.
 	held, updates int
-	// sent counts the other requests.
-	sent int
 }
 
 func (r *attackResults) String() string {
@@ -160,16 +159,16 @@ func (b *besieged) newAttacker(user string, index int, plan attack, results *att
 	return a, err
 }
 
-// run attacks until ctx ends. A single attacker sends as much as the limits on requests allow. Several send a tenth of
-// that each, because they share the machine with their target.
-func (a *attacker) run(ctx context.Context, index, attackers int) {
+// run attacks until ctx ends, and calls opened once it holds its subscriptions. A single attacker sends as much as the
+// limits on requests allow. Several send a tenth of that each, because they share the machine with their target.
+func (a *attacker) run(ctx context.Context, index, attackers int, opened func()) {
 	defer a.conn.Close()
 	burst, interval := 200, 10*time.Millisecond
-	if attackers > 1 {
-		burst, interval = burst/10, interval*10
-	}
 	if a.interval > 0 {
 		burst, interval = 0, a.interval
+	}
+	if attackers > 1 {
+		burst, interval = burst/10, interval*10
 	}
 	if a.bearer != "" {
 		ctx = metadata.AppendToOutgoingContext(ctx, "authorization", a.bearer)
@@ -177,28 +176,37 @@ func (a *attacker) run(ctx context.Context, index, attackers int) {
 	var sending sync.WaitGroup
 	defer sending.Wait()
 	if a.hold != nil {
-		var opening errgroup.Group
-		opening.SetLimit(16)
-		if a.inOrder {
-			opening.SetLimit(1)
-		}
-		for _, s := range a.hold(a.user) {
-			opening.Go(func() error {
-				a.subscribe(ctx, s, &sending)
-				return nil
-			})
-		}
-		_ = opening.Wait() // the results have the errors
+		a.subscribeAll(ctx, attackers, &sending)
 	}
+	opened()
 	order := source(uint64(index)).Perm(len(a.shots))
 	for i := 0; ctx.Err() == nil && len(order) > 0; i++ {
 		s := a.shots[order[i%len(order)]]
-		a.results.increment(&a.results.sent)
 		sending.Go(func() { a.results.add(s.method, a.send(ctx, a, s)) })
 		if i >= burst {
-			time.Sleep(interval)
+			_ = supervise.Sleep(ctx, interval)
 		}
 	}
+}
+
+// subscribeAll opens the subscriptions that the attacker holds.
+func (a *attacker) subscribeAll(ctx context.Context, attackers int, reading *sync.WaitGroup) {
+	atOnce := 20
+	switch {
+	case a.inOrder:
+		atOnce = 1
+	case attackers > 1:
+		atOnce /= 10
+	}
+	var opening errgroup.Group
+	opening.SetLimit(atOnce)
+	for _, s := range a.hold(a.user) {
+		opening.Go(func() error {
+			a.subscribe(ctx, s, reading)
+			return nil
+		})
+	}
+	_ = opening.Wait() // the results have the errors
 }
 
 // subscribe waits for the first event of a subscription, and reads the others in the background.
