@@ -1,6 +1,7 @@
 package inprocess
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"sync/atomic"
@@ -12,10 +13,12 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/core/logrecord"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/ops/admin"
 	"github.com/rocketcycle/rocketcycle/internal/testkit"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -55,11 +58,11 @@ var payInSteps = txn.NewSaga("test.PayInSteps", func(saga txn.Saga, in *structpb
 // loseInSaga runs payInSteps while dropping the matching messages, and returns the saga's ID once it has lost one.
 func (w *lossyWorld) loseInSaga(match func(*rkcyv1.ProcessRecord) bool, amounts ...any) string {
 	w.t.Helper()
-	return w.lose("character", match, func() { w.submitSaga(amounts...) })
+	return w.lose("character", match, func() { w.submitSaga(w.t.Context(), amounts...) })
 }
 
 // submitSaga starts payInSteps and does not wait for its response.
-func (w *lossyWorld) submitSaga(amounts ...any) {
+func (w *lossyWorld) submitSaga(ctx context.Context, amounts ...any) txn.ID {
 	w.t.Helper()
 	producer, err := kafka.NewProducer(w.stream)
 	if err != nil {
@@ -71,9 +74,11 @@ func (w *lossyWorld) submitSaga(amounts ...any) {
 		w.t.Fatal(err)
 	}
 	in, _ := structpb.NewList(amounts)
-	if _, err := client.Submit(w.t.Context(), txn.Invoke[*rkcyv1.Empty](payInSteps, in).Step); err != nil {
+	id, err := client.Submit(ctx, txn.Invoke[*rkcyv1.Empty](payInSteps, in).Step)
+	if err != nil {
 		w.t.Fatal(err)
 	}
+	return id
 }
 
 // The outcome of a saga says nothing about the step whose marker was lost. That step is resolved as it ended, whether
@@ -119,7 +124,11 @@ func TestResolveAbortsLostStepOfSaga(t *testing.T) {
 	}
 	t.Parallel()
 	w := newLossyWorld(t)
-	id := w.loseInSaga(isSecondStepWithLock, 10, 20)
+	keyed, err := txn.WithIdempotency(t.Context(), "pay", nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	id := w.lose("character", isSecondStepWithLock, func() { w.submitSaga(keyed, 10, 20) })
 	// The state topic shows the first step's lock until the next checkpoint, and resolve would release that lock first.
 	testkit.Until(t, "only the second step holds a lock", func() bool {
 		out, err := w.operator.ResolveTransaction(t.Context(), &adminv1.ResolveTransactionRequest{Id: id, DryRun: true})
@@ -129,6 +138,18 @@ func TestResolveAbortsLostStepOfSaga(t *testing.T) {
 	w.resolve(id, "commit", "has not committed")
 	w.resolve(id, "abort", "aborted")
 	w.wantBalances(90, 110)
+	// Half of the saga is done. A redrive must not repeat that half, and no client may report the whole as committed.
+	retry := w.submitSaga(keyed, 10, 20)
+	transactions := &admin.TransactionService{Platform: w.operator}
+	var details map[string]string
+	testkit.Until(t, "the retry has its outcome", func() bool {
+		at, _ := transactions.GetTransaction(t.Context(), &adminv1.GetTransactionRequest{Id: retry.String()})
+		details = at.GetError().GetDetails()
+		return at.GetError() != nil
+	})
+	if !errdetail.KeptEffects(details) || details[errdetail.Outcome] == errdetail.OutcomeKept {
+		t.Errorf("the error of the saga has the details %v", details)
+	}
 }
 
 // A resolution releases only the locks of proven steps, so it must tell the operator about the others.
@@ -149,7 +170,7 @@ func TestResolveNamesUnprovenStepOfSaga(t *testing.T) {
 		}
 		return isMarker(r)
 	}, func() {
-		w.submitSaga(10, secondPayer, 100)
+		w.submitSaga(t.Context(), 10, secondPayer, 100)
 		testkit.Until(t, "the second step is lost", func() bool { return lostAttempt.Load() != 0 })
 	})
 	hint := fmt.Sprintf("attempts [%d] also hold locks", lostAttempt.Load())

@@ -464,7 +464,7 @@ func (r *resolution) decide(ctx context.Context, in *adminv1.ResolveTransactionR
 	if r.saga && (r.chosenCommit || r.stored.pending+len(r.stored.changes) > 0 || !r.stored.retained) {
 		failure = txn.Errorf(errcode.FailedPrecondition,
 			"an operator ended the saga, whose progress was lost; its completed steps may not have been undone").
-			With(errdetail.Outcome, errdetail.OutcomeKept)
+			With(errdetail.Kept, "unknown") // not errdetail.OutcomeKept, which clients take for a success
 		r.addEvidence("the saga cannot continue, and its completed steps are not undone")
 	}
 	if r.saga && len(r.unproven()) > 0 { // the saga must not end while other attempts still need a choice

@@ -59,7 +59,7 @@ const (
 	// Step is the 1-based number of the step at which a saga failed.
 	Step = "step"
 	// Kept is a comma-separated list of the 1-based numbers of the steps that a failed saga
-	// completed and did not undo, because they have no compensation.
+	// completed and did not undo, because they have no compensation. It is "unknown" if the saga's progress was lost.
 	Kept = "kept"
 )
 
