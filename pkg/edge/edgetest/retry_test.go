@@ -27,6 +27,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/service"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -208,6 +209,23 @@ func TestRetryWithoutWriteGetsOutcomeOfItsKey(t *testing.T) {
 			if got, header := post(do); !strings.Contains(got, want) || header.Get("Retry-After") != "" {
 				t.Errorf("%s: %s in a retry: %s, want %s", step, do, got, want)
 			}
+		}
+	}
+}
+
+// A handler may pass on the committed error of another service. Its own write has then not run, so neither a page nor a
+// source may count the request as done.
+func TestCommittedErrorOfAnotherServiceIsNotPassedOn(t *testing.T) {
+	_, r := start(t, edge.Config{})
+	foreign := txn.Errorf(errcode.FailedPrecondition, "the response was lost").With(errdetail.Outcome, errdetail.OutcomeKept)
+	routes := rpgedge.Services()[0]
+	routes.Routes = []service.Route{{Pattern: "POST /relay", Handler: func(txn.Runner) http.Handler {
+		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { edge.WriteError(w, r, foreign) })
+	}}}
+	e := edgetest.Start(t, edgetest.Config{Services: []service.Definition{routes}, Runner: r})
+	for _, headers := range [][]string{nil, {"Idempotency-Key", "unused"}} {
+		if got, _ := send(t, http.MethodPost, e.URL()+"/relay", "", headers...); !strings.Contains(got, `"outcome":"unknown"`) {
+			t.Errorf("with the headers %q: %s", headers, got)
 		}
 	}
 }

@@ -19,7 +19,14 @@ import (
 func checkResponse(ctx context.Context, err error) error {
 	keyed := txnctx.RequestOf(ctx)
 	o, _ := ctx.Value(requestOptionsKey{}).(*requestOptions)
-	if keyed == nil || o == nil {
+	if o == nil {
+		return err
+	}
+	// Clients take the committed error for a success, so a method must not pass on that of another service.
+	if o.lookups != nil && err != nil && !o.effects.committed.Load() && outcome.IsCommitted(rpcstatus.Of(err)) {
+		err = rpcstatus.UnfinishedError{Err: err}
+	}
+	if keyed == nil {
 		return err
 	}
 	// Shedding must not add load. Like a refusal at admission, such an error says nothing about earlier attempts.
