@@ -113,6 +113,24 @@ func (q liveQuery) wantEnd(want codes.Code, text string) {
 	}
 }
 
+// A ban may cover only the application's methods, and leave those of the platform open.
+func TestCheckCallEndsLiveQueryOfItsMethod(t *testing.T) {
+	var banned atomic.Bool
+	app := officeApplication()
+	app.CheckCall = func(_ txn.Caller, method string) error {
+		if banned.Load() && method == officev1.Office_Ask_FullMethodName {
+			return txn.Errorf(errcode.PermissionDenied, "banned")
+		}
+		return nil
+	}
+	w := start(t, platformtest.Config{Application: app}, "mallory")
+	q := w.subscribe(t, w.owner, officev1.Office_Ask_FullMethodName, "count:news")
+	q.wantText("0")
+	banned.Store(true)
+	run(w, officev1.NoteCreate(&officev1.Note{Id: "n", Text: "news"}))
+	q.wantEnd(codes.PermissionDenied, "banned")
+}
+
 func TestLiveQueries(t *testing.T) {
 	const ask, show = officev1.Office_Ask_FullMethodName, officev1.Office_ShowProfile_FullMethodName
 	var banned atomic.Value

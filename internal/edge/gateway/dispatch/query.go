@@ -37,6 +37,7 @@ const maxQueryBytes = 16 << 10
 // docs/design/live-queries.md#sharing. A Query is not safe for concurrent use.
 type Query struct {
 	invoker *Invoker
+	hooks   *hooks
 	timeout time.Duration
 	conn    *ConnCtx
 	client  *Client
@@ -70,7 +71,7 @@ func (c *Calls) OpenQuery(ctx context.Context, in *edgev1.SubscribeQueryRequest)
 		return nil, st.Err()
 	}
 	q := &Query{
-		invoker: c.Invoker, timeout: c.Config.DefaultTimeout,
+		invoker: c.Invoker, hooks: c.hooks, timeout: c.Config.DefaultTimeout,
 		conn: r.Conn, client: r.Client, method: m, body: in.GetRequest(), memory: admission.EmptyFrom(ctx),
 	}
 	if generated, ok := m.Impl.(rkcyimpl.Service); ok {
@@ -115,6 +116,9 @@ func (q *Query) errNotLive(reason string) error {
 func (q *Query) Call(ctx context.Context, resolve access.Resolver, run QueryRunner) (*edgev1.QueryEvent, error) {
 	c, m := q.invoker, q.method
 	r := &RequestCtx{Conn: q.conn, Client: q.client, Target: m, Body: q.body, resolve: resolve}
+	if st := q.hooks.before(r); st != nil { // the check of the stream names only the platform's method
+		return nil, st.Err()
+	}
 	in := m.Input.New().Interface() // an interceptor may modify it
 	if err := r.decodeRequest(in); err != nil {
 		return nil, err
