@@ -1,5 +1,5 @@
 // The TypeScript examples of the first guides. tools/typescript.sh has them type-checked with the client's tests.
-import { EdgeClient, UnknownOutcomeError } from "@rocketcycle/client";
+import { CommittedError, EdgeClient, UnknownOutcomeError } from "@rocketcycle/client";
 import { Seat_State, SeatSchema, TicketsService } from "./gen/tickets/v1/app_pb.js";
 import { LoginService } from "./gen/login/v1/login_pb.js";
 
@@ -28,7 +28,8 @@ export async function reserve(edge: EdgeClient): Promise<void> {
     const { seatIds } = await edge.service(TicketsService).reserve({ showId: "hamlet", count: 2 });
     message.textContent = `Reserved ${seatIds.join(", ")}.`;
   } catch (error) {
-    message.textContent = error instanceof UnknownOutcomeError ? "Please check your seats." : (error as Error).message;
+    const failed = !(error instanceof UnknownOutcomeError || error instanceof CommittedError);
+    message.textContent = failed ? (error as Error).message : "Please check your seats.";
   }
 }
 

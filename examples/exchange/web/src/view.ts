@@ -1,4 +1,4 @@
-import { UnknownOutcomeError } from "@rocketcycle/client";
+import { CommittedError, UnknownOutcomeError } from "@rocketcycle/client";
 
 export const byId = <T extends HTMLElement = HTMLElement>(id: string) => document.getElementById(id) as T;
 
@@ -32,10 +32,13 @@ export async function report(outcome: Promise<string>): Promise<void> {
   const notice = byId("notice");
   [notice.className, notice.textContent] = await outcome.then(
     (text): [string, string] => ["buy", text],
-    (error): [string, string] => [
-      "sell",
-      error instanceof UnknownOutcomeError ? "No response. The request may still take effect." : (error.rawMessage ?? error.message),
-    ],
+    (error): [string, string] => {
+      if (error instanceof CommittedError) {
+        return ["buy", "Done."]; // only the response was lost
+      }
+      const unknown = error instanceof UnknownOutcomeError;
+      return ["sell", unknown ? "No response. The request may still take effect." : (error.rawMessage ?? error.message)];
+    },
   );
   clearTimeout(hiding);
   hiding = setTimeout(() => notice.replaceChildren(), 4000);
