@@ -37,6 +37,8 @@ type consumption struct {
 	time    time.Duration
 	cpu     map[string]time.Duration
 	peakMiB map[string]int
+	// edgeLoad is the edge's CPU time per second, once the attackers have opened their subscriptions.
+	edgeLoad float64
 	// edgeGrowthMiB is the edge's peak, minus what it had at the start. The runtime is slow to give back earlier peaks.
 	edgeGrowthMiB int
 	logged        int64
@@ -78,6 +80,9 @@ func (u consumption) checkBudgets(t *testing.T, idle consumption, a attack, atta
 	}
 	for _, role := range []string{"edge", "process"} {
 		check("CPU seconds of "+role, each(u.cpu[role].Seconds(), idle.cpu[role].Seconds()), earning*workPerSecond.Seconds(), overhead)
+	}
+	if a.dormant { // what it has saved up cannot pay for a cost that never ends
+		check("lasting CPU percent of edge", 100*(u.edgeLoad-idle.edgeLoad)/float64(attackers), 100*workPerSecond.Seconds(), 1)
 	}
 	check("MiB of edge", float64(u.edgeGrowthMiB)/float64(attackers), shareMiB, overhead)
 	check("MB logged", each(float64(u.logged), float64(idle.logged))/1e6, earning*loggedPerSecond/1e6, logCopies)

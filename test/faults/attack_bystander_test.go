@@ -25,14 +25,19 @@ const (
 // watchForum implements besieged.watch. Staff keep editing the busy article and the bystander's, which she follows with a
 // live query. She has another one that depends on her membership. Neither may end, except that many attackers may
 // slow the platform so much that an edge cannot confirm a membership in time. A client then subscribes again.
-func (b *besieged) watchForum(ctx context.Context, t *testing.T, attackers int, running *sync.WaitGroup) {
+func (b *besieged) watchForum(ctx context.Context, t *testing.T, attackers int, running *sync.WaitGroup) (another func()) {
 	user, err := b.connectAs(bystander)
 	noError(t, err)
 	t.Cleanup(user.Close)
 	follow := func(q *forumv1.Question, each func(*forumv1.Answer)) {
 		stream, err := edgev1.NewPushServiceClient(user).SubscribeQuery(ctx, liveQuestion(q))
-		noError(t, err)
-		noError(t, nextAnswer(stream, each))
+		if err == nil {
+			err = nextAnswer(stream, each)
+		}
+		if err != nil {
+			t.Errorf("the bystander cannot open a live query: %v", err)
+			return
+		}
 		running.Go(func() {
 			var err error
 			for err == nil {
@@ -72,6 +77,9 @@ func (b *besieged) watchForum(ctx context.Context, t *testing.T, attackers int, 
 		<-ctx.Done()
 		delays.check(t)
 	})
+	return func() {
+		follow(&forumv1.Question{Show: []string{bystander}, Text: randomText(2000)}, func(*forumv1.Answer) {})
+	}
 }
 
 // nextAnswer reads an event, and calls each unless it is a heartbeat.

@@ -165,7 +165,7 @@ func queryAttacks(feed []string) []attack {
 	}
 	both := func(user string) ([]shot, error) { return slices.Concat(small(user), expensive(user)), nil }
 	return []attack{
-		{name: "commas", hold: commas, inOrder: true},
+		{name: "commas", hold: commas, inOrder: true, dormant: true},
 		{name: "expensive-queries", hold: expensive},
 		{name: "small-queries", hold: small},
 		{name: "queries-abandoned", prepare: both, send: leavingEarly},
@@ -185,8 +185,8 @@ func membershipAttacks(seed func(*forumv1.Content) error) []attack {
 		return nil, seed(&forumv1.Content{Members: membersOf(user, orgs...)})
 	}
 	return []attack{
-		{name: "invented-orgs", hold: questions(100, 900)},
-		{name: "own-orgs", prepare: join, hold: questions(2, mostOrgs), inOrder: true},
+		{name: "invented-orgs", hold: questions(100, 900), dormant: true},
+		{name: "own-orgs", prepare: join, hold: questions(2, mostOrgs), inOrder: true, dormant: true},
 	}
 }
 

@@ -89,6 +89,8 @@ type attack struct {
 	// anonymous attackers have no accounts. They can call only the application's methods: the edge is in development mode,
 	// and would take them for staff if they subscribed. An account has the same budget as an address, and larger shares.
 	anonymous bool
+	// dormant is true if nothing that the attacker follows changes, and it sends no further requests.
+	dormant bool
 	// alone is true if one attacker proves all there is to prove.
 	alone bool
 	// stored, if not nil, starts to count the bytes that are written to a store, and returns the function that ends the
@@ -111,8 +113,9 @@ type besieged struct {
 	write          func(context.Context, grpc.ClientConnInterface) (key string, err error)
 	concern, table string
 	command        func(args ...string) *exec.Cmd
-	// watch, if not nil, opens the bystander's live queries, and checks them in the background until ctx ends.
-	watch func(ctx context.Context, t *testing.T, attackers int, running *sync.WaitGroup)
+	// watch, if not nil, opens the bystander's live queries, and checks them in the background until ctx ends. Its result
+	// opens another one.
+	watch func(ctx context.Context, t *testing.T, attackers int, running *sync.WaitGroup) (another func())
 	// probe, if not nil, runs the attacks that are after secrets rather than resources.
 	probe func(t *testing.T)
 
@@ -322,8 +325,9 @@ func (b *besieged) observe(t *testing.T, lasting time.Duration, attackers []*att
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	var running sync.WaitGroup
+	subscribe := func() {}
 	if b.watch != nil {
-		b.watch(ctx, t, len(attackers), &running)
+		subscribe = b.watch(ctx, t, len(attackers), &running)
 	}
 	var opened atomic.Int64
 	for i, who := range attackers {
@@ -359,11 +363,15 @@ func (b *besieged) observe(t *testing.T, lasting time.Duration, attackers []*att
 			break
 		}
 	}
+	subscribe()
+	began, cpuBefore := time.Now(), cpuTime(t, b.running["edge"])
 	during(t, lasting, checkRows)
+	edgeLoad := (cpuTime(t, b.running["edge"]) - cpuBefore).Seconds() / time.Since(began).Seconds()
 	stop()
 	running.Wait()
 
 	used := measure()
+	used.edgeLoad = edgeLoad
 	for role, limit := range containerMiB {
 		if peak := used.peakMiB[role]; peak > limit {
 			t.Errorf("the role %s has used %d MiB, but its container has %d", role, peak, limit)
