@@ -8,9 +8,14 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 )
 
+// maxOverdraft is how far a caller may be over budget for an admitted request to continue. The request has usually paid
+// for reading its data by then. Without a margin, that alone would refuse every retry that comes as soon as it may.
+const maxOverdraft = window / 20
+
 // Turn is how a subscription pays for making its events: for decoding, masking and encoding them, whether or not it then
 // sends one. One change can concern hundreds of a caller's subscriptions, and nobody knows in advance what an event
 // costs. Only one subscription of a caller therefore has its turn at a time, and pays before the next one begins.
+// A plain read takes a turn for each instance.
 //
 // A subscription must end its turn before it waits for its client. It is safe for concurrent use.
 type Turn struct {
@@ -26,17 +31,18 @@ type Turn struct {
 // NewTurn returns the Turn of one of the caller's subscriptions. Without a limit, it never waits.
 func (a Account) NewTurn() *Turn { return &Turn{account: a} }
 
-// Begin waits for the turn of an event that the caller has requested, and fails if the caller is then over budget. It
-// does nothing during a turn.
+// Begin waits for the turn of an event or a result that the caller has requested, and fails if the caller is then far over
+// budget. It does nothing during a turn.
 func (t *Turn) Begin(ctx context.Context) error {
 	acquired, err := t.acquire(ctx)
 	if !acquired {
 		return err
 	}
-	if err = t.account.Check(); err != nil {
+	if wait := t.account.ThrottleTime(); wait > maxOverdraft {
 		t.end(false)
+		return Exhausted(wait + window/4) // so that the retry has enough left to finish
 	}
-	return err
+	return nil
 }
 
 // BeginUpdate waits for the turn of an event that a change has caused, and until half of the budget is left. Updates

@@ -10,6 +10,7 @@ package reads
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -43,6 +44,9 @@ const maxLogReads = 16
 
 // userKeysAtOnce is the number of instances that an end user's request fetches before their size is checked.
 const userKeysAtOnce = 32
+
+// minReadTime is the time for which the edge waits for an end user's read even if the client does not.
+const minReadTime = time.Second
 
 // Config configures a Service. All fields are required.
 type Config struct {
@@ -123,7 +127,9 @@ func (s *Service) Read(ctx context.Context, in *edgev1.ReadRequest) (*edgev1.Rea
 	out := &edgev1.ReadResponse{Results: make([]*edgev1.ReadResult, len(in.GetKeys()))}
 	for some := range slices.Chunk(keys, atOnce) {
 		read.Keys = some
-		part, err := s.read(ctx, in, read)
+		reading, cancel := outlastClient(ctx)
+		part, err := s.read(reading, in, read)
+		cancel()
 		if err != nil {
 			return nil, s.withhold(ctx, in.GetConcern(), err)
 		}
@@ -147,6 +153,31 @@ func (s *Service) Read(ctx context.Context, in *edgev1.ReadRequest) (*edgev1.Rea
 	return out, nil
 }
 
+// outlastClient returns a context that ends with ctx, but for a caller with a budget not before minReadTime. The edge learns
+// the price of a read only from its result, so a client that left at once would read for free.
+func outlastClient(ctx context.Context) (context.Context, context.CancelFunc) {
+	if budget.From(ctx) == (budget.Account{}) {
+		return ctx, func() {}
+	}
+	earliest := time.Now().Add(minReadTime)
+	deadline, ok := ctx.Deadline()
+	if !ok {
+		deadline = earliest.Add(time.Minute)
+	} else if deadline.Before(earliest) {
+		deadline = earliest
+	}
+	longer, cancel := context.WithDeadline(context.WithoutCancel(ctx), deadline)
+	stop := context.AfterFunc(ctx, func() {
+		if errors.Is(ctx.Err(), context.Canceled) {
+			time.AfterFunc(time.Until(earliest), cancel)
+		}
+	})
+	return longer, func() {
+		stop()
+		cancel()
+	}
+}
+
 // read returns the results for read.Keys, without applying a visibility rule.
 func (s *Service) read(ctx context.Context, in *edgev1.ReadRequest, read tunnel.Read) (*edgev1.ReadResponse, error) {
 	// Every result starts with ThroughLog set, which marks its key as not yet read. A successful
@@ -160,6 +191,11 @@ func (s *Service) read(ctx context.Context, in *edgev1.ReadRequest, read tunnel.
 			return nil, err
 		}
 		s.readRemote(ctx, read, in.GetRedirect(), out)
+		size := 0
+		for _, result := range out.GetResults() {
+			size += len(result.GetInstance().GetValue())
+		}
+		budget.From(ctx).Charge(budget.Bytes(size)) // as ThroughLog does: the response may have none of those bytes
 	}
 	rule := s.cfg.Rules.Concern(in.GetConcern())
 	for _, result := range out.GetResults() {

@@ -3,8 +3,11 @@ package reads
 import (
 	"context"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/rocketcycle/rocketcycle/internal/base/staffnote"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
+	"github.com/rocketcycle/rocketcycle/internal/core/budget"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnstate"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -14,13 +17,19 @@ import (
 // visible returns a result as the end user in ctx may see it. It omits the path that the read took, which can depend
 // on whether the instance exists.
 func (s *Service) visible(ctx context.Context, resolve access.Resolver, concern string, r *edgev1.ReadResult) (*edgev1.ReadResult, error) {
+	// Decoding and masking can cost far more than the bytes that the caller then gets.
+	turn := budget.From(ctx).NewTurn()
+	if err := turn.Begin(ctx); err != nil {
+		return nil, err
+	}
+	defer turn.End()
 	out := &edgev1.ReadResult{Key: r.GetKey()}
 	switch {
 	case r.GetError() != nil:
 		out.Error = txnstate.ErrorToProto(txn.AsError(s.withhold(ctx, concern, txnstate.ErrorFromProto(r.GetError()))))
 		out.Error.Message, _ = staffnote.Split(out.GetError().GetMessage()) // it is in a response, so the gateway leaves it alone
 	case r.GetVersion() > 0:
-		value, level, err := s.cfg.Rules.ViewResolving(access.CallerFrom(ctx), resolve, concern, r.GetInstance().GetValue())
+		value, level, err := s.cfg.Rules.ViewResolving(access.CallerFrom(ctx), exempt(turn, resolve), concern, r.GetInstance().GetValue())
 		if err != nil {
 			return nil, err
 		}
@@ -29,6 +38,17 @@ func (s *Service) visible(ctx context.Context, resolve access.Resolver, concern 
 		}
 	}
 	return out, nil
+}
+
+// exempt returns a Resolver whose waits are not charged to a turn. It is nil if resolve is.
+func exempt(turn *budget.Turn, resolve access.Resolver) access.Resolver {
+	if resolve == nil {
+		return nil
+	}
+	return func(rule *access.Rule, instance proto.Message) (caller txn.Caller, err error) {
+		turn.Exempt(func() { caller, err = resolve(rule, instance) })
+		return caller, err
+	}
 }
 
 // maskSensitive masks the sensitive fields of a result's instance, if the client in ctx gets them masked.
