@@ -17,26 +17,46 @@ type Heartbeat struct {
 // AwaitTurn is like turn.BeginUpdate, and sends heartbeats meanwhile. The wait can be long, and a client that took it for a
 // dead stream would subscribe again.
 func (b Heartbeat) AwaitTurn(ctx context.Context, turn *budget.Turn) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	// The stream keeps its place while it sends, or it would never get its turn if the line were longer than its interval.
+	sending := make(chan struct{}, 1)
+	granted := lineUp(ctx, turn, sending)
 	for {
-		waiting, stop := context.WithCancel(ctx)
-		isDue := make(chan bool)
-		go func() {
-			select {
-			case <-b.Due:
-				stop()
-				isDue <- true
-			case <-waiting.Done():
-				isDue <- false
+		select {
+		case err, ok := <-granted:
+			if ok {
+				return err
 			}
-		}()
-		err := turn.BeginUpdate(waiting)
-		stop()
-		if !<-isDue {
-			return err
-		}
-		turn.End() // a client that does not read must not hold up the caller's other streams
-		if err := b.Send(); err != nil {
-			return err
+			granted = lineUp(ctx, turn, sending)
+		case <-b.Due:
+			sending <- struct{}{}
+			if err := b.Send(); err != nil {
+				cancel()
+				<-granted
+				turn.End()
+				return err
+			}
+			select {
+			case <-sending:
+			default:
+			}
 		}
 	}
+}
+
+// lineUp returns a channel that gets the result of turn.BeginUpdate. If the turn comes while sending has a value, it takes
+// that, passes the turn on, and closes the channel. A client that does not read must not hold up its caller's other streams.
+func lineUp(ctx context.Context, turn *budget.Turn, sending <-chan struct{}) <-chan error {
+	granted := make(chan error)
+	go func() {
+		defer close(granted)
+		err := turn.BeginUpdate(ctx)
+		select {
+		case granted <- err:
+		case <-sending:
+			turn.End()
+		}
+	}()
+	return granted
 }
