@@ -29,43 +29,53 @@ type user struct{ name, tenant string }
 // follower is a user whose streams depend on memberships, and who pays for keeping them fresh.
 type follower struct {
 	account budget.Account
-	// streams counts the streams that depend on each membership, by its key.
-	streams map[string]int
+	// streams counts the streams that depend on each membership, by its key. limited counts those for which it takes room.
+	streams, limited map[string]int
 }
 
 // checkRoom returns an error if a stream cannot depend on a membership, because its user's streams depend on too many
 // others. mu must be held, as for addFollower and removeFollower.
 func (c *Cache) checkRoom(s *Stream, key string) error {
 	f, rate := c.followers[s.user()], s.account.Rate()
-	if f == nil || f.streams[key] > 0 || rate == 0 {
+	if f == nil || f.limited[key] > 0 || rate == 0 {
 		return nil
 	}
 	const pricePerSecond = refreshPrice * (time.Second / refreshInterval)
-	if limit := int(rate * refreshPercent / 100 / pricePerSecond); len(f.streams) >= limit {
+	if limit := int(rate * refreshPercent / 100 / pricePerSecond); len(f.limited) >= limit {
 		return txn.Errorf(errcode.FailedPrecondition,
 			"the caller's subscriptions would involve more than %d tenants; close some, or ask for less at once%s",
-			len(f.streams), staffnote.New("the limit follows from budget_ms of edge.callers in the platform file"))
+			len(f.limited), staffnote.New("the limit follows from budget_ms of edge.callers in the platform file"))
 	}
 	return nil
 }
 
-func (c *Cache) addFollower(s *Stream, key string) {
+func (c *Cache) addFollower(s *Stream, d dependency) {
 	f := c.followers[s.user()]
 	if f == nil {
-		f = &follower{account: s.account, streams: map[string]int{}}
+		f = &follower{account: s.account, streams: map[string]int{}, limited: map[string]int{}}
 		c.followers[s.user()] = f
 	}
-	f.streams[key]++
+	f.streams[d.key]++
+	if d.limited {
+		f.limited[d.key]++
+	}
 }
 
-func (c *Cache) removeFollower(s *Stream, key string) {
+func (c *Cache) removeFollower(s *Stream, d dependency) {
 	f := c.followers[s.user()]
-	f.streams[key]--
-	if f.streams[key] == 0 {
-		delete(f.streams, key)
+	decrement(f.streams, d.key)
+	if d.limited {
+		decrement(f.limited, d.key)
 	}
 	if len(f.streams) == 0 {
 		delete(c.followers, s.user())
+	}
+}
+
+func decrement(counts map[string]int, key string) {
+	counts[key]--
+	if counts[key] == 0 {
+		delete(counts, key)
 	}
 }
 

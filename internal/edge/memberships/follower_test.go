@@ -136,3 +136,23 @@ func TestResponseWithManyTenantsStopsAtTheBudget(t *testing.T) {
 		}
 	})
 }
+
+// A subscription to a missing instance follows nothing, so one to a hidden instance must not meet the limit either.
+func TestLimitDoesNotRevealHiddenInstance(t *testing.T) {
+	withRig(t, func(t *testing.T, r *rig) {
+		r.confirm("mallory", "leader", "a", 199)
+		hidden := r.follow("mallory")
+		if last, _ := r.confirm("mallory", "leader", "b", 1); len(last) > 0 {
+			t.Errorf("the hidden instance has taken the last place: %v", <-last)
+		}
+		r.confirm("bob", "leader", "a", 200)
+		if atLimit := r.follow("bob"); len(atLimit) > 0 {
+			t.Errorf("the hidden instance is refused: %v", <-atLimit)
+		}
+		r.change(func() { r.roles["mallory/north"] = "leader" })
+		time.Sleep(time.Second)
+		if len(hidden) == 0 {
+			t.Error("the stream has not noticed that its user has joined")
+		}
+	})
+}

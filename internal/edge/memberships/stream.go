@@ -30,6 +30,8 @@ type dependency struct {
 	key string
 	// used is true if the stream has asked for the membership since the last call of Sweep.
 	used bool
+	// limited is true if the membership counts toward the user's limit.
+	limited bool
 }
 
 // Serve calls handler, which must send through the Stream and return when its context is done. c may be nil.
@@ -65,7 +67,9 @@ func (s *Stream) Resolve(ctx context.Context, rule *access.Rule, instance proto.
 	} else if caller, err = s.cache.resolve(ctx, rule, tenant, newResolution(), readTimeout); err != nil {
 		return caller, err
 	}
-	return caller, s.follow(ctx, tenant, caller.Role)
+	// The instance may be hidden, and a refusal would tell it from a missing one. The number of streams is limited, so the
+	// first membership of each need not be.
+	return caller, s.follow(ctx, tenant, caller.Role, len(s.followed) > 0)
 }
 
 // ResolveList is like Cache.ResolveList. The stream then depends on that membership.
@@ -74,7 +78,7 @@ func (s *Stream) ResolveList(ctx context.Context, rule *access.Rule, filter stri
 	if err != nil || !caller.EndUser || rule.Members == nil {
 		return caller, err
 	}
-	return caller, s.follow(ctx, caller.Tenant, caller.Role)
+	return caller, s.follow(ctx, caller.Tenant, caller.Role, true)
 }
 
 // Confirm makes the stream depend on a membership that a transaction has read. It fails if the role has changed since.
@@ -92,7 +96,7 @@ func (s *Stream) Confirm(ctx context.Context, key, role string) error {
 	if _, followed := s.followed[tenant]; role == "" && !followed {
 		return nil
 	}
-	return s.follow(ctx, tenant, role)
+	return s.follow(ctx, tenant, role, true)
 }
 
 // Sweep ends the stream's dependence on the memberships for which it has not asked since the last call.
@@ -108,7 +112,7 @@ func (s *Stream) Sweep() {
 }
 
 // follow makes the stream depend on the caller's having a role in a tenant, or none.
-func (s *Stream) follow(ctx context.Context, tenant, role string) error {
+func (s *Stream) follow(ctx context.Context, tenant, role string, limited bool) error {
 	c := s.cache
 	key := c.members.Key(tenant, s.caller.Name)
 	d, known := s.followed[tenant]
@@ -133,8 +137,10 @@ func (s *Stream) follow(ctx context.Context, tenant, role string) error {
 	s.leave(tenant)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if err := c.checkRoom(s, key); err != nil {
-		return err
+	if limited {
+		if err := c.checkRoom(s, key); err != nil {
+			return err
+		}
 	}
 	e = c.entries[key]
 	if !e.isFresh() || e.role != role { // the read was slow, or the role has changed meanwhile
@@ -144,8 +150,9 @@ func (s *Stream) follow(ctx context.Context, tenant, role string) error {
 		e.streams = map[*Stream]struct{}{}
 	}
 	e.streams[s] = struct{}{}
-	c.addFollower(s, key)
-	s.followed[tenant] = dependency{entry: e, key: key, used: true}
+	d = dependency{entry: e, key: key, used: true, limited: limited}
+	c.addFollower(s, d)
+	s.followed[tenant] = d
 	return nil
 }
 
@@ -157,7 +164,7 @@ func (s *Stream) leave(tenant string) {
 	s.cache.mu.Lock()
 	defer s.cache.mu.Unlock()
 	delete(d.streams, s)
-	s.cache.removeFollower(s, d.key)
+	s.cache.removeFollower(s, d)
 	delete(s.followed, tenant)
 }
 
