@@ -2,6 +2,7 @@ package livequery
 
 import (
 	"bytes"
+	"container/list"
 	"context"
 	"sync"
 	"sync/atomic"
@@ -34,6 +35,8 @@ type Stats struct {
 	Queries int
 	// Runs counts the runs that have had an outcome, and Unchanged those whose outcome was that of the run before.
 	Runs, Unchanged uint64
+	// KeptBytes is the memory of the large results.
+	KeptBytes int
 }
 
 // Hub runs the live queries of one edge. Its methods are safe for concurrent use.
@@ -53,6 +56,8 @@ type Hub struct {
 	watches watches
 	configs *configs // nil until a run has read a config Concern
 	stats   Stats
+	// kept has the queries with a large result, from the oldest result to the latest.
+	kept list.List
 }
 
 // New returns a Hub, which uses the feeds only on demand. The caller must call Close.

@@ -1,6 +1,7 @@
 package livequery
 
 import (
+	"container/list"
 	"context"
 	"math"
 	"time"
@@ -15,9 +16,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
-
-// minResultBytes is the least memory that a query reserves for its result. It covers the query's goroutine too.
-const minResultBytes = 4 << 10
 
 // queryKey identifies the watchers that share their runs.
 type queryKey struct {
@@ -41,7 +39,7 @@ func sharedKey(call callID, c txn.Caller) queryKey {
 //
 //	current ── a change, or a feed ends ──► stale ── its turn ──► running ──► current or stale
 //
-// A watcher without a result, a newcomer, makes it run at once.
+// A watcher that waits for a result, a newcomer, makes it run at once.
 type query struct {
 	hub    *Hub
 	step   txn.Step
@@ -64,8 +62,11 @@ type query struct {
 	watchers, newcomers map[*Watcher]struct{}
 	// begun counts the runs.
 	begun uint64
-	// result is nil until the first run has ended.
+	// result is nil until the first run has ended, and once it is forgotten.
 	result *Result
+	// kept is the query's place in hub.kept, or nil. keptBytes is the size with which it counts there.
+	kept      *list.Element
+	keptBytes int
 	// successor is a later result that a feed has supplied since the last run began, or nil; see watch.offer.
 	successor *Result
 	stale     bool
@@ -92,16 +93,24 @@ func newQuery(h *Hub, key queryKey, step txn.Step, cancel context.CancelFunc) *q
 func (q *query) add(w *Watcher) {
 	w.query, w.joined = q, q.begun
 	q.watchers[w] = struct{}{}
-	if w.result != nil { // it comes from a query that can no longer be shared, and has not asked for this run
+	w.result = nil
+	if w.answered { // it comes from a query that can no longer be shared, and has not asked for this run
 		q.invalidate()
 		return
 	}
 	if q.result != nil && failpoint.Off(failpoint.LiveFirstRun) {
-		w.result = q.result
+		w.result, w.answered = q.result, true
 		return
 	}
-	q.newcomers[w] = struct{}{}
-	supervise.Signal(q.wake)
+	q.request(w)
+}
+
+// request makes w a newcomer, unless it is one.
+func (q *query) request(w *Watcher) {
+	if _, ok := q.newcomers[w]; !ok {
+		q.newcomers[w] = struct{}{}
+		supervise.Signal(q.wake)
+	}
 }
 
 func (q *query) remove(w *Watcher) {
@@ -127,8 +136,7 @@ func (q *query) reserve() {
 			break
 		}
 	}
-	// The value is in memory as a result, and as an event. It is not masked, and may be an instance that the owner cannot see.
-	size := max(admission.Coarse(2*len(q.result.Value)), minResultBytes) + watchBytes*q.instances
+	size := smallResultBytes + watchBytes*q.instances
 	if refusal := q.memory.Resize(admission.ListBytes, size); refusal != nil {
 		q.owner.fail(refusal.Err())
 	}
@@ -220,6 +228,7 @@ func (q *query) close() {
 	q.hub.mu.Lock()
 	defer q.hub.mu.Unlock()
 	q.unwatch()
+	q.unkeep()
 	for w := range q.watchers { // there are some only if the hub is closing
 		w.fail(errStopping())
 	}

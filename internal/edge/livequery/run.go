@@ -84,6 +84,12 @@ func (q *query) begin(payer *Watcher) (_ start, ok bool) {
 
 // execute runs the transaction. It returns an error if that has had no outcome, or one that depends on more than its reads.
 func (q *query) execute(ctx context.Context, payer budget.Account, o origin, why rkcyv1.LiveRun) (*Result, *rkcyv1.ReadSet, error) {
+	// If the run has no end user, no processor knows whom to charge. The edge learns the cost only from the response, so it
+	// waits for that even if the payer leaves.
+	chargedHere := !o.caller.EndUser && payer != (budget.Account{})
+	if chargedHere {
+		ctx = q.hub.ctx
+	}
 	ctx, cancel := context.WithTimeout(ctx, q.timeout.Last)
 	defer cancel()
 	done, reads, err := q.hub.cfg.Run(txnctx.WithRequest(txn.WithCaller(ctx, o.caller), o.method, o.from), q.step, why)
@@ -92,7 +98,9 @@ func (q *query) execute(ctx context.Context, payer budget.Account, o origin, why
 		if done != nil {
 			q.cost += budget.Bytes(len(done.Value))
 		}
-		if !o.caller.EndUser { // no processor knows whom to charge
+		if chargedHere && why == rkcyv1.LiveRun_LIVE_RUN_FIRST { // it is a request, and so can overdraw the budget
+			payer.Charge(q.cost)
+		} else if chargedHere {
 			payer.ChargeRerun(q.cost)
 		}
 	}
@@ -180,10 +188,11 @@ func (q *query) publish(at start, result *Result, reads *rkcyv1.ReadSet) {
 // later state, at another edge or in a response. hub.mu must be held, as for makePersonal.
 func (q *query) deliver(result *Result, run uint64) {
 	q.result, q.successor = result, nil
+	q.keep()
 	q.reserve()
 	for w := range q.watchers {
 		if w.joined < run && w.result != result {
-			w.result = result
+			w.result, w.answered = result, true
 			delete(q.newcomers, w)
 			supervise.Signal(w.wake)
 		}

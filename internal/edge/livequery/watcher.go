@@ -61,9 +61,11 @@ type Watcher struct {
 	origin
 	// joined is the number of runs that the query had begun when the watcher joined it. It gets none of their results.
 	joined uint64
-	// result is nil until the watcher's call has one.
+	// result is nil until the watcher's query has one for it, and once that is forgotten.
 	result *Result
-	err    error
+	// answered is true once the watcher's call has had a result.
+	answered bool
+	err      error
 }
 
 // callID identifies a step with its payload.
@@ -105,11 +107,14 @@ func (w *Watcher) Latest(ctx context.Context, step txn.Step) (*Result, error) {
 	// An interceptor can change the request or the caller from one event to the next.
 	if w.err == nil && (w.query == nil || w.call != call || w.caller != o.caller) {
 		w.leave()
-		w.call, w.origin, w.result = call, o, nil
+		w.call, w.origin, w.answered = call, o, false
 		step.Payload = proto.Clone(step.Payload) // the query outlives the request
 		h.join(w, step, false)
 	}
 	for w.err == nil && w.result == nil && ctx.Err() == nil {
+		if w.answered {
+			w.query.request(w)
+		}
 		h.mu.Unlock()
 		select {
 		case <-w.wake:

@@ -44,7 +44,7 @@ func (w *watch) offer(concern string, c *rkcyv1.Change) {
 	q, after := w.query, c.GetAfter()
 	// A client can choose a key with the same hash, so the names must be compared.
 	readsIt := q.step.Command == txn.CommandRead && q.step.Concern == concern && q.step.Key == c.GetKey()
-	unrestricted := !q.key.caller.EndUser && q.step.Precondition == nil && q.result.Failure == nil
+	unrestricted := !q.key.caller.EndUser && q.step.Precondition == nil && q.result != nil && q.result.Failure == nil
 	// The feed can be behind the run. Versions continue after a deletion, so this change is not.
 	isNext := after.GetVersion() == w.seen.version+1
 	if readsIt && unrestricted && isNext {

@@ -227,12 +227,14 @@ func TestSubscribersWithoutMemoryDelayNoOther(t *testing.T) {
 		c.want(ann, "\x01")
 		c.log.processor.takeRuns()
 		c.fill(user("mallory"))
-		c.log.processor.setAfter(func(_ context.Context, result *txn.Result, _ *rkcyv1.ReadSet) error {
-			result.Value = make([]byte, 10<<10)
+		c.log.processor.setAfter(func(_ context.Context, _ *txn.Result, reads *rkcyv1.ReadSet) error {
+			for i := range uint64(200) {
+				reads.Instances, reads.Versions = append(reads.Instances, i+1), append(reads.Versions, 1)
+			}
 			return nil
 		})
 		c.log.change(t, "k", 2)
-		c.want(ann, string(make([]byte, 10<<10)))
+		c.want(ann, "\x02")
 		if n := c.log.processor.takeRuns(); n != 1 {
 			t.Errorf("the change has caused %d runs", n)
 		}

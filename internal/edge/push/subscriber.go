@@ -37,6 +37,8 @@ type subscriber struct {
 	turn    *budget.Turn
 	stream  *memberships.Stream
 	logger  *slog.Logger
+	// started is true once the first event has been made.
+	started atomic.Bool
 	// last is the hash of what the client has, or zero.
 	last [sha256.Size]byte
 }
@@ -81,17 +83,29 @@ func (sub *subscriber) update(ctx context.Context) error {
 	return sub.stream.Send(event)
 }
 
+// awaitFirstTurn begins the turn of the first event. It waits for a result before that, so that a caller's subscriptions can
+// wait for their runs together. It does not hold on to the result, which the hub may have to free meanwhile.
+func (sub *subscriber) awaitFirstTurn(ctx context.Context, step txn.Step) (err error) {
+	if sub.started.Load() {
+		return nil
+	}
+	sub.turn.Exempt(func() { _, err = sub.watcher.Latest(ctx, step) })
+	if err != nil {
+		return err
+	}
+	return sub.turn.Begin(ctx)
+}
+
 // prepare returns the latest result and its event, which is nil if the client has it already. It ends the turn.
 func (sub *subscriber) prepare(ctx context.Context) (*dispatch.Prepared, *livequery.Result, error) {
 	defer sub.turn.End()
 	var latest atomic.Pointer[livequery.Result] // an interceptor may call the method on another goroutine
 	run := func(ctx context.Context, step txn.Step) (_ dispatch.QueryOutcome, err error) {
 		var result *livequery.Result
-		sub.turn.Exempt(func() { result, err = sub.watcher.Latest(ctx, step) })
-		if err == nil {
-			// The turn of the first event begins only now, so that a caller's subscriptions can wait for their runs together.
-			err = sub.turn.Begin(ctx)
+		if err := sub.awaitFirstTurn(ctx, step); err != nil {
+			return dispatch.QueryOutcome{}, err
 		}
+		sub.turn.Exempt(func() { result, err = sub.watcher.Latest(ctx, step) })
 		if err != nil {
 			return dispatch.QueryOutcome{}, err
 		}
@@ -106,6 +120,7 @@ func (sub *subscriber) prepare(ctx context.Context) (*dispatch.Prepared, *livequ
 	if err != nil {
 		return nil, nil, err
 	}
+	sub.started.Store(true)
 	result := latest.Load()
 	raw, err := proto.MarshalOptions{Deterministic: true}.Marshal(event)
 	if err != nil {

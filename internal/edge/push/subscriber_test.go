@@ -2,6 +2,7 @@ package push_test
 
 import (
 	"context"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -10,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/edge/admission"
 	"github.com/rocketcycle/rocketcycle/internal/edge/push"
@@ -21,7 +23,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// limited is a service whose users have the default limits. Its one instance is hidden from Mallory.
+// limited is a service whose users have the default limits. Its instances are hidden from Mallory.
 type limited struct {
 	t         *testing.T
 	log       *fakeLog
@@ -30,7 +32,11 @@ type limited struct {
 	// cost is the time that masking takes for Mallory. masked counts those calls, and masking those that have not returned.
 	cost            atomic.Int64
 	masked, masking atomic.Int32
+	// sawQuiet is set once an instance of quietSize has been masked for Mallory.
+	sawQuiet atomic.Bool
 }
+
+const quietSize = 77
 
 func withLimits(t *testing.T, test func(t *testing.T, l *limited)) {
 	t.Helper()
@@ -49,7 +55,7 @@ func withLimits(t *testing.T, test func(t *testing.T, l *limited)) {
 	})
 }
 
-func (l *limited) level(c txn.Caller, _ proto.Message) concern.Level {
+func (l *limited) level(c txn.Caller, m proto.Message) concern.Level {
 	if c.Name != "mallory" {
 		return concern.Full
 	}
@@ -58,24 +64,33 @@ func (l *limited) level(c txn.Caller, _ proto.Message) concern.Level {
 	}
 	defer l.masking.Add(-1)
 	l.masked.Add(1)
+	if len(m.(*rkcyv1.UniqueEntry).GetValue()) == quietSize {
+		l.sawQuiet.Store(true)
+	}
 	time.Sleep(time.Duration(l.cost.Load()))
 	return concern.None
 }
 
-// set changes the instance.
-func (l *limited) set(version uint64, size int) {
+// set changes the instance "k".
+func (l *limited) set(version uint64, size int) { l.put("k", version, size) }
+
+func (l *limited) put(key string, version uint64, size int) {
 	value, err := proto.Marshal(&rkcyv1.UniqueEntry{Value: strings.Repeat("x", size)})
 	if err != nil {
 		l.t.Fatal(err)
 	}
 	instance := &rkcyv1.Instance{Version: version, Value: value}
-	l.log.processor.store("k", instance)
-	l.log.flush(l.t, "k", instance)
+	l.log.processor.store(key, instance)
+	l.log.flush(l.t, key, instance)
 }
 
 func (l *limited) subscribe(name string, heartbeatMs uint32) *subscription {
+	return l.subscribeTo(name, "k", heartbeatMs)
+}
+
+func (l *limited) subscribeTo(name, key string, heartbeatMs uint32) *subscription {
 	ctx := l.admission.NewContext(auth.WithPrincipal(l.t.Context(), user(name)), admission.CallerOf(user(name), ""))
-	return subscribeIn(ctx, l.t, l.service, &edgev1.SubscribeRequest{Concern: "a", Key: "k", HeartbeatMs: heartbeatMs})
+	return subscribeIn(ctx, l.t, l.service, &edgev1.SubscribeRequest{Concern: "a", Key: key, HeartbeatMs: heartbeatMs})
 }
 
 func (l *limited) budgetUsed(name string) int {
@@ -168,10 +183,110 @@ func TestMemoryDoesNotRevealSizeOfHiddenInstance(t *testing.T) {
 		})
 		return bytes
 	}
-	if missing, small := reserved(0), reserved(2000); missing != small {
-		t.Errorf("a missing instance takes %d bytes, and a small one %d", missing, small)
+	for _, size := range []int{2000, 33_000, 1_000_000} {
+		if missing, hidden := reserved(0), reserved(size); missing != hidden {
+			t.Errorf("a missing instance takes %d bytes, and a hidden one of %d bytes takes %d", missing, size, hidden)
+		}
 	}
-	if a, b := reserved(33_000), reserved(65_000); a != b || b < 2*65_000 {
-		t.Errorf("two instances of the same magnitude take %d and %d bytes", a, b)
+}
+
+func TestSubscribingAgainAndAgainUsesUpTheBudget(t *testing.T) {
+	for name, waits := range map[string]bool{"after the first event": true, "before the read has ended": false} {
+		t.Run(name, func(t *testing.T) {
+			withLimits(t, func(t *testing.T, l *limited) {
+				l.set(1, 1_000_000) // 50 ms of a budget of 2 s
+				l.log.processor.setAfter(func(ctx context.Context, _ *txn.Result, _ *rkcyv1.ReadSet) error {
+					return supervise.Sleep(ctx, time.Millisecond)
+				})
+				for range 60 {
+					mallory := l.subscribe("mallory", 0)
+					if waits {
+						<-mallory.events
+					}
+					synctest.Wait()
+					mallory.stop()
+					time.Sleep(10 * time.Millisecond)
+				}
+				if used := l.budgetUsed("mallory"); used <= 100 {
+					t.Errorf("reading 60 MB has used %d%% of the budget, so the edge would admit more", used)
+				}
+			})
+		})
 	}
+}
+
+func TestHeartbeatsDoNotCostSubscriberItsPlace(t *testing.T) {
+	withLimits(t, func(t *testing.T, l *limited) {
+		l.set(1, 0)
+		for range 20 {
+			busy := l.subscribe("mallory", 0)
+			busy.want("CURRENT 0")
+			go busy.discard()
+		}
+		l.put("quiet", 1, 0)
+		quiet := l.subscribeTo("mallory", "quiet", 1000)
+		quiet.want("CURRENT 0")
+		go quiet.discard()
+		l.cost.Store(int64(50 * time.Millisecond)) // so one round of all takes 10 s
+		for version := range uint64(40) {
+			l.set(version+2, 0)
+			time.Sleep(time.Second)
+			if version == 10 {
+				l.put("quiet", 2, quietSize)
+			}
+		}
+		if !l.sawQuiet.Load() {
+			t.Error("an update has not had its turn in three rounds")
+		}
+		l.cost.Store(0)
+		time.Sleep(time.Second)
+	})
+}
+
+// discard reads events until the subscription ends.
+func (w *subscription) discard() {
+	for range w.events { //nolint:revive // it only drains the channel
+	}
+}
+
+func TestResultsOfPausedSubscribersTakeLimitedMemory(t *testing.T) {
+	withLimits(t, func(t *testing.T, l *limited) {
+		const instances, size = 100, 1 << 20
+		var subscriptions []*subscription
+		for i := range instances {
+			l.put(strconv.Itoa(i), 1, 0)
+			subscriptions = append(subscriptions, l.subscribeTo("ann", strconv.Itoa(i), 0))
+			subscriptions[i].want("CURRENT 1")
+		}
+		l.log.processor.takeRuns()
+		l.admission.Budget(admission.CallerOf(user("ann"), "")).Charge(2 * time.Second)
+		for i := range instances {
+			l.put(strconv.Itoa(i), 2, size)
+		}
+		l.log.processor.takeRuns()
+		if kept := l.service.QueryStats().KeptBytes; kept < size || kept > 32<<20 {
+			t.Errorf("the edge keeps %d bytes of results", kept)
+		}
+		var updated atomic.Int32
+		for _, s := range subscriptions {
+			go func() {
+				for e := range s.events {
+					if e.GetVersion() == 2 && len(e.GetInstance().GetValue()) > size {
+						updated.Add(1)
+					}
+				}
+			}()
+		}
+		time.Sleep(2 * time.Minute)
+		if n := updated.Load(); n != instances {
+			t.Errorf("%d of %d subscribers have got their update", n, instances)
+		}
+		for _, s := range subscriptions {
+			s.stop()
+		}
+		synctest.Wait()
+		if kept := l.service.QueryStats().KeptBytes; kept != 0 {
+			t.Errorf("%d bytes are kept without a subscriber", kept)
+		}
+	})
 }
