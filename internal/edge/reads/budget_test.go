@@ -92,7 +92,8 @@ func TestMaskingOfReadsStopsAtTheBudget(t *testing.T) {
 		var reads sync.WaitGroup
 		for range 10 {
 			reads.Go(func() {
-				if err := h.read(t.Context(), 100, edgev1.Consistency_CONSISTENCY_EVENTUAL); err == nil || budget.WaitOf(txn.AsError(err)) == 0 {
+				err := h.read(t.Context(), 100, edgev1.Consistency_CONSISTENCY_EVENTUAL)
+				if err == nil || budget.WaitOf(txn.AsError(err)) == 0 {
 					t.Errorf("got %v, want the refusal of a caller who is over budget", err)
 				}
 			})

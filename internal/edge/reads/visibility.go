@@ -29,7 +29,8 @@ func (s *Service) visible(ctx context.Context, resolve access.Resolver, concern 
 		out.Error = txnstate.ErrorToProto(txn.AsError(s.withhold(ctx, concern, txnstate.ErrorFromProto(r.GetError()))))
 		out.Error.Message, _ = staffnote.Split(out.GetError().GetMessage()) // it is in a response, so the gateway leaves it alone
 	case r.GetVersion() > 0:
-		value, level, err := s.cfg.Rules.ViewResolving(access.CallerFrom(ctx), exempt(turn, resolve), concern, r.GetInstance().GetValue())
+		stored := r.GetInstance().GetValue()
+		value, level, err := s.cfg.Rules.ViewResolving(access.CallerFrom(ctx), exempt(turn, resolve), concern, stored)
 		if err != nil {
 			return nil, err
 		}
