@@ -177,6 +177,7 @@ func TestBadRequests(t *testing.T) {
 		"UTF-8 in path":     {"GET", "/v1/players/%ff", "", [2]string{}, 400, 3, "path is not valid UTF-8"},
 		"UTF-8 in query":    {"POST", "/v1/players?x=%ff", "{}", [2]string{}, 400, 3, `"x" is not valid UTF-8`},
 		"bad query":         {"POST", "/v1/players?x=%zz", "{}", [2]string{}, 400, 3, "query is malformed"},
+		"escaped slash":     {"GET", "/v1/playrs/a%2Fb", "", [2]string{}, 404, 5, `"/v1/playrs/a%2Fb"`},
 		"no such path":      {"GET", "/v1/playrs/1", "", [2]string{}, 404, 5, "nothing is served at"},
 		"root":              {"GET", "/", "", [2]string{}, 404, 5, "/openapi.json"},
 		"wrong method":      {"PUT", "/v1/players/1", "{}", [2]string{}, 405, 12, "allowed methods: DELETE, GET, HEAD, PATCH"},

@@ -76,7 +76,7 @@ func (h handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	switch {
 	case found == nil:
-		edge.WriteError(w, r, txn.Errorf(errcode.NotFound, "nothing is served at %q", r.URL.Path))
+		edge.WriteError(w, r, txn.Errorf(errcode.NotFound, "nothing is served at %q", r.URL.EscapedPath()))
 	case r.Method != http.MethodGet && r.Method != http.MethodHead:
 		w.Header().Set("Allow", "GET, HEAD")
 		w.WriteHeader(http.StatusMethodNotAllowed)

@@ -238,7 +238,7 @@ func (g *Handler) noRoute(w http.ResponseWriter, r *http.Request, code int) {
 		} else if without := strings.TrimRight(path, "/"); without != path && len(g.Methods.Verbs(without)) > 0 {
 			hint = "try " + without + " without the trailing slash"
 		}
-		fail(w, rpcstatus.New(codes.NotFound, "", nil, "nothing is served at %q; %s", r.URL.Path, hint))
+		fail(w, rpcstatus.New(codes.NotFound, "", nil, "nothing is served at %q; %s", path, hint))
 	}
 }
 
@@ -246,7 +246,7 @@ func notAllowed(w http.ResponseWriter, r *http.Request, allowed []string) {
 	list := strings.Join(allowed, ", ")
 	w.Header().Set("Allow", list)
 	writeStatus(w, http.StatusMethodNotAllowed,
-		rpcstatus.New(codes.Unimplemented, "", nil, "%s is not served at %q; allowed methods: %s", r.Method, r.URL.Path, list))
+		rpcstatus.New(codes.Unimplemented, "", nil, "%s is not served at %q; allowed methods: %s", r.Method, r.URL.EscapedPath(), list))
 }
 
 // fail writes st as an HTTP error response.

@@ -355,7 +355,7 @@ func Unfinished(st *status.Status) *status.Status {
 
 func TooLarge(limit int64) *status.Status {
 	return New(codes.ResourceExhausted, errreason.TooLarge, map[string]string{errdetail.LimitBytes: strconv.FormatInt(limit, 10)},
-		"the request is larger than %d bytes, the limit", limit)
+		"the request is larger than %d bytes; send less at once", limit)
 }
 
 // protoPrefix matches the "proto:" prefix of protobuf errors. The library sometimes follows it with
