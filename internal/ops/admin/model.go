@@ -6,8 +6,10 @@ import (
 	"fmt"
 	"iter"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
+	"time"
 	"unicode/utf8"
 
 	"google.golang.org/protobuf/encoding/protojson"
@@ -73,7 +75,33 @@ func (m *Model) Decode(object []byte) (instance proto.Message, key string, err e
 	if err := txnlimit.CheckKey(key); err != nil {
 		return nil, "", err
 	}
+	if err := m.checkKeyColumns(key); err != nil {
+		return nil, "", fmt.Errorf("%q is not a key of %s: %w", key, m.Concern, err)
+	}
 	return instance, key, nil
+}
+
+// checkKeyColumns returns an error if a key has the wrong number of parts, or a malformed integer. The create command
+// would refuse it too, but only after a load has created other rows.
+func (m *Model) checkKeyColumns(key string) error {
+	for fd := range fieldsOf(m.message) {
+		options, _ := proto.GetExtension(fd.Options(), rkcyv1.E_Field).(*rkcyv1.FieldOptions)
+		columns := options.GetColumn()
+		if !options.GetKey() || len(columns) == 0 {
+			continue
+		}
+		parts, err := txn.SplitKey(key, len(columns))
+		if err != nil {
+			return err
+		}
+		for i, part := range parts {
+			isInteger := slices.Contains([]string{pgtype.Smallint, pgtype.Integer, pgtype.Bigint}, columns[i].GetType())
+			if n, err := strconv.ParseInt(part, 10, 64); isInteger && (err != nil || strconv.FormatInt(n, 10) != part) {
+				return fmt.Errorf("%q must be an integer without a plus sign or leading zeros", part)
+			}
+		}
+	}
+	return nil
 }
 
 // joinKey replaces the parts of a composite key in a JSON object with the key field.
@@ -191,6 +219,9 @@ func Object(columns []Column, texts []string, isPatch bool) ([]byte, error) {
 		if !utf8.ValidString(texts[i]) { // package json would replace the invalid bytes
 			return nil, fmt.Errorf("the value of %s is not valid UTF-8", strings.Join(c.path, "."))
 		}
+		if c.isMalformedTime(texts[i]) { // protojson would name neither the field nor the format
+			return nil, fmt.Errorf("%s: %q is not a time like 2030-01-02T15:04:05Z", strings.Join(c.path, "."), texts[i])
+		}
 		at := object
 		for _, name := range c.path[:len(c.path)-1] {
 			inner, ok := at[name].(map[string]any)
@@ -203,6 +234,14 @@ func Object(columns []Column, texts []string, isPatch bool) ([]byte, error) {
 		at[c.path[len(c.path)-1]] = c.value(texts[i])
 	}
 	return json.Marshal(object)
+}
+
+func (c Column) isMalformedTime(text string) bool {
+	if text == "" || c.field == nil || c.field.IsList() || c.field.Message() == nil {
+		return false
+	}
+	_, err := time.Parse(time.RFC3339Nano, text)
+	return err != nil && c.field.Message().FullName() == "google.protobuf.Timestamp"
 }
 
 // value returns the JSON value of a text. If the text does not suit the field, protojson reports that later.

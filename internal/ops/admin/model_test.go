@@ -17,6 +17,11 @@ import (
 
 // memberFile declares a message with a composite key, and with sensitive fields in every kind of place.
 const memberFile = `name: "lab/member.proto" package: "lab" syntax: "proto3" dependency: "rkcy/v1/options.proto"
+dependency: "google/protobuf/timestamp.proto"
+message_type { name: "Ticket"
+	field { name: "id" number: 1 type: TYPE_STRING
+		options { [rkcy.v1.field] { key: true column { name: "queue" } column { name: "number" type: "bigint" } } } }
+	field { name: "closed_at" number: 2 type: TYPE_MESSAGE type_name: ".google.protobuf.Timestamp" } }
 message_type { name: "Card"
 	field { name: "label" number: 1 type: TYPE_STRING }
 	field { name: "number" number: 2 type: TYPE_STRING options { debug_redact: true } } }
@@ -34,6 +39,12 @@ message_type { name: "Member" oneof_decl { name: "login" }
 
 func memberModel(t *testing.T) *Model {
 	t.Helper()
+	return labModel(t, "Member")
+}
+
+// labModel returns the model of a message in memberFile.
+func labModel(t *testing.T, name protoreflect.Name) *Model {
+	t.Helper()
 	declared := &descriptorpb.FileDescriptorProto{}
 	if err := prototext.Unmarshal([]byte(memberFile), declared); err != nil {
 		t.Fatal(err)
@@ -42,11 +53,11 @@ func memberModel(t *testing.T) *Model {
 	if err != nil {
 		t.Fatal(err)
 	}
-	member := file.Messages().ByName("Member")
-	model, err := Types{Concerns: map[string]Messages{"member": {
-		Instance: func() proto.Message { return dynamicpb.NewMessage(member) },
-		KeyOf:    func(m proto.Message) string { return m.ProtoReflect().Get(member.Fields().ByName("id")).String() },
-	}}}.Model("member")
+	message, concern := file.Messages().ByName(name), strings.ToLower(string(name))
+	model, err := Types{Concerns: map[string]Messages{concern: {
+		Instance: func() proto.Message { return dynamicpb.NewMessage(message) },
+		KeyOf:    func(m proto.Message) string { return m.ProtoReflect().Get(message.Fields().ByName("id")).String() },
+	}}}.Model(concern)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -130,6 +141,30 @@ func TestDecodeJoinsAndChecksKeys(t *testing.T) {
 		instance, _, err := model.Decode([]byte(object))
 		if err != nil && err.Error() != want || err == nil && compact(t, instance) != want {
 			t.Errorf("%s: got %v, %v; want %s", object, instance, err, want)
+		}
+	}
+}
+
+func TestMalformedKeysAndTimesAreFoundBeforeALoad(t *testing.T) {
+	model := labModel(t, "Ticket")
+	columns, err := model.Columns([]string{"id", "closed_at"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for row, want := range map[string]string{
+		"007/7,2030-01-02T15:04:05.5+01:00": "",
+		"it/-7,":                            "",
+		"it/07,":                            `"07" must be an integer`,
+		"it/abc,":                           `"abc" must be an integer`,
+		"it,":                               "want 2 parts",
+		"it/7,2030-01-02 15:04":             `closed_at: "2030-01-02 15:04" is not a time like`,
+	} {
+		object, err := Object(columns, strings.Split(row, ","), false)
+		if err == nil {
+			_, _, err = model.Decode(object)
+		}
+		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: got %v, want %q", row, err, want)
 		}
 	}
 }
