@@ -17,6 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
 	"github.com/rocketcycle/rocketcycle/internal/core/health"
 	"github.com/rocketcycle/rocketcycle/internal/ops/healthcheck"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient/logreader"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -217,8 +218,14 @@ func printInstance(w io.Writer, s *adminv1.InstanceView) {
 		p("lock: %s, held by %s, submitted %s ago", h.GetAccess(), h.GetTxnId(), age(h.GetSubmittedMs()))
 		value(h.GetIntent())
 	}
-	for i, q := range s.GetQueue() {
-		p("waiter %d: %s, %s, %s, submitted %s ago", i+1, q.GetTxnId(), q.GetState(), q.GetAccess(), age(q.GetSubmittedMs()))
+	waiters := 0
+	for _, q := range s.GetQueue() {
+		if q.GetScheduledCall() != "" && q.GetState() == logreader.StateDelayed {
+			p("scheduled call %q: %s, due at %s, %s", q.GetScheduledCall(), q.GetFunction(), formatTime(q.GetDueMs()), q.GetTxnId())
+			continue
+		}
+		waiters++
+		p("waiter %d: %s, %s, %s, submitted %s ago", waiters, q.GetTxnId(), q.GetState(), q.GetAccess(), age(q.GetSubmittedMs()))
 	}
 	for _, d := range s.GetDatabases() {
 		switch {
