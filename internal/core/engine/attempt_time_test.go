@@ -113,6 +113,34 @@ func TestLateCallKeepsItsTimeInEveryReplay(t *testing.T) {
 	}
 }
 
+// A redrive takes the due time from the dead letter. If that were early, a call at midnight would bill the wrong day.
+func TestCallThatFailsOnWorkerThatIsBehindKeepsItsDueTime(t *testing.T) {
+	x := newTable(t)
+	x.cache("alpha/k0", "beta/k0")
+	due := x.now.Add(time.Minute)
+	x.scheduleAll("k0", x.function(func(tx txn.Tx) (proto.Message, error) {
+		if _, err := callLine(tx, "alpha/k0 Append").Get(); err != nil {
+			return nil, err
+		}
+		if _, err := callLine(tx, "beta/k0 Append").Get(); err != nil {
+			return nil, err
+		}
+		return nil, txn.Errorf(errcode.FailedPrecondition, "on purpose")
+	}).At(due))
+	x.now = due
+	x.work("alpha")
+	x.now = due.Add(-50 * time.Millisecond)
+	x.restAll()
+	letters := slices.DeleteFunc(append(x.deadLetters("alpha"), x.deadLetters("beta")...),
+		func(q *rkcyv1.DeadLetter) bool { return q.GetTxn() == nil })
+	if len(letters) != 1 {
+		t.Fatalf("the dead letters are %v", letters)
+	}
+	if got := txnstate.ScheduledForMs(letters[0].GetTxn()); got != due.UnixMilli() {
+		t.Errorf("the call was due at %d, but its dead letter says %d", due.UnixMilli(), got)
+	}
+}
+
 func TestCallIsNeverEarlyOnWorkerThatIsBehind(t *testing.T) {
 	x := newTable(t)
 	v := &rkcyv1.Visit{Txn: &rkcyv1.Transaction{SubmitTimeMs: 1, EffectiveTimeMs: x.now.UnixMilli() + 500}}

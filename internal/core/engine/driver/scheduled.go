@@ -77,8 +77,11 @@ func (d Scheduled) Failed(p Partition, v *rkcyv1.Visit, cause Cause, err *txn.Er
 	t := codec.Clone(v.GetTxn())
 	t.Scheduled.Failure, t.Scheduled.Cancelled = txnstate.ErrorToProto(err), cause == Rejected && err.Code == errcode.Cancelled
 	next := &rkcyv1.Visit{Txn: t, Attempt: v.GetAttempt() + 1, Target: txnstate.Placement(v)}
-	// A cancelled call need not wait for its start time.
-	t.NotBeforeMs, t.EffectiveTimeMs = t.GetSubmitTimeMs(), min(t.GetEffectiveTimeMs(), p.Env().NowMs)
+	t.NotBeforeMs = t.GetSubmitTimeMs()
+	// A cancelled call need not wait for its start time. Any other keeps its due time for a redrive, even if this clock is behind.
+	if t.GetScheduled().GetCancelled() {
+		t.EffectiveTimeMs = min(t.GetEffectiveTimeMs(), p.Env().NowMs)
+	}
 	t.DeadlineMs = max(t.GetSubmitTimeMs(), t.GetEffectiveTimeMs()) + quantity.CeilMs(txnstate.DefaultTimeout)
 	return Next{Do: Forward, Visit: next}
 }
