@@ -242,6 +242,34 @@ func TestReleaseThatWouldMisreadRowsIsRefused(t *testing.T) {
 	d.must(errors.Join(d.first.CheckSchema(t.Context()), pg.CheckStored(t.Context(), d.first))) // a rollback
 }
 
+// Options are a part of the recorded model, although they change no column.
+func TestReleaseThatChangesMeaningOfUniqueValuesIsRefused(t *testing.T) {
+	release := func(email *rkcyv1.FieldOptions, where string) rkcyimpl.Mapping {
+		m, _ := hero(t, "string id = 1; string email = 2; int32 shirt = 3;")
+		return withOptions(t, m, func(d *descriptorpb.DescriptorProto) {
+			d.Options, d.Field[1].Options = &descriptorpb.MessageOptions{}, &descriptorpb.FieldOptions{}
+			proto.SetExtension(d.GetField()[1].GetOptions(), rkcyv1.E_Field, email)
+			proto.SetExtension(d.GetOptions(), rkcyv1.E_Concern,
+				&rkcyv1.ConcernOptions{Unique: []*rkcyv1.Unique{{Name: "hero_slot", Column: []string{"shirt"}, Where: where}}})
+		})
+	}
+	d := newSharedDatabase(t, release(&rkcyv1.FieldOptions{Unique: true}, ""))
+	for want, m := range map[string]rkcyimpl.Mapping{
+		"were reserved with normalize: false":            release(&rkcyv1.FieldOptions{Unique: true, Normalize: true}, ""),
+		"hero_slot were reserved for another definition": release(&rkcyv1.FieldOptions{Unique: true}, "(shirt > 0)"),
+	} {
+		next := openOne(t, d.dsn, m)
+		_, recordErr := pg.RecordModels(t.Context(), next)
+		_, loadErr := next.Load(t.Context(), "hero", []string{"h"})
+		for i, got := range []error{pg.CheckStored(t.Context(), next), recordErr, next.CheckSchema(t.Context()), loadErr} {
+			if !strings.Contains(fmt.Sprint(got), want) {
+				t.Errorf("check %d gave %v, want %q", i, got, want)
+			}
+		}
+	}
+	d.must(pg.CheckStored(t.Context(), openOne(t, d.dsn, release(&rkcyv1.FieldOptions{}, "")))) // a field may cease to be unique
+}
+
 // signed opens the database with a function and a config Concern, whose messages have the given fields.
 func (d *sharedDatabase) signed(m rkcyimpl.Mapping, request, config string) *pg.Target {
 	d.t.Helper()
@@ -317,12 +345,18 @@ func TestSignaturesProtectWhatIsStored(t *testing.T) {
 	d.must(pg.CheckSignatures(t.Context(), reused))
 }
 
-// asMembership returns m with the option membership, which the files of these tests cannot import.
+// asMembership returns m with the option membership.
 func asMembership(t *testing.T, m rkcyimpl.Mapping) rkcyimpl.Mapping {
+	return withOptions(t, m, func(d *descriptorpb.DescriptorProto) {
+		d.Options = &descriptorpb.MessageOptions{}
+		proto.SetExtension(d.GetOptions(), rkcyv1.E_Concern, &rkcyv1.ConcernOptions{Membership: &rkcyv1.Membership{Role: "role"}})
+	})
+}
+
+// withOptions returns m with the options that add sets in its message. The files of these tests cannot import them.
+func withOptions(t *testing.T, m rkcyimpl.Mapping, add func(*descriptorpb.DescriptorProto)) rkcyimpl.Mapping {
 	file := protodesc.ToFileDescriptorProto(m.New().ProtoReflect().Descriptor().ParentFile())
-	options := &descriptorpb.MessageOptions{}
-	proto.SetExtension(options, rkcyv1.E_Concern, &rkcyv1.ConcernOptions{Membership: &rkcyv1.Membership{Role: "role"}})
-	file.MessageType[0].Options = options
+	add(file.GetMessageType()[0])
 	built, err := protodesc.NewFile(file, protoregistry.GlobalFiles)
 	if err != nil {
 		t.Fatal(err)
