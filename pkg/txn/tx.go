@@ -30,6 +30,8 @@ type Tx interface {
 	// DueTime returns the time for which the transaction or saga was scheduled, however late it runs. If it was not
 	// scheduled, DueTime returns the first value of Now. Schedule the next call relative to DueTime to make up for
 	// every period that an outage has missed, and relative to Now to give each period its full length.
+	//
+	// A run of a schedule in the platform file is an ordinary request, and gets its planned time from time_field instead.
 	DueTime() time.Time
 	// NewKey returns a new key in the format of a UUIDv7. It sorts after the keys that the function has generated
 	// before. An instance with this key, or a composite key with it as a part, is created without a database lookup.
