@@ -20,6 +20,17 @@ func TestSplit(t *testing.T) {
 	}
 }
 
+// A message may quote a client, whose text can imitate any part of a note.
+func TestQuotedTextCannotExposeNote(t *testing.T) {
+	for n := range len(opening) + 1 {
+		for _, text := range []string{opening[:n], opening[n:], opening[:n] + closing, closing + opening[:n]} {
+			if public, _ := Split("no key " + text + New("%s secret", text) + text + New("secret")); strings.Contains(public, "secret") {
+				t.Errorf("with %q, the end user gets %q", text, public)
+			}
+		}
+	}
+}
+
 func TestEndUsersCannotFloodTheLog(t *testing.T) {
 	var out strings.Builder
 	log := &Log{Logger: slog.New(slog.NewTextHandler(&out, nil))}

@@ -1,6 +1,7 @@
 package edgetest_test
 
 import (
+	"context"
 	"log/slog"
 	"net/http"
 	"strings"
@@ -35,6 +36,39 @@ func (b *logBuffer) has(text string) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return strings.Contains(b.text.String(), text)
+}
+
+// overloadedSessions is an authenticator that cannot look up any session.
+type overloadedSessions struct{}
+
+func (overloadedSessions) Now() time.Time { return time.Now() }
+
+func (overloadedSessions) Authenticate(_ context.Context, c auth.Credentials) (auth.Principal, error) {
+	if len(c.Authorization) == 0 {
+		return auth.Principal{}, txn.Errorf(errcode.Unauthenticated, "credentials are missing")
+	}
+	return auth.Principal{}, txnstate.ErrOverloaded("partition 7 is full")
+}
+
+// These errors arise before a method runs, or before the edge knows the caller.
+func TestRefusalsHaveNoNotes(t *testing.T) {
+	empty := func(txn.Runner) http.Handler { return http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}) }
+	e := edgetest.Start(t, edgetest.Config{
+		Runner: newPlayers(t),
+		Edge: edge.Config{
+			Authenticator: overloadedSessions{}, Callers: []*platformv1.CallerLimit{{Caller: new("anonymous:*"), BudgetMs: new(int32(2))}},
+		},
+		Services: withRoutes(service.Route{Pattern: "POST /login", Anonymous: true, Password: true, Handler: empty}),
+	})
+	got, _ := send(t, http.MethodPost, e.URL()+"/login", "", "Authorization", "Bearer session")
+	if !strings.Contains(got, "overloaded") || strings.Contains(got, "partition") {
+		t.Errorf("a caller who cannot be authenticated gets %s", got)
+	}
+	send(t, http.MethodPost, e.URL()+"/login", "")
+	got, _ = send(t, http.MethodPost, e.URL()+"/login", "")
+	if !strings.Contains(got, "used up its budget") || strings.Contains(got, "budget_ms") {
+		t.Errorf("a second login gets %s", got)
+	}
 }
 
 func TestOnlyStaffLearnTheRemedy(t *testing.T) {

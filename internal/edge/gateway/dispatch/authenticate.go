@@ -334,7 +334,7 @@ func (i *Identity) Authenticated(r *http.Request) (*http.Request, *status.Status
 	}
 	c, err := i.identify(r.Context(), httpCredentials(r), r.RemoteAddr)
 	if err != nil {
-		return nil, i.errorMapper.ClientStatus(r.Context(), r.URL.Path, err)
+		return nil, i.errorMapper.WithoutNotes(i.errorMapper.ClientStatus(r.Context(), r.URL.Path, err))
 	}
 	EntryOf(r.Context()).setPrincipal(c.principal)
 	return r.WithContext(c.attach(r.Context())), nil

@@ -317,7 +317,8 @@ func (c *Calls) admit(r *RequestCtx) (st *status.Status) {
 // RunHandler calls the unary method of an admitted call, and finishes the call.
 func (c *Calls) RunHandler(r *RequestCtx) { c.Finish(r, c.Invoker.callHandler(r)) }
 
-// Finish ends a call with st, which is nil or safe to send to the client. It is called exactly once for each call.
+// Finish ends a call with st, which is nil or safe to send to the client, apart from its notes for staff. It is called
+// exactly once for each call.
 func (c *Calls) Finish(r *RequestCtx, st *status.Status) {
 	r.mu.Lock()
 	r.ended = true
@@ -328,6 +329,9 @@ func (c *Calls) Finish(r *RequestCtx, st *status.Status) {
 	r.Body = nil // a send queue may keep r, but must not keep its whole frame
 	if st == nil {
 		st = c.Memory.admitResponse(r)
+	}
+	if st != nil && (r.Client == nil || r.Client.Caller.EndUser) {
+		st = c.ErrorMapper.WithoutNotes(st)
 	}
 	r.Status = st
 	if st != nil {

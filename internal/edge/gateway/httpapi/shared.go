@@ -83,7 +83,7 @@ func (s CallService) Stream(stream edgev1.CallService_StreamServer) error {
 	conn := s.Peers.GRPCConn(ctx, "grpc stream", respond)
 	opener, err := s.Identity.IdentifyCall(ctx, &dispatch.RequestCtx{Conn: conn})
 	if err != nil {
-		return s.ErrorMapper.ClientStatus(ctx, edgev1.CallService_Stream_FullMethodName, err).Err()
+		return s.ErrorMapper.WithoutNotes(s.ErrorMapper.ClientStatus(ctx, edgev1.CallService_Stream_FullMethodName, err)).Err()
 	}
 	// The calls may be those of different users, so none may run with the opener's credentials, or in its trace.
 	for _, name := range []string{dispatch.AuthorizationKey, dispatch.APIKeyKey, "traceparent", "tracestate"} {

@@ -54,6 +54,18 @@ func (f Mapper) endUserStatus(ctx context.Context, st *status.Status) *status.St
 	return out
 }
 
+// WithoutNotes returns st without the notes for staff in its message. It is for the errors that ClientStatus does not
+// see, or sees before the caller is known.
+func (f Mapper) WithoutNotes(st *status.Status) *status.Status {
+	public := f.Notes.Withhold(st.Message())
+	if public == st.Message() {
+		return st
+	}
+	p := st.Proto()
+	p.Message = public
+	return status.FromProto(p)
+}
+
 // maxEndUserMessage limits an error message to an end user, in bytes. It may quote the request, and errors are sent
 // regardless of the memory that is left.
 const maxEndUserMessage = admission.SmallBytes
