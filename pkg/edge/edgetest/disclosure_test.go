@@ -56,7 +56,8 @@ func TestRefusalsHaveNoNotes(t *testing.T) {
 	e := edgetest.Start(t, edgetest.Config{
 		Runner: newPlayers(t),
 		Edge: edge.Config{
-			Authenticator: overloadedSessions{}, Callers: []*platformv1.CallerLimit{{Caller: new("anonymous:*"), BudgetMs: new(int32(2))}},
+			Authenticator: overloadedSessions{},
+			Callers:       []*platformv1.CallerLimit{{Caller: new("anonymous:*"), BudgetMs: new(int32(2))}},
 		},
 		Services: withRoutes(service.Route{Pattern: "POST /login", Anonymous: true, Password: true, Handler: empty}),
 	})
