@@ -52,9 +52,8 @@ func (x *executor) replay(p *partition, v *rkcyv1.Visit) {
 	}
 	if txnstate.HasEffects(v) { // until then, the function has no results to replay
 		x.env.stats.Replays++
-	}
-	if v.GetSaga() == nil { // the function has not run yet; the driver records this time for its replays
-		x.env.setTime(v)
+	} else {
+		x.env.setTime(v) // at the first run, the driver records this time for the replays
 	}
 	d, call := x.env.cfg.Sequencer, v.GetTxn().GetCall()
 	x.runner.started(v)
