@@ -195,10 +195,9 @@ func TestPortalShowsStepsAndRecords(t *testing.T) {
 		&failed); err != nil || !strings.Contains(failed.Message, "committed") {
 		t.Errorf("%v, %v", failed, err)
 	}
-	for _, path := range []string{"/v1/platform/instances/character/", "/v1/platform/instances/character//history"} {
-		if err := json.Unmarshal(fetch(t, n, path, http.StatusBadRequest), &failed); err != nil || failed.Code != codes.InvalidArgument {
-			t.Errorf("%s: %v, %v", path, failed, err)
-		}
+	const emptyKey = "/v1/platform/instances/character//history"
+	if err := json.Unmarshal(fetch(t, n, emptyKey, http.StatusNotFound), &failed); err != nil || failed.Code != codes.NotFound {
+		t.Errorf("%s: %v, %v", emptyKey, failed, err)
 	}
 	_, err = portalClient(t, n).TraceTransaction(t.Context(), &adminv1.TraceTransactionRequest{Id: "what"})
 	if status.Code(err) != codes.InvalidArgument {

@@ -68,7 +68,7 @@ func TestInvalidRequestsAreRejected(t *testing.T) {
 			_, err := c.DeletePlayer(t.Context(), &rpgv1.DeletePlayerRequest{})
 			return err
 		}, codes.InvalidArgument, 0},
-		"update of the id": {player(&rpgv1.Player{Id: "anna", Username: "anna02"}, "username", "id"), codes.InvalidArgument, 1},
+		"update of only the id": {player(&rpgv1.Player{Id: "anna", Username: "anna02"}, "id"), codes.InvalidArgument, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			game := tavern(t)
