@@ -1,5 +1,10 @@
 package livequery
 
+import (
+	"crypto/sha256"
+	"fmt"
+)
+
 // A result is not masked, so its size may be hidden from its subscribers, and must not decide whether one is refused. Large
 // results therefore count toward nobody's share. The hub keeps the latest ones and forgets the others, which most watchers
 // have shown by then. For a watcher that has not, the query runs again. See
@@ -13,11 +18,30 @@ const (
 	maxKeptBytes = 32 << 20
 )
 
+type digest [sha256.Size]byte
+
+// size returns the memory of r, which is there as an event too.
+func (r *Result) size() int { return 2 * len(r.Value) }
+
+// identify sets the sum of a result that may be forgotten. That takes too long to hold hub.mu.
+func (r *Result) identify() {
+	if r.size() <= smallResultBytes {
+		return
+	}
+	h := sha256.New()
+	for _, role := range r.Roles {
+		_, _ = fmt.Fprintf(h, "%q%q", role.GetKey(), role.GetRole())
+	}
+	_, _ = fmt.Fprintf(h, "%d:", r.Version)
+	_, _ = h.Write(r.Value)
+	r.sum = digest(h.Sum(nil))
+}
+
 // keep counts a result that has just been delivered, and makes room for it. hub.mu must be held, as for unkeep and forget.
 func (q *query) keep() {
 	h := q.hub
 	q.unkeep()
-	size := 2 * len(q.result.Value) // it is in memory as an event too
+	size := q.result.size()
 	if size <= smallResultBytes {
 		return
 	}

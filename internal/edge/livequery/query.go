@@ -93,7 +93,7 @@ func newQuery(h *Hub, key queryKey, step txn.Step, cancel context.CancelFunc) *q
 func (q *query) add(w *Watcher) {
 	w.query, w.joined = q, q.begun
 	q.watchers[w] = struct{}{}
-	w.result = nil
+	w.result, w.sum = nil, digest{}
 	if w.answered { // it comes from a query that can no longer be shared, and has not asked for this run
 		q.invalidate()
 		return

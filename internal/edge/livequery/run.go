@@ -116,6 +116,7 @@ func (q *query) execute(ctx context.Context, payer budget.Account, o origin, why
 		result.Failure = failure
 	} else {
 		result.Value, result.Version = bytes.Clone(done.Value), done.Version // it shares the memory of other responses
+		result.identify()
 	}
 	if err == nil && reads == nil || len(reads.GetVersions()) != len(reads.GetInstances()) {
 		return nil, nil, txn.Errorf(errcode.Unavailable, "the processor has not said what %s has read; upgrade it", q.step)
@@ -192,9 +193,14 @@ func (q *query) deliver(result *Result, run uint64) {
 	q.reserve()
 	for w := range q.watchers {
 		if w.joined < run && w.result != result {
-			w.result, w.answered = result, true
+			// A run that restores a forgotten result must not wake those who have had it. By their turn it could be forgotten
+			// again, and their run would wake the others, forever.
+			_, waits := q.newcomers[w]
+			if waits || result.sum == (digest{}) || result.sum != w.sum {
+				supervise.Signal(w.wake)
+			}
+			w.result, w.sum, w.answered = result, result.sum, true
 			delete(q.newcomers, w)
-			supervise.Signal(w.wake)
 		}
 	}
 }

@@ -31,6 +31,8 @@ type Result struct {
 	// Roles lists the caller's memberships on which the result depends.
 	Roles []*rkcyv1.KeptRole
 
+	// sum identifies the outcome after the result is forgotten. It is zero unless the result is large, and comes from a run.
+	sum   digest
 	event atomic.Pointer[dispatch.Prepared]
 }
 
@@ -63,6 +65,8 @@ type Watcher struct {
 	joined uint64
 	// result is nil until the watcher's query has one for it, and once that is forgotten.
 	result *Result
+	// sum is that of the last result that the watcher's query has had for it.
+	sum digest
 	// answered is true once the watcher's call has had a result.
 	answered bool
 	err      error

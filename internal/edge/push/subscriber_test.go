@@ -290,3 +290,44 @@ func TestResultsOfPausedSubscribersTakeLimitedMemory(t *testing.T) {
 		}
 	})
 }
+
+// A run for one subscriber must not wake another that has shown the same result. That one would need a run in its turn, and
+// they would keep each other busy forever.
+func TestForgottenResultsCauseNoRunsWithoutChange(t *testing.T) {
+	withLimits(t, func(t *testing.T, l *limited) {
+		const instances, size = 100, 1 << 20
+		var updated atomic.Int32
+		for i := range instances {
+			l.put(strconv.Itoa(i), 1, 0)
+			for _, name := range []string{"ann", "bob"} {
+				s := l.subscribeTo(name, strconv.Itoa(i), 0)
+				s.want("CURRENT 1")
+				go func() {
+					for e := range s.events {
+						if e.GetVersion() == 2 {
+							updated.Add(1)
+						}
+					}
+				}()
+			}
+		}
+		// Bob's budget returns later, so he is always far behind Ann.
+		for name, seconds := range map[string]int{"ann": 1, "bob": 2} {
+			for range seconds {
+				l.admission.Budget(admission.CallerOf(user(name), "")).Charge(2 * time.Second)
+			}
+		}
+		for i := range instances {
+			l.put(strconv.Itoa(i), 2, size)
+		}
+		time.Sleep(5 * time.Minute)
+		if n := updated.Load(); n != 2*instances {
+			t.Errorf("%d of %d subscribers have got their update", n, 2*instances)
+		}
+		l.log.processor.takeRuns()
+		time.Sleep(time.Minute)
+		if n := l.log.processor.takeRuns(); n != 0 {
+			t.Errorf("there are %d runs a minute, five minutes after the last change", n)
+		}
+	})
+}
