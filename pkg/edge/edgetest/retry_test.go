@@ -187,6 +187,8 @@ func TestRetryWithoutWriteGetsOutcomeOfItsKey(t *testing.T) {
 			switch r.Header.Get("X-Do") {
 			case "write":
 				_, err = txn.Submit(r.Context(), runner, steps[r.PathValue("step")].Final())
+			case "panic":
+				panic("on purpose")
 			case "refuse":
 				err = txn.Errorf(errcode.ResourceExhausted, "busy")
 			}
@@ -200,12 +202,15 @@ func TestRetryWithoutWriteGetsOutcomeOfItsKey(t *testing.T) {
 		post := func(do string) (string, http.Header) {
 			return send(t, http.MethodPost, e.URL()+"/act/"+step, "", "Idempotency-Key", step, "X-Do", do)
 		}
+		if got, _ := post("panic"); !strings.HasPrefix(got, "500") {
+			t.Errorf("%s: a panic with an unused key: %s", step, got)
+		}
 		for _, do := range []string{"nothing", "write"} {
 			if got, _ := post(do); !strings.HasPrefix(got, "200") {
 				t.Fatalf("%s: %s with an unused key: %s", step, do, got)
 			}
 		}
-		for _, do := range []string{"nothing", "refuse"} {
+		for _, do := range []string{"nothing", "refuse", "panic"} {
 			if got, header := post(do); !strings.Contains(got, want) || header.Get("Retry-After") != "" {
 				t.Errorf("%s: %s in a retry: %s, want %s", step, do, got, want)
 			}
@@ -227,5 +232,10 @@ func TestCommittedErrorOfAnotherServiceIsNotPassedOn(t *testing.T) {
 		if got, _ := send(t, http.MethodPost, e.URL()+"/relay", "", headers...); !strings.Contains(got, `"outcome":"unknown"`) {
 			t.Errorf("with the headers %q: %s", headers, got)
 		}
+	}
+	relay := func(context.Context, any, *grpc.UnaryServerInfo, grpc.UnaryHandler) (any, error) { return nil, foreign }
+	e, _ = start(t, edge.Config{Interceptors: []grpc.UnaryServerInterceptor{relay}})
+	if _, err := fund(within(t), e.GRPC(), 1); !outcome.IsUnknown(status.Convert(err)) {
+		t.Errorf("from an interceptor: %v with the details %v", err, status.Convert(err).Details())
 	}
 }

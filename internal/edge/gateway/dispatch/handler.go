@@ -119,8 +119,7 @@ func (r *RequestCtx) cancelWith(cancel context.CancelFunc) {
 func (c *Invoker) intercept(ctx context.Context, r *RequestCtx, in any, info *grpc.UnaryServerInfo, call grpc.UnaryHandler) (any, error) {
 	end := func(ctx context.Context, in any) (any, error) {
 		headers := r.headerCount()
-		out, err := call(ctx, in)
-		err = checkResponse(ctx, err)
+		out, err := c.callChecked(ctx, r, in, call)
 		if txnctx.RequestOf(ctx).Outcome() != nil {
 			r.dropHeaders(headers)
 		}

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"context"
 
+	"google.golang.org/grpc"
+
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
 	"github.com/rocketcycle/rocketcycle/internal/edge/outcome"
@@ -19,14 +21,7 @@ import (
 func checkResponse(ctx context.Context, err error) error {
 	keyed := txnctx.RequestOf(ctx)
 	o, _ := ctx.Value(requestOptionsKey{}).(*requestOptions)
-	if o == nil {
-		return err
-	}
-	// Clients take the committed error for a success, so a method must not pass on that of another service.
-	if o.lookups != nil && err != nil && !o.effects.committed.Load() && outcome.IsCommitted(rpcstatus.Of(err)) {
-		err = rpcstatus.UnfinishedError{Err: err}
-	}
-	if keyed == nil {
+	if keyed == nil || o == nil {
 		return err
 	}
 	// Shedding must not add load. Like a refusal at admission, such an error says nothing about earlier attempts.
@@ -43,6 +38,35 @@ func checkResponse(ctx context.Context, err error) error {
 		return rpcstatus.UnfinishedError{Err: cmp.Or(err, failure)}
 	}
 	return err
+}
+
+// callChecked calls a method, and applies checkResponse even if it panics.
+func (c *Invoker) callChecked(ctx context.Context, r *RequestCtx, in any, call grpc.UnaryHandler) (out any, err error) {
+	defer func() {
+		p := recover()
+		if p != nil {
+			RouteCallOf(ctx).abandon(ctx)
+		}
+		err = checkResponse(ctx, err)
+		if p == nil {
+			return
+		}
+		if err == nil { // no earlier attempt is known, so the panic stands
+			panic(p)
+		}
+		_ = c.failures.mapper.Panicked(ctx, r.Target.Name, p) // only to log it
+	}()
+	return call(ctx, in)
+}
+
+// isForeignCommit reports whether err says that a request has committed, although neither its write nor an earlier one
+// with its key has. Clients take such an error for a success, so that of another service must not be passed on.
+func (o *requestOptions) isForeignCommit(ctx context.Context, err error) bool {
+	if o.effects.committed.Load() || !outcome.IsCommitted(rpcstatus.Of(err)) {
+		return false
+	}
+	stored := txnctx.RequestOf(ctx).Outcome()
+	return stored == nil || !outcome.IsCommitted(rpcstatus.Of(stored))
 }
 
 func asksForRetry(err error) bool {

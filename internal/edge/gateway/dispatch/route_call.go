@@ -151,6 +151,17 @@ func (c *RouteCall) serveStream(ctx context.Context, r *http.Request) error {
 	return failure
 }
 
+// abandon leaves the idempotency key as serveStream would have, if the handler had not panicked. c may be nil.
+func (c *RouteCall) abandon(ctx context.Context) {
+	if c == nil || c.keyed == nil {
+		return
+	}
+	c.endRequest()
+	if c.Transfer.failure(ctx) != nil {
+		c.keyed.MarkChecked()
+	}
+}
+
 // endRequest ends the handler's access to a streamed request, and completes its fingerprint. That takes the whole body,
 // even if the handler has ignored it.
 func (c *RouteCall) endRequest() {

@@ -15,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/core/access"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/core/txnlimit"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway/rpcstatus"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient/txnsubmit"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -204,6 +205,9 @@ func (c *Invoker) withOptions(ctx context.Context, r *RequestCtx, in any, next g
 	// handler may have replaced that error with another, so the value of err cannot be relied on.
 	if o.reportApplied(ctx) && err != nil {
 		return m.Output.New().Interface(), nil //nolint:nilerr // the error only signals an asynchronous transaction
+	}
+	if err != nil && !m.appliesRules && o.isForeignCommit(ctx, err) { // it may come from the method or from an interceptor
+		return nil, rpcstatus.UnfinishedError{Err: err}
 	}
 	if err != nil {
 		return nil, o.effects.qualify(err)
