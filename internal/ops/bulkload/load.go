@@ -30,6 +30,8 @@ const (
 	batchesPerAwait = 20
 	// maxFailures is the number of bad rows at which a load gives up.
 	maxFailures = 100
+	// repeatedRows is the number of consecutive rows with existing keys from which a load takes itself for a repetition.
+	repeatedRows = 10
 )
 
 // Counts says what has become of the rows so far.
@@ -55,7 +57,7 @@ type Load struct {
 	Runner txn.Runner
 	// Await waits until the primary database has all acknowledged changes of the Concern.
 	Await func(context.Context) error
-	// Resume skips the rows whose keys exist. Otherwise they fail.
+	// Resume skips the rows whose keys exist. Otherwise they fail, and a series of them stops the load.
 	Resume bool
 	// Progress is called after each batch, Bad for each row that has failed, and Waiting for each error that the load
 	// is about to wait out.
@@ -112,8 +114,11 @@ func (l *Load) store(ctx context.Context, rows []row) error {
 	case !blamesRows(failure):
 		return failure
 	}
-	if l.Resume && txn.CodeOf(failure) == errcode.AlreadyExists {
+	if (l.Resume || len(rows) >= repeatedRows) && txn.CodeOf(failure) == errcode.AlreadyExists {
 		switch err := l.call(ctx, txn.CommandRead, rows); {
+		case err == nil && !l.Resume:
+			return txn.Errorf(errcode.FailedPrecondition,
+				"stopped at line %d, because the keys of the next %d rows exist already", rows[0].line, len(rows))
 		case err == nil:
 			l.counts.Skipped += len(rows)
 			return nil

@@ -146,7 +146,7 @@ func TestLoadCreatesAllButTheBadRows(t *testing.T) {
 	if got, _, err := d.load(t, true, 1200, 2); err != nil || got != "1 created, 1198 skipped, 1 failed [2]" {
 		t.Errorf("after a correction: %s, %v", got, err)
 	}
-	if got, _, err := d.load(t, false, 1200); err == nil || got != "1 created, 0 skipped, 100 failed [3 4 5]" {
+	if got, _, err := d.load(t, false, 1200); err == nil || got != "1 created, 0 skipped, 14 failed [3 4 5]" {
 		t.Errorf("a repeat without Resume: %s, %v", got, err)
 	}
 }
