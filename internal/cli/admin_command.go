@@ -185,7 +185,7 @@ func (o adminCommand) command(app node.Application, comments edgecmd.Comments) *
 			if watch && f.timeout > 0 { // the time limit is for each repetition, because only an interrupt ends the command
 				return o.run(cmd.Context(), cmd, c.within(f.timeout), m, in, f.json, watch)
 			}
-			return o.run(ctx, cmd, c, m, in, f.json, watch)
+			return fields.NameSwitch(o.run(ctx, cmd, c, m, in, f.json, watch))
 		})
 	}
 	return cmd

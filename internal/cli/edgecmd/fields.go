@@ -152,6 +152,21 @@ func (f *Fields) Fault(err error) error {
 	return &ExitError{Code: ExitUsage, Err: err}
 }
 
+// NameSwitch is like Fault for the error of a call, which may be nil. It rewrites only a refusal that begins with the
+// field of a boolean flag. An application's own error could begin with a word such as "reason" or "version".
+func (f *Fields) NameSwitch(err error) error {
+	if err == nil {
+		return nil
+	}
+	for _, v := range f.flags {
+		rest, found := strings.CutPrefix(err.Error(), "INVALID_ARGUMENT: "+string(v.field.field.Name())+": ")
+		if found && v.Type() == "bool" {
+			return usagef("--%s: %s", flagName(v.field.field), rest)
+		}
+	}
+	return err
+}
+
 // Complete sets up shell completion for flags and arguments. values returns the candidates for a
 // field.
 func (f *Fields) Complete(values func(field string) []string) {
